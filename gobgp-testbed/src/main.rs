@@ -1,6 +1,8 @@
 //! The `testbed` program; see `testbed help`.
 
+use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use gobgp_testbed::{bench, demo, fixtures, interop, parts, run, scenarios, soak};
@@ -20,10 +22,10 @@ Tests:
                                 Inject random faults, and check ownership and the cause of every move
   churn COUNT                   Open COUNT connections with malformed messages and report vipcast's resource use
 
-Benchmarks (reports go to target/bench/; published figures are in docs/benchmarks.md):
+Benchmarks (reports go to target/bench/; published results are in docs/benchmarks.md):
   bench [PART...]               Print the medians of several runs (parts: start, table, idle, services)
   bench scale [PART...]         Measure the cost of Services by their number and by nodes (parts: local, nodes, bgp)
-  bench failover [--fabric] [--speaker PROGRAM] [--runs N] [--case NAME] [--only CONTESTANT]
+  bench failover [--fabric] [--speaker PROGRAM] [--runs N] [--case NAME] [--only NAME]
                                 Measure BGP failover with two routers (1 hour), or in three racks
   bench failover --redraw       Regenerate the report and chart from target/bench/failover.csv
   bench lan [--speaker NAME] [--case NAME] [--runs N]
@@ -70,37 +72,37 @@ fn command(args: &[String]) -> Result<ExitCode> {
         ["bench", "bfd"] => bench::bfd::detection()?,
         ["bench", "bfd-soak"] => bench::bfd::soak()?,
         ["bench", parts @ ..] => bench::run(parts)?,
-        ["fixtures", directory, routers @ ..] => fixtures::refresh(std::path::Path::new(directory), routers)?,
-        ["churn", count] => scenarios::churn(count.parse().context("churn takes a number of connections")?)?,
+        ["fixtures", directory, routers @ ..] => fixtures::refresh(Path::new(directory), routers)?,
+        ["churn", count] => scenarios::churn(count.parse().context("churn requires a number of connections")?)?,
         ["handover"] => scenarios::handovers(20)?,
-        ["handover", count] => scenarios::handovers(count.parse().context("handover takes a number")?)?,
+        ["handover", count] => scenarios::handovers(count.parse().context("handover requires a number")?)?,
         ["interop", names @ ..] => interop::run(names)?,
         ["soak", arguments @ ..] => soak::run(arguments)?,
         ["list"] => scenarios::list(),
         ["clean"] => run::clean()?,
         // Internal commands that the testbed runs as child processes.
-        ["work", dir] => scenarios::work(std::path::Path::new(dir))?,
+        ["work", dir] => scenarios::work(Path::new(dir))?,
         ["healthz", control_file] => parts::healthz::helper(control_file)?,
-        ["slow", control_file] => parts::delay_proxy::helper(control_file)?,
+        ["delay-proxy", control_file] => parts::delay_proxy::helper(control_file)?,
         ["metal", dir, certificate, key, port] => parts::metal::helper(dir, certificate, key, port)?,
         ["exabgp-log", file] => parts::exabgp::helper(file)?,
         ["load-server", port] => parts::load::server(port.parse()?)?,
         ["load-idle", port, count] => parts::load::idle_clients(port.parse()?, count.parse()?)?,
         ["load", kind, port, clients, seconds] => {
-            let time = std::time::Duration::from_secs_f64(seconds.parse()?);
-            parts::load::client(kind, port.parse()?, clients.parse()?, time)?;
+            let duration = Duration::from_secs_f64(seconds.parse()?);
+            parts::load::client(kind, port.parse()?, clients.parse()?, duration)?;
         }
         ["reap", id] => run::reap(id)?,
         ["probe", target, micros] => {
-            let every = micros.parse().context("the interval is a number of microseconds")?;
-            parts::probe::helper(target.parse()?, std::time::Duration::from_micros(every))?;
+            let interval = micros.parse().context("the interval must be a number of microseconds")?;
+            parts::probe::helper(target.parse()?, Duration::from_micros(interval))?;
         }
         ["serve", name] => parts::tcp_traffic::server(name)?,
-        ["visit", target, micros] => {
-            let every = micros.parse().context("the interval is a number of microseconds")?;
-            parts::tcp_traffic::run_probe(target.parse()?, std::time::Duration::from_micros(every))?;
+        ["tcp-probe", target, micros] => {
+            let interval = micros.parse().context("the interval must be a number of microseconds")?;
+            parts::tcp_traffic::run_probe(target.parse()?, Duration::from_micros(interval))?;
         }
-        ["stay", target, pattern] => parts::tcp_traffic::run_persistent_client(target.parse()?, pattern)?,
+        ["tcp-client", target, pattern] => parts::tcp_traffic::run_persistent_client(target.parse()?, pattern)?,
         ["help" | "--help" | "-h"] | [] => println!("{HELP}"),
         _ => bail!("unknown command {args:?}; see `testbed help`"),
     }

@@ -19,8 +19,8 @@ pub const EVENTS_OF_LEASES: &str = "/api/v1/namespaces/kube-system/events";
 pub const NODES: &str = "/api/v1/nodes";
 /// The control-plane Lease of both kube-vip and vipcast.
 pub const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/plndr-cp-lock";
-/// Roles and their bindings.
-const GROUP: &str = "/apis/rbac.authorization.k8s.io/v1";
+/// The API path of roles and their bindings.
+const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 /// The request timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The user in vipcast's client certificate.
@@ -53,15 +53,15 @@ impl Api {
 
     fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, String)> {
         // A merge patch keeps omitted fields and deletes null ones.
-        let content = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-        self.send_as(content, method, path, body)
+        let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+        self.send_as(content_type, method, path, body)
     }
 
-    fn send_as(&self, content: &str, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, String)> {
+    fn send_as(&self, content_type: &str, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, String)> {
         let server = self.server.strip_prefix("https://").unwrap_or(&self.server);
-        let server = server.parse().with_context(|| format!("{server} is no address with a port"))?;
+        let server = server.parse().with_context(|| format!("{server} is not an address with a port"))?;
         let https = HttpsClient { host: &self.host, server, ca: &self.ca, client: Some(&self.client) };
-        https.send(method, path, content, &body.map(Value::to_string).unwrap_or_default(), TIMEOUT)
+        https.send(method, path, content_type, &body.map(Value::to_string).unwrap_or_default(), TIMEOUT)
     }
 
     /// The number of requests that this server has handled, including its own loopback requests but not readiness
@@ -110,36 +110,39 @@ impl Api {
 
     /// The API server has one etcd connection per resource. After etcd was frozen or unreachable, the first request on
     /// each can still fail.
-    fn write(&self, method: &str, path: &str, body: Option<&Value>, fine: u16) -> Result<()> {
+    fn write(&self, method: &str, path: &str, body: Option<&Value>, also_ok: u16) -> Result<()> {
         wait::until(&format!("{method} {path}"), TIMEOUT * 4, || {
-            let (code, answer) = self.request(method, path, body)?;
-            let output = format!("{code} {answer}");
+            let (code, response) = self.request(method, path, body)?;
+            let summary = format!("{code} {response}");
             match code {
                 200..=202 => Ok(()),
-                _ if code == fine => Ok(()),
-                500 if output.contains("code = Unavailable") => bail!(output),
-                _ => Err(Fatal(output).into()),
+                _ if code == also_ok => Ok(()),
+                500 if summary.contains("code = Unavailable") => bail!(summary),
+                _ => Err(Fatal(summary).into()),
             }
         })
     }
 
-    /// The type, reason and message of an object's Events, in any order. `path` is the namespace's Events path.
+    /// The type, reason and message of an object's Events, sorted as text. `path` is the namespace's Events path.
     ///
     /// # Errors
     /// If the request fails.
     pub fn events(&self, path: &str, kind: &str, name: &str) -> Result<Vec<String>> {
         let (code, list) = self.request("GET", path, None)?;
         ensure!(code == 200, "GET {path}: {code} {list}");
-        let text = |event: &Value, field: &str| event.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
-        let items = list.get("items").and_then(Value::as_array).into_iter().flatten();
-        let of = |event: &Value, field: &str| event.pointer(&format!("/involvedObject/{field}")).cloned();
-        let own =
-            items.filter(|event| of(event, "kind") == Some(json!(kind)) && of(event, "name") == Some(json!(name)));
-        let mut output: Vec<String> = own
-            .map(|event| format!("{} {}: {}", text(event, "type"), text(event, "reason"), text(event, "message")))
-            .collect();
-        output.sort();
-        Ok(output)
+
+        let mut events = Vec::new();
+        for event in list.get("items").and_then(Value::as_array).into_iter().flatten() {
+            let involves = |field: &str, value: &str| {
+                event.pointer(&format!("/involvedObject/{field}")).and_then(Value::as_str) == Some(value)
+            };
+            if involves("kind", kind) && involves("name", name) {
+                let text = |field: &str| event.get(field).and_then(Value::as_str).unwrap_or_default();
+                events.push(format!("{} {}: {}", text("type"), text("reason"), text("message")));
+            }
+        }
+        events.sort();
+        Ok(events)
     }
 
     /// The control plane's Lease, if there is one.
@@ -155,9 +158,9 @@ impl Api {
     /// # Errors
     /// If the request fails.
     pub fn lease_at(&self, path: &str) -> Result<Option<Lease>> {
-        let (code, answer) = self.request("GET", path, None)?;
-        ensure!(matches!(code, 200 | 404), "GET {path}: {code} {answer}");
-        Ok((code == 200).then_some(Lease(answer)))
+        let (code, response) = self.request("GET", path, None)?;
+        ensure!(matches!(code, 200 | 404), "GET {path}: {code} {response}");
+        Ok((code == 200).then_some(Lease(response)))
     }
 
     /// Applies a JSON patch.
@@ -165,8 +168,8 @@ impl Api {
     /// # Errors
     /// If the server rejects the request.
     pub fn patch(&self, path: &str, patch: &Value) -> Result<()> {
-        let (code, answer) = self.send_as("application/json-patch+json", "PATCH", path, Some(patch))?;
-        ensure!(code == 200, "PATCH {path}: {code} {answer}");
+        let (code, response) = self.send_as("application/json-patch+json", "PATCH", path, Some(patch))?;
+        ensure!(code == 200, "PATCH {path}: {code} {response}");
         Ok(())
     }
 
@@ -175,12 +178,12 @@ impl Api {
     /// # Errors
     /// If the server rejects the request.
     pub fn merge(&self, path: &str, patch: &Value) -> Result<()> {
-        let (code, answer) = self.request("PATCH", path, Some(patch))?;
-        ensure!(code == 200, "PATCH {path}: {code} {answer}");
+        let (code, response) = self.request("PATCH", path, Some(patch))?;
+        ensure!(code == 200, "PATCH {path}: {code} {response}");
         Ok(())
     }
 
-    /// Binds a service account of kube-system to kube-vip's own `ClusterRole` too.
+    /// Binds a service account of kube-system to kube-vip's `ClusterRole`.
     ///
     /// # Errors
     /// If the server rejects the request.
@@ -191,7 +194,7 @@ impl Api {
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "system:kube-vip-role"},
             "subjects": [{"kind": "ServiceAccount", "name": account, "namespace": "kube-system"}],
         });
-        self.create(&format!("{GROUP}/clusterrolebindings"), &binding)
+        self.create(&format!("{RBAC}/clusterrolebindings"), &binding)
     }
 
     /// Lets [`VIPCAST_USER`] write Events and read ConfigMaps, which kube-vip's own role does not.
@@ -204,22 +207,24 @@ impl Api {
             {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["kubevip"], "verbs": ["list", "watch"]},
         ]);
         let name = json!({"name": "vipcast-services"});
-        let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": name, "rules": rules});
+        let role = json!({
+            "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": name,
+            "rules": rules,
+        });
         let binding = json!({
             "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": name,
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "vipcast-services"},
             "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": VIPCAST_USER}],
         });
-        self.create(&format!("{GROUP}/clusterroles"), &role)?;
-        self.create(&format!("{GROUP}/clusterrolebindings"), &binding)
+        self.create(&format!("{RBAC}/clusterroles"), &role)?;
+        self.create(&format!("{RBAC}/clusterrolebindings"), &binding)
     }
 
-    /// Binds [`VIPCAST_USER`] to kube-vip's own `ClusterRole`, rule by rule: no patch and no delete on leases.
+    /// Creates a copy of kube-vip's `ClusterRole`, which cannot patch or delete Leases, and binds [`VIPCAST_USER`] to it.
     ///
     /// # Errors
     /// If the server rejects the request.
     pub fn grant_kube_vip_role(&self) -> Result<()> {
-        let rule = |group: &str, resources: &[&str], verbs: &[&str]| json!({"apiGroups": [group], "resources": resources, "verbs": verbs});
         let role = json!({
             "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
             "metadata": {"name": "system:kube-vip-role"},
@@ -239,9 +244,14 @@ impl Api {
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "system:kube-vip-role"},
             "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": VIPCAST_USER}],
         });
-        self.create(&format!("{GROUP}/clusterroles"), &role)?;
-        self.create(&format!("{GROUP}/clusterrolebindings"), &binding)
+        self.create(&format!("{RBAC}/clusterroles"), &role)?;
+        self.create(&format!("{RBAC}/clusterrolebindings"), &binding)
     }
+}
+
+/// An RBAC policy rule.
+fn rule(group: &str, resources: &[&str], verbs: &[&str]) -> Value {
+    json!({"apiGroups": [group], "resources": resources, "verbs": verbs})
 }
 
 /// A Lease as returned by the API server.

@@ -43,8 +43,7 @@ pub struct ApiServer {
     service_account_public: String,
     port: u16,
     process: Option<Process>,
-    /// Additional flags.
-    more: Vec<String>,
+    extra_flags: Vec<String>,
 }
 
 impl ApiServer {
@@ -63,7 +62,7 @@ impl ApiServer {
             service_account_public: pki.service_account_public.display().to_string(),
             port: PORT,
             process: None,
-            more: Vec::new(),
+            extra_flags: Vec::new(),
         };
         server.launch()?;
         Ok(server)
@@ -87,7 +86,7 @@ impl ApiServer {
                 "--allow-privileged=true".to_owned(),
                 "--profiling=false".to_owned(),
             ]);
-            command.args(&self.more);
+            command.args(&self.extra_flags);
             // Many servers share a few CPUs. This saves an eighth of their CPU time, mostly at startup.
             command.env("GOMAXPROCS", "1").env("GOGC", "400");
         })?;
@@ -104,8 +103,8 @@ impl ApiServer {
             self.process()?.alive()?;
             let server = (self.address, self.port).into();
             let https = HttpsClient { host: &self.host, server, ca: Path::new(&self.ca), client: None };
-            let output = https.send("GET", "/readyz", "", "", Duration::from_secs(2))?;
-            ensure!(output == (200, "ok".to_owned()), "{output:?}");
+            let response = https.send("GET", "/readyz", "", "", Duration::from_secs(2))?;
+            ensure!(response == (200, "ok".to_owned()), "{response:?}");
             Ok(())
         })
     }
@@ -115,13 +114,13 @@ impl ApiServer {
     /// # Errors
     /// If the shell cannot be started.
     pub fn watch_ready(&self) -> Result<ReadyWatch> {
-        let request = format!(
+        let script = format!(
             "until curl -s --max-time 0.5 --cacert {} https://{}:{PORT}/readyz | grep -qx ok; do sleep 0.01; done; \
              cut -d' ' -f1 /proc/uptime",
             self.ca, self.address
         );
         let process = self.host.spawn("readyz", Path::new("/bin/sh"), |command| {
-            command.args(["-c", &request]);
+            command.args(["-c", &script]);
         })?;
         Ok(ReadyWatch { process })
     }
@@ -158,15 +157,15 @@ impl ApiServer {
     ///
     /// # Errors
     /// As [`ApiServer::start`].
-    pub fn run_with(&mut self, more: &[&str]) -> Result<()> {
-        if self.more != more {
+    pub fn run_with(&mut self, extra_flags: &[&str]) -> Result<()> {
+        if self.extra_flags != extra_flags {
             self.kill();
-            self.more = more.iter().map(|&flag| flag.to_owned()).collect();
+            self.extra_flags = extra_flags.iter().map(|&flag| flag.to_owned()).collect();
         }
         self.restart()
     }
 
-    /// Kills it.
+    /// Kills the server.
     pub fn kill(&mut self) {
         self.process = None;
     }

@@ -22,9 +22,9 @@ const ETH_P_ARP: u16 = 0x0806;
 const HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
 /// Holds all packets of a takeover, however late they are read.
 const RECEIVE_BUFFER: usize = 64 << 20;
-/// Requests are sent in groups of this size, so that a responder in user space can keep up.
-const GROUP: usize = 50;
-/// How long to wait for the replies to one group.
+/// Requests are sent in batches of this size, so that a responder in user space can keep up.
+const BATCH_SIZE: usize = 50;
+/// How long to wait for the replies to one batch.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The address of Service `number`. It is on the data network, but outside the nodes' subnet.
@@ -36,7 +36,7 @@ pub fn address(number: u32) -> Ipv4Addr {
 /// Creates Service `number` with a ready endpoint.
 ///
 /// # Errors
-/// If the API server refuses it.
+/// If the API server rejects the request.
 pub fn service(api: &Api, number: u32) -> Result<Service> {
     let service = Service::at(api, &format!("crowd-{number}"), &address(number).to_string())?;
     service.set_endpoints("a", &[("n3", true, true)])?;
@@ -48,7 +48,7 @@ pub fn service(api: &Api, number: u32) -> Result<Service> {
 pub struct Packet {
     /// The node's number.
     pub node: u8,
-    /// What it is for.
+    /// The packet's purpose.
     pub kind: Kind,
 }
 
@@ -85,6 +85,7 @@ impl Observer {
             socket.bind(&broadcast)?;
             Ok((socket, broadcast))
         })?;
+
         let [_, network, ..] = Net::Data.v4(number).octets();
         let mac = [2, 0, 0, 0, network, number];
         let request = [&HEADER[..], &[0, 1], &mac, &Net::Data.v4(number).octets(), &[0; 6]].concat();
@@ -96,7 +97,8 @@ impl Observer {
     /// # Errors
     /// If the socket fails.
     pub fn received(&self) -> Result<Vec<Packet>> {
-        let (mut packets, mut bytes) = (Vec::new(), [0; 28]);
+        let mut packets = Vec::new();
+        let mut bytes = [0; 28];
         loop {
             match (&self.socket).read(&mut bytes) {
                 Ok(_) => packets.extend(decode(bytes)),
@@ -124,10 +126,12 @@ impl Observer {
     pub fn sweep(&self, addresses: &[Ipv4Addr]) -> Result<BTreeMap<u8, BTreeSet<Ipv4Addr>>> {
         let mut replies: BTreeMap<u8, BTreeSet<Ipv4Addr>> = BTreeMap::new();
         self.received()?;
-        for group in addresses.chunks(GROUP) {
-            self.request(group)?;
-            let (sent, mut is_late) = (clock::now(), false);
-            while !is_late && !group.iter().all(|address| replies.values().any(|of_node| of_node.contains(address))) {
+        for batch in addresses.chunks(BATCH_SIZE) {
+            self.request(batch)?;
+
+            let sent = clock::now();
+            let mut is_late = false;
+            while !is_late && !batch.iter().all(|address| replies.values().any(|replied| replied.contains(address))) {
                 sleep(Duration::from_millis(1));
                 is_late = clock::since(sent) > REPLY_TIMEOUT;
                 for Packet { node, kind } in self.received()? {
@@ -143,10 +147,11 @@ impl Observer {
     /// Waits until `node`, and no other, replies for all addresses.
     ///
     /// # Errors
-    /// If that does not happen in time.
+    /// If the wait times out.
     pub fn wait_owner(&self, node: u8, addresses: &[Ipv4Addr], within: Duration) -> Result<()> {
-        wait::until(&format!("n{node} alone to answer ARP for {} addresses", addresses.len()), within, || {
-            let counts: Vec<(u8, usize)> = self.sweep(addresses)?.iter().map(|(by, all)| (*by, all.len())).collect();
+        wait::until(&format!("only n{node} to answer ARP for {} addresses", addresses.len()), within, || {
+            let replies = self.sweep(addresses)?;
+            let counts: Vec<(u8, usize)> = replies.iter().map(|(sender, replied)| (*sender, replied.len())).collect();
             ensure!(counts == [(node, addresses.len())], "addresses by node: {counts:?}");
             Ok(())
         })
@@ -155,14 +160,18 @@ impl Observer {
     /// Waits until `node` has announced all addresses. Returns when the first and the last of them were announced.
     ///
     /// # Errors
-    /// If that does not happen in time.
+    /// If the wait times out.
     pub fn wait_announced(&self, node: u8, addresses: &[Ipv4Addr], within: Duration) -> Result<(Duration, Duration)> {
-        let (mut missing, mut first, start) = (BTreeSet::from_iter(addresses), None, clock::now());
+        let mut missing = BTreeSet::from_iter(addresses);
+        let mut first = None;
+        let start = clock::now();
         while !missing.is_empty() {
             ensure!(clock::since(start) < within, "n{node} did not announce {} addresses", missing.len());
             sleep(Duration::from_millis(1));
             for packet in self.received()?.into_iter().filter(|packet| packet.node == node) {
-                if matches!(packet.kind, Kind::Announcement(address) if missing.remove(&address)) {
+                if let Kind::Announcement(address) = packet.kind
+                    && missing.remove(&address)
+                {
                     first.get_or_insert_with(clock::now);
                 }
             }
@@ -186,14 +195,18 @@ impl Observer {
 /// Returns `None` for ordinary requests, and for packets that are not from a node.
 fn decode(bytes: [u8; 28]) -> Option<Packet> {
     let [_, _, _, _, _, _, _, operation, _, _, _, _, _, host, a, b, c, d, .., e, f, g, h] = bytes;
-    let (sender, target) = (Ipv4Addr::new(a, b, c, d), Ipv4Addr::new(e, f, g, h));
+    let sender = Ipv4Addr::new(a, b, c, d);
+    let target = Ipv4Addr::new(e, f, g, h);
     let kind = match operation {
         _ if sender == target => Kind::Announcement(sender),
         1 if sender.is_unspecified() => Kind::Probe(target),
         2 => Kind::Reply(sender),
         _ => return None,
     };
-    Some(Packet { node: host.checked_sub(10).filter(|node| (1..=3).contains(node))?, kind })
+
+    // The last octet of a MAC address is the host number, which is 10 + N for node N.
+    let node = host.checked_sub(10).filter(|node| (1..=3).contains(node))?;
+    Some(Packet { node, kind })
 }
 
 /// The `sockaddr_ll` for broadcasting ARP on a link.
@@ -201,8 +214,12 @@ fn decode(bytes: [u8; 28]) -> Option<Packet> {
 fn broadcast(index: u32) -> SockAddr {
     const AF_PACKET: u16 = 17;
     const LENGTH: u8 = 20;
-    let (family, protocol, index) = (AF_PACKET.to_ne_bytes(), ETH_P_ARP.to_be_bytes(), index.to_ne_bytes());
+
+    let family = AF_PACKET.to_ne_bytes();
+    let protocol = ETH_P_ARP.to_be_bytes();
+    let index = index.to_ne_bytes();
     let bytes = [&family[..], &protocol, &index, &[0, 0, 0, 6], &[0xff; 6], &[0; 2]].concat();
+
     let mut storage = SockAddrStorage::zeroed();
     // SAFETY: the storage is larger than a `sockaddr_ll`, and any bytes are valid in it.
     unsafe { storage.view_as::<[u8; LENGTH as usize]>() }.copy_from_slice(&bytes);

@@ -15,32 +15,32 @@ use super::bird;
 use super::router::{Conf, Kind, Neighbor, Router};
 use super::vty;
 
-/// What a router is told of BFD with a peer. Intervals are in milliseconds.
+/// A router's BFD settings for one peer. Intervals are in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bfd {
-    /// The shortest interval it sends.
+    /// The desired minimum transmit interval.
     pub tx: u16,
-    /// The shortest interval it takes.
+    /// The required minimum receive interval.
     pub rx: u16,
-    /// After so many of its intervals without a packet it counts as gone.
+    /// The detection multiplier.
     pub multiplier: u8,
 }
 
-/// A BFD session as the router shows it.
+/// A BFD session as reported by the router.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {
-    /// With whom.
+    /// The peer's address.
     pub peer: IpAddr,
-    /// Its state, in the router's own word.
+    /// The session state, in the router's spelling.
     pub state: String,
-    /// The interval of what it sends.
+    /// The negotiated transmit interval.
     pub interval: Duration,
-    /// After so long a silence it counts the peer as gone.
+    /// The time without packets after which the router declares the session down.
     pub detection_time: Duration,
 }
 
 impl Session {
-    /// Whether it is up.
+    /// Whether the session is up.
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.state.eq_ignore_ascii_case("up")
@@ -51,51 +51,51 @@ impl Router {
     /// All BFD sessions. FRR and BIRD only.
     ///
     /// # Errors
-    /// When the router has no BFD, or the CLI fails or prints something unknown.
+    /// If the router has no BFD, or its CLI fails or prints unexpected output.
     pub fn bfd_sessions(&self) -> Result<Vec<Session>> {
         match self.kind() {
             Kind::Frr => frr_sessions(self.host()),
             Kind::Bird => bird::bfd_sessions(self.host()),
-            kind => bail!("{kind} has no BFD here"),
+            kind => bail!("the testbed does not support BFD on {kind}"),
         }
         .with_context(|| format!("failed to read the BFD sessions of {}", self.kind()))
     }
 
-    /// Waits until the BFD session with one peer is as asked, and returns it.
+    /// Waits until the BFD session with one peer meets a condition, and returns it.
     ///
     /// # Errors
-    /// When it is not in time, with what it is.
+    /// If the wait times out. The error includes the session.
     pub fn wait_bfd(
         &self,
         peer: IpAddr,
         what: &str,
         within: Duration,
-        is_it: impl Fn(&Session) -> bool,
+        condition: impl Fn(&Session) -> bool,
     ) -> Result<Session> {
         wait::until(&format!("BFD of {} with {peer}: {what}", self.kind()), within, || {
-            let all = self.bfd_sessions()?;
-            let session = all.into_iter().find(|session| session.peer == peer).context("no session")?;
-            ensure!(is_it(&session), "{session:?}");
+            let sessions = self.bfd_sessions()?;
+            let session = sessions.into_iter().find(|session| session.peer == peer).context("no session")?;
+            ensure!(condition(&session), "{session:?}");
             Ok(session)
         })
     }
 
-    /// Commands for FRR's bfdd.
+    /// Runs commands in FRR's bfdd.
     ///
     /// # Errors
-    /// When the router is not FRR, or it refuses.
-    pub fn configure_bfdd(&self, words: &[&str]) -> Result<String> {
-        ensure!(self.kind() == Kind::Frr, "only frr has bfdd");
-        vty::execute(self.host(), "bfdd", words)
+    /// If the router is not FRR or rejects a command.
+    pub fn configure_bfdd(&self, commands: &[&str]) -> Result<String> {
+        ensure!(self.kind() == Kind::Frr, "only FRR has bfdd");
+        vty::execute(self.host(), "bfdd", commands)
     }
 
-    /// Commands for FRR's bgpd.
+    /// Runs commands in FRR's bgpd.
     ///
     /// # Errors
-    /// When the router is not FRR, or it refuses.
-    pub fn configure_bgpd(&self, words: &[&str]) -> Result<String> {
-        ensure!(self.kind() == Kind::Frr, "only frr takes commands");
-        vty::execute(self.host(), "bgpd", words)
+    /// If the router is not FRR or rejects a command.
+    pub fn configure_bgpd(&self, commands: &[&str]) -> Result<String> {
+        ensure!(self.kind() == Kind::Frr, "only FRR accepts vty commands");
+        vty::execute(self.host(), "bgpd", commands)
     }
 }
 
@@ -103,7 +103,7 @@ fn millis(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// bfdd's configuration: a profile for each neighbour, `n0` and so on.
+/// bfdd's configuration: one profile per neighbor, named `n0`, `n1` and so on.
 pub(super) fn bfdd_config(conf: &Conf) -> String {
     let mut text = "log stdout\nlog timestamp precision 3\ndebug bfd peer\nbfd\n".to_owned();
     for (index, bfd) in profiles(conf) {
@@ -116,17 +116,20 @@ pub(super) fn bfdd_config(conf: &Conf) -> String {
     text + "exit\n"
 }
 
-/// The lines of a neighbour in bgpd's configuration.
+/// A neighbor's BFD lines in bgpd's configuration.
 pub(super) fn bgpd_lines(index: usize, neighbor: &Neighbor) -> String {
+    if neighbor.bfd.is_none() {
+        return String::new();
+    }
     let peer = format!(" neighbor {}", neighbor.address);
-    neighbor.bfd.map(|_| format!("{peer} bfd\n{peer} bfd profile n{index}\n")).unwrap_or_default()
+    format!("{peer} bfd\n{peer} bfd profile n{index}\n")
 }
 
 fn profiles(conf: &Conf) -> impl Iterator<Item = (usize, Bfd)> {
     conf.neighbors.iter().enumerate().filter_map(|(index, neighbor)| Some((index, neighbor.bfd?)))
 }
 
-/// The options of a neighbour in BIRD's configuration.
+/// The options of a neighbor in BIRD's configuration.
 pub(super) fn bird_option(neighbor: &Neighbor) -> String {
     let option = |bfd: Bfd| {
         let Bfd { tx, rx, multiplier } = bfd;
@@ -136,7 +139,7 @@ pub(super) fn bird_option(neighbor: &Neighbor) -> String {
     source + &neighbor.bfd.map(option).unwrap_or_default()
 }
 
-/// BIRD's BFD, where a neighbour wants it.
+/// BIRD's BFD protocol, if any neighbor uses BFD.
 pub(super) fn bird_protocol(conf: &Conf) -> &'static str {
     if profiles(conf).next().is_some() { "protocol bfd bfd1 { }\n" } else { "" }
 }
@@ -151,26 +154,28 @@ fn frr_session(entry: &Value) -> Result<Session> {
         let number = entry.get(field).and_then(Value::as_u64);
         number.with_context(|| format!("a BFD session without {field}: {entry}"))
     };
-    let words = |field: &str| entry.get(field).and_then(Value::as_str).unwrap_or_default();
+    let text = |field: &str| entry.get(field).and_then(Value::as_str).unwrap_or_default();
+
+    // RFC 5880 §6.8.4 and §6.8.7: the slower side determines each interval.
     let interval = number("transmit-interval")?.max(number("remote-receive-interval")?);
-    let outage = number("receive-interval")?.max(number("remote-transmit-interval")?);
+    let receive_interval = number("receive-interval")?.max(number("remote-transmit-interval")?);
     Ok(Session {
-        peer: words("peer").parse().with_context(|| format!("a BFD session without peer: {entry}"))?,
-        state: words("status").to_owned(),
+        peer: text("peer").parse().with_context(|| format!("a BFD session without peer: {entry}"))?,
+        state: text("status").to_owned(),
         interval: millis(interval),
-        detection_time: millis(outage * number("remote-detect-multiplier")?),
+        detection_time: millis(receive_interval * number("remote-detect-multiplier")?),
     })
 }
 
-/// Lines of `address interface state since interval timeout`, the last two in seconds.
+/// Parses lines of `address interface state since interval timeout`. The last two are in seconds.
 pub(super) fn parse_bird(output: &str) -> Result<Vec<Session>> {
     let mut sessions = Vec::new();
     for line in output.lines() {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let [peer, _, state, _, interval, timeout] = words.as_slice() else { continue };
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [peer, _, state, _, interval, timeout] = columns.as_slice() else { continue };
         let Ok(peer) = peer.parse() else { continue };
-        let seconds = |word: &str| -> Result<Duration> {
-            Ok(Duration::from_secs_f64(word.parse().with_context(|| format!("birdc printed {line:?}"))?))
+        let seconds = |column: &str| -> Result<Duration> {
+            Ok(Duration::from_secs_f64(column.parse().with_context(|| format!("birdc printed {line:?}"))?))
         };
         let state = (*state).to_owned();
         sessions.push(Session { peer, state, interval: seconds(interval)?, detection_time: seconds(timeout)? });
@@ -183,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_sessions_as_bird_2_0_12_prints_them() {
+    fn parses_bird_2_0_12_sessions() {
         let output = "BIRD 2.0.12 ready.\nbfd1:\n\
             IP address                Interface  State      Since         Interval  Timeout\n\
             10.77.0.11                data0      Up         13:40:11.101    0.050    0.150\n\
@@ -199,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_a_session_as_frr_8_4_prints_it() {
+    fn parses_frr_8_4_session() {
         let entry = serde_json::json!({"multihop":false,"peer":"10.77.0.11","status":"up","receive-interval":50,
             "transmit-interval":50,"remote-receive-interval":100,"remote-transmit-interval":60,
             "remote-detect-multiplier":4});

@@ -16,8 +16,9 @@ use crate::host::{Host, capture};
 use crate::paths::debian;
 use crate::process::Process;
 
-/// What BIRD's manual shows for RFC 8326: what is about to go is the last choice.
-const GRACEFUL: &str = "filter last_choice { if (65535, 0) ~ bgp_community then bgp_local_pref = 0; accept; }";
+/// The RFC 8326 filter from BIRD's manual, which gives routes with GRACEFUL_SHUTDOWN the lowest preference.
+const GRACEFUL_SHUTDOWN_FILTER: &str =
+    "filter last_choice { if (65535, 0) ~ bgp_community then bgp_local_pref = 0; accept; }";
 
 fn socket(host: &Host) -> PathBuf {
     host.file("bird.ctl")
@@ -39,58 +40,62 @@ fn config(conf: &Conf) -> String {
     }
     let merge = if conf.multipath { "merge paths on;" } else { "" };
     let kernel = if conf.no_kernel_routes { "none" } else { "where source = RTS_BGP" };
-    let waits = if conf.default_error_wait { "" } else { "error wait time 1, 2; error forget time 1;" };
     let mut text = format!(
         "log stderr all;\nrouter id {};\nprotocol device {{ scan time 1; }}\nprotocol direct {{ ipv4; ipv6; }}\n\
          protocol kernel {{ {merge} ipv4 {{ import none; export {kernel}; }}; }}\n\
          protocol kernel {{ {merge} ipv6 {{ import none; export {kernel}; }}; }}\n\
-         {GRACEFUL}\n\
+         {GRACEFUL_SHUTDOWN_FILTER}\n\
          protocol static flood {{ ipv4;\n",
         conf.router_id
     );
+
     for number in 0..conf.flood {
         let [_, high, middle, low] = number.to_be_bytes();
         let _ = writeln!(text, "route {}.{middle}.{low}.0/24 blackhole;", 100 + high);
     }
     text.push_str("}\n");
-    text.push_str(&documentation(conf));
+    text.push_str(&documentation_routes(conf));
     text += bfd::bird_protocol(conf);
+
     for (index, neighbor) in conf.neighbors.iter().enumerate() {
-        let password = neighbor.password.as_ref().map(|word| format!("password \"{word}\";")).unwrap_or_default();
-        let hops = match neighbor.multihop {
-            Some(hops) => format!("multihop {hops};"),
-            None => match neighbor.ttl_security {
-                Some(hops @ 2..) => format!("multihop {hops};"),
-                Some(_) | None => "direct;".to_owned(),
-            },
-        };
-        let secured = if neighbor.ttl_security.is_some() { "ttl security on;" } else { "" };
-        let zone = neighbor.interface.as_ref().map(|name| format!("%{name}")).unwrap_or_default();
-        let _ = write!(
-            text,
-            "protocol bgp peer{index} {{ local port {port} as {asn}; neighbor {address}{zone} port {remote} as {peer}; {dial} {hops} {secured}\n\
-             hold time {hold}; keepalive time {keepalive}; connect delay time 1; {waits} {password} {bfd}\n\
-             {channels}}}\n",
-            bfd = bfd::bird_option(neighbor),
-            port = conf.port,
-            asn = conf.asn,
-            address = neighbor.address,
-            peer = neighbor.asn,
-            remote = neighbor.port,
-            dial = if neighbor.dial { "connect retry time 1;" } else { "passive yes;" },
-            hold = conf.hold,
-            keepalive = conf.keepalive(),
-            channels = channels(neighbor),
-        );
+        text += &bgp_protocol(conf, index, neighbor);
     }
     text
 }
 
-/// The routes of [`super::router_commands`], off until they are ordered.
-fn documentation(conf: &Conf) -> String {
+/// The `protocol bgp` block of one neighbor.
+fn bgp_protocol(conf: &Conf, index: usize, neighbor: &Neighbor) -> String {
+    let error_wait = if conf.default_error_wait { "" } else { "error wait time 1, 2; error forget time 1;" };
+    let password = neighbor.password.as_ref().map(|password| format!("password \"{password}\";")).unwrap_or_default();
+    let hops = match (neighbor.multihop, neighbor.ttl_security) {
+        (Some(hops), _) | (None, Some(hops @ 2..)) => format!("multihop {hops};"),
+        (None, _) => "direct;".to_owned(),
+    };
+    let ttl_security = if neighbor.ttl_security.is_some() { "ttl security on;" } else { "" };
+    let zone = neighbor.interface.as_ref().map(|name| format!("%{name}")).unwrap_or_default();
+    format!(
+        "protocol bgp peer{index} {{ local port {port} as {asn}; neighbor {address}{zone} port {remote} as {peer}; \
+         {dial} {hops} {ttl_security}\n\
+         hold time {hold}; keepalive time {keepalive}; connect delay time 1; {error_wait} {password} {bfd}\n\
+         {channels}}}\n",
+        bfd = bfd::bird_option(neighbor),
+        port = conf.port,
+        asn = conf.asn,
+        address = neighbor.address,
+        peer = neighbor.asn,
+        remote = neighbor.port,
+        dial = if neighbor.dial { "connect retry time 1;" } else { "passive yes;" },
+        hold = conf.hold,
+        keepalive = conf.keepalive(),
+        channels = channels(neighbor),
+    )
+}
+
+/// The routes of [`super::router_commands`], which are disabled until a command enables them.
+fn documentation_routes(conf: &Conf) -> String {
     let protocol = |number: u8, prefix: &str| {
         format!(
-            "protocol static orders{number} {{ disabled; ipv{number}; route {prefix} blackhole {{ bgp_med = {MED}; \
+            "protocol static documentation{number} {{ disabled; ipv{number}; route {prefix} blackhole {{ bgp_med = {MED}; \
              bgp_community.add(({asn}, 1)); bgp_large_community.add(({asn}, 1, 2)); }}; }}\n",
             // A standard community has room for 16 bits.
             asn = conf.asn & 0xffff,
@@ -104,15 +109,10 @@ fn channels(neighbor: &Neighbor) -> String {
     let channel = |family: &Family| match family {
         Family::V4 => {
             let learned = if neighbor.transit { "source = RTS_BGP || " } else { "" };
-            let ours = format!("{learned}proto = \"flood\" || proto = \"orders4\"");
-            format!(
-                "ipv4 {{ import filter last_choice; export where {ours}; {extended} }};
-"
-            )
+            let exported = format!("{learned}proto = \"flood\" || proto = \"documentation4\"");
+            format!("ipv4 {{ import filter last_choice; export where {exported}; {extended} }};\n")
         }
-        Family::V6 => "ipv6 { import filter last_choice; export where proto = \"orders6\"; };
-"
-        .to_owned(),
+        Family::V6 => "ipv6 { import filter last_choice; export where proto = \"documentation6\"; };\n".to_owned(),
     };
     neighbor.families.iter().map(channel).collect()
 }
@@ -122,17 +122,17 @@ pub(crate) fn query(host: &Host, args: &[&str]) -> Result<String> {
     capture(command.arg("-s").arg(socket(host)).args(args))
 }
 
-/// Writes the configuration anew and has it read.
+/// Rewrites the configuration and reloads it.
 pub(super) fn reload(host: &Host, conf: &Conf) -> Result<()> {
     std::fs::write(host.file("bird.conf"), config(conf))?;
     let output = query(host, &["configure"])?;
-    ensure!(output.contains("Reconfigur"), "birdc answered {output:?}");
+    ensure!(output.contains("Reconfigur"), "unexpected birdc output: {output:?}");
     Ok(())
 }
 
 pub(super) fn flap(host: &Host, announced: bool) -> Result<()> {
     let output = query(host, &[if announced { "enable" } else { "disable" }, "flood"])?;
-    ensure!(output.contains("flood: "), "birdc answered {output:?}");
+    ensure!(output.contains("flood: "), "unexpected birdc output: {output:?}");
     Ok(())
 }
 
@@ -140,7 +140,7 @@ pub(super) fn count(host: &Host) -> Result<usize> {
     parse_count(&query(host, &["show", "route", "count", "table", "master4", "where", "source = RTS_BGP"])?)
 }
 
-/// `<shown> of <routes> routes for <networks> networks`.
+/// Parses `<shown> of <routes> routes for <networks> networks`.
 fn parse_count(output: &str) -> Result<usize> {
     let counted = output.lines().find_map(|line| line.split_once(" of ").map(|(count, _)| count.trim().parse()));
     Ok(counted.with_context(|| format!("birdc printed {output:?}"))??)
@@ -148,30 +148,31 @@ fn parse_count(output: &str) -> Result<usize> {
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
     match query(host, &["show", "route", "all", "for", prefix]) {
-        // An answer that birdc counts as an error.
+        // birdc treats an empty result as an error.
         Err(error) if error.to_string().contains("Network not found") => Ok(Vec::new()),
         output => parse(&output?, prefix),
     }
 }
 
-/// One path is a head (`<prefix> unicast [peer0 time] * (100) [AS65000i]`; the prefix only in the first) and lines of
-/// `BGP.<attribute>: <value>`. Attributes before the first BGP line belong to routes that are not BGP's.
+/// Each path has a heading, `<prefix> unicast [peer0 time] * (100) [AS65000i]`, followed by lines of
+/// `BGP.<attribute>: <value>`. Only the first heading has the prefix. Routes from other protocols are skipped.
 fn parse(output: &str, prefix: &str) -> Result<Vec<Path>> {
     let mut paths: Vec<Path> = Vec::new();
     let mut best = false;
     let mut current = "";
     for line in output.lines() {
-        if let Some((head, flags)) =
-            line.split_once(" [").and_then(|(head, rest)| Some((head, rest.split_once(']')?.1)))
+        if let Some((heading, rest)) = line.split_once(" [")
+            && let Some((_, flags)) = rest.split_once(']')
         {
-            let network = head.split_whitespace().next().filter(|word| word.contains('/'));
+            let network = heading.split_whitespace().next().filter(|token| token.contains('/'));
             current = network.unwrap_or(current);
             best = flags.trim_start().starts_with('*');
         }
+
         let Some((name, value)) = line.trim().split_once(':') else { continue };
         let value = value.trim();
         if name == "BGP.origin" && current == prefix {
-            // The first attribute BIRD prints of a BGP route.
+            // The origin is the first attribute of every BGP route.
             paths.push(Path {
                 prefix: prefix.to_owned(),
                 next_hop: IpAddr::from([0, 0, 0, 0]),
@@ -183,20 +184,22 @@ fn parse(output: &str, prefix: &str) -> Result<Vec<Path>> {
                 best,
             });
         }
-        if let Some(path) = paths.last_mut().filter(|_| current == prefix) {
-            attribute(path, name, value).with_context(|| format!("birdc printed {line:?}"))?;
+        if current == prefix
+            && let Some(path) = paths.last_mut()
+        {
+            apply_attribute(path, name, value).with_context(|| format!("birdc printed {line:?}"))?;
         }
     }
     Ok(paths)
 }
 
-fn attribute(path: &mut Path, name: &str, value: &str) -> Result<()> {
+fn apply_attribute(path: &mut Path, name: &str, value: &str) -> Result<()> {
     match name {
         "BGP.as_path" => path.as_path = value.split_whitespace().map(str::parse).collect::<Result<_, _>>()?,
-        // Global and link-local, where there are both; `::` stands for none.
+        // BIRD prints the global address, then the link-local one. `::` means that one is absent.
         "BGP.next_hop" => {
-            let hop = value.split_whitespace().find(|word| *word != "::");
-            path.next_hop = hop.unwrap_or_default().parse()?;
+            let next_hop = value.split_whitespace().find(|token| *token != "::");
+            path.next_hop = next_hop.unwrap_or_default().parse()?;
         }
         "BGP.med" => path.med = Some(value.parse()?),
         "BGP.local_pref" => path.local_pref = Some(value.parse()?),
@@ -216,20 +219,20 @@ pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
     parse_sessions(&query(host, &["show", "protocols", "all", "\"peer*\""])?)
 }
 
-/// Since when the session is what it is, to the millisecond.
+/// The session's heading, which includes the time of its last state change in milliseconds.
 pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
     let output = query(host, &["show", "protocols", "all", "\"peer*\""])?;
-    let mut head = None;
+    let mut heading = None;
     for line in output.lines() {
         if line.starts_with("peer") {
-            head = Some(line);
+            heading = Some(line);
         }
         if line.trim() == format!("Neighbor address: {peer}") {
             // peer0 BGP --- up 16:04:12.345 Established
-            return Ok(head.context("a neighbor without its protocol")?.to_owned());
+            return Ok(heading.context("a neighbor without its protocol")?.to_owned());
         }
     }
-    bail!("birdc does not know {peer}: {output}")
+    bail!("BIRD has no neighbor {peer}: {output}")
 }
 
 fn parse_sessions(output: &str) -> Result<Vec<Session>> {
@@ -239,18 +242,16 @@ fn parse_sessions(output: &str) -> Result<Vec<Session>> {
         let Some((name, value)) = line.trim().split_once(':') else { continue };
         match (name, value.trim()) {
             ("BGP state", value) => value.clone_into(&mut state),
-            ("Neighbor address", value) => sessions.push(Session {
-                // A link-local one has its interface behind it.
-                peer: value
-                    .split('%')
-                    .next()
-                    .unwrap_or_default()
-                    .parse()
-                    .with_context(|| format!("birdc printed {line:?}"))?,
-                established: state == "Established",
-                state: state.clone(),
-                last_error: String::new(),
-            }),
+            ("Neighbor address", value) => {
+                // A link-local address is followed by `%interface`.
+                let address = value.split('%').next().unwrap_or_default();
+                sessions.push(Session {
+                    peer: address.parse().with_context(|| format!("birdc printed {line:?}"))?,
+                    established: state == "Established",
+                    state: state.clone(),
+                    last_error: String::new(),
+                });
+            }
             ("Last error", value) => {
                 if let Some(session) = sessions.last_mut() {
                     value.clone_into(&mut session.last_error);
@@ -267,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_two_paths_as_bird_2_0_12_prints_them() {
+    fn parses_bird_2_0_12_paths() {
         let output = "BIRD 2.0.12 ready.\nTable master4:\n\
             10.88.0.40/32        unicast [peer1 10:11:21.543] * (100) [AS65000i]\n\tvia 10.77.0.12 on data0\n\
             \tType: BGP univ\n\tBGP.origin: IGP\n\tBGP.as_path: 65000\n\tBGP.next_hop: 10.77.0.12\n\tBGP.med: 7\n\
@@ -282,7 +283,7 @@ mod tests {
             origin: Origin::Igp,
             med,
             local_pref: Some(100),
-            communities: communities.iter().map(|&word| word.to_owned()).collect(),
+            communities: communities.iter().map(|&community| community.to_owned()).collect(),
             best,
         };
         let all = ["65000:1", "65000:1:2", "65000:2", "rt:65000:1"];
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_a_session_and_its_last_error() {
+    fn parses_session_and_last_error() {
         let output = "Name       Proto      Table      State  Since         Info\n\
             peer0      BGP        ---        start  10:11:21.543  Passive       Received: Administrative shutdown\n\
             \x20 BGP state:          Passive\n    Neighbor address: 10.77.0.11\n    Neighbor AS:      65000\n\

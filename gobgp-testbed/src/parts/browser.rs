@@ -20,7 +20,8 @@ const FLAGS: &[&str] = &[
     "--hide-scrollbars",
     "--virtual-time-budget=3000",
 ];
-const ANSWER: &str = "drawn in ";
+/// Precedes the width in the DOM that Chromium prints.
+const WIDTH_MARKER: &str = "drawn in ";
 
 /// The rendered width of a script-free page in a window of this many pixels. A larger result means horizontal
 /// scrolling.
@@ -30,14 +31,16 @@ const ANSWER: &str = "drawn in ";
 pub fn width(host: &Host, page: &str, window: u32) -> Result<u32> {
     let file = host.file("page.html");
     let page = page.replace('&', "&amp;").replace('"', "&quot;");
-    let report_width = format!("document.body.append('{ANSWER}' + this.contentDocument.documentElement.scrollWidth)");
+    let report_width =
+        format!("document.body.append('{WIDTH_MARKER}' + this.contentDocument.documentElement.scrollWidth)");
     fs::write(
         &file,
         format!("<!doctype html><iframe width={window} onload=\"{report_width}\" srcdoc=\"{page}\"></iframe>"),
     )?;
-    let drawn = run(host, &["--dump-dom", &format!("file://{}", file.display())])?;
-    let width = drawn.rsplit(ANSWER).next().and_then(|rest| rest.split('<').next()?.trim().parse().ok());
-    width.with_context(|| format!("it was not drawn: {drawn}"))
+
+    let dom = run(host, &["--dump-dom", &format!("file://{}", file.display())])?;
+    let width = dom.rsplit(WIDTH_MARKER).next().and_then(|rest| rest.split('<').next()?.trim().parse().ok());
+    width.with_context(|| format!("the page was not rendered: {dom}"))
 }
 
 /// Saves a PNG screenshot of the page at this URL.

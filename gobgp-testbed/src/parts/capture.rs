@@ -3,7 +3,7 @@
 mod datagram;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -146,12 +146,12 @@ impl Capture {
         Ok(Self { _process: process, file })
     }
 
-    /// Everything seen since the start, oldest first.
+    /// All events since the start, oldest first.
     ///
     /// # Errors
     /// If the capture file is invalid.
     pub fn seen(&self) -> Result<Vec<CapturedEvent>> {
-        Ok(self.read()?.seen)
+        Ok(self.read()?.events)
     }
 
     /// All messages since the start, oldest first.
@@ -168,8 +168,11 @@ impl Capture {
     /// As [`Capture::seen`].
     pub fn packets(&self) -> Result<Vec<Packet>> {
         let file = self.bytes()?;
-        let packet =
-            |segment: Segment<'_>| Packet { from: segment.from.0, to: segment.to.0, bytes: segment.whole.to_vec() };
+        let packet = |segment: Segment<'_>| Packet {
+            from: segment.from.ip(),
+            to: segment.to.ip(),
+            bytes: segment.bytes.to_vec(),
+        };
         Ok(frames(&file)?.into_iter().filter_map(|(_, frame)| segment(frame)).map(packet).collect())
     }
 
@@ -185,13 +188,13 @@ impl Capture {
 
     fn read(&self) -> Result<Reader> {
         let mut reader = Reader::default();
-        for (stamp, frame) in frames(&self.bytes()?)? {
-            reader.frame(clock::from_wall(stamp), frame);
+        for (timestamp, frame) in frames(&self.bytes()?)? {
+            reader.frame(clock::from_wall(timestamp), frame);
         }
         Ok(reader)
     }
 
-    /// Waits for the first `wanted` event after `from`.
+    /// Waits for the first matching event after `from`.
     ///
     /// # Errors
     /// If the wait times out.
@@ -200,12 +203,12 @@ impl Capture {
         what: &str,
         from: Duration,
         within: Duration,
-        wanted: impl Fn(&CapturedEvent) -> bool,
+        matches: impl Fn(&CapturedEvent) -> bool,
     ) -> Result<CapturedEvent> {
         wait::until(&format!("{what} on the wire"), within, || {
-            let seen = self.seen()?;
-            let found = seen.iter().find(|seen| seen.at >= from && wanted(seen));
-            found.copied().with_context(|| format!("{seen:?}"))
+            let events = self.seen()?;
+            let found = events.iter().find(|event| event.at >= from && matches(event));
+            found.copied().with_context(|| format!("{events:?}"))
         })
     }
 }
@@ -215,14 +218,15 @@ fn frames(file: &[u8]) -> Result<Vec<(Duration, &[u8])>> {
     const MAGIC: u32 = 0xa1b2_3c4d;
     const HEADER: usize = 24;
     const RECORD: usize = 16;
-    let number = |bytes: &[u8], at: usize| {
-        let word = bytes.get(at..at + 4).and_then(|word| word.try_into().ok());
-        word.map(u32::from_ne_bytes)
+    let read_u32 = |bytes: &[u8], at: usize| {
+        let field = bytes.get(at..at + 4).and_then(|field| field.try_into().ok());
+        field.map(u32::from_ne_bytes)
     };
     let Some(mut rest) = file.get(HEADER..) else { return Ok(Vec::new()) };
-    ensure!(number(file, 0) == Some(MAGIC), "not a pcap file with nanoseconds");
+    ensure!(read_u32(file, 0) == Some(MAGIC), "not a pcap file with nanosecond timestamps");
+
     let mut frames = Vec::new();
-    while let (Some(seconds), Some(nanos), Some(length)) = (number(rest, 0), number(rest, 4), number(rest, 8)) {
+    while let (Some(seconds), Some(nanos), Some(length)) = (read_u32(rest, 0), read_u32(rest, 4), read_u32(rest, 8)) {
         let end = RECORD + usize::try_from(length)?;
         let Some(frame) = rest.get(RECORD..end) else { break };
         frames.push((Duration::new(u64::from(seconds), nanos), frame));
@@ -234,8 +238,8 @@ fn frames(file: &[u8]) -> Result<Vec<(Duration, &[u8])>> {
 /// Reassembles TCP segments into messages.
 #[derive(Debug, Default)]
 struct Reader {
-    streams: BTreeMap<[(IpAddr, u16); 2], Stream>,
-    seen: Vec<CapturedEvent>,
+    streams: BTreeMap<[SocketAddr; 2], Stream>,
+    events: Vec<CapturedEvent>,
     messages: Vec<CapturedMessage>,
 }
 
@@ -249,26 +253,29 @@ struct Stream {
 impl Reader {
     fn frame(&mut self, at: Duration, frame: &[u8]) {
         let Some(Segment { from, to, sequence, flags, data, .. }) = segment(frame) else { return };
-        let mut see = |what| self.seen.push(CapturedEvent { at, from: from.0, to: to.0, what });
+        let mut record = |what| self.events.push(CapturedEvent { at, from: from.ip(), to: to.ip(), what });
         let stream = self.streams.entry([from, to]).or_insert(Stream { next: sequence, buffer: Vec::new() });
         if flags & SYN != 0 {
             *stream = Stream { next: sequence.wrapping_add(1), buffer: Vec::new() };
-            see(EventKind::Syn);
+            record(EventKind::Syn);
         }
+
         // Skip retransmitted data, and give up on data that tcpdump missed.
-        let again = usize::try_from(stream.next.wrapping_sub(sequence)).unwrap_or(usize::MAX);
-        if let Some(new) = data.get(if again < 1 << 31 { again } else { 0 }..).filter(|new| !new.is_empty()) {
+        let overlap = usize::try_from(stream.next.wrapping_sub(sequence)).unwrap_or(usize::MAX);
+        let retransmitted = if overlap < 1 << 31 { overlap } else { 0 };
+        if let Some(new) = data.get(retransmitted..).filter(|new| !new.is_empty()) {
             stream.next = sequence.wrapping_add(u32::try_from(data.len()).unwrap_or(0));
             stream.buffer.extend(new);
             while let Some(message) = take_message(&mut stream.buffer) {
-                see(classify(message.get(TYPE..).unwrap_or_default()));
-                self.messages.push(CapturedMessage { at, from: from.0, to: to.0, bytes: message });
+                record(classify(message.get(TYPE..).unwrap_or_default()));
+                self.messages.push(CapturedMessage { at, from: from.ip(), to: to.ip(), bytes: message });
             }
         }
+
         if flags & RESET != 0 {
-            see(EventKind::Reset);
+            record(EventKind::Reset);
         } else if flags & FIN != 0 {
-            see(EventKind::Fin);
+            record(EventKind::Fin);
         }
     }
 }
@@ -282,43 +289,51 @@ const SYN: u8 = 2;
 const RESET: u8 = 4;
 
 struct Segment<'a> {
-    from: (IpAddr, u16),
-    to: (IpAddr, u16),
+    from: SocketAddr,
+    to: SocketAddr,
     sequence: u32,
     flags: u8,
-    whole: &'a [u8],
+    /// The header and the payload.
+    bytes: &'a [u8],
     data: &'a [u8],
 }
 
 const TCP: u8 = 6;
+const ETHERTYPE_IPV4: [u8; 2] = [0x08, 0x00];
 
 /// The TCP segment in an Ethernet frame.
 fn segment(frame: &[u8]) -> Option<Segment<'_>> {
     let packet = frame.get(14..)?;
-    let (source, destination, segment) = if frame.get(12..14)? == [0x08, 0x00] {
-        (*packet.get(9)? == TCP).then_some(())?;
+    let (source, destination, segment) = if frame.get(12..14)? == ETHERTYPE_IPV4 {
+        if *packet.get(9)? != TCP {
+            return None;
+        }
         let header = usize::from(packet.first()? & 0x0f) * 4;
         let address = |at: usize| Some(IpAddr::from(<[u8; 4]>::try_from(packet.get(at..at + 4)?).ok()?));
         // The packet may be shorter than the frame.
         let length = usize::from(read_u16(packet, 2)?);
         (address(12)?, address(16)?, packet.get(header..length)?)
     } else {
-        (*packet.get(6)? == TCP).then_some(())?;
+        if *packet.get(6)? != TCP {
+            return None;
+        }
         let address = |at: usize| Some(IpAddr::from(<[u8; 16]>::try_from(packet.get(at..at + 16)?).ok()?));
         let length = usize::from(read_u16(packet, 4)?);
         (address(8)?, address(24)?, packet.get(40..40 + length)?)
     };
+
     let data = segment.get(usize::from(segment.get(12)? >> 4) * 4..)?;
     let sequence = u32::from_be_bytes(segment.get(4..8)?.try_into().ok()?);
-    let (from, to) = ((source, read_u16(segment, 0)?), (destination, read_u16(segment, 2)?));
-    Some(Segment { from, to, sequence, flags: *segment.get(13)?, whole: segment, data })
+    let from = SocketAddr::new(source, read_u16(segment, 0)?);
+    let to = SocketAddr::new(destination, read_u16(segment, 2)?);
+    Some(Segment { from, to, sequence, flags: *segment.get(13)?, bytes: segment, data })
 }
 
 fn read_u16(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_be_bytes(bytes.get(at..at + 2)?.try_into().ok()?))
 }
 
-/// The next whole message.
+/// Removes the next complete message from the buffer.
 fn take_message(buffer: &mut Vec<u8>) -> Option<Vec<u8>> {
     let length = usize::from(read_u16(buffer, 16)?);
     let message = buffer.get(..length)?.to_vec();
@@ -329,7 +344,7 @@ fn take_message(buffer: &mut Vec<u8>) -> Option<Vec<u8>> {
 fn classify(message: &[u8]) -> EventKind {
     match message {
         [1, ..] => EventKind::Open,
-        [2, body @ ..] => update(body).unwrap_or(EventKind::Other(2)),
+        [2, body @ ..] => classify_update(body).unwrap_or(EventKind::Other(2)),
         [3, code, subcode, ..] => EventKind::Notification(*code, *subcode),
         [4] => EventKind::Keepalive,
         [kind, ..] => EventKind::Other(*kind),
@@ -337,29 +352,35 @@ fn classify(message: &[u8]) -> EventKind {
     }
 }
 
-fn update(body: &[u8]) -> Option<EventKind> {
+fn classify_update(body: &[u8]) -> Option<EventKind> {
     const MP_REACH: u8 = 14;
     const MP_UNREACH: u8 = 15;
+
     let withdrawn = usize::from(read_u16(body, 0)?);
     let attributes = body.get(2 + withdrawn..)?;
     let length = usize::from(read_u16(attributes, 0)?);
     let prefixes = attributes.get(2 + length..)?;
     let mut rest = attributes.get(2..2 + length)?;
-    let (mut announces, mut withdraws) = (!prefixes.is_empty(), withdrawn > 0);
+
+    let mut announces = !prefixes.is_empty();
+    let mut withdraws = withdrawn > 0;
     while let [flags, code, ..] = rest {
         let extended = flags & 0x10 != 0;
-        let (start, length) =
-            if extended { (4, usize::from(read_u16(rest, 2)?)) } else { (3, usize::from(*rest.get(2)?)) };
+        let start = if extended { 4 } else { 3 };
+        let length = if extended { usize::from(read_u16(rest, 2)?) } else { usize::from(*rest.get(2)?) };
         announces |= *code == MP_REACH;
         // An address family without prefixes is End-of-RIB.
         withdraws |= *code == MP_UNREACH && length > 3;
         rest = rest.get(start + length..)?;
     }
-    Some(match (announces, withdraws) {
-        (true, _) => EventKind::Announce,
-        (false, true) => EventKind::Withdraw,
-        (false, false) => EventKind::EndOfRib,
-    })
+
+    if announces {
+        Some(EventKind::Announce)
+    } else if withdraws {
+        Some(EventKind::Withdraw)
+    } else {
+        Some(EventKind::EndOfRib)
+    }
 }
 
 #[cfg(test)]
@@ -407,7 +428,7 @@ mod tests {
             at(4, EventKind::Notification(6, 2)),
             at(5, EventKind::Fin),
         ];
-        assert_eq!(reader.seen, expected);
+        assert_eq!(reader.events, expected);
     }
 
     #[test]
@@ -416,8 +437,9 @@ mod tests {
         let origin = [0x40, 1, 1, 0];
         let announce = [&[0, 0, 0, 4], origin.as_slice(), &prefix].concat();
         let withdraw = [&[0, 5], prefix.as_slice(), &[0, 0]].concat();
-        let gone6 = [0, 0, 0, 8, 0x80, 15, 5, 0, 2, 1, 8, 0xfd];
-        let bodies = [announce.as_slice(), &withdraw, &gone6, &[0, 0, 0, 0], &[0, 0, 0, 6, 0x80, 15, 3, 0, 2, 1], &[0]];
+        let unreach = [0, 0, 0, 8, 0x80, 15, 5, 0, 2, 1, 8, 0xfd];
+        let bodies =
+            [announce.as_slice(), &withdraw, &unreach, &[0, 0, 0, 0], &[0, 0, 0, 6, 0x80, 15, 3, 0, 2, 1], &[0]];
         let expected = [
             EventKind::Announce,
             EventKind::Withdraw,
@@ -430,11 +452,11 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_still_being_written_is_left_out() {
+    fn incomplete_last_frame_is_skipped() {
         let mut file = 0xa1b2_3c4d_u32.to_ne_bytes().to_vec();
         file.extend([0; 20]);
-        for word in [5u32, 7, 3, 3] {
-            file.extend(word.to_ne_bytes());
+        for field in [5u32, 7, 3, 3] {
+            file.extend(field.to_ne_bytes());
         }
         assert_eq!(frames(&file).unwrap(), []);
         file.extend([1, 2, 3]);

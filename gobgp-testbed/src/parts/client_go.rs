@@ -62,12 +62,12 @@ pub struct Contender {
 }
 
 impl Contender {
-    /// Starts it; its log is `<host>-contend-<lease>.log`.
+    /// Starts a candidate. Its log is `<host>-contend-<lease>.log`.
     ///
     /// # Errors
     /// If the program is missing.
-    pub fn start(host: &Host, kubeconfig: &Path, candidacy: CandidateConfig<'_>) -> Result<Self> {
-        let CandidateConfig { lease, identity, version, timing: Timing(duration, deadline, retry) } = candidacy;
+    pub fn start(host: &Host, kubeconfig: &Path, config: CandidateConfig<'_>) -> Result<Self> {
+        let CandidateConfig { lease, identity, version, timing: Timing(duration, deadline, retry) } = config;
         let name = format!("contend-{lease}");
         let program = match version {
             Version::Current => "contend",
@@ -84,7 +84,7 @@ impl Contender {
         Ok(Self { process })
     }
 
-    /// Its process.
+    /// The candidate's process.
     #[must_use]
     pub fn process(&self) -> &Process {
         &self.process
@@ -94,22 +94,22 @@ impl Contender {
     #[must_use]
     pub fn events(&self) -> Vec<(Duration, String)> {
         let text = self.process.output();
-        let line = |line: &str| {
-            let (time, what) = line.split_once(' ')?;
-            Some((Duration::from_millis(time.parse().ok()?), what.to_owned()))
+        let parse = |line: &str| {
+            let (time, message) = line.split_once(' ')?;
+            Some((Duration::from_millis(time.parse().ok()?), message.to_owned()))
         };
-        text.lines().filter_map(line).collect()
+        text.lines().filter_map(parse).collect()
     }
 
-    /// Waits until the candidate logs `what`, and returns the time of that line.
+    /// Waits until the candidate logs `message`, and returns the time of that line.
     ///
     /// # Errors
     /// If the wait times out. The error includes the log.
-    pub fn wait_event(&self, what: &str, within: Duration) -> Result<Duration> {
-        wait::until(&format!("client-go to log {what:?}"), within, || {
+    pub fn wait_event(&self, message: &str, within: Duration) -> Result<Duration> {
+        wait::until(&format!("client-go to log {message:?}"), within, || {
             self.process.alive()?;
             let events = self.events();
-            let found = events.iter().find(|(_, words)| words == what);
+            let found = events.iter().find(|(_, logged)| logged == message);
             found.map(|(time, _)| *time).with_context(|| format!("{events:?}"))
         })
     }

@@ -19,35 +19,38 @@ const WELL_KNOWN: &[(u16, &[&str])] = &[
     (65284, &["no-peer"]),
 ];
 
-/// A standard community as FRR and `OpenBGPD` write it: numbers, or a name in either's spelling.
-fn standard(word: &str) -> String {
-    let name = word.to_ascii_lowercase().replace('_', "-");
+/// Normalizes a standard community from FRR or `OpenBGPD`, which print well-known ones by name.
+fn standard(community: &str) -> String {
+    let name = community.to_ascii_lowercase().replace('_', "-");
     let known = WELL_KNOWN.iter().find(|(_, names)| names.contains(&name.as_str()));
-    known.map_or_else(|| word.to_owned(), |(low, _)| format!("65535:{low}"))
+    known.map_or_else(|| community.to_owned(), |(low, _)| format!("65535:{low}"))
 }
 
-/// From a path's attributes: `attribute(code, field)` is a field of one of them.
+/// Parses the communities of a GoBGP path. `attribute(code, field)` returns a field of the attribute with that code.
 pub(super) fn from_gobgp(attribute: impl Fn(u64, &str) -> Option<Value>) -> Result<BTreeSet<String>> {
     let list = |code, field| attribute(code, field).and_then(|list| list.as_array().cloned()).unwrap_or_default();
     let number = |entry: &Value, field: &str| {
         entry.get(field).and_then(Value::as_u64).with_context(|| format!("no {field} in the community {entry}"))
     };
-    let mut all = BTreeSet::new();
+
+    let mut communities = BTreeSet::new();
     for value in list(8, "communities") {
         let value = value.as_u64().with_context(|| format!("the community {value} is not a number"))?;
-        all.insert(format!("{}:{}", value >> 16, value & 0xffff));
+        communities.insert(format!("{}:{}", value >> 16, value & 0xffff));
     }
     for entry in list(16, "value") {
-        all.insert(gobgp_extended(&entry)?);
+        communities.insert(gobgp_extended(&entry)?);
     }
     for entry in list(32, "value") {
-        let [global, one, two] = ["ASN", "LocalData1", "LocalData2"].map(|field| number(&entry, field));
-        all.insert(format!("{}:{}:{}", global?, one?, two?));
+        let global = number(&entry, "ASN")?;
+        let local1 = number(&entry, "LocalData1")?;
+        let local2 = number(&entry, "LocalData2")?;
+        communities.insert(format!("{global}:{local1}:{local2}"));
     }
-    Ok(all)
+    Ok(communities)
 }
 
-/// The low two bits of the type tell how `value` is written; an AS of four octets is two numbers with a dot.
+/// Normalizes an extended community from GoBGP, which prints a four-octet AS in asdot notation.
 fn gobgp_extended(entry: &Value) -> Result<String> {
     let value = entry.get("value").and_then(Value::as_str);
     let kind = match entry.get("subtype").and_then(Value::as_u64) {
@@ -56,7 +59,7 @@ fn gobgp_extended(entry: &Value) -> Result<String> {
         _ => return Ok(entry.to_string()),
     };
     let value = value.with_context(|| format!("no value in the community {entry}"))?;
-    let (administrator, number) = value.rsplit_once(':').with_context(|| format!("the community {value:?}"))?;
+    let (administrator, number) = value.rsplit_once(':').with_context(|| format!("invalid community {value:?}"))?;
     let administrator = match administrator.split_once('.') {
         Some((high, low)) if !low.contains('.') => (high.parse::<u32>()? * 65536 + low.parse::<u32>()?).to_string(),
         _ => administrator.to_owned(),
@@ -64,67 +67,68 @@ fn gobgp_extended(entry: &Value) -> Result<String> {
     Ok(format!("{kind}:{administrator}:{number}"))
 }
 
-/// One of BIRD's three attributes: `(65000,1) (65000,2)`, `(rt, 65000, 1) (ro, 65000, 1)`, `(65000, 1, 2)`.
+/// Parses one of BIRD's attributes: `(65000,1) (65000,2)`, `(rt, 65000, 1) (ro, 65000, 1)`, `(65000, 1, 2)`.
 pub(super) fn from_bird(value: &str) -> Result<BTreeSet<String>> {
-    let words = value.split_terminator(')').map(|word| {
-        let inner = word.trim_start().strip_prefix('(').with_context(|| format!("the communities {value:?}"))?;
+    let communities = value.split_terminator(')').map(|community| {
+        let inner =
+            community.trim_start().strip_prefix('(').with_context(|| format!("invalid communities {value:?}"))?;
         let parts: Vec<&str> = inner.split(',').map(str::trim).collect();
-        ensure!(parts.iter().all(|part| !part.is_empty()), "the communities {value:?}");
+        ensure!(parts.iter().all(|part| !part.is_empty()), "invalid communities {value:?}");
         Ok(match parts.as_slice() {
             ["ro", rest @ ..] => format!("soo:{}", rest.join(":")),
             parts => parts.join(":"),
         })
     });
-    words.collect()
+    communities.collect()
 }
 
-/// From a path as FRR prints it.
+/// Parses the communities of an FRR path.
 pub(super) fn from_frr(entry: &Value) -> Result<BTreeSet<String>> {
-    let words = |attribute: &str| -> Result<Vec<String>> {
+    let list_of = |attribute: &str| -> Result<Vec<String>> {
         let Some(found) = entry.get(attribute) else { return Ok(Vec::new()) };
         let text = found.get("string").and_then(Value::as_str).with_context(|| format!("FRR printed {found}"))?;
         Ok(text.split_whitespace().map(str::to_owned).collect())
     };
-    let extended = words("extendedCommunity")?.into_iter().map(|word| match word.split_once(':') {
+    let extended = list_of("extendedCommunity")?.into_iter().map(|community| match community.split_once(':') {
         Some(("RT", rest)) => format!("rt:{rest}"),
         Some(("SoO", rest)) => format!("soo:{rest}"),
-        _ => word,
+        _ => community,
     });
-    let standard = words("community")?.into_iter().map(|word| standard(&word));
-    Ok(standard.chain(extended).chain(words("largeCommunity")?).collect())
+    let standard = list_of("community")?.into_iter().map(|community| standard(&community));
+    Ok(standard.chain(extended).chain(list_of("largeCommunity")?).collect())
 }
 
-/// From a path as bgpctl prints it.
+/// Parses the communities of a path from bgpctl.
 pub(super) fn from_openbgpd(entry: &Value) -> Result<BTreeSet<String>> {
-    let words = |attribute: &str| -> Result<Vec<String>> {
+    let list_of = |attribute: &str| -> Result<Vec<String>> {
         let list = entry.get(attribute).and_then(Value::as_array).cloned().unwrap_or_default();
-        let word = |word: &Value| word.as_str().map(str::to_owned).with_context(|| format!("bgpctl printed {word}"));
-        list.iter().map(word).collect()
+        let text = |value: &Value| value.as_str().map(str::to_owned).with_context(|| format!("bgpctl printed {value}"));
+        list.iter().map(text).collect()
     };
-    let extended = words("extended_communities")?.into_iter().map(|word| word.replace(' ', ":"));
-    let standard = words("communities")?.into_iter().map(|word| standard(&word));
-    Ok(standard.chain(extended).chain(words("large_communities")?).collect())
+    let extended = list_of("extended_communities")?.into_iter().map(|community| community.replace(' ', ":"));
+    let standard = list_of("communities")?.into_iter().map(|community| standard(&community));
+    Ok(standard.chain(extended).chain(list_of("large_communities")?).collect())
 }
 
-/// From the attributes of an update as `ExaBGP` tells of it.
+/// Parses the communities from the attributes of an UPDATE that `ExaBGP` logged.
 pub(super) fn from_exabgp(attributes: &Value) -> Result<BTreeSet<String>> {
     let list = |attribute: &str| attributes.get(attribute).and_then(Value::as_array).cloned().unwrap_or_default();
-    let mut all = BTreeSet::new();
+    let mut communities = BTreeSet::new();
     for entry in list("community").iter().chain(&list("large-community")) {
         let numbers = entry.as_array().with_context(|| format!("exabgp wrote the community {entry}"))?;
-        all.insert(numbers.iter().map(Value::to_string).collect::<Vec<_>>().join(":"));
+        communities.insert(numbers.iter().map(Value::to_string).collect::<Vec<_>>().join(":"));
     }
     for entry in list("extended-community") {
         let text = entry.get("string").and_then(Value::as_str);
         let text = text.with_context(|| format!("exabgp wrote the community {entry}"))?;
-        // It marks an AS of four octets with an L.
-        all.insert(match text.split_once(':') {
+        // ExaBGP appends an L to a four-octet AS.
+        communities.insert(match text.split_once(':') {
             Some(("target", rest)) => format!("rt:{}", rest.replace('L', "")),
             Some(("origin", rest)) => format!("soo:{}", rest.replace('L', "")),
             _ => text.to_owned(),
         });
     }
-    Ok(all)
+    Ok(communities)
 }
 
 #[cfg(test)]
@@ -132,9 +136,9 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// What each program shows of these: printed by the versions named in the README, with one peer that sent them.
+    /// The communities that a peer sent to each router to record the outputs below.
     fn expected() -> BTreeSet<String> {
-        let words = [
+        let communities = [
             "65000:1",
             "65535:0",
             "65535:666",
@@ -147,11 +151,11 @@ mod tests {
             "rt:10.0.0.1:5",
             "rt:4200000001:9",
         ];
-        words.map(str::to_owned).into()
+        communities.map(str::to_owned).into()
     }
 
     #[test]
-    fn reads_them_as_gobgp_4_8_prints_them() {
+    fn parses_gobgp_4_8_output() {
         let attribute = |code: u64, _: &str| match code {
             8 => Some(json!([
                 4_259_840_001_u32,
@@ -170,19 +174,19 @@ mod tests {
     }
 
     #[test]
-    fn reads_them_as_bird_2_0_12_prints_them() {
+    fn parses_bird_2_0_12_output() {
         let lines = [
             "(65000,1) (65535,0) (65535,666) (65535,65281) (65535,65283)",
             "(rt, 65000, 1) (ro, 65000, 7) (rt, 10.0.0.1, 5) (rt, 4200000001, 9)",
             "(65000, 1, 2) (4200000001, 4, 5)",
         ];
-        let all: BTreeSet<String> = lines.into_iter().flat_map(|line| from_bird(line).unwrap()).collect();
-        assert_eq!(all, expected());
+        let communities: BTreeSet<String> = lines.into_iter().flat_map(|line| from_bird(line).unwrap()).collect();
+        assert_eq!(communities, expected());
         assert!(from_bird("(65000,)").is_err());
     }
 
     #[test]
-    fn reads_them_as_frr_8_4_prints_them() {
+    fn parses_frr_8_4_output() {
         let entry = json!({"community":{"string":"65000:1 graceful-shutdown blackhole no-export local-AS","list":[]},
             "extendedCommunity":{"string":"RT:65000:1 SoO:65000:7 RT:10.0.0.1:5 RT:4200000001:9"},
             "largeCommunity":{"string":"65000:1:2 4200000001:4:5","list":[]}});
@@ -190,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_them_as_openbgpd_7_7_prints_them() {
+    fn parses_openbgpd_7_7_output() {
         let entry = json!({"communities":["65000:1","GRACEFUL_SHUTDOWN","BLACKHOLE","NO_EXPORT","NO_EXPORT_SUBCONFED"],
             "extended_communities":["rt 65000:1","soo 65000:7","rt 10.0.0.1:5","rt 4200000001:9"],
             "large_communities":["65000:1:2","4200000001:4:5"]});
@@ -198,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_them_as_exabgp_4_2_writes_them() {
+    fn parses_exabgp_4_2_output() {
         let attributes = json!({"community":[[65000,1],[65535,0],[65535,666],[65535,65281],[65535,65283]],
             "large-community":[[65000,1,2],[4_200_000_001_u32,4,5]],
             "extended-community":[{"value":1,"string":"target:65000:1"},{"value":1,"string":"origin:65000:7"},

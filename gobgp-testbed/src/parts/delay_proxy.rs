@@ -24,7 +24,7 @@ const PORT: u16 = 16443;
 /// The firewall mark that exempts the proxy's own connections from the redirect.
 const MARK: u32 = 0x51;
 /// The read buffer size.
-const PIECE: usize = 64 * 1024;
+const BUFFER_SIZE: usize = 64 * 1024;
 
 /// A delaying proxy between a node and the API.
 #[derive(Debug)]
@@ -39,14 +39,15 @@ impl DelayProxy {
     /// # Errors
     /// If the helper cannot be started.
     pub fn start(node: &Host) -> Result<Self> {
-        let control_file = node.file("slow.order");
+        let control_file = node.file("delay-proxy.control");
         fs::write(&control_file, "0")?;
-        let process = node.spawn("slow", &paths::current_exe()?, |command| {
-            command.arg("slow").arg(&control_file);
+        let process = node.spawn("delay-proxy", &paths::current_exe()?, |command| {
+            command.arg("delay-proxy").arg(&control_file);
         })?;
         process.log().wait_line(process.start_offset(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
+
         node.nft(&format!(
-            "table ip slow {{ chain out {{ type nat hook output priority -100; tcp dport {} \
+            "table ip delay_proxy {{ chain out {{ type nat hook output priority -100; tcp dport {} \
              tcp flags & (syn|ack) == syn meta mark != {MARK} redirect to :{PORT}; }}; }}",
             apiserver::PORT
         ))?;
@@ -61,7 +62,7 @@ impl DelayProxy {
         // Replace the file atomically.
         let new = self.control_file.with_extension("new");
         fs::write(&new, delay.as_millis().to_string())?;
-        fs::rename(new, &self.control_file).context("failed to give the order")
+        fs::rename(new, &self.control_file).context("failed to replace the control file")
     }
 }
 
@@ -73,7 +74,8 @@ pub fn helper(control_file: &str) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT))?;
     println!("listening");
     for stream in listener.incoming() {
-        let (stream, control_file) = (stream?, PathBuf::from(control_file));
+        let stream = stream?;
+        let control_file = PathBuf::from(control_file);
         // A failed connection affects only its client and server.
         thread::spawn(move || drop(forward(stream, &control_file)));
     }
@@ -88,33 +90,37 @@ fn forward(mut client: TcpStream, control_file: &Path) -> Result<()> {
     let mut server = TcpStream::from(socket);
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
+
     let due = Arc::new(Mutex::new(None));
-    let (answers, back, answer_due) = (server.try_clone()?, client.try_clone()?, Arc::clone(&due));
+    let from_server = server.try_clone()?;
+    let to_client = client.try_clone()?;
+    let response_due = Arc::clone(&due);
     // This thread ends when the connection closes.
-    thread::spawn(move || drop(forward_responses(answers, back, &answer_due)));
-    let mut piece = vec![0; PIECE];
+    thread::spawn(move || drop(forward_responses(from_server, to_client, &response_due)));
+
+    let mut buffer = vec![0; BUFFER_SIZE];
     loop {
-        let length = client.read(&mut piece)?;
+        let length = client.read(&mut buffer)?;
         if length == 0 {
             return Ok(server.shutdown(Shutdown::Write)?);
         }
         let delay = Duration::from_millis(fs::read_to_string(control_file)?.parse()?);
         // A request may arrive in several segments. The delay starts at the first.
         due.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| clock::now() + delay);
-        server.write_all(piece.get(..length).unwrap_or_default())?;
+        server.write_all(buffer.get(..length).unwrap_or_default())?;
     }
 }
 
 /// Forwards the server's data, delaying the start of each response until it is due.
 fn forward_responses(mut server: TcpStream, mut client: TcpStream, due: &Mutex<Option<Duration>>) -> Result<()> {
-    let mut piece = vec![0; PIECE];
+    let mut buffer = vec![0; BUFFER_SIZE];
     loop {
-        let length = server.read(&mut piece)?;
+        let length = server.read(&mut buffer)?;
         if length == 0 {
             return Ok(client.shutdown(Shutdown::Both)?);
         }
         let due = due.lock().unwrap_or_else(PoisonError::into_inner).take();
         sleep(due.unwrap_or_default().saturating_sub(clock::now()));
-        client.write_all(piece.get(..length).unwrap_or_default())?;
+        client.write_all(buffer.get(..length).unwrap_or_default())?;
     }
 }

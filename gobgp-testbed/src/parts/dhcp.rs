@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::host::Host;
 use crate::lab::Net;
@@ -19,7 +19,7 @@ use crate::{paths, wait};
 pub enum Kind {
     /// dnsmasq.
     Dnsmasq,
-    /// Kea, a process for each family.
+    /// Kea, with one process per address family.
     Kea,
 }
 
@@ -31,14 +31,14 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server on this host, with these host numbers as its pool and no existing leases.
+    /// Starts a server on this host, without existing leases. `pool` is the first and the last host number to lease.
     ///
     /// # Errors
     /// If the program is missing.
-    pub fn start(kind: Kind, host: &Host, numbers: (u8, u8)) -> Result<Self> {
+    pub fn start(kind: Kind, host: &Host, pool: (u8, u8)) -> Result<Self> {
         match kind {
-            Kind::Dnsmasq => dnsmasq(host, numbers),
-            Kind::Kea => kea(host, numbers, true),
+            Kind::Dnsmasq => dnsmasq(host, pool),
+            Kind::Kea => kea(host, pool, true),
         }
     }
 
@@ -47,8 +47,8 @@ impl Server {
     ///
     /// # Errors
     /// If Kea is not installed.
-    pub fn start_non_authoritative_kea(host: &Host, numbers: (u8, u8)) -> Result<Self> {
-        kea(host, numbers, false)
+    pub fn start_non_authoritative_kea(host: &Host, pool: (u8, u8)) -> Result<Self> {
+        kea(host, pool, false)
     }
 
     /// The server's log output since it started.
@@ -62,10 +62,12 @@ impl Server {
     /// # Errors
     /// If it cannot be read.
     pub fn leases(&self) -> Result<Vec<IpAddr>> {
-        let read = |text: &String| if text.starts_with("address,") { of_kea(text) } else { of_dnsmasq(text) };
-        let mut all: Vec<IpAddr> = self.record()?.iter().flat_map(read).collect();
-        all.sort_unstable();
-        Ok(all)
+        let parse = |text: &String| {
+            if text.starts_with("address,") { parse_kea_leases(text) } else { parse_dnsmasq_leases(text) }
+        };
+        let mut leases: Vec<IpAddr> = self.record()?.iter().flat_map(parse).collect();
+        leases.sort_unstable();
+        Ok(leases)
     }
 
     /// The content of the lease file, which changes with each renewal.
@@ -74,7 +76,7 @@ impl Server {
     /// If it cannot be read.
     pub fn record(&self) -> Result<Vec<String>> {
         let read = |file: &PathBuf| {
-            let text = fs::read_to_string(file).with_context(|| format!("{} cannot be read", file.display()))?;
+            let text = fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;
             // dnsmasq truncates the file before rewriting it.
             ensure!(!text.is_empty(), "{} is empty", file.display());
             Ok(text)
@@ -83,9 +85,10 @@ impl Server {
     }
 }
 
-fn dnsmasq(host: &Host, (first, last): (u8, u8)) -> Result<Server> {
+fn dnsmasq(host: &Host, pool: (u8, u8)) -> Result<Server> {
+    let (first, last) = pool;
     let program = paths::debian("/usr/sbin/dnsmasq", "dnsmasq-base")?;
-    let leases = empty(host, "dnsmasq.leases")?;
+    let leases = create_empty(host, "dnsmasq.leases")?;
     let process = host.spawn("dnsmasq", Path::new(&program), |command| {
         command.args(["--keep-in-foreground", "--log-facility=-", "--log-dhcp", "--conf-file=/dev/null", "--port=0"]);
         command.args(["--user=root", "--dhcp-authoritative", "--dhcp-option-force=option:T1,3", "--pid-file"]);
@@ -97,27 +100,40 @@ fn dnsmasq(host: &Host, (first, last): (u8, u8)) -> Result<Server> {
     Ok(Server { processes: vec![process], leases: vec![leases] })
 }
 
-fn kea(host: &Host, (first, last): (u8, u8), authoritative: bool) -> Result<Server> {
+/// The part of Kea's configuration that depends on the address family.
+struct KeaSubnet {
+    family: u8,
+    subnet: String,
+    pool: String,
+    /// A top-level setting that only this family has.
+    setting: (&'static str, Value),
+}
+
+fn kea(host: &Host, pool: (u8, u8), authoritative: bool) -> Result<Server> {
     wait_link_local(host)?;
-    let (v4, v6) = (|number| Net::Data.v4(number).to_string(), |number| Net::Data.v6(number).to_string());
+
+    let (first, last) = pool;
     let subnets = [
-        (
-            "4",
-            format!("{}/24", v4(0)),
-            format!("{} - {}", v4(first), v4(last)),
-            ("authoritative", json!(authoritative)),
-        ),
-        (
-            "6",
-            format!("{}/64", v6(0)),
-            format!("{} - {}", v6(first), v6(last)),
-            ("server-id", json!({"type": "LL", "persist": false})),
-        ),
+        KeaSubnet {
+            family: 4,
+            subnet: format!("{}/24", Net::Data.v4(0)),
+            pool: format!("{} - {}", Net::Data.v4(first), Net::Data.v4(last)),
+            setting: ("authoritative", json!(authoritative)),
+        },
+        KeaSubnet {
+            family: 6,
+            subnet: format!("{}/64", Net::Data.v6(0)),
+            pool: format!("{} - {}", Net::Data.v6(first), Net::Data.v6(last)),
+            setting: ("server-id", json!({"type": "LL", "persist": false})),
+        },
     ];
-    let (mut processes, mut all) = (Vec::new(), Vec::new());
-    for (family, subnet, pool, (name, value)) in subnets {
+
+    let mut processes = Vec::new();
+    let mut lease_files = Vec::new();
+    for KeaSubnet { family, subnet, pool, setting: (name, value) } in subnets {
         let program = paths::debian(&format!("/usr/sbin/kea-dhcp{family}"), &format!("kea-dhcp{family}-server"))?;
-        let (conf, leases) = (host.file(&format!("kea{family}.conf")), empty(host, &format!("kea{family}.leases"))?);
+        let conf = host.file(&format!("kea{family}.conf"));
+        let leases = create_empty(host, &format!("kea{family}.leases"))?;
         let settings = json!({
             "interfaces-config": {"interfaces": [Net::Data.device()]},
             "lease-database": {"type": "memfile", "name": leases, "lfc-interval": 0},
@@ -129,7 +145,8 @@ fn kea(host: &Host, (first, last): (u8, u8), authoritative: bool) -> Result<Serv
             ],
         });
         fs::write(&conf, json!({format!("Dhcp{family}"): settings}).to_string())?;
-        let directory = conf.parent().context("no directory")?;
+
+        let directory = conf.parent().context("the configuration file has no parent directory")?;
         processes.push(host.spawn(&format!("kea{family}"), Path::new(&program), |command| {
             command
                 .env("KEA_PIDFILE_DIR", directory)
@@ -137,39 +154,41 @@ fn kea(host: &Host, (first, last): (u8, u8), authoritative: bool) -> Result<Serv
                 .env("KEA_LOCKFILE_DIR", "none");
             command.arg("-c").arg(&conf);
         })?);
-        all.push(leases);
+        lease_files.push(leases);
     }
-    Ok(Server { processes, leases: all })
+    Ok(Server { processes, leases: lease_files })
 }
 
 /// Waits until a new host can use its link-local address, which DHCPv6 clients and servers need.
 pub(crate) fn wait_link_local(host: &Host) -> Result<()> {
     wait::until(&format!("a link-local address on {}", host.name()), TIMEOUT, || {
         let usable = host.ip(&format!("-6 address show dev {} scope link -tentative", Net::Data.device()))?;
-        ensure!(usable.contains("fe80:"), "it is missing or tentative");
+        ensure!(usable.contains("fe80:"), "the address is missing or tentative");
         Ok(())
     })
 }
 
-fn empty(host: &Host, name: &str) -> Result<PathBuf> {
+fn create_empty(host: &Host, name: &str) -> Result<PathBuf> {
     let file = host.file(name);
     fs::write(&file, "")?;
     Ok(file)
 }
 
 /// One line per lease: expiry, client, address and host name.
-fn of_dnsmasq(text: &str) -> Vec<IpAddr> {
+fn parse_dnsmasq_leases(text: &str) -> Vec<IpAddr> {
     text.lines().filter_map(|line| line.split_whitespace().nth(2)?.parse().ok()).collect()
 }
 
 /// One line per change; the last for an address is current. The address comes first, then the lifetime, the expiry and
 /// the state.
-fn of_kea(text: &str) -> Vec<IpAddr> {
+fn parse_kea_leases(text: &str) -> Vec<IpAddr> {
     let mut active = BTreeMap::new();
     let mut lines = text.lines().map(|line| line.split(',').collect::<Vec<_>>());
     let names = lines.next().unwrap_or_default();
     let column = |name| names.iter().position(|column| *column == name);
-    let (lifetime, state) = (column("valid_lifetime"), column("state"));
+    let lifetime = column("valid_lifetime");
+    let state = column("state");
+
     for line in lines {
         let has = |column: Option<usize>, value| column.and_then(|column| line.get(column)) == Some(&value);
         if let Some(address) = line.first().and_then(|address| address.parse().ok()) {
@@ -184,14 +203,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_of_both_are_read() {
+    fn parses_both_lease_file_formats() {
         let address = |text: &str| vec![text.parse::<IpAddr>().unwrap()];
         let dnsmasq = "1797786354 02:00:00:00:4d:c8 10.77.0.200 api 01:02:00:00:00:4d:c8\nduid 00:01:00:01\n";
-        assert_eq!(of_dnsmasq(dnsmasq), address("10.77.0.200"));
+        assert_eq!(parse_dnsmasq_leases(dnsmasq), address("10.77.0.200"));
         let kea = "address,hwaddr,valid_lifetime,expire,state\n10.77.0.200,02,10,1,0\n10.77.0.201,02,10,1,0\n10.77.0.201,02,0,1,0\n";
-        assert_eq!(of_kea(kea), address("10.77.0.200"));
+        assert_eq!(parse_kea_leases(kea), address("10.77.0.200"));
         assert_eq!(
-            of_kea("address,duid,valid_lifetime,state\nfd77::200,00,10,0\nfd77::201,00,10,2\n"),
+            parse_kea_leases("address,duid,valid_lifetime,state\nfd77::200,00,10,0\nfd77::201,00,10,2\n"),
             address("fd77::200")
         );
     }

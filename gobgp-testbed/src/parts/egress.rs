@@ -32,7 +32,7 @@ pub enum AnnounceMode {
     Bgp,
 }
 
-/// Three nodes with a pod network, and the server outside.
+/// Three nodes with a pod network, and an external server.
 #[derive(Debug)]
 pub struct EgressFixture {
     /// The pod network.
@@ -52,7 +52,7 @@ pub fn server() -> [IpAddr; 2] {
 }
 
 impl EgressFixture {
-    /// Starts everything but vipcast.
+    /// Starts everything except vipcast.
     ///
     /// # Errors
     /// If a program is missing or a network command fails.
@@ -105,11 +105,12 @@ impl EgressFixture {
 /// # Errors
 /// If the wait times out.
 pub fn wait_sources(pod: &Pod, expected: [IpAddr; 2]) -> Result<()> {
-    server().into_iter().zip(expected).try_for_each(|(server, expected)| {
-        wait::until(&format!("{} to leave with {expected}", pod.host.name()), TIMEOUT, || {
+    for (server, expected) in server().into_iter().zip(expected) {
+        wait::until(&format!("{} to connect from {expected}", pod.host.name()), TIMEOUT, || {
             let source = source_server::source(&pod.host, server)?;
-            ensure!(source == expected, "it leaves with {source}");
+            ensure!(source == expected, "the source address is {source}");
             Ok(())
-        })
-    })
+        })?;
+    }
+    Ok(())
 }

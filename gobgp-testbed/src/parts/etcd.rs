@@ -13,24 +13,24 @@ use crate::process::Process;
 use crate::wait;
 
 const ETCDCTL: &str = "/usr/bin/etcdctl";
-const CLIENTS: u16 = 2379;
-const PEERS: u16 = 2380;
+const CLIENT_PORT: u16 = 2379;
+const PEER_PORT: u16 = 2380;
 /// The port of the health endpoint, which needs no client certificate.
-const METRICS: u16 = 2381;
+const METRICS_PORT: u16 = 2381;
 /// The ports of `--listen-client-http-urls`.
-const HTTPS: u16 = 2382;
-const HTTP: u16 = 2383;
+const HTTPS_PORT: u16 = 2382;
+const HTTP_PORT: u16 = 2383;
 
 /// The host and address of a member.
 pub type MemberHost = (Host, Ipv4Addr);
 
-/// An etcd of one or more members.
+/// An etcd cluster with one or more members.
 #[derive(Debug)]
 pub struct Etcd {
     member_hosts: Vec<MemberHost>,
     /// The CA and a client certificate, if etcd requires one.
     pub client: Option<(PathBuf, Pair)>,
-    /// In the order in which their hosts were given.
+    /// The members' processes, in the order of their hosts.
     pub members: Vec<Process>,
 }
 
@@ -40,7 +40,7 @@ impl Etcd {
     /// # Errors
     /// If etcd is not installed or does not start.
     pub fn start(member_hosts: Vec<MemberHost>) -> Result<Self> {
-        Self::begin(member_hosts, None)
+        Self::start_members(member_hosts, None)
     }
 
     /// Starts an etcd that requires client certificates from this CA, as kubeadm's does.
@@ -48,7 +48,7 @@ impl Etcd {
     /// # Errors
     /// If etcd does not start or a file cannot be written.
     pub fn start_with_tls(member_hosts: Vec<MemberHost>, pki: &Pki) -> Result<Self> {
-        Self::begin(member_hosts, Some(pki))
+        Self::start_members(member_hosts, Some(pki))
     }
 
     /// Starts one member with a gRPC-only client port, as k3s does, and enables authentication. The client certificate's
@@ -62,12 +62,14 @@ impl Etcd {
         if !program.exists() {
             std::os::unix::fs::symlink(paths::cached("kubernetes")?, &program)?;
         }
-        let initial = format!("{}=http://{address}:{PEERS}", host.name());
+
+        let initial_cluster = format!("{}=http://{address}:{PEER_PORT}", host.name());
         let http = format!("--listen-client-http-urls={}", Self::http_only_endpoints(*address).join(","));
-        let members = vec![spawn(&program, &[&http], &member_host, &initial, Some(pki))?];
+        let members = vec![spawn(&program, &[&http], &member_host, &initial_cluster, Some(pki))?];
         let client = Some((pki.ca.clone(), pki.client("etcd-client", None)?));
         let etcd = Self { member_hosts: vec![member_host], client, members };
         etcd.wait_healthy(Duration::from_secs(30))?;
+
         for (user, role) in [("root", "root"), ("etcd-client", "client")] {
             etcd.ctl_as_root(pki, &format!("user add {user} --no-password"))?;
             etcd.ctl_as_root(pki, &format!("role add {role}"))?;
@@ -80,7 +82,7 @@ impl Etcd {
     /// The URLs at which a member from [`Self::start_with_auth`] serves HTTP but not gRPC.
     #[must_use]
     pub fn http_only_endpoints(address: Ipv4Addr) -> [String; 2] {
-        [format!("https://{address}:{HTTPS}"), format!("http://{address}:{HTTP}")]
+        [format!("https://{address}:{HTTPS_PORT}"), format!("http://{address}:{HTTP_PORT}")]
     }
 
     /// Runs etcdctl with a certificate for etcd's root user.
@@ -88,19 +90,27 @@ impl Etcd {
     /// # Errors
     /// If the command fails.
     pub fn ctl_as_root(&self, pki: &Pki, arguments: &str) -> Result<String> {
-        let ((host, _), root) =
-            (self.member_hosts.first().context("an etcd without members")?, pki.client("root", None)?);
+        let (host, _) = self.first_member()?;
+        let root = pki.client("root", None)?;
         let mut command = host.command(ETCDCTL);
         command.arg("--endpoints").arg(self.endpoints()).arg("--cacert").arg(&pki.ca);
         capture(command.arg("--cert").arg(root.certificate).arg("--key").arg(root.key).args(arguments.split(' ')))
     }
 
-    fn begin(member_hosts: Vec<MemberHost>, pki: Option<&Pki>) -> Result<Self> {
-        let initial: Vec<String> =
-            member_hosts.iter().map(|(host, address)| format!("{}=http://{address}:{PEERS}", host.name())).collect();
-        let initial = initial.join(",");
-        let members =
-            member_hosts.iter().map(|member_host| member(member_host, &initial, pki)).collect::<Result<_>>()?;
+    fn first_member(&self) -> Result<&MemberHost> {
+        self.member_hosts.first().context("etcd has no members")
+    }
+
+    fn start_members(member_hosts: Vec<MemberHost>, pki: Option<&Pki>) -> Result<Self> {
+        let initial_cluster: Vec<String> = member_hosts
+            .iter()
+            .map(|(host, address)| format!("{}=http://{address}:{PEER_PORT}", host.name()))
+            .collect();
+        let initial_cluster = initial_cluster.join(",");
+        let members = member_hosts
+            .iter()
+            .map(|member_host| spawn_member(member_host, &initial_cluster, pki))
+            .collect::<Result<_>>()?;
         let client = match pki {
             Some(pki) => Some((pki.ca.clone(), pki.client("etcd-client", None)?)),
             None => None,
@@ -114,21 +124,24 @@ impl Etcd {
     /// If the files cannot be removed.
     pub fn remove(self) -> Result<()> {
         drop(self.members);
-        self.member_hosts.iter().try_for_each(|(host, _)| Ok(std::fs::remove_dir_all(data(host))?))
+        for (host, _) in &self.member_hosts {
+            std::fs::remove_dir_all(data_dir(host))?;
+        }
+        Ok(())
     }
 
     /// The client URL of one member.
     #[must_use]
     pub fn endpoint(address: Ipv4Addr) -> String {
-        format!("http://{address}:{CLIENTS}")
+        format!("http://{address}:{CLIENT_PORT}")
     }
 
     /// All client URLs, in the format of `--etcd-servers`.
     #[must_use]
     pub fn endpoints(&self) -> String {
-        let all: Vec<String> = self.member_hosts.iter().map(|(_, address)| Self::endpoint(*address)).collect();
-        let all = all.join(",");
-        if self.client.is_some() { all.replace("http:", "https:") } else { all }
+        let urls: Vec<String> = self.member_hosts.iter().map(|(_, address)| Self::endpoint(*address)).collect();
+        let urls = urls.join(",");
+        if self.client.is_some() { urls.replace("http:", "https:") } else { urls }
     }
 
     /// Waits until every member reports that it is healthy.
@@ -136,7 +149,7 @@ impl Etcd {
     /// # Errors
     /// If the wait times out.
     pub fn wait_healthy(&self, within: Duration) -> Result<()> {
-        let port = if self.client.is_some() { METRICS } else { CLIENTS };
+        let port = if self.client.is_some() { METRICS_PORT } else { CLIENT_PORT };
         for ((host, address), member) in self.member_hosts.iter().zip(&self.members) {
             wait::until(&format!("etcd on {} to be healthy", host.name()), within, || {
                 member.alive()?;
@@ -170,7 +183,7 @@ impl Etcd {
     /// # Errors
     /// If the request fails.
     pub fn snapshot(&self, file: &Path) -> Result<()> {
-        let (host, address) = self.member_hosts.first().context("an etcd without members")?;
+        let (host, address) = self.first_member()?;
         let endpoint = Self::endpoint(*address);
         let _ = std::fs::remove_file(file);
         host.exec(ETCDCTL, &["--endpoints", &endpoint, "snapshot", "save", &file.display().to_string()]).map(drop)
@@ -181,7 +194,7 @@ impl Etcd {
     /// # Errors
     /// If a request fails.
     pub fn advance_revision(&self, count: usize) -> Result<()> {
-        let (host, address) = self.member_hosts.first().context("an etcd without members")?;
+        let (host, address) = self.first_member()?;
         // curl repeats the request for each number in the range. The key is "pad" in base64.
         let url = format!("{}/v3/kv/put?[1-{count}]", Self::endpoint(*address));
         host.exec("curl", &["-fsS", "--fail-early", "-d", r#"{"key": "cGFk"}"#, &url]).map(drop)
@@ -193,16 +206,19 @@ impl Etcd {
     /// If it has several members or does not restart.
     pub fn restore(&mut self, file: &Path) -> Result<()> {
         let [member_host @ (host, address)] = self.member_hosts.as_slice() else {
-            bail!("only an etcd of one member is restored")
+            bail!("only a single-member etcd can be restored")
         };
         self.members.clear();
-        std::fs::remove_dir_all(data(host))?;
-        let (file, dir) = (file.display().to_string(), data(host).display().to_string());
-        let peer = format!("http://{address}:{PEERS}");
-        let initial = format!("{}={peer}", host.name());
+        std::fs::remove_dir_all(data_dir(host))?;
+
+        let file = file.display().to_string();
+        let dir = data_dir(host).display().to_string();
+        let peer = format!("http://{address}:{PEER_PORT}");
+        let initial_cluster = format!("{}={peer}", host.name());
         let args = ["snapshot", "restore", &file, "--data-dir", &dir, "--name", host.name(), "--initial-cluster"];
-        host.exec(ETCDCTL, &[&args[..], &[&initial, "--initial-advertise-peer-urls", &peer]].concat())?;
-        self.members = vec![member(member_host, &initial, None)?];
+        host.exec(ETCDCTL, &[&args[..], &[&initial_cluster, "--initial-advertise-peer-urls", &peer]].concat())?;
+
+        self.members = vec![spawn_member(member_host, &initial_cluster, None)?];
         self.wait_healthy(Duration::from_secs(30))
     }
 
@@ -212,8 +228,8 @@ impl Etcd {
     /// If no member responds.
     pub fn leader(&self) -> Result<usize> {
         let output = self.status()?;
-        let leads = |line: &str| line.split(", ").nth(4) == Some("true");
-        output.lines().position(leads).with_context(|| format!("no leader in {output:?}"))
+        let is_leader = |line: &str| line.split(", ").nth(4) == Some("true");
+        output.lines().position(is_leader).with_context(|| format!("no leader in {output:?}"))
     }
 
     /// Makes the member with this index the etcd leader.
@@ -224,7 +240,9 @@ impl Etcd {
         if self.leader()? == index {
             return Ok(());
         }
-        let ((host, _), status) = (self.member_hosts.get(index).context("no such member")?, self.status()?);
+
+        let (host, _) = self.member_hosts.get(index).context("no such member")?;
+        let status = self.status()?;
         let id = status.lines().nth(index).and_then(|line| line.split(", ").nth(1)).context("no member ID")?;
         host.exec(ETCDCTL, &["--endpoints", &self.endpoints(), "move-leader", id])?;
         ensure!(self.leader()? == index, "the etcd leader did not move");
@@ -233,41 +251,42 @@ impl Etcd {
 
     /// One line per member: endpoint, ID, version, size, whether it leads, and more.
     fn status(&self) -> Result<String> {
-        let (host, _) = self.member_hosts.first().context("an etcd without members")?;
+        let (host, _) = self.first_member()?;
         host.exec(ETCDCTL, &["--endpoints", &self.endpoints(), "endpoint", "status"])
     }
 }
 
-fn data(host: &Host) -> PathBuf {
+fn data_dir(host: &Host) -> PathBuf {
     host.file("etcd")
 }
 
-fn member(member_host: &MemberHost, initial: &str, pki: Option<&Pki>) -> Result<Process> {
-    spawn(&paths::etcd()?, &[], member_host, initial, pki)
+fn spawn_member(member_host: &MemberHost, initial_cluster: &str, pki: Option<&Pki>) -> Result<Process> {
+    spawn(&paths::etcd()?, &[], member_host, initial_cluster, pki)
 }
 
 fn spawn(
     program: &Path,
     flags: &[&str],
-    (host, address): &MemberHost,
-    initial: &str,
+    member_host: &MemberHost,
+    initial_cluster: &str,
     pki: Option<&Pki>,
 ) -> Result<Process> {
+    let (host, address) = member_host;
     let scheme = if pki.is_some() { "https" } else { "http" };
     let server = pki.map(|pki| pki.web_server(&format!("etcd-{}", host.name()), (*address).into())).transpose()?;
     host.spawn("etcd", program, |command| {
-        command.args(flags).arg("--name").arg(host.name()).arg("--data-dir").arg(data(host));
-        command.arg(format!("--listen-client-urls={scheme}://0.0.0.0:{CLIENTS}"));
-        command.arg(format!("--advertise-client-urls={scheme}://{address}:{CLIENTS}"));
-        command.arg(format!("--listen-peer-urls=http://{address}:{PEERS}"));
-        command.arg(format!("--initial-advertise-peer-urls=http://{address}:{PEERS}"));
-        command.arg("--initial-cluster").arg(initial);
+        command.args(flags).arg("--name").arg(host.name()).arg("--data-dir").arg(data_dir(host));
+        command.arg(format!("--listen-client-urls={scheme}://0.0.0.0:{CLIENT_PORT}"));
+        command.arg(format!("--advertise-client-urls={scheme}://{address}:{CLIENT_PORT}"));
+        command.arg(format!("--listen-peer-urls=http://{address}:{PEER_PORT}"));
+        command.arg(format!("--initial-advertise-peer-urls=http://{address}:{PEER_PORT}"));
+        command.arg("--initial-cluster").arg(initial_cluster);
         // Keep disk latency out of the measurements.
         command.arg("--unsafe-no-fsync");
         if let (Some(pki), Some(server)) = (pki, &server) {
             command.arg("--client-cert-auth").arg("--trusted-ca-file").arg(&pki.ca);
             command.arg("--cert-file").arg(&server.certificate).arg("--key-file").arg(&server.key);
-            command.arg(format!("--listen-metrics-urls=http://{address}:{METRICS}"));
+            command.arg(format!("--listen-metrics-urls=http://{address}:{METRICS_PORT}"));
         }
     })
 }

@@ -32,7 +32,8 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
     let file = host.file("exabgp.conf");
     std::fs::write(&file, config(host, conf)?)?;
     std::fs::write(commands(host), "")?;
-    // The helper makes it anew: then ExaBGP listens.
+
+    // The helper recreates the file, which shows that ExaBGP is listening.
     let _ = std::fs::remove_file(event_log(host));
     let process = host.spawn("exabgp", &program, |command| {
         let settings = ["daemon.user=root", "daemon.drop=false", "api.cli=false", "api.ack=false", "log.level=DEBUG"];
@@ -41,9 +42,10 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
         }
         command.arg(file);
     })?;
+
     wait::until("exabgp's helper", Duration::from_secs(20), || {
         process.alive()?;
-        ensure!(event_log(host).exists(), "{} is not there", event_log(host).display());
+        ensure!(event_log(host).exists(), "{} does not exist", event_log(host).display());
         Ok(())
     })?;
     Ok(process)
@@ -51,38 +53,40 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
 
 fn config(host: &Host, conf: &Conf) -> Result<String> {
     let mut text = format!(
-        "process heard {{ run {current_exe} exabgp-log {heard}; encoder json; }}\n\
+        "process events {{ run {current_exe} exabgp-log {event_log}; encoder json; }}\n\
          process commands {{ run /usr/bin/tail -n +1 -f {commands}; encoder text; }}\n",
         current_exe = current_exe()?.display(),
-        heard = event_log(host).display(),
+        event_log = event_log(host).display(),
         commands = commands(host).display(),
     );
     for neighbor in &conf.neighbors {
-        // It wants to be told its own end of each session.
+        // ExaBGP requires the local address of each session.
         let route: Value = serde_json::from_str(&host.ip(&format!("-j route get {}", neighbor.address))?)?;
         let local = route.pointer("/0/prefsrc").and_then(Value::as_str);
-        let local = local.with_context(|| format!("no way from {} to {}", host.name(), neighbor.address))?;
-        text.push_str(&section(conf, neighbor, local));
+        let local = local.with_context(|| format!("no route from {} to {}", host.name(), neighbor.address))?;
+        text.push_str(&neighbor_section(conf, neighbor, local));
     }
     Ok(text)
 }
 
-fn section(conf: &Conf, neighbor: &Neighbor, local: &str) -> String {
+fn neighbor_section(conf: &Conf, neighbor: &Neighbor, local: &str) -> String {
     let extended = if neighbor.extended_next_hop { "nexthop enable;" } else { "" };
     let name = neighbor.address.to_string().replace(['.', ':'], "-");
     let mut text = format!(
         "neighbor {} {{\n router-id {}; local-address {local}; local-as {}; peer-as {}; hold-time {};\n\
          \x20capability {{ route-refresh enable; {extended} }}\n\
-         \x20api heard-{name} {{ processes [ heard ]; neighbor-changes; receive {{ parsed; open; update; }} }}\n\
+         \x20api events-{name} {{ processes [ events ]; neighbor-changes; receive {{ parsed; open; update; }} }}\n\
          \x20api commands-{name} {{ processes [ commands ]; }}\n",
         neighbor.address, conf.router_id, conf.asn, neighbor.asn, conf.hold
     );
+
     let family = |family: &Family| match family {
         Family::V4 => " ipv4 unicast;",
         Family::V6 => " ipv6 unicast;",
     };
     let families: String = neighbor.families.iter().map(family).collect();
     let _ = writeln!(text, " family {{{families} }}");
+
     if neighbor.extended_next_hop {
         text.push_str(" nexthop { ipv4 unicast ipv6; }\n");
     }
@@ -101,32 +105,32 @@ fn section(conf: &Conf, neighbor: &Neighbor, local: &str) -> String {
     text
 }
 
-/// Gives it a command of its API, `announce route …`.
+/// Sends an API command, such as `announce route ...`.
 pub(super) fn send_command(host: &Host, command: &str) -> Result<()> {
     let mut file = OpenOptions::new().append(true).open(commands(host))?;
     Ok(writeln!(file, "{command}")?)
 }
 
-/// What `ExaBGP` runs to be rid of what it heard: each line of the input is appended to `file` at once.
+/// The main function of the helper process that `ExaBGP` runs. Writes each input line to `file` without buffering.
 ///
 /// # Errors
-/// When the file cannot be written.
+/// If the file cannot be written.
 pub fn helper(file: &str) -> Result<()> {
     let input = std::io::stdin().lock();
-    // ExaBGP hands over a pipe that does not wait.
+    // ExaBGP passes a non-blocking pipe.
     fcntl_setfl(&input, fcntl_getfl(&input)?.difference(OFlags::NONBLOCK))?;
-    let mut output = File::create(file).with_context(|| format!("failed to make {file}"))?;
+    let mut output = File::create(file).with_context(|| format!("failed to create {file}"))?;
     for line in input.lines() {
         output.write_all(format!("{}\n", line?).as_bytes())?;
     }
     Ok(())
 }
 
-/// All it heard so far; a line that is still being written is left out.
+/// All events so far, except for an incomplete last line.
 fn events(host: &Host) -> Result<Vec<Value>> {
     let text = std::fs::read_to_string(event_log(host))?;
-    let whole = text.rfind('\n').and_then(|end| text.get(..end)).unwrap_or_default();
-    whole.lines().map(|line| serde_json::from_str(line).with_context(|| format!("exabgp wrote {line:?}"))).collect()
+    let complete = text.rfind('\n').and_then(|end| text.get(..end)).unwrap_or_default();
+    complete.lines().map(|line| serde_json::from_str(line).with_context(|| format!("exabgp wrote {line:?}"))).collect()
 }
 
 fn peer(event: &Value) -> Option<IpAddr> {
@@ -137,18 +141,19 @@ pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
     replay(&events(host)?, prefix)
 }
 
-/// What each peer announced last and did not withdraw. It chooses no best path: each is in use.
+/// Returns the latest path from each peer that is not withdrawn. `ExaBGP` selects no best path, so all count as best.
 fn replay(events: &[Value], prefix: &str) -> Result<Vec<Path>> {
     let family = if prefix.contains(':') { "ipv6 unicast" } else { "ipv4 unicast" };
     let mut table: Vec<(IpAddr, Path)> = Vec::new();
     for event in events {
         let Some(peer) = peer(event) else { continue };
         let update = event.pointer("/neighbor/message/update");
-        let under = |field: &str| update.and_then(|update| update.get(field)?.get(family));
-        let withdrawn = under("withdraw").is_some_and(|list| names(list, prefix));
-        let announced = under("announce").and_then(Value::as_object).into_iter().flatten();
-        let next_hop = announced.filter(|(_, list)| names(list, prefix)).map(|(next_hop, _)| next_hop).next();
+        let routes = |field: &str| update.and_then(|update| update.get(field)?.get(family));
+        let withdrawn = routes("withdraw").is_some_and(|list| contains_prefix(list, prefix));
+        let announced = routes("announce").and_then(Value::as_object).into_iter().flatten();
+        let next_hop = announced.filter(|(_, list)| contains_prefix(list, prefix)).map(|(next_hop, _)| next_hop).next();
         let down = event.pointer("/neighbor/state").and_then(Value::as_str) == Some("down");
+
         if withdrawn || down || next_hop.is_some() {
             table.retain(|(from, _)| *from != peer);
         }
@@ -160,7 +165,7 @@ fn replay(events: &[Value], prefix: &str) -> Result<Vec<Path>> {
     Ok(table.into_iter().map(|(_, path)| path).collect())
 }
 
-fn names(list: &Value, prefix: &str) -> bool {
+fn contains_prefix(list: &Value, prefix: &str) -> bool {
     list.as_array().into_iter().flatten().any(|entry| entry.get("nlri").and_then(Value::as_str) == Some(prefix))
 }
 
@@ -185,12 +190,12 @@ pub(super) fn sessions(host: &Host, neighbors: &[Neighbor]) -> Result<Vec<Sessio
 }
 
 fn session(events: &[Value], address: IpAddr) -> Session {
-    let words = |event: &Value, field| event.pointer(field).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let text = |event: &Value, field| event.pointer(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     let mut changes = events
         .iter()
         .rev()
         .filter(|event| peer(event) == Some(address) && event.get("type").and_then(Value::as_str) == Some("state"));
-    let state = changes.clone().next().map(|event| words(event, "/neighbor/state")).unwrap_or_default();
+    let state = changes.clone().next().map(|event| text(event, "/neighbor/state")).unwrap_or_default();
     let last_error = changes.find_map(|event| Some(event.pointer("/neighbor/reason")?.as_str()?.to_owned()));
     Session { peer: address, established: state == "up", state, last_error: last_error.unwrap_or_default() }
 }
@@ -216,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_a_table_as_exabgp_4_2_reports_it() {
+    fn replays_exabgp_4_2_events() {
         let withdrawn =
             event("update", r#""message":{"update":{"withdraw":{"ipv4 unicast":[{"nlri":"10.88.0.40/32"}]}}}"#);
         let down = event("state", r#""state":"down","reason":"peer reset""#);
@@ -237,8 +242,9 @@ mod tests {
     }
 
     #[test]
-    fn reads_a_session_and_its_last_error() {
-        let (up, down) = (event("state", r#""state":"up""#), event("state", r#""state":"down","reason":"peer reset""#));
+    fn parses_session_and_last_error() {
+        let up = event("state", r#""state":"up""#);
+        let down = event("state", r#""state":"down","reason":"peer reset""#);
         let peer = IpAddr::from([10, 77, 0, 11]);
         let session_of = |events: &[Value]| session(events, peer);
         let expected = Session { peer, established: true, state: "up".to_owned(), last_error: "peer reset".to_owned() };

@@ -1,4 +1,4 @@
-//! FRR: zebra and bgpd, read as JSON.
+//! Drives FRR's zebra, bfdd and bgpd, and parses their JSON output.
 
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -24,7 +24,7 @@ const BFDD: &str = "/usr/lib/frr/bfdd";
 const BGPD: &str = "/usr/lib/frr/bgpd";
 const BGP: &str = "bgpd";
 
-/// Sockets, configuration and pid files, owned by FRR's user: its daemons drop root.
+/// The directory for sockets, configuration and PID files. FRR's user owns it, because the daemons drop privileges.
 fn directory(host: &Host) -> PathBuf {
     host.file("frr")
 }
@@ -34,39 +34,43 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Vec<Process>> {
     std::fs::create_dir_all(&dir)?;
     let owner = |flag| -> Result<u32> { Ok(capture(Command::new("id").args([flag, "frr"]))?.trim().parse()?) };
     chown(&dir, Some(owner("-u")?), Some(owner("-g")?))?;
+
     let no_zebra_batching = if conf.no_zebra_batching { "zebra work-queue 0\n" } else { "" };
     let zebra = format!("log stdout\nip nht resolve-via-default\nipv6 nht resolve-via-default\n{no_zebra_batching}");
     std::fs::write(dir.join("zebra.conf"), zebra)?;
     std::fs::write(dir.join("bfdd.conf"), bfd::bfdd_config(conf))?;
     std::fs::write(dir.join("bgpd.conf"), config(conf))?;
-    let daemon = |name: &str, program: &str, more: &[&str]| {
+
+    let daemon = |name: &str, program: &str, extra_args: &[&str]| {
         host.spawn(name, &debian(program, "frr")?, |command| {
             command.arg("-f").arg(dir.join(format!("{name}.conf"))).arg("-i").arg(dir.join(format!("{name}.pid")));
             command.arg("-z").arg(dir.join("zebra.sock")).arg("--vty_socket").arg(&dir).args(["-P", "0"]);
-            command.args(more);
+            command.args(extra_args);
         })
     };
-    // A bgpd that does not find zebra tries again only after 10 s.
+
+    // Wait for zebra, because a bgpd that cannot connect to it retries only after 10 s.
     let socket = dir.join("zebra.sock");
     let _ = std::fs::remove_file(&socket);
     let zebra = daemon("zebra", ZEBRA, &[])?;
-    wait_for(&zebra, &socket)?;
+    wait_for_socket(&zebra, &socket)?;
     let mut processes = vec![zebra];
     if conf.neighbors.iter().any(|neighbor| neighbor.bfd.is_some()) {
-        let (control, vty) = (dir.join("bfdd.sock"), dir.join("bfdd.vty"));
+        let control = dir.join("bfdd.sock");
+        let vty = dir.join("bfdd.vty");
         let _ = std::fs::remove_file(&vty);
         let bfdd = daemon("bfdd", BFDD, &["--bfdctl", &control.to_string_lossy()])?;
-        wait_for(&bfdd, &vty)?;
+        wait_for_socket(&bfdd, &vty)?;
         processes.push(bfdd);
     }
     processes.push(daemon("bgpd", BGPD, &["-p", &conf.port.to_string()])?);
     Ok(processes)
 }
 
-fn wait_for(daemon: &Process, socket: &path::Path) -> Result<()> {
+fn wait_for_socket(daemon: &Process, socket: &path::Path) -> Result<()> {
     wait::until("a daemon's socket", Duration::from_secs(10), || {
         daemon.alive()?;
-        ensure!(socket.exists(), "{} is not there", socket.display());
+        ensure!(socket.exists(), "{} does not exist", socket.display());
         Ok(())
     })
 }
@@ -80,9 +84,10 @@ fn config(conf: &Conf) -> String {
          \x20no bgp ebgp-requires-policy\n no bgp default ipv4-unicast\n bgp log-neighbor-changes\n",
         conf.asn, conf.router_id
     );
+
     for (index, neighbor) in conf.neighbors.iter().enumerate() {
         let peer = format!(" neighbor {}", neighbor_name(neighbor));
-        // Of an interface it knows no other port.
+        // FRR does not support a custom port for an unnumbered neighbor.
         let (interface, port) = match neighbor.interface {
             Some(_) => (" interface", String::new()),
             None => ("", format!("{peer} port {}\n", neighbor.port)),
@@ -109,6 +114,7 @@ fn config(conf: &Conf) -> String {
             let _ = writeln!(text, "{peer} capability extended-nexthop");
         }
     }
+
     let paths = if conf.multipath { 8 } else { 1 };
     for family in Family::BOTH {
         let name = family.keyword();
@@ -121,13 +127,14 @@ fn config(conf: &Conf) -> String {
     text
 }
 
-/// What it calls a neighbour.
+/// The name of a neighbor in FRR's configuration: its interface or its address.
 fn neighbor_name(neighbor: &Neighbor) -> String {
     neighbor.interface.clone().unwrap_or_else(|| neighbor.address.to_string())
 }
 
 pub(super) fn set_password(host: &Host, conf: &Conf, neighbor: IpAddr, password: &str) -> Result<()> {
-    let (router, neighbor) = (format!("router bgp {}", conf.asn), format!("neighbor {neighbor} password {password}"));
+    let router = format!("router bgp {}", conf.asn);
+    let neighbor = format!("neighbor {neighbor} password {password}");
     vty::execute(host, BGP, &["configure terminal", &router, &neighbor]).map(drop)
 }
 
@@ -139,14 +146,14 @@ pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
 
 fn path(prefix: &str, entry: &Value) -> Result<Path> {
     let number = |field: &str| entry.get(field).and_then(Value::as_u64).and_then(|n| u32::try_from(n).ok());
-    let words = |pointer: &str| entry.pointer(pointer).and_then(Value::as_str);
-    let next_hop = words("/nexthops/0/ip").with_context(|| format!("a path without next hop: {entry}"))?;
-    let asns = words("/aspath/string").unwrap_or_default().split_whitespace();
+    let text = |pointer: &str| entry.pointer(pointer).and_then(Value::as_str);
+    let next_hop = text("/nexthops/0/ip").with_context(|| format!("a path without next hop: {entry}"))?;
+    let asns = text("/aspath/string").unwrap_or_default().split_whitespace();
     Ok(Path {
         prefix: prefix.to_owned(),
         next_hop: next_hop.parse()?,
         as_path: asns.filter_map(|asn| asn.parse().ok()).collect(),
-        origin: Origin::from_name(words("/origin").unwrap_or_default())?,
+        origin: Origin::from_name(text("/origin").unwrap_or_default())?,
         med: number("metric"),
         local_pref: number("locPrf"),
         communities: communities::from_frr(entry)?,
@@ -160,31 +167,33 @@ pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
     peers.map(|(address, peer)| session(address, peer)).collect()
 }
 
-/// How often the session was up and down.
+/// The number of times that the session was established and dropped.
 pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
     let output = vty::query(host, BGP, "show bgp neighbors json")?;
-    let count = |name: &str| output.pointer(&format!("/{peer}/{name}")).and_then(Value::as_u64);
-    let (up, down) = (count("connectionsEstablished"), count("connectionsDropped"));
-    Ok(format!("up {} times, down {}", up.context("no count of sessions")?, down.context("no count of drops")?))
+    let count = |name: &str| {
+        let count = output.pointer(&format!("/{peer}/{name}")).and_then(Value::as_u64);
+        count.with_context(|| format!("FRR reports no {name} for {peer}"))
+    };
+    Ok(format!("up {} times, down {}", count("connectionsEstablished")?, count("connectionsDropped")?))
 }
 
-/// An unnumbered neighbour is called by its interface, and has an address once it was heard.
-fn peer_address(name: &str, heard: &str) -> Result<IpAddr> {
-    match (name.parse(), heard) {
+/// An unnumbered neighbor is named after its interface. It has no address until FRR discovers one.
+fn peer_address(name: &str, discovered: &str) -> Result<IpAddr> {
+    match (name.parse(), discovered) {
         (Ok(address), _) => Ok(address),
         (Err(_), "none") => Ok(IpAddr::from([0; 16])),
-        (Err(_), heard) => Ok(heard.parse()?),
+        (Err(_), discovered) => Ok(discovered.parse()?),
     }
 }
 
 fn session(address: &str, peer: &Value) -> Result<Session> {
-    let words = |field: &str| peer.get(field).and_then(Value::as_str).unwrap_or_default();
-    let reasons = [words("lastResetDueTo"), words("lastNotificationReason"), words("lastErrorCodeSubcode")];
+    let text = |field: &str| peer.get(field).and_then(Value::as_str).unwrap_or_default();
+    let reasons = [text("lastResetDueTo"), text("lastNotificationReason"), text("lastErrorCodeSubcode")];
     Ok(Session {
-        peer: peer_address(address, words("bgpNeighborAddr"))
+        peer: peer_address(address, text("bgpNeighborAddr"))
             .with_context(|| format!("vtysh printed the peer {address:?}"))?,
-        established: words("bgpState") == "Established",
-        state: words("bgpState").to_owned(),
+        established: text("bgpState") == "Established",
+        state: text("bgpState").to_owned(),
         last_error: reasons.iter().filter(|reason| !reason.is_empty()).copied().collect::<Vec<_>>().join(", "),
     })
 }
@@ -194,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_a_path_as_frr_8_4_prints_it() {
+    fn parses_frr_8_4_path() {
         let entry = serde_json::json!({"aspath":{"string":"65000","length":1},"origin":"incomplete","metric":100,"valid":true,
             "bestpath":{"overall":true},"nexthops":[{"ip":"10.77.0.11","afi":"ipv4","used":true}],
             "community":{"string":"65000:1 no-export","list":["65000:1","noExport"]},

@@ -1,4 +1,4 @@
-//! gobgpd 4: configuration as TOML, table and sessions as JSON from `gobgp`.
+//! Drives gobgpd 4 with a TOML configuration, and parses the JSON output of `gobgp`.
 
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use crate::host::Host;
 use crate::paths::cached;
 use crate::process::Process;
 
-/// Where gobgpd listens for gobgp.
+/// The port of gobgpd's gRPC API.
 pub(super) const API_PORT: &str = "50051";
 
 pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
@@ -72,7 +72,8 @@ fn query(host: &Host, args: &[&str]) -> Result<Value> {
 
 pub(super) fn originate(host: &Host, prefix: &str, next_hop: IpAddr, med: u32) -> Result<()> {
     let family = if prefix.contains(':') { "ipv6" } else { "ipv4" };
-    let (next_hop, med) = (next_hop.to_string(), med.to_string());
+    let next_hop = next_hop.to_string();
+    let med = med.to_string();
     let args = ["global", "rib", "add", "-a", family, prefix, "origin", "igp", "nexthop", &next_hop, "med", &med];
     host.exec(cached("gobgp")?, &args).map(drop)
 }
@@ -102,12 +103,13 @@ fn parse(table: &Value, prefix: &str) -> Result<Vec<Path>> {
 
 fn path(prefix: &str, entry: &Value) -> Result<Path> {
     let attribute = |code: u64, field: &str| {
-        let all = entry.get("attrs").and_then(Value::as_array);
-        let found = all.into_iter().flatten().find(|a| a.get("type").and_then(Value::as_u64) == Some(code));
+        let mut attributes = entry.get("attrs").and_then(Value::as_array).into_iter().flatten();
+        let found = attributes.find(|attribute| attribute.get("type").and_then(Value::as_u64) == Some(code));
         found.and_then(|attribute| attribute.get(field))
     };
     let number = |code, field| attribute(code, field).and_then(Value::as_u64).and_then(|n| u32::try_from(n).ok());
-    // Next hop: attribute 3, or inside MP_REACH_NLRI (14).
+
+    // The next hop is in NEXT_HOP (3) or in MP_REACH_NLRI (14).
     let next_hop = attribute(3, "nexthop").or_else(|| attribute(14, "nexthop")).and_then(Value::as_str);
     let segments = attribute(2, "as_paths").and_then(Value::as_array).into_iter().flatten();
     let asns = segments.filter_map(|segment| segment.get("asns").and_then(Value::as_array)).flatten();
@@ -132,12 +134,13 @@ pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
     peers.as_array().into_iter().flatten().map(session).collect()
 }
 
-/// When the session came up.
+/// The time at which the session was established.
 pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
     let peers = query(host, &["neighbor"])?;
     let address = peer.to_string();
-    let is_it = |value: &&Value| value.pointer("/conf/neighbor_address").and_then(Value::as_str) == Some(&address);
-    let found = peers.as_array().into_iter().flatten().find(is_it).context("gobgpd does not know it")?;
+    let is_peer = |value: &&Value| value.pointer("/conf/neighbor_address").and_then(Value::as_str) == Some(&address);
+    let found = peers.as_array().into_iter().flatten().find(is_peer);
+    let found = found.with_context(|| format!("gobgpd has no neighbor {peer}"))?;
     let uptime = found.pointer("/timers/state/uptime").with_context(|| format!("no uptime in {found:#}"))?;
     Ok(uptime.to_string())
 }
@@ -160,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_a_path_as_gobgp_4_8_prints_it() {
+    fn parses_gobgp_4_8_path() {
         let table = serde_json::json!({"10.88.0.40/32":[{"Family":0,"nlri":{"prefix":"10.88.0.40/32"},"age":1,"best":true,
             "attrs":[{"type":1,"value":2},{"type":2,"as_paths":[{"segment_type":2,"num":1,"asns":[65000]}]},
             {"type":4,"metric":100},{"type":3,"nexthop":"10.77.0.11"},{"type":8,"communities":[4_259_840_001_u32]},

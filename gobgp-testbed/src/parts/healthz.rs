@@ -40,11 +40,11 @@ impl Response {
 
     const fn as_str(self) -> &'static str {
         match self {
-            Self::Healthy => "good",
-            Self::Unhealthy => "bad",
+            Self::Healthy => "healthy",
+            Self::Unhealthy => "unhealthy",
             Self::Redirect => "redirect",
-            Self::Flapping => "half",
-            Self::Hang => "never",
+            Self::Flapping => "flapping",
+            Self::Hang => "hang",
         }
     }
 }
@@ -57,12 +57,12 @@ pub struct Healthz {
 }
 
 impl Healthz {
-    /// Starts it.
+    /// Starts the server with an initial response.
     ///
     /// # Errors
     /// If the helper cannot be started.
     pub fn start(host: &Host, response: Response) -> Result<Self> {
-        let control_file = host.file("healthz.order");
+        let control_file = host.file("healthz.control");
         fs::write(&control_file, response.as_str())?;
         let process = host.spawn("healthz", &paths::current_exe()?, |command| {
             command.arg("healthz").arg(&control_file);
@@ -85,14 +85,14 @@ impl Healthz {
         // Replace the file atomically.
         let new = self.control_file.with_extension("new");
         fs::write(&new, response.as_str())?;
-        fs::rename(new, &self.control_file).context("failed to give the order")
+        fs::rename(new, &self.control_file).context("failed to replace the control file")
     }
 
-    /// How many connections were made and how many requests answered so far.
+    /// The number of connections and the number of responses so far.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
         let output = self.process.output();
-        let count = |word: &str| output.lines().filter(|line| line.starts_with(word)).count();
+        let count = |prefix: &str| output.lines().filter(|line| line.starts_with(prefix)).count();
         (count("connection"), count("answer"))
     }
 }
@@ -105,7 +105,8 @@ pub fn helper(control_file: &str) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, PORT))?;
     println!("listening");
     for stream in listener.incoming() {
-        let (stream, control_file) = (stream?, control_file.to_owned());
+        let stream = stream?;
+        let control_file = control_file.to_owned();
         println!("connection");
         thread::spawn(move || serve(&stream, Path::new(&control_file)));
     }
@@ -122,12 +123,14 @@ fn serve(stream: &TcpStream, control_file: &Path) -> Result<()> {
                 break;
             }
         }
+
         let (status, body) = loop {
-            match decide(control_file)? {
+            match next_response(control_file)? {
                 Some(response) => break response,
                 None => thread::sleep(Duration::from_millis(50)),
             }
         };
+
         println!("answer {status}");
         let length = body.len();
         write!(
@@ -138,14 +141,16 @@ fn serve(stream: &TcpStream, control_file: &Path) -> Result<()> {
 }
 
 /// The status and body, or `None` for no response.
-fn decide(control_file: &Path) -> Result<Option<(&'static str, &'static str)>> {
+fn next_response(control_file: &Path) -> Result<Option<(&'static str, &'static str)>> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
-    const GOOD: (&str, &str) = ("200 OK", "ok");
-    const BAD: (&str, &str) = ("500 Internal Server Error", "[+]ping ok\n[-]etcd failed: reason withheld\n");
-    let word = fs::read_to_string(control_file)?;
-    Ok(match Response::ALL.into_iter().find(|response| response.as_str() == word).context("no such order")? {
-        Response::Healthy => Some(GOOD),
-        Response::Unhealthy => Some(BAD),
+    const HEALTHY: (&str, &str) = ("200 OK", "ok");
+    const UNHEALTHY: (&str, &str) = ("500 Internal Server Error", "[+]ping ok\n[-]etcd failed: reason withheld\n");
+
+    let name = fs::read_to_string(control_file)?;
+    let response = Response::ALL.into_iter().find(|response| response.as_str() == name);
+    Ok(match response.with_context(|| format!("unknown response {name:?}"))? {
+        Response::Healthy => Some(HEALTHY),
+        Response::Unhealthy => Some(UNHEALTHY),
         Response::Redirect => Some(("302 Found", "")),
         Response::Hang => None,
         Response::Flapping => {
@@ -153,7 +158,7 @@ fn decide(control_file: &Path) -> Result<Option<(&'static str, &'static str)>> {
             // Half of the bits of a well-mixed number (SplitMix64) are ones.
             let mut mixed = count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            Some(if mixed >> 63 == 0 { GOOD } else { BAD })
+            Some(if mixed >> 63 == 0 { HEALTHY } else { UNHEALTHY })
         }
     })
 }

@@ -32,7 +32,14 @@ impl HttpsClient<'_> {
     ///
     /// # Errors
     /// If the server is unreachable, fails verification or times out.
-    pub fn send(&self, method: &str, path: &str, content: &str, body: &str, within: Duration) -> Result<(u16, String)> {
+    pub fn send(
+        &self,
+        method: &str,
+        path: &str,
+        content_type: &str,
+        body: &str,
+        within: Duration,
+    ) -> Result<(u16, String)> {
         let server = self.server;
         let socket = self.host.in_namespace(|| Ok(TcpStream::connect_timeout(&server, within)?))?;
         socket.set_nodelay(true)?;
@@ -40,12 +47,15 @@ impl HttpsClient<'_> {
         socket.set_write_timeout(Some(within))?;
         let connection = ClientConnection::new(Arc::new(self.config()?), ServerName::IpAddress(server.ip().into()))?;
         let mut stream = StreamOwned::new(connection, socket);
+
         // An HTTP/1.0 response is not chunked, and ends when the connection closes.
-        let head = format!("{method} {path} HTTP/1.0\r\nHost: {server}\r\nContent-Type: {content}\r\n");
+        let head = format!("{method} {path} HTTP/1.0\r\nHost: {server}\r\nContent-Type: {content_type}\r\n");
         stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        let (head, body) = answer.split_once("\r\n\r\n").with_context(|| format!("no HTTP: {answer:?}"))?;
+
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        let (head, body) =
+            response.split_once("\r\n\r\n").with_context(|| format!("invalid HTTP response: {response:?}"))?;
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
         Ok((status.with_context(|| format!("no status in {head:?}"))?, body.to_owned()))
     }

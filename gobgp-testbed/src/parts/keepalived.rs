@@ -16,7 +16,8 @@ use crate::process::Process;
 /// If the program is missing.
 pub fn start(node: &Host, number: u8, address: IpAddr, interval: &str) -> Result<Process> {
     let program = paths::debian("/usr/sbin/keepalived", "keepalived")?;
-    let (file, device) = (node.file("keepalived.conf"), Net::Data.device());
+    let file = node.file("keepalived.conf");
+    let device = Net::Data.device();
     let text = format!(
         "global_defs {{\n  vrrp_version 3\n}}\nvrrp_instance vip {{\n  state BACKUP\n  nopreempt\n  interface {device}\n  \
          virtual_router_id 51\n  priority {}\n  advert_int {interval}\n  virtual_ipaddress {{\n    {address}/32 dev {device}\n  \
@@ -24,6 +25,7 @@ pub fn start(node: &Host, number: u8, address: IpAddr, interval: &str) -> Result
         100 + number
     );
     std::fs::write(&file, text)?;
+
     let pid = |name: &str| node.file(name).display().to_string();
     // keepalived refuses to start while a killed predecessor that these files name has not been reaped.
     for name in ["keepalived.pid", "vrrp.pid"] {

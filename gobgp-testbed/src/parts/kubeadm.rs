@@ -175,14 +175,16 @@ impl Kubeadm {
         let list = "for id in $(ctr -n k8s.io tasks list -q); do
             find /var/log/containers -name \"kube-vip*-$id.log\" -printf '%l\\n'
         done";
-        let (mut found, mut warnings) = (0, BTreeSet::new());
+        let mut found = 0;
+        let mut warnings = BTreeSet::new();
         for node in self.nodes() {
             for file in node.run(list)?.lines() {
                 let log = node.run(&format!("cat {file}"))?;
                 ensure!(file.ends_with("/0.log"), "a vipcast container has restarted: {file}");
                 ensure!(!log.is_empty(), "{file} is empty");
-                warnings
-                    .extend(log.lines().filter(|line| !line.contains(" INFO ")).map(|line| format!("{file}: {line}")));
+                for line in log.lines().filter(|line| !line.contains(" INFO ")) {
+                    warnings.insert(format!("{file}: {line}"));
+                }
                 found += 1;
             }
         }

@@ -14,9 +14,9 @@ use crate::paths;
 use crate::process::Process;
 
 /// The mount point of the service account's credentials.
-const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The host paths that a container sees in addition to its volumes.
-const SYSTEM: [&str; 3] = ["proc", "sys", "dev"];
+const SYSTEM_DIRS: [&str; 3] = ["proc", "sys", "dev"];
 /// The program that drops capabilities inside the container.
 const SETPRIV: &str = "/usr/bin/setpriv";
 
@@ -30,6 +30,13 @@ pub struct Kubelet {
     account: Option<Account>,
     /// Environment variables in addition to those in the manifest.
     environment: BTreeMap<String, String>,
+}
+
+/// A bind mount into the container.
+struct Mount {
+    source: PathBuf,
+    target: String,
+    read_only: bool,
 }
 
 /// A service account's credentials.
@@ -49,8 +56,8 @@ impl Kubelet {
     /// # Errors
     /// If its directory cannot be created.
     pub fn new(host: &Host) -> Result<Self> {
-        let (secrets, environment) = (BTreeMap::new(), BTreeMap::new());
-        let kubelet = Self { host: host.clone(), secrets, account: None, environment };
+        let kubelet =
+            Self { host: host.clone(), secrets: BTreeMap::new(), account: None, environment: BTreeMap::new() };
         if kubelet.file("").exists() {
             fs::remove_dir_all(kubelet.file(""))?;
         }
@@ -70,7 +77,7 @@ impl Kubelet {
     /// If it cannot be written.
     pub fn write(&self, path: &str, content: &str) -> Result<()> {
         let file = self.file(path);
-        fs::create_dir_all(file.parent().context("a file has a directory")?)?;
+        fs::create_dir_all(file.parent().context("the file has no parent directory")?)?;
         fs::write(&file, content)?;
         fs::set_permissions(&file, PermissionsExt::from_mode(0o600))?;
         Ok(())
@@ -103,7 +110,7 @@ impl Kubelet {
     /// If a volume does not have its declared type, which also stops a real kubelet.
     pub fn start(&self, object: &Value) -> Result<Process> {
         let spec = object.pointer("/spec/template/spec").or_else(|| object.get("spec")).context("no spec")?;
-        ensure!(spec.get("hostNetwork") == Some(&Value::Bool(true)), "it is not in the node's network");
+        ensure!(spec.get("hostNetwork") == Some(&Value::Bool(true)), "the pod does not use the host network");
         let container = spec.pointer("/containers/0").context("no container")?;
         let root = self.host.file("container");
         fs::create_dir_all(&root)?;
@@ -127,9 +134,10 @@ impl Kubelet {
 
     fn script(&self, spec: &Value, container: &Value, root: &Path) -> Result<String> {
         let mut lines = vec!["set -eu".to_owned(), format!("mount -t tmpfs none {root:?}"), format!("cd {root:?}")];
-        for dir in SYSTEM {
+        for dir in SYSTEM_DIRS {
             lines.push(format!("mkdir {dir}; mount --rbind /{dir} {dir}"));
         }
+
         let binary = paths::vipcast()?;
         let aliases = spec.get("hostAliases").and_then(Value::as_array).into_iter().flatten();
         let hosts: String =
@@ -140,20 +148,22 @@ impl Kubelet {
         lines.push("mkdir -p etc; touch vipcast kube-vip".to_owned());
         lines.push(format!("printf %s {} > etc/hosts", quoted(&hosts)));
         lines.extend(["vipcast", "kube-vip"].map(|name| format!("mount --bind {binary:?} {name}")));
+
         // The testbed's kubeconfigs refer to these certificates by path.
-        let run = root.parent().context("a directory is in one")?;
-        lines.push(format!("mkdir -p .{run:?}; mount --bind {run:?} .{run:?}"));
-        for (source, place, read_only) in self.mounts(spec, container)? {
-            lines.push(bind(&source, &place, read_only));
+        let run_dir = root.parent().context("the container's root has no parent directory")?;
+        lines.push(format!("mkdir -p .{run_dir:?}; mount --bind {run_dir:?} .{run_dir:?}"));
+        for Mount { source, target, read_only } in self.mounts(spec, container)? {
+            lines.push(bind(&source, &target, read_only));
         }
         if container.pointer("/securityContext/readOnlyRootFilesystem") == Some(&Value::Bool(true)) {
             lines.push(format!("mount -o remount,ro none {root:?}"));
         }
+
         let args = self.command_line(container)?;
         lines.push(format!(
             "exec env -i {} /usr/sbin/chroot {root:?} {} {args}",
             self.variables(container)?,
-            confined(container)
+            drop_capabilities(container)
         ));
         Ok(lines.join("\n"))
     }
@@ -162,30 +172,30 @@ impl Kubelet {
         let list = |key: &str| container.get(key).and_then(Value::as_array).cloned();
         let mut args = list("command").unwrap_or_else(|| vec!["/kube-vip".into()]);
         args.extend(list("args").unwrap_or_default());
-        let args = args.iter().map(|word| word.as_str().map(quoted).context("an argument is not a string"));
+        let args = args.iter().map(|arg| arg.as_str().map(quoted).context("an argument is not a string"));
         Ok(args.collect::<Result<Vec<_>>>()?.join(" "))
     }
 
     fn variables(&self, container: &Value) -> Result<String> {
-        let mut all = self.environment.clone();
+        let mut variables = self.environment.clone();
         if let Some(account) = &self.account {
-            all.insert("KUBERNETES_SERVICE_HOST".to_owned(), account.server.clone());
-            all.insert("KUBERNETES_SERVICE_PORT".to_owned(), "6443".to_owned());
+            variables.insert("KUBERNETES_SERVICE_HOST".to_owned(), account.server.clone());
+            variables.insert("KUBERNETES_SERVICE_PORT".to_owned(), "6443".to_owned());
         }
         for variable in container.get("env").and_then(Value::as_array).into_iter().flatten() {
             let name = text(variable, "name").to_owned();
             let value = match variable.pointer("/valueFrom/fieldRef/fieldPath").and_then(Value::as_str) {
                 Some("spec.nodeName") => self.host.name(),
-                Some(other) => bail!("{name} is of the field {other}"),
+                Some(other) => bail!("{name} refers to the unsupported field {other}"),
                 None => text(variable, "value"),
             };
-            all.insert(name, value.to_owned());
+            variables.insert(name, value.to_owned());
         }
-        Ok(all.iter().map(|(name, value)| format!("{name}={}", quoted(value))).collect::<Vec<_>>().join(" "))
+        Ok(variables.iter().map(|(name, value)| format!("{name}={}", quoted(value))).collect::<Vec<_>>().join(" "))
     }
 
-    /// The container's mounts: source, destination and whether each is read-only.
-    fn mounts(&self, spec: &Value, container: &Value) -> Result<Vec<(PathBuf, String, bool)>> {
+    /// The container's volume mounts, including the service account.
+    fn mounts(&self, spec: &Value, container: &Value) -> Result<Vec<Mount>> {
         let mut mounts = Vec::new();
         let volumes = spec.get("volumes").and_then(Value::as_array).cloned().unwrap_or_default();
         for mount in container.get("volumeMounts").and_then(Value::as_array).into_iter().flatten() {
@@ -193,14 +203,18 @@ impl Kubelet {
             let volume = volumes.iter().find(|volume| text(volume, "name") == name);
             let source = self.volume(volume.with_context(|| format!("there is no volume {name}"))?)?;
             let read_only = mount.get("readOnly") == Some(&Value::Bool(true));
-            mounts.push((source, text(mount, "mountPath").to_owned(), read_only));
+            mounts.push(Mount { source, target: text(mount, "mountPath").to_owned(), read_only });
         }
+
         if let Some(account) = &self.account {
-            for (file, content) in [("token", account.token.clone()), ("namespace", "kube-system".to_owned())] {
-                self.write(&format!("account/{file}"), &content)?;
-            }
+            self.write("account/token", &account.token)?;
+            self.write("account/namespace", "kube-system")?;
             self.write("account/ca.crt", &fs::read_to_string(&account.ca)?)?;
-            mounts.push((self.file("account"), ACCOUNT.to_owned(), true));
+            mounts.push(Mount {
+                source: self.file("account"),
+                target: SERVICE_ACCOUNT_DIR.to_owned(),
+                read_only: true,
+            });
         }
         Ok(mounts)
     }
@@ -214,14 +228,15 @@ impl Kubelet {
             }
             return Ok(self.file(&format!("secrets/{name}")));
         }
+
         let path = text(volume, "/hostPath/path");
-        let (file, kind) = (self.file(path), text(volume, "/hostPath/type"));
-        match kind {
+        let file = self.file(path);
+        match text(volume, "/hostPath/type") {
             "File" => ensure!(file.is_file(), "hostPath {path} is not a file"),
             "Directory" => ensure!(file.is_dir(), "hostPath {path} is not a directory"),
             "" | "DirectoryOrCreate" if file.exists() => {}
             "" | "DirectoryOrCreate" => fs::create_dir_all(&file)?,
-            other => bail!("hostPath {path} is of type {other}"),
+            other => bail!("hostPath {path} has the unsupported type {other}"),
         }
         Ok(file)
     }
@@ -231,33 +246,33 @@ impl Kubelet {
 pub(super) fn libraries(program: &Path) -> Vec<String> {
     // `ldd` fails for a static program.
     let output = capture(std::process::Command::new("ldd").arg(program)).unwrap_or_default();
-    output.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect()
+    output.split_whitespace().filter(|token| token.starts_with('/')).map(str::to_owned).collect()
 }
 
 /// A string field, by name or JSON pointer; empty if it is missing.
-fn text<'a>(object: &'a Value, member: &str) -> &'a str {
-    let found = if member.starts_with('/') { object.pointer(member) } else { object.get(member) };
+fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+    let found = if field.starts_with('/') { object.pointer(field) } else { object.get(field) };
     found.and_then(Value::as_str).unwrap_or_default()
 }
 
-fn quoted(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
+fn quoted(arg: &str) -> String {
+    format!("'{}'", arg.replace('\'', r"'\''"))
 }
 
 /// The shell commands for one mount in the container.
-fn bind(source: &Path, place: &str, read_only: bool) -> String {
-    let place = quoted(&format!(".{place}"));
-    let make = if source.is_dir() {
-        format!("mkdir -p {place}")
+fn bind(source: &Path, target: &str, read_only: bool) -> String {
+    let target = quoted(&format!(".{target}"));
+    let create = if source.is_dir() {
+        format!("mkdir -p {target}")
     } else {
-        format!("mkdir -p \"$(dirname {place})\"; touch {place}")
+        format!("mkdir -p \"$(dirname {target})\"; touch {target}")
     };
-    let seal = if read_only { format!("; mount -o remount,bind,ro {place}") } else { String::new() };
-    format!("{make}; mount --bind {source:?} {place}{seal}")
+    let remount = if read_only { format!("; mount -o remount,bind,ro {target}") } else { String::new() };
+    format!("{create}; mount --bind {source:?} {target}{remount}")
 }
 
 /// The arguments that drop all capabilities except those in the manifest.
-fn confined(container: &Value) -> String {
+fn drop_capabilities(container: &Value) -> String {
     if container.pointer("/securityContext/privileged") == Some(&Value::Bool(true)) {
         return String::new();
     }

@@ -9,11 +9,11 @@ use crate::host::Host;
 use crate::paths;
 use crate::process::Process;
 
-/// Starts it by nftables, with an administrator's kubeconfig; the node forwards from now on. Its rules go with the node's
-/// ruleset.
+/// Starts kube-proxy in nftables mode with an administrator's kubeconfig, and enables forwarding on the node. Flushing
+/// the node's ruleset removes its rules.
 ///
 /// # Errors
-/// When the program is missing.
+/// If the program is missing.
 pub fn start(node: &Host, address: Ipv4Addr, kubeconfig: &Path) -> Result<Process> {
     node.sysctl(&["net.ipv4.ip_forward=1"])?;
     node.spawn("kubeproxy", &paths::cached("kube-proxy")?, |command| {
@@ -23,7 +23,7 @@ pub fn start(node: &Host, address: Ipv4Addr, kubeconfig: &Path) -> Result<Proces
             format!("--bind-address={address}"),
             "--proxy-mode=nftables".to_owned(),
             "--cluster-cidr=10.244.0.0/16".to_owned(),
-            // The kernel's own: those are the machine's, not the node's.
+            // Leave the conntrack settings alone, because all namespaces share them.
             "--conntrack-max-per-core=0".to_owned(),
             "--conntrack-min=0".to_owned(),
             "--conntrack-tcp-timeout-established=0".to_owned(),

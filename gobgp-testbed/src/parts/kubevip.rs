@@ -31,12 +31,12 @@ pub fn start(node: &Host, program: &Path, environment: Environment) -> Result<Pr
 /// # Errors
 /// If there is no such node.
 pub fn in_the_lan(cluster: &Cluster, number: u8) -> Result<Environment> {
-    let times = [("vip_leaseduration", "5"), ("vip_renewdeadline", "3"), ("vip_retryperiod", "1")];
+    let timers = [("vip_leaseduration", "5"), ("vip_renewdeadline", "3"), ("vip_retryperiod", "1")];
     let variables = [("vip_arp", "true"), ("vip_interface", Net::Data.device())];
-    let mut all = for_control_plane(cluster, number)?;
-    all.extend(variables.into_iter().chain(times).map(|(name, value)| (name, value.to_owned())));
-    all.push(("address", lan::vip().to_string()));
-    Ok(all)
+    let mut environment = for_control_plane(cluster, number)?;
+    environment.extend(variables.into_iter().chain(timers).map(|(name, value)| (name, value.to_owned())));
+    environment.push(("address", lan::vip().to_string()));
+    Ok(environment)
 }
 
 /// The environment for a control-plane VIP in BGP mode, with the default lease timers of 15, 10 and 2 s.
@@ -44,15 +44,15 @@ pub fn in_the_lan(cluster: &Cluster, number: u8) -> Result<Environment> {
 /// # Errors
 /// If there is no such node.
 pub fn by_bgp(cluster: &Cluster, number: u8, router: &Router) -> Result<Environment> {
-    let mut all = for_control_plane(cluster, number)?;
+    let mut environment = for_control_plane(cluster, number)?;
     let variables = [("bgp_enable", "true"), ("vip_interface", "lo")];
-    let times = [("vip_leaseduration", "15"), ("vip_renewdeadline", "10"), ("vip_retryperiod", "2")];
-    all.extend(variables.into_iter().chain(times).map(|(name, value)| (name, value.to_owned())));
-    all.push(("bgp_as", NODE_AS.to_string()));
-    all.push(("address", VIP.to_string()));
-    all.push(("bgp_routerid", node_address(number).to_string()));
-    all.push(("bgp_peers", format!("{}:{}::false", router.kind().address(), router.asn())));
-    Ok(all)
+    let timers = [("vip_leaseduration", "15"), ("vip_renewdeadline", "10"), ("vip_retryperiod", "2")];
+    environment.extend(variables.into_iter().chain(timers).map(|(name, value)| (name, value.to_owned())));
+    environment.push(("bgp_as", NODE_AS.to_string()));
+    environment.push(("address", VIP.to_string()));
+    environment.push(("bgp_routerid", node_address(number).to_string()));
+    environment.push(("bgp_peers", format!("{}:{}::false", router.kind().address(), router.asn())));
+    Ok(environment)
 }
 
 fn for_control_plane(cluster: &Cluster, number: u8) -> Result<Environment> {
@@ -63,14 +63,14 @@ fn for_control_plane(cluster: &Cluster, number: u8) -> Result<Environment> {
         ("cp_namespace", "kube-system"),
         ("vip_leaderelection", "true"),
     ];
-    let mut all: Environment = fixed.into_iter().map(|(name, value)| (name, value.to_owned())).collect();
-    all.push(("vip_nodename", format!("n{number}")));
+    let mut environment: Environment = fixed.into_iter().map(|(name, value)| (name, value.to_owned())).collect();
+    environment.push(("vip_nodename", format!("n{number}")));
     let kubeconfig = cluster.kubeconfig(number)?;
     // kube-vip ignores other kubeconfig paths.
     let home = cluster.site.node(number)?.file("home");
     fs::create_dir_all(home.join(".kube"))?;
     fs::copy(&kubeconfig, home.join(".kube/config"))?;
-    all.push(("HOME", home.display().to_string()));
-    all.push(("k8s_config_file", kubeconfig.display().to_string()));
-    Ok(all)
+    environment.push(("HOME", home.display().to_string()));
+    environment.push(("k8s_config_file", kubeconfig.display().to_string()));
+    Ok(environment)
 }

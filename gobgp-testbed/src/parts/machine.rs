@@ -20,7 +20,8 @@ pub fn start(host: &Host, script: &str) -> Result<Process> {
     let file = host.file("machine.sh");
     fs::write(&file, script)?;
     let program = paths::debian("/usr/bin/qemu-system-x86_64", "qemu-system-x86")?;
-    let (kernel, initrd) = (paths::cached("machine.kernel")?, paths::cached("machine.initrd")?);
+    let kernel = paths::cached("machine.kernel")?;
+    let initrd = paths::cached("machine.initrd")?;
     host.spawn("machine", &program, |command| {
         command.args(["-machine", "q35", "-accel", "tcg,thread=multi", "-cpu", "max", "-smp", "2", "-m", "1024"]);
         command.args(["-nodefaults", "-no-reboot", "-nographic", "-serial", "stdio"]);
@@ -37,7 +38,7 @@ pub fn start(host: &Host, script: &str) -> Result<Process> {
 /// If it reported others.
 pub fn expect_output(machine: &Process, expected: &[&str]) -> Result<()> {
     let output = machine.output();
-    let seen: Vec<&str> = output.lines().filter_map(|line| line.trim().strip_prefix(OUTPUT_PREFIX)).collect();
-    ensure!(seen == expected, "{seen:?}; full output: {output}");
+    let reported: Vec<&str> = output.lines().filter_map(|line| line.trim().strip_prefix(OUTPUT_PREFIX)).collect();
+    ensure!(reported == expected, "{reported:?}; full output: {output}");
     Ok(())
 }

@@ -30,11 +30,11 @@ pub const PROJECT: &str = "6df7ab72-fdc6-4d3a-b7a8-4f1f4a3f2c11";
 /// The project's name.
 pub const PROJECT_NAME: &str = "bare metal";
 /// The host number on the data network.
-const NUMBER: u8 = 6;
+const HOST_NUMBER: u8 = 6;
 const PORT: u16 = 8443;
-/// Names of the files in its directory.
-const STATE: &str = "state.json";
-const FAULTS: &str = "faults.json";
+/// The files through which the testbed controls the helper.
+const STATE_FILE: &str = "state.json";
+const FAULTS_FILE: &str = "faults.json";
 
 /// The ID of a node's device.
 #[must_use]
@@ -84,25 +84,26 @@ pub struct Metal {
 }
 
 impl Metal {
-    /// Starts it with this state; see [`state`].
+    /// Starts the API with this initial state; see [`state`].
     ///
     /// # Errors
     /// If it cannot be started.
     pub fn start(site: &mut Site, state: &Value) -> Result<Self> {
-        let host = site.host("metal", NUMBER)?;
-        let address = crate::lab::Net::Data.v4(NUMBER);
+        let host = site.host("metal", HOST_NUMBER)?;
+        let address = crate::lab::Net::Data.v4(HOST_NUMBER);
         let dir = host.file("api");
         let _ = fs::remove_dir_all(&dir);
         let pki = Pki::create(&dir)?;
         let pair = pki.web_server("api", address.into())?;
-        let metal = |process| Self { host: host.clone(), process, dir: dir.clone(), ca: pki.ca.clone(), address };
-        fs::write(dir.join(STATE), state.to_string())?;
-        fs::write(dir.join(FAULTS), "[]")?;
+
+        fs::write(dir.join(STATE_FILE), state.to_string())?;
+        fs::write(dir.join(FAULTS_FILE), "[]")?;
+
         let process = host.spawn("metal", &paths::current_exe()?, |command| {
             command.arg("metal").arg(&dir).arg(&pair.certificate).arg(&pair.key).arg(PORT.to_string());
         })?;
         process.log().wait_line(process.start_offset(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
-        Ok(metal(process))
+        Ok(Self { host, process, dir, ca: pki.ca, address })
     }
 
     /// The URL for `--metalAPI`.
@@ -116,26 +117,27 @@ impl Metal {
     /// # Errors
     /// If the file cannot be written.
     pub fn set_faults(&self, faults: &[Fault]) -> Result<()> {
-        let all: Vec<Value> = faults.iter().map(Fault::to_json).collect();
-        self.write(FAULTS, &Value::from(all))
+        let faults: Vec<Value> = faults.iter().map(Fault::to_json).collect();
+        self.write(FAULTS_FILE, &Value::from(faults))
     }
 
-    /// Replaces the neighbours of a device.
+    /// Replaces the BGP neighbors of a device.
     ///
     /// # Errors
     /// If the state cannot be read or written.
     pub fn set_neighbors(&self, node: u8, neighbors: &[Value]) -> Result<()> {
-        let mut state: Value = serde_json::from_slice(&fs::read(self.dir.join(STATE))?)?;
-        let all = state.get_mut("neighbors").and_then(Value::as_object_mut).context("no neighbours")?;
-        all.insert(device(node), Value::from(neighbors));
-        self.write(STATE, &state)
+        let mut state: Value = serde_json::from_slice(&fs::read(self.dir.join(STATE_FILE))?)?;
+        let by_device =
+            state.get_mut("neighbors").and_then(Value::as_object_mut).context("the state has no neighbors")?;
+        by_device.insert(device(node), Value::from(neighbors));
+        self.write(STATE_FILE, &state)
     }
 
-    /// Replace the file atomically.
+    /// Replaces a file atomically.
     fn write(&self, name: &str, value: &Value) -> Result<()> {
         let new = self.dir.join("new");
         fs::write(&new, value.to_string())?;
-        fs::rename(new, self.dir.join(name)).context("failed to give the order")
+        fs::rename(new, self.dir.join(name)).context("failed to replace the control file")
     }
 
     /// The client, request and response status of each request, in order.
@@ -159,14 +161,17 @@ impl Metal {
     pub fn assignment(&self, address: IpAddr) -> Result<Option<(String, u8)>> {
         let (status, list) = self.request("GET", &format!("/projects/{PROJECT}/ips?include=assignments"), None)?;
         ensure!(status == 200, "{status}: {list}");
-        let blocks = list.get("ip_addresses").and_then(Value::as_array).context("no list")?;
-        let mut all = blocks.iter().filter_map(|block| block.get("assignments")?.as_array()).flatten();
-        let text = address.to_string();
-        let found = all.find(|found| found.get("address").and_then(Value::as_str) == Some(&text));
-        let Some(found) = found else { return Ok(None) };
-        let id = found.get("id").and_then(Value::as_str).context("no ID")?;
-        let href = found.pointer("/assigned_to/href").and_then(Value::as_str).context("no device")?;
-        let node = (1..=9).find(|node| href.ends_with(&device(*node))).with_context(|| href.to_owned())?;
+        let blocks = list.get("ip_addresses").and_then(Value::as_array).context("the response has no ip_addresses")?;
+        let mut assignments = blocks.iter().filter_map(|block| block.get("assignments")?.as_array()).flatten();
+        let address = address.to_string();
+        let found = assignments.find(|assignment| assignment.get("address").and_then(Value::as_str) == Some(&address));
+        let Some(assignment) = found else { return Ok(None) };
+
+        let id = assignment.get("id").and_then(Value::as_str).context("the assignment has no ID")?;
+        let href = assignment.pointer("/assigned_to/href").and_then(Value::as_str);
+        let href = href.context("the assignment has no device")?;
+        let node = (1..=9).find(|node| href.ends_with(&device(*node)));
+        let node = node.with_context(|| format!("unknown device {href}"))?;
         Ok(Some((id.to_owned(), node)))
     }
 
@@ -176,15 +181,19 @@ impl Metal {
     /// If there is no response.
     pub fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
         let ca = self.ca.display().to_string();
-        let (token, url) = (format!("X-Auth-Token: {TOKEN}"), format!("{}{path}", self.url()));
+        let token = format!("X-Auth-Token: {TOKEN}");
+        let url = format!("{}{path}", self.url());
         let body = body.map(Value::to_string);
         let mut args = vec!["-sS", "--max-time", "5", "-X", method, "-w", "\n%{http_code}", "--cacert", &ca];
         args.extend(["-H", &token, &url]);
-        args.extend(body.iter().flat_map(|body| ["-d", body.as_str()]));
+        if let Some(body) = &body {
+            args.extend(["-d", body]);
+        }
+
         let output = self.host.exec("curl", &args)?;
         let (text, status) = output.rsplit_once('\n').context("curl printed no status")?;
-        let answer = if text.is_empty() { Value::Null } else { serde_json::from_str(text).unwrap_or(Value::Null) };
-        Ok((status.parse()?, answer))
+        let response = if text.is_empty() { Value::Null } else { serde_json::from_str(text).unwrap_or(Value::Null) };
+        Ok((status.parse()?, response))
     }
 }
 
@@ -196,15 +205,16 @@ impl Fault {
     }
 
     fn to_json(&self) -> Value {
-        let what = match self.what {
+        let effect = match self.what {
             Effect::Status(status, text) => json!({"status": status, "text": text}),
             Effect::RateLimit(seconds) => json!({"status": 429, "text": "Too many requests", "retry_after": seconds}),
-            Effect::Delay(by) => json!({"late_ms": u64::try_from(by.as_millis()).unwrap_or(u64::MAX)}),
-            Effect::Disconnect => json!({"cut": true}),
-            Effect::Truncate => json!({"half": true}),
-            Effect::InvalidJson => json!({"garbled": true}),
+            Effect::Delay(delay) => json!({"delay_ms": u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)}),
+            Effect::Disconnect => json!({"disconnect": true}),
+            Effect::Truncate => json!({"truncate": true}),
+            Effect::InvalidJson => json!({"invalid_json": true}),
         };
-        json!({"request": self.request, "from": self.from.map(|ip| ip.to_string()), "times": self.times, "what": what})
+        let from = self.from.map(|ip| ip.to_string());
+        json!({"request": self.request, "from": from, "times": self.times, "effect": effect})
     }
 }
 
@@ -212,35 +222,39 @@ impl Fault {
 #[must_use]
 pub fn state(others: usize, blocks: &[(&str, u8)]) -> Value {
     let other = |n: usize| json!({"id": format!("ffffffff-0000-4000-8000-{n:012}"), "hostname": format!("other-{n}")});
-    let own = (1..=3).map(|node| json!({"id": device(node), "hostname": format!("N{node}.example.com")}));
-    let devices: Vec<Value> = (0..others).map(other).chain(own).collect();
-    let block = |(n, (network, cidr)): (usize, &(&str, u8))| json!({"id": format!("b10c0000-0000-4000-8000-{n:012}"), "network": network, "cidr": cidr});
-    let blocks: Vec<Value> = blocks.iter().enumerate().map(block).collect();
+    let nodes = (1..=3).map(|node| json!({"id": device(node), "hostname": format!("N{node}.example.com")}));
+    let devices: Vec<Value> = (0..others).map(other).chain(nodes).collect();
+
+    let mut reservations = Vec::new();
+    for (index, (network, cidr)) in blocks.iter().enumerate() {
+        let id = format!("b10c0000-0000-4000-8000-{index:012}");
+        reservations.push(json!({"id": id, "network": network, "cidr": cidr}));
+    }
     json!({
         "token": TOKEN,
         "project": {"id": PROJECT, "name": PROJECT_NAME},
         "devices": devices,
-        "blocks": blocks,
+        "blocks": reservations,
         "assignments": [],
         "neighbors": {},
         "next": 1,
     })
 }
 
-/// A device's neighbours in one family.
+/// A device's BGP neighbor entry for one address family.
 #[must_use]
 pub fn neighbor(
-    own: IpAddr,
-    own_as: u32,
+    local: IpAddr,
+    local_as: u32,
     peers: &[IpAddr],
     peer_as: u32,
     password: Option<&str>,
     multihop: bool,
 ) -> Value {
     json!({
-        "address_family": if own.is_ipv4() { 4 } else { 6 },
-        "customer_as": own_as,
-        "customer_ip": own.to_string(),
+        "address_family": if local.is_ipv4() { 4 } else { 6 },
+        "customer_as": local_as,
+        "customer_ip": local.to_string(),
         "md5_enabled": password.is_some(),
         "md5_password": password,
         "multihop": multihop,

@@ -13,34 +13,38 @@ use crate::process::Process;
 
 const NAMESPACE: &str = "metallb-system";
 
-/// Gives a cluster what it wants for one Service with this address.
+/// Creates the objects that MetalLB needs to announce one Service with this address.
 ///
 /// # Errors
-/// When the API server does not take something of it.
+/// If the API server rejects an object.
 pub fn prepare(cluster: &Cluster, address: IpAddr) -> Result<()> {
-    let (ops, kubeconfig) = (&cluster.site.lab.ops, cluster.admin_kubeconfig(1)?.display().to_string());
+    let ops = &cluster.site.lab.ops;
+    let kubeconfig = cluster.admin_kubeconfig(1)?.display().to_string();
     let kubectl = |args: &str| {
         let args: Vec<&str> = ["--kubeconfig", &kubeconfig].into_iter().chain(args.split(' ')).collect();
         ops.exec(paths::cached("kubectl")?, &args)
     };
+
     kubectl(&format!("apply --server-side -f {}", paths::cached("metallb-crds")?.display()))?;
     kubectl("wait --for=condition=Established crd --all")?;
+
     let file = ops.file("metallb.yaml");
     let text = include_str!("metallb.yaml").replace("ADDRESS", &address.to_string());
     fs::write(&file, text.replace("INTERFACE", Net::Data.device()) + &(1..=3).map(pod).collect::<String>())?;
     kubectl(&format!("apply --server-side -f {}", file.display()))?;
-    let status = |what: &str, status: Value| {
-        kubectl(&format!("patch {what} --subresource=status --type=merge -p {}", json!({"status": status}))).map(drop)
+
+    let set_status = |object: &str, status: Value| {
+        kubectl(&format!("patch {object} --subresource=status --type=merge -p {}", json!({"status": status}))).map(drop)
     };
     for number in 1..=3 {
         let address = node_address(number);
-        let found = json!({"phase": "Running", "podIP": address, "podIPs": [{"ip": address}]});
-        status(&format!("pod -n {NAMESPACE} speaker-n{number}"), found)?;
+        let running = json!({"phase": "Running", "podIP": address, "podIPs": [{"ip": address}]});
+        set_status(&format!("pod -n {NAMESPACE} speaker-n{number}"), running)?;
     }
-    status("service web", json!({"loadBalancer": {"ingress": [{"ip": address}]}}))
+    set_status("service web", json!({"loadBalancer": {"ingress": [{"ip": address}]}}))
 }
 
-/// A node and its speaker's pod, by which the others find it.
+/// The manifests of a Node and its speaker's Pod, through which the other speakers discover it.
 fn pod(number: u8) -> String {
     format!(
         "---\napiVersion: v1\nkind: Node\nmetadata: {{name: n{number}}}\n---\napiVersion: v1\nkind: Pod\n\
@@ -49,12 +53,14 @@ fn pod(number: u8) -> String {
     )
 }
 
-/// Starts it on a node. It binds nothing: so that something answers at the address, the node has it, and tells nobody.
+/// Starts the speaker on a node. MetalLB does not bind the address, so the node gets it on `lo` to reply to pings, with
+/// the kernel's ARP replies for it disabled.
 ///
 /// # Errors
-/// When it is missing.
+/// If the program is missing.
 pub fn start(cluster: &Cluster, number: u8, address: IpAddr) -> Result<Process> {
-    let (node, kubeconfig) = (cluster.site.node(number)?, cluster.admin_kubeconfig(number)?);
+    let node = cluster.site.node(number)?;
+    let kubeconfig = cluster.admin_kubeconfig(number)?;
     node.sysctl(&["net.ipv4.conf.all.arp_ignore=1", "net.ipv4.conf.all.arp_announce=2"])?;
     node.ip(&format!("address replace {address}/32 dev lo"))?;
     node.spawn("metallb", &paths::cached("metallb-speaker")?, |command| {

@@ -7,12 +7,14 @@ use std::net::Ipv4Addr;
 pub fn table(asn: u32, router_id: Ipv4Addr, next_hop: Ipv4Addr, prefixes: &[Ipv4Addr]) -> Vec<u8> {
     const PEER_INDEX_TABLE: u16 = 1;
     const RIB_IPV4_UNICAST: u16 = 2;
-    /// The peer's AS is of four octets, its address of IPv4.
+    /// A peer with a four-octet AS and an IPv4 address.
     const PEER_TYPE: u8 = 2;
+
     // RFC 6396 §4.3.1: collector, no view name, one peer.
     let peer = [&[PEER_TYPE][..], &router_id.octets(), &router_id.octets(), &asn.to_be_bytes()].concat();
     let index = [&router_id.octets()[..], &[0, 0, 0, 1], &peer].concat();
     let mut file = record(PEER_INDEX_TABLE, &index);
+
     // ORIGIN IGP, AS_PATH empty, NEXT_HOP.
     let attributes = [&[0x40, 1, 1, 0, 0x40, 2, 0, 0x40, 3, 4][..], &next_hop.octets()].concat();
     for (sequence, prefix) in (0_u32..).zip(prefixes) {
@@ -37,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_route_by_hand() {
+    fn encodes_one_route() {
         let file = table(65000, Ipv4Addr::new(10, 0, 0, 1), Ipv4Addr::new(10, 0, 0, 2), &[Ipv4Addr::new(192, 0, 2, 1)]);
         let index = "00000000 000d0001 00000015 0a000001 0000 0001 02 0a000001 0a000001 0000fde8";
         let route = "00000000 000d0002 00000021 00000000 20 c0000201 0001 0000 00000000 000e \

@@ -16,7 +16,7 @@ use crate::{paths, wait};
 
 /// Holds a node's changes to `/etc`, `/opt` and `/var`.
 const DIRECTORY: &str = "machine";
-const START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// kubeadm requires cgroup v2, which not every test machine has.
 pub const PREFLIGHT: &str = "--ignore-preflight-errors=SystemVerification";
 /// The name of [`busybox_image`].
@@ -25,7 +25,8 @@ pub const BUSYBOX: &str = "testbed.invalid/busybox:1";
 /// A running node. Dropping it stops all of its processes.
 #[derive(Debug)]
 pub struct Node {
-    first: Process,
+    /// The parent of the node's init process.
+    unshare: Process,
     path: String,
 }
 
@@ -40,21 +41,27 @@ impl Node {
             fs::remove_dir_all(&dir)?;
         }
         fs::create_dir_all(&dir)?;
+
         fs::write(dir.join("hosts"), format!("127.0.0.1 localhost\n{names}"))?;
         fs::write(dir.join("node.sh"), include_str!("node.sh"))?;
         fs::write(dir.join("systemctl"), include_str!("systemctl.sh"))?;
         fs::set_permissions(dir.join("systemctl"), Permissions::from_mode(0o755))?;
-        let (kubernetes, vipcast) = (paths::cached("kubernetes")?, paths::vipcast()?);
-        let programs = [&kubernetes, &vipcast].map(|program| program.parent().unwrap_or(Path::new("/")).display());
-        let path = format!("{}:{}:{}:/usr/sbin:/usr/bin:/sbin:/bin", dir.display(), programs[0], programs[1]);
+
+        let kubernetes = paths::cached("kubernetes")?;
+        let vipcast = paths::vipcast()?;
+        let kubernetes_dir = kubernetes.parent().unwrap_or(Path::new("/")).display();
+        let vipcast_dir = vipcast.parent().unwrap_or(Path::new("/")).display();
+        let path = format!("{}:{kubernetes_dir}:{vipcast_dir}:/usr/sbin:/usr/bin:/sbin:/bin", dir.display());
+
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", host.namespace())).arg("unshare");
         command.args(["--mount", "--pid", "--uts", "--fork", "--kill-child", "--mount-proc", "sh"]);
         command.arg(dir.join("node.sh")).arg(&dir).args([host.name(), host.namespace()]).env("PATH", &path);
-        let first = Process::spawn(&format!("machine {}", host.name()), command, host.file("machine.log"))?;
-        let node = Self { first, path };
-        wait::until("containerd", START, || {
-            node.first.alive()?;
+        let unshare = Process::spawn(&format!("machine {}", host.name()), command, host.file("machine.log"))?;
+
+        let node = Self { unshare, path };
+        wait::until("containerd", START_TIMEOUT, || {
+            node.unshare.alive()?;
             node.run("ctr version")
         })?;
         Ok(node)
@@ -65,11 +72,12 @@ impl Node {
     /// # Errors
     /// If a command fails. The error includes the output.
     pub fn run(&self, commands: &str) -> Result<String> {
-        let unshare = self.first.pid();
-        let inside = fs::read_to_string(format!("/proc/{unshare}/task/{unshare}/children"))?;
-        let inside = inside.split_whitespace().next().context("it has no process yet")?;
+        let pid = self.unshare.pid();
+        let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+        let init = children.split_whitespace().next().context("the node has no init process yet")?;
+
         let mut command = Command::new("nsenter");
-        command.args(["--target", inside, "--mount", "--net", "--pid", "--uts", "sh", "-euc"]);
+        command.args(["--target", init, "--mount", "--net", "--pid", "--uts", "sh", "-euc"]);
         command.arg(format!("cd; sudo() {{ \"$@\"; }}; {commands}")).env_clear().env("PATH", &self.path);
         capture(command.env("HOME", "/var/home").env("KUBECONFIG", "/etc/kubernetes/admin.conf"))
     }
@@ -84,7 +92,7 @@ impl Node {
 
     /// Kills all processes at once.
     pub fn power_off(&self) {
-        self.first.kill();
+        self.unshare.kill();
     }
 }
 
@@ -119,17 +127,19 @@ pub fn import(dir: &Path, images: &[fn(&Path) -> Result<PathBuf>], nodes: &[&Nod
 /// # Errors
 /// If iptables is not installed or a file cannot be written.
 pub fn kubernetes_images_with_iptables(dir: &Path) -> Result<PathBuf> {
-    let (program, root) = (paths::debian("/usr/sbin/xtables-nft-multi", "iptables")?, dir.join("kubernetes"));
+    let program = paths::debian("/usr/sbin/xtables-nft-multi", "iptables")?;
+    let root = dir.join("kubernetes");
     let package = capture(Command::new("dpkg").args(["--listfiles", "iptables"]))?;
     let extensions = package.lines().filter(|file| file.contains("/xtables/"));
     // The `statistic` extension, which balances over several endpoints, also needs libm.
     let statistic = extensions.clone().find(|file| file.contains("statistic")).context("iptables has no extensions")?;
     let libraries = [libraries(&program), libraries(Path::new(statistic))].concat();
+
     for file in extensions.chain(libraries.iter().map(String::as_str)) {
-        put(&root, Path::new(file), file)?;
+        copy_into(&root, Path::new(file), file)?;
     }
     for name in ["iptables", "iptables-save", "iptables-restore", "ip6tables", "ip6tables-save", "ip6tables-restore"] {
-        put(&root, &program, &format!("/usr/local/bin/{name}"))?;
+        copy_into(&root, &program, &format!("/usr/local/bin/{name}"))?;
     }
     kubernetes_images(dir)
 }
@@ -140,7 +150,7 @@ pub fn kubernetes_images_with_iptables(dir: &Path) -> Result<PathBuf> {
 /// If BusyBox is not installed or a file cannot be written.
 pub fn busybox_image(dir: &Path) -> Result<PathBuf> {
     let root = dir.join("busybox");
-    put(&root, &paths::debian("/bin/busybox", "busybox-static")?, "/busybox")?;
+    copy_into(&root, &paths::debian("/bin/busybox", "busybox-static")?, "/busybox")?;
     archive(&root, "/busybox", &[BUSYBOX])
 }
 
@@ -155,11 +165,12 @@ pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
     let listed =
         capture(Command::new(kubeadm).args(["config", "images", "list", "--kubernetes-version", version.trim()]))?;
     let names: Vec<&str> = listed.lines().chain(["registry.k8s.io/pause:latest"]).collect();
+
     let root = dir.join("kubernetes");
     let programs = root.join("usr/local/bin");
-    put(&root, &paths::cached("kubernetes")?, "/usr/local/bin/kubernetes")?;
-    for call in ["etcd", "kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler", "pause"] {
-        symlink("kubernetes", programs.join(call))?;
+    copy_into(&root, &paths::cached("kubernetes")?, "/usr/local/bin/kubernetes")?;
+    for applet in ["etcd", "kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler", "pause"] {
+        symlink("kubernetes", programs.join(applet))?;
     }
     archive(&root, "/usr/local/bin/pause", &names)
 }
@@ -169,32 +180,36 @@ pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
 /// # Errors
 /// If a file cannot be written.
 pub fn vipcast_image(dir: &Path) -> Result<PathBuf> {
-    let (program, root) = (paths::vipcast()?, dir.join("vipcast"));
+    let program = paths::vipcast()?;
+    let root = dir.join("vipcast");
     for library in libraries(&program) {
-        put(&root, Path::new(&library), &library)?;
+        copy_into(&root, Path::new(&library), &library)?;
     }
-    put(&root, &program, "/vipcast")?;
+    copy_into(&root, &program, "/vipcast")?;
     capture(Command::new("strip").arg(root.join("vipcast")))?;
     fs::hard_link(root.join("vipcast"), root.join("kube-vip"))?;
     archive(&root, "/kube-vip", &["docker.io/library/vipcast:0.1.0"])
 }
 
-fn put(root: &Path, file: &Path, place: &str) -> Result<()> {
-    let place = root.join(place.trim_start_matches('/'));
-    fs::create_dir_all(place.parent().context("a file has a directory")?)?;
-    fs::copy(file, place).with_context(|| format!("copy {}", file.display()))?;
+fn copy_into(root: &Path, file: &Path, target: &str) -> Result<()> {
+    let target = root.join(target.trim_start_matches('/'));
+    fs::create_dir_all(target.parent().context("the file has no parent directory")?)?;
+    fs::copy(file, target).with_context(|| format!("failed to copy {}", file.display()))?;
     Ok(())
 }
 
 /// Converts a root directory into an image archive in `podman save` format, named after the directory.
 fn archive(root: &Path, entry: &str, names: &[&str]) -> Result<PathBuf> {
     let tar = |from: &Path, to: &Path| capture(Command::new("tar").arg("-C").arg(from).arg("-cf").arg(to).arg("."));
-    let (image, archive) = (root.with_extension("image"), root.with_extension("tar"));
+    let image = root.with_extension("image");
+    let archive = root.with_extension("tar");
     fs::create_dir_all(&image)?;
+
     let layer = image.join("layer.tar");
     tar(root, &layer)?;
     let digest = capture(Command::new("sha256sum").arg(&layer))?;
     let digest = digest.split_whitespace().next().unwrap_or_default();
+
     let architecture = capture(Command::new("dpkg").arg("--print-architecture"))?;
     let config = json!({
         "architecture": architecture.trim(), "os": "linux",
@@ -204,6 +219,7 @@ fn archive(root: &Path, entry: &str, names: &[&str]) -> Result<PathBuf> {
     fs::write(image.join("config.json"), config.to_string())?;
     let manifest = json!([{"Config": "config.json", "Layers": ["layer.tar"], "RepoTags": names}]);
     fs::write(image.join("manifest.json"), manifest.to_string())?;
+
     tar(&image, &archive)?;
     fs::remove_dir_all(image)?;
     fs::remove_dir_all(root)?;

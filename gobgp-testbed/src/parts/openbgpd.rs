@@ -1,4 +1,4 @@
-//! `OpenBGPD`: table and sessions as JSON from `bgpctl`. It does not touch the kernel's routes here.
+//! Drives `OpenBGPD` and parses the JSON output of `bgpctl`. It installs no kernel routes.
 
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use crate::host::{Host, capture};
 use crate::paths::debian;
 use crate::process::Process;
 
-/// Its unprivileged children are locked into this directory; Debian's unit makes it, and no unit runs here.
+/// The chroot of the unprivileged child processes. Debian's systemd unit normally creates it.
 const CHROOT: &str = "/run/openbgpd";
 
 fn socket(host: &Host) -> PathBuf {
@@ -25,26 +25,25 @@ fn socket(host: &Host) -> PathBuf {
 
 pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
     let program = debian("/usr/sbin/bgpd", "openbgpd")?;
-    let file = write(host, conf)?;
+    let file = write_config(host, conf)?;
     std::fs::create_dir_all(CHROOT)?;
     host.spawn("bgpd", &program, |command| {
         command.args(["-d", "-v", "-f"]).arg(file);
     })
 }
 
-/// Writes the configuration; `OpenBGPD` refuses one that others may read.
-fn write(host: &Host, conf: &Conf) -> Result<PathBuf> {
+/// Writes the configuration. `OpenBGPD` rejects a world-readable file.
+fn write_config(host: &Host, conf: &Conf) -> Result<PathBuf> {
     let file = host.file("bgpd.conf");
     std::fs::write(&file, config(conf, &socket(host).display().to_string()))?;
     std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600))?;
     Ok(file)
 }
 
-/// Writes the configuration anew and has it read.
+/// Rewrites the configuration and reloads it.
 pub(super) fn reload(host: &Host, conf: &Conf) -> Result<()> {
-    write(host, conf)?;
-    let mut bgpctl = Command::new(debian("/usr/sbin/bgpctl", "openbgpd")?);
-    capture(bgpctl.arg("-s").arg(socket(host)).arg("reload")).map(drop)
+    write_config(host, conf)?;
+    bgpctl(host, &["reload"]).map(drop)
 }
 
 fn config(conf: &Conf, socket: &str) -> String {
@@ -70,8 +69,8 @@ fn config(conf: &Conf, socket: &str) -> String {
             text.push_str(" passive\n");
         }
         for (family, name) in [(Family::V4, "IPv4"), (Family::V6, "IPv6")] {
-            let carried = if neighbor.carries(family) { "unicast" } else { "none" };
-            let _ = writeln!(text, " announce {name} {carried}");
+            let safi = if neighbor.carries(family) { "unicast" } else { "none" };
+            let _ = writeln!(text, " announce {name} {safi}");
         }
         if let Some(hops) = conf.ebgp_multihop(neighbor) {
             let _ = writeln!(text, " multihop {hops}");
@@ -84,18 +83,10 @@ fn config(conf: &Conf, socket: &str) -> String {
         }
         text.push_str("}\n");
     }
-    let _ = writeln!(
-        text,
-        "allow from any
-deny to any
-allow to any prefix {PREFIX4}
-allow to any prefix {PREFIX6}"
-    );
-    // As its example configuration has it for RFC 8326.
-    text.push_str(
-        "match from any community GRACEFUL_SHUTDOWN set { localpref 0 }
-",
-    );
+
+    let _ = writeln!(text, "allow from any\ndeny to any\nallow to any prefix {PREFIX4}\nallow to any prefix {PREFIX6}");
+    // The RFC 8326 rule from OpenBGPD's example configuration.
+    text.push_str("match from any community GRACEFUL_SHUTDOWN set { localpref 0 }\n");
     text
 }
 
@@ -104,8 +95,7 @@ pub(super) fn bgpctl(host: &Host, args: &[&str]) -> Result<String> {
 }
 
 fn query(host: &Host, args: &[&str]) -> Result<Value> {
-    let mut bgpctl = Command::new(debian("/usr/sbin/bgpctl", "openbgpd")?);
-    let text = capture(bgpctl.arg("-s").arg(socket(host)).arg("-j").args(args))?;
+    let text = bgpctl(host, &[&["-j"], args].concat())?;
     serde_json::from_str(&text).with_context(|| format!("bgpctl printed {text:?}"))
 }
 
@@ -151,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_a_path_as_openbgpd_7_7_prints_it() {
+    fn parses_openbgpd_7_7_path() {
         let entry = serde_json::json!({"prefix":"10.88.0.40/32","aspath":"65000","exit_nexthop":"10.77.0.11","valid":true,
             "best":true,"source":"external","origin":"incomplete","metric":100,"localpref":100,
             "communities":["65000:1"],"extended_communities":["rt 65000:1"],"large_communities":["65000:1:2"]});

@@ -19,18 +19,20 @@ pub type Outages = BTreeMap<String, Option<Duration>>;
 /// If the table is missing or has an invalid row.
 pub fn parse(text: &str) -> Result<Outages> {
     let rows = text.lines().skip_while(|line| !line.starts_with(HEADING)).skip(1).take_while(|line| !line.is_empty());
-    let rows: Outages = rows.map(row).collect::<Result<_>>()?;
+    let rows: Outages = rows.map(parse_row).collect::<Result<_>>()?;
     anyhow::ensure!(!rows.is_empty(), "no table in {text:?}");
     Ok(rows)
 }
 
-fn row(line: &str) -> Result<(String, Option<Duration>)> {
-    let (name, rest) = line.split_at_checked(WIDTH).with_context(|| format!("a short line: {line:?}"))?;
-    let mut words = rest.split_whitespace();
-    let worst = match words.next() {
+fn parse_row(line: &str) -> Result<(String, Option<Duration>)> {
+    let (name, rest) = line.split_at_checked(WIDTH).with_context(|| format!("the row is too short: {line:?}"))?;
+    let mut columns = rest.split_whitespace();
+    let worst = match columns.next() {
         Some("unbounded") => None,
-        Some(number) => Some(Duration::from_secs_f64(number.parse().with_context(|| format!("no seconds: {line:?}"))?)),
-        None => anyhow::bail!("no worst case: {line:?}"),
+        Some(number) => {
+            Some(Duration::from_secs_f64(number.parse().with_context(|| format!("invalid duration: {line:?}"))?))
+        }
+        None => anyhow::bail!("the row has no outage: {line:?}"),
     };
     Ok((name.trim().to_owned(), worst))
 }
@@ -40,8 +42,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_the_table_below_the_warnings() {
-        let text = "warning: odd\nno mistake, 1 warning; nothing was started\n\n\
+    fn parses_the_table_after_warnings() {
+        let text = "warning: example\n0 errors, 1 warning\n\n\
 failure                                max outage  recovery
 vipcast stopped (SIGTERM)                   0.1 s  a
 uplink without carrier, API in reach        5.3 s  b c

@@ -18,12 +18,12 @@ pub enum Origin {
 
 impl Origin {
     /// Parses the notation of any of the four routers.
-    pub(crate) fn from_name(word: &str) -> Result<Self> {
-        match word.to_ascii_lowercase().as_str() {
+    pub(crate) fn from_name(name: &str) -> Result<Self> {
+        match name.to_ascii_lowercase().as_str() {
             "igp" => Ok(Self::Igp),
             "egp" => Ok(Self::Egp),
             "incomplete" => Ok(Self::Incomplete),
-            _ => anyhow::bail!("unknown origin {word:?}"),
+            _ => anyhow::bail!("unknown origin {name:?}"),
         }
     }
 }

@@ -32,7 +32,7 @@ pub struct Pki {
     pub ca: PathBuf,
     /// Signs service account tokens.
     pub service_account_key: PathBuf,
-    /// Verifies them.
+    /// Verifies service account tokens.
     pub service_account_public: PathBuf,
 }
 
@@ -48,15 +48,18 @@ impl Pki {
         params.distinguished_name.push(DnType::CommonName, "kubernetes");
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::KeyCertSign];
+
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?;
         let ca = dir.join("ca.crt");
         fs::write(&ca, certificate.pem())?;
+
         let service_account_key = dir.join("sa.key");
         let service_account_public = dir.join("sa.pub");
-        let accounts = KeyPair::generate()?;
-        secret(&service_account_key, &accounts.serialize_pem())?;
-        fs::write(&service_account_public, accounts.public_key_pem())?;
+        let service_account = KeyPair::generate()?;
+        write_private(&service_account_key, &service_account.serialize_pem())?;
+        fs::write(&service_account_public, service_account.public_key_pem())?;
+
         let issuer = Issuer::new(params, key);
         Ok(Self { dir: dir.to_owned(), issuer, ca, service_account_key, service_account_public })
     }
@@ -95,7 +98,7 @@ impl Pki {
         self.issue(name, params)
     }
 
-    /// A client's certificate: user name and group.
+    /// A client certificate for this user and group.
     ///
     /// # Errors
     /// If a file cannot be written.
@@ -126,10 +129,11 @@ impl Pki {
         params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
+
         let pair =
             Pair { certificate: self.dir.join(format!("{name}.crt")), key: self.dir.join(format!("{name}.key")) };
         fs::write(&pair.certificate, certificate.pem())?;
-        secret(&pair.key, &key.serialize_pem())?;
+        write_private(&pair.key, &key.serialize_pem())?;
         Ok(pair)
     }
 
@@ -147,11 +151,11 @@ impl Pki {
             client.certificate.display(),
             client.key.display()
         );
-        secret(file, &text)
+        write_private(file, &text)
     }
 }
 
-fn secret(path: &Path, text: &str) -> Result<()> {
+fn write_private(path: &Path, text: &str) -> Result<()> {
     fs::write(path, text)?;
     fs::set_permissions(path, PermissionsExt::from_mode(0o600))?;
     Ok(())

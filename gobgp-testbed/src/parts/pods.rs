@@ -21,7 +21,7 @@ const CNI_PLUGINS: &str = "/usr/lib/cni";
 /// The networks of all nodes' pods.
 const NETWORKS: [&str; 2] = ["10.244.0.0/16", "fd00:244::/32"];
 
-/// Dropping it stops kube-proxy and removes the bridges and routes.
+/// A running pod network. Dropping it stops kube-proxy and removes the bridges and routes.
 #[derive(Debug)]
 pub struct PodNetwork {
     nodes: Vec<Host>,
@@ -31,9 +31,9 @@ pub struct PodNetwork {
 /// A pod.
 #[derive(Debug)]
 pub struct Pod {
-    /// Its network namespace.
+    /// The pod's network namespace.
     pub host: Host,
-    /// Its IPv4 and IPv6 address.
+    /// The pod's IPv4 and IPv6 address.
     pub addresses: [IpAddr; 2],
     node: u8,
 }
@@ -43,12 +43,14 @@ fn subnets(node: u8) -> [String; 2] {
 }
 
 impl PodNetwork {
-    /// Creates the Nodes and starts kube-proxy. The nodes filter by reverse path strictly, as some distributions do.
+    /// Creates the Nodes and starts kube-proxy. The nodes use strict reverse path filtering, as some distributions do.
     ///
     /// # Errors
     /// If a program is missing or a network command fails.
     pub fn start(cluster: &Cluster) -> Result<Self> {
-        let (api, nodes, mut proxies) = (cluster.api(1)?, cluster.site.lab.nodes.clone(), Vec::new());
+        let api = cluster.api(1)?;
+        let nodes = cluster.site.lab.nodes.clone();
+        let mut proxies = Vec::new();
         for (node, number) in nodes.iter().zip(1..) {
             // As behind a NAT gateway, the nodes cannot reach each other's ExternalIP.
             let addresses = json!([
@@ -64,6 +66,7 @@ impl PodNetwork {
             node.sysctl(&["net.ipv6.conf.all.forwarding=1", "net.ipv4.conf.all.rp_filter=1"])?;
             proxies.push(kubeproxy::start(node, Net::Data.v4(10 + number), &cluster.admin_kubeconfig(number)?)?);
         }
+
         let network = Self { nodes, _proxies: proxies };
         network.add_routes()?;
         Ok(network)
@@ -74,8 +77,8 @@ impl PodNetwork {
     /// # Errors
     /// If a network command fails.
     pub fn add_routes(&self) -> Result<()> {
-        for (node, own) in self.nodes.iter().zip(1..) {
-            for other in (1..=3).filter(|other| *other != own) {
+        for (node, number) in self.nodes.iter().zip(1..) {
+            for other in (1..=3).filter(|other| *other != number) {
                 for (subnet, gateway) in subnets(other).iter().zip([node_address(other), node_address6(other)]) {
                     node.ip(&format!("route replace {subnet} via {gateway}"))?;
                 }
@@ -101,6 +104,7 @@ impl PodNetwork {
         });
         let file = host.file("cni.json");
         fs::write(&file, config.to_string())?;
+
         let plugin = paths::debian(CNI_PLUGINS, "containernetworking-plugins")?.join("bridge");
         let mut command = cluster.site.node(node)?.command(plugin);
         command.envs([
@@ -139,11 +143,11 @@ pub fn set_endpoints(service: &Service, port: u16, pods: &[&Pod], is_ready: bool
     let nodes: Vec<String> = pods.iter().map(|pod| format!("n{}", pod.node)).collect();
     let endpoints: Vec<_> = nodes.iter().map(|node| (node.as_str(), is_ready, is_ready)).collect();
     // The address of a slice without pods only selects its family.
-    for (family, (slice, none)) in [("v4", "0.0.0.0"), ("v6", "::")].into_iter().enumerate() {
+    for (family, (slice, unspecified)) in [("v4", "0.0.0.0"), ("v6", "::")].into_iter().enumerate() {
         let address = |index: usize| {
             pods.get(index)
                 .and_then(|pod| pod.addresses.get(family))
-                .map_or_else(|| none.to_owned(), ToString::to_string)
+                .map_or_else(|| unspecified.to_owned(), ToString::to_string)
         };
         service.set_backends(slice, port, address, &endpoints)?;
     }

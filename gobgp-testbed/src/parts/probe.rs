@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::host::Host;
@@ -18,7 +18,7 @@ use crate::process::Process;
 use crate::{clock, paths, wait};
 
 /// How late a reply may be on a busy machine without counting as lost.
-const LATEST: Duration = Duration::from_millis(200);
+const MAX_LATENCY: Duration = Duration::from_millis(200);
 
 /// An echo reply. Times are on the clock of [`clock::now`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,21 +38,21 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Starts to ping `target` from `host`.
+    /// Starts pinging `target` from `host`.
     ///
     /// # Errors
     /// If the helper cannot be started.
-    pub fn start(host: &Host, target: IpAddr, every: Duration) -> Result<Self> {
+    pub fn start(host: &Host, target: IpAddr, interval: Duration) -> Result<Self> {
         // Separate logs allow probes of several targets at once.
         let process = host.spawn(&format!("probe-{target}"), &paths::current_exe()?, |command| {
-            command.args(["probe", &target.to_string(), &every.as_micros().to_string()]);
+            command.args(["probe", &target.to_string(), &interval.as_micros().to_string()]);
         })?;
         // On a busy machine, a delayed request would look like an outage. Real-time scheduling is best effort.
         let _ = process.set_realtime();
         Ok(Self { process })
     }
 
-    /// Real-time scheduling, see [`Process::set_realtime`].
+    /// Enables real-time scheduling; see [`Process::set_realtime`].
     ///
     /// # Errors
     /// If real-time scheduling is not permitted.
@@ -66,7 +66,7 @@ impl Probe {
     /// If the helper has exited.
     pub fn answers(&self) -> Result<Vec<Reply>> {
         self.process.alive()?;
-        Ok(whole(&self.process.log().since(self.process.start_offset())).filter_map(parse).collect())
+        Ok(complete_lines(&self.process.log().since(self.process.start_offset())).filter_map(parse).collect())
     }
 
     /// The longest gap between replies in an interval, whose ends count as replies.
@@ -74,7 +74,7 @@ impl Probe {
     /// # Errors
     /// If the helper has exited.
     pub fn longest_gap(&self, from: Duration, to: Duration) -> Result<Duration> {
-        Ok(longest_gap(self.answers()?.iter().map(|answer| answer.received), from, to))
+        Ok(longest_gap(self.answers()?.iter().map(|reply| reply.received), from, to))
     }
 
     /// The number of lost pings since the first reply after `from`.
@@ -84,14 +84,18 @@ impl Probe {
     pub fn lost(&self, from: Duration) -> Result<usize> {
         let to = clock::now();
         // Recent requests may still be answered, and out of order.
-        wait::promptly("replies to later pings", LATEST * 10, || {
-            let is_late = |answer: &Reply| answer.sent > to + LATEST;
-            self.answers()?.iter().any(is_late).then_some(()).context("none yet")
+        wait::promptly("replies to later pings", MAX_LATENCY * 10, || {
+            let has_later_reply = self.answers()?.iter().any(|reply| reply.sent > to + MAX_LATENCY);
+            ensure!(has_later_reply, "no such reply");
+            Ok(())
         })?;
+
         let output = self.process.output();
-        let answered =
-            whole(&output).filter_map(|line| Some((parse(line)?.sent, line.rsplit(' ').next()?.parse().ok()?)));
-        Ok(gaps(answered.filter(|(sent, _)| (from..=to).contains(sent)).collect()))
+        let answered = complete_lines(&output).filter_map(|line| {
+            let sequence = line.rsplit(' ').next()?.parse().ok()?;
+            Some((parse(line)?.sent, sequence))
+        });
+        Ok(count_missing(answered.filter(|(sent, _)| (from..=to).contains(sent)).collect()))
     }
 
     /// The number of replies from each node to requests sent after `from`.
@@ -100,10 +104,19 @@ impl Probe {
     /// If the helper has exited.
     pub fn answered_by(&self, from: Duration) -> Result<BTreeMap<Option<u8>, usize>> {
         let mut counts = BTreeMap::new();
-        for answer in self.answers()?.iter().filter(|answer| answer.sent >= from) {
-            *counts.entry(answer.node).or_default() += 1;
+        for reply in self.answers()?.iter().filter(|reply| reply.sent >= from) {
+            *counts.entry(reply.node).or_default() += 1;
         }
         Ok(counts)
+    }
+
+    /// The first reply from a node other than `old_owner` to a request sent at or after `from`.
+    ///
+    /// # Errors
+    /// If the helper has exited.
+    pub fn first_takeover_reply(&self, old_owner: u8, from: Duration) -> Result<Option<Reply>> {
+        let is_takeover = |reply: &Reply| reply.sent >= from && reply.node.is_some_and(|node| node != old_owner);
+        Ok(self.answers()?.into_iter().find(is_takeover))
     }
 
     /// Waits until `node` answers a request sent after `from`, and returns the reply's arrival time.
@@ -111,29 +124,30 @@ impl Probe {
     /// # Errors
     /// If the wait times out.
     pub fn wait_answer(&self, node: u8, from: Duration, within: Duration) -> Result<Duration> {
-        wait::until(&format!("node n{node} to answer the ping"), within, || {
-            let answers = self.answers()?;
-            let first = answers.iter().find(|answer| answer.sent >= from && answer.node == Some(node));
-            first.map(|answer| answer.received).with_context(|| format!("the last answer is {:?}", answers.last()))
+        wait::until(&format!("a ping reply from n{node}"), within, || {
+            let replies = self.answers()?;
+            let first = replies.iter().find(|reply| reply.sent >= from && reply.node == Some(node));
+            first.map(|reply| reply.received).with_context(|| format!("the last reply is {:?}", replies.last()))
         })
     }
 }
 
 /// The complete lines. A partly written line would parse as a wrong number.
-fn whole(output: &str) -> std::str::Lines<'_> {
-    output.rsplit_once('\n').map_or("", |(whole, _)| whole).lines()
+fn complete_lines(output: &str) -> std::str::Lines<'_> {
+    output.rsplit_once('\n').map_or("", |(complete, _)| complete).lines()
 }
 
 fn parse(line: &str) -> Option<Reply> {
-    let mut words = line.split(' ');
-    let mut time = || Some(Duration::from_nanos(words.next()?.parse().ok()?));
-    let (sent, received) = (time()?, time()?);
-    Some(Reply { sent, received, node: node_by_ttl(words.next()?.parse().ok()?) })
+    let mut fields = line.split(' ');
+    let sent = Duration::from_nanos(fields.next()?.parse().ok()?);
+    let received = Duration::from_nanos(fields.next()?.parse().ok()?);
+    let ttl = fields.next()?.parse().ok()?;
+    Some(Reply { sent, received, node: node_by_ttl(ttl) })
 }
 
 /// The longest gap between these sorted reply times. Both ends of the interval count as replies.
-pub(super) fn longest_gap(answers: impl Iterator<Item = Duration>, from: Duration, to: Duration) -> Duration {
-    let between = answers.filter(|time| (from..=to).contains(time));
+pub(super) fn longest_gap(times: impl Iterator<Item = Duration>, from: Duration, to: Duration) -> Duration {
+    let between = times.filter(|time| (from..=to).contains(time));
     let mut last = from;
     let mut longest = Duration::ZERO;
     for time in between.chain([to]) {
@@ -144,26 +158,27 @@ pub(super) fn longest_gap(answers: impl Iterator<Item = Duration>, from: Duratio
 }
 
 /// Counts missing sequence numbers, given the send time and wrapping sequence number of each reply in any order.
-fn gaps(mut answered: Vec<(Duration, u16)>) -> usize {
+fn count_missing(mut answered: Vec<(Duration, u16)>) -> usize {
     answered.sort();
     let numbers = answered.iter().map(|(_, number)| *number);
     let next = numbers.clone().skip(1);
     numbers.zip(next).map(|(before, number)| usize::from(number.wrapping_sub(before).saturating_sub(1))).sum()
 }
 
-/// The main function of the helper: pings every `every` and prints the replies until it is killed.
+/// The main function of the helper: pings at this interval and prints the replies until it is killed.
 ///
 /// # Errors
 /// If raw sockets are not permitted or stdout is closed.
-pub fn helper(target: IpAddr, every: Duration) -> Result<()> {
+pub fn helper(target: IpAddr, interval: Duration) -> Result<()> {
     let (domain, protocol) = match target {
         IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4),
         IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6),
     };
     let mut socket = Socket::new(domain, Type::RAW, Some(protocol))?;
-    let asking = socket.try_clone()?;
+    let sender = socket.try_clone()?;
     let id = u16::try_from(std::process::id() & 0xffff)?;
-    thread::spawn(move || send_requests(&asking, target, id, every));
+    thread::spawn(move || send_requests(&sender, target, id, interval));
+
     let mut packet = [0; 2048];
     loop {
         let length = match socket.read(&mut packet) {
@@ -174,26 +189,28 @@ pub fn helper(target: IpAddr, every: Duration) -> Result<()> {
             other => other?,
         };
         let received = clock::now().as_nanos();
-        if let Some((sent, ttl, number)) = packet.get(..length).and_then(|packet| parse_reply(packet, target, id)) {
+        if let Some(Echo { sent, ttl, sequence }) =
+            packet.get(..length).and_then(|bytes| parse_reply(bytes, target, id))
+        {
             // Unbuffered, so that readers see each line immediately.
-            writeln!(std::io::stdout(), "{sent} {received} {ttl} {number}")?;
+            writeln!(std::io::stdout(), "{sent} {received} {ttl} {sequence}")?;
         }
     }
 }
 
-fn send_requests(socket: &Socket, target: IpAddr, id: u16, every: Duration) {
+fn send_requests(socket: &Socket, target: IpAddr, id: u16, interval: Duration) {
     let to = SocketAddr::new(target, 0).into();
     let mut next = clock::now();
     for sequence in (0..=u16::MAX).cycle() {
         let sent = u64::try_from(clock::now().as_nanos()).unwrap_or(u64::MAX);
         // A request that cannot be sent counts as lost.
         let _ = socket.send_to(&echo_request(target, id, sequence, sent), &to);
-        next += every;
+        next += interval;
         sleep(next.saturating_sub(clock::now()));
     }
 }
 
-/// An ICMP echo request (RFC 792, RFC 4443 §4.1) whose data is the time of sending. For IPv6 the kernel adds the
+/// An ICMP echo request (RFC 792, RFC 4443 §4.1) whose payload is the send time. For IPv6 the kernel adds the
 /// checksum.
 fn echo_request(target: IpAddr, id: u16, sequence: u16, sent: u64) -> Vec<u8> {
     let kind = if target.is_ipv4() { 8 } else { 128 };
@@ -212,20 +229,32 @@ fn echo_request(target: IpAddr, id: u16, sequence: u16, sent: u64) -> Vec<u8> {
     packet
 }
 
-/// Parses a reply to one of our requests into its send time, TTL and sequence number. IPv4 packets include the IP
-/// header.
-fn parse_reply(packet: &[u8], target: IpAddr, id: u16) -> Option<(u64, u8, u16)> {
-    let (kind, ttl, message) = match target {
+/// The fields of an echo reply that the helper prints.
+#[derive(Debug, PartialEq, Eq)]
+struct Echo {
+    /// The send time of the request, in nanoseconds since boot.
+    sent: u64,
+    /// Always 0 for IPv6.
+    ttl: u8,
+    sequence: u16,
+}
+
+/// Parses a reply to one of our requests. IPv4 packets include the IP header.
+fn parse_reply(packet: &[u8], target: IpAddr, id: u16) -> Option<Echo> {
+    let (echo_reply, ttl, message) = match target {
         IpAddr::V4(_) => {
             let header = usize::from(packet.first()? & 0x0f) * 4;
             (0, *packet.get(8)?, packet.get(header..)?)
         }
         IpAddr::V6(_) => (129, 0, packet),
     };
-    let ours = *message.first()? == kind && message.get(4..6)? == id.to_be_bytes();
+    if *message.first()? != echo_reply || message.get(4..6)? != id.to_be_bytes() {
+        return None;
+    }
+
+    let sequence = u16::from_be_bytes(message.get(6..8)?.try_into().ok()?);
     let sent = u64::from_be_bytes(message.get(8..16)?.try_into().ok()?);
-    let number = u16::from_be_bytes(message.get(6..8)?.try_into().ok()?);
-    ours.then_some((sent, ttl, number))
+    Some(Echo { sent, ttl, sequence })
 }
 
 #[cfg(test)]
@@ -239,8 +268,8 @@ mod tests {
 
     #[test]
     fn outage_includes_interval_bounds() {
-        let answers = [at(100, 1), at(110, 1), at(400, 2), at(410, 2)];
-        let received = || answers.iter().map(|answer| answer.received);
+        let replies = [at(100, 1), at(110, 1), at(400, 2), at(410, 2)];
+        let received = || replies.iter().map(|reply| reply.received);
         let outage = |from, to| longest_gap(received(), Duration::from_millis(from), Duration::from_millis(to));
         let millis = Duration::from_millis;
         assert_eq!(
@@ -255,7 +284,7 @@ mod tests {
             let sent = (1..).map(Duration::from_millis);
             let mut all: Vec<_> = sent.zip(numbers.iter().copied()).collect();
             all.reverse();
-            gaps(all)
+            count_missing(all)
         };
         assert_eq!([answered(&[]), answered(&[7]), answered(&[65_534, 65_535, 0, 1])], [0; 3]);
         assert_eq!([answered(&[1, 3]), answered(&[65_535, 2, 3, 6])], [1, 4]);
@@ -273,7 +302,7 @@ mod tests {
         packet[8] = 119;
         packet.extend([0, 0, 0, 0, 0x12, 0x34, 0, 1, 0, 0, 0, 0, 0, 0, 0, 5]);
         let target = IpAddr::from([10, 88, 0, 40]);
-        assert_eq!(parse_reply(&packet, target, 0x1234), Some((5, 119, 1)));
+        assert_eq!(parse_reply(&packet, target, 0x1234), Some(Echo { sent: 5, ttl: 119, sequence: 1 }));
         assert_eq!(parse_reply(&packet, target, 0x1235), None);
     }
 }

@@ -31,18 +31,23 @@ impl Prometheus {
     /// If Prometheus is missing or rejects the rules.
     pub fn start(host: &Host, nodes: &[IpAddr]) -> Result<Self> {
         let program = paths::debian("/usr/bin/prometheus", "prometheus")?;
-        let (rules, conf, data) = (host.file("alerts.yaml"), host.file("prometheus.yaml"), host.file("prometheus"));
+        let rules = host.file("alerts.yaml");
+        let conf = host.file("prometheus.yaml");
+        let data = host.file("prometheus");
         // Samples from an earlier scenario would count as recent.
         if data.exists() {
             std::fs::remove_dir_all(&data)?;
         }
-        let default_error_wait = |line: &str| line.trim_start().starts_with("for:");
-        let hasty = RULES.lines().map(|line| if default_error_wait(line) { "        for: 1s" } else { line });
-        std::fs::write(&rules, hasty.collect::<Vec<_>>().join("\n") + "\n")?;
+
+        let is_for_clause = |line: &str| line.trim_start().starts_with("for:");
+        let shortened = RULES.lines().map(|line| if is_for_clause(line) { "        for: 1s" } else { line });
+        std::fs::write(&rules, shortened.collect::<Vec<_>>().join("\n") + "\n")?;
         capture(host.command("promtool").args(["check", "rules"]).arg(&rules))?;
+
         let cases = host.file("alerts-cases.yaml");
         std::fs::write(&cases, format!("rule_files: [{rules:?}]\n{CASES}"))?;
         capture(host.command("promtool").args(["test", "rules"]).arg(&cases))?;
+
         let targets: Vec<String> = nodes.iter().map(|address| format!("\"{address}:2112\"")).collect();
         let text = format!(
             "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\nrule_files: [{rules:?}]\nscrape_configs:\n  \
@@ -66,9 +71,9 @@ impl Prometheus {
         let url = format!("http://127.0.0.1:{PORT}/api/v1/query");
         let query = format!("query={expression}");
         let output = self.host.exec("curl", &["--silent", "--show-error", "--data-urlencode", &query, &url])?;
-        let answer: Value = serde_json::from_str(&output).with_context(|| output.clone())?;
-        ensure!(answer.pointer("/status") == Some(&"success".into()), "{expression}: {output}");
-        Ok(answer.pointer("/data/result").and_then(Value::as_array).cloned().unwrap_or_default())
+        let response: Value = serde_json::from_str(&output).with_context(|| output.clone())?;
+        ensure!(response.pointer("/status") == Some(&"success".into()), "{expression}: {output}");
+        Ok(response.pointer("/data/result").and_then(Value::as_array).cloned().unwrap_or_default())
     }
 
     /// The firing alerts.
@@ -77,7 +82,7 @@ impl Prometheus {
     /// If the request fails.
     pub fn firing(&self) -> Result<BTreeSet<String>> {
         let series = self.query("ALERTS{alertstate=\"firing\"}")?;
-        let name = |one: &Value| one.pointer("/metric/alertname").and_then(Value::as_str).map(str::to_owned);
+        let name = |alert: &Value| alert.pointer("/metric/alertname").and_then(Value::as_str).map(str::to_owned);
         Ok(series.iter().filter_map(name).collect())
     }
 
@@ -88,7 +93,7 @@ impl Prometheus {
     pub fn wait_firing(&self, alert: &str, within: Duration) -> Result<()> {
         wait::until(&format!("{alert} to fire"), within, || {
             let firing = self.firing()?;
-            ensure!(firing.contains(alert), "there are {firing:?}");
+            ensure!(firing.contains(alert), "the firing alerts are {firing:?}");
             Ok(())
         })
     }

@@ -36,6 +36,8 @@ fn select(text: &str, arguments: &[&str], vip: IpAddr) -> Option<String> {
     let tokens = lines.find(|tokens| {
         tokens.starts_with(&["vipcast", "manifest"]) && arguments.iter().all(|argument| tokens.contains(argument))
     })?;
+
+    // Pair each token with its predecessor.
     let adapted = [""].iter().chain(&tokens).zip(&tokens).map(|(&flag, &value)| match flag {
         "--vip" | "--address" => vip.to_string(),
         "--interface" if value != "lo" => Net::Data.device().to_owned(),

@@ -38,7 +38,7 @@ pub struct Responders {
 }
 
 impl Responders {
-    /// Starts to request these addresses.
+    /// Starts sending ARP requests for these addresses.
     ///
     /// # Errors
     /// If the packet socket cannot be opened.
@@ -61,7 +61,8 @@ impl Responders {
     pub fn since(&self, from: Duration) -> Result<Vec<Sample>> {
         ensure!(!self.thread.is_finished(), "the ARP observer has stopped");
         let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(samples.split_at(samples.partition_point(|sample| sample.at < from)).1.to_vec())
+        let start = samples.partition_point(|sample| sample.at < from);
+        Ok(samples.split_at(start).1.to_vec())
     }
 }
 
@@ -83,8 +84,8 @@ fn record(observer: &Observer, addresses: &[Ipv4Addr], samples: &Weak<Mutex<Vec<
 /// The longest time from the first to the last of consecutive samples of `address` that all meet `condition`.
 #[must_use]
 pub fn longest(samples: &[Sample], address: Ipv4Addr, condition: impl Fn(&Sample) -> bool) -> Duration {
-    let of_address: Vec<&Sample> = samples.iter().filter(|sample| sample.address == address).collect();
-    let runs = of_address.split(|sample| !condition(sample));
+    let matching: Vec<&Sample> = samples.iter().filter(|sample| sample.address == address).collect();
+    let runs = matching.split(|sample| !condition(sample));
     runs.filter_map(|run| Some(run.last()?.at.saturating_sub(run.first()?.at))).max().unwrap_or_default()
 }
 
@@ -93,16 +94,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_ends_at_the_first_sample_of_its_address_that_does_not_match() {
-        let (one, other) = (Ipv4Addr::new(10, 0, 0, 1), Ipv4Addr::new(10, 0, 0, 2));
+    fn longest_run_ignores_other_addresses() {
+        let one = Ipv4Addr::new(10, 0, 0, 1);
+        let other = Ipv4Addr::new(10, 0, 0, 2);
         let replies: [(Ipv4Addr, &[u8]); 6] =
             [(one, &[1, 2]), (other, &[3]), (one, &[1, 2]), (one, &[2]), (one, &[2, 3]), (other, &[1, 3])];
-        let sample = |(secs, (address, nodes)): (u64, (Ipv4Addr, &[u8]))| Sample {
-            at: Duration::from_secs(secs),
-            address,
-            nodes: nodes.iter().copied().collect(),
-        };
-        let samples: Vec<Sample> = (0..).zip(replies).map(sample).collect();
+        let mut samples = Vec::new();
+        for (secs, (address, nodes)) in (0..).zip(replies) {
+            samples.push(Sample { at: Duration::from_secs(secs), address, nodes: nodes.iter().copied().collect() });
+        }
+
         let dual = |address| longest(&samples, address, |sample| sample.nodes.len() > 1).as_secs();
         assert_eq!([dual(one), dual(other)], [2, 0]);
     }

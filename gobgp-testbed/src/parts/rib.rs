@@ -7,30 +7,30 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::router::{Kind, Router};
 use crate::host::Host;
 use crate::{clock, paths, wait};
 
-/// Added and deleted until the monitor tells of it: from then on it misses nothing.
+/// A prefix that is added and deleted until the monitor reports it, which proves that the monitor is ready.
 const MARKER: &str = "192.0.2.1/32";
 
 /// One change of the best path to a prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// When gobgpd told of it.
+    /// When gobgpd reported it.
     pub at: Duration,
     /// `10.88.0.40/32`
     pub prefix: String,
-    /// Where the path points; of a path that went, where it pointed.
+    /// The next hop of the new path, or of the withdrawn one.
     pub next_hop: Option<IpAddr>,
-    /// Whether the prefix has no path any more.
+    /// Whether the prefix was withdrawn.
     pub gone: bool,
 }
 
-/// `gobgp monitor global rib` in progress.
+/// A running `gobgp monitor global rib`.
 #[derive(Debug)]
 pub struct Rib {
     child: Child,
@@ -38,19 +38,21 @@ pub struct Rib {
 }
 
 impl Rib {
-    /// Starts to watch a gobgpd.
+    /// Starts watching a gobgpd.
     ///
     /// # Errors
-    /// When it is no gobgpd, or the monitor does not start.
+    /// If the router is not gobgpd or the monitor does not start.
     pub fn watch(router: &Router) -> Result<Self> {
-        anyhow::ensure!(router.kind() == Kind::Gobgpd, "only gobgpd's table can be watched");
+        ensure!(router.kind() == Kind::Gobgpd, "only gobgpd's table can be watched");
         let mut command = router.host().command(paths::cached("gobgp")?);
         command.args(["-j", "monitor", "global", "rib"]).stdin(Stdio::null()).stdout(Stdio::piped());
         let mut child = command.spawn().context("failed to start gobgp monitor")?;
+
         let changes = Arc::default();
         let output = child.stdout.take().context("gobgp monitor has no output")?;
         let rib = Self { child, changes: Arc::clone(&changes) };
         thread::spawn(move || read(output, &changes));
+
         rib.wait_ready(router.host())?;
         Ok(rib)
     }
@@ -61,7 +63,8 @@ impl Rib {
             host.exec(&gobgp, &["global", "rib", "add", MARKER])?;
             host.exec(&gobgp, &["global", "rib", "del", MARKER])?;
             let seen = self.changes().iter().any(|change| change.prefix == MARKER && change.gone);
-            seen.then_some(()).context("no update yet")
+            ensure!(seen, "no update yet");
+            Ok(())
         })
     }
 
@@ -69,20 +72,20 @@ impl Rib {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the first change after `from` that is as `wanted`.
+    /// Waits for the first matching change after `from`.
     ///
     /// # Errors
-    /// When there is none in time.
+    /// If the wait times out.
     pub fn wait(
         &self,
         what: &str,
         from: Duration,
         within: Duration,
-        wanted: impl Fn(&Change) -> bool,
+        matches: impl Fn(&Change) -> bool,
     ) -> Result<Change> {
         wait::until(&format!("{what} in gobgpd's table"), within, || {
             let changes = self.changes();
-            let found = changes.iter().find(|change| change.at >= from && wanted(change));
+            let found = changes.iter().find(|change| change.at >= from && matches(change));
             found.cloned().with_context(|| format!("the last change is {:?}", changes.last()))
         })
     }
@@ -90,7 +93,7 @@ impl Rib {
 
 impl Drop for Rib {
     fn drop(&mut self) {
-        // Both fail only where it has ended by itself.
+        // Both can fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -103,13 +106,13 @@ fn read(output: impl Read, changes: &Mutex<Vec<Change>>) {
     }
 }
 
-/// A line is a JSON array of paths, or something else.
+/// Parses a JSON array of paths. Any other line yields no changes.
 fn parse(line: &str, at: Duration) -> Vec<Change> {
     let paths: Value = serde_json::from_str(line).unwrap_or_default();
-    paths.as_array().into_iter().flatten().filter_map(|path| change(path, at)).collect()
+    paths.as_array().into_iter().flatten().filter_map(|path| parse_change(path, at)).collect()
 }
 
-fn change(path: &Value, at: Duration) -> Option<Change> {
+fn parse_change(path: &Value, at: Duration) -> Option<Change> {
     /// `NEXT_HOP`'s attribute code.
     const NEXT_HOP: u64 = 3;
     let prefix = path.pointer("/nlri/prefix")?.as_str()?.to_owned();
@@ -126,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_changes_as_gobgp_4_8_prints_them() {
+    fn parses_gobgp_4_8_changes() {
         let at = Duration::from_secs(1);
         let line = |end: &str| {
             format!(
@@ -134,8 +137,8 @@ mod tests {
             )
         };
         let change = |gone| {
-            let (prefix, next_hop) = ("10.88.0.40/32".to_owned(), Some(IpAddr::from([10, 77, 0, 11])));
-            vec![Change { at, prefix, next_hop, gone }]
+            let next_hop = Some(IpAddr::from([10, 77, 0, 11]));
+            vec![Change { at, prefix: "10.88.0.40/32".to_owned(), next_hop, gone }]
         };
         assert_eq!(parse(&line(""), at), change(false));
         assert_eq!(parse(&line(r#","withdrawal":true"#), at), change(true));

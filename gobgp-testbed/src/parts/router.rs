@@ -17,26 +17,26 @@ use crate::outcome::SetupFailed;
 use crate::process::{Log, Process};
 use crate::wait;
 
-/// Which program the router is.
+/// A router implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// GoBGP 4: shows the table best, does not forward.
+    /// GoBGP 4. It has the most detailed API, but does not forward traffic.
     Gobgpd,
-    /// BIRD 2: forwards.
+    /// BIRD 2, which forwards traffic.
     Bird,
-    /// FRR: forwards.
+    /// FRR, which forwards traffic.
     Frr,
-    /// `OpenBGPD`: does not forward here.
+    /// `OpenBGPD`, configured not to forward traffic.
     Openbgpd,
-    /// `ExaBGP`: has no table of its own and chooses no best path; what it heard last of each peer stands for one.
+    /// `ExaBGP`. It has no RIB or best-path selection, so the latest update from each peer serves as its table.
     Exabgp,
 }
 
 impl Kind {
-    /// The four that are routers in earnest.
+    /// The implementations that have a RIB.
     pub const ALL: [Self; 4] = [Self::Gobgpd, Self::Bird, Self::Frr, Self::Openbgpd];
 
-    /// Its number in the lab's networks.
+    /// The router's host number on the lab's networks.
     #[must_use]
     pub fn number(self) -> u8 {
         match self {
@@ -48,37 +48,37 @@ impl Kind {
         }
     }
 
-    /// Its AS number in the lab.
+    /// The router's default AS number.
     #[must_use]
     pub fn asn(self) -> u32 {
         65000 + u32::from(self.number())
     }
 
-    /// Its address on the data network.
+    /// The router's IPv4 address on the data network.
     #[must_use]
     pub fn address(self) -> IpAddr {
         IpAddr::V4(Net::Data.v4(self.number()))
     }
 
-    /// Its IPv6 address there.
+    /// The router's IPv6 address on the data network.
     #[must_use]
     pub fn address6(self) -> IpAddr {
         IpAddr::V6(Net::Data.v6(self.number()))
     }
 
-    /// Whether a route with the community `GRACEFUL_SHUTDOWN` is its last choice (RFC 8326 §4.2).
+    /// Whether it gives routes with the `GRACEFUL_SHUTDOWN` community the lowest preference (RFC 8326 §4.2).
     #[must_use]
     pub fn obeys_graceful_shutdown(self) -> bool {
         matches!(self, Self::Bird | Self::Frr | Self::Openbgpd)
     }
 
-    /// Whether its CLI shows the `LOCAL_PREF` it gave an external route.
+    /// Whether its CLI shows the `LOCAL_PREF` that it assigned to an eBGP route.
     #[must_use]
     pub fn shows_local_pref(self) -> bool {
         matches!(self, Self::Bird | Self::Openbgpd)
     }
 
-    /// Whether it writes routes to its kernel, and so has a leg in the client's network.
+    /// Whether it installs kernel routes. Such a router is also connected to the client network.
     #[must_use]
     pub fn forwards(self) -> bool {
         matches!(self, Self::Bird | Self::Frr)
@@ -97,7 +97,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// What a session carries.
+/// An address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
     /// IPv4 unicast.
@@ -107,10 +107,10 @@ pub enum Family {
 }
 
 impl Family {
-    /// Both.
+    /// IPv4 and IPv6.
     pub const BOTH: [Self; 2] = [Self::V4, Self::V6];
 
-    /// The word that goes before "unicast" in most configurations.
+    /// The keyword that precedes "unicast" in most configurations.
     pub(crate) fn keyword(self) -> &'static str {
         match self {
             Self::V4 => "ipv4",
@@ -119,37 +119,37 @@ impl Family {
     }
 }
 
-/// What a router is told.
+/// A router's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Conf {
-    /// Its own AS.
+    /// The local AS number.
     pub asn: u32,
-    /// Its router ID.
+    /// The router ID.
     pub router_id: Ipv4Addr,
-    /// Where it listens.
+    /// The listening port.
     pub port: u16,
-    /// The hold time it offers, seconds.
+    /// The hold time to offer, in seconds.
     pub hold: u16,
-    /// How often it sends KEEPALIVEs, seconds; `None`: at a third of the hold time.
+    /// The keepalive interval in seconds. The default is a third of the hold time.
     pub keepalive: Option<u16>,
-    /// Its peers.
+    /// The router's peers.
     pub neighbors: Vec<Neighbor>,
-    /// Use equal paths together.
+    /// Enable ECMP.
     pub multipath: bool,
-    /// Write no route to the kernel (BIRD only; the others that forward do).
+    /// Do not install kernel routes (BIRD only).
     pub no_kernel_routes: bool,
-    /// Prefixes it announces to its peers, to make noise (BIRD only; see [`Router::flap`]).
+    /// The number of prefixes to advertise to the peers as background load (BIRD only; see [`Router::flap`]).
     pub flood: u32,
-    /// Keep the program's own waiting time after a session error (BIRD: 60–300 s) instead of a short one.
+    /// Keep the router's default delay after a session error (60 to 300 s in BIRD) instead of shortening it.
     pub default_error_wait: bool,
-    /// FRR only: zebra takes each route over at once, instead of collecting them for 10 ms.
+    /// Make zebra install each route immediately, instead of batching them for 10 ms (FRR only).
     pub no_zebra_batching: bool,
-    /// Its configuration as somebody wrote it, in place of one that all this makes.
+    /// A literal configuration file that replaces the generated one.
     pub text: Option<String>,
 }
 
 impl Conf {
-    /// The lab's router of this kind with the three nodes as peers, hold time 9 s.
+    /// The default configuration: the three nodes as peers, and a hold time of 9 s.
     #[must_use]
     pub fn new(kind: Kind) -> Self {
         Self {
@@ -174,9 +174,9 @@ impl Conf {
         self.keepalive.unwrap_or(self.hold / 3)
     }
 
-    /// The hops that must be configured: only external sessions are tied to one.
+    /// The multihop setting for a neighbor. Only eBGP sessions are limited to one hop by default.
     pub(crate) fn ebgp_multihop(&self, neighbor: &Neighbor) -> Option<u8> {
-        neighbor.multihop.filter(|_| neighbor.asn != self.asn)
+        if neighbor.asn == self.asn { None } else { neighbor.multihop }
     }
 }
 
@@ -190,10 +190,10 @@ pub struct Router {
 }
 
 impl Router {
-    /// Starts the program and waits until its CLI answers.
+    /// Starts the program and waits until its CLI responds.
     ///
     /// # Errors
-    /// When it is not installed, does not start, or does not answer in time.
+    /// If the program is missing, fails to start or does not respond.
     pub fn start(kind: Kind, host: &Host, conf: Conf) -> Result<Self> {
         let router = Self { kind, host: host.clone(), conf: RefCell::new(conf), processes: RefCell::default() };
         router.launch().context(SetupFailed)?;
@@ -210,58 +210,58 @@ impl Router {
             Kind::Exabgp => vec![exabgp::start(&self.host, &conf)?],
         };
         self.processes.replace(processes);
-        let listening = format!("{} to know its peers", self.kind);
-        wait::until(&listening, Duration::from_secs(20), || {
+
+        wait::until(&format!("{} to load its configuration", self.kind), Duration::from_secs(20), || {
             self.processes.borrow().iter().try_for_each(Process::alive)?;
             if conf.text.is_some() {
-                // Its peers may be called anything.
+                // The peers of a literal configuration are unknown, so only check that the CLI responds.
                 return self.paths("0.0.0.0/0").map(drop);
             }
-            let known = self.sessions()?.len();
-            ensure!(known == conf.neighbors.len(), "{known} peers");
+            let peers = self.sessions()?.len();
+            ensure!(peers == conf.neighbors.len(), "it has {peers} peers");
             Ok(())
         })
     }
 
-    /// Which program it is.
+    /// The router's implementation.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// The host it runs on.
+    /// The router's host.
     #[must_use]
     pub fn host(&self) -> &Host {
         &self.host
     }
 
-    /// Its processes; none while it is not running.
+    /// The router's processes. Empty while it is stopped.
     #[must_use]
     pub fn processes(&self) -> Ref<'_, [Process]> {
         Ref::map(self.processes.borrow(), Vec::as_slice)
     }
 
-    /// Real-time scheduling, see [`Process::set_realtime`].
+    /// Enables real-time scheduling; see [`Process::set_realtime`].
     ///
     /// # Errors
-    /// When it is refused.
+    /// If real-time scheduling is not permitted.
     pub fn set_realtime(&self) -> Result<()> {
         self.processes.borrow().iter().try_for_each(Process::set_realtime)
     }
 
-    /// Its log (FRR: bgpd's).
+    /// The router's log. For FRR, this is bgpd's.
     ///
     /// # Errors
-    /// When it is not running.
+    /// If the router is not running.
     pub fn log(&self) -> Result<Log> {
         let processes = self.processes.borrow();
         Ok(processes.last().with_context(|| format!("{} is not running", self.kind))?.log().clone())
     }
 
-    /// Ends it in good order (SIGTERM): its peers get a Cease.
+    /// Stops the router gracefully with SIGTERM, so that its peers receive a Cease.
     ///
     /// # Errors
-    /// When it does not end within 10 s.
+    /// If it does not exit within 10 s.
     pub fn stop(&self) -> Result<()> {
         for process in self.processes.take().iter().rev() {
             process.term()?;
@@ -270,15 +270,15 @@ impl Router {
         Ok(())
     }
 
-    /// Kills it (SIGKILL).
+    /// Kills the router with SIGKILL.
     pub fn kill(&self) {
         self.processes.take();
     }
 
-    /// Freezes it: sessions stay, nothing is answered.
+    /// Freezes the router with SIGSTOP. Its TCP connections stay open.
     ///
     /// # Errors
-    /// When it is not running.
+    /// If a process is not running.
     pub fn freeze(&self) -> Result<()> {
         self.processes.borrow().iter().try_for_each(Process::freeze)
     }
@@ -286,12 +286,12 @@ impl Router {
     /// Undoes [`Router::freeze`].
     ///
     /// # Errors
-    /// When it is not running.
+    /// If a process is not running.
     pub fn thaw(&self) -> Result<()> {
         self.processes.borrow().iter().try_for_each(Process::thaw)
     }
 
-    /// Starts it again after [`Router::stop`] or [`Router::kill`].
+    /// Starts the router again after [`Router::stop`] or [`Router::kill`].
     ///
     /// # Errors
     /// As [`Router::start`].
@@ -299,10 +299,10 @@ impl Router {
         self.launch().context(SetupFailed)
     }
 
-    /// All paths to a prefix; none is an empty list.
+    /// All paths to a prefix, if any.
     ///
     /// # Errors
-    /// When the CLI fails or prints something unknown.
+    /// If the CLI fails or prints unexpected output.
     pub fn paths(&self, prefix: &str) -> Result<Vec<Path>> {
         match self.kind {
             Kind::Gobgpd => gobgpd::paths(&self.host, prefix),
@@ -314,7 +314,7 @@ impl Router {
         .with_context(|| format!("failed to read the table of {}", self.kind))
     }
 
-    /// The path in use.
+    /// The best path to a prefix.
     ///
     /// # Errors
     /// As [`Router::paths`].
@@ -325,7 +325,7 @@ impl Router {
     /// All sessions.
     ///
     /// # Errors
-    /// When the CLI fails or prints something unknown.
+    /// If the CLI fails or prints unexpected output.
     pub fn sessions(&self) -> Result<Vec<Session>> {
         match self.kind {
             Kind::Gobgpd => gobgpd::sessions(&self.host),
@@ -340,32 +340,29 @@ impl Router {
     /// The session with one peer.
     ///
     /// # Errors
-    /// When there is no such peer.
+    /// If there is no such peer.
     pub fn session(&self, peer: IpAddr) -> Result<Session> {
-        let all = self.sessions()?;
-        all.into_iter()
-            .find(|session| session.peer == peer)
-            .with_context(|| format!("{} has no peer {peer}", self.kind))
+        let session = self.sessions()?.into_iter().find(|session| session.peer == peer);
+        session.with_context(|| format!("{} has no peer {peer}", self.kind))
     }
 
-    /// What this router says of the session with a peer that would be another of another session: how often it came up,
-    /// or when.
+    /// An opaque value that changes whenever the session with a peer is re-established.
     ///
     /// # Errors
-    /// When there is no such session, or the program does not say it (OpenBGPD, ExaBGP).
+    /// If there is no such session, or the router does not report this (OpenBGPD, ExaBGP).
     pub fn session_marker(&self, peer: IpAddr) -> Result<String> {
         match self.kind {
             Kind::Gobgpd => gobgpd::session_marker(&self.host, peer),
             Kind::Bird => bird::session_marker(&self.host, peer),
             Kind::Frr => frr::session_marker(&self.host, peer),
-            Kind::Openbgpd | Kind::Exabgp => bail!("{} does not report it", self.kind),
+            Kind::Openbgpd | Kind::Exabgp => bail!("{} does not report session restarts", self.kind),
         }
     }
 
     /// Waits until the best path to `prefix` points at `next_hop`, and returns it.
     ///
     /// # Errors
-    /// When it does not in time; with what is there.
+    /// If the wait times out. The error lists the paths.
     pub fn wait_best(&self, prefix: &str, next_hop: IpAddr, within: Duration) -> Result<Path> {
         wait::until(&format!("{prefix} via {next_hop} in {}", self.kind), within, || {
             let paths = self.paths(prefix)?;
@@ -374,22 +371,22 @@ impl Router {
         })
     }
 
-    /// Waits until there is no path to `prefix` from `next_hop` (from anyone, where `None`).
+    /// Waits until there is no path to `prefix` through `next_hop`, or none at all if that is `None`.
     ///
     /// # Errors
-    /// When it is still there in the end.
+    /// If the wait times out.
     pub fn wait_gone(&self, prefix: &str, next_hop: Option<IpAddr>, within: Duration) -> Result<()> {
-        wait::until(&format!("{prefix} to leave {}", self.kind), within, || {
+        wait::until(&format!("{prefix} to be removed from {}", self.kind), within, || {
             let paths = self.paths(prefix)?;
             ensure!(!paths.iter().any(|path| next_hop.is_none_or(|hop| hop == path.next_hop)), "{paths:?}");
             Ok(())
         })
     }
 
-    /// Waits until the session with `peer` is up.
+    /// Waits until the session with `peer` is established.
     ///
     /// # Errors
-    /// When it is not in time; with its state.
+    /// If the wait times out. The error includes the session's state.
     pub fn wait_established(&self, peer: IpAddr, within: Duration) -> Result<()> {
         wait::until(&format!("{} to have a session with {peer}", self.kind), within, || {
             let session = self.session(peer)?;
@@ -398,75 +395,77 @@ impl Router {
         })
     }
 
-    /// Changes the password of a neighbour while it runs. Not for gobgpd and `ExaBGP`.
+    /// Changes a neighbor's password without restarting the router.
     ///
     /// # Errors
-    /// When the router is none of the others, or refuses.
+    /// If the router is gobgpd or `ExaBGP`, or rejects the change.
     pub fn set_password(&self, neighbor: IpAddr, password: &str) -> Result<()> {
         let mut conf = self.conf.borrow_mut();
-        let known = conf.neighbors.iter_mut().find(|known| known.address == neighbor);
-        known.with_context(|| format!("{} has no peer {neighbor}", self.kind))?.password = Some(password.to_owned());
+        let entry = conf.neighbors.iter_mut().find(|entry| entry.address == neighbor);
+        let entry = entry.with_context(|| format!("{} has no peer {neighbor}", self.kind))?;
+        entry.password = Some(password.to_owned());
+
         match self.kind {
             Kind::Bird => bird::reload(&self.host, &conf),
             Kind::Frr => frr::set_password(&self.host, &conf, neighbor, password),
             Kind::Openbgpd => openbgpd::reload(&self.host, &conf),
-            Kind::Gobgpd | Kind::Exabgp => anyhow::bail!("{} changes no password while it runs", self.kind),
+            Kind::Gobgpd | Kind::Exabgp => bail!("{} cannot change a password at runtime", self.kind),
         }
     }
 
-    /// Withdraws (`false`) or announces all of [`Conf::flood`] at once. BIRD only.
+    /// Advertises or withdraws all prefixes of [`Conf::flood`] at once. BIRD only.
     ///
     /// # Errors
-    /// When the router is not BIRD or refuses.
+    /// If the router is not BIRD or rejects the command.
     pub fn flap(&self, announced: bool) -> Result<()> {
-        ensure!(self.kind == Kind::Bird, "only bird floods");
+        ensure!(self.kind == Kind::Bird, "only BIRD can flood routes");
         bird::flap(&self.host, announced)
     }
 
-    /// Originates a route with this next hop and MED, where gobgpd plays the node's part.
+    /// Originates a route with this next hop and MED, when gobgpd stands in for vipcast.
     ///
     /// # Errors
-    /// When the router is not gobgpd or refuses.
+    /// If the router is not gobgpd or rejects the command.
     pub fn originate(&self, prefix: &str, next_hop: IpAddr, med: u32) -> Result<()> {
-        ensure!(self.kind == Kind::Gobgpd, "only gobgpd originates");
+        ensure!(self.kind == Kind::Gobgpd, "only gobgpd can originate routes");
         gobgpd::originate(&self.host, prefix, next_hop, med)
     }
 
-    /// Originates host routes to all of these with this next hop, where gobgpd plays the node's part.
+    /// Originates host routes to these addresses with this next hop, when gobgpd stands in for vipcast.
     ///
     /// # Errors
-    /// When the router is not gobgpd or refuses.
+    /// If the router is not gobgpd or rejects the command.
     pub fn originate_all(&self, next_hop: Ipv4Addr, prefixes: &[Ipv4Addr]) -> Result<()> {
-        ensure!(self.kind == Kind::Gobgpd, "only gobgpd originates");
+        ensure!(self.kind == Kind::Gobgpd, "only gobgpd can originate routes");
         let conf = self.conf.borrow();
         gobgpd::originate_all(&self.host, &mrt::table(conf.asn, conf.router_id, next_hop, prefixes))
     }
 
-    /// Withdraws all it originates, where gobgpd plays the node's part.
+    /// Withdraws all originated routes, when gobgpd stands in for vipcast.
     ///
     /// # Errors
-    /// When the router is not gobgpd or refuses.
+    /// If the router is not gobgpd or rejects the command.
     pub fn delete_all(&self) -> Result<()> {
-        ensure!(self.kind == Kind::Gobgpd, "only gobgpd originates");
+        ensure!(self.kind == Kind::Gobgpd, "only gobgpd can originate routes");
         gobgpd::delete_all(&self.host)
     }
 
-    /// How many routes are in its table. BIRD only.
+    /// The number of IPv4 routes learned through BGP. BIRD only.
     ///
     /// # Errors
-    /// When the router is not BIRD, or its CLI fails.
+    /// If the router is not BIRD or its CLI fails.
     pub fn count(&self) -> Result<usize> {
-        ensure!(self.kind == Kind::Bird, "only bird counts");
+        ensure!(self.kind == Kind::Bird, "only BIRD can count routes");
         bird::count(&self.host)
     }
 
-    /// Its own AS.
+    /// The router's AS number.
     #[must_use]
     pub fn asn(&self) -> u32 {
         self.conf.borrow().asn
     }
 
-    /// A report for a failed scenario: sessions and paths.
+    /// Diagnostics for a failed scenario: the sessions and the paths to a prefix.
     #[must_use]
     pub fn report(&self, prefix: &str) -> String {
         if self.processes.borrow().is_empty() {

@@ -6,7 +6,6 @@ use anyhow::{Result, bail, ensure};
 
 use super::router::{Kind, Router};
 use super::{bird, exabgp, openbgpd, vty};
-use crate::lab::Net;
 use crate::paths::cached;
 
 /// The prefix that a router advertises on request, with [`MED`] and the communities `<AS>:1` and `<AS>:1:2`.
@@ -22,7 +21,7 @@ impl Router {
     /// # Errors
     /// If the router is not `ExaBGP`, or not running.
     pub fn send_command(&self, command: &str) -> Result<()> {
-        ensure!(self.kind() == Kind::Exabgp, "only exabgp takes commands by a file");
+        ensure!(self.kind() == Kind::Exabgp, "only ExaBGP accepts API commands");
         exabgp::send_command(self.host(), command)
     }
 
@@ -31,7 +30,7 @@ impl Router {
     /// # Errors
     /// If the command fails.
     pub fn announce(&self) -> Result<()> {
-        self.originate_ours(true)
+        self.set_advertised(true)
     }
 
     /// Undoes [`Router::announce`].
@@ -39,38 +38,45 @@ impl Router {
     /// # Errors
     /// If the command fails.
     pub fn withdraw(&self) -> Result<()> {
-        self.originate_ours(false)
+        self.set_advertised(false)
     }
 
-    fn originate_ours(&self, there: bool) -> Result<()> {
-        let (asn, med) = (self.asn() & 0xffff, MED.to_string());
-        let (standard, large) = (format!("{asn}:1"), format!("{asn}:1:2"));
-        let verb = |yes, no| if there { yes } else { no };
+    fn set_advertised(&self, is_advertised: bool) -> Result<()> {
+        // A standard community has room for 16 bits.
+        let asn = self.asn() & 0xffff;
+        let standard = format!("{asn}:1");
+        let large = format!("{asn}:1:2");
+        let med = MED.to_string();
+        let verb = |advertise, withdraw| if is_advertised { advertise } else { withdraw };
+
         match self.kind() {
             Kind::Gobgpd => {
                 for (family, prefix) in [("ipv4", PREFIX4), ("ipv6", PREFIX6)] {
-                    let head = ["global", "rib", "-a", family, verb("add", "del"), prefix];
-                    let tail = ["origin", "igp", "med", &med, "community", &standard, "large-community", &large];
-                    self.host().exec(cached("gobgp")?, &[&head[..], if there { &tail } else { &[] }].concat())?;
+                    let mut args = vec!["global", "rib", "-a", family, verb("add", "del"), prefix];
+                    if is_advertised {
+                        args.extend(["origin", "igp", "med", &med, "community", &standard, "large-community", &large]);
+                    }
+                    self.host().exec(cached("gobgp")?, &args)?;
                 }
             }
             Kind::Bird => {
-                for protocol in ["orders4", "orders6"] {
+                for protocol in ["documentation4", "documentation6"] {
                     let output = bird::query(self.host(), &[verb("enable", "disable"), protocol])?;
-                    ensure!(output.contains(&format!("{protocol}: ")), "birdc answered {output:?}");
+                    ensure!(output.contains(&format!("{protocol}: ")), "unexpected birdc output: {output:?}");
                 }
             }
             Kind::Frr => self.frr_networks(verb("", "no "), &standard, &large)?,
             Kind::Openbgpd => {
                 for prefix in [PREFIX4, PREFIX6] {
-                    let head = ["network", verb("add", "delete"), prefix];
-                    let tail = ["metric", &med, "community", &standard, "large-community", &large];
-                    openbgpd::bgpctl(self.host(), &[&head[..], if there { &tail } else { &[] }].concat())?;
+                    let mut args = vec!["network", verb("add", "delete"), prefix];
+                    if is_advertised {
+                        args.extend(["metric", &med, "community", &standard, "large-community", &large]);
+                    }
+                    openbgpd::bgpctl(self.host(), &args)?;
                 }
             }
             Kind::Exabgp => {
-                let (four, six) = (self.kind().address(), IpAddr::V6(Net::Data.v6(self.kind().number())));
-                for (prefix, next_hop) in [(PREFIX4, four), (PREFIX6, six)] {
+                for (prefix, next_hop) in [(PREFIX4, self.kind().address()), (PREFIX6, self.kind().address6())] {
                     let route = format!("{} route {prefix} next-hop {next_hop}", verb("announce", "withdraw"));
                     self.send_command(&format!("{route} med {MED} community [{standard}] large-community [{large}]"))?;
                 }
@@ -79,14 +85,26 @@ impl Router {
         Ok(())
     }
 
-    fn frr_networks(&self, no: &str, standard: &str, large: &str) -> Result<()> {
-        let (med, router) = (format!("set metric {MED}"), format!("router bgp {}", self.asn()));
-        let (standard, large) = (format!("set community {standard}"), format!("set large-community {large}"));
-        let [four, six] = [PREFIX4, PREFIX6].map(|prefix| format!("{no}network {prefix} route-map orders"));
-        let args = ["configure terminal", "route-map orders permit 10", &med, &standard, &large, "exit", &router];
-        let networks = ["address-family ipv4 unicast", &four, "exit", "address-family ipv6 unicast", &six, "exit"];
-        let anyway = ["no bgp network import-check"];
-        vty::execute(self.host(), "bgpd", &[&args[..], &anyway, &networks].concat()).map(drop)
+    /// Adds FRR's `network` statements, or removes them if `negation` is `"no "`.
+    fn frr_networks(&self, negation: &str, standard: &str, large: &str) -> Result<()> {
+        let commands = [
+            "configure terminal",
+            "route-map documentation permit 10",
+            &format!("set metric {MED}"),
+            &format!("set community {standard}"),
+            &format!("set large-community {large}"),
+            "exit",
+            &format!("router bgp {}", self.asn()),
+            // The prefixes are not in the router's own routing table.
+            "no bgp network import-check",
+            "address-family ipv4 unicast",
+            &format!("{negation}network {PREFIX4} route-map documentation"),
+            "exit",
+            "address-family ipv6 unicast",
+            &format!("{negation}network {PREFIX6} route-map documentation"),
+            "exit",
+        ];
+        vty::execute(self.host(), "bgpd", &commands).map(drop)
     }
 
     /// Sends an IPv4 ROUTE-REFRESH (RFC 2918) to a peer. gobgpd does not support this.
@@ -96,8 +114,8 @@ impl Router {
     pub fn request_refresh(&self, peer: IpAddr) -> Result<()> {
         let name = peer.to_string();
         match self.kind() {
-            Kind::Gobgpd => bail!("gobgpd sends no ROUTE-REFRESH"),
-            // The lab's first peer.
+            Kind::Gobgpd => bail!("gobgpd cannot send a ROUTE-REFRESH"),
+            // BIRD addresses sessions by protocol name. Only the first neighbor is supported.
             Kind::Bird => bird::query(self.host(), &["reload", "in", "peer0"])?,
             Kind::Frr => vty::execute(self.host(), "bgpd", &[&format!("clear bgp ipv4 unicast {name} soft in")])?,
             Kind::Openbgpd => openbgpd::bgpctl(self.host(), &["neighbor", &name, "refresh"])?,
@@ -113,22 +131,22 @@ impl Router {
     ///
     /// # Errors
     /// If the command fails.
-    pub fn shut_down(&self, peer: IpAddr, why: &str) -> Result<()> {
+    pub fn shut_down(&self, peer: IpAddr, reason: &str) -> Result<()> {
         let name = peer.to_string();
         match self.kind() {
             Kind::Gobgpd => {
-                self.host().exec(cached("gobgp")?, &["neighbor", &name, "shutdown", "--reason", why])?;
+                self.host().exec(cached("gobgp")?, &["neighbor", &name, "shutdown", "--reason", reason])?;
             }
             Kind::Bird => {
-                bird::query(self.host(), &["disable", "peer0", &format!("\"{why}\"")])?;
+                bird::query(self.host(), &["disable", "peer0", &format!("\"{reason}\"")])?;
             }
             Kind::Frr => {
                 let router = format!("router bgp {}", self.asn());
-                let shut = format!("neighbor {name} shutdown message {why}");
-                vty::execute(self.host(), "bgpd", &["configure terminal", &router, &shut])?;
+                let shutdown = format!("neighbor {name} shutdown message {reason}");
+                vty::execute(self.host(), "bgpd", &["configure terminal", &router, &shutdown])?;
             }
             Kind::Openbgpd => {
-                openbgpd::bgpctl(self.host(), &["neighbor", &name, "down", why])?;
+                openbgpd::bgpctl(self.host(), &["neighbor", &name, "down", reason])?;
             }
             Kind::Exabgp => self.send_command(&format!("neighbor {name} teardown 2"))?,
         }

@@ -9,24 +9,26 @@ use crate::process::Process;
 use crate::{paths, wait};
 
 /// How long the helper may take to start.
-const START: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Acquires the lock for this duration and returns once it is held. The lock is shared by all network namespaces.
 /// Returns `None` if userfaultfd is unavailable, as in some containers.
 ///
 /// # Errors
 /// If Python is missing.
-pub fn hold(host: &Host, time: Duration) -> Result<Option<Process>> {
-    let (python, helper) = (paths::debian("/usr/bin/python3", "python3")?, host.file("rtnl.py"));
+pub fn hold(host: &Host, duration: Duration) -> Result<Option<Process>> {
+    let python = paths::debian("/usr/bin/python3", "python3")?;
+    let helper = host.file("rtnl.py");
     std::fs::write(&helper, include_str!("rtnl.py"))?;
     let process = host.spawn("rtnl", &python, |command| {
-        command.arg(helper).arg(time.as_secs().to_string());
+        command.arg(helper).arg(duration.as_secs().to_string());
     })?;
-    let is_held = wait::until("the kernel's lock", START, || {
+
+    let is_held = wait::until("the RTNL lock", START_TIMEOUT, || {
         let output = process.output();
-        let is_refused = output.contains("no userfaultfd");
-        ensure!(is_refused || output.contains("held"), "it has it not yet: {output}");
-        Ok(!is_refused)
+        let is_unsupported = output.contains("no userfaultfd");
+        ensure!(is_unsupported || output.contains("held"), "the helper does not hold it yet: {output}");
+        Ok(!is_unsupported)
     })?;
     Ok(is_held.then_some(process))
 }

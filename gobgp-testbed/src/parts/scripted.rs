@@ -1,7 +1,7 @@
 //! A scripted BGP peer that sends given bytes and records timestamped replies. It has no state machine, and its
 //! [`wire`] encoder is independent of vipcast's.
 //!
-//! Its sockets are made inside a host's namespace and stay there; everything else happens in the test's own thread.
+//! Its sockets are created inside a host's namespace. All I/O happens on the test's own thread.
 
 pub mod wire;
 
@@ -16,10 +16,10 @@ use crate::clock;
 use crate::host::Host;
 use wire::Message;
 
-/// By when anything that a healthy speaker does at once has happened.
+/// Timeout for a response that a working speaker sends immediately.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A port on which connections of vipcast arrive.
+/// A listening socket that accepts vipcast's connections.
 #[derive(Debug)]
 pub struct Listener {
     socket: Socket,
@@ -29,25 +29,24 @@ impl Listener {
     /// Listens on a host. The address may be one that the host gets later.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// If the socket cannot be bound.
     pub fn open(host: &Host, address: SocketAddr) -> Result<Self> {
-        Self::with_window(host, address, None)
+        Self::bind_with(host, address, None)
     }
 
-    /// Listens with so small a receive buffer (bytes; the kernel doubles it) that whoever is not read from soon cannot
-    /// write.
+    /// Listens with a small receive buffer, so that the sender soon blocks if the test does not read.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// If the socket cannot be bound.
     pub fn with_small_buffer(host: &Host, address: SocketAddr) -> Result<Self> {
-        Self::with_window(host, address, Some(1024))
+        Self::bind_with(host, address, Some(1024))
     }
 
-    fn with_window(host: &Host, address: SocketAddr, window: Option<usize>) -> Result<Self> {
+    fn bind_with(host: &Host, address: SocketAddr, receive_buffer: Option<usize>) -> Result<Self> {
         let socket = host.in_namespace(|| {
             let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
             socket.set_reuse_address(true)?;
-            if let Some(bytes) = window {
+            if let Some(bytes) = receive_buffer {
                 socket.set_recv_buffer_size(bytes)?;
             }
             socket.bind(&address.into()).with_context(|| format!("failed to bind to {address}"))?;
@@ -57,39 +56,40 @@ impl Listener {
         Ok(Self { socket })
     }
 
-    /// Takes the next connection.
+    /// Accepts the next connection.
     ///
     /// # Errors
-    /// When none comes in time.
+    /// If the wait times out.
     pub fn accept(&self, within: Duration) -> Result<Session> {
-        // Linux has the time for reading count for this too; zero would be for ever.
+        // On Linux the read timeout also applies to accept. Zero would disable it.
         self.socket.set_read_timeout(Some(within.max(Duration::from_millis(1))))?;
-        let (stream, _) = self.socket.accept().with_context(|| format!("no connection came within {within:.1?}"))?;
-        Ok(Session { stream: stream.into(), unread: Vec::new(), arrived: clock::now() })
+        let (stream, _) = self.socket.accept().with_context(|| format!("no connection within {within:.1?}"))?;
+        Ok(Session { stream: stream.into(), buffer: Vec::new(), received_at: clock::now() })
     }
 }
 
-/// A connection.
+/// A TCP connection to vipcast.
 #[derive(Debug)]
 pub struct Session {
     stream: TcpStream,
-    unread: Vec<u8>,
-    /// When the last of what is unread came.
-    arrived: Duration,
+    /// Bytes that were received but not yet parsed.
+    buffer: Vec<u8>,
+    /// When the last bytes in the buffer were received.
+    received_at: Duration,
 }
 
-/// What came next.
+/// The result of reading from a [`Session`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A whole message.
+    /// A complete message.
     Message(Message),
-    /// The other side ended the connection.
+    /// The peer closed the connection.
     End(End),
-    /// Nothing, for as long as it was waited for.
+    /// Nothing arrived before the timeout.
     Timeout,
 }
 
-/// How the other side ended the connection.
+/// How the peer closed the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     /// FIN.
@@ -99,10 +99,10 @@ pub enum End {
 }
 
 impl Session {
-    /// Connects from a host, as a peer that dials.
+    /// Connects from a host, as an active peer.
     ///
     /// # Errors
-    /// When the connection is refused, or not made in time.
+    /// If the connection is refused or times out.
     pub fn dial(host: &Host, from: SocketAddr, to: SocketAddr) -> Result<Self> {
         let socket = host.in_namespace(|| {
             let socket = Socket::new(Domain::for_address(to), Type::STREAM, Some(Protocol::TCP))?;
@@ -111,21 +111,21 @@ impl Session {
             socket.connect_timeout(&to.into(), TIMEOUT).with_context(|| format!("failed to connect to {to}"))?;
             Ok(socket)
         })?;
-        Ok(Self { stream: socket.into(), unread: Vec::new(), arrived: clock::now() })
+        Ok(Self { stream: socket.into(), buffer: Vec::new(), received_at: clock::now() })
     }
 
     /// Sends these bytes.
     ///
     /// # Errors
-    /// When the connection is gone.
+    /// If the connection is closed.
     pub fn send(&mut self, bytes: &[u8]) -> Result<()> {
         self.stream.write_all(bytes).context("failed to send")
     }
 
-    /// Sends what the kernel takes without waiting; how much that was.
+    /// Sends as much as possible without blocking, and returns the number of bytes sent.
     ///
     /// # Errors
-    /// When the connection is gone.
+    /// If the connection is closed.
     pub fn send_some(&mut self, bytes: &[u8]) -> Result<usize> {
         self.stream.set_nonblocking(true)?;
         let sent = self.stream.write(bytes);
@@ -136,10 +136,10 @@ impl Session {
         }
     }
 
-    /// Sends each byte in a segment of its own.
+    /// Sends each byte in a separate TCP segment.
     ///
     /// # Errors
-    /// When the connection is gone.
+    /// If the connection is closed.
     pub fn send_bytewise(&mut self, bytes: &[u8], pause: Duration) -> Result<()> {
         self.stream.set_nodelay(true)?;
         for byte in bytes {
@@ -149,45 +149,47 @@ impl Session {
         Ok(())
     }
 
-    /// Says that no more is sent (FIN); what the other side says can still be read.
+    /// Sends a FIN. The peer's messages can still be read.
     ///
     /// # Errors
-    /// When the connection is gone.
+    /// If the connection is closed.
     pub fn half_close(&self) -> Result<()> {
         Ok(self.stream.shutdown(Shutdown::Write)?)
     }
 
-    /// Ends the connection with a reset.
+    /// Closes the connection with a reset.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// If `SO_LINGER` cannot be set.
     pub fn reset(self) -> Result<()> {
         Ok(SockRef::from(&self.stream).set_linger(Some(Duration::ZERO))?)
     }
 
-    /// What comes next, waited for at most so long.
+    /// Waits up to `within` for the next message or the end of the connection.
     ///
     /// # Errors
-    /// When the bytes are no BGP, or the socket fails in another way than an end.
+    /// If the data is not a BGP message, or the socket fails for a reason other than a reset.
     pub fn next(&mut self, within: Duration) -> Result<Event> {
         let start = clock::now();
         loop {
-            if let Some((message, length)) = Message::first_of(&self.unread, self.arrived)? {
-                self.unread.drain(..length);
+            if let Some((message, length)) = Message::parse(&self.buffer, self.received_at)? {
+                self.buffer.drain(..length);
                 return Ok(Event::Message(message));
             }
-            let left = within.saturating_sub(clock::since(start));
-            if left.is_zero() {
+
+            let remaining = within.saturating_sub(clock::since(start));
+            if remaining.is_zero() {
                 return Ok(Event::Timeout);
             }
-            self.stream.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
+
+            self.stream.set_read_timeout(Some(remaining.max(Duration::from_millis(1))))?;
             let mut chunk = [0; 65536];
             match self.stream.read(&mut chunk) {
-                Ok(0) if self.unread.is_empty() => return Ok(Event::End(End::Closed)),
-                Ok(0) => bail!("the connection ended inside a message: {:02x?}", self.unread),
+                Ok(0) if self.buffer.is_empty() => return Ok(Event::End(End::Closed)),
+                Ok(0) => bail!("the connection closed in the middle of a message: {:02x?}", self.buffer),
                 Ok(length) => {
-                    self.arrived = clock::now();
-                    self.unread.extend(chunk.iter().take(length));
+                    self.received_at = clock::now();
+                    self.buffer.extend(chunk.iter().take(length));
                 }
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -200,28 +202,28 @@ impl Session {
     /// The next message.
     ///
     /// # Errors
-    /// When none comes in time.
+    /// If the wait times out or the connection closes.
     pub fn message(&mut self, within: Duration) -> Result<Message> {
         match self.next(within)? {
             Event::Message(message) => Ok(message),
-            other => bail!("no message came within {within:.1?}, but {other:?}"),
+            other => bail!("expected a message within {within:.1?}, got {other:?}"),
         }
     }
 
     /// The next message, which must be these bytes.
     ///
     /// # Errors
-    /// When it is another, or none comes.
+    /// If the message differs or does not arrive.
     pub fn expect(&mut self, bytes: &[u8]) -> Result<Message> {
         let message = self.message(TIMEOUT)?;
-        ensure!(message.bytes == bytes, "expected {bytes:02x?}, but {message}");
+        ensure!(message.bytes == bytes, "expected {bytes:02x?}, got {message}");
         Ok(message)
     }
 
-    /// All messages that come from now on up to the end of the connection.
+    /// Reads all messages until the connection closes.
     ///
     /// # Errors
-    /// When it does not end in time.
+    /// If the wait times out.
     pub fn read_to_end(&mut self, within: Duration) -> Result<(Vec<Message>, End)> {
         let start = clock::now();
         let mut messages = Vec::new();
@@ -229,35 +231,35 @@ impl Session {
             match self.next(within.saturating_sub(clock::since(start)))? {
                 Event::Message(message) => messages.push(message),
                 Event::End(end) => return Ok((messages, end)),
-                Event::Timeout => bail!("the connection did not end within {within:.1?}; {messages:?} came"),
+                Event::Timeout => bail!("the connection did not close within {within:.1?}; received {messages:?}"),
             }
         }
     }
 
-    /// Reads vipcast's OPEN: it is in `OpenSent` then.
+    /// Reads vipcast's OPEN, which leaves it in `OpenSent`.
     ///
     /// # Errors
-    /// When something else comes.
+    /// If the next message is not an OPEN.
     pub fn read_open(&mut self) -> Result<Message> {
         let open = self.message(TIMEOUT)?;
-        ensure!(open.kind == wire::OPEN, "expected an OPEN, but {open}");
+        ensure!(open.kind == wire::OPEN, "expected an OPEN, got {open}");
         Ok(open)
     }
 
-    /// Answers vipcast's OPEN with this one and reads its KEEPALIVE: it is in `OpenConfirm` then.
+    /// Exchanges OPEN messages and reads vipcast's KEEPALIVE, which leaves it in `OpenConfirm`.
     ///
     /// # Errors
-    /// When something else comes.
+    /// If vipcast sends any other message.
     pub fn confirm(&mut self, open: &[u8]) -> Result<()> {
         self.read_open()?;
         self.send(open)?;
         self.expect(wire::KEEPALIVE).map(drop)
     }
 
-    /// Brings the session up. What vipcast says then is still to be read.
+    /// Establishes the session. The caller must read vipcast's initial UPDATEs.
     ///
     /// # Errors
-    /// When vipcast does not accept the OPEN.
+    /// If vipcast does not accept the OPEN.
     pub fn establish(&mut self, open: &[u8]) -> Result<()> {
         self.confirm(open)?;
         self.send(wire::KEEPALIVE)

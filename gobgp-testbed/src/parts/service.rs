@@ -9,48 +9,49 @@ use serde_json::{Value, json};
 use super::api::Api;
 use crate::wait;
 
-/// Where the scenarios' Services are.
+/// The API path of the scenarios' Services.
 pub const SERVICES: &str = "/api/v1/namespaces/default/services";
-/// Where their endpoints are.
+/// The API path of their EndpointSlices.
 pub const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
-/// What people are told of them.
+/// The API path of their Events.
 pub const EVENTS: &str = "/api/v1/namespaces/default/events";
-/// The annotation with their addresses.
+/// The annotation that requests a Service's addresses.
 pub const ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
 
-/// A Service of the API.
+/// A handle to a Service.
 #[derive(Debug, Clone)]
 pub struct Service {
     api: Api,
-    /// Its name in the namespace `default`.
+    /// The Service's name in the namespace `default`.
     pub name: String,
 }
 
-/// An endpoint: its node, and whether it is ready and whether it serves.
+/// An endpoint: its node name and its `ready` and `serving` conditions.
 pub type Endpoint<'a> = (&'a str, bool, bool);
 
 impl Service {
-    /// Creates one for port 80 with these annotations, and what else its `spec` says.
+    /// Creates a Service for port 80 with these annotations. The fields of `spec` override the defaults.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the API server rejects the request.
     pub fn create(api: &Api, name: &str, annotations: &[(&str, &str)], spec: &Value) -> Result<Self> {
         let annotations: Value = annotations.iter().map(|(key, value)| ((*key).to_owned(), json!(value))).collect();
-        let mut whole = json!({
+        let mut full_spec = json!({
             "type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "selector": {"app": name},
             "ports": [{"name": "http", "protocol": "TCP", "port": 80}],
         });
-        let fields = spec.as_object().into_iter().flatten();
-        whole.as_object_mut().context("no object")?.extend(fields.map(|(key, value)| (key.clone(), value.clone())));
-        let meta = json!({"name": name, "annotations": annotations});
-        api.create(SERVICES, &json!({"apiVersion": "v1", "kind": "Service", "metadata": meta, "spec": whole}))?;
+        let fields = full_spec.as_object_mut().context("the spec is not an object")?;
+        fields.extend(spec.as_object().cloned().unwrap_or_default());
+
+        let metadata = json!({"name": name, "annotations": annotations});
+        api.create(SERVICES, &json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": full_spec}))?;
         Ok(Self { api: api.clone(), name: name.to_owned() })
     }
 
-    /// One at this address.
+    /// Creates a Service that requests this address.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the API server rejects the request.
     pub fn at(api: &Api, name: &str, address: &str) -> Result<Self> {
         Self::create(api, name, &[(ADDRESSES, address)], &json!({}))
     }
@@ -59,42 +60,42 @@ impl Service {
         format!("{SERVICES}/{}", self.name)
     }
 
-    /// Changes it; what is null goes.
+    /// Applies a merge patch, in which null deletes a field.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the API server rejects the request.
     pub fn patch(&self, patch: &Value) -> Result<()> {
         self.api.merge(&self.path(), patch)
     }
 
-    /// Gives it another address, or none.
+    /// Changes or removes the requested address.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the API server rejects the request.
     pub fn set_address(&self, address: Option<&str>) -> Result<()> {
         self.patch(&json!({"metadata": {"annotations": {ADDRESSES: address}}}))
     }
 
-    /// Who stands behind it, by one slice of this name.
+    /// Sets the endpoints of the named IPv4 EndpointSlice. No server listens at their addresses.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the API server rejects the request.
     pub fn set_endpoints(&self, slice: &str, endpoints: &[Endpoint<'_>]) -> Result<()> {
         self.set_backends(slice, 8080, |number| format!("10.244.0.{}", number + 1), endpoints)
     }
 
-    /// The same by IPv6.
+    /// Like [`Service::set_endpoints`], for IPv6.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the API server rejects the request.
     pub fn set_endpoints6(&self, slice: &str, endpoints: &[Endpoint<'_>]) -> Result<()> {
         self.set_backends(slice, 8080, |number| format!("fd00:244::{}", number + 1), endpoints)
     }
 
-    /// The same where somebody answers: at this port, and at the address of each endpoint by its place in the list.
+    /// Sets endpoints for real backends on this port. `address` maps an index in `endpoints` to that backend's address.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the API server rejects the request.
     pub fn set_backends(
         &self,
         slice: &str,
@@ -102,87 +103,89 @@ impl Service {
         address: impl Fn(usize) -> String,
         endpoints: &[Endpoint<'_>],
     ) -> Result<()> {
-        let endpoint = |(number, (node, ready, serves)): (usize, &Endpoint<'_>)| {
-            let conditions = json!({"ready": ready, "serving": serves, "terminating": *serves && !ready});
-            json!({"addresses": [address(number)], "nodeName": node, "conditions": conditions})
-        };
+        let mut items = Vec::new();
+        for (index, &(node, ready, serving)) in endpoints.iter().enumerate() {
+            let conditions = json!({"ready": ready, "serving": serving, "terminating": serving && !ready});
+            items.push(json!({"addresses": [address(index)], "nodeName": node, "conditions": conditions}));
+        }
+
         let name = format!("{}-{slice}", self.name);
-        let endpoints: Vec<Value> = endpoints.iter().enumerate().map(endpoint).collect();
         let labels = json!({"kubernetes.io/service-name": self.name});
         let family = if address(0).contains(':') { "IPv6" } else { "IPv4" };
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": family,
-            "metadata": {"name": name, "labels": labels}, "endpoints": endpoints,
+            "metadata": {"name": name, "labels": labels}, "endpoints": items,
             "ports": [{"name": "http", "protocol": "TCP", "port": port}],
         });
-        let (code, answer) = self.api.request("POST", SLICES, Some(&slice))?;
+
+        let (code, response) = self.api.request("POST", SLICES, Some(&slice))?;
         if code == 409 {
-            let (code, answer) = self.api.request("PATCH", &format!("{SLICES}/{name}"), Some(&slice))?;
-            ensure!(code == 200, "PATCH {name}: {code} {answer}");
+            let (code, response) = self.api.request("PATCH", &format!("{SLICES}/{name}"), Some(&slice))?;
+            ensure!(code == 200, "PATCH {name}: {code} {response}");
             return Ok(());
         }
-        ensure!(code == 201, "POST {name}: {code} {answer}");
+        ensure!(code == 201, "POST {name}: {code} {response}");
         Ok(())
     }
 
-    /// Takes a slice away.
+    /// Deletes an EndpointSlice.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the API server rejects the request.
     pub fn delete_endpoints(&self, slice: &str) -> Result<()> {
         self.api.delete(&format!("{SLICES}/{}-{slice}", self.name))
     }
 
-    /// Deletes it.
+    /// Deletes the Service.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the API server rejects the request.
     pub fn delete(&self) -> Result<()> {
         self.api.delete(&self.path())
     }
 
-    /// The whole object.
+    /// Reads the Service object.
     ///
     /// # Errors
-    /// When there is none.
+    /// If the Service does not exist.
     pub fn object(&self) -> Result<Value> {
         let (code, object) = self.api.request("GET", &self.path(), None)?;
         ensure!(code == 200, "GET {}: {code} {object}", self.name);
         Ok(object)
     }
 
-    /// Waits until its status has these addresses and no others.
+    /// Waits until the Service's status has exactly these addresses.
     ///
     /// # Errors
-    /// When it has not in time.
+    /// If the wait times out.
     pub fn wait_status(&self, addresses: &[&str], within: Duration) -> Result<()> {
         wait::until(&format!("the status of {} to have {addresses:?}", self.name), within, || {
             let object = self.object()?;
             let ingress = object.pointer("/status/loadBalancer/ingress").and_then(Value::as_array);
-            let there: Vec<IpAddr> =
-                ingress.into_iter().flatten().filter_map(|one| one.get("ip")?.as_str()?.parse().ok()).collect();
+            let actual: Vec<IpAddr> =
+                ingress.into_iter().flatten().filter_map(|entry| entry.get("ip")?.as_str()?.parse().ok()).collect();
             let expected: Vec<IpAddr> = addresses.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
-            ensure!(there == expected, "it has {there:?}");
+            ensure!(actual == expected, "the status has {actual:?}");
             Ok(())
         })
     }
 
-    /// What Events on it say, by reason and message, in any order.
+    /// The Service's Events, in the format of [`Api::events`].
     ///
     /// # Errors
-    /// When the server does not say.
+    /// If the request fails.
     pub fn events(&self) -> Result<Vec<String>> {
         self.api.events(EVENTS, "Service", &self.name)
     }
 
-    /// Waits until an Event on it says this.
+    /// Waits until the Service has exactly this Event.
     ///
     /// # Errors
-    /// When none does in time; with those there are.
-    pub fn wait_event(&self, output: &str, within: Duration) -> Result<()> {
-        wait::until(&format!("an Event on {}: {output:?}", self.name), within, || {
+    /// If the wait times out. The error lists the Events.
+    pub fn wait_event(&self, expected: &str, within: Duration) -> Result<()> {
+        wait::until(&format!("an Event on {}: {expected:?}", self.name), within, || {
             let events = self.events()?;
-            ensure!(events.iter().any(|event| event == output), "there are {events:#?}");
+            ensure!(events.iter().any(|event| event == expected), "the Events are {events:#?}");
             Ok(())
         })
     }

@@ -16,15 +16,15 @@ use crate::host::Host;
 /// The TCP and UDP port.
 pub const PORT: u16 = 8080;
 /// How often the server checks whether it has to stop.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of one exchange.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of each read and write of a transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of bytes that the server sends after an upload.
-const DOWNLOAD: u64 = 256 << 10;
+const DOWNLOAD_SIZE: u64 = 256 << 10;
 
-/// Stops when it is dropped.
+/// A running server, which stops when dropped.
 #[derive(Debug)]
 pub struct SourceServer {
     shared: Arc<Shared>,
@@ -54,31 +54,17 @@ impl SourceServer {
     pub fn start(host: &Host) -> Result<Self> {
         let any = (Ipv6Addr::UNSPECIFIED, PORT);
         let (tcp, udp) = host.in_namespace(|| Ok((TcpListener::bind(any)?, UdpSocket::bind(any)?)))?;
-        SockRef::from(&tcp).set_read_timeout(Some(POLL))?;
-        udp.set_read_timeout(Some(POLL))?;
+        SockRef::from(&tcp).set_read_timeout(Some(POLL_INTERVAL))?;
+        udp.set_read_timeout(Some(POLL_INTERVAL))?;
+
         let shared = Arc::new(Shared::default());
-        let repeat = |mut serve: Box<dyn FnMut(&Shared) + Send>| {
-            let shared = Arc::clone(&shared);
-            thread::spawn(move || {
-                while !shared.is_stopped.load(Ordering::Relaxed) {
-                    serve(&shared);
-                }
-            })
-        };
-        let streams = repeat(Box::new(move |shared| {
-            if let Ok((stream, peer)) = tcp.accept() {
-                let line = shared.record(peer);
-                thread::spawn(move || serve(stream, &line));
-            }
-        }));
-        let datagrams = repeat(Box::new(move |shared| {
-            let mut buffer = [0; 4096];
-            if let Ok((length, peer)) = udp.recv_from(&mut buffer) {
-                // The reply is as long as the request. The client notices if it is lost.
-                let _ = udp.send_to(format!("{:length$}", shared.record(peer)).as_bytes(), peer);
-            }
-        }));
-        Ok(Self { shared, threads: vec![streams, datagrams] })
+        let tcp_shared = Arc::clone(&shared);
+        let udp_shared = Arc::clone(&shared);
+        let threads = vec![
+            thread::spawn(move || serve_tcp(&tcp, &tcp_shared)),
+            thread::spawn(move || serve_udp(&udp, &udp_shared)),
+        ];
+        Ok(Self { shared, threads })
     }
 
     /// The source addresses since the last call.
@@ -91,15 +77,39 @@ impl SourceServer {
 impl Drop for SourceServer {
     fn drop(&mut self) {
         self.shared.is_stopped.store(true, Ordering::Relaxed);
-        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+        for thread in self.threads.drain(..) {
+            let _ = thread.join();
+        }
     }
 }
 
-fn serve(mut stream: TcpStream, line: &str) -> io::Result<()> {
+fn serve_tcp(listener: &TcpListener, shared: &Shared) {
+    while !shared.is_stopped.load(Ordering::Relaxed) {
+        if let Ok((stream, peer)) = listener.accept() {
+            let line = shared.record(peer);
+            thread::spawn(move || handle_connection(stream, &line));
+        }
+    }
+}
+
+fn serve_udp(socket: &UdpSocket, shared: &Shared) {
+    let mut buffer = [0; 4096];
+    while !shared.is_stopped.load(Ordering::Relaxed) {
+        if let Ok((length, peer)) = socket.recv_from(&mut buffer) {
+            // The reply is as long as the request. The client notices if it is lost.
+            let _ = socket.send_to(format!("{:length$}", shared.record(peer)).as_bytes(), peer);
+        }
+    }
+}
+
+/// Reports the source address. If the client then uploads anything, it also receives a download.
+fn handle_connection(mut stream: TcpStream, line: &str) -> io::Result<()> {
     stream.set_read_timeout(Some(TRANSFER_TIMEOUT))?;
     stream.write_all(line.as_bytes())?;
-    if io::copy(&mut BufReader::with_capacity(1 << 20, &stream), &mut io::sink())? > 0 {
-        io::copy(&mut io::repeat(0).take(DOWNLOAD), &mut stream)?;
+
+    let uploaded = io::copy(&mut BufReader::with_capacity(1 << 20, &stream), &mut io::sink())?;
+    if uploaded > 0 {
+        io::copy(&mut io::repeat(0).take(DOWNLOAD_SIZE), &mut stream)?;
     }
     Ok(())
 }
@@ -107,7 +117,7 @@ fn serve(mut stream: TcpStream, line: &str) -> io::Result<()> {
 /// Opens a connection and returns it with the source address that the server saw.
 ///
 /// # Errors
-/// If there is no answer within `timeout`.
+/// If there is no response within `timeout`.
 pub fn connect(from: &Host, to: SocketAddr, timeout: Duration) -> Result<(TcpStream, IpAddr)> {
     let stream = from.in_namespace(|| Ok(TcpStream::connect_timeout(&to, timeout)?))?;
     stream.set_read_timeout(Some(timeout.max(TIMEOUT)))?;
@@ -119,9 +129,10 @@ pub fn connect(from: &Host, to: SocketAddr, timeout: Duration) -> Result<(TcpStr
 /// The source address of a new TCP connection.
 ///
 /// # Errors
-/// If there is no answer within a second.
+/// If there is no response within a second.
 pub fn source(from: &Host, server: IpAddr) -> Result<IpAddr> {
-    Ok(connect(from, SocketAddr::new(server, PORT), TIMEOUT)?.1)
+    let (_, source) = connect(from, SocketAddr::new(server, PORT), TIMEOUT)?;
+    Ok(source)
 }
 
 /// Uploads this many mebibytes, and then receives the server's download.
@@ -131,11 +142,15 @@ pub fn source(from: &Host, server: IpAddr) -> Result<IpAddr> {
 pub fn transfer(from: &Host, server: IpAddr, mebibytes: u32) -> Result<()> {
     let (mut stream, _) = connect(from, SocketAddr::new(server, PORT), TRANSFER_TIMEOUT)?;
     stream.set_write_timeout(Some(TRANSFER_TIMEOUT))?;
+
     let block = vec![0; 1 << 20];
-    (0..mebibytes).try_for_each(|_| stream.write_all(&block))?;
+    for _ in 0..mebibytes {
+        stream.write_all(&block)?;
+    }
     stream.shutdown(Shutdown::Write)?;
+
     let received = io::copy(&mut stream, &mut io::sink())?;
-    ensure!(received == DOWNLOAD, "received {received} of {DOWNLOAD} bytes");
+    ensure!(received == DOWNLOAD_SIZE, "received {received} of {DOWNLOAD_SIZE} bytes");
     Ok(())
 }
 
@@ -144,7 +159,7 @@ pub fn transfer(from: &Host, server: IpAddr, mebibytes: u32) -> Result<()> {
 pub struct Flow(UdpSocket);
 
 impl Flow {
-    /// Sends nothing yet.
+    /// Opens a connected socket without sending anything.
     ///
     /// # Errors
     /// If the host has no route to the server.

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use socket2::{Domain, Socket, Type};
 
 use super::probe::longest_gap;
@@ -28,7 +28,7 @@ const STREAM_INTERVAL: Duration = Duration::from_millis(20);
 /// # Errors
 /// If the helper cannot be started.
 pub fn serve(host: &Host, name: &str) -> Result<Process> {
-    host.spawn("visited", &paths::current_exe()?, |command| {
+    host.spawn("tcp-server", &paths::current_exe()?, |command| {
         command.args(["serve", name]);
     })
 }
@@ -51,19 +51,19 @@ pub struct TcpProbe {
 }
 
 impl TcpProbe {
-    /// Starts opening a connection to `target` every `every`.
+    /// Starts opening a connection to `target` at this interval.
     ///
     /// # Errors
     /// If the helper cannot be started.
-    pub fn start(host: &Host, target: IpAddr, every: Duration) -> Result<Self> {
-        let name = if target.is_ipv4() { "visitors4" } else { "visitors6" };
+    pub fn start(host: &Host, target: IpAddr, interval: Duration) -> Result<Self> {
+        let name = if target.is_ipv4() { "tcp-probe4" } else { "tcp-probe6" };
         let process = host.spawn(name, &paths::current_exe()?, |command| {
-            command.args(["visit", &target.to_string(), &every.as_micros().to_string()]);
+            command.args(["tcp-probe", &target.to_string(), &interval.as_micros().to_string()]);
         })?;
         Ok(Self { process })
     }
 
-    /// Real-time scheduling, see [`Process::set_realtime`].
+    /// Enables real-time scheduling; see [`Process::set_realtime`].
     ///
     /// # Errors
     /// If real-time scheduling is not permitted.
@@ -85,14 +85,17 @@ impl TcpProbe {
     /// # Errors
     /// If the helper has exited.
     pub fn between(&self, from: Duration, to: Duration) -> Result<Vec<TcpAttempt>> {
-        let over = to + 2 * TIMEOUT;
-        wait::until("later visitors", 3 * TIMEOUT, || {
-            ensure!(self.attempts()?.iter().any(|attempt| attempt.started > to), "none yet");
-            let attempts = self.attempts()?;
-            let all = attempts.iter().filter(|attempt| (from..=to).contains(&attempt.started)).count();
+        // By then every connection has passed both its connect timeout and its read timeout.
+        let deadline = to + 2 * TIMEOUT;
+        wait::until("the connections to finish", 3 * TIMEOUT, || {
+            ensure!(self.attempts()?.iter().any(|attempt| attempt.started > to), "no later connection has finished");
+
+            let mut attempts = self.attempts()?;
+            attempts.retain(|attempt| (from..=to).contains(&attempt.started));
             // The helper logs each start, which gives the number of results to wait for.
-            ensure!(all == self.count_started(from, to) || clock::now() > over, "some are still there");
-            Ok(attempts.into_iter().filter(|attempt| (from..=to).contains(&attempt.started)).collect())
+            let is_complete = attempts.len() == self.count_started(from, to);
+            ensure!(is_complete || clock::now() > deadline, "some connections are still open");
+            Ok(attempts)
         })
     }
 
@@ -112,7 +115,7 @@ impl TcpProbe {
 
     fn count_started(&self, from: Duration, to: Duration) -> usize {
         let output = self.process.output();
-        let started = output.lines().filter_map(|line| time(line.strip_prefix("came ")?));
+        let started = output.lines().filter_map(|line| parse_time(line.strip_prefix("started ")?));
         started.filter(|started| (from..=to).contains(started)).count()
     }
 
@@ -121,26 +124,26 @@ impl TcpProbe {
     /// # Errors
     /// If the wait times out.
     pub fn wait_server(&self, name: &str, from: Duration, within: Duration) -> Result<Duration> {
-        wait::until(&format!("a visitor to meet {name}"), within, || {
+        wait::until(&format!("a connection to reach {name}"), within, || {
             let attempts = self.attempts()?;
             let first =
                 attempts.iter().find(|attempt| attempt.started >= from && attempt.server.as_deref() == Ok(name));
-            first.map(|attempt| attempt.started).with_context(|| format!("the last was {:?}", attempts.last()))
+            first.map(|attempt| attempt.started).with_context(|| format!("the last attempt was {:?}", attempts.last()))
         })
     }
 }
 
-fn time(text: &str) -> Option<Duration> {
+fn parse_time(text: &str) -> Option<Duration> {
     text.parse().ok().map(Duration::from_nanos)
 }
 
-/// `went <came> <connected or -> <name>` or `went <came> <connected or -> !<what was wrong>`.
+/// Parses `finished <start> <connect time or -> <server name or !error>`.
 fn parse_attempt(line: &str) -> Option<TcpAttempt> {
-    let mut words = line.strip_prefix("went ")?.splitn(3, ' ');
-    let started = time(words.next()?)?;
-    let connected = time(words.next()?).map(|at| at.saturating_sub(started));
-    let server = words.next()?;
-    let server = server.strip_prefix('!').map_or_else(|| Ok(server.to_owned()), |wrong| Err(wrong.to_owned()));
+    let mut fields = line.strip_prefix("finished ")?.splitn(3, ' ');
+    let started = parse_time(fields.next()?)?;
+    let connected = parse_time(fields.next()?).map(|at| at.saturating_sub(started));
+    let server = fields.next()?;
+    let server = server.strip_prefix('!').map_or_else(|| Ok(server.to_owned()), |error| Err(error.to_owned()));
     Some(TcpAttempt { started, connected, server })
 }
 
@@ -174,15 +177,15 @@ impl PersistentClient {
     /// # Errors
     /// If the helper cannot be started.
     pub fn start(host: &Host, target: IpAddr, pattern: TrafficPattern) -> Result<Self> {
-        let word = if pattern == TrafficPattern::Idle { "s" } else { "t" };
-        let name = format!("guest-{word}{}", if target.is_ipv4() { 4 } else { 6 });
+        let selector = if pattern == TrafficPattern::Idle { "s" } else { "t" };
+        let name = format!("tcp-client-{selector}{}", if target.is_ipv4() { 4 } else { 6 });
         let process = host.spawn(&name, &paths::current_exe()?, |command| {
-            command.args(["stay", &target.to_string(), word]);
+            command.args(["tcp-client", &target.to_string(), selector]);
         })?;
         Ok(Self { process })
     }
 
-    /// Real-time scheduling, see [`Process::set_realtime`].
+    /// Enables real-time scheduling; see [`Process::set_realtime`].
     ///
     /// # Errors
     /// If real-time scheduling is not permitted.
@@ -204,22 +207,24 @@ impl PersistentClient {
     /// # Errors
     /// If the wait times out.
     pub fn wait_connected(&self, name: &str, from: Duration, within: Duration) -> Result<Duration> {
-        wait::until(&format!("the guest to be with {name}"), within, || {
-            let stays = self.changes()?;
-            match stays.last() {
-                Some(ConnectionChange::Connected(at, with)) if with == name && *at >= from => Ok(*at),
-                last => anyhow::bail!("{last:?}"),
+        wait::until(&format!("the persistent client to connect to {name}"), within, || {
+            let changes = self.changes()?;
+            match changes.last() {
+                Some(ConnectionChange::Connected(at, server)) if server == name && *at >= from => Ok(*at),
+                last => bail!("{last:?}"),
             }
         })
     }
 }
 
 fn parse_change(line: &str) -> Option<ConnectionChange> {
-    let mut words = line.splitn(3, ' ');
-    let (kind, at, what) = (words.next()?, time(words.next()?)?, words.next()?.to_owned());
+    let mut fields = line.splitn(3, ' ');
+    let kind = fields.next()?;
+    let at = parse_time(fields.next()?)?;
+    let detail = fields.next()?.to_owned();
     match kind {
-        "with" => Some(ConnectionChange::Connected(at, what)),
-        "lost" => Some(ConnectionChange::Lost(at, what)),
+        "connected" => Some(ConnectionChange::Connected(at, detail)),
+        "lost" => Some(ConnectionChange::Lost(at, detail)),
         _ => None,
     }
 }
@@ -234,10 +239,11 @@ pub fn server(name: &str) -> Result<()> {
     socket.set_reuse_address(true)?;
     socket.bind(&SocketAddr::from(([0u16; 8], PORT)).into())?;
     socket.listen(1024)?;
+
     for stream in TcpListener::from(socket).incoming() {
+        let stream = stream?;
         let name = name.to_owned();
         // Ignore clients that disconnect.
-        let stream = stream?;
         thread::spawn(move || drop(handle_connection(stream, &name)));
     }
     Ok(())
@@ -249,6 +255,7 @@ fn handle_connection(mut stream: TcpStream, name: &str) -> Result<()> {
     stream.read_exact(&mut pattern)?;
     let line = format!("{name}\n");
     stream.write_all(line.as_bytes())?;
+
     match &pattern {
         b"t" => loop {
             sleep(STREAM_INTERVAL);
@@ -261,22 +268,25 @@ fn handle_connection(mut stream: TcpStream, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// The main function of the process that opens a connection every `every`.
+/// The main function of the process that opens a connection at this interval.
 ///
 /// # Errors
 /// Never; it runs until the process is killed.
-pub fn run_probe(target: IpAddr, every: Duration) -> Result<()> {
+pub fn run_probe(target: IpAddr, interval: Duration) -> Result<()> {
     let mut next = clock::now();
     loop {
         thread::spawn(move || {
             let started = clock::now();
-            print_line(&format!("came {}", started.as_nanos()));
-            let (connected, server) = connect(target, b"o");
-            let connected = connected.map_or_else(|| "-".to_owned(), |at| at.as_nanos().to_string());
-            let server = server.map_or_else(|wrong| format!("!{wrong}"), |(_, name)| name);
-            print_line(&format!("went {} {connected} {server}", started.as_nanos()));
+            print_line(&format!("started {}", started.as_nanos()));
+            let attempt = connect(target, b"o");
+            let connected = attempt.connected.map_or_else(|| "-".to_owned(), |at| at.as_nanos().to_string());
+            let server = match attempt.result {
+                Ok((_, name)) => name,
+                Err(error) => format!("!{error}"),
+            };
+            print_line(&format!("finished {} {connected} {server}", started.as_nanos()));
         });
-        next += every;
+        next += interval;
         sleep(next.saturating_sub(clock::now()));
     }
 }
@@ -287,47 +297,60 @@ pub fn run_probe(target: IpAddr, every: Duration) -> Result<()> {
 /// Never; it runs until the process is killed.
 pub fn run_persistent_client(target: IpAddr, pattern: &str) -> Result<()> {
     loop {
-        match connect(target, pattern.as_bytes()).1 {
+        match connect(target, pattern.as_bytes()).result {
             Ok((mut stream, name)) => {
-                print_line(&format!("with {} {name}", clock::now().as_nanos()));
+                print_line(&format!("connected {} {name}", clock::now().as_nanos()));
                 let mut buffer = [0; 64];
-                let ended = loop {
+                let reason = loop {
                     match stream.read(&mut buffer) {
                         Ok(0) => break "closed".to_owned(),
                         Ok(_) => {}
                         Err(error) => break describe_error(&error),
                     }
                 };
-                print_line(&format!("lost {} {ended}", clock::now().as_nanos()));
+                print_line(&format!("lost {} {reason}", clock::now().as_nanos()));
             }
-            Err(wrong) => {
-                print_line(&format!("lost {} {wrong}", clock::now().as_nanos()));
+            Err(error) => {
+                print_line(&format!("lost {} {error}", clock::now().as_nanos()));
                 sleep(Duration::from_millis(10));
             }
         }
     }
 }
 
-/// Returns the connection time, and the connection with the server's name or the error.
-fn connect(target: IpAddr, pattern: &[u8]) -> (Option<Duration>, Result<(TcpStream, String), String>) {
-    let mut stream = match TcpStream::connect_timeout(&SocketAddr::new(target, PORT), TIMEOUT) {
-        Ok(stream) => stream,
-        Err(error) => return (None, Err(format!("connect: {}", describe_error(&error)))),
-    };
-    let connected = clock::now();
-    let exchange = || -> std::io::Result<(TcpStream, String)> {
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.write_all(pattern)?;
-        let mut name = String::new();
-        while !name.ends_with('\n') {
-            let mut byte = [0];
-            stream.read_exact(&mut byte)?;
-            name.push(char::from(byte[0]));
+/// The result of [`connect`].
+struct Connection {
+    /// When the TCP handshake completed.
+    connected: Option<Duration>,
+    /// The stream and the server's name.
+    result: Result<(TcpStream, String)>,
+}
+
+/// Connects, selects a traffic pattern and reads the server's name.
+fn connect(target: IpAddr, pattern: &[u8]) -> Connection {
+    match TcpStream::connect_timeout(&SocketAddr::new(target, PORT), TIMEOUT) {
+        Ok(stream) => {
+            let connected = Some(clock::now());
+            let result = request_name(stream, pattern).map_err(|error| anyhow!(describe_error(&error)));
+            Connection { connected, result }
         }
-        stream.set_read_timeout(None)?;
-        Ok((stream, name.trim().to_owned()))
-    };
-    (Some(connected), exchange().map_err(|error| describe_error(&error)))
+        Err(error) => Connection { connected: None, result: Err(anyhow!("connect: {}", describe_error(&error))) },
+    }
+}
+
+fn request_name(mut stream: TcpStream, pattern: &[u8]) -> std::io::Result<(TcpStream, String)> {
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(pattern)?;
+
+    let mut name = String::new();
+    while !name.ends_with('\n') {
+        let mut byte = [0];
+        stream.read_exact(&mut byte)?;
+        name.push(char::from(byte[0]));
+    }
+
+    stream.set_read_timeout(None)?;
+    Ok((stream, name.trim().to_owned()))
 }
 
 fn describe_error(error: &std::io::Error) -> String {
@@ -341,7 +364,7 @@ fn describe_error(error: &std::io::Error) -> String {
 
 /// Prints and flushes a whole line, from any thread.
 fn print_line(line: &str) {
-    // Stdout is closed, so the run has ended.
+    // The write fails only if stdout is closed, which means that the run has ended.
     let _ = std::io::stdout().lock().write_all(format!("{line}\n").as_bytes());
 }
 
@@ -352,12 +375,12 @@ mod tests {
     #[test]
     fn parses_helper_output() {
         let nanos = Duration::from_nanos;
-        let server = |connected, server| Some(TcpAttempt { started: nanos(5), connected, server });
-        assert_eq!(parse_attempt("went 5 9 n1"), server(Some(nanos(4)), Ok("n1".to_owned())));
-        assert_eq!(parse_attempt("went 5 - !connect: refused"), server(None, Err("connect: refused".to_owned())));
-        assert_eq!(parse_attempt("went 5 9 !reset"), server(Some(nanos(4)), Err("reset".to_owned())));
-        assert_eq!(parse_attempt("came 5"), None);
-        assert_eq!(parse_change("with 5 n1"), Some(ConnectionChange::Connected(nanos(5), "n1".to_owned())));
+        let attempt = |connected, server| Some(TcpAttempt { started: nanos(5), connected, server });
+        assert_eq!(parse_attempt("finished 5 9 n1"), attempt(Some(nanos(4)), Ok("n1".to_owned())));
+        assert_eq!(parse_attempt("finished 5 - !connect: refused"), attempt(None, Err("connect: refused".to_owned())));
+        assert_eq!(parse_attempt("finished 5 9 !reset"), attempt(Some(nanos(4)), Err("reset".to_owned())));
+        assert_eq!(parse_attempt("started 5"), None);
+        assert_eq!(parse_change("connected 5 n1"), Some(ConnectionChange::Connected(nanos(5), "n1".to_owned())));
         assert_eq!(
             parse_change("lost 6 connect: refused"),
             Some(ConnectionChange::Lost(nanos(6), "connect: refused".to_owned()))

@@ -37,9 +37,10 @@ impl UpdateMonitor {
     pub fn start(router: &Router, prefix: &str) -> Result<Self> {
         ensure!(router.kind() == Kind::Gobgpd, "only gobgpd can stream received updates");
         let active = router.paths(prefix)?.len();
-        let process = router.host().spawn("heard", &cached("gobgp")?, |command| {
+        let process = router.host().spawn("update-monitor", &cached("gobgp")?, |command| {
             command.args(["-j", "-p", API_PORT, "monitor", "adj-in", "--current"]);
         })?;
+
         let monitor = Self { process, prefix: prefix.to_owned() };
         wait::until("the initial table dump", Duration::from_secs(10), || {
             let updates = monitor.updates()?;
@@ -57,8 +58,9 @@ impl UpdateMonitor {
         self.process.alive()?;
         let text = self.process.log().of_last_start();
         // The last line may be incomplete.
-        let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
-        let updates: Vec<Vec<Update>> = whole.lines().map(|line| parse(line, &self.prefix)).collect::<Result<_>>()?;
+        let complete = text.rsplit_once('\n').map_or("", |(complete, _)| complete);
+        let updates: Vec<Vec<Update>> =
+            complete.lines().map(|line| parse(line, &self.prefix)).collect::<Result<_>>()?;
         Ok(updates.concat())
     }
 
@@ -75,37 +77,39 @@ fn check_exclusive(updates: &[Update]) -> Result<()> {
     let mut active = BTreeMap::new();
     let mut last: Option<Update> = None;
     for update in updates {
-        match update.med {
-            None => drop(active.remove(&update.peer)),
-            Some(med) => {
-                active.insert(update.peer, med);
-                let fenced = last.is_none_or(|last| {
-                    let before = last.med.unwrap_or(u32::MAX);
-                    med < before || (last.peer == update.peer && med == before)
-                });
-                ensure!(fenced, "{update:?} does not win against {last:?}, in {updates:?}");
-                last = Some(*update);
-            }
-        }
-        ensure!(active.len() <= 1, "two announced at once, {active:?}, in {updates:?}");
+        let Some(med) = update.med else {
+            active.remove(&update.peer);
+            continue;
+        };
+        active.insert(update.peer, med);
+
+        // A new owner must win against the previous owner's route, which a router may still have.
+        let wins = last.is_none_or(|last| {
+            let previous = last.med.unwrap_or(u32::MAX);
+            med < previous || (last.peer == update.peer && med == previous)
+        });
+        ensure!(wins, "{update:?} does not win against {last:?}, in {updates:?}");
+        ensure!(active.len() <= 1, "two peers advertised at the same time: {active:?}, in {updates:?}");
+        last = Some(*update);
     }
     Ok(())
 }
 
 fn parse(line: &str, prefix: &str) -> Result<Vec<Update>> {
-    let all: Vec<Value> = serde_json::from_str(line).with_context(|| format!("gobgp printed {line:?}"))?;
-    let ours = all.iter().filter(|path| path.pointer("/nlri/prefix").and_then(Value::as_str) == Some(prefix));
-    ours.map(update).collect()
+    let paths: Vec<Value> = serde_json::from_str(line).with_context(|| format!("gobgp printed {line:?}"))?;
+    let matching = paths.iter().filter(|path| path.pointer("/nlri/prefix").and_then(Value::as_str) == Some(prefix));
+    matching.map(parse_update).collect()
 }
 
-fn update(path: &Value) -> Result<Update> {
+fn parse_update(path: &Value) -> Result<Update> {
     let peer = path.get("peer-address").and_then(Value::as_str).unwrap_or_default();
     let peer = peer.parse().with_context(|| format!("no peer in {path}"))?;
     if path.get("withdrawal").and_then(Value::as_bool) == Some(true) {
         return Ok(Update { peer, med: None });
     }
+
     let attributes = path.get("attrs").and_then(Value::as_array).into_iter().flatten();
-    let mut meds = attributes.filter(|one| one.get("type").and_then(Value::as_u64) == Some(4));
+    let mut meds = attributes.filter(|attribute| attribute.get("type").and_then(Value::as_u64) == Some(4));
     let med = meds.next().and_then(|med| med.get("metric")).and_then(Value::as_u64).unwrap_or(0);
     Ok(Update { peer, med: Some(u32::try_from(med)?) })
 }
@@ -119,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_gobgp_4_8_prints() {
+    fn parses_gobgp_4_8_updates() {
         let announced = r#"[{"Family":0,"nlri":{"prefix":"10.88.0.40/32"},"age":1,"best":false,
             "attrs":[{"type":1,"value":0},{"type":3,"nexthop":"10.77.0.11"},{"type":4,"metric":5}],"stale":false,
             "peer-id":"10.77.0.11","peer-address":"10.77.0.11","RemoteID":0,"LocalID":0}]"#;

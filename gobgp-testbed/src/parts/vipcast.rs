@@ -12,17 +12,17 @@ use crate::lab::Net;
 use crate::process::Process;
 use crate::{heartbeats, paths};
 
-/// For `ip netns exec`, which starts it.
+/// The search path for `ip netns exec`, which starts vipcast.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// A vipcast's command line and environment, built flag by flag.
+/// A builder for vipcast's command line and environment.
 #[derive(Debug, Clone, Default)]
 pub struct Spec {
     command: String,
     flags: BTreeMap<String, Option<String>>,
     peers: Vec<String>,
     environment: BTreeMap<String, String>,
-    lacks: Vec<String>,
+    dropped_capabilities: Vec<String>,
     program: Option<PathBuf>,
 }
 
@@ -46,14 +46,14 @@ impl Spec {
         self
     }
 
-    /// `--name value`; a second one replaces the first.
+    /// Sets `--name value`, replacing an earlier value.
     #[must_use]
     pub fn flag(mut self, name: &str, value: impl ToString) -> Self {
         self.flags.insert(name.to_owned(), Some(value.to_string()));
         self
     }
 
-    /// `--name`.
+    /// Sets `--name`.
     #[must_use]
     pub fn switch(mut self, name: &str) -> Self {
         self.flags.insert(name.to_owned(), None);
@@ -87,12 +87,18 @@ impl Spec {
     /// Uses the etcd election, with lease timers of 5, 3 and 1 s.
     #[must_use]
     pub fn lease_in(self, etcd: &Etcd) -> Self {
-        let spec = self.without("leaderElection=false").switch("leaderElection").flag("leaderElectionType", "etcd");
-        let spec = spec.flag("leaseDuration", 5).flag("leaseRenewDuration", 3).flag("leaseRetry", 1);
-        let spec = spec.flag("etcdEndpoints", etcd.endpoints());
+        let spec = self
+            .without("leaderElection=false")
+            .switch("leaderElection")
+            .flag("leaderElectionType", "etcd")
+            .flag("leaseDuration", 5)
+            .flag("leaseRenewDuration", 3)
+            .flag("leaseRetry", 1)
+            .flag("etcdEndpoints", etcd.endpoints());
         let Some((ca, client)) = &etcd.client else { return spec };
-        let spec = spec.flag("etcdCACert", ca.display()).flag("etcdCert", client.certificate.display());
-        spec.flag("etcdKey", client.key.display())
+        spec.flag("etcdCACert", ca.display())
+            .flag("etcdCert", client.certificate.display())
+            .flag("etcdKey", client.key.display())
     }
 
     /// Uses the member election with the other two nodes.
@@ -127,11 +133,11 @@ impl Spec {
     /// Drops a capability, such as `net_raw`.
     #[must_use]
     pub fn drop_capability(mut self, capability: &str) -> Self {
-        self.lacks.push(format!("-{capability}"));
+        self.dropped_capabilities.push(format!("-{capability}"));
         self
     }
 
-    /// Runs another build of vipcast than the one under test.
+    /// Runs a build of vipcast other than the one under test.
     #[must_use]
     pub fn program(self, program: PathBuf) -> Self {
         Self { program: Some(program), ..self }
@@ -151,7 +157,7 @@ impl Spec {
         args
     }
 
-    /// Starts it on a host; its log is `<host>-vipcast.log`.
+    /// Starts vipcast on a host. Its log is `<host>-vipcast.log`.
     ///
     /// # Errors
     /// If the program is missing.
@@ -165,10 +171,10 @@ impl Spec {
     /// If the program is missing.
     pub fn start_as(&self, name: &str, host: &Host) -> Result<Process> {
         let vipcast = self.program.clone().map_or_else(paths::vipcast, Ok)?;
-        let program = if self.lacks.is_empty() { vipcast.clone() } else { PathBuf::from("setpriv") };
+        let program = if self.dropped_capabilities.is_empty() { vipcast.clone() } else { PathBuf::from("setpriv") };
         host.spawn(name, &program, |command| {
-            if !self.lacks.is_empty() {
-                command.arg(format!("--bounding-set={}", self.lacks.join(","))).arg(&vipcast);
+            if !self.dropped_capabilities.is_empty() {
+                command.arg(format!("--bounding-set={}", self.dropped_capabilities.join(","))).arg(&vipcast);
             }
             // All nodes share a file system, so each gets its own control socket by default.
             let socket = socket(name, host);

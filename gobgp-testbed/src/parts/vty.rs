@@ -9,38 +9,41 @@ use serde_json::Value;
 
 use crate::host::Host;
 
-/// How long a daemon may be silent.
+/// The read timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Commands one after the other, as typed by an administrator; what they printed.
+/// Runs commands in order, in enable mode, and returns their output.
 pub(super) fn execute(host: &Host, daemon: &str, commands: &[&str]) -> Result<String> {
     let socket = host.file("frr").join(format!("{daemon}.vty"));
-    let mut stream = UnixStream::connect(&socket).with_context(|| format!("no {daemon} at {}", socket.display()))?;
+    let mut stream = UnixStream::connect(&socket)
+        .with_context(|| format!("failed to connect to {daemon} at {}", socket.display()))?;
     stream.set_read_timeout(Some(TIMEOUT))?;
+
     let mut output = String::new();
     for command in ["enable"].iter().chain(commands) {
         stream.write_all(format!("{command}\0").as_bytes())?;
         let (text, status) =
-            read_response(&mut stream).with_context(|| format!("{daemon} did not answer {command:?}"))?;
-        ensure!(status == 0, "{daemon} refused {command:?} ({status}): {text}");
+            read_response(&mut stream).with_context(|| format!("{daemon} did not respond to {command:?}"))?;
+        ensure!(status == 0, "{daemon} rejected {command:?} ({status}): {text}");
         output += &text;
     }
     Ok(output)
 }
 
-/// What a command that prints JSON says.
+/// Runs a command and parses its JSON output.
 pub(super) fn query(host: &Host, daemon: &str, command: &str) -> Result<Value> {
     let text = execute(host, daemon, &[command])?;
     serde_json::from_str(&text).with_context(|| format!("{daemon} printed {text:?}"))
 }
 
-/// An answer ends with three zeros and whether the command was taken.
+/// Reads a response, which ends with three zero bytes and the command's status.
 fn read_response(stream: &mut UnixStream) -> Result<(String, u8)> {
-    let (mut output, mut part) = (Vec::new(), [0; 16384]);
+    let mut output = Vec::new();
+    let mut chunk = [0; 16384];
     loop {
-        let length = stream.read(&mut part)?;
-        ensure!(length > 0, "it hung up");
-        output.extend(part.get(..length).unwrap_or_default());
+        let length = stream.read(&mut chunk)?;
+        ensure!(length > 0, "the daemon closed the connection");
+        output.extend(chunk.get(..length).unwrap_or_default());
         if let [text @ .., 0, 0, 0, status] = output.as_slice() {
             return Ok((String::from_utf8_lossy(text).into_owned(), *status));
         }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{Capture, frames, read_u16};
+use super::{Capture, ETHERTYPE_IPV4, frames, read_u16};
 use crate::clock;
 
 /// A UDP datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Datagram {
-    /// Since boot, as [`clock::now`].
+    /// The capture time, on the clock of [`clock::now`].
     pub at: Duration,
     /// The sender.
     pub from: IpAddr,
@@ -19,7 +19,7 @@ pub struct Datagram {
     pub to: IpAddr,
     /// The receiver's port.
     pub port: u16,
-    /// The TTL it came by with.
+    /// The TTL at the point of capture.
     pub ttl: u8,
 }
 
@@ -30,18 +30,30 @@ impl Capture {
     /// As [`Capture::seen`].
     pub fn datagrams(&self) -> Result<Vec<Datagram>> {
         let file = self.bytes()?;
-        Ok(frames(&file)?.into_iter().filter_map(|(stamp, frame)| datagram(clock::from_wall(stamp), frame)).collect())
+        Ok(frames(&file)?
+            .into_iter()
+            .filter_map(|(timestamp, frame)| datagram(clock::from_wall(timestamp), frame))
+            .collect())
     }
 }
 
 fn datagram(at: Duration, frame: &[u8]) -> Option<Datagram> {
     const UDP: u8 = 17;
-    let packet = (frame.get(12..14)? == [0x08, 0x00]).then(|| frame.get(14..)).flatten()?;
-    (*packet.get(9)? == UDP).then_some(())?;
+
+    let packet = frame.get(14..)?;
+    if frame.get(12..14)? != ETHERTYPE_IPV4 || *packet.get(9)? != UDP {
+        return None;
+    }
+
     let header = usize::from(packet.first()? & 0x0f) * 4;
     let address = |at: usize| Some(IpAddr::from(<[u8; 4]>::try_from(packet.get(at..at + 4)?).ok()?));
-    let (from, to) = (address(12)?, address(16)?);
-    Some(Datagram { at, from, to, port: read_u16(packet, header + 2)?, ttl: *packet.get(8)? })
+    Some(Datagram {
+        at,
+        from: address(12)?,
+        to: address(16)?,
+        port: read_u16(packet, header + 2)?,
+        ttl: *packet.get(8)?,
+    })
 }
 
 #[cfg(test)]
@@ -49,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn udp_is_read_and_nothing_else() {
+    fn parses_only_udp() {
         let frame = |protocol| {
             let mut frame = vec![0; 12];
             frame.extend([0x08, 0x00, 0x45, 0, 0, 28, 0, 0, 0, 0, 62, protocol, 0, 0]);

@@ -3,45 +3,46 @@
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-/// The longest page, whatever is asked for: smaller than a project, so that there are several.
-const LONGEST_PAGE: usize = 25;
+/// The page size limit. It is smaller than a test project, so that clients must paginate.
+const MAX_PAGE_SIZE: usize = 25;
 
-/// A request.
+/// An HTTP request to the API.
 pub(super) struct Request {
     pub(super) method: String,
-    /// Without the base, with the query.
+    /// The path and query, relative to the API's base path.
     pub(super) path: String,
     pub(super) token: String,
     pub(super) body: Value,
 }
 
-/// Status and document (null: none).
-pub(super) fn answer(state: &mut Value, request: &Request) -> Result<(u16, Value)> {
+/// Returns the response's status and body, which is null if empty.
+pub(super) fn handle(state: &mut Value, request: &Request) -> Result<(u16, Value)> {
     if state.get("token").and_then(Value::as_str) != Some(&request.token) {
         return Ok((401, json!({"errors": ["Invalid authentication token"]})));
     }
+
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
     let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
-    let own = state.pointer("/project/id").and_then(Value::as_str).context("no project")?.to_owned();
+    let project = state.pointer("/project/id").and_then(Value::as_str).context("the state has no project")?.to_owned();
     Ok(match (request.method.as_str(), parts.as_slice()) {
         ("GET", ["projects"]) => {
             (200, page("projects", vec![state.get("project").cloned().unwrap_or_default()], query))
         }
-        ("GET", ["projects", id, "devices"]) if *id == own => (200, page("devices", list(state, "devices"), query)),
-        ("GET", ["projects", id, "ips"]) if *id == own => (200, page("ip_addresses", blocks(state, query), query)),
+        ("GET", ["projects", id, "devices"]) if *id == project => (200, page("devices", list(state, "devices"), query)),
+        ("GET", ["projects", id, "ips"]) if *id == project => (200, page("ip_addresses", blocks(state, query), query)),
         ("GET", ["devices", id]) => find(list(state, "devices"), id),
         ("GET", ["devices", id, "bgp", "neighbors"]) => {
-            let known = state.get("neighbors").and_then(|all| all.get(id)).cloned();
+            let known = state.get("neighbors").and_then(|by_device| by_device.get(id)).cloned();
             (200, json!({"bgp_neighbors": known.unwrap_or_else(|| json!([]))}))
         }
         ("GET", ["ips", id]) => find(list(state, "assignments"), id),
         ("POST", ["devices", id, "ips"]) => assign(state, id, &request.body)?,
         ("DELETE", ["ips", id]) => remove(state, id),
-        _ => missing(),
+        _ => not_found(),
     })
 }
 
-fn missing() -> (u16, Value) {
+fn not_found() -> (u16, Value) {
     (404, json!({"errors": ["Not found"]}))
 }
 
@@ -49,40 +50,41 @@ fn list(state: &Value, key: &str) -> Vec<Value> {
     state.get(key).and_then(Value::as_array).cloned().unwrap_or_default()
 }
 
-fn is(value: &Value, key: &str, text: &str) -> bool {
+fn field_is(value: &Value, key: &str, text: &str) -> bool {
     value.get(key).and_then(Value::as_str) == Some(text)
 }
 
-fn find(all: Vec<Value>, id: &str) -> (u16, Value) {
-    all.into_iter().find(|one| is(one, "id", id)).map_or_else(missing, |one| (200, one))
+fn find(items: Vec<Value>, id: &str) -> (u16, Value) {
+    items.into_iter().find(|item| field_is(item, "id", id)).map_or_else(not_found, |item| (200, item))
 }
 
-/// One page of a list, and where it stands.
-fn page(key: &str, all: Vec<Value>, query: &str) -> Value {
+/// One page of a list, with its pagination metadata.
+fn page(key: &str, items: Vec<Value>, query: &str) -> Value {
     let number =
         |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')?.parse().ok());
-    let length = number("per_page").unwrap_or(10).clamp(1, LONGEST_PAGE);
+    let page_size = number("per_page").unwrap_or(10).clamp(1, MAX_PAGE_SIZE);
     let current = number("page").unwrap_or(1).max(1);
-    let total = all.len();
-    let last = total.div_ceil(length).max(1);
-    let items: Vec<Value> = all.into_iter().skip((current - 1) * length).take(length).collect();
+    let total = items.len();
+    let last = total.div_ceil(page_size).max(1);
+    let items: Vec<Value> = items.into_iter().skip((current - 1) * page_size).take(page_size).collect();
     let next = (current < last).then(|| json!({"href": format!("?page={}", current + 1)}));
     json!({key: items, "meta": {"current_page": current, "last_page": last, "total": total, "next": next}})
 }
 
-/// The reservations; their assignments are references unless they are asked for.
+/// The reserved blocks. Their assignments are only references unless the query includes them.
 fn blocks(state: &Value, query: &str) -> Vec<Value> {
-    let is_whole = query.contains("include=assignments");
+    let is_expanded = query.contains("include=assignments");
     let assignments = list(state, "assignments");
     let mut blocks = list(state, "blocks");
     for block in &mut blocks {
         let id = block.get("id").cloned().unwrap_or_default();
-        let inside = assignments.iter().filter(|assignment| assignment.get("block") == Some(&id));
-        let shown: Vec<Value> =
-            inside.map(|one| if is_whole { one.clone() } else { json!({"href": one.get("href").cloned()}) }).collect();
+        let in_block = assignments.iter().filter(|assignment| assignment.get("block") == Some(&id));
+        let entries: Vec<Value> = in_block
+            .map(|item| if is_expanded { item.clone() } else { json!({"href": item.get("href").cloned()}) })
+            .collect();
         let address = block.get("network").cloned();
         if let Some(object) = block.as_object_mut() {
-            object.insert("assignments".to_owned(), shown.into());
+            object.insert("assignments".to_owned(), entries.into());
             object.insert("address".to_owned(), address.unwrap_or_default());
             object.insert("type".to_owned(), "public_ipv4".into());
         }
@@ -90,24 +92,25 @@ fn blocks(state: &Value, query: &str) -> Vec<Value> {
     blocks
 }
 
-/// The API assigns nothing twice.
+/// Assigns an address to a device, unless it is already assigned.
 fn assign(state: &mut Value, device: &str, body: &Value) -> Result<(u16, Value)> {
-    if !list(state, "devices").iter().any(|one| is(one, "id", device)) {
-        return Ok(missing());
+    if !list(state, "devices").iter().any(|item| field_is(item, "id", device)) {
+        return Ok(not_found());
     }
-    let refused = |text: &str| Ok((422, json!({"errors": [text]})));
+    let reject = |text: &str| Ok((422, json!({"errors": [text]})));
     let Some(address) = body.get("address").and_then(Value::as_str).map(str::to_owned) else {
-        return refused("address is missing");
+        return reject("address is missing");
     };
     let Some(block) = list(state, "blocks").into_iter().find(|block| covers(block, &address)) else {
-        return refused("address is not in a reserved block of this project");
+        return reject("address is not in a reserved block of this project");
     };
-    if list(state, "assignments").iter().any(|one| is(one, "address", &address)) {
-        return refused("address is already assigned");
+    if list(state, "assignments").iter().any(|item| field_is(item, "address", &address)) {
+        return reject("address is already assigned");
     }
-    let number = state.get("next").and_then(Value::as_u64).context("no number")?;
+
+    let number = state.get("next").and_then(Value::as_u64).context("the state has no ID counter")?;
     let id = format!("a5510000-0000-4000-8000-{number:012}");
-    let made = json!({
+    let assignment = json!({
         "id": id,
         "href": format!("/metal/v1/ips/{id}"),
         "address": address,
@@ -115,27 +118,27 @@ fn assign(state: &mut Value, device: &str, body: &Value) -> Result<(u16, Value)>
         "assigned_to": {"href": format!("/metal/v1/devices/{device}")},
         "block": block.get("id").cloned(),
     });
-    let all = state.get_mut("assignments").and_then(Value::as_array_mut).context("no assignments")?;
-    all.push(made.clone());
+    let items = state.get_mut("assignments").and_then(Value::as_array_mut).context("no assignments")?;
+    items.push(assignment.clone());
     if let Some(next) = state.get_mut("next") {
         *next = (number + 1).into();
     }
-    Ok((201, made))
+    Ok((201, assignment))
 }
 
-/// Whether an address is in a block: the blocks here are whole addresses, or end with `.0`.
+/// Whether a block contains an address. A test block is either a single address or a network that ends with `.0`.
 fn covers(block: &Value, address: &str) -> bool {
     let network = block.get("network").and_then(Value::as_str).unwrap_or_default();
-    let whole = block.get("cidr").and_then(Value::as_u64).is_none_or(|cidr| cidr == 32 || cidr == 128);
-    if whole { network == address } else { address.starts_with(network.trim_end_matches('0')) }
+    let is_single_address = block.get("cidr").and_then(Value::as_u64).is_none_or(|cidr| cidr == 32 || cidr == 128);
+    if is_single_address { network == address } else { address.starts_with(network.trim_end_matches('0')) }
 }
 
-/// An assignment goes; a reservation would be given up for ever, which no scenario wants.
+/// Deletes an assignment. The real API also releases reservations at this path, which vipcast must never do.
 fn remove(state: &mut Value, id: &str) -> (u16, Value) {
-    let Some(all) = state.get_mut("assignments").and_then(Value::as_array_mut) else { return missing() };
-    let before = all.len();
-    all.retain(|one| !is(one, "id", id));
-    if all.len() < before { (204, Value::Null) } else { missing() }
+    let Some(items) = state.get_mut("assignments").and_then(Value::as_array_mut) else { return not_found() };
+    let before = items.len();
+    items.retain(|item| !field_is(item, "id", id));
+    if items.len() < before { (204, Value::Null) } else { not_found() }
 }
 
 #[cfg(test)]
@@ -144,7 +147,7 @@ mod tests {
 
     fn request(state: &mut Value, method: &str, path: &str, body: Value) -> (u16, Value) {
         let token = super::super::TOKEN.to_owned();
-        answer(state, &Request { method: method.to_owned(), path: path.to_owned(), token, body }).unwrap()
+        handle(state, &Request { method: method.to_owned(), path: path.to_owned(), token, body }).unwrap()
     }
 
     #[test]
@@ -163,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_pages() {
+    fn lists_are_paginated() {
         let mut state = super::super::state(60, &[]);
         let path = format!("/projects/{}/devices?per_page=250&page=3", super::super::PROJECT);
         let (_, third) = request(&mut state, "GET", &path, Value::Null);

@@ -15,23 +15,23 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::Value;
 
-use super::handlers::{Request, answer};
-use super::{FAULTS, STATE};
+use super::handlers::{Request, handle};
+use super::{FAULTS_FILE, STATE_FILE};
 
-/// The base of the paths.
-const BASE: &str = "/metal/v1";
+/// The prefix of all API paths.
+const BASE_PATH: &str = "/metal/v1";
 
-/// What all connections share.
+/// The state that all connections share.
 struct Shared {
     dir: PathBuf,
-    /// How often each fault has happened, by its text; who holds this may change the state.
-    happened: Mutex<BTreeMap<String, u64>>,
+    /// How often each fault was injected, by its JSON text. This lock also guards the state file.
+    fault_counts: Mutex<BTreeMap<String, u64>>,
 }
 
-/// The helper's whole life.
+/// The main function of the helper process.
 ///
 /// # Errors
-/// When the port is taken, or a file is missing.
+/// If the port is in use or a file is missing.
 pub fn helper(dir: &str, certificate: &str, key: &str, port: &str) -> Result<()> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let certificates = vec![CertificateDer::from_pem_file(certificate)?];
@@ -40,11 +40,14 @@ pub fn helper(dir: &str, certificate: &str, key: &str, port: &str) -> Result<()>
         .with_no_client_auth()
         .with_single_cert(certificates, PrivateKeyDer::from_pem_file(key)?)?;
     let config = Arc::new(config);
-    let shared = Arc::new(Shared { dir: PathBuf::from(dir), happened: Mutex::default() });
+
+    let shared = Arc::new(Shared { dir: PathBuf::from(dir), fault_counts: Mutex::default() });
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port.parse()?))?;
     println!("listening");
     for stream in listener.incoming() {
-        let (stream, config, shared) = (stream?, Arc::clone(&config), Arc::clone(&shared));
+        let stream = stream?;
+        let config = Arc::clone(&config);
+        let shared = Arc::clone(&shared);
         thread::spawn(move || {
             if let Err(error) = serve(stream, config, &shared) {
                 println!("connection ended: {error:#}");
@@ -58,81 +61,88 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, shared: &Shared) -> Resul
     stream.set_nodelay(true)?;
     let from = stream.peer_addr()?.ip().to_string();
     let mut stream = BufReader::new(StreamOwned::new(ServerConnection::new(config)?, stream));
-    while let Some(request) = read(&mut stream)? {
-        let what = format!("{} {BASE}{}", request.method, request.path);
-        let fault = shared.fault(&from, &what)?;
-        let late = fault.get("late_ms").and_then(Value::as_u64);
-        if let Some(millis) = late {
-            println!("late {from} {what}");
+    while let Some(request) = read_request(&mut stream)? {
+        let request_line = format!("{} {BASE_PATH}{}", request.method, request.path);
+        let fault = shared.fault(&from, &request_line)?;
+        if let Some(millis) = fault.get("delay_ms").and_then(Value::as_u64) {
+            println!("late {from} {request_line}");
             thread::sleep(Duration::from_millis(millis));
         }
-        let is_on = |key: &str| fault.get(key).is_some();
-        if is_on("cut") {
-            println!("{from} {what} cut");
+        let has = |key: &str| fault.get(key).is_some();
+        if has("disconnect") {
+            println!("{from} {request_line} cut");
             return Ok(());
         }
+
         let (status, body) = match fault.get("status").and_then(Value::as_u64) {
             Some(status) => {
                 let text = fault.get("text").and_then(Value::as_str).unwrap_or_default();
                 (u16::try_from(status)?, serde_json::json!({"errors": [text]}))
             }
-            None => shared.answer(&request)?,
+            None => shared.handle(&request)?,
         };
-        println!("{from} {what} {status}");
+        println!("{from} {request_line} {status}");
+
         let mut body = if body.is_null() { String::new() } else { body.to_string() };
-        if is_on("garbled") {
+        if has("invalid_json") {
             body.truncate(body.len() / 2);
         }
-        let rest = fault.get("retry_after").and_then(Value::as_u64);
-        let rest = rest.map(|seconds| format!("Retry-After: {seconds}\r\n")).unwrap_or_default();
+        let retry_after = fault.get("retry_after").and_then(Value::as_u64);
+        let retry_after = retry_after.map(|seconds| format!("Retry-After: {seconds}\r\n")).unwrap_or_default();
         let length = body.len();
-        if is_on("half") {
+        // The header keeps the full length, so the client sees the connection close early.
+        if has("truncate") {
             body.truncate(length / 2);
         }
-        let head =
-            format!("HTTP/1.1 {status} x\r\nContent-Type: application/json\r\n{rest}Content-Length: {length}\r\n\r\n");
+        let head = format!(
+            "HTTP/1.1 {status} x\r\nContent-Type: application/json\r\n{retry_after}Content-Length: {length}\r\n\r\n"
+        );
         stream.get_mut().write_all(format!("{head}{body}").as_bytes())?;
         stream.get_mut().flush()?;
-        if is_on("half") {
+        if has("truncate") {
             return Ok(());
         }
     }
     Ok(())
 }
 
-/// The next request; `None`: there is none any more.
-fn read(stream: &mut impl BufRead) -> Result<Option<Request>> {
+/// Reads the next request. Returns `None` when the connection closes.
+fn read_request(stream: &mut impl BufRead) -> Result<Option<Request>> {
     let mut line = String::new();
     if stream.read_line(&mut line).unwrap_or(0) == 0 {
         return Ok(None);
     }
-    let mut words = line.split_whitespace();
-    let (method, path) = (words.next().unwrap_or_default().to_owned(), words.next().unwrap_or_default().to_owned());
-    let (mut token, mut length) = (String::new(), 0);
+    let mut parts = line.split_whitespace();
+    let method = parts.next().unwrap_or_default().to_owned();
+    let path = parts.next().unwrap_or_default().to_owned();
+
+    let mut token = String::new();
+    let mut length = 0;
     loop {
         let mut line = String::new();
         stream.read_line(&mut line)?;
         let Some((name, value)) = line.trim_end().split_once(':') else { break };
         match name.to_ascii_lowercase().as_str() {
             "x-auth-token" => value.trim().clone_into(&mut token),
-            "content-length" => length = value.trim().parse().context("the length of the body")?,
+            "content-length" => length = value.trim().parse().context("invalid Content-Length")?,
             _ => {}
         }
     }
+
     let mut body = vec![0; length];
     stream.read_exact(&mut body)?;
-    let path = path.strip_prefix(BASE).unwrap_or("/nowhere").to_owned();
+    let path = path.strip_prefix(BASE_PATH).unwrap_or("/nowhere").to_owned();
     Ok(Some(Request { method, path, token, body: serde_json::from_slice(&body).unwrap_or(Value::Null) }))
 }
 
 impl Shared {
-    /// Answers by the state in the file, and keeps what became of it.
-    fn answer(&self, request: &Request) -> Result<(u16, Value)> {
-        let _held = self.happened.lock().unwrap_or_else(PoisonError::into_inner);
-        let file = self.dir.join(STATE);
-        let mut state = document(&file)?;
+    /// Handles a request against the state file, and saves any change.
+    fn handle(&self, request: &Request) -> Result<(u16, Value)> {
+        let _guard = self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = self.dir.join(STATE_FILE);
+        let mut state = read_json(&file)?;
         let before = state.clone();
-        let result = answer(&mut state, request)?;
+        let result = handle(&mut state, request)?;
         if state != before {
             let new = self.dir.join("new-state");
             fs::write(&new, state.to_string())?;
@@ -141,27 +151,27 @@ impl Shared {
         Ok(result)
     }
 
-    /// What goes wrong with this request; null: nothing.
-    fn fault(&self, from: &str, what: &str) -> Result<Value> {
-        let mut happened = self.happened.lock().unwrap_or_else(PoisonError::into_inner);
-        let faults = document(&self.dir.join(FAULTS))?;
+    /// The effect to inject into this request, or null if no fault matches.
+    fn fault(&self, from: &str, request_line: &str) -> Result<Value> {
+        let mut fault_counts = self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let faults = read_json(&self.dir.join(FAULTS_FILE))?;
         for fault in faults.as_array().into_iter().flatten() {
             let text = |key: &str| fault.get(key).and_then(Value::as_str);
-            let is_meant = text("request").is_some_and(|request| what.starts_with(request));
-            if !is_meant || text("from").is_some_and(|only| only != from) {
+            let matches = text("request").is_some_and(|request| request_line.starts_with(request));
+            if !matches || text("from").is_some_and(|only| only != from) {
                 continue;
             }
-            let count = happened.entry(fault.to_string()).or_default();
+            let count = fault_counts.entry(fault.to_string()).or_default();
             if fault.get("times").and_then(Value::as_u64).is_some_and(|times| *count >= times) {
                 continue;
             }
             *count += 1;
-            return Ok(fault.get("what").cloned().unwrap_or_default());
+            return Ok(fault.get("effect").cloned().unwrap_or_default());
         }
         Ok(Value::Null)
     }
 }
 
-fn document(file: &Path) -> Result<Value> {
+fn read_json(file: &Path) -> Result<Value> {
     serde_json::from_slice(&fs::read(file)?).with_context(|| format!("failed to read {}", file.display()))
 }
