@@ -21,7 +21,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Error, Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::host::capture;
@@ -34,7 +34,7 @@ const RUNS: u32 = 5;
 /// Timeout for every wait; gobgpd takes 5-14 s to connect.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One benchmark.
+/// One part of `testbed bench`.
 struct Part {
     name: &'static str,
     description: &'static str,
@@ -83,50 +83,53 @@ pub fn run(names: &[&str]) -> Result<()> {
     for name in names {
         ensure!(known.contains(name), "unknown benchmark {name:?}; expected one of {known:?}");
     }
+
     check_tools()?;
-    describe()?;
+    print_description()?;
     let mut results = Measurements::default();
-    sizes(&mut results)?;
+    measure_sizes(&mut results)?;
+
     let mut site = Site::build()?;
-    let chosen = || PARTS.iter().filter(|part| names.is_empty() || names.contains(&part.name));
-    for part in chosen() {
+    let selected = || PARTS.iter().filter(|part| names.is_empty() || names.contains(&part.name));
+    for part in selected() {
         if let Measure::Site(measure) = part.measure {
-            begin(part);
-            let measured = site.reset().and_then(|()| measure(&mut site, &mut results));
-            let report = measured.is_err().then(|| site.report());
-            conclude_part(part, measured, report, &mut site)?;
-        }
-    }
-    if chosen().any(|part| matches!(part.measure, Measure::Cluster(_))) {
-        let mut cluster = Cluster::start(site)?;
-        for part in chosen() {
-            if let Measure::Cluster(measure) = part.measure {
-                begin(part);
-                let measured = cluster.reset().and_then(|()| measure(&mut cluster, &mut results));
-                let report = measured.is_err().then(|| cluster.report());
-                conclude_part(part, measured, report, &mut cluster.site)?;
+            print_heading(part);
+            if let Err(error) = site.reset().and_then(|()| measure(&mut site, &mut results)) {
+                println!("{}", site.report());
+                return Err(fail_part(part, error, &mut site));
             }
         }
     }
+
+    if selected().any(|part| matches!(part.measure, Measure::Cluster(_))) {
+        let mut cluster = Cluster::start(site)?;
+        for part in selected() {
+            if let Measure::Cluster(measure) = part.measure {
+                print_heading(part);
+                if let Err(error) = cluster.reset().and_then(|()| measure(&mut cluster, &mut results)) {
+                    println!("{}", cluster.report());
+                    return Err(fail_part(part, error, &mut cluster.site));
+                }
+            }
+        }
+    }
+
     println!("\n{}\nRatio of medians, vipcast to gobgpd:\n{}\n{}", results.table(), results.ratios(), results.csv());
     Ok(())
 }
 
-fn begin(part: &Part) {
+fn print_heading(part: &Part) {
     println!("{}: {}", part.name, part.description);
 }
 
-/// After a failure, print diagnostics and keep the logs.
-fn conclude_part(part: &Part, measured: Result<()>, report: Option<String>, site: &mut Site) -> Result<()> {
-    if let Some(report) = report {
-        println!("{report}");
-        site.lab.run.keep_logs();
-    }
-    measured.with_context(|| format!("failed to measure {:?}", part.name))
+/// Keeps the logs of a failed part and adds its name to the error.
+fn fail_part(part: &Part, error: Error, site: &mut Site) -> Error {
+    site.lab.run.keep_logs();
+    error.context(format!("failed to measure {:?}", part.name))
 }
 
 /// Prints the build and the machine, whose load affects the results.
-fn describe() -> Result<()> {
+fn print_description() -> Result<()> {
     println!("{}", description()?);
     Ok(())
 }
@@ -150,11 +153,11 @@ pub(crate) fn description() -> Result<String> {
     ))
 }
 
-fn sizes(results: &mut Measurements) -> Result<()> {
-    for (program_kind, program) in [(Program::Vipcast, paths::vipcast()?), (Program::Gobgpd, paths::cached("gobgpd")?)]
-    {
-        let bytes = u32::try_from(std::fs::metadata(program)?.len())?;
-        results.add(&SIZE, program_kind, f64::from(bytes) / 1000.0);
+fn measure_sizes(results: &mut Measurements) -> Result<()> {
+    let binaries = [(Program::Vipcast, paths::vipcast()?), (Program::Gobgpd, paths::cached("gobgpd")?)];
+    for (program, path) in binaries {
+        let bytes = u32::try_from(std::fs::metadata(path)?.len())?;
+        results.add(&SIZE, program, f64::from(bytes) / 1000.0);
     }
     Ok(())
 }

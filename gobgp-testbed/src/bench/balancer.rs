@@ -15,86 +15,123 @@ use crate::{paths, wait};
 
 /// Number of rounds per workload.
 const ROUNDS: usize = 5;
+/// The duration of one measurement.
 const SECONDS: &str = "3";
-const SERVER: u16 = 9000;
+const SERVER_PORT: u16 = 9000;
 /// Number of concurrent idle connections.
-const IDLE: &str = "5000";
+const IDLE_CONNECTIONS: &str = "5000";
 const TIMEOUT: Duration = Duration::from_secs(30);
 const REPORT: &str = "load-balancer.md";
 
-/// What is compared, and where each listens.
-const SUBJECTS: [(&str, u16); 4] =
-    [("direct", SERVER), ("vipcast", 8443), ("HAProxy", 8444), ("HAProxy, splice", 8445)];
-/// Loads, with how many clients.
-const LOADS: [(&str, &str, &str); 3] =
-    [("connections", "connections/s", "16"), ("questions", "questions/s", "16"), ("bytes", "GB/s", "4")];
+/// A load balancer under test, or a direct connection to the server.
+struct Subject {
+    name: &'static str,
+    port: u16,
+}
 
-/// The results for one load balancer.
+const SUBJECTS: [Subject; 4] = [
+    Subject { name: "direct", port: SERVER_PORT },
+    Subject { name: "vipcast", port: 8443 },
+    Subject { name: "HAProxy", port: 8444 },
+    Subject { name: "HAProxy, splice", port: 8445 },
+];
+
+/// A kind of load that [`crate::parts::load::client`] generates.
+struct Workload {
+    kind: &'static str,
+    unit: &'static str,
+    clients: &'static str,
+}
+
+const WORKLOADS: [Workload; 3] = [
+    Workload { kind: "connections", unit: "connections/s", clients: "16" },
+    Workload { kind: "requests", unit: "requests/s", clients: "16" },
+    Workload { kind: "bytes", unit: "GB/s", clients: "4" },
+];
+
+/// The results for one subject.
 #[derive(Default)]
 struct Row {
-    /// By load, each round's.
+    /// The rate in each round, by workload.
     rates: BTreeMap<&'static str, Vec<f64>>,
-    /// Processor seconds for each gigabyte.
+    /// CPU seconds per gigabyte, in each round.
     cost: Vec<f64>,
-    /// With idle connections, in megabytes, and without.
-    memory: Option<(f64, f64)>,
+    memory: Option<Memory>,
+}
+
+/// Resident memory in megabytes.
+#[derive(Clone, Copy)]
+struct Memory {
+    without_connections: f64,
+    with_idle_connections: f64,
 }
 
 /// Runs the benchmark and writes `target/bench/load-balancer.md`.
 ///
 /// # Errors
-/// When something does not start, or a client fails.
+/// If a program does not start or a client fails.
 pub fn run() -> Result<()> {
     check_tools()?;
     let description = super::description()?;
     let mut site = Site::build()?;
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = site.node(1)?.clone();
+
     let current_exe = paths::current_exe()?;
     let server = node.spawn("server", &current_exe, |command| {
-        command.args(["load-server", &SERVER.to_string()]);
+        command.args(["load-server", &SERVER_PORT.to_string()]);
     })?;
-    let spec = site.spec(1, &[&bird]).flag("loadBalancers", format!("8443;backends=127.0.0.1:{SERVER}"));
+    let spec = site.spec(1, &[&bird]).flag("loadBalancers", format!("8443;backends=127.0.0.1:{SERVER_PORT}"));
     let vipcast = site.vipcast(1, &spec)?;
-    let haproxies = [(8444, ""), (8445, "option splice-auto")].map(|(port, option)| haproxy(&node, port, option));
-    let [plain, spliced] = haproxies;
-    let (plain, spliced) = (plain?, spliced?);
+    let plain = haproxy(&node, 8444, "")?;
+    let spliced = haproxy(&node, 8445, "option splice-auto")?;
+    // In the order of `SUBJECTS`.
     let processes = [&server, &*vipcast, &plain, &spliced];
-    let mut rows: [Row; 4] = Default::default();
-    for (_, port) in SUBJECTS {
+    for subject in &SUBJECTS {
         wait::until("all listeners to start", TIMEOUT, || {
-            client(&node, &current_exe, "connections", port, "1", "0.1").map(drop)
+            client(&node, &current_exe, "connections", subject.port, "1", "0.1").map(drop)
         })?;
     }
+
+    let mut rows: [Row; 4] = Default::default();
     for round in 1..=ROUNDS {
         println!("round {round} of {ROUNDS}");
-        for (load, _, clients) in LOADS {
-            for ((row, (_, port)), process) in rows.iter_mut().zip(SUBJECTS).zip(processes) {
-                let before = cpu(process)?;
-                let rate = client(&node, &current_exe, load, port, clients, SECONDS)?;
-                if load == "bytes" {
-                    let spent = cpu(process)?.saturating_sub(before).as_secs_f64();
-                    row.cost.push(spent / (rate * 3.0 / 1e9));
+        for workload in &WORKLOADS {
+            for ((row, subject), process) in rows.iter_mut().zip(&SUBJECTS).zip(processes) {
+                let before = cpu_time(process)?;
+                let rate = client(&node, &current_exe, workload.kind, subject.port, workload.clients, SECONDS)?;
+                if workload.kind == "bytes" {
+                    let cpu_seconds = cpu_time(process)?.saturating_sub(before).as_secs_f64();
+                    row.cost.push(cpu_seconds / (rate * 3.0 / 1e9));
                 }
-                row.rates.entry(load).or_default().push(rate);
+                row.rates.entry(workload.kind).or_default().push(rate);
             }
         }
     }
-    for ((row, (_, port)), process) in rows.iter_mut().zip(SUBJECTS).zip(processes).skip(1) {
-        let before = memory(process)?;
-        let idle_clients = node.spawn("idlers", &current_exe, |command| {
-            command.args(["load-idle", &port.to_string(), IDLE]);
-        })?;
-        wait::until("idle connections", TIMEOUT * 4, || {
-            ensure!(idle_clients.output().contains("are open"), "{}", idle_clients.output());
-            Ok(())
-        })?;
-        row.memory = Some((memory(process)?, before));
-        idle_clients.kill();
+
+    // A direct connection has no load balancer whose memory could be measured.
+    for ((row, subject), process) in rows.iter_mut().zip(&SUBJECTS).zip(processes).skip(1) {
+        row.memory = Some(measure_memory(&node, &current_exe, subject.port, process)?);
     }
+
     let text = table(&rows)?;
     println!("\n{text}");
     write(&description, &text)
+}
+
+fn measure_memory(node: &Host, current_exe: &Path, port: u16, balancer: &Process) -> Result<Memory> {
+    let without_connections = resident_megabytes(balancer)?;
+    let idle_clients = node.spawn("idle-clients", current_exe, |command| {
+        command.args(["load-idle", &port.to_string(), IDLE_CONNECTIONS]);
+    })?;
+    wait::until("idle connections", TIMEOUT * 4, || {
+        ensure!(idle_clients.output().contains("are open"), "{}", idle_clients.output());
+        Ok(())
+    })?;
+
+    let with_idle_connections = resident_megabytes(balancer)?;
+    idle_clients.kill();
+    Ok(Memory { without_connections, with_idle_connections })
 }
 
 fn client(node: &Host, current_exe: &Path, load: &str, port: u16, clients: &str, seconds: &str) -> Result<f64> {
@@ -106,7 +143,7 @@ fn haproxy(node: &Host, port: u16, option: &str) -> Result<Process> {
     let conf: PathBuf = node.file(&format!("haproxy-{port}.cfg"));
     let text = format!(
         "global\n  maxconn 7000\ndefaults\n  mode tcp\n  {option}\n  timeout connect 1s\n  timeout client 1h\n  timeout server 1h\n\
-         listen all\n  bind *:{port}\n  server one 127.0.0.1:{SERVER} check\n"
+         listen all\n  bind *:{port}\n  server one 127.0.0.1:{SERVER_PORT} check\n"
     );
     std::fs::write(&conf, text)?;
     node.spawn(&format!("haproxy-{port}"), &paths::debian("/usr/sbin/haproxy", "haproxy")?, |command| {
@@ -114,12 +151,11 @@ fn haproxy(node: &Host, port: u16, option: &str) -> Result<Process> {
     })
 }
 
-fn cpu(process: &Process) -> Result<Duration> {
+fn cpu_time(process: &Process) -> Result<Duration> {
     Ok(process.cpu_by_thread()?.into_values().sum())
 }
 
-/// In megabytes.
-fn memory(process: &Process) -> Result<f64> {
+fn resident_megabytes(process: &Process) -> Result<f64> {
     Ok(f64::from(u32::try_from(process.resident_kib()?)?) / 1000.0)
 }
 
@@ -131,14 +167,23 @@ fn median(values: &[f64]) -> f64 {
 
 fn table(rows: &[Row]) -> Result<String> {
     let mut text = String::from("| |");
-    LOADS.iter().for_each(|(_, unit, _)| text += &format!(" {unit} |"));
+    for workload in &WORKLOADS {
+        write!(text, " {} |", workload.unit)?;
+    }
     text += " CPU s/GB | MB with 5,000 idle connections (with none) |\n|---|---|---|---|---|---|\n";
-    for (row, (name, _)) in rows.iter().zip(SUBJECTS) {
-        let of = |load| median(row.rates.get(load).map_or(&[][..], Vec::as_slice));
-        let memory = row.memory.map_or_else(|| "–".to_owned(), |(idle, before)| format!("{idle:.0} ({before:.0})"));
-        let cost = if row.memory.is_some() { format!("{:.2}", median(&row.cost)) } else { "–".to_owned() };
-        let (connections, requests, bytes) = (of("connections"), of("questions"), of("bytes") / 1e9);
-        writeln!(text, "| {name} | {connections:.0} | {requests:.0} | {bytes:.2} | {cost} | {memory} |")?;
+
+    for (row, Subject { name, .. }) in rows.iter().zip(SUBJECTS) {
+        let rate = |kind| median(row.rates.get(kind).map_or(&[][..], Vec::as_slice));
+        let connections = rate("connections");
+        let requests = rate("requests");
+        let gigabytes = rate("bytes") / 1e9;
+        write!(text, "| {name} | {connections:.0} | {requests:.0} | {gigabytes:.2} |")?;
+        match row.memory {
+            Some(Memory { without_connections, with_idle_connections }) => {
+                writeln!(text, " {:.2} | {with_idle_connections:.0} ({without_connections:.0}) |", median(&row.cost))?;
+            }
+            None => writeln!(text, " – | – |")?,
+        }
     }
     Ok(text)
 }

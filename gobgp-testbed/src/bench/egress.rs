@@ -24,27 +24,31 @@ use crate::{clock, wait};
 /// The size of one transfer.
 const MEBIBYTES: u32 = 2048;
 /// The timeout of a connection attempt, which is the resolution of the delays.
-const ATTEMPT: Duration = Duration::from_millis(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(10);
 
 pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
     for mode in [AnnounceMode::Arp, AnnounceMode::Bgp] {
         println!("  {mode:?}");
         let fixture = EgressFixture::start(cluster, mode)?;
-        let (near, far) = (fixture.network.pod(cluster, 2, 5)?, fixture.network.pod(cluster, 3, 5)?);
+        // n2 is the preferred owner of the address.
+        let local = fixture.network.pod(cluster, 2, 5)?;
+        let remote = fixture.network.pod(cluster, 3, 5)?;
         let preference = [("vipcast.io/preferred-nodes", "n2,n1"), ("vipcast.io/fail-back", "true")];
         let web = fixture.service(cluster, &[&[(EGRESS, "true"), (ALL_NODES, "true")], &preference[..]].concat())?;
-        set_endpoints(&web, PORT, &[&near, &far], true)?;
+        set_endpoints(&web, PORT, &[&local, &remote], true)?;
         fixture.vipcast(cluster, 1)?;
         fixture.vipcast(cluster, 3)?;
+
         for run in 1..=RUNS {
             let owner = fixture.vipcast(cluster, 2)?;
             wait_ready(&owner, Role::ServiceOwner, 2, TIMEOUT)?;
-            wait_sources(&near, fixture.vips)?;
-            wait_sources(&far, fixture.vips)?;
+            wait_sources(&local, fixture.vips)?;
+            wait_sources(&remote, fixture.vips)?;
             if mode == AnnounceMode::Arp {
-                throughput(&fixture, &web, [&near, &far], results)?;
-                new_pod(&fixture, &web, [&near, &far], results)?;
+                measure_throughput(&fixture, &web, &local, &remote, results)?;
+                measure_new_pod(&fixture, &web, &local, &remote, results)?;
             }
+
             // Spreads the failures over the heartbeat interval.
             sleep(Duration::from_millis(1000 + 20 * u64::from(run)));
             let from = clock::now();
@@ -53,7 +57,8 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
             cluster.site.lab.power_off(cluster.site.node(2)?)?;
             owner.kill();
             let metric = if mode == AnnounceMode::Arp { &EGRESS_FAILOVER[0] } else { &EGRESS_FAILOVER[1] };
-            results.add(metric, Program::Vipcast, millis(from, first_translated(&fixture, &far)?));
+            results.add(metric, Program::Vipcast, millis(from, first_translated(&fixture, &remote)?));
+
             cluster.site.lab.power_on_all()?;
             fixture.network.add_routes()?;
         }
@@ -64,10 +69,11 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
 }
 
 /// Compares the same pod with egress and without any of its rules.
-fn throughput(
+fn measure_throughput(
     fixture: &EgressFixture,
     web: &Service,
-    [near, far]: [&Pod; 2],
+    local: &Pod,
+    remote: &Pod,
     results: &mut Measurements,
 ) -> Result<()> {
     let megabits_per_second = |pod: &Pod| {
@@ -75,37 +81,48 @@ fn throughput(
         source_server::transfer(&pod.host, server()[0], MEBIBYTES)?;
         anyhow::Ok(f64::from(MEBIBYTES) * 8.388_608 / clock::since(from).as_secs_f64())
     };
-    let switch =
+    let set_egress =
         |value: Option<&str>| web.patch(&json!({"metadata": {"annotations": {EGRESS: value, ALL_NODES: value}}}));
-    let translated = megabits_per_second(near)?;
-    results.add(&EGRESS_FORWARDED, Program::Vipcast, megabits_per_second(far)?);
-    switch(None)?;
-    wait_sources(near, [node_address(2), node_address6(2)])?;
-    let masqueraded = megabits_per_second(near)?;
+
+    let translated = megabits_per_second(local)?;
+    results.add(&EGRESS_FORWARDED, Program::Vipcast, megabits_per_second(remote)?);
+
+    set_egress(None)?;
+    wait_sources(local, [node_address(2), node_address6(2)])?;
+    let masqueraded = megabits_per_second(local)?;
     results.add(&EGRESS_OWNER, Program::Vipcast, translated);
     results.add(&EGRESS_MASQUERADED, Program::Vipcast, masqueraded);
     results.add(&EGRESS_RATIO, Program::Vipcast, 100.0 * translated / masqueraded);
-    switch(Some("true"))?;
-    wait_sources(far, fixture.vips)
+
+    set_egress(Some("true"))?;
+    wait_sources(remote, fixture.vips)
 }
 
 /// Adds a running pod on another node to the endpoints. The time includes the API request.
-fn new_pod(fixture: &EgressFixture, web: &Service, [near, far]: [&Pod; 2], results: &mut Measurements) -> Result<()> {
-    set_endpoints(web, PORT, &[near], true)?;
-    wait_sources(far, [node_address(3), node_address6(3)])?;
-    let (addresses, from) = ([near, far].map(|pod| pod.addresses[0].to_string()), clock::now());
+fn measure_new_pod(
+    fixture: &EgressFixture,
+    web: &Service,
+    local: &Pod,
+    remote: &Pod,
+    results: &mut Measurements,
+) -> Result<()> {
+    set_endpoints(web, PORT, &[local], true)?;
+    wait_sources(remote, [node_address(3), node_address6(3)])?;
+
+    let addresses = [local, remote].map(|pod| pod.addresses[0].to_string());
+    let from = clock::now();
     let address = |index: usize| addresses.get(index).cloned().unwrap_or_default();
     web.set_backends("v4", PORT, address, &[("n2", true, true), ("n3", false, false)])?;
-    results.add(&EGRESS_RULE, Program::Vipcast, millis(from, first_translated(fixture, far)?));
-    set_endpoints(web, PORT, &[near, far], true)
+    results.add(&EGRESS_RULE, Program::Vipcast, millis(from, first_translated(fixture, remote)?));
+    set_endpoints(web, PORT, &[local, remote], true)
 }
 
 /// The time at which a new connection first arrives with the Service's address.
 fn first_translated(fixture: &EgressFixture, pod: &Pod) -> Result<Duration> {
     wait::until("a connection from the Service's address", TIMEOUT, || {
-        let (_, source) =
-            source_server::connect(&pod.host, SocketAddr::new(server()[0], PORT), ATTEMPT).context("no answer")?;
-        ensure!(source == fixture.vips[0], "it came from {source}");
+        let (_, source) = source_server::connect(&pod.host, SocketAddr::new(server()[0], PORT), CONNECT_TIMEOUT)
+            .context("no response")?;
+        ensure!(source == fixture.vips[0], "the source address is {source}");
         Ok(clock::now())
     })
 }

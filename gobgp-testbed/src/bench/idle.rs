@@ -19,32 +19,34 @@ use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// One run.
+/// The duration of one run.
 const WINDOW: Duration = Duration::from_secs(20);
 /// Short enough to sample idle threads, which exit after 10 s.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
     let router = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let alone = with_gobgpd(cluster, &router, results)?;
+    let baseline = measure_gobgpd(cluster, &router, results)?;
     let vipcasts = start(cluster, &router)?;
     let leader = cluster.wait_leader(TIMEOUT)?;
     let process = vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?;
     let successors = heartbeats::wait_ready(process, Role::Leader, 2, TIMEOUT)?;
     println!("  n{leader} leads and exchanges heartbeats with {}", successors.join(" and "));
+
     let before = RequestCounts::now(cluster)?;
     for run in 1..=RUNS {
         println!("  three nodes, run {run} of {RUNS}: {} s", WINDOW.as_secs());
         let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
-        let used = watch(&processes)?;
-        for (number, (process, used)) in (1..=3).zip(vipcasts.iter().zip(used)) {
+        let cpu_percent = watch(&processes)?;
+        for (number, (process, cpu_percent)) in (1..=3).zip(vipcasts.iter().zip(cpu_percent)) {
             let (memory, cpu) =
                 if number == leader { (&LEADER_MEMORY, &LEADER_CPU) } else { (&FOLLOWER_MEMORY, &FOLLOWER_CPU) };
-            add(results, Program::Vipcast, memory, cpu, process, used)?;
+            add(results, Program::Vipcast, memory, cpu, process, cpu_percent)?;
         }
     }
-    // One mean over all windows: the API servers' own calls come in bursts.
-    results.add(&API_CALLS, Program::Vipcast, before.per_second(cluster)? - alone);
+
+    // Average over all windows, because the API servers' own requests come in bursts.
+    results.add(&API_CALLS, Program::Vipcast, before.per_second(cluster)? - baseline);
     ensure!(cluster.wait_leader(TIMEOUT)? == leader, "the leader changed during the measurement");
     Ok(())
 }
@@ -55,25 +57,28 @@ fn start(cluster: &mut Cluster, router: &Router) -> Result<Vec<Rc<Process>>> {
         let spec = cluster.spec(number, &[router])?;
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
-    (1..=3).try_for_each(|number| router.wait_established(node_address(number), TIMEOUT))?;
+    for number in 1..=3 {
+        router.wait_established(node_address(number), TIMEOUT)?;
+    }
     Ok(vipcasts)
 }
 
-/// gobgpd as the client of one peer; meanwhile, the API calls per second that the API servers make by themselves.
-fn with_gobgpd(cluster: &Cluster, router: &Router, results: &mut Measurements) -> Result<f64> {
+/// Measures gobgpd with one peer. Returns the rate of the API servers' own requests during that time.
+fn measure_gobgpd(cluster: &Cluster, router: &Router, results: &mut Measurements) -> Result<f64> {
     let kind = router.kind();
     let neighbors = vec![Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) }];
     let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(11), neighbors, ..Conf::new(Kind::Gobgpd) };
     let speaker = Router::start(Kind::Gobgpd, cluster.site.node(1)?, conf)?;
     speaker.originate(PREFIX, node_address(1), 7)?;
     router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
     let processes = speaker.processes();
     let process = processes.first().context("gobgpd is not running")?;
     let before = RequestCounts::now(cluster)?;
     for run in 1..=RUNS {
         println!("  gobgpd alone, run {run} of {RUNS}: {} s", WINDOW.as_secs());
-        let used = watch(&[process])?.into_iter().sum();
-        add(results, Program::Gobgpd, &LEADER_MEMORY, &LEADER_CPU, process, used)?;
+        let cpu_percent = watch(&[process])?.into_iter().sum();
+        add(results, Program::Gobgpd, &LEADER_MEMORY, &LEADER_CPU, process, cpu_percent)?;
     }
     before.per_second(cluster)
 }
@@ -84,27 +89,30 @@ fn add(
     memory: &'static Metric,
     cpu: &'static Metric,
     process: &Process,
-    used: f64,
+    cpu_percent: f64,
 ) -> Result<()> {
     let kib = u32::try_from(process.resident_kib()?)?;
     results.add(memory, program, f64::from(kib));
-    results.add(cpu, program, used);
+    results.add(cpu, program, cpu_percent);
     Ok(())
 }
 
-/// The share of one processor that each process used during one window, in percent.
+/// The CPU use of each process during one window, in percent of one core.
 pub(super) fn watch(processes: &[&Process]) -> Result<Vec<f64>> {
     let start = clock::now();
     let mut meters: Vec<Meter> = processes.iter().map(|process| Meter::new(process)).collect::<Result<_>>()?;
     while clock::since(start) < WINDOW {
         sleep(SAMPLE_INTERVAL);
-        meters.iter_mut().try_for_each(Meter::sample)?;
+        for meter in &mut meters {
+            meter.sample()?;
+        }
     }
-    let took = clock::since(start).as_secs_f64();
-    Ok(meters.iter().map(|meter| meter.used().as_secs_f64() / took * 100.0).collect())
+
+    let elapsed = clock::since(start).as_secs_f64();
+    Ok(meters.iter().map(|meter| meter.total().as_secs_f64() / elapsed * 100.0).collect())
 }
 
-/// Processor time of a process, its ended threads included.
+/// Measures the CPU time of a process, including threads that have exited.
 struct Meter<'a> {
     process: &'a Process,
     before: BTreeMap<String, Duration>,
@@ -122,13 +130,13 @@ impl<'a> Meter<'a> {
         Ok(())
     }
 
-    fn used(&self) -> Duration {
+    fn total(&self) -> Duration {
         let sum = |threads: &BTreeMap<String, Duration>| threads.values().sum::<Duration>();
         sum(&self.last).saturating_sub(sum(&self.before))
     }
 }
 
-/// All API servers' counters of requests at one moment.
+/// The total request count of all API servers at one point in time.
 pub(super) struct RequestCounts {
     at: Duration,
     count: u64,
@@ -136,17 +144,19 @@ pub(super) struct RequestCounts {
 
 impl RequestCounts {
     pub(super) fn now(cluster: &Cluster) -> Result<Self> {
-        let counts = (1..=3).map(|number| {
+        let at = clock::now();
+        let mut count = 0;
+        for number in 1..=3 {
             let api = cluster.api(number)?;
-            wait::until("an API server's counters", TIMEOUT, || api.requests_answered())
-        });
-        Ok(Self { at: clock::now(), count: counts.sum::<Result<u64>>()? })
+            count += wait::until("an API server's counters", TIMEOUT, || api.requests_answered())?;
+        }
+        Ok(Self { at, count })
     }
 
     /// The request rate since this sample, including the benchmark's own requests.
     pub(super) fn per_second(&self, cluster: &Cluster) -> Result<f64> {
         let now = Self::now(cluster)?;
-        let more = u32::try_from(now.count - self.count)?;
-        Ok(f64::from(more) / (now.at - self.at).as_secs_f64())
+        let requests = u32::try_from(now.count - self.count)?;
+        Ok(f64::from(requests) / (now.at - self.at).as_secs_f64())
     }
 }

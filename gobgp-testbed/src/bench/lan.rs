@@ -30,8 +30,14 @@ address. Stale replies come from the old owner after the first reply from the ne
 struct Measurements {
     impacts: Vec<(Failure, Impact)>,
     starts: Vec<Duration>,
-    /// Resident memory (KiB) and CPU use (percent) of the idle leader.
-    idle: Option<(u64, f64)>,
+    idle: Option<IdleCost>,
+}
+
+/// The resource use of an idle leader.
+#[derive(Debug, Clone, Copy)]
+struct IdleCost {
+    resident_kib: u64,
+    cpu_percent: f64,
 }
 
 /// A program and its settings.
@@ -40,7 +46,7 @@ struct Subject {
     name: String,
     speaker: Speaker,
     environment: Vec<(&'static str, String)>,
-    /// Whether it has a shorter detection interval than by default. That affects only [`DETECTED`].
+    /// Whether it has a shorter detection interval than the default. That affects only [`DETECTED`].
     is_tuned: bool,
 }
 
@@ -73,17 +79,19 @@ impl Subject {
     }
 }
 
-/// `[--speaker NAME].. [--case NAME].. [--runs N]`.
+/// Runs `bench lan [--speaker NAME].. [--case NAME].. [--runs N]`.
 ///
 /// # Errors
 /// If the arguments are invalid or the cluster does not converge.
 pub fn run(args: &[&str]) -> Result<()> {
-    let (mut runs, mut subjects, mut cases) = (RUNS, Vec::new(), Vec::new());
+    let mut runs = RUNS;
+    let mut subjects = Vec::new();
+    let mut cases = Vec::new();
     for pair in args.chunks(2) {
         match pair {
             ["--speaker", name] => subjects.push(Subject::named(name)?),
-            ["--case", name] => cases.push(case(name)?),
-            ["--runs", number] => runs = number.parse().context("--runs takes a number")?,
+            ["--case", name] => cases.push(parse_case(name)?),
+            ["--runs", number] => runs = number.parse().context("--runs requires a number")?,
             other => bail!("invalid arguments {other:?}; expected --speaker, --case or --runs, each with a value"),
         }
     }
@@ -91,6 +99,7 @@ pub fn run(args: &[&str]) -> Result<()> {
     if subjects.is_empty() {
         subjects = DEFAULT_SPEAKERS.into_iter().map(Subject::named).collect::<Result<_>>()?;
     }
+
     check_tools()?;
     let description = super::description()?;
     println!("{description}");
@@ -108,6 +117,7 @@ pub fn run(args: &[&str]) -> Result<()> {
         }
         text += &table(&subject, &results);
     }
+
     println!("\n{text}");
     if runs >= RUNS && args.is_empty() {
         super::report::write(REPORT, &text)?;
@@ -115,7 +125,7 @@ pub fn run(args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn case(name: &str) -> Result<Failure> {
+fn parse_case(name: &str) -> Result<Failure> {
     let known = Failure::ALL.map(|failure| failure.to_string()).join(", ");
     let case = Failure::ALL.into_iter().find(|failure| failure.to_string() == name);
     case.with_context(|| format!("unknown case {name:?}; expected one of {known}"))
@@ -129,10 +139,11 @@ fn measure(
     runs: usize,
     results: &mut Measurements,
 ) -> Result<()> {
-    let is_chosen =
+    let is_selected =
         |failure: &Failure| subject.is_measured_with(*failure) && (cases.is_empty() || cases.contains(failure));
     let (stacked, external): (Vec<Failure>, Vec<Failure>) =
-        Failure::ALL.into_iter().filter(is_chosen).partition(|failure| *failure == Failure::EtcdLeaderLost);
+        Failure::ALL.into_iter().filter(is_selected).partition(|failure| *failure == Failure::EtcdLeaderLost);
+
     let Subject { speaker, environment, .. } = subject;
     if !external.is_empty() {
         cluster.reset()?;
@@ -141,25 +152,29 @@ fn measure(
             let holder = lan.settle(Duration::ZERO)?;
             lan.wait_others(holder)?;
             let process = lan.speaker(holder)?;
-            let used = idle::watch(&[process])?.into_iter().sum();
-            results.idle = Some((process.resident_kib()?, used));
+            let cpu_percent = idle::watch(&[process])?.into_iter().sum();
+            results.idle = Some(IdleCost { resident_kib: process.resident_kib()?, cpu_percent });
         }
-        fail(&mut lan, speaker, &external, runs, results)?;
-        for run in (1..=runs).filter(|_| cases.is_empty() && !subject.is_tuned) {
-            let took = lan.cold_start()?;
-            println!("  start, run {run}: {took:.1?}");
-            results.starts.push(took);
+        inject_failures(&mut lan, speaker, &external, runs, results)?;
+        if cases.is_empty() && !subject.is_tuned {
+            for run in 1..=runs {
+                let elapsed = lan.cold_start()?;
+                println!("  start, run {run}: {elapsed:.1?}");
+                results.starts.push(elapsed);
+            }
         }
     }
+
     if !stacked.is_empty() {
         cluster.reset()?;
         cluster.stack_etcd()?;
-        fail(&mut Lan::start(cluster, speaker.clone(), environment.clone())?, speaker, &stacked, runs, results)?;
+        let mut lan = Lan::start(cluster, speaker.clone(), environment.clone())?;
+        inject_failures(&mut lan, speaker, &stacked, runs, results)?;
     }
     Ok(())
 }
 
-fn fail(
+fn inject_failures(
     lan: &mut Lan<'_>,
     speaker: &Speaker,
     failures: &[Failure],
@@ -170,11 +185,10 @@ fn fail(
     for run in 1..=runs {
         for &failure in failures {
             let impact = lan.fail(failure).with_context(|| format!("failed at {failure}, run {run}"))?;
-            match speaker.binds() {
-                true => println!("  {failure}, run {run}: {impact}"),
-                false => {
-                    println!("  {failure}, run {run}: outage {:.1?} on the LAN, {:.1?} routed", impact.near, impact.far)
-                }
+            if speaker.binds() {
+                println!("  {failure}, run {run}: {impact}");
+            } else {
+                println!("  {failure}, run {run}: outage {:.1?} on the LAN, {:.1?} routed", impact.near, impact.far);
             }
             results.impacts.push((failure, impact));
         }
@@ -182,39 +196,43 @@ fn fail(
     Ok(())
 }
 
-fn table(Subject { name, speaker, .. }: &Subject, results: &Measurements) -> String {
+fn table(subject: &Subject, results: &Measurements) -> String {
+    let Subject { name, speaker, .. } = subject;
     let Some((first, _)) = results.impacts.first() else {
         return format!("\n## {name}\n\nNone of the selected cases applies.\n");
     };
-    let runs = results.impacts.iter().filter(|(one, _)| one == first).count();
+    let runs = results.impacts.iter().filter(|(injected, _)| injected == first).count();
     let mut text = format!(
         "\n## {name}, {runs} runs\n\n| failure | LAN outage | routed outage | dual ownership | pings lost | stale \
          replies |\n|---|---|---|---|---|---|\n"
     );
     for failure in Failure::ALL {
         let impacts: Vec<&Impact> =
-            results.impacts.iter().filter(|(one, _)| *one == failure).map(|(_, impact)| impact).collect();
-        let time = |of: fn(&Impact) -> Duration| summary(impacts.iter().map(|impact| of(impact)).collect());
-        let (lost, stale_replies) =
-            (impacts.iter().map(|impact| impact.lost), impacts.iter().map(|impact| impact.stale_replies));
+            results.impacts.iter().filter(|(injected, _)| *injected == failure).map(|(_, impact)| impact).collect();
         if impacts.is_empty() {
             continue;
         }
-        let (near, far) = (time(|impact| impact.near), time(|impact| impact.far));
-        let rest = if speaker.binds() {
-            let (dual_owned, lost) = (time(|impact| impact.dual_owned), lost.max().unwrap_or_default());
-            format!("{dual_owned} | at most {lost} | {}", stale_replies.sum::<usize>())
+
+        let summarize = |field: fn(&Impact) -> Duration| summary(impacts.iter().map(|impact| field(impact)).collect());
+        let near = summarize(|impact| impact.near);
+        let far = summarize(|impact| impact.far);
+        let ownership = if speaker.binds() {
+            let dual_owned = summarize(|impact| impact.dual_owned);
+            let lost = impacts.iter().map(|impact| impact.lost).max().unwrap_or_default();
+            let stale_replies: usize = impacts.iter().map(|impact| impact.stale_replies).sum();
+            format!("{dual_owned} | at most {lost} | {stale_replies}")
         } else {
             "– | – | –".to_owned()
         };
-        let _ = writeln!(text, "| {failure} | {near} | {far} | {rest} |");
+        let _ = writeln!(text, "| {failure} | {near} | {far} | {ownership} |");
     }
+
     text.push('\n');
     if !results.starts.is_empty() {
         let _ = writeln!(text, "Startup to first reply, with no previous owner: {}.", summary(results.starts.clone()));
     }
-    if let Some((memory, used)) = results.idle {
-        let _ = writeln!(text, "Idle leader: {memory} KiB resident, {used:.2} % of a core.");
+    if let Some(IdleCost { resident_kib, cpu_percent }) = results.idle {
+        let _ = writeln!(text, "Idle leader: {resident_kib} KiB resident, {cpu_percent:.2} % of a core.");
     }
     text
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::metrics::Measurements;
@@ -21,10 +21,10 @@ use crate::{clock, wait};
 
 const SIZES: [u32; 2] = [200, 2000];
 /// The observer's number on the data network.
-const NEIGHBOR: u8 = 70;
+const OBSERVER_HOST: u8 = 70;
 /// Timeout for every wait.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// Covers the repeats after a takeover, and the start of a second node.
+/// Long enough for the repeated announcements after a takeover, and for a second node to start.
 const SETTLE: Duration = Duration::from_secs(15);
 /// All addresses are requested this many times, a second apart.
 const SWEEPS: usize = 20;
@@ -42,12 +42,15 @@ enum Program {
 }
 
 pub(super) fn measure(cluster: &mut Cluster, _: &mut Measurements) -> Result<()> {
-    let (api, host) = (cluster.api(1)?, cluster.site.host("neighbour", NEIGHBOR)?);
-    let observer = Observer::start(&host, NEIGHBOR)?;
+    let api = cluster.api(1)?;
+    let host = cluster.site.host("neighbour", OBSERVER_HOST)?;
+    let observer = Observer::start(&host, OBSERVER_HOST)?;
     metallb::prepare(cluster, crate::lan::vip())?;
     api.delete(&format!("{SERVICES}/web"))?;
     api.merge(POOL, &json!({"spec": {"addresses": [format!("{}/16", Net::Data.v4(0))]}}))?;
-    let (mut table, mut created) = (HEADER.to_owned(), 0);
+
+    let mut table = HEADER.to_owned();
+    let mut created = 0;
     for size in SIZES {
         for number in created..size {
             let name = arp::service(&api, number)?.name;
@@ -56,9 +59,11 @@ pub(super) fn measure(cluster: &mut Cluster, _: &mut Measurements) -> Result<()>
             api.merge(&format!("{SERVICES}/{name}/status"), &status)?;
         }
         created = size;
+
         let addresses: Vec<Ipv4Addr> = (0..size).map(arp::address).collect();
         for program in [Program::Vipcast, Program::Metallb] {
-            let row = row(cluster, &observer, program, &addresses).with_context(|| format!("{program:?}, {size}"))?;
+            let row =
+                measure_row(cluster, &observer, program, &addresses).with_context(|| format!("{program:?}, {size}"))?;
             println!("  {row}");
             let _ = writeln!(table, "{row}");
         }
@@ -67,7 +72,7 @@ pub(super) fn measure(cluster: &mut Cluster, _: &mut Measurements) -> Result<()>
     Ok(())
 }
 
-fn row(cluster: &mut Cluster, observer: &Observer, program: Program, addresses: &[Ipv4Addr]) -> Result<String> {
+fn measure_row(cluster: &mut Cluster, observer: &Observer, program: Program, addresses: &[Ipv4Addr]) -> Result<String> {
     let first = start(cluster, program, 1)?;
     observer.wait_announced(1, addresses, TIMEOUT)?;
     sleep(SETTLE);
@@ -75,13 +80,19 @@ fn row(cluster: &mut Cluster, observer: &Observer, program: Program, addresses: 
     wait::until("the API servers to be idle", TIMEOUT, || {
         let before = idle::RequestCounts::now(cluster)?;
         sleep(Duration::from_secs(2));
-        (before.per_second(cluster)? < 15.0).then_some(()).context("they are busy")
+        let rate = before.per_second(cluster)?;
+        ensure!(rate < 15.0, "{rate:.1} requests per second");
+        Ok(())
     })?;
-    let (rate, used) = observer.rate_during(|| idle::watch(&[&first]))?;
-    let (cpu, memory): (f64, _) = (used.into_iter().sum(), first.resident_kib()?);
+
+    let (rate, cpu) = observer.rate_during(|| idle::watch(&[&first]))?;
+    let cpu: f64 = cpu.into_iter().sum();
+    let memory = first.resident_kib()?;
+
     let mut lost = 0;
     for _ in 0..SWEEPS {
-        lost = lost.max(addresses.len() - observer.sweep(addresses)?.remove(&1).unwrap_or_default().len());
+        let answered = observer.sweep(addresses)?.remove(&1).unwrap_or_default();
+        lost = lost.max(addresses.len() - answered.len());
         sleep(Duration::from_secs(1));
     }
 
@@ -93,12 +104,17 @@ fn row(cluster: &mut Cluster, observer: &Observer, program: Program, addresses: 
     first.kill();
     let (begin, end) = observer.wait_announced(2, &moved, TIMEOUT)?;
     observer.wait_owner(2, addresses, TIMEOUT)?;
+
     second.term()?;
     second.wait_exit(TIMEOUT)?;
     // The addresses may stay for their remaining lifetime.
     sleep(Duration::from_secs(5));
     observer.received()?;
-    let (size, moved, begin, end) = (addresses.len(), moved.len(), millis(killed, begin), millis(killed, end));
+
+    let size = addresses.len();
+    let moved = moved.len();
+    let begin = millis(killed, begin);
+    let end = millis(killed, end);
     Ok(format!("| {program:?} | {size} | {cpu:.2} | {memory} | {rate:.1} | {lost} | {moved} | {begin:.0} | {end:.0} |"))
 }
 
@@ -112,10 +128,8 @@ fn start(cluster: &mut Cluster, program: Program, number: u8) -> Result<Rc<Proce
         Program::Metallb => {
             let speaker = metallb::start(cluster, number, crate::lan::vip())?;
             // The speaker answers ARP by itself, and vipcast is measured with the kernel's defaults.
-            cluster
-                .site
-                .node(number)?
-                .sysctl(&["net.ipv4.conf.all.arp_ignore=0", "net.ipv4.conf.all.arp_announce=0"])?;
+            let node = cluster.site.node(number)?;
+            node.sysctl(&["net.ipv4.conf.all.arp_ignore=0", "net.ipv4.conf.all.arp_announce=0"])?;
             Ok(Rc::new(speaker))
         }
     }

@@ -2,22 +2,22 @@
 
 use std::fmt::Write as _;
 
-/// What is measured, once for the whole bench.
+/// A measured quantity.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Metric {
     pub name: &'static str,
     pub unit: &'static str,
-    /// What the median should not exceed.
+    /// The upper limit for the median.
     pub target: Option<u32>,
-    /// kube-vip v1.2.3 in such a testbed, measured elsewhere.
+    /// The value for kube-vip v1.2.3, measured separately in a similar testbed.
     pub kube_vip: &'static str,
 }
 
-/// Whose figure it is.
+/// The program that a sample was measured for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Program {
     Vipcast,
-    /// gobgpd on the node as the announcing client.
+    /// gobgpd on the node, in place of vipcast.
     Gobgpd,
 }
 
@@ -45,20 +45,20 @@ pub(super) const GONE_ONE: Metric = metric("10,000 VIPs, SIGTERM to none in the 
 pub(super) const GONE_FOUR: Metric =
     metric("10,000 VIPs, SIGTERM to none in any table, four peers", "ms", Some(1000), "");
 pub(super) const UNBIND: Metric = metric("10,000 VIPs, SIGTERM to exit", "ms", None, "");
-// The aim is 30 MB: 30 000 000 bytes, in whole KiB.
+// The target is 30 MB, rounded down to whole KiB.
 pub(super) const MEMORY_ONE: Metric =
-    metric("10,000 VIPs, resident memory (aim 30 * 10^6 B), one peer", "KiB", Some(29_296), "");
+    metric("10,000 VIPs, resident memory (target 30 * 10^6 B), one peer", "KiB", Some(29_296), "");
 pub(super) const MEMORY_FOUR: Metric =
-    metric("10,000 VIPs, resident memory (aim 30 * 10^6 B), four peers", "KiB", Some(29_296), "");
+    metric("10,000 VIPs, resident memory (target 30 * 10^6 B), four peers", "KiB", Some(29_296), "");
 pub(super) const SERVICES_ROUTES: Metric =
     metric("1,000 Services, last creation to all routes in four tables", "ms", Some(2000), "");
 pub(super) const SERVICE_ROUTE: Metric =
     metric("one more Service, creation to routes in four tables", "ms", Some(50), "30-50");
 pub(super) const SERVICES_RESTART: Metric =
     metric("1,000 Services, start to all routes in four tables", "ms", Some(1000), "");
-// The aim is 25 MB.
+// The target is 25 MB.
 pub(super) const SERVICES_MEMORY: Metric =
-    metric("1,000 Services, resident memory (aim 25 * 10^6 B)", "KiB", Some(24_414), "106000 (500)");
+    metric("1,000 Services, resident memory (target 25 * 10^6 B)", "KiB", Some(24_414), "106000 (500)");
 pub(super) const SERVICES_CPU: Metric = metric("1,000 Services, idle CPU", "%", None, "");
 pub(super) const SERVICES_CALLS: Metric = metric("1,000 Services, API calls of three idle nodes", "1/s", Some(1), "");
 pub(super) const LEASES_CALLS: Metric =
@@ -66,18 +66,18 @@ pub(super) const LEASES_CALLS: Metric =
 pub(super) const EGRESS_MASQUERADED: Metric = metric("egress, throughput of plain masquerading", "Mbit/s", None, "");
 pub(super) const EGRESS_OWNER: Metric = metric("egress, throughput on the owner", "Mbit/s", None, "");
 pub(super) const EGRESS_RATIO: Metric =
-    metric("egress, on the owner to plain masquerading (aim 90 or more)", "%", None, "");
+    metric("egress, on the owner to plain masquerading (target 90 or more)", "%", None, "");
 pub(super) const EGRESS_FORWARDED: Metric = metric("egress, throughput from another node", "Mbit/s", None, "");
 pub(super) const EGRESS_RULE: Metric =
     metric("egress, new endpoint to its first translated connection", "ms", None, "");
-/// By ARP and by BGP.
+/// For ARP and for BGP.
 pub(super) const EGRESS_FAILOVER: [Metric; 2] = [
     metric("egress, owner's power loss to a new connection, ARP", "ms", Some(1500), ""),
     metric("egress, owner's power loss to a new connection, BGP", "ms", Some(1500), ""),
 ];
 pub(super) const SIZE: Metric = metric("size of the binary", "kB", Some(16_000), "61000");
 
-/// In the order they are printed.
+/// All metrics, in the order in which they are printed.
 const ALL: [&Metric; 36] = [
     &ESTABLISHED,
     &FIRST_UPDATE,
@@ -117,46 +117,57 @@ const ALL: [&Metric; 36] = [
     &SIZE,
 ];
 
-/// All samples taken.
+#[derive(Debug)]
+struct Sample {
+    metric: &'static Metric,
+    program: Program,
+    value: f64,
+}
+
+/// All samples of a benchmark run.
 #[derive(Debug, Default)]
 pub(super) struct Measurements {
-    samples: Vec<(&'static Metric, Program, f64)>,
+    samples: Vec<Sample>,
 }
 
 impl Measurements {
-    pub(super) fn add(&mut self, metric: &'static Metric, program_kind: Program, value: f64) {
-        self.samples.push((metric, program_kind, value));
+    pub(super) fn add(&mut self, metric: &'static Metric, program: Program, value: f64) {
+        self.samples.push(Sample { metric, program, value });
     }
 
-    fn of(&self, metric: &Metric, program_kind: Program) -> Option<Summary> {
-        let taken = self.samples.iter().filter(|sample| sample.0 == metric && sample.1 == program_kind);
-        summary(taken.map(|sample| sample.2).collect())
+    fn summarize(&self, metric: &Metric, program: Program) -> Option<Summary> {
+        let samples = self.samples.iter().filter(|sample| sample.metric == metric && sample.program == program);
+        summary(samples.map(|sample| sample.value).collect())
     }
 
     /// One row per metric: median (worst) for both programs, the target, and kube-vip's value.
     pub(super) fn table(&self) -> String {
         let mut text = format!(
             "{:58} {:4} {:>20} {:>20} {:>14} {:>10}\n",
-            "median (worst)", "", "vipcast", "gobgpd as client", "aim", "kube-vip"
+            "median (worst)", "", "vipcast", "gobgpd as client", "target", "kube-vip"
         );
         for metric in ALL {
-            let (ours, theirs) = (self.of(metric, Program::Vipcast), self.of(metric, Program::Gobgpd));
-            if ours.is_none() && theirs.is_none() {
+            let vipcast = self.summarize(metric, Program::Vipcast);
+            let gobgpd = self.summarize(metric, Program::Gobgpd);
+            if vipcast.is_none() && gobgpd.is_none() {
                 continue;
             }
+
             let cell = |summary: Option<Summary>| {
-                summary.map_or_else(String::new, |s| format!("{} ({})", digits(s.median), digits(s.worst)))
+                summary.map_or_else(String::new, |summary| {
+                    format!("{} ({})", digits(summary.median), digits(summary.worst))
+                })
             };
             let target = metric.target.map_or_else(String::new, |target| {
-                let missed = ours.is_some_and(|ours| ours.median > f64::from(target));
+                let missed = vipcast.is_some_and(|vipcast| vipcast.median > f64::from(target));
                 format!("<= {target}{}", if missed { " MISSED" } else { "" })
             });
             let Metric { name, unit, kube_vip, .. } = metric;
             let _ = writeln!(
                 text,
                 "{name:58} {unit:4} {:>20} {:>20} {target:>14} {kube_vip:>10}",
-                cell(ours),
-                cell(theirs)
+                cell(vipcast),
+                cell(gobgpd)
             );
         }
         text
@@ -166,21 +177,23 @@ impl Measurements {
     pub(super) fn ratios(&self) -> String {
         let mut text = String::new();
         for metric in ALL {
-            if let (Some(ours), Some(theirs)) = (self.of(metric, Program::Vipcast), self.of(metric, Program::Gobgpd)) {
-                let _ = writeln!(text, "{:58} {:.2}", metric.name, ours.median / theirs.median);
+            if let Some(vipcast) = self.summarize(metric, Program::Vipcast)
+                && let Some(gobgpd) = self.summarize(metric, Program::Gobgpd)
+            {
+                let _ = writeln!(text, "{:58} {:.2}", metric.name, vipcast.median / gobgpd.median);
             }
         }
         text
     }
 
-    /// One line a figure and program.
+    /// One line per metric and program.
     pub(super) fn csv(&self) -> String {
         let mut text = "figure,unit,program,runs,median,best,worst\n".to_owned();
         for metric in ALL {
-            for (program_kind, program) in [(Program::Vipcast, "vipcast"), (Program::Gobgpd, "gobgpd")] {
-                let Some(Summary { runs, median, best, worst }) = self.of(metric, program_kind) else { continue };
+            for (program, program_name) in [(Program::Vipcast, "vipcast"), (Program::Gobgpd, "gobgpd")] {
+                let Some(Summary { runs, median, best, worst }) = self.summarize(metric, program) else { continue };
                 let Metric { name, unit, .. } = metric;
-                let _ = writeln!(text, "\"{name}\",{unit},{program},{runs},{median:.3},{best:.3},{worst:.3}");
+                let _ = writeln!(text, "\"{name}\",{unit},{program_name},{runs},{median:.3},{best:.3},{worst:.3}");
             }
         }
         text
@@ -230,7 +243,7 @@ mod tests {
     #[test]
     fn table_lists_measurements_and_flags_missed_target() {
         let expected = "\
-median (worst)                                                               vipcast     gobgpd as client            aim   kube-vip
+median (worst)                                                               vipcast     gobgpd as client         target   kube-vip
 start to Established                                       ms             60.0 (200)          5000 (5000)   <= 50 MISSED           
 API calls of three idle nodes                              1/s         0.987 (0.987)                                            3.1
 ";

@@ -25,64 +25,76 @@ use crate::{clock, wait};
 /// Number of Services.
 const SERVICES: usize = 1000;
 /// The number of Services that are measured with `--servicesElection`.
-const WITH_LEASES: usize = 100;
-/// The nodes that announce them.
+const ELECTED_SERVICES: usize = 100;
+/// The number of nodes that announce them.
 const NODES: usize = 3;
-/// The first router's number in the lab.
-const ROUTERS: u8 = 201;
+/// The host number of the first router.
+const FIRST_ROUTER: u8 = 201;
 /// Window for counting API requests.
 const IDLE_WINDOW: Duration = Duration::from_secs(30);
 
 pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
-    let routers = routers(cluster)?;
+    let routers = start_routers(cluster)?;
     let api = cluster.api(1)?;
-    let alone = measure_idle(cluster)?;
+    let baseline = measure_idle(cluster)?;
     let mut vipcasts = start(cluster, &[])?;
+
     println!("  {SERVICES} Services");
     let services = (0..SERVICES).map(|number| service(&api, number)).collect::<Result<Vec<_>>>()?;
-    let made = clock::now();
-    results.add(&SERVICES_ROUTES, Program::Vipcast, millis(made, until_count(&routers, SERVICES * NODES)?));
+    let created = clock::now();
+    results.add(&SERVICES_ROUTES, Program::Vipcast, millis(created, wait_route_count(&routers, SERVICES * NODES)?));
+
     for run in 1..=RUNS {
-        println!("  one more, and a restart: run {run} of {RUNS}");
-        let more = service(&api, SERVICES)?;
-        let made = clock::now();
-        results.add(&SERVICE_ROUTE, Program::Vipcast, millis(made, until_count(&routers, (SERVICES + 1) * NODES)?));
-        more.delete()?;
-        until_count(&routers, SERVICES * NODES)?;
-        let first = vipcasts.first_mut().context("no vipcast")?;
+        println!("  one more Service and a restart: run {run} of {RUNS}");
+        let extra = service(&api, SERVICES)?;
+        let created = clock::now();
+        results.add(
+            &SERVICE_ROUTE,
+            Program::Vipcast,
+            millis(created, wait_route_count(&routers, (SERVICES + 1) * NODES)?),
+        );
+        extra.delete()?;
+        wait_route_count(&routers, SERVICES * NODES)?;
+
+        let first = vipcasts.first_mut().context("vipcast is not running")?;
         first.term()?;
         first.wait_exit(TIMEOUT)?;
-        until_count(&routers, SERVICES * (NODES - 1))?;
+        wait_route_count(&routers, SERVICES * (NODES - 1))?;
         let from = clock::now();
         let spec = spec(cluster, 1, &[])?;
         *first = cluster.site.vipcast(1, &spec)?;
-        results.add(&SERVICES_RESTART, Program::Vipcast, millis(from, until_count(&routers, SERVICES * NODES)?));
+        results.add(&SERVICES_RESTART, Program::Vipcast, millis(from, wait_route_count(&routers, SERVICES * NODES)?));
     }
-    results.add(&SERVICES_CALLS, Program::Vipcast, measure_idle(cluster)? - alone);
+
+    results.add(&SERVICES_CALLS, Program::Vipcast, measure_idle(cluster)? - baseline);
     let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
-    for (process, used) in processes.iter().zip(watch(&processes)?) {
-        results.add(&SERVICES_CPU, Program::Vipcast, used);
+    for (process, cpu_percent) in processes.iter().zip(watch(&processes)?) {
+        results.add(&SERVICES_CPU, Program::Vipcast, cpu_percent);
         results.add(&SERVICES_MEMORY, Program::Vipcast, f64::from(u32::try_from(process.resident_kib()?)?));
     }
-    services.iter().skip(WITH_LEASES).try_for_each(Service::delete)?;
+
+    for service in services.iter().skip(ELECTED_SERVICES) {
+        service.delete()?;
+    }
     for vipcast in &vipcasts {
         vipcast.term()?;
         vipcast.wait_exit(TIMEOUT)?;
     }
-    println!("  {WITH_LEASES} elected Services");
+
+    println!("  {ELECTED_SERVICES} elected Services");
     start(cluster, &["servicesElection"])?;
-    until_count(&routers, WITH_LEASES)?;
-    // Until they are spread.
+    wait_route_count(&routers, ELECTED_SERVICES)?;
+    // Wait for the Services to be rebalanced across the nodes.
     sleep(IDLE_WINDOW);
-    results.add(&LEASES_CALLS, Program::Vipcast, measure_idle(cluster)? - alone);
+    results.add(&LEASES_CALLS, Program::Vipcast, measure_idle(cluster)? - baseline);
     Ok(())
 }
 
-fn routers(cluster: &Cluster) -> Result<Vec<Router>> {
+fn start_routers(cluster: &Cluster) -> Result<Vec<Router>> {
     let neighbors: Vec<Neighbor> = (1..=3).map(|number| Neighbor::new(node_address(number))).collect();
     let router = |index: u8| {
-        let host = cluster.site.lab.host(&format!("s{index}"), &[(Net::Data, ROUTERS + index)])?;
-        let router_id = Net::Data.v4(ROUTERS + index);
+        let host = cluster.site.lab.host(&format!("s{index}"), &[(Net::Data, FIRST_ROUTER + index)])?;
+        let router_id = Net::Data.v4(FIRST_ROUTER + index);
         let conf =
             Conf { router_id, hold: 90, no_kernel_routes: true, neighbors: neighbors.clone(), ..Conf::new(Kind::Bird) };
         Router::start(Kind::Bird, &host, conf)
@@ -98,21 +110,32 @@ fn service(api: &Api, number: usize) -> Result<Service> {
 }
 
 fn spec(cluster: &Cluster, number: u8, switches: &[&'static str]) -> Result<Spec> {
-    let spec = cluster.site.spec(number, &[]).without("controlplane").without("address").switch("services");
-    let spec = spec.without("controlPlaneHealthCheckAddress").without("leaderElection=false");
-    let spec = spec.flag("k8sConfigPath", cluster.kubeconfig(number)?.display()).flag("bgpHoldTimer", 90);
-    let spec = switches.iter().fold(spec, |spec, name| spec.switch(name));
-    let address = |index| Net::Data.v4(ROUTERS + index).into();
-    Ok((0..4).fold(spec, |spec, index| spec.peer(address(index), Kind::Bird.asn(), "", false)))
+    let mut spec = cluster
+        .site
+        .spec(number, &[])
+        .without("controlplane")
+        .without("address")
+        .without("controlPlaneHealthCheckAddress")
+        .without("leaderElection=false")
+        .switch("services")
+        .flag("k8sConfigPath", cluster.kubeconfig(number)?.display())
+        .flag("bgpHoldTimer", 90);
+    for name in switches {
+        spec = spec.switch(name);
+    }
+    for index in 0..4 {
+        spec = spec.peer(Net::Data.v4(FIRST_ROUTER + index).into(), Kind::Bird.asn(), "", false);
+    }
+    Ok(spec)
 }
 
 fn start(cluster: &mut Cluster, switches: &[&'static str]) -> Result<Vec<Rc<Process>>> {
-    (1..=3)
-        .map(|number| {
-            let spec = spec(cluster, number, switches)?;
-            cluster.site.vipcast(number, &spec)
-        })
-        .collect()
+    let mut vipcasts = Vec::new();
+    for number in 1..=3 {
+        let spec = spec(cluster, number, switches)?;
+        vipcasts.push(cluster.site.vipcast(number, &spec)?);
+    }
+    Ok(vipcasts)
 }
 
 /// API requests per second.
@@ -122,12 +145,12 @@ fn measure_idle(cluster: &Cluster) -> Result<f64> {
     before.per_second(cluster)
 }
 
-/// When the last router's table had so many routes.
-fn until_count(routers: &[Router], count: usize) -> Result<Duration> {
+/// Waits until every router has this many routes, and returns the time.
+fn wait_route_count(routers: &[Router], count: usize) -> Result<Duration> {
     wait::until(&format!("{count} routes in each router"), TIMEOUT, || {
         for router in routers {
-            let there = router.count()?;
-            ensure!(there == count, "{there}");
+            let routes = router.count()?;
+            ensure!(routes == count, "a router has {routes} routes");
         }
         Ok(clock::now())
     })

@@ -22,27 +22,27 @@ use crate::parts::vipcast::Spec;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// Node 1, the router, and what is seen of both.
+/// One node and its router, with a packet capture on the node and a monitor of the router's table.
 struct Fixture {
     node: Host,
     address: IpAddr,
     router: Rc<Router>,
-    wire: Capture,
+    capture: Capture,
     rib: Rib,
 }
 
 pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
     let router = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let node = cluster.site.node(1)?.clone();
-    let wire = Capture::start(&node, Net::Data)?;
+    let capture = Capture::start(&node, Net::Data)?;
     let rib = Rib::watch(&router)?;
-    let leased = cluster.spec(1, &[&router])?;
-    let alone = leased.clone().without("leaderElection");
-    let fixture = Fixture { node, address: node_address(1), router, wire, rib };
+    let with_election = cluster.spec(1, &[&router])?;
+    let without_election = with_election.clone().without("leaderElection");
+    let fixture = Fixture { node, address: node_address(1), router, capture, rib };
     for run in 1..=RUNS {
         println!("  run {run} of {RUNS}");
-        fixture.without_lease(&alone, results)?;
-        fixture.with_lease(&leased, results)?;
+        fixture.without_lease(&without_election, results)?;
+        fixture.with_lease(&with_election, results)?;
         fixture.gobgpd(results)?;
     }
     Ok(())
@@ -54,9 +54,10 @@ impl Fixture {
         self.wait_ready()?;
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
-        self.session(start, Program::Vipcast, results)?;
+        self.measure_session(start, Program::Vipcast, results)?;
+
         vipcast.term()?;
-        self.gone(start)?;
+        self.wait_removed(start)?;
         vipcast.wait_exit(TIMEOUT).map(drop)
     }
 
@@ -65,89 +66,94 @@ impl Fixture {
         self.wait_ready()?;
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
-        let route = self.route(start)?;
-        let announced = self.announced(start)?;
+        let route = self.wait_route(start)?;
+        let announced = self.wait_announced(start)?;
+
         let line = vipcast.wait_log(&event("lease_acquired"), TIMEOUT)?;
-        let held = line.split_whitespace().next().and_then(|text| clock::from_text(text).ok());
-        let held = held.with_context(|| format!("no time stamp in {line:?}"))?;
+        let acquired = line.split_whitespace().next().and_then(|text| clock::from_text(text).ok());
+        let acquired = acquired.with_context(|| format!("no timestamp in {line:?}"))?;
         results.add(&ROUTE_LEASE, Program::Vipcast, millis(start, route));
-        results.add(&LEASE_WIRE, Program::Vipcast, millis(held, announced));
-        results.add(&LEASE_ROUTE, Program::Vipcast, millis(held, route));
-        let term = clock::now();
+        results.add(&LEASE_WIRE, Program::Vipcast, millis(acquired, announced));
+        results.add(&LEASE_ROUTE, Program::Vipcast, millis(acquired, route));
+
+        let signalled = clock::now();
         vipcast.term()?;
-        let withdrawn = self.sent("the withdrawal", term, |what| what == EventKind::Withdraw)?;
-        results.add(&TERM_WIRE, Program::Vipcast, millis(term, withdrawn));
-        results.add(&TERM_GONE, Program::Vipcast, millis(term, self.gone(term)?));
+        let withdrawn = self.wait_sent("the withdrawal", signalled, |kind| kind == EventKind::Withdraw)?;
+        results.add(&TERM_WIRE, Program::Vipcast, millis(signalled, withdrawn));
+        results.add(&TERM_GONE, Program::Vipcast, millis(signalled, self.wait_removed(signalled)?));
         let status = vipcast.wait_exit(TIMEOUT)?;
         ensure!(status.success(), "vipcast exited with {status}");
         Ok(())
     }
 
-    /// The same from gobgpd. Leaving, it sends no withdrawal: its NOTIFICATION or the end of the connection is one.
+    /// Measures gobgpd in place of vipcast. It sends no withdrawal on shutdown, so a NOTIFICATION or disconnect counts.
     fn gobgpd(&self, results: &mut Measurements) -> Result<()> {
         self.wait_ready()?;
         let kind = self.router.kind();
         let neighbors = vec![Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) }];
         let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(11), neighbors, ..Conf::new(Kind::Gobgpd) };
+
         let start = clock::now();
         let speaker = Router::start(Kind::Gobgpd, &self.node, conf)?;
         speaker.originate(PREFIX, self.address, 7)?;
-        self.session(start, Program::Gobgpd, results)?;
-        let term = clock::now();
+        self.measure_session(start, Program::Gobgpd, results)?;
+
+        let signalled = clock::now();
         speaker.stop()?;
-        let ends = |what| {
-            matches!(what, EventKind::Withdraw | EventKind::Notification(..) | EventKind::Fin | EventKind::Reset)
+        let is_withdrawal = |kind| {
+            matches!(kind, EventKind::Withdraw | EventKind::Notification(..) | EventKind::Fin | EventKind::Reset)
         };
-        let withdrawn = self.sent("the process to exit", term, ends)?;
-        results.add(&TERM_WIRE, Program::Gobgpd, millis(term, withdrawn));
-        results.add(&TERM_GONE, Program::Gobgpd, millis(term, self.gone(term)?));
+        let withdrawn = self.wait_sent("the process to exit", signalled, is_withdrawal)?;
+        results.add(&TERM_WIRE, Program::Gobgpd, millis(signalled, withdrawn));
+        results.add(&TERM_GONE, Program::Gobgpd, millis(signalled, self.wait_removed(signalled)?));
         Ok(())
     }
 
-    fn session(&self, start: Duration, program: Program, results: &mut Measurements) -> Result<()> {
-        let route = self.route(start)?;
-        let announced = self.announced(start)?;
-        let established = established(&self.wire.seen()?, start, self.address)?;
+    fn measure_session(&self, start: Duration, program: Program, results: &mut Measurements) -> Result<()> {
+        let route = self.wait_route(start)?;
+        let announced = self.wait_announced(start)?;
+        let established = established(&self.capture.seen()?, start, self.address)?;
         results.add(&ESTABLISHED, program, millis(start, established));
         results.add(&FIRST_UPDATE, program, millis(established, announced));
         results.add(&ROUTE_ALONE, program, millis(start, route));
         Ok(())
     }
 
-    /// After each session's end gobgpd refuses connections for a while.
+    /// Waits until gobgpd accepts connections, which it refuses for a while after a session ends.
     fn wait_ready(&self) -> Result<()> {
-        /// `SessionState` of gobgp's API: waiting to be dialled.
+        /// The `SessionState` of gobgp's API in which it accepts connections.
         const ACTIVE: &str = "session_state 3";
-        wait::until("the router to wait for the node", TIMEOUT, || {
+        wait::until("the router to accept connections", TIMEOUT, || {
             let session = self.router.session(self.address)?;
             ensure!(session.state == ACTIVE, "{session:?}");
             Ok(())
         })
     }
 
-    fn route(&self, from: Duration) -> Result<Duration> {
-        let there = |change: &Change| change.prefix == PREFIX && !change.gone;
-        Ok(self.rib.wait("the route", from, TIMEOUT, there)?.at)
+    fn wait_route(&self, from: Duration) -> Result<Duration> {
+        let is_added = |change: &Change| change.prefix == PREFIX && !change.gone;
+        Ok(self.rib.wait("the route", from, TIMEOUT, is_added)?.at)
     }
 
-    fn gone(&self, from: Duration) -> Result<Duration> {
-        let gone = |change: &Change| change.prefix == PREFIX && change.gone;
-        Ok(self.rib.wait("the route to be removed", from, TIMEOUT, gone)?.at)
+    fn wait_removed(&self, from: Duration) -> Result<Duration> {
+        let is_removed = |change: &Change| change.prefix == PREFIX && change.gone;
+        Ok(self.rib.wait("the route to be removed", from, TIMEOUT, is_removed)?.at)
     }
 
-    fn announced(&self, from: Duration) -> Result<Duration> {
-        self.sent("the announcement", from, |what| what == EventKind::Announce)
+    fn wait_announced(&self, from: Duration) -> Result<Duration> {
+        self.wait_sent("the announcement", from, |kind| kind == EventKind::Announce)
     }
 
-    fn sent(&self, name: &str, from: Duration, wanted: impl Fn(EventKind) -> bool) -> Result<Duration> {
-        Ok(self.wire.wait(name, from, TIMEOUT, |seen| seen.from == self.address && wanted(seen.what))?.at)
+    fn wait_sent(&self, name: &str, from: Duration, matches: impl Fn(EventKind) -> bool) -> Result<Duration> {
+        Ok(self.capture.wait(name, from, TIMEOUT, |event| event.from == self.address && matches(event.what))?.at)
     }
 }
 
-/// When both KEEPALIVEs that open the session had passed.
-fn established(seen: &[CapturedEvent], from: Duration, node: IpAddr) -> Result<Duration> {
-    let keepalives = seen.iter().filter(|seen| seen.at >= from && seen.what == EventKind::Keepalive);
-    let first = |ours: bool| keepalives.clone().find(|seen| (seen.from == node) == ours).map(|seen| seen.at);
-    let both = first(true).zip(first(false)).with_context(|| format!("no session in {seen:?}"))?;
-    Ok(both.0.max(both.1))
+/// The time at which both ends had sent their first KEEPALIVE after `from`.
+fn established(events: &[CapturedEvent], from: Duration, node: IpAddr) -> Result<Duration> {
+    let keepalives = events.iter().filter(|event| event.at >= from && event.what == EventKind::Keepalive);
+    let sent = keepalives.clone().find(|event| event.from == node);
+    let received = keepalives.clone().find(|event| event.from != node);
+    let (sent, received) = sent.zip(received).with_context(|| format!("no session in {events:?}"))?;
+    Ok(sent.at.max(received.at))
 }

@@ -18,38 +18,39 @@ use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::site::Site;
 use crate::{clock, wait};
 
-/// How many VIPs.
+/// The number of VIPs.
 const VIPS: usize = 10_000;
-/// How often each is measured.
+/// The number of runs per size.
 const RUNS: u32 = 3;
-/// The node's number in the lab, and the first router's.
+/// The host number of the node.
 const NODE: u8 = 120;
-const ROUTERS: u8 = 201;
-/// What tcpdump keeps: all of the traffic would cost the node more than the announcement.
-const SYNS: &str = "tcp port 179 and tcp[tcpflags] & tcp-syn != 0";
+/// The host number of the first router.
+const FIRST_ROUTER: u8 = 201;
+/// Captures only SYNs, because capturing everything would cost the node more CPU than advertising the routes.
+const SYN_FILTER: &str = "tcp port 179 and tcp[tcpflags] & tcp-syn != 0";
 
-/// With how many routers, and where the figures go.
+/// A number of routers, and the metrics for it.
 struct Size {
     routers: u8,
     table: &'static Metric,
-    gone: &'static Metric,
+    withdrawal: &'static Metric,
     memory: &'static Metric,
 }
 
 const SIZES: [Size; 2] = [
-    Size { routers: 1, table: &TABLE_ONE, gone: &GONE_ONE, memory: &MEMORY_ONE },
-    Size { routers: 4, table: &TABLE_FOUR, gone: &GONE_FOUR, memory: &MEMORY_FOUR },
+    Size { routers: 1, table: &TABLE_ONE, withdrawal: &GONE_ONE, memory: &MEMORY_ONE },
+    Size { routers: 4, table: &TABLE_FOUR, withdrawal: &GONE_FOUR, memory: &MEMORY_FOUR },
 ];
 
-/// The node, its routers that are not running yet, and who dials them.
+/// The hosts of the node and its routers, with a capture of the node's connection attempts.
 struct Fixture {
     node: Host,
     routers: Vec<Host>,
-    wire: Capture,
+    capture: Capture,
 }
 
 pub(super) fn measure(site: &mut Site, results: &mut Measurements) -> Result<()> {
-    // Devices of hosts that went stay for a moment: each stage has names of its own.
+    // The devices of deleted hosts linger for a moment, so each fixture uses new host names.
     let mut names = (0_u32..).map(|number| format!("t{number}"));
     let mut fixture = |size: &Size| Fixture::build(site, &names.next().unwrap_or_default(), size.routers);
     for run in 1..=RUNS {
@@ -62,33 +63,36 @@ pub(super) fn measure(site: &mut Site, results: &mut Measurements) -> Result<()>
     Ok(())
 }
 
-/// 10.9.0.0 and on.
+/// Consecutive addresses from 10.9.0.0.
 fn vips() -> Vec<Ipv4Addr> {
     let first = u32::from(Ipv4Addr::new(10, 9, 0, 0));
     (first..).take(VIPS).map(Ipv4Addr::from).collect()
 }
 
 fn address(index: u8) -> IpAddr {
-    IpAddr::V4(Net::Data.v4(ROUTERS + index))
+    IpAddr::V4(Net::Data.v4(FIRST_ROUTER + index))
 }
 
 impl Fixture {
     fn build(site: &Site, name: &str, routers: u8) -> Result<Self> {
         let node = site.lab.host(name, &[(Net::Data, NODE)])?;
-        let router = |index| site.lab.host(&format!("{name}r{index}"), &[(Net::Data, ROUTERS + index)]);
+        let router = |index| site.lab.host(&format!("{name}r{index}"), &[(Net::Data, FIRST_ROUTER + index)]);
         let routers = (0..routers).map(router);
-        let wire = Capture::of(&node, Net::Data, SYNS)?;
-        Ok(Self { routers: routers.collect::<Result<_>>()?, wire, node })
+        let capture = Capture::of(&node, Net::Data, SYN_FILTER)?;
+        Ok(Self { routers: routers.collect::<Result<_>>()?, capture, node })
     }
 
-    /// All routers, and how long after the node's connection to each its table was full; the longest counts.
+    /// Starts the routers. Also returns the longest time, in milliseconds, from the node's SYN to a router's full table.
     fn start_routers(&self) -> Result<(Vec<Router>, f64)> {
         let neighbors = vec![Neighbor::new(IpAddr::V4(Net::Data.v4(NODE)))];
-        // None is dialled before all are there: the time of one must not include the start of another.
-        self.node.nft("table inet gate { chain output { type filter hook output priority 0; tcp dport 179 reject with tcp reset; }; }")?;
+        // Block connections until all routers run, so that no measurement includes another router's startup.
+        self.node.nft(
+            "table inet gate { chain output { type filter hook output priority 0; \
+             tcp dport 179 reject with tcp reset; }; }",
+        )?;
         let mut routers = Vec::new();
         for (index, host) in (0..).zip(&self.routers) {
-            let router_id = Net::Data.v4(ROUTERS + index);
+            let router_id = Net::Data.v4(FIRST_ROUTER + index);
             let conf = Conf {
                 router_id,
                 hold: 90,
@@ -99,13 +103,15 @@ impl Fixture {
             routers.push(Router::start(Kind::Bird, host, conf)?);
         }
         self.node.nft("delete table inet gate")?;
-        let full = until_count(&routers, VIPS)?;
-        let syns = self.wire.seen()?;
+
+        let full_at = wait_route_count(&routers, VIPS)?;
+        let events = self.capture.seen()?;
         let mut longest = 0.0_f64;
-        for (index, full) in (0..).zip(full) {
-            let is_dial = |seen: &&crate::parts::capture::CapturedEvent| seen.to == address(index) && seen.at < full;
-            let dialled = syns.iter().filter(|seen| seen.what == EventKind::Syn).rfind(is_dial);
-            longest = longest.max(millis(dialled.context("the node did not connect")?.at, full));
+        for (index, full_at) in (0..).zip(full_at) {
+            // Earlier attempts were rejected, so the last SYN started the session.
+            let mut syns = events.iter().filter(|event| event.what == EventKind::Syn);
+            let syn = syns.rfind(|event| event.to == address(index) && event.at < full_at);
+            longest = longest.max(millis(syn.context("the node did not connect")?.at, full_at));
         }
         Ok((routers, longest))
     }
@@ -114,9 +120,10 @@ impl Fixture {
         let list = vips().iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let spec = site.spec(NODE - 10, &[]).flag("address", list).flag("bgpHoldTimer", 90);
         let spec = (0..size.routers).fold(spec, |spec, index| spec.peer(address(index), Kind::Bird.asn(), "", false));
+
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
-        // Asking the kernel again and again would slow it down.
+        // Poll the log, because polling the kernel would slow down the binding.
         wait::until("all addresses to be bound", TIMEOUT, || {
             let count = |line: &String| field(line, "count").map_or(Ok(1), |count| count.parse::<usize>());
             let bound = vipcast.logged(&event("address_bound")).iter().map(count).sum::<Result<usize, _>>()?;
@@ -124,14 +131,16 @@ impl Fixture {
             Ok(())
         })?;
         results.add(&BIND, Program::Vipcast, millis(start, clock::now()));
+
         let (routers, table) = self.start_routers()?;
         results.add(size.table, Program::Vipcast, table);
         results.add(size.memory, Program::Vipcast, kib(vipcast.resident_kib()?)?);
-        let term = clock::now();
+
+        let signalled = clock::now();
         vipcast.term()?;
-        results.add(size.gone, Program::Vipcast, last(term, &until_count(&routers, 0)?));
+        results.add(size.withdrawal, Program::Vipcast, millis_until_last(signalled, &wait_route_count(&routers, 0)?));
         let status = vipcast.wait_exit(TIMEOUT)?;
-        results.add(&UNBIND, Program::Vipcast, millis(term, clock::now()));
+        results.add(&UNBIND, Program::Vipcast, millis(signalled, clock::now()));
         ensure!(status.success(), "vipcast exited with {status}");
         self.wait_bound(0)
     }
@@ -139,12 +148,12 @@ impl Fixture {
     fn wait_bound(&self, count: usize) -> Result<()> {
         wait::until(&format!("{count} addresses on the node"), TIMEOUT, || {
             let bound = self.node.addresses("lo")?.into_iter().filter(|address| !address.is_loopback()).count();
-            ensure!(bound == count, "{bound}");
+            ensure!(bound == count, "{bound} are bound");
             Ok(())
         })
     }
 
-    /// The same from gobgpd, which is given the routes before the routers are there, and told to delete them.
+    /// Measures gobgpd in place of vipcast. It loads the routes before the routers start, and deletes them on command.
     fn gobgpd(&self, size: &Size, results: &mut Measurements) -> Result<()> {
         let asn = Kind::Bird.asn();
         let neighbor = |index| Neighbor { asn, dial: true, ..Neighbor::new(address(index)) };
@@ -153,13 +162,15 @@ impl Fixture {
         let conf = Conf { asn: NODE_AS, router_id: id, hold: 90, neighbors, ..Conf::new(Kind::Gobgpd) };
         let speaker = Router::start(Kind::Gobgpd, &self.node, conf)?;
         speaker.originate_all(id, &vips())?;
+
         let (routers, table) = self.start_routers()?;
         results.add(size.table, Program::Gobgpd, table);
         let memory = speaker.processes().first().context("gobgpd is not running")?.resident_kib()?;
         results.add(size.memory, Program::Gobgpd, kib(memory)?);
+
         let start = clock::now();
         speaker.delete_all()?;
-        results.add(size.gone, Program::Gobgpd, last(start, &until_count(&routers, 0)?));
+        results.add(size.withdrawal, Program::Gobgpd, millis_until_last(start, &wait_route_count(&routers, 0)?));
         speaker.stop()
     }
 }
@@ -168,16 +179,18 @@ fn kib(value: u64) -> Result<f64> {
     Ok(f64::from(u32::try_from(value)?))
 }
 
-fn last(from: Duration, moments: &[Duration]) -> f64 {
-    moments.iter().map(|at| millis(from, *at)).fold(0.0, f64::max)
+fn millis_until_last(from: Duration, times: &[Duration]) -> f64 {
+    times.iter().map(|at| millis(from, *at)).fold(0.0, f64::max)
 }
 
-/// When each router's table first had so many routes.
-fn until_count(routers: &[Router], count: usize) -> Result<Vec<Duration>> {
+/// Waits until every router has this many routes, and returns the time at which each reached that number.
+fn wait_route_count(routers: &[Router], count: usize) -> Result<Vec<Duration>> {
     let mut reached: Vec<Option<Duration>> = vec![None; routers.len()];
     wait::until(&format!("{count} routes"), TIMEOUT, || {
         for (router, reached) in routers.iter().zip(&mut reached).filter(|(_, reached)| reached.is_none()) {
-            *reached = (router.count()? == count).then(clock::now);
+            if router.count()? == count {
+                *reached = Some(clock::now());
+            }
         }
         ensure!(reached.iter().all(Option::is_some), "reached at {reached:?}");
         Ok(())

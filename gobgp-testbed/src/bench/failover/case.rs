@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::routers::Topology;
 
-/// One way to lose a leader.
+/// A kind of leader failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Case {
     Stopped,
@@ -38,7 +38,7 @@ impl Case {
         self != Self::LeafUplink || topology == Topology::Fabric
     }
 
-    /// What `vipcast check` calls it.
+    /// The row of the outage table in `vipcast check` that covers this case.
     pub(super) fn predicted_as(self) -> &'static str {
         match self {
             Self::Stopped => "vipcast stopped (SIGTERM)",

@@ -23,7 +23,7 @@ best path changes. The predicted value is the worst case that `vipcast check` pr
 /// The tables by program.
 pub(super) fn tables(samples: &[Sample], predicted: &[(String, Outages)]) -> String {
     let mut text = String::new();
-    // Ours first.
+    // List vipcast's variants first.
     let known = predicted.iter().map(|(name, _)| name.as_str());
     let known = known.filter(|name| samples.iter().any(|sample| sample.program == *name));
     for program in distinct(known.chain(samples.iter().map(|sample| sample.program.as_str()))) {
@@ -34,25 +34,31 @@ pub(super) fn tables(samples: &[Sample], predicted: &[(String, Outages)]) -> Str
 }
 
 fn table(samples: &[Sample], program: &str, outages: Option<&Outages>) -> String {
-    let of_program = || samples.iter().filter(|sample| sample.program == program);
-    let routers = distinct(of_program().map(|sample| sample.router.as_str()));
-    let head: String = routers.iter().map(|router| format!(" {router} |")).collect();
-    let mut text =
-        format!("## {program}\n\n| case |{head} runs | predicted |\n|---|{}---|---|\n", "---|".repeat(routers.len()));
+    let program_samples = || samples.iter().filter(|sample| sample.program == program);
+    let routers = distinct(program_samples().map(|sample| sample.router.as_str()));
+    let heading: String = routers.iter().map(|router| format!(" {router} |")).collect();
+    let mut text = format!(
+        "## {program}\n\n| case |{heading} runs | predicted |\n|---|{}---|---|\n",
+        "---|".repeat(routers.len())
+    );
+
     for case in Case::ALL {
-        let of =
-            |router: &str| summary(samples, |one| one.program == program && one.case == case && one.router == router);
-        let summaries: Vec<Option<Summary>> = routers.iter().map(|router| of(router)).collect();
-        let Some(runs) = summaries.iter().flatten().map(|one| one.runs).max() else { continue };
+        let summarize = |router: &str| {
+            summary(samples, |sample| sample.program == program && sample.case == case && sample.router == router)
+        };
+        let summaries: Vec<Option<Summary>> = routers.iter().map(|router| summarize(router)).collect();
+        let Some(runs) = summaries.iter().flatten().map(|summary| summary.runs).max() else { continue };
         let cells: String =
-            summaries.into_iter().map(|one| format!(" {} |", one.map(cell).unwrap_or_default())).collect();
+            summaries.into_iter().map(|summary| format!(" {} |", summary.map(cell).unwrap_or_default())).collect();
+
         let predicted = outages.and_then(|outages| outages.get(case.predicted_as()));
         let predicted =
             predicted.map(|worst| worst.map_or_else(|| "unbounded".to_owned(), |time| time.as_millis().to_string()));
         let _ = writeln!(text, "| {case} |{cells} {runs} | {} |", predicted.unwrap_or_default());
     }
-    let stale_replies: usize = of_program().map(|sample| sample.stale_replies).sum();
-    let moves = of_program().map(|sample| sample.moves).max().unwrap_or_default();
+
+    let stale_replies: usize = program_samples().map(|sample| sample.stale_replies).sum();
+    let moves = program_samples().map(|sample| sample.moves).max().unwrap_or_default();
     let _ = writeln!(
         text,
         "\nStale replies from the old leader: {stale_replies}. Most leader changes per failure: {moves}.\n"
@@ -61,12 +67,12 @@ fn table(samples: &[Sample], program: &str, outages: Option<&Outages>) -> String
 }
 
 fn cell(Summary { median, worst, .. }: Summary) -> String {
-    let never = || format!("> {}", LIMIT.as_millis());
-    let shown = |time: Option<Duration>| time.map_or_else(never, millis);
-    format!("{} ({})", shown(median), shown(worst))
+    let no_recovery = || format!("> {}", LIMIT.as_millis());
+    let format_time = |time: Option<Duration>| time.map_or_else(no_recovery, millis);
+    format!("{} ({})", format_time(median), format_time(worst))
 }
 
-/// The whole document.
+/// Renders the report.
 pub(super) fn document(description: &str, samples: &[Sample], predicted: &[(String, Outages)]) -> String {
     let mut text = INTRODUCTION.to_owned();
     let _ = writeln!(text, "{MEASURED}{description}. Every run: [failover.csv](failover.csv).\n");
@@ -111,12 +117,12 @@ mod tests {
 
     #[test]
     fn table_shows_median_worst_and_prediction() {
-        let mut by_frr = sample(Case::Killed, 1, Some(5300));
-        by_frr.router = "frr".to_owned();
+        let mut frr = sample(Case::Killed, 1, Some(5300));
+        frr.router = "frr".to_owned();
         let samples = [
             sample(Case::Killed, 1, Some(5021)),
             sample(Case::Killed, 2, Some(4100)),
-            by_frr,
+            frr,
             sample(Case::UplinkSilent, 1, None),
             Sample { stale_replies: 2, moves: 3, ..sample(Case::UplinkSilent, 2, Some(7)) },
         ];

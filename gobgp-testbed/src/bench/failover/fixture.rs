@@ -18,6 +18,7 @@ use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, node_address};
+use crate::parts::api::Lease;
 use crate::parts::probe::{Probe, Reply};
 use crate::parts::router::Kind;
 use crate::process::Process;
@@ -25,17 +26,17 @@ use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// Ping interval.
-const PING: Duration = Duration::from_millis(2);
+const PING_INTERVAL: Duration = Duration::from_millis(2);
 /// Interval for polling the ping results.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Observation time after a failover.
 const OBSERVATION: Duration = Duration::from_secs(1);
-/// Runs differ in when they begin after a renewal; one lease renewal takes place each second.
+/// Each run injects its fault this much later, to spread the faults over the renewal period of one second.
 const PHASE: Duration = Duration::from_millis(130);
 /// Exceeds the 10 s dwell time, during which a leader does not hand over after repeated moves.
 const DWELL_MARGIN: Duration = Duration::from_secs(11);
 
-/// One contestant on three nodes.
+/// One subject running on three nodes, with its routers.
 pub(super) struct FailoverFixture<'a> {
     cluster: &'a mut Cluster,
     subject: &'a Subject,
@@ -47,7 +48,9 @@ impl<'a> FailoverFixture<'a> {
     pub(super) fn start(cluster: &'a mut Cluster, subject: &'a Subject, topology: Topology) -> Result<Self> {
         let routers = Routers::start(&mut cluster.site, subject, topology)?;
         let mut fixture = Self { cluster, subject, routers, speakers: BTreeMap::new() };
-        (1..=3).try_for_each(|number| fixture.start_speaker(number))?;
+        for number in 1..=3 {
+            fixture.start_speaker(number)?;
+        }
         Ok(fixture)
     }
 
@@ -57,19 +60,21 @@ impl<'a> FailoverFixture<'a> {
             // The later value of a variable takes precedence.
             environment.push(("bgp_peers", fabric.peers(number).join(",")));
         }
-        let arrange = |command: &mut Command| {
+
+        let configure = |command: &mut Command| {
             command.arg("manager").env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").envs(environment);
         };
-        let process = self.cluster.site.node(number)?.spawn("speaker", &self.subject.program, arrange)?;
+        let process = self.cluster.site.node(number)?.spawn("speaker", &self.subject.program, configure)?;
         process.set_realtime()?;
         self.speakers.insert(number, process);
         Ok(())
     }
 
     pub(super) fn report(&mut self) -> String {
-        let logs: String = (self.speakers.values())
-            .map(|process| format!("--- {}\n{}\n", process.log().path().display(), process.log().tail(25)))
-            .collect();
+        let mut logs = String::new();
+        for process in self.speakers.values() {
+            logs += &format!("--- {}\n{}\n", process.log().path().display(), process.log().tail(25));
+        }
         self.cluster.site.lab.run.keep_logs();
         self.cluster.report() + &logs
     }
@@ -81,32 +86,31 @@ impl<'a> FailoverFixture<'a> {
             heartbeats::wait_ready(self.speaker(leader)?, Role::Leader, 2, TIMEOUT)?;
         }
         sleep(PHASE * run);
-        let before = self.cluster.lease()?.context("there is no Lease")?.transitions();
-        let clients = self.routers.clients(&self.cluster.site).into_iter();
-        let probes: Vec<(String, Probe)> = clients
-            .map(|(router, host)| Ok((router, Probe::start(&host, IpAddr::V4(VIP), PING)?)))
-            .collect::<Result<_>>()?;
-        for (_, probe) in &probes {
-            probe.set_realtime()?;
-            probe.wait_answer(leader, Duration::ZERO, TIMEOUT)?;
-        }
+        let transitions_before = self.lease_transitions()?;
+        let probes = self.start_probes(leader)?;
+
         let from = clock::now();
         self.inject(case, leader)?;
-        let next = self.wait_successor(&probes, leader, from)?;
+        let takeovers = self.wait_successor(&probes, leader, from)?;
         let end = clock::now();
+
         self.heal(case, leader)?;
         self.settle(false)?;
-        let moves = self.cluster.lease()?.context("there is no Lease")?.transitions().saturating_sub(before);
+        let moves = self.lease_transitions()?.saturating_sub(transitions_before);
+
         let sample = |router: String, outage, stale_replies| {
             let program = self.subject.name.clone();
             Sample { program, case, router, run, outage, stale_replies, moves }
         };
         let mut samples = Vec::new();
-        for ((router, probe), next) in probes.iter().zip(next) {
-            let outage = next.map(|_| probe.longest_gap(from, end)).transpose()?;
-            let stale_replies =
-                next.map(|next| stale_replies(&probe.answers().unwrap_or_default(), leader, next)).unwrap_or_default();
-            samples.push(sample(router.clone(), outage, stale_replies));
+        for ((router, probe), takeover) in probes.iter().zip(takeovers) {
+            let Some(takeover) = takeover else {
+                samples.push(sample(router.clone(), None, 0));
+                continue;
+            };
+            let outage = probe.longest_gap(from, end)?;
+            let stale = stale_replies(&probe.answers().unwrap_or_default(), leader, takeover);
+            samples.push(sample(router.clone(), Some(outage), stale));
         }
         if let Routers::Lan { rib: Some(rib), .. } = &self.routers {
             let moved = rib.wait("the next node's route", from, Duration::ZERO, |change| {
@@ -114,9 +118,29 @@ impl<'a> FailoverFixture<'a> {
             });
             samples.push(sample(Kind::Gobgpd.to_string(), moved.ok().map(|change| change.at.saturating_sub(from)), 0));
         }
-        let shown: Vec<String> = samples.iter().map(|one| format!("{} {:?}", one.router, one.outage)).collect();
-        println!("  {case}, run {run}: n{leader}; {}; moves {moves}, strays {}", shown.join(", "), total(&samples));
+
+        let outages: Vec<String> =
+            samples.iter().map(|sample| format!("{} {:?}", sample.router, sample.outage)).collect();
+        let stale: usize = samples.iter().map(|sample| sample.stale_replies).sum();
+        println!("  {case}, run {run}: n{leader}; {}; moves {moves}, stale replies {stale}", outages.join(", "));
         Ok(samples)
+    }
+
+    fn lease_transitions(&self) -> Result<u64> {
+        Ok(self.cluster.lease()?.context("there is no Lease")?.transitions())
+    }
+
+    /// Starts a ping on every client and waits for the leader's replies. Returns each with the name of its router.
+    fn start_probes(&self, leader: u8) -> Result<Vec<(String, Probe)>> {
+        let mut probes = Vec::new();
+        for (router, host) in self.routers.clients(&self.cluster.site) {
+            probes.push((router, Probe::start(&host, IpAddr::V4(VIP), PING_INTERVAL)?));
+        }
+        for (_, probe) in &probes {
+            probe.set_realtime()?;
+            probe.wait_answer(leader, Duration::ZERO, TIMEOUT)?;
+        }
+        Ok(probes)
     }
 
     /// Waits until all sessions are up and the leader has the best path. Returns the leader.
@@ -125,33 +149,34 @@ impl<'a> FailoverFixture<'a> {
         wait::until("the leader to serve traffic", TIMEOUT, || {
             let lease = self.cluster.lease()?.context("there is no Lease")?;
             let leader: Option<u8> = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
-            let leader = leader.with_context(|| format!("it is held by {:?}", lease.holder()))?;
+            let leader = leader.with_context(|| format!("the Lease is held by {:?}", lease.holder()))?;
             self.routers.expect_toward(leader, self.subject)?;
-            let since = clock::wall().saturating_sub(lease.time("acquireTime")?);
-            ensure!(!wait_for_dwell || since >= DWELL_MARGIN, "n{leader} has held the lease for {since:?}");
+            let tenure = clock::wall().saturating_sub(lease.time("acquireTime")?);
+            ensure!(!wait_for_dwell || tenure >= DWELL_MARGIN, "n{leader} has held the lease for {tenure:?}");
             Ok(leader)
         })
     }
 
-    /// Waits until another node has answered every client and holds the lease; each client's first such answer.
+    /// Waits up to [`LIMIT`] until another node holds the Lease and has replied to every client. Returns the time of
+    /// that first reply for each client.
     fn wait_successor(&self, probes: &[(String, Probe)], leader: u8, from: Duration) -> Result<Vec<Option<Duration>>> {
-        let first = |probe: &Probe| -> Result<Option<Duration>> {
-            let answers = probe.answers()?;
-            let next = answers.iter().find(|one| one.sent >= from && one.node.is_some_and(|node| node != leader));
-            Ok(next.map(|answer| answer.received))
-        };
-        let other = self.cluster.api(leader % 3 + 1)?;
+        // The leader's own API server may be unreachable.
+        let api = self.cluster.api(leader % 3 + 1)?;
+        let old_holder = format!("n{leader}");
+        let has_new_holder = |lease: Lease| !lease.holder().is_empty() && lease.holder() != old_holder;
         loop {
             sleep(POLL_INTERVAL);
-            let next: Vec<_> = probes.iter().map(|(_, probe)| first(probe)).collect::<Result<_>>()?;
-            let moved = next.iter().all(Option::is_some)
-                && other.lease()?.is_some_and(|lease| !["", &format!("n{leader}")].contains(&lease.holder()));
-            if moved {
+            let mut takeovers = Vec::new();
+            for (_, probe) in probes {
+                takeovers.push(probe.first_takeover_reply(leader, from)?.map(|reply| reply.received));
+            }
+
+            if takeovers.iter().all(Option::is_some) && api.lease()?.is_some_and(has_new_holder) {
                 sleep(OBSERVATION);
-                return Ok(next);
+                return Ok(takeovers);
             }
             if clock::since(from) > LIMIT {
-                return Ok(next);
+                return Ok(takeovers);
             }
         }
     }
@@ -176,7 +201,7 @@ impl<'a> FailoverFixture<'a> {
             }
             Case::CutOff => self.cut_off(&node),
             Case::PowerLoss => {
-                // It must not live to see one link go before the other.
+                // Freeze first, so that the speaker does not observe the links going down one by one.
                 self.speaker(leader)?.freeze()?;
                 self.cluster.site.lab.power_off(&node)?;
                 self.speaker(leader)?.kill();
@@ -223,13 +248,9 @@ impl<'a> FailoverFixture<'a> {
     }
 }
 
-/// How often `node` answered after another one had, `since`.
-fn stale_replies(answers: &[Reply], node: u8, since: Duration) -> usize {
-    answers.iter().filter(|answer| answer.received > since && answer.node == Some(node)).count()
-}
-
-fn total(samples: &[Sample]) -> usize {
-    samples.iter().map(|sample| sample.stale_replies).sum()
+/// The number of replies from `node` that arrived after `since`.
+fn stale_replies(replies: &[Reply], node: u8, since: Duration) -> usize {
+    replies.iter().filter(|reply| reply.received > since && reply.node == Some(node)).count()
 }
 
 #[cfg(test)]
@@ -242,8 +263,8 @@ mod tests {
             let time = Duration::from_millis(millis);
             Reply { sent: time, received: time, node: Some(node) }
         };
-        let answers = [at(100, 1), at(110, 2), at(400, 1), at(410, 2)];
-        let stale_replies = |node, since| stale_replies(&answers, node, Duration::from_millis(since));
+        let replies = [at(100, 1), at(110, 2), at(400, 1), at(410, 2)];
+        let stale_replies = |node, since| stale_replies(&replies, node, Duration::from_millis(since));
         assert_eq!(
             [stale_replies(1, 50), stale_replies(1, 110), stale_replies(1, 400), stale_replies(3, 0)],
             [2, 1, 0, 0]

@@ -1,4 +1,4 @@
-//! The samples as an SVG: a row for each case, program and router; a dot for each run on a logarithmic scale.
+//! Plots the samples as an SVG with a logarithmic axis, one row per case, program and router, and one dot per run.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -6,18 +6,18 @@ use std::time::Duration;
 use super::case::Case;
 use super::samples::{Sample, distinct, summary};
 
-/// The scale begins here; what is shorter stands at its left end.
+/// The start of the axis. Shorter outages are drawn there too.
 const SHORTEST_MS: f64 = 1.0;
 /// Decades on the axis. Runs that never recovered are drawn at its end, 100 s.
 const DECADES: u32 = 5;
 const LEFT: f64 = 330.0;
 const WIDTH: f64 = 560.0;
 const TOP: f64 = 34.0;
-const ROW: f64 = 17.0;
-/// Between two cases.
+const ROW_HEIGHT: f64 = 17.0;
+/// The vertical space between two cases.
 const GAP: f64 = 12.0;
-/// One colour a program.
-const COLOURS: [&str; 5] = ["#1f6fb2", "#d1701d", "#3a8f4d", "#8450a8", "#666666"];
+/// One color per program.
+const COLORS: [&str; 5] = ["#1f6fb2", "#d1701d", "#3a8f4d", "#8450a8", "#666666"];
 
 /// One row of the chart.
 struct Row<'a> {
@@ -27,7 +27,7 @@ struct Row<'a> {
     y: f64,
 }
 
-/// The whole picture.
+/// Renders the chart.
 pub(super) fn svg(samples: &[Sample]) -> String {
     let (rows, height) = rows(samples);
     let bottom = height + 26.0;
@@ -37,32 +37,35 @@ pub(super) fn svg(samples: &[Sample]) -> String {
         LEFT + WIDTH + 30.0,
         bottom + 14.0,
     );
+
     axis(&mut text, height);
     let programs = distinct(samples.iter().map(|sample| sample.program.as_str()));
     for row in &rows {
         let index = programs.iter().position(|program| *program == row.program).unwrap_or_default();
-        draw(&mut text, row, COLOURS.get(index % COLOURS.len()).copied().unwrap_or("black"), samples);
+        draw(&mut text, row, COLORS.get(index % COLORS.len()).copied().unwrap_or("black"), samples);
     }
+
     let _ = writeln!(
         text,
-        "<text x=\"{LEFT}\" y=\"{bottom}\">the client's longest silence; a dot is a run, the bar the median, an empty dot \
-         did not end</text>\n</svg>"
+        "<text x=\"{LEFT}\" y=\"{bottom}\">Longest client outage. Dots are runs, bars are medians, and empty \
+         dots did not recover.</text>\n</svg>"
     );
     text
 }
 
-/// The rows in their order, and where the last one ends.
+/// Lays out the rows, and returns them with their total height.
 fn rows(samples: &[Sample]) -> (Vec<Row<'_>>, f64) {
-    let (mut rows, mut y) = (Vec::new(), TOP);
+    let mut rows = Vec::new();
+    let mut y = TOP;
     for case in Case::ALL {
-        let of_case = || samples.iter().filter(|sample| sample.case == case);
-        let series = distinct(of_case().map(|sample| (sample.program.as_str(), sample.router.as_str())));
+        let case_samples = || samples.iter().filter(|sample| sample.case == case);
+        let series = distinct(case_samples().map(|sample| (sample.program.as_str(), sample.router.as_str())));
         if series.is_empty() {
             continue;
         }
         for (program, router) in series {
             rows.push(Row { case, program, router, y });
-            y += ROW;
+            y += ROW_HEIGHT;
         }
         y += GAP;
     }
@@ -78,7 +81,7 @@ fn axis(text: &mut String, height: f64) {
             text,
             "<line x1=\"{x:.1}\" y1=\"{:.1}\" x2=\"{x:.1}\" y2=\"{height:.1}\" stroke=\"#dddddd\"/>\
              <text x=\"{x:.1}\" y=\"14\" text-anchor=\"middle\">{label}</text>",
-            TOP - ROW,
+            TOP - ROW_HEIGHT,
         );
     }
 }
@@ -91,9 +94,9 @@ fn x(outage: Option<Duration>) -> f64 {
     LEFT + WIDTH * share
 }
 
-fn draw(text: &mut String, row: &Row<'_>, colour: &str, samples: &[Sample]) {
+fn draw(text: &mut String, row: &Row<'_>, color: &str, samples: &[Sample]) {
     let Row { case, program, router, y } = row;
-    let of_row = |sample: &Sample| sample.case == *case && sample.program == *program && sample.router == *router;
+    let is_in_row = |sample: &Sample| sample.case == *case && sample.program == *program && sample.router == *router;
     let _ = writeln!(
         text,
         "<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">{case}: {}, {router}</text>",
@@ -101,19 +104,19 @@ fn draw(text: &mut String, row: &Row<'_>, colour: &str, samples: &[Sample]) {
         y + 4.0,
         escaped(program),
     );
-    for sample in samples.iter().filter(|sample| of_row(sample)) {
-        let fill = if sample.outage.is_some() { colour } else { "none" };
+    for sample in samples.iter().filter(|sample| is_in_row(sample)) {
+        let fill = if sample.outage.is_some() { color } else { "none" };
         let _ = writeln!(
             text,
-            "<circle cx=\"{:.1}\" cy=\"{y:.1}\" r=\"3.5\" fill=\"{fill}\" fill-opacity=\"0.5\" stroke=\"{colour}\" \
+            "<circle cx=\"{:.1}\" cy=\"{y:.1}\" r=\"3.5\" fill=\"{fill}\" fill-opacity=\"0.5\" stroke=\"{color}\" \
              stroke-opacity=\"0.6\"/>",
             x(sample.outage),
         );
     }
-    if let Some(summary) = summary(samples, of_row) {
+    if let Some(summary) = summary(samples, is_in_row) {
         let _ = writeln!(
             text,
-            "<rect x=\"{:.1}\" y=\"{:.1}\" width=\"2\" height=\"14\" fill=\"{colour}\"/>",
+            "<rect x=\"{:.1}\" y=\"{:.1}\" width=\"2\" height=\"14\" fill=\"{color}\"/>",
             x(summary.median) - 1.0,
             y - 7.0,
         );
@@ -140,9 +143,9 @@ mod tests {
 
     #[test]
     fn plot_has_dot_per_run_and_bar_per_row() {
-        let mut odd = sample(Case::Killed, 1, None);
-        odd.program = "<other> & co".to_owned();
-        let samples = [sample(Case::Stopped, 1, Some(2)), sample(Case::Killed, 1, Some(100)), odd];
+        let mut other = sample(Case::Killed, 1, None);
+        other.program = "<other> & co".to_owned();
+        let samples = [sample(Case::Stopped, 1, Some(2)), sample(Case::Killed, 1, Some(100)), other];
         let text = svg(&samples);
         let expected_rows = "\
 <text x=\"320.0\" y=\"38.0\" text-anchor=\"end\">stopped: vipcast, bird</text>

@@ -16,7 +16,7 @@ use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::scenarios::bfd::FAST;
 use crate::site::{PREFIX, Site};
 
-/// Where the nodes are.
+/// How the nodes are connected to the routers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Topology {
     /// On one LAN with all routers.
@@ -28,9 +28,9 @@ pub(super) enum Topology {
 pub(super) enum Routers {
     Lan {
         routers: Vec<Rc<Router>>,
-        /// gobgpd's table, if it takes part.
+        /// gobgpd's table, if gobgpd is a peer.
         rib: Option<Rib>,
-        /// The site's own client is behind BIRD.
+        /// A client behind FRR. The site's default client is behind BIRD.
         frr_client: Host,
     },
     Fabric(Fabric),
@@ -41,17 +41,21 @@ impl Routers {
         let bfd = subject.standby.then_some(FAST);
         if topology == Topology::Fabric {
             let fabric = Fabric::start(site, Layout { hold: HOLD, bfd, ..Layout::THREE_RACKS })?;
-            fabric.routers().try_for_each(|router| router.set_realtime())?;
+            for router in fabric.routers() {
+                router.set_realtime()?;
+            }
             return Ok(Self::Fabric(fabric));
         }
+
         let mut routers = Vec::new();
         for &kind in subject.routers() {
             let neighbors = (1..=3).map(|node| Neighbor { bfd, ..Neighbor::new(node_address(node)) }).collect();
-            let router = site
-                .router(kind, Conf { hold: HOLD, neighbors, no_zebra_batching: subject.standby, ..Conf::new(kind) })?;
+            let conf = Conf { hold: HOLD, neighbors, no_zebra_batching: subject.standby, ..Conf::new(kind) };
+            let router = site.router(kind, conf)?;
             router.set_realtime()?;
             routers.push(router);
         }
+
         let gobgpd = routers.iter().find(|router| router.kind() == Kind::Gobgpd);
         let rib = gobgpd.map(|router| Rib::watch(router)).transpose()?;
         let frr_client = site.lab.host("client-frr", &[(Net::Client, 11)])?;
@@ -70,7 +74,7 @@ impl Routers {
         }
     }
 
-    /// A node's peers, each with the address under which it knows the node.
+    /// A node's peers, each with the node's address in that session.
     fn peers_of(&self, node: u8) -> Vec<(&Router, IpAddr)> {
         match self {
             Self::Lan { routers, .. } => routers.iter().map(|router| (router.as_ref(), node_address(node))).collect(),

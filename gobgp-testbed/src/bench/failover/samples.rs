@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use super::case::Case;
 use crate::bench::median_and_worst;
 
-/// One failure as one router's client saw it.
+/// The impact of one failure on the client behind one router.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Sample {
     /// The program under test.
@@ -25,7 +25,7 @@ pub(super) struct Sample {
     pub moves: u64,
 }
 
-/// Several runs of one case.
+/// Statistics over several runs of one case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Summary {
     pub runs: usize,
@@ -34,24 +34,27 @@ pub(super) struct Summary {
     pub worst: Option<Duration>,
 }
 
-/// Summarizes the samples that match `chosen`, if any.
-pub(super) fn summary(samples: &[Sample], chosen: impl Fn(&Sample) -> bool) -> Option<Summary> {
-    let all: Vec<Duration> =
-        samples.iter().filter(|sample| chosen(sample)).map(|sample| sample.outage.unwrap_or(Duration::MAX)).collect();
-    let ended = |time: &Duration| (*time < Duration::MAX).then_some(*time);
-    let runs = all.len();
-    let (median, worst) = median_and_worst(all)?;
-    Some(Summary { runs, median: ended(&median), worst: ended(&worst) })
+/// Summarizes the selected samples, if any.
+pub(super) fn summary(samples: &[Sample], is_selected: impl Fn(&Sample) -> bool) -> Option<Summary> {
+    // A run that did not recover sorts after all others.
+    let selected = samples.iter().filter(|sample| is_selected(sample));
+    let outages: Vec<Duration> = selected.map(|sample| sample.outage.unwrap_or(Duration::MAX)).collect();
+    let finite = |time: Duration| (time < Duration::MAX).then_some(time);
+
+    let runs = outages.len();
+    let (median, worst) = median_and_worst(outages)?;
+    Some(Summary { runs, median: finite(median), worst: finite(worst) })
 }
 
 /// Removes duplicates, preserving order.
-pub(super) fn distinct<T: PartialEq>(all: impl Iterator<Item = T>) -> Vec<T> {
-    all.fold(Vec::new(), |mut known, one| {
-        if !known.contains(&one) {
-            known.push(one);
+pub(super) fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut unique = Vec::new();
+    for item in items {
+        if !unique.contains(&item) {
+            unique.push(item);
         }
-        known
-    })
+    }
+    unique
 }
 
 /// Formats milliseconds, with one decimal below 10.
@@ -60,7 +63,7 @@ pub(super) fn millis(time: Duration) -> String {
     if millis < 10.0 { format!("{millis:.1}") } else { format!("{millis:.0}") }
 }
 
-/// One line a sample.
+/// Formats the samples as CSV, one per line.
 pub(super) fn csv(samples: &[Sample]) -> String {
     let mut text = "program,case,router,run,silence_ms,strays,moves\n".to_owned();
     for Sample { program, case, router, run, outage, stale_replies, moves } in samples {
@@ -70,12 +73,12 @@ pub(super) fn csv(samples: &[Sample]) -> String {
     text
 }
 
-/// Reads what [`csv`] wrote.
+/// Parses the output of [`csv`].
 pub(super) fn parse(text: &str) -> Result<Vec<Sample>> {
-    text.lines().skip(1).map(|line| sample(line).with_context(|| format!("invalid sample: {line:?}"))).collect()
+    text.lines().skip(1).map(|line| parse_line(line).with_context(|| format!("invalid sample: {line:?}"))).collect()
 }
 
-fn sample(line: &str) -> Option<Sample> {
+fn parse_line(line: &str) -> Option<Sample> {
     // The program's name may have commas in it.
     let (program, rest) = line.strip_prefix('"')?.split_once("\",")?;
     let [case, router, run, outage, stale_replies, moves] = rest.split(',').collect::<Vec<_>>().try_into().ok()?;
@@ -98,10 +101,17 @@ fn sample(line: &str) -> Option<Sample> {
 pub(super) mod tests {
     use super::*;
 
-    /// A sample of vipcast by BIRD.
+    /// A sample for vipcast behind BIRD.
     pub(in super::super) fn sample(case: Case, run: u32, outage: Option<u64>) -> Sample {
-        let (program, router) = ("vipcast".to_owned(), "bird".to_owned());
-        Sample { program, case, router, run, outage: outage.map(Duration::from_millis), stale_replies: 0, moves: 1 }
+        Sample {
+            program: "vipcast".to_owned(),
+            case,
+            router: "bird".to_owned(),
+            run,
+            outage: outage.map(Duration::from_millis),
+            stale_replies: 0,
+            moves: 1,
+        }
     }
 
     #[test]
@@ -111,8 +121,8 @@ pub(super) mod tests {
         let millis = Duration::from_millis;
         let all = summary(&samples, |_| true);
         assert_eq!(all, Some(Summary { runs: 4, median: Some(millis(5)), worst: None }));
-        let early = summary(&samples, |sample| sample.run == 4);
-        assert_eq!(early, Some(Summary { runs: 1, median: Some(millis(3)), worst: Some(millis(3)) }));
+        let single = summary(&samples, |sample| sample.run == 4);
+        assert_eq!(single, Some(Summary { runs: 1, median: Some(millis(3)), worst: Some(millis(3)) }));
         assert_eq!(summary(&samples, |sample| sample.case == Case::Frozen), None);
     }
 

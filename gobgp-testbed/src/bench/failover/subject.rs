@@ -13,10 +13,10 @@ use crate::paths;
 /// The hold time on both sides, in seconds.
 pub(super) const HOLD: u16 = 9;
 
-/// A program that takes kube-vip's environment.
+/// A program that accepts kube-vip's environment variables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Subject {
-    /// What the tables call it.
+    /// The name in the reports.
     pub name: String,
     pub program: PathBuf,
     /// Whether standby routes and BFD are enabled.
@@ -29,12 +29,12 @@ impl Subject {
     /// vipcast with and without standby routes.
     pub(super) fn vipcasts() -> Result<Vec<Self>> {
         let program = paths::vipcast()?;
-        let one =
+        let variant =
             |name: &str, standby| Self { name: name.to_owned(), program: program.clone(), standby, heartbeats: true };
-        Ok(vec![one("vipcast", false), one("vipcast with standby", true)])
+        Ok(vec![variant("vipcast", false), variant("vipcast with standby", true)])
     }
 
-    /// Its peers.
+    /// The routers that it peers with.
     pub(super) fn routers(&self) -> &'static [Kind] {
         if self.standby { &[Kind::Bird, Kind::Frr] } else { &[Kind::Gobgpd, Kind::Bird, Kind::Frr] }
     }
@@ -44,7 +44,7 @@ impl Subject {
         let bfd = if self.standby { ":::179::true;50;50;3" } else { "::false" };
         let peer = |router: &Kind| format!("{}:{}{bfd}", router.address(), router.asn());
         let peers: Vec<String> = self.routers().iter().map(peer).collect();
-        let mut all = vec![
+        let mut environment = vec![
             ("vip_arp", "false".to_owned()),
             ("cp_enable", "true".to_owned()),
             ("bgp_enable", "true".to_owned()),
@@ -66,9 +66,9 @@ impl Subject {
             ("k8s_config_file", kubeconfig.display().to_string()),
         ];
         if self.standby {
-            all.push(("bgp_standby", "true".to_owned()));
+            environment.push(("bgp_standby", "true".to_owned()));
         }
-        all
+        environment
     }
 
     /// The outages that `vipcast check` predicts for this configuration.
@@ -76,8 +76,8 @@ impl Subject {
         let mut command = Command::new(&self.program);
         let environment = self.environment(1, Path::new("/etc/kubernetes/admin.conf"));
         let output = command.args(["check", "--offline"]).env_clear().envs(environment).output()?;
-        let log_text = String::from_utf8(output.stdout)?;
-        ensure!(output.status.code() != Some(1), "vipcast check exited with {}:\n{log_text}", output.status);
-        outages::parse(&log_text)
+        let stdout = String::from_utf8(output.stdout)?;
+        ensure!(output.status.code() != Some(1), "vipcast check exited with {}:\n{stdout}", output.status);
+        outages::parse(&stdout)
     }
 }
