@@ -19,8 +19,8 @@ pub fn wall() -> Duration {
 }
 
 fn read(clock: ClockId) -> Duration {
-    let t = clock_gettime(clock);
-    Duration::new(u64::try_from(t.tv_sec).unwrap_or(0), u32::try_from(t.tv_nsec).unwrap_or(0))
+    let time = clock_gettime(clock);
+    Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
 /// Time elapsed since `start`, a value of [`now`].
@@ -57,17 +57,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_is_its_time_since_the_epoch() {
+    fn parses_rfc3339_timestamps() {
         // The expected values are from `date -u -d ... +%s`.
-        let known = ["1970-01-01T00:00:00Z", "2000-02-29T12:00:00.5Z", "2026-11-21T10:41:02.123456Z"];
+        let timestamps = ["1970-01-01T00:00:00Z", "2000-02-29T12:00:00.5Z", "2026-11-21T10:41:02.123456Z"];
         let expected = [(0, 0), (951_825_600, 500_000_000), (1_795_257_662, 123_456_000)];
-        let parsed = known.map(|text| parse(text).ok());
+        let parsed = timestamps.map(|text| parse(text).ok());
         assert_eq!(parsed, expected.map(|(secs, nanos)| Some(Duration::new(secs, nanos))));
         assert!(parse("Sat Nov 21").is_err());
     }
 
     #[test]
-    fn a_wall_clock_read_now_is_now() {
+    fn converts_wall_clock_time_to_boot_time() {
         assert!(from_wall(wall()).abs_diff(now()) < Duration::from_secs(1));
     }
 }

@@ -56,12 +56,14 @@ impl Cluster {
         let lab = &site.lab;
         let pki = Pki::create(&lab.run.dir().join("pki"))?;
         let etcd_host = lab.host("etcd", &[(Net::Management, 5)])?;
+
         let etcd = step("etcd", || {
             let etcd = Etcd::start(vec![(etcd_host.clone(), Net::Management.v4(5))])?;
             etcd.wait_healthy(Duration::from_secs(30))?;
             Ok(etcd)
         })?;
         let servers = step("three API servers", || start_servers(lab, &pki, &etcd.endpoints()))?;
+
         let admin = pki.client("kubernetes-admin", Some("system:masters"))?;
         let user = pki.client(VIPCAST_USER, None)?;
         let cluster = Self { servers, etcd, etcd_host, stacked: None, pki, admin, user, site };
@@ -81,6 +83,7 @@ impl Cluster {
     /// If the node has none.
     pub fn server(&mut self, number: u8) -> Result<&mut ApiServer> {
         let server = usize::from(number).checked_sub(1).and_then(|index| self.servers.get_mut(index));
+
         server.with_context(|| format!("no API server on n{number}"))
     }
 
@@ -120,7 +123,7 @@ impl Cluster {
     pub fn wait_holder(&self, holder: &str, within: Duration) -> Result<Lease> {
         wait::until(&format!("the Lease to be held by {holder:?}"), within, || {
             let lease = self.lease()?.context("there is no Lease")?;
-            ensure!(lease.holder() == holder, "it is held by {:?}", lease.holder());
+            ensure!(lease.holder() == holder, "the Lease is held by {:?}", lease.holder());
             Ok(lease)
         })
     }
@@ -133,7 +136,7 @@ impl Cluster {
         wait::until("a holder of the Lease", within, || {
             let lease = self.lease()?.context("there is no Lease")?;
             let number = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
-            number.with_context(|| format!("it is held by {:?}", lease.holder()))
+            number.with_context(|| format!("the Lease is held by {:?}", lease.holder()))
         })
     }
 
@@ -142,9 +145,9 @@ impl Cluster {
     /// # Errors
     /// If the wait times out.
     pub fn wait_holder_other_than(&self, number: u8, within: Duration) -> Result<u8> {
-        wait::until(&format!("another node than n{number} to hold the Lease"), within, || {
+        wait::until(&format!("a node other than n{number} to hold the Lease"), within, || {
             let leader = self.wait_leader(Duration::ZERO)?;
-            ensure!(leader != number, "n{number} holds it");
+            ensure!(leader != number, "n{number} still holds the Lease");
             Ok(leader)
         })
     }
@@ -209,14 +212,18 @@ impl Cluster {
     pub fn https_at(&self, address: SocketAddr) -> Result<u8> {
         let url = format!("https://{address}/version");
         let ca = self.pki.ca.display().to_string();
+
         let output = self
             .site
             .lab
             .client
             .exec("curl", &["-sS", "--max-time", "3", "--cacert", &ca, "-w", "%{http_code} %{certs}", &url])?;
-        ensure!(output.contains("gitVersion") && output.contains("200 "), "the API server answered {output:?}");
-        let by = (1..=3).find(|number| output.contains(&format!("DNS:n{number}, ")));
-        by.with_context(|| format!("no node's name in the certificate {output:?}"))
+        ensure!(
+            output.contains("gitVersion") && output.contains("200 "),
+            "unexpected response from the API server: {output:?}"
+        );
+        let node = (1..=3).find(|number| output.contains(&format!("DNS:n{number}, ")));
+        node.with_context(|| format!("no node name in the certificate {output:?}"))
     }
 
     /// Calls [`Site::reset`], restores etcd and the API servers, and deletes Leases and Nodes.
@@ -227,6 +234,7 @@ impl Cluster {
         self.site.reset()?;
         self.etcd.thaw()?;
         self.unstack_etcd()?;
+
         for server in &mut self.servers {
             server.run_with(&[])?;
             server.process()?.thaw()?;
@@ -234,14 +242,19 @@ impl Cluster {
         for server in &self.servers {
             server.wait_ready(API_START)?;
         }
-        self.forget_other_port()?;
-        [LEASES, NODES, SERVICES, SLICES, EVENTS, EVENTS_OF_LEASES].iter().try_for_each(|path| self.delete_all(path))
+
+        self.reset_endpoint_port()?;
+        for path in [LEASES, NODES, SERVICES, SLICES, EVENTS, EVENTS_OF_LEASES] {
+            self.delete_all(path)?;
+        }
+        Ok(())
     }
 
     /// API servers do not always correct the port in their endpoints, so the previous scenario's port could remain.
     /// They recreate deleted endpoints.
-    fn forget_other_port(&self) -> Result<()> {
-        let (api, slice) = (self.api(1)?, format!("{SLICES}/kubernetes"));
+    fn reset_endpoint_port(&self) -> Result<()> {
+        let api = self.api(1)?;
+        let slice = format!("{SLICES}/kubernetes");
         wait::until("the API servers' own EndpointSlice", API_START, || {
             let (_, found) = api.request("GET", &slice, None)?;
             let port = found.pointer("/ports/0/port").and_then(Value::as_u64);
@@ -263,12 +276,14 @@ impl Cluster {
         let member_hosts = self.site.lab.nodes.iter().cloned().zip((1..=3).map(address)).collect();
         let etcd = self.stacked.insert(Etcd::start(member_hosts)?);
         etcd.wait_healthy(Duration::from_secs(30))?;
+
         for (server, number) in self.servers.iter_mut().zip(1..) {
             server.move_to(&Etcd::endpoint(address(number)))?;
         }
         for server in &self.servers {
             server.wait_ready(API_START)?;
         }
+
         self.api(1)?.grant_kube_vip_role()
     }
 
@@ -282,12 +297,13 @@ impl Cluster {
 
     fn delete_all(&self, path: &str) -> Result<()> {
         let api = self.api(1)?;
-        // Its connection to etcd may have been cut until now.
+        // Retry, because the API server may still be reconnecting to etcd.
         let list = wait::until(&format!("GET {path}"), API_START, || {
             let (code, list) = api.request("GET", path, None)?;
             ensure!(code == 200, "{code} {list}");
             Ok(list)
         })?;
+
         let items = list.get("items").and_then(Value::as_array).into_iter().flatten();
         let names = items.filter_map(|item| item.pointer("/metadata/name").and_then(Value::as_str));
         // Keep the API servers' identity Leases and endpoints.
@@ -313,10 +329,14 @@ fn server(number: u8) -> String {
 }
 
 fn start_servers(lab: &Lab, pki: &Pki, etcd: &str) -> Result<Vec<ApiServer>> {
-    let started = lab.nodes.iter().zip(11..);
-    let servers: Vec<ApiServer> = started
-        .map(|(node, number)| ApiServer::start(node, Net::Management.v4(number), VIP, pki, etcd))
-        .collect::<Result<_>>()?;
-    servers.iter().try_for_each(|server| server.wait_ready(API_START))?;
+    let mut servers = Vec::new();
+    for (node, number) in lab.nodes.iter().zip(11..) {
+        servers.push(ApiServer::start(node, Net::Management.v4(number), VIP, pki, etcd)?);
+    }
+
+    for server in &servers {
+        server.wait_ready(API_START)?;
+    }
+
     Ok(servers)
 }

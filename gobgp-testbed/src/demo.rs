@@ -23,9 +23,9 @@ use crate::{clock, paths};
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the demo observes a stable cluster.
-const QUIET: Duration = Duration::from_secs(3);
+const OBSERVATION: Duration = Duration::from_secs(3);
 /// The shortest gap in the client's ping that is reported as an outage.
-const GAP: Duration = Duration::from_millis(100);
+const MIN_OUTAGE: Duration = Duration::from_millis(100);
 /// Timeout for the VIP to come up or move.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -130,6 +130,7 @@ impl Backend {
                 return Ok(cluster.lease()?.map_or_else(String::new, |lease| lease.holder().to_owned()));
             }
         };
+
         let query = |node: &Host| {
             let socket = socket("vipcast", node).display().to_string();
             let output = node.exec(paths::vipcast().ok()?, &["status", "--json", "--controlSocket", &socket]).ok()?;
@@ -147,12 +148,14 @@ impl Backend {
 pub fn run(arguments: &[&str]) -> Result<()> {
     let options = Options::parse(arguments)?;
     check_tools()?;
+
     let servers = if options.kubernetes { "three API servers, " } else { "" };
     let routers = if options.fabric { "a leaf-spine fabric" } else { "a router" };
     println!("creating three nodes, {servers}{routers} and a client in network namespaces");
     let mut backend = Backend::build(options.kubernetes)?;
     let network = Network::start(backend.site(), options.fabric)?;
     let probe = Probe::start(&backend.site().lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
+
     println!("\n  time s  event");
     let mut timeline = Timeline::new(network, probe);
     let mut vipcasts = Vec::new();
@@ -161,17 +164,20 @@ pub fn run(arguments: &[&str]) -> Result<()> {
         vipcasts.push(backend.site().vipcast(number, &spec)?);
         timeline.print("start", &format!("vipcast on n{number}"));
     }
+
     let leader = timeline.watch_until_served(&backend, None)?;
     let process = vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?;
     let successors = heartbeats::wait_ready(process, Role::Leader, 2, TIMEOUT)?;
     timeline
         .print("ready", &format!("n{leader} exchanges heartbeats with its successors, {}", successors.join(" and ")));
-    timeline.watch(&backend, QUIET)?;
+    timeline.watch(&backend, OBSERVATION)?;
+
     timeline.print("kill -9", &format!("vipcast on the leader, n{leader}"));
     let killed = clock::now();
     process.kill();
     let next = timeline.watch_until_served(&backend, Some(leader))?;
-    timeline.watch(&backend, QUIET)?;
+    timeline.watch(&backend, OBSERVATION)?;
+
     let outage = timeline.probe.longest_gap(killed, clock::now())?;
     let failover = timeline.probe.wait_answer(next, killed, TIMEOUT)?.saturating_sub(killed);
     println!(
@@ -179,6 +185,7 @@ pub fn run(arguments: &[&str]) -> Result<()> {
         failover.as_secs_f64(),
         outage.as_secs_f64()
     );
+
     if options.keep {
         leave_running(backend, timeline, vipcasts, next);
     } else {
@@ -192,19 +199,20 @@ fn leave_running(mut backend: Backend, timeline: Timeline, vipcasts: Vec<Rc<Proc
     let run = &mut backend.site().lab.run;
     let dir = run.dir().display().to_string();
     println!("\nThe demo is still running. To inspect it:");
-    println!("  {} status --controlSocket {dir}/n{leader}-vipcast.sock", program());
+    println!("  {} status --controlSocket {dir}/n{leader}-vipcast.sock", vipcast_path());
     println!("  ip netns exec {} curl -s http://127.0.0.1:2112/metrics", run.namespace(&format!("n{leader}")));
     println!("  ip netns exec {} ping {VIP}", run.namespace("client"));
     let router = timeline.network.router().host().name();
     println!("  birdc -s {dir}/{router}-bird.ctl show route for {VIP} all");
     println!("  ls {dir}      the logs: n1-vipcast.log, {router}-bird.log ...");
     println!("To stop it: gobgp-testbed/run clean");
+
     run.leave_running();
     // Dropping the owner would stop the processes and delete the namespaces.
     std::mem::forget((backend, timeline, vipcasts));
 }
 
-fn program() -> String {
+fn vipcast_path() -> String {
     paths::vipcast().map_or_else(|_| "vipcast".to_owned(), |path| path.display().to_string())
 }
 
@@ -217,7 +225,7 @@ struct Timeline {
     route: String,
     server: Option<u8>,
     /// The number of replies processed so far.
-    answers: usize,
+    replies_seen: usize,
 }
 
 impl Timeline {
@@ -229,16 +237,16 @@ impl Timeline {
             lease: String::new(),
             route: String::new(),
             server: None,
-            answers: 0,
+            replies_seen: 0,
         }
     }
 
-    fn print(&self, actor: &str, what: &str) {
-        self.print_at(clock::now(), actor, what);
+    fn print(&self, actor: &str, message: &str) {
+        self.print_at(clock::now(), actor, message);
     }
 
-    fn print_at(&self, when: Duration, actor: &str, what: &str) {
-        println!("{:8.2}  {actor:8} {what}", when.saturating_sub(self.start).as_secs_f64());
+    fn print_at(&self, when: Duration, actor: &str, message: &str) {
+        println!("{:8.2}  {actor:8} {message}", when.saturating_sub(self.start).as_secs_f64());
     }
 
     /// Polls the lease, the router's table and the client's ping once.
@@ -248,6 +256,7 @@ impl Timeline {
             self.print("lease", &if lease.is_empty() { "no holder".to_owned() } else { format!("held by {lease}") });
             self.lease = lease;
         }
+
         let route = match self.network.router().best(PREFIX)? {
             None => String::new(),
             Some(path) => format!("via {} AS path {:?} MED {:?}", path.next_hop, path.as_path, path.med.unwrap_or(0)),
@@ -259,33 +268,37 @@ impl Timeline {
             );
             self.route = route;
         }
+
         self.poll_ping()
     }
 
     fn poll_ping(&mut self) -> Result<()> {
-        let answers = self.probe.answers()?;
-        for pair in answers.windows(2).skip(self.answers.saturating_sub(1)) {
+        let replies = self.probe.answers()?;
+        for pair in replies.windows(2).skip(self.replies_seen.saturating_sub(1)) {
             let [before, after] = pair else { continue };
             let gap = after.received.saturating_sub(before.received);
-            if gap >= GAP {
+            if gap >= MIN_OUTAGE {
                 self.print_at(after.received, "client", &format!("outage of {:.2} s ended", gap.as_secs_f64()));
             }
         }
-        self.answers = answers.len();
-        let Some(last) = answers.last() else { return Ok(()) };
-        if last.node != self.server && last.node.is_some() {
-            let first = answers.iter().rposition(|answer| answer.node != last.node).map_or(0, |before| before + 1);
-            let first = answers.get(first).unwrap_or(last);
-            let by = last.node.map_or_else(String::new, |node| format!("n{node}"));
-            self.print_at(first.received, "client", &format!("ping {VIP}: reply from {by}"));
+        self.replies_seen = replies.len();
+
+        let Some(last) = replies.last() else { return Ok(()) };
+        if let Some(node) = last.node
+            && last.node != self.server
+        {
+            // Report the time of the new node's first reply, not the time of this poll.
+            let first = replies.iter().rposition(|reply| reply.node != last.node).map_or(0, |before| before + 1);
+            let first = replies.get(first).unwrap_or(last);
+            self.print_at(first.received, "client", &format!("ping {VIP}: reply from n{node}"));
             self.server = last.node;
         }
         Ok(())
     }
 
-    fn watch(&mut self, backend: &Backend, during: Duration) -> Result<()> {
+    fn watch(&mut self, backend: &Backend, duration: Duration) -> Result<()> {
         let start = clock::now();
-        while clock::since(start) < during {
+        while clock::since(start) < duration {
             self.poll(backend)?;
             sleep(POLL_INTERVAL);
         }
@@ -297,12 +310,15 @@ impl Timeline {
         let start = clock::now();
         loop {
             self.poll(backend)?;
-            if let Some(node) = self.server.filter(|node| Some(*node) != before) {
+            if let Some(node) = self.server
+                && Some(node) != before
+            {
                 let routed = self.route.starts_with(&format!("via {} ", self.network.next_hop(node)));
                 if routed && self.lease == format!("n{node}") {
                     return Ok(node);
                 }
             }
+
             ensure!(
                 clock::since(start) < TIMEOUT,
                 "the VIP is not served after {TIMEOUT:?}; lease {:?}, route {:?}, ping {:?}",

@@ -33,6 +33,17 @@ enum Condition {
     Vip(String),
 }
 
+impl Condition {
+    fn matches(&self, line: &str) -> bool {
+        match self {
+            Self::Equals(key, value) => field(line, key).as_ref() == Some(value),
+            Self::Contains(key, text) => field(line, key).is_some_and(|value| value.contains(text)),
+            Self::Mentions(text) => line.contains(text),
+            Self::Vip(address) => field(line, "vip").is_some_and(|vip| vip.split('/').next() == Some(address.as_str())),
+        }
+    }
+}
+
 impl Pattern {
     /// Requires a field to have exactly this value.
     #[must_use]
@@ -72,18 +83,10 @@ impl Pattern {
     /// Whether a log line matches.
     #[must_use]
     pub fn matches(&self, line: &str) -> bool {
-        let is_met = |condition: &Condition| match condition {
-            Condition::Equals(key, value) => field(line, key).as_ref() == Some(value),
-            Condition::Contains(key, text) => field(line, key).is_some_and(|value| value.contains(text)),
-            Condition::Mentions(text) => line.contains(text),
-            Condition::Vip(address) => {
-                field(line, "vip").is_some_and(|vip| vip.split('/').next() == Some(address.as_str()))
-            }
-        };
         // The substring test avoids parsing most lines.
         line.contains(self.name)
             && field(line, "event").as_deref() == Some(self.name)
-            && self.conditions.iter().all(is_met)
+            && self.conditions.iter().all(|condition| condition.matches(line))
     }
 
     /// Returns the index of the first matching line of `log`, to compare the order of events.
@@ -98,12 +101,15 @@ impl Pattern {
 impl fmt::Display for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "event {}", self.name)?;
-        self.conditions.iter().try_for_each(|condition| match condition {
-            Condition::Equals(key, value) => write!(f, ", {key}={value:?}"),
-            Condition::Contains(key, text) => write!(f, ", {key} containing {text:?}"),
-            Condition::Mentions(text) => write!(f, ", mentioning {text:?}"),
-            Condition::Vip(address) => write!(f, ", vip={address}"),
-        })
+        for condition in &self.conditions {
+            match condition {
+                Condition::Equals(key, value) => write!(f, ", {key}={value:?}")?,
+                Condition::Contains(key, text) => write!(f, ", {key} containing {text:?}")?,
+                Condition::Mentions(text) => write!(f, ", mentioning {text:?}")?,
+                Condition::Vip(address) => write!(f, ", vip={address}")?,
+            }
+        }
+        Ok(())
     }
 }
 
@@ -176,6 +182,7 @@ pub fn field(line: &str, key: &str) -> Option<String> {
         let object: Value = serde_json::from_str(line).ok()?;
         return object.get(key).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
     }
+
     // Search from the end: the message comes first and may contain something that looks like a field.
     text_fields(line)?.into_iter().rfind(|(name, _)| *name == key).map(|(_, value)| value)
 }
@@ -185,6 +192,7 @@ fn text_fields(line: &str) -> Option<Vec<(&str, String)>> {
     let (timestamp, rest) = line.split_once(' ')?;
     let (level, rest) = rest.trim_start().split_once(' ')?;
     let (message, mut rest) = unquoted(rest.split_once(": ")?.1);
+
     let mut fields = vec![("timestamp", timestamp.to_owned()), ("level", level.to_owned()), ("message", message)];
     while let Some((key, text)) = next_key(rest) {
         let (value, tail) = quoted(text).unwrap_or_else(|| unquoted(text));
@@ -278,11 +286,14 @@ mod tests {
     #[test]
     fn every_event_and_key_in_the_testbed_exists_in_vipcast() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let (testbed, vipcast) = (sources(&root.join("src")), sources(&root.join("../src")));
+        let testbed = sources(&root.join("src"));
+        let vipcast = sources(&root.join("../src"));
         let manual = include_str!("../../docs/monitoring.md");
+
         let mut events = literals(&testbed, "event", ')');
         let mut keys = &literals(&testbed, ".field", ',') | &literals(&testbed, ".field_has", ',');
         assert!(events.contains("lease_lost") && keys.contains("holder"), "the scan misses known uses");
+
         events.retain(|name| !vipcast.contains(&format!("event = \"{name}\"")));
         keys.retain(|key| !manual.contains(&format!("`{key}`")));
         assert_eq!((events, keys), Default::default());

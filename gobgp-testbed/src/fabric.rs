@@ -65,16 +65,21 @@ impl Fabric {
             is_dual_homed || layout.host_router != Some(HostRouter::BesideVipcast),
             "two speakers on a node need two addresses, so the nodes must be dual-homed"
         );
+
         while site.lab.nodes.len() < layout.racks.len() {
             site.add_node()?;
         }
+
         let spine = setup::spine(site, &layout)?;
         let mut leaves = Vec::new();
         for leaf in layout.leaves() {
             leaves.push((leaf, setup::leaf(site, &layout, leaf)?));
         }
         let fabric = Self { spine, layout, leaves, nodes: site.lab.nodes.clone() };
-        layout.nodes().try_for_each(|node| setup::node(site, &layout, node))?;
+        for node in layout.nodes() {
+            setup::node(site, &layout, node)?;
+        }
+
         fabric.wait_uplinks().context(SetupFailed)?;
         if layout.host_router.is_some() {
             for node in layout.nodes() {
@@ -90,8 +95,10 @@ impl Fabric {
     /// # Errors
     /// If the wait times out.
     pub fn wait_uplinks(&self) -> Result<()> {
-        let wait = |(leaf, _): &(Leaf, _)| self.spine.wait_established(leaf.uplink_address().into(), CONVERGENCE);
-        self.leaves.iter().try_for_each(wait)
+        for (leaf, _) in &self.leaves {
+            self.spine.wait_established(leaf.uplink_address().into(), CONVERGENCE)?;
+        }
+        Ok(())
     }
 
     /// Adds the AS number and peers of a node: its leaves, or its host router.
@@ -103,6 +110,7 @@ impl Fabric {
             // The site's router IDs are addresses on the data network.
             spec = spec.without("bgpRouterID");
         }
+
         if layout.host_router == Some(HostRouter::OnlyPeer) {
             let peer = format!("{}:{}", host_router::LISTEN, layout.external_as(node));
             return spec.peer_text(peer).flag("sourceIP", host_router::SOURCE);
@@ -168,7 +176,7 @@ impl Fabric {
         lab.cut_segments(&leaves.iter().map(|leaf| leaf.name()).collect::<Vec<_>>())
     }
 
-    /// A leaf loses power for good: the spine and its nodes lose carrier.
+    /// Powers off a leaf permanently. The spine and its nodes lose carrier.
     ///
     /// # Errors
     /// If the leaves share the data network, or a network command fails.
@@ -192,7 +200,7 @@ impl Fabric {
         let pod = host_router::pod_address(node).to_string();
         lab.client
             .exec("ping", &["-c", "1", "-W", "1", &pod])
-            .with_context(|| format!("n{node}'s pods are cut off"))?;
+            .with_context(|| format!("the pods of n{node} are unreachable"))?;
         Ok(())
     }
 
@@ -202,18 +210,19 @@ impl Fabric {
     /// # Errors
     /// If a router has another best path. The error names the router and the path.
     pub fn expect_all_toward(&self, node: u8) -> Result<[Path; 3]> {
-        let own = Leaf::first(self.layout.rack_of(node));
-        let far = self.leaves.iter().find(|(leaf, _)| leaf.rack != own.rack);
-        let (far, far_router) = far.context("the fabric has only one rack")?;
+        let local = Leaf::first(self.layout.rack_of(node));
+        let remote = self.leaves.iter().find(|(leaf, _)| leaf.rack != local.rack);
+        let (remote, remote_router) = remote.context("the fabric has only one rack")?;
         let best = |router: &Router, next_hop: IpAddr| -> Result<Path> {
             let paths = router.paths(PREFIX)?;
             let best = paths.iter().find(|path| path.best && path.next_hop == next_hop).cloned();
             best.with_context(|| format!("{} has {paths:?}", router.host().name()))
         };
+
         Ok([
-            best(self.router(own)?, self.session_address(node))?,
+            best(self.router(local)?, self.session_address(node))?,
             best(&self.spine, self.spine_next_hop(node))?,
-            best(far_router, far.spine_address().into())?,
+            best(remote_router, remote.spine_address().into())?,
         ])
     }
 
@@ -232,8 +241,8 @@ impl Fabric {
     pub fn expect_leaf_route(&self, node: u8, best: bool) -> Result<()> {
         let leaf = self.leaf_of(node);
         let paths = leaf.paths(PREFIX)?;
-        let stands = paths.iter().any(|path| path.next_hop == self.session_address(node) && path.best == best);
-        ensure!(stands, "of n{node} {} has {paths:?}", leaf.host().name());
+        let has_route = paths.iter().any(|path| path.next_hop == self.session_address(node) && path.best == best);
+        ensure!(has_route, "no matching route from n{node}; {} has {paths:?}", leaf.host().name());
         Ok(())
     }
 

@@ -27,8 +27,8 @@ use crate::wait;
 const KINDS: [Kind; 5] = [Kind::Gobgpd, Kind::Frr, Kind::Bird, Kind::Openbgpd, Kind::Exabgp];
 /// Timeout for a router command to take effect. BIRD and FRR delay their first routes by a second.
 const TIMEOUT: Duration = Duration::from_secs(20);
-const KEY: &str = "correct-horse";
-const OTHER_KEY: &str = "battery-staple";
+const PASSWORD: &str = "correct-horse";
+const WRONG_PASSWORD: &str = "battery-staple";
 const REASON: &str = "maintenance until 14:00";
 
 const OPEN: u8 = 1;
@@ -40,7 +40,7 @@ const ROUTE_REFRESH: u8 = 5;
 /// A captured message that is not yet written.
 struct Recorded {
     name: &'static str,
-    what: String,
+    description: String,
     fields: Vec<String>,
     bytes: Vec<u8>,
 }
@@ -53,25 +53,28 @@ pub fn refresh(directory: &Path, routers: &[&str]) -> Result<()> {
     check_tools()?;
     ensure!(directory.join("README.md").exists(), "{} is not bgp-fixtures/", directory.display());
     let unknown = routers.iter().find(|name| !KINDS.iter().any(|kind| kind.to_string() == **name));
-    ensure!(unknown.is_none(), "{unknown:?} is no router; there are {KINDS:?}");
+    ensure!(unknown.is_none(), "unknown router {unknown:?}; expected one of {KINDS:?}");
+
     let mut site = Site::build()?;
     for kind in KINDS.into_iter().filter(|kind| routers.is_empty() || routers.contains(&kind.to_string().as_str())) {
         println!("{kind} ...");
         let version = version(kind)?;
         let mut recorded = record_session(&mut site, kind)?;
-        recorded.extend(ibgp(&mut site, kind)?);
-        recorded.extend(hold_timer(&mut site, kind)?);
-        recorded.extend(bad_peer_as(&mut site, kind)?);
-        recorded.extend(signed(&mut site, kind)?);
-        let own = directory.join(kind.to_string());
-        if own.exists() {
-            std::fs::remove_dir_all(&own)?;
+        recorded.extend(record_ibgp(&mut site, kind)?);
+        recorded.extend(record_hold_timer(&mut site, kind)?);
+        recorded.extend(record_bad_peer_as(&mut site, kind)?);
+        recorded.extend(record_md5(&mut site, kind)?);
+
+        let router_dir = directory.join(kind.to_string());
+        if router_dir.exists() {
+            std::fs::remove_dir_all(&router_dir)?;
         }
-        std::fs::create_dir_all(&own)?;
-        let readings =
-            wireshark::read(&site, &recorded.iter().map(|recorded| recorded.bytes.as_slice()).collect::<Vec<_>>())?;
-        for (recorded, reading) in recorded.iter().zip(&readings) {
-            std::fs::write(own.join(format!("{}.txt", recorded.name)), text(&version, recorded, reading))?;
+        std::fs::create_dir_all(&router_dir)?;
+
+        let messages: Vec<&[u8]> = recorded.iter().map(|recorded| recorded.bytes.as_slice()).collect();
+        let dissections = wireshark::read(&site, &messages)?;
+        for (recorded, dissection) in recorded.iter().zip(&dissections) {
+            std::fs::write(router_dir.join(format!("{}.txt", recorded.name)), render(&version, recorded, dissection))?;
         }
         println!("  {} fixtures of {version}", recorded.len());
     }
@@ -94,14 +97,15 @@ fn version(kind: Kind) -> Result<String> {
 }
 
 /// Renders the file: a description, the decoded fields and the bytes.
-fn text(version: &str, recorded: &Recorded, reading: &str) -> String {
-    let mut text = format!("# {version}: {}.\n", recorded.what);
-    for line in reading.lines() {
+fn render(version: &str, recorded: &Recorded, dissection: &str) -> String {
+    let mut text = format!("# {version}: {}.\n", recorded.description);
+    for line in dissection.lines() {
         let _ = writeln!(text, "#   {line}");
     }
     for field in &recorded.fields {
         let _ = writeln!(text, "{field}");
     }
+
     text.push_str("bytes:\n");
     for line in recorded.bytes.chunks(32) {
         let octets: Vec<String> = line.iter().map(|octet| format!("{octet:02x}")).collect();
@@ -124,6 +128,7 @@ impl Recording {
         site.reset()?;
         let router = site.router(kind, conf)?;
         let capture = Capture::start(site.node(1)?, Net::Data)?;
+
         let spec = site.spec(1, &[]).peer(kind.address(), router.asn(), password, false);
         let spec = spec.peer(address6(kind), router.asn(), password, false);
         let spec = flags.iter().fold(spec, |spec, (flag, value)| spec.flag(flag, value));
@@ -131,17 +136,24 @@ impl Recording {
         Ok(Self { kind, router, vipcast, capture })
     }
 
-    fn established(&self) -> Result<()> {
+    fn wait_established(&self) -> Result<()> {
         self.router.wait_established(node_address(1), TIMEOUT)?;
         self.router.wait_established(node_address6(), TIMEOUT)
     }
 
     /// The router's first matching message from `address`, after skipping `skip` messages.
-    fn wait(&self, what: &str, address: IpAddr, skip: usize, wanted: impl Fn(&[u8]) -> bool) -> Result<Vec<u8>> {
-        wait::until(&format!("{what} of {}", self.kind), TIMEOUT, || {
+    fn wait(
+        &self,
+        description: &str,
+        address: IpAddr,
+        skip: usize,
+        matches: impl Fn(&[u8]) -> bool,
+    ) -> Result<Vec<u8>> {
+        wait::until(&format!("{description} of {}", self.kind), TIMEOUT, || {
             let messages = self.capture.messages()?;
-            let found = messages.iter().skip(skip).find(|sent| sent.from == address && wanted(&sent.bytes));
-            found.map(|sent| sent.bytes.clone()).with_context(|| format!("{} messages", messages.len()))
+            let found =
+                messages.iter().skip(skip).find(|captured| captured.from == address && matches(&captured.bytes));
+            found.map(|captured| captured.bytes.clone()).with_context(|| format!("{} messages", messages.len()))
         })
     }
 
@@ -163,125 +175,155 @@ fn conf(kind: Kind) -> Conf {
     Conf { neighbors, ..Conf::new(kind) }
 }
 
-fn is(kind: u8) -> impl Fn(&[u8]) -> bool {
+fn has_type(kind: u8) -> impl Fn(&[u8]) -> bool {
     move |bytes| bytes.get(18) == Some(&kind)
 }
 
 /// Matches an UPDATE that contains this encoded prefix.
 fn update_of(prefix: &'static [u8]) -> impl Fn(&[u8]) -> bool {
-    move |bytes| is(UPDATE)(bytes) && bytes.windows(prefix.len()).any(|window| window == prefix)
+    move |bytes| has_type(UPDATE)(bytes) && bytes.windows(prefix.len()).any(|window| window == prefix)
 }
 
 /// The encodings of [`crate::parts::router_commands::PREFIX4`] and its IPv6 counterpart.
 const NLRI4: &[u8] = &[24, 192, 0, 2];
 const NLRI6: &[u8] = &[48, 0x20, 0x01, 0x0d, 0xb8, 0, 1];
 
-fn message(name: &'static str, what: &str, session: &str, bytes: Vec<u8>) -> Result<Recorded> {
-    let means = summary::summarize(&bytes).with_context(|| format!("{what}: {bytes:02x?}"))?;
-    let fields = vec!["kind: message".to_owned(), format!("session: {session}"), format!("means: {means}")];
-    Ok(Recorded { name, what: what.to_owned(), fields, bytes })
+fn message(name: &'static str, description: &str, session: &str, bytes: Vec<u8>) -> Result<Recorded> {
+    let summary_line = summary::summarize(&bytes).with_context(|| format!("{description}: {bytes:02x?}"))?;
+    let fields = vec!["kind: message".to_owned(), format!("session: {session}"), format!("means: {summary_line}")];
+    Ok(Recorded { name, description: description.to_owned(), fields, bytes })
 }
 
 /// A session from OPEN to Cease.
 fn record_session(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
     const EBGP: &str = "external, four-octet AS";
     let recording = Recording::begin(site, conf(kind), kind, &[], "")?;
-    let (four, six) = (kind.address(), address6(kind));
-    recording.established()?;
+    let ipv4 = kind.address();
+    let ipv6 = address6(kind);
+    recording.wait_established()?;
+
     let mut recorded = Vec::new();
-    let mut keep = |name, what: &str, bytes| -> Result<()> {
-        recorded.push(message(name, what, EBGP, bytes)?);
+    let mut record = |name, description: &str, bytes| -> Result<()> {
+        recorded.push(message(name, description, EBGP, bytes)?);
         Ok(())
     };
-    keep("open", "its OPEN", recording.wait("OPEN", four, 0, is(OPEN))?)?;
-    keep("keepalive", "a KEEPALIVE", recording.wait("KEEPALIVE", four, 0, is(KEEPALIVE))?)?;
+    record("open", "its OPEN", recording.wait("OPEN", ipv4, 0, has_type(OPEN))?)?;
+    record("keepalive", "a KEEPALIVE", recording.wait("KEEPALIVE", ipv4, 0, has_type(KEEPALIVE))?)?;
+
     recording.router.announce()?;
-    keep("announce-ipv4", "a route", recording.wait("a route", four, 0, update_of(NLRI4))?)?;
-    keep("announce-ipv6", "an IPv6 route over IPv4", recording.wait("a route", four, 0, update_of(NLRI6))?)?;
-    keep("announce-ipv6-over-ipv6", "an IPv6 route over IPv6", recording.wait("a route", six, 0, update_of(NLRI6))?)?;
+    record("announce-ipv4", "a route", recording.wait("a route", ipv4, 0, update_of(NLRI4))?)?;
+    record("announce-ipv6", "an IPv6 route over IPv4", recording.wait("a route", ipv4, 0, update_of(NLRI6))?)?;
+    record(
+        "announce-ipv6-over-ipv6",
+        "an IPv6 route over IPv6",
+        recording.wait("a route", ipv6, 0, update_of(NLRI6))?,
+    )?;
+
     let mark = recording.count()?;
     recording.router.withdraw()?;
-    keep("withdraw-ipv4", "a route withdrawn", recording.wait("a withdrawal", four, mark, update_of(NLRI4))?)?;
-    keep("withdraw-ipv6", "an IPv6 route withdrawn", recording.wait("a withdrawal", four, mark, update_of(NLRI6))?)?;
+    record("withdraw-ipv4", "a route withdrawn", recording.wait("a withdrawal", ipv4, mark, update_of(NLRI4))?)?;
+    record("withdraw-ipv6", "an IPv6 route withdrawn", recording.wait("a withdrawal", ipv4, mark, update_of(NLRI6))?)?;
+
     if kind != Kind::Gobgpd {
         recording.router.request_refresh(node_address(1))?;
-        keep(
+        record(
             "route-refresh",
             "routes asked for again",
-            recording.wait("ROUTE-REFRESH", four, mark, is(ROUTE_REFRESH))?,
+            recording.wait("ROUTE-REFRESH", ipv4, mark, has_type(ROUTE_REFRESH))?,
         )?;
     }
+
     recording.router.shut_down(node_address(1), REASON)?;
-    keep("shutdown", "shut by its operator", recording.wait("a Cease", four, mark, is(NOTIFICATION))?)?;
-    // Some routers do not send it.
+    record("shutdown", "shut by its operator", recording.wait("a Cease", ipv4, mark, has_type(NOTIFICATION))?)?;
+
+    // Some routers do not send End-of-RIB.
     for (name, family) in [("end-of-rib-ipv4", "ipv4"), ("end-of-rib-ipv6", "ipv6")] {
-        let means = format!("UPDATE end of rib {family}");
-        let output = |sent: &&CapturedMessage| {
-            sent.from == four && summary::summarize(&sent.bytes).is_some_and(|output| output == means)
+        let expected = format!("UPDATE end of rib {family}");
+        let is_end_of_rib = |captured: &&CapturedMessage| {
+            captured.from == ipv4 && summary::summarize(&captured.bytes).is_some_and(|line| line == expected)
         };
-        if let Some(sent) = recording.capture.messages()?.iter().find(output) {
-            keep(name, "End-of-RIB", sent.bytes.clone())?;
+        if let Some(captured) = recording.capture.messages()?.iter().find(is_end_of_rib) {
+            record(name, "End-of-RIB", captured.bytes.clone())?;
         }
     }
     Ok(recorded)
 }
 
 /// An iBGP route, with LOCAL_PREF and an empty AS path.
-fn ibgp(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
+fn record_ibgp(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
     let recording = Recording::begin(site, Conf { asn: NODE_AS, ..conf(kind) }, kind, &[], "")?;
-    recording.established()?;
+    recording.wait_established()?;
     recording.router.announce()?;
     let bytes = recording.wait("a route", kind.address(), 0, update_of(NLRI4))?;
     Ok(vec![message("announce-ipv4-internal", "a route within its AS", "internal, four-octet AS", bytes)?])
 }
 
 /// vipcast is frozen until the router's hold timer expires.
-fn hold_timer(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
+fn record_hold_timer(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
     let flags = [("bgpHoldTimer", "3"), ("bgpKeepAliveInterval", "1")];
     let recording = Recording::begin(site, Conf { hold: 3, ..conf(kind) }, kind, &flags, "")?;
-    recording.established()?;
+    recording.wait_established()?;
     recording.vipcast.freeze()?;
-    let bytes = recording.wait("NOTIFICATION", kind.address(), 0, is(NOTIFICATION))?;
+    let bytes = recording.wait("NOTIFICATION", kind.address(), 0, has_type(NOTIFICATION))?;
     recording.vipcast.thaw()?;
     Ok(vec![message("hold-timer-expired", "its hold timer expired", "external, four-octet AS", bytes)?])
 }
 
 /// vipcast connects with an AS that the router does not expect.
-fn bad_peer_as(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
+fn record_bad_peer_as(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
     let recording = Recording::begin(site, conf(kind), kind, &[("localAS", "64999")], "")?;
-    let bytes = recording.wait("NOTIFICATION", kind.address(), 0, is(NOTIFICATION))?;
+    let bytes = recording.wait("NOTIFICATION", kind.address(), 0, has_type(NOTIFICATION))?;
     Ok(vec![message("bad-peer-as", "it expected another AS", "external, four-octet AS", bytes)?])
 }
 
 /// TCP-MD5 segments: from both ends with the correct key, and one with a wrong key.
-fn signed(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
+fn record_md5(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
     let neighbors = [node_address(1), node_address6()];
-    let neighbors = neighbors.map(|peer| Neighbor { password: Some(KEY.to_owned()), ..Neighbor::new(peer) }).to_vec();
+    let neighbors =
+        neighbors.map(|peer| Neighbor { password: Some(PASSWORD.to_owned()), ..Neighbor::new(peer) }).to_vec();
     let conf = Conf { neighbors, ..conf(kind) };
-    let recording = Recording::begin(site, conf.clone(), kind, &[], KEY)?;
-    recording.established()?;
-    let find = |recording: &Recording, what: &str, from: IpAddr, wanted: fn(&Packet) -> bool| {
-        wait::until(what, TIMEOUT, || {
+    let recording = Recording::begin(site, conf.clone(), kind, &[], PASSWORD)?;
+    recording.wait_established()?;
+
+    let find = |recording: &Recording, description: &str, from: IpAddr, matches: fn(&Packet) -> bool| {
+        wait::until(description, TIMEOUT, || {
             let packets = recording.capture.packets()?;
-            let found = packets.iter().find(|packet| packet.from == from && wanted(packet));
+            let found = packets.iter().find(|packet| packet.from == from && matches(packet));
             found.cloned().with_context(|| format!("{} segments", packets.len()))
         })
     };
+
     let mut recorded = Vec::new();
-    let mut keep = |name, what: &str, key: &str, packet: Packet| {
-        let mut fields = vec!["kind: segment".to_owned(), format!("source: {}", packet.from)];
-        fields.extend([format!("destination: {}", packet.to), format!("key: {KEY}"), format!("signed-with: {key}")]);
-        recorded.push(Recorded { name, what: what.to_owned(), fields, bytes: packet.bytes });
+    let mut record = |name, description: &str, key: &str, packet: Packet| {
+        let fields = vec![
+            "kind: segment".to_owned(),
+            format!("source: {}", packet.from),
+            format!("destination: {}", packet.to),
+            format!("key: {PASSWORD}"),
+            format!("signed-with: {key}"),
+        ];
+        recorded.push(Recorded { name, description: description.to_owned(), fields, bytes: packet.bytes });
     };
-    let (four, six) = (kind.address(), address6(kind));
-    keep("md5-syn-ack", "its SYN-ACK, signed", KEY, find(&recording, "a SYN-ACK", four, Packet::is_syn_ack)?);
-    keep("md5-data", "its first data, signed", KEY, find(&recording, "data", four, Packet::has_data)?);
-    keep("md5-data-ipv6", "its first data over IPv6, signed", KEY, find(&recording, "data", six, Packet::has_data)?);
+
+    let ipv4 = kind.address();
+    let ipv6 = address6(kind);
+    record("md5-syn-ack", "its SYN-ACK, signed", PASSWORD, find(&recording, "a SYN-ACK", ipv4, Packet::is_syn_ack)?);
+    record("md5-data", "its first data, signed", PASSWORD, find(&recording, "data", ipv4, Packet::has_data)?);
+    record(
+        "md5-data-ipv6",
+        "its first data over IPv6, signed",
+        PASSWORD,
+        find(&recording, "data", ipv6, Packet::has_data)?,
+    );
+
     // Release the router before the site stops it.
     drop(recording);
-    let wrong = Recording::begin(site, conf, kind, &[], OTHER_KEY)?;
+    let wrong = Recording::begin(site, conf, kind, &[], WRONG_PASSWORD)?;
     let syn = find(&wrong, "a SYN", node_address(1), Packet::is_syn)?;
-    keep("md5-wrong-key", "what it drops: a peer's SYN that is signed with another key", OTHER_KEY, syn);
-    ensure!(!wrong.capture.packets()?.iter().any(|packet| packet.from == four), "{kind} answered a wrong key");
+    record("md5-wrong-key", "what it drops: a peer's SYN that is signed with another key", WRONG_PASSWORD, syn);
+    ensure!(
+        !wrong.capture.packets()?.iter().any(|packet| packet.from == ipv4),
+        "{kind} responded to a SYN with the wrong key"
+    );
     Ok(recorded)
 }

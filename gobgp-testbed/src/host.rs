@@ -99,8 +99,8 @@ impl Host {
     ///
     /// # Errors
     /// If `ip` fails.
-    pub fn ip(&self, words: &str) -> Result<String> {
-        self.exec("ip", &words.split_whitespace().collect::<Vec<_>>())
+    pub fn ip(&self, args: &str) -> Result<String> {
+        self.exec("ip", &args.split_whitespace().collect::<Vec<_>>())
     }
 
     /// Applies sysctl settings of the form `name=value`.
@@ -125,24 +125,24 @@ impl Host {
     /// If the namespace cannot be entered or `work` fails.
     pub fn in_namespace<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         let namespace = File::open(Path::new("/run/netns").join(&self.0.namespace))?;
-        let outcome = thread::scope(|scope| {
-            let inside = scope.spawn(|| {
+        let result = thread::scope(|scope| {
+            let worker = scope.spawn(|| {
                 move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
                     .context("failed to enter the namespace")?;
                 work()
             });
-            inside.join()
+            worker.join()
         });
-        outcome.unwrap_or_else(|_| bail!("the work inside {} panicked", self.0.name))
+        result.unwrap_or_else(|_| bail!("the thread in the namespace of {} panicked", self.0.name))
     }
 
     /// Starts a long-running program, with its output in `<host>-<name>.log` in the run directory.
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn spawn(&self, name: &str, program: &Path, arrange: impl FnOnce(&mut Command)) -> Result<Process> {
+    pub fn spawn(&self, name: &str, program: &Path, configure: impl FnOnce(&mut Command)) -> Result<Process> {
         let mut command = self.command(program);
-        arrange(&mut command);
+        configure(&mut command);
         Process::spawn(&format!("{name} on {}", self.0.name), command, self.file(&format!("{name}.log")))
     }
 
@@ -153,17 +153,19 @@ impl Host {
     pub fn addresses(&self, device: &str) -> Result<Vec<IpAddr>> {
         let json: Value = serde_json::from_str(&self.ip(&format!("-j address show dev {device}"))?)?;
         let infos = json.pointer("/0/addr_info").and_then(Value::as_array).cloned().unwrap_or_default();
-        let words = infos.iter().filter_map(|info| info.get("local").and_then(Value::as_str));
-        words.map(|word| word.parse().with_context(|| format!("ip printed the address {word:?}"))).collect()
+        let addresses = infos.iter().filter_map(|info| info.get("local").and_then(Value::as_str));
+        addresses
+            .map(|address| address.parse().with_context(|| format!("ip printed an invalid address {address:?}")))
+            .collect()
     }
 
-    /// Asserts that `address` is on `device` or, if `there` is false, that it is not.
+    /// Asserts that `address` is on `device` or, if `is_present` is false, that it is not.
     ///
     /// # Errors
     /// If the assertion fails.
-    pub fn expect_address(&self, device: &str, address: IpAddr, there: bool) -> Result<()> {
+    pub fn expect_address(&self, device: &str, address: IpAddr, is_present: bool) -> Result<()> {
         let all = self.addresses(device)?;
-        ensure!(all.contains(&address) == there, "{device} of {} has {all:?}", self.name());
+        ensure!(all.contains(&address) == is_present, "{device} of {} has {all:?}", self.name());
         Ok(())
     }
 }

@@ -29,13 +29,13 @@ use document::CellResult;
 /// The routers in the matrix.
 const KINDS: [Kind; 5] = [Kind::Gobgpd, Kind::Bird, Kind::Frr, Kind::Openbgpd, Kind::Exabgp];
 /// Timeout for establishing all sessions of one router.
-const UP: Duration = Duration::from_secs(60);
+const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long they must stay up: more than twice the hold time of 9 s.
 const STABLE_FOR: Duration = Duration::from_secs(20);
 /// vipcast's message for a password mismatch.
 const MD5_TIMEOUT_MESSAGE: &str = "connection timed out after 5 s; MD5: ";
 /// How long vipcast advertises GRACEFUL_SHUTDOWN when it stops. The test observes this attribute change.
-const CHANGED_FOR: Duration = Duration::from_secs(6);
+const GRACEFUL_SHUTDOWN_DELAY: Duration = Duration::from_secs(6);
 
 /// Tests all routers, or the named ones, and prints the tables. Only a full run writes the document.
 ///
@@ -43,26 +43,32 @@ const CHANGED_FOR: Duration = Duration::from_secs(6);
 /// If a program does not start or a session has an unexpected result.
 pub fn run(names: &[&str]) -> Result<()> {
     check_tools()?;
-    let chosen: Vec<Kind> =
+    let selected: Vec<Kind> =
         KINDS.into_iter().filter(|kind| names.is_empty() || names.contains(&kind.to_string().as_str())).collect();
-    ensure!(!chosen.is_empty(), "the matrix knows {:?}, not {names:?}", KINDS.map(|kind| kind.to_string()));
+    ensure!(
+        !selected.is_empty(),
+        "unknown routers {names:?}; expected one of {:?}",
+        KINDS.map(|kind| kind.to_string())
+    );
+
     let mut lab = Lab::build()?;
     let mut tables = Vec::new();
-    for kind in chosen {
+    for kind in selected {
         println!("{kind}: {} sessions", cells().len());
-        let verdicts = try_all(&lab, kind).inspect_err(|_| lab.run.keep_logs())?;
-        let table = document::table(kind, &document::version(kind)?, &verdicts);
+        let results = test_router(&lab, kind).inspect_err(|_| lab.run.keep_logs())?;
+        let table = document::table(kind, &document::version(kind)?, &results);
         println!("{table}");
-        if verdicts.iter().any(|(_, verdict)| verdict.is_failure()) {
+        if results.iter().any(|(_, result)| result.is_failure()) {
             lab.run.keep_logs();
         }
-        tables.push((table, verdicts));
+        tables.push((table, results));
     }
+
     if names.is_empty() {
         document::write(tables.iter().map(|(table, _)| table.as_str()))?;
     }
-    let failed = tables.iter().flat_map(|(_, verdicts)| verdicts).filter(|(_, verdict)| verdict.is_failure()).count();
-    ensure!(failed == 0, "{failed} cells did not end as they must; logs in {}", lab.run.dir().display());
+    let failed = tables.iter().flat_map(|(_, results)| results).filter(|(_, result)| result.is_failure()).count();
+    ensure!(failed == 0, "{failed} cells had an unexpected result; logs in {}", lab.run.dir().display());
     Ok(())
 }
 
@@ -76,15 +82,15 @@ struct Trial {
 
 impl Trial {
     /// Records a failure, unless there is an earlier one.
-    fn check(&mut self, step: &str, outcome: Result<()>) {
-        if let (None, Err(error)) = (&self.failure, outcome) {
+    fn check(&mut self, step: &str, result: Result<()>) {
+        if let (None, Err(error)) = (&self.failure, result) {
             self.failure = Some(format!("{step}: {error:#}"));
         }
     }
 }
 
 /// Tests all session types of one router concurrently.
-fn try_all(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, CellResult)>> {
+fn test_router(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, CellResult)>> {
     let _middle = lab.forwarding_host("middle", &[(Net::Data, 9), (Net::Far, 9)])?;
     let near = lab.host("near", &[(Net::Data, 99)])?;
     let distant = lab.host("distant", &[(Net::Far, 99)])?;
@@ -92,9 +98,11 @@ fn try_all(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, CellResult)>> {
     default_via(&near, Net::Data)?;
     let host = lab.host(&kind.to_string(), &[(Net::Data, kind.number())])?;
     default_via(&host, Net::Data)?;
+
     let cells = cells();
     let neighbors = cells.iter().map(|cell| cell.neighbor(kind)).collect();
     let router = Router::start(kind, &host, Conf { hold: 90, neighbors, ..Conf::new(kind) })?;
+
     let mut trials = Vec::new();
     for cell in cells {
         let node = if cell.multihop { &distant } else { &near };
@@ -102,6 +110,7 @@ fn try_all(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, CellResult)>> {
         let process = Rc::new(cell.vipcast(kind).start_as(&format!("vipcast-{}", cell.index), node)?);
         trials.push(Trial { cell, process, failure: None });
     }
+
     let start = clock::now();
     expect_routes(&router, &mut trials);
     println!("  up: {:.1} s", clock::since(start).as_secs_f64());
@@ -119,10 +128,10 @@ fn default_via(host: &Host, net: Net) -> Result<()> {
 fn expect_routes(router: &Router, trials: &mut [Trial]) {
     let start = clock::now();
     for trial in trials.iter_mut().filter(|trial| trial.cell.md5.can_establish()) {
-        let left = UP.saturating_sub(clock::since(start));
+        let remaining = ESTABLISH_TIMEOUT.saturating_sub(clock::since(start));
         for prefix in trial.cell.prefixes() {
-            let there = wait::until("the route", left, || trial.cell.expect_route(router, &prefix));
-            trial.check("appears", there);
+            let learned = wait::until("the route", remaining, || trial.cell.expect_route(router, &prefix));
+            trial.check("route advertised", learned);
         }
     }
 }
@@ -132,12 +141,16 @@ fn expect_stable(trials: &mut [Trial]) -> Result<()> {
     std::thread::sleep(STABLE_FOR);
     for trial in trials {
         trial.process.alive()?;
-        let (output, can_establish) = (trial.process.output(), trial.cell.md5.can_establish());
-        let ups = trial.process.logged(&event("session_state").field("to", "Established")).len();
-        let stable = if ups == usize::from(can_establish) { Ok(()) } else { Err(anyhow!("came up {ups} times")) };
-        trial.check("stays", stable);
-        let silent = can_establish || output.contains(MD5_TIMEOUT_MESSAGE);
-        trial.check("finds silence", if silent { Ok(()) } else { Err(anyhow!("the expected log line is missing")) });
+        let output = trial.process.output();
+        let can_establish = trial.cell.md5.can_establish();
+
+        let established = trial.process.logged(&event("session_state").field("to", "Established")).len();
+        if established != usize::from(can_establish) {
+            trial.check("session stable", Err(anyhow!("the session was established {established} times")));
+        }
+        if !can_establish && !output.contains(MD5_TIMEOUT_MESSAGE) {
+            trial.check("timeout logged", Err(anyhow!("the expected log line is missing")));
+        }
     }
     Ok(())
 }
@@ -145,25 +158,30 @@ fn expect_stable(trials: &mut [Trial]) -> Result<()> {
 /// After SIGTERM, each instance updates its routes, withdraws them and exits.
 fn expect_graceful_shutdown(router: &Router, trials: &mut [Trial]) -> Result<()> {
     // Stop a few at a time, because the update is short-lived and polling is slow.
-    for some in trials.chunks_mut(8) {
-        some.iter().try_for_each(|trial| trial.process.term())?;
+    for batch in trials.chunks_mut(8) {
+        for trial in batch.iter() {
+            trial.process.term()?;
+        }
+
         let signalled = clock::now();
-        for trial in some.iter_mut().filter(|trial| trial.cell.md5.can_establish()) {
+        for trial in batch.iter_mut().filter(|trial| trial.cell.md5.can_establish()) {
             for prefix in trial.cell.prefixes() {
-                let changed = wait::until("the change", CHANGED_FOR.saturating_sub(clock::since(signalled)), || {
-                    trial.cell.expect_updated_route(router, &prefix)
-                });
-                trial.check("changes", changed);
+                let remaining = GRACEFUL_SHUTDOWN_DELAY.saturating_sub(clock::since(signalled));
+                let updated =
+                    wait::until("the updated route", remaining, || trial.cell.expect_updated_route(router, &prefix));
+                trial.check("route updated", updated);
             }
         }
-        for trial in some.iter_mut() {
-            let ended = trial.process.wait_exit(CHANGED_FOR + Duration::from_secs(10)).and_then(|status| {
-                ensure!(status.success(), "vipcast ended with {status}");
-                Ok(())
-            });
-            trial.check("leaves", ended);
+
+        for trial in batch.iter_mut() {
+            let exited =
+                trial.process.wait_exit(GRACEFUL_SHUTDOWN_DELAY + Duration::from_secs(10)).and_then(|status| {
+                    ensure!(status.success(), "vipcast exited with {status}");
+                    Ok(())
+                });
+            trial.check("clean exit", exited);
             for prefix in trial.cell.prefixes() {
-                trial.check("goes", router.wait_gone(&prefix, None, Duration::from_secs(5)));
+                trial.check("route withdrawn", router.wait_gone(&prefix, None, Duration::from_secs(5)));
             }
         }
     }

@@ -102,7 +102,7 @@ impl Net {
         format!("{}-{}", host.name(), self.octet())
     }
 
-    /// Hosts with the same number get the same MAC address, so neighbour caches stay valid across scenarios.
+    /// Hosts with the same number get the same MAC address, so neighbor caches stay valid across scenarios.
     fn mac(self, number: u8) -> String {
         format!("02:00:00:00:{:02x}:{number:02x}", self.octet())
     }
@@ -152,12 +152,14 @@ impl Lab {
              chain forward { type filter hook forward priority 0; iifname @from drop; oifname @to drop; }; \
              chain rules { type filter hook forward priority 1; }; }",
         )?;
+
         let ops = Host::create(&run, "ops")?;
         let client = Host::create(&run, "client")?;
         let mut lab = Self { fabric, ops, client, nodes: Vec::new(), changes: RefCell::default(), run };
         lab.attach(&lab.ops, Net::Management, 2)?;
         lab.attach(&lab.client, Net::Client, 10)?;
         lab.client_via(2)?;
+
         for _ in 0..NODES {
             lab.add_node()?;
         }
@@ -232,11 +234,6 @@ impl Lab {
 
     /// Removes the addresses, routes, rules and interfaces that a killed vipcast leaves on a node.
     pub(crate) fn remove_leftovers(host: &Host, number: u8) -> Result<()> {
-        let is_own = |address: IpAddr| {
-            let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
-            let is_of = |net: Net| address == net.v4(10 + number) || address == net.v6(10 + number);
-            address.is_loopback() || is_link_local || NODE_NETS.into_iter().any(is_of)
-        };
         let links: Vec<Value> = serde_json::from_str(&host.ip("-j address show")?)?;
         for link in links {
             let device = link.get("ifname").and_then(Value::as_str).context("ip printed a link without a name")?;
@@ -246,12 +243,13 @@ impl Lab {
             }
             for info in link.get("addr_info").and_then(Value::as_array).into_iter().flatten() {
                 let address: IpAddr = info["local"].as_str().unwrap_or_default().parse()?;
-                if !is_own(address) {
+                if !is_own_address(address, number) {
                     // Fails if the address has just expired.
                     let _ = host.ip(&format!("address del {address}/{} dev {device}", info["prefixlen"]));
                 }
             }
         }
+
         for family in ["-4", "-6"] {
             host.ip(&format!("{family} route flush table all proto {VIPCAST_PROTOCOL}"))?;
             host.ip(&format!("{family} rule flush protocol {VIPCAST_PROTOCOL}"))?;
@@ -314,7 +312,7 @@ impl Lab {
     pub fn host(&self, name: &str, links: &[(Net, u8)]) -> Result<Host> {
         let host = Host::create(&self.run, name)?;
         host.sysctl(&["net.ipv4.conf.all.rp_filter=0", "net.ipv4.conf.default.rp_filter=0"])?;
-        // FRR sends router advertisements to unnumbered neighbours. Do not autoconfigure addresses from them.
+        // FRR sends router advertisements to unnumbered neighbors. Do not autoconfigure addresses from them.
         host.sysctl(&["net.ipv6.conf.default.autoconf=0"])?;
         for (net, number) in links {
             self.attach(&host, *net, *number)?;
@@ -368,10 +366,13 @@ impl Lab {
     }
 
     fn attach(&self, host: &Host, net: Net, number: u8) -> Result<()> {
-        let (device, port) = (net.device(), net.port(host));
+        let device = net.device();
+        let port = net.port(host);
         // A busy kernel can be slow to delete the namespace and links of an earlier host with this name.
         let _ = self.fabric.ip(&format!("link del {port}"));
-        let (mac, fabric) = (net.mac(number), self.fabric.namespace());
+
+        let mac = net.mac(number);
+        let fabric = self.fabric.namespace();
         host.ip(&format!("link add {device} address {mac} type veth peer name {port} netns {fabric}"))?;
         self.fabric.ip(&format!("link set {port} master {} up", net.bridge()))?;
         host.ip(&format!("link set {device} up"))?;
@@ -407,6 +408,7 @@ impl Lab {
             let both = format!("{{ {} }}", addresses.join(", "));
             return self.fabric.nft(&format!("add rule bridge lab rules ip saddr {both} ip daddr {both} drop"));
         }
+
         let ports = nft_set(&[net.port(one), net.port(other)]);
         self.fabric.nft(&format!("add rule bridge lab rules iifname {ports} oifname {ports} drop"))
     }
@@ -419,7 +421,7 @@ impl Lab {
         let ports: Vec<String> = self.nodes.iter().flat_map(|node| self.ports(node, net)).collect();
         let ports = nft_set(&ports);
         let chance = format!("numgen random mod 100 < {percent} drop");
-        // A frame between two nodes must meet only one of the rules.
+        // A frame between two nodes must match only one of the rules.
         self.fabric.nft(&format!(
             "add rule bridge lab rules iifname {ports} {chance}; \
              add rule bridge lab rules iifname != {ports} oifname {ports} {chance}"
@@ -468,8 +470,18 @@ impl Lab {
     /// If a network command fails.
     pub fn carrier(&self, host: &Host, net: Net, up: bool) -> Result<()> {
         let state = if up { "up" } else { "down" };
-        self.ports(host, net).iter().try_for_each(|port| self.fabric.ip(&format!("link set {port} {state}")).map(drop))
+        for port in self.ports(host, net) {
+            self.fabric.ip(&format!("link set {port} {state}"))?;
+        }
+        Ok(())
     }
+}
+
+/// Whether the lab or the kernel assigned this address to node `number`.
+fn is_own_address(address: IpAddr, number: u8) -> bool {
+    let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+    let is_assigned = |net: Net| address == net.v4(10 + number) || address == net.v6(10 + number);
+    address.is_loopback() || is_link_local || NODE_NETS.into_iter().any(is_assigned)
 }
 
 /// These interface names as an nftables set.
@@ -490,7 +502,7 @@ pub fn node_address(number: u8) -> IpAddr {
     IpAddr::V4(Net::Data.v4(10 + number))
 }
 
-/// Its IPv6 address.
+/// The IPv6 address of node `number`.
 #[must_use]
 pub fn node_address6(number: u8) -> IpAddr {
     IpAddr::V6(Net::Data.v6(10 + number))
@@ -501,16 +513,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_read_as_their_decimal_numbers() {
+    fn addresses_use_decimal_host_numbers() {
         assert_eq!(Net::Data.v4(11).to_string(), "10.77.0.11");
         assert_eq!(Net::Data.v6(11).to_string(), "fd77::11");
         assert_eq!(Net::Far.v6(9).to_string(), "fd80::9");
     }
 
     #[test]
-    fn the_ttl_tells_the_node() {
-        let seen = [255, 138, 130, 129, 121, 120, 119, 110, 101, 100, 64].map(node_by_ttl);
+    fn ttl_identifies_the_node() {
+        let nodes = [255, 138, 130, 129, 121, 120, 119, 110, 101, 100, 64].map(node_by_ttl);
         let none = None;
-        assert_eq!(seen, [none, Some(4), Some(3), Some(3), Some(3), Some(2), Some(2), Some(1), Some(1), none, none]);
+        assert_eq!(nodes, [none, Some(4), Some(3), Some(3), Some(3), Some(2), Some(2), Some(1), Some(1), none, none]);
     }
 }

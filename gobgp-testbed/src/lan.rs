@@ -18,6 +18,7 @@ use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
 use crate::lab::{Cut, Net};
+use crate::parts::apiserver::ApiServer;
 use crate::parts::etcd::Etcd;
 use crate::parts::probe::Probe;
 use crate::parts::router::Kind;
@@ -28,11 +29,11 @@ use crate::{clock, wait};
 pub use address_monitor::AddressMonitor;
 
 /// The host number of the VIP on the nodes' network.
-const NUMBER: u8 = 75;
-/// The host number of the neighbour that pings the VIP.
-const NEIGHBOR: u8 = 70;
+const VIP_HOST: u8 = 75;
+/// The host number of the neighbor that pings the VIP.
+const NEIGHBOR_HOST: u8 = 70;
 /// The ping interval.
-const PING: Duration = Duration::from_millis(2);
+const PING_INTERVAL: Duration = Duration::from_millis(2);
 /// Timeout for every wait.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the probes continue after a failover.
@@ -43,13 +44,13 @@ const DWELL_MARGIN: Duration = Duration::from_secs(11);
 /// The VIP, an address in the nodes' subnet.
 #[must_use]
 pub fn vip() -> IpAddr {
-    IpAddr::V4(Net::Data.v4(NUMBER))
+    IpAddr::V4(Net::Data.v4(VIP_HOST))
 }
 
 /// The IPv6 VIP of a dual-stack cluster.
 #[must_use]
 pub fn vip6() -> IpAddr {
-    IpAddr::V6(Net::Data.v6(NUMBER))
+    IpAddr::V6(Net::Data.v6(VIP_HOST))
 }
 
 /// A fault that is injected on the leader.
@@ -171,7 +172,7 @@ impl fmt::Display for Speaker {
 /// The measured impact of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Impact {
-    /// The longest outage for a neighbour on the LAN.
+    /// The longest outage for a neighbor on the LAN.
     pub near: Duration,
     /// The longest outage for a client behind a router.
     pub far: Duration,
@@ -189,7 +190,7 @@ impl fmt::Display for Impact {
         write!(
             f,
             "outage {near:.1?} on the LAN, {far:.1?} behind the router; lost {lost}; dual ownership {dual_owned:.1?}; \
-             strays {stale_replies}"
+             stale replies {stale_replies}"
         )
     }
 }
@@ -199,7 +200,7 @@ impl fmt::Display for Impact {
 pub struct Lan<'a> {
     cluster: &'a mut Cluster,
     speaker: Speaker,
-    more: Vec<(&'static str, String)>,
+    extra_env: Vec<(&'static str, String)>,
     speakers: BTreeMap<u8, Process>,
     neighbor: Host,
     monitor: AddressMonitor,
@@ -211,17 +212,18 @@ impl<'a> Lan<'a> {
     ///
     /// # Errors
     /// If a program fails to start.
-    pub fn start(cluster: &'a mut Cluster, speaker: Speaker, more: Vec<(&'static str, String)>) -> Result<Self> {
+    pub fn start(cluster: &'a mut Cluster, speaker: Speaker, extra_env: Vec<(&'static str, String)>) -> Result<Self> {
         cluster.site.router_host(Kind::Bird)?;
-        let neighbor = cluster.site.host("neighbour", NEIGHBOR)?;
+        let neighbor = cluster.site.host("neighbour", NEIGHBOR_HOST)?;
         let _arp_flusher = if speaker.binds() {
             None
         } else {
             metallb::prepare(cluster, vip())?;
-            Some(forget(&neighbor)?)
+            Some(start_arp_flusher(&neighbor)?)
         };
+
         let monitor = AddressMonitor::watch(&cluster.site.lab)?;
-        let mut lan = Self { cluster, speaker, more, speakers: BTreeMap::new(), neighbor, monitor, _arp_flusher };
+        let mut lan = Self { cluster, speaker, extra_env, speakers: BTreeMap::new(), neighbor, monitor, _arp_flusher };
         for number in 1..=3 {
             lan.start_speaker(number)?;
             if lan.speaker.has_lease() {
@@ -242,11 +244,11 @@ impl<'a> Lan<'a> {
     /// # Errors
     /// If there is no such node.
     pub fn environment(&self, number: u8) -> Result<Vec<(&'static str, String)>> {
-        let mut all = kubevip::in_the_lan(self.cluster, number)?;
+        let mut environment = kubevip::in_the_lan(self.cluster, number)?;
         let socket = self.cluster.site.node(number)?.file("vipcast.sock");
-        all.push(("control_socket", socket.display().to_string()));
-        all.extend(self.more.iter().cloned());
-        Ok(all)
+        environment.push(("control_socket", socket.display().to_string()));
+        environment.extend(self.extra_env.iter().cloned());
+        Ok(environment)
     }
 
     /// The address changes that the nodes' kernels have reported.
@@ -260,7 +262,8 @@ impl<'a> Lan<'a> {
     /// # Errors
     /// If the program is missing.
     pub fn start_speaker(&mut self, number: u8) -> Result<()> {
-        let (environment, node) = (self.environment(number)?, self.cluster.site.node(number)?);
+        let environment = self.environment(number)?;
+        let node = self.cluster.site.node(number)?;
         let process = match &self.speaker {
             Speaker::Vipcast(program) | Speaker::Other(program) => kubevip::start(node, program, environment)?,
             Speaker::Keepalived(interval) => keepalived::start(node, number, vip(), interval)?,
@@ -284,7 +287,7 @@ impl<'a> Lan<'a> {
     /// # Errors
     /// If it cannot be started.
     pub fn start_probe(&self, address: IpAddr) -> Result<Probe> {
-        Probe::start(&self.neighbor, address, PING)
+        Probe::start(&self.neighbor, address, PING_INTERVAL)
     }
 
     /// Measures the time from program start to the first reply, while no node has the VIP.
@@ -298,15 +301,19 @@ impl<'a> Lan<'a> {
             process.wait_exit(TIMEOUT)?;
         }
         self.speakers.clear();
+
         let from = clock::now();
         self.start_speaker(1)?;
-        let answer = wait::until("an answer", TIMEOUT, || {
-            let answers = probe.answers()?;
-            answers.iter().find(|answer| answer.sent >= from).copied().context("none yet")
+        let reply = wait::until("the first reply", TIMEOUT, || {
+            let replies = probe.answers()?;
+            replies.iter().find(|reply| reply.sent >= from).copied().context("no reply")
         })?;
-        (2..=3).try_for_each(|number| self.start_speaker(number))?;
+
+        for number in 2..=3 {
+            self.start_speaker(number)?;
+        }
         self.settle(Duration::ZERO)?;
-        Ok(answer.received.saturating_sub(from))
+        Ok(reply.received.saturating_sub(from))
     }
 
     /// Waits until exactly one node has the address, and returns it. With a Lease, that must be the holder.
@@ -317,37 +324,45 @@ impl<'a> Lan<'a> {
         if !self.speaker.binds() {
             return self.wait_one_answering();
         }
-        wait::until("one node alone to have the address", TIMEOUT, || {
-            let has = |number: &u8| -> Result<bool> {
-                let addresses = self.cluster.site.node(*number)?.addresses(Net::Data.device());
-                Ok(addresses.is_ok_and(|all| all.contains(&vip())))
-            };
-            let owners = (1..=3).map(|number| Ok((number, has(&number)?))).collect::<Result<Vec<_>>>()?;
-            let owners: Vec<u8> = owners.into_iter().filter_map(|(number, has)| has.then_some(number)).collect();
-            let [owner] = owners[..] else { bail!("{owners:?} have the address") };
+        wait::until("exactly one node to have the address", TIMEOUT, || {
+            let owners = self.nodes_with_vip()?;
+            let [owner] = owners[..] else { bail!("nodes {owners:?} have the address") };
             if !self.speaker.has_lease() {
                 return Ok(owner);
             }
+
             let lease = self.cluster.lease()?.context("there is no Lease")?;
             let holder = self.cluster.wait_leader(Duration::ZERO)?;
             ensure!(owner == holder, "n{holder} holds the lease, n{owner} has the address");
-            let since = clock::wall().saturating_sub(lease.time("acquireTime")?);
-            ensure!(since >= min_tenure, "n{holder} has held the lease for {since:?}");
+            let tenure = clock::wall().saturating_sub(lease.time("acquireTime")?);
+            ensure!(tenure >= min_tenure, "n{holder} has held the lease for {tenure:?}");
             Ok(holder)
         })
+    }
+
+    fn nodes_with_vip(&self) -> Result<Vec<u8>> {
+        let mut nodes = Vec::new();
+        for number in 1..=3 {
+            // A node without power has no such device.
+            let addresses = self.cluster.site.node(number)?.addresses(Net::Data.device());
+            if addresses.is_ok_and(|addresses| addresses.contains(&vip())) {
+                nodes.push(number);
+            }
+        }
+        Ok(nodes)
     }
 
     /// Waits until one node has answered for longer than a restarted speaker needs to reclaim the address.
     fn wait_one_answering(&self) -> Result<u8> {
         const STABLE_FOR: Duration = Duration::from_secs(10);
         let probe = self.start_probe(vip())?;
-        wait::until("one node alone to answer", TIMEOUT, || {
+        wait::until("replies from exactly one node", TIMEOUT, || {
             let since = clock::now().saturating_sub(STABLE_FOR);
             let first = probe.answers()?.first().context("no reply")?.sent;
             let nodes = probe.answered_by(since)?;
             match nodes.keys().collect::<Vec<_>>()[..] {
                 [Some(node)] if first < since => Ok(*node),
-                _ => bail!("{nodes:?} answer"),
+                _ => bail!("replies by node: {nodes:?}"),
             }
         })
     }
@@ -360,11 +375,12 @@ impl<'a> Lan<'a> {
         if !matches!(self.speaker, Speaker::Vipcast(_)) {
             return Ok(());
         }
+
         let speaker = self.speaker(holder)?;
         heartbeats::wait_ready(speaker, Role::Leader, 2, TIMEOUT)?;
         wait::until("the leader to see two healthy candidates", TIMEOUT, || {
             let nodes = speaker.candidates();
-            ensure!(nodes.len() >= 2, "it knows {nodes:?}");
+            ensure!(nodes.len() >= 2, "the candidates are {nodes:?}");
             Ok(())
         })
     }
@@ -379,40 +395,37 @@ impl<'a> Lan<'a> {
             self.stacked_etcd()?.move_leader(usize::from(holder) - 1)?;
         }
         self.wait_others(holder)?;
-        let (near, far) = (self.start_probe(vip())?, Probe::start(&self.cluster.site.lab.client, vip(), PING)?);
+
+        let near = self.start_probe(vip())?;
+        let far = Probe::start(&self.cluster.site.lab.client, vip(), PING_INTERVAL)?;
         for probe in [&near, &far] {
             probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
         }
+
         let from = clock::now();
         self.inject(failure, holder)?;
-        let next = wait::until("another node to answer", TIMEOUT, || {
-            let answers = near.answers()?;
-            let next = answers.iter().find(|one| one.sent >= from && one.node.is_some_and(|node| node != holder));
-            next.copied().context("none does yet")
+        let takeover = wait::until("a reply from another node", TIMEOUT, || {
+            near.first_takeover_reply(holder, from)?.context("no other node replied")
         })?;
         if failure == Failure::Frozen {
             sleep(Duration::from_secs(12).saturating_sub(clock::since(from)));
         }
         sleep(OBSERVATION);
+
         self.heal(failure, holder)?;
         if matches!(self.speaker, Speaker::Other(_)) {
             self.clean_up_kube_vip(holder)?;
         }
         self.settle(Duration::ZERO)?;
         sleep(OBSERVATION);
+
         let end = clock::now();
-        let stale_replies = |probe: &Probe| -> Result<usize> {
-            let answers = probe.answers()?;
-            let next = answers.iter().find(|one| one.sent >= from && one.node.is_some_and(|node| node != holder));
-            let next = next.context("no other node answered")?.received;
-            Ok(answers.iter().filter(|one| one.received > next && one.node == Some(holder)).count())
-        };
         Ok(Impact {
             near: near.longest_gap(from, end)?,
             far: far.longest_gap(from, end)?,
             lost: near.lost(from)? + far.lost(from)?,
-            dual_owned: self.monitor.dual_owned(from.min(next.received))?,
-            stale_replies: stale_replies(&near)? + stale_replies(&far)?,
+            dual_owned: self.monitor.dual_owned(from.min(takeover.received))?,
+            stale_replies: count_stale_replies(&near, holder, from)? + count_stale_replies(&far, holder, from)?,
         })
     }
 
@@ -478,6 +491,7 @@ impl<'a> Lan<'a> {
                 self.start_speaker(number)?;
             }
         }
+
         if self.cluster.wait_leader(TIMEOUT)? != holder {
             let address = format!("{}/32 dev {}", vip(), Net::Data.device());
             // The address is usually already unbound.
@@ -490,17 +504,24 @@ impl<'a> Lan<'a> {
         self.cluster.stacked.as_ref().context("etcd does not run on the nodes")
     }
 
-    fn server(&mut self, number: u8) -> Result<&mut crate::parts::apiserver::ApiServer> {
+    fn server(&mut self, number: u8) -> Result<&mut ApiServer> {
         let index = usize::from(number).saturating_sub(1);
         self.cluster.servers.get_mut(index).with_context(|| format!("no API server on n{number}"))
     }
 }
 
-/// Makes a neighbour resolve the address repeatedly. With a cached entry, a node would keep answering pings even if
+/// Counts the replies of the old leader that arrived after the takeover.
+fn count_stale_replies(probe: &Probe, old_leader: u8, from: Duration) -> Result<usize> {
+    let takeover = probe.first_takeover_reply(old_leader, from)?.context("no other node replied")?.received;
+    let replies = probe.answers()?;
+    Ok(replies.iter().filter(|reply| reply.received > takeover && reply.node == Some(old_leader)).count())
+}
+
+/// Makes a neighbor resolve the address repeatedly. With a cached entry, a node would keep answering pings even if
 /// nothing answered ARP requests.
-fn forget(neighbor: &Host) -> Result<Process> {
+fn start_arp_flusher(neighbor: &Host) -> Result<Process> {
     let script = format!("while :; do ip neigh del {} dev {}; sleep 0.02; done 2>/dev/null", vip(), Net::Data.device());
-    neighbor.spawn("asks-anew", Path::new("/bin/sh"), |command| {
+    neighbor.spawn("arp-flusher", Path::new("/bin/sh"), |command| {
         command.args(["-c", &script]);
     })
 }

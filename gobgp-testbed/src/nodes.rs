@@ -69,7 +69,7 @@ impl Nodes {
     /// # Errors
     /// If it was never started.
     pub fn restart(&mut self, site: &mut Site, number: u8) -> Result<()> {
-        let (spec, _) = self.0.remove(&number).with_context(|| format!("n{number} runs no vipcast"))?;
+        let (spec, _) = self.0.remove(&number).with_context(|| format!("vipcast was not started on n{number}"))?;
         self.start(site, number, spec)
     }
 
@@ -78,7 +78,10 @@ impl Nodes {
     /// # Errors
     /// If none was started.
     pub fn vipcast(&self, number: u8) -> Result<&Process> {
-        self.0.get(&number).map(|(_, process)| process.as_ref()).with_context(|| format!("n{number} runs no vipcast"))
+        self.0
+            .get(&number)
+            .map(|(_, process)| process.as_ref())
+            .with_context(|| format!("vipcast was not started on n{number}"))
     }
 
     /// The latest process on each node.
@@ -91,8 +94,11 @@ impl Nodes {
     /// # Errors
     /// If a network command fails or the process has exited.
     pub fn inject(&self, site: &Site, number: u8, fault: Fault) -> Result<()> {
-        let (lab, node, vipcast) = (&site.lab, site.node(number)?, self.vipcast(number)?);
+        let lab = &site.lab;
+        let node = site.node(number)?;
+        let vipcast = self.vipcast(number)?;
         vipcast.alive()?;
+
         match fault {
             Fault::Killed => vipcast.kill(),
             Fault::Frozen => vipcast.freeze()?,
@@ -100,7 +106,10 @@ impl Nodes {
             Fault::SilentLink(cut) => lab.cut(node, Net::Data, cut)?,
             Fault::AddressLost => lab.remove_address(node, number)?,
             Fault::ApiLost => lab.cut(node, Net::Management, Cut::Both)?,
-            Fault::CutOff => [Net::Management, Net::Data].iter().try_for_each(|net| lab.cut(node, *net, Cut::Both))?,
+            Fault::CutOff => {
+                lab.cut(node, Net::Management, Cut::Both)?;
+                lab.cut(node, Net::Data, Cut::Both)?;
+            }
             Fault::PartitionedFrom(other) => lab.partition(node, site.node(other)?, Net::Data)?,
         }
         Ok(())
@@ -111,7 +120,7 @@ impl Nodes {
     /// # Errors
     /// If a network command fails or a process has exited.
     pub fn power_off_together(&self, site: &Site, numbers: &[u8]) -> Result<()> {
-        // No process must see one link go before another.
+        // Freeze first, so that no process observes the links going down one by one.
         for number in numbers {
             self.vipcast(*number)?.freeze()?;
         }

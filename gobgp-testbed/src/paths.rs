@@ -10,8 +10,8 @@ fn variable(name: &str) -> Option<PathBuf> {
     env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
-fn present(path: PathBuf, remedy: &str) -> Result<PathBuf> {
-    ensure!(path.exists(), "{} is missing: {remedy}", path.display());
+fn require(path: PathBuf, hint: &str) -> Result<PathBuf> {
+    ensure!(path.exists(), "{} is missing: {hint}", path.display());
     Ok(path)
 }
 
@@ -20,7 +20,7 @@ fn present(path: PathBuf, remedy: &str) -> Result<PathBuf> {
 /// # Errors
 /// If it is not installed. The error names the package.
 pub fn debian(path: &str, package: &str) -> Result<PathBuf> {
-    present(PathBuf::from(path), &format!("apt-get install {package}, or let gobgp-testbed/run do it"))
+    require(PathBuf::from(path), &format!("apt-get install {package}, or use gobgp-testbed/run, which installs it"))
 }
 
 fn cache() -> Result<PathBuf> {
@@ -35,7 +35,7 @@ fn cache() -> Result<PathBuf> {
 /// # Errors
 /// If it has not been built.
 pub fn cached(name: &str) -> Result<PathBuf> {
-    present(cache()?.join("bin").join(name), "gobgp-testbed/run setup builds it")
+    require(cache()?.join("bin").join(name), "gobgp-testbed/run setup builds it")
 }
 
 /// The file that records the duration of each scenario.
@@ -82,7 +82,7 @@ pub fn vipcast() -> Result<PathBuf> {
         Some(path) => path,
         None => current_exe()?.parent().unwrap_or(Path::new(".")).join("vipcast"),
     };
-    present(path.canonicalize().unwrap_or(path), "cargo build, or set VIPCAST_BIN")
+    require(path.canonicalize().unwrap_or(path), "cargo build, or set VIPCAST_BIN")
 }
 
 /// This program, to run its own subcommands inside a namespace.
@@ -90,5 +90,5 @@ pub fn vipcast() -> Result<PathBuf> {
 /// # Errors
 /// If its path cannot be determined.
 pub fn current_exe() -> Result<PathBuf> {
-    env::current_exe().context("failed to find the testbed's own program")
+    env::current_exe().context("failed to find the testbed's executable")
 }

@@ -16,7 +16,7 @@ use crate::host::capture;
 use crate::wait::{self, Fatal};
 
 /// The real-time priority, from 1 to 99.
-const REAL_TIME: &str = "10";
+const REALTIME_PRIORITY: &str = "10";
 
 /// A running program in its own process group, killed when dropped.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub struct Process {
     child: Mutex<Child>,
     log: Log,
     /// The log offset at which this process started. An earlier process may have used the same log.
-    mark: u64,
+    start_offset: u64,
 }
 
 impl Process {
@@ -37,7 +37,8 @@ impl Process {
     pub fn spawn(name: &str, mut command: Command, log: PathBuf) -> Result<Self> {
         let mut out = OpenOptions::new().create(true).append(true).open(&log)?;
         writeln!(out, "# {name}: {command:?}")?;
-        let mark = out.metadata()?.len();
+        let start_offset = out.metadata()?.len();
+
         let child = command
             .stdin(Stdio::null())
             .stderr(out.try_clone()?)
@@ -46,14 +47,14 @@ impl Process {
             .spawn()
             .with_context(|| format!("failed to start {name}"))?;
         let pid = Pid::from_child(&child);
-        Ok(Self { name: name.to_owned(), pid, child: Mutex::new(child), log: Log { path: log }, mark })
+        Ok(Self { name: name.to_owned(), pid, child: Mutex::new(child), log: Log { path: log }, start_offset })
     }
 
     fn child(&self) -> MutexGuard<'_, Child> {
         self.child.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The process id.
+    /// The process ID.
     #[must_use]
     pub fn pid(&self) -> i32 {
         self.pid.as_raw_nonzero().get()
@@ -68,13 +69,13 @@ impl Process {
     /// The log offset at which this process started, for [`Log::since`].
     #[must_use]
     pub fn start_offset(&self) -> u64 {
-        self.mark
+        self.start_offset
     }
 
     /// The output of this process, without that of earlier processes in the same log.
     #[must_use]
     pub fn output(&self) -> String {
-        self.log.since(self.mark)
+        self.log.since(self.start_offset)
     }
 
     /// Sends a signal to the process, but not to its group.
@@ -83,7 +84,7 @@ impl Process {
     /// If the process has already exited.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         if let Some(status) = self.exited()? {
-            bail!("{} has ended already: {status}", self.name);
+            bail!("{} has already exited: {status}", self.name);
         }
         kill_process(self.pid, signal).with_context(|| format!("failed to signal {}", self.name))
     }
@@ -129,7 +130,7 @@ impl Process {
     /// If the process has exited or `CAP_SYS_NICE` is missing.
     pub fn set_realtime(&self) -> Result<()> {
         let pid = self.pid().to_string();
-        capture(Command::new("chrt").args(["--rr", "--all-tasks", "--pid", REAL_TIME, &pid])).map(drop)
+        capture(Command::new("chrt").args(["--rr", "--all-tasks", "--pid", REALTIME_PRIORITY, &pid])).map(drop)
     }
 
     /// The exit status, if the process has exited.
@@ -145,7 +146,7 @@ impl Process {
     /// # Errors
     /// If it is still running after `within`.
     pub fn wait_exit(&self, within: Duration) -> Result<ExitStatus> {
-        wait::until(&format!("the end of {}", self.name), within, || self.exited()?.context("it still runs"))
+        wait::until(&format!("{} to exit", self.name), within, || self.exited()?.context("still running"))
     }
 
     /// Sends SIGTERM and waits for a successful exit.
@@ -155,7 +156,7 @@ impl Process {
     pub fn terminate(&self, within: Duration) -> Result<()> {
         self.term()?;
         let status = self.wait_exit(within)?;
-        ensure!(status.code() == Some(0), "{} ended with {status}", self.name);
+        ensure!(status.code() == Some(0), "{} exited with {status}", self.name);
         Ok(())
     }
 
@@ -168,7 +169,7 @@ impl Process {
             None => Ok(()),
             Some(status) => {
                 let tail = self.log.tail(15);
-                Err(Fatal(format!("{} ended ({status}); its log ends:\n{tail}", self.name)).into())
+                Err(Fatal(format!("{} exited ({status}); end of its log:\n{tail}", self.name)).into())
             }
         }
     }
@@ -245,7 +246,7 @@ impl Log {
         self.since(0)
     }
 
-    /// What was written after `mark`.
+    /// The text written after `mark`.
     #[must_use]
     pub fn since(&self, mark: u64) -> String {
         let mut bytes = Vec::new();
@@ -256,14 +257,15 @@ impl Log {
         read.map_or_else(|_| String::new(), |_| String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// What was written since the program was last started under this name.
+    /// The text written since the program was last started under this name.
     #[must_use]
     pub fn of_last_start(&self) -> String {
         let text = self.text();
-        let after =
-            text.rmatch_indices("# ").find(|(at, _)| *at == 0 || text.get(..*at).is_some_and(|t| t.ends_with('\n')));
-        let output = after.and_then(|(at, _)| text.get(at..)?.split_once('\n'));
-        output.map(|(_, output)| output.to_owned()).unwrap_or_default()
+        // `Process::spawn` writes a header line that starts with "# ".
+        let is_line_start = |offset: usize| offset == 0 || text.get(..offset).is_some_and(|head| head.ends_with('\n'));
+        let header = text.rmatch_indices("# ").map(|(offset, _)| offset).find(|offset| is_line_start(*offset));
+        let split = header.and_then(|offset| text.get(offset..)?.split_once('\n'));
+        split.map(|(_, output)| output.to_owned()).unwrap_or_default()
     }
 
     /// The last `count` lines.
@@ -274,7 +276,7 @@ impl Log {
         lines.get(lines.len().saturating_sub(count)..).unwrap_or_default().join("\n")
     }
 
-    /// Waits for a line after `mark` that contains all of `words`, and returns it.
+    /// Waits for a line after `mark` that contains all of `fragments`, and returns it.
     ///
     /// # Errors
     /// If the wait times out.
@@ -282,7 +284,7 @@ impl Log {
         wait::until(&format!("a line with {fragments:?} in {}", self.path.display()), within, || {
             let text = self.since(mark);
             let line = text.lines().find(|line| fragments.iter().all(|fragment| line.contains(fragment)));
-            line.map(str::to_owned).with_context(|| format!("its last line is {:?}", text.lines().last().unwrap_or("")))
+            line.map(str::to_owned).with_context(|| format!("the last line is {:?}", text.lines().last().unwrap_or("")))
         })
     }
 }

@@ -40,14 +40,17 @@ impl Run {
     /// # Errors
     /// If root or network namespaces are unavailable.
     pub fn begin() -> Result<Self> {
-        ensure!(rustix::process::geteuid().is_root(), "the testbed makes network namespaces: run it as root (sudo)");
+        ensure!(rustix::process::geteuid().is_root(), "the testbed creates network namespaces: run it as root (sudo)");
+
         let id = format!("{:x}", std::process::id());
-        let dir = base().join(&id);
-        fs::create_dir_all(&dir).with_context(|| format!("failed to make {}", dir.display()))?;
+        let dir = base_dir().join(&id);
+        fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
         // Daemons that drop their privileges (FRR, OpenBGPD) keep their sockets here.
         fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+
         let lock = File::create(dir.join("lock"))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
+
         // Its own session protects it from Ctrl-C and a closing terminal.
         let reaper = Command::new("setsid")
             .arg(paths::current_exe()?)
@@ -58,7 +61,7 @@ impl Run {
         Ok(Self { id, dir, _lock: lock, reaper, keep_logs: false })
     }
 
-    /// The run's id, part of all its names.
+    /// The run's ID, part of all its names.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
@@ -94,8 +97,8 @@ impl Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        if let Err(error) = take_down(&self.id, self.keep_logs) {
-            eprintln!("testbed: failed to take everything down: {error:#}; try `testbed clean`");
+        if let Err(error) = tear_down(&self.id, self.keep_logs) {
+            eprintln!("testbed: cleanup failed: {error:#}; try `testbed clean`");
         }
         self.leave_running();
     }
@@ -109,7 +112,7 @@ pub fn reap(id: &str) -> Result<()> {
     let mut message = Vec::new();
     std::io::stdin().read_to_end(&mut message)?;
     if message != CLEAN_EXIT {
-        take_down(id, false)?;
+        tear_down(id, false)?;
         eprintln!("testbed: the run ended early; its namespaces, processes and files are removed");
     }
     Ok(())
@@ -124,16 +127,17 @@ pub fn clean() -> Result<()> {
         .iter()
         .filter_map(|name| Some(name.strip_prefix(PREFIX)?.split_once('-')?.0.to_owned()))
         .collect();
-    if let Ok(entries) = fs::read_dir(base()) {
+    if let Ok(entries) = fs::read_dir(base_dir()) {
         ids.extend(entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()));
     }
     ids.sort();
     ids.dedup();
+
     for id in &ids {
         if in_progress(id) {
-            println!("run {id} is still in progress, left alone");
+            println!("run {id} is still in progress; skipped");
         } else {
-            take_down(id, false)?;
+            tear_down(id, false)?;
             println!("run {id} removed");
         }
     }
@@ -143,12 +147,12 @@ pub fn clean() -> Result<()> {
     Ok(())
 }
 
-fn base() -> PathBuf {
+fn base_dir() -> PathBuf {
     std::env::temp_dir().join("vipcast-testbed")
 }
 
 fn in_progress(id: &str) -> bool {
-    let lock = File::open(base().join(id).join("lock"));
+    let lock = File::open(base_dir().join(id).join("lock"));
     lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
 }
 
@@ -157,16 +161,17 @@ fn namespaces() -> Result<Vec<String>> {
     Ok(list.lines().filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect())
 }
 
-fn take_down(id: &str, keep_logs: bool) -> Result<()> {
+fn tear_down(id: &str, keep_logs: bool) -> Result<()> {
     let prefix = format!("{PREFIX}{id}-");
-    let ours = namespaces()?.into_iter().filter(|name| name.starts_with(&prefix));
+    let owned = namespaces()?.into_iter().filter(|name| name.starts_with(&prefix));
     // A namespace that cannot be removed must not block the others.
-    let stuck: Vec<String> =
-        ours.filter_map(|namespace| remove_namespace(&namespace).err()).map(|error| format!("{error:#}")).collect();
-    ensure!(stuck.is_empty(), "{}", stuck.join("; "));
+    let errors: Vec<String> =
+        owned.filter_map(|namespace| remove_namespace(&namespace).err()).map(|error| format!("{error:#}")).collect();
+    ensure!(errors.is_empty(), "{}", errors.join("; "));
+
     remove_control_groups(&prefix)?;
     if !keep_logs {
-        match fs::remove_dir_all(base().join(id)) {
+        match fs::remove_dir_all(base_dir().join(id)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
             _ => {}
         }
@@ -176,9 +181,9 @@ fn take_down(id: &str, keep_logs: bool) -> Result<()> {
 
 /// Removes the cgroups that kubelets created. The kernel can be slow to report them as empty.
 fn remove_control_groups(prefix: &str) -> Result<()> {
-    let ours = format!("*/{prefix}*");
+    let pattern = format!("*/{prefix}*");
     wait::until("empty control groups", Duration::from_secs(5), || {
-        capture(Command::new("find").args(["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &ours, "-delete"]))
+        capture(Command::new("find").args(["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &pattern, "-delete"]))
             .map(drop)
     })
 }
@@ -189,7 +194,7 @@ fn remove_control_groups(prefix: &str) -> Result<()> {
 /// If the namespace does not belong to the testbed, a process does not exit, or `ip` fails.
 pub fn remove_namespace(namespace: &str) -> Result<()> {
     if !namespace.starts_with(PREFIX) {
-        bail!("namespace {namespace} is not of the testbed");
+        bail!("namespace {namespace} does not belong to the testbed");
     }
     wait::until(&format!("an empty namespace {namespace}"), Duration::from_secs(5), || {
         let pids = capture(Command::new("ip").args(["netns", "pids", namespace]))?;
@@ -197,9 +202,10 @@ pub fn remove_namespace(namespace: &str) -> Result<()> {
             // Fails only if the process has already exited.
             let _ = kill_process(pid, Signal::KILL);
         }
-        ensure!(pids.trim().is_empty(), "processes {pids:?}");
+        ensure!(pids.trim().is_empty(), "remaining processes: {pids:?}");
         Ok(())
     })?;
+
     // Most namespaces have no such directory.
     let _ = fs::remove_dir_all(Path::new(NETNS_FILES).join(namespace));
     capture(Command::new("ip").args(["netns", "del", namespace])).map(drop)

@@ -36,14 +36,12 @@ impl Site {
     /// # Errors
     /// If a network command fails.
     pub fn build() -> Result<Self> {
-        let (vipcasts, routers, full_nodes) = (Vec::new(), Vec::new(), Vec::new());
-        let (router_hosts, other_hosts) = (BTreeMap::new(), BTreeMap::new());
         Ok(Self {
-            vipcasts,
-            routers,
-            router_hosts,
-            other_hosts,
-            full_nodes,
+            vipcasts: Vec::new(),
+            routers: Vec::new(),
+            router_hosts: BTreeMap::new(),
+            other_hosts: BTreeMap::new(),
+            full_nodes: Vec::new(),
             lab: step("network namespaces", Lab::build)?,
         })
     }
@@ -166,12 +164,16 @@ impl Site {
     /// If a cleanup step fails.
     pub fn reset(&mut self) -> Result<()> {
         // The scenario may still hold a reference.
-        self.vipcasts.drain(..).for_each(|vipcast| vipcast.kill());
+        for vipcast in self.vipcasts.drain(..) {
+            vipcast.kill();
+        }
         self.routers.clear();
         self.full_nodes.clear();
+
         self.lab.heal_all()?;
         self.lab.restore_wiring()?;
         self.lab.power_on_all()?;
+
         for host in self.router_hosts.values().filter(|host| matches!(host.name(), "bird" | "frr")) {
             // FRR's routes depend on nexthop objects and are deleted with them; `route flush` cannot remove them.
             host.ip("nexthop flush")?;
@@ -181,6 +183,7 @@ impl Site {
             }
         }
         self.lab.client_via(Kind::Bird.number())?;
+
         for (node, number) in self.lab.nodes.iter().zip(1..) {
             self.lab.carrier(node, Net::Data, true)?;
             self.lab.carrier(node, Net::Management, true)?;
@@ -191,7 +194,11 @@ impl Site {
             // A failed scenario may have left the node drained.
             let _ = std::fs::remove_file(vipcast::socket("vipcast", node).with_extension("drained"));
         }
-        self.other_hosts.values().try_for_each(|host| host.ip("route flush proto boot").map(drop))
+
+        for host in self.other_hosts.values() {
+            host.ip("route flush proto boot")?;
+        }
+        Ok(())
     }
 
     /// Diagnostics for a failed scenario: the routers' tables, the nodes' addresses and the end of each log.
@@ -202,8 +209,9 @@ impl Site {
             text += &format!("on {}, {}\n", router.host().name(), router.report(PREFIX));
         }
         for node in &self.lab.nodes {
-            text += &format!("{} has on lo: {:?}\n", node.name(), node.addresses("lo"));
+            text += &format!("addresses on lo of {}: {:?}\n", node.name(), node.addresses("lo"));
         }
+
         let logs = self.vipcasts.iter().map(|process| process.log().clone());
         let logs = logs.chain(self.routers.iter().filter_map(|router| router.log().ok()));
         let logs = logs.chain(self.full_nodes.iter().flat_map(node::vipcast_logs));
@@ -219,12 +227,12 @@ impl Site {
 ///
 /// # Errors
 /// If the step fails.
-pub fn step<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
+pub fn step<T>(name: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let start = clock::now();
-    println!("  {what} ...");
-    let done = work().with_context(|| format!("failed at the step: {what}"))?;
-    println!("  {what}: {:.1} s", clock::since(start).as_secs_f64());
-    Ok(done)
+    println!("  {name} ...");
+    let value = work().with_context(|| format!("step failed: {name}"))?;
+    println!("  {name}: {:.1} s", clock::since(start).as_secs_f64());
+    Ok(value)
 }
 
 /// Checks that the tools that every scenario needs are installed.

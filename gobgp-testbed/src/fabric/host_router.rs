@@ -23,18 +23,19 @@ pub(super) const fn pod_address(node: u8) -> Ipv4Addr {
 /// BIRD's configuration. It installs no routes, because the node's default route leads to all pods.
 pub(super) fn config(layout: &Layout, role: HostRouter, node: u8) -> String {
     let asn = layout.external_as(node);
-    let own = layout.node_address(node);
+    let node_address = layout.node_address(node);
     let timers =
         format!("hold time {}; connect delay time 1; connect retry time 1; error wait time 1, 2;", layout.hold);
     let mut text = format!(
-        "log stderr all;\nrouter id {own};\nprotocol device {{ scan time 1; }}\n\
+        "log stderr all;\nrouter id {node_address};\nprotocol device {{ scan time 1; }}\n\
          protocol static pods {{ ipv4; route {} blackhole; }}\n",
         pod_network(node)
     );
+
     for leaf in layout.leaves_in(layout.rack_of(node)) {
         let link = layout.link(node, leaf);
         let (source, hops) = match role {
-            HostRouter::BesideVipcast => (own, "multihop 2"),
+            HostRouter::BesideVipcast => (node_address, "multihop 2"),
             HostRouter::OnlyPeer => (link.address, "direct"),
         };
         let _ = writeln!(
@@ -47,6 +48,7 @@ pub(super) fn config(layout: &Layout, role: HostRouter, node: u8) -> String {
             link.address,
         );
     }
+
     if role == HostRouter::OnlyPeer {
         let _ = writeln!(
             text,

@@ -156,7 +156,7 @@ impl Layout {
 
     /// The nodes of a rack.
     pub fn nodes_in(&self, rack: u8) -> impl Iterator<Item = u8> + use<> {
-        (1..).zip(self.racks).filter(move |(_, its)| **its == rack).map(|(node, _)| node)
+        (1..).zip(self.racks).filter(move |(_, node_rack)| **node_rack == rack).map(|(node, _)| node)
     }
 
     /// A node's rack, or 0 if there is no such node.

@@ -32,6 +32,7 @@ pub(super) fn spine(site: &mut Site, layout: &Layout) -> Result<Rc<Router>> {
         }
         neighbors.push(transit(leaf.uplink_address(), leaf.asn()));
     }
+
     for node in layout.nodes() {
         let Some(address) = layout.loopback(node) else { continue };
         let leaves = layout.leaves_in(layout.rack_of(node));
@@ -39,6 +40,7 @@ pub(super) fn spine(site: &mut Site, layout: &Layout) -> Result<Rc<Router>> {
             leaves.iter().map(|leaf| format!("nexthop via {}", leaf.uplink_address())).collect();
         host.ip(&format!("route add {address} {}", next_hops.join(" ")))?;
     }
+
     site.lab.client_via(SPINE)?;
     site.router_on(&host, layout.kind, conf(layout, SPINE_AS, Net::Client.v4(SPINE), neighbors))
 }
@@ -52,9 +54,11 @@ pub(super) fn leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result<Rc<Ro
         add_downlinks(site, layout, leaf, &host)?;
         host
     };
+
     site.lab.connect(&host, "spine", &leaf.name())?;
     host.ip(&format!("address add {}/24 dev spine", leaf.uplink_address()))?;
     host.ip(&format!("route add default via {}", leaf.spine_address()))?;
+
     let mut neighbors = vec![Neighbor { dial: true, ..transit(leaf.spine_address(), SPINE_AS) }];
     for node in layout.nodes_in(leaf.rack) {
         let address = layout.link(node, leaf).address;
@@ -91,6 +95,7 @@ pub(super) fn node(site: &mut Site, layout: &Layout, number: u8) -> Result<()> {
     } else {
         site.lab.rewire(&host, number, layout.wiring(number))?;
     }
+
     if let Some(role) = layout.host_router {
         // The node answers in place of its pods.
         host.ip(&format!("route replace local {} dev lo", host_router::pod_network(number)))?;
@@ -105,7 +110,7 @@ fn conf(layout: &Layout, asn: u32, router_id: Ipv4Addr, neighbors: Vec<Neighbor>
     Conf { asn, router_id, hold: layout.hold, keepalive, neighbors, ..Conf::new(layout.kind) }
 }
 
-/// A neighbour entry for another router, to which the nodes' routes are exported.
+/// A neighbor entry for another router, to which the nodes' routes are exported.
 fn transit(address: Ipv4Addr, asn: u32) -> Neighbor {
     Neighbor { asn, transit: true, ..Neighbor::new(address.into()) }
 }

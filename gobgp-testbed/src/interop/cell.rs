@@ -4,79 +4,85 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Result, ensure};
 
-use super::{CHANGED_FOR, with_length};
+use super::{GRACEFUL_SHUTDOWN_DELAY, with_length};
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
 use crate::parts::router::{Kind, Neighbor, Router};
 use crate::parts::vipcast::Spec;
 use crate::wait::Fatal;
 
-const RIGHT: &str = "correct-horse";
-const WRONG: &str = "battery-staple";
-/// The first of the vipcasts' numbers on their networks; those below are the hosts' own.
-const FIRST: u8 = 100;
+const PASSWORD: &str = "correct-horse";
+const WRONG_PASSWORD: &str = "battery-staple";
+/// The host number of the first vipcast instance. Lower numbers belong to the lab's hosts.
+const FIRST_HOST: u8 = 100;
 
-/// Who has which TCP-MD5 key.
+/// The TCP-MD5 configuration of both ends of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Md5 {
     None,
-    Right,
+    Matching,
     Wrong,
-    OnlyUs,
-    OnlyRouter,
+    VipcastOnly,
+    RouterOnly,
 }
 
 impl Md5 {
-    /// Whether a session may come of it.
+    /// Whether the session is expected to be established.
     pub(super) fn can_establish(self) -> bool {
-        matches!(self, Self::None | Self::Right)
+        matches!(self, Self::None | Self::Matching)
     }
 
-    fn ours(self) -> &'static str {
+    fn vipcast_password(self) -> &'static str {
         match self {
-            Self::None | Self::OnlyRouter => "",
-            Self::Right | Self::OnlyUs => RIGHT,
-            Self::Wrong => WRONG,
+            Self::None | Self::RouterOnly => "",
+            Self::Matching | Self::VipcastOnly => PASSWORD,
+            Self::Wrong => WRONG_PASSWORD,
         }
     }
 
-    fn theirs(self) -> Option<String> {
+    fn router_password(self) -> Option<String> {
         match self {
-            Self::None | Self::OnlyUs => None,
-            Self::Right | Self::OnlyRouter | Self::Wrong => Some(RIGHT.to_owned()),
+            Self::None | Self::VipcastOnly => None,
+            Self::Matching | Self::RouterOnly | Self::Wrong => Some(PASSWORD.to_owned()),
         }
     }
 }
 
-/// One session.
+/// One session of the matrix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cell {
-    /// Its number among all of one router.
+    /// Unique among the sessions of one router.
     pub(super) index: u8,
     pub(super) v6: bool,
     pub(super) internal: bool,
     pub(super) multihop: bool,
     pub(super) md5: Md5,
-    /// The hold time vipcast offers, seconds.
+    /// The hold time that vipcast offers, in seconds.
     pub(super) hold: u16,
 }
 
 /// The hold times of the matrix.
-pub(super) const HOLDS: [u16; 4] = [3, 9, 90, 0];
+pub(super) const HOLD_TIMES: [u16; 4] = [3, 9, 90, 0];
 
-/// All sessions of one router: where keys fit with every hold time, where they do not with one.
+/// All sessions of one router, row by row. Matching keys are tested with every hold time, mismatched keys with one.
 pub(super) fn cells() -> Vec<Cell> {
-    let keyed = [Md5::None, Md5::Right].into_iter().flat_map(|md5| HOLDS.map(|hold| (md5, hold)));
-    let mismatched = [Md5::Wrong, Md5::OnlyUs, Md5::OnlyRouter].into_iter().map(|md5| (md5, 9));
-    let columns: Vec<(Md5, u16)> = keyed.chain(mismatched).collect();
-    let rows = [false, true].into_iter().flat_map(|v6| {
-        [(false, false), (false, true), (true, false), (true, true)]
-            .map(|(internal, multihop)| (v6, internal, multihop))
-    });
-    let all = rows.flat_map(|(v6, internal, multihop)| {
-        columns.iter().map(move |&(md5, hold)| Cell { index: 0, v6, internal, multihop, md5, hold })
-    });
-    all.zip(0..).map(|(cell, index)| Cell { index, ..cell }).collect()
+    let matching = [Md5::None, Md5::Matching].into_iter().flat_map(|md5| HOLD_TIMES.map(|hold| (md5, hold)));
+    let mismatched = [Md5::Wrong, Md5::VipcastOnly, Md5::RouterOnly].map(|md5| (md5, 9));
+    let columns: Vec<(Md5, u16)> = matching.chain(mismatched).collect();
+
+    let mut cells = Vec::new();
+    let mut index = 0;
+    for v6 in [false, true] {
+        for internal in [false, true] {
+            for multihop in [false, true] {
+                for &(md5, hold) in &columns {
+                    cells.push(Cell { index, v6, internal, multihop, md5, hold });
+                    index += 1;
+                }
+            }
+        }
+    }
+    cells
 }
 
 impl Cell {
@@ -85,14 +91,14 @@ impl Cell {
     }
 
     fn v4(self) -> Ipv4Addr {
-        self.net().v4(FIRST + self.index)
+        self.net().v4(FIRST_HOST + self.index)
     }
 
     fn v6(self) -> Ipv6Addr {
-        self.net().v6(FIRST + self.index)
+        self.net().v6(FIRST_HOST + self.index)
     }
 
-    /// Our end of the session.
+    /// vipcast's address in the session.
     pub(super) fn address(self) -> IpAddr {
         if self.v6 { self.v6().into() } else { self.v4().into() }
     }
@@ -101,7 +107,7 @@ impl Cell {
         [Ipv4Addr::new(10, 88, 1, self.index).into(), Ipv6Addr::new(0xfd88, 0, 0, 0, 0, 0, 1, self.index.into()).into()]
     }
 
-    /// The host routes of its VIPs.
+    /// The host routes of the cell's VIPs.
     pub(super) fn prefixes(self) -> [String; 2] {
         self.vips().map(|vip| format!("{vip}/{}", if vip.is_ipv4() { 32 } else { 128 }))
     }
@@ -110,24 +116,24 @@ impl Cell {
         if self.internal { kind.asn() } else { NODE_AS }
     }
 
-    /// What the router is told about it.
+    /// The router's neighbor entry for the session.
     pub(super) fn neighbor(self, kind: Kind) -> Neighbor {
         Neighbor {
             asn: self.asn(kind),
-            password: self.md5.theirs(),
+            password: self.md5.router_password(),
             multihop: self.multihop.then_some(5),
             ..Neighbor::new(self.address())
         }
     }
 
-    /// Gives its host the addresses of its sessions.
+    /// Adds the cell's source addresses to the host.
     pub(super) fn add_addresses(self, host: &Host) -> Result<()> {
         let device = self.net().device();
         host.ip(&format!("address add {} dev {device}", with_length(self.v4().into())))?;
         host.ip(&format!("address add {} dev {device} nodad", with_length(self.v6().into()))).map(drop)
     }
 
-    /// The command line.
+    /// vipcast's command line.
     pub(super) fn vipcast(self, kind: Kind) -> Spec {
         let router = if self.v6 { Net::Data.v6(kind.number()).into() } else { kind.address() };
         let [v4, v6] = self.vips();
@@ -142,12 +148,12 @@ impl Cell {
             .flag("localAS", self.asn(kind))
             .flag("bgpRouterID", Ipv4Addr::new(10, 91, 0, self.index + 1))
             .flag("bgpHoldTimer", self.hold)
-            .flag("bgpPeerOptions", format!("*;graceful-shutdown={}", CHANGED_FOR.as_millis()))
+            .flag("bgpPeerOptions", format!("*;graceful-shutdown={}", GRACEFUL_SHUTDOWN_DELAY.as_millis()))
             .flag("sourceIP", self.address())
-            .peer(router, kind.asn(), self.md5.ours(), multihop)
+            .peer(router, kind.asn(), self.md5.vipcast_password(), multihop)
     }
 
-    /// Fails unless the route is in the router's table, by a next hop of this cell's host.
+    /// Asserts that the router has exactly one path for the prefix, with the expected AS path and next hop.
     pub(super) fn expect_route(self, router: &Router, prefix: &str) -> Result<()> {
         let paths = router.paths(prefix)?;
         let [path] = paths.as_slice() else { anyhow::bail!("{paths:?}") };
@@ -158,11 +164,11 @@ impl Cell {
         Ok(())
     }
 
-    /// Fails unless the route there is the one of a node that leaves.
+    /// Asserts that the route carries the GRACEFUL_SHUTDOWN community.
     pub(super) fn expect_updated_route(self, router: &Router, prefix: &str) -> Result<()> {
         let paths = router.paths(prefix)?;
-        let path = paths.first().ok_or_else(|| Fatal("it went without a change".to_owned()))?;
-        ensure!(path.communities.iter().any(|word| word == "65535:0"), "{path:?}");
+        let path = paths.first().ok_or_else(|| Fatal("the route was withdrawn without an update".to_owned()))?;
+        ensure!(path.communities.iter().any(|community| community == "65535:0"), "{path:?}");
         Ok(())
     }
 }

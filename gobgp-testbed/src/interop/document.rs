@@ -5,17 +5,17 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::cell::{Cell, HOLDS, Md5};
+use super::cell::{Cell, HOLD_TIMES, Md5};
 use crate::host::capture;
 use crate::parts::router::Kind;
 use crate::paths;
 
-/// How a cell ended.
+/// The result of one session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum CellResult {
-    /// The session came up, both routes appeared, changed and went.
-    Works,
-    /// No session, as it must be.
+    /// The session was established, and both routes were advertised, updated and withdrawn.
+    Established,
+    /// No session was established, as expected.
     Refused,
     /// An unexpected result, with its reason.
     Failed(String),
@@ -24,8 +24,8 @@ pub(super) enum CellResult {
 impl CellResult {
     pub(super) fn of(cell: Cell, failure: Option<String>) -> Self {
         match failure {
-            Some(why) => Self::Failed(why),
-            None if cell.md5.can_establish() => Self::Works,
+            Some(reason) => Self::Failed(reason),
+            None if cell.md5.can_establish() => Self::Established,
             None => Self::Refused,
         }
     }
@@ -36,34 +36,37 @@ impl CellResult {
 
     fn label(&self) -> &'static str {
         match self {
-            Self::Works => "yes",
+            Self::Established => "yes",
             Self::Refused => "none",
             Self::Failed(_) => "**FAILED**",
         }
     }
 }
 
-/// The table of one program, with the reasons of what failed under it.
-pub(super) fn table(kind: Kind, version: &str, verdicts: &[(Cell, CellResult)]) -> String {
+/// Renders the table of one router, followed by the reasons for any failures.
+pub(super) fn table(kind: Kind, version: &str, results: &[(Cell, CellResult)]) -> String {
     let mut text = format!("## {kind}\n\n{version}\n\n| session |");
-    let holds = |key: &str| HOLDS.map(|hold| format!(" {key}hold {hold} |")).concat();
+    let holds = |key: &str| HOLD_TIMES.map(|hold| format!(" {key}hold {hold} |")).concat();
     let _ = writeln!(text, "{}{} wrong key | key on vipcast only | key on router only |", holds(""), holds("MD5, "));
-    let _ = writeln!(text, "|---|{}", "---|".repeat(HOLDS.len() * 2 + 3));
-    for row in verdicts.chunk_by(|(a, _), (b, _)| row_of(*a) == row_of(*b)) {
+    let _ = writeln!(text, "|---|{}", "---|".repeat(HOLD_TIMES.len() * 2 + 3));
+
+    for row in results.chunk_by(|(a, _), (b, _)| is_same_row(*a, *b)) {
         let Some((cell, _)) = row.first() else { continue };
-        let words: String = row.iter().map(|(_, verdict)| format!(" {} |", verdict.label())).collect();
-        let _ = writeln!(text, "| {} |{words}", row_name(*cell));
+        let columns: String = row.iter().map(|(_, result)| format!(" {} |", result.label())).collect();
+        let _ = writeln!(text, "| {} |{columns}", row_name(*cell));
     }
-    for (cell, verdict) in verdicts {
-        if let CellResult::Failed(why) = verdict {
-            let _ = writeln!(text, "\nFailed: {}, hold {}, {}: {why}", row_name(*cell), cell.hold, key_name(cell.md5));
+
+    for (cell, result) in results {
+        if let CellResult::Failed(reason) = result {
+            let _ =
+                writeln!(text, "\nFailed: {}, hold {}, {}: {reason}", row_name(*cell), cell.hold, key_name(cell.md5));
         }
     }
     text
 }
 
-fn row_of(cell: Cell) -> (bool, bool, bool) {
-    (cell.v6, cell.internal, cell.multihop)
+fn is_same_row(a: Cell, b: Cell) -> bool {
+    a.v6 == b.v6 && a.internal == b.internal && a.multihop == b.multihop
 }
 
 fn row_name(cell: Cell) -> String {
@@ -76,10 +79,10 @@ fn row_name(cell: Cell) -> String {
 fn key_name(md5: Md5) -> &'static str {
     match md5 {
         Md5::None => "no key",
-        Md5::Right => "right key",
+        Md5::Matching => "right key",
         Md5::Wrong => "wrong key",
-        Md5::OnlyUs => "key on vipcast only",
-        Md5::OnlyRouter => "key on router only",
+        Md5::VipcastOnly => "key on vipcast only",
+        Md5::RouterOnly => "key on router only",
     }
 }
 

@@ -85,6 +85,7 @@ impl Lab {
         if self.changes.borrow_mut().segments.insert(segment.to_owned()) {
             self.fabric.ip(&format!("link add {segment} up type bridge"))?;
         }
+
         let port = port(host, device);
         // A busy kernel can be slow to delete the namespace and links of an earlier host with this name.
         let _ = self.fabric.ip(&format!("link del {port}"));
@@ -142,7 +143,7 @@ impl Lab {
     pub(super) fn attach_uplinks(&self, node: &Host, number: u8, wiring: &Wiring) -> Result<()> {
         for (uplink, device) in wiring.uplinks.iter().zip(wiring.devices()) {
             self.connect(node, &device, &uplink.segment)?;
-            // The routers' neighbour caches must stay valid when the node restarts.
+            // The routers' neighbor caches must stay valid when the node restarts.
             node.ip(&format!("link set {device} address {}", Net::Data.mac(10 + number)))?;
         }
         wiring.configure(node)
@@ -162,7 +163,11 @@ impl Lab {
             }
             self.renew_uplink(node, number)?;
         }
-        changes.segments.iter().try_for_each(|segment| self.fabric.ip(&format!("link del {segment}")).map(drop))
+
+        for segment in &changes.segments {
+            self.fabric.ip(&format!("link del {segment}"))?;
+        }
+        Ok(())
     }
 }
 

@@ -12,43 +12,48 @@ use crate::host::Host;
 use crate::lab::Lab;
 use crate::process::Process;
 
-/// What the nodes' kernels say of their addresses.
+/// Runs `ip monitor address` on every node.
 #[derive(Debug)]
 pub struct AddressMonitor(Vec<Process>);
 
 impl AddressMonitor {
-    /// Begins to watch.
+    /// Starts the monitors.
     ///
     /// # Errors
-    /// When `ip` cannot be started.
+    /// If `ip` cannot be started.
     pub fn watch(lab: &Lab) -> Result<Self> {
         lab.nodes.iter().map(watch).collect::<Result<_>>().map(Self)
     }
 
-    /// For how long two kernels had the address since then.
+    /// How long two nodes had the VIP at the same time, since `from`.
     ///
     /// # Errors
-    /// When one of those who watch them has ended.
+    /// If a monitor has exited.
     pub fn dual_owned(&self, from: Duration) -> Result<Duration> {
         self.dual_owned_for(vip(), from)
     }
 
-    /// The same of another address.
+    /// Like [`AddressMonitor::dual_owned`], for any address.
     ///
     /// # Errors
-    /// As above.
+    /// If a monitor has exited.
     pub fn dual_owned_for(&self, address: IpAddr, from: Duration) -> Result<Duration> {
-        let spans = |kernel: &Process| -> Result<Vec<Span>> {
-            kernel.alive()?;
-            spans(&kernel.output(), &address.to_string())
-        };
-        let all = self.0.iter().map(spans).collect::<Result<Vec<_>>>()?;
-        Ok(overlap(&all, from))
+        let mut spans_by_node = Vec::new();
+        for monitor in &self.0 {
+            monitor.alive()?;
+            spans_by_node.push(parse_spans(&monitor.output(), &address.to_string())?);
+        }
+        Ok(overlap(&spans_by_node, from))
     }
 }
 
-/// From when to when a kernel had an address; without an end it has it still.
-type Span = (Duration, Option<Duration>);
+/// A period during which a node had an address.
+#[derive(Debug, Clone, Copy)]
+struct Span {
+    start: Duration,
+    /// `None` if the node still has the address.
+    end: Option<Duration>,
+}
 
 fn watch(node: &Host) -> Result<Process> {
     node.spawn("addresses", Path::new("/sbin/ip"), |command| {
@@ -56,36 +61,38 @@ fn watch(node: &Host) -> Result<Process> {
     })
 }
 
-/// What `ip -ts -o monitor address` tells of one address.
-fn spans(output: &str, address: &str) -> Result<Vec<Span>> {
+/// Extracts the spans of one address from the output of `ip -ts -o monitor address`.
+fn parse_spans(output: &str, address: &str) -> Result<Vec<Span>> {
     let mut spans: Vec<Span> = Vec::new();
     for line in output.lines().filter(|line| line.contains(&format!(" {address}/"))) {
-        let (time, what) =
-            line.strip_prefix('[').and_then(|line| line.split_once(']')).context("a line without time")?;
+        let (time, change) =
+            line.strip_prefix('[').and_then(|line| line.split_once(']')).context("a line has no timestamp")?;
         let at = clock::from_text(&format!("{time}Z"))?;
-        let is_there = matches!(spans.last(), Some((_, None)));
-        match (what.trim_start().starts_with("Deleted"), is_there) {
-            (false, false) => spans.push((at, None)),
-            (true, true) => spans.last_mut().iter_mut().for_each(|span| span.1 = Some(at)),
-            (false, true) | (true, false) => {}
+        let is_deleted = change.trim_start().starts_with("Deleted");
+
+        // The kernel also reports each refresh of the address's lifetime, which does not start a new span.
+        match spans.last_mut().filter(|span| span.end.is_none()) {
+            Some(open) if is_deleted => open.end = Some(at),
+            None if !is_deleted => spans.push(Span { start: at, end: None }),
+            Some(_) | None => {}
         }
     }
     Ok(spans)
 }
 
-/// For how long two of them overlap, after `from`.
-fn overlap(all: &[Vec<Span>], from: Duration) -> Duration {
-    let mut sum = Duration::ZERO;
-    for (number, one) in all.iter().enumerate() {
-        for other in all.iter().skip(number + 1) {
-            for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (a, b))) {
-                let start = a.0.max(b.0).max(from);
-                let end = a.1.unwrap_or(Duration::MAX).min(b.1.unwrap_or(Duration::MAX));
-                sum += end.min(clock::now()).saturating_sub(start);
+/// The total overlap between the spans of every pair of nodes, after `from`.
+fn overlap(spans_by_node: &[Vec<Span>], from: Duration) -> Duration {
+    let mut total = Duration::ZERO;
+    for (index, spans) in spans_by_node.iter().enumerate() {
+        for other in spans_by_node.iter().skip(index + 1).flatten() {
+            for span in spans {
+                let start = span.start.max(other.start).max(from);
+                let end = span.end.unwrap_or(Duration::MAX).min(other.end.unwrap_or(Duration::MAX));
+                total += end.min(clock::now()).saturating_sub(start);
             }
         }
     }
-    sum
+    total
 }
 
 #[cfg(test)]
@@ -98,11 +105,12 @@ mod tests {
                     [2126-12-17T13:02:31.000000] 4: data0    inet 10.77.0.75/32 scope host data0\\       valid_lft 4sec\n\
                     [2126-12-17T13:02:31.500000] 4: data0    inet 10.77.0.7/32 scope host data0\n\
                     [2126-12-17T13:02:33.000000] Deleted 4: data0    inet 10.77.0.75/32 scope host data0\n";
-        let spans = spans(output, "10.77.0.75").unwrap();
-        let [(start, Some(end))] = spans[..] else { panic!("{spans:?}") };
+        let spans = parse_spans(output, "10.77.0.75").unwrap();
+        let [Span { start, end: Some(end) }] = spans[..] else { panic!("{spans:?}") };
         assert!((end - start).abs_diff(Duration::from_secs(3)) < Duration::from_millis(10));
+
         let at = Duration::from_secs;
-        let all = [vec![(at(1), Some(at(4)))], vec![(at(3), Some(at(5)))], vec![(at(5), Some(at(6)))]];
+        let all = [(1, 4), (3, 5), (5, 6)].map(|(start, end)| vec![Span { start: at(start), end: Some(at(end)) }]);
         assert_eq!([0, 2].map(|from| overlap(&all, at(from))), [at(1), at(1)]);
         assert_eq!(overlap(&all, Duration::from_millis(3500)), Duration::from_millis(500));
     }
