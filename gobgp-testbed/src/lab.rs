@@ -1,4 +1,4 @@
-//! The network topology: hosts, links and link faults.
+//! The network topology: hosts and their links.
 //!
 //! ```text
 //!   n1 n2 n3 ──┬── management 10.78.0.0/24 ── ops, etcd           (API servers, etcd)
@@ -13,6 +13,7 @@
 //! All links end in bridges of the host `fabric`, so that a link can be cut without its ends losing carrier.
 //! [`Lab::rewire`] moves a node from the data network to a routed [fabric](crate::fabric).
 
+mod faults;
 mod wiring;
 
 use std::cell::RefCell;
@@ -24,6 +25,7 @@ use serde_json::Value;
 use crate::host::Host;
 use crate::run::Run;
 
+pub use faults::Cut;
 pub use wiring::{Uplink, Wiring};
 
 /// The VIP of all scenarios, outside every network of the lab.
@@ -106,17 +108,6 @@ impl Net {
     fn mac(self, number: u8) -> String {
         format!("02:00:00:00:{:02x}:{number:02x}", self.octet())
     }
-}
-
-/// The direction in which a cut link drops frames.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cut {
-    /// Frames from the host.
-    FromHost,
-    /// Frames to the host.
-    ToHost,
-    /// Both directions.
-    Both,
 }
 
 /// The hosts and links of a run.
@@ -282,14 +273,6 @@ impl Lab {
         }
     }
 
-    /// The bridge ports of [`Lab::devices`].
-    fn ports(&self, host: &Host, net: Net) -> Vec<String> {
-        if net == Net::Data {
-            return self.devices(host, net).iter().map(|device| wiring::port(host, device)).collect();
-        }
-        vec![net.port(host)]
-    }
-
     /// Removes a node's links and addresses, so that it sends nothing more, not even a TCP reset. The caller must kill
     /// its processes.
     ///
@@ -380,101 +363,6 @@ impl Lab {
         host.ip(&format!("address add {}/64 dev {device} nodad", net.v6(number)))?;
         Ok(())
     }
-
-    /// Drops a host's frames on a network, without loss of carrier.
-    ///
-    /// # Errors
-    /// If `nft` fails.
-    pub fn cut(&self, host: &Host, net: Net, cut: Cut) -> Result<()> {
-        self.edit_cut("add", host, net, cut)
-    }
-
-    /// Undoes [`Lab::cut`].
-    ///
-    /// # Errors
-    /// If there is no such cut.
-    pub fn heal(&self, host: &Host, net: Net, cut: Cut) -> Result<()> {
-        self.edit_cut("delete", host, net, cut)
-    }
-
-    /// Drops all frames between two hosts on a network, until [`Lab::heal_all`].
-    ///
-    /// # Errors
-    /// If `nft` fails.
-    pub fn partition(&self, one: &Host, other: &Host, net: Net) -> Result<()> {
-        if let (Net::Data, Some(one), Some(other)) = (net, self.wiring(one), self.wiring(other)) {
-            // Routers lie between the two, so only the addresses identify their packets.
-            let addresses: Vec<String> = one.addresses().chain(other.addresses()).map(|ip| ip.to_string()).collect();
-            let both = format!("{{ {} }}", addresses.join(", "));
-            return self.fabric.nft(&format!("add rule bridge lab rules ip saddr {both} ip daddr {both} drop"));
-        }
-
-        let ports = nft_set(&[net.port(one), net.port(other)]);
-        self.fabric.nft(&format!("add rule bridge lab rules iifname {ports} oifname {ports} drop"))
-    }
-
-    /// Drops this share of the frames from and to the nodes at random, until [`Lab::heal_all`].
-    ///
-    /// # Errors
-    /// If `nft` fails.
-    pub fn lose(&self, net: Net, percent: u8) -> Result<()> {
-        let ports: Vec<String> = self.nodes.iter().flat_map(|node| self.ports(node, net)).collect();
-        let ports = nft_set(&ports);
-        let chance = format!("numgen random mod 100 < {percent} drop");
-        // A frame between two nodes must match only one of the rules.
-        self.fabric.nft(&format!(
-            "add rule bridge lab rules iifname {ports} {chance}; \
-             add rule bridge lab rules iifname != {ports} oifname {ports} {chance}"
-        ))
-    }
-
-    /// Drops all frames from and to these hosts on these networks from the same instant, until [`Lab::heal_all`].
-    ///
-    /// # Errors
-    /// If `nft` fails.
-    pub fn cut_all(&self, hosts: &[Host], nets: &[Net]) -> Result<()> {
-        let mut ports = Vec::new();
-        for host in hosts {
-            ports.extend(nets.iter().flat_map(|net| self.ports(host, *net)));
-        }
-        let ports = nft_set(&ports);
-        self.fabric.nft(&format!("add element bridge lab from {ports}; add element bridge lab to {ports}"))
-    }
-
-    /// Undoes all cuts, partitions and packet loss.
-    ///
-    /// # Errors
-    /// If `nft` fails.
-    pub fn heal_all(&self) -> Result<()> {
-        self.fabric.nft("flush set bridge lab from; flush set bridge lab to; flush chain bridge lab rules")
-    }
-
-    fn edit_cut(&self, verb: &str, host: &Host, net: Net, cut: Cut) -> Result<()> {
-        let ports = self.ports(host, net);
-        if matches!(cut, Cut::FromHost | Cut::Both) {
-            self.edit_set(verb, "from", &ports)?;
-        }
-        if matches!(cut, Cut::ToHost | Cut::Both) {
-            self.edit_set(verb, "to", &ports)?;
-        }
-        Ok(())
-    }
-
-    fn edit_set(&self, verb: &str, set: &str, ports: &[String]) -> Result<()> {
-        self.fabric.nft(&format!("{verb} element bridge lab {set} {}", nft_set(ports)))
-    }
-
-    /// Removes or restores the carrier of a host's link, like unplugging a cable.
-    ///
-    /// # Errors
-    /// If a network command fails.
-    pub fn carrier(&self, host: &Host, net: Net, up: bool) -> Result<()> {
-        let state = if up { "up" } else { "down" };
-        for port in self.ports(host, net) {
-            self.fabric.ip(&format!("link set {port} {state}"))?;
-        }
-        Ok(())
-    }
 }
 
 /// Whether the lab or the kernel assigned this address to node `number`.
@@ -482,11 +370,6 @@ fn is_own_address(address: IpAddr, number: u8) -> bool {
     let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
     let is_assigned = |net: Net| address == net.v4(10 + number) || address == net.v6(10 + number);
     address.is_loopback() || is_link_local || NODE_NETS.into_iter().any(is_assigned)
-}
-
-/// These interface names as an nftables set.
-fn nft_set(ports: &[String]) -> String {
-    format!("{{ \"{}\" }}", ports.join("\", \""))
 }
 
 /// The node that sent a packet which arrived with this TTL over at most nine routers.

@@ -4,11 +4,13 @@
 //! which answers ARP requests for as long as the address is bound.
 
 mod address_monitor;
+mod failure;
+mod speaker;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -27,6 +29,8 @@ use crate::process::Process;
 use crate::{clock, wait};
 
 pub use address_monitor::AddressMonitor;
+pub use failure::Failure;
+pub use speaker::Speaker;
 
 /// The host number of the VIP on the nodes' network.
 const VIP_HOST: u8 = 75;
@@ -51,122 +55,6 @@ pub fn vip() -> IpAddr {
 #[must_use]
 pub fn vip6() -> IpAddr {
     IpAddr::V6(Net::Data.v6(VIP_HOST))
-}
-
-/// A fault that is injected on the leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failure {
-    /// SIGTERM.
-    Stopped,
-    /// SIGKILL.
-    Killed,
-    /// SIGSTOP for twelve seconds.
-    Frozen,
-    /// The leader cannot reach the API.
-    ApiLost,
-    /// The leader's LAN link loses carrier.
-    NoCarrier,
-    /// The leader's API server hangs.
-    ServerDead,
-    /// The leader's API server is killed.
-    ServerKilled,
-    /// The node loses power.
-    PowerLoss,
-    /// The leader's LAN link keeps its carrier and drops all frames.
-    SilentLink,
-    /// The leader loses its own address on the LAN.
-    AddressLost,
-    /// The node loses power while its member leads a stacked etcd. Requires [`Cluster::stack_etcd`].
-    EtcdLeaderLost,
-}
-
-impl Failure {
-    /// The failures that the benchmark measures.
-    pub const ALL: [Self; 10] = [
-        Self::Stopped,
-        Self::Killed,
-        Self::Frozen,
-        Self::ApiLost,
-        Self::NoCarrier,
-        Self::SilentLink,
-        Self::AddressLost,
-        Self::ServerDead,
-        Self::PowerLoss,
-        Self::EtcdLeaderLost,
-    ];
-
-    fn needs_stable_holder(self) -> bool {
-        matches!(self, Self::NoCarrier | Self::ServerDead | Self::ServerKilled)
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Stopped => "stopped",
-            Self::Killed => "killed",
-            Self::Frozen => "frozen",
-            Self::ApiLost => "api-lost",
-            Self::NoCarrier => "no-carrier",
-            Self::ServerDead => "server-dead",
-            Self::ServerKilled => "server-killed",
-            Self::PowerLoss => "power-loss",
-            Self::SilentLink => "silent-link",
-            Self::AddressLost => "address-lost",
-            Self::EtcdLeaderLost => "etcd-leader-lost",
-        })
-    }
-}
-
-/// The program that provides the VIP.
-#[derive(Debug, Clone)]
-pub enum Speaker {
-    /// vipcast.
-    Vipcast(PathBuf),
-    /// Another program that accepts kube-vip's environment variables.
-    Other(PathBuf),
-    /// keepalived, with this interval between VRRP advertisements, in seconds.
-    Keepalived(&'static str),
-    /// MetalLB, for a Service.
-    Metallb,
-}
-
-impl Speaker {
-    /// Whether it uses a Kubernetes Lease.
-    fn has_lease(&self) -> bool {
-        matches!(self, Self::Vipcast(_) | Self::Other(_))
-    }
-
-    /// Whether the announcing node, and no other, binds the address.
-    #[must_use]
-    pub fn binds(&self) -> bool {
-        !matches!(self, Self::Metallb)
-    }
-
-    /// Whether it is measured with this failure, which requires that it fails over.
-    #[must_use]
-    pub fn fails_over_on(&self, failure: Failure) -> bool {
-        match failure {
-            Failure::Stopped | Failure::Killed | Failure::Frozen | Failure::PowerLoss => true,
-            Failure::ApiLost | Failure::ServerDead | Failure::ServerKilled | Failure::EtcdLeaderLost => {
-                self.has_lease()
-            }
-            Failure::NoCarrier => !matches!(self, Self::Other(_)),
-            Failure::SilentLink => matches!(self, Self::Vipcast(_) | Self::Keepalived(_)),
-            Failure::AddressLost => matches!(self, Self::Vipcast(_)),
-        }
-    }
-}
-
-impl fmt::Display for Speaker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Vipcast(_) => f.write_str("vipcast"),
-            Self::Other(path) => write!(f, "{}", path.file_name().unwrap_or(path.as_os_str()).display()),
-            Self::Keepalived(_) => f.write_str("keepalived"),
-            Self::Metallb => f.write_str("MetalLB"),
-        }
-    }
 }
 
 /// The measured impact of a failure.

@@ -1,0 +1,127 @@
+//! Link faults: dropped frames, partitions, packet loss and loss of carrier.
+
+use anyhow::Result;
+
+use super::{Lab, Net, wiring};
+use crate::host::Host;
+
+/// The direction in which a cut link drops frames.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cut {
+    /// Frames from the host.
+    FromHost,
+    /// Frames to the host.
+    ToHost,
+    /// Both directions.
+    Both,
+}
+
+impl Lab {
+    /// Drops a host's frames on a network, without loss of carrier.
+    ///
+    /// # Errors
+    /// If `nft` fails.
+    pub fn cut(&self, host: &Host, net: Net, cut: Cut) -> Result<()> {
+        self.edit_cut("add", host, net, cut)
+    }
+
+    /// Undoes [`Lab::cut`].
+    ///
+    /// # Errors
+    /// If there is no such cut.
+    pub fn heal(&self, host: &Host, net: Net, cut: Cut) -> Result<()> {
+        self.edit_cut("delete", host, net, cut)
+    }
+
+    /// Drops all frames between two hosts on a network, until [`Lab::heal_all`].
+    ///
+    /// # Errors
+    /// If `nft` fails.
+    pub fn partition(&self, one: &Host, other: &Host, net: Net) -> Result<()> {
+        if let (Net::Data, Some(one), Some(other)) = (net, self.wiring(one), self.wiring(other)) {
+            // Routers lie between the two, so only the addresses identify their packets.
+            let addresses: Vec<String> = one.addresses().chain(other.addresses()).map(|ip| ip.to_string()).collect();
+            let both = format!("{{ {} }}", addresses.join(", "));
+            return self.fabric.nft(&format!("add rule bridge lab rules ip saddr {both} ip daddr {both} drop"));
+        }
+
+        let ports = nft_set(&[net.port(one), net.port(other)]);
+        self.fabric.nft(&format!("add rule bridge lab rules iifname {ports} oifname {ports} drop"))
+    }
+
+    /// Drops this share of the frames from and to the nodes at random, until [`Lab::heal_all`].
+    ///
+    /// # Errors
+    /// If `nft` fails.
+    pub fn lose(&self, net: Net, percent: u8) -> Result<()> {
+        let ports: Vec<String> = self.nodes.iter().flat_map(|node| self.ports(node, net)).collect();
+        let ports = nft_set(&ports);
+        let chance = format!("numgen random mod 100 < {percent} drop");
+        // A frame between two nodes must match only one of the rules.
+        self.fabric.nft(&format!(
+            "add rule bridge lab rules iifname {ports} {chance}; \
+             add rule bridge lab rules iifname != {ports} oifname {ports} {chance}"
+        ))
+    }
+
+    /// Drops all frames from and to these hosts on these networks from the same instant, until [`Lab::heal_all`].
+    ///
+    /// # Errors
+    /// If `nft` fails.
+    pub fn cut_all(&self, hosts: &[Host], nets: &[Net]) -> Result<()> {
+        let mut ports = Vec::new();
+        for host in hosts {
+            ports.extend(nets.iter().flat_map(|net| self.ports(host, *net)));
+        }
+        let ports = nft_set(&ports);
+        self.fabric.nft(&format!("add element bridge lab from {ports}; add element bridge lab to {ports}"))
+    }
+
+    /// Undoes all cuts, partitions and packet loss.
+    ///
+    /// # Errors
+    /// If `nft` fails.
+    pub fn heal_all(&self) -> Result<()> {
+        self.fabric.nft("flush set bridge lab from; flush set bridge lab to; flush chain bridge lab rules")
+    }
+
+    fn edit_cut(&self, verb: &str, host: &Host, net: Net, cut: Cut) -> Result<()> {
+        let ports = self.ports(host, net);
+        if matches!(cut, Cut::FromHost | Cut::Both) {
+            self.edit_set(verb, "from", &ports)?;
+        }
+        if matches!(cut, Cut::ToHost | Cut::Both) {
+            self.edit_set(verb, "to", &ports)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn edit_set(&self, verb: &str, set: &str, ports: &[String]) -> Result<()> {
+        self.fabric.nft(&format!("{verb} element bridge lab {set} {}", nft_set(ports)))
+    }
+
+    /// Removes or restores the carrier of a host's link, like unplugging a cable.
+    ///
+    /// # Errors
+    /// If a network command fails.
+    pub fn carrier(&self, host: &Host, net: Net, up: bool) -> Result<()> {
+        let state = if up { "up" } else { "down" };
+        for port in self.ports(host, net) {
+            self.fabric.ip(&format!("link set {port} {state}"))?;
+        }
+        Ok(())
+    }
+
+    /// The bridge ports of [`Lab::devices`].
+    fn ports(&self, host: &Host, net: Net) -> Vec<String> {
+        if net == Net::Data {
+            return self.devices(host, net).iter().map(|device| wiring::port(host, device)).collect();
+        }
+        vec![net.port(host)]
+    }
+}
+
+/// These interface names as an nftables set.
+fn nft_set(ports: &[String]) -> String {
+    format!("{{ \"{}\" }}", ports.join("\", \""))
+}

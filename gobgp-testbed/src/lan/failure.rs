@@ -1,0 +1,70 @@
+//! The faults that can be injected on the leader of an ARP cluster.
+
+use std::fmt;
+
+/// A fault that is injected on the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Failure {
+    /// SIGTERM.
+    Stopped,
+    /// SIGKILL.
+    Killed,
+    /// SIGSTOP for twelve seconds.
+    Frozen,
+    /// The leader cannot reach the API.
+    ApiLost,
+    /// The leader's LAN link loses carrier.
+    NoCarrier,
+    /// The leader's API server hangs.
+    ServerDead,
+    /// The leader's API server is killed.
+    ServerKilled,
+    /// The node loses power.
+    PowerLoss,
+    /// The leader's LAN link keeps its carrier and drops all frames.
+    SilentLink,
+    /// The leader loses its own address on the LAN.
+    AddressLost,
+    /// The node loses power while its member leads a stacked etcd. Requires
+    /// [`Cluster::stack_etcd`](crate::cluster::Cluster::stack_etcd).
+    EtcdLeaderLost,
+}
+
+impl Failure {
+    /// The failures that the benchmark measures.
+    pub const ALL: [Self; 10] = [
+        Self::Stopped,
+        Self::Killed,
+        Self::Frozen,
+        Self::ApiLost,
+        Self::NoCarrier,
+        Self::SilentLink,
+        Self::AddressLost,
+        Self::ServerDead,
+        Self::PowerLoss,
+        Self::EtcdLeaderLost,
+    ];
+
+    /// Whether the handover requires the leader's dwell time to have elapsed.
+    pub(super) fn needs_stable_holder(self) -> bool {
+        matches!(self, Self::NoCarrier | Self::ServerDead | Self::ServerKilled)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Stopped => "stopped",
+            Self::Killed => "killed",
+            Self::Frozen => "frozen",
+            Self::ApiLost => "api-lost",
+            Self::NoCarrier => "no-carrier",
+            Self::ServerDead => "server-dead",
+            Self::ServerKilled => "server-killed",
+            Self::PowerLoss => "power-loss",
+            Self::SilentLink => "silent-link",
+            Self::AddressLost => "address-lost",
+            Self::EtcdLeaderLost => "etcd-leader-lost",
+        })
+    }
+}

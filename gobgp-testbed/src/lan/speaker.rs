@@ -1,0 +1,57 @@
+//! The programs that can provide the VIP of an ARP cluster.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use super::Failure;
+
+/// The program that provides the VIP.
+#[derive(Debug, Clone)]
+pub enum Speaker {
+    /// vipcast.
+    Vipcast(PathBuf),
+    /// Another program that accepts kube-vip's environment variables.
+    Other(PathBuf),
+    /// keepalived, with this interval between VRRP advertisements, in seconds.
+    Keepalived(&'static str),
+    /// MetalLB, for a Service.
+    Metallb,
+}
+
+impl Speaker {
+    /// Whether it uses a Kubernetes Lease.
+    pub(super) fn has_lease(&self) -> bool {
+        matches!(self, Self::Vipcast(_) | Self::Other(_))
+    }
+
+    /// Whether the announcing node, and no other, binds the address.
+    #[must_use]
+    pub fn binds(&self) -> bool {
+        !matches!(self, Self::Metallb)
+    }
+
+    /// Whether it is measured with this failure, which requires that it fails over.
+    #[must_use]
+    pub fn fails_over_on(&self, failure: Failure) -> bool {
+        match failure {
+            Failure::Stopped | Failure::Killed | Failure::Frozen | Failure::PowerLoss => true,
+            Failure::ApiLost | Failure::ServerDead | Failure::ServerKilled | Failure::EtcdLeaderLost => {
+                self.has_lease()
+            }
+            Failure::NoCarrier => !matches!(self, Self::Other(_)),
+            Failure::SilentLink => matches!(self, Self::Vipcast(_) | Self::Keepalived(_)),
+            Failure::AddressLost => matches!(self, Self::Vipcast(_)),
+        }
+    }
+}
+
+impl fmt::Display for Speaker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Vipcast(_) => f.write_str("vipcast"),
+            Self::Other(path) => write!(f, "{}", path.file_name().unwrap_or(path.as_os_str()).display()),
+            Self::Keepalived(_) => f.write_str("keepalived"),
+            Self::Metallb => f.write_str("MetalLB"),
+        }
+    }
+}
