@@ -34,15 +34,16 @@ pub(super) struct Damping {
 }
 
 impl Damping {
-    pub(super) fn see_holder(&mut self, now: Instant, holder: &str) {
-        if self.holder.replace(holder.to_owned()).is_some_and(|before| before != holder) {
+    pub(super) fn record_holder(&mut self, now: Instant, holder: &str) {
+        let before = self.holder.replace(holder.to_owned());
+        if before.is_some_and(|before| before != holder) {
             self.moves.push_back(now);
             self.moves.drain(..self.moves.len().saturating_sub(MOVES));
         }
     }
 
     /// Records how long a successful write was awaited.
-    pub(super) fn see_write(&mut self, now: Instant, waited: Duration) {
+    pub(super) fn record_write(&mut self, now: Instant, waited: Duration) {
         let is_slow = waited >= STALL;
         // A store that is slow all the time must not postpone a handover for ever.
         if waited >= OUTAGE || (is_slow && !self.was_slow) {
@@ -52,13 +53,14 @@ impl Damping {
     }
 
     /// From when the leader may hand over.
-    pub(super) fn movable_at(&self, &Holding { taken_at, settled_at, .. }: &Holding) -> Instant {
-        let is_repeated = self.moves.len() == MOVES && self.moves.front().is_some_and(|at| taken_at < *at + WINDOW);
-        if is_repeated { taken_at + DWELL } else { settled_at }
+    pub(super) fn movable_at(&self, held: &Holding) -> Instant {
+        let is_recent = |first_move: &Instant| held.taken_at < *first_move + WINDOW;
+        let is_flapping = self.moves.len() == MOVES && self.moves.front().is_some_and(is_recent);
+        if is_flapping { held.taken_at + DWELL } else { held.settled_at }
     }
 
     /// Like [`Self::movable_at`], for a leader that is unhealthy or has no BGP session.
-    pub(super) fn unfit_at(&self, held: &Holding) -> Instant {
+    pub(super) fn unhealthy_handover_at(&self, held: &Holding) -> Instant {
         let delays = self.recovered_at.into_iter().chain(self.grace_until);
         delays.fold(self.movable_at(held), Instant::max)
     }
@@ -73,7 +75,7 @@ mod tests {
         let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
         let mut damping = Damping::default();
         let recovered_at = [(2, 2), (4, 2), (6, 2), (26, 20), (28, 2)].map(|(now, waited)| {
-            damping.see_write(at(now), Duration::from_secs(waited));
+            damping.record_write(at(now), Duration::from_secs(waited));
             damping.recovered_at
         });
         assert_eq!(recovered_at, [7, 7, 7, 31, 31].map(|seconds| Some(at(seconds))));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::types::{Holding, Kind, Moment};
+use super::types::{Holding, Moment, WriteKind};
 use crate::ownership::election::record::{
     ACKNOWLEDGED, FROM, INSTANCE, MicroTime, OFFER, RESUMED, Record, Spec, TERM, UNSERVED,
 };
@@ -12,12 +12,12 @@ use crate::settings::LeaseConfig;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Origin {
     /// The lease was vacant or had expired.
-    Free,
+    Vacant,
     /// This process resumes the lease of a previous process on this node.
     Resumed,
     /// A sibling holds it, and this process joins its term.
     Joined,
-    /// Its holder offered it to us.
+    /// Its holder offered it to this process.
     Offer {
         /// The holder's term.
         term: u64,
@@ -42,7 +42,7 @@ const RESUMED_FOR: Duration = Duration::from_secs(60);
 pub(super) struct Author {
     /// The node's name.
     pub identity: String,
-    /// The process's random id.
+    /// The process's instance ID.
     pub instance: String,
     /// `leaseDurationSeconds`.
     pub duration_seconds: i32,
@@ -57,40 +57,45 @@ impl Author {
     /// Builds a claim that replaces `known` or creates the Lease. As in client-go, the transition count and acquire
     /// time change only with the holder's name.
     pub(super) fn claim(&self, known: Option<&Record>, term: u64, wall: MicroTime, origin: &Origin) -> Record {
-        let old = known.map(|record| &record.spec);
-        let same_holder = old.and_then(Spec::holder) == Some(&self.identity);
-        let transitions = old.map_or(0, |spec| {
-            let count = spec.transitions.unwrap_or(0);
-            if same_holder { count } else { count.saturating_add(1) }
-        });
-        let acquired = old.filter(|_| same_holder).and_then(|spec| spec.acquire_time).unwrap_or(wall);
+        let (transitions, acquired) = match known.map(|record| &record.spec) {
+            None => (0, wall),
+            Some(old) if old.holder() == Some(&self.identity) => {
+                (old.transitions.unwrap_or(0), old.acquire_time.unwrap_or(wall))
+            }
+            Some(old) => (old.transitions.unwrap_or(0).saturating_add(1), wall),
+        };
         let spec = Spec { transitions: Some(transitions), acquire_time: Some(acquired), ..Spec::default() };
         let mut record = self.holding(known, term, spec, wall);
+
         if *origin == Origin::Joined {
             // The previous leader may still be waiting for the sibling's acknowledgement.
             record.annotations.remove(OFFER);
         } else {
             forget_handover(&mut record);
         }
+
+        // kube-vip serves the VIPs without clearing the mark.
         if known.is_some_and(|known| known.spec.holder().is_some() && !known.is_of_vipcast()) {
             record.annotations.remove(UNSERVED);
         }
+
         match origin {
-            Origin::Free | Origin::Joined => {}
-            Origin::Resumed => note(&mut record, RESUMED, self.instance.clone()),
-            Origin::Offer { term, instance } => note(&mut record, FROM, format!("{term} {instance}")),
+            Origin::Vacant | Origin::Joined => {}
+            Origin::Resumed => annotate(&mut record, RESUMED, self.instance.clone()),
+            Origin::Offer { term, instance } => annotate(&mut record, FROM, format!("{term} {instance}")),
         }
         record
     }
 
     /// Builds a renewal.
-    pub(super) fn renewal(&self, held: &Holding, kind: &Kind, at: Moment) -> Record {
+    pub(super) fn renewal(&self, held: &Holding, kind: &WriteKind, at: Moment) -> Record {
         let spec = Spec {
             transitions: Some(held.record.spec.transitions.unwrap_or(0)),
             acquire_time: held.record.spec.acquire_time,
             ..Spec::default()
         };
         let mut record = self.holding(Some(&held.record), held.term, spec, at.wall);
+
         record.annotations.remove(OFFER);
         if held.announced {
             record.annotations.remove(UNSERVED);
@@ -98,16 +103,18 @@ impl Author {
         if at.now >= held.taken_at + RESUMED_FOR {
             record.annotations.remove(RESUMED);
         }
-        let Kind::Renewal { acknowledges, offer, .. } = kind else { return record };
+
+        let WriteKind::Renewal { acknowledges, offer, .. } = kind else { return record };
         if *acknowledges {
-            note(&mut record, ACKNOWLEDGED, held.term.to_string());
+            annotate(&mut record, ACKNOWLEDGED, held.term.to_string());
         }
         if let (Some(to), Some(renewed)) = (offer, record.spec.renew_time) {
-            note(&mut record, OFFER, format!("{} {} {}", held.term, renewed.0, to.instance));
+            annotate(&mut record, OFFER, format!("{} {} {}", held.term, renewed.0, to.instance));
         }
         record
     }
 
+    /// A copy of `known` that names this process. `kept` has the fields that depend on the kind of write.
     fn holding(&self, known: Option<&Record>, term: u64, kept: Spec, wall: MicroTime) -> Record {
         let mut record = known.cloned().unwrap_or_default();
         let last = record.spec.renew_time;
@@ -126,7 +133,7 @@ impl Author {
     /// a lower bound for the next term.
     pub(super) fn release(held: &Record, wall: MicroTime) -> Record {
         let at = later(held.spec.renew_time, wall);
-        let mut free = Record {
+        let mut released = Record {
             spec: Spec {
                 holder: Some(String::new()),
                 duration_seconds: Some(1),
@@ -137,12 +144,12 @@ impl Author {
             },
             ..held.clone()
         };
-        forget_handover(&mut free);
-        free
+        forget_handover(&mut released);
+        released
     }
 }
 
-fn note(record: &mut Record, key: &str, text: String) {
+fn annotate(record: &mut Record, key: &str, text: String) {
     record.annotations.insert(key.to_owned(), text);
 }
 
@@ -156,14 +163,14 @@ fn forget_handover(record: &mut Record) {
 /// The wall-clock time, advanced if necessary to a later second than `last`. client-go compares whole seconds and
 /// treats a repeated value as a missed renewal. A timestamp far in the future comes from a wrong clock and is ignored.
 pub(super) fn later(last: Option<MicroTime>, wall: MicroTime) -> MicroTime {
-    const FAR: u64 = 3600;
-    const SECOND: i64 = 1_000_000;
+    const MAX_LEAD_SECONDS: u64 = 3600;
+    const MICROS_PER_SECOND: i64 = 1_000_000;
     let Some(last) = last else { return wall };
     match last.seconds().checked_sub(wall.seconds()) {
         // Keep the clock's fraction of a second, so that timestamps do not repeat after an etcd restore.
-        Some(ahead) if ahead < FAR => {
-            let next = last.0.div_euclid(SECOND).saturating_add(1);
-            MicroTime(next.saturating_mul(SECOND).saturating_add(wall.0.rem_euclid(SECOND)))
+        Some(ahead) if ahead < MAX_LEAD_SECONDS => {
+            let next = last.0.div_euclid(MICROS_PER_SECOND).saturating_add(1);
+            MicroTime(next.saturating_mul(MICROS_PER_SECOND).saturating_add(wall.0.rem_euclid(MICROS_PER_SECOND)))
         }
         Some(_) | None => wall,
     }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::types::{Event, Kind};
-use super::{Elector, View};
+use super::Elector;
+use super::types::{Event, WriteKind};
 use crate::base::time::Instant;
 use crate::ownership::election::fence::{Fence, Notice};
-use crate::ownership::election::record::{Notes, Record};
+use crate::ownership::election::record::Record;
 
 impl Elector {
     /// Sets the fence. Call it before the first input; otherwise no fencing state is recorded and nothing is prepended.
@@ -26,31 +26,30 @@ impl Elector {
     }
 
     /// Adds fencing annotations that are valid both before and after the write.
-    pub(super) fn note_routes(&self, now: Instant, (mut record, kind): (Record, Kind)) -> (Record, Kind) {
-        let notes: Option<Notes> = match kind {
-            Kind::Claim { .. } => Some(self.fence.claim(now)),
-            Kind::Renewal { .. } => Some(self.fence.renewal(now)),
-            Kind::Release => None,
+    pub(super) fn annotate_fence(&self, now: Instant, record: &mut Record, kind: &WriteKind) {
+        let notes = match kind {
+            WriteKind::Claim { .. } => self.fence.claim(now),
+            WriteKind::Renewal { .. } => self.fence.renewal(now),
+            // A release keeps them for the next holder.
+            WriteKind::Release => return,
         };
-        if let Some(notes) = notes {
-            notes.write(&mut record.annotations);
-        }
-        (record, kind)
+        notes.write(&mut record.annotations);
     }
 
     /// Updates the fence after a confirmed write.
-    pub(super) fn fence_by(&mut self, now: Instant, term: u64, record: &Record) {
-        let notices = self.fence.took(now, term, record);
-        notices.into_iter().for_each(|notice| self.report(Event::Fence(notice)));
+    pub(super) fn confirm_in_fence(&mut self, now: Instant, term: u64, record: &Record) {
+        for notice in self.fence.took(now, term, record) {
+            self.report(Event::Fence(notice));
+        }
     }
 
     /// Processes the fence's deadline.
-    pub(super) fn tend_fence(&mut self, now: Instant) {
-        if matches!(self.view, View::Ours(_)) {
+    pub(super) fn update_fence(&mut self, now: Instant) {
+        if self.is_ours() {
             self.fence.engage(now);
         }
         if let Some(notice @ Notice::Restored) = self.fence.handle_timeout(now)
-            && self.live
+            && self.is_leader
         {
             self.report(Event::Fence(notice));
         }
@@ -58,6 +57,6 @@ impl Elector {
 
     /// The fence's next deadline, while this node holds the lease.
     pub(super) fn fence_deadline(&self) -> Option<Instant> {
-        self.fence.next_deadline().filter(|_| matches!(self.view, View::Ours(_)))
+        if self.is_ours() { self.fence.next_deadline() } else { None }
     }
 }

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::damping::STALL;
-use super::types::{Event, Holding, Kind, Loss, Moment, Write};
-use super::{Elector, Leaving, Past, View};
+use super::types::{Event, Holding, Loss, Moment, Write, WriteKind};
+use super::{Elector, Provenance, Shutdown, View};
 use crate::base::time::Instant;
 use crate::base::vip::Fitness;
 use crate::ownership::election::priority::Failback;
@@ -22,7 +22,7 @@ use crate::ownership::session::is_same_holder;
 pub(super) const OVERLAP: Duration = Duration::from_millis(750);
 
 /// The number of retry periods allowed for writing an offer during shutdown.
-const WRITING: u32 = 2;
+const OFFER_WRITE_PERIODS: u32 = 2;
 
 /// The minimum time that a leader holds the lease before a health-related handover, if the lease has moved repeatedly.
 /// It damps flapping when all nodes are unstable.
@@ -34,19 +34,26 @@ pub(super) struct Offers {
     /// The instances that have already received an offer.
     tried: BTreeSet<String>,
     /// When those may be tried again.
-    again_at: Option<Instant>,
+    retry_at: Option<Instant>,
     /// The deadline for writing an offer during shutdown.
     give_up_at: Option<Instant>,
 }
 
 /// The remainder of a term after a successor accepted the offer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Parting {
+pub(super) struct Overlap {
     pub term: u64,
     pub until: Instant,
     /// The successor.
     pub to: Candidate,
     acknowledged: bool,
+}
+
+impl Overlap {
+    fn is_held_by_successor(&self, record: &Record) -> bool {
+        let is_same_process = record.instance().is_some_and(|instance| is_same_holder(instance, &self.to.instance));
+        record.spec.holder() == Some(&self.to.node) && is_same_process
+    }
 }
 
 impl Elector {
@@ -58,7 +65,7 @@ impl Elector {
             // A change to one candidate must not repeat the offers to the others.
             self.offers.tried.retain(|tried| self.others.fit.iter().any(|other| other.instance == *tried));
         }
-        self.plan(at);
+        self.advance(at);
     }
 
     /// Sets from when a healthy leader hands over to the most preferred candidate.
@@ -82,18 +89,28 @@ impl Elector {
     /// The pending fail-back of a healthy leader. A handover to a candidate with more sessions takes precedence.
     pub(crate) fn failback(&self) -> Option<Failback> {
         let View::Ours(held) = &self.view else { return None };
-        let is_steady =
-            self.live && (self.leaving, self.fitness, self.outranked_at) == (Leaving::No, Fitness::Fit, None);
+        if !self.is_leader || !self.is_healthy_and_running() || self.outranked_at.is_some() {
+            return None;
+        }
+
         let Failback { to, at } = self.ranking.failback(held.taken_at)?;
-        (is_steady && self.others.fit.contains(&to)).then(|| Failback { to, at: at.max(self.damping.movable_at(held)) })
+        if !self.others.fit.contains(&to) {
+            return None;
+        }
+        Some(Failback { to, at: at.max(self.damping.movable_at(held)) })
+    }
+
+    fn is_healthy_and_running(&self) -> bool {
+        self.shutdown == Shutdown::Running && self.fitness == Fitness::Fit
     }
 
     /// The candidates that may receive an offer, most preferred first.
     fn successors(&self) -> impl Iterator<Item = &Candidate> {
-        // A healthy leader knows of only one that it is better.
-        let count = if (self.leaving, self.fitness) == (Leaving::No, Fitness::Fit) { 1 } else { usize::MAX };
-        let failback = self.failback();
-        self.others.fit.iter().filter(move |one| failback.as_ref().is_none_or(|it| it.to == **one)).take(count)
+        // A healthy leader hands over only to the one candidate that is known to be better.
+        let count = if self.is_healthy_and_running() { 1 } else { usize::MAX };
+        let failback_to = self.failback().map(|failback| failback.to);
+        let is_wanted = move |candidate: &&Candidate| failback_to.as_ref().is_none_or(|to| to == *candidate);
+        self.others.fit.iter().filter(is_wanted).take(count)
     }
 
     /// The most preferred healthy candidate that has not received an offer.
@@ -104,10 +121,13 @@ impl Elector {
     /// Whether a handover offer is outstanding or has just been accepted.
     #[must_use]
     pub fn is_ending(&self) -> bool {
-        let offers = |write: &Write| matches!(write.kind, Kind::Renewal { offer: Some(_), .. });
-        let is_offered =
-            matches!(&self.view, View::Ours(held) if held.offer.is_some() || held.record.offered_to().is_some());
-        self.parting.is_some() || is_offered || self.open.iter().any(offers)
+        let is_offer = |write: &Write| matches!(write.kind, WriteKind::Renewal { offer: Some(_), .. });
+        let has_stored_offer = match &self.view {
+            // The offer in the record may be a sibling's.
+            View::Ours(held) => held.offer.is_some() || held.record.offered_to().is_some(),
+            View::Unknown | View::Absent { .. } | View::Theirs { .. } => false,
+        };
+        self.overlap.is_some() || has_stored_offer || self.unconfirmed.iter().any(is_offer)
     }
 
     /// Records that the VIPs are bound and advertised to every established peer in `term`, so that the previous leader
@@ -119,151 +139,172 @@ impl Elector {
         {
             held.announced = true;
         }
-        self.plan(at);
+        self.advance(at);
     }
 
     /// Stops campaigning and offers a held lease to a healthy candidate, renewing it meanwhile. Reports
     /// [`Event::HandedOver`] when the successor is announcing or no candidate is left.
     pub fn hand_over(&mut self, at: Moment) {
         self.expire(at.now);
-        if self.leaving == Leaving::No {
-            self.leaving = Leaving::HandingOver;
+        if self.shutdown == Shutdown::Running {
+            self.shutdown = Shutdown::HandingOver;
             self.offers.tried.clear();
-            self.offers.give_up_at = Some(at.now + self.config.retry_period * WRITING);
+            self.offers.give_up_at = Some(at.now + self.config.retry_period * OFFER_WRITE_PERIODS);
         }
-        self.plan(at);
+        self.advance(at);
     }
 
     /// When [`Self::finish_handover`] gives up.
     pub(super) fn give_up_at(&self) -> Option<Instant> {
         match &self.view {
-            View::Ours(Holding { offer: None, .. }) if self.leaving == Leaving::HandingOver => self.offers.give_up_at,
-            View::Unknown | View::Gone { .. } | View::Theirs { .. } | View::Ours(_) => None,
+            View::Ours(Holding { offer: None, .. }) if self.shutdown == Shutdown::HandingOver => self.offers.give_up_at,
+            View::Unknown | View::Absent { .. } | View::Theirs { .. } | View::Ours(_) => None,
         }
     }
 
     /// When to renew. A pending acknowledgement or offer brings the renewal forward.
     pub(super) fn renew_at(&self, held: &Holding) -> Instant {
-        let word = (held.owes_word && held.announced).then_some(self.not_before);
-        let offer = (held.offer.is_none() && !self.session.is_fenced()).then(|| self.offer_at(held)).flatten();
-        word.into_iter().chain(offer).fold(held.renew_at, Instant::min)
+        let mut renew_at = held.renew_at;
+        if held.ack_pending && held.announced {
+            renew_at = renew_at.min(self.not_before);
+        }
+        if held.offer.is_none()
+            && !self.session.is_fenced()
+            && let Some(offer_at) = self.offer_at(held)
+        {
+            renew_at = renew_at.min(offer_at);
+        }
+        renew_at
     }
 
     /// When to make the next offer, if a handover is needed and a candidate exists.
     fn offer_at(&self, held: &Holding) -> Option<Instant> {
-        let from = match (self.leaving, self.fitness) {
-            (Leaving::HandingOver, _) | (Leaving::No, Fitness::Drained) => held.taken_at,
-            (Leaving::No, Fitness::Unfit | Fitness::Unheard) => self.damping.unfit_at(held),
-            (Leaving::No, Fitness::Fit) => match self.outranked_at {
+        let from = match (self.shutdown, self.fitness) {
+            (Shutdown::HandingOver, _) | (Shutdown::Running, Fitness::Drained) => held.taken_at,
+            (Shutdown::Running, Fitness::Unfit | Fitness::Unheard) => self.damping.unhealthy_handover_at(held),
+            (Shutdown::Running, Fitness::Fit) => match self.outranked_at {
                 Some(at) => at.max(self.damping.movable_at(held)),
                 None => self.failback()?.at,
             },
-            (Leaving::No, Fitness::Unknown | Fitness::Starting)
-            | (Leaving::HandedOver | Leaving::Asked | Leaving::Done, _) => return None,
+            (Shutdown::Running, Fitness::Unknown | Fitness::Starting)
+            | (Shutdown::HandedOver | Shutdown::Releasing | Shutdown::Done, _) => return None,
         };
-        match (self.next_successor(), self.offers.again_at) {
-            (Some(_), _) => Some(from),
-            (None, Some(again)) if !self.others.fit.is_empty() && self.leaving == Leaving::No => Some(again.max(from)),
-            (None, _) => None,
+        if self.next_successor().is_some() {
+            return Some(from);
         }
+
+        // All candidates have had an offer. Only a node that keeps running tries them again.
+        if self.others.fit.is_empty() || self.shutdown != Shutdown::Running {
+            return None;
+        }
+        Some(self.offers.retry_at?.max(from))
     }
 
     /// The candidate to offer the lease to in a renewal sent at `now`.
     pub(super) fn next_offer(&self, now: Instant) -> Option<Candidate> {
         let View::Ours(held) = &self.view else { return None };
-        let has_fault = self.leaving == Leaving::No && matches!(self.fitness, Fitness::Unfit | Fitness::Unheard);
-        let is_stalled = has_fault && self.session.store().waited(now) >= STALL;
-        let is_due = self.live && !is_stalled && self.offer_at(held).is_some_and(|at| now >= at);
+
+        // A stalled store fails the health check on every node, and the candidates cannot report it.
+        let has_fault = self.shutdown == Shutdown::Running && matches!(self.fitness, Fitness::Unfit | Fitness::Unheard);
+        if !self.is_leader || (has_fault && self.session.store().waited(now) >= STALL) {
+            return None;
+        }
+        if now < self.offer_at(held)? {
+            return None;
+        }
+
         // Start over once all candidates have been tried.
-        let to = self.next_successor().or_else(|| self.successors().next());
-        to.filter(|_| is_due).cloned()
+        self.next_successor().or_else(|| self.successors().next()).cloned()
     }
 
     /// Records that an offer was stored.
-    pub(super) fn note_offer(&mut self, now: Instant, to: &Candidate) {
+    pub(super) fn record_offer(&mut self, now: Instant, to: &Candidate) {
         if self.next_successor().is_none() {
             self.offers.tried.clear();
         }
         self.offers.tried.insert(to.instance.clone());
-        self.offers.again_at = Some(now + DWELL);
+        self.offers.retry_at = Some(now + DWELL);
         self.report(Event::Offered { to: to.node.clone() });
     }
 
     /// Whether the current record has an offer that this process can accept.
     pub(super) fn is_offered(&self) -> bool {
         match &self.view {
-            View::Theirs { past: Past::WentBack, .. } => false,
+            View::Theirs { provenance: Provenance::RolledBack, .. } => false,
             View::Theirs { record, .. } => {
                 let can_accept = self.fitness == Fitness::Fit && !self.was_failing_when_seen();
                 can_accept && record.offered_to() == Some(&self.author.instance)
             }
-            View::Unknown | View::Gone { .. } | View::Ours(_) => false,
+            View::Unknown | View::Absent { .. } | View::Ours(_) => false,
         }
     }
 
-    /// Returns whether `record` accepts this node's offer. If so, the node keeps announcing until the successor
-    /// advertises or the entitlement expires.
-    pub(super) fn part(&mut self, now: Instant, record: &Record, held: &Holding) -> bool {
-        let by_offer = self.live && self.is_successor(record, held.term);
-        let (Some(node), Some(instance)) = (record.spec.holder(), record.instance()) else { return false };
-        if !by_offer || record.term().is_none_or(|term| term <= held.term) {
-            return false;
-        }
-        let to = Candidate { node: node.to_owned(), instance: instance.to_owned() };
-        self.report(Event::HandingOver { to: to.node.clone() });
+    /// Whether `record` accepts the offer that this leader, or a sibling, made in `term`.
+    pub(super) fn accepts_own_offer(&self, record: &Record, term: u64) -> bool {
+        let names_successor = record.spec.holder().is_some() && record.instance().is_some();
+        let is_later_term = record.term().is_some_and(|theirs| theirs > term);
+        self.is_leader && names_successor && is_later_term && self.is_successor(record, term)
+    }
+
+    /// Keeps announcing in `term` until the successor in `record` advertises, or the entitlement expires.
+    pub(super) fn begin_overlap(&mut self, now: Instant, record: &Record, term: u64) {
+        let node = record.spec.holder().unwrap_or_default().to_owned();
+        let instance = record.instance().unwrap_or_default().to_owned();
+        self.report(Event::HandingOver { to: node.clone() });
+
         let until = self.session.until().unwrap_or(now);
-        self.parting = Some(Parting { term: held.term, until, to, acknowledged: false });
-        self.follow_parting(now, Some(record));
-        true
+        self.overlap = Some(Overlap { term, until, to: Candidate { node, instance }, acknowledged: false });
+        self.follow_overlap(now, Some(record));
     }
 
     /// Applies a newer record during a handover. Any record but the successor's ends the old term immediately.
-    pub(super) fn follow_parting(&mut self, now: Instant, record: Option<&Record>) {
-        let Some(parting) = &mut self.parting else { return };
-        let successor = |record: &&Record| {
-            record.spec.holder() == Some(&parting.to.node)
-                && record.instance().is_some_and(|id| is_same_holder(id, &parting.to.instance))
+    pub(super) fn follow_overlap(&mut self, now: Instant, record: Option<&Record>) {
+        let Some(overlap) = &mut self.overlap else { return };
+        let Some(record) = record.filter(|record| overlap.is_held_by_successor(record)) else {
+            self.end_overlap();
+            return;
         };
-        let Some(record) = record.filter(successor) else {
-            parting.until = now;
-            return self.expire_parting(now);
-        };
-        if record.is_acknowledged() && !parting.acknowledged {
-            parting.acknowledged = true;
-            parting.until = parting.until.min(now + OVERLAP);
+
+        if record.is_acknowledged() && !overlap.acknowledged {
+            overlap.acknowledged = true;
+            overlap.until = overlap.until.min(now + OVERLAP);
         }
     }
 
-    pub(super) fn expire_parting(&mut self, now: Instant) {
-        if self.parting.as_ref().is_some_and(|parting| now >= parting.until) {
-            self.end_parting();
+    pub(super) fn expire_overlap(&mut self, now: Instant) {
+        if self.overlap.as_ref().is_some_and(|overlap| now >= overlap.until) {
+            self.end_overlap();
         }
     }
 
     /// Ends the old term at the end of a handover.
-    pub(super) fn end_parting(&mut self) {
-        if let Some(parting) = self.parting.take() {
-            self.end(Loss::HandedOver { to: parting.to.node.clone(), acknowledged: parting.acknowledged });
-            self.conclude(Some(parting.to.node));
+    pub(super) fn end_overlap(&mut self) {
+        if let Some(overlap) = self.overlap.take() {
+            self.step_down(Loss::HandedOver { to: overlap.to.node.clone(), acknowledged: overlap.acknowledged });
+            self.conclude_handover(Some(overlap.to.node));
         }
     }
 
     /// Ends the shutdown handover if it timed out, or if the last offer was retracted and no candidate is left.
     pub(super) fn finish_handover(&mut self, now: Instant) {
-        let waits = match &self.view {
-            _ if self.parting.is_some() => true,
-            View::Ours(_) if self.give_up_at().is_some_and(|at| now >= at) => false,
-            View::Ours(held) if self.live => held.offer.is_some() || self.next_successor().is_some(),
-            View::Unknown | View::Gone { .. } | View::Theirs { .. } | View::Ours(_) => false,
-        };
-        if !waits {
-            self.conclude(None);
+        if !self.awaits_successor(now) {
+            self.conclude_handover(None);
         }
     }
 
-    fn conclude(&mut self, to: Option<String>) {
-        if self.leaving == Leaving::HandingOver {
-            self.leaving = Leaving::HandedOver;
+    fn awaits_successor(&self, now: Instant) -> bool {
+        if self.overlap.is_some() {
+            return true;
+        }
+        let View::Ours(held) = &self.view else { return false };
+        let has_timed_out = self.give_up_at().is_some_and(|at| now >= at);
+        let has_prospect = held.offer.is_some() || self.next_successor().is_some();
+        self.is_leader && !has_timed_out && has_prospect
+    }
+
+    fn conclude_handover(&mut self, to: Option<String>) {
+        if self.shutdown == Shutdown::HandingOver {
+            self.shutdown = Shutdown::HandedOver;
             self.report(Event::HandedOver { to });
         }
     }

@@ -1,123 +1,170 @@
 //! Selects the next request to the lease store.
 
 use super::draft::{Author, Origin, later};
-use super::types::{Action, Attempt, Kind, Moment, Write};
-use super::{Elector, Leaving, OPEN, Past, View};
+use super::types::{Action, Attempt, Moment, Write, WriteKind};
+use super::{Elector, InFlight, MAX_UNCONFIRMED, Provenance, Shutdown, View};
 use crate::base::time::Instant;
 use crate::base::vip::Fitness;
-use crate::ownership::election::record::{LAST_TERM, Record};
+use crate::ownership::election::record::{LAST_TERM, MicroTime, Record};
 
 /// The kind of request to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Want {
+pub(super) enum Request {
     Read,
     Claim,
     /// Accept a handover offer.
-    Take,
+    Accept,
     Renew,
     Release,
 }
 
 impl Elector {
     /// The next request and the earliest time to send it.
-    pub(super) fn want(&self) -> Option<(Instant, Want)> {
+    pub(super) fn next_request(&self) -> Option<(Instant, Request)> {
         let at_once = self.not_before;
-        match (self.leaving, &self.view) {
-            (Leaving::Done, _) => None,
-            (Leaving::No | Leaving::HandingOver | Leaving::HandedOver | Leaving::Asked, _) if self.check => {
-                Some((at_once, Want::Read))
-            }
-            (Leaving::Asked, View::Ours(_)) => Some((at_once, Want::Release)),
-            (Leaving::Asked, View::Unknown | View::Gone { .. } | View::Theirs { .. }) => {
-                (!self.open.is_empty()).then_some((at_once, Want::Read))
-            }
-            (Leaving::No | Leaving::HandingOver | Leaving::HandedOver, View::Ours(held)) => match held.gives_way {
-                Some(at) => Some((at, Want::Release)),
-                None => Some((self.session.write_at(self.renew_at(held)), Want::Renew)),
-            },
-            (Leaving::HandingOver | Leaving::HandedOver, View::Unknown | View::Gone { .. } | View::Theirs { .. }) => {
-                None
-            }
-            (Leaving::No, View::Unknown) => Some((at_once, Want::Read)),
-            (Leaving::No, View::Theirs { .. }) if self.is_offered() => Some((at_once, Want::Take)),
-            (Leaving::No, View::Gone { free_at, .. } | View::Theirs { free_at, .. }) => match self.store_check_at() {
-                Some(at) => Some((at, Want::Read)),
-                None => {
-                    let (at, want) = self.claim_step(self.claim_at(*free_at)?);
-                    Some((at + self.worker_delay(), want))
+        match (self.shutdown, &self.view) {
+            (Shutdown::Done, _) => None,
+            _ if self.needs_read => Some((at_once, Request::Read)),
+
+            (Shutdown::Releasing, View::Ours(_)) => Some((at_once, Request::Release)),
+            (Shutdown::Releasing, _) if self.unconfirmed.is_empty() => None,
+            // An unconfirmed claim may have succeeded, and must then be released.
+            (Shutdown::Releasing, _) => Some((at_once, Request::Read)),
+
+            (Shutdown::Running | Shutdown::HandingOver | Shutdown::HandedOver, View::Ours(held)) => {
+                match held.release_at {
+                    Some(at) => Some((at, Request::Release)),
+                    None => Some((self.session.write_at(self.renew_at(held)), Request::Renew)),
                 }
-            },
+            }
+            // A node that shuts down does not campaign.
+            (Shutdown::HandingOver | Shutdown::HandedOver, _) => None,
+
+            (Shutdown::Running, View::Unknown) => Some((at_once, Request::Read)),
+            (Shutdown::Running, View::Theirs { .. }) if self.is_offered() => Some((at_once, Request::Accept)),
+            (Shutdown::Running, View::Absent { free_at, .. } | View::Theirs { free_at, .. }) => self.campaign(*free_at),
         }
     }
 
-    pub(super) fn plan(&mut self, at: Moment) {
-        if self.flying.is_some() {
+    /// A follower's next request for a lease that expires at `free_at`.
+    fn campaign(&self, free_at: Instant) -> Option<(Instant, Request)> {
+        if let Some(at) = self.store_check_at() {
+            return Some((at, Request::Read));
+        }
+        let claim_at = self.claim_at(free_at)?;
+        let (at, request) = self.claim_step(claim_at);
+        Some((at + self.worker_delay(), request))
+    }
+
+    /// When [`Self::advance`] next has something to do.
+    pub(super) fn advance_at(&self) -> Option<Instant> {
+        if self.in_flight.is_some() {
+            return None;
+        }
+        let request_at = self.next_request().map(|(at, _)| at.max(self.not_before));
+        [request_at, self.give_up_at(), self.yield_at()].into_iter().flatten().min()
+    }
+
+    /// Takes the next step that is due. It waits for the request in flight, whose outcome may change that step.
+    pub(super) fn advance(&mut self, at: Moment) {
+        if self.in_flight.is_some() {
             return;
         }
         self.finish_handover(at.now);
-        self.give_way(at.now);
-        match self.want() {
-            Some((_, Want::Release)) if self.leaving == Leaving::Asked && self.is_shared(at.now) => self.leave(false),
-            Some((_, Want::Release)) if self.is_shared(at.now) => self.leave_to_sibling(at.now),
-            Some((when, want)) if at.now >= when.max(self.not_before) => self.send(at, want),
-            Some(_) => {}
-            None if self.leaving == Leaving::Asked => self.leave(false),
-            None => {}
+        self.yield_if_due(at.now);
+
+        let is_releasing = self.shutdown == Shutdown::Releasing;
+        let Some((due, request)) = self.next_request() else {
+            if is_releasing {
+                self.finish_release(false);
+            }
+            return;
+        };
+
+        // A release would let another node take over while a sibling still serves.
+        if request == Request::Release && self.is_shared(at.now) {
+            if is_releasing {
+                self.finish_release(false);
+            } else {
+                self.leave_to_sibling(at.now);
+            }
+        } else if at.now >= due.max(self.not_before) {
+            self.send(at, request);
         }
     }
 
-    fn send(&mut self, at: Moment, want: Want) {
+    fn send(&mut self, at: Moment, request: Request) {
         self.last_attempt = self.last_attempt.saturating_add(1);
         let attempt = Attempt(self.last_attempt);
-        self.flying = Some((attempt, at.now));
-        self.asked_with = self.known_version();
-        let Some((mut record, kind)) = self.draft(at, want).map(|draft| self.note_routes(at.now, draft)) else {
-            self.check = false;
+        self.in_flight = Some(InFlight { attempt, sent: at.now, known_version: self.known_version() });
+
+        let Some((mut record, kind)) = self.draft(at, request) else {
+            self.needs_read = false;
             self.session.sending_read(at.now);
-            return self.actions.push_back(Action::Get { attempt });
+            self.actions.push_back(Action::Get { attempt });
+            return;
         };
+        self.annotate_fence(at.now, &mut record, &kind);
         self.keep_shared_duration(at.now, &mut record);
-        self.note_failover(at.now, &mut record, &kind);
-        if self.open.len() >= OPEN {
-            self.open.remove(0);
+        self.annotate_failover(at.now, &mut record, &kind);
+
+        if self.unconfirmed.len() >= MAX_UNCONFIRMED {
+            self.unconfirmed.remove(0);
         }
-        self.open.push(Write { attempt, sent: at.now, record: record.clone(), kind });
-        self.actions.push_back(match record.version.0.is_empty() {
-            true => Action::Create { attempt, record },
-            false => Action::Update { attempt, record },
-        });
+        self.unconfirmed.push(Write { attempt, sent: at.now, record: record.clone(), kind });
+
+        let is_new = record.version.0.is_empty();
+        let action = if is_new { Action::Create { attempt, record } } else { Action::Update { attempt, record } };
+        self.actions.push_back(action);
     }
 
-    /// What to write, if `want` is a write.
-    fn draft(&self, at: Moment, want: Want) -> Option<(Record, Kind)> {
+    /// What to write, if `request` is a write.
+    fn draft(&self, at: Moment, request: Request) -> Option<(Record, WriteKind)> {
         let term = self.next_term(at);
-        // Writes are identified by their timestamp, which must differ from that of every unconfirmed write.
-        let unanswered = self.open.iter().filter_map(|write| write.record.spec.renew_time).max();
-        let at = Moment { wall: later(unanswered.filter(|written| at.wall <= *written), at.wall), ..at };
-        match (want, &self.view) {
-            (Want::Release, View::Ours(held)) => Some((Author::release(&held.record, at.wall), Kind::Release)),
-            (Want::Renew, View::Ours(held)) => {
-                let (held, offer) = (held.clone(), self.next_offer(at.now));
-                let kind = Kind::Renewal { term: held.term, acknowledges: held.owes_word && held.announced, offer };
-                Some((self.author.renewal(&held, &kind, at), kind))
+        let wall = self.unique_timestamp(at.wall);
+        match (request, &self.view) {
+            (Request::Release, View::Ours(held)) => Some((Author::release(&held.record, wall), WriteKind::Release)),
+            (Request::Renew, View::Ours(held)) => {
+                let acknowledges = held.ack_pending && held.announced;
+                let kind = WriteKind::Renewal { term: held.term, acknowledges, offer: self.next_offer(at.now) };
+                let record = self.author.renewal(held, &kind, Moment { wall, ..at });
+                Some((record, kind))
             }
-            (Want::Claim, view) => {
-                let (known, origin) = match view {
-                    View::Theirs { record, past: Past::Predecessor, .. } => (Some(record), Origin::Resumed),
-                    View::Theirs { record, past: Past::Sibling, .. } => (Some(record), Origin::Joined),
-                    View::Theirs { record, .. } => (Some(record), Origin::Free),
-                    View::Unknown | View::Gone { .. } | View::Ours(_) => (None, Origin::Free),
-                };
-                let term = known.filter(|_| origin == Origin::Joined).and_then(Record::term).unwrap_or(term);
-                let record = self.author.claim(known, term, at.wall, &origin);
-                Some((record, Kind::Claim { term, origin, is_last_resort: self.fitness == Fitness::Unfit }))
-            }
-            (Want::Take, View::Theirs { record, .. }) => {
+            (Request::Claim, _) => Some(self.draft_claim(term, wall)),
+            (Request::Accept, View::Theirs { record, .. }) => {
                 let origin = Origin::of_offer(record);
-                let record = self.author.claim(Some(record), term, at.wall, &origin);
-                Some((record, Kind::Claim { term, origin, is_last_resort: false }))
+                let record = self.author.claim(Some(record), term, wall, &origin);
+                Some((record, WriteKind::Claim { term, origin, is_last_resort: false }))
             }
-            (Want::Read | Want::Release | Want::Renew | Want::Take, _) => None,
+            (Request::Read | Request::Release | Request::Renew | Request::Accept, _) => None,
+        }
+    }
+
+    fn draft_claim(&self, mut term: u64, wall: MicroTime) -> (Record, WriteKind) {
+        let mut known = None;
+        let mut origin = Origin::Vacant;
+        if let View::Theirs { record, provenance, .. } = &self.view {
+            known = Some(record);
+            match provenance {
+                Provenance::Regular | Provenance::RolledBack => {}
+                Provenance::Predecessor => origin = Origin::Resumed,
+                Provenance::Sibling => {
+                    origin = Origin::Joined;
+                    term = record.term().unwrap_or(term);
+                }
+            }
+        }
+
+        let record = self.author.claim(known, term, wall, &origin);
+        let is_last_resort = self.fitness == Fitness::Unfit;
+        (record, WriteKind::Claim { term, origin, is_last_resort })
+    }
+
+    /// Writes are identified by their timestamp, so it must differ from that of every unconfirmed write.
+    fn unique_timestamp(&self, wall: MicroTime) -> MicroTime {
+        match self.unconfirmed.iter().filter_map(|write| write.record.spec.renew_time).max() {
+            Some(latest) if wall <= latest => later(Some(latest), wall),
+            Some(_) | None => wall,
         }
     }
 
@@ -125,7 +172,8 @@ impl Elector {
     /// and is ignored if it leaves no room for later terms.
     fn next_term(&self, at: Moment) -> u64 {
         const ROOM: u64 = 1 << 24;
-        let floor = Some(at.wall.seconds()).filter(|seconds| *seconds <= LAST_TERM - ROOM);
-        self.highest_term.saturating_add(1).max(floor.unwrap_or_default())
+        let next = self.highest_term.saturating_add(1);
+        let seconds = at.wall.seconds();
+        if seconds <= LAST_TERM - ROOM { next.max(seconds) } else { next }
     }
 }

@@ -5,7 +5,7 @@
 //! writes only, so each stops by itself when it loses the API.
 
 use super::types::Holding;
-use super::{Elector, Past, View};
+use super::{Elector, Provenance, View};
 use crate::base::time::Instant;
 use crate::ownership::election::record::{FROM, Record};
 use crate::ownership::session::{Relation, is_same_holder};
@@ -13,22 +13,33 @@ use crate::ownership::session::{Relation, is_same_holder};
 impl Elector {
     /// How the holder in `record` is related to this process.
     pub(super) fn relation(&self, record: &Record) -> Option<Relation> {
-        Relation::between(&self.author.instance, record.instance().filter(|_| record.is_of_vipcast())?)
+        // kube-vip leaves the previous holder's instance ID in the record.
+        if !record.is_of_vipcast() {
+            return None;
+        }
+        Relation::between(&self.author.instance, record.instance()?)
     }
 
     /// Adopts a sibling's renewal of the lease that this process holds. Returns whether `record` was one.
     pub(super) fn adopt_sibling_renewal(&mut self, now: Instant, record: &Record) -> bool {
-        let (relation, writable_at) = (self.relation(record), self.writable_at(now, record));
-        let (View::Ours(held), Some(Relation::Sibling)) = (&mut self.view, relation) else { return false };
-        if (&record.uid, record.spec.transitions) != (&held.record.uid, held.record.spec.transitions) {
-            // Another node may have held the lease in between.
+        if self.relation(record) != Some(Relation::Sibling) {
             return false;
         }
+        let writable_at = self.writable_at(now, record);
+        let expires_at = now + self.lifetime_of(record);
+        let View::Ours(held) = &mut self.view else { return false };
+
+        // Otherwise another node may have held the lease in between.
+        let is_continuous = record.uid == held.record.uid && record.spec.transitions == held.record.spec.transitions;
+        if !is_continuous {
+            return false;
+        }
+
         held.record = record.clone();
         // A sibling that restarts begins a new term.
         held.term = held.term.max(record.term().unwrap_or_default());
         held.renew_at = held.renew_at.max(writable_at);
-        self.shared_until = Some(now + record.spec.duration().unwrap_or_default().max(self.config.duration));
+        self.shared_until = Some(expires_at);
         true
     }
 
@@ -47,13 +58,13 @@ impl Elector {
     pub(super) fn leave_to_sibling(&mut self, now: Instant) {
         if let View::Ours(Holding { record, .. }) = &self.view {
             let free_at = self.writable_at(now, record);
-            self.view = View::Theirs { record: record.clone(), free_at, past: Past::Sibling };
+            self.view = View::Theirs { record: record.clone(), free_at, provenance: Provenance::Sibling };
         }
     }
 
     /// Keeps a sibling's longer lease duration in `draft`. Other nodes would otherwise take over while it still serves.
     pub(super) fn keep_shared_duration(&self, now: Instant, draft: &mut Record) {
-        let (View::Ours(Holding { record, .. }) | View::Theirs { record, .. }) = &self.view else { return };
+        let Some(record) = self.known_record() else { return };
         if self.is_shared(now) && draft.spec.holder().is_some() {
             draft.spec.duration_seconds = draft.spec.duration_seconds.max(record.spec.duration_seconds);
         }
@@ -61,9 +72,8 @@ impl Elector {
 
     /// Whether the holder in `record` accepted an offer that this process or a sibling made in `term`.
     pub(super) fn is_successor(&self, record: &Record, term: u64) -> bool {
-        let from = record.annotations.get(FROM).and_then(|from| from.split_once(' '));
-        from.is_some_and(|(_, instance)| {
-            record.is_from(term, instance) && is_same_holder(instance, &self.author.instance)
-        })
+        let Some(from) = record.annotations.get(FROM) else { return false };
+        let Some((_, instance)) = from.split_once(' ') else { return false };
+        record.is_from(term, instance) && is_same_holder(instance, &self.author.instance)
     }
 }

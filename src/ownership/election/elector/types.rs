@@ -28,7 +28,7 @@ pub enum Input {
     Seen {
         /// The version of the object or, if it is absent, of the list or deletion.
         version: Version,
-        /// The object; `None`: there is none.
+        /// The object, if it exists.
         record: Option<Record>,
     },
     /// The response to [`Action::Get`], a consistent read.
@@ -65,19 +65,19 @@ pub enum WriteError {
 /// An action for the driver to execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// Read the object consistently (no resourceVersion), answer with [`Input::Got`].
+    /// Read the object consistently (no resourceVersion), and respond with [`Input::Got`].
     Get {
         /// The request ID.
         attempt: Attempt,
     },
-    /// Create the object, answer with [`Input::Wrote`].
+    /// Create the object, and respond with [`Input::Wrote`].
     Create {
         /// The request ID.
         attempt: Attempt,
         /// What to write.
         record: Record,
     },
-    /// Replace the object if it still has the record's version, answer with [`Input::Wrote`].
+    /// Replace the object if it still has the record's version, and respond with [`Input::Wrote`].
     Update {
         /// The request ID.
         attempt: Attempt,
@@ -93,7 +93,7 @@ pub enum Action {
 pub enum Event {
     /// This node became the leader and may announce.
     BecameHolder {
-        /// Our term.
+        /// The new term.
         term: u64,
     },
     /// This node accepted an offer. The previous leader announces until this node's routes are advertised.
@@ -122,14 +122,14 @@ pub enum Event {
     Lost(Loss),
     /// Another process uses this node's name.
     Twin {
-        /// The instance id the record carries; kube-vip leaves ours or none.
+        /// The instance ID in the record. kube-vip leaves the previous one, or none.
         instance: Option<String>,
     },
     /// The holder uses a different lease duration. The longer one applies.
     ConfigDiffers {
-        /// Seconds in the record.
+        /// The duration in the record, in seconds.
         record: i32,
-        /// Seconds in our configuration.
+        /// The configured duration, in seconds.
         ours: i32,
     },
     /// The holder changed.
@@ -158,9 +158,9 @@ pub enum Loss {
     },
     /// The object was deleted.
     Deleted,
-    /// The record is older than what we had written: etcd was restored.
+    /// The record is older than the last write, because etcd was restored.
     WentBack,
-    /// A second process under our name renews it.
+    /// Another process renews it under this node's name.
     Twin,
     /// This node is releasing the lease.
     Released,
@@ -198,24 +198,24 @@ impl fmt::Display for Loss {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Freshness {
     /// A consistent response, ordered after all completed requests.
-    Certain,
+    Consistent,
     /// A watch event, which may be stale.
-    PerhapsLate,
+    MaybeStale,
 }
 
-/// A write that was sent: what, and when.
+/// A write that was sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Write {
     pub attempt: Attempt,
     /// The moment before it was sent.
     pub sent: Instant,
     pub record: Record,
-    pub kind: Kind,
+    pub kind: WriteKind,
 }
 
 /// What a write is for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Kind {
+pub(super) enum WriteKind {
     Claim {
         term: u64,
         origin: Origin,
@@ -226,13 +226,13 @@ pub(super) enum Kind {
         term: u64,
         /// Confirms to the previous leader that the routes are advertised.
         acknowledges: bool,
-        /// To whom the lease is offered.
+        /// The recipient of a handover offer.
         offer: Option<Candidate>,
     },
     Release,
 }
 
-impl Kind {
+impl WriteKind {
     /// The term held after this write. `None` for a release.
     pub(super) const fn term(&self) -> Option<u64> {
         match self {
@@ -248,7 +248,7 @@ pub(super) struct Holding {
     pub record: Record,
     pub term: u64,
     pub renew_at: Instant,
-    /// When we took it.
+    /// When this process acquired the lease.
     pub taken_at: Instant,
     /// Since when the entitlement has not lapsed, which shows that the lease store has been available.
     pub unbroken_since: Instant,
@@ -257,11 +257,11 @@ pub(super) struct Holding {
     /// Whether this node acquired the lease as a last resort and is still unhealthy.
     pub is_last_resort: bool,
     /// Whether the previous leader is waiting for an acknowledgement.
-    pub owes_word: bool,
+    pub ack_pending: bool,
     /// Whether this term's routes are advertised.
     pub announced: bool,
-    /// To whom it is offered.
+    /// The recipient of the stored offer.
     pub offer: Option<Candidate>,
     /// When to release the lease, if this node is yielding.
-    pub gives_way: Option<Instant>,
+    pub release_at: Option<Instant>,
 }

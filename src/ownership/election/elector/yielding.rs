@@ -4,45 +4,51 @@
 use std::time::Duration;
 
 use super::types::{Event, Holding, Loss, Moment};
-use super::{DWELL, Elector, Leaving, View};
+use super::{DWELL, Elector, Shutdown, View};
 use crate::base::time::Instant;
 use crate::base::vip::Fitness;
 
 /// How long to wait for withdrawal and unbinding before releasing the lease anyway.
-const SILENCE: Duration = Duration::from_secs(1);
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Elector {
     /// Records that all VIPs are withdrawn and unbound.
     pub fn silent(&mut self, at: Moment) {
         self.expire(at.now);
-        if let View::Ours(Holding { gives_way: Some(by), .. }) = &mut self.view {
-            *by = at.now.min(*by);
+        if let View::Ours(Holding { release_at: Some(release_at), .. }) = &mut self.view {
+            *release_at = at.now.min(*release_at);
         }
-        self.plan(at);
+        self.advance(at);
     }
 
-    /// When [`Self::give_way`] ends our entitlement. An outage of the lease store silences the other candidates too, so
+    /// When [`Self::yield_if_due`] ends the leadership. An outage of the lease store silences the other candidates too, so
     /// they get the dwell time to reappear.
-    pub(super) fn give_way_at(&self) -> Option<Instant> {
+    pub(super) fn yield_at(&self) -> Option<Instant> {
         let View::Ours(held) = &self.view else { return None };
-        let is_in_the_way = self.others.are_unknown && self.others.fit.is_empty() && self.fitness == Fitness::Unfit;
-        let stands = self.live && self.leaving == Leaving::No && held.offer.is_none() && !held.is_last_resort;
-        (is_in_the_way && stands).then_some(held.unbroken_since + DWELL)
+        if !self.is_leader || self.shutdown != Shutdown::Running || self.fitness != Fitness::Unfit {
+            return None;
+        }
+        // A known candidate gets an offer instead. A last resort stays, because no other node wanted the lease.
+        let knows_no_candidate = self.others.are_unknown && self.others.fit.is_empty();
+        if !knows_no_candidate || held.offer.is_some() || held.is_last_resort {
+            return None;
+        }
+        Some(held.unbroken_since + DWELL)
     }
 
     /// Steps down if this node must yield. The lease is released after the VIPs are withdrawn.
-    pub(super) fn give_way(&mut self, now: Instant) {
-        if self.give_way_at().is_none_or(|at| now < at) {
+    pub(super) fn yield_if_due(&mut self, now: Instant) {
+        if self.yield_at().is_none_or(|at| now < at) {
             return;
         }
-        self.end(Loss::GivesWay);
+        self.step_down(Loss::GivesWay);
         if let View::Ours(held) = &mut self.view {
-            held.gives_way = Some(now + SILENCE);
+            held.release_at = Some(now + WITHDRAWAL_TIMEOUT);
         }
     }
 
     /// Records a release after which this node remains a candidate.
-    pub(super) fn gave_way(&mut self) {
+    pub(super) fn finish_yielding(&mut self) {
         self.last_holder = None;
         self.report(Event::GaveWay);
     }

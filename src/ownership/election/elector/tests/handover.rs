@@ -182,7 +182,9 @@ fn an_unhealthy_leader_hands_over_at_once_unless_the_lease_store_has_stalled() {
 #[test]
 fn after_repeated_moves_an_unhealthy_leader_waits_for_its_dwell_time_and_for_a_healthy_candidate() {
     let mut e = holder();
-    ["node-b", "node-c", "node-a"].into_iter().for_each(|node| e.damping.see_holder(ms(1200), node));
+    for node in ["node-b", "node-c", "node-a"] {
+        e.damping.record_holder(ms(1200), node);
+    }
     e.set_fitness(at(1500), Fitness::Unfit);
     assert_eq!(e.next_deadline(), Some(ms(3000)));
     assert_eq!(e.leadership(ms(1500)), held(11_000, TERM_A));

@@ -256,7 +256,7 @@ fn refusals_in_a_row_are_paced() {
     let mut when = 3000;
     let mut attempt = 3;
     let mut out = timeout(&mut e, when);
-    for _ in 0..BURST {
+    for _ in 0..IMMEDIATE_RETRIES {
         assert_eq!(out, [update(attempt, ours(7 + attempt, EPOCH + 1, 1000, when, 0))]);
         assert_eq!(handle(&mut e, when + 1, refused(attempt, WriteError::Conflict)), [get(attempt + 1)]);
         when += 2;

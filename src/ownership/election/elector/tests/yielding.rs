@@ -47,7 +47,7 @@ fn it_falls_silent_then_gives_the_lease_back_and_stands_again_when_it_is_fit() {
     let claim = timeout(&mut last, 41_350);
     let [Action::Update { record, .. }] = &claim[..] else { panic!("{claim:?}") };
     handle(&mut last, 41_350, wrote(9, with_version(record.clone(), 17)));
-    assert_eq!((last.give_way_at(), last.next_deadline()), (None, Some(ms(43_350))));
+    assert_eq!((last.yield_at(), last.next_deadline()), (None, Some(ms(43_350))));
     e.set_fitness(at(20_000), Fitness::Fit);
     let mut claim = ours(16, EPOCH + 20, 20_000, 20_000, 1);
     claim.spec.acquire_time = Some(wall(20_000));
@@ -127,5 +127,5 @@ fn after_an_outage_of_the_store_the_other_candidates_get_time_to_reappear() {
     assert_eq!(handle(&mut e, 40_000, failed(3)), [update(4, renewal.clone())]);
     let became = report(Event::BecameHolder { term: TERM });
     assert_eq!(handle(&mut e, 40_100, wrote(4, with_version(renewal, 12))), [became]);
-    assert_eq!(e.give_way_at(), Some(ms(50_100)));
+    assert_eq!(e.yield_at(), Some(ms(50_100)));
 }

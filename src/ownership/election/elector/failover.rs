@@ -5,24 +5,24 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::requests::Want;
-use super::types::{Kind, Loss, Moment, Write};
-use super::{Elector, Leaving, Past, View};
+use super::requests::Request;
+use super::types::{Loss, Moment, Write, WriteKind};
+use super::{Elector, Provenance, Shutdown, View};
 use crate::base::time::Instant;
 use crate::base::vip::{Fitness, Mandate, Tenure};
 use crate::ownership::election::record::Record;
 use crate::ownership::liveness::{Contact, Evidence, Group, Interest, Medium, Protection};
 use crate::ownership::session::{Announcement, HoldoverPolicy, Session};
 
-/// The annotation with a [`Notice`].
+/// The annotation with a [`FailoverNotice`].
 const FAILOVER: &str = "vipcast.io/failover";
 /// The number of retry periods that a leader gets to renew after the lease store has recovered.
-const HEAD_START: u32 = 2;
+const HEAD_START_PERIODS: u32 = 2;
 
-/// What a leader tells the other candidates.
+/// What a leader publishes about its failover.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Notice {
+struct FailoverNotice {
     /// The record's `renewTime` in Unix microseconds. kube-vip and older releases copy the annotation but change the
     /// time, so they are never preempted.
     renewed: i64,
@@ -33,44 +33,49 @@ struct Notice {
     holdover: bool,
 }
 
-impl Notice {
+impl FailoverNotice {
+    /// The default if the annotation is absent, or was written for another record.
     fn of(record: &Record) -> Self {
-        let notice = record.annotations.get(FAILOVER).and_then(|text| serde_json::from_str::<Self>(text).ok());
-        let is_current = |notice: &Self| record.spec.renew_time.is_some_and(|time| time.0 == notice.renewed);
-        notice.filter(|notice| is_current(notice) && record.is_of_vipcast()).unwrap_or_default()
+        let Some(text) = record.annotations.get(FAILOVER) else { return Self::default() };
+        let Ok(notice) = serde_json::from_str::<Self>(text) else { return Self::default() };
+
+        let is_current = record.spec.renew_time.is_some_and(|time| time.0 == notice.renewed);
+        if is_current && record.is_of_vipcast() { notice } else { Self::default() }
     }
 }
 
 /// What is known about another leader's record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Watched {
+struct WatchedLeader {
     seen_at: Instant,
     group: Option<Group>,
-    claim: Claim,
+    gate: ClaimGate,
     /// Whether this node had a fault at that time.
     was_failing: bool,
 }
 
 /// What a claim has to wait for, apart from the record's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Claim {
-    Nothing,
+enum ClaimGate {
+    Open,
     /// A read at expiry, which shows whether the lease store has been down. The leader is in holdover if so.
     Read,
     /// A read at this time, when a renewal is overdue. The leader is not to blame if the read fails too.
     Check(Instant),
     /// The end of an outage in which a request has failed.
     Recovery,
+    /// This time, which includes any head start for the leader.
     Time(Instant),
     /// The leader has failed, and the record counts as expired.
     Early,
 }
 
+/// A follower's side of failover. The leader's side is in the [`Session`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Failover {
     /// Whether a leader gets time to renew after an outage of the lease store.
     checks_store: bool,
-    watched: Option<Watched>,
+    watched: Option<WatchedLeader>,
     /// Whether the current term began with an early takeover.
     is_early: bool,
 }
@@ -88,24 +93,34 @@ impl Elector {
         self.session.set_candidates(candidates);
         self.session.set_evidence(at.now, evidence);
         self.expire(at.now);
-        let evidence = self.session.evidence();
-        if let (View::Theirs { free_at, past: Past::Plain, .. }, Some(watched)) =
-            (&mut self.view, &mut self.failover.watched)
-            && let (Some(group), Some(own)) = (&watched.group, &evidence.own)
-            && watched.claim != Claim::Early
-            && at.now < *free_at
-            && evidence.has_failed(group, watched.seen_at)
-        {
-            // The second successor waits a moment, so that the claims do not collide.
-            let delay = if group.rank(own.key) == Some(0) { Duration::ZERO } else { evidence.interval };
-            (*free_at, watched.claim) = (at.now + delay, Claim::Early);
+        self.detect_failed_leader(at.now);
+        self.advance(at);
+    }
+
+    /// Lets the leader's record expire early if this process is its successor and all promises have ended.
+    fn detect_failed_leader(&mut self, now: Instant) {
+        let View::Theirs { free_at, provenance: Provenance::Regular, .. } = &mut self.view else { return };
+        let Some(watched) = &mut self.failover.watched else { return };
+        if watched.gate == ClaimGate::Early || now >= *free_at {
+            return;
         }
-        self.plan(at);
+
+        let evidence = self.session.evidence();
+        let Some(group) = &watched.group else { return };
+        let Some(own) = &evidence.own else { return };
+        if !evidence.has_failed(group, watched.seen_at) {
+            return;
+        }
+
+        // The second successor waits a moment, so that the claims do not collide.
+        let is_first = group.rank(own.key) == Some(0);
+        *free_at = if is_first { now } else { now + evidence.interval };
+        watched.gate = ClaimGate::Early;
     }
 
     /// What this election needs from the failure detector.
     pub(crate) fn interest(&self, now: Instant) -> Interest {
-        if let View::Ours(_) = self.view {
+        if self.is_ours() {
             return self.session.interest(now);
         }
 
@@ -119,7 +134,7 @@ impl Elector {
     /// The mandate of a leader that serves beyond its entitlement.
     pub(crate) fn holdover(&self, now: Instant) -> Option<Mandate> {
         let View::Ours(held) = &self.view else { return None };
-        if self.leaving != Leaving::No || held.gives_way.is_some() {
+        if self.shutdown != Shutdown::Running || held.release_at.is_some() {
             return None;
         }
 
@@ -137,8 +152,10 @@ impl Elector {
 
     /// `None` unless the last known record is this process's.
     pub(crate) fn protection(&self, now: Instant) -> Option<Protection> {
-        let View::Ours(_) = &self.view else { return None };
-        let is_holding_over = !self.live && self.holdover(now).is_some();
+        if !self.is_ours() {
+            return None;
+        }
+        let is_holding_over = !self.is_leader && self.holdover(now).is_some();
         let obstacle = self.is_shared(now).then(|| "another process on this node shares the lease".to_owned());
         Some(self.session.protection(is_holding_over, obstacle))
     }
@@ -154,8 +171,8 @@ impl Elector {
     }
 
     /// Ends the entitlement of a leader that has no promise left, and extends that of one in holdover.
-    pub(super) fn tend_failover(&mut self, now: Instant) {
-        if !matches!(self.view, View::Ours(_)) {
+    pub(super) fn update_failover(&mut self, now: Instant) {
+        if !self.is_ours() {
             self.session.relinquish();
             return;
         }
@@ -164,29 +181,33 @@ impl Elector {
         self.session.hold_over(now, false);
         if self.session.is_fenced() {
             self.session.expire(now);
-            self.end(Loss::Expired);
+            self.step_down(Loss::Expired);
         }
     }
 
-    /// Adds the annotation to a record that is sent now. A sibling cannot fence itself by this process's promises.
-    pub(super) fn note_failover(&mut self, now: Instant, record: &mut Record, kind: &Kind) {
-        let is_alone = kind.term().is_some() && !self.is_shared(now);
-        let is_renewal = matches!(kind, Kind::Renewal { .. });
-        let group = self.session.group(now).filter(|_| is_alone && is_renewal);
+    /// Adds the annotation to a record that is sent now, and registers the write with the session.
+    pub(super) fn annotate_failover(&mut self, now: Instant, record: &mut Record, kind: &WriteKind) {
+        // A sibling cannot fence itself by this process's promises.
+        let is_sole_holder = kind.term().is_some() && !self.is_shared(now);
+        // Heartbeats start with the leadership, so a claim has no promises to rely on.
+        let is_renewal = matches!(kind, WriteKind::Renewal { .. });
+        let group = if is_sole_holder && is_renewal { self.session.group(now) } else { None };
         self.session.sending_write(now, group.clone());
-        let holdover = is_alone && self.session.allows_holdover();
-        let notice = Notice { renewed: record.spec.renew_time.map_or(0, |time| time.0), group, holdover };
-        match serde_json::to_string(&notice) {
-            Ok(text) if holdover || notice.group.is_some() => record.annotations.insert(FAILOVER.to_owned(), text),
+
+        let holdover = is_sole_holder && self.session.allows_holdover();
+        let is_needed = holdover || group.is_some();
+        let renewed = record.spec.renew_time.map_or(0, |time| time.0);
+        match serde_json::to_string(&FailoverNotice { renewed, group, holdover }) {
+            Ok(text) if is_needed => record.annotations.insert(FAILOVER.to_owned(), text),
             Ok(_) | Err(_) => record.annotations.remove(FAILOVER),
         };
     }
 
     /// Passes a confirmed write to the session.
     pub(super) fn confirm_in_session(&mut self, now: Instant, write: &Write) {
-        let notice = Notice::of(&write.record);
+        let notice = FailoverNotice::of(&write.record);
         let waited = self.session.confirm(now, write.sent, notice.group);
-        self.damping.see_write(now, waited);
+        self.damping.record_write(now, waited);
 
         if write.kind.term().is_some() {
             self.session.renew(now, write.sent);
@@ -196,64 +217,66 @@ impl Elector {
             self.session.forgo_holdover();
         }
 
-        if matches!(write.kind, Kind::Claim { .. }) {
+        if matches!(write.kind, WriteKind::Claim { .. }) {
             let watched = self.failover.watched.take();
-            self.failover.is_early = watched.is_some_and(|watched| watched.claim == Claim::Early);
+            self.failover.is_early = watched.is_some_and(|watched| watched.gate == ClaimGate::Early);
         }
     }
 
     /// Applies a changed record of another process.
     pub(super) fn watch_leader(&mut self, now: Instant, record: &Record) {
-        let Notice { group, holdover, .. } = Notice::of(record);
+        let FailoverNotice { group, holdover, .. } = FailoverNotice::of(record);
         let has_leader = record.spec.holder().is_some_and(|holder| holder != self.author.identity);
-        let duration = record.spec.duration().unwrap_or_default().max(self.config.duration);
-        let claim = if holdover {
-            Claim::Read
+        let gate = if holdover {
+            ClaimGate::Read
         } else if has_leader && self.failover.checks_store {
-            Claim::Check(now + duration / 2)
+            ClaimGate::Check(now + self.lifetime_of(record) / 2)
         } else {
-            Claim::Nothing
+            ClaimGate::Open
         };
         let was_failing = matches!(self.fitness, Fitness::Unheard | Fitness::Unfit);
-        self.failover.watched = Some(Watched { seen_at: now, group, claim, was_failing });
+        self.failover.watched = Some(WatchedLeader { seen_at: now, group, gate, was_failing });
+
         self.session.forget_writes();
         self.session.store_answered(now);
     }
 
     /// Applies a successful read that was sent at `sent`.
-    pub(super) fn note_read(&mut self, now: Instant, sent: Instant) {
+    pub(super) fn record_read(&mut self, now: Instant, sent: Instant) {
         let was_failing = self.session.store().is_failing(now);
-        if !matches!(self.view, View::Ours(_)) {
+        if !self.is_ours() {
             self.session.store_answered(now);
         }
-        let (View::Theirs { free_at, .. }, Some(watched)) = (&self.view, &mut self.failover.watched) else { return };
-        let head_start = if was_failing { self.config.retry_period * HEAD_START } else { Duration::ZERO };
-        let claim_at = match watched.claim {
-            Claim::Read if sent >= *free_at => now + head_start,
-            Claim::Recovery => now + head_start,
-            Claim::Check(at) if sent >= at => now,
-            Claim::Read | Claim::Check(_) | Claim::Nothing | Claim::Time(_) | Claim::Early => return,
+
+        let View::Theirs { free_at, .. } = &self.view else { return };
+        let Some(watched) = &mut self.failover.watched else { return };
+        let head_start = if was_failing { self.config.retry_period * HEAD_START_PERIODS } else { Duration::ZERO };
+        let claim_at = match watched.gate {
+            ClaimGate::Read if sent >= *free_at => now + head_start,
+            ClaimGate::Recovery => now + head_start,
+            ClaimGate::Check(at) if sent >= at => now,
+            ClaimGate::Read | ClaimGate::Check(_) | ClaimGate::Open | ClaimGate::Time(_) | ClaimGate::Early => return,
         };
-        watched.claim = Claim::Time(claim_at);
+        watched.gate = ClaimGate::Time(claim_at);
     }
 
     /// Applies a request that the lease store did not answer, or rejected for another reason than a conflict.
-    pub(super) fn note_store_failure(&mut self) {
+    pub(super) fn record_store_failure(&mut self) {
         if let Some(watched) = &mut self.failover.watched
             && self.failover.checks_store
-            && matches!(watched.claim, Claim::Check(_) | Claim::Time(_))
+            && matches!(watched.gate, ClaimGate::Check(_) | ClaimGate::Time(_))
         {
-            watched.claim = Claim::Recovery;
+            watched.gate = ClaimGate::Recovery;
         }
     }
 
     /// When to test the lease store, whether or not this node may claim the lease.
     pub(super) fn store_check_at(&self) -> Option<Instant> {
         let View::Theirs { .. } = self.view else { return None };
-        match self.failover.watched.as_ref()?.claim {
-            Claim::Check(at) => Some(at),
-            Claim::Recovery => Some(self.not_before),
-            Claim::Nothing | Claim::Read | Claim::Time(_) | Claim::Early => None,
+        match self.failover.watched.as_ref()?.gate {
+            ClaimGate::Check(at) => Some(at),
+            ClaimGate::Recovery => Some(self.not_before),
+            ClaimGate::Open | ClaimGate::Read | ClaimGate::Time(_) | ClaimGate::Early => None,
         }
     }
 
@@ -265,16 +288,19 @@ impl Elector {
 
     /// Whether heartbeats have shown that the leader has failed.
     pub(super) fn is_claim_early(&self) -> bool {
-        self.failover.watched.as_ref().is_some_and(|watched| watched.claim == Claim::Early)
+        self.failover.watched.as_ref().is_some_and(|watched| watched.gate == ClaimGate::Early)
     }
 
     /// The request that leads to a claim, which is due at `at` as far as the record's expiry goes.
-    pub(super) fn claim_step(&self, at: Instant) -> (Instant, Want) {
-        let watched = self.failover.watched.as_ref().filter(|_| matches!(self.view, View::Theirs { .. }));
-        match watched.map(|watched| watched.claim) {
-            Some(Claim::Read) => (at, Want::Read),
-            Some(Claim::Time(time)) => (at.max(time), Want::Claim),
-            Some(Claim::Nothing | Claim::Check(_) | Claim::Recovery | Claim::Early) | None => (at, Want::Claim),
+    pub(super) fn claim_step(&self, at: Instant) -> (Instant, Request) {
+        let gate = match (&self.view, &self.failover.watched) {
+            (View::Theirs { .. }, Some(watched)) => watched.gate,
+            _ => ClaimGate::Open,
+        };
+        match gate {
+            ClaimGate::Read => (at, Request::Read),
+            ClaimGate::Time(time) => (at.max(time), Request::Claim),
+            ClaimGate::Open | ClaimGate::Check(_) | ClaimGate::Recovery | ClaimGate::Early => (at, Request::Claim),
         }
     }
 }

@@ -1,0 +1,104 @@
+//! Interprets records written by other candidates: their holder and their expiry.
+
+use super::{Elector, IMMEDIATE_RETRIES, Provenance, View};
+use crate::base::time::Instant;
+use crate::ownership::election::elector::types::Event;
+use crate::ownership::election::record::Record;
+use crate::ownership::session::Relation;
+
+impl Elector {
+    /// Applies a changed record that this process does not hold.
+    pub(super) fn observe(&mut self, now: Instant, record: Record, is_rolled_back: bool) {
+        self.fence.observe(now, &record);
+        self.watch_leader(now, &record);
+        let holder = record.spec.holder();
+        if let Some(holder) = holder {
+            self.damping.record_holder(now, holder);
+        }
+
+        let provenance = self.classify(&record, is_rolled_back);
+        let expires_at = now + self.lifetime_of(&record);
+        let free_at = match (holder, provenance) {
+            (None, _) => self.previous_expiry(&record, is_rolled_back).map_or(now, |at| at.max(now)),
+            (Some(_), Provenance::Predecessor) => now,
+            (Some(_), Provenance::Sibling) => self.writable_at(now, &record),
+            (Some(_), Provenance::Regular | Provenance::RolledBack) => expires_at,
+        };
+        self.shared_until = (provenance == Provenance::Sibling).then_some(expires_at);
+
+        // Standby routes must last until a claim sent at expiry has completed. A release or deletion keeps the
+        // deadline.
+        let names_this_node = holder == Some(&self.author.identity);
+        if names_this_node {
+            self.standby_until = None;
+        } else if holder.is_some() {
+            self.standby_until = Some(expires_at + self.config.retry_period);
+        }
+
+        // The first record may be a previous process's, and this node wrote a rolled-back one before the restore. Any
+        // other with this node's name comes from a duplicate.
+        if !names_this_node {
+            self.last_twin = None;
+            self.report_holder(&record);
+        } else if self.view != View::Unknown && provenance == Provenance::Regular {
+            self.report_twin(record.instance().map(str::to_owned));
+        }
+
+        self.last_holder = holder.map(str::to_owned);
+        self.retries_left = IMMEDIATE_RETRIES;
+        self.view = View::Theirs { record, free_at, provenance };
+    }
+
+    fn classify(&self, record: &Record, is_rolled_back: bool) -> Provenance {
+        if is_rolled_back {
+            return Provenance::RolledBack;
+        }
+
+        // At startup, a record with this node's name was left by a crashed process. Resume its lease, unless that
+        // process had itself resumed it less than a minute before.
+        let is_leftover = self.view == View::Unknown && record.spec.holder() == Some(&self.author.identity);
+        match self.relation(record) {
+            Some(Relation::Sibling) => Provenance::Sibling,
+            None if is_leftover && !record.is_resumed() => Provenance::Predecessor,
+            Some(Relation::OtherHost) | None => Provenance::Regular,
+        }
+    }
+
+    /// The previous holder's expiry, if the vacant `record` results from recreation or rollback rather than a release.
+    fn previous_expiry(&self, record: &Record, is_rolled_back: bool) -> Option<Instant> {
+        match &self.view {
+            View::Absent { free_at, .. } => Some(*free_at),
+            View::Theirs { record: known, free_at, .. } if is_rolled_back || known.uid != record.uid => Some(*free_at),
+            View::Unknown | View::Theirs { .. } | View::Ours(_) => None,
+        }
+    }
+
+    /// The holder to report. Another host with this node's name is qualified, so that it counts as another node and the
+    /// VIPs are unbound here.
+    pub(super) fn holder_of(&self, record: &Record) -> Option<String> {
+        let suffix = if self.relation(record) == Some(Relation::OtherHost) { " (another host)" } else { "" };
+        record.spec.holder().map(|holder| format!("{holder}{suffix}"))
+    }
+
+    fn report_twin(&mut self, instance: Option<String>) {
+        if self.last_twin.as_ref() != Some(&instance) {
+            self.report(Event::Twin { instance: instance.clone() });
+            self.last_twin = Some(instance);
+        }
+    }
+
+    /// Reports a new holder and a new mismatch of the lease duration.
+    fn report_holder(&mut self, record: &Record) {
+        let holder = record.spec.holder();
+        if self.last_holder.as_deref() != holder {
+            self.report(Event::NewHolder { holder: holder.map(str::to_owned) });
+        }
+
+        let ours = self.author.duration_seconds;
+        let Some(theirs) = record.spec.duration_seconds else { return };
+        if holder.is_some() && theirs != ours && self.reported_duration != Some(theirs) {
+            self.reported_duration = Some(theirs);
+            self.report(Event::ConfigDiffers { record: theirs, ours });
+        }
+    }
+}

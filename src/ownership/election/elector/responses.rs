@@ -1,0 +1,336 @@
+//! Applies responses and watch events to the elector's view of the Lease.
+
+use super::draft::Origin;
+use super::types::{Attempt, Event, Freshness, Holding, Loss, Write, WriteError, WriteKind};
+use super::{Elector, IMMEDIATE_RETRIES, InFlight, Provenance, View, damping, handover};
+use crate::base::time::Instant;
+use crate::base::vip::Fitness;
+use crate::ownership::election::record::{Record, Version};
+use crate::ownership::session::Relation;
+
+impl Elector {
+    pub(super) fn handle_read(&mut self, now: Instant, attempt: Attempt, result: Result<Option<Record>, String>) {
+        let Some(request) = self.complete_request(attempt) else { return };
+        let Ok(record) = result else {
+            self.needs_read = true;
+            self.record_store_failure();
+            self.retry_later(now, request.sent);
+            return;
+        };
+        self.record_read(now, request.sent);
+
+        // If a watch event has overtaken this response, an older version does not indicate a rollback.
+        let version = record.as_ref().map(|record| record.version.clone());
+        let is_outdated = version.as_ref().is_some_and(|version| self.is_outdated(version));
+        if is_outdated && self.known_version() != request.known_version {
+            self.needs_read = true;
+            self.retry_now(now, request.sent);
+            return;
+        }
+
+        self.learn(now, version, record, Freshness::Consistent);
+    }
+
+    pub(super) fn handle_write(&mut self, now: Instant, attempt: Attempt, result: Result<Record, WriteError>) {
+        let Some(InFlight { sent, .. }) = self.complete_request(attempt) else { return };
+        match result {
+            Ok(record) => match self.unconfirmed.iter().find(|write| write.attempt == attempt).cloned() {
+                Some(write) if !self.is_outdated(&record.version) => self.confirm(now, &write, record),
+                // The write succeeded, but a newer version is already known. Read the current one.
+                Some(_) | None => self.needs_read = true,
+            },
+            Err(WriteError::Conflict | WriteError::AlreadyExists) => {
+                self.unconfirmed.retain(|write| write.attempt != attempt);
+                self.needs_read = true;
+                self.retry_now(now, sent);
+            }
+            // Only a read can show whether the write was applied.
+            Err(WriteError::Doubled) => {
+                self.needs_read = true;
+                self.retry_now(now, sent);
+            }
+            Err(WriteError::NotFound) => {
+                self.unconfirmed.retain(|write| write.attempt != attempt);
+                self.retry_now(now, sent);
+                self.learn(now, None, None, Freshness::Consistent);
+            }
+            // The write may still be applied, so it stays unconfirmed.
+            Err(WriteError::Failed(_)) => {
+                self.record_store_failure();
+                self.retry_later(now, sent);
+            }
+        }
+    }
+
+    /// Takes the request in flight. Returns `None` for any other attempt.
+    fn complete_request(&mut self, attempt: Attempt) -> Option<InFlight> {
+        self.in_flight.take_if(|request| request.attempt == attempt)
+    }
+
+    fn retry_later(&mut self, now: Instant, sent: Instant) {
+        self.not_before = now.max(self.session.retry_at(sent));
+    }
+
+    /// Retries immediately after a rejection, until the allowance is used up.
+    fn retry_now(&mut self, now: Instant, sent: Instant) {
+        match self.retries_left.checked_sub(1) {
+            Some(left) => self.retries_left = left,
+            None => self.retry_later(now, sent),
+        }
+    }
+
+    /// Whether `version` is older than the known state. A deleted object's version counts as older than the deletion.
+    fn is_outdated(&self, version: &Version) -> bool {
+        match &self.view {
+            View::Unknown => false,
+            View::Absent { version: known, .. } => version == known || version.is_before(known) == Some(true),
+            View::Theirs { record, .. } | View::Ours(Holding { record, .. }) => {
+                version.is_before(&record.version) == Some(true)
+            }
+        }
+    }
+
+    /// Whether `version` may date from before an etcd restore.
+    fn may_predate_restore(&self, version: &Version) -> bool {
+        self.pre_restore_version.as_ref().is_some_and(|highest| highest.is_before(version) != Some(true))
+    }
+
+    /// Applies an observed state of the Lease. `version` is `None` if a consistent read found no object.
+    pub(super) fn learn(
+        &mut self,
+        now: Instant,
+        version: Option<Version>,
+        record: Option<Record>,
+        freshness: Freshness,
+    ) {
+        let is_outdated = version.as_ref().is_some_and(|version| self.is_outdated(version));
+        let may_predate_restore = version.as_ref().is_some_and(|version| self.may_predate_restore(version));
+        match freshness {
+            // Only a consistent read can distinguish a stale event from an etcd restore.
+            Freshness::MaybeStale if is_outdated || may_predate_restore => {
+                self.needs_read = true;
+                return;
+            }
+            Freshness::MaybeStale => {}
+            Freshness::Consistent => self.needs_read = false,
+        }
+
+        // From here on, an outdated version comes from a consistent read, so the store has been restored.
+        let is_rolled_back = is_outdated;
+        if is_rolled_back && !may_predate_restore {
+            self.pre_restore_version = Some(self.known_version());
+        }
+
+        if let Some(record) = &record {
+            self.highest_term = self.highest_term.max(record.term().unwrap_or(0));
+            if let Some(write) = self.unconfirmed.iter().find(|write| record.is_write(&write.record)).cloned() {
+                self.confirm(now, &write, record.clone());
+                return;
+            }
+        }
+
+        self.forget_impossible_writes(version.as_ref(), record.as_ref(), freshness);
+        let version = version.unwrap_or_else(|| self.known_version());
+        self.follow_overlap(now, record.as_ref());
+        match record {
+            Some(record) => self.learn_record(now, record, is_rolled_back),
+            None => self.learn_absence(now, version),
+        }
+    }
+
+    /// Applies a record that is none of this process's unconfirmed writes.
+    fn learn_record(&mut self, now: Instant, record: Record, is_rolled_back: bool) {
+        if !is_rolled_back && self.adopt_sibling_renewal(now, &record) {
+            return;
+        }
+
+        match &mut self.view {
+            // As in client-go, only a change of the spec counts. Anybody may edit the metadata.
+            View::Ours(Holding { record: known, .. }) | View::Theirs { record: known, .. }
+                if !is_rolled_back && record.spec == known.spec =>
+            {
+                *known = record;
+            }
+            View::Ours(held) => {
+                let term = held.term;
+                self.lose_to(now, record, term, is_rolled_back);
+            }
+            View::Unknown | View::Absent { .. } | View::Theirs { .. } => self.observe(now, record, is_rolled_back),
+        }
+    }
+
+    /// Applies the absence of the Lease. A deletion does not shorten the last holder's lease.
+    fn learn_absence(&mut self, now: Instant, version: Version) {
+        let free_at = match self.view {
+            View::Unknown => now,
+            View::Absent { free_at, .. } | View::Theirs { free_at, .. } => free_at,
+            View::Ours(_) => {
+                self.step_down(Loss::Deleted);
+                self.own_lease_free_at(now)
+            }
+        };
+        self.view = View::Absent { version, free_at };
+    }
+
+    /// When this node may claim its own lease again after the record was deleted or rolled back. The candidates that saw
+    /// the record wait for it to expire, so this node waits too.
+    fn own_lease_free_at(&self, now: Instant) -> Instant {
+        self.session.until().map_or(now, |until| until.max(now))
+    }
+
+    /// Handles a record that has replaced the one that this process held in `term`.
+    fn lose_to(&mut self, now: Instant, record: Record, term: u64, is_rolled_back: bool) {
+        let names_this_node = record.spec.holder() == Some(&self.author.identity);
+        if is_rolled_back && names_this_node {
+            self.step_down(Loss::WentBack);
+            let free_at = self.own_lease_free_at(now);
+            self.view = View::Theirs { record, free_at, provenance: Provenance::RolledBack };
+            return;
+        }
+
+        if is_rolled_back {
+            self.step_down(Loss::WentBack);
+        } else if self.accepts_own_offer(&record, term) {
+            self.begin_overlap(now, &record, term);
+        } else if names_this_node && self.relation(&record) != Some(Relation::OtherHost) {
+            self.step_down(Loss::Twin);
+        } else {
+            self.step_down(Loss::Taken { by: self.holder_of(&record) });
+        }
+        self.observe(now, record, is_rolled_back);
+    }
+
+    /// Drops the unconfirmed writes that a newer, different record has made impossible. During release, any consistent
+    /// read drops them.
+    fn forget_impossible_writes(&mut self, version: Option<&Version>, record: Option<&Record>, freshness: Freshness) {
+        let has_changed = self.known_record().map(|known| &known.spec) != record.map(|record| &record.spec);
+        let is_newer = version.is_some_and(|version| self.known_version().is_before(version) == Some(true));
+        let is_final_read = self.shutdown.has_withdrawn() && freshness == Freshness::Consistent;
+        if (is_newer && has_changed) || is_final_read {
+            self.forget_unconfirmed();
+        }
+    }
+
+    /// Keeps only the write in flight, whose response is still to come.
+    fn forget_unconfirmed(&mut self) {
+        let in_flight = self.in_flight.as_ref().map(|request| request.attempt);
+        self.unconfirmed.retain(|write| Some(write.attempt) == in_flight);
+    }
+
+    /// Applies a write that is known to be stored as `record`.
+    fn confirm(&mut self, now: Instant, write: &Write, record: Record) {
+        // All other writes expected an earlier version, so they can no longer succeed.
+        self.forget_unconfirmed();
+        self.needs_read = false;
+        self.retries_left = IMMEDIATE_RETRIES;
+        self.not_before = now;
+
+        let was_entitled = self.session.is_entitled(now);
+        self.confirm_in_session(now, write);
+
+        let Some(term) = write.kind.term() else {
+            self.confirm_release(now, record);
+            return;
+        };
+
+        // If the watch confirmed this write before the response, keep the state, which may have advanced since.
+        if let View::Ours(held) = &mut self.view
+            && held.record.is_write(&write.record)
+        {
+            held.record = record;
+            self.update_failover(now);
+            return;
+        }
+
+        self.record_own_term(now, term, &write.kind);
+        self.confirm_in_fence(now, term, &record);
+        let held = self.holding(now, write, record, term, was_entitled);
+        let is_yielding = held.release_at.is_some();
+        self.view = View::Ours(held);
+        self.update_failover(now);
+
+        // A write that is confirmed too late, or while this node is fenced, confers no leadership.
+        let may_lead = self.session.is_entitled(now) && !self.shutdown.has_withdrawn() && !is_yielding;
+        if may_lead && !self.is_leader {
+            self.become_leader(term, &write.kind);
+        }
+    }
+
+    fn confirm_release(&mut self, now: Instant, record: Record) {
+        self.view = View::Theirs { record, free_at: now, provenance: Provenance::Regular };
+        if self.shutdown.has_withdrawn() {
+            self.finish_release(true);
+        } else {
+            self.finish_yielding();
+        }
+    }
+
+    /// Records that the stored holder is this process, after a write of this kind.
+    fn record_own_term(&mut self, now: Instant, term: u64, kind: &WriteKind) {
+        self.highest_term = self.highest_term.max(term);
+        self.last_holder = Some(self.author.identity.clone());
+        self.damping.record_holder(now, &self.author.identity);
+        self.last_twin = None;
+
+        match kind {
+            WriteKind::Renewal { offer: Some(to), .. } => self.record_offer(now, to),
+            // The lease may have returned to this node before its handover finished.
+            WriteKind::Claim { .. } => self.end_overlap(),
+            WriteKind::Renewal { offer: None, .. } | WriteKind::Release => {}
+        }
+    }
+
+    fn become_leader(&mut self, term: u64, kind: &WriteKind) {
+        self.is_leader = true;
+        self.report(Event::BecameHolder { term });
+        if let WriteKind::Claim { origin: Origin::Offer { instance, .. }, .. } = kind {
+            self.report(Event::TookOver { from: instance.clone() });
+        }
+    }
+
+    /// The leader state after a successful `write`. `was_entitled` is whether the entitlement lasted until then.
+    fn holding(&self, now: Instant, write: &Write, record: Record, term: u64, was_entitled: bool) -> Holding {
+        let mut held = Holding {
+            record,
+            term,
+            renew_at: write.sent + self.config.retry_period,
+            taken_at: now,
+            unbroken_since: now,
+            settled_at: now + handover::OVERLAP,
+            is_last_resort: false,
+            ack_pending: false,
+            announced: false,
+            offer: None,
+            release_at: None,
+        };
+
+        match (&write.kind, &self.view) {
+            (WriteKind::Claim { origin, is_last_resort, .. }, _) => {
+                held.is_last_resort = *is_last_resort && self.fitness == Fitness::Unfit;
+                if matches!(origin, Origin::Offer { .. }) {
+                    held.ack_pending = true;
+                    held.settled_at = now + damping::SETTLE;
+                }
+            }
+            (WriteKind::Renewal { offer, acknowledges, .. }, View::Ours(before)) => {
+                held.taken_at = before.taken_at;
+                held.is_last_resort = before.is_last_resort;
+                held.announced = before.announced;
+                held.release_at = before.release_at;
+                held.offer.clone_from(offer);
+                if was_entitled {
+                    held.unbroken_since = before.unbroken_since;
+                }
+                if *acknowledges {
+                    // The predecessor withdraws one overlap after the acknowledgement.
+                    held.settled_at = held.settled_at.min(before.settled_at);
+                } else {
+                    held.settled_at = before.settled_at;
+                    held.ack_pending = before.ack_pending;
+                }
+            }
+            (WriteKind::Renewal { .. } | WriteKind::Release, _) => {}
+        }
+        held
+    }
+}
