@@ -39,13 +39,7 @@ impl Keyring {
     }
 
     fn shared(&mut self, peer: Key) -> Option<&hmac::Key> {
-        let derive = || {
-            let secret = Some(self.secret.diffie_hellman(&peer.0.into())).filter(|it| it.was_contributory())?;
-            let (low, high) = (self.public.min(peer), self.public.max(peer));
-            let (material, info) = (hkdf::Salt::new(hkdf::HKDF_SHA256, MAGIC), [&low.0[..], &high.0[..]]);
-            material.extract(secret.as_bytes()).expand(&info, hmac::HMAC_SHA256).ok().map(hmac::Key::from)
-        };
-        self.shared.entry(peer).or_insert_with(derive).as_ref()
+        self.shared.entry(peer).or_insert_with(|| derive_key(&self.secret, self.public, peer)).as_ref()
     }
 
     pub(super) fn seal(&mut self, to: Key, message: &Message) -> Option<Vec<u8>> {
@@ -59,10 +53,29 @@ impl Keyring {
     pub(super) fn open(&mut self, packet: &[u8], is_known: impl Fn(Key) -> bool) -> Option<(Key, Message)> {
         let (signed, tag) = packet.split_last_chunk::<TAG_LENGTH>()?;
         let (sender, message) = signed.strip_prefix(MAGIC)?.split_first_chunk()?;
-        let sender = Some(Key(*sender)).filter(|key| is_known(*key))?;
+        let sender = Key(*sender);
+        if !is_known(sender) {
+            return None;
+        }
+
         hmac::verify(self.shared(sender)?, signed, tag).ok()?;
         Some((sender, Message::decode(message)?))
     }
+}
+
+/// The HMAC key between the process with the key pair `secret` and `public`, and `peer`.
+fn derive_key(secret: &StaticSecret, public: Key, peer: Key) -> Option<hmac::Key> {
+    let shared = secret.diffie_hellman(&peer.0.into());
+    if !shared.was_contributory() {
+        return None;
+    }
+
+    // Both sides must list the public keys in the same order.
+    let low = public.min(peer);
+    let high = public.max(peer);
+    let info = [&low.0[..], &high.0[..]];
+    let material = hkdf::Salt::new(hkdf::HKDF_SHA256, MAGIC).extract(shared.as_bytes());
+    material.expand(&info, hmac::HMAC_SHA256).ok().map(hmac::Key::from)
 }
 
 #[cfg(test)]

@@ -59,6 +59,7 @@ pub(crate) struct Liveness {
     interests: watch::Sender<Interests>,
     pub(crate) evidence: watch::Receiver<Arc<Evidence>>,
     summary: watch::Sender<Summary>,
+    /// Until when some lease was fenced: `Forever` while one is.
     fenced: watch::Sender<Option<Until>>,
 }
 
@@ -122,7 +123,8 @@ impl Client {
 
     /// Logs and counts an incident. `lease` is the lease concerned, if it is not this client's own.
     pub(crate) fn record(&self, incident: Incident, lease: Option<&str>) {
-        let (lease, text) = (lease.unwrap_or(&self.lease), incident.describe());
+        let lease = lease.unwrap_or(&self.lease);
+        let text = incident.describe();
         match incident {
             Incident::EarlyTakeover => tracing::info!(lease, event = "early_takeover", "{text}"),
             Incident::SelfFenced => tracing::warn!(lease, event = "self_fenced", "{text}"),
@@ -131,7 +133,8 @@ impl Client {
         }
         self.liveness.summary.send_modify(|summary| {
             let (count, last) = summary.incidents.entry(incident).or_default();
-            (*count, *last) = (*count + 1, lease.to_owned());
+            *count += 1;
+            lease.clone_into(last);
         });
     }
 
@@ -142,6 +145,7 @@ impl Client {
         }
         let before = std::mem::replace(&mut self.protection, protection.clone()).unwrap_or_default();
         self.log(&before, &protection.clone().unwrap_or_default());
+
         self.liveness.summary.send_modify(|summary| {
             match protection {
                 Some(protection) => summary.leases.insert(self.lease.clone(), protection),
@@ -158,37 +162,41 @@ impl Client {
         });
     }
 
-    fn log(&self, before: &Protection, now: &Protection) {
-        let lease = self.lease.as_str();
-        if now.is_fenced && !before.is_fenced {
+    fn log(&self, before: &Protection, after: &Protection) {
+        if after.is_fenced && !before.is_fenced {
             self.record(Incident::SelfFenced, None);
         }
-        match (before.is_holding_over, now.is_holding_over) {
-            (false, true) => self.record(Incident::Holdover, None),
-            (true, false) => tracing::info!(lease, event = "holdover_ended", "holdover ended"),
-            (false, false) | (true, true) => {}
+
+        if after.is_holding_over && !before.is_holding_over {
+            self.record(Incident::Holdover, None);
+        } else if before.is_holding_over && !after.is_holding_over {
+            tracing::info!(lease = self.lease.as_str(), event = "holdover_ended", "holdover ended");
         }
-        let has_resumed = before.is_fenced && !now.is_fenced && *now != Protection::default();
-        match &now.reason {
-            _ if before.successors == now.successors && !has_resumed => {}
-            Some(reason) => {
-                tracing::info!(
-                    lease,
-                    reason,
-                    event = "fast_failover_unavailable",
-                    "failover falls back to the lease timer"
-                );
-            }
-            None if now.successors.is_empty() => {}
-            None => {
-                let successors = now.successors.join(",");
-                tracing::info!(
-                    lease,
-                    successors,
-                    event = "fast_failover_ready",
-                    "successors monitor this node by heartbeats"
-                );
-            }
+
+        // The default means that the lease is no longer held.
+        let has_resumed = before.is_fenced && !after.is_fenced && *after != Protection::default();
+        if has_resumed || before.successors != after.successors {
+            self.log_successors(after);
+        }
+    }
+
+    fn log_successors(&self, protection: &Protection) {
+        let lease = self.lease.as_str();
+        if let Some(reason) = &protection.reason {
+            tracing::info!(
+                lease,
+                reason,
+                event = "fast_failover_unavailable",
+                "failover falls back to the lease timer"
+            );
+        } else if !protection.successors.is_empty() {
+            let successors = protection.successors.join(",");
+            tracing::info!(
+                lease,
+                successors,
+                event = "fast_failover_ready",
+                "successors monitor this node by heartbeats"
+            );
         }
     }
 }

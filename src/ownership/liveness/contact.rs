@@ -107,12 +107,15 @@ pub(crate) struct Group {
 impl Group {
     /// The position of `key` among the successors. A larger group than this release can poll has none.
     pub(crate) fn rank(&self, key: Key) -> Option<usize> {
-        self.successors.iter().position(|one| one.key == key).filter(|_| self.successors.len() <= MAX_SUCCESSORS)
+        if self.successors.len() > MAX_SUCCESSORS {
+            return None;
+        }
+        self.successors.iter().position(|successor| successor.key == key)
     }
 
     /// The successor other than `key`.
     pub(crate) fn other(&self, key: Key) -> Option<&Contact> {
-        self.successors.iter().find(|one| one.key != key)
+        self.successors.iter().find(|successor| successor.key != key)
     }
 }
 

@@ -6,18 +6,18 @@ mod sender;
 mod uplink;
 mod watcher;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::contact::{Contact, Group, Key};
-use super::evidence::{Evidence, Interest, Path};
+use super::evidence::{Evidence, Interest, Path, Silence, Unreachable};
 use super::message::{Body, Message};
 use crate::base::time::Instant;
-use probing::Probing;
 #[cfg(feature = "daemon")]
 pub(super) use probing::Reach;
 pub(super) use probing::{Probe, Probed};
+use probing::{Probing, Schedule};
 use sender::Sender;
 use uplink::UplinkMonitor;
 use watcher::Watcher;
@@ -30,7 +30,7 @@ const RELIED_ON: u32 = 4;
 const SUSPECTED: u32 = 2;
 /// The number of peers, apart from silent leaders, whose hosts are probed.
 const PROBED_PEERS: usize = 2;
-/// After a dead path has recovered, leaders get this long to be heard again. The fault may have affected all nodes.
+/// After a dead path has recovered, leaders get this long to send heartbeats again. The fault may have affected all nodes.
 const RECOVERY: Duration = Duration::from_millis(2500);
 
 /// On which pairs of addresses a request is sent.
@@ -62,7 +62,7 @@ pub(super) struct Detector {
     key: Key,
     interval: Duration,
     /// This process, or why it cannot receive heartbeats.
-    own: Result<Contact, String>,
+    own: Result<Contact, Unreachable>,
     /// Since when it has been unable to, after it once could.
     lost_at: Option<Instant>,
     interest: Interest,
@@ -88,7 +88,7 @@ impl Detector {
         Self {
             key,
             interval,
-            own: Err("starting".to_owned()),
+            own: Err(Unreachable::Starting),
             lost_at: None,
             interest: Interest::default(),
             addresses: BTreeMap::new(),
@@ -104,8 +104,12 @@ impl Detector {
         }
     }
 
-    pub(super) fn set_own(&mut self, now: Instant, own: Result<Contact, String>) {
-        self.lost_at = if own.is_ok() { None } else { self.lost_at.or(self.own.is_ok().then_some(now)) };
+    pub(super) fn set_own(&mut self, now: Instant, own: Result<Contact, Unreachable>) {
+        if own.is_ok() {
+            self.lost_at = None;
+        } else if self.own.is_ok() {
+            self.lost_at = Some(now);
+        }
         self.own = own;
         self.update_uplink(now);
     }
@@ -118,24 +122,34 @@ impl Detector {
 
     pub(super) fn set_interest(&mut self, now: Instant, mut interest: Interest) {
         interest.groups.retain(|group| group.rank(self.key).is_some());
-        self.addresses = interest.contacts().map(|one| (one.key, one.addresses())).collect();
+        self.addresses = interest.contacts().map(|contact| (contact.key, contact.addresses())).collect();
         self.addresses.remove(&self.key);
+
         self.senders.retain(|key, _| interest.targets.iter().any(|target| target.key == *key));
         for target in &interest.targets {
             self.senders.entry(target.key).or_insert_with(|| Sender::new(now, self.interval));
         }
-        // A promise must be remembered for as long as it is in force.
-        self.watchers.retain(|key, watcher| self.addresses.contains_key(key) || watcher.is_bound(now));
-        for group in &interest.groups {
-            self.watchers.entry(group.leader.key).or_insert_with(|| Watcher::new(now, self.interval));
-        }
-        for (key, watcher) in &mut self.watchers {
-            let groups = interest.groups.iter().filter(|group| group.leader.key == *key);
-            let others = groups.clone().filter_map(|group| Some(group.other(self.key)?.key)).collect();
-            watcher.monitor((groups.count() > 0).then_some(others));
-        }
+
+        self.update_watchers(now, &interest.groups);
         self.interest = interest;
         self.update_uplink(now);
+    }
+
+    /// Monitors the leaders of `groups`, which all name this process as a successor.
+    fn update_watchers(&mut self, now: Instant, groups: &[Group]) {
+        // A promise must be remembered for as long as it is in force.
+        self.watchers.retain(|key, watcher| self.addresses.contains_key(key) || watcher.has_promised(now));
+
+        // One leader may hold several Leases, with different successors.
+        let mut others_by_leader: BTreeMap<Key, BTreeSet<Key>> = BTreeMap::new();
+        for group in groups {
+            self.watchers.entry(group.leader.key).or_insert_with(|| Watcher::new(now, self.interval));
+            let others = others_by_leader.entry(group.leader.key).or_default();
+            others.extend(group.other(self.key).map(|other| other.key));
+        }
+        for (leader, watcher) in &mut self.watchers {
+            watcher.monitor(others_by_leader.remove(leader));
+        }
     }
 
     /// The addresses of a process whose packets are accepted.
@@ -149,22 +163,25 @@ impl Detector {
         let body = match message.body {
             Body::Heartbeat { interval } => {
                 let watcher = self.watchers.entry(from).or_insert_with(|| Watcher::new(now, interval));
-                let is_replaced = self.interest.replaced.contains(&from);
-                watcher.promise(now, &message, interval).then_some(Body::Acknowledgement { is_replaced })?
+                if !watcher.promise(now, &message, interval) {
+                    return None;
+                }
+                Body::Acknowledgement { is_replaced: self.interest.replaced.contains(&from) }
             }
             Body::Query { leader } => {
-                let is_silent = self.watchers.get(&leader).is_none_or(|watcher| !watcher.is_bound(now));
+                let is_silent = self.watchers.get(&leader).is_none_or(|watcher| !watcher.has_promised(now));
                 Body::Answer { leader, is_silent }
             }
+            // A response echoes this process's clock. One from the future would extend a promise.
             Body::Acknowledgement { .. } | Body::Answer { .. } if message.stamp > now => return None,
             Body::Acknowledgement { is_replaced } => {
-                self.probing.prove(message.stamp);
+                self.probing.record_answer(message.stamp);
                 self.uplink.record_answer(from, message.stamp);
                 self.senders.get_mut(&from)?.acknowledge(now, &message, is_replaced);
                 return None;
             }
             Body::Answer { leader, is_silent } => {
-                self.probing.prove(message.stamp);
+                self.probing.record_answer(message.stamp);
                 self.uplink.record_answer(from, message.stamp);
                 self.watchers.get_mut(&leader)?.answer(from, &message, is_silent);
                 return None;
@@ -178,53 +195,73 @@ impl Detector {
     }
 
     pub(super) fn poll(&mut self, now: Instant) -> Actions {
-        let is_store_failing = self.interest.is_store_failing;
-        let request = |to, paths, body| Request { to, paths, message: Message { body, stamp: now, is_store_failing } };
         let mut requests = Vec::new();
         self.follow_path(now);
+        self.send_heartbeats(now, &mut requests);
+        self.check_acknowledgements(now);
+        self.check_leaders(now, &mut requests);
+        self.check_uplink(now, &mut requests);
+
+        let mut probe = None;
+        let mut probe_at = None;
+        match self.schedule_probe(now) {
+            Schedule::Start(started) => probe = Some(started),
+            Schedule::At(at) => probe_at = Some(at),
+            Schedule::Idle => {}
+        }
+
+        let own_deadlines =
+            [probe_at, self.unaddressed_at(), self.unhealthy_at(), self.recovered_at, self.uplink.deadline(now)];
+        let senders = self.senders.values().flat_map(Sender::deadlines);
+        let watchers = self.watchers.values().flat_map(Watcher::deadlines);
+        let deadline = senders.chain(watchers).chain(own_deadlines).flatten().filter(|at| now < *at).min();
+        Actions { requests, probe, deadline }
+    }
+
+    fn send_heartbeats(&mut self, now: Instant, requests: &mut Vec<Request>) {
+        let message = self.request(now, Body::Heartbeat { interval: self.interval });
         for (key, sender) in &mut self.senders {
             if let Some(paths) = sender.send(now) {
-                requests.push(request(*key, paths, Body::Heartbeat { interval: self.interval }));
+                requests.push(Request { to: *key, paths, message });
             }
         }
+    }
+
+    const fn request(&self, now: Instant, body: Body) -> Message {
+        Message { body, stamp: now, is_store_failing: self.interest.is_store_failing }
+    }
+
+    /// Tests this node's own path when the last process stops acknowledging its heartbeats.
+    fn check_acknowledgements(&mut self, now: Instant) {
         let is_acknowledged = self.senders.values().any(|sender| sender.is_recent(now));
-        let mut is_doubtful = std::mem::replace(&mut self.was_acknowledged, is_acknowledged)
-            && !is_acknowledged
-            && !self.senders.is_empty();
+        if self.was_acknowledged && !is_acknowledged && !self.senders.is_empty() {
+            self.probing.doubt(now);
+        }
+        self.was_acknowledged = is_acknowledged;
+    }
+
+    /// Suspects the leaders whose heartbeats are overdue, and queries their other successors.
+    fn check_leaders(&mut self, now: Instant, requests: &mut Vec<Request>) {
+        let is_store_failing = self.interest.is_store_failing;
         for (leader, watcher) in &mut self.watchers {
             if watcher.suspect(now) {
-                is_doubtful = true;
+                // The fault may be in this node's own path.
+                self.probing.doubt(now);
                 // A successor without an uplink must not become the next leader.
                 if self.uplink.is_remote(*leader) {
                     self.uplink.suspect(now);
                 }
             }
+
+            let message = Message { body: Body::Query { leader: *leader }, stamp: now, is_store_failing };
             for to in watcher.query(now) {
-                requests.push(request(to, Paths::All, Body::Query { leader: *leader }));
+                requests.push(Request { to, paths: Paths::All, message });
             }
         }
-        self.check_uplink(now);
-        // Every release answers a query, and answering promises nothing.
-        for to in self.uplink.poll(now) {
-            requests.push(request(to, Paths::All, Body::Query { leader: self.key }));
-        }
-        if is_doubtful {
-            self.probing.doubt(now);
-        }
-        let (probe, probe_at) = self.probe(now);
-        let senders = self.senders.values().flat_map(Sender::deadlines);
-        let all = senders.chain(self.watchers.values().flat_map(Watcher::deadlines)).chain([
-            probe_at,
-            self.unaddressed_at(),
-            self.unhealthy_at(),
-            self.recovered_at,
-            self.uplink.deadline(now),
-        ]);
-        Actions { requests, probe, deadline: all.flatten().filter(|at| now < *at).min() }
     }
 
-    /// Suspects the uplink when no node in another rack acknowledges heartbeats.
-    fn check_uplink(&mut self, now: Instant) {
+    /// Suspects the uplink when no node in another rack acknowledges heartbeats, and queries those racks.
+    fn check_uplink(&mut self, now: Instant, requests: &mut Vec<Request>) {
         let mut remote = self.senders.iter().filter(|(key, _)| self.uplink.is_remote(**key)).peekable();
         let has_remote = remote.peek().is_some();
         let is_acknowledged = remote.any(|(_, sender)| sender.is_recent(now));
@@ -233,6 +270,12 @@ impl Detector {
             self.uplink.suspect(now);
         }
         self.was_remote_missing = is_missing;
+
+        // Every release answers a query, and answering promises nothing.
+        let message = self.request(now, Body::Query { leader: self.key });
+        for to in self.uplink.poll(now) {
+            requests.push(Request { to, paths: Paths::All, message });
+        }
     }
 
     /// Discards what was observed while this node's own path was dead.
@@ -243,11 +286,15 @@ impl Detector {
             // An owner's heartbeats end while no other node is healthy, so that cannot be decided later.
             self.was_owner = !self.senders.is_empty();
         }
-        if !is_dead && self.died_at.take().is_some() {
+
+        if !is_dead && self.died_at.is_some() {
+            self.died_at = None;
             let recovered_at = now + RECOVERY.max(self.interval * PROMISED);
             self.recovered_at = Some(recovered_at);
             self.probing.forget_misses();
-            self.watchers.values_mut().for_each(|watcher| watcher.postpone(now, recovered_at));
+            for watcher in self.watchers.values_mut() {
+                watcher.postpone(now, recovered_at);
+            }
         }
     }
 
@@ -261,47 +308,61 @@ impl Detector {
         self.lost_at.map(|at| at + self.interval * SUSPECTED)
     }
 
-    /// The probe to start now, and when to ask again.
-    fn probe(&mut self, now: Instant) -> (Option<Probe>, Option<Instant>) {
+    /// Selects the hosts to probe, and returns when to do so.
+    fn schedule_probe(&mut self, now: Instant) -> Schedule {
         if self.own.is_err() || self.addresses.is_empty() {
-            return (None, None);
+            return Schedule::Idle;
         }
+
         let is_suspected = |group: &&Group| self.watchers.get(&group.leader.key).is_some_and(Watcher::is_suspected);
         let suspected = self.interest.groups.iter().filter(is_suspected);
         let leaders = suspected.clone().filter(|group| group.arp).map(|group| group.leader.address.ip()).collect();
-        let closest = self.interest.targets.iter().chain(suspected.filter_map(|group| group.other(self.key)));
-        let peers = closest.chain(self.interest.contacts()).filter(|one| one.key != self.key);
-        let peers = peers.map(|one| one.address.ip()).take(PROBED_PEERS);
-        self.probing.poll(now, leaders, peers)
+
+        // The processes on which a decision depends come first.
+        let other_successors = suspected.filter_map(|group| group.other(self.key));
+        let contacts = self.interest.targets.iter().chain(other_successors).chain(self.interest.contacts());
+        let peers = contacts.filter(|contact| contact.key != self.key).map(|contact| contact.address.ip());
+        self.probing.poll(now, leaders, peers.take(PROBED_PEERS))
     }
 
     pub(super) fn evidence(&self, now: Instant) -> Evidence {
-        let silence = |(key, watcher): (&Key, &Watcher)| {
-            let address = self.addresses(*key).and_then(<[SocketAddr]>::first);
-            let is_host_silent = address.is_some_and(|address| self.probing.is_silent(address.ip()));
-            Some((*key, watcher.silence(now, is_host_silent)?))
-        };
-        let is_heard = |group: &Group| self.watchers.get(&group.leader.key).is_some_and(|it| !it.is_suspected());
         let is_follower = !self.was_owner && self.senders.is_empty();
-        // A successor doubts its path by another leader's heartbeats, and so up to one interval before its own promises end.
+        let is_unaddressed = self.unaddressed_at().is_some_and(|at| now >= at);
+        // A successor doubts its path by another leader's heartbeats, and so up to one interval before its own promises
+        // end.
         let has_promise = self.senders.values().any(|sender| sender.promise(now).is_some());
+        let own = self.own.as_ref().ok();
         Evidence {
-            is_recovering: is_follower && self.recovered_at.is_some_and(|at| now < at),
-            is_sole_successor: self.interest.groups.iter().any(|group| group.successors.len() == 1 && is_heard(group)),
-            is_path_lost: !has_promise && self.unhealthy_at().is_some_and(|at| now >= at),
-            is_isolated: self.uplink.is_isolated(now),
-            own: self.own.clone().ok().map(|own| Contact { uplink: self.uplink.state(now), ..own }),
-            problem: self.own.as_ref().err().cloned(),
+            own: own.map(|own| Contact { uplink: self.uplink.state(now), ..own.clone() }),
+            problem: self.own.as_ref().err().map(ToString::to_string),
             interval: self.interval,
             promises: self.senders.iter().filter_map(|(key, sender)| Some((*key, sender.promise(now)?))).collect(),
-            path: if self.unaddressed_at().is_some_and(|at| now >= at) {
-                Path::Unaddressed
-            } else {
-                self.probing.path()
-            },
+            path: if is_unaddressed { Path::Unaddressed } else { self.probing.path() },
+            is_path_lost: !has_promise && self.unhealthy_at().is_some_and(|at| now >= at),
             has_witness: self.probing.has_witness(),
-            silent: self.watchers.iter().filter_map(silence).collect(),
+            is_recovering: is_follower && self.recovered_at.is_some_and(|at| now < at),
+            is_isolated: self.uplink.is_isolated(now),
+            is_sole_successor: self.interest.groups.iter().any(|group| self.is_sole_successor(group)),
+            silent: self.silent_leaders(now),
             is_store_doubted: self.watchers.values().any(|watcher| watcher.doubts_store(now)),
         }
+    }
+
+    /// Whether the leader of `group` is alive and has no other successor.
+    fn is_sole_successor(&self, group: &Group) -> bool {
+        let is_alive = self.watchers.get(&group.leader.key).is_some_and(|watcher| !watcher.is_suspected());
+        is_alive && group.successors.len() == 1
+    }
+
+    fn silent_leaders(&self, now: Instant) -> BTreeMap<Key, Silence> {
+        let mut silent = BTreeMap::new();
+        for (leader, watcher) in &self.watchers {
+            let address = self.addresses(*leader).and_then(<[SocketAddr]>::first);
+            let is_host_silent = address.is_some_and(|address| self.probing.is_silent(address.ip()));
+            if let Some(silence) = watcher.silence(now, is_host_silent) {
+                silent.insert(*leader, silence);
+            }
+        }
+        silent
     }
 }

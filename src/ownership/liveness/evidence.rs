@@ -1,6 +1,7 @@
 //! The inputs and outputs of the failure detector.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use super::contact::{Contact, Group, Key};
@@ -108,7 +109,7 @@ impl Path {
 pub(crate) struct Silence {
     /// When the last heartbeat arrived.
     pub(crate) since: Instant,
-    /// When the other successors were last asked.
+    /// When the other successors were last queried.
     pub(crate) checked_at: Instant,
     pub(crate) opinions: BTreeMap<Key, Opinion>,
     /// Whether the leader's kernel has stopped answering ARP or NDP.
@@ -134,27 +135,54 @@ impl Evidence {
     /// That is so if no promise was in force at some time after `seen_at`. The leader has then fenced itself, and resumes
     /// only after a later write, which makes the successor's compare-and-swap fail.
     pub(crate) fn has_failed(&self, group: &Group, seen_at: Instant) -> bool {
-        let Some(own) = self.own.as_ref().filter(|own| group.rank(own.key).is_some()) else { return false };
+        let Some(own) = &self.own else { return false };
         let Some(silence) = self.silent.get(&group.leader.key) else { return false };
-        let is_confirmed = match group.other(own.key).map(|other| silence.opinions.get(&other.key)) {
-            Some(Some(Opinion::Agrees { at, .. })) => *at > seen_at,
-            Some(Some(Opinion::Disagrees | Opinion::Absent) | None) => false,
+        if group.rank(own.key).is_none() {
+            return false;
+        }
+
+        // The other successor's promise must have expired too.
+        let is_confirmed = match group.other(own.key) {
+            Some(other) => match silence.opinions.get(&other.key) {
+                Some(Opinion::Agrees { at, .. }) => *at > seen_at,
+                Some(Opinion::Disagrees | Opinion::Absent) | None => false,
+            },
             None => silence.checked_at > seen_at,
         };
-        is_confirmed && self.path == Path::Works && (silence.is_host_silent || !group.arp)
+
+        // While the leader's kernel answers ARP, it may still have the VIP.
+        let may_still_answer = group.arp && !silence.is_host_silent;
+        // Silence proves nothing if this node's own path is in doubt.
+        is_confirmed && !may_still_answer && self.path == Path::Works
     }
 
     /// Why this node cannot carry traffic, if that is known for sure.
     pub(crate) const fn outage(&self) -> Option<&'static str> {
-        match self.path {
-            Path::Unaddressed => Some("the node has lost its own address on the data path"),
-            _ if self.has_witness && (self.is_recovering || self.is_path_lost) => {
-                Some("neither the gateway nor another node answers on the data path")
-            }
-            _ if self.is_isolated => {
-                Some("no node in another rack answers, although those racks reach each other; check this rack's uplink")
-            }
-            Path::Works | Path::Checking | Path::Dead => None,
+        if matches!(self.path, Path::Unaddressed) {
+            return Some("the node has lost its own address on the data path");
         }
+        // Without a witness, a dead path cannot be told from failed peers.
+        if self.has_witness && (self.is_recovering || self.is_path_lost) {
+            return Some("neither the gateway nor another node answers on the data path");
+        }
+        if self.is_isolated {
+            return Some(
+                "no node in another rack answers, although those racks reach each other; check this rack's uplink",
+            );
+        }
+        None
     }
+}
+
+/// Why this process cannot receive heartbeats.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unreachable {
+    #[error("starting")]
+    Starting,
+    #[error("{interface} has no address for heartbeats; give the node one in the VIPs' subnet")]
+    NoLanAddress { interface: String },
+    #[error("no BGP session has a routable local address for heartbeats, and the node has none on lo")]
+    NoRoutableAddress,
+    #[error("cannot receive heartbeats on {ip}: {cause}; set another --heartbeatPort")]
+    Bind { ip: IpAddr, cause: String },
 }

@@ -17,7 +17,7 @@ const SLOW: Duration = Duration::from_millis(500);
 /// How a node attracts traffic, which decides how it learns of a successor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Medium {
-    /// A successor's gratuitous ARP or Neighbor Advertisement is heard directly.
+    /// A successor's gratuitous ARP or Neighbor Advertisement is received directly.
     Arp,
     /// BGP, a routing table or a provider's API. A successor goes unnoticed.
     #[default]
@@ -85,50 +85,65 @@ pub(crate) struct Extension {
 pub(crate) struct Holdover {
     /// The end of the entitlement from the last confirmed write. `None` if holdover does not apply.
     leased_until: Option<Instant>,
-    until: Option<Instant>,
+    /// The end of the extension, while there is one.
+    extended_until: Option<Instant>,
 }
 
 impl Holdover {
     /// Applies a confirmed write that entitles the owner until this time. A write that waited out the outage may grant
     /// less than the extension has left.
     pub(crate) fn renew(&mut self, until: Instant) {
-        (self.leased_until, self.until) = (Some(until), self.until.filter(|extended| *extended > until));
+        self.leased_until = Some(until);
+        self.extended_until = self.extended_until.filter(|extended| *extended > until);
     }
 
     /// Ownership that rests on no Lease.
     pub(crate) fn unleased(now: Instant) -> Self {
-        Self { leased_until: Some(now), until: Some(now + HORIZON) }
+        Self { leased_until: Some(now), extended_until: Some(now + HORIZON) }
     }
 
     /// Whether the owner would be withdrawing by now without holdover.
     fn has_expired(&self, now: Instant) -> bool {
-        Some(now + WITHDRAW_LEAD) >= self.leased_until
+        self.leased_until.is_none_or(|until| now + WITHDRAW_LEAD >= until)
     }
 
     fn end(&self) -> Option<Instant> {
-        self.leased_until.map(|leased| self.until.map_or(leased, |until| until.max(leased)))
+        let leased = self.leased_until?;
+        Some(self.extended_until.map_or(leased, |extended| extended.max(leased)))
     }
 
     /// Extends the ownership if it is about to end because the store fails. Once it has ended, for example in a frozen
     /// process, it stays so.
     pub(crate) fn extend(&mut self, now: Instant, store: &StoreHealth) {
-        let is_needed = (self.until.is_some() && self.has_expired(now)) || store.is_failing(now);
-        if is_needed && self.end().is_some_and(|end| now < end && end <= now + MARGIN) {
-            self.until = Some(now + HORIZON);
+        let Some(end) = self.end() else { return };
+        let is_about_to_end = now < end && end <= now + MARGIN;
+
+        // A write that waited out the outage succeeds without granting anything, so the extension must continue.
+        let depends_on_extension = self.extended_until.is_some() && self.has_expired(now);
+        if is_about_to_end && (store.is_failing(now) || depends_on_extension) {
+            self.extended_until = Some(now + HORIZON);
         }
     }
 
     /// The ownership at `now`, if the Lease alone does not grant it.
     pub(crate) fn extension(&self, now: Instant, guard: &Guard) -> Option<Extension> {
-        let until = self.end().filter(|end| now < *end && !guard.is_cut_off())?;
-        let is_unleased = guard.is_fenced() || self.has_expired(now);
-        (self.until.is_some() || guard.is_fenced()).then_some(Extension { until, is_unleased })
+        let until = self.end()?;
+        if now >= until || guard.is_cut_off() {
+            return None;
+        }
+
+        // A fenced owner has lost the protection of its Lease, even if the entitlement has time left.
+        if guard.is_fenced() {
+            return Some(Extension { until, is_unleased: true });
+        }
+        self.extended_until.is_some().then(|| Extension { until, is_unleased: self.has_expired(now) })
     }
 
     /// When to call [`Self::extend`] and [`Self::extension`] again.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        let unleased_at = self.until.and(self.leased_until).map(|until| until.saturating_sub(WITHDRAW_LEAD));
-        let times = [self.end().map(|end| end.saturating_sub(MARGIN)), self.end(), unleased_at];
-        times.into_iter().flatten().filter(|at| now < *at).min()
+        let end = self.end()?;
+        let extend_at = end.saturating_sub(MARGIN);
+        let unleased_at = self.extended_until.and(self.leased_until).map(|until| until.saturating_sub(WITHDRAW_LEAD));
+        [extend_at, end].into_iter().chain(unleased_at).filter(|at| now < *at).min()
     }
 }

@@ -9,9 +9,18 @@ use std::time::Duration;
 use super::contact::Key;
 use crate::base::time::Instant;
 
+const HEARTBEAT: u8 = 1;
+const ACKNOWLEDGEMENT: u8 = 2;
+const QUERY: u8 = 3;
+const ANSWER: u8 = 4;
+
+/// The flag for `is_store_failing`.
 const STORE_FAILING: u8 = 1;
-/// `is_replaced` in an acknowledgement, and `is_silent` in an answer.
-const YES: u8 = 2;
+/// The flag for `is_replaced` in an acknowledgement, and `is_silent` in an answer.
+const BODY_FLAG: u8 = 2;
+
+/// Timestamps are rounded down to this.
+pub(super) const STAMP_RESOLUTION: Duration = Duration::from_micros(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Message {
@@ -48,17 +57,32 @@ impl Message {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let (kind, is_yes, tail) = match self.body {
-            Body::Heartbeat { interval } => {
-                (1, false, u16::try_from(interval.as_millis()).unwrap_or(u16::MAX).to_be_bytes().to_vec())
-            }
-            Body::Acknowledgement { is_replaced } => (2, is_replaced, Vec::new()),
-            Body::Query { leader } => (3, false, leader.0.to_vec()),
-            Body::Answer { leader, is_silent } => (4, is_silent, leader.0.to_vec()),
+        let kind = match self.body {
+            Body::Heartbeat { .. } => HEARTBEAT,
+            Body::Acknowledgement { .. } => ACKNOWLEDGEMENT,
+            Body::Query { .. } => QUERY,
+            Body::Answer { .. } => ANSWER,
         };
-        let flags = u8::from(self.is_store_failing) * STORE_FAILING + u8::from(is_yes) * YES;
+        let mut flags = 0;
+        if self.is_store_failing {
+            flags |= STORE_FAILING;
+        }
+        if matches!(self.body, Body::Acknowledgement { is_replaced: true } | Body::Answer { is_silent: true, .. }) {
+            flags |= BODY_FLAG;
+        }
         let stamp = u64::try_from(self.stamp.since_boot().as_micros()).unwrap_or(u64::MAX);
-        [&[kind, flags][..], &stamp.to_be_bytes(), &tail].concat()
+
+        let mut bytes = vec![kind, flags];
+        bytes.extend(stamp.to_be_bytes());
+        match self.body {
+            Body::Heartbeat { interval } => {
+                let millis = u16::try_from(interval.as_millis()).unwrap_or(u16::MAX);
+                bytes.extend(millis.to_be_bytes());
+            }
+            Body::Acknowledgement { .. } => {}
+            Body::Query { leader } | Body::Answer { leader, .. } => bytes.extend(leader.0),
+        }
+        bytes
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
@@ -66,13 +90,16 @@ impl Message {
         let (stamp, tail) = rest.split_first_chunk()?;
         let leader = || tail.first_chunk().copied().map(Key);
         let body = match kind {
-            1 => {
-                let millis = Some(u16::from_be_bytes(*tail.first_chunk()?)).filter(|millis| *millis > 0)?;
+            HEARTBEAT => {
+                let millis = u16::from_be_bytes(*tail.first_chunk()?);
+                if millis == 0 {
+                    return None;
+                }
                 Body::Heartbeat { interval: Duration::from_millis(millis.into()) }
             }
-            2 => Body::Acknowledgement { is_replaced: flags & YES != 0 },
-            3 => Body::Query { leader: leader()? },
-            4 => Body::Answer { leader: leader()?, is_silent: flags & YES != 0 },
+            ACKNOWLEDGEMENT => Body::Acknowledgement { is_replaced: flags & BODY_FLAG != 0 },
+            QUERY => Body::Query { leader: leader()? },
+            ANSWER => Body::Answer { leader: leader()?, is_silent: flags & BODY_FLAG != 0 },
             _ => return None,
         };
         let stamp = Instant::from_boot(Duration::from_micros(u64::from_be_bytes(*stamp)));

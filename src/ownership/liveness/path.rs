@@ -9,8 +9,9 @@ use tokio::sync::watch;
 
 use super::client::Liveness;
 use super::contact::MAX_ADDRESSES;
+use super::evidence::Unreachable;
 use super::rack::Rack;
-use super::thread::{self, Channels, Settings};
+use super::thread::{self, Channels, HeartbeatSettings};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Until;
@@ -32,7 +33,7 @@ type Statuses = BTreeMap<PeerKey, PeerStatus>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DataPath {
     /// The addresses on which this node receives heartbeats, or why it has none.
-    pub(super) addresses: Result<Vec<IpAddr>, String>,
+    pub(super) addresses: Result<Vec<IpAddr>, Unreachable>,
     /// Those that attach it to the data path. If the last one disappears, the node cannot carry traffic.
     anchors: Vec<IpAddr>,
     pub(super) rack: Rack,
@@ -48,42 +49,71 @@ pub(crate) fn start(
     tasks: &mut Tasks,
     (config, features): (&Config, &Features),
     interface: &str,
-    (mut links, mut peers): (watch::Receiver<Links>, watch::Receiver<Statuses>),
+    (links, peers): (watch::Receiver<Links>, watch::Receiver<Statuses>),
     fenced: watch::Sender<Option<Until>>,
 ) -> Liveness {
-    let is_elected = config.election.is_some() || config.services.as_ref().is_some_and(|it| it.lease.is_some());
-    let interval = match features.heartbeat_interval {
-        None => Err("heartbeats are off (--heartbeatInterval 0)"),
-        Some(_) if !is_elected => Err("there is no election"),
-        Some(_) if config.arp.is_none() && !config.bgp.is_on => Err("heartbeats require --arp or --bgp"),
-        Some(interval) => Ok(interval),
-    };
+    let interval = heartbeat_interval(config, features);
     let (liveness, interests, evidence) = Liveness::new(interval.err().unwrap_or("starting"), fenced);
     let Ok(interval) = interval else { return liveness };
-    let lan = config.arp.as_ref().map(|_| interface.to_owned());
-    let prefers_v6 = config.vips.first().is_some_and(|vip| vip.address().is_ipv6());
-    let vips = config.vip_addresses();
-    let find = move |links: &Links, peers: &Statuses, before: Option<&DataPath>| match &lan {
-        Some(name) => on_lan(links, name, prefers_v6, before),
-        None => by_sessions(links, peers, Identity::find(&[], &BTreeSet::new(), &vips), before),
+
+    let finder = PathFinder {
+        lan: config.arp.is_some().then(|| interface.to_owned()),
+        prefers_v6: config.vips.first().is_some_and(|vip| vip.address().is_ipv6()),
+        vips: config.vip_addresses(),
+        links,
+        peers,
     };
-    let path = watch::Sender::new(find(&links.borrow(), &peers.borrow(), None));
-    let settings = Settings { node: config.node_name.to_lowercase(), port: features.heartbeat_port, interval };
+    let path = watch::Sender::new(finder.find(None));
+    let settings = HeartbeatSettings { node: config.node_name.to_lowercase(), port: features.heartbeat_port, interval };
     tasks.spawn("heartbeats", thread::run(settings, Channels { path: path.subscribe(), interests, evidence }));
-    tokio::spawn(async move {
+    tokio::spawn(finder.run(path));
+    liveness
+}
+
+/// The heartbeat interval, or why there are no heartbeats.
+fn heartbeat_interval(config: &Config, features: &Features) -> Result<Duration, &'static str> {
+    let interval = features.heartbeat_interval.ok_or("heartbeats are off (--heartbeatInterval 0)")?;
+    let has_services_lease = config.services.as_ref().is_some_and(|services| services.lease.is_some());
+    if config.election.is_none() && !has_services_lease {
+        return Err("there is no election");
+    }
+    if config.arp.is_none() && !config.bgp.is_on {
+        return Err("heartbeats require --arp or --bgp");
+    }
+    Ok(interval)
+}
+
+/// Keeps the [`DataPath`] up to date with the node's links and BGP sessions.
+struct PathFinder {
+    /// The interface of the VIPs, in ARP mode.
+    lan: Option<String>,
+    prefers_v6: bool,
+    vips: Vec<IpAddr>,
+    links: watch::Receiver<Links>,
+    peers: watch::Receiver<Statuses>,
+}
+
+impl PathFinder {
+    fn find(&self, before: Option<&DataPath>) -> DataPath {
+        if let Some(name) = &self.lan {
+            return on_lan(&self.links.borrow(), name, self.prefers_v6, before);
+        }
+        let default_source = Identity::find(&[], &BTreeSet::new(), &self.vips);
+        by_sessions(&self.links.borrow(), &self.peers.borrow(), default_source, before)
+    }
+
+    async fn run(mut self, path: watch::Sender<DataPath>) {
         loop {
-            let lacks_address = path.borrow().addresses.is_err();
+            let before = path.borrow().clone();
             tokio::select! {
-                () = tokio::time::sleep(RETRY_INTERVAL), if lacks_address => {}
-                Ok(()) = links.changed() => {}
-                Ok(()) = peers.changed() => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if before.addresses.is_err() => {}
+                Ok(()) = self.links.changed() => {}
+                Ok(()) = self.peers.changed() => {}
                 else => return,
             }
-            let found = find(&links.borrow(), &peers.borrow(), Some(&path.borrow()));
-            publish::set(&path, found);
+            publish::set(&path, self.find(Some(&before)));
         }
-    });
-    liveness
+    }
 }
 
 /// In ARP mode, the node's address on the VIPs' interface. The family never changes, so that losing the address counts
@@ -91,18 +121,21 @@ pub(crate) fn start(
 fn on_lan(links: &Links, name: &str, prefers_v6: bool, before: Option<&DataPath>) -> DataPath {
     let link = links.iter().find(|(_, link)| link.is_named(name));
     let own: Vec<IpAddr> = link.into_iter().flat_map(|(_, link)| link.subnet_addresses()).map(|net| net.ip()).collect();
-    let family = before.and_then(|path| path.witnesses.first()).map(IpAddr::is_ipv6);
-    let kept = before.and_then(|path| path.anchors.first().copied()).filter(|ip| own.contains(ip));
+
+    // The witnesses remember the family while the node has no address.
+    let was_v6 = before.and_then(|path| path.witnesses.first()).map(IpAddr::is_ipv6);
     let of_family = |is_v6| own.iter().copied().find(|ip| ip.is_ipv6() == is_v6);
-    let address =
-        kept.or_else(|| of_family(family.unwrap_or(prefers_v6))).or(own.first().copied().filter(|_| family.is_none()));
-    let family = address.map(|ip| ip.is_ipv6()).or(family);
+    let kept = before.and_then(|path| path.anchors.first().copied()).filter(|ip| own.contains(ip));
+    let address = kept.or_else(|| match was_v6 {
+        Some(is_v6) => of_family(is_v6),
+        None => of_family(prefers_v6).or(own.first().copied()),
+    });
+
+    let family = address.map(|ip| ip.is_ipv6()).or(was_v6);
     DataPath {
         anchors: address.into_iter().collect(),
         rack: Rack::default(),
-        addresses: address
-            .map(|ip| vec![ip])
-            .ok_or_else(|| format!("{name} has no address for heartbeats; give the node one in the VIPs' subnet")),
+        addresses: address.map(|ip| vec![ip]).ok_or_else(|| Unreachable::NoLanAddress { interface: name.to_owned() }),
         link: link.map(|(index, _)| *index),
         witnesses: BEYOND_THE_GATEWAY.into_iter().filter(|ip| Some(ip.is_ipv6()) == family).collect(),
     }
@@ -129,18 +162,23 @@ fn by_sessions(links: &Links, peers: &Statuses, default_source: Identity, before
     // An unnumbered session, or one with a daemon on this host, has no address that other nodes could reach.
     if anchors.is_empty() && locals.iter().any(|ip| !is_routable(ip)) {
         let has_local_router = locals.iter().any(IpAddr::is_loopback);
-        let fallback = sources.first().filter(|_| has_local_router);
+        let fallback = if has_local_router { sources.first() } else { None };
         anchors.extend(node_addresses.first().or(fallback));
     }
     let anchors = distinct_of_one_family(anchors);
 
-    let first = anchors.first();
-    let all = first.into_iter().chain(node_addresses.iter().filter(|_| first.is_some())).chain(&anchors);
-    let addresses = distinct_of_one_family(all.copied().collect());
+    // Older releases use only the first address. Node addresses alone do not attach the node to the data path.
+    let mut addresses = Vec::new();
+    if let Some(first) = anchors.first() {
+        addresses.push(*first);
+        addresses.extend(&node_addresses);
+        addresses.extend(&anchors);
+    }
+    let addresses = distinct_of_one_family(addresses);
+
     let witnesses = witnesses(&established, before);
     let rack = rack(links, peers, &addresses);
-    let problem = "no BGP session has a routable local address for heartbeats, and the node has none on lo";
-    let addresses = if addresses.is_empty() { Err(problem.to_owned()) } else { Ok(addresses) };
+    let addresses = if addresses.is_empty() { Err(Unreachable::NoRoutableAddress) } else { Ok(addresses) };
     DataPath { addresses, anchors, link: None, witnesses, rack }
 }
 

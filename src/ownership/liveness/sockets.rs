@@ -97,9 +97,13 @@ impl Sockets {
     /// Sends a request to `key`, which has the addresses `published`.
     pub(super) fn request(&self, key: Key, published: &[SocketAddr], paths: Paths, packet: &[u8]) {
         let working = self.working.get(&key).filter(|pair| published.contains(&pair.remote));
-        if let (Paths::Working, Some(pair)) = (paths, working) {
-            return self.send(*pair, packet);
+        if paths == Paths::Working
+            && let Some(pair) = working
+        {
+            self.send(*pair, packet);
+            return;
         }
+
         for local in self.addresses() {
             for &remote in published.iter().filter(|remote| remote.is_ipv4() == local.is_ipv4()) {
                 self.send(Pair { local, remote }, packet);
@@ -110,7 +114,8 @@ impl Sockets {
     /// Responds to a request that has arrived on `pair`. Its source may be forged, or translated by NAT.
     pub(super) fn respond(&self, published: &[SocketAddr], pair: Pair, packet: &[u8]) {
         if published.contains(&pair.remote) {
-            return self.send(pair, packet);
+            self.send(pair, packet);
+            return;
         }
         for &remote in published {
             self.send(Pair { remote, ..pair }, packet);
@@ -125,18 +130,28 @@ impl Sockets {
     }
 }
 
-fn open(ip: IpAddr, first: u16) -> io::Result<Socket> {
-    let mut result = Err(io::ErrorKind::AddrInUse.into());
-    for port in first..=first.saturating_add(PORTS - 1) {
-        result = std::net::UdpSocket::bind((ip, port));
-        if !result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
-            break;
+/// Binds the first free port, starting at `first`.
+fn bind_free_port(ip: IpAddr, first: u16) -> io::Result<std::net::UdpSocket> {
+    let last = first.saturating_add(PORTS - 1);
+    for port in first..last {
+        match std::net::UdpSocket::bind((ip, port)) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            result => return result,
         }
     }
-    let socket = result?;
+    std::net::UdpSocket::bind((ip, last))
+}
+
+fn open(ip: IpAddr, first_port: u16) -> io::Result<Socket> {
+    let socket = bind_free_port(ip, first_port)?;
     socket.set_nonblocking(true)?;
     let options = socket2::SockRef::from(&socket);
-    if ip.is_ipv4() { options.set_tos_v4(TRAFFIC_CLASS) } else { options.set_tclass_v6(TRAFFIC_CLASS) }?;
+    if ip.is_ipv4() {
+        options.set_tos_v4(TRAFFIC_CLASS)?;
+    } else {
+        options.set_tclass_v6(TRAFFIC_CLASS)?;
+    }
+
     let address = socket.local_addr()?;
     Ok(Socket { address, udp: UdpSocket::from_std(socket)? })
 }

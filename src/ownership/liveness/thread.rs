@@ -16,11 +16,12 @@ use tokio::task::JoinHandle;
 use super::auth::Keyring;
 use super::contact::Contact;
 use super::detector::{Actions, Detector, Probe, Probed, Reach, Request};
-use super::evidence::{Evidence, Interest};
+use super::evidence::{Evidence, Interest, Unreachable};
 use super::path::DataPath;
 use super::sockets::{BindError, Pair, Sockets};
 use crate::base::clock::{Timer, now};
 use crate::base::publish;
+use crate::base::time::Instant;
 use crate::host::net::neighbors::{self, NextHop};
 use crate::host::sockopt::scheduling::run_before_others;
 
@@ -33,7 +34,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Larger than any packet.
 const BUFFER_SIZE: usize = 512;
 
-pub(super) struct Settings {
+pub(super) struct HeartbeatSettings {
     pub(super) node: String,
     pub(super) port: u16,
     pub(super) interval: Duration,
@@ -46,7 +47,7 @@ pub(super) struct Channels {
 }
 
 /// Starts the thread and waits until it ends. Without it no leader could fence itself, so the daemon must then stop.
-pub(super) async fn run(settings: Settings, channels: Channels) -> io::Result<()> {
+pub(super) async fn run(settings: HeartbeatSettings, channels: Channels) -> io::Result<()> {
     let (ended, result) = oneshot::channel();
     std::thread::Builder::new().name("heartbeat".to_owned()).spawn(move || {
         // A thread that mostly sleeps is scheduled promptly even without this.
@@ -61,7 +62,7 @@ pub(super) async fn run(settings: Settings, channels: Channels) -> io::Result<()
 }
 
 struct Thread {
-    settings: Settings,
+    settings: HeartbeatSettings,
     channels: Channels,
     keyring: Keyring,
     detector: Detector,
@@ -71,23 +72,16 @@ struct Thread {
 
 impl Thread {
     async fn run(mut self) -> io::Result<()> {
-        let (mut timer, mut retry_at) = (Timer::new()?, Some(now()));
+        let mut timer = Timer::new()?;
+        let mut retry_at = Some(now());
         loop {
             if retry_at.is_some_and(|at| now() >= at) {
-                retry_at = (!self.bind()).then(|| now() + RETRY_INTERVAL);
+                let is_bound = self.bind();
+                retry_at = if is_bound { None } else { Some(now() + RETRY_INTERVAL) };
             }
             self.receive();
-            let at = now();
-            let Actions { requests, probe, deadline } = self.detector.poll(at);
-            requests.iter().for_each(|request| self.send(request));
-            if let Some(probe) = probe {
-                let path = self.channels.path.borrow().clone();
-                self.probe = Some(tokio::task::spawn_blocking(move || carry_out(&probe, &path)));
-            }
-            let evidence = self.detector.evidence(at);
-            if **self.channels.evidence.borrow() != evidence {
-                self.channels.evidence.send_replace(Arc::new(evidence));
-            }
+            let deadline = self.poll();
+
             tokio::select! {
                 () = self.sockets.readable() => {}
                 Some(probed) = OptionFuture::from(self.probe.as_mut()) => {
@@ -99,14 +93,37 @@ impl Thread {
                     if more.is_err() {
                         return Ok(());
                     }
-                    let all = self.channels.interests.borrow().values().fold(Interest::default(), Interest::merge);
-                    self.detector.set_interest(now(), all);
-                    self.keyring.retain(|key| self.detector.addresses(key).is_some());
-                    self.sockets.retain(|key| self.detector.addresses(key).is_some());
+                    self.apply_interests();
                 }
                 () = timer.until(deadline.into_iter().chain(retry_at).min()) => {}
             }
         }
+    }
+
+    /// Executes the detector's actions and publishes its evidence. Returns when to poll again.
+    fn poll(&mut self) -> Option<Instant> {
+        let at = now();
+        let Actions { requests, probe, deadline } = self.detector.poll(at);
+        for request in &requests {
+            self.send(request);
+        }
+        if let Some(probe) = probe {
+            let path = publish::get(&self.channels.path);
+            self.probe = Some(tokio::task::spawn_blocking(move || run_probe(&probe, &path)));
+        }
+
+        let evidence = self.detector.evidence(at);
+        if **self.channels.evidence.borrow() != evidence {
+            self.channels.evidence.send_replace(Arc::new(evidence));
+        }
+        deadline
+    }
+
+    fn apply_interests(&mut self) {
+        let merged = self.channels.interests.borrow().values().fold(Interest::default(), Interest::merge);
+        self.detector.set_interest(now(), merged);
+        self.keyring.retain(|key| self.detector.addresses(key).is_some());
+        self.sockets.retain(|key| self.detector.addresses(key).is_some());
     }
 
     /// Binds a socket to each of the node's addresses on the data path. Returns `false` if that should be tried again.
@@ -120,10 +137,8 @@ impl Thread {
                 let contact = Contact::new(self.settings.node.clone(), first, self.keyring.public());
                 Ok(Contact { other_addresses: bound.collect(), rack: path.rack, ..contact })
             }
-            (None, Err(BindError { ip, cause })) => {
-                Err(format!("cannot receive heartbeats on {ip}: {cause}; set another --heartbeatPort"))
-            }
-            (None, Ok(())) => Err(path.addresses.err().unwrap_or_default()),
+            (None, Err(BindError { ip, cause })) => Err(Unreachable::Bind { ip: *ip, cause: cause.to_string() }),
+            (None, Ok(())) => Err(path.addresses.err().unwrap_or(Unreachable::NoRoutableAddress)),
         };
         self.detector.set_own(now(), own);
         result.is_ok()
@@ -160,19 +175,30 @@ impl Thread {
 }
 
 /// Probes the next hops towards the hosts and the witnesses. Blocks.
-fn carry_out(Probe { started, hosts, timeout, is_urgent }: &Probe, path: &DataPath) -> Probed {
-    let next_hop = |address: &IpAddr| {
-        let hop = NextHop::towards(*address).filter(|hop| path.link.is_none_or(|link| hop.link == link))?;
-        Some((*address, hop))
-    };
-    let hops: BTreeMap<IpAddr, NextHop> = hosts.iter().chain(&path.witnesses).filter_map(next_hop).collect();
-    let answers = neighbors::probe(hops.values().copied().collect(), *timeout, *is_urgent).unwrap_or_default();
-    let reach = |host: &IpAddr| match hops.get(host).filter(|hop| hop.address == *host).and_then(|hop| answers.get(hop))
-    {
-        Some(true) => (*host, Reach::Answered),
-        Some(false) => (*host, Reach::Silent),
-        None => (*host, Reach::Unknown),
-    };
-    let is_witnessed = answers.iter().any(|(hop, has_answered)| *has_answered && !hosts.contains(&hop.address));
-    Probed { started: *started, hosts: hosts.iter().map(reach).collect(), is_witnessed }
+fn run_probe(probe: &Probe, path: &DataPath) -> Probed {
+    let mut hops: BTreeMap<IpAddr, NextHop> = BTreeMap::new();
+    for address in probe.hosts.iter().chain(&path.witnesses) {
+        if let Some(hop) = NextHop::towards(*address)
+            && path.link.is_none_or(|link| hop.link == link)
+        {
+            hops.insert(*address, hop);
+        }
+    }
+    let answers =
+        neighbors::probe(hops.values().copied().collect(), probe.timeout, probe.is_urgent).unwrap_or_default();
+
+    let mut hosts = BTreeMap::new();
+    for host in &probe.hosts {
+        // A router's answer says nothing about a host behind it.
+        let direct_hop = hops.get(host).filter(|hop| hop.address == *host);
+        let reach = match direct_hop.and_then(|hop| answers.get(hop)) {
+            Some(true) => Reach::Answered,
+            Some(false) => Reach::Silent,
+            None => Reach::Unknown,
+        };
+        hosts.insert(*host, reach);
+    }
+
+    let is_witnessed = answers.iter().any(|(hop, has_answered)| *has_answered && !probe.hosts.contains(&hop.address));
+    Probed { started: probe.started, hosts, is_witnessed }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::ownership::liveness::evidence::Path;
+use crate::ownership::liveness::message::STAMP_RESOLUTION;
 
 /// The number of quick probes. A host that misses that many in a row is silent.
 const QUICK_PROBES: u8 = 3;
@@ -44,20 +45,37 @@ pub(in crate::ownership::liveness) struct Probed {
     pub(in crate::ownership::liveness) is_witnessed: bool,
 }
 
+/// When the next probe starts.
+#[derive(Debug)]
+pub(super) enum Schedule {
+    Start(Probe),
+    At(Instant),
+    /// A probe is running, or there is nothing to probe.
+    Idle,
+}
+
+/// A suspicion that this node's own path is dead.
+#[derive(Clone, Copy, Debug)]
+struct Doubt {
+    since: Instant,
+    /// The number of probes since then that nobody has answered.
+    failures: u8,
+}
+
 #[derive(Debug)]
 pub(super) struct Probing {
     interval: Duration,
-    /// Since when the path has been in doubt, and how many probes have had no answer since.
-    doubt: Option<(Instant, u8)>,
+    doubt: Option<Doubt>,
     /// The number of consecutive probes that each suspected leader's host has missed.
     misses: BTreeMap<IpAddr, u8>,
     has_witness: bool,
     /// The number of consecutive probes that a peer answered and the witness did not.
     witness_misses: u8,
-    /// When the last probe started, and whether it is still running.
-    last: Option<(Instant, bool)>,
+    /// When the last probe started.
+    started: Option<Instant>,
+    is_running: bool,
     /// The number of quick probes that are left.
-    quick: u8,
+    quick_left: u8,
 }
 
 impl Probing {
@@ -68,65 +86,103 @@ impl Probing {
             misses: BTreeMap::new(),
             has_witness: false,
             witness_misses: 0,
-            last: None,
-            quick: 0,
+            started: None,
+            is_running: false,
+            quick_left: 0,
         }
     }
 
     pub(super) fn doubt(&mut self, now: Instant) {
-        self.doubt.get_or_insert((now, 0));
-        self.quick = QUICK_PROBES;
+        self.doubt.get_or_insert(Doubt { since: now, failures: 0 });
+        self.quick_left = QUICK_PROBES;
     }
 
-    /// Records that a request sent at `sent` was answered. Timestamps in messages are rounded down.
-    pub(super) fn prove(&mut self, sent: Instant) {
-        self.doubt = self.doubt.filter(|(since, _)| sent + Duration::from_micros(1) <= *since);
+    /// Records that a request sent at `sent` was answered. That ends a doubt, unless the request predates it.
+    pub(super) fn record_answer(&mut self, sent: Instant) {
+        self.doubt = self.doubt.filter(|doubt| sent + STAMP_RESOLUTION <= doubt.since);
     }
 
-    /// The probe to start now, and when to ask again. `leaders` are the hosts of suspected leaders.
+    /// Starts a probe if one is due. `leaders` are the hosts of suspected leaders.
     pub(super) fn poll(
         &mut self,
         now: Instant,
-        mut leaders: BTreeSet<IpAddr>,
+        leaders: BTreeSet<IpAddr>,
         peers: impl Iterator<Item = IpAddr>,
-    ) -> (Option<Probe>, Option<Instant>) {
+    ) -> Schedule {
         self.misses = leaders.iter().map(|host| (*host, self.misses.get(host).copied().unwrap_or_default())).collect();
-        let pause = match self.doubt.is_some() || !leaders.is_empty() {
-            true if self.quick > 0 => self.interval * 4 / 5,
-            true => SLOW_INTERVAL,
-            false if self.has_witness && self.witness_misses > 0 => SLOW_INTERVAL,
-            false => SEARCH_INTERVAL,
-        };
-        let is_urgent = self.quick > 0;
-        match self.last {
-            Some((_, true)) => return (None, None),
-            Some((started, false)) if now < started + pause => return (None, Some(started + pause)),
-            Some(_) | None => (self.last, self.quick) = (Some((now, true)), self.quick.saturating_sub(1)),
+        if self.is_running {
+            return Schedule::Idle;
         }
-        leaders.extend(peers.filter(|_| self.doubt.is_some() || self.misses.is_empty()));
-        (Some(Probe { started: now, hosts: leaders, timeout: self.interval / 2, is_urgent }), None)
+        if let Some(due) = self.started.map(|started| started + self.pause())
+            && now < due
+        {
+            return Schedule::At(due);
+        }
+
+        let is_urgent = self.quick_left > 0;
+        self.quick_left = self.quick_left.saturating_sub(1);
+        self.started = Some(now);
+        self.is_running = true;
+
+        // Peers only test this node's own path, so they are left out if just a leader is in question.
+        let mut hosts = leaders;
+        if self.doubt.is_some() || hosts.is_empty() {
+            hosts.extend(peers);
+        }
+        Schedule::Start(Probe { started: now, hosts, timeout: self.interval / 2, is_urgent })
     }
 
-    pub(super) fn finish(&mut self, Probed { started, hosts, is_witnessed }: &Probed) {
-        self.last = Some((*started, false));
-        let is_answered = hosts.values().any(|reach| *reach == Reach::Answered);
-        self.witness_misses = if *is_witnessed { 0 } else { self.witness_misses.saturating_add(is_answered.into()) };
-        self.has_witness = *is_witnessed || (self.has_witness && self.witness_misses < QUICK_PROBES);
+    /// The time between the starts of two probes.
+    fn pause(&self) -> Duration {
+        let is_suspicious = self.doubt.is_some() || !self.misses.is_empty();
+        let is_witness_failing = self.has_witness && self.witness_misses > 0;
+        if is_suspicious && self.quick_left > 0 {
+            self.interval * 4 / 5
+        } else if is_suspicious || is_witness_failing {
+            SLOW_INTERVAL
+        } else {
+            SEARCH_INTERVAL
+        }
+    }
+
+    pub(super) fn finish(&mut self, result: &Probed) {
+        self.started = Some(result.started);
+        self.is_running = false;
+
+        let is_answered = result.hosts.values().any(|reach| *reach == Reach::Answered);
+        self.update_witness(result.is_witnessed, is_answered);
         for (host, misses) in &mut self.misses {
-            match hosts.get(host) {
+            match result.hosts.get(host) {
                 Some(Reach::Silent) => *misses = misses.saturating_add(1),
                 Some(Reach::Answered | Reach::Unknown) => *misses = 0,
                 None => {}
             }
         }
-        if *is_witnessed || is_answered {
-            return self.prove(*started);
+
+        if result.is_witnessed || is_answered {
+            self.record_answer(result.started);
+            return;
         }
         match &mut self.doubt {
-            Some((since, failures)) if *since <= *started => *failures = failures.saturating_add(1),
+            Some(doubt) if doubt.since <= result.started => doubt.failures = doubt.failures.saturating_add(1),
             // A silent leader must not be blamed for this node's own link.
-            None if self.has_witness && !self.misses.is_empty() => self.doubt = Some((*started, 1)),
+            None if self.has_witness && !self.misses.is_empty() => {
+                self.doubt = Some(Doubt { since: result.started, failures: 1 });
+            }
             Some(_) | None => {}
+        }
+    }
+
+    /// A miss counts against the witness only if a peer has answered. Otherwise this node's path may be dead.
+    fn update_witness(&mut self, is_witnessed: bool, has_peer_answered: bool) {
+        if is_witnessed {
+            self.has_witness = true;
+            self.witness_misses = 0;
+        } else if has_peer_answered {
+            self.witness_misses = self.witness_misses.saturating_add(1);
+            if self.witness_misses >= QUICK_PROBES {
+                self.has_witness = false;
+            }
         }
     }
 
@@ -137,7 +193,7 @@ impl Probing {
     pub(super) const fn path(&self) -> Path {
         match self.doubt {
             None => Path::Works,
-            Some((_, failures)) if failures < DEAD_AFTER => Path::Checking,
+            Some(doubt) if doubt.failures < DEAD_AFTER => Path::Checking,
             Some(_) => Path::Dead,
         }
     }

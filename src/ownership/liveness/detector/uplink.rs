@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::PROMISED;
 use crate::base::time::Instant;
 use crate::ownership::liveness::contact::{Contact, Key, LossId, Uplink};
+use crate::ownership::liveness::message::STAMP_RESOLUTION;
 use crate::ownership::liveness::rack::{Distance, Rack};
 
 /// The maximum number of nodes that are queried.
@@ -80,6 +81,7 @@ impl UplinkMonitor {
         if self.remote.is_empty() {
             self.lost_at = None;
         }
+
         self.confirmed.clear();
         let mut known = std::mem::take(&mut self.reports);
         for peer in peers {
@@ -98,7 +100,7 @@ impl UplinkMonitor {
         if self.rack.distance(rack) == Distance::SameRack {
             self.begin_loss(now);
         }
-        self.hurry(now);
+        self.start_quick_rounds(now);
         Report { rack: rack.clone(), seen_at: now, confirm_at: None }
     }
 
@@ -108,7 +110,9 @@ impl UplinkMonitor {
 
     /// Records an authentic packet.
     pub(super) fn record_contact(&mut self, from: Key) {
-        self.has_worked |= self.is_remote(from);
+        if self.is_remote(from) {
+            self.has_worked = true;
+        }
     }
 
     /// Starts to check whether any other rack answers. A firewall that has never passed a packet is no cause for that.
@@ -121,11 +125,11 @@ impl UplinkMonitor {
     fn begin_loss(&mut self, now: Instant) {
         if self.lost_at.is_none() && !self.remote.is_empty() {
             self.lost_at = Some(now);
-            self.hurry(now);
+            self.start_quick_rounds(now);
         }
     }
 
-    fn hurry(&mut self, now: Instant) {
+    fn start_quick_rounds(&mut self, now: Instant) {
         self.quick_until = Some(now + self.interval * QUICK_ROUNDS);
     }
 
@@ -136,8 +140,7 @@ impl UplinkMonitor {
         }
         let last = self.answered.entry(from).or_insert(sent);
         *last = sent.max(*last);
-        // Timestamps in messages are rounded down.
-        if self.lost_at.is_some_and(|at| sent + Duration::from_micros(1) > at) {
+        if self.lost_at.is_some_and(|at| sent + STAMP_RESOLUTION > at) {
             self.lost_at = None;
         }
     }
@@ -170,6 +173,7 @@ impl UplinkMonitor {
             report.confirm_at = self.confirm_at(now, report);
         }
         self.reports = reports;
+
         if self.deadline(now).is_none_or(|at| now < at) {
             return Vec::new();
         }
@@ -203,7 +207,9 @@ impl UplinkMonitor {
                 return false;
             }
             // If racks differ by AS, another subnet in this node's AS may be behind the same leaf.
-            has_third_rack |= self.rack.distance(theirs) >= distance;
+            if self.rack.distance(theirs) >= distance {
+                has_third_rack = true;
+            }
         }
         has_third_rack
     }
