@@ -3,8 +3,9 @@
 #[cfg(feature = "daemon")]
 pub use crate::ownership::election::{Candidacy, Circumstances, Heard, LeaseElection, Order, Releaser};
 pub use crate::ownership::election::{
-    Candidate, Condition, Fitness, Leadership, Neighbour, Others, Rule, Share, instance, without_election,
+    Candidate, Condition, Fitness, Leadership, Neighbour, Others, Rule, instance, without_election,
 };
+pub use crate::ownership::legacy::Share;
 
 /// Tracks whether the account may read the lease, and decides when the kubeadm bootstrap rule applies.
 pub mod access {

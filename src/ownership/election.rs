@@ -19,11 +19,8 @@ mod priority;
 pub(crate) mod record;
 #[cfg(feature = "daemon")]
 mod recovery;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
-mod releases;
 #[cfg(feature = "daemon")]
 mod rivalry;
-mod spread;
 #[cfg(feature = "daemon")]
 pub(crate) mod store;
 
@@ -32,14 +29,14 @@ pub use candidacy::{Candidacy, Heard};
 #[cfg(feature = "daemon")]
 pub use lease::{Circumstances, LeaseElection, Order, Releaser};
 pub use mandate::{Rule, without_election};
-pub use spread::Share;
 #[cfg(feature = "daemon")]
 pub(crate) use {
     super::session::{is_same_host, term_preference as fenced, worst_preference as last_choice},
     lease::moment,
-    releases::{Census, Holder},
 };
 
+#[cfg(feature = "daemon")]
+pub(crate) use super::legacy::{Census, Holder};
 use crate::base::time::Instant;
 // Deprecated paths of types that moved to `vip`.
 #[doc(hidden)]

@@ -5,6 +5,7 @@ pub(crate) mod claims;
 pub(crate) mod drain;
 pub(crate) mod election;
 pub(crate) mod health;
+pub(crate) mod legacy;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
 pub(crate) mod liveness;
 #[cfg(feature = "daemon")]

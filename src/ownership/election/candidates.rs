@@ -11,8 +11,8 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Fitness};
 use crate::ownership::election::record::{MicroTime, Version};
-use crate::ownership::election::releases::{Census, is_placing};
 use crate::ownership::election::{Candidate, Neighbour, Others};
+use crate::ownership::legacy::releases::{Census, is_placing};
 use crate::settings::Priority;
 
 /// The label on a candidate's own Lease: the name of the Lease it is a candidate for.

@@ -24,10 +24,10 @@ use crate::ownership::election::elector::{Action, Elector, Event, Input, Moment}
 use crate::ownership::election::fence::Fence;
 use crate::ownership::election::history::History;
 use crate::ownership::election::record::MicroTime;
-use crate::ownership::election::releases::{Holder, is_placing};
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 use crate::ownership::election::store::{RENEWALS, SharedStore};
 use crate::ownership::election::{Leadership, Others};
+use crate::ownership::legacy::releases::{Holder, is_placing};
 use crate::settings::LeaseConfig;
 use failover::Failover;
 use failure::FailedCall;

@@ -95,7 +95,7 @@ fn name_of(lease: &Lease) -> ObjectName {
 }
 
 /// The error for a failed compare-and-swap of `lease`.
-fn conflict(lease: &Lease) -> CallError {
+pub(crate) fn conflict(lease: &Lease) -> CallError {
     CallError::Answer(match lease.metadata.resource_version {
         Some(_) => Refusal::Conflict,
         None => Refusal::AlreadyExists,

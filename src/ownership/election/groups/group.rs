@@ -18,9 +18,10 @@ use crate::base::vip::{Condition, Fitness, Nodes, ObjectName};
 use crate::ownership::election::candidacy::Rivals;
 use crate::ownership::election::lease::failover::Policy;
 use crate::ownership::election::{
-    Candidacy, Census, Circumstances, Heard, Leadership, LeaseElection, Order, Others, Releaser, Rule, Share,
+    Candidacy, Census, Circumstances, Heard, Leadership, LeaseElection, Order, Others, Releaser, Rule,
 };
 use crate::ownership::health::Health;
+use crate::ownership::legacy::ServiceLease;
 use crate::settings::{LeaseConfig, Priority};
 
 /// Bounds each step of ending an unused election: unbinding its addresses, and releasing the lease.
@@ -153,7 +154,7 @@ impl Group {
         let (condition, others) = if self.purpose == Purpose::Services && *name != self.main.lease() {
             let (condition, eligible_others) = (watch::Sender::default(), watch::Sender::default());
             let ends = (condition.subscribe(), eligible_others.subscribe());
-            let view = Placement {
+            let view = ServiceLease {
                 lease: name.clone(),
                 node: node.name.clone(),
                 eligible: eligible_rx,
@@ -161,7 +162,7 @@ impl Group {
                 condition: self.condition.clone(),
                 others: others.clone(),
             };
-            tasks.spawn(view.follow(condition, eligible_others));
+            tasks.spawn(view.run(condition, eligible_others));
             ends
         } else {
             (self.condition.clone(), others.clone())
@@ -230,39 +231,6 @@ async fn end(name: ObjectName, Running { releaser, mut silent, eligible: _, mut 
     // Stop the tasks first, so that none publishes the state again.
     tasks.shutdown().await;
     name
-}
-
-/// The inputs that decide this node's eligibility and rank for a per-Service lease.
-struct Placement {
-    lease: ObjectName,
-    node: String,
-    eligible: watch::Receiver<Option<BTreeSet<String>>>,
-    leadership: watch::Receiver<Leadership>,
-    condition: watch::Receiver<Condition>,
-    others: watch::Receiver<Others>,
-}
-
-impl Placement {
-    async fn follow(mut self, condition: watch::Sender<Condition>, eligible_others: watch::Sender<Others>) {
-        loop {
-            let (stands, others) = {
-                let eligible = self.eligible.borrow_and_update();
-                let is_held = matches!(*self.leadership.borrow_and_update(), Leadership::Held { .. });
-                let share = Share { lease: &self.lease, able: eligible.as_ref(), node: &self.node, is_held };
-                let condition = self.condition.borrow_and_update().clone();
-                share.stand(&condition, &self.others.borrow_and_update())
-            };
-            publish::set(&eligible_others, others);
-            publish::set(&condition, stands);
-            tokio::select! {
-                Ok(()) = self.eligible.changed() => {}
-                Ok(()) = self.leadership.changed() => {}
-                Ok(()) = self.condition.changed() => {}
-                Ok(()) = self.others.changed() => {}
-                else => return,
-            }
-        }
-    }
 }
 
 /// Publishes this node's health for the other candidates, and reports it as drained during shutdown. A session whose

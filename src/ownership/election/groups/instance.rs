@@ -7,7 +7,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::base::files;
 use crate::ownership::election::instance;
-use crate::ownership::election::releases::PLACING;
+use crate::ownership::legacy::releases::PLACING;
 use crate::settings::Config;
 
 const MAX_BOOT_ID_SIZE: u64 = 64;

@@ -2,9 +2,8 @@
 //!
 //! A Lease's `resourceVersion` is the key's modification revision, and its `uid` is the creation revision.
 
-mod client;
-mod kube_vip;
-mod proto;
+pub(crate) mod client;
+pub(crate) mod proto;
 
 use std::time::Duration;
 
@@ -18,10 +17,10 @@ use super::failover::{Events, Failover};
 use super::{Call, LeaseStore, conflict, is_selected, name_of, to_json};
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, Refusal, Scope, Seen, Select, Vips};
+use crate::ownership::legacy::Interlock;
 use crate::settings::{EtcdConfig, LeaseConfig};
 pub(crate) use client::is_http_only;
 use client::{Client, Endpoint, call_error};
-use kube_vip::Interlock;
 use proto::{
     Compare, DELETE, Event, KeyValue, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
     WatchResponse,
@@ -127,7 +126,7 @@ async fn write(client: Client, lease: Lease, interlock: Option<Interlock>) -> Re
 }
 
 /// The transaction that stores `lease` if its key is still at the lease's `resourceVersion`.
-fn compare_and_swap(lease: &Lease) -> Result<TxnRequest, CallError> {
+pub(crate) fn compare_and_swap(lease: &Lease) -> Result<TxnRequest, CallError> {
     let key = key_of(&name_of(lease));
     let revision = lease.metadata.resource_version.as_deref().map_or(Ok(0), str::parse).map_err(|_| conflict(lease))?;
     Ok(TxnRequest {
@@ -138,7 +137,7 @@ fn compare_and_swap(lease: &Lease) -> Result<TxnRequest, CallError> {
 }
 
 /// The result of a [`compare_and_swap`] of `lease`.
-fn committed(response: &TxnResponse, mut lease: Lease) -> Result<Lease, CallError> {
+pub(crate) fn committed(response: &TxnResponse, mut lease: Lease) -> Result<Lease, CallError> {
     if !response.succeeded {
         return Err(conflict(&lease));
     }

@@ -185,7 +185,7 @@ fn load_tls(config: &EtcdConfig) -> Result<TlsConnector, String> {
 
 /// An open connection.
 #[derive(Clone)]
-pub(super) struct Client {
+pub(crate) struct Client {
     origin: Uri,
     sender: SendRequest<Body>,
 }
@@ -195,7 +195,7 @@ impl Client {
         self.unary("/etcdserverpb.KV/Range", request).await.map_err(call_error)
     }
 
-    pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, CallError> {
+    pub(crate) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, CallError> {
         self.unary("/etcdserverpb.KV/Txn", request).await.map_err(call_error)
     }
 
@@ -208,7 +208,7 @@ impl Client {
     }
 
     /// Restarts the TTL of the etcd lease `id`, and grants the lease if it does not exist.
-    pub(super) async fn keep_alive(&self, id: i64, ttl: i64) -> Result<(), CallError> {
+    pub(crate) async fn keep_alive(&self, id: i64, ttl: i64) -> Result<(), CallError> {
         let renewed: LeaseKeepAliveResponse =
             self.unary("/etcdserverpb.Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id }).await.map_err(call_error)?;
         if renewed.ttl > 0 {

@@ -13,16 +13,16 @@ const CREATE: i32 = 1;
 const MOD: i32 = 2;
 const LEASE: i32 = 4;
 /// `Event.EventType`.
-pub(super) const DELETE: i32 = 1;
+pub(crate) const DELETE: i32 = 1;
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct ResponseHeader {
+pub(crate) struct ResponseHeader {
     #[prost(int64, tag = "3")]
     pub revision: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct KeyValue {
+pub(crate) struct KeyValue {
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
     #[prost(int64, tag = "2")]
@@ -36,7 +36,7 @@ pub(super) struct KeyValue {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct RangeRequest {
+pub(crate) struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -44,7 +44,7 @@ pub(super) struct RangeRequest {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct RangeResponse {
+pub(crate) struct RangeResponse {
     #[prost(message, required, tag = "1")]
     pub header: ResponseHeader,
     #[prost(message, repeated, tag = "2")]
@@ -52,7 +52,7 @@ pub(super) struct RangeResponse {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct PutRequest {
+pub(crate) struct PutRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -62,13 +62,13 @@ pub(super) struct PutRequest {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct DeleteRangeRequest {
+pub(crate) struct DeleteRangeRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct RequestOp {
+pub(crate) struct RequestOp {
     #[prost(message, optional, tag = "1")]
     pub request_range: Option<RangeRequest>,
     #[prost(message, optional, tag = "2")]
@@ -78,13 +78,13 @@ pub(super) struct RequestOp {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct ResponseOp {
+pub(crate) struct ResponseOp {
     #[prost(message, optional, tag = "1")]
     pub response_range: Option<RangeResponse>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Compare {
+pub(crate) struct Compare {
     #[prost(int32, tag = "1")]
     pub result: i32,
     #[prost(int32, tag = "2")]
@@ -102,7 +102,7 @@ pub(super) struct Compare {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct TxnRequest {
+pub(crate) struct TxnRequest {
     #[prost(message, repeated, tag = "1")]
     pub compare: Vec<Compare>,
     #[prost(message, repeated, tag = "2")]
@@ -112,7 +112,7 @@ pub(super) struct TxnRequest {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct TxnResponse {
+pub(crate) struct TxnResponse {
     #[prost(message, required, tag = "1")]
     pub header: ResponseHeader,
     #[prost(bool, tag = "2")]
@@ -122,13 +122,13 @@ pub(super) struct TxnResponse {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WatchRequest {
+pub(crate) struct WatchRequest {
     #[prost(message, required, tag = "1")]
     pub create_request: WatchCreateRequest,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WatchCreateRequest {
+pub(crate) struct WatchCreateRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -140,7 +140,7 @@ pub(super) struct WatchCreateRequest {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WatchResponse {
+pub(crate) struct WatchResponse {
     #[prost(bool, tag = "4")]
     pub canceled: bool,
     #[prost(int64, tag = "5")]
@@ -152,7 +152,7 @@ pub(super) struct WatchResponse {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Event {
+pub(crate) struct Event {
     #[prost(int32, tag = "1")]
     pub r#type: i32,
     #[prost(message, required, tag = "2")]
@@ -162,7 +162,7 @@ pub(super) struct Event {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct LeaseGrantRequest {
+pub(crate) struct LeaseGrantRequest {
     #[prost(int64, tag = "1")]
     pub ttl: i64,
     #[prost(int64, tag = "2")]
@@ -170,57 +170,57 @@ pub(super) struct LeaseGrantRequest {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct LeaseKeepAliveRequest {
+pub(crate) struct LeaseKeepAliveRequest {
     #[prost(int64, tag = "1")]
     pub id: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct LeaseKeepAliveResponse {
+pub(crate) struct LeaseKeepAliveResponse {
     #[prost(int64, tag = "3")]
     pub ttl: i64,
 }
 
 impl RangeRequest {
-    pub(super) fn single(key: &str) -> Self {
+    pub(crate) fn single(key: &str) -> Self {
         Self { key: key.into(), range_end: Vec::new() }
     }
 
     /// All keys that start with `directory` and a slash. `0` is the byte after `/`.
-    pub(super) fn under(directory: &str) -> Self {
+    pub(crate) fn under(directory: &str) -> Self {
         Self { key: format!("{directory}/").into(), range_end: format!("{directory}0").into() }
     }
 }
 
 impl RequestOp {
-    pub(super) fn range(range: RangeRequest) -> Self {
+    pub(crate) fn range(range: RangeRequest) -> Self {
         Self { request_range: Some(range), ..Self::default() }
     }
 
     /// The key expires with the etcd lease `lease`, if one is given.
-    pub(super) fn put(key: &str, value: &str, lease: Option<i64>) -> Self {
+    pub(crate) fn put(key: &str, value: &str, lease: Option<i64>) -> Self {
         let put = PutRequest { key: key.into(), value: value.into(), lease: lease.unwrap_or_default() };
         Self { request_put: Some(put), ..Self::default() }
     }
 
-    pub(super) fn delete(key: &str) -> Self {
+    pub(crate) fn delete(key: &str) -> Self {
         Self { request_delete_range: Some(DeleteRangeRequest { key: key.into() }), ..Self::default() }
     }
 }
 
 impl Compare {
     /// The key was last modified at `revision`. A missing key has revision 0.
-    pub(super) fn modified_at(key: &str, revision: i64) -> Self {
+    pub(crate) fn modified_at(key: &str, revision: i64) -> Self {
         Self { result: EQUAL, target: MOD, key: key.into(), mod_revision: Some(revision), ..Self::default() }
     }
 
     /// The key exists and is attached to the etcd lease `lease`.
-    pub(super) fn attached_to(key: &str, lease: i64) -> Self {
+    pub(crate) fn attached_to(key: &str, lease: i64) -> Self {
         Self { result: EQUAL, target: LEASE, key: key.into(), lease: Some(lease), ..Self::default() }
     }
 
     /// Every key in the range was created before `revision`.
-    pub(super) fn created_before(RangeRequest { key, range_end }: RangeRequest, revision: i64) -> Self {
+    pub(crate) fn created_before(RangeRequest { key, range_end }: RangeRequest, revision: i64) -> Self {
         Self { result: LESS, target: CREATE, key, range_end, create_revision: Some(revision), ..Self::default() }
     }
 }

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{Candidate, Others};
 use crate::base::vip::{Condition, Fitness, ObjectName};
+use crate::ownership::election::{Candidate, Others};
 
 const NO_ENDPOINT: &str = "the Services of this lease have no endpoint on this node";
 

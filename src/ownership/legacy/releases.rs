@@ -1,7 +1,7 @@
 //! Tells processes that place Service addresses from kube-vip and older releases, which do not. Pure.
 
 /// Starts the nonce in the instance ID of a process that places Service addresses. Other nonces are hexadecimal.
-pub(super) const PLACING: char = 'p';
+pub(crate) const PLACING: char = 'p';
 
 /// The kind of process that holds, or last held, a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +26,6 @@ pub(crate) enum Census {
     Older,
 }
 
-pub(super) fn is_placing(instance: &str) -> bool {
+pub(crate) fn is_placing(instance: &str) -> bool {
     instance.rsplit_once('/').is_some_and(|(_, nonce)| nonce.starts_with(PLACING))
 }

@@ -14,12 +14,15 @@
 
 use k8s_openapi::api::coordination::v1::Lease;
 
-use super::client::Client;
-use super::proto::{Compare, KeyValue, RangeRequest, RequestOp, TxnRequest, TxnResponse};
-use super::{committed, compare_and_swap, conflict};
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::CallError;
 use crate::ownership::election::record::{RESUMED, TERM};
+use crate::ownership::election::store::conflict;
+use crate::ownership::election::store::etcd::client::Client;
+use crate::ownership::election::store::etcd::proto::{
+    Compare, KeyValue, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+};
+use crate::ownership::election::store::etcd::{committed, compare_and_swap};
 use crate::settings::LeaseConfig;
 
 /// Marks the placeholder for a leading kube-vip. A claim inherits the annotations of the record that it replaces.
@@ -28,21 +31,21 @@ const LEADER_ANNOTATION: &str = "vipcast.io/kube-vip-leader";
 const WITHDRAWING: &str = "kube-vip";
 
 #[derive(Clone, Debug)]
-pub(super) struct Interlock {
-    pub(super) name: ObjectName,
+pub(crate) struct Interlock {
+    pub(crate) name: ObjectName,
     /// This process's etcd lease, which expires the guards.
     lease_id: i64,
     ttl_seconds: i64,
 }
 
 impl Interlock {
-    pub(super) fn new(config: &LeaseConfig) -> Self {
+    pub(crate) fn new(config: &LeaseConfig) -> Self {
         let ttl_seconds = i64::try_from(config.duration.as_secs()).unwrap_or(i64::MAX);
         Self { name: config.lease(), lease_id: rand::random_range(1..i64::MAX), ttl_seconds }
     }
 
     /// kube-vip 1.2 names the election `NAMESPACE-NAME`; older releases use `NAME`.
-    pub(super) fn directories(&self) -> [String; 2] {
+    pub(crate) fn directories(&self) -> [String; 2] {
         let (namespace, name) = self.name.parts();
         [format!("{namespace}-{name}"), name.to_owned()]
     }
@@ -57,13 +60,13 @@ impl Interlock {
     }
 
     /// The node on which kube-vip leads, if any.
-    pub(super) async fn leader(&self, client: &Client) -> Result<Option<String>, CallError> {
+    pub(crate) async fn leader(&self, client: &Client) -> Result<Option<String>, CallError> {
         let read = TxnRequest { success: self.ranges().map(RequestOp::range).into(), ..TxnRequest::default() };
         Ok(self.inspect(&client.txn(read).await?).err())
     }
 
     /// Stores `lease`, unless that would make it compete with kube-vip.
-    pub(super) async fn write(&self, client: &Client, lease: Lease) -> Result<Lease, CallError> {
+    pub(crate) async fn write(&self, client: &Client, lease: Lease) -> Result<Lease, CallError> {
         let mut txn = compare_and_swap(&lease)?;
         let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.clone()).unwrap_or_default();
         let delete_guards = self.guards().map(|guard| RequestOp::delete(&guard));
@@ -134,8 +137,8 @@ fn placeholder(claim: &Lease, leader: Option<String>) -> Lease {
 
 #[cfg(test)]
 mod tests {
-    use super::super::proto::{RangeResponse, ResponseHeader, ResponseOp};
     use super::*;
+    use crate::ownership::election::store::etcd::proto::{RangeResponse, ResponseHeader, ResponseOp};
 
     /// Key, value, etcd lease and revision.
     type Key = (&'static str, &'static str, i64, i64);

@@ -1,0 +1,24 @@
+//! What exists only so that vipcast can share a cluster with kube-vip and with its own older releases.
+//!
+//! Those programs do not place Service addresses. They elect one node for all Services, or one per Service, and with
+//! etcd, kube-vip holds an election of its own. While one of them runs, vipcast follows the same rules.
+//!
+//! - `releases` recognizes such processes among the holders and candidates of a lease.
+//! - `spread` and `service_lease` decide which node should hold a per-Service lease.
+//! - `etcd_interlock` keeps the control-plane Lease and kube-vip's etcd election from having two leaders.
+
+#[cfg(feature = "daemon")]
+mod etcd_interlock;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
+pub(crate) mod releases;
+#[cfg(feature = "daemon")]
+mod service_lease;
+mod spread;
+
+#[cfg(feature = "daemon")]
+pub(super) use etcd_interlock::Interlock;
+#[cfg(feature = "daemon")]
+pub(crate) use releases::{Census, Holder};
+#[cfg(feature = "daemon")]
+pub(super) use service_lease::ServiceLease;
+pub use spread::Share;
