@@ -1,10 +1,14 @@
 //! Leader election on a Lease, compatible with client-go.
 
 #[cfg(feature = "daemon")]
+mod constructors;
+
+// Deprecated paths of types that moved to `vip`.
+#[doc(hidden)]
+pub use crate::base::vip::{Condition, Fitness};
+#[cfg(feature = "daemon")]
 pub use crate::ownership::election::{Candidacy, Circumstances, Heard, LeaseElection, Order, Releaser};
-pub use crate::ownership::election::{
-    Candidate, Condition, Fitness, Leadership, Neighbour, Others, Rule, instance, without_election,
-};
+pub use crate::ownership::election::{Candidate, Leadership, Neighbour, Others, Rule, instance, without_election};
 pub use crate::ownership::legacy::Share;
 
 /// Tracks whether the account may read the lease, and decides when the kubeadm bootstrap rule applies.

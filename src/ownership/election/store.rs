@@ -10,6 +10,8 @@ pub(crate) mod members;
 pub(crate) mod owned;
 
 use std::fmt::Debug;
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +19,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 use tokio::sync::watch;
+use tower::BoxError;
 
 use crate::base::tasks::Tasks;
 use crate::base::vip::ObjectName;
@@ -36,6 +39,27 @@ pub(crate) type SharedStore = Arc<dyn LeaseStore>;
 
 /// A request in flight.
 pub(crate) type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
+
+/// Why the configured store cannot be used. The text completes "failed to ".
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenError {
+    #[error("parse --etcdEndpoints {0:?}: expected http[s]://HOST:PORT")]
+    EtcdEndpoint(String),
+    #[error("read --etcdCACert {0}")]
+    EtcdCa(BoxError),
+    #[error("read --etcdCert and --etcdKey: {0}")]
+    EtcdIdentity(BoxError),
+    #[error("set up TLS for etcd: {0}")]
+    EtcdTls(BoxError),
+    #[error(
+        "read --memberKeyFile (member_key_file) {}: {cause}; generate a key with `openssl rand -hex 32` and copy it to \
+         every member",
+        path.display()
+    )]
+    UnreadableKey { path: PathBuf, cause: io::Error },
+    #[error("use --memberKeyFile (member_key_file): {} {cause}", path.display())]
+    InvalidKey { path: PathBuf, cause: BoxError },
+}
 
 /// Reads, writes and watches Leases. `timeout` bounds one request, including endpoint failover.
 pub(crate) trait LeaseStore: Debug + Send + Sync {
@@ -65,7 +89,7 @@ pub(crate) trait LeaseStore: Debug + Send + Sync {
 }
 
 /// Opens the configured store, and starts the local member if the store is the member election. `is_clean` is false if
-/// a previous process left a VIP on this node. The error completes "failed to ".
+/// a previous process left a VIP on this node.
 pub(crate) fn open(
     tasks: &mut Tasks,
     config: &Config,
@@ -78,7 +102,10 @@ pub(crate) fn open(
             let Some(kubernetes) = kubernetes else { return Ok((None, None)) };
             Ok((Some(Arc::new(KubernetesStore::new(kubernetes.api.clone()))), None))
         }
-        Register::Etcd(etcd) => Ok((Some(Arc::new(EtcdStore::new(etcd, config.election.as_ref(), vips)?)), None)),
+        Register::Etcd(etcd) => {
+            let store = EtcdStore::new(etcd, config.election.as_ref(), vips)?;
+            Ok((Some(Arc::new(store)), None))
+        }
         Register::Members(members) => {
             let of_services = || config.services.as_ref().and_then(|services| services.lease.as_ref());
             let Some(lease) = config.election.as_ref().or_else(of_services) else { return Ok((None, None)) };

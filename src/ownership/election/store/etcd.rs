@@ -14,7 +14,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use tokio::sync::watch;
 
 use super::failover::{Events, Failover};
-use super::{Call, LeaseStore, conflict, is_selected, name_of, to_json};
+use super::{Call, LeaseStore, OpenError, conflict, is_selected, name_of, to_json};
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, Refusal, Scope, Seen, Select, Vips};
 use crate::ownership::legacy::Interlock;
@@ -44,8 +44,12 @@ pub(crate) struct Probe {
 }
 
 impl EtcdStore {
-    /// `control_plane` is the only lease for which kube-vip can run an etcd election. The error completes "failed to ".
-    pub(crate) fn new(config: &EtcdConfig, control_plane: Option<&LeaseConfig>, vips: &Vips) -> Result<Self, String> {
+    /// `control_plane` is the only lease for which kube-vip can run an etcd election.
+    pub(crate) fn new(
+        config: &EtcdConfig,
+        control_plane: Option<&LeaseConfig>,
+        vips: &Vips,
+    ) -> Result<Self, OpenError> {
         let endpoints = Endpoint::all(config, vips)?;
         Ok(Self { failover: Failover::new(endpoints), interlock: control_plane.map(Interlock::new) })
     }
@@ -89,7 +93,8 @@ impl LeaseStore for EtcdStore {
     fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease> {
         let interlock = self.interlock.clone().filter(|interlock| interlock.name == name_of(&lease));
         Box::pin(self.failover.call(timeout, move |endpoint| {
-            let (lease, interlock) = (lease.clone(), interlock.clone());
+            let lease = lease.clone();
+            let interlock = interlock.clone();
             endpoint.run(timeout, |client| write(client, lease, interlock))
         }))
     }
@@ -142,9 +147,10 @@ pub(crate) fn committed(response: &TxnResponse, mut lease: Lease) -> Result<Leas
         return Err(conflict(&lease));
     }
     let revision = response.header.revision.to_string();
-    if lease.metadata.resource_version.replace(revision.clone()).is_none() {
-        lease.metadata.uid = Some(revision);
+    if lease.metadata.resource_version.is_none() {
+        lease.metadata.uid = Some(revision.clone());
     }
+    lease.metadata.resource_version = Some(revision);
     Ok(lease)
 }
 
@@ -156,7 +162,9 @@ async fn list_and_watch(client: Client, Scope { namespace, select }: Scope) -> R
     let listed = client.range(range.clone()).await?;
     let items = listed.kvs.iter().flat_map(decode).filter(|lease| is_selected(&select, lease)).collect();
     let list = Seen::All { version: listed.header.revision.to_string(), items };
-    let (RangeRequest { key, range_end }, start_revision) = (range, listed.header.revision.saturating_add(1));
+
+    let RangeRequest { key, range_end } = range;
+    let start_revision = listed.header.revision.saturating_add(1);
     let responses = client.watch(WatchCreateRequest { key, range_end, start_revision, prev_kv: true }).await?;
     let changes = responses.map(move |response| match response {
         Ok(WatchResponse { compact_revision: 1.., .. }) => vec![Err(CallError::Answer(Refusal::Expired))],
@@ -209,7 +217,7 @@ mod tests {
             [(Some(file()), None, "--etcdCACert"), (None, Some((file(), file())), "--etcdKey")]
         {
             let config = EtcdConfig { endpoints: Vec::new(), authority, certificate };
-            let error = EtcdStore::new(&config, None, &vips).unwrap_err();
+            let error = EtcdStore::new(&config, None, &vips).unwrap_err().to_string();
             assert!(error.contains(flag) && error.contains("/dev/zero: the file exceeds the size limit"), "{error}");
         }
     }

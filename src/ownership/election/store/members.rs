@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::failover::{Events, Failover};
-use super::{Call, LeaseStore, conflict, is_selected, name_of, to_json};
+use super::{Call, LeaseStore, OpenError, conflict, is_selected, name_of, to_json};
 use crate::base::clock;
 use crate::base::files;
 use crate::base::vip::ObjectName;
@@ -24,27 +24,22 @@ const MAX_KEY_FILE_BYTES: u64 = 1024 * 1024;
 /// The `endpoint` of this store in the log.
 pub(crate) const ENDPOINT: &str = "the members of the election";
 
-/// Creates this node's member and the task that runs it. The error completes "failed to ".
+/// Creates this node's member and the task that runs it.
 pub(crate) fn local_member(
     config: &MembersConfig,
     lease_duration: Duration,
     is_clean: bool,
-) -> Result<(Member, impl Future<Output = ()> + Send + use<>), String> {
+) -> Result<(Member, impl Future<Output = ()> + Send + use<>), OpenError> {
     let key = config.key_file.as_deref().map(read_key).transpose()?;
-    Member::new(config.clone(), key.as_deref().map(<[u8]>::trim_ascii_end), lease_duration, is_clean).map_err(|error| {
-        let path = config.key_file.clone().unwrap_or_default();
-        format!("use --memberKeyFile (member_key_file): {} {error}", path.display())
+    let secret = key.as_deref().map(<[u8]>::trim_ascii_end);
+    Member::new(config.clone(), secret, lease_duration, is_clean).map_err(|error| OpenError::InvalidKey {
+        path: config.key_file.clone().unwrap_or_default(),
+        cause: error.into(),
     })
 }
 
-fn read_key(path: &Path) -> Result<Vec<u8>, String> {
-    files::read(path, MAX_KEY_FILE_BYTES).map_err(|error| {
-        format!(
-            "read --memberKeyFile (member_key_file) {}: {error}; generate a key with `openssl rand -hex 32` and copy it to \
-             every member",
-            path.display()
-        )
-    })
+fn read_key(path: &Path) -> Result<Vec<u8>, OpenError> {
+    files::read(path, MAX_KEY_FILE_BYTES).map_err(|cause| OpenError::UnreadableKey { path: path.to_owned(), cause })
 }
 
 #[derive(Debug)]
@@ -98,6 +93,7 @@ async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Le
     if expected.is_none() {
         lease.metadata.uid = Some(number.to_string());
     }
+
     let replace = Wish::Replace(expected, Numbered { number, value: to_json(&lease)? });
     match member.propose(&name_of(&lease).to_string(), replace, timeout).await {
         Ok(Some(stored)) => decode(stored),
@@ -107,13 +103,15 @@ async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Le
 }
 
 async fn list_and_watch(member: Member, scope: Scope, timeout: Duration) -> Result<Events, CallError> {
-    let (prefix, mut items) = (format!("{}/", scope.namespace), Vec::new());
+    let prefix = format!("{}/", scope.namespace);
+    let mut items = Vec::new();
     for key in member.names(timeout).await.map_err(failed)? {
         if key.starts_with(&prefix) {
             items.extend(read(member.clone(), key, timeout).await?);
         }
     }
     items.retain(|lease| is_selected(&scope.select, lease));
+
     // The members share no revision counter, so the watch starts by replaying every learned value.
     let list = Seen::All { version: "0".to_owned(), items };
     let watch = Watch { learned: member.learned(), prefix, scope, reported: BTreeMap::new() };
@@ -166,7 +164,7 @@ mod tests {
 
     #[test]
     fn an_oversized_key_file_is_rejected() {
-        let error = read_key(Path::new("/dev/zero")).unwrap_err();
+        let error = read_key(Path::new("/dev/zero")).unwrap_err().to_string();
         let expected =
             "read --memberKeyFile (member_key_file) /dev/zero: the file exceeds the size limit of 1048576 bytes";
         assert!(error.starts_with(expected), "{error}");

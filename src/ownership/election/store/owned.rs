@@ -30,6 +30,18 @@ impl OwnedStore {
     pub(crate) fn new(inner: Box<dyn LeaseStore>, owners: watch::Receiver<Owners>) -> Self {
         Self { inner, owners, is_forbidden: Arc::default() }
     }
+
+    /// The owner to add to `lease`, if it lacks it and the API allows that.
+    fn missing_owner(&self, lease: &Lease) -> Option<OwnerReference> {
+        let exists = lease.metadata.resource_version.is_some();
+        if exists && self.is_forbidden.load(Ordering::Relaxed) {
+            return None;
+        }
+
+        let owner = self.owners.borrow().get(&name_of(lease)).cloned()?;
+        let is_present = lease.metadata.owner_references.iter().flatten().any(|one| one.uid == owner.uid);
+        (!is_present).then_some(owner)
+    }
 }
 
 impl LeaseStore for OwnedStore {
@@ -46,17 +58,17 @@ impl LeaseStore for OwnedStore {
     }
 
     fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease> {
-        let may_change = lease.metadata.resource_version.is_none() || !self.is_forbidden.load(Ordering::Relaxed);
-        let owner = self.owners.borrow().get(&name_of(&lease)).filter(|_| may_change).cloned();
-        let has =
-            |owner: &OwnerReference| lease.metadata.owner_references.iter().flatten().any(|one| one.uid == owner.uid);
-        let Some(owner) = owner.filter(|owner| !has(owner)) else { return self.inner.put(lease, timeout) };
+        let Some(owner) = self.missing_owner(&lease) else { return self.inner.put(lease, timeout) };
+
+        // An object that was recreated under its name has a new UID, and replaces its predecessor.
         let mut owned = lease.clone();
         let references = owned.metadata.owner_references.get_or_insert_default();
-        references.retain(|one| (&one.kind, &one.name) != (&owner.kind, &owner.name));
+        references.retain(|one| one.kind != owner.kind || one.name != owner.name);
         references.push(owner);
+
         Box::pin(async move {
             match self.inner.put(owned, timeout).await {
+                // If the write succeeds without the owner, that was the reason for the denial.
                 Err(CallError::Denied(_)) => {
                     let stored = self.inner.put(lease, timeout).await?;
                     self.is_forbidden.store(true, Ordering::Relaxed);

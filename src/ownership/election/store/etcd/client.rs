@@ -32,6 +32,7 @@ use super::proto::{
 };
 use crate::integrations::kube::tls::{self, Identity, Trust};
 use crate::integrations::kube::{CallError, Vips, keepalive};
+use crate::ownership::election::store::OpenError;
 use crate::protocols::dns;
 use crate::settings::EtcdConfig;
 
@@ -71,16 +72,23 @@ impl fmt::Debug for Endpoint {
 }
 
 impl Endpoint {
-    /// Validates the URLs and certificate files without connecting. The error completes "failed to ".
-    pub(super) fn all(etcd: &EtcdConfig, vips: &Vips) -> Result<Vec<Self>, String> {
-        let (tls, config) = (load_tls(etcd)?, Arc::new(etcd.clone()));
-        let endpoint = |text: &String| {
+    /// Validates the URLs and certificate files without connecting.
+    pub(super) fn all(etcd: &EtcdConfig, vips: &Vips) -> Result<Vec<Self>, OpenError> {
+        let tls = load_tls(etcd)?;
+        let config = Arc::new(etcd.clone());
+
+        let mut endpoints = Vec::new();
+        for text in &etcd.endpoints {
             let url = text.parse().ok().filter(|url: &Uri| url.scheme().is_some());
-            let url = url.ok_or_else(|| format!("parse --etcdEndpoints {text:?}: expected http[s]://HOST:PORT"))?;
-            let connection = watch::Sender::default();
-            Ok(Self { url, config: config.clone(), initial_tls: tls.clone(), vips: vips.clone(), connection })
-        };
-        etcd.endpoints.iter().map(endpoint).collect()
+            endpoints.push(Self {
+                url: url.ok_or_else(|| OpenError::EtcdEndpoint(text.clone()))?,
+                config: config.clone(),
+                initial_tls: tls.clone(),
+                vips: vips.clone(),
+                connection: watch::Sender::default(),
+            });
+        }
+        Ok(endpoints)
     }
 
     /// The same endpoint with a separate connection, which closes when its last stream is dropped.
@@ -106,6 +114,7 @@ impl Endpoint {
                 client
             }
         };
+
         let error = match tokio::time::timeout(timeout, request(client)).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(error)) => error,
@@ -115,6 +124,7 @@ impl Endpoint {
                 CallError::Failed(format!("timed out after {timeout:?}"))
             }
         };
+
         // Without TLS, etcd's HTTP port closes HTTP/2 connections without a response.
         let was_rejected = is_new_plaintext && error.to_string().ends_with(HTTP2_REMEDY);
         if was_rejected && tokio::time::timeout(timeout, self.serves_http1()).await.unwrap_or(false) {
@@ -140,12 +150,17 @@ impl Endpoint {
     }
 
     async fn connect_tcp(&self) -> Result<TcpStream, BoxError> {
-        let (host, port) = (self.host(), self.url.port_u16().unwrap_or(if self.is_tls() { 443 } else { 80 }));
+        let host = self.host();
+        let default_port = if self.is_tls() { 443 } else { 80 };
+        let port = self.url.port_u16().unwrap_or(default_port);
         let mut addresses = dns::socket_addrs(host, port).await?;
+
+        // The VIP depends on the election, so the election must not depend on the VIP.
         addresses.retain(|address| !self.vips.borrow().contains(&address.ip()));
         if addresses.is_empty() {
             return Err(format!("{host} resolves to the VIP; set --etcdEndpoints to etcd's own addresses").into());
         }
+
         let attempts = addresses.into_iter().map(|address| Box::pin(TcpStream::connect(address)));
         let (tcp, _) = select_ok(attempts).await?;
         tcp.set_nodelay(true)?;
@@ -171,14 +186,13 @@ impl Endpoint {
     }
 }
 
-/// Reads the certificate files. Blocks. The error completes "failed to ".
-fn load_tls(config: &EtcdConfig) -> Result<TlsConnector, String> {
+/// Reads the certificate files. Blocks.
+fn load_tls(config: &EtcdConfig) -> Result<TlsConnector, OpenError> {
     let trust = config.authority.as_deref().map_or(Ok(Trust::System), Trust::from_file);
-    let trust = trust.map_err(|error| format!("read --etcdCACert {error}"))?;
+    let trust = trust.map_err(|error| OpenError::EtcdCa(error.into()))?;
     let identity = config.certificate.as_ref().map(|(certificate, key)| Identity::from_files(certificate, key));
-    let identity = identity.transpose().map_err(|error| format!("read --etcdCert and --etcdKey: {error}"))?;
-    let mut tls =
-        tls::client_config(&trust, identity.as_ref()).map_err(|error| format!("set up TLS for etcd: {error}"))?;
+    let identity = identity.transpose().map_err(|error| OpenError::EtcdIdentity(error.into()))?;
+    let mut tls = tls::client_config(&trust, identity.as_ref()).map_err(|error| OpenError::EtcdTls(error.into()))?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(tls).into())
 }
