@@ -38,9 +38,7 @@ pub(crate) use {
 #[cfg(feature = "daemon")]
 pub(crate) use super::legacy::{Census, Holder};
 use crate::base::time::Instant;
-// Deprecated paths of types that moved to `vip`.
-#[doc(hidden)]
-pub use crate::base::vip::{Condition, Fitness};
+use crate::base::vip::Condition;
 
 /// Builds an instance ID from the lowercase node name and a random nonce.
 #[must_use]
@@ -51,7 +49,7 @@ pub fn instance(node: &str, nonce: &str) -> String {
 /// Another node that is eligible for the lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Candidate {
-    /// Its name.
+    /// The node's name.
     pub node: String,
     /// Its instance ID, "node/nonce", which changes on restart.
     pub instance: String,
@@ -69,7 +67,7 @@ pub struct Others {
 /// The self-reported state of another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Neighbour {
-    /// Its name.
+    /// The node's name.
     pub node: String,
     /// Its health.
     pub condition: Condition,
@@ -77,7 +75,7 @@ pub struct Neighbour {
     pub page: Option<String>,
 }
 
-/// Leadership is a value with an expiry, not an event.
+/// This node's role in an election. It carries its expiry, so it ends even if no further update arrives.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Leadership {
     /// This node is not the leader.
@@ -91,8 +89,8 @@ pub enum Leadership {
     },
     /// This node is the leader.
     Held {
-        /// When it ends unless renewed; it counts from the moment before the last successful renewal was sent
-        /// ([`crate::settings::LeaseConfig::entitlement`]). Sooner at the end of a handover.
+        /// When the leadership ends unless it is renewed: see [`crate::settings::LeaseConfig::entitlement`]. A
+        /// handover can end it sooner.
         until: Instant,
         /// Higher in every later term, across nodes.
         term: u64,

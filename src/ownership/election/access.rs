@@ -18,7 +18,7 @@ const MAX_BOOTSTRAP_TIME: Duration = Duration::from_secs(600);
 /// The API's responses to reads of the lease so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Access {
-    /// Nothing yet.
+    /// No read has been answered.
     #[default]
     Unknown,
     /// Every read was forbidden (403).
@@ -35,19 +35,20 @@ pub enum Access {
 impl Access {
     /// Records the response to a read sent at `sent`.
     pub fn hear(&mut self, sent: Instant, denied: bool) {
-        *self = match (*self, denied) {
-            (Self::Granted, _) | (_, false) => Self::Granted,
-            (Self::Unknown, true) => Self::Denied { first: sent, last: sent },
-            (Self::Denied { first, .. }, true) => Self::Denied { first, last: sent },
+        *self = match *self {
+            Self::Unknown if denied => Self::Denied { first: sent, last: sent },
+            Self::Denied { first, .. } if denied => Self::Denied { first, last: sent },
+            Self::Unknown | Self::Denied { .. } | Self::Granted => Self::Granted,
         };
     }
 
-    /// When the bootstrap rule expires for a node that has been healthy since `fit_since`. A denial is valid for
+    /// When the bootstrap rule expires for a node that has been healthy since `healthy_since`. A denial is valid for
     /// `renew_deadline`, like a lease renewal.
     #[must_use]
-    pub fn bootstrap(self, fit_since: Instant, renew_deadline: Duration) -> Option<Instant> {
+    pub fn bootstrap(self, healthy_since: Instant, renew_deadline: Duration) -> Option<Instant> {
         let Self::Denied { first, last } = self else { return None };
-        let applies = last >= fit_since && last.saturating_since(first) >= BOOTSTRAP_DELAY;
+        // A server that is not ready denies all requests, so only a denial since then counts.
+        let applies = last >= healthy_since && last.saturating_since(first) >= BOOTSTRAP_DELAY;
         applies.then(|| (last + renew_deadline).min(first + MAX_BOOTSTRAP_TIME))
     }
 }
@@ -60,8 +61,8 @@ mod tests {
         Instant::from_boot(Duration::from_secs(seconds))
     }
 
-    fn bootstrap(access: Access, fit_since: u64) -> Option<Instant> {
-        access.bootstrap(at(fit_since), Duration::from_secs(3))
+    fn bootstrap(access: Access, healthy_since: u64) -> Option<Instant> {
+        access.bootstrap(at(healthy_since), Duration::from_secs(3))
     }
 
     #[test]

@@ -2,78 +2,36 @@
 //!
 //! It uses its own store sessions, so it never blocks the election or waits for it.
 
+mod annotations;
+mod writer;
+
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
-use std::time::Duration;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ObjectMeta;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::base::clock::{self, Timer};
 use crate::base::publish;
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Fitness, ObjectName, Peering};
-use crate::integrations::kube::{CallError, Endpoints, Refusal, Scope, Seen, Select};
+use crate::base::vip::{Condition, Fitness, Peering};
+use crate::integrations::kube::{Scope, Seen, Select};
 use crate::ownership::election::candidates::{
     self, FITNESS, GONE_AFTER, HEARD_BY, LEASE, Note, PAGE, PERIOD, REASON, Table,
 };
 use crate::ownership::election::lease::moment;
 use crate::ownership::election::record::{INSTANCE, MicroTime, Version};
-use crate::ownership::election::store::kubernetes::KubernetesStore;
-use crate::ownership::election::store::{LeaseStore, SharedStore};
-use crate::ownership::election::{Candidate, Census, Neighbour, Others, names};
+use crate::ownership::election::store::SharedStore;
+use crate::ownership::election::{Candidate, Neighbour, Others, names};
+use crate::ownership::legacy::Census;
 use crate::ownership::liveness::{Client, Contact, Interest, Liveness};
 use crate::settings::{LeaseConfig, Priority};
-
-/// The annotation with the candidate's instance ID and [`Contact`], as JSON. An older release preserves the annotation,
-/// but under another instance ID.
-const HEARTBEAT: &str = "vipcast.io/heartbeat";
-/// The annotation with the candidate's instance ID and [`Peering`], as JSON. It is absent without BGP.
-const PEERING: &str = "vipcast.io/peering";
-/// The annotation with a [`StoredPriority`]. It is absent for the default priority without fail-back.
-const PRIORITY: &str = "vipcast.io/priority";
-
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct StoredPriority {
-    /// The process that it applies to, because an older release preserves the annotation.
-    instance: String,
-    priority: u8,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    failback_seconds: Option<u32>,
-}
-
-impl StoredPriority {
-    fn encode(instance: &str, priority: Priority) -> Option<String> {
-        let failback_seconds = priority.failback.and_then(|delay| delay.as_secs().try_into().ok());
-        let stored = Self { instance: instance.to_owned(), priority: priority.value, failback_seconds };
-        serde_json::to_string(&stored).ok().filter(|_| priority != Priority::default())
-    }
-
-    fn decode(instance: &str, text: &str) -> Option<Priority> {
-        let stored = serde_json::from_str::<Self>(text).ok().filter(|stored| stored.instance == instance)?;
-        let failback = stored.failback_seconds.map(|seconds| Duration::from_secs(seconds.into()));
-        Some(Priority { value: stored.priority, failback })
-    }
-}
-
-/// Encodes an annotation that is valid only for the process `instance`.
-fn encode_for(instance: &str, value: Option<&impl Serialize>) -> Option<String> {
-    serde_json::to_string(&(instance, value?)).ok()
-}
-
-/// Decodes an annotation, unless a process other than `instance` wrote it.
-fn decode_for<T: DeserializeOwned>(instance: &str, text: Option<&String>) -> Option<T> {
-    let (author, value): (String, T) = serde_json::from_str(text?).ok()?;
-    (author == instance).then_some(value)
-}
+use annotations::{HEARTBEAT, PEERING, PRIORITY, StoredPriority, decode_for, encode_for};
+use writer::Writer;
 
 /// What another candidate publishes for failover.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,6 +49,15 @@ pub(crate) struct Rival {
 
 /// By node.
 pub(crate) type Rivals = BTreeMap<String, Rival>;
+
+/// What the candidacy for the Services lease shares with Service placement.
+#[derive(Clone, Debug)]
+pub(crate) struct CensusChannels {
+    /// Whether an older vipcast is a candidate.
+    pub(crate) census: watch::Sender<Census>,
+    /// Whether to watch the other candidates.
+    pub(crate) observes: watch::Receiver<bool>,
+}
 
 /// This node among the candidates for one lease.
 #[derive(Debug)]
@@ -110,17 +77,8 @@ pub struct Candidacy {
 }
 
 impl Candidacy {
-    /// As [`super::LeaseElection::new`]: `identity` is the node's name, `instance` the id of this process
-    /// ([`super::instance`]).
-    #[must_use]
-    pub fn new(config: LeaseConfig, identity: &str, instance: String, endpoints: Endpoints) -> Self {
-        Self::in_store(config, identity, instance, Arc::new(KubernetesStore::new(endpoints)))
-    }
-
-    /// Like [`Self::new`], for any lease store.
+    /// Creates the candidacy on `store`. `identity` is the node's name, and `instance` is this process's ID.
     pub(crate) fn in_store(config: LeaseConfig, identity: &str, instance: String, store: SharedStore) -> Self {
-        let (census, observes) = (watch::Sender::default(), watch::channel(true).1);
-        let (heartbeats, rivals) = (Liveness::default().client(String::new()), watch::Sender::default());
         Self {
             config,
             instance,
@@ -128,11 +86,11 @@ impl Candidacy {
             store,
             page: None,
             priority: Priority::default(),
-            census,
-            observes,
-            heartbeats,
+            census: watch::Sender::default(),
+            observes: watch::channel(true).1,
+            heartbeats: Liveness::default().client(String::new()),
             peering: watch::channel(None).1,
-            rivals,
+            rivals: watch::Sender::default(),
         }
     }
 
@@ -160,38 +118,59 @@ impl Candidacy {
     }
 
     /// Applies a watch event to the rivals. They do not expire, so that heartbeats continue during an API outage.
-    fn see_rivals(&self, seen: &Seen<Lease>) {
-        let rival = |lease: &Lease| {
-            let note = self.note(lease.clone()).filter(|note| note.candidate.node != self.node)?;
-            let annotations = lease.metadata.annotations.as_ref()?;
-            let contact = decode_for(&note.candidate.instance, annotations.get(HEARTBEAT));
-            let peering = decode_for(&note.candidate.instance, annotations.get(PEERING));
-            let priority =
-                annotations.get(PRIORITY).and_then(|it| StoredPriority::decode(&note.candidate.instance, it));
-            let priority = priority.unwrap_or_default();
-            let written = (priority.failback.is_some() && !matches!(seen, Seen::All { .. })).then(clock::now);
-            let Candidate { node, instance } = note.candidate;
-            let rival =
-                Rival { instance, contact, peering, fitness: note.fitness, sessions: note.heard_by, priority, written };
-            Some((node, rival))
-        };
-        let is_changed = self.rivals.send_if_modified(|all| match seen {
-            Seen::All { items, .. } => std::mem::replace(all, items.iter().filter_map(rival).collect()) != *all,
-            Seen::New(lease) | Seen::Changed(lease) => {
-                rival(lease).is_some_and(|(node, rival)| all.insert(node, rival.clone()) != Some(rival))
+    fn update_rivals(&self, seen: &Seen<Lease>) {
+        let is_changed = self.rivals.send_if_modified(|rivals| match seen {
+            Seen::All { items, .. } => {
+                let listed: Rivals = items.iter().filter_map(|lease| self.parse_rival(lease, None)).collect();
+                let is_changed = *rivals != listed;
+                *rivals = listed;
+                is_changed
             }
-            Seen::Gone(lease) => rival(lease).is_some_and(|(node, _)| all.remove(&node).is_some()),
+            Seen::New(lease) | Seen::Changed(lease) => {
+                let Some((node, rival)) = self.parse_rival(lease, Some(clock::now())) else { return false };
+                let is_changed = rivals.get(&node) != Some(&rival);
+                rivals.insert(node, rival);
+                is_changed
+            }
+            Seen::Gone(lease) => {
+                let Some((node, _)) = self.parse_rival(lease, None) else { return false };
+                rivals.remove(&node).is_some()
+            }
         });
+
         if is_changed {
             let peers = self.rivals.borrow().values().filter_map(|rival| rival.contact.clone()).collect();
             self.heartbeats.set_interest(Interest { peers, ..Interest::default() });
         }
     }
 
-    /// Publishes whether an older vipcast is a candidate, and watches the others only while the receiver holds `true`.
-    pub(crate) fn with_census(self, ends: Option<(watch::Sender<Census>, watch::Receiver<bool>)>) -> Self {
-        let Some((census, observes)) = ends else { return self };
-        Self { census, observes, ..self }
+    /// Parses another node's candidate Lease. `written` is when it was written, if that was observed.
+    fn parse_rival(&self, lease: &Lease, written: Option<Instant>) -> Option<(String, Rival)> {
+        let note = self.parse(lease.clone())?;
+        let Candidate { node, instance } = note.candidate;
+        if node == self.node {
+            return None;
+        }
+
+        let annotations = lease.metadata.annotations.as_ref()?;
+        let priority = annotations.get(PRIORITY).and_then(|text| StoredPriority::decode(&instance, text));
+        let priority = priority.unwrap_or_default();
+        let rival = Rival {
+            contact: decode_for(&instance, annotations.get(HEARTBEAT)),
+            peering: decode_for(&instance, annotations.get(PEERING)),
+            instance,
+            fitness: note.fitness,
+            sessions: note.heard_by,
+            priority,
+            // Only fail-back needs this, and it makes every periodic write wake the elections.
+            written: if priority.failback.is_some() { written } else { None },
+        };
+        Some((node, rival))
+    }
+
+    /// Connects the candidacy to Service placement.
+    pub(crate) fn with_census(self, channels: CensusChannels) -> Self {
+        Self { census: channels.census, observes: channels.observes, ..self }
     }
 
     /// Publishes the URL of this node's status page.
@@ -200,62 +179,62 @@ impl Candidacy {
         Self { page, ..self }
     }
 
-    /// Writes `own` on change and every 12 seconds, and publishes the other candidates to `heard`. Runs until dropped.
+    /// Writes `own` on change and every 12 seconds, and publishes the other candidates to `outputs`. Runs until dropped.
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub async fn run(self, own: watch::Receiver<Condition>, heard: Heard) -> io::Result<()> {
-        let write = Writer { store: self.store.session("candidate"), stored: None, failed: None };
-        tokio::try_join!(self.observe_on_demand(heard), self.publish_health(write, own)).map(drop)
+    pub async fn run(self, own: watch::Receiver<Condition>, outputs: Heard) -> io::Result<()> {
+        let writer = Writer::new(self.store.session("candidate"));
+        tokio::try_join!(self.observe_on_demand(outputs), self.publish_health(writer, own)).map(drop)
     }
 
-    async fn observe_on_demand(&self, heard: Heard) -> io::Result<()> {
+    async fn observe_on_demand(&self, outputs: Heard) -> io::Result<()> {
         let mut observes = self.observes.clone();
         loop {
             let _ = observes.wait_for(|observes| *observes).await.map(drop);
             let paused = async { observes.wait_for(|observes| !*observes).await.is_ok() };
             tokio::select! {
-                result = self.observe(&heard) => return result,
+                result = self.observe(&outputs) => return result,
                 true = paused => {}
             }
-            publish::set(&heard.others, Others::default());
-            publish::set(&heard.all, Vec::new());
+            publish::set(&outputs.others, Others::default());
+            publish::set(&outputs.all, Vec::new());
             publish::set(&self.census, Census::Unknown);
         }
     }
 
-    async fn observe(&self, heard: &Heard) -> io::Result<()> {
+    async fn observe(&self, outputs: &Heard) -> io::Result<()> {
         let store = self.store.session("candidates' watch");
         let select = Select::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
         let scope = Scope { namespace: self.config.namespace.clone(), select };
-        let mut notes = store.watch(scope, self.config.renew_deadline, watch::channel(GONE_AFTER).1);
+        let mut events = store.watch(scope, self.config.renew_deadline, watch::channel(GONE_AFTER).1);
         let mut table = Table::new(clock::now(), &self.node);
         let mut due = Timer::new()?;
         loop {
             tokio::select! {
-                Some(seen) = notes.next() => self.take(&mut table, seen),
+                Some(seen) = events.next() => self.handle_event(&mut table, seen),
                 () = due.until(table.next_deadline(clock::now())) => {}
             }
-            heard.publish(&table, &self.rivals.borrow());
+            outputs.publish(&table, &self.rivals.borrow());
             publish::set(&self.census, table.census(moment()));
         }
     }
 
-    fn take(&self, table: &mut Table, seen: Seen<Lease>) {
+    fn handle_event(&self, table: &mut Table, seen: Seen<Lease>) {
         let now = clock::now();
-        self.see_rivals(&seen);
+        self.update_rivals(&seen);
         match seen {
             Seen::All { version, items } => {
-                let notes = items.into_iter().filter_map(|lease| self.note(lease)).collect();
+                let notes = items.into_iter().filter_map(|lease| self.parse(lease)).collect();
                 table.replace(now, &Version(version), notes);
             }
             Seen::New(lease) | Seen::Changed(lease) => {
-                if let Some(note) = self.note(lease) {
+                if let Some(note) = self.parse(lease) {
                     table.set(now, note);
                 }
             }
             Seen::Gone(lease) => {
-                if let Some(note) = self.note(lease) {
+                if let Some(note) = self.parse(lease) {
                     table.remove(&note.candidate.node);
                 }
             }
@@ -268,7 +247,7 @@ impl Candidacy {
     }
 
     /// Parses a candidate Lease. Returns `None` for any other Lease with the same label.
-    fn note(&self, lease: Lease) -> Option<Note> {
+    fn parse(&self, lease: Lease) -> Option<Note> {
         let spec = lease.spec?;
         let mut annotations = lease.metadata.annotations?;
         let instance = annotations.remove(INSTANCE)?;
@@ -289,15 +268,18 @@ impl Candidacy {
     }
 
     async fn publish_health(&self, mut writer: Writer, mut own: watch::Receiver<Condition>) -> io::Result<()> {
-        let (mut due, mut evidence) = (Timer::new()?, self.heartbeats.liveness.evidence.clone());
+        let mut due = Timer::new()?;
+        let mut evidence = self.heartbeats.liveness.evidence.clone();
         let mut peering = self.peering.clone();
         loop {
             peering.mark_unchanged();
-            let (condition, contact) = (own.borrow_and_update().clone(), self.contact());
-            let pause = match writer.write(self, &condition).await {
-                Ok(()) => PERIOD.mul_f64(rand::random_range(0.9..=1.0)),
-                Err(()) => self.config.retry_period,
-            };
+            let condition = own.borrow_and_update().clone();
+            let contact = self.contact();
+            let is_written = writer.write(self, &condition).await;
+
+            // Jitter keeps nodes that started together from writing together.
+            let pause =
+                if is_written { PERIOD.mul_f64(rand::random_range(0.9..=1.0)) } else { self.config.retry_period };
             let next = clock::now() + pause;
             tokio::select! {
                 Ok(()) = own.changed() => {}
@@ -314,11 +296,13 @@ impl Candidacy {
         let kept = lease.metadata;
         let mut labels = kept.labels.unwrap_or_default();
         labels.insert(LEASE.to_owned(), names::label_value(&self.config.name));
+
         let mut annotations = kept.annotations.unwrap_or_default();
         annotations.insert(INSTANCE.to_owned(), self.instance.clone());
         annotations.insert(FITNESS.to_owned(), candidates::word(condition.fitness).to_owned());
         annotations.insert(REASON.to_owned(), condition.reason.clone());
         annotations.insert(HEARD_BY.to_owned(), condition.heard_by.to_string());
+
         let contact = encode_for(&self.instance, self.contact().as_ref());
         let peering = encode_for(&self.instance, publish::get(&self.peering).as_ref());
         let priority = StoredPriority::encode(&self.instance, self.priority);
@@ -329,6 +313,7 @@ impl Candidacy {
                 None => annotations.remove(key),
             };
         }
+
         lease.metadata = ObjectMeta {
             name: Some(self.name_of(&self.node)),
             namespace: Some(self.config.namespace.clone()),
@@ -371,58 +356,6 @@ impl Heard {
         }
         publish::set(&self.others, others);
         publish::set(&self.all, table.neighbours(now));
-    }
-}
-
-/// Writes this node's candidate Lease.
-struct Writer {
-    store: Box<dyn LeaseStore>,
-    /// The last stored version, if known.
-    stored: Option<Lease>,
-    /// The last rejection, to log it only once.
-    failed: Option<Refusal>,
-}
-
-impl Writer {
-    async fn write(&mut self, candidacy: &Candidacy, condition: &Condition) -> Result<(), ()> {
-        match self.attempt(candidacy, condition).await {
-            Ok(stored) => {
-                (self.stored, self.failed) = (Some(stored), None);
-                Ok(())
-            }
-            Err(error) => {
-                self.stored = None;
-                self.log_rejection(candidacy, error);
-                Err(())
-            }
-        }
-    }
-
-    async fn attempt(&mut self, candidacy: &Candidacy, condition: &Condition) -> Result<Lease, CallError> {
-        let limit = candidacy.config.renew_deadline;
-        let name = candidacy.name_of(&candidacy.node);
-        let stored = match self.stored.take() {
-            Some(stored) => Some(stored),
-            None => self.store.get(ObjectName::new(&candidacy.config.namespace, &name), limit).await?,
-        };
-        self.store.put(candidacy.lease(stored.as_ref(), condition), limit).await
-    }
-
-    /// Logs a new rejection. The store logs transport errors, and conflicts are expected.
-    fn log_rejection(&mut self, candidacy: &Candidacy, error: CallError) {
-        let CallError::Answer(refusal) = error else { return };
-        let harmless = matches!(refusal, Refusal::Conflict | Refusal::AlreadyExists | Refusal::Doubled);
-        if !harmless && self.failed.as_ref() != Some(&refusal) {
-            let lease = format!("{}/{}", candidacy.config.namespace, candidacy.name_of(&candidacy.node));
-            tracing::warn!(
-                lease,
-                reason = %refusal,
-                event = "candidate_lease_denied",
-                "failed to write this node's candidate lease; retrying. The node cannot receive a handover until the \
-                 write succeeds"
-            );
-            self.failed = Some(refusal);
-        }
     }
 }
 

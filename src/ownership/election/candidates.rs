@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Fitness};
+use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
 use crate::ownership::election::{Candidate, Neighbour, Others};
 use crate::ownership::legacy::releases::{Census, is_placing};
@@ -76,7 +77,7 @@ pub struct Note {
 
 impl Note {
     /// Compares the contents, ignoring the version, which foreign annotations also change.
-    fn says_what(&self, other: &Self) -> bool {
+    fn has_same_content(&self, other: &Self) -> bool {
         *self == Self { version: self.version.clone(), ..other.clone() }
     }
 
@@ -94,75 +95,85 @@ pub struct Table {
     /// By node.
     entries: BTreeMap<String, Entry>,
     /// When an entry was last added or changed, initially the creation time of the table.
-    heard_at: Instant,
+    updated_at: Instant,
     /// Whether the initial list has been received. Later events are live updates.
-    complete: bool,
+    is_listed: bool,
 }
 
 #[derive(Debug)]
 struct Entry {
     note: Note,
-    /// When we saw it change last, or saw it first.
+    /// When it was last seen to change, or first seen.
     changed: Instant,
     /// Whether a live update was observed. An entry known only from a list may belong to a failed node.
-    alive: bool,
+    is_alive: bool,
     /// Since when the same instance has been continuously observed as healthy.
-    fit_since: Option<Instant>,
+    healthy_since: Option<Instant>,
 }
 
 impl Entry {
-    fn is_gone(&self, now: Instant) -> bool {
+    fn is_expired(&self, now: Instant) -> bool {
         now >= self.changed + GONE_AFTER
     }
+}
+
+/// The sort key of a healthy candidate, most significant field first. The lowest is preferred.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_older_release: bool,
+    /// Known only from a list, while no priorities are in use.
+    is_demoted: bool,
+    sessions: Reverse<usize>,
+    priority: Reverse<u8>,
+    is_only_listed: bool,
+    healthy_since: Option<Instant>,
 }
 
 impl Table {
     /// Creates an empty table that ignores the node named `own`.
     #[must_use]
     pub fn new(now: Instant, own: &str) -> Self {
-        Self { own: own.to_owned(), entries: BTreeMap::new(), heard_at: now, complete: false }
+        Self { own: own.to_owned(), entries: BTreeMap::new(), updated_at: now, is_listed: false }
     }
 
     /// Applies a full list taken at `version`. Unlisted entries are removed unless they are newer than the list, which
     /// may come from a lagging server. Being listed does not prove that a node is alive.
     pub fn replace(&mut self, now: Instant, version: &Version, notes: Vec<Note>) {
         self.entries.retain(|node, entry| {
-            let is_listed = notes.iter().any(|note| note.candidate.node == *node);
-            is_listed || version.is_before(&entry.note.version) == Some(true)
+            let is_in_list = notes.iter().any(|note| note.candidate.node == *node);
+            is_in_list || version.is_before(&entry.note.version) == Some(true)
         });
-        notes.into_iter().for_each(|note| self.take(now, note, false));
-        self.complete = true;
+        for note in notes {
+            self.update(now, note, false);
+        }
+        self.is_listed = true;
     }
 
     /// Adds or updates one candidate.
     pub fn set(&mut self, now: Instant, note: Note) {
-        self.take(now, note, self.complete);
+        self.update(now, note, self.is_listed);
     }
 
-    /// `is_life` is true if the update proves that the node is alive.
-    fn take(&mut self, now: Instant, note: Note, is_life: bool) {
+    /// `is_live` is true if the update proves that the node is alive.
+    fn update(&mut self, now: Instant, note: Note, is_live: bool) {
         if note.candidate.node == self.own {
             return;
         }
-        let fit = note.fitness == Fitness::Fit;
-        match self.entries.get_mut(&note.candidate.node) {
-            Some(entry) if note.says_what(&entry.note) || note.is_before(&entry.note) => {}
-            Some(entry) => {
-                let since = entry.fit_since.filter(|_| !entry.is_gone(now));
-                let since = since.filter(|_| entry.note.candidate.instance == note.candidate.instance);
-                entry.fit_since = fit.then(|| since.unwrap_or(now));
-                // A list does not prove an expired candidate alive: the change may predate its failure.
-                let alive = is_life || (entry.alive && !entry.is_gone(now));
-                (entry.changed, entry.alive, entry.note) = (now, alive, note);
-                self.heard_at = now;
-            }
-            None => {
-                let node = note.candidate.node.clone();
-                let fit_since = fit.then_some(now);
-                self.entries.insert(node, Entry { note, changed: now, alive: is_life, fit_since });
-                self.heard_at = now;
-            }
+        let known = self.entries.get(&note.candidate.node);
+        if known.is_some_and(|entry| note.has_same_content(&entry.note) || note.is_before(&entry.note)) {
+            return;
         }
+
+        // An expired entry starts afresh. A list does not prove it alive: the change may predate its failure.
+        let known = known.filter(|entry| !entry.is_expired(now));
+        let is_alive = is_live || known.is_some_and(|entry| entry.is_alive);
+
+        let same_process = known.filter(|entry| entry.note.candidate.instance == note.candidate.instance);
+        let was_healthy_since = same_process.and_then(|entry| entry.healthy_since);
+        let healthy_since = (note.fitness == Fitness::Fit).then(|| was_healthy_since.unwrap_or(now));
+
+        self.entries.insert(note.candidate.node.clone(), Entry { note, changed: now, is_alive, healthy_since });
+        self.updated_at = now;
     }
 
     /// Removes `node` after its Lease was deleted.
@@ -180,54 +191,69 @@ impl Table {
     /// Like [`Self::others`]; among candidates with equally many routers, a higher priority comes first. If
     /// priorities differ, being known only from a list just breaks ties, or a new leader would ignore them for 12 s.
     pub(crate) fn by_priority(&self, now: Instant, priority: impl Fn(&str) -> Priority) -> Others {
-        let living = self.entries.values().filter(|entry| entry.fit_since.is_some() && !entry.is_gone(now));
-        let mut fit: Vec<&Entry> = living.collect();
-        let is_older = |entry: &Entry| !is_placing(&entry.note.candidate.instance);
-        let value = |entry: &Entry| priority(&entry.note.candidate.node).value;
-        let are_equal = fit.first().is_none_or(|first| fit.iter().all(|entry| value(entry) == value(first)));
-        fit.sort_by_key(|entry| {
-            let rank = Reverse((entry.note.heard_by, value(entry)));
-            (is_older(entry), are_equal && !entry.alive, rank, !entry.alive, entry.fit_since)
+        let is_healthy = |entry: &&Entry| entry.healthy_since.is_some() && !entry.is_expired(now);
+        let mut healthy: Vec<&Entry> = self.entries.values().filter(is_healthy).collect();
+
+        let priority_of = |entry: &Entry| priority(&entry.note.candidate.node).value;
+        let first_priority = healthy.first().map(|first| priority_of(first));
+        let are_priorities_equal = healthy.iter().all(|entry| Some(priority_of(entry)) == first_priority);
+        healthy.sort_by_key(|entry| Rank {
+            is_older_release: !is_placing(&entry.note.candidate.instance),
+            is_demoted: are_priorities_equal && !entry.is_alive,
+            sessions: Reverse(entry.note.heard_by),
+            priority: Reverse(priority_of(entry)),
+            is_only_listed: !entry.is_alive,
+            healthy_since: entry.healthy_since,
         });
-        let fit = fit.into_iter().map(|entry| entry.note.candidate.clone()).collect();
+
+        let fit = healthy.into_iter().map(|entry| entry.note.candidate.clone()).collect();
         Others { fit, are_unknown: now >= self.unknown_at() }
     }
 
     /// Whether any unexpired candidate is an older vipcast.
     #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
-    pub(crate) fn census(&self, at: super::elector::Moment) -> Census {
+    pub(crate) fn census(&self, at: Moment) -> Census {
+        if !self.is_listed {
+            return Census::Unknown;
+        }
+
         let is_recent = |time: MicroTime| time.seconds().abs_diff(at.wall.seconds()) <= GONE_AFTER.as_secs();
-        let of = |entry: &Entry| match entry.alive || entry.note.renewed.is_some_and(is_recent) {
-            _ if entry.is_gone(at.now) || is_placing(&entry.note.candidate.instance) => Census::Current,
-            true => Census::Older,
-            false => Census::PerhapsOlder,
-        };
-        if self.complete { self.entries.values().map(of).fold(Census::Current, Census::max) } else { Census::Unknown }
+        let mut census = Census::Current;
+        for entry in self.entries.values() {
+            if entry.is_expired(at.now) || is_placing(&entry.note.candidate.instance) {
+                continue;
+            }
+            if entry.is_alive || entry.note.renewed.is_some_and(is_recent) {
+                return Census::Older;
+            }
+            census = Census::PerhapsOlder;
+        }
+        census
     }
 
     /// All unexpired candidates, with the health that they report.
     #[must_use]
     pub fn neighbours(&self, now: Instant) -> Vec<Neighbour> {
-        let living = self.entries.values().filter(|entry| !entry.is_gone(now));
-        let said = living.map(|Entry { note: Note { candidate, fitness, reason, page, .. }, .. }| Neighbour {
+        let unexpired = self.entries.values().filter(|entry| !entry.is_expired(now));
+        let statuses = unexpired.map(|Entry { note: Note { candidate, fitness, reason, page, .. }, .. }| Neighbour {
             node: candidate.node.clone(),
             condition: Condition { fitness: *fitness, reason: reason.clone(), ..Condition::default() },
             page: page.clone(),
         });
-        said.collect()
+        statuses.collect()
     }
 
     /// When to conclude that no other vipcast publishes a candidate Lease.
     fn unknown_at(&self) -> Instant {
-        self.heard_at + GONE_AFTER
+        self.updated_at + GONE_AFTER
     }
 
     /// When an expiry next changes the result of [`Table::others`].
     #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let living = self.entries.values().filter(|entry| !entry.is_gone(now));
+        let unexpired = self.entries.values().filter(|entry| !entry.is_expired(now));
         let unknown = Some(self.unknown_at()).filter(|at| now < *at);
-        living.map(|entry| entry.changed + GONE_AFTER).chain(unknown).min()
+        unexpired.map(|entry| entry.changed + GONE_AFTER).chain(unknown).min()
     }
 }
 

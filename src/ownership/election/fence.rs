@@ -22,7 +22,7 @@ pub const DEFAULT_STEP: u8 = 3;
 /// The longest step: standbys prepend five of them.
 pub const LONGEST_STEP: u8 = 10;
 /// The stale bound for a holder that records none: kube-vip's default hold time, doubled for BIRD.
-const STRANGER: Duration = Duration::from_secs(60);
+const FOREIGN_STALE_BOUND: Duration = Duration::from_secs(60);
 
 /// The prepend count of standby routes: one step more than any leader's. It also applies while fencing is off, because
 /// any leader may enable it.
@@ -61,7 +61,7 @@ pub struct Fence {
     /// How long routers keep this node's routes after it fails, if known.
     stale: Option<Duration>,
     /// For each observed prepend count, when the routes with that count expire.
-    standing: BTreeMap<u8, Instant>,
+    routes: BTreeMap<u8, Instant>,
     /// The annotations of the last observed holder.
     last: Option<Notes>,
     /// The term of the last record of another holder.
@@ -126,17 +126,21 @@ impl Fence {
 
     /// Applies another holder's record. Its routes may persist for its lease duration plus its stale bound.
     pub fn observe(&mut self, now: Instant, record: &Record) {
-        let of_vipcast = record.is_of_vipcast() || (record.spec.holder().is_none() && record.instance().is_some());
-        let notes = if of_vipcast { record.notes() } else { Notes::default() };
+        // Other clients preserve the annotations, which then describe an earlier holder. A release keeps them valid.
+        let is_of_vipcast = record.is_of_vipcast() || (record.spec.holder().is_none() && record.instance().is_some());
+        let notes = if is_of_vipcast { record.notes() } else { Notes::default() };
         let ours = self.stale.unwrap_or_default();
-        let stale = notes.stale.unwrap_or_else(|| ours.max(STRANGER));
+        let stale = notes.stale.unwrap_or_else(|| ours.max(FOREIGN_STALE_BOUND));
+
         let was_unfenced = self.last.is_some_and(|last| last.prepend.is_none());
         let is_same_term = self.last_term.is_some() && self.last_term == record.term();
         if was_unfenced && is_same_term && notes.prepend.is_some() {
             // The holder has replaced its short path: see `engage`.
-            self.standing.remove(&0);
+            self.routes.remove(&0);
         }
-        self.stand(now, notes.prepend.unwrap_or(0), record.spec.duration().unwrap_or_default() + stale);
+
+        let lifetime = record.spec.duration().unwrap_or_default() + stale;
+        self.record_route(now, notes.prepend.unwrap_or(0), lifetime);
         self.last = Some(notes);
         self.last_term = record.term();
     }
@@ -144,7 +148,7 @@ impl Fence {
     /// The annotations for a claim.
     #[must_use]
     pub fn claim(&self, now: Instant) -> Notes {
-        self.noted(now, self.is_on().then(|| self.shorter(now)), self.clear_at(now))
+        self.annotations(now, self.is_on().then(|| self.claim_prepend(now)), self.clear_at(now))
     }
 
     /// The annotations for a renewal. They record the shortest path that a router may still have.
@@ -152,7 +156,7 @@ impl Fence {
     pub fn renewal(&self, now: Instant) -> Notes {
         let Some(held) = self.held else { return self.claim(now) };
         let path = held.path.map(|path| self.shortest(now).map_or(path, |shortest| path.min(shortest)));
-        self.noted(now, path, held.clear_at)
+        self.annotations(now, path, held.clear_at)
     }
 
     /// Applies a confirmed write by this node in `term`.
@@ -161,21 +165,36 @@ impl Fence {
         if self.held.is_none_or(|held| held.term != term) {
             notices = self.begin(now, term, record.notes().prepend);
         }
-        let path = self.prepend();
-        self.stand(now, path, record.spec.duration().unwrap_or_default() + self.stale.unwrap_or_default());
+
+        let lifetime = record.spec.duration().unwrap_or_default() + self.stale.unwrap_or_default();
+        self.record_route(now, self.prepend(), lifetime);
         self.last = Some(record.notes());
         notices
     }
 
+    /// Starts a term whose claim has stored the prepend count `path`.
     fn begin(&mut self, now: Instant, term: u64, path: Option<u8>) -> Vec<Notice> {
+        let mut notices = Vec::new();
+        let is_automatic = self.step.is_none() && self.need == Need::Unknown;
+        if is_automatic && let Some((theirs, ours)) = self.other_as() {
+            notices.push(Notice::OtherAs { theirs, ours });
+        }
+
+        // No path can beat a stale route without prepending.
         let clear_at = self.clear_at(now);
-        let differs = self.other_as().filter(|_| self.step.is_none() && self.need == Need::Unknown);
-        let spent = clear_at.filter(|_| path == Some(0) && self.shortest(now) == Some(0));
-        let is_full = path.is_none_or(|path| path >= self.full());
-        let unfenced_until = clear_at.unwrap_or(now);
-        self.held = Some(Held { term, path, clear_at: clear_at.filter(|_| !is_full), unfenced_until });
-        let spent = spent.map(|at| Notice::Spent { clear_in: at.saturating_since(now) });
-        differs.map(|(theirs, ours)| Notice::OtherAs { theirs, ours }).into_iter().chain(spent).collect()
+        let is_exhausted = path == Some(0) && self.shortest(now) == Some(0);
+        if is_exhausted && let Some(at) = clear_at {
+            notices.push(Notice::Spent { clear_in: at.saturating_since(now) });
+        }
+
+        let is_shortened = path.is_some_and(|path| path < self.full_margin());
+        self.held = Some(Held {
+            term,
+            path,
+            clear_at: if is_shortened { clear_at } else { None },
+            unfenced_until: clear_at.unwrap_or(now),
+        });
+        notices
     }
 
     /// When a term that began without fencing gets the full margin.
@@ -191,18 +210,19 @@ impl Fence {
         if self.engage_at().is_none_or(|at| now < at) {
             return;
         }
-        let full = self.full();
+        let full = self.full_margin();
         if let Some(held) = &mut self.held {
             held.path = Some(full);
         }
-        self.standing.remove(&0);
+        self.routes.remove(&0);
     }
 
     /// Restores the full margin once all stale routes have expired.
     pub fn handle_timeout(&mut self, now: Instant) -> Option<Notice> {
-        let full = self.full();
+        let full = self.full_margin();
         let held = self.held.as_mut().filter(|held| held.clear_at.is_some_and(|at| now >= at))?;
-        (held.path, held.clear_at) = (Some(full), None);
+        held.path = Some(full);
+        held.clear_at = None;
         Some(Notice::Restored)
     }
 
@@ -218,14 +238,15 @@ impl Fence {
         self.held.and_then(|held| held.path).unwrap_or(0)
     }
 
-    fn noted(&self, now: Instant, prepend: Option<u8>, clear_at: Option<Instant>) -> Notes {
+    fn annotations(&self, now: Instant, prepend: Option<u8>, clear_at: Option<Instant>) -> Notes {
         let Some(asn) = self.asn else { return Notes::default() };
+        // A successor may never have seen the earlier leaders, so the bound covers their routes too.
         let others = clear_at.map(|at| at.saturating_since(now)).unwrap_or_default();
         let stale = self.stale.map(|stale| stale.max(others)).map(whole_seconds);
         Notes { asn: Some(asn), prepend, stale }
     }
 
-    /// Configured, in use, or needed.
+    /// Whether fencing is configured, in use, or needed.
     fn is_on(&self) -> bool {
         let is_in_use = self.last.is_some_and(|last| last.prepend.is_some());
         match self.need {
@@ -238,34 +259,38 @@ impl Fence {
     /// The last holder's AS and the local AS, if they differ.
     fn other_as(&self) -> Option<(u32, u32)> {
         let theirs = self.last?.asn?;
-        Some((theirs, self.asn?)).filter(|(theirs, ours)| theirs != ours)
+        let ours = self.asn?;
+        (theirs != ours).then_some((theirs, ours))
     }
 
     /// One step less than the shortest path that a router may still have.
-    fn shorter(&self, now: Instant) -> u8 {
-        self.shortest(now).map_or(self.full(), |shortest| shortest.saturating_sub(self.step()).min(self.full()))
+    fn claim_prepend(&self, now: Instant) -> u8 {
+        self.shortest(now)
+            .map_or(self.full_margin(), |shortest| shortest.saturating_sub(self.step()).min(self.full_margin()))
     }
 
     fn step(&self) -> u8 {
         self.step.unwrap_or(DEFAULT_STEP)
     }
 
-    fn full(&self) -> u8 {
+    fn full_margin(&self) -> u8 {
         self.step().saturating_mul(MARGIN)
     }
 
-    fn stand(&mut self, now: Instant, path: u8, lasting: Duration) {
-        self.standing.retain(|_, until| *until > now);
-        let until = self.standing.entry(path).or_insert(now);
-        *until = (*until).max(now + lasting);
+    fn record_route(&mut self, now: Instant, path: u8, lifetime: Duration) {
+        self.routes.retain(|_, until| *until > now);
+        let until = self.routes.entry(path).or_insert(now);
+        *until = (*until).max(now + lifetime);
     }
 
+    /// The lowest prepend count that a router may still have.
     fn shortest(&self, now: Instant) -> Option<u8> {
-        self.standing.iter().find(|(_, until)| **until > now).map(|(path, _)| *path)
+        self.routes.iter().find(|(_, until)| **until > now).map(|(path, _)| *path)
     }
 
+    /// When the last route of an earlier leader expires.
     fn clear_at(&self, now: Instant) -> Option<Instant> {
-        self.standing.values().copied().filter(|until| *until > now).max()
+        self.routes.values().copied().filter(|until| *until > now).max()
     }
 }
 

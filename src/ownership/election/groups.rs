@@ -2,10 +2,10 @@
 //!
 //! Control-plane leases and Service leases form separate groups, each with its own view of this node's health.
 
-mod flow;
 mod group;
 mod instance;
 mod presence;
+mod publisher;
 mod state;
 
 use std::time::Duration;
@@ -18,10 +18,12 @@ use crate::base::tasks::{Error, Tasks};
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts, Fitness, Mandate, Nodes, Peering};
 use crate::ownership::claims;
+use crate::ownership::election::candidacy::CensusChannels;
 use crate::ownership::election::fence::{Fence, standby_prepend};
 use crate::ownership::election::store::SharedStore;
-use crate::ownership::election::{Census, Neighbour, Releaser, without_election};
+use crate::ownership::election::{Neighbour, Releaser, without_election};
 use crate::ownership::health::monitor::Conditions;
+use crate::ownership::legacy::Census;
 use crate::ownership::liveness::{Liveness, Medium};
 use crate::ownership::node_state::{NodeState, page_of};
 use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
@@ -60,52 +62,48 @@ impl Standing {
         conditions: &Conditions,
         node_state: &NodeState,
     ) -> Self {
-        let of_services = config.services.as_ref().and_then(|services| services.lease.clone());
-        let for_all = config.services.as_ref().and_then(ServicesConfig::for_all);
-        let for_all = for_all.or(of_services.as_ref().filter(|_| config.places_services()));
-        let main = config.election.as_ref().or(for_all).map(LeaseConfig::lease);
-        let is_each = config.services.as_ref().is_some_and(|services| services.election == Election::Each);
-        let elections =
-            watch::Sender::new(Elections { are_on: main.is_some() || is_each, main, ..Elections::default() });
-        if config.election.is_none() {
-            let fail_open = config.health.as_ref().is_some_and(|check| check.fail_open);
-            tokio::spawn(by_fitness(conditions.for_control_plane.clone(), fail_open, facts.clone()));
-        }
-        if config.services.is_some() {
-            tokio::spawn(unless_drained(node_state.drained.clone(), facts.clone()));
-        }
+        spawn_unelected(config, facts, conditions, node_state);
+
+        let elections = watch::Sender::new(initial_elections(config));
         let neighbours = watch::Sender::default();
-        let (census, observes) = (watch::Sender::default(), watch::Sender::new(true));
-        let instance = instance::for_services(config);
-        let mut standing = Self {
+        let census = watch::Sender::default();
+        let services = ServicesStanding {
+            instance: instance::for_services(config),
+            census: census.subscribe(),
+            observes: watch::Sender::new(true),
+            releaser: None,
+        };
+        let mut handle = Self {
             elections: elections.subscribe(),
             neighbours: neighbours.subscribe(),
-            services: ServicesStanding { instance, census: census.subscribe(), observes, releaser: None },
+            services,
             control_plane: None,
         };
-        let Some(store) = store else { return standing };
-        let node = Node::new(tasks, (config, features), store, facts, (elections, neighbours), node_state);
+        let Some(store) = store else { return handle };
+
+        let outputs = Outputs { facts: facts.clone(), elections, neighbours };
+        let node = Node::new(tasks, config, features, store, outputs, node_state);
         if let Some(main) = config.election.clone() {
-            let all = claims::leases(config).into_iter().map(|lease| (lease.lease(), None)).collect();
-            let leases = watch::channel(all).1;
-            let (purpose, condition) = (Purpose::ControlPlane, conditions.for_control_plane.clone());
-            let (holdover, priority) = ((features.preserves_vip, features.preserves_vip), Some(features.priority));
-            let api_health = Some(conditions.health.clone());
-            let node = node.clone();
-            let group = Group { main, leases, purpose, priority, condition, api_health, node, holdover, census: None };
-            standing.control_plane = Some(group.start(tasks));
+            let group = control_plane_group(main, config, features, conditions, node.clone());
+            handle.control_plane = Some(group.start(tasks));
         }
-        if let Some(main) = of_services {
-            let node = Node { instance: standing.services.instance.clone(), ..node };
-            let (purpose, condition) = (Purpose::Services, conditions.for_services.clone());
-            let census = Some((census, standing.services.observes.subscribe()));
-            // With placement, the main lease only elects the coordinator.
-            let holdover = (features.services_holdover && !config.places_services(), features.services_holdover);
-            let group =
-                Group { main, leases, purpose, priority: None, condition, api_health: None, node, holdover, census };
-            standing.services.releaser = Some(group.start(tasks));
+        if let Some(main) = services_lease(config) {
+            let group = Group {
+                main: main.clone(),
+                leases,
+                purpose: Purpose::Services,
+                priority: None,
+                condition: conditions.for_services.clone(),
+                api_health: None,
+                node: Node { instance: handle.services.instance.clone(), ..node },
+                // With placement, the main lease only elects the coordinator.
+                main_holdover: features.services_holdover && !config.places_services(),
+                other_holdover: features.services_holdover,
+                census: Some(CensusChannels { census, observes: handle.services.observes.subscribe() }),
+            };
+            handle.services.releaser = Some(group.start(tasks));
         }
-        standing
+        handle
     }
 
     /// Stops campaigning and hands held leases over, those for Services after `placed` has moved their addresses. Leases
@@ -130,6 +128,66 @@ impl Standing {
     }
 }
 
+fn services_lease(config: &Config) -> Option<&LeaseConfig> {
+    config.services.as_ref()?.lease.as_ref()
+}
+
+/// The published state before any election has started.
+fn initial_elections(config: &Config) -> Elections {
+    // Without a control-plane lease, the main lease is the one that decides about all Services.
+    let mut for_all_services = config.services.as_ref().and_then(ServicesConfig::for_all);
+    if for_all_services.is_none() && config.places_services() {
+        for_all_services = services_lease(config);
+    }
+    let main = config.election.as_ref().or(for_all_services).map(LeaseConfig::lease);
+
+    let is_per_service = config.services.as_ref().is_some_and(|services| services.election == Election::Each);
+    Elections { are_on: main.is_some() || is_per_service, main, ..Elections::default() }
+}
+
+fn control_plane_group(
+    main: LeaseConfig,
+    config: &Config,
+    features: &Features,
+    conditions: &Conditions,
+    node: Node,
+) -> Group {
+    // The set of leases is fixed, and every node is eligible for each.
+    let leases = claims::leases(config).into_iter().map(|lease| (lease.lease(), None)).collect();
+    Group {
+        main,
+        leases: watch::channel(leases).1,
+        purpose: Purpose::ControlPlane,
+        priority: Some(features.priority),
+        condition: conditions.for_control_plane.clone(),
+        api_health: Some(conditions.health.clone()),
+        node,
+        main_holdover: features.preserves_vip,
+        other_holdover: features.preserves_vip,
+        census: None,
+    }
+}
+
+/// Starts the tasks that publish the mandates for addresses without an election.
+fn spawn_unelected(config: &Config, facts: &watch::Sender<Facts>, conditions: &Conditions, node_state: &NodeState) {
+    if config.election.is_none() {
+        let fail_open = config.health.as_ref().is_some_and(|check| check.fail_open);
+        tokio::spawn(advertise_while_healthy(conditions.for_control_plane.clone(), fail_open, facts.clone()));
+    }
+    if config.services.is_some() {
+        tokio::spawn(advertise_unless_drained(node_state.drained.clone(), facts.clone()));
+    }
+}
+
+/// Where the elections publish their results.
+#[derive(Clone)]
+struct Outputs {
+    facts: watch::Sender<Facts>,
+    elections: watch::Sender<Elections>,
+    /// The other nodes.
+    neighbours: watch::Sender<Vec<Neighbour>>,
+}
+
 /// What all elections of this node share.
 #[derive(Clone)]
 pub(crate) struct Node {
@@ -145,10 +203,7 @@ pub(crate) struct Node {
     /// How long routers may keep this node's routes after it fails.
     stale: watch::Receiver<Duration>,
     presences: watch::Receiver<Presences>,
-    facts: watch::Sender<Facts>,
-    elections: watch::Sender<Elections>,
-    /// The other nodes.
-    neighbours: watch::Sender<Vec<Neighbour>>,
+    outputs: Outputs,
     page: Option<String>,
     liveness: Liveness,
     medium: Medium,
@@ -157,16 +212,18 @@ pub(crate) struct Node {
 impl Node {
     fn new(
         tasks: &mut Tasks,
-        (config, features): (&Config, &Features),
+        config: &Config,
+        features: &Features,
         store: SharedStore,
-        facts: &watch::Sender<Facts>,
-        (elections, neighbours): (watch::Sender<Elections>, watch::Sender<Vec<Neighbour>>),
+        outputs: Outputs,
         node_state: &NodeState,
     ) -> Self {
         let (bound, stale) = watch::channel(speaker::stale_bound(Some(config.bgp.hold_time)));
         tasks.spawn("stale route timer", speaker::follow_stale_bound(node_state.peers.clone(), bound));
+
         let (presences, presences_rx) = watch::channel(Presences::new());
-        tokio::spawn(presence::follow(node_state.served.clone(), facts.subscribe(), presences));
+        tokio::spawn(presence::follow(node_state.served.clone(), outputs.facts.subscribe(), presences));
+
         let bgp = &config.bgp;
         let is_fence_off = bgp.as_path_fence.is_none() && !features.detects_path_fence;
         let fence = if is_fence_off { Fence::off(bgp.local_as) } else { Fence::new(bgp.local_as, bgp.as_path_fence) };
@@ -180,9 +237,7 @@ impl Node {
             standby: bgp.standby.then(|| standby_prepend(bgp.as_path_fence)),
             stale,
             presences: presences_rx,
-            facts: facts.clone(),
-            elections,
-            neighbours,
+            outputs,
             page: page_of(config),
             liveness: node_state.liveness.clone(),
             medium: Medium::of(config),
@@ -191,9 +246,14 @@ impl Node {
 }
 
 /// Without an election, every healthy node advertises the control-plane VIPs.
-async fn by_fitness(mut condition: watch::Receiver<Condition>, fail_open: bool, facts: watch::Sender<Facts>) {
+async fn advertise_while_healthy(
+    mut condition: watch::Receiver<Condition>,
+    fail_open: bool,
+    facts: watch::Sender<Facts>,
+) {
     loop {
-        set(&facts, Nodes::Fit, without_election(condition.borrow_and_update().fitness, fail_open));
+        let fitness = condition.borrow_and_update().fitness;
+        publish_mandate(&facts, Nodes::Fit, without_election(fitness, fail_open));
         if condition.changed().await.is_err() {
             return;
         }
@@ -201,16 +261,16 @@ async fn by_fitness(mut condition: watch::Receiver<Condition>, fail_open: bool, 
 }
 
 /// Without an election, every node that is not drained advertises Service addresses.
-async fn unless_drained(mut drained: watch::Receiver<bool>, facts: watch::Sender<Facts>) {
+async fn advertise_unless_drained(mut drained: watch::Receiver<bool>, facts: watch::Sender<Facts>) {
     loop {
         let fitness = if *drained.borrow_and_update() { Fitness::Drained } else { Fitness::Fit };
-        set(&facts, Nodes::All, without_election(fitness, false));
+        publish_mandate(&facts, Nodes::All, without_election(fitness, false));
         if drained.changed().await.is_err() {
             return;
         }
     }
 }
 
-fn set(facts: &watch::Sender<Facts>, nodes: Nodes, mandate: Mandate) {
+fn publish_mandate(facts: &watch::Sender<Facts>, nodes: Nodes, mandate: Mandate) {
     facts.send_if_modified(|facts| facts.mandates.insert(nodes, mandate) != Some(mandate));
 }

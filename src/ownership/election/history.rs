@@ -9,7 +9,7 @@ use crate::base::time::Instant;
 /// What this process has observed of a lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
-    /// The Lease object's `metadata.uid`; empty: none was seen.
+    /// The Lease object's `metadata.uid`. Empty until one is seen.
     pub uid: String,
     /// The current or most recent holder.
     pub holder: Option<Former>,
@@ -38,12 +38,12 @@ pub struct History {
 /// A renewal that was seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renewal {
-    /// When, on our clock.
+    /// When it was seen, on the local clock.
     pub at: Instant,
     /// The record's `renewTime`.
-    said: Option<MicroTime>,
+    renew_time: Option<MicroTime>,
     /// The record's lease duration, if set.
-    lasts: Option<Duration>,
+    duration: Option<Duration>,
 }
 
 /// A holder.
@@ -60,10 +60,12 @@ impl History {
     pub fn see(&mut self, now: Instant, record: &Record) {
         self.uid.clone_from(&record.uid);
         let Some(node) = record.spec.holder() else { return };
-        let (said, lasts) = (record.spec.renew_time, record.spec.duration());
-        if self.renewed.as_ref().is_none_or(|renewed| renewed.said != said) {
-            self.renewed = Some(Renewal { at: now, said, lasts });
+
+        let renew_time = record.spec.renew_time;
+        if self.renewed.as_ref().is_none_or(|renewed| renewed.renew_time != renew_time) {
+            self.renewed = Some(Renewal { at: now, renew_time, duration: record.spec.duration() });
         }
+
         let holder = Former { node: node.to_owned(), fenced: record.is_of_vipcast() };
         if self.holder.as_ref().is_some_and(|before| before.node != holder.node) {
             self.former = self.holder.take();
@@ -77,7 +79,8 @@ impl History {
     /// it.
     #[must_use]
     pub fn is_old(&self, now: Instant) -> bool {
-        self.renewed.as_ref().and_then(|it| Some(it.at + it.lasts? * 2)).is_some_and(|end| now >= end)
+        let Some(renewal) = &self.renewed else { return false };
+        renewal.duration.is_some_and(|duration| now >= renewal.at + duration * 2)
     }
 
     /// Applies an elector event.
@@ -89,7 +92,10 @@ impl History {
                 self.taken_from = from.split('/').next().map(str::to_owned);
                 self.handovers += 1;
             }
-            Event::BecameHolder { .. } => (self.offered_to, self.lost) = (None, None),
+            Event::BecameHolder { .. } => {
+                self.offered_to = None;
+                self.lost = None;
+            }
             Event::HandingOver { .. } | Event::HandedOver { .. } => self.offered_to = None,
             Event::Lost(loss) => self.lose(loss),
             Event::Twin { .. }
@@ -102,7 +108,9 @@ impl History {
     }
 
     fn lose(&mut self, loss: &Loss) {
-        (self.offered_to, self.taken_from, self.lost) = (None, None, Some(loss.to_string()));
+        self.offered_to = None;
+        self.taken_from = None;
+        self.lost = Some(loss.to_string());
         self.is_given_up = matches!(loss, Loss::Released | Loss::GivesWay | Loss::HandedOver { .. });
     }
 }
@@ -140,7 +148,7 @@ mod tests {
             [now + 5, now + 6].map(|later| history.is_old(at(later)))
         };
         assert_eq!(see(10, 1), [false, true]);
-        // The same once more is no renewal.
+        // An unchanged timestamp is not a renewal.
         assert_eq!(see(12, 1), [true, true]);
         assert_eq!(see(13, 2), [false, true]);
     }

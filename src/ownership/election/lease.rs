@@ -8,7 +8,6 @@ mod observe;
 mod requests;
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
@@ -23,11 +22,10 @@ use crate::ownership::election::access::Access;
 use crate::ownership::election::elector::{Action, Elector, Event, Input, Moment};
 use crate::ownership::election::fence::Fence;
 use crate::ownership::election::history::History;
-use crate::ownership::election::record::MicroTime;
-use crate::ownership::election::store::kubernetes::KubernetesStore;
+use crate::ownership::election::record::{MicroTime, Record};
 use crate::ownership::election::store::{RENEWALS, SharedStore};
 use crate::ownership::election::{Leadership, Others};
-use crate::ownership::legacy::releases::{Holder, is_placing};
+use crate::ownership::legacy::releases::Holder;
 use crate::settings::LeaseConfig;
 use failover::Failover;
 use failure::FailedCall;
@@ -61,13 +59,13 @@ pub struct LeaseElection {
     store: SharedStore,
     /// The API servers behind the store.
     endpoints: Endpoints,
-    circumstances: Circumstances,
+    inputs: Circumstances,
     order: watch::Receiver<Order>,
     identity: String,
-    /// The last other holder, unless it released the lease, and whether it was a vipcast. kube-vip writes no term.
-    other: Option<(String, bool)>,
+    /// The last other holder, if it is not a vipcast and has not released the lease. Its routes carry no term.
+    foreign_holder: Option<String>,
     /// The last rejection, to log it only once.
-    refused: Option<String>,
+    rejection: Option<String>,
     /// Signals that a requested handover has finished.
     handed_over: watch::Sender<bool>,
     /// Published for status output.
@@ -112,7 +110,7 @@ impl Releaser {
     /// no candidate accepts; in that case this node keeps renewing the lease.
     pub async fn hand_over(&mut self) {
         self.order.send_replace(Order::HandOver);
-        // The election is over: nothing is left to hand over.
+        // An error means that the election has ended, so nothing is left to hand over.
         let _ = self.handed_over.wait_for(|handed_over| *handed_over).await;
     }
 
@@ -126,41 +124,29 @@ impl Releaser {
 }
 
 impl LeaseElection {
-    /// A candidate: `identity` is the node's name, `instance` the id of this process ([`crate::ownership::election::instance`]).
-    #[must_use]
-    pub fn new(
-        config: LeaseConfig,
-        identity: &str,
-        instance: String,
-        endpoints: Endpoints,
-        circumstances: Circumstances,
-    ) -> (Self, Releaser) {
-        Self::in_store(config, identity, instance, Arc::new(KubernetesStore::new(endpoints)), circumstances)
-    }
-
-    /// Like [`Self::new`], for any lease store.
+    /// Creates the election on `store`. `identity` is the node's name, and `instance` is this process's ID.
     pub(crate) fn in_store(
         config: LeaseConfig,
         identity: &str,
         instance: String,
         store: SharedStore,
-        circumstances: Circumstances,
+        inputs: Circumstances,
     ) -> (Self, Releaser) {
         let (releaser, order, handed_over) = Releaser::new();
         let identity = identity.to_lowercase();
         let mut elector = Elector::new(config.clone(), &identity, instance);
-        elector.set_fence(circumstances.fence.clone());
+        elector.set_fence(inputs.fence.clone());
         let election = Self {
             failover: Failover::new(config.lease().to_string()),
             config,
             elector,
             endpoints: store.api_servers(),
             store,
-            circumstances,
+            inputs,
             order,
             identity,
-            other: None,
-            refused: None,
+            foreign_holder: None,
+            rejection: None,
             handed_over,
             history: watch::Sender::default(),
             access: watch::Sender::default(),
@@ -209,70 +195,86 @@ impl LeaseElection {
     /// # Errors
     /// If a timer cannot be created.
     pub async fn run(mut self, tx: watch::Sender<Leadership>) -> io::Result<()> {
-        let (mut due, mut grace) = (Timer::new()?, Timer::new()?);
+        let mut elector_timer = Timer::new()?;
+        let mut release_timer = Timer::new()?;
         let (seen_tx, mut seen) = mpsc::channel(WATCH_QUEUE_DEPTH);
         // The tasks end with the run.
         let mut tasks = JoinSet::new();
         tasks.spawn(observe::run(self.config.clone(), self.store.session("lease watch"), seen_tx));
         let mut requests = Requests::new(self.config.clone(), self.store.session(RENEWALS));
+
         self.update_inputs();
         loop {
-            let polled = clock::now();
+            let polled_at = clock::now();
             self.elector.handle_timeout(moment());
-            let released = self.drain(&mut requests);
-            let is_ending = self.elector.is_ending();
-            publish::change(&self.history, |history| history.is_ending = is_ending);
-            publish::set(&tx, self.elector.leadership(clock::now()));
-            self.publish_failover(tx.borrow().clone());
-            self.publish_holder(&tx.borrow());
-            let deadline = match *self.order.borrow() {
+            let is_released = self.execute_actions(&mut requests);
+            self.publish(&tx);
+
+            let release_by = match *self.order.borrow() {
                 Order::Release(deadline) => Some(deadline),
                 Order::Stand | Order::HandOver => None,
             };
-            if released || deadline.is_some_and(|deadline| clock::now() >= deadline) {
+            if is_released || release_by.is_some_and(|deadline| clock::now() >= deadline) {
                 return Ok(());
             }
-            let next = self.elector.next_deadline().into_iter().chain(self.elector.failover_deadline(polled)).min();
+
+            // A failover deadline that has passed since the poll must still wake the loop.
+            let failover_at = self.elector.failover_deadline(polled_at);
+            let next = self.elector.next_deadline().into_iter().chain(failover_at).min();
             tokio::select! {
                 biased;
                 () = self.failover.changed() => self.update_inputs(),
                 response = requests.response() => self.handle_response(response),
-                Some(input) = seen.recv() => self.take(input),
+                Some(input) = seen.recv() => self.handle_input(input),
                 Ok(()) = self.order.changed() => self.apply_order(),
-                Ok(()) = self.circumstances.condition.changed() => self.update_inputs(),
-                Ok(()) = self.circumstances.others.changed() => self.update_inputs(),
+                Ok(()) = self.inputs.condition.changed() => self.update_inputs(),
+                Ok(()) = self.inputs.others.changed() => self.update_inputs(),
                 Ok(()) = self.endpoints.changed() => self.update_inputs(),
-                Ok(()) = self.circumstances.silent.changed() => self.update_inputs(),
-                Ok(()) = self.circumstances.announced.changed() => self.update_inputs(),
-                Ok(()) = self.circumstances.stale.changed() => self.update_inputs(),
-                () = due.until(next) => {}
-                () = grace.until(deadline) => {}
+                Ok(()) = self.inputs.silent.changed() => self.update_inputs(),
+                Ok(()) = self.inputs.announced.changed() => self.update_inputs(),
+                Ok(()) = self.inputs.stale.changed() => self.update_inputs(),
+                () = elector_timer.until(next) => {}
+                () = release_timer.until(release_by) => {}
             }
         }
     }
 
+    /// Publishes the elector's state. The holder comes last, so that no reader pairs a new holder with an old role.
+    fn publish(&mut self, tx: &watch::Sender<Leadership>) {
+        let is_ending = self.elector.is_ending();
+        publish::change(&self.history, |history| history.is_ending = is_ending);
+
+        let leadership = self.elector.leadership(clock::now());
+        publish::set(tx, leadership.clone());
+        self.publish_failover(leadership.clone());
+        self.publish_holder(&leadership);
+    }
+
     /// Passes the current [`Circumstances`] to the elector.
     fn update_inputs(&mut self) {
-        let condition = self.circumstances.condition.borrow_and_update().clone();
-        let others = self.circumstances.others.borrow_and_update().clone();
+        let condition = self.inputs.condition.borrow_and_update().clone();
+        let others = self.inputs.others.borrow_and_update().clone();
         let rivals = self.failover.rivals();
+
         // The grace must be known before the elector learns of a successor.
-        let fit = self.assess_candidates(&condition, others.fit, &rivals);
+        let healthy = self.assess_candidates(&condition, others.fit, &rivals);
         self.update_fence(&rivals);
         self.update_role();
-        let Circumstances { silent, announced, stale, .. } = &mut self.circumstances;
+
+        let Circumstances { silent, announced, stale, .. } = &mut self.inputs;
         self.elector.set_stale(*stale.borrow_and_update());
         // If this node runs the only API server, yielding the lease cannot help.
         let are_unknown = others.are_unknown && self.endpoints.has_others();
         self.elector.set_fitness(moment(), condition.fitness);
-        self.elector.set_others(moment(), Others { fit: fit.clone(), are_unknown });
+        self.elector.set_others(moment(), Others { fit: healthy.clone(), are_unknown });
         if *silent.borrow_and_update() {
             self.elector.silent(moment());
         }
         if let Some(term) = *announced.borrow_and_update() {
             self.elector.announced(moment(), term);
         }
-        self.update_failover(&condition, &fit, &rivals);
+
+        self.update_failover(&condition, &healthy, &rivals);
     }
 
     fn apply_order(&mut self) {
@@ -295,41 +297,49 @@ impl LeaseElection {
             self.access.send_modify(|access| access.hear(sent, denied));
         }
         publish::change(&self.failure, |last| outcome.record(clock::now(), last));
-        self.take(input);
+        self.handle_input(input);
     }
 
-    fn take(&mut self, input: Input) {
-        if let Input::Seen { record: Some(record), .. }
-        | Input::Got { result: Ok(Some(record)), .. }
-        | Input::Wrote { result: Ok(record), .. } = &input
-        {
-            let is_renewal = matches!(input, Input::Wrote { .. }) && record.spec.holder() == Some(&self.identity);
-            if is_renewal {
-                tracing::debug!(lease = self.config.name, event = "lease_renewed", "lease renewed");
-            }
-            let renewed = self.history.borrow().renewed.clone();
-            publish::change(&self.history, |history| history.see(clock::now(), record));
-            // A follower sends no further request that could clear its failure.
-            if self.history.borrow().renewed != renewed {
-                publish::set(&self.failure, None);
-            }
-            let is_placing = record.is_of_vipcast() && record.instance().is_some_and(is_placing);
-            let kind = if is_placing { Holder::Placing } else { Holder::Foreign };
-            self.last_holder = record.spec.holder().map(|holder| (holder.to_owned(), kind)).or(self.last_holder.take());
-            match record.spec.holder() {
-                Some(holder) if holder == self.identity => {}
-                Some(holder) => {
-                    self.other = Some((holder.to_owned(), record.is_of_vipcast()));
+    fn handle_input(&mut self, input: Input) {
+        match &input {
+            Input::Wrote { result: Ok(record), .. } => {
+                if record.spec.holder() == Some(&self.identity) {
+                    tracing::debug!(lease = self.config.name, event = "lease_renewed", "lease renewed");
                 }
-                None => self.other = None,
+                self.track_record(record);
             }
+            Input::Seen { record: Some(record), .. } | Input::Got { result: Ok(Some(record)), .. } => {
+                self.track_record(record);
+            }
+            Input::Seen { .. } | Input::Got { .. } | Input::Wrote { .. } => {}
         }
         self.elector.handle(moment(), input);
     }
 
+    /// Updates what the status and the log know about the lease.
+    fn track_record(&mut self, record: &Record) {
+        let renewed = self.history.borrow().renewed.clone();
+        publish::change(&self.history, |history| history.see(clock::now(), record));
+        // A follower sends no further request that could clear its failure.
+        if self.history.borrow().renewed != renewed {
+            publish::set(&self.failure, None);
+        }
+
+        let Some(holder) = record.spec.holder() else {
+            self.foreign_holder = None;
+            return;
+        };
+        self.last_holder = Some((holder.to_owned(), Holder::of(record)));
+        if holder != self.identity {
+            self.foreign_holder = if record.is_of_vipcast() { None } else { Some(holder.to_owned()) };
+        }
+    }
+
     /// Logs a rejection unless it repeats the previous one.
-    fn log_rejection(&mut self, refused: Option<String>) {
-        if let Some(reason) = refused.as_ref().filter(|_| self.refused != refused) {
+    fn log_rejection(&mut self, rejection: Option<String>) {
+        if let Some(reason) = &rejection
+            && self.rejection != rejection
+        {
             let lease = format!("{}/{}", self.config.namespace, self.config.name);
             tracing::warn!(
                 lease,
@@ -339,12 +349,12 @@ impl LeaseElection {
                  list, watch, create and update leases in it"
             );
         }
-        self.refused = refused;
+        self.rejection = rejection;
     }
 
     /// Executes the elector's actions. Returns `true` when the election has ended.
-    fn drain(&mut self, requests: &mut Requests) -> bool {
-        let mut released = false;
+    fn execute_actions(&mut self, requests: &mut Requests) -> bool {
+        let mut is_released = false;
         while let Some(action) = self.elector.poll_action() {
             match action {
                 Action::Get { attempt } => requests.start(attempt, None),
@@ -352,7 +362,9 @@ impl LeaseElection {
                     requests.start(attempt, Some(record));
                 }
                 Action::Report(event) => {
-                    released |= matches!(event, Event::Released { .. });
+                    if matches!(event, Event::Released { .. }) {
+                        is_released = true;
+                    }
                     if matches!(event, Event::HandedOver { .. }) {
                         self.handed_over.send_replace(true);
                     }
@@ -361,23 +373,23 @@ impl LeaseElection {
                 }
             }
         }
-        released
+        is_released
     }
 
     fn log(&mut self, event: &Event) {
         let lease = format!("{}/{}", self.config.namespace, self.config.name);
-        if !self.note_failover(event) {
+        if !self.log_failover(event) {
             log::event(&lease, event);
         }
         if matches!(event, Event::BecameHolder { .. })
-            && let Some((holder, false)) = self.other.take()
+            && let Some(holder) = self.foreign_holder.take()
         {
             log::foreign_predecessor(&lease, &holder);
         }
     }
 }
 
-/// Now, on both clocks.
+/// The current monotonic and wall-clock time.
 pub(crate) fn moment() -> Moment {
     let wall = clock::wall();
     Moment { now: clock::now(), wall: MicroTime(i64::try_from(wall.as_micros()).unwrap_or(i64::MAX)) }

@@ -45,7 +45,6 @@ impl Rule {
     /// What this node may do.
     pub fn mandate(&mut self, now: Instant, leadership: &Leadership, fitness: Fitness, access: Access) -> Mandate {
         let bootstrap = self.bootstrap(now, fitness, access);
-        let standby = self.standby.filter(|_| fitness == Fitness::Fit);
         match leadership {
             Leadership::Held { until, term, prepend, .. } => Mandate::Speak {
                 until: Until::At(*until),
@@ -53,21 +52,30 @@ impl Rule {
                 tenure: Tenure::Settled,
                 preference: term_preference(*term, *prepend),
             },
+            // Another process on this node holds the lease, so the bound addresses are its own.
             Leadership::Follower { holder: Some(holder), .. } if *holder == self.node => {
                 Mandate::Silent(Leftovers::Foreign)
             }
-            Leadership::Follower { holder, standby_until } => match (standby, *standby_until, holder, bootstrap) {
-                (Some(prepend), Some(until), _, _) => Mandate::Speak {
-                    until: Until::At(until),
-                    term: None,
-                    tenure: Tenure::Settled,
-                    preference: worst_preference(prepend),
-                },
-                (_, _, None, Some(until)) => Mandate::Bind { until },
-                (_, _, None, None) => Mandate::Silent(Leftovers::Keep),
-                (_, _, Some(_), _) => Mandate::Silent(Leftovers::Remove),
-            },
+            Leadership::Follower { holder, standby_until } => {
+                if let Some(standby) = self.standby_mandate(fitness, *standby_until) {
+                    return standby;
+                }
+                if holder.is_some() {
+                    return Mandate::Silent(Leftovers::Remove);
+                }
+                // No other holder is known, and this node may be about to resume or renew the lease.
+                bootstrap.map_or(Mandate::Silent(Leftovers::Keep), |until| Mandate::Bind { until })
+            }
         }
+    }
+
+    /// The mandate for standby routes, if they are enabled and this node could serve.
+    fn standby_mandate(&self, fitness: Fitness, until: Option<Instant>) -> Option<Mandate> {
+        if fitness != Fitness::Fit {
+            return None;
+        }
+        let preference = worst_preference(self.standby?);
+        Some(Mandate::Speak { until: Until::At(until?), term: None, tenure: Tenure::Settled, preference })
     }
 
     /// When the bootstrap rule expires. Once the lease is readable the last expiry is kept, which leaves time to
@@ -79,7 +87,11 @@ impl Rule {
             let applies = |since| access.bootstrap(since, self.renew_deadline);
             self.bootstrap = self.serves_since.and_then(applies);
         }
-        self.bootstrap.filter(|until| self.has_bootstrap && serves && now < *until)
+
+        if !self.has_bootstrap || !serves {
+            return None;
+        }
+        self.bootstrap.filter(|until| now < *until)
     }
 }
 

@@ -50,19 +50,36 @@ impl Ranking {
     /// Takes this node's priority and number of sessions, and the healthy candidates, most preferred first.
     pub(crate) fn update(&mut self, now: Instant, (priority, sessions): (u8, usize), others: &[Contender<'_>]) {
         let is_in_use = others.iter().any(|other| other.priority.value != priority);
-        let ahead =
-            others.iter().filter(|other| is_in_use && (other.sessions, other.priority.value) > (sessions, priority));
-        self.ahead = ahead.clone().map(|other| other.candidate.node.clone()).collect();
-        let challenger = |other: &Contender<'_>| {
-            let delay = other.priority.failback.filter(|_| other.priority.value > priority)?;
-            let known = self.challengers.iter().find(|known| known.candidate == *other.candidate);
-            let since = known.filter(|known| known.answers == other.answers).map_or(now, |known| known.since);
-            // A write from before it fell silent does not show that it is alive.
-            let was_answering = known.is_some_and(|known| known.answers || known.written.is_none());
-            let written = other.written.filter(|at| !other.answers && (!was_answering || *at >= since));
-            Some(Challenger { candidate: other.candidate.clone(), delay, since, answers: other.answers, written })
+        let mut ahead = Vec::new();
+        let mut challengers = Vec::new();
+        for other in others {
+            // Sessions come first. Otherwise fail-back and the handover to a node with more sessions would alternate.
+            if !is_in_use || (other.sessions, other.priority.value) <= (sessions, priority) {
+                continue;
+            }
+            ahead.push(other.candidate.node.clone());
+            if other.priority.value > priority
+                && let Some(delay) = other.priority.failback
+            {
+                challengers.push(self.challenger(now, other, delay));
+            }
+        }
+        self.ahead = ahead;
+        self.challengers = challengers;
+    }
+
+    /// The new state of a challenger. Its delay restarts whenever it starts or stops answering.
+    fn challenger(&self, now: Instant, other: &Contender<'_>, delay: Duration) -> Challenger {
+        let known = self.challengers.iter().find(|known| known.candidate == *other.candidate);
+        let since = match known {
+            Some(known) if known.answers == other.answers => known.since,
+            Some(_) | None => now,
         };
-        self.challengers = ahead.filter_map(challenger).collect();
+
+        // A write from before it fell silent does not show that it is alive.
+        let was_answering = known.is_some_and(|known| known.answers || known.written.is_none());
+        let written = other.written.filter(|at| !other.answers && (!was_answering || *at >= since));
+        Challenger { candidate: other.candidate.clone(), delay, since, answers: other.answers, written }
     }
 
     /// The number of candidates that should claim a lease before this node. Its last `holder` has failed.

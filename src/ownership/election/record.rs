@@ -8,7 +8,7 @@ use std::time::Duration;
 pub const TERM: &str = "vipcast.io/term";
 /// The highest valid term. Terms are encoded in 32-bit route attributes.
 pub const LAST_TERM: u64 = u32::MAX as u64;
-/// The annotation with the random id of the process that holds the lease.
+/// The annotation with the instance ID of the process that holds the lease.
 pub const INSTANCE: &str = "vipcast.io/instance";
 /// The annotation with a handover offer: "term renewTime instance", with renewTime in Unix microseconds. The timestamp
 /// ties the offer to one record, because client-go preserves annotations but changes renewTime.
@@ -81,7 +81,7 @@ impl Spec {
 pub struct Notes {
     /// See [`AS`].
     pub asn: Option<u32>,
-    /// See [`PREPEND`]. `None`: it has no AS-path fence.
+    /// See [`PREPEND`]. `None` if fencing is off.
     pub prepend: Option<u8>,
     /// See [`STALE`]. Whole seconds.
     pub stale: Option<Duration>,
@@ -90,14 +90,14 @@ pub struct Notes {
 impl Notes {
     /// Sets the fencing annotations and removes those without a value.
     pub fn write(self, annotations: &mut BTreeMap<String, String>) {
-        let words = [
+        let values = [
             (AS, self.asn.map(|asn| asn.to_string())),
             (PREPEND, self.prepend.map(|prepend| prepend.to_string())),
             (STALE, self.stale.map(|stale| stale.as_secs().to_string())),
         ];
-        for (key, word) in words {
-            match word {
-                Some(word) => annotations.insert(key.to_owned(), word),
+        for (key, value) in values {
+            match value {
+                Some(value) => annotations.insert(key.to_owned(), value),
                 None => annotations.remove(key),
             };
         }
@@ -145,8 +145,13 @@ impl Record {
     /// Whether the holder is the vipcast that wrote the annotations. Other clients leave them unchanged.
     #[must_use]
     pub fn is_of_vipcast(&self) -> bool {
-        let node = self.instance().and_then(|id| id.rsplit_once('/')).map(|(node, _)| node);
-        node.is_some() && node == self.spec.holder()
+        self.author().is_some_and(|node| Some(node) == self.spec.holder())
+    }
+
+    /// The node of the last vipcast that wrote the record.
+    fn author(&self) -> Option<&str> {
+        let (node, _) = self.instance()?.rsplit_once('/')?;
+        Some(node)
     }
 
     /// The instance that the lease is offered to, if the offer belongs to this exact record.
@@ -154,11 +159,11 @@ impl Record {
     pub fn offered_to(&self) -> Option<&str> {
         let (term, rest) = self.annotations.get(OFFER)?.split_once(' ')?;
         let (renewed, instance) = rest.split_once(' ')?;
-        let stands = term.parse().ok() == self.term() && renewed.parse().ok().map(MicroTime) == self.spec.renew_time;
+        let is_current =
+            term.parse().ok() == self.term() && renewed.parse().ok().map(MicroTime) == self.spec.renew_time;
         // Annotations survive a takeover by client-go, and timestamps can repeat.
-        let wrote = self.instance().and_then(|id| id.rsplit_once('/')).map(|(node, _)| node);
-        let of_holder = self.spec.holder().is_some_and(|holder| wrote.is_none_or(|node| node == holder));
-        (stands && of_holder).then_some(instance)
+        let is_from_holder = self.spec.holder().is_some_and(|holder| self.author().is_none_or(|node| node == holder));
+        (is_current && is_from_holder).then_some(instance)
     }
 
     /// Whether the holder took the lease because `instance` offered it in `term`.
@@ -170,11 +175,11 @@ impl Record {
     /// Whether the holder has confirmed that its routes are advertised.
     #[must_use]
     pub fn is_acknowledged(&self) -> bool {
-        let said = self.annotations.get(ACKNOWLEDGED).and_then(|text| text.parse().ok());
-        said.is_some() && said == self.term()
+        let acknowledged = self.annotations.get(ACKNOWLEDGED).and_then(|text| text.parse().ok());
+        acknowledged.is_some() && acknowledged == self.term()
     }
 
-    /// Whether no holder of this Lease ever had the virtual IPs, as far as it is known.
+    /// Whether no holder of this Lease is known to have advertised the VIPs.
     #[must_use]
     pub fn is_unserved(&self) -> bool {
         self.annotations.contains_key(UNSERVED)
@@ -193,17 +198,18 @@ impl Record {
     }
 }
 
-/// A `resourceVersion`, sent back as it came.
+/// A `resourceVersion`, which is sent back unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Version(pub String);
 
 impl Version {
-    /// Whether `self` was written before `other`. `None`: they cannot be compared. API servers number all writes with
-    /// one counter (KEP-5504 promises it); a restored etcd counts from the snapshot again.
+    /// Whether `self` was written before `other`. `None` if they cannot be compared. API servers number all writes
+    /// with one counter (KEP-5504), but a restored etcd counts from the snapshot again.
     #[must_use]
     pub fn is_before(&self, other: &Self) -> Option<bool> {
-        let (a, b): (u64, u64) = (self.0.parse().ok()?, other.0.parse().ok()?);
-        Some(a < b)
+        let this: u64 = self.0.parse().ok()?;
+        let other: u64 = other.0.parse().ok()?;
+        Some(this < other)
     }
 }
 
@@ -229,7 +235,7 @@ mod tests {
         let offered = |holder: &str| {
             let spec = Spec { holder: Some(holder.to_owned()), renew_time: Some(MicroTime(5)), ..Spec::default() };
             let notes = [(TERM, "7"), (INSTANCE, "n1/1f"), (OFFER, "7 5 n2/2f")];
-            let annotations = notes.map(|(key, word)| (key.to_owned(), word.to_owned())).into();
+            let annotations = notes.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
             Record { spec, annotations, ..Record::default() }.offered_to().map(str::to_owned)
         };
         assert_eq!([offered("n1"), offered("kube-vip")], [Some("n2/2f".to_owned()), None]);

@@ -23,44 +23,46 @@ pub(super) struct Health {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct History {
+struct FaultHistory {
     had_sessions: bool,
-    state: State,
+    state: FaultState,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum State {
+enum FaultState {
     #[default]
     NeverFailed,
     FailingSince(Instant),
     RecoveredAt(Instant),
 }
 
-impl History {
+impl FaultHistory {
     fn update(&mut self, now: Instant, health: Health) {
-        self.had_sessions |= health.sessions > 0;
+        if health.sessions > 0 {
+            self.had_sessions = true;
+        }
         let is_failing = match health.fitness {
             Fitness::Unheard | Fitness::Unfit => true,
             // A node still counts as healthy for a second after its last session has ended.
             Fitness::Fit => self.had_sessions && health.sessions == 0,
             Fitness::Unknown | Fitness::Starting | Fitness::Drained => false,
         };
-        self.state = match (self.state, is_failing) {
-            (State::NeverFailed | State::RecoveredAt(_), true) => State::FailingSince(now),
-            (State::FailingSince(_), false) => State::RecoveredAt(now),
-            (state @ State::FailingSince(_), true) | (state @ (State::NeverFailed | State::RecoveredAt(_)), false) => {
-                state
-            }
-        };
+
+        let was_failing = matches!(self.state, FaultState::FailingSince(_));
+        if is_failing && !was_failing {
+            self.state = FaultState::FailingSince(now);
+        } else if was_failing && !is_failing {
+            self.state = FaultState::RecoveredAt(now);
+        }
     }
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Recovery {
-    own: History,
+    own: FaultHistory,
     grace: Duration,
     /// By instance ID, because a restarted process may have another configuration.
-    others: BTreeMap<String, History>,
+    others: BTreeMap<String, FaultHistory>,
 }
 
 impl Recovery {
@@ -75,24 +77,24 @@ impl Recovery {
         }
     }
 
-    fn state_of(&self, instance: &str) -> State {
+    fn state_of(&self, instance: &str) -> FaultState {
         self.others.get(instance).map(|history| history.state).unwrap_or_default()
     }
 
     /// Whether a candidate cannot serve, even if it still reports that it is healthy.
     pub(super) fn is_failing(&self, instance: &str) -> bool {
-        matches!(self.state_of(instance), State::FailingSince(_))
+        matches!(self.state_of(instance), FaultState::FailingSince(_))
     }
 
     /// Until when this node keeps the lease despite its fault. `None` if one of `successors` did not share the fault.
     pub(super) fn grace_until<'a>(&self, successors: impl Iterator<Item = &'a str>) -> Option<Instant> {
-        let State::FailingSince(failed_at) = self.own.state else { return None };
+        let FaultState::FailingSince(failed_at) = self.own.state else { return None };
         let mut recoveries = Vec::new();
         for instance in successors {
             match self.state_of(instance) {
-                State::RecoveredAt(at) if at >= failed_at => recoveries.push(at),
-                State::FailingSince(_) => {}
-                State::RecoveredAt(_) | State::NeverFailed => return None,
+                FaultState::RecoveredAt(at) if at >= failed_at => recoveries.push(at),
+                FaultState::FailingSince(_) => {}
+                FaultState::RecoveredAt(_) | FaultState::NeverFailed => return None,
             }
         }
         let first = recoveries.into_iter().min()?;

@@ -22,9 +22,17 @@ impl Rivalry {
     /// Takes the numbers of sessions of this node and of the best other candidate. Returns when to hand over.
     pub(super) fn see(&mut self, now: Instant, own: usize, rival: usize) -> Option<Instant> {
         self.peak = self.peak.max(own);
-        let (is_degraded, is_behind) = (own < self.peak, own < rival);
-        self.is_shared = is_degraded && (self.is_shared || !is_behind);
-        let due = self.due.unwrap_or(now + if self.is_shared { SHARED_DELAY } else { DELAY });
+        let is_degraded = own < self.peak;
+        let is_behind = own < rival;
+        if !is_degraded {
+            self.is_shared = false;
+        } else if !is_behind {
+            self.is_shared = true;
+        }
+
+        // A node that never had more sessions is not faulty, and keeps the lease.
+        let delay = if self.is_shared { SHARED_DELAY } else { DELAY };
+        let due = self.due.unwrap_or(now + delay);
         self.due = (is_degraded && is_behind).then_some(due);
         self.due
     }

@@ -30,6 +30,16 @@ const LEADER_ANNOTATION: &str = "vipcast.io/kube-vip-leader";
 /// The holder of the final placeholder.
 const WITHDRAWING: &str = "kube-vip";
 
+/// The state of kube-vip's election.
+#[derive(Debug, PartialEq)]
+enum KubeVip {
+    /// It leads on this node.
+    Leads(String),
+    /// It does not lead. The guards may be written as long as these conditions hold.
+    Absent(Vec<Compare>),
+}
+
+/// The guard keys of one Lease.
 #[derive(Clone, Debug)]
 pub(crate) struct Interlock {
     pub(crate) name: ObjectName,
@@ -62,56 +72,83 @@ impl Interlock {
     /// The node on which kube-vip leads, if any.
     pub(crate) async fn leader(&self, client: &Client) -> Result<Option<String>, CallError> {
         let read = TxnRequest { success: self.ranges().map(RequestOp::range).into(), ..TxnRequest::default() };
-        Ok(self.inspect(&client.txn(read).await?).err())
+        match self.inspect(&client.txn(read).await?) {
+            KubeVip::Leads(node) => Ok(Some(node)),
+            KubeVip::Absent(_) => Ok(None),
+        }
     }
 
     /// Stores `lease`, unless that would make it compete with kube-vip.
     pub(crate) async fn write(&self, client: &Client, lease: Lease) -> Result<Lease, CallError> {
         let mut txn = compare_and_swap(&lease)?;
         let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.clone()).unwrap_or_default();
-        let delete_guards = self.guards().map(|guard| RequestOp::delete(&guard));
         if holder.is_empty() {
-            txn.success.extend(delete_guards);
+            txn.success.extend(self.delete_guards());
             return committed(&client.txn(txn).await?, lease);
         }
+
         // The elector counts its entitlement from before this call, so the guards outlive it.
         client.keep_alive(self.lease_id, self.ttl_seconds).await?;
+
+        // A renewal finds its own guards, and needs only this transaction.
         txn.compare.extend(self.guards().map(|guard| Compare::attached_to(&guard, self.lease_id)));
         txn.failure = self.ranges().map(RequestOp::range).into();
         let renewal = client.txn(txn).await?;
         if renewal.succeeded {
             return committed(&renewal, lease);
         }
-        let (placeholder, conditions, guards) = match self.inspect(&renewal) {
-            Err(leader) => (Some(placeholder(&lease, Some(leader))), Vec::new(), delete_guards),
-            Ok(conditions) => {
-                let was_leading = lease.metadata.annotations.iter().any(|all| all.contains_key(LEADER_ANNOTATION));
-                let put_guards = self.guards().map(|guard| RequestOp::put(&guard, &holder, Some(self.lease_id)));
-                (was_leading.then(|| placeholder(&lease, None)), conditions, put_guards)
+
+        match self.inspect(&renewal) {
+            KubeVip::Leads(node) => {
+                let mut txn = compare_and_swap(&placeholder(&lease, Some(node)))?;
+                txn.success.extend(self.delete_guards());
+                client.txn(txn).await?;
+                Err(conflict(&lease))
             }
-        };
-        let mut txn = compare_and_swap(placeholder.as_ref().unwrap_or(&lease))?;
-        txn.compare.extend(conditions);
-        txn.success.extend(guards);
-        let response = client.txn(txn).await?;
-        if placeholder.is_some() { Err(conflict(&lease)) } else { committed(&response, lease) }
+            KubeVip::Absent(conditions) => self.claim(client, lease, &holder, conditions).await,
+        }
     }
 
-    /// Evaluates a read of [`Self::ranges`]. Returns the conditions under which the guards may be written, or the node
-    /// on which kube-vip leads.
-    fn inspect(&self, read: &TxnResponse) -> Result<Vec<Compare>, String> {
+    /// Takes the guards and stores `lease`. If kube-vip led until now, it stores the final placeholder instead.
+    async fn claim(
+        &self,
+        client: &Client,
+        lease: Lease,
+        holder: &str,
+        conditions: Vec<Compare>,
+    ) -> Result<Lease, CallError> {
+        let was_leading = lease.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(LEADER_ANNOTATION));
+        let mut txn =
+            if was_leading { compare_and_swap(&placeholder(&lease, None))? } else { compare_and_swap(&lease)? };
+        txn.compare.extend(conditions);
+        txn.success.extend(self.guards().map(|guard| RequestOp::put(&guard, holder, Some(self.lease_id))));
+
+        let response = client.txn(txn).await?;
+        if was_leading { Err(conflict(&lease)) } else { committed(&response, lease) }
+    }
+
+    fn delete_guards(&self) -> [RequestOp; 2] {
+        self.guards().map(|guard| RequestOp::delete(&guard))
+    }
+
+    /// Evaluates a read of [`Self::ranges`].
+    fn inspect(&self, read: &TxnResponse) -> KubeVip {
         let listed = read.responses.iter().filter_map(|response| response.response_range.as_ref());
         let mut conditions = Vec::new();
         for ((listed, range), guard) in listed.zip(self.ranges()).zip(self.guards()) {
-            let existing = listed.kvs.iter().find(|stored| stored.key == guard.as_bytes());
+            // A guard is older than all candidates, so they are still waiting.
+            if let Some(existing) = listed.kvs.iter().find(|stored| stored.key == guard.as_bytes()) {
+                conditions.push(Compare::modified_at(&guard, existing.mod_revision));
+                continue;
+            }
+
             let candidates = listed.kvs.iter().filter(|stored| is_candidate(stored));
-            conditions.push(match (existing, candidates.min_by_key(|stored| stored.create_revision)) {
-                (Some(existing), _) => Compare::modified_at(&guard, existing.mod_revision),
-                (None, Some(leader)) => return Err(String::from_utf8_lossy(&leader.value).to_lowercase()),
-                (None, None) => Compare::created_before(range, read.header.revision.saturating_add(1)),
-            });
+            if let Some(oldest) = candidates.min_by_key(|stored| stored.create_revision) {
+                return KubeVip::Leads(String::from_utf8_lossy(&oldest.value).to_lowercase());
+            }
+            conditions.push(Compare::created_before(range, read.header.revision.saturating_add(1)));
         }
-        Ok(conditions)
+        KubeVip::Absent(conditions)
     }
 }
 
@@ -128,7 +165,10 @@ fn placeholder(claim: &Lease, leader: Option<String>) -> Lease {
     annotations.retain(|key, _| key == TERM || !key.starts_with("vipcast.io/"));
     // Stops a vipcast that starts on kube-vip's node from resuming the lease as its own.
     annotations.insert(RESUMED.to_owned(), WITHDRAWING.to_owned());
-    annotations.extend(leader.clone().map(|leader| (LEADER_ANNOTATION.to_owned(), leader)));
+    if let Some(leader) = &leader {
+        annotations.insert(LEADER_ANNOTATION.to_owned(), leader.clone());
+    }
+
     let spec = lease.spec.get_or_insert_default();
     spec.holder_identity = leader.filter(|leader| !leader.is_empty()).or_else(|| Some(WITHDRAWING.to_owned()));
     spec.lease_transitions = None;
@@ -143,7 +183,7 @@ mod tests {
     /// Key, value, etcd lease and revision.
     type Key = (&'static str, &'static str, i64, i64);
 
-    fn inspect(current: &[Key], legacy: &[Key]) -> Result<Vec<Compare>, String> {
+    fn inspect(current: &[Key], legacy: &[Key]) -> KubeVip {
         let stored = |&(key, value, lease, revision): &Key| KeyValue {
             key: key.into(),
             value: value.into(),
@@ -161,8 +201,14 @@ mod tests {
 
     #[test]
     fn the_oldest_candidate_in_either_directory_leads() {
-        assert_eq!(inspect(&[("ns-vip/1f", "n1", 31, 9), ("ns-vip/-2a", "N2", -42, 8)], &[]), Err("n2".to_owned()));
-        assert_eq!(inspect(&[("ns-vip/vipcast.ns", "n3", 1, 4)], &[("vip/1f", "n1", 31, 9)]), Err("n1".to_owned()));
+        assert_eq!(
+            inspect(&[("ns-vip/1f", "n1", 31, 9), ("ns-vip/-2a", "N2", -42, 8)], &[]),
+            KubeVip::Leads("n2".to_owned())
+        );
+        assert_eq!(
+            inspect(&[("ns-vip/vipcast.ns", "n3", 1, 4)], &[("vip/1f", "n1", 31, 9)]),
+            KubeVip::Leads("n1".to_owned())
+        );
     }
 
     #[test]
@@ -171,6 +217,6 @@ mod tests {
         let unrelated = [("vip/0", "", 0, 2), ("vip/vipcast.other", "n4", 5, 3)];
         let expected =
             vec![Compare::modified_at("ns-vip/vipcast.ns", 4), Compare::created_before(RangeRequest::under("vip"), 21)];
-        assert_eq!(inspect(&queued, &unrelated), Ok(expected));
+        assert_eq!(inspect(&queued, &unrelated), KubeVip::Absent(expected));
     }
 }

@@ -1,5 +1,7 @@
 //! Tells processes that place Service addresses from kube-vip and older releases, which do not. Pure.
 
+use crate::ownership::election::record::Record;
+
 /// Starts the nonce in the instance ID of a process that places Service addresses. Other nonces are hexadecimal.
 pub(crate) const PLACING: char = 'p';
 
@@ -14,6 +16,14 @@ pub(crate) enum Holder {
     Foreign,
 }
 
+impl Holder {
+    /// The kind of the holder that `record` names.
+    pub(crate) fn of(record: &Record) -> Self {
+        // kube-vip leaves the previous holder's instance ID in the record.
+        if record.is_of_vipcast() && record.instance().is_some_and(is_placing) { Self::Placing } else { Self::Foreign }
+    }
+}
+
 /// Whether an older vipcast is among the candidates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Census {
@@ -26,6 +36,7 @@ pub(crate) enum Census {
     Older,
 }
 
+/// Whether the instance ID belongs to a process that places Service addresses.
 pub(crate) fn is_placing(instance: &str) -> bool {
     instance.rsplit_once('/').is_some_and(|(_, nonce)| nonce.starts_with(PLACING))
 }

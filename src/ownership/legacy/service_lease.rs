@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use super::Share;
 use crate::base::publish;
@@ -21,8 +22,15 @@ pub(crate) struct ServiceLease {
 }
 
 impl ServiceLease {
-    /// Publishes this node's health and the other candidates, as they apply to this lease.
-    pub(crate) async fn run(mut self, condition_tx: watch::Sender<Condition>, others_tx: watch::Sender<Others>) {
+    /// Returns this node's health and the other candidates as they apply to this lease, and keeps them up to date.
+    pub(crate) fn spawn(self, tasks: &mut JoinSet<()>) -> (watch::Receiver<Condition>, watch::Receiver<Others>) {
+        let (condition_tx, condition) = watch::channel(Condition::default());
+        let (others_tx, others) = watch::channel(Others::default());
+        tasks.spawn(self.run(condition_tx, others_tx));
+        (condition, others)
+    }
+
+    async fn run(mut self, condition_tx: watch::Sender<Condition>, others_tx: watch::Sender<Others>) {
         loop {
             let (condition, others) = self.evaluate();
             publish::set(&others_tx, others);

@@ -26,24 +26,26 @@ impl Share<'_> {
     /// a vacant lease immediately; the holder then hands it over to the preferred node.
     #[must_use]
     pub fn stand(&self, condition: &Condition, others: &Others) -> (Condition, Others) {
-        let is_able = |node: &str| self.able.is_none_or(|able| able.contains(node));
-        let mut fit: Vec<Candidate> = others.fit.iter().filter(|other| is_able(&other.node)).cloned().collect();
+        let is_eligible = |node: &str| self.able.is_none_or(|able| able.contains(node));
+        let mut fit: Vec<Candidate> = others.fit.iter().filter(|other| is_eligible(&other.node)).cloned().collect();
         fit.sort_by_key(|other| std::cmp::Reverse(self.rank(&other.node)));
         let mut others = Others { fit, ..*others };
+
         let own = self.rank(self.node);
-        let worse = |fitness, reason| Condition { fitness, reason, ..Condition::default() };
+        let degraded = |fitness, reason| Condition { fitness, reason, ..Condition::default() };
         let condition = match (condition.fitness, others.fit.first()) {
             // A node without an endpoint never claims the lease.
-            _ if !is_able(self.node) && !self.is_held => worse(Fitness::Unknown, NO_ENDPOINT.to_owned()),
+            _ if !is_eligible(self.node) && !self.is_held => degraded(Fitness::Unknown, NO_ENDPOINT.to_owned()),
             // A holder without an endpoint hands over immediately, like a drained node.
-            (Fitness::Fit | Fitness::Starting | Fitness::Unheard, _) if !is_able(self.node) => {
-                worse(Fitness::Drained, NO_ENDPOINT.to_owned())
+            (Fitness::Fit | Fitness::Starting | Fitness::Unheard, _) if !is_eligible(self.node) => {
+                degraded(Fitness::Drained, NO_ENDPOINT.to_owned())
             }
             (Fitness::Fit, Some(first)) if self.is_held && self.rank(&first.node) > own => {
                 let reason = format!("{} is the preferred holder of this lease", first.node);
                 // Do not fall back to a lower-ranked node if the preferred one has just failed.
                 others.fit.retain(|other| self.rank(&other.node) > own);
-                worse(Fitness::Unheard, reason)
+                // This state makes the elector hand over, and still lets it claim if no other node does.
+                degraded(Fitness::Unheard, reason)
             }
             _ => condition.clone(),
         };
@@ -70,7 +72,7 @@ mod tests {
         Condition { fitness: Fitness::Fit, reason: String::new(), ..Condition::default() }
     }
 
-    /// Who is to have each of these leases among the nodes.
+    /// The preferred holder of each lease.
     fn holders(nodes: &[&str], leases: usize) -> Vec<String> {
         let holder = |number| {
             let lease = ObjectName::new("kube-system", &format!("plndr-svcs-lock-{number}"));

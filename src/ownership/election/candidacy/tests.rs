@@ -1,13 +1,16 @@
 //! The shell against an API server in memory.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::*;
 use crate::base::vip::Fitness;
+use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::mock::{Etcd, Mood};
 use crate::ownership::election::instance;
+use crate::ownership::election::store::kubernetes::KubernetesStore;
 
 /// Longer than anything here may take; less than the period of the notes, so that what is seen was said on change.
 const SOON: Duration = Duration::from_secs(7);
@@ -35,9 +38,10 @@ impl Node {
     async fn start_at(name: &str, etcd: &Etcd, mood: watch::Receiver<Mood>) -> Self {
         let (condition, own) = watch::channel(Condition::default());
         let (others_tx, others) = watch::channel(Others::default());
-        let heard = Heard { others: others_tx, all: watch::Sender::default() };
+        let outputs = Heard { others: others_tx, all: watch::Sender::default() };
         let endpoints = Endpoints::fixed(vec![etcd.serve(mood).await]);
-        tokio::spawn(Candidacy::new(config(), name, instance(name, "1"), endpoints).run(own, heard));
+        let store = Arc::new(KubernetesStore::new(endpoints));
+        tokio::spawn(Candidacy::in_store(config(), name, instance(name, "1"), store).run(own, outputs));
         Self { condition, others }
     }
 

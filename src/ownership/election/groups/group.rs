@@ -10,15 +10,15 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::flow::MandatePublisher;
+use super::publisher::MandatePublisher;
 use super::{Error, Node, Tasks, presence};
 use crate::base::clock::{now, sleep_until};
 use crate::base::publish;
 use crate::base::vip::{Condition, Fitness, Nodes, ObjectName};
-use crate::ownership::election::candidacy::Rivals;
+use crate::ownership::election::candidacy::{CensusChannels, Rivals};
 use crate::ownership::election::lease::failover::Policy;
 use crate::ownership::election::{
-    Candidacy, Census, Circumstances, Heard, Leadership, LeaseElection, Order, Others, Releaser, Rule,
+    Candidacy, Circumstances, Heard, Leadership, LeaseElection, Order, Others, Releaser, Rule,
 };
 use crate::ownership::health::Health;
 use crate::ownership::legacy::ServiceLease;
@@ -31,7 +31,10 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) type Leases = BTreeMap<ObjectName, Option<BTreeSet<String>>>;
 
 /// The other candidates, and what they publish for failover.
-type Candidates = (watch::Receiver<Others>, watch::Receiver<Rivals>);
+struct Candidates {
+    others: watch::Receiver<Others>,
+    rivals: watch::Receiver<Rivals>,
+}
 
 /// The leases of one kind of claims.
 pub(crate) struct Group {
@@ -47,13 +50,15 @@ pub(crate) struct Group {
     /// The health check of the local API server. Only the control plane depends on it.
     pub(super) api_health: Option<watch::Receiver<Health>>,
     pub(super) node: Node,
-    /// Whether the main lease's leader, and those of the other leases, keep serving while the lease store is down.
-    pub(super) holdover: (bool, bool),
-    /// For Service placement: where to publish the candidates' releases, and whether to watch the candidates at all.
-    pub(super) census: Option<(watch::Sender<Census>, watch::Receiver<bool>)>,
+    /// Whether the main lease's leader keeps serving while the lease store is down.
+    pub(super) main_holdover: bool,
+    /// The same for the other leases.
+    pub(super) other_holdover: bool,
+    /// Only the group for Services has these.
+    pub(super) census: Option<CensusChannels>,
 }
 
-/// What leases are for.
+/// What a group's leases are for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     ControlPlane,
@@ -62,7 +67,7 @@ pub(super) enum Purpose {
 }
 
 /// One election.
-struct Running {
+struct RunningElection {
     releaser: Releaser,
     /// Whether none of its VIPs is bound on this node.
     silent: watch::Receiver<bool>,
@@ -80,59 +85,71 @@ impl Group {
         let (published, published_rx) = watch::channel(Condition::default());
         let node = &self.node;
         tokio::spawn(publish_condition(self.condition.clone(), node.silent_sessions.clone(), order.clone(), published));
-        let candidacy = Candidacy::in_store(self.main.clone(), &node.name, node.instance.clone(), node.store.clone());
-        let candidacy = candidacy.with_page(node.page.clone()).with_census(self.census.clone());
-        let candidacy = candidacy.with_liveness(&node.liveness).with_priority(self.priority.unwrap_or_default());
-        let candidacy = candidacy.with_peering(node.peering.clone());
-        let others_rx = (others_rx, candidacy.rivals());
+
+        let mut candidacy =
+            Candidacy::in_store(self.main.clone(), &node.name, node.instance.clone(), node.store.clone())
+                .with_page(node.page.clone())
+                .with_liveness(&node.liveness)
+                .with_priority(self.priority.unwrap_or_default())
+                .with_peering(node.peering.clone());
+        if let Some(channels) = self.census.clone() {
+            candidacy = candidacy.with_census(channels);
+        }
+        let candidates = Candidates { others: others_rx, rivals: candidacy.rivals() };
+
         // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
-        let is_main = node.elections.borrow().main.as_ref().is_none_or(|main| *main == self.main.lease());
-        let all = if is_main { node.neighbours.clone() } else { watch::Sender::default() };
-        let heard = Heard { others, all };
-        tasks.spawn("candidate leases", candidacy.run(published_rx, heard));
-        tasks.spawn("elections", self.run(others_rx, order, handed_over));
+        let is_main = node.outputs.elections.borrow().main.as_ref().is_none_or(|main| *main == self.main.lease());
+        let all = if is_main { node.outputs.neighbours.clone() } else { watch::Sender::default() };
+        tasks.spawn("candidate leases", candidacy.run(published_rx, Heard { others, all }));
+        tasks.spawn("elections", self.run(candidates, order, handed_over));
         releaser
     }
 
     async fn run(
         mut self,
-        others: Candidates,
+        candidates: Candidates,
         mut order: watch::Receiver<Order>,
         handed_over: watch::Sender<bool>,
     ) -> Result<(), Error> {
-        let (mut running, mut ending) = (BTreeMap::<ObjectName, Running>::new(), FuturesUnordered::new());
+        let mut running: BTreeMap<ObjectName, RunningElection> = BTreeMap::new();
+        let mut ending = FuturesUnordered::new();
+        // A lease that is required again gets a new election only after the old one has released it.
         let mut being_released: BTreeSet<ObjectName> = BTreeSet::new();
         let (failed, mut failures) = mpsc::channel(1);
         loop {
-            let ordered = *order.borrow_and_update();
-            match ordered {
+            let current = *order.borrow_and_update();
+            match current {
                 Order::Stand => {
                     let leases = self.leases.borrow_and_update().clone();
-                    for name in running.keys().filter(|name| !leases.contains_key(name)).cloned().collect::<Vec<_>>() {
+                    let unused: Vec<_> = running.keys().filter(|name| !leases.contains_key(name)).cloned().collect();
+                    for (name, election) in unused.iter().filter_map(|name| running.remove_entry(name)) {
                         being_released.insert(name.clone());
-                        ending.extend(running.remove(&name).map(|unneeded| end(name, unneeded)));
+                        ending.push(end(name, election));
                     }
+
                     for (name, eligible) in leases.into_iter().filter(|(name, _)| !being_released.contains(name)) {
-                        let one = running.entry(name).or_insert_with_key(|name| self.stand(name, &others, &failed));
-                        publish::set(&one.eligible, eligible);
+                        let start = |name: &ObjectName| self.start_election(name, &candidates, &failed);
+                        let election = running.entry(name).or_insert_with_key(start);
+                        publish::set(&election.eligible, eligible);
                     }
                 }
                 Order::HandOver => tokio::select! {
-                    _ = join_all(running.values_mut().map(|one| one.releaser.hand_over())) => {
+                    _ = join_all(running.values_mut().map(|election| election.releaser.hand_over())) => {
                         handed_over.send_replace(true);
                     }
                     Ok(()) = order.changed() => continue,
                 },
                 Order::Release(deadline) => {
                     // The election's tasks must outlive the release.
-                    let release = async |Running { releaser, tasks: _tasks, .. }| releaser.release(deadline).await;
+                    let release =
+                        async |RunningElection { releaser, tasks: _tasks, .. }| releaser.release(deadline).await;
                     join_all(running.into_values().map(release)).await;
                     return Ok(());
                 }
             }
             tokio::select! {
                 Ok(()) = order.changed() => {}
-                Ok(()) = self.leases.changed(), if matches!(ordered, Order::Stand) => {}
+                Ok(()) = self.leases.changed(), if matches!(current, Order::Stand) => {}
                 Some(name) = ending.next() => {
                     being_released.remove(&name);
                     self.forget(&name);
@@ -143,31 +160,36 @@ impl Group {
     }
 
     /// Starts the election for one lease.
-    fn stand(&self, name: &ObjectName, (others, rivals): &Candidates, failed: &mpsc::Sender<io::Error>) -> Running {
-        let (namespace, own) = name.parts();
-        let config = LeaseConfig { name: own.to_owned(), namespace: namespace.to_owned(), ..self.main.clone() };
+    fn start_election(
+        &self,
+        name: &ObjectName,
+        candidates: &Candidates,
+        failed: &mpsc::Sender<io::Error>,
+    ) -> RunningElection {
+        let (namespace, short_name) = name.parts();
+        let config = LeaseConfig { name: short_name.to_owned(), namespace: namespace.to_owned(), ..self.main.clone() };
         let node = &self.node;
         let (leadership, leadership_rx) = watch::channel(Leadership::UNKNOWN);
-        let ((silent, silent_rx), (announced, announced_rx)) = (watch::channel(true), watch::channel(None));
+        let (silent, silent_rx) = watch::channel(true);
+        let (announced, announced_rx) = watch::channel(None);
         let (eligible, eligible_rx) = watch::channel(None);
         let mut tasks = JoinSet::new();
-        let (condition, others) = if self.purpose == Purpose::Services && *name != self.main.lease() {
-            let (condition, eligible_others) = (watch::Sender::default(), watch::Sender::default());
-            let ends = (condition.subscribe(), eligible_others.subscribe());
-            let view = ServiceLease {
+
+        let mut condition = self.condition.clone();
+        let mut others = candidates.others.clone();
+        if self.purpose == Purpose::Services && *name != self.main.lease() {
+            let lease = ServiceLease {
                 lease: name.clone(),
                 node: node.name.clone(),
                 eligible: eligible_rx,
                 leadership: leadership_rx,
-                condition: self.condition.clone(),
-                others: others.clone(),
+                condition,
+                others,
             };
-            tasks.spawn(view.run(condition, eligible_others));
-            ends
-        } else {
-            (self.condition.clone(), others.clone())
-        };
-        let circumstances = Circumstances {
+            (condition, others) = lease.spawn(&mut tasks);
+        }
+
+        let inputs = Circumstances {
             condition: condition.clone(),
             others: others.clone(),
             silent: silent_rx.clone(),
@@ -175,12 +197,10 @@ impl Group {
             stale: node.stale.clone(),
             fence: node.fence.clone(),
         };
-        let rule = Rule::new(node.name.clone(), node.standby, config.renew_deadline);
-        let rule = if self.purpose == Purpose::ControlPlane { rule } else { rule.without_bootstrap() };
         let (election, releaser) =
-            LeaseElection::in_store(config, &node.name, node.instance.clone(), node.store.clone(), circumstances);
-        let election = election.with_policy(self.policy(name, rivals.clone()));
-        let flow = MandatePublisher {
+            LeaseElection::in_store(config, &node.name, node.instance.clone(), node.store.clone(), inputs);
+        let election = election.with_policy(self.policy(name, candidates.rivals.clone()));
+        let publisher = MandatePublisher {
             authority: election.authority(),
             history: election.history(),
             access: election.access(),
@@ -189,6 +209,7 @@ impl Group {
             condition,
             others,
         };
+
         let failed = failed.clone();
         tasks.spawn(async move {
             if let Err(error) = election.run(leadership).await {
@@ -196,8 +217,21 @@ impl Group {
             }
         });
         tasks.spawn(presence::forward(name.clone(), node.presences.clone(), silent, announced));
-        tasks.spawn(flow.follow(name.clone(), rule, node.facts.clone(), node.elections.clone()));
-        Running { releaser, silent: silent_rx, eligible, tasks }
+        tasks.spawn(publisher.run(
+            name.clone(),
+            self.rule(),
+            node.outputs.facts.clone(),
+            node.outputs.elections.clone(),
+        ));
+        RunningElection { releaser, silent: silent_rx, eligible, tasks }
+    }
+
+    fn rule(&self) -> Rule {
+        let rule = Rule::new(self.node.name.clone(), self.node.standby, self.main.renew_deadline);
+        match self.purpose {
+            Purpose::ControlPlane => rule,
+            Purpose::Services => rule.without_bootstrap(),
+        }
     }
 
     /// How the election for one lease fails over.
@@ -208,7 +242,7 @@ impl Group {
             peering: self.node.peering.clone(),
             api_health: self.api_health.clone(),
             medium: self.node.medium,
-            wants_holdover: if *name == self.main.lease() { self.holdover.0 } else { self.holdover.1 },
+            wants_holdover: if *name == self.main.lease() { self.main_holdover } else { self.other_holdover },
             compares_sessions: self.purpose == Purpose::ControlPlane,
             priority: self.priority.map(|priority| priority.value),
         }
@@ -216,13 +250,16 @@ impl Group {
 
     /// Removes the published state of an ended election.
     fn forget(&self, name: &ObjectName) {
-        self.node.facts.send_if_modified(|facts| facts.mandates.remove(&Nodes::Holder(name.clone())).is_some());
-        self.node.elections.send_if_modified(|elections| elections.all.remove(name).is_some());
+        self.node.outputs.facts.send_if_modified(|facts| facts.mandates.remove(&Nodes::Holder(name.clone())).is_some());
+        self.node.outputs.elections.send_if_modified(|elections| elections.all.remove(name).is_some());
     }
 }
 
 /// Ends an unused election, releasing the lease once its VIPs are unbound.
-async fn end(name: ObjectName, Running { releaser, mut silent, eligible: _, mut tasks }: Running) -> ObjectName {
+async fn end(
+    name: ObjectName,
+    RunningElection { releaser, mut silent, eligible: _, mut tasks }: RunningElection,
+) -> ObjectName {
     tokio::select! {
         _ = silent.wait_for(|silent| *silent) => {}
         () = sleep_until(now() + RELEASE_TIMEOUT) => {}
@@ -244,7 +281,7 @@ async fn publish_condition(
     loop {
         let mut own = condition.borrow_and_update().clone();
         own.heard_by = own.heard_by.saturating_sub(*silent_sessions.borrow_and_update());
-        let now = match *order.borrow_and_update() {
+        let own = match *order.borrow_and_update() {
             Order::Stand => own,
             Order::HandOver | Order::Release(_) => Condition {
                 fitness: Fitness::Drained,
@@ -252,7 +289,7 @@ async fn publish_condition(
                 ..Condition::default()
             },
         };
-        publish::set(&published, now);
+        publish::set(&published, own);
         tokio::select! {
             Ok(()) = condition.changed() => {}
             Ok(()) = silent_sessions.changed() => {}

@@ -20,20 +20,27 @@ pub(super) fn for_control_plane(config: &Config) -> String {
 
 /// The ID for Service leases. The workload is the namespace and load balancer class that select the Services.
 pub(super) fn for_services(config: &Config) -> String {
-    let selector =
-        config.services.as_ref().map(|s| format!("{}/{}", s.namespace.as_deref().unwrap_or_default(), s.class.name));
-    build(&config.node_name, config.places_services().then_some(PLACING), &selector.unwrap_or_default())
+    let selector = match &config.services {
+        Some(services) => format!("{}/{}", services.namespace.as_deref().unwrap_or_default(), services.class.name),
+        None => String::new(),
+    };
+    let marker = config.places_services().then_some(PLACING);
+    build(&config.node_name, marker, &selector)
 }
 
 fn build(node: &str, marker: Option<char>, workload: &str) -> String {
-    let suffix = host().map(|host| format!(".{}.{}", fingerprint(&host), fingerprint(workload))).unwrap_or_default();
-    instance(node, &format!("{}{:016x}{suffix}", String::from_iter(marker), rand::random::<u64>()))
+    let nonce = format!("{}{:016x}", String::from_iter(marker), rand::random::<u64>());
+    match host() {
+        Some(host) => instance(node, &format!("{nonce}.{}.{}", fingerprint(&host), fingerprint(workload))),
+        None => instance(node, &nonce),
+    }
 }
 
 /// Identifies the running kernel and network namespace, which all host-network pods of a node share.
 fn host() -> Option<String> {
     let boot_id = files::read_to_string(Path::new("/proc/sys/kernel/random/boot_id"), MAX_BOOT_ID_SIZE).ok()?;
-    Some(format!("{boot_id}{}", std::fs::read_link("/proc/self/ns/net").ok()?.display()))
+    let namespace = std::fs::read_link("/proc/self/ns/net").ok()?;
+    Some(format!("{boot_id}{}", namespace.display()))
 }
 
 fn fingerprint(text: &str) -> String {

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use crate::announcer::State;
 use crate::base::publish;
-use crate::base::vip::{Claim, Facts, Interface, Mandate, Nodes, ObjectName, Vip};
+use crate::base::vip::{Claim, Facts, Interface, Nodes, ObjectName, Vip};
 
 /// The local state of one lease's VIPs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,9 +49,9 @@ pub(super) async fn forward(
         if let Some(Presence { is_silent, advertised_in }) = all.borrow_and_update().get(&lease).copied() {
             publish::set(&silent, is_silent);
             // Report each term once. A later session failure does not affect the handover.
-            announced.send_if_modified(|known| {
-                advertised_in.is_some() && std::mem::replace(known, advertised_in) != advertised_in
-            });
+            if advertised_in.is_some() {
+                publish::set(&announced, advertised_in);
+            }
         }
         if all.changed().await.is_err() {
             return;
@@ -66,29 +66,39 @@ fn summarize(facts: &Facts, served: &State) -> Presences {
     {
         // Fast path: a single lease may cover thousands of VIPs.
         let is_silent = served.bound.is_empty() && served.told.outstanding.is_empty();
-        let advertised_in =
-            mandate.term().filter(|_| facts.claims.iter().all(|claim| is_advertised(claim, facts, served)));
+        let is_complete = || facts.claims.iter().all(|claim| is_advertised(claim, facts, served));
+        // A follower has no term, and skips the pass over the claims.
+        let advertised_in = match mandate.term() {
+            Some(term) if is_complete() => Some(term),
+            Some(_) | None => None,
+        };
         return [(lease.clone(), Presence { is_silent, advertised_in })].into();
     }
+
     // `None` if several leases claim the VIP.
-    let mut wanted_by: BTreeMap<Vip, Option<&Nodes>> = BTreeMap::new();
+    let mut claimed_by: BTreeMap<Vip, Option<&Nodes>> = BTreeMap::new();
     let mut missing: BTreeSet<&Nodes> = BTreeSet::new();
     for claim in &facts.claims {
-        let by = wanted_by.entry(claim.vip).or_insert(Some(&claim.nodes));
+        let by = claimed_by.entry(claim.vip).or_insert(Some(&claim.nodes));
         *by = by.filter(|nodes| **nodes == claim.nodes);
         if !missing.contains(&claim.nodes) && !is_advertised(claim, facts, served) {
             missing.insert(&claim.nodes);
         }
     }
-    let here = || served.bound.iter().chain(&served.told.outstanding);
+
+    let present = || served.bound.iter().chain(&served.told.outstanding);
     // An unclaimed VIP counts against every lease.
-    let has_stray = here().any(|vip| !wanted_by.contains_key(vip));
-    let active: BTreeSet<&Nodes> = here().filter_map(|vip| *wanted_by.get(vip)?).collect();
-    let presence = |(nodes, mandate): (&Nodes, &Mandate)| {
-        let advertised_in = mandate.term().filter(|_| !missing.contains(nodes));
-        Some((nodes.lease()?.clone(), Presence { is_silent: !has_stray && !active.contains(nodes), advertised_in }))
-    };
-    facts.mandates.iter().filter_map(presence).collect()
+    let has_stray = present().any(|vip| !claimed_by.contains_key(vip));
+    let active: BTreeSet<&Nodes> = present().filter_map(|vip| *claimed_by.get(vip)?).collect();
+
+    let mut presences = Presences::new();
+    for (nodes, mandate) in &facts.mandates {
+        let Some(lease) = nodes.lease() else { continue };
+        let is_silent = !has_stray && !active.contains(nodes);
+        let advertised_in = if missing.contains(nodes) { None } else { mandate.term() };
+        presences.insert(lease.clone(), Presence { is_silent, advertised_in });
+    }
+    presences
 }
 
 /// Whether the VIP is bound and advertised in this term. A new VIP with an address conflict does not delay the
@@ -97,8 +107,8 @@ fn is_advertised(claim: &Claim, facts: &Facts, served: &State) -> bool {
     if claim.is_new && served.failures.get(&claim.vip).is_some_and(|failure| failure.is_everywhere) {
         return true;
     }
-    let is_there = claim.interface == Interface::None || served.bound.contains(&claim.vip);
-    is_there && served.told.out.get(&claim.vip).copied() == facts.mandate(&claim.nodes).term()
+    let is_bound = claim.interface == Interface::None || served.bound.contains(&claim.vip);
+    is_bound && served.told.out.get(&claim.vip).copied() == facts.mandate(&claim.nodes).term()
 }
 
 #[cfg(test)]
@@ -108,7 +118,7 @@ mod tests {
     use super::*;
     use crate::announcer::Told;
     use crate::base::time::{Instant, Until};
-    use crate::base::vip::{Preference, Tenure};
+    use crate::base::vip::{Mandate, Preference, Tenure};
 
     #[test]
     fn each_lease_hears_of_what_hangs_on_it_alone() {
@@ -138,7 +148,7 @@ mod tests {
         assert_eq!(see(&[1, 2], &[(1, 7)]), [(false, None), (true, None)]);
         assert_eq!(see(&[1, 2, 3], &[(1, 7), (2, 7), (3, 7)]), [(false, Some(7)), (false, None)]);
         assert_eq!(see(&[3], &[(3, 8)]), [(true, None), (false, Some(8))]);
-        // One that is in the configuration no more is everybody's.
+        // A VIP that is no longer configured counts against every lease.
         assert_eq!(see(&[9], &[]), [(false, None), (false, None)]);
     }
 }

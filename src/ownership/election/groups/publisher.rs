@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::set;
+use super::publish_mandate;
 use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts, Mandate, Nodes, ObjectName, Tenure};
@@ -13,7 +13,8 @@ use crate::ownership::election::groups::{ElectionState, Elections};
 use crate::ownership::election::history::History;
 use crate::ownership::election::lease::failover::Authority;
 use crate::ownership::election::lease::failure::FailedCall;
-use crate::ownership::election::{Holder, Leadership, Others, Rule};
+use crate::ownership::election::{Leadership, Others, Rule};
+use crate::ownership::legacy::Holder;
 
 /// The outputs of one election.
 pub(super) struct MandatePublisher {
@@ -27,8 +28,8 @@ pub(super) struct MandatePublisher {
 }
 
 impl MandatePublisher {
-    /// Ends with the election.
-    pub(super) async fn follow(
+    /// Runs until the election ends.
+    pub(super) async fn run(
         mut self,
         lease: ObjectName,
         mut rule: Rule,
@@ -40,13 +41,16 @@ impl MandatePublisher {
             // The leadership is published first, so reading it second never pairs a new holder with an old role.
             let holder = *self.holder.borrow_and_update();
             let Authority { leadership, holdover, failback } = self.authority.borrow_and_update().clone();
-            let (fitness, access) = (self.condition.borrow_and_update().fitness, *self.access.borrow_and_update());
+            let fitness = self.condition.borrow_and_update().fitness;
+            let access = *self.access.borrow_and_update();
             let history = self.history.borrow_and_update().clone();
-            let mandate = rule.mandate(now(), &leadership, fitness, access).at(tenure(&history));
+
+            let leased = rule.mandate(now(), &leadership, fitness, access).at(tenure(&history));
             // An address that no node has served yet is not worth keeping, and may belong to another host.
-            let mandate = holdover.filter(|_| !history.is_first).unwrap_or(mandate);
+            let mandate = if history.is_first { leased } else { holdover.unwrap_or(leased) };
             log_bootstrap(facts.borrow().mandate(&nodes), mandate);
-            set(&facts, nodes.clone(), mandate);
+            publish_mandate(&facts, nodes.clone(), mandate);
+
             let candidates = self.others.borrow_and_update().fit.clone();
             let failure = self.failure.borrow_and_update().clone();
             let election = ElectionState { leadership, history, candidates, failure, holder, failback };
@@ -54,6 +58,7 @@ impl MandatePublisher {
                 let before = elections.all.insert(lease.clone(), election.clone());
                 before.map(without_timestamps) != Some(without_timestamps(election))
             });
+
             let more = tokio::select! {
                 more = self.authority.changed() => more,
                 more = self.history.changed() => more,
@@ -83,10 +88,12 @@ fn without_timestamps(state: ElectionState) -> ElectionState {
 
 /// The phase of this node's term as leader.
 const fn tenure(history: &History) -> Tenure {
-    match (history.is_ending, history.is_first) {
-        (true, _) => Tenure::Ending,
-        (false, true) => Tenure::First,
-        (false, false) => Tenure::Settled,
+    if history.is_ending {
+        Tenure::Ending
+    } else if history.is_first {
+        Tenure::First
+    } else {
+        Tenure::Settled
     }
 }
 

@@ -7,7 +7,8 @@ use crate::base::vip::ObjectName;
 use crate::ownership::election::history::History;
 use crate::ownership::election::lease::failure::FailedCall;
 use crate::ownership::election::priority::Failback;
-use crate::ownership::election::{Candidate, Holder, Leadership};
+use crate::ownership::election::{Candidate, Leadership};
+use crate::ownership::legacy::Holder;
 
 /// The state of the election for one lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,18 +33,29 @@ impl ElectionState {
     fn problem(&self, now: Instant) -> Option<String> {
         // A vacant lease is normal if no node is eligible, so it counts only while this node fails to acquire it.
         let is_stale = self.is_old(now) || (self.failure.is_some() && self.history.is_old(now));
-        let renewed = self.history.renewed.as_ref().filter(|_| is_stale);
-        let stale = renewed.map(|last| format!("no renewal seen for {} s", now.saturating_since(last.at).as_secs()));
-        let failure = self.failure.as_ref().map(|failure| failure.describe(now));
-        stale.into_iter().chain(failure).reduce(|stale, failure| format!("{stale}; {failure}"))
+
+        let mut problems = Vec::new();
+        if is_stale && let Some(last) = &self.history.renewed {
+            problems.push(format!("no renewal seen for {} s", now.saturating_since(last.at).as_secs()));
+        }
+        if let Some(failure) = &self.failure {
+            problems.push(failure.describe(now));
+        }
+        (!problems.is_empty()).then(|| problems.join("; "))
     }
 }
 
 impl Default for ElectionState {
     /// Before anything is known.
     fn default() -> Self {
-        let (leadership, holder) = (Leadership::UNKNOWN, Holder::Unknown);
-        Self { leadership, history: History::default(), candidates: Vec::new(), failure: None, holder, failback: None }
+        Self {
+            leadership: Leadership::UNKNOWN,
+            history: History::default(),
+            candidates: Vec::new(),
+            failure: None,
+            holder: Holder::Unknown,
+            failback: None,
+        }
     }
 }
 
@@ -52,7 +64,7 @@ impl Default for ElectionState {
 pub(crate) struct Elections {
     /// Whether elections are enabled, even if no lease is currently required.
     pub(crate) are_on: bool,
-    /// `None`: there is no election.
+    /// `None` if no single lease is the main one.
     pub(crate) main: Option<ObjectName>,
     pub(crate) all: BTreeMap<ObjectName, ElectionState>,
 }

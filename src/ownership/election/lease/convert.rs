@@ -73,7 +73,7 @@ pub(super) fn write_error(error: CallError, create: bool) -> WriteError {
         CallError::Answer(Refusal::Conflict) => WriteError::Conflict,
         CallError::Answer(Refusal::AlreadyExists) => WriteError::AlreadyExists,
         CallError::Answer(Refusal::Doubled) => WriteError::Doubled,
-        // A creation that is "not found" lacks its namespace.
+        // For a creation, "not found" means that the namespace is missing.
         CallError::Answer(Refusal::NotFound(_)) if !create => WriteError::NotFound,
         CallError::Answer(refusal) => WriteError::Failed(refusal.to_string()),
         CallError::Failed(text) | CallError::Denied(text) => WriteError::Failed(text),

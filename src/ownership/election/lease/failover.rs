@@ -92,8 +92,8 @@ impl LeaseElection {
         self.failover.priority = policy.priority;
         self.failover.peering = policy.peering;
         self.failover.api_health = policy.api_health;
-        (self.failover.rivals, self.failover.rivalry) =
-            (policy.rivals, policy.compares_sessions.then(Rivalry::default));
+        self.failover.rivals = policy.rivals;
+        self.failover.rivalry = policy.compares_sessions.then(Rivalry::default);
         self
     }
 
@@ -132,6 +132,7 @@ impl LeaseElection {
         let others = rivals.values().map(|it| (&it.instance, Health { fitness: it.fitness, sessions: it.sessions }));
         recovery.update(now(), Health { fitness: own.fitness, sessions: own.heard_by }, others);
         self.elector.set_grace(recovery.grace_until(healthy.iter().map(|one| one.instance.as_str())));
+
         healthy.retain(|one| !recovery.is_failing(&one.instance));
         // A node in a rack without uplink is still healthy until the loss has been confirmed.
         let contact = |one: &Candidate| rivals.get(&one.node).and_then(|rival| rival.contact.as_ref());
@@ -143,7 +144,9 @@ impl LeaseElection {
     pub(super) fn update_failover(&mut self, own: &Condition, healthy: &[Candidate], rivals: &Rivals) {
         let Failover { client, rivalry, priority, .. } = &mut self.failover;
         let best = healthy.first().and_then(|one| rivals.get(&one.node)).map_or(0, |rival| rival.sessions);
-        self.elector.set_outranked(rivalry.as_mut().and_then(|rivalry| rivalry.see(now(), own.heard_by, best)));
+        let outranked_at = rivalry.as_mut().and_then(|rivalry| rivalry.see(now(), own.heard_by, best));
+        self.elector.set_outranked(outranked_at);
+
         let evidence = client.liveness.evidence.borrow_and_update().clone();
         if let Some(priority) = *priority {
             let contenders = healthy.iter().filter_map(|candidate| {
@@ -153,6 +156,7 @@ impl LeaseElection {
             });
             self.elector.ranking().update(now(), (priority, own.heard_by), &contenders.collect::<Vec<_>>());
         }
+
         let contacts = healthy.iter().filter_map(|one| rivals.get(&one.node)?.contact.clone()).collect();
         self.elector.set_evidence(moment(), evidence, contacts);
     }
@@ -161,16 +165,21 @@ impl LeaseElection {
     pub(super) fn publish_failover(&mut self, leadership: Leadership) {
         let at = now();
         self.failover.client.report(self.elector.protection(at));
+
         let mut interest = self.elector.interest(at);
         // A store that rejects requests is reachable.
-        interest.is_store_failing &= self.refused.is_none();
+        if self.rejection.is_some() {
+            interest.is_store_failing = false;
+        }
         self.failover.client.set_interest(interest);
-        let (holdover, failback) = (self.elector.holdover(at), self.elector.failback());
+
+        let holdover = self.elector.holdover(at);
+        let failback = self.elector.failback();
         publish::set(&self.failover.authority, Authority { leadership, holdover, failback });
     }
 
     /// Records what an event means for failover. Returns whether that replaces its usual log message.
-    pub(super) fn note_failover(&mut self, event: &Event) -> bool {
+    pub(super) fn log_failover(&mut self, event: &Event) -> bool {
         let is_fenced = self.elector.protection(now()).is_some_and(|protection| protection.is_fenced);
         match event {
             Event::BecameHolder { .. } if self.elector.take_early_takeover() => {
@@ -185,7 +194,8 @@ impl LeaseElection {
                 true
             }
             Event::Offered { to } if self.elector.failback().is_some() => {
-                let (lease, reason) = (self.config.lease().to_string(), "fail-back to a higher priority");
+                let lease = self.config.lease().to_string();
+                let reason = "fail-back to a higher priority";
                 tracing::info!(lease, to, reason, event = "handover_offered", "offering the lease to a successor");
                 true
             }

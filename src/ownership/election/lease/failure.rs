@@ -57,10 +57,12 @@ impl Outcome {
     /// Updates `last`. A successful read does not clear a failed write: an admission webhook blocks only writes.
     pub(super) fn record(self, at: Instant, last: &mut Option<FailedCall>) {
         let Self { operation, error } = self;
-        *last = match error {
-            Some(error) => Some(FailedCall { at, operation, error }),
-            None => last.take().filter(|last| operation == Operation::Get && last.operation != Operation::Get),
-        };
+        let has_write_failed = last.as_ref().is_some_and(|last| last.operation != Operation::Get);
+        match error {
+            Some(error) => *last = Some(FailedCall { at, operation, error }),
+            None if operation == Operation::Get && has_write_failed => {}
+            None => *last = None,
+        }
     }
 }
 

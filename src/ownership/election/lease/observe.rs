@@ -10,7 +10,7 @@ use crate::ownership::election::record::{Record, Version};
 use crate::ownership::election::store::LeaseStore;
 use crate::settings::LeaseConfig;
 
-/// Follows the Lease for ever; each version that is seen goes to `seen`.
+/// Sends each observed version of the Lease to `seen`, until the receiver is dropped.
 pub(super) async fn run(config: LeaseConfig, store: Box<dyn LeaseStore>, seen: mpsc::Sender<Input>) {
     let scope = Scope { namespace: config.namespace.clone(), select: Select::Named(config.name.clone()) };
     // A live holder renews within the lease duration, so a longer silence suggests a stalled watch.
@@ -28,6 +28,7 @@ pub(super) async fn run(config: LeaseConfig, store: Box<dyn LeaseStore>, seen: m
             }
             Seen::Gone(lease) => (convert::record(lease).version, None),
         };
+
         let theirs = record.as_ref().and_then(|record| record.spec.duration()).unwrap_or_default();
         idle.send_replace(config.duration.max(theirs));
         if seen.send(Input::Seen { version, record }).await.is_err() {

@@ -34,7 +34,8 @@ impl Requests {
     pub(super) fn start(&mut self, attempt: Attempt, record: Option<Record>) {
         // The elector never has two attempts in flight.
         let Some(mut store) = self.idle.take() else { return };
-        let (config, sent) = (self.config.clone(), clock::now());
+        let config = self.config.clone();
+        let sent = clock::now();
         self.in_flight = Some(Box::pin(async move {
             let (input, outcome) = match record {
                 Some(record) => write(&mut *store, &config, attempt, record).await,
@@ -48,7 +49,8 @@ impl Requests {
     pub(super) async fn response(&mut self) -> Response {
         let Some(request) = self.in_flight.as_mut() else { return std::future::pending().await };
         let (store, response) = request.await;
-        (self.idle, self.in_flight) = (Some(store), None);
+        self.idle = Some(store);
+        self.in_flight = None;
         response
     }
 }
@@ -70,12 +72,16 @@ async fn write(
     if create {
         record.annotations.insert(UNSERVED.to_owned(), "true".to_owned());
     }
-    let result = store.put(convert::lease(&record, config), config.renew_deadline).await;
-    let error = result.as_ref().err().cloned();
-    let result = result.map(convert::record).map_err(|error| convert::write_error(error, create));
+
+    let stored = store.put(convert::lease(&record, config), config.renew_deadline).await;
+    let error = stored.as_ref().err().cloned();
+    let result = stored.map(convert::record).map_err(|error| convert::write_error(error, create));
+
+    // A lost compare-and-swap is part of the election, and no error for the status.
+    let has_failed = matches!(result, Err(WriteError::Failed(_)));
     let outcome = Outcome {
         operation: if create { Operation::Create } else { Operation::Update },
-        error: error.filter(|_| matches!(result, Err(WriteError::Failed(_)))),
+        error: if has_failed { error } else { None },
     };
     (Input::Wrote { attempt, result }, outcome)
 }

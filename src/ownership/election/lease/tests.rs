@@ -1,5 +1,6 @@
 //! The shell against an API server in memory.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -8,6 +9,7 @@ use super::*;
 use crate::base::vip::Fitness;
 use crate::integrations::kube::Endpoint;
 use crate::integrations::kube::mock::{Etcd, Mood};
+use crate::ownership::election::store::kubernetes::KubernetesStore;
 
 /// Longer than anything here may take; far less than the lease.
 const SOON: Duration = Duration::from_secs(8);
@@ -31,7 +33,7 @@ impl Candidate {
     fn start(name: &str, endpoints: Vec<Endpoint>) -> Self {
         let (tx, leadership) = watch::channel(Leadership::UNKNOWN);
         let endpoints = Endpoints::fixed(endpoints);
-        let circumstances = Circumstances {
+        let inputs = Circumstances {
             condition: watch::channel(Condition {
                 fitness: Fitness::Fit,
                 reason: String::new(),
@@ -45,7 +47,8 @@ impl Candidate {
             fence: Fence::default(),
         };
         let id = crate::ownership::election::instance(name, "1");
-        let (election, releaser) = LeaseElection::new(config(), name, id, endpoints, circumstances);
+        let store = Arc::new(KubernetesStore::new(endpoints));
+        let (election, releaser) = LeaseElection::in_store(config(), name, id, store, inputs);
         tokio::spawn(election.run(tx));
         Self { leadership, releaser }
     }

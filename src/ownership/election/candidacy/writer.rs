@@ -1,0 +1,66 @@
+//! Stores this node's candidate Lease.
+
+use k8s_openapi::api::coordination::v1::Lease;
+
+use super::Candidacy;
+use crate::base::vip::{Condition, ObjectName};
+use crate::integrations::kube::{CallError, Refusal};
+use crate::ownership::election::store::LeaseStore;
+
+/// Writes this node's candidate Lease.
+pub(super) struct Writer {
+    store: Box<dyn LeaseStore>,
+    /// The last stored version, if known.
+    stored: Option<Lease>,
+    /// The last rejection, to log it only once.
+    rejection: Option<Refusal>,
+}
+
+impl Writer {
+    pub(super) const fn new(store: Box<dyn LeaseStore>) -> Self {
+        Self { store, stored: None, rejection: None }
+    }
+
+    /// Returns whether the write succeeded.
+    pub(super) async fn write(&mut self, candidacy: &Candidacy, condition: &Condition) -> bool {
+        match self.attempt(candidacy, condition).await {
+            Ok(stored) => {
+                self.stored = Some(stored);
+                self.rejection = None;
+                true
+            }
+            Err(error) => {
+                self.stored = None;
+                self.log_rejection(candidacy, error);
+                false
+            }
+        }
+    }
+
+    async fn attempt(&mut self, candidacy: &Candidacy, condition: &Condition) -> Result<Lease, CallError> {
+        let timeout = candidacy.config.renew_deadline;
+        let name = candidacy.name_of(&candidacy.node);
+        let stored = match self.stored.take() {
+            Some(stored) => Some(stored),
+            None => self.store.get(ObjectName::new(&candidacy.config.namespace, &name), timeout).await?,
+        };
+        self.store.put(candidacy.lease(stored.as_ref(), condition), timeout).await
+    }
+
+    /// Logs a new rejection. The store logs transport errors, and conflicts are expected.
+    fn log_rejection(&mut self, candidacy: &Candidacy, error: CallError) {
+        let CallError::Answer(refusal) = error else { return };
+        let is_conflict = matches!(refusal, Refusal::Conflict | Refusal::AlreadyExists | Refusal::Doubled);
+        if !is_conflict && self.rejection.as_ref() != Some(&refusal) {
+            let lease = format!("{}/{}", candidacy.config.namespace, candidacy.name_of(&candidacy.node));
+            tracing::warn!(
+                lease,
+                reason = %refusal,
+                event = "candidate_lease_denied",
+                "failed to write this node's candidate lease; retrying. The node cannot receive a handover until the \
+                 write succeeds"
+            );
+            self.rejection = Some(refusal);
+        }
+    }
+}
