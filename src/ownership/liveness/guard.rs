@@ -12,16 +12,16 @@ use crate::base::time::Instant;
 const MAX_TARGETS: usize = 4;
 /// A fenced leader whose path is dead leaves the Lease to its successors for this many intervals. If none has taken it
 /// by then, they have failed too, and the leader falls back to the lease timer.
-const GIVE_WAY: u32 = 20;
+const TAKEOVER_INTERVALS: u32 = 20;
 
 /// A write that is or may be the stored record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Exposure {
+struct PossibleRecord {
     sent: Instant,
     group: Option<Group>,
 }
 
-impl Exposure {
+impl PossibleRecord {
     fn successors(&self) -> &[Contact] {
         self.group.as_ref().map_or(&[], |group| &group.successors)
     }
@@ -38,6 +38,7 @@ pub(crate) struct Protection {
     pub(crate) is_holding_over: bool,
 }
 
+/// Compares the records that may be stored with the promises that are in force.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Guard {
     medium: Medium,
@@ -45,7 +46,7 @@ pub(crate) struct Guard {
     /// The processes that could take over, best first.
     candidates: Vec<Contact>,
     /// The last confirmed write, followed by those with an unknown outcome.
-    exposed: Vec<Exposure>,
+    records: Vec<PossibleRecord>,
     fenced_at: Option<Instant>,
     /// Whether a successor may have taken over without this node noticing, which suspends holdover.
     is_cut_off: bool,
@@ -71,46 +72,66 @@ impl Guard {
 
     /// Records a write that is about to be sent. The leader must honor it even if no response arrives.
     pub(crate) fn sending(&mut self, now: Instant, group: Option<Group>) {
-        if self.exposed.iter().all(|earlier| earlier.group != group) {
-            self.exposed.push(Exposure { sent: now, group });
+        // An earlier write with the same group needs an older promise, so it stands for this one too.
+        if self.records.iter().all(|earlier| earlier.group != group) {
+            self.records.push(PossibleRecord { sent: now, group });
         }
     }
 
     /// Records that the write sent at `sent` is stored. No other write of this process can then succeed.
     pub(crate) fn confirmed(&mut self, now: Instant, sent: Instant, group: Option<Group>) {
-        self.exposed = vec![Exposure { sent, group }];
+        self.records = vec![PossibleRecord { sent, group }];
         self.is_cut_off = false;
         self.check(now);
     }
 
     /// Forgets all writes, because the Lease belongs to another process.
     pub(crate) fn reset(&mut self) {
-        (self.exposed, self.fenced_at, self.is_cut_off) = (Vec::new(), None, false);
+        self.records.clear();
+        self.fenced_at = None;
+        self.is_cut_off = false;
     }
 
     fn promise(&self, contact: &Contact) -> Option<&Promise> {
         self.evidence.promises.get(&contact.key)
     }
 
+    /// The successors in any record that may be stored.
     fn named(&self) -> impl Iterator<Item = &Contact> + Clone {
-        self.exposed.iter().flat_map(Exposure::successors)
+        self.records.iter().flat_map(PossibleRecord::successors)
     }
 
-    /// Whether every record that may be stored has a successor that passes `test` and has promised ever since it was sent.
+    /// Whether each record that may be stored is safe from an early takeover, by a promise that passes `test`.
     fn is_covered(&self, test: impl Fn(&Promise) -> bool) -> bool {
-        self.exposed.iter().all(|exposure| {
-            let mut promises = exposure.successors().iter().filter_map(|one| self.promise(one));
-            exposure.group.is_none() || promises.any(|promise| promise.since <= exposure.sent && test(promise))
+        self.records.iter().all(|record| {
+            // Without successors, only the lease timer applies.
+            let Some(group) = &record.group else { return true };
+            // A promise that began after the write was sent leaves a gap, in which a successor may have seen the record
+            // with no promise in force.
+            let mut promises = group.successors.iter().filter_map(|successor| self.promise(successor));
+            promises.any(|promise| promise.since <= record.sent && test(promise))
         })
     }
 
+    /// Decides whether the leader is fenced, and whether it is cut off.
     fn check(&mut self, now: Instant) {
-        self.fenced_at = (!self.is_covered(|_| true)).then(|| self.fenced_at.unwrap_or(now));
-        let is_stuck = |one| self.promise(one).is_some_and(|promise| promise.is_store_failing && !promise.is_replaced);
-        let is_dead = self.evidence.path.is_down();
-        // No successor replaces a leader whose kernel answers its ARP probes.
-        let may_be_replaced = self.is_cut_off || is_dead || self.medium != Medium::Arp;
-        self.is_cut_off = self.is_fenced() && may_be_replaced && !self.named().all(is_stuck);
+        if self.is_covered(|_| true) {
+            self.fenced_at = None;
+            self.is_cut_off = false;
+            return;
+        }
+        self.fenced_at.get_or_insert(now);
+
+        // No successor replaces a leader whose kernel answers its ARP probes. One that may have done so while the path
+        // was down stays possible after it has recovered.
+        let may_be_replaced = self.is_cut_off || self.evidence.path.is_down() || self.medium != Medium::Arp;
+        self.is_cut_off = may_be_replaced && !self.are_successors_stuck();
+    }
+
+    /// Whether all successors report that they have neither the lease store nor this node's addresses.
+    fn are_successors_stuck(&self) -> bool {
+        let is_stuck = |promise: &Promise| promise.is_store_failing && !promise.is_replaced;
+        self.named().all(|successor| self.promise(successor).is_some_and(is_stuck))
     }
 
     /// Whether a successor may be entitled to take over. Only a confirmed write ends this state.
@@ -128,17 +149,19 @@ impl Guard {
         !promises.is_empty() && promises.values().all(|promise| promise.is_store_failing)
     }
 
+    /// Whether the leader is fenced, or will be unless an acknowledgement arrives soon.
     fn is_threatened(&self) -> bool {
         !self.is_covered(|promise| promise.quality != Quality::Overdue)
     }
 
-    fn gives_way_until(&self) -> Option<Instant> {
-        self.fenced_at.map(|at| at + self.evidence.interval * GIVE_WAY)
+    fn awaits_takeover_until(&self) -> Option<Instant> {
+        self.fenced_at.map(|at| at + self.evidence.interval * TAKEOVER_INTERVALS)
     }
 
     /// The candidates that acknowledge heartbeats, best first.
     fn responsive(&self) -> impl Iterator<Item = &Contact> {
-        self.candidates.iter().filter(|one| self.promise(one).is_some_and(|it| it.quality != Quality::Overdue))
+        let is_timely = |promise: &Promise| promise.quality != Quality::Overdue;
+        self.candidates.iter().filter(move |candidate| self.promise(candidate).is_some_and(is_timely))
     }
 
     /// Chooses up to `count` of `candidates` and keeps their order. A rack fails as a whole, so it prefers one node
@@ -148,14 +171,14 @@ impl Guard {
         let mut left: Vec<(usize, &Contact)> = candidates.enumerate().collect();
         let mut chosen: Vec<(usize, &Contact)> = Vec::new();
         while chosen.len() < count && !left.is_empty() {
-            let is_remote = |one: &Contact| own.is_some_and(|own| own.is_apart(&one.rack));
-            let is_new = |one: &Contact| chosen.iter().all(|(_, other)| other.rack.is_apart(&one.rack));
-            let in_new_rack = left.iter().position(|(_, one)| is_remote(one) && is_new(one));
-            let index = in_new_rack.or_else(|| left.iter().position(|(_, one)| is_remote(one)));
+            let is_remote = |contact: &Contact| own.is_some_and(|own| own.is_apart(&contact.rack));
+            let is_new = |contact: &Contact| chosen.iter().all(|(_, other)| other.rack.is_apart(&contact.rack));
+            let in_new_rack = left.iter().position(|(_, contact)| is_remote(contact) && is_new(contact));
+            let index = in_new_rack.or_else(|| left.iter().position(|(_, contact)| is_remote(contact)));
             chosen.push(left.remove(index.unwrap_or(0)));
         }
         chosen.sort_by_key(|(rank, _)| *rank);
-        chosen.into_iter().map(|(_, one)| one).collect()
+        chosen.into_iter().map(|(_, contact)| contact).collect()
     }
 
     fn is_named(&self, contact: &Contact) -> bool {
@@ -164,59 +187,79 @@ impl Guard {
 
     /// The group to name in a write that is sent now.
     pub(crate) fn group(&self, now: Instant) -> Option<Group> {
+        // If this node's own path may be at fault, the successors stay, so that they can take over.
         if self.is_threatened() && self.evidence.path != Path::Works {
-            let named = self.exposed.iter().find_map(|exposure| exposure.group.clone());
-            return named.filter(|_| self.gives_way_until().is_none_or(|until| now < until));
+            if self.awaits_takeover_until().is_some_and(|until| now >= until) {
+                return None;
+            }
+            return self.records.iter().find_map(|record| record.group.clone());
         }
-        let is_proven =
-            |one: &&Contact| self.is_named(one) || self.promise(one).is_some_and(|it| it.quality == Quality::Steady);
-        let chosen = self.choose(self.responsive().filter(is_proven), MAX_SUCCESSORS);
+
+        let eligible = self.responsive().filter(|candidate| self.is_named(candidate) || self.is_steady(candidate));
+        let chosen = self.choose(eligible, MAX_SUCCESSORS);
         let successors: Vec<Contact> = chosen.into_iter().map(Contact::for_group).collect();
+
         // Two nodes alone cannot tell whose link has failed.
-        let is_decisive = successors.len() + usize::from(self.evidence.has_witness) >= 2;
-        let leader = self.evidence.own.as_ref().filter(|_| is_decisive)?.for_group();
-        Some(Group { leader, successors, arp: self.medium != Medium::Bgp })
+        let observers = successors.len() + usize::from(self.evidence.has_witness);
+        if observers < 2 {
+            return None;
+        }
+        let leader = self.evidence.own.as_ref()?.for_group();
+        Some(Group { leader, successors, arp: self.medium.uses_arp() })
+    }
+
+    fn is_steady(&self, contact: &Contact) -> bool {
+        self.promise(contact).is_some_and(|promise| promise.quality == Quality::Steady)
     }
 
     /// When to write next, if a renewal is due at `renew_at`.
     pub(crate) fn write_at(&self, renew_at: Instant) -> Instant {
         // Successors that are shutting down must be removed from the record before they exit.
-        let is_deserted = self.named().next().is_some() && !self.candidates.iter().any(|one| self.is_named(one));
+        let is_deserted =
+            self.named().next().is_some() && !self.candidates.iter().any(|contact| self.is_named(contact));
+        if !self.is_threatened() && !is_deserted {
+            return renew_at;
+        }
+
         match self.evidence.path {
-            _ if !self.is_threatened() && !is_deserted => renew_at,
+            // The successors are at fault, so the record must stop naming them at once.
             Path::Works => Instant::from_boot(Duration::ZERO),
             // A renewal would only make the successors' claims conflict.
-            Path::Checking | Path::Dead | Path::Unaddressed => self.gives_way_until().unwrap_or(renew_at),
+            Path::Checking | Path::Dead | Path::Unaddressed => self.awaits_takeover_until().unwrap_or(renew_at),
         }
     }
 
     /// The processes to send heartbeats to while the Lease is held.
     pub(crate) fn targets(&self) -> Vec<Contact> {
-        let more = if self.responsive().count() < MAX_SUCCESSORS { MAX_TARGETS } else { MAX_SUCCESSORS };
+        let count = if self.responsive().count() < MAX_SUCCESSORS { MAX_TARGETS } else { MAX_SUCCESSORS };
         let responsive = self.choose(self.responsive(), MAX_SUCCESSORS);
-        let preferred = self.choose(self.candidates.iter(), more);
+        let preferred = self.choose(self.candidates.iter(), count);
         self.named().chain(responsive).chain(preferred).cloned().collect()
     }
 
     pub(crate) fn protection(&self, is_holding_over: bool) -> Protection {
-        let stored = self.exposed.first().into_iter().flat_map(Exposure::successors);
-        let successors: Vec<String> = stored.map(|one| one.node.clone()).collect();
+        let stored = self.records.first().into_iter().flat_map(PossibleRecord::successors);
+        let successors: Vec<String> = stored.map(|contact| contact.node.clone()).collect();
         let reason = successors.is_empty().then(|| self.obstacle());
         Protection { successors, reason, is_fenced: self.is_fenced(), is_holding_over }
     }
 
     /// Why the stored record names no successors.
     fn obstacle(&self) -> String {
-        match (&self.evidence.problem, self.candidates.first(), self.responsive().count()) {
-            (Some(problem), ..) => problem.clone(),
-            (None, None, _) => "no other healthy node runs a vipcast with heartbeats on this network".to_owned(),
-            (None, Some(Contact { node, address, .. }), 0) => {
+        if let Some(problem) = &self.evidence.problem {
+            return problem.clone();
+        }
+        let Some(Contact { node, address, .. }) = self.candidates.first() else {
+            return "no other healthy node runs a vipcast with heartbeats on this network".to_owned();
+        };
+        match self.responsive().count() {
+            0 => {
                 format!("no node acknowledges heartbeats; allow UDP to and from {address} ({node}) and the other nodes")
             }
-            (None, Some(_), 1) if !self.evidence.has_witness => {
+            1 if !self.evidence.has_witness => {
                 "only one other node acknowledges heartbeats, and no gateway or router answers as a witness".to_owned()
             }
-            (None, Some(_), _) => "successors are about to be named".to_owned(),
+            _ => "successors are about to be named".to_owned(),
         }
     }
 }
