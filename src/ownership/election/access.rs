@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn one_answer_ends_the_rule_for_good() {
+    fn one_successful_read_ends_the_rule_for_good() {
         let mut access = Access::Unknown;
         for (sent, denied, expected) in [
             (1, true, Access::Denied { first: at(1), last: at(1) }),
@@ -80,14 +80,14 @@ mod tests {
     }
 
     #[test]
-    fn it_applies_after_five_seconds_of_denials_to_the_fit_and_for_ten_minutes() {
+    fn rule_applies_after_five_seconds_of_denials_and_for_ten_minutes() {
         let denied = |first, last| Access::Denied { first: at(first), last: at(last) };
         assert_eq!(bootstrap(Access::Unknown, 0), None);
         assert_eq!(bootstrap(Access::Granted, 0), None);
         assert_eq!(bootstrap(denied(10, 14), 0), None);
         assert_eq!(bootstrap(denied(10, 15), 0), Some(at(18)));
         assert_eq!(bootstrap(denied(10, 15), 15), Some(at(18)));
-        // Denied by a server that was not ready, which denies everything to everybody.
+        // The denials came from a server that was not ready, and so denied all requests.
         assert_eq!(bootstrap(denied(10, 15), 16), None);
         assert_eq!(bootstrap(denied(10, 609), 0), Some(at(610)));
     }

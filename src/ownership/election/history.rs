@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_of_whom_nothing_is_heard_is_old() {
+    fn lease_is_old_after_two_durations_without_a_renewal() {
         let (mut history, at) = (History::default(), |seconds| Instant::from_boot(Duration::from_secs(seconds)));
         let mut see = |now, renewed| {
             let (holder, renew_time) = (Some("n1".to_owned()), Some(MicroTime(renewed)));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_ends_with_what_comes_of_it() {
+    fn offer_is_cleared_by_its_outcome() {
         let (to, from) = (|| "n2".to_owned(), "n3".to_owned());
         let process = "n3/8c1f".to_owned();
         let mut history = History::default();

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_speaks_in_its_term_and_a_follower_does_not() {
+    fn leader_announces_in_its_term_and_a_follower_does_not() {
         let held = Leadership::Held { until: at(9), term: 7, prepend: 2, successor: None };
         let mandate = |leadership: &Leadership| rule(None).mandate(at(0), leadership, Fitness::Fit, Access::Granted);
         let speaks = Mandate::Speak {
@@ -143,13 +143,13 @@ mod tests {
             preference: term_preference(7, 2),
         };
         assert_eq!(mandate(&held), speaks);
-        // Only a holder under our own name is a twin.
+        // Only a holder with this node's name is a duplicate.
         let all = [None, Some("n1"), Some("n2")].map(|holder| mandate(&follower(holder, None)));
         assert_eq!(all, [Leftovers::Keep, Leftovers::Foreign, Leftovers::Remove].map(silent));
     }
 
     #[test]
-    fn a_fit_standby_stands_by_behind_another_live_node() {
+    fn healthy_follower_advertises_standby_routes() {
         let standby =
             |holder, until, fitness| rule(Some(15)).mandate(at(0), &follower(holder, until), fitness, Access::Granted);
         let speaks = Mandate::Speak {
@@ -158,7 +158,7 @@ mod tests {
             tenure: Tenure::Settled,
             preference: worst_preference(15),
         };
-        // Nobody: the lease was just given back, or deleted.
+        // Without a holder, the lease has just been released or deleted.
         let all = [None, Some("n1"), Some("n2")].map(|holder| standby(holder, Some(at(5)), Fitness::Fit));
         assert_eq!(all, [speaks, silent(Leftovers::Foreign), speaks]);
         assert_eq!(standby(Some("n2"), None, Fitness::Fit), silent(Leftovers::Remove));
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bootstrap_rule_is_for_a_node_that_serves_and_knows_no_holder() {
+    fn bootstrap_rule_needs_a_healthy_node_and_no_known_holder() {
         let denied = |last| Access::Denied { first: at(0), last: at(last) };
         let mut rule = rule(None);
         let mut mandate =
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn without_election_the_fit_announce_and_the_unfit_only_where_it_must_not_become_empty() {
+    fn without_an_election_unhealthy_nodes_announce_only_with_fail_open() {
         let speaks =
             |preference| Mandate::Speak { until: Until::Forever, term: None, tenure: Tenure::First, preference };
         let (equal, worst) = (speaks(Preference::default()), speaks(worst_preference(6)));
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn every_later_term_has_a_lower_med_and_a_higher_local_pref_and_the_last_choice_is_worse() {
+    fn later_terms_are_preferred_and_the_worst_preference_loses_to_all() {
         let terms = [1, 2, 1_790_000_000, 1_790_000_001, u64::from(u32::MAX)];
         let fences: Vec<Preference> = terms.into_iter().map(|term| term_preference(term, 0)).collect();
         assert!(fences.is_sorted_by(|a, b| a.med > b.med && a.local_pref < b.local_pref));

@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_are_read_as_they_were_written_and_what_is_no_number_is_absent() {
+    fn fence_annotations_round_trip_and_invalid_numbers_are_absent() {
         let notes = Notes { asn: Some(4_200_000_000), prepend: Some(9), stale: Some(Duration::from_secs(18)) };
         let mut record = Record::default();
         record.annotations.insert(TERM.to_owned(), "7".to_owned());
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_is_its_holders_alone_even_if_its_time_comes_again() {
+    fn offer_is_void_under_another_holder_even_with_the_same_timestamp() {
         let offered = |holder: &str| {
             let spec = Spec { holder: Some(holder.to_owned()), renew_time: Some(MicroTime(5)), ..Spec::default() };
             let notes = [(TERM, "7"), (INSTANCE, "n1/1f"), (OFFER, "7 5 n2/2f")];
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn annotations_are_the_holders_only_where_they_name_it() {
+    fn record_is_of_vipcast_only_if_the_instance_names_the_holder() {
         let record = |holder: Option<&str>, instance: Option<&str>| Record {
             spec: Spec { holder: holder.map(str::to_owned), ..Spec::default() },
             annotations: instance.map(|id| (INSTANCE.to_owned(), id.to_owned())).into_iter().collect(),

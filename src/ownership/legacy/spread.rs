@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_are_spread_and_stay_where_they_are_when_a_node_goes() {
+    fn leases_are_spread_and_only_those_of_a_removed_node_move() {
         let (three, two) = (holders(&["n1", "n2", "n3"], 100), holders(&["n1", "n2"], 100));
         let count = |node: &str| three.iter().filter(|holder| *holder == node).count();
         assert!(["n1", "n2", "n3"].iter().all(|node| (20..=47).contains(&count(node))), "{three:?}");
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_free_is_taken_by_whoever_is_fit_and_has_something_to_serve() {
+    fn any_healthy_eligible_node_claims_a_vacant_lease() {
         let (lease, able) = (ObjectName::new("a", "b"), BTreeSet::from(["n1".to_owned(), "n2".to_owned()]));
         let stand = |node, others: &Others| {
             Share { lease: &lease, able: Some(&able), node, is_held: false }.stand(&fit(), others)

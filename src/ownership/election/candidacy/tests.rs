@@ -1,4 +1,4 @@
-//! The shell against an API server in memory.
+//! Runs the driver against an in-memory API server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::integrations::kube::mock::{Etcd, Mood};
 use crate::ownership::election::instance;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 
-/// Longer than anything here may take; less than the period of the notes, so that what is seen was said on change.
+/// The timeout of each wait. It is shorter than the write period, so any observed write was caused by a change.
 const SOON: Duration = Duration::from_secs(7);
 
 fn config() -> LeaseConfig {
@@ -61,7 +61,7 @@ fn candidate(node: &str) -> Candidate {
     Candidate { node: node.to_owned(), instance: format!("{node}/1") }
 }
 
-/// The node's own Lease once its fitness is this word, without what differs from run to run.
+/// Waits until the node's candidate Lease has this health, and returns it without the fields that vary.
 async fn note(etcd: &Etcd, node: &str, word: &str) -> Value {
     let name = format!("plndr-cp-lock.{node}");
     let said = etcd.until(&name, |object| object["metadata"]["annotations"][FITNESS] == word);
@@ -74,7 +74,7 @@ async fn note(etcd: &Etcd, node: &str, word: &str) -> Value {
 }
 
 #[tokio::test]
-async fn each_says_what_it_is_and_knows_the_others_that_are_fit() {
+async fn nodes_publish_their_health_and_see_the_healthy_candidates() {
     let etcd = Etcd::new();
     let mut one = Node::start("Node-A", &etcd).await;
     let mut two = Node::start("node-b", &etcd).await;
@@ -99,7 +99,7 @@ async fn each_says_what_it_is_and_knows_the_others_that_are_fit() {
 }
 
 #[tokio::test]
-async fn only_a_candidate_s_own_lease_counts() {
+async fn other_leases_with_the_label_are_ignored() {
     let etcd = Etcd::new();
     let lease = |name: &str, annotations: Value| {
         json!({
@@ -112,7 +112,7 @@ async fn only_a_candidate_s_own_lease_counts() {
         })
     };
     let said = json!({ INSTANCE: "node-c/1", FITNESS: "fit" });
-    // Another lease's name, no instance, no word for its fitness.
+    // The name of another lease, no instance ID, and no health annotation.
     etcd.put(lease("other-lock.node-b", said.clone()));
     etcd.put(lease("plndr-cp-lock.node-d", json!({ FITNESS: "fit" })));
     etcd.put(lease("plndr-cp-lock.node-e", json!({ INSTANCE: "node-e/1" })));
@@ -124,7 +124,7 @@ async fn only_a_candidate_s_own_lease_counts() {
 }
 
 #[tokio::test]
-async fn a_note_outlives_conflicts_deletion_and_an_api_that_was_away() {
+async fn candidate_lease_survives_conflicts_deletion_and_an_api_outage() {
     let etcd = Etcd::new();
     let (mood, server) = watch::channel(Mood::Serves);
     let node = Node::start_at("node-a", &etcd, server).await;

@@ -8,7 +8,7 @@ fn candidate(node: &str, process: u32) -> Candidate {
     Candidate { node: node.to_owned(), instance: format!("{node}/{process}") }
 }
 
-/// The `count`-th note that this process of the node writes.
+/// The `count`-th write of this node's process.
 fn note(node: &str, process: u32, fitness: Fitness, count: i64) -> Note {
     let (reason, renewed) = (String::new(), Some(MicroTime(count)));
     Note {
@@ -30,7 +30,7 @@ fn nodes(table: &Table, seconds: u64) -> Vec<String> {
     table.others(at(seconds)).fit.into_iter().map(|candidate| candidate.node).collect()
 }
 
-/// n1's view, its first list was empty.
+/// The table of n1, after an empty initial list.
 fn table() -> Table {
     let mut table = Table::new(at(0), "n1");
     table.replace(at(0), &Version::default(), Vec::new());
@@ -38,7 +38,7 @@ fn table() -> Table {
 }
 
 #[test]
-fn every_fitness_has_a_word_and_other_words_mean_nothing_known() {
+fn health_states_round_trip_and_other_values_are_unknown() {
     let words = ALL.map(word);
     assert_eq!(words, ["unknown", "fit", "starting", "unheard", "unfit", "drained"]);
     assert_eq!(words.map(of_word), ALL);
@@ -46,7 +46,7 @@ fn every_fitness_has_a_word_and_other_words_mean_nothing_known() {
 }
 
 #[test]
-fn our_own_node_is_not_among_the_others() {
+fn own_node_is_not_a_candidate() {
     let mut table = table();
     table.set(at(1), fit("n1", 1));
     table.set(at(1), fit("n2", 1));
@@ -54,7 +54,7 @@ fn our_own_node_is_not_among_the_others() {
 }
 
 #[test]
-fn who_has_been_fit_for_longest_comes_first_and_the_unfit_not_at_all() {
+fn longest_healthy_candidate_is_first_and_unhealthy_ones_are_left_out() {
     let mut table = table();
     table.set(at(1), note("n2", 1, Fitness::Unfit, 1));
     table.set(at(2), fit("n3", 1));
@@ -70,7 +70,7 @@ fn who_has_been_fit_for_longest_comes_first_and_the_unfit_not_at_all() {
 }
 
 #[test]
-fn whom_more_routers_hear_comes_first() {
+fn candidate_with_more_sessions_is_first() {
     let mut table = table();
     let heard_by = |heard_by, note| Note { heard_by, ..note };
     table.set(at(1), heard_by(1, fit("n2", 1)));
@@ -81,7 +81,7 @@ fn whom_more_routers_hear_comes_first() {
 }
 
 #[test]
-fn a_restart_is_no_unbroken_fitness() {
+fn restart_resets_the_time_healthy() {
     let mut table = table();
     table.set(at(1), fit("n2", 1));
     table.set(at(2), fit("n3", 1));
@@ -90,11 +90,11 @@ fn a_restart_is_no_unbroken_fitness() {
 }
 
 #[test]
-fn who_is_not_seen_to_change_is_gone() {
+fn candidate_without_updates_expires() {
     let mut table = table();
     table.set(at(1), fit("n2", 1));
     table.set(at(10), fit("n3", 1));
-    // The same note again, from a list made anew, is no sign of life.
+    // An unchanged entry in a new list is no sign of life.
     table.replace(at(20), &Version::default(), vec![fit("n2", 1), fit("n3", 1)]);
     assert_eq!(table.next_deadline(at(20)), Some(at(26)));
     assert_eq!(nodes(&table, 25), ["n2", "n3"]);
@@ -103,14 +103,14 @@ fn who_is_not_seen_to_change_is_gone() {
     table.replace(at(30), &Version::default(), vec![fit("n2", 1), fit("n3", 1)]);
     assert_eq!(nodes(&table, 30), ["n3"]);
     assert_eq!((nodes(&table, 35), table.next_deadline(at(35))), (Vec::new(), None));
-    // It was only slow: it is back, and fit since now.
+    // It returns, and counts as healthy from now.
     table.set(at(36), fit("n3", 2));
     table.set(at(37), fit("n2", 2));
     assert_eq!(nodes(&table, 37), ["n3", "n2"]);
 }
 
 #[test]
-fn what_was_there_before_us_may_be_dead_and_comes_after_the_living() {
+fn candidate_known_only_from_a_list_is_last() {
     let mut table = Table::new(at(0), "n1");
     table.replace(at(0), &Version::default(), vec![fit("n2", 7), fit("n3", 7)]);
     assert_eq!(nodes(&table, 0), ["n2", "n3"]);
@@ -121,42 +121,42 @@ fn what_was_there_before_us_may_be_dead_and_comes_after_the_living() {
 }
 
 #[test]
-fn deleted_notes_are_gone_at_once() {
+fn deleted_candidate_is_removed_at_once() {
     let mut table = table();
     table.set(at(1), fit("n2", 1));
     table.set(at(1), fit("n3", 1));
     table.set(at(1), fit("n4", 1));
     table.remove("n2");
     assert_eq!(nodes(&table, 1), ["n3", "n4"]);
-    // A list that does not have it: the deletion fell into a gap of the watch.
+    // A list without it means that the watch missed the deletion.
     table.replace(at(2), &Version::default(), vec![fit("n4", 1)]);
     assert_eq!(nodes(&table, 2), ["n4"]);
 }
 
 #[test]
-fn others_are_unknown_when_nobody_was_heard_of_for_a_while_fit_or_not() {
+fn candidates_are_unknown_after_a_period_without_any_update() {
     let mut table = Table::new(at(0), "n1");
     let unknown = |table: &Table, seconds| (table.others(at(seconds)).are_unknown, table.next_deadline(at(seconds)));
     assert_eq!([unknown(&table, 24), unknown(&table, 25)], [(false, Some(at(25))), (true, None)]);
     table.replace(at(30), &Version::default(), vec![note("n2", 1, Fitness::Unfit, 7), fit("n1", 3)]);
     assert_eq!([unknown(&table, 54), unknown(&table, 55)], [(false, Some(at(55))), (true, None)]);
-    // What does not change is no sign of life, nor is what we say ourselves.
+    // Neither an unchanged entry nor this node's own counts as an update.
     table.replace(at(60), &Version::default(), vec![note("n2", 1, Fitness::Unfit, 7)]);
     table.set(at(60), fit("n1", 4));
     assert_eq!(unknown(&table, 60), (true, None));
     table.set(at(61), note("n2", 1, Fitness::Drained, 8));
-    // Its deletion is no proof that it is gone.
+    // A deleted Lease does not prove that its node is gone.
     table.remove("n2");
     assert_eq!([unknown(&table, 85), unknown(&table, 86)], [(false, Some(at(86))), (true, None)]);
 }
 
-/// The note as one version of the Lease.
+/// The entry with this resourceVersion.
 fn at_version(version: u64, note: Note) -> Note {
     Note { version: Version(version.to_string()), ..note }
 }
 
 #[test]
-fn a_server_that_lags_brings_nobody_back_to_life() {
+fn lagging_server_does_not_revive_a_candidate() {
     let list = |table: &mut Table, seconds, version: u64, notes: Vec<Note>| {
         table.replace(at(seconds), &Version(version.to_string()), notes);
     };
@@ -164,7 +164,7 @@ fn a_server_that_lags_brings_nobody_back_to_life() {
     list(&mut table, 0, 100, Vec::new());
     table.set(at(1), at_version(110, fit("n2", 5)));
     table.set(at(2), at_version(120, fit("n3", 5)));
-    // A list from before both, and what its watch tells of the time since.
+    // A list from before both writes, followed by its watch events.
     list(&mut table, 20, 90, vec![at_version(80, fit("n2", 4))]);
     table.set(at(20), at_version(95, fit("n3", 4)));
     assert_eq!(
@@ -173,20 +173,20 @@ fn a_server_that_lags_brings_nobody_back_to_life() {
     );
     list(&mut table, 30, 90, vec![at_version(80, fit("n2", 4))]);
     assert_eq!(nodes(&table, 30), Vec::<String>::new());
-    // Who is known by a list only comes after those who were seen to live.
+    // A candidate known only from a list ranks behind those seen alive.
     list(&mut table, 31, 130, vec![at_version(125, fit("n4", 1)), at_version(126, fit("n3", 6))]);
     table.set(at(32), at_version(131, fit("n5", 1)));
     assert_eq!(nodes(&table, 32), ["n5", "n3", "n4"]);
 }
 
 #[test]
-fn neither_a_clock_that_is_set_back_nor_a_restored_etcd_makes_a_candidate_silent() {
+fn candidate_survives_a_clock_step_and_an_etcd_restore() {
     let mut table = table();
     table.set(at(1), at_version(110, fit("n2", 50)));
-    // The clock of its node.
+    // The candidate's clock is set back.
     table.set(at(20), at_version(120, fit("n2", 40)));
     assert_eq!((nodes(&table, 40), nodes(&table, 45)), (vec!["n2".to_owned()], Vec::new()));
-    // etcd, from a snapshot.
+    // etcd is restored from a snapshot.
     table.replace(at(40), &Version("90".to_owned()), vec![at_version(80, fit("n2", 20))]);
     table.set(at(41), at_version(91, fit("n2", 60)));
     assert_eq!(nodes(&table, 65), ["n2"]);

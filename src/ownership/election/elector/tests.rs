@@ -1,4 +1,4 @@
-//! Transcripts: what goes in, and all that comes out.
+//! Transcripts of the elector: each input, and all actions that it causes.
 
 mod fencing;
 mod handover;
@@ -19,7 +19,7 @@ use crate::ownership::election::{Candidate, Leadership};
 /// The wall clock, in seconds, when the virtual clock starts.
 const EPOCH: u64 = 1_700_000_000;
 
-/// Others, all of them fit.
+/// Healthy candidates.
 fn fit(candidates: &[Candidate]) -> Others {
     Others { fit: candidates.to_vec(), ..Others::default() }
 }
@@ -90,7 +90,7 @@ fn ours(v: u64, term: u64, acquired: u64, renewed: u64, transitions: i32) -> Rec
     record
 }
 
-/// A claim of this process that goes on in its predecessor's place.
+/// A claim that resumes a previous process's lease.
 fn resumed(mut record: Record) -> Record {
     record.annotations.insert(RESUMED.to_owned(), "a1".to_owned());
     record
@@ -158,13 +158,13 @@ fn timeout(elector: &mut Elector, when: u64) -> Vec<Action> {
     actions(elector)
 }
 
-/// Behind another, whose lease runs out at `until`.
+/// A follower of `holder`, whose lease expires at `until`.
 fn follower(holder: &str, until: u64) -> Leadership {
     Leadership::Follower { holder: Some(holder.to_owned()), standby_until: Some(ms(until + 2000)) }
 }
 
-/// Behind another process of this node.
-fn behind_twin() -> Leadership {
+/// A follower of another process on this node.
+fn follower_of_duplicate() -> Leadership {
     Leadership::Follower { holder: Some("node-a".to_owned()), standby_until: None }
 }
 

@@ -1,4 +1,4 @@
-//! Candidates that see each other's records; who takes the lease next is the test's choice.
+//! Candidates that observe each other's records. Each test chooses the next leader.
 
 use super::*;
 use crate::ownership::election::record::{INSTANCE, MicroTime, Spec};
@@ -21,7 +21,7 @@ fn notes(prepend: Option<u8>, stale: u64) -> Notes {
     Notes { asn: Some(AS), prepend, stale: Some(Duration::from_secs(stale)) }
 }
 
-/// A record by the process of this node, whose lease lasts 5 s.
+/// A record from this node's process, with a lease duration of 5 s.
 fn record(node: &str, second: i64, notes: Notes) -> Record {
     let mut record = Record {
         spec: Spec {
@@ -45,14 +45,14 @@ impl Nodes {
         Self(steps.map(|step| fence(AS, step)).into())
     }
 
-    /// A node claims the lease and all see it: what it prepends, and what it tells people.
+    /// A node claims the lease, and all others observe it. Returns its prepend count and its notices.
     fn take(&mut self, seconds: u64, node: usize, term: u64) -> (u8, Vec<Notice>) {
         let notes = self.0[node].claim(at(seconds));
         let notices = self.write(seconds, node, term, notes);
         (self.0[node].prepend(), notices)
     }
 
-    /// It renews, once a second until then; what is noted in the end.
+    /// Renews once per second until the given time, and returns the last recorded state.
     fn renew(&mut self, seconds: std::ops::RangeInclusive<u64>, node: usize, term: u64) -> Notes {
         let mut noted = Notes::default();
         for second in seconds {
@@ -83,7 +83,7 @@ fn spent(seconds: u64) -> Vec<Notice> {
 }
 
 #[test]
-fn four_take_overs_within_one_stale_bound_are_each_a_step_shorter_and_the_fifth_is_not() {
+fn four_quick_takeovers_shorten_the_path_and_the_fifth_cannot() {
     let mut nodes = Nodes::new([Some(3); 3]);
     let taken: Vec<_> = (0..6).map(|n: u64| nodes.take(n * 5, usize::try_from(n % 3).unwrap(), n + 1)).collect();
     let expected = [(12, vec![]), (9, vec![]), (6, vec![]), (3, vec![]), (0, vec![]), (0, spent(18))];
@@ -91,17 +91,17 @@ fn four_take_overs_within_one_stale_bound_are_each_a_step_shorter_and_the_fifth_
 }
 
 #[test]
-fn a_claim_notes_its_path_before_it_is_announced() {
+fn claim_records_its_path_before_it_is_announced() {
     let mut nodes = Nodes::new([Some(3); 2]);
     assert_eq!(nodes.0[0].claim(at(0)), notes(Some(12), 18));
     nodes.take(0, 0, 1);
     assert_eq!(nodes.0[1].claim(at(5)), notes(Some(9), 18));
-    // Nothing is announced before that claim is known to stand.
+    // Nothing is announced before the claim is confirmed.
     assert_eq!(nodes.0[1].prepend(), 0);
 }
 
 #[test]
-fn behind_a_holder_that_fell_silent_longer_ago_than_its_bound_the_margin_is_whole() {
+fn margin_is_full_after_the_stale_bound_of_a_failed_holder() {
     let mut nodes = Nodes::new([Some(3); 2]);
     nodes.take(0, 0, 1);
     // Its lease ends at 5, and routers may have its route until 23.
@@ -119,19 +119,19 @@ fn the_margin_is_restored_first_on_the_wire_and_later_in_the_record() {
     assert_eq!((holder.prepend(), holder.next_deadline(), holder.handle_timeout(at(22))), (9, Some(at(23)), None));
     assert_eq!(holder.handle_timeout(at(23)), Some(Notice::Restored));
     assert_eq!((holder.prepend(), holder.next_deadline(), holder.handle_timeout(at(24))), (12, None, None));
-    // The last renewal with 9 was that of 22: its path may stand until 22 + 5 + 18.
+    // The last renewal with 9 was at 22, so that route may exist until 22 + 5 + 18.
     assert_eq!(nodes.renew(23..=44, 1, 2), notes(Some(9), 18));
-    // Whoever takes over before the record says 12 reckons with a 9 that still stands.
+    // A successor must allow for a route with 9 until the record has 12.
     let mut early = Nodes(nodes.0.clone());
     assert_eq!(early.take(44, 2, 3), (6, vec![]));
     assert_eq!(nodes.renew(45..=45, 1, 2), notes(Some(12), 18));
-    // What the others saw of 9 ends at 44 + 5 + 18.
+    // For the other nodes, the route with 9 expires at 44 + 5 + 18.
     nodes.renew(46..=66, 1, 2);
     assert_eq!(nodes.take(67, 2, 3), (9, vec![]));
 }
 
 #[test]
-fn a_spent_margin_is_restored_when_the_bound_has_passed() {
+fn exhausted_margin_is_restored_after_the_stale_bound() {
     let mut nodes = Nodes::new([Some(3); 2]);
     for term in 0..5 {
         nodes.take(term * 5, usize::try_from(term % 2).unwrap(), term);
@@ -143,13 +143,13 @@ fn a_spent_margin_is_restored_when_the_bound_has_passed() {
 }
 
 #[test]
-fn of_holders_before_the_last_the_longest_bound_is_handed_on() {
+fn longest_stale_bound_of_earlier_holders_is_passed_on() {
     let mut nodes = Nodes::new([Some(3); 3]);
     nodes.0[0].set_stale(Duration::from_secs(180));
     nodes.take(0, 0, 1);
     nodes.take(10, 1, 2);
     assert_eq!(nodes.0[1].renewal(at(20)), notes(Some(9), 165));
-    // One that starts now knows of the first holder by the second one's note alone.
+    // A process that starts now learns of the first holder only from the second one's annotation.
     let mut late = fence(AS, Some(3));
     late.observe(at(20), &record("n1", 20, nodes.0[1].renewal(at(20))));
     assert_eq!(late.claim(at(180)), notes(Some(6), 18));
@@ -157,7 +157,7 @@ fn of_holders_before_the_last_the_longest_bound_is_handed_on() {
 }
 
 #[test]
-fn kube_vip_in_between_is_as_short_as_can_be() {
+fn kube_vip_holder_counts_as_the_shortest_path() {
     let mut nodes = Nodes::new([Some(3); 2]);
     nodes.take(0, 0, 1);
     // It keeps the annotations of the holder before it.
@@ -169,7 +169,7 @@ fn kube_vip_in_between_is_as_short_as_can_be() {
 }
 
 #[test]
-fn a_holder_without_the_fence_is_as_short_as_can_be() {
+fn unfenced_holder_counts_as_the_shortest_path() {
     let mut nodes = Nodes::new([None, Some(3)]);
     assert_eq!(nodes.take(0, 0, 1), (0, vec![]));
     assert_eq!(nodes.0[0].renewal(at(0)), notes(None, 18));
@@ -177,7 +177,7 @@ fn a_holder_without_the_fence_is_as_short_as_can_be() {
 }
 
 #[test]
-fn the_fence_comes_on_behind_another_as_and_stays_on() {
+fn predecessor_in_another_as_enables_the_fence_for_good() {
     let mut nodes = Nodes(vec![fence(65001, None), fence(AS, None), fence(AS, None)]);
     assert_eq!(nodes.take(0, 0, 1), (0, vec![]));
     let other = Notice::OtherAs { theirs: 65001, ours: AS };
@@ -201,7 +201,7 @@ fn steps_may_differ_and_no_path_is_longer_than_the_nodes_own_margin() {
 }
 
 #[test]
-fn a_lease_given_back_leaves_its_route_behind_all_the_same() {
+fn released_lease_may_still_leave_a_stale_route() {
     let mut nodes = Nodes::new([Some(3); 2]);
     nodes.take(0, 0, 1);
     let mut released = record("", 1, notes(Some(12), 18));
@@ -212,7 +212,7 @@ fn a_lease_given_back_leaves_its_route_behind_all_the_same() {
 }
 
 #[test]
-fn without_anything_configured_nothing_is_noted() {
+fn unconfigured_fence_writes_no_annotations() {
     let mut fence = Fence::default();
     assert_eq!(fence.claim(at(0)), Notes::default());
     assert_eq!(fence.took(at(0), 1, &record("n1", 0, Notes::default())), []);
@@ -237,7 +237,7 @@ fn renew_in_term(nodes: &mut Nodes, second: u64, node: usize, term: u64) {
 
 #[test]
 #[cfg(feature = "daemon")]
-fn a_fence_that_turns_on_during_the_first_term_has_its_whole_margin() {
+fn fence_enabled_in_the_first_term_has_the_full_margin() {
     let mut nodes = Nodes::new([None; 3]);
     assert_eq!(nodes.take(0, 0, 1), (0, vec![]));
     renew_in_term(&mut nodes, 1, 0, 1);

@@ -121,7 +121,7 @@ mod tests {
     use crate::base::vip::{Mandate, Preference, Tenure};
 
     #[test]
-    fn each_lease_hears_of_what_hangs_on_it_alone() {
+    fn presence_of_a_lease_depends_only_on_its_own_vips() {
         let vip = |last| Vip::new([192, 0, 2, last].into());
         let [a, b] = ["a", "b"].map(|name| Nodes::Holder(ObjectName::new("kube-system", name)));
         let claim = |last, nodes: &Nodes| Claim::new(vip(last), nodes.clone());

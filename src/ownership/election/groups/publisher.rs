@@ -115,7 +115,7 @@ mod tests {
     use crate::ownership::election::record::{Record, Spec};
 
     #[test]
-    fn a_renewal_wakes_nobody_and_another_term_does() {
+    fn new_term_wakes_subscribers_and_a_renewal_does_not() {
         let held = |term, seconds| {
             let now = Instant::from_boot(Duration::from_secs(seconds));
             let until = now + Duration::from_secs(4);

@@ -1,4 +1,4 @@
-//! The shell against an API server in memory.
+//! Runs the driver against an in-memory API server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::integrations::kube::Endpoint;
 use crate::integrations::kube::mock::{Etcd, Mood};
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 
-/// Longer than anything here may take; far less than the lease.
+/// The timeout of each wait. It is much shorter than the lease duration.
 const SOON: Duration = Duration::from_secs(8);
 
 fn config() -> LeaseConfig {
@@ -71,7 +71,7 @@ fn serving() -> watch::Receiver<Mood> {
     watch::channel(Mood::Serves).1
 }
 
-/// The object without what differs from run to run.
+/// The object without the fields that vary between runs.
 fn essence(etcd: &Etcd) -> Value {
     let object = etcd.object().expect("the lease");
     json!({
@@ -107,7 +107,7 @@ async fn a_release_is_taken_over_at_once() {
 }
 
 #[tokio::test]
-async fn an_update_keeps_what_others_put_on_the_object() {
+async fn update_preserves_foreign_metadata() {
     let etcd = Etcd::new();
     etcd.put(json!({
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
@@ -134,7 +134,7 @@ async fn deletion_ends_the_entitlement_at_once() {
 }
 
 #[tokio::test]
-async fn a_dead_api_server_is_left_for_the_next_one() {
+async fn requests_fail_over_from_a_dead_api_server() {
     for mood in [Mood::Hangs, Mood::Unavailable] {
         let etcd = Etcd::new();
         let dead = Etcd::new().serve(watch::channel(mood).1).await;
@@ -152,13 +152,13 @@ async fn a_holder_whose_server_dies_renews_through_another() {
     mood.send_replace(Mood::Unavailable);
     let before = candidate.leadership.borrow().clone();
     let Leadership::Held { until: last, .. } = before else { panic!("{before:?}") };
-    // Two renewals on, the second cannot have been on its way when the server died.
+    // Of two further renewals, the second was sent after the server died.
     let later = last + Duration::from_millis(1500);
     candidate.until(|leadership| matches!(leadership, Leadership::Held { until, .. } if *until > later)).await;
 }
 
 #[tokio::test]
-async fn leaving_ends_at_the_deadline_where_nothing_answers() {
+async fn release_ends_at_its_deadline_if_no_server_responds() {
     let etcd = Etcd::new();
     let (mood, server) = watch::channel(Mood::Serves);
     let mut candidate = Candidate::start("node-a", vec![etcd.serve(server).await]);
@@ -170,7 +170,7 @@ async fn leaving_ends_at_the_deadline_where_nothing_answers() {
 }
 
 #[tokio::test]
-async fn followers_cost_nothing_but_a_list_and_a_watch() {
+async fn followers_send_only_a_list_and_a_watch() {
     let etcd = Etcd::new();
     let mut holder = Candidate::start("node-a", vec![etcd.serve(serving()).await]);
     holder.holds().await;

@@ -1,4 +1,4 @@
-//! The fence by AS path: what records note, and what is prepended when.
+//! The AS-path fence: its annotations and prepend counts.
 
 use super::*;
 use crate::ownership::election::fence::{Fence, Notice};
@@ -24,7 +24,7 @@ fn leading(until: u64, term: u64, prepend: u8) -> Leadership {
     Leadership::Held { until: ms(until), term, prepend, successor: None }
 }
 
-/// node-b's, with the AS-path fence.
+/// A record of node-b, with the AS-path fence.
 fn theirs(v: u64, renewed: u64, term: u64, prepend: u8) -> Record {
     noting(marked(record(v, "node-b", 15, renewed), "node-b/1", term), prepend, BOUND)
 }
@@ -46,15 +46,15 @@ fn successor() -> Elector {
 }
 
 #[test]
-fn a_claim_notes_the_path_in_the_same_write_and_nothing_is_announced_before() {
+fn claim_records_the_path_in_the_same_write_before_announcing() {
     let e = successor();
     assert_eq!(e.leadership(ms(15_200)), leading(25_100, EPOCH + 15, 9));
 }
 
 #[test]
-fn the_margin_comes_back_by_itself_and_into_the_record_later() {
+fn margin_is_restored_by_a_timer_and_recorded_later() {
     let mut e = successor();
-    // node-b spoke until 15.1 at most, and routers may have its route for 18 s more.
+    // node-b advertised until 15.1 s at most, and routers may keep its route for another 18 s.
     let mut now = 17_100;
     let mut attempt = 3;
     let mut restored = Vec::new();
@@ -79,14 +79,14 @@ fn the_margin_comes_back_by_itself_and_into_the_record_later() {
         now = u64::try_from(e.next_deadline().unwrap().since_boot().as_millis()).unwrap();
     }
     assert_eq!(restored, [report(Event::Fence(Notice::Restored))]);
-    // The last renewal with a path of 9 on the wire was that of 33.1 s: it may stand for 15 + 18 s more.
+    // The last renewal with a path of 9 was at 33.1 s, so that route may exist for another 15 + 18 s.
     let first_full = noted.iter().find(|(_, prepend)| *prepend == Some(12)).unwrap();
     assert_eq!(noted.iter().rfind(|(_, prepend)| *prepend == Some(9)).unwrap().0 + 2000, first_full.0);
     assert!((64_000..=68_100).contains(&first_full.0), "{first_full:?}");
 }
 
 #[test]
-fn who_hands_over_goes_on_with_its_own_path() {
+fn old_leader_keeps_its_path_during_a_handover() {
     let mut e = successor();
     e.set_others(at(16_000), fit(&[Candidate { node: "node-b".to_owned(), instance: "node-b/2".to_owned() }]));
     e.hand_over(at(16_000));
@@ -101,7 +101,7 @@ fn who_hands_over_goes_on_with_its_own_path() {
 }
 
 #[test]
-fn a_spent_margin_is_said_when_the_lease_is_taken() {
+fn exhausted_margin_is_reported_on_acquisition() {
     let mut e = fenced();
     timeout(&mut e, 0);
     handle(&mut e, 100, got(1, Some(theirs(10, 0, 7, 0))));
@@ -113,7 +113,7 @@ fn a_spent_margin_is_said_when_the_lease_is_taken() {
 }
 
 #[test]
-fn a_lease_given_back_keeps_the_notes() {
+fn release_keeps_the_fence_annotations() {
     let mut e = successor();
     e.release(at(16_000));
     let released = actions(&mut e);

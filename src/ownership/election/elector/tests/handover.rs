@@ -1,4 +1,4 @@
-//! Planned handover, from both ends, and who may stand at all.
+//! Planned handover on both sides, and the eligibility to claim.
 
 use super::*;
 
@@ -13,12 +13,12 @@ fn candidate(node: &str, instance: &str) -> Candidate {
     Candidate { node: node.to_owned(), instance: instance.to_owned() }
 }
 
-/// Our renewal, sent at `renewed`, that offers the lease to a process.
+/// This node's renewal, sent at `renewed`, that offers the lease to a process.
 fn offering(v: u64, renewed: u64, to: &str) -> Record {
     noted(ours(v, TERM_A, 1000, renewed, 0), &[(OFFER, format!("{TERM_A} {} {to}", wall(renewed).0))])
 }
 
-/// The record of node-b, which took it from us.
+/// The record of node-b after it has accepted this node's offer.
 fn taken(v: u64, renewed: u64, acknowledged: bool) -> Record {
     let term = TERM_A + 5;
     let record = marked(record(v, "node-b", 15, renewed), "b1", term);
@@ -45,7 +45,7 @@ fn new_holder(name: &str) -> Action {
     report(Event::NewHolder { holder: Some(name.to_owned()) })
 }
 
-/// A holder that leaves, has offered the lease to node-b in version 11, at 2.0 s, and knows that this was written.
+/// A leader that shuts down. Its offer to node-b, sent at 2.0 s, is confirmed as version 11.
 fn leaving() -> Elector {
     let mut e = holder();
     e.set_others(at(1500), fit(&[candidate("node-b", "b1")]));
@@ -58,7 +58,7 @@ fn leaving() -> Elector {
 }
 
 #[test]
-fn who_leaves_speaks_until_shortly_after_the_successor_does() {
+fn old_leader_announces_until_shortly_after_the_acknowledgement() {
     let mut e = leaving();
     assert_eq!(e.leadership(ms(2100)), held(12_000, TERM_A));
     let hands_over = report(Event::HandingOver { to: "node-b".to_owned() });
@@ -77,7 +77,7 @@ fn who_leaves_speaks_until_shortly_after_the_successor_does() {
 }
 
 #[test]
-fn a_successor_that_falls_silent_is_waited_for_until_our_own_end() {
+fn overlap_without_an_acknowledgement_ends_with_the_entitlement() {
     let mut e = leaving();
     handle(&mut e, 2200, seen(taken(12, 2150, false)));
     assert_eq!(timeout(&mut e, 11_999), []);
@@ -86,7 +86,7 @@ fn a_successor_that_falls_silent_is_waited_for_until_our_own_end() {
 }
 
 #[test]
-fn anybody_else_in_the_record_ends_the_handover_at_once() {
+fn third_holder_ends_the_handover_at_once() {
     let others =
         [seen(record(13, "node-c", 15, 2250)), seen(marked(taken(13, 2250, true), "b2", TERM_A + 6)), gone(13)];
     for other in others {
@@ -99,7 +99,7 @@ fn anybody_else_in_the_record_ends_the_handover_at_once() {
 }
 
 #[test]
-fn who_takes_it_without_our_offer_ends_our_term_at_once() {
+fn takeover_without_an_offer_ends_the_term_at_once() {
     let strangers = [
         marked(record(12, "node-b", 15, 2150), "b1", TERM_A + 5),
         noted(taken(12, 2150, true), &[(FROM, format!("{} a1", TERM_A - 1))]),
@@ -115,7 +115,7 @@ fn who_takes_it_without_our_offer_ends_our_term_at_once() {
 }
 
 #[test]
-fn an_offer_that_nobody_takes_is_taken_back_and_made_to_the_next() {
+fn unaccepted_offer_moves_to_the_next_candidate() {
     let mut e = leaving();
     e.set_others(at(2500), fit(&[candidate("node-b", "b1"), candidate("node-c", "c1")]));
     assert_eq!(actions(&mut e), []);
@@ -125,13 +125,13 @@ fn an_offer_that_nobody_takes_is_taken_back_and_made_to_the_next() {
     let renewal = ours(12, TERM_A, 1000, 6000, 0);
     assert_eq!(timeout(&mut e, 6000), [update(5, renewal.clone())]);
     assert_eq!(handle(&mut e, 6100, wrote(5, with_version(renewal, 13))), [over(None)]);
-    // It is still held, and renewed, until it is given back.
+    // The lease is renewed until it is released.
     assert_eq!(e.leadership(ms(6100)), held(16_000, TERM_A));
     assert_eq!(e.next_deadline(), Some(ms(8000)));
 }
 
 #[test]
-fn who_leaves_alone_waits_for_nobody() {
+fn shutdown_without_candidates_does_not_wait() {
     let mut e = holder();
     e.hand_over(at(2000));
     assert_eq!(actions(&mut e), [over(None)]);
@@ -145,7 +145,7 @@ fn who_leaves_alone_waits_for_nobody() {
 }
 
 #[test]
-fn who_leaves_waits_no_longer_than_two_retry_periods_for_an_offer_to_be_written() {
+fn shutdown_waits_two_retry_periods_at_most_to_write_an_offer() {
     let mut e = holder();
     e.set_others(at(1500), fit(&[candidate("node-b", "b1")]));
     e.hand_over(at(2000));
@@ -202,7 +202,7 @@ fn after_repeated_moves_an_unhealthy_leader_waits_for_its_dwell_time_and_for_a_h
     // In a later second than the renewal before.
     let offer = offering(version, 12_200, "b1");
     assert_eq!(timeout(&mut e, 11_200), [update(8, offer.clone())]);
-    // Nobody took it: it is taken back, and offered again a dwell time after.
+    // The unaccepted offer is retracted, and repeated after the dwell time.
     handle(&mut e, 11_200, wrote(8, with_version(offer, 16)));
     assert_eq!(timeout(&mut e, 13_200), [update(9, ours(16, TERM_A, 1000, 13_200, 0))]);
     handle(&mut e, 13_200, wrote(9, ours(17, TERM_A, 1000, 13_200, 0)));
@@ -222,20 +222,20 @@ fn a_drained_holder_hands_over_at_once_and_claims_nothing_after() {
     assert_eq!(timeout(&mut e, 2550).len(), 1);
     assert_eq!(timeout(&mut e, 60_000), []);
     assert_eq!(e.next_deadline(), None);
-    // Until its operator wants it back.
+    // It claims again once the drain ends.
     e.set_fitness(at(60_000), Fitness::Fit);
     let mut claim = ours(12, EPOCH + 60, 60_000, 60_000, 4);
     claim.annotations.retain(|key, _| key != ACKNOWLEDGED && key != FROM);
     assert_eq!(actions(&mut e), [update(4, claim)]);
 }
 
-/// What another holder offers to a process, in its term 7.
+/// Another holder's offer to a process, in term 7.
 fn offer_of_b(v: u64, renewed: u64, to: &str) -> Record {
     let offer = format!("7 {} {to}", wall(renewed).0);
     noted(marked(record(v, "node-b", 15, renewed), "b1", 7), &[(OFFER, offer)])
 }
 
-/// The claim of what `offer_of_b` offers.
+/// The claim that accepts `offer_of_b`.
 fn claim_from_b(v: u64, when: u64) -> Record {
     noted(ours(v, EPOCH + when / 1000, when, when, 4), &[(FROM, "7 b1".to_owned())])
 }
@@ -251,7 +251,7 @@ fn an_offer_is_taken_at_once_and_acknowledged_when_the_routes_are_out() {
     let took = report(Event::TookOver { from: "b1".to_owned() });
     assert_eq!(handle(&mut e, 3100, wrote(2, with_version(claim.clone(), 12))), [became, took]);
     assert_eq!(e.leadership(ms(3100)), held(13_000, EPOCH + 3));
-    // The word of an earlier term is none.
+    // An announcement in an earlier term does not count.
     e.announced(at(3150), EPOCH + 2);
     assert_eq!(actions(&mut e), []);
     e.announced(at(3200), EPOCH + 3);
@@ -259,7 +259,7 @@ fn an_offer_is_taken_at_once_and_acknowledged_when_the_routes_are_out() {
     renewal.spec.renew_time = Some(wall(4200));
     assert_eq!(actions(&mut e), [update(3, renewal.clone())]);
     assert_eq!(handle(&mut e, 3300, wrote(3, with_version(renewal, 13))), []);
-    // Said once: the next renewal has its own time again.
+    // After the acknowledgement, renewals return to their regular schedule.
     e.announced(at(3400), EPOCH + 3);
     assert_eq!(actions(&mut e), []);
     assert_eq!(e.next_deadline(), Some(ms(5200)));
@@ -286,9 +286,9 @@ fn an_unhealthy_new_leader_hands_over_once_its_predecessor_has_stopped() {
     }
 }
 
-/// The watch shows what we wrote before the answer comes, and our routes are out in between.
+/// The watch confirms the claim before the response does, and the routes are advertised in between.
 #[test]
-fn a_late_answer_takes_back_no_word() {
+fn late_response_does_not_cancel_the_acknowledgement() {
     let mut e = elector();
     timeout(&mut e, 0);
     handle(&mut e, 0, got(1, Some(record(10, "node-b", 15, 0))));
@@ -303,7 +303,7 @@ fn a_late_answer_takes_back_no_word() {
     assert_eq!(handle(&mut e, 3200, wrote(2, claim)), [update(3, renewal)]);
 }
 
-/// The same of an offer: it is reported once.
+/// The same order for an offer.
 #[test]
 fn an_offer_that_the_watch_showed_first_is_reported_once() {
     let mut e = holder();
@@ -317,7 +317,7 @@ fn an_offer_that_the_watch_showed_first_is_reported_once() {
 }
 
 #[test]
-fn a_lease_that_comes_back_at_once_is_ours_again() {
+fn lease_can_return_before_the_handover_ends() {
     let mut e = holder();
     e.set_others(at(1500), fit(&[candidate("node-b", "b1")]));
     e.set_fitness(at(1600), Fitness::Drained);
@@ -338,7 +338,7 @@ fn a_lease_that_comes_back_at_once_is_ours_again() {
 }
 
 #[test]
-fn an_offer_to_another_process_or_of_another_record_is_none() {
+fn offer_for_another_process_or_record_is_ignored() {
     let mut renewed = offer_of_b(11, 2900, "a1");
     renewed.spec.renew_time = Some(wall(2950));
     let mut released = offer_of_b(11, 2900, "a1");
@@ -355,7 +355,7 @@ fn an_offer_to_another_process_or_of_another_record_is_none() {
 }
 
 #[test]
-fn an_offer_in_a_restored_record_is_over() {
+fn offer_in_a_restored_record_is_ignored() {
     let mut e = elector();
     timeout(&mut e, 0);
     handle(&mut e, 0, got(1, Some(record(20, "node-c", 15, 0))));
@@ -365,7 +365,7 @@ fn an_offer_in_a_restored_record_is_over() {
 }
 
 #[test]
-fn nobody_takes_an_offer_who_is_not_fit() {
+fn unhealthy_node_declines_an_offer() {
     let unfit = [Fitness::Unknown, Fitness::Starting, Fitness::Unheard, Fitness::Unfit, Fitness::Drained];
     for fitness in unfit {
         let mut e = elector();
@@ -377,7 +377,7 @@ fn nobody_takes_an_offer_who_is_not_fit() {
 }
 
 #[test]
-fn where_nobody_is_fit_those_stand_that_no_router_hears_then_drained_ones_then_the_unfit() {
+fn last_resorts_claim_in_order_disconnected_drained_unhealthy() {
     for (fitness, from) in [(Fitness::Unheard, 19_000), (Fitness::Drained, 23_000), (Fitness::Unfit, 45_000)] {
         let mut e = elector();
         e.set_fitness(at(0), fitness);
@@ -425,7 +425,7 @@ fn a_killed_holder_resumes_its_lease_once_a_minute() {
     let claim = resumed(ours(10, EPOCH + 1, 0, 1000, 3));
     assert_eq!(handle(&mut e, 1000, got(1, Some(predecessor))), [update(2, claim.clone())]);
     handle(&mut e, 1000, wrote(2, with_version(claim.clone(), 11)));
-    // The mark stands for a minute.
+    // The mark stays for a minute.
     let mut renewal = with_version(claim, 11);
     renewal.spec.renew_time = Some(wall(3000));
     assert_eq!(timeout(&mut e, 3000), [update(3, renewal.clone())]);
@@ -436,7 +436,7 @@ fn a_killed_holder_resumes_its_lease_once_a_minute() {
     let asked = timeout(&mut e, 61_000);
     assert_eq!(asked, [report(Event::Lost(Loss::Expired)), update(4, later)]);
 
-    // The next process within that minute waits the lease out, as a stranger would.
+    // A process that starts within that minute waits for the lease to expire.
     let mut e = elector();
     timeout(&mut e, 5000);
     assert_eq!(handle(&mut e, 5000, got(1, Some(with_version(renewal, 13)))), []);
@@ -444,7 +444,7 @@ fn a_killed_holder_resumes_its_lease_once_a_minute() {
     assert_eq!(e.next_deadline(), Some(ms(20_000)));
 }
 
-/// Tells the elector of healthy candidates with these priorities. Those named in `failback` ask for it after 20 s.
+/// Sets healthy candidates with these priorities. Those named in `failback` request it after 20 s.
 fn rank(e: &mut Elector, when: u64, all: &[(&Candidate, u8)], failback: &[&str]) {
     use crate::ownership::election::priority::Contender;
     use crate::settings::Priority;

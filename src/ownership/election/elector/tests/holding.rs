@@ -1,4 +1,4 @@
-//! A holder: renewals, lost answers, and whatever ends an entitlement.
+//! A leader: renewals, lost responses, and the end of its entitlement.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ fn creates_an_absent_lease_and_counts_from_before_it_was_sent() {
     assert_eq!(timeout(&mut e, 2999), []);
     let renewal = ours(10, EPOCH + 1, 1000, 3000, 0);
     assert_eq!(timeout(&mut e, 3000), [update(3, renewal.clone())]);
-    // One on its way: nothing but the expiry is due.
+    // With a request in flight, only the expiry is due.
     assert_eq!(e.next_deadline(), Some(ms(11_000)));
     assert_eq!(timeout(&mut e, 4000), []);
     assert_eq!(handle(&mut e, 4900, wrote(3, with_version(renewal, 11))), []);
@@ -33,7 +33,7 @@ fn the_entitlement_ends_before_others_may_take_the_lease() {
 }
 
 #[test]
-fn an_api_that_takes_two_seconds_to_answer_costs_nobody_the_lease() {
+fn leader_keeps_the_lease_with_two_seconds_of_api_latency() {
     let mut e = elector_with(LeaseConfig {
         duration: Duration::from_secs(5),
         renew_deadline: Duration::from_secs(3),
@@ -42,7 +42,7 @@ fn an_api_that_takes_two_seconds_to_answer_costs_nobody_the_lease() {
     });
     timeout(&mut e, 0);
     handle(&mut e, 0, got(1, None));
-    // It was fast, and is slow from the first renewal on.
+    // The API is slow from the first renewal on.
     let mut written = ours(10, EPOCH, 0, 0, 0);
     handle(&mut e, 10, wrote(2, written.clone()));
     assert_eq!(e.leadership(ms(10)), held(4000, EPOCH));
@@ -58,15 +58,15 @@ fn an_api_that_takes_two_seconds_to_answer_costs_nobody_the_lease() {
 }
 
 #[test]
-fn a_write_whose_answer_was_lost_counts_from_when_it_was_sent() {
+fn write_with_a_lost_response_counts_from_its_send_time() {
     let mut e = holder();
     let lost = ours(10, EPOCH + 1, 1000, 3000, 0);
     assert_eq!(timeout(&mut e, 3000), [update(3, lost.clone())]);
-    // Timed out; the next one is sent at once, with the version we know.
+    // After the timeout, the next write is sent at once with the known version.
     let next = ours(10, EPOCH + 1, 1000, 5000, 0);
     assert_eq!(handle(&mut e, 5000, failed(3)), [update(4, next)]);
     assert_eq!(e.leadership(ms(5000)), held(11_000, EPOCH + 1));
-    // It had been done, so ours now conflicts: read. It counts from when it is known, as that is soon enough.
+    // The first write was stored, so the second conflicts. The read confirms the first in time.
     assert_eq!(handle(&mut e, 5100, refused(4, WriteError::Conflict)), [get(5)]);
     let renewal = ours(11, EPOCH + 1, 1000, 5200, 0);
     assert_eq!(handle(&mut e, 5200, got(5, Some(with_version(lost, 11)))), [update(6, renewal)]);
@@ -74,7 +74,7 @@ fn a_write_whose_answer_was_lost_counts_from_when_it_was_sent() {
 }
 
 #[test]
-fn a_conflict_that_may_be_our_own_doing_is_looked_into() {
+fn conflict_of_a_hedged_write_is_resolved_by_a_read() {
     let mut e = holder();
     let renewal = ours(10, EPOCH + 1, 1000, 3000, 0);
     assert_eq!(timeout(&mut e, 3000), [update(3, renewal.clone())]);
@@ -84,7 +84,7 @@ fn a_conflict_that_may_be_our_own_doing_is_looked_into() {
 }
 
 #[test]
-fn the_watch_may_bring_the_success_before_the_answer() {
+fn watch_can_confirm_a_write_before_its_response() {
     let mut e = holder();
     let renewal = ours(10, EPOCH + 1, 1000, 3000, 0);
     assert_eq!(timeout(&mut e, 3000), [update(3, renewal.clone())]);
@@ -96,14 +96,14 @@ fn the_watch_may_bring_the_success_before_the_answer() {
 }
 
 #[test]
-fn expires_by_itself_while_an_attempt_hangs_and_goes_on() {
+fn entitlement_expires_during_a_hung_request_and_is_regained() {
     let mut e = holder();
     let hangs = ours(10, EPOCH + 1, 1000, 3000, 0);
     assert_eq!(timeout(&mut e, 3000), [update(3, hangs)]);
     assert_eq!(timeout(&mut e, 11_000), [report(Event::Lost(Loss::Expired))]);
     assert_eq!(e.leadership(ms(11_000)), nobody());
     assert_eq!(e.next_deadline(), None);
-    // Nobody took it: the record is still ours, the term too.
+    // No other node has claimed the lease, so the term continues.
     let renewal = ours(10, EPOCH + 1, 1000, 12_000, 0);
     assert_eq!(handle(&mut e, 12_000, failed(3)), [update(4, renewal.clone())]);
     let became = report(Event::BecameHolder { term: EPOCH + 1 });
@@ -112,7 +112,7 @@ fn expires_by_itself_while_an_attempt_hangs_and_goes_on() {
 }
 
 #[test]
-fn an_answer_after_the_end_of_its_own_entitlement_entitles_to_nothing() {
+fn response_after_its_own_entitlement_grants_nothing() {
     let mut e = elector();
     timeout(&mut e, 0);
     let claim = ours(10, EPOCH, 0, 0, 0);
@@ -131,7 +131,7 @@ fn failures_are_retried_four_times_a_period() {
     assert_eq!(e.next_deadline(), Some(ms(3500)));
     assert_eq!(timeout(&mut e, 3499), []);
     assert_eq!(timeout(&mut e, 3500), [update(4, ours(10, EPOCH + 1, 1000, 3500, 0))]);
-    // An answer to a request that was answered before is nothing.
+    // A second response to a request is ignored.
     assert_eq!(handle(&mut e, 3510, failed(3)), []);
     assert_eq!(timeout(&mut e, 9000), []);
 }
@@ -141,7 +141,7 @@ fn deletion_ends_the_entitlement_and_is_waited_out() {
     let mut e = holder();
     assert_eq!(handle(&mut e, 2000, gone(12)), [report(Event::Lost(Loss::Deleted))]);
     assert_eq!(e.leadership(ms(2000)), nobody());
-    // Our own record entitled nobody beyond its until.
+    // The deleted record granted nothing beyond its entitlement.
     assert_eq!(e.next_deadline(), Some(ms(11_000)));
     assert_eq!(timeout(&mut e, 11_000), [create(3, ours(0, EPOCH + 11, 11_000, 11_000, 0))]);
 }
@@ -152,29 +152,29 @@ fn a_404_on_renewal_ends_the_entitlement() {
     timeout(&mut e, 3000);
     assert_eq!(handle(&mut e, 3100, refused(3, WriteError::NotFound)), [report(Event::Lost(Loss::Deleted))]);
     assert_eq!(e.leadership(ms(3100)), nobody());
-    // The watch is late with what was deleted: asked again, not believed.
+    // A stale event with the deleted record only causes a read.
     assert_eq!(handle(&mut e, 3200, seen(ours(10, EPOCH + 1, 1000, 1000, 0))), [get(4)]);
     assert_eq!(handle(&mut e, 3300, got(4, None)), []);
     assert_eq!(e.next_deadline(), Some(ms(11_000)));
 }
 
 #[test]
-fn a_restored_older_record_of_ours_ends_the_entitlement() {
+fn rollback_of_the_own_record_ends_the_entitlement() {
     let mut e = holder();
     timeout(&mut e, 3000);
     handle(&mut e, 3100, wrote(3, ours(20, EPOCH + 1, 1000, 3000, 0)));
-    // The watch shows the older record: perhaps it is only late.
+    // The watch reports the older record, but may only be lagging.
     assert_eq!(handle(&mut e, 3200, seen(ours(10, EPOCH + 1, 1000, 1000, 0))), [get(4)]);
     assert_eq!(e.leadership(ms(3200)), held(13_000, EPOCH + 1));
     let restored = ours(10, EPOCH + 1, 1000, 1000, 0);
     assert_eq!(handle(&mut e, 3300, got(4, Some(restored.clone()))), [report(Event::Lost(Loss::WentBack))]);
     assert_eq!(e.leadership(ms(3300)), nobody());
-    // In a new term, when nobody can rely on what we had written.
+    // It claims in a new term, once the lost record has expired.
     assert_eq!(timeout(&mut e, 13_000), [update(5, ours(10, EPOCH + 13, 1000, 13_000, 0))]);
 }
 
 #[test]
-fn old_news_from_the_watch_ends_nothing() {
+fn stale_watch_event_does_not_end_the_entitlement() {
     let mut e = holder();
     assert_eq!(handle(&mut e, 1300, seen(record(9, "node-b", 15, 0))), [get(3)]);
     let held_record = ours(10, EPOCH + 1, 1000, 1000, 0);
@@ -208,22 +208,22 @@ fn another_holder_ends_the_entitlement() {
 }
 
 #[test]
-fn a_second_vipcast_on_this_node_makes_us_stand_down() {
+fn second_vipcast_on_this_node_ends_the_leadership() {
     let mut e = holder();
     let twin = |v, renewed| marked(record(v, "node-a", 15, renewed), "a2", EPOCH + 2);
     assert_eq!(
         handle(&mut e, 2000, seen(twin(11, 2000))),
         [report(Event::Lost(Loss::Twin)), report(Event::Twin { instance: Some("a2".to_owned()) })]
     );
-    assert_eq!(e.leadership(ms(2000)), behind_twin());
-    // It goes on: said once, and we stay down until it stops.
+    assert_eq!(e.leadership(ms(2000)), follower_of_duplicate());
+    // The duplicate keeps renewing. It is reported once, and this process waits until it stops.
     assert_eq!(handle(&mut e, 4000, seen(twin(12, 4000))), []);
     assert_eq!(timeout(&mut e, 18_999), []);
     assert_eq!(timeout(&mut e, 19_000), [update(3, ours(12, EPOCH + 19, 0, 19_000, 3))]);
 }
 
 #[test]
-fn kube_vip_on_this_node_is_a_twin_though_it_keeps_our_annotations() {
+fn kube_vip_on_this_node_is_a_duplicate_despite_the_annotations() {
     let mut e = holder();
     let mut twin = ours(11, EPOCH + 1, 1000, 1700, 0);
     twin.spec.duration_seconds = Some(15);
@@ -235,7 +235,7 @@ fn kube_vip_on_this_node_is_a_twin_though_it_keeps_our_annotations() {
 }
 
 #[test]
-fn an_annotation_by_somebody_else_costs_a_read_and_is_kept() {
+fn foreign_annotation_causes_a_read_and_is_preserved() {
     let mut e = holder();
     timeout(&mut e, 3000);
     assert_eq!(handle(&mut e, 3050, refused(3, WriteError::Conflict)), [get(4)]);
@@ -251,7 +251,7 @@ fn an_annotation_by_somebody_else_costs_a_read_and_is_kept() {
 }
 
 #[test]
-fn refusals_in_a_row_are_paced() {
+fn repeated_rejections_are_rate_limited() {
     let mut e = holder();
     let mut when = 3000;
     let mut attempt = 3;
@@ -270,7 +270,7 @@ fn refusals_in_a_row_are_paced() {
 
 #[test]
 fn every_renewal_changes_the_record_as_client_go_sees_it() {
-    // Set back to the very value that stands in the record, to less, and to an hour less, which is somebody's mistake.
+    // The clock is set back to the stored timestamp, to an earlier one, and by an hour, which counts as an error.
     let hour = 3600 * 1_000_000;
     let cases = [
         (wall(1000), MicroTime(wall(1000).0 + 1_000_000)),
@@ -287,7 +287,7 @@ fn every_renewal_changes_the_record_as_client_go_sees_it() {
 }
 
 #[test]
-fn a_write_that_was_done_is_not_taken_for_a_later_one_that_was_not() {
+fn stored_write_is_not_mistaken_for_a_later_one() {
     let mut e = holder();
     // The wall clock was set back: both renewals follow the same record.
     let set_back = |when: u64| Moment { now: ms(when), wall: wall(500) };
@@ -296,7 +296,7 @@ fn a_write_that_was_done_is_not_taken_for_a_later_one_that_was_not() {
     assert_eq!(actions(&mut e), [update(3, lost.clone())]);
     e.handle(set_back(5000), failed(3));
     assert_eq!(actions(&mut e), [update(4, ours(10, EPOCH + 1, 1000, 3500, 0))]);
-    // What the watch shows is the first, however often.
+    // Each watch event confirms only the first write.
     for v in [11, 12] {
         assert_eq!(handle(&mut e, 5100, seen(with_version(lost.clone(), v))), []);
         assert_eq!(e.leadership(ms(5100)), held(13_100, EPOCH + 1));
@@ -304,7 +304,7 @@ fn a_write_that_was_done_is_not_taken_for_a_later_one_that_was_not() {
 }
 
 #[test]
-fn an_answer_that_was_overtaken_is_asked_again() {
+fn overtaken_response_causes_a_read() {
     let mut e = holder();
     let renewal = ours(10, EPOCH + 1, 1000, 3000, 0);
     assert_eq!(timeout(&mut e, 3000), [update(3, renewal.clone())]);
@@ -312,17 +312,17 @@ fn an_answer_that_was_overtaken_is_asked_again() {
     handle(&mut e, 3200, seen(twin.clone()));
     assert_eq!(handle(&mut e, 3300, wrote(3, with_version(renewal, 11))), [get(4)]);
     assert_eq!(handle(&mut e, 3400, got(4, Some(twin))), []);
-    assert_eq!(e.leadership(ms(3400)), behind_twin());
+    assert_eq!(e.leadership(ms(3400)), follower_of_duplicate());
     assert_eq!(e.next_deadline(), Some(ms(18_200)));
 }
 
 #[test]
-fn annotations_are_not_ours_to_lose() {
+fn removed_annotations_do_not_end_the_leadership() {
     let mut wanted = BTreeMap::new();
     wanted.insert(INSTANCE.to_owned(), "a1".to_owned());
     wanted.insert(TERM.to_owned(), (EPOCH + 1).to_string());
     let mut e = holder();
-    // Somebody removed ours: no change of the record, and the next renewal writes them again.
+    // Removed annotations do not count as a change, and the next renewal restores them.
     let stripped = Record { annotations: BTreeMap::new(), ..ours(11, EPOCH + 1, 1000, 1000, 0) };
     assert_eq!(handle(&mut e, 2000, seen(stripped)), []);
     let Some(Action::Update { record, .. }) = timeout(&mut e, 3000).pop() else { panic!("no renewal") };

@@ -1,4 +1,4 @@
-//! Leaving in good order.
+//! The release at shutdown.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn released(renewed: u64, v: u64, term: u64) -> Record {
 }
 
 #[test]
-fn gives_back_what_it_holds() {
+fn held_lease_is_released() {
     let mut e = holder();
     e.release(at(2000));
     let free = released(2000, 10, EPOCH + 1);
@@ -18,14 +18,14 @@ fn gives_back_what_it_holds() {
     assert_eq!(e.leadership(ms(2000)), nobody());
     let done = report(Event::Released { given_back: true });
     assert_eq!(handle(&mut e, 2100, wrote(3, with_version(free.clone(), 11))), [done]);
-    // No candidate any more.
+    // It no longer campaigns.
     assert_eq!(handle(&mut e, 2200, seen(with_version(free, 11))), []);
     assert_eq!(e.next_deadline(), None);
     assert_eq!(e.leadership(ms(2200)), nobody());
 }
 
 #[test]
-fn gives_back_what_a_write_on_its_way_brought() {
+fn lease_from_a_claim_in_flight_is_released() {
     let mut e = elector();
     timeout(&mut e, 0);
     handle(&mut e, 0, got(1, None));
@@ -37,7 +37,7 @@ fn gives_back_what_a_write_on_its_way_brought() {
 }
 
 #[test]
-fn a_lost_answer_is_looked_up_before_leaving() {
+fn unconfirmed_write_is_resolved_before_the_release_ends() {
     let mut e = elector();
     timeout(&mut e, 0);
     handle(&mut e, 0, got(1, None));
@@ -47,7 +47,7 @@ fn a_lost_answer_is_looked_up_before_leaving() {
 }
 
 #[test]
-fn gives_back_nothing_that_is_not_its_own() {
+fn lease_of_another_holder_is_not_released() {
     let mut e = elector();
     timeout(&mut e, 0);
     handle(&mut e, 0, got(1, Some(record(10, "node-b", 15, 0))));

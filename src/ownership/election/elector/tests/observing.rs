@@ -1,4 +1,4 @@
-//! A candidate that does not hold the lease: whom it waits for, and how long.
+//! A follower: when it claims the lease.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn waits_for_the_longer_duration_since_the_last_change() {
     );
     assert_eq!(e.leadership(ms(1000)), follower("node-b", 31_000));
     assert_eq!(e.next_deadline(), Some(ms(31_000)));
-    // A renewal is a change; annotations and versions are none.
+    // A renewal counts as a change. Annotations and versions do not.
     assert_eq!(handle(&mut e, 2000, seen(record(11, "node-b", 30, 2000))), []);
     let annotated = marked(record(12, "node-b", 30, 2000), "b1", EPOCH + 500);
     assert_eq!(handle(&mut e, 20_000, seen(annotated.clone())), []);
@@ -28,7 +28,7 @@ fn waits_for_the_longer_duration_since_the_last_change() {
 }
 
 #[test]
-fn own_duration_counts_where_it_is_longer() {
+fn own_duration_applies_if_it_is_longer() {
     let mut e = elector();
     timeout(&mut e, 0);
     handle(&mut e, 0, got(1, Some(record(10, "node-b", 5, 0))));
@@ -36,7 +36,7 @@ fn own_duration_counts_where_it_is_longer() {
 }
 
 #[test]
-fn takes_what_was_released_at_once() {
+fn released_lease_is_claimed_at_once() {
     let newer = Spec { duration_seconds: Some(1), ..record(0, "", 1, 500).spec };
     let older =
         Spec { holder: Some(String::new()), duration_seconds: Some(15), transitions: Some(3), ..Spec::default() };
@@ -58,7 +58,7 @@ fn a_release_seen_by_a_waiting_observer_is_taken_at_once() {
         handle(&mut e, 4000, seen(record(11, "", 1, 3900))),
         [report(Event::NewHolder { holder: None }), update(2, ours(11, EPOCH + 4, 4000, 4000, 4))]
     );
-    // Somebody else was faster.
+    // Another node claims it first.
     assert_eq!(handle(&mut e, 4010, refused(2, WriteError::Conflict)), [get(3)]);
     assert_eq!(
         handle(&mut e, 4020, got(3, Some(record(12, "node-c", 15, 4005)))),
@@ -94,7 +94,7 @@ fn a_restart_within_the_lease_resumes_at_once_in_a_new_term() {
 }
 
 #[test]
-fn a_predecessor_that_lives_is_a_twin() {
+fn live_predecessor_is_reported_as_a_duplicate() {
     let mut e = elector();
     timeout(&mut e, 0);
     let living = |v, renewed| marked(record(v, "node-a", 15, renewed), "a0", EPOCH + 7);
@@ -110,7 +110,7 @@ fn a_predecessor_that_lives_is_a_twin() {
 fn the_term_is_above_everything_seen() {
     let mut e = elector();
     timeout(&mut e, 0);
-    // Seen once, then gone from the record: still a floor.
+    // A term remains the lower bound after it has disappeared from the record.
     let high = marked(record(10, "node-b", 15, 0), "b1", EPOCH + 9000);
     handle(&mut e, 0, got(1, Some(high)));
     assert_eq!(
@@ -120,7 +120,7 @@ fn the_term_is_above_everything_seen() {
 }
 
 #[test]
-fn says_once_that_configurations_differ() {
+fn duration_mismatch_is_reported_once() {
     let mut e = elector();
     timeout(&mut e, 0);
     let first = handle(&mut e, 0, got(1, Some(record(10, "node-b", 5, 0))));
@@ -132,26 +132,26 @@ fn says_once_that_configurations_differ() {
 }
 
 #[test]
-fn what_caches_show_from_before_a_restore_changes_nothing() {
+fn cached_records_from_before_a_restore_are_ignored() {
     let mut e = elector();
     timeout(&mut e, 0);
     handle(&mut e, 0, got(1, Some(record(20, "node-b", 15, 0))));
-    // Restored: what was ours once is nobody's twin, and waited out.
+    // After a restore, an old record of this node is not a duplicate, and must expire.
     assert_eq!(handle(&mut e, 1000, seen(ours(10, EPOCH, 0, 0, 0))), [get(2)]);
     assert_eq!(handle(&mut e, 1100, got(2, Some(ours(10, EPOCH, 0, 0, 0)))), []);
     assert_eq!(e.next_deadline(), Some(ms(16_100)));
-    // A list from a cache of the future that never was: the read says what is, and the wait goes on.
+    // A cache still has a version from before the restore. A read corrects it, and the wait continues.
     assert_eq!(handle(&mut e, 6000, seen(record(20, "node-b", 15, 0))), [get(3)]);
     assert_eq!(handle(&mut e, 6100, got(3, Some(ours(10, EPOCH, 0, 0, 0)))), []);
     assert_eq!(e.next_deadline(), Some(ms(16_100)));
-    // Newer than all that: believed again.
+    // A version above all earlier ones is trusted again.
     let newer = report(Event::NewHolder { holder: Some("node-c".to_owned()) });
     assert_eq!(handle(&mut e, 7000, seen(record(21, "node-c", 15, 7000))), [newer]);
     assert_eq!(e.next_deadline(), Some(ms(22_000)));
 }
 
 #[test]
-fn an_empty_record_that_is_no_release_is_waited_out() {
+fn vacant_record_must_expire_unless_it_is_a_release() {
     let empty = |v, uid: &str| Record { uid: uid.to_owned(), ..record(v, "", 15, 0) };
     let free = || report(Event::NewHolder { holder: None });
     let observer = || {
@@ -160,7 +160,7 @@ fn an_empty_record_that_is_no_release_is_waited_out() {
         handle(&mut e, 0, got(1, Some(Record { uid: "a".to_owned(), ..record(10, "node-b", 15, 0) })));
         e
     };
-    // Deleted and made anew, seen in two steps or in one.
+    // Deleted and recreated, observed in two events or in one.
     let mut e = observer();
     handle(&mut e, 1000, gone(11));
     assert_eq!(handle(&mut e, 1100, seen(empty(12, "b"))), [free()]);
@@ -176,7 +176,7 @@ fn an_empty_record_that_is_no_release_is_waited_out() {
 }
 
 #[test]
-fn a_standby_speaks_on_when_the_lease_is_given_back_or_deleted_until_another_may_have_it() {
+fn standby_routes_outlast_a_release_or_deletion() {
     let standing_by = |holder: Option<&str>, until| Leadership::Follower {
         holder: holder.map(str::to_owned),
         standby_until: Some(ms(until)),
@@ -192,7 +192,7 @@ fn a_standby_speaks_on_when_the_lease_is_given_back_or_deleted_until_another_may
         handle(&mut e, 4000, after);
         assert_eq!(e.leadership(ms(4000)), standing_by(None, 17_100));
     }
-    // What was free when it was seen first had no live holder.
+    // A lease that was vacant when first seen had no live holder.
     let mut e = elector();
     e.fitness = Fitness::Unknown;
     timeout(&mut e, 0);
@@ -200,9 +200,9 @@ fn a_standby_speaks_on_when_the_lease_is_given_back_or_deleted_until_another_may
     assert_eq!(e.leadership(ms(100)), nobody());
 }
 
-/// Whose times are counted on from a restored record comes by where it was before.
+/// A holder that continues from a restored record can repeat its earlier timestamps.
 #[test]
-fn a_record_that_went_back_is_waited_out_anew_even_if_it_looks_the_same() {
+fn rollback_restarts_the_expiry_even_if_the_record_is_unchanged() {
     let mut e = elector();
     timeout(&mut e, 0);
     handle(&mut e, 0, got(1, Some(record(20, "node-b", 15, 7000))));
@@ -212,9 +212,9 @@ fn a_record_that_went_back_is_waited_out_anew_even_if_it_looks_the_same() {
 }
 
 #[test]
-fn an_answer_that_the_watch_overtook_is_no_record_that_went_back() {
+fn response_overtaken_by_the_watch_is_not_a_rollback() {
     let mut e = holder();
-    // Something old makes it ask; then somebody annotates the record, which the watch shows before the answer comes.
+    // A stale event causes a read. The watch then reports a foreign annotation before the response arrives.
     assert_eq!(handle(&mut e, 1300, seen(record(9, "node-b", 15, 0))), [get(3)]);
     let ours = |v| ours(v, EPOCH + 1, 1000, 1000, 0);
     assert_eq!(handle(&mut e, 1310, seen(ours(12))), []);
@@ -225,7 +225,7 @@ fn an_answer_that_the_watch_overtook_is_no_record_that_went_back() {
 }
 
 #[test]
-fn a_clock_beyond_the_last_term_costs_later_holders_nothing() {
+fn wall_clock_beyond_the_last_term_is_ignored() {
     let far = MicroTime(i64::try_from(LAST_TERM + 1).unwrap() * 1_000_000);
     let term = |known: u64| {
         let mut e = elector();
@@ -236,6 +236,6 @@ fn a_clock_beyond_the_last_term_costs_later_holders_nothing() {
         record.annotations[TERM].clone()
     };
     assert_eq!(term(EPOCH + 7), (EPOCH + 8).to_string());
-    // A term that no route can carry, of an earlier version, is not counted on from.
+    // A term from an older release that does not fit a route attribute is ignored.
     assert_eq!(term(LAST_TERM + 1), "1");
 }

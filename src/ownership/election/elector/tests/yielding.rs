@@ -1,11 +1,11 @@
-//! A holder that is not fit and knows no other vipcast.
+//! An unhealthy leader that knows no other vipcast.
 
 use super::*;
 
 const TERM: u64 = EPOCH + 1;
 
-/// A holder since 1.2 s that renewed at 11.0 s, is not fit, and knows nobody else; its dwell time ends at 11.2 s.
-fn in_the_way() -> Elector {
+/// An unhealthy leader since 1.2 s that renewed at 11.0 s and knows no candidate. Its dwell time ends at 11.2 s.
+fn unhealthy_leader() -> Elector {
     let mut e = holder();
     e.set_others(at(1500), Others { are_unknown: true, ..Others::default() });
     e.set_fitness(at(2000), Fitness::Unfit);
@@ -20,7 +20,7 @@ fn in_the_way() -> Elector {
     e
 }
 
-/// The empty record after [`in_the_way`].
+/// The empty record after [`unhealthy_leader`].
 fn emptied(v: u64, renewed: u64) -> Record {
     let mut record = ours(v, TERM, renewed, renewed, 0);
     record.spec.holder = Some(String::new());
@@ -33,15 +33,15 @@ fn gives_way() -> Action {
 }
 
 #[test]
-fn it_falls_silent_then_gives_the_lease_back_and_stands_again_when_it_is_fit() {
-    let mut e = in_the_way();
+fn unhealthy_leader_withdraws_releases_and_campaigns_after_recovery() {
+    let mut e = unhealthy_leader();
     assert_eq!(timeout(&mut e, 11_200), [gives_way()]);
     assert_eq!((e.leadership(ms(11_200)), e.next_deadline()), (nobody(), Some(ms(12_200))));
     e.silent(at(11_300));
     let free = emptied(15, 12_300);
     assert_eq!(actions(&mut e), [update(8, free.clone())]);
     assert_eq!(handle(&mut e, 11_350, wrote(8, with_version(free.clone(), 16))), [report(Event::GaveWay)]);
-    // Not fit, it claims only what nobody wants for long; then it stays.
+    // While unhealthy, it claims only a lease that has long been vacant, and then keeps it.
     assert_eq!((e.next_deadline(), e.leadership(ms(11_350))), (Some(ms(41_350)), nobody()));
     let mut last = e.clone();
     let claim = timeout(&mut last, 41_350);
@@ -55,18 +55,18 @@ fn it_falls_silent_then_gives_the_lease_back_and_stands_again_when_it_is_fit() {
 }
 
 #[test]
-fn it_gives_the_lease_back_after_a_second_even_if_something_stays_bound() {
-    let mut e = in_the_way();
+fn lease_is_released_after_a_second_even_if_a_vip_stays_bound() {
+    let mut e = unhealthy_leader();
     assert_eq!(timeout(&mut e, 11_200), [gives_way()]);
     assert_eq!(timeout(&mut e, 12_199), []);
     assert_eq!(timeout(&mut e, 12_200), [update(8, emptied(15, 12_200))]);
-    // Tried again until it is known to be done, also when the entitlement would be over by itself.
+    // The release is retried until it is confirmed, even beyond the entitlement.
     assert_eq!(handle(&mut e, 22_000, failed(8)), [update(9, emptied(15, 22_000))]);
 }
 
 #[test]
-fn who_takes_it_meanwhile_is_followed() {
-    let mut e = in_the_way();
+fn yielding_leader_follows_a_new_holder() {
+    let mut e = unhealthy_leader();
     timeout(&mut e, 11_200);
     let theirs = record(16, "go", 15, 11_250);
     let new = report(Event::NewHolder { holder: Some("go".to_owned()) });
@@ -76,13 +76,13 @@ fn who_takes_it_meanwhile_is_followed() {
 }
 
 #[test]
-fn a_renewal_that_shows_up_late_entitles_to_nothing_any_more() {
+fn late_renewal_does_not_restore_the_leadership() {
     let renewal = ours(15, TERM, 1000, 13_000, 0);
-    let mut late = in_the_way();
+    let mut late = unhealthy_leader();
     late.set_others(at(11_100), Others { are_unknown: false, ..Others::default() });
     assert_eq!(timeout(&mut late, 13_000), [update(8, renewal.clone())]);
     late.set_others(at(13_100), Others { are_unknown: true, ..Others::default() });
-    // It ends with the answer: one request at a time.
+    // It yields after the response, because only one request is in flight at a time.
     assert_eq!((actions(&mut late), late.leadership(ms(13_100))), (vec![], held(21_000, TERM)));
     assert_eq!(handle(&mut late, 14_900, failed(8)), [gives_way()]);
     assert_eq!(handle(&mut late, 14_950, seen(with_version(renewal, 16))), []);
@@ -90,21 +90,21 @@ fn a_renewal_that_shows_up_late_entitles_to_nothing_any_more() {
 }
 
 #[test]
-fn it_stays_where_another_vipcast_is_known_or_it_is_not_its_api_server_that_fails() {
-    let mut e = in_the_way();
+fn leader_does_not_yield_with_a_known_candidate_or_another_fault() {
+    let mut e = unhealthy_leader();
     e.set_others(at(11_100), Others { are_unknown: false, ..Others::default() });
     let renewal = |attempt| update(attempt, ours(15, TERM, 1000, 13_000, 0));
     assert_eq!((timeout(&mut e, 13_000), e.leadership(ms(13_000))), (vec![renewal(8)], held(21_000, TERM)));
     for fitness in [Fitness::Unknown, Fitness::Fit, Fitness::Starting, Fitness::Unheard, Fitness::Drained] {
-        let mut e = in_the_way();
+        let mut e = unhealthy_leader();
         e.set_fitness(at(11_100), fitness);
         assert_eq!((timeout(&mut e, 13_000), e.leadership(ms(13_000))), (vec![renewal(8)], held(21_000, TERM)));
     }
 }
 
 #[test]
-fn who_is_told_to_leave_meanwhile_gives_it_back_once() {
-    let mut e = in_the_way();
+fn shutdown_while_yielding_releases_the_lease_once() {
+    let mut e = unhealthy_leader();
     timeout(&mut e, 11_200);
     e.hand_over(at(11_250));
     assert_eq!(actions(&mut e), [report(Event::HandedOver { to: None })]);
