@@ -2,14 +2,18 @@
 
 #[cfg(feature = "daemon")]
 mod constructors;
+mod methods;
 
 // Deprecated paths of types that moved to `vip`.
 #[doc(hidden)]
 pub use crate::base::vip::{Condition, Fitness};
 #[cfg(feature = "daemon")]
-pub use crate::ownership::election::{Candidacy, Circumstances, Heard, LeaseElection, Order, Releaser};
+pub use crate::ownership::election::{
+    Candidacy, CandidateOutputs as Heard, ElectionInputs as Circumstances, LeaseElection, Releaser,
+    ShutdownCommand as Order,
+};
 pub use crate::ownership::election::{Candidate, Leadership, Neighbour, Others, Rule, instance, without_election};
-pub use crate::ownership::legacy::Share;
+pub use crate::ownership::legacy::LeaseSpread as Share;
 
 /// Tracks whether the account may read the lease, and decides when the kubeadm bootstrap rule applies.
 pub mod access {
@@ -46,8 +50,8 @@ pub mod members;
 /// The lease record.
 pub mod record {
     pub use crate::ownership::election::record::{
-        ACKNOWLEDGED, AS, FROM, INSTANCE, LAST_TERM, MicroTime, Notes, OFFER, PREPEND, RESUMED, Record, STALE, Spec,
-        TERM, UNSERVED, Version,
+        ACKNOWLEDGED, AS, FROM, FenceAnnotations as Notes, INSTANCE, LAST_TERM, MicroTime, OFFER, PREPEND, RESUMED,
+        Record, STALE, Spec, TERM, UNSERVED, Version,
     };
 }
 

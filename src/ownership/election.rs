@@ -25,9 +25,9 @@ mod rivalry;
 pub(crate) mod store;
 
 #[cfg(feature = "daemon")]
-pub use candidacy::{Candidacy, Heard};
+pub use candidacy::{Candidacy, CandidateOutputs};
 #[cfg(feature = "daemon")]
-pub use lease::{Circumstances, LeaseElection, Order, Releaser};
+pub use lease::{ElectionInputs, LeaseElection, Releaser, ShutdownCommand};
 pub use mandate::{Rule, without_election};
 #[cfg(feature = "daemon")]
 pub(crate) use {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::integrations::kube::Endpoints;
 use crate::ownership::election::store::OpenError;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
-use crate::ownership::election::{Candidacy, Circumstances, LeaseElection, Releaser};
+use crate::ownership::election::{Candidacy, ElectionInputs, LeaseElection, Releaser};
 use crate::settings::LeaseConfig;
 
 impl LeaseElection {
@@ -17,7 +17,7 @@ impl LeaseElection {
         identity: &str,
         instance: String,
         endpoints: Endpoints,
-        inputs: Circumstances,
+        inputs: ElectionInputs,
     ) -> (Self, Releaser) {
         Self::in_store(config, identity, instance, Arc::new(KubernetesStore::new(endpoints)), inputs)
     }

@@ -183,12 +183,12 @@ impl Candidacy {
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub async fn run(self, own: watch::Receiver<Condition>, outputs: Heard) -> io::Result<()> {
+    pub async fn run(self, own: watch::Receiver<Condition>, outputs: CandidateOutputs) -> io::Result<()> {
         let writer = Writer::new(self.store.session("candidate"));
         tokio::try_join!(self.observe_on_demand(outputs), self.publish_health(writer, own)).map(drop)
     }
 
-    async fn observe_on_demand(&self, outputs: Heard) -> io::Result<()> {
+    async fn observe_on_demand(&self, outputs: CandidateOutputs) -> io::Result<()> {
         let mut observes = self.observes.clone();
         loop {
             let _ = observes.wait_for(|observes| *observes).await.map(drop);
@@ -203,7 +203,7 @@ impl Candidacy {
         }
     }
 
-    async fn observe(&self, outputs: &Heard) -> io::Result<()> {
+    async fn observe(&self, outputs: &CandidateOutputs) -> io::Result<()> {
         let store = self.store.session("candidates' watch");
         let select = Select::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
         let scope = Scope { namespace: self.config.namespace.clone(), select };
@@ -335,14 +335,14 @@ impl Candidacy {
 
 /// Outputs that describe the other candidates.
 #[derive(Debug)]
-pub struct Heard {
+pub struct CandidateOutputs {
     /// The possible successors.
     pub others: watch::Sender<Others>,
     /// All recently seen candidates.
     pub all: watch::Sender<Vec<Neighbour>>,
 }
 
-impl Heard {
+impl CandidateOutputs {
     fn publish(&self, table: &Table, rivals: &Rivals) {
         let now = clock::now();
         let others = table.by_priority(now, |node| rivals.get(node).map(|rival| rival.priority).unwrap_or_default());

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::ownership::election::record::{Notes, Record};
+use crate::ownership::election::record::{FenceAnnotations, Record};
 
 /// The number of steps that the first leader prepends, and thus of rapid failovers that can be fenced.
 pub const MARGIN: u8 = 4;
@@ -63,7 +63,7 @@ pub struct Fence {
     /// For each observed prepend count, when the routes with that count expire.
     routes: BTreeMap<u8, Instant>,
     /// The annotations of the last observed holder.
-    last: Option<Notes>,
+    last: Option<FenceAnnotations>,
     /// The term of the last record of another holder.
     last_term: Option<u64>,
     /// This node's latest term. It still applies during a handover, after the successor's record arrives.
@@ -128,7 +128,7 @@ impl Fence {
     pub fn observe(&mut self, now: Instant, record: &Record) {
         // Other clients preserve the annotations, which then describe an earlier holder. A release keeps them valid.
         let is_of_vipcast = record.is_of_vipcast() || (record.spec.holder().is_none() && record.instance().is_some());
-        let notes = if is_of_vipcast { record.notes() } else { Notes::default() };
+        let notes = if is_of_vipcast { record.notes() } else { FenceAnnotations::default() };
         let ours = self.stale.unwrap_or_default();
         let stale = notes.stale.unwrap_or_else(|| ours.max(FOREIGN_STALE_BOUND));
 
@@ -147,13 +147,13 @@ impl Fence {
 
     /// The annotations for a claim.
     #[must_use]
-    pub fn claim(&self, now: Instant) -> Notes {
+    pub fn claim(&self, now: Instant) -> FenceAnnotations {
         self.annotations(now, self.is_on().then(|| self.claim_prepend(now)), self.clear_at(now))
     }
 
     /// The annotations for a renewal. They record the shortest path that a router may still have.
     #[must_use]
-    pub fn renewal(&self, now: Instant) -> Notes {
+    pub fn renewal(&self, now: Instant) -> FenceAnnotations {
         let Some(held) = self.held else { return self.claim(now) };
         let path = held.path.map(|path| self.shortest(now).map_or(path, |shortest| path.min(shortest)));
         self.annotations(now, path, held.clear_at)
@@ -238,12 +238,12 @@ impl Fence {
         self.held.and_then(|held| held.path).unwrap_or(0)
     }
 
-    fn annotations(&self, now: Instant, prepend: Option<u8>, clear_at: Option<Instant>) -> Notes {
-        let Some(asn) = self.asn else { return Notes::default() };
+    fn annotations(&self, now: Instant, prepend: Option<u8>, clear_at: Option<Instant>) -> FenceAnnotations {
+        let Some(asn) = self.asn else { return FenceAnnotations::default() };
         // A successor may never have seen the earlier leaders, so the bound covers their routes too.
         let others = clear_at.map(|at| at.saturating_since(now)).unwrap_or_default();
         let stale = self.stale.map(|stale| stale.max(others)).map(whole_seconds);
-        Notes { asn: Some(asn), prepend, stale }
+        FenceAnnotations { asn: Some(asn), prepend, stale }
     }
 
     /// Whether fencing is configured, in use, or needed.

@@ -36,7 +36,7 @@ const WATCH_QUEUE_DEPTH: usize = 4;
 
 /// The election's inputs from the rest of the daemon.
 #[derive(Clone, Debug)]
-pub struct Circumstances {
+pub struct ElectionInputs {
     /// This node's health.
     pub condition: watch::Receiver<Condition>,
     /// The other candidates.
@@ -59,8 +59,8 @@ pub struct LeaseElection {
     store: SharedStore,
     /// The API servers behind the store.
     endpoints: Endpoints,
-    inputs: Circumstances,
-    order: watch::Receiver<Order>,
+    inputs: ElectionInputs,
+    command: watch::Receiver<ShutdownCommand>,
     identity: String,
     /// The last other holder, if it is not a vipcast and has not released the lease. Its routes carry no term.
     foreign_holder: Option<String>,
@@ -81,7 +81,7 @@ pub struct LeaseElection {
 
 /// A shutdown command for one or more elections.
 #[derive(Clone, Copy, Debug)]
-pub enum Order {
+pub enum ShutdownCommand {
     /// Keep running.
     Stand,
     /// Hand held leases over to a successor.
@@ -93,23 +93,23 @@ pub enum Order {
 /// Ends an election, or several.
 #[derive(Clone, Debug)]
 pub struct Releaser {
-    order: watch::Sender<Order>,
+    command: watch::Sender<ShutdownCommand>,
     handed_over: watch::Receiver<bool>,
 }
 
 impl Releaser {
     /// Also returns the election's ends of the channels: the commands, and the signal that the handover has finished.
     #[must_use]
-    pub fn new() -> (Self, watch::Receiver<Order>, watch::Sender<bool>) {
-        let (order, order_rx) = watch::channel(Order::Stand);
+    pub fn new() -> (Self, watch::Receiver<ShutdownCommand>, watch::Sender<bool>) {
+        let (command, command_rx) = watch::channel(ShutdownCommand::Stand);
         let (handed_over, handed_over_rx) = watch::channel(false);
-        (Self { order, handed_over: handed_over_rx }, order_rx, handed_over)
+        (Self { command, handed_over: handed_over_rx }, command_rx, handed_over)
     }
 
     /// Stops campaigning and offers a held lease to a healthy candidate. Returns when the successor advertises, or when
     /// no candidate accepts; in that case this node keeps renewing the lease.
     pub async fn hand_over(&mut self) {
-        self.order.send_replace(Order::HandOver);
+        self.command.send_replace(ShutdownCommand::HandOver);
         // An error means that the election has ended, so nothing is left to hand over.
         let _ = self.handed_over.wait_for(|handed_over| *handed_over).await;
     }
@@ -117,7 +117,7 @@ impl Releaser {
     /// Ends the election and releases a held lease, waiting until `deadline` at most. Call it after withdrawing the
     /// VIPs.
     pub async fn release(mut self, deadline: Instant) {
-        self.order.send_replace(Order::Release(deadline));
+        self.command.send_replace(ShutdownCommand::Release(deadline));
         // The sender is dropped when the election ends.
         while self.handed_over.changed().await.is_ok() {}
     }
@@ -130,9 +130,9 @@ impl LeaseElection {
         identity: &str,
         instance: String,
         store: SharedStore,
-        inputs: Circumstances,
+        inputs: ElectionInputs,
     ) -> (Self, Releaser) {
-        let (releaser, order, handed_over) = Releaser::new();
+        let (releaser, command, handed_over) = Releaser::new();
         let identity = identity.to_lowercase();
         let mut elector = Elector::new(config.clone(), &identity, instance);
         elector.set_fence(inputs.fence.clone());
@@ -143,7 +143,7 @@ impl LeaseElection {
             endpoints: store.api_servers(),
             store,
             inputs,
-            order,
+            command,
             identity,
             foreign_holder: None,
             rejection: None,
@@ -210,9 +210,9 @@ impl LeaseElection {
             let is_released = self.execute_actions(&mut requests);
             self.publish(&tx);
 
-            let release_by = match *self.order.borrow() {
-                Order::Release(deadline) => Some(deadline),
-                Order::Stand | Order::HandOver => None,
+            let release_by = match *self.command.borrow() {
+                ShutdownCommand::Release(deadline) => Some(deadline),
+                ShutdownCommand::Stand | ShutdownCommand::HandOver => None,
             };
             if is_released || release_by.is_some_and(|deadline| clock::now() >= deadline) {
                 return Ok(());
@@ -226,7 +226,7 @@ impl LeaseElection {
                 () = self.failover.changed() => self.update_inputs(),
                 response = requests.response() => self.handle_response(response),
                 Some(input) = seen.recv() => self.handle_input(input),
-                Ok(()) = self.order.changed() => self.apply_order(),
+                Ok(()) = self.command.changed() => self.apply_command(),
                 Ok(()) = self.inputs.condition.changed() => self.update_inputs(),
                 Ok(()) = self.inputs.others.changed() => self.update_inputs(),
                 Ok(()) = self.endpoints.changed() => self.update_inputs(),
@@ -250,7 +250,7 @@ impl LeaseElection {
         self.publish_holder(&leadership);
     }
 
-    /// Passes the current [`Circumstances`] to the elector.
+    /// Passes the current [`ElectionInputs`] to the elector.
     fn update_inputs(&mut self) {
         let condition = self.inputs.condition.borrow_and_update().clone();
         let others = self.inputs.others.borrow_and_update().clone();
@@ -261,7 +261,7 @@ impl LeaseElection {
         self.update_fence(&rivals);
         self.update_role();
 
-        let Circumstances { silent, announced, stale, .. } = &mut self.inputs;
+        let ElectionInputs { silent, announced, stale, .. } = &mut self.inputs;
         self.elector.set_stale(*stale.borrow_and_update());
         // If this node runs the only API server, yielding the lease cannot help.
         let are_unknown = others.are_unknown && self.endpoints.has_others();
@@ -277,16 +277,16 @@ impl LeaseElection {
         self.update_failover(&condition, &healthy, &rivals);
     }
 
-    fn apply_order(&mut self) {
-        let order = *self.order.borrow_and_update();
-        match order {
-            Order::Stand => {}
-            Order::HandOver => {
-                // The candidates may have changed together with the order.
+    fn apply_command(&mut self) {
+        let command = *self.command.borrow_and_update();
+        match command {
+            ShutdownCommand::Stand => {}
+            ShutdownCommand::HandOver => {
+                // The candidates may have changed together with the command.
                 self.update_inputs();
                 self.elector.hand_over(moment());
             }
-            Order::Release(_) => self.elector.release(moment()),
+            ShutdownCommand::Release(_) => self.elector.release(moment()),
         }
     }
 

@@ -78,7 +78,7 @@ impl Spec {
 
 /// The fencing annotations that a holder leaves for its successor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Notes {
+pub struct FenceAnnotations {
     /// See [`AS`].
     pub asn: Option<u32>,
     /// See [`PREPEND`]. `None` if fencing is off.
@@ -87,7 +87,7 @@ pub struct Notes {
     pub stale: Option<Duration>,
 }
 
-impl Notes {
+impl FenceAnnotations {
     /// Sets the fencing annotations and removes those without a value.
     pub fn write(self, annotations: &mut BTreeMap<String, String>) {
         let values = [
@@ -134,12 +134,12 @@ impl Record {
 
     /// The fencing annotations of the last vipcast that wrote the record. Invalid numbers count as absent.
     #[must_use]
-    pub fn notes(&self) -> Notes {
+    pub fn notes(&self) -> FenceAnnotations {
         fn number<N: FromStr>(record: &Record, key: &str) -> Option<N> {
             record.annotations.get(key)?.parse().ok()
         }
         let stale = number::<u32>(self, STALE).map(|seconds| Duration::from_secs(seconds.into()));
-        Notes { asn: number(self, AS), prepend: number(self, PREPEND), stale }
+        FenceAnnotations { asn: number(self, AS), prepend: number(self, PREPEND), stale }
     }
 
     /// Whether the holder is the vipcast that wrote the annotations. Other clients leave them unchanged.
@@ -219,14 +219,15 @@ mod tests {
 
     #[test]
     fn fence_annotations_round_trip_and_invalid_numbers_are_absent() {
-        let notes = Notes { asn: Some(4_200_000_000), prepend: Some(9), stale: Some(Duration::from_secs(18)) };
+        let notes =
+            FenceAnnotations { asn: Some(4_200_000_000), prepend: Some(9), stale: Some(Duration::from_secs(18)) };
         let mut record = Record::default();
         record.annotations.insert(TERM.to_owned(), "7".to_owned());
         notes.write(&mut record.annotations);
         assert_eq!((record.notes(), record.term()), (notes, Some(7)));
         record.annotations.insert(PREPEND.to_owned(), "256".to_owned());
-        assert_eq!(record.notes(), Notes { prepend: None, ..notes });
-        Notes::default().write(&mut record.annotations);
+        assert_eq!(record.notes(), FenceAnnotations { prepend: None, ..notes });
+        FenceAnnotations::default().write(&mut record.annotations);
         assert_eq!(record.annotations, [(TERM.to_owned(), "7".to_owned())].into());
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::Share;
+use super::LeaseSpread;
 use crate::base::publish;
 use crate::base::vip::{Condition, ObjectName};
 use crate::ownership::election::{Leadership, Others};
@@ -52,7 +52,7 @@ impl ServiceLease {
         let condition = self.condition.borrow_and_update().clone();
         let others = self.others.borrow_and_update().clone();
 
-        let share = Share { lease: &self.lease, able: eligible.as_ref(), node: &self.node, is_held };
-        share.stand(&condition, &others)
+        let share = LeaseSpread { lease: &self.lease, able: eligible.as_ref(), node: &self.node, is_held };
+        share.adjust(&condition, &others)
     }
 }

@@ -10,7 +10,7 @@ const NO_ENDPOINT: &str = "the Services of this lease have no endpoint on this n
 
 /// One of several leases, as this node sees it.
 #[derive(Clone, Copy, Debug)]
-pub struct Share<'a> {
+pub struct LeaseSpread<'a> {
     /// The lease's name.
     pub lease: &'a ObjectName,
     /// The eligible nodes. `None` means all nodes.
@@ -21,11 +21,11 @@ pub struct Share<'a> {
     pub is_held: bool,
 }
 
-impl Share<'_> {
+impl LeaseSpread<'_> {
     /// Adjusts this node's `condition` for the lease, and ranks the other eligible candidates. Any eligible node claims
     /// a vacant lease immediately; the holder then hands it over to the preferred node.
     #[must_use]
-    pub fn stand(&self, condition: &Condition, others: &Others) -> (Condition, Others) {
+    pub(crate) fn adjust(&self, condition: &Condition, others: &Others) -> (Condition, Others) {
         let is_eligible = |node: &str| self.able.is_none_or(|able| able.contains(node));
         let mut fit: Vec<Candidate> = others.fit.iter().filter(|other| is_eligible(&other.node)).cloned().collect();
         fit.sort_by_key(|other| std::cmp::Reverse(self.rank(&other.node)));
@@ -78,8 +78,8 @@ mod tests {
             let lease = ObjectName::new("kube-system", &format!("plndr-svcs-lock-{number}"));
             let wants = |node: &&&str| {
                 let rest: Vec<&str> = nodes.iter().copied().filter(|other| *other != **node).collect();
-                let share = Share { lease: &lease, able: None, node, is_held: true };
-                share.stand(&fit(), &others(&rest)).0 == fit()
+                let share = LeaseSpread { lease: &lease, able: None, node, is_held: true };
+                share.adjust(&fit(), &others(&rest)).0 == fit()
             };
             let all: Vec<&&str> = nodes.iter().filter(wants).collect();
             assert_eq!(all.len(), 1);
@@ -99,10 +99,10 @@ mod tests {
     #[test]
     fn any_healthy_eligible_node_claims_a_vacant_lease() {
         let (lease, able) = (ObjectName::new("a", "b"), BTreeSet::from(["n1".to_owned(), "n2".to_owned()]));
-        let stand = |node, others: &Others| {
-            Share { lease: &lease, able: Some(&able), node, is_held: false }.stand(&fit(), others)
+        let adjust = |node, others: &Others| {
+            LeaseSpread { lease: &lease, able: Some(&able), node, is_held: false }.adjust(&fit(), others)
         };
-        assert_eq!(stand("n1", &others(&["n2", "n3"])), (fit(), others(&["n2"])));
-        assert_eq!(stand("n3", &others(&["n2"])).0.fitness, Fitness::Unknown);
+        assert_eq!(adjust("n1", &others(&["n2", "n3"])), (fit(), others(&["n2"])));
+        assert_eq!(adjust("n3", &others(&["n2"])).0.fitness, Fitness::Unknown);
     }
 }

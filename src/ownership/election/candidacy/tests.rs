@@ -38,7 +38,7 @@ impl Node {
     async fn start_at(name: &str, etcd: &Etcd, mood: watch::Receiver<Mood>) -> Self {
         let (condition, own) = watch::channel(Condition::default());
         let (others_tx, others) = watch::channel(Others::default());
-        let outputs = Heard { others: others_tx, all: watch::Sender::default() };
+        let outputs = CandidateOutputs { others: others_tx, all: watch::Sender::default() };
         let endpoints = Endpoints::fixed(vec![etcd.serve(mood).await]);
         let store = Arc::new(KubernetesStore::new(endpoints));
         tokio::spawn(Candidacy::in_store(config(), name, instance(name, "1"), store).run(own, outputs));

@@ -17,12 +17,12 @@ fn fence(asn: u32, step: Option<u8>) -> Fence {
     fence
 }
 
-fn notes(prepend: Option<u8>, stale: u64) -> Notes {
-    Notes { asn: Some(AS), prepend, stale: Some(Duration::from_secs(stale)) }
+fn notes(prepend: Option<u8>, stale: u64) -> FenceAnnotations {
+    FenceAnnotations { asn: Some(AS), prepend, stale: Some(Duration::from_secs(stale)) }
 }
 
 /// A record from this node's process, with a lease duration of 5 s.
-fn record(node: &str, second: i64, notes: Notes) -> Record {
+fn record(node: &str, second: i64, notes: FenceAnnotations) -> Record {
     let mut record = Record {
         spec: Spec {
             holder: Some(node.to_owned()),
@@ -53,8 +53,8 @@ impl Nodes {
     }
 
     /// Renews once per second until the given time, and returns the last recorded state.
-    fn renew(&mut self, seconds: std::ops::RangeInclusive<u64>, node: usize, term: u64) -> Notes {
-        let mut noted = Notes::default();
+    fn renew(&mut self, seconds: std::ops::RangeInclusive<u64>, node: usize, term: u64) -> FenceAnnotations {
+        let mut noted = FenceAnnotations::default();
         for second in seconds {
             self.0[node].handle_timeout(at(second));
             noted = self.0[node].renewal(at(second));
@@ -63,7 +63,7 @@ impl Nodes {
         noted
     }
 
-    fn write(&mut self, seconds: u64, node: usize, term: u64, notes: Notes) -> Vec<Notice> {
+    fn write(&mut self, seconds: u64, node: usize, term: u64, notes: FenceAnnotations) -> Vec<Notice> {
         let record = record(&format!("n{node}"), i64::try_from(seconds).unwrap(), notes);
         let now = at(seconds);
         let mut notices = Vec::new();
@@ -214,9 +214,9 @@ fn released_lease_may_still_leave_a_stale_route() {
 #[test]
 fn unconfigured_fence_writes_no_annotations() {
     let mut fence = Fence::default();
-    assert_eq!(fence.claim(at(0)), Notes::default());
-    assert_eq!(fence.took(at(0), 1, &record("n1", 0, Notes::default())), []);
-    assert_eq!((fence.prepend(), fence.renewal(at(1)), fence.next_deadline()), (0, Notes::default(), None));
+    assert_eq!(fence.claim(at(0)), FenceAnnotations::default());
+    assert_eq!(fence.took(at(0), 1, &record("n1", 0, FenceAnnotations::default())), []);
+    assert_eq!((fence.prepend(), fence.renewal(at(1)), fence.next_deadline()), (0, FenceAnnotations::default(), None));
 }
 
 /// Writes the renewal of `node` with its term, as the elector does.

@@ -18,7 +18,7 @@ use crate::base::vip::{Condition, Fitness, Nodes, ObjectName};
 use crate::ownership::election::candidacy::{CensusChannels, Rivals};
 use crate::ownership::election::lease::failover::Policy;
 use crate::ownership::election::{
-    Candidacy, Circumstances, Heard, Leadership, LeaseElection, Order, Others, Releaser, Rule,
+    Candidacy, CandidateOutputs, ElectionInputs, Leadership, LeaseElection, Others, Releaser, Rule, ShutdownCommand,
 };
 use crate::ownership::health::Health;
 use crate::ownership::legacy::ServiceLease;
@@ -80,11 +80,16 @@ struct RunningElection {
 impl Group {
     /// Starts the group's tasks.
     pub(super) fn start(self, tasks: &mut Tasks) -> Releaser {
-        let (releaser, order, handed_over) = Releaser::new();
+        let (releaser, command, handed_over) = Releaser::new();
         let (others, others_rx) = watch::channel(Others::default());
         let (published, published_rx) = watch::channel(Condition::default());
         let node = &self.node;
-        tokio::spawn(publish_condition(self.condition.clone(), node.silent_sessions.clone(), order.clone(), published));
+        tokio::spawn(publish_condition(
+            self.condition.clone(),
+            node.silent_sessions.clone(),
+            command.clone(),
+            published,
+        ));
 
         let mut candidacy =
             Candidacy::in_store(self.main.clone(), &node.name, node.instance.clone(), node.store.clone())
@@ -100,15 +105,15 @@ impl Group {
         // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
         let is_main = node.outputs.elections.borrow().main.as_ref().is_none_or(|main| *main == self.main.lease());
         let all = if is_main { node.outputs.neighbours.clone() } else { watch::Sender::default() };
-        tasks.spawn("candidate leases", candidacy.run(published_rx, Heard { others, all }));
-        tasks.spawn("elections", self.run(candidates, order, handed_over));
+        tasks.spawn("candidate leases", candidacy.run(published_rx, CandidateOutputs { others, all }));
+        tasks.spawn("elections", self.run(candidates, command, handed_over));
         releaser
     }
 
     async fn run(
         mut self,
         candidates: Candidates,
-        mut order: watch::Receiver<Order>,
+        mut command: watch::Receiver<ShutdownCommand>,
         handed_over: watch::Sender<bool>,
     ) -> Result<(), Error> {
         let mut running: BTreeMap<ObjectName, RunningElection> = BTreeMap::new();
@@ -117,9 +122,9 @@ impl Group {
         let mut being_released: BTreeSet<ObjectName> = BTreeSet::new();
         let (failed, mut failures) = mpsc::channel(1);
         loop {
-            let current = *order.borrow_and_update();
+            let current = *command.borrow_and_update();
             match current {
-                Order::Stand => {
+                ShutdownCommand::Stand => {
                     let leases = self.leases.borrow_and_update().clone();
                     let unused: Vec<_> = running.keys().filter(|name| !leases.contains_key(name)).cloned().collect();
                     for (name, election) in unused.iter().filter_map(|name| running.remove_entry(name)) {
@@ -133,13 +138,13 @@ impl Group {
                         publish::set(&election.eligible, eligible);
                     }
                 }
-                Order::HandOver => tokio::select! {
+                ShutdownCommand::HandOver => tokio::select! {
                     _ = join_all(running.values_mut().map(|election| election.releaser.hand_over())) => {
                         handed_over.send_replace(true);
                     }
-                    Ok(()) = order.changed() => continue,
+                    Ok(()) = command.changed() => continue,
                 },
-                Order::Release(deadline) => {
+                ShutdownCommand::Release(deadline) => {
                     // The election's tasks must outlive the release.
                     let release =
                         async |RunningElection { releaser, tasks: _tasks, .. }| releaser.release(deadline).await;
@@ -148,8 +153,8 @@ impl Group {
                 }
             }
             tokio::select! {
-                Ok(()) = order.changed() => {}
-                Ok(()) = self.leases.changed(), if matches!(current, Order::Stand) => {}
+                Ok(()) = command.changed() => {}
+                Ok(()) = self.leases.changed(), if matches!(current, ShutdownCommand::Stand) => {}
                 Some(name) = ending.next() => {
                     being_released.remove(&name);
                     self.forget(&name);
@@ -189,7 +194,7 @@ impl Group {
             (condition, others) = lease.spawn(&mut tasks);
         }
 
-        let inputs = Circumstances {
+        let inputs = ElectionInputs {
             condition: condition.clone(),
             others: others.clone(),
             silent: silent_rx.clone(),
@@ -275,15 +280,15 @@ async fn end(
 async fn publish_condition(
     mut condition: watch::Receiver<Condition>,
     mut silent_sessions: watch::Receiver<usize>,
-    mut order: watch::Receiver<Order>,
+    mut command: watch::Receiver<ShutdownCommand>,
     published: watch::Sender<Condition>,
 ) {
     loop {
         let mut own = condition.borrow_and_update().clone();
         own.heard_by = own.heard_by.saturating_sub(*silent_sessions.borrow_and_update());
-        let own = match *order.borrow_and_update() {
-            Order::Stand => own,
-            Order::HandOver | Order::Release(_) => Condition {
+        let own = match *command.borrow_and_update() {
+            ShutdownCommand::Stand => own,
+            ShutdownCommand::HandOver | ShutdownCommand::Release(_) => Condition {
                 fitness: Fitness::Drained,
                 reason: "vipcast is shutting down".to_owned(),
                 ..Condition::default()
@@ -293,7 +298,7 @@ async fn publish_condition(
         tokio::select! {
             Ok(()) = condition.changed() => {}
             Ok(()) = silent_sessions.changed() => {}
-            Ok(()) = order.changed() => {}
+            Ok(()) = command.changed() => {}
             else => return,
         }
     }

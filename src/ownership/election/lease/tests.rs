@@ -33,7 +33,7 @@ impl Candidate {
     fn start(name: &str, endpoints: Vec<Endpoint>) -> Self {
         let (tx, leadership) = watch::channel(Leadership::UNKNOWN);
         let endpoints = Endpoints::fixed(endpoints);
-        let inputs = Circumstances {
+        let inputs = ElectionInputs {
             condition: watch::channel(Condition {
                 fitness: Fitness::Fit,
                 reason: String::new(),

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::ownership::election::fence::{Fence, Notice};
-use crate::ownership::election::record::Notes;
+use crate::ownership::election::record::FenceAnnotations;
 
 /// Hold time 9 s.
 const BOUND: u64 = 18;
@@ -16,7 +16,7 @@ fn fenced() -> Elector {
 
 fn noting(mut record: Record, prepend: u8, stale: u64) -> Record {
     let stale = Some(Duration::from_secs(stale));
-    Notes { asn: Some(65000), prepend: Some(prepend), stale }.write(&mut record.annotations);
+    FenceAnnotations { asn: Some(65000), prepend: Some(prepend), stale }.write(&mut record.annotations);
     record
 }
 
@@ -121,6 +121,6 @@ fn release_keeps_the_fence_annotations() {
         Action::Update { record, .. } => Some(record.notes()),
         Action::Get { .. } | Action::Create { .. } | Action::Report(_) => None,
     });
-    let expected = Notes { asn: Some(65000), prepend: Some(9), stale: Some(Duration::from_secs(BOUND)) };
+    let expected = FenceAnnotations { asn: Some(65000), prepend: Some(9), stale: Some(Duration::from_secs(BOUND)) };
     assert_eq!(noted, Some(expected));
 }
