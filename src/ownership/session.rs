@@ -30,7 +30,9 @@ use crate::ownership::liveness::{
 };
 use crate::settings::LeaseConfig;
 
-pub(crate) use instance::{Relation, is_same_holder, is_same_host};
+#[cfg(feature = "daemon")]
+pub(crate) use instance::is_same_host;
+pub(crate) use instance::{Relation, is_same_holder};
 pub(crate) use preference::{term_preference, worst_preference};
 
 /// The number of requests per retry period while the lease store fails.

@@ -146,8 +146,8 @@ impl Candidacy {
 
     /// Parses another node's candidate Lease. `written` is when it was written, if that was observed.
     fn parse_rival(&self, lease: &Lease, written: Option<Instant>) -> Option<(String, Rival)> {
-        let note = self.parse(lease.clone())?;
-        let Candidate { node, instance } = note.candidate;
+        let record = self.parse(lease.clone())?;
+        let Candidate { node, instance } = record.candidate;
         if node == self.node {
             return None;
         }
@@ -159,8 +159,8 @@ impl Candidacy {
             contact: decode_for(&instance, annotations.get(HEARTBEAT)),
             peering: decode_for(&instance, annotations.get(PEERING)),
             instance,
-            fitness: note.fitness,
-            sessions: note.heard_by,
+            fitness: record.fitness,
+            sessions: record.heard_by,
             priority,
             // Only fail-back needs this, and it makes every periodic write wake the elections.
             written: if priority.failback.is_some() { written } else { None },
@@ -225,17 +225,17 @@ impl Candidacy {
         self.update_rivals(&seen);
         match seen {
             Seen::All { version, items } => {
-                let notes = items.into_iter().filter_map(|lease| self.parse(lease)).collect();
-                table.replace(now, &Version(version), notes);
+                let records = items.into_iter().filter_map(|lease| self.parse(lease)).collect();
+                table.replace(now, &Version(version), records);
             }
             Seen::New(lease) | Seen::Changed(lease) => {
-                if let Some(note) = self.parse(lease) {
-                    table.set(now, note);
+                if let Some(record) = self.parse(lease) {
+                    table.set(now, record);
                 }
             }
             Seen::Gone(lease) => {
-                if let Some(note) = self.parse(lease) {
-                    table.remove(&note.candidate.node);
+                if let Some(record) = self.parse(lease) {
+                    table.remove(&record.candidate.node);
                 }
             }
         }

@@ -76,12 +76,20 @@ pub struct Note {
 }
 
 impl Note {
+    fn status(&self) -> Neighbour {
+        Neighbour {
+            node: self.candidate.node.clone(),
+            condition: Condition { fitness: self.fitness, reason: self.reason.clone(), ..Condition::default() },
+            page: self.page.clone(),
+        }
+    }
+
     /// Compares the contents, ignoring the version, which foreign annotations also change.
     fn has_same_content(&self, other: &Self) -> bool {
         *self == Self { version: self.version.clone(), ..other.clone() }
     }
 
-    /// Whether this note predates `other` from the same node. Version and timestamp must agree, because a clock can be
+    /// Whether this record predates `other` from the same node. Version and timestamp must agree, because a clock can be
     /// set back and an etcd restore rewinds versions.
     fn is_before(&self, other: &Self) -> bool {
         self.version.is_before(&other.version) == Some(true) && self.renewed <= other.renewed
@@ -102,7 +110,7 @@ pub struct Table {
 
 #[derive(Debug)]
 struct Entry {
-    note: Note,
+    record: Note,
     /// When it was last seen to change, or first seen.
     changed: Instant,
     /// Whether a live update was observed. An entry known only from a list may belong to a failed node.
@@ -138,29 +146,29 @@ impl Table {
 
     /// Applies a full list taken at `version`. Unlisted entries are removed unless they are newer than the list, which
     /// may come from a lagging server. Being listed does not prove that a node is alive.
-    pub fn replace(&mut self, now: Instant, version: &Version, notes: Vec<Note>) {
+    pub fn replace(&mut self, now: Instant, version: &Version, records: Vec<Note>) {
         self.entries.retain(|node, entry| {
-            let is_in_list = notes.iter().any(|note| note.candidate.node == *node);
-            is_in_list || version.is_before(&entry.note.version) == Some(true)
+            let is_in_list = records.iter().any(|record| record.candidate.node == *node);
+            is_in_list || version.is_before(&entry.record.version) == Some(true)
         });
-        for note in notes {
-            self.update(now, note, false);
+        for record in records {
+            self.update(now, record, false);
         }
         self.is_listed = true;
     }
 
     /// Adds or updates one candidate.
-    pub fn set(&mut self, now: Instant, note: Note) {
-        self.update(now, note, self.is_listed);
+    pub fn set(&mut self, now: Instant, record: Note) {
+        self.update(now, record, self.is_listed);
     }
 
     /// `is_live` is true if the update proves that the node is alive.
-    fn update(&mut self, now: Instant, note: Note, is_live: bool) {
-        if note.candidate.node == self.own {
+    fn update(&mut self, now: Instant, record: Note, is_live: bool) {
+        if record.candidate.node == self.own {
             return;
         }
-        let known = self.entries.get(&note.candidate.node);
-        if known.is_some_and(|entry| note.has_same_content(&entry.note) || note.is_before(&entry.note)) {
+        let known = self.entries.get(&record.candidate.node);
+        if known.is_some_and(|entry| record.has_same_content(&entry.record) || record.is_before(&entry.record)) {
             return;
         }
 
@@ -168,11 +176,11 @@ impl Table {
         let known = known.filter(|entry| !entry.is_expired(now));
         let is_alive = is_live || known.is_some_and(|entry| entry.is_alive);
 
-        let same_process = known.filter(|entry| entry.note.candidate.instance == note.candidate.instance);
+        let same_process = known.filter(|entry| entry.record.candidate.instance == record.candidate.instance);
         let was_healthy_since = same_process.and_then(|entry| entry.healthy_since);
-        let healthy_since = (note.fitness == Fitness::Fit).then(|| was_healthy_since.unwrap_or(now));
+        let healthy_since = (record.fitness == Fitness::Fit).then(|| was_healthy_since.unwrap_or(now));
 
-        self.entries.insert(note.candidate.node.clone(), Entry { note, changed: now, is_alive, healthy_since });
+        self.entries.insert(record.candidate.node.clone(), Entry { record, changed: now, is_alive, healthy_since });
         self.updated_at = now;
     }
 
@@ -194,19 +202,19 @@ impl Table {
         let is_healthy = |entry: &&Entry| entry.healthy_since.is_some() && !entry.is_expired(now);
         let mut healthy: Vec<&Entry> = self.entries.values().filter(is_healthy).collect();
 
-        let priority_of = |entry: &Entry| priority(&entry.note.candidate.node).value;
+        let priority_of = |entry: &Entry| priority(&entry.record.candidate.node).value;
         let first_priority = healthy.first().map(|first| priority_of(first));
         let are_priorities_equal = healthy.iter().all(|entry| Some(priority_of(entry)) == first_priority);
         healthy.sort_by_key(|entry| Rank {
-            is_older_release: !is_placing(&entry.note.candidate.instance),
+            is_older_release: !is_placing(&entry.record.candidate.instance),
             is_demoted: are_priorities_equal && !entry.is_alive,
-            sessions: Reverse(entry.note.heard_by),
+            sessions: Reverse(entry.record.heard_by),
             priority: Reverse(priority_of(entry)),
             is_only_listed: !entry.is_alive,
             healthy_since: entry.healthy_since,
         });
 
-        let fit = healthy.into_iter().map(|entry| entry.note.candidate.clone()).collect();
+        let fit = healthy.into_iter().map(|entry| entry.record.candidate.clone()).collect();
         Others { fit, are_unknown: now >= self.unknown_at() }
     }
 
@@ -220,10 +228,10 @@ impl Table {
         let is_recent = |time: MicroTime| time.seconds().abs_diff(at.wall.seconds()) <= GONE_AFTER.as_secs();
         let mut census = Census::Current;
         for entry in self.entries.values() {
-            if entry.is_expired(at.now) || is_placing(&entry.note.candidate.instance) {
+            if entry.is_expired(at.now) || is_placing(&entry.record.candidate.instance) {
                 continue;
             }
-            if entry.is_alive || entry.note.renewed.is_some_and(is_recent) {
+            if entry.is_alive || entry.record.renewed.is_some_and(is_recent) {
                 return Census::Older;
             }
             census = Census::PerhapsOlder;
@@ -235,12 +243,7 @@ impl Table {
     #[must_use]
     pub fn neighbours(&self, now: Instant) -> Vec<Neighbour> {
         let unexpired = self.entries.values().filter(|entry| !entry.is_expired(now));
-        let statuses = unexpired.map(|Entry { note: Note { candidate, fitness, reason, page, .. }, .. }| Neighbour {
-            node: candidate.node.clone(),
-            condition: Condition { fitness: *fitness, reason: reason.clone(), ..Condition::default() },
-            page: page.clone(),
-        });
-        statuses.collect()
+        unexpired.map(|entry| entry.record.status()).collect()
     }
 
     /// When to conclude that no other vipcast publishes a candidate Lease.

@@ -140,9 +140,11 @@ mod tests {
 
     #[test]
     fn lease_is_old_after_two_durations_without_a_renewal() {
-        let (mut history, at) = (History::default(), |seconds| Instant::from_boot(Duration::from_secs(seconds)));
+        let mut history = History::default();
+        let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
         let mut see = |now, renewed| {
-            let (holder, renew_time) = (Some("n1".to_owned()), Some(MicroTime(renewed)));
+            let holder = Some("n1".to_owned());
+            let renew_time = Some(MicroTime(renewed));
             let spec = Spec { holder, renew_time, duration_seconds: Some(3), ..Spec::default() };
             history.see(at(now), &Record { spec, ..Record::default() });
             [now + 5, now + 6].map(|later| history.is_old(at(later)))
@@ -155,7 +157,8 @@ mod tests {
 
     #[test]
     fn offer_is_cleared_by_its_outcome() {
-        let (to, from) = (|| "n2".to_owned(), "n3".to_owned());
+        let to = || "n2".to_owned();
+        let from = "n3".to_owned();
         let process = "n3/8c1f".to_owned();
         let mut history = History::default();
         let hear = |history: &mut History, event: &Event| {

@@ -189,7 +189,8 @@ mod tests {
     fn without_an_election_unhealthy_nodes_announce_only_with_fail_open() {
         let speaks =
             |preference| Mandate::Speak { until: Until::Forever, term: None, tenure: Tenure::First, preference };
-        let (equal, worst) = (speaks(Preference::default()), speaks(worst_preference(6)));
+        let equal = speaks(Preference::default());
+        let worst = speaks(worst_preference(6));
         let removes = silent(Leftovers::Remove);
         let all = |fail_open| EVERY.map(|fitness| without_election(fitness, fail_open));
         assert_eq!(all(false), [Mandate::UNKNOWN, equal, equal, equal, removes, removes]);

@@ -124,7 +124,8 @@ mod tests {
 
     #[test]
     fn sessions_take_precedence_and_equal_priorities_change_nothing() {
-        let (a, b) = (candidate("a"), candidate("b"));
+        let a = candidate("a");
+        let b = candidate("b");
         let rank = |others: &[Contender<'_>]| {
             let mut ranking = Ranking::default();
             let to = see(&mut ranking, 0, others).map(|(node, _)| node);
@@ -140,8 +141,10 @@ mod tests {
 
     #[test]
     fn any_interruption_restarts_the_delay() {
-        let (a, mut ranking) = (candidate("a"), Ranking::default());
-        let (healthy, due) = (contender(&a, 200, 2), |seconds| Some(("a".to_owned(), seconds)));
+        let a = candidate("a");
+        let mut ranking = Ranking::default();
+        let healthy = contender(&a, 200, 2);
+        let due = |seconds| Some(("a".to_owned(), seconds));
         assert_eq!(see(&mut ranking, 0, &[healthy]), due(40));
         assert_eq!(see(&mut ranking, 15, &[healthy]), due(40));
         assert_eq!(see(&mut ranking, 16, &[]), None);
@@ -157,7 +160,8 @@ mod tests {
 
     #[test]
     fn without_heartbeats_a_write_after_the_takeover_is_the_sign_of_life() {
-        let (a, mut ranking) = (candidate("a"), Ranking::default());
+        let a = candidate("a");
+        let mut ranking = Ranking::default();
         let wrote = |seconds| Contender { answers: false, written: Some(at(seconds)), ..contender(&a, 200, 2) };
         assert_eq!(see(&mut ranking, 5, &[wrote(4)]), None);
         assert_eq!(see(&mut ranking, 30, &[wrote(4)]), None);

@@ -90,7 +90,8 @@ mod tests {
 
     #[test]
     fn leases_are_spread_and_only_those_of_a_removed_node_move() {
-        let (three, two) = (holders(&["n1", "n2", "n3"], 100), holders(&["n1", "n2"], 100));
+        let three = holders(&["n1", "n2", "n3"], 100);
+        let two = holders(&["n1", "n2"], 100);
         let count = |node: &str| three.iter().filter(|holder| *holder == node).count();
         assert!(["n1", "n2", "n3"].iter().all(|node| (20..=47).contains(&count(node))), "{three:?}");
         assert!(three.iter().zip(&two).all(|(before, after)| before == after || before == "n3"));
@@ -98,7 +99,8 @@ mod tests {
 
     #[test]
     fn any_healthy_eligible_node_claims_a_vacant_lease() {
-        let (lease, able) = (ObjectName::new("a", "b"), BTreeSet::from(["n1".to_owned(), "n2".to_owned()]));
+        let lease = ObjectName::new("a", "b");
+        let able = BTreeSet::from(["n1".to_owned(), "n2".to_owned()]);
         let adjust = |node, others: &Others| {
             LeaseSpread { lease: &lease, able: Some(&able), node, is_held: false }.adjust(&fit(), others)
         };

@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn the_encoding_is_stable_and_truncated_messages_are_rejected() {
-        let (leader, stamp) = (Key([7; 32]), Instant::from_boot(Duration::from_micros(0x0102)));
+        let leader = Key([7; 32]);
+        let stamp = Instant::from_boot(Duration::from_micros(0x0102));
         let heartbeat = Body::Heartbeat { interval: Duration::from_millis(100) };
         let message = |body| Message { body, stamp, is_store_failing: true };
         assert_eq!(message(heartbeat).encode(), [1, 1, 0, 0, 0, 0, 0, 0, 1, 2, 0, 100]);

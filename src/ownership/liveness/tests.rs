@@ -37,9 +37,11 @@ fn a_failed_leader_is_replaced_within_a_second_and_does_not_return() {
         |cluster| cluster.network.hosts[0].is_unplugged = true,
         |cluster| cluster.network.cuts.extend([1, 2, 3, 4, GATEWAY].map(|to| (0, to))),
         |cluster| {
-            (cluster.network.hosts[0].is_unplugged, cluster.nodes[0].is_cut_off) = (true, true);
+            cluster.network.hosts[0].is_unplugged = true;
+            cluster.nodes[0].is_cut_off = true;
             cluster.run(SECOND * 3 / 2);
-            (cluster.network.hosts[0].is_unplugged, cluster.nodes[0].is_cut_off) = (false, false);
+            cluster.network.hosts[0].is_unplugged = false;
+            cluster.nodes[0].is_cut_off = false;
         },
     ];
     for (number, fault) in faults.into_iter().enumerate() {
@@ -145,7 +147,8 @@ fn after_an_outage_of_the_lease_store_the_leader_gets_time_to_renew() {
         cluster.is_refusing = true;
         cluster.run(SECOND * tenths / 10);
         // The leader is the last to reconnect.
-        (cluster.is_refusing, cluster.nodes[0].is_refused) = (false, true);
+        cluster.is_refusing = false;
+        cluster.nodes[0].is_refused = true;
         cluster.run(SECOND);
         cluster.nodes[0].is_refused = false;
         cluster.run(SECOND * 6);
@@ -198,7 +201,8 @@ fn soak(seed: u64, defect: Option<Defect>) -> Option<String> {
     let mut random = StdRng::seed_from_u64(seed);
     let medium = if seed.is_multiple_of(2) { Medium::Bgp } else { Medium::Arp };
     let mut cluster = Cluster::new(random.random_range(2..=4), medium, seed);
-    (cluster.defect, cluster.network.loss) = (defect, if random.random() { 0.05 } else { 0.0 });
+    cluster.defect = defect;
+    cluster.network.loss = if random.random() { 0.05 } else { 0.0 };
     for _ in 0..10 {
         inject_fault(&mut cluster, &mut random);
         let longest = if random.random_bool(0.7) { 1000 } else { 9000 };

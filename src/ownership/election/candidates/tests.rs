@@ -9,8 +9,9 @@ fn candidate(node: &str, process: u32) -> Candidate {
 }
 
 /// The `count`-th write of this node's process.
-fn note(node: &str, process: u32, fitness: Fitness, count: i64) -> Note {
-    let (reason, renewed) = (String::new(), Some(MicroTime(count)));
+fn record(node: &str, process: u32, fitness: Fitness, count: i64) -> Note {
+    let reason = String::new();
+    let renewed = Some(MicroTime(count));
     Note {
         candidate: candidate(node, process),
         fitness,
@@ -23,7 +24,7 @@ fn note(node: &str, process: u32, fitness: Fitness, count: i64) -> Note {
 }
 
 fn fit(node: &str, count: i64) -> Note {
-    note(node, 1, Fitness::Fit, count)
+    record(node, 1, Fitness::Fit, count)
 }
 
 fn nodes(table: &Table, seconds: u64) -> Vec<String> {
@@ -56,11 +57,11 @@ fn own_node_is_not_a_candidate() {
 #[test]
 fn longest_healthy_candidate_is_first_and_unhealthy_ones_are_left_out() {
     let mut table = table();
-    table.set(at(1), note("n2", 1, Fitness::Unfit, 1));
+    table.set(at(1), record("n2", 1, Fitness::Unfit, 1));
     table.set(at(2), fit("n3", 1));
     table.set(at(3), fit("n4", 1));
     assert_eq!(nodes(&table, 3), ["n3", "n4"]);
-    table.set(at(4), note("n3", 1, Fitness::Unheard, 2));
+    table.set(at(4), record("n3", 1, Fitness::Unheard, 2));
     table.set(at(5), fit("n3", 3));
     assert_eq!(nodes(&table, 5), ["n4", "n3"]);
     // Renewals change nothing.
@@ -72,7 +73,7 @@ fn longest_healthy_candidate_is_first_and_unhealthy_ones_are_left_out() {
 #[test]
 fn candidate_with_more_sessions_is_first() {
     let mut table = table();
-    let heard_by = |heard_by, note| Note { heard_by, ..note };
+    let heard_by = |heard_by, record| Note { heard_by, ..record };
     table.set(at(1), heard_by(1, fit("n2", 1)));
     table.set(at(2), heard_by(2, fit("n3", 1)));
     assert_eq!(nodes(&table, 2), ["n3", "n2"]);
@@ -85,7 +86,7 @@ fn restart_resets_the_time_healthy() {
     let mut table = table();
     table.set(at(1), fit("n2", 1));
     table.set(at(2), fit("n3", 1));
-    table.set(at(3), note("n2", 2, Fitness::Fit, 2));
+    table.set(at(3), record("n2", 2, Fitness::Fit, 2));
     assert_eq!(table.others(at(3)).fit, [candidate("n3", 1), candidate("n2", 2)]);
 }
 
@@ -138,27 +139,27 @@ fn candidates_are_unknown_after_a_period_without_any_update() {
     let mut table = Table::new(at(0), "n1");
     let unknown = |table: &Table, seconds| (table.others(at(seconds)).are_unknown, table.next_deadline(at(seconds)));
     assert_eq!([unknown(&table, 24), unknown(&table, 25)], [(false, Some(at(25))), (true, None)]);
-    table.replace(at(30), &Version::default(), vec![note("n2", 1, Fitness::Unfit, 7), fit("n1", 3)]);
+    table.replace(at(30), &Version::default(), vec![record("n2", 1, Fitness::Unfit, 7), fit("n1", 3)]);
     assert_eq!([unknown(&table, 54), unknown(&table, 55)], [(false, Some(at(55))), (true, None)]);
     // Neither an unchanged entry nor this node's own counts as an update.
-    table.replace(at(60), &Version::default(), vec![note("n2", 1, Fitness::Unfit, 7)]);
+    table.replace(at(60), &Version::default(), vec![record("n2", 1, Fitness::Unfit, 7)]);
     table.set(at(60), fit("n1", 4));
     assert_eq!(unknown(&table, 60), (true, None));
-    table.set(at(61), note("n2", 1, Fitness::Drained, 8));
+    table.set(at(61), record("n2", 1, Fitness::Drained, 8));
     // A deleted Lease does not prove that its node is gone.
     table.remove("n2");
     assert_eq!([unknown(&table, 85), unknown(&table, 86)], [(false, Some(at(86))), (true, None)]);
 }
 
 /// The entry with this resourceVersion.
-fn at_version(version: u64, note: Note) -> Note {
-    Note { version: Version(version.to_string()), ..note }
+fn at_version(version: u64, record: Note) -> Note {
+    Note { version: Version(version.to_string()), ..record }
 }
 
 #[test]
 fn lagging_server_does_not_revive_a_candidate() {
-    let list = |table: &mut Table, seconds, version: u64, notes: Vec<Note>| {
-        table.replace(at(seconds), &Version(version.to_string()), notes);
+    let list = |table: &mut Table, seconds, version: u64, records: Vec<Note>| {
+        table.replace(at(seconds), &Version(version.to_string()), records);
     };
     let mut table = Table::new(at(0), "n1");
     list(&mut table, 0, 100, Vec::new());
@@ -198,7 +199,7 @@ fn priority_ranks_below_health_and_sessions_and_above_seniority() {
     table.replace(at(0), &Version::default(), vec![fit("n5", 1)]);
     table.set(at(1), fit("n2", 1));
     table.set(at(2), Note { heard_by: fit("n3", 1).heard_by + 1, ..fit("n3", 1) });
-    table.set(at(3), note("n4", 1, Fitness::Unfit, 1));
+    table.set(at(3), record("n4", 1, Fitness::Unfit, 1));
     let priority = |node: &str| Priority { value: if node >= "n4" { 200 } else { 100 }, failback: None };
     let ranked: Vec<String> = table.by_priority(at(3), priority).fit.into_iter().map(|one| one.node).collect();
     assert_eq!(ranked, ["n3", "n5", "n2"]);

@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn only_a_write_clears_a_failed_write() {
-        let (at, mut last) = (Instant::from_boot(Duration::ZERO), None);
+        let at = Instant::from_boot(Duration::ZERO);
+        let mut last = None;
         for (operation, error, expected) in [
             (Operation::Get, Some("401"), Some("last get failed 2 s ago: 401")),
             (Operation::Get, None, None),

@@ -212,7 +212,8 @@ mod tests {
 
     #[test]
     fn oversized_certificate_files_are_rejected() {
-        let (file, vips) = (|| "/dev/zero".into(), watch::channel(Vec::new()).1);
+        let file = || "/dev/zero".into();
+        let vips = watch::channel(Vec::new()).1;
         for (authority, certificate, flag) in
             [(Some(file()), None, "--etcdCACert"), (None, Some((file(), file())), "--etcdKey")]
         {

@@ -115,7 +115,8 @@ impl Cluster {
     }
 
     pub(super) fn power_off(&mut self, index: usize) {
-        (self.nodes[index].elector, self.nodes[index].serving) = (None, None);
+        self.nodes[index].elector = None;
+        self.nodes[index].serving = None;
         self.network.kill(index);
         self.network.hosts[index].is_off = true;
     }
@@ -149,7 +150,8 @@ impl Cluster {
     }
 
     fn step(&mut self, index: usize) {
-        let (at, has_news) = (self.moment(), self.network.step(self.now, index));
+        let at = self.moment();
+        let has_news = self.network.step(self.now, index);
         self.serve(index);
         let is_frozen = self.network.hosts[index].is_frozen;
         let node = &mut self.nodes[index];
@@ -179,8 +181,8 @@ impl Cluster {
             (_, Leadership::Follower { .. }) => None,
         };
         let deadlines = [elector.next_deadline(), elector.failover_deadline(at.now), Some(at.now + POLL_INTERVAL)];
-        (self.nodes[index].deadline, self.nodes[index].elector) =
-            (deadlines.into_iter().flatten().min(), Some(elector));
+        self.nodes[index].deadline = deadlines.into_iter().flatten().min();
+        self.nodes[index].elector = Some(elector);
         self.announce(index, tenure);
     }
 
@@ -241,7 +243,8 @@ impl Cluster {
     /// A running node has the settled tenure only while the Lease names it. Two that can reach each other do not both
     /// answer for longer than it takes to hear an announcement.
     fn check(&mut self) {
-        let (owners, network) = (self.owners(), &self.network);
+        let owners = self.owners();
+        let network = &self.network;
         let running = || owners.iter().copied().filter(|index| !network.hosts[*index].is_frozen);
         let holder = self.record.as_ref().and_then(|record| record.spec.holder());
         let is_settled =

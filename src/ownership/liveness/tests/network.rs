@@ -86,7 +86,8 @@ impl Network {
         let mut detector = Detector::new(key, INTERVAL);
         detector.set_own(now, Ok(contact.clone()));
         let Host { is_unplugged, is_firewalled, .. } = self.hosts[index];
-        let (process, deadline) = (Some((contact, detector)), Some(now));
+        let process = Some((contact, detector));
+        let deadline = Some(now);
         self.hosts[index] = Host { process, deadline, is_unplugged, is_firewalled, ..Host::default() };
     }
 
@@ -113,7 +114,8 @@ impl Network {
         let host = &mut self.hosts[index];
         if let Some((_, detector)) = host.process.as_mut().filter(|_| host.interest != interest) {
             detector.set_interest(now, interest.clone());
-            (host.interest, host.deadline) = (interest, Some(now));
+            host.interest = interest;
+            host.deadline = Some(now);
         }
     }
 
@@ -141,8 +143,10 @@ impl Network {
                 self.hosts[to].inbox.push((own.key, message.encode()));
             }
         }
-        let (host, evidence) = (&mut self.hosts[index], Arc::new(detector.evidence(now)));
-        (host.process, host.deadline) = (Some((own, detector)), actions.deadline);
+        let host = &mut self.hosts[index];
+        let evidence = Arc::new(detector.evidence(now));
+        host.process = Some((own, detector));
+        host.deadline = actions.deadline;
         host.probe = actions.probe.or(host.probe.take());
         std::mem::replace(&mut host.evidence, evidence) != host.evidence
     }

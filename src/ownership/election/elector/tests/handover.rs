@@ -471,7 +471,8 @@ fn offers_until(e: &mut Elector, end: u64) -> Vec<(u64, Action)> {
 
 #[test]
 fn a_healthy_leader_fails_back_after_the_delay_and_only_to_a_node_that_asks() {
-    let (b, c) = (candidate("node-b", "b1"), candidate("node-c", "c1"));
+    let b = candidate("node-b", "b1");
+    let c = candidate("node-c", "c1");
     let mut e = holder();
     rank(&mut e, 1500, &[(&b, 200), (&c, 150)], &[]);
     assert_eq!(offers_until(&mut e, 60_000), []);
