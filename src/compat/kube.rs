@@ -21,3 +21,10 @@ pub mod events {
 pub mod rights {
     pub use crate::integrations::kube::rights::{EVENT_CREATE, LEASE_WRITE, Right, may};
 }
+
+impl Route {
+    /// Switches to the next endpoint without a warning, because this one may be stale.
+    pub fn doubt(&mut self, reason: &str) {
+        self.leave_stale(reason);
+    }
+}

@@ -60,7 +60,7 @@ pub enum Refusal {
 
 impl CallError {
     /// The call took longer than `limit`.
-    pub(super) fn timeout(limit: Duration) -> Self {
+    pub(crate) fn timeout(limit: Duration) -> Self {
         Self::Failed(format!("timed out after {limit:?}"))
     }
 

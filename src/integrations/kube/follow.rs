@@ -385,7 +385,7 @@ where
             }
             Ok(None) if now() >= watch.opened + RESUMABLE_AFTER => self.state = State::Open { from: watch.version },
             Ok(None) => self.back_off(self.max_backoff()),
-            Err(_) => self.route.doubt(&format!("no watch event for {quiet:?}")),
+            Err(_) => self.route.leave_stale(&format!("no watch event for {quiet:?}")),
         }
         None
     }

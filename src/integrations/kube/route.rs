@@ -1,28 +1,26 @@
 //! Failover and hedged requests across the API servers, for one caller.
 
+mod hedging;
+
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use kube::Client;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::endpoints::{Endpoint, RefreshTrigger};
-use super::fault::{CallError, Refusal};
+use super::fault::CallError;
 use super::staleness::{Failover, Staleness};
-use super::throttle::{self, Throttle};
-use crate::base::clock;
+use super::throttle::Throttle;
 use crate::base::time::{Instant, Said};
+use crate::base::{clock, publish};
+use crate::integrations::hedge::{self, Response};
+use hedging::{DelayLimits, PreferReady};
 
 /// How often the first endpoint is tried while another one is in use.
 const PROBE_PERIOD: Duration = Duration::from_secs(10);
-/// A call is hedged after this fraction of its timeout.
-const HEDGE_DIVISOR: u32 = 9;
 /// A throttled lease renewal is retried after this fraction of its timeout, which leaves room for two attempts.
 const RENEWAL_RETRY_DIVISOR: u32 = 4;
 /// The longest `Retry-After` that lease calls honour. No leader is elected while all nodes wait.
@@ -39,7 +37,7 @@ pub struct Route {
     /// The name of the endpoint in use; `None`: the first.
     current: Option<String>,
     /// The last logged errors of each failing endpoint.
-    faults: BTreeMap<String, FaultLog>,
+    errors: BTreeMap<String, ErrorLog>,
     probe: Option<JoinHandle<bool>>,
     probed_at: Option<Instant>,
     /// Kept per route, so that a throttled list never delays a lease renewal.
@@ -51,12 +49,12 @@ pub struct Route {
 
 /// Rate-limits the two kinds of error separately, so that an outage does not delay the report of a missing permission.
 #[derive(Debug, Default)]
-struct FaultLog {
+struct ErrorLog {
     account: Said,
     server: Said,
 }
 
-impl FaultLog {
+impl ErrorLog {
     fn should_log(&mut self, now: Instant, error: &CallError) -> bool {
         let throttle = if error.is_account_error() { &mut self.account } else { &mut self.server };
         throttle.is_news(now, &error.to_string())
@@ -76,7 +74,7 @@ impl Route {
             trigger,
             staleness,
             current: None,
-            faults: BTreeMap::new(),
+            errors: BTreeMap::new(),
             probe: None,
             probed_at: None,
             throttle: Throttle::default(),
@@ -112,37 +110,48 @@ impl Route {
     {
         self.await_endpoints(limit).await;
         let waited = self.await_retry_after(limit).await?;
-        let list = self.callable();
-        let first =
-            list.first().cloned().ok_or_else(|| CallError::Failed("no API endpoint is known yet".to_owned()))?;
-        if self.current.is_some() || self.list.borrow().first().is_some_and(|preferred| preferred.name != first.name) {
+        let servers = self.callable();
+        let Some(first) = servers.first().cloned() else {
+            return Err(CallError::Failed("no API endpoint is known yet".to_owned()));
+        };
+        // The endpoint in use may have been skipped because it is throttled.
+        let is_preferred = publish::get(&self.list).first().is_none_or(|preferred| preferred.name == first.name);
+        if self.current.is_some() || !is_preferred {
             self.current = Some(first.name.clone());
         }
-        let (renew_by, retry) = (self.last_success.map(|at| at + limit), limit / RENEWAL_RETRY_DIVISOR);
-        let on_throttled = |server: &str, delay: Duration| {
-            let now = clock::now();
-            let delay = self.max_delay.map_or(delay, |max| delay.min(max));
-            let saves_lease = self.renews_lease && renew_by.is_some_and(|deadline| now + retry < deadline);
-            self.throttle.record(now, server, if saves_lease { delay.min(retry) } else { delay });
+
+        let limits = self.delay_limits(limit);
+        let timeout = limit.saturating_sub(waited);
+        let mut policy = PreferReady::new(servers, timeout, &mut self.throttle, limits);
+        // A copy may outlast the call, so that a slow connection attempt can complete for the next one.
+        let attempt = move |server: Endpoint| hedging::attempt(timeout * 2, request(server.client));
+        let response = hedge::call(&mut policy, first.clone(), timeout, attempt).await;
+        drop(policy);
+
+        let Some(Response { server, result }) = response else {
+            // Hedging did not help, so stay with the server whose connection attempt is the oldest.
+            let error = CallError::timeout(timeout);
+            self.leave_for(&error, Some(first));
+            return Err(error);
         };
-        let limit = limit.saturating_sub(waited);
-        let (by, result) = hedged_call(&list, &first, limit, request, on_throttled).await;
         if result.is_ok() {
             self.last_success = Some(clock::now());
         }
         match &result {
-            // Hedging did not help, so stay: a slow connection attempt may complete in time for the next call.
-            Err(error) if *error == CallError::timeout(limit) => self.leave_for(error, Some(first)),
             Err(error @ (CallError::Failed(_) | CallError::Denied(_))) => self.leave_for(error, None),
-            Ok(_) | Err(CallError::Answer(_)) if by.name == first.name => self.record_success(&by.name),
+            Ok(_) | Err(CallError::Answer(_)) if server.name == first.name => self.record_success(&server.name),
             Ok(_) | Err(CallError::Answer(_)) => {
-                self.switch(
-                    &format!("no response within {:?}; another server was faster", limit / HEDGE_DIVISOR),
-                    Some(by),
-                );
+                let reason = format!("no response within {:?}; another server was faster", hedge::first_delay(timeout));
+                self.switch(&reason, Some(server));
             }
         }
         result
+    }
+
+    /// The limits on `Retry-After` for a call with this timeout.
+    fn delay_limits(&self, timeout: Duration) -> DelayLimits {
+        let renew_by = if self.renews_lease { self.last_success.map(|at| at + timeout) } else { None };
+        DelayLimits { max: self.max_delay, renew_by, renewal_retry: timeout / RENEWAL_RETRY_DIVISOR }
     }
 
     /// Reports that a `resourceVersion` went back, which restarts all watches.
@@ -156,7 +165,7 @@ impl Route {
 
     /// The name of the endpoint in use.
     pub(super) fn server(&self) -> Option<String> {
-        let list = self.list.borrow();
+        let list = publish::get(&self.list);
         list.get(self.position(&list)).map(|endpoint| endpoint.name.clone())
     }
 
@@ -175,46 +184,49 @@ impl Route {
         self.leave_for(&CallError::Failed(reason.to_owned()), None);
     }
 
-    /// Takes `better`, or the next in order.
+    /// Fails over to `better`, or else to the next endpoint, and logs `error`.
     fn leave_for(&mut self, error: &CallError, better: Option<Endpoint>) {
-        let Some((left, next)) = self.rotate(better) else { return };
-        if self.faults.entry(left.name.clone()).or_default().should_log(clock::now(), error) {
+        let Some((previous, next)) = self.rotate(better) else { return };
+        if self.errors.entry(previous.name.clone()).or_default().should_log(clock::now(), error) {
             let reason = error.to_string();
-            tracing::warn!(purpose = self.purpose, endpoint = %left.name, next = %next.name, reason, event = "api_call_failed", "API call failed");
+            tracing::warn!(purpose = self.purpose, endpoint = %previous.name, next = %next.name, reason, event = "api_call_failed", "API call failed");
         }
     }
 
     /// Switches to the next endpoint without a warning, because this one may be stale.
-    pub fn doubt(&mut self, reason: &str) {
+    pub(crate) fn leave_stale(&mut self, reason: &str) {
         self.switch(reason, None);
     }
 
     fn switch(&mut self, reason: &str, better: Option<Endpoint>) {
-        let Some((left, next)) = self.rotate(better).filter(|(left, next)| left.name != next.name) else { return };
+        let Some((previous, next)) = self.rotate(better) else { return };
+        if previous.name == next.name {
+            return;
+        }
         tracing::info!(
-            purpose = self.purpose, endpoint = %left.name, next = %next.name, reason, event = "api_failover", "switching to another API server"
+            purpose = self.purpose, endpoint = %previous.name, next = %next.name, reason, event = "api_failover", "switching to another API server"
         );
     }
 
     /// Switches to `better` or the next endpoint. Returns the previous and the new one.
     fn rotate(&mut self, better: Option<Endpoint>) -> Option<(Endpoint, Endpoint)> {
         self.trigger.fire();
-        let list = self.list.borrow().clone();
+        let list = publish::get(&self.list);
         let position = self.position(&list);
-        let left = list.get(position)?;
-        let in_order = || list.get(position.saturating_add(1)).or_else(|| list.first()).unwrap_or(left).clone();
+        let previous = list.get(position)?;
+        let in_order = || list.get(position.saturating_add(1)).or_else(|| list.first()).unwrap_or(previous).clone();
         let next = better.unwrap_or_else(in_order);
         self.current = Some(next.name.clone());
         self.probed_at.get_or_insert_with(clock::now);
         // A server that throttles is alive, and has asked for no further requests.
-        if self.throttle.remaining(clock::now(), &left.name).is_zero() {
-            self.staleness.suspect(left.clone(), list.clone());
+        if self.throttle.remaining(clock::now(), &previous.name).is_zero() {
+            self.staleness.suspect(previous.clone(), list.clone());
         }
-        Some((left.clone(), next))
+        Some((previous.clone(), next))
     }
 
     fn record_success(&mut self, name: &str) {
-        if self.faults.remove(name).is_some() {
+        if self.errors.remove(name).is_some() {
             tracing::info!(purpose = self.purpose, endpoint = name, event = "api_recovered", "API endpoint recovered");
         }
     }
@@ -227,7 +239,7 @@ impl Route {
     async fn await_endpoints(&mut self, limit: Duration) {
         // After a timeout the list is still empty, which the caller reports.
         let _ = tokio::time::timeout(limit, self.list.wait_for(|list| !list.is_empty())).await;
-        let list = self.list.borrow().clone();
+        let list = publish::get(&self.list);
         self.prefer_first(&list, limit).await;
     }
 
@@ -235,7 +247,7 @@ impl Route {
     /// request less than half of `limit`.
     async fn await_retry_after(&self, limit: Duration) -> Result<Duration, CallError> {
         let now = clock::now();
-        let wait = self.list.borrow().iter().map(|server| self.throttle.remaining(now, &server.name)).min();
+        let wait = publish::get(&self.list).iter().map(|server| self.throttle.remaining(now, &server.name)).min();
         let Some(wait) = wait.filter(|wait| !wait.is_zero()) else { return Ok(Duration::ZERO) };
         tokio::time::sleep(wait.min(limit)).await;
         if wait > limit / 2 {
@@ -246,23 +258,27 @@ impl Route {
 
     /// The endpoints that are not throttled, starting with the one in use.
     fn callable(&self) -> Vec<Endpoint> {
-        let mut list = self.list.borrow().to_vec();
-        let (current, now) = (self.position(&list), clock::now());
+        let mut list = publish::get(&self.list).to_vec();
+        let current = self.position(&list);
         list.rotate_left(current);
+        let now = clock::now();
         list.retain(|server| self.throttle.remaining(now, &server.name).is_zero());
         list
     }
 
     /// Probes the first endpoint in the background while another is in use, and returns to it once it is ready.
     async fn prefer_first(&mut self, list: &[Endpoint], limit: Duration) {
-        let Some(first) = list.first().filter(|_| self.position(list) != 0) else {
-            (self.probe, self.probed_at) = (None, None);
+        if self.position(list) == 0 {
+            self.probe = None;
+            self.probed_at = None;
             return;
-        };
+        }
+        let Some(first) = list.first() else { return };
+
         if let Some(probe) = self.probe.take_if(|probe| probe.is_finished()) {
             if probe.await.unwrap_or(false) {
                 tracing::info!(purpose = self.purpose, endpoint = %first.name, event = "api_ready", "API endpoint is ready again");
-                self.faults.remove(&first.name);
+                self.errors.remove(&first.name);
                 self.current = None;
             }
             return;
@@ -272,103 +288,7 @@ impl Route {
         if self.probe.is_none() && due && self.throttle.remaining(now, &first.name).is_zero() {
             self.probed_at = Some(now);
             let first = first.clone();
-            self.probe = Some(tokio::spawn(async move { first.is_ready(limit / HEDGE_DIVISOR).await }));
-        }
-    }
-}
-
-/// Sends a hedged request, because a request to a server that has just died gets no error. It goes to `first`, to
-/// another server after a ninth of `limit`, and to one more after each further third or failure.
-///
-/// If either copy of a hedged write gets a conflict, the outcome is unknown: it may conflict with the other copy.
-async fn hedged_call<T, F>(
-    list: &[Endpoint],
-    first: &Endpoint,
-    limit: Duration,
-    request: impl Fn(Client) -> F,
-    mut on_throttled: impl FnMut(&str, Duration),
-) -> (Endpoint, Result<T, CallError>)
-where
-    T: Send + 'static,
-    F: Future<Output = kube::Result<T>> + Send + 'static,
-{
-    let mut list = list.to_vec();
-    let mut in_flight = FuturesUnordered::new();
-    in_flight.push(spawn_request(first.clone(), limit, request(first.client.clone())));
-    let (mut over, patience) = (pin!(tokio::time::sleep(limit)), limit / HEDGE_DIVISOR);
-    let mut names = vec![first.name.clone()];
-    let mut next_server = pin!(next_server(list.clone(), names.clone(), patience, patience));
-    loop {
-        let is_doubled = names.len() > 1;
-        let (by, result, retry_after) = tokio::select! {
-            biased;
-            Some(answer) = in_flight.next() => answer,
-            other = &mut next_server => {
-                names.push(other.name.clone());
-                let answer = request(other.client.clone());
-                in_flight.push(spawn_request(other, limit, answer));
-                next_server.set(self::next_server(list.clone(), names.clone(), limit / 3, patience));
-                continue;
-            }
-            () = &mut over => return (first.clone(), Err(CallError::timeout(limit))),
-        };
-        if let Some(delay) = retry_after {
-            on_throttled(&by.name, delay);
-            list.retain(|server| server.name != by.name);
-        }
-        match result {
-            Err(CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists)) if is_doubled => {
-                return (by, Err(CallError::Answer(Refusal::Doubled)));
-            }
-            Err(CallError::Failed(_) | CallError::Denied(_)) if !in_flight.is_empty() => {
-                next_server.set(self::next_server(list.clone(), names.clone(), Duration::ZERO, patience));
-            }
-            result => return (by, result),
-        }
-    }
-}
-
-/// Runs a request in a task that outlives the call. Cancelling it would close the connection, and reconnecting to a
-/// slow server may take longer than one call.
-async fn spawn_request<T: Send + 'static>(
-    endpoint: Endpoint,
-    limit: Duration,
-    answer: impl Future<Output = kube::Result<T>> + Send + 'static,
-) -> (Endpoint, Result<T, CallError>, Option<Duration>) {
-    let answer = tokio::spawn(async move { tokio::time::timeout(limit * 2, answer).await });
-    let result = match answer.await {
-        Ok(Ok(answer)) => {
-            let retry_after = answer.as_ref().err().and_then(throttle::requested_delay);
-            return (endpoint, answer.map_err(CallError::from), retry_after);
-        }
-        Ok(Err(_)) => Err(CallError::timeout(limit * 2)),
-        Err(error) => Err(CallError::Failed(error.to_string())),
-    };
-    (endpoint, result, None)
-}
-
-/// After `pause`, picks the server for a hedged request: the first outside `names` to pass `/readyz`. If none does
-/// within twice `patience`, picks the next in order, even if it was already called.
-async fn next_server(list: Vec<Endpoint>, names: Vec<String>, pause: Duration, patience: Duration) -> Endpoint {
-    tokio::time::sleep(pause).await;
-    let others = list.iter().filter(|other| !names.contains(&other.name));
-    let probe = |other: &Endpoint| {
-        let other = other.clone();
-        async move { other.is_ready(patience * 2).await.then_some(other) }
-    };
-    let mut answers: FuturesUnordered<_> = others.map(probe).collect();
-    let in_order = tokio::time::sleep(patience * 2);
-    let mut in_order = pin!(in_order);
-    loop {
-        tokio::select! {
-            Some(answer) = answers.next() => if let Some(ready) = answer { return ready },
-            () = &mut in_order => {
-                let after = list.iter().skip_while(|other| names.last() != Some(&other.name)).nth(1);
-                match after.or_else(|| list.first()) {
-                    Some(next) => return next.clone(),
-                    None => std::future::pending().await,
-                }
-            }
+            self.probe = Some(tokio::spawn(async move { first.is_ready(hedge::first_delay(limit)).await }));
         }
     }
 }

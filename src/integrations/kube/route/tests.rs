@@ -1,30 +1,30 @@
-//! Against sockets on this host: one that never answers, one that does.
+//! Tests of failover and hedging against servers on loopback.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::client::tests::Server;
+use crate::integrations::kube::{Endpoints, Refusal};
 
-/// Of one call: others are asked after a ninth.
+/// The timeout of one call.
 const LIMIT: Duration = Duration::from_secs(3);
 
-async fn endpoint(answers: bool) -> (Endpoint, TcpListener) {
+async fn endpoint(responds: bool) -> (Endpoint, TcpListener) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let client = Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap();
-    let name = if answers { "ready" } else { "hanging" }.to_owned();
+    let name = if responds { "ready" } else { "hanging" }.to_owned();
     (Endpoint { name, client, another: false }, listener)
 }
 
-/// Says ok when asked whether it is ready, and this to whatever else.
-async fn serve(listener: TcpListener, answer: &'static str) {
+/// Passes `/readyz`, and sends `response` to any other request.
+async fn serve(listener: TcpListener, response: &'static str) {
     while let Ok((mut stream, _)) = listener.accept().await {
         let mut request = [0; 4096];
         while stream.read(&mut request).await.is_ok_and(|length| length > 0) {
             let is_ready = request.starts_with(b"GET /readyz ");
-            stream.write_all(if is_ready { OK } else { answer }.as_bytes()).await.unwrap();
+            stream.write_all(if is_ready { OK } else { response }.as_bytes()).await.unwrap();
         }
     }
 }
@@ -33,43 +33,43 @@ const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 const CONFLICT: &str = "HTTP/1.1 409 Conflict\r\nContent-Length: 86\r\n\r\n\
                         {\"kind\":\"Status\",\"status\":\"Failure\",\"message\":\"\",\"reason\":\"Conflict\",\"code\":409,\"x\":0}";
 
-async fn ask(client: Client) -> kube::Result<String> {
+async fn get_root(client: Client) -> kube::Result<String> {
     client.request_text(http::Request::get("/").body(Vec::new()).unwrap()).await
 }
 
-/// Two that hang, and one that gives this answer.
-async fn third(answer: &'static str) -> (Route, TcpListener) {
+/// A route over two servers that hang and one that sends `response`.
+async fn route_with_third_server(response: &'static str) -> (Route, TcpListener) {
     let (hanging, open) = endpoint(false).await;
     let (ready, listener) = endpoint(true).await;
-    tokio::spawn(serve(listener, answer));
+    tokio::spawn(serve(listener, response));
     let mut second = hanging.clone();
     second.name.push_str(" too");
     (Endpoints::fixed(vec![hanging, second, ready]).route("test"), open)
 }
 
 #[tokio::test]
-async fn a_server_that_is_ready_is_asked_beside_one_that_hangs_and_then_first() {
-    let (mut route, _open) = third(OK).await;
-    assert_eq!(route.call(LIMIT, ask).await, Ok("ok".to_owned()));
+async fn a_hedged_request_finds_the_ready_server_and_stays_with_it() {
+    let (mut route, _open) = route_with_third_server(OK).await;
+    assert_eq!(route.call(LIMIT, get_root).await, Ok("ok".to_owned()));
     assert_eq!(route.current.as_deref(), Some("ready"));
 }
 
 #[tokio::test]
-async fn a_conflict_with_what_another_server_was_asked_may_be_our_own_doing() {
-    let (mut route, _open) = third(CONFLICT).await;
-    assert_eq!(route.call(LIMIT, ask).await, Err(CallError::Answer(Refusal::Doubled)));
-    // Now it is asked alone.
-    assert_eq!(route.call(LIMIT, ask).await, Err(CallError::Answer(Refusal::Conflict)));
+async fn a_conflict_is_ambiguous_only_if_the_request_was_hedged() {
+    let (mut route, _open) = route_with_third_server(CONFLICT).await;
+    assert_eq!(route.call(LIMIT, get_root).await, Err(CallError::Answer(Refusal::Doubled)));
+    // Only the ready server receives this request.
+    assert_eq!(route.call(LIMIT, get_root).await, Err(CallError::Answer(Refusal::Conflict)));
 }
 
 #[tokio::test]
-async fn a_call_that_hangs_lasts_its_time_where_no_other_is_ready() {
+async fn a_call_times_out_if_no_server_is_ready() {
     let (hanging, _open) = endpoint(false).await;
     let mut second = hanging.clone();
     second.name.push_str(" too");
     let mut route = Endpoints::fixed(vec![hanging, second]).route("test");
     let limit = LIMIT / 10;
-    assert_eq!(route.call(limit, ask).await, Err(CallError::timeout(limit)));
+    assert_eq!(route.call(limit, get_root).await, Err(CallError::timeout(limit)));
 }
 
 const THROTTLED: &str = "429 Too Many Requests\r\nRetry-After: 200";
@@ -79,19 +79,19 @@ async fn a_throttled_route_waits_and_other_routes_do_not() {
     let server = Server::start(|count, _| if count == 0 { THROTTLED } else { "200 OK" }).await;
     let endpoints = Endpoints::fixed(vec![server.endpoint()]);
     let mut list = endpoints.route("list");
-    assert!(list.call(LIMIT * 10, ask).await.unwrap_err().to_string().contains("429 Too Many Requests"));
-    let error = list.call(LIMIT / 100, ask).await.unwrap_err().to_string();
+    assert!(list.call(LIMIT * 10, get_root).await.unwrap_err().to_string().contains("429 Too Many Requests"));
+    let error = list.call(LIMIT / 100, get_root).await.unwrap_err().to_string();
     assert_eq!(error, "throttled by the API server; waiting for Retry-After to pass");
     assert_eq!(server.requests().len(), 1);
-    assert_eq!(endpoints.route("lease").call(LIMIT * 10, ask).await, Ok("ok".to_owned()));
+    assert_eq!(endpoints.route("lease").call(LIMIT * 10, get_root).await, Ok("ok".to_owned()));
 }
 
 #[tokio::test]
 async fn a_request_is_sent_once_retry_after_has_passed() {
     let server = Server::start(|count, _| if count == 0 { "503 X\r\nRetry-After: 1" } else { "200 OK" }).await;
     let (mut route, start) = (Endpoints::fixed(vec![server.endpoint()]).route("test"), clock::now());
-    route.call(LIMIT * 10, ask).await.unwrap_err();
-    assert_eq!(route.call(LIMIT * 10, ask).await, Ok("ok".to_owned()));
+    route.call(LIMIT * 10, get_root).await.unwrap_err();
+    assert_eq!(route.call(LIMIT * 10, get_root).await, Ok("ok".to_owned()));
     assert!(clock::now() - start >= Duration::from_secs(1));
 }
 
@@ -100,7 +100,7 @@ async fn failover_skips_a_throttled_server() {
     let (busy, failing) = (Server::start(|_, _| THROTTLED).await, Server::start(|_, _| "500 X").await);
     let mut route = Endpoints::fixed(vec![busy.endpoint(), failing.endpoint()]).route("test");
     for _ in 0..4 {
-        route.call(LIMIT * 10, ask).await.unwrap_err();
+        route.call(LIMIT * 10, get_root).await.unwrap_err();
     }
     assert_eq!((busy.requests().len(), failing.requests().len()), (1, 3));
 }
@@ -110,9 +110,9 @@ async fn retry_after_is_shortened_only_while_a_lease_can_be_saved() {
     let server = Server::start(|count, _| if count == 0 { "200 OK" } else { THROTTLED }).await;
     let (endpoints, limit) = (Endpoints::fixed(vec![server.endpoint()]), LIMIT * 10);
     let [mut leader, mut follower] = ["leader", "follower"].map(|name| endpoints.route(name).for_lease_renewal());
-    leader.call(limit, ask).await.unwrap();
-    leader.call(limit, ask).await.unwrap_err();
-    follower.call(limit, ask).await.unwrap_err();
+    leader.call(limit, get_root).await.unwrap();
+    leader.call(limit, get_root).await.unwrap_err();
+    follower.call(limit, get_root).await.unwrap_err();
     let wait = |route: &Route| route.throttle.remaining(clock::now(), &server.url);
     assert!(!wait(&leader).is_zero() && wait(&leader) <= limit / 4);
     assert!(wait(&follower) > limit);
@@ -123,7 +123,7 @@ async fn lease_calls_honour_retry_after_for_up_to_ten_seconds() {
     let server = Server::start(|count, _| if count == 0 { "429 X\r\nRetry-After: 8" } else { THROTTLED }).await;
     for expected in [8, 10].map(Duration::from_secs) {
         let (mut route, start) = (Endpoints::fixed(vec![server.endpoint()]).route("test").for_leases(), clock::now());
-        route.call(LIMIT * 10, ask).await.unwrap_err();
+        route.call(LIMIT * 10, get_root).await.unwrap_err();
         let remaining = |at| route.throttle.remaining(at, &server.url);
         assert!((remaining(clock::now())..=remaining(start)).contains(&expected));
     }
@@ -131,7 +131,7 @@ async fn lease_calls_honour_retry_after_for_up_to_ten_seconds() {
 
 #[test]
 fn an_outage_does_not_delay_the_report_of_a_missing_permission() {
-    let mut log = FaultLog::default();
+    let mut log = ErrorLog::default();
     let now = clock::now();
     let refused = CallError::Failed("refused".to_owned());
     let denied = CallError::Denied("not permitted".to_owned());

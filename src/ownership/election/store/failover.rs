@@ -2,25 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::pin::pin;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures::stream::{self, BoxStream, FuturesUnordered};
-use futures::{FutureExt as _, StreamExt as _};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use k8s_openapi::api::coordination::v1::Lease;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Sleep, sleep};
 
 use crate::base::backoff::{Backoff, Jitter};
-use crate::base::clock;
 use crate::base::time::Said;
+use crate::base::{clock, publish};
+use crate::integrations::hedge::{self, AttemptError, Next, Policy, Response};
 use crate::integrations::kube::{CallError, Refusal, Seen};
 
-/// A request is also sent to the next endpoint after this fraction of its timeout.
-const FIRST_HEDGE_DIVISOR: u32 = 9;
-/// Further copies follow at this fraction: etcd silently drops proposals while its leader changes.
-const LATER_HEDGE_DIVISOR: u32 = 3;
 /// Caps the backoff of a failed watch. A node without a watch misses handover offers.
 const MAX_RELIST_DELAY: Duration = Duration::from_secs(1);
 
@@ -59,47 +57,27 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
         T: Send + 'static,
         F: Future<Output = Result<T, CallError>> + Send + 'static,
     {
-        let (mut deadline, mut pending) = (pin!(sleep(timeout)), FuturesUnordered::new());
-        let mut hedge = pin!(sleep(timeout / FIRST_HEDGE_DIVISOR));
-        let (first, mut next, mut sent, mut is_due) = (self.current, self.current, 0, true);
-        loop {
-            if is_due && let Some(endpoint) = self.endpoints.get(next) {
-                let index = next;
-                pending.push(tokio::spawn(request(endpoint.clone())).map(move |result| (index, result)));
-                (next, sent) = (self.after(index), sent + 1);
+        let first = self.current;
+        let mut policy = InOrder::new(self, timeout);
+        let attempt = move |target: Target<E>| request(target.endpoint).map_err(AttemptError::from);
+        let response = match policy.advance() {
+            Some(target) => hedge::call(&mut policy, target, timeout, attempt).await,
+            // Without an endpoint nothing can respond.
+            None => sleep(timeout).map(|()| None).await,
+        };
+
+        let Some(Response { server, result }) = response else {
+            let error = CallError::timeout(timeout);
+            self.mark_failed(first, &error.to_string());
+            return Err(error);
+        };
+        match result {
+            // `Denied` would start the kubeadm bootstrap rule, which binds the VIP without a lease.
+            Err(CallError::Failed(reason) | CallError::Denied(reason)) => Err(CallError::Failed(reason)),
+            Ok(_) | Err(CallError::Answer(_)) => {
+                self.mark_working(server.index);
+                result
             }
-            let (index, result) = tokio::select! {
-                biased;
-                Some(response) = pending.next() => response,
-                () = &mut deadline => {
-                    let reason = format!("timed out after {timeout:?}");
-                    self.mark_failed(first, &reason);
-                    return Err(CallError::Failed(reason));
-                }
-                () = &mut hedge => {
-                    hedge.set(sleep(timeout / LATER_HEDGE_DIVISOR));
-                    is_due = true;
-                    continue;
-                }
-            };
-            let result = result.unwrap_or_else(|error| Err(CallError::Failed(error.to_string())));
-            if let Err(CallError::Failed(reason) | CallError::Denied(reason)) = &result {
-                self.mark_failed(index, reason);
-                is_due = sent < self.endpoints.len();
-                if is_due || !pending.is_empty() {
-                    continue;
-                }
-                // `Denied` would start the kubeadm bootstrap rule, which binds the VIP without a lease.
-                return Err(CallError::Failed(reason.clone()));
-            }
-            self.mark_working(index);
-            return match result {
-                // The write may have conflicted with its own copy.
-                Err(CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists)) if sent > 1 => {
-                    Err(CallError::Answer(Refusal::Doubled))
-                }
-                result => result,
-            };
         }
     }
 
@@ -114,9 +92,11 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
         F: Future<Output = Result<Events, CallError>> + Send + 'static,
     {
         stream::unfold((self, None), move |(mut failover, mut events)| {
-            let (open, idle) = (open.clone(), *idle.borrow());
+            let open = open.clone();
+            let idle = publish::get(&idle);
             async move {
-                let (mut backoff, mut jitter) = (Backoff::default(), Jitter::new(rand::random()));
+                let mut backoff = Backoff::default();
+                let mut jitter = Jitter::new(rand::random());
                 loop {
                     if events.is_none() {
                         events = failover.call(timeout, open.clone()).await.ok();
@@ -151,7 +131,8 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
 
     fn mark_failed(&mut self, index: usize, reason: &str) {
         self.current = self.after(index);
-        if let Some((endpoint, next)) = self.endpoints.get(index).zip(self.endpoints.get(self.current))
+        if let Some(endpoint) = self.endpoints.get(index)
+            && let Some(next) = self.endpoints.get(self.current)
             && self.failing.entry(index).or_default().is_news(clock::now(), reason)
         {
             let purpose = self.purpose;
@@ -161,9 +142,60 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
 
     fn mark_working(&mut self, index: usize) {
         self.current = index;
-        if let Some(endpoint) = self.failing.remove(&index).and(self.endpoints.get(index)) {
+        let was_failing = self.failing.remove(&index).is_some();
+        if was_failing && let Some(endpoint) = self.endpoints.get(index) {
             tracing::info!(purpose = self.purpose, %endpoint, event = "api_recovered", "lease store recovered");
         }
+    }
+}
+
+/// An endpoint and its position in the list.
+#[derive(Clone)]
+struct Target<E> {
+    index: usize,
+    endpoint: E,
+}
+
+/// The hedging policy of one call: copies go to the endpoints in order, starting with the current one.
+struct InOrder<'a, E> {
+    failover: &'a mut Failover<E>,
+    next: usize,
+    sent: usize,
+    timer: Pin<Box<Sleep>>,
+    interval: Duration,
+}
+
+impl<'a, E: Clone + Display + Send + Sync + 'static> InOrder<'a, E> {
+    fn new(failover: &'a mut Failover<E>, timeout: Duration) -> Self {
+        let timer = Box::pin(sleep(hedge::first_delay(timeout)));
+        Self { next: failover.current, failover, sent: 0, timer, interval: hedge::later_delay(timeout) }
+    }
+
+    /// Takes the endpoint for the next copy. Returns `None` if the list is empty.
+    fn advance(&mut self) -> Option<Target<E>> {
+        let index = self.next;
+        let endpoint = self.failover.endpoints.get(index)?.clone();
+        self.next = self.failover.after(index);
+        self.sent += 1;
+        Some(Target { index, endpoint })
+    }
+}
+
+impl<E: Clone + Display + Send + Sync + 'static> Policy<Target<E>> for InOrder<'_, E> {
+    fn poll_next_server(&mut self, cx: &mut Context<'_>) -> Poll<Target<E>> {
+        ready!(self.timer.poll_unpin(cx));
+        self.timer.set(sleep(self.interval));
+        self.advance().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    fn on_failure(&mut self, target: &Target<E>, error: &CallError, has_pending: bool) -> Next<Target<E>> {
+        self.failover.mark_failed(target.index, &error.to_string());
+        // Once every endpoint has had a copy only the timer sends more, so that refused connections cause no busy loop.
+        let has_untried = self.sent < self.failover.endpoints.len();
+        if has_untried && let Some(next) = self.advance() {
+            return Next::Send(next);
+        }
+        if has_pending { Next::Wait } else { Next::GiveUp }
     }
 }
 

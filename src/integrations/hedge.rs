@@ -1,0 +1,144 @@
+//! Hedged requests: one call sends copies of its request to several servers, and the first response wins.
+//!
+//! A request to a server that has just died gets no error, so waiting for one would use up a leader's renew deadline.
+//! The caller's [`Policy`] chooses the servers.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+
+use super::kube::{CallError, Refusal};
+
+/// How long a call with this timeout waits for the first server alone.
+pub(crate) fn first_delay(timeout: Duration) -> Duration {
+    timeout / 9
+}
+
+/// The interval between further copies. They are needed because etcd silently drops proposals while its leader changes.
+pub(crate) fn later_delay(timeout: Duration) -> Duration {
+    timeout / 3
+}
+
+/// Chooses the servers `S` for one call.
+pub(crate) trait Policy<S> {
+    /// Returns a server when the next copy is due.
+    fn poll_next_server(&mut self, cx: &mut Context<'_>) -> Poll<S>;
+
+    /// Decides how the call goes on after `server` has failed. `has_pending` tells whether other copies are in flight.
+    fn on_failure(&mut self, server: &S, error: &CallError, has_pending: bool) -> Next<S>;
+
+    /// Records that `server` has asked for no further requests during `delay`.
+    fn on_retry_after(&mut self, _server: &S, _delay: Duration) {}
+}
+
+/// What a call does after a server has failed.
+#[derive(Debug)]
+pub(crate) enum Next<S> {
+    /// Sends a copy to this server at once.
+    Send(S),
+    /// Waits for the other copies.
+    Wait,
+    /// Returns the failure.
+    GiveUp,
+}
+
+/// Why one copy of a request did not succeed.
+#[derive(Debug)]
+pub(crate) struct AttemptError {
+    pub(crate) error: CallError,
+    pub(crate) retry_after: Option<Duration>,
+}
+
+impl From<CallError> for AttemptError {
+    fn from(error: CallError) -> Self {
+        Self { error, retry_after: None }
+    }
+}
+
+/// The result that ended a call, and the server that it came from.
+#[derive(Debug)]
+pub(crate) struct Response<S, T> {
+    pub(crate) server: S,
+    pub(crate) result: Result<T, CallError>,
+}
+
+/// Sends `request` to `first`, and then to the servers that `policy` chooses. Returns `None` after `timeout`.
+///
+/// Each copy outlives the call, and must end by itself.
+pub(crate) async fn call<S, T, F>(
+    policy: &mut impl Policy<S>,
+    first: S,
+    timeout: Duration,
+    request: impl Fn(S) -> F,
+) -> Option<Response<S, T>>
+where
+    S: Clone,
+    T: Send + 'static,
+    F: Future<Output = Result<T, AttemptError>> + Send + 'static,
+{
+    let mut deadline = pin!(tokio::time::sleep(timeout));
+    let mut in_flight = FuturesUnordered::new();
+    let mut due = Some(first);
+    let mut copies = 0_usize;
+    loop {
+        if let Some(server) = due.take() {
+            in_flight.push(spawn_attempt(server.clone(), request(server)));
+            copies += 1;
+        }
+
+        let (server, result) = tokio::select! {
+            biased;
+            Some(attempt) = in_flight.next() => attempt,
+            () = &mut deadline => return None,
+            server = poll_fn(|cx| policy.poll_next_server(cx)) => {
+                due = Some(server);
+                continue;
+            }
+        };
+        let AttemptError { error, retry_after } = match result {
+            Ok(value) => return Some(Response { server, result: Ok(value) }),
+            Err(error) => error,
+        };
+        if let Some(delay) = retry_after {
+            policy.on_retry_after(&server, delay);
+        }
+
+        let error = match error {
+            // The write may have conflicted with its own copy, so its outcome is unknown.
+            CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists) if copies > 1 => {
+                CallError::Answer(Refusal::Doubled)
+            }
+            // Any other server would reject the request too.
+            CallError::Answer(_) => error,
+            CallError::Failed(_) | CallError::Denied(_) => {
+                match policy.on_failure(&server, &error, !in_flight.is_empty()) {
+                    Next::Send(next) => {
+                        due = Some(next);
+                        continue;
+                    }
+                    Next::Wait => continue,
+                    Next::GiveUp => error,
+                }
+            }
+        };
+        return Some(Response { server, result: Err(error) });
+    }
+}
+
+/// Runs one copy in its own task. Cancelling it would close the connection, and reconnecting to a slow server may take
+/// longer than one call.
+fn spawn_attempt<S, T, F>(server: S, request: F) -> impl Future<Output = (S, Result<T, AttemptError>)>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, AttemptError>> + Send + 'static,
+{
+    let task = tokio::spawn(request);
+    async move {
+        let result = task.await.unwrap_or_else(|error| Err(CallError::Failed(error.to_string()).into()));
+        (server, result)
+    }
+}

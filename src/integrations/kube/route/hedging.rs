@@ -1,0 +1,132 @@
+//! Chooses the API servers for a hedged request: a copy goes to a server that passes `/readyz`, if there is one.
+
+use std::pin::pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+
+use crate::base::clock;
+use crate::base::time::Instant;
+use crate::integrations::hedge::{self, AttemptError, Next, Policy};
+use crate::integrations::kube::throttle::{self, Throttle};
+use crate::integrations::kube::{CallError, Endpoint};
+
+/// How far one call honours `Retry-After`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DelayLimits {
+    pub(super) max: Option<Duration>,
+    /// When the lease is lost unless it is renewed. `None` if the call renews no lease.
+    pub(super) renew_by: Option<Instant>,
+    /// The longest delay while a retry can still save the lease.
+    pub(super) renewal_retry: Duration,
+}
+
+impl DelayLimits {
+    fn apply(self, now: Instant, requested: Duration) -> Duration {
+        let delay = self.max.map_or(requested, |max| requested.min(max));
+        let can_save_lease = self.renew_by.is_some_and(|deadline| now + self.renewal_retry < deadline);
+        if can_save_lease { delay.min(self.renewal_retry) } else { delay }
+    }
+}
+
+/// The hedging policy of one call.
+pub(super) struct PreferReady<'a> {
+    /// The servers that are not throttled, in order of preference.
+    servers: Vec<Endpoint>,
+    /// The names of the servers that have received a copy.
+    called: Vec<String>,
+    timeout: Duration,
+    next: BoxFuture<'static, Endpoint>,
+    throttle: &'a mut Throttle,
+    limits: DelayLimits,
+}
+
+impl<'a> PreferReady<'a> {
+    /// The policy for a call that starts with the first of `servers`.
+    pub(super) fn new(
+        servers: Vec<Endpoint>,
+        timeout: Duration,
+        throttle: &'a mut Throttle,
+        limits: DelayLimits,
+    ) -> Self {
+        let called = servers.iter().take(1).map(|server| server.name.clone()).collect();
+        let mut policy = Self { servers, called, timeout, next: std::future::pending().boxed(), throttle, limits };
+        policy.schedule(hedge::first_delay(timeout));
+        policy
+    }
+
+    /// Starts to look for the next server after `delay`.
+    fn schedule(&mut self, delay: Duration) {
+        let probe_timeout = hedge::first_delay(self.timeout) * 2;
+        self.next = next_server(self.servers.clone(), self.called.clone(), delay, probe_timeout).boxed();
+    }
+}
+
+impl Policy<Endpoint> for PreferReady<'_> {
+    fn poll_next_server(&mut self, cx: &mut Context<'_>) -> Poll<Endpoint> {
+        let server = ready!(self.next.poll_unpin(cx));
+        self.called.push(server.name.clone());
+        self.schedule(hedge::later_delay(self.timeout));
+        Poll::Ready(server)
+    }
+
+    fn on_failure(&mut self, _: &Endpoint, _: &CallError, has_pending: bool) -> Next<Endpoint> {
+        // The route fails over, and retrying is up to its caller.
+        if !has_pending {
+            return Next::GiveUp;
+        }
+        self.schedule(Duration::ZERO);
+        Next::Wait
+    }
+
+    fn on_retry_after(&mut self, server: &Endpoint, delay: Duration) {
+        let now = clock::now();
+        self.throttle.record(now, &server.name, self.limits.apply(now, delay));
+        self.servers.retain(|other| other.name != server.name);
+    }
+}
+
+/// Bounds one copy of a request, and classifies its error.
+pub(super) async fn attempt<T>(
+    timeout: Duration,
+    request: impl Future<Output = kube::Result<T>>,
+) -> Result<T, AttemptError> {
+    let result = tokio::time::timeout(timeout, request).await.map_err(|_| CallError::timeout(timeout))?;
+    result.map_err(|error| AttemptError { retry_after: throttle::requested_delay(&error), error: error.into() })
+}
+
+/// After `delay`, picks the first server outside `called` to pass `/readyz`. If none does within `probe_timeout`, picks
+/// the next in order, even if it was already called.
+async fn next_server(
+    servers: Vec<Endpoint>,
+    called: Vec<String>,
+    delay: Duration,
+    probe_timeout: Duration,
+) -> Endpoint {
+    tokio::time::sleep(delay).await;
+
+    let mut probes = FuturesUnordered::new();
+    for server in &servers {
+        if !called.contains(&server.name) {
+            let server = server.clone();
+            probes.push(async move { server.is_ready(probe_timeout).await.then_some(server) });
+        }
+    }
+    let mut deadline = pin!(tokio::time::sleep(probe_timeout));
+    loop {
+        tokio::select! {
+            Some(probe) = probes.next() => if let Some(ready) = probe { return ready },
+            () = &mut deadline => break,
+        }
+    }
+
+    let after_last = servers.iter().skip_while(|server| called.last() != Some(&server.name)).nth(1);
+    match after_last.or_else(|| servers.first()) {
+        Some(next) => next.clone(),
+        // Every server has asked for no further requests.
+        None => std::future::pending().await,
+    }
+}
