@@ -4,12 +4,16 @@ pub(super) mod adapter;
 mod etcd;
 pub mod leases;
 
+use std::time::Duration;
+
 pub use etcd::Etcd;
 
+pub use crate::integrations::http::json::{
+    JsonClient as Https, JsonError as HttpsError, JsonRequest as HttpsRequest, JsonResponse as HttpsAnswer,
+};
 pub use crate::integrations::kube::{
-    Asker, CallError, CredentialsError, Endpoint, Endpoints, Follow, Https, HttpsAnswer, HttpsError, HttpsRequest,
-    Keeper, Pulse, QUIET, Question, Refusal, Route, Scope, Seen, Select, Settings, Trouble, Validity, Vips,
-    endpoints_now, validity,
+    Asker, CallError, CredentialsError, Endpoint, Endpoints, Follow, Keeper, Pulse, QUIET, Question, Refusal, Route,
+    Scope, Seen, Select, Settings, Trouble, Validity, Vips, endpoints_now, validity,
 };
 
 /// Records Kubernetes Events through a rate-limited queue.
@@ -26,5 +30,35 @@ impl Route {
     /// Switches to the next endpoint without a warning, because this one may be stale.
     pub fn doubt(&mut self, reason: &str) {
         self.leave_stale(reason);
+    }
+}
+
+impl Https {
+    /// Sends one request with the timeout `limit`. Cancel-safe, but a cancelled request may have been processed.
+    ///
+    /// # Errors
+    /// If there is no response. An error status is a response.
+    pub async fn ask(&self, request: HttpsRequest<'_>, limit: Duration) -> Result<HttpsAnswer, HttpsError> {
+        self.request(request, limit).await
+    }
+}
+
+impl Asker {
+    /// Runs one check. Cancel-safe.
+    ///
+    /// # Errors
+    /// If the status is not 200.
+    pub async fn ask(&mut self) -> Result<(), Trouble> {
+        self.check().await
+    }
+}
+
+impl Pulse {
+    /// Requests `path` and returns the status.
+    ///
+    /// # Errors
+    /// If there is no HTTP response.
+    pub async fn take(&self, path: &str) -> Result<http::StatusCode, Trouble> {
+        self.status(path).await
     }
 }

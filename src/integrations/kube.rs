@@ -8,7 +8,6 @@
 mod auth;
 mod backend_probe;
 mod client;
-mod connector;
 pub(crate) mod context;
 mod credentials;
 mod discovery;
@@ -17,9 +16,7 @@ pub(crate) mod events;
 mod fault;
 pub(crate) mod follow;
 mod health_check;
-mod https;
 pub(crate) mod inventory;
-pub(crate) mod keepalive;
 mod kubeconfig;
 pub(crate) mod local;
 #[cfg(test)]
@@ -31,19 +28,18 @@ mod route;
 mod staleness;
 mod startup;
 mod throttle;
-pub(crate) mod tls;
-mod url;
 mod validity;
 pub(crate) mod web;
 pub(crate) mod workstation;
 
 pub use backend_probe::Pulse;
-pub use client::Vips;
 pub use credentials::CredentialsError;
 pub use endpoints::{Endpoint, Endpoints, Keeper, Settings, endpoints_now};
 pub use fault::{CallError, Refusal};
 pub use follow::{Follow, QUIET, Scope, Seen, Select};
 pub use health_check::{Asker, Question, Trouble};
-pub use https::{Https, HttpsAnswer, HttpsError, HttpsRequest};
 pub use route::Route;
 pub use validity::{Validity, validity};
+
+pub use super::http::Vips;
+pub(crate) use super::http::{keepalive, tls};

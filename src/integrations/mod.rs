@@ -3,5 +3,7 @@
 #[cfg(feature = "daemon")]
 pub(crate) mod hedge;
 #[cfg(feature = "daemon")]
+pub(crate) mod http;
+#[cfg(feature = "daemon")]
 pub(crate) mod kube;
 pub(crate) mod provider;

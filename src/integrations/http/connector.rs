@@ -16,37 +16,52 @@ use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::rt::TokioIo;
 use secrecy::ExposeSecret as _;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio_rustls::rustls::ClientConfig;
 use tower::{BoxError, Service, ServiceExt as _};
 
-use super::auth;
-use super::client::Vips;
-use super::keepalive;
-use super::tls::{self, Trust};
+use super::tls::{self, TlsError};
 use super::url::BaseUrl;
+use super::{ClientOptions, auth, keepalive};
+use crate::base::publish;
+
+/// The current VIPs. No API call or health check goes to a VIP, because it would reach the leader's node.
+pub type Vips = watch::Receiver<Vec<IpAddr>>;
 
 /// Shared among the addresses of a name, so that an unreachable one does not block the others.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Part of the error for a name that resolves only to VIPs.
-pub(super) const RESOLVES_TO_VIP: &str = "resolves to the virtual IP";
+
+/// A name resolves only to VIPs.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{name} resolves to the virtual IP {vip}, which is reachable only while a leader serves it; use this node's address"
+)]
+pub(super) struct ResolvesToVip {
+    name: String,
+    vip: IpAddr,
+}
 
 #[derive(Clone)]
 pub(super) struct Connector {
     vips: Vips,
-    proxy: Option<(BaseUrl, Arc<ClientConfig>)>,
+    proxy: Option<Proxy>,
     has_keepalive: bool,
 }
 
-impl Connector {
-    /// As in client-go, an HTTPS proxy is verified with the cluster's CAs.
-    pub fn new(vips: Vips, proxy: Option<BaseUrl>, trust: &Trust) -> Result<Self, String> {
-        let proxy = proxy.map(|url| tls::client_config(trust, None).map(|tls| (url, Arc::new(tls))));
-        Ok(Self { vips, proxy: proxy.transpose()?, has_keepalive: false })
-    }
+#[derive(Clone)]
+struct Proxy {
+    url: BaseUrl,
+    tls: Arc<ClientConfig>,
+}
 
-    /// Enables TCP [`keepalive`] on all connections.
-    pub fn with_keepalive(self) -> Self {
-        Self { has_keepalive: true, ..self }
+impl Connector {
+    pub(super) fn new(options: &ClientOptions, vips: Vips) -> Result<Self, TlsError> {
+        let proxy = match &options.proxy {
+            // As in client-go, an HTTPS proxy is verified with the cluster's CAs.
+            Some(url) => Some(Proxy { url: url.clone(), tls: Arc::new(tls::client_config(&options.trust, None)?) }),
+            None => None,
+        };
+        Ok(Self { vips, proxy, has_keepalive: options.has_keepalive })
     }
 }
 
@@ -70,7 +85,8 @@ impl Service<Uri> for Connector {
             tcp.set_keepalive_interval(Some(keepalive::INTERVAL));
             tcp.set_keepalive_retries(Some(keepalive::PROBES));
         }
-        let Some((proxy, tls)) = &self.proxy else {
+
+        let Some(Proxy { url: proxy, tls }) = &self.proxy else {
             return tcp.oneshot(server).map_ok(MaybeHttpsStream::Http).err_into().boxed();
         };
         let login = proxy.login.as_ref().map(|(name, password)| (name, password.expose_secret()));
@@ -81,8 +97,11 @@ impl Service<Uri> for Connector {
             }
             return socks.oneshot(server).map_ok(MaybeHttpsStream::Http).err_into().boxed();
         }
+
         let mut tunnel = Tunnel::new(proxy.uri(), HttpsConnector::from((tcp, tls.clone())));
-        if let Some(Ok(header)) = login.map(|(name, password)| auth::basic(name, password)) {
+        if let Some((name, password)) = login
+            && let Ok(header) = auth::basic(name, password)
+        {
             tunnel = tunnel.with_auth(header);
         }
         tunnel.oneshot(server).err_into().boxed()
@@ -91,17 +110,17 @@ impl Service<Uri> for Connector {
 
 async fn resolve(name: Name, vips: Vips) -> io::Result<std::vec::IntoIter<SocketAddr>> {
     let found = crate::protocols::dns::socket_addrs(name.as_str(), 0).await?;
-    without_vips(&vips.borrow(), name.as_str(), found).map(Vec::into_iter)
+    without_vips(&publish::get(&vips), name.as_str(), found).map(Vec::into_iter)
 }
 
 fn without_vips(vips: &[IpAddr], name: &str, found: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
     let (excluded, usable): (Vec<_>, Vec<_>) = found.into_iter().partition(|address| vips.contains(&address.ip()));
-    match excluded.first().filter(|_| usable.is_empty()).map(SocketAddr::ip) {
-        Some(vip) => Err(io::Error::other(format!(
-            "{name} {RESOLVES_TO_VIP} {vip}, which is reachable only while a leader serves it; use this node's address"
-        ))),
-        None => Ok(usable),
+    if usable.is_empty()
+        && let Some(vip) = excluded.first()
+    {
+        return Err(io::Error::other(ResolvesToVip { name: name.to_owned(), vip: vip.ip() }));
     }
+    Ok(usable)
 }
 
 #[cfg(test)]

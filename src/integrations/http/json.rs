@@ -1,4 +1,4 @@
-//! The HTTPS client for a cloud provider's API.
+//! Requests to a cloud provider's JSON API, authenticated by a token.
 //!
 //! It trusts the built-in Mozilla CAs, because the container image has none. It neither follows redirects nor retries.
 
@@ -6,16 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
-use http_body_util::{BodyExt as _, Limited};
-use kube::Client;
-use kube::client::Body;
 use secrecy::{ExposeSecret as _, SecretString};
 
-use super::client::{ClientOptions, http_client};
-use super::fault::chain;
-use super::throttle;
 use super::tls::{self, Trust};
 use super::url::BaseUrl;
+use super::{Client, ClientOptions, RequestError, auth, is_certificate_error, response};
 use crate::base::clock::{now, sleep_until};
 
 /// The largest response body that is read.
@@ -23,7 +18,7 @@ const MAX_BODY_BYTES: usize = 8 * 1024 * 1024;
 
 /// Why a request got no response.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-pub enum HttpsError {
+pub enum JsonError {
     /// The server's certificate has an unknown issuer or the wrong name.
     #[error("{0}")]
     Certificate(String),
@@ -35,12 +30,23 @@ pub enum HttpsError {
     Failed(String),
 }
 
+impl JsonError {
+    fn failed(reason: impl ToString) -> Self {
+        Self::Failed(reason.to_string())
+    }
+
+    fn from_request(error: &RequestError) -> Self {
+        let text = error.details();
+        if is_certificate_error(&text) { Self::Certificate(text) } else { Self::Failed(text) }
+    }
+}
+
 /// A request.
 #[derive(Clone, Copy, Debug)]
-pub struct HttpsRequest<'a> {
-    /// GET, POST, DELETE.
+pub struct JsonRequest<'a> {
+    /// The HTTP method.
     pub method: &'a str,
-    /// The path and the query behind the base.
+    /// The path and query, relative to the base URL.
     pub path: &'a str,
     /// A JSON document.
     pub body: Option<&'a str>,
@@ -48,7 +54,7 @@ pub struct HttpsRequest<'a> {
 
 /// A response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HttpsAnswer {
+pub struct JsonResponse {
     /// The status.
     pub status: u16,
     /// The delay in the `Retry-After` header.
@@ -59,85 +65,73 @@ pub struct HttpsAnswer {
 
 /// A client for one API, which keeps its connections.
 #[derive(Clone)]
-pub struct Https {
+pub struct JsonClient {
     client: Client,
     header: HeaderName,
     token: HeaderValue,
 }
 
-impl std::fmt::Debug for Https {
+impl std::fmt::Debug for JsonClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Https").field("header", &self.header).finish_non_exhaustive()
+        f.debug_struct("JsonClient").field("header", &self.header).finish_non_exhaustive()
     }
 }
 
-impl Https {
-    /// Creates a client for the API at `base` that trusts the Mozilla CAs and those in the PEM file `authority`. Every
+impl JsonClient {
+    /// Creates a client for the API at `base` that trusts the Mozilla CAs and those in the PEM file `ca`. Every
     /// request carries `token` in `header`.
     ///
     /// # Errors
     /// If the URL, token or CA file is invalid. No request is sent.
     pub async fn new(
         base: &str,
-        authority: Option<PathBuf>,
+        ca: Option<PathBuf>,
         header: &'static str,
         token: &SecretString,
-    ) -> Result<Self, HttpsError> {
-        let failed = |what: String| HttpsError::Failed(what);
-        let url = BaseUrl::server(base, "https").map_err(failed)?;
-        let mut token = HeaderValue::from_str(token.expose_secret())
-            .map_err(|_| failed("the token contains a line break or control character; remove it".to_owned()))?;
-        token.set_sensitive(true);
-        let made = tokio::task::spawn_blocking(move || {
-            let mut cas = webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec();
-            if let Some(path) = authority {
-                cas.extend(tls::read_cas(&path).map_err(HttpsError::Authority)?);
-            }
-            let no_vips = tokio::sync::watch::channel(Vec::new()).1;
-            http_client(ClientOptions::new(url, Trust::Cas(cas)), no_vips).map_err(HttpsError::Failed)
-        });
-        let client = made.await.map_err(|error| failed(error.to_string()))??;
+    ) -> Result<Self, JsonError> {
+        let url = BaseUrl::server(base, "https").map_err(JsonError::failed)?;
+        let token = auth::sensitive_header("the token", token.expose_secret()).map_err(JsonError::failed)?;
+        let building = tokio::task::spawn_blocking(move || build_client(url, ca));
+        let client = building.await.map_err(JsonError::failed)??;
         Ok(Self { client, header: HeaderName::from_static(header), token })
     }
 
-    /// Sends one request with the timeout `limit`. Cancel-safe, but a cancelled request may have been processed.
-    ///
-    /// # Errors
-    /// If there is no response. An error status is a response.
-    pub async fn ask(&self, request: HttpsRequest<'_>, limit: Duration) -> Result<HttpsAnswer, HttpsError> {
-        let deadline = now() + limit;
+    /// Sends one request. Cancel-safe, but a cancelled request may have been processed. An error status is a response.
+    pub(crate) async fn request(&self, request: JsonRequest<'_>, timeout: Duration) -> Result<JsonResponse, JsonError> {
+        let deadline = now() + timeout;
         tokio::select! {
-            answer = self.send(request) => answer,
-            () = sleep_until(deadline) => Err(HttpsError::Failed(format!("timed out after {limit:?}"))),
+            response = self.send(request) => response,
+            () = sleep_until(deadline) => Err(JsonError::Failed(format!("timed out after {timeout:?}"))),
         }
     }
 
-    async fn send(&self, request: HttpsRequest<'_>) -> Result<HttpsAnswer, HttpsError> {
-        let HttpsRequest { method, path, body } = request;
-        let body = body.map_or_else(Body::empty, |text| Body::from(text.as_bytes().to_vec()));
+    async fn send(&self, request: JsonRequest<'_>) -> Result<JsonResponse, JsonError> {
+        let JsonRequest { method, path, body } = request;
         let request = http::Request::builder()
             .method(method)
             .uri(path)
             .header(&self.header, &self.token)
             .header(ACCEPT, "application/json")
             .header(CONTENT_TYPE, "application/json")
-            .body(body)
-            .map_err(|error| HttpsError::Failed(format!("{path}: {error}")))?;
-        let response = self.client.send(request).await.map_err(|error| classify(&error))?;
-        let status = response.status().as_u16();
-        let retry_after = throttle::retry_after(response.headers());
-        let body = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await;
-        let body =
-            body.map_err(|error| HttpsError::Failed(format!("failed to read the response: {}", chain(&*error))))?;
-        Ok(HttpsAnswer { status, retry_after, body: body.to_bytes().to_vec() })
+            .body(body.unwrap_or_default().as_bytes().to_vec())
+            .map_err(|error| JsonError::Failed(format!("{path}: {error}")))?;
+
+        let response = self.client.send(request, MAX_BODY_BYTES).await;
+        let response = response.map_err(|error| JsonError::from_request(&error))?;
+        if response.is_truncated {
+            return Err(JsonError::failed("failed to read the response: length limit exceeded"));
+        }
+        let retry_after = response::retry_after(&response.headers);
+        Ok(JsonResponse { status: response.status.as_u16(), retry_after, body: response.body })
     }
 }
 
-fn classify(error: &kube::Error) -> HttpsError {
-    let text = chain(error);
-    let text = text.strip_prefix("ServiceError: ").unwrap_or(&text).to_owned();
-    if text.contains("peer certificate") || text.contains("UnknownIssuer") {
-        return HttpsError::Certificate(text);
+/// Blocks if it reads the file `ca`.
+fn build_client(url: BaseUrl, ca: Option<PathBuf>) -> Result<Client, JsonError> {
+    let mut cas = webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec();
+    if let Some(path) = ca {
+        let additional = tls::read_cas(&path).map_err(|error| JsonError::Authority(error.to_string()))?;
+        cas.extend(additional);
     }
-    HttpsError::Failed(text)
+    Client::new(ClientOptions::new(url, Trust::Cas(cas))).map_err(JsonError::failed)
 }

@@ -6,14 +6,14 @@
 mod provider;
 mod verifier;
 
-use std::io::ErrorKind;
-use std::path::Path;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
 use x509_cert::Certificate;
 use x509_cert::der::{Decode as _, Encode as _};
 
@@ -23,6 +23,38 @@ use verifier::Verifier;
 
 /// Size limit of a certificate or key file. A distribution's whole CA bundle is about 250 kB.
 const MAX_PEM_BYTES: u64 = 4 << 20;
+
+/// Why a certificate or key cannot be used. The message starts with the path, if there is one.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TlsError {
+    #[error("{}: no such file; check the path and that it is mounted into the pod", .0.display())]
+    Missing(PathBuf),
+    #[error("{}: is a directory; kubelet creates one if a hostPath volume without a type does not exist", .0.display())]
+    Directory(PathBuf),
+    #[error("{}: {}", .0.display(), .1)]
+    Read(PathBuf, io::Error),
+    #[error("{}: {}", .0.display(), .1)]
+    Bundle(PathBuf, PemError),
+    #[error("{} and {}: {reason}", .certificate.display(), .key.display())]
+    Identity { certificate: PathBuf, key: PathBuf, reason: PemError },
+    #[error(transparent)]
+    Config(#[from] rustls::Error),
+}
+
+/// What is wrong with the content of a certificate or key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PemError {
+    #[error("no certificate found; expected PEM")]
+    NoCa,
+    #[error("the client certificate is not a PEM-encoded X.509 certificate")]
+    InvalidCertificate,
+    #[error("the client key is not an unencrypted PEM key")]
+    InvalidKey,
+    #[error("unsupported client key; use RSA with 2048 to 4096 bits, ECDSA P-256, P-384 or P-521, or Ed25519")]
+    UnsupportedKey,
+    #[error("the client key does not match the client certificate")]
+    KeyMismatch,
+}
 
 /// Which server certificates a client accepts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -36,22 +68,22 @@ pub(crate) enum Trust {
 }
 
 impl Trust {
-    /// The CAs in a PEM file. Blocks. The error starts with the path.
-    pub(crate) fn from_file(path: &Path) -> Result<Self, String> {
+    /// The CAs in a PEM file. Blocks.
+    pub(crate) fn from_file(path: &Path) -> Result<Self, TlsError> {
         read_cas(path).map(Self::Cas)
     }
 }
 
-/// Reads a CA bundle. Blocks. The error starts with the path.
-pub(super) fn read_cas(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    parse_cas(&read_pem(path)?).map_err(|error| format!("{}: {error}", path.display()))
+/// Reads a CA bundle. Blocks.
+pub(super) fn read_cas(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    parse_cas(&read_pem(path)?).map_err(|error| TlsError::Bundle(path.to_owned(), error))
 }
 
 /// Parses a CA bundle and skips unusable entries.
-pub(super) fn parse_cas(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(crate) fn parse_cas(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let is_usable = |ca: &CertificateDer<'_>| RootCertStore::empty().add(ca.clone()).is_ok();
     let cas: Vec<_> = certificates(pem).into_iter().filter(is_usable).collect();
-    if cas.is_empty() { Err("no certificate found; expected PEM".to_owned()) } else { Ok(cas) }
+    if cas.is_empty() { Err(PemError::NoCa) } else { Ok(cas) }
 }
 
 fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
@@ -61,15 +93,12 @@ fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
     blocks.filter_map(|block| CertificateDer::from_pem_slice(block.as_bytes()).ok()).collect()
 }
 
-/// Reads a certificate or key file. Blocks. The error starts with the path.
-pub(super) fn read_pem(path: &Path) -> Result<Vec<u8>, String> {
-    let name = path.display();
+/// Reads a certificate or key file. Blocks.
+pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, TlsError> {
     files::read(path, MAX_PEM_BYTES).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => format!("{name}: no such file; check the path and that it is mounted into the pod"),
-        ErrorKind::IsADirectory => {
-            format!("{name}: is a directory; kubelet creates one if a hostPath volume without a type does not exist")
-        }
-        _ => format!("{name}: {error}"),
+        ErrorKind::NotFound => TlsError::Missing(path.to_owned()),
+        ErrorKind::IsADirectory => TlsError::Directory(path.to_owned()),
+        _ => TlsError::Read(path.to_owned(), error),
     })
 }
 
@@ -78,30 +107,33 @@ pub(super) fn read_pem(path: &Path) -> Result<Vec<u8>, String> {
 pub(crate) struct Identity(Arc<CertifiedKey>);
 
 impl Identity {
-    /// Reads two PEM files. Blocks. The error names the files.
-    pub(crate) fn from_files(certificate: &Path, key: &Path) -> Result<Self, String> {
-        Self::from_pem(&read_pem(certificate)?, &read_pem(key)?)
-            .map_err(|error| format!("{} and {}: {error}", certificate.display(), key.display()))
+    /// Reads two PEM files. Blocks.
+    pub(crate) fn from_files(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
+        Self::from_pem(&read_pem(certificate)?, &read_pem(key)?).map_err(|reason| TlsError::Identity {
+            certificate: certificate.to_owned(),
+            key: key.to_owned(),
+            reason,
+        })
     }
 
-    pub(super) fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self, String> {
+    pub(crate) fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self, PemError> {
         let chain = certificates(certificate);
-        let leaf = chain.first().ok_or("the client certificate is not a PEM-encoded X.509 certificate")?;
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| "the client key is not an unencrypted PEM key")?;
-        let key = PROVIDER.key_provider.load_private_key(key).map_err(
-            |_| "unsupported client key; use RSA with 2048 to 4096 bits, ECDSA P-256, P-384 or P-521, or Ed25519",
-        )?;
+        let leaf = chain.first().ok_or(PemError::InvalidCertificate)?;
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| PemError::InvalidKey)?;
+        let key = PROVIDER.key_provider.load_private_key(key).map_err(|_| PemError::UnsupportedKey)?;
+
         // The equivalent check in rustls rejects X.509 v1 certificates.
-        let leaf = Certificate::from_der(leaf).ok();
-        let certified = leaf.and_then(|leaf| leaf.tbs_certificate().subject_public_key_info().to_der().ok());
-        if certified.zip(key.public_key()).is_some_and(|(certified, own)| certified != own.as_ref()) {
-            return Err("the client key does not match the client certificate".to_owned());
+        if let Ok(leaf) = Certificate::from_der(leaf)
+            && let Ok(certified) = leaf.tbs_certificate().subject_public_key_info().to_der()
+            && key.public_key().is_some_and(|own| certified != own.as_ref())
+        {
+            return Err(PemError::KeyMismatch);
         }
         Ok(Self(Arc::new(CertifiedKey::new(chain, key))))
     }
 
     /// The certificates, leaf first.
-    pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
+    pub(crate) fn chain(&self) -> &[CertificateDer<'static>] {
         &self.0.cert
     }
 }
@@ -113,22 +145,22 @@ impl PartialEq for Identity {
 }
 
 /// A certificate's notBefore and notAfter, in seconds since the Unix epoch.
-pub(super) fn validity_period(certificate: &CertificateDer<'_>) -> Option<(u64, u64)> {
+pub(crate) fn validity_period(certificate: &CertificateDer<'_>) -> Option<(u64, u64)> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let validity = certificate.tbs_certificate().validity();
     Some((validity.not_before.to_unix_duration().as_secs(), validity.not_after.to_unix_duration().as_secs()))
 }
 
 /// Builds a client configuration without ALPN. Blocks if it reads the system's CAs.
-pub(crate) fn client_config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig, String> {
+pub(crate) fn client_config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig, TlsError> {
     anonymous_config(trust, Vec::new()).map(|config| with_identity(config, identity))
 }
 
 /// Builds a configuration that also accepts a server certificate issued for one of `aliases`.
-pub(super) fn anonymous_config(trust: &Trust, aliases: Vec<ServerName<'static>>) -> Result<ClientConfig, String> {
-    let builder = ClientConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| error.to_string())?.dangerous();
-    Ok(builder.with_custom_certificate_verifier(Arc::new(Verifier::new(trust, aliases))).with_no_client_auth())
+pub(super) fn anonymous_config(trust: &Trust, aliases: Vec<ServerName<'static>>) -> Result<ClientConfig, TlsError> {
+    let builder = ClientConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions()?;
+    let verifier = Arc::new(Verifier::new(trust, aliases));
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
 pub(super) fn with_identity(mut config: ClientConfig, identity: Option<&Identity>) -> ClientConfig {

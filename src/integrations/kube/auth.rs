@@ -2,24 +2,27 @@
 
 mod plugin;
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
-use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryFutureExt as _};
+use http::header::{AUTHORIZATION, HeaderMap, HeaderName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use secrecy::ExposeSecret as _;
 use tokio::sync::Mutex;
+use tower::BoxError;
 
 use super::credentials;
-use super::kubeconfig::{CurrentContext, User, pem};
-use super::tls::Identity;
-use super::url::BaseUrl;
-use crate::base::clock;
-use crate::base::files;
+use super::kubeconfig::{CurrentContext, KubeconfigError, User, pem};
 use crate::base::time::Instant;
+use crate::base::{clock, files};
+use crate::integrations::http::auth::{Authenticator, InvalidHeader, Secrets, basic, bearer, sensitive_header};
+use crate::integrations::http::tls::{Identity, PemError};
+use crate::integrations::http::url::BaseUrl;
+use plugin::PluginError;
 
 /// Size limit of a token file. The API server accepts no larger request header.
 const MAX_TOKEN_BYTES: u64 = 1 << 20;
@@ -28,17 +31,35 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 /// The shortest time between two runs of a credential plugin, and the delay after a failed reload.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a request authenticates with.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Secrets {
-    /// `Authorization` and `Impersonate-*`.
-    pub headers: HeaderMap,
-    pub identity: Option<Identity>,
+/// Why a user's secrets cannot be read. No message quotes a secret.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AuthError {
+    #[error("the client certificate has no key; set client-key or client-key-data")]
+    MissingKey,
+    #[error("tokenFile {0}: the file is empty")]
+    EmptyTokenFile(String),
+    #[error("tokenFile {0}: {1}")]
+    TokenFile(String, io::Error),
+    #[error("{field}: {reason}")]
+    Impersonation { field: &'static str, reason: BoxError },
+    #[error(transparent)]
+    Header(#[from] InvalidHeader),
+    #[error(transparent)]
+    Kubeconfig(#[from] KubeconfigError),
+    #[error(transparent)]
+    Pem(#[from] PemError),
+    #[error(transparent)]
+    Plugin(#[from] PluginError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
 }
+
+/// The result of a reload, which all requests share until the next one.
+type SharedSecrets = Result<Arc<Secrets>, Arc<AuthError>>;
 
 /// Caches one user's secrets for the clients of all API servers.
 #[derive(Debug)]
-pub(super) struct Authenticator(Arc<Mutex<Cache>>);
+pub(super) struct UserAuthenticator(Arc<Mutex<Cache>>);
 
 #[derive(Debug)]
 struct Cache {
@@ -49,48 +70,63 @@ struct Cache {
 
 #[derive(Debug)]
 struct Loaded {
-    secrets: Result<Arc<Secrets>, String>,
+    secrets: SharedSecrets,
     at: Instant,
     /// `None`: valid until a server rejects them.
     lifetime: Option<Duration>,
 }
 
-impl Authenticator {
-    pub fn new(path: PathBuf, context: CurrentContext) -> Self {
+impl UserAuthenticator {
+    pub(super) fn new(path: PathBuf, context: CurrentContext) -> Self {
         Self(Arc::new(Mutex::new(Cache { path, context, loaded: None })))
     }
 
     /// The current secrets, reloaded first if they are stale or equal to `rejected`. A reload continues if the caller
     /// is cancelled, so a plugin that is slower than a request's timeout still succeeds.
-    pub async fn secrets(&self, rejected: Option<&Secrets>) -> Result<Arc<Secrets>, String> {
+    async fn current(&self, rejected: Option<&Secrets>) -> SharedSecrets {
         let mut cache = self.0.clone().lock_owned().await;
-        if let Some(Loaded { secrets, at, lifetime }) = &cache.loaded {
-            let age = clock::now().saturating_since(*at);
-            let may_reload = !plugin::is_configured(&cache.context.user) || age >= RETRY_INTERVAL;
-            let is_rejected = rejected.is_some() && secrets.as_deref().ok() == rejected;
-            let is_stale = is_rejected || lifetime.is_some_and(|lifetime| age >= lifetime);
-            if !(is_stale && may_reload) {
-                return secrets.clone();
-            }
+        if let Some(secrets) = cache.usable(rejected) {
+            return secrets;
         }
-        tokio::task::spawn_blocking(move || cache.reload()).await.map_err(|error| error.to_string())?
+        tokio::task::spawn_blocking(move || cache.reload()).await.map_err(AuthError::from)?
+    }
+}
+
+impl Authenticator for UserAuthenticator {
+    fn secrets<'a>(&'a self, rejected: Option<&'a Secrets>) -> BoxFuture<'a, Result<Arc<Secrets>, BoxError>> {
+        self.current(rejected).err_into().boxed()
     }
 }
 
 impl Cache {
-    fn reload(&mut self) -> Result<Arc<Secrets>, String> {
+    /// The result of the last reload, unless another one is due.
+    fn usable(&self, rejected: Option<&Secrets>) -> Option<SharedSecrets> {
+        let Loaded { secrets, at, lifetime } = self.loaded.as_ref()?;
+        let age = clock::now().saturating_since(*at);
+        let is_rejected = rejected.is_some() && secrets.as_deref().ok() == rejected;
+        let is_expired = lifetime.is_some_and(|lifetime| age >= lifetime);
+        // A server that rejects every request must not make a plugin run for each of them.
+        let may_reload = !plugin::is_configured(&self.context.user) || age >= RETRY_INTERVAL;
+        if (is_rejected || is_expired) && may_reload {
+            return None;
+        }
+        Some(secrets.clone())
+    }
+
+    fn reload(&mut self) -> SharedSecrets {
         // If the file now names another cluster, its secrets must not go to the servers of this one.
         if let Ok(source) = credentials::find(&self.path)
             && source.context.cluster == self.context.cluster
         {
             self.context = source.context;
         }
+
         let previous = self.loaded.take().and_then(|loaded| loaded.secrets.ok());
-        let (secrets, lifetime) = match read(&self.context) {
+        let (secrets, lifetime) = match read(&self.context).map_err(Arc::new) {
             Ok((secrets, lifetime)) => (Ok(Arc::new(secrets)), lifetime),
-            Err(reason) if plugin::is_configured(&self.context.user) => (Err(reason), Some(RETRY_INTERVAL)),
+            Err(error) if plugin::is_configured(&self.context.user) => (Err(error), Some(RETRY_INTERVAL)),
             // A file may be half written, and the previous secrets are probably still valid.
-            Err(reason) => (previous.ok_or(reason), Some(RETRY_INTERVAL)),
+            Err(error) => (previous.ok_or(error), Some(RETRY_INTERVAL)),
         };
         self.loaded = Some(Loaded { secrets: secrets.clone(), at: clock::now(), lifetime });
         secrets
@@ -98,15 +134,18 @@ impl Cache {
 }
 
 /// Reads the secrets and their lifetime, from a plugin if necessary. Blocks.
-pub(super) fn read(context: &CurrentContext) -> Result<(Secrets, Option<Duration>), String> {
-    let (mut secrets, user) = (from_files(context)?, &context.user);
+pub(super) fn read(context: &CurrentContext) -> Result<(Secrets, Option<Duration>), AuthError> {
+    let mut secrets = from_files(context)?;
+    let user = &context.user;
     let issued = match (&user.auth_provider, &user.exec) {
+        // As in client-go, static credentials take precedence over a plugin.
         _ if secrets.headers.contains_key(AUTHORIZATION) => None,
         (Some(provider), _) => Some(plugin::auth_provider(provider)?),
         (None, Some(exec)) if secrets.identity.is_none() => Some(plugin::exec(exec, &context.cluster)?),
         (None, _) => None,
     };
     let Some(issued) = issued else { return Ok((secrets, Some(RELOAD_INTERVAL))) };
+
     if let Some(token) = issued.token {
         secrets.headers.insert(AUTHORIZATION, bearer(&token)?);
     }
@@ -115,7 +154,8 @@ pub(super) fn read(context: &CurrentContext) -> Result<(Secrets, Option<Duration
 }
 
 /// Reads the secrets in the kubeconfig and in the files that it names. Blocks.
-pub(super) fn from_files(CurrentContext { user, cluster, .. }: &CurrentContext) -> Result<Secrets, String> {
+pub(super) fn from_files(context: &CurrentContext) -> Result<Secrets, AuthError> {
+    let CurrentContext { user, cluster, .. } = context;
     let mut headers = impersonation(user)?;
     if let Some(token) = token(user)? {
         headers.insert(AUTHORIZATION, bearer(&token)?);
@@ -124,53 +164,53 @@ pub(super) fn from_files(CurrentContext { user, cluster, .. }: &CurrentContext) 
     } else if let Some((name, password)) = BaseUrl::server(&cluster.server.0, "https").ok().and_then(|url| url.login) {
         headers.insert(AUTHORIZATION, basic(&name, password.expose_secret())?);
     }
+
     let Some(certificate) = pem("client-certificate", &user.client_certificate_data, &user.client_certificate)? else {
         return Ok(Secrets { headers, identity: None });
     };
     let key = pem("client-key", &user.client_key_data, &user.client_key)?;
-    let key = key.ok_or("the client certificate has no key; set client-key or client-key-data")?;
+    let key = key.ok_or(AuthError::MissingKey)?;
     Ok(Secrets { headers, identity: Some(Identity::from_pem(&certificate, &key)?) })
 }
 
 /// As in client-go, a readable `tokenFile` takes precedence over `token`.
-fn token(user: &User) -> Result<Option<String>, String> {
+fn token(user: &User) -> Result<Option<String>, AuthError> {
     let inline = user.token.get().map(str::to_owned);
     let Some(path) = user.token_file.get() else { return Ok(inline) };
     match files::read_to_string(Path::new(path), MAX_TOKEN_BYTES) {
         Ok(token) if !token.trim().is_empty() => Ok(Some(token)),
         _ if inline.is_some() => Ok(inline),
-        Ok(_) => Err(format!("tokenFile {path}: the file is empty")),
-        Err(error) => Err(format!("tokenFile {path}: {error}")),
+        Ok(_) => Err(AuthError::EmptyTokenFile(path.to_owned())),
+        Err(error) => Err(AuthError::TokenFile(path.to_owned(), error)),
     }
 }
 
-fn impersonation(user: &User) -> Result<HeaderMap, String> {
+/// The `Impersonate-*` headers.
+fn impersonation(user: &User) -> Result<HeaderMap, AuthError> {
     let mut headers = HeaderMap::new();
-    let mut add = |field: &str, name: &str, value: &str| {
-        let name = HeaderName::try_from(format!("impersonate-{name}")).map_err(|error| format!("{field}: {error}"))?;
-        headers.try_append(name, header(field, value)?).map(drop).map_err(|error| format!("{field}: {error}"))
-    };
-    user.as_user.get().into_iter().try_for_each(|name| add("as", "user", name))?;
-    user.as_uid.get().into_iter().try_for_each(|uid| add("as-uid", "uid", uid))?;
-    user.as_groups.iter().flatten().try_for_each(|group| add("as-groups", "group", group))?;
+    if let Some(name) = user.as_user.get() {
+        impersonate(&mut headers, "as", "user", name)?;
+    }
+    if let Some(uid) = user.as_uid.get() {
+        impersonate(&mut headers, "as-uid", "uid", uid)?;
+    }
+    for group in user.as_groups.iter().flatten() {
+        impersonate(&mut headers, "as-groups", "group", group)?;
+    }
     for (key, values) in user.as_user_extra.iter().flatten() {
-        let name = format!("extra-{}", utf8_percent_encode(key, NON_ALPHANUMERIC));
-        values.iter().flatten().try_for_each(|value| add("as-user-extra", &name, value))?;
+        let suffix = format!("extra-{}", utf8_percent_encode(key, NON_ALPHANUMERIC));
+        for value in values.iter().flatten() {
+            impersonate(&mut headers, "as-user-extra", &suffix, value)?;
+        }
     }
     Ok(headers)
 }
 
-fn bearer(token: &str) -> Result<HeaderValue, String> {
-    header("token", &format!("Bearer {}", token.trim()))
-}
-
-pub(super) fn basic(name: &str, password: &str) -> Result<HeaderValue, String> {
-    header("password", &format!("Basic {}", BASE64.encode(format!("{name}:{password}"))))
-}
-
-fn header(field: &str, text: &str) -> Result<HeaderValue, String> {
-    let invalid = |_| format!("{field} contains a line break or control character; remove it");
-    let mut value = HeaderValue::from_str(text).map_err(invalid)?;
-    value.set_sensitive(true);
-    Ok(value)
+/// Adds the header `Impersonate-SUFFIX`, whose value comes from the kubeconfig's `field`.
+fn impersonate(headers: &mut HeaderMap, field: &'static str, suffix: &str, value: &str) -> Result<(), AuthError> {
+    let invalid = |reason| AuthError::Impersonation { field, reason };
+    let name = HeaderName::try_from(format!("impersonate-{suffix}")).map_err(|error| invalid(error.into()))?;
+    let value = sensitive_header(field, value)?;
+    headers.try_append(name, value).map_err(|error| invalid(error.into()))?;
+    Ok(())
 }

@@ -1,11 +1,11 @@
 //! The HTTP probe of a load balancer backend. It sends no credentials and does not verify the certificate.
 
 use http::StatusCode;
-use kube::Client;
 
-use super::client::{ClientOptions, Vips, http_client};
-use super::health_check::{Trouble, send, server};
-use super::tls::Trust;
+use super::health_check::Trouble;
+use super::health_check::request::{origin, send};
+use crate::integrations::http::tls::Trust;
+use crate::integrations::http::{Client, ClientOptions, Vips};
 
 /// A backend probe that reuses its connection.
 #[derive(Clone)]
@@ -26,15 +26,14 @@ impl Pulse {
     /// # Errors
     /// If the URL is invalid.
     pub async fn new(url: &str, vips: Vips) -> Result<Self, Trouble> {
-        let client = http_client(ClientOptions::new(server(url)?, Trust::Insecure), vips).map_err(Trouble::Fault)?;
+        let options = ClientOptions::new(origin(url)?, Trust::Insecure);
+        let client = Client::avoiding(options, vips).map_err(|error| Trouble::Fault(error.to_string()))?;
         Ok(Self { client, url: url.to_owned() })
     }
 
     /// Requests `path` and returns the status.
-    ///
-    /// # Errors
-    /// If there is no HTTP response.
-    pub async fn take(&self, path: &str) -> Result<StatusCode, Trouble> {
-        send(&self.client, &format!("{}{path}", self.url)).await.map(|answer| answer.status)
+    pub(crate) async fn status(&self, path: &str) -> Result<StatusCode, Trouble> {
+        let response = send(&self.client, &format!("{}{path}", self.url)).await?;
+        Ok(response.status)
     }
 }

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use kube::config::InClusterError;
 
-use super::auth::{self, Authenticator};
-use super::client::{self, ClientOptions};
-use super::kubeconfig::{self, CurrentContext, Text, User};
-use super::tls::{self, Identity, Trust};
-use super::url::BaseUrl;
+use super::auth::{self, UserAuthenticator};
+use super::kubeconfig::{self, Cluster, CurrentContext, KubeconfigError, Text, User};
 use crate::base::files;
+use crate::integrations::http::ClientOptions;
+use crate::integrations::http::tls::{self, Identity, Trust};
+use crate::integrations::http::url::{self, BaseUrl};
 
 /// Why no credentials could be loaded. Callers retry, because kubeadm or kubelet may not have written the file yet.
 #[derive(Debug, thiserror::Error)]
@@ -34,10 +34,18 @@ pub enum CredentialsError {
     Nothing(PathBuf, InClusterError),
 }
 
+impl CredentialsError {
+    pub(super) fn invalid(path: &Path, reason: impl ToString) -> Self {
+        Self::Invalid(path.to_owned(), reason.to_string())
+    }
+}
+
 /// How to reach and authenticate to the cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Credentials {
     pub options: ClientOptions,
+    /// The default namespace of API clients.
+    pub namespace: String,
     /// Changes when the kubeconfig or a certificate does.
     pub fingerprint: u64,
 }
@@ -62,16 +70,16 @@ pub(super) struct Source {
 /// Loads the credentials and validates every field in use. Credential plugins are not run. Blocks.
 pub(super) fn load(path: &Path) -> Result<Credentials, CredentialsError> {
     let source = find(path)?;
-    let invalid = |reason| CredentialsError::Invalid(source.path.clone(), reason);
-    let Credentials { options, fingerprint } = source.credentials().map_err(invalid)?;
-    let identity = auth::from_files(&source.context).map_err(invalid)?.identity;
-    Ok(Credentials { options, fingerprint: hash((fingerprint, identity.as_ref().map(Identity::chain))) })
+    let credentials = source.credentials().map_err(|error| CredentialsError::invalid(&source.path, error))?;
+    let secrets = auth::from_files(&source.context).map_err(|error| CredentialsError::invalid(&source.path, error))?;
+    let fingerprint = hash((credentials.fingerprint, secrets.identity.as_ref().map(Identity::chain)));
+    Ok(Credentials { fingerprint, ..credentials })
 }
 
 /// Like [`load`], but validates the user's certificate and token only when a request needs them. Blocks.
 pub(super) fn load_cluster(path: &Path) -> Result<Credentials, CredentialsError> {
     let source = find(path)?;
-    source.credentials().map_err(|reason| CredentialsError::Invalid(source.path.clone(), reason))
+    source.credentials().map_err(|error| CredentialsError::invalid(&source.path, error))
 }
 
 /// Loads `super-admin.conf`, if it exists next to `path`. Blocks.
@@ -82,7 +90,6 @@ pub(super) fn load_super_admin(path: &Path) -> Option<Result<Credentials, Creden
 
 /// Reads the kubeconfig. Like client-go, falls back to the service account if the file selects no cluster. Blocks.
 pub(super) fn find(path: &Path) -> Result<Source, CredentialsError> {
-    let invalid = |reason| CredentialsError::Invalid(path.to_owned(), reason);
     let content = match files::read(path, kubeconfig::MAX_BYTES.into()) {
         Ok(content) => content,
         Err(error) => {
@@ -91,7 +98,7 @@ pub(super) fn find(path: &Path) -> Result<Source, CredentialsError> {
                 io::ErrorKind::IsADirectory => {
                     service_account(path).map_err(|_| CredentialsError::Directory(path.to_owned()))
                 }
-                io::ErrorKind::FileTooLarge => Err(invalid(error.to_string())),
+                io::ErrorKind::FileTooLarge => Err(CredentialsError::invalid(path, error)),
                 _ => Err(CredentialsError::Read(path.to_owned(), error)),
             };
         }
@@ -99,34 +106,42 @@ pub(super) fn find(path: &Path) -> Result<Source, CredentialsError> {
     if content.trim_ascii().is_empty() {
         return service_account(path).map_err(|_| CredentialsError::Empty(path.to_owned()));
     }
-    match kubeconfig::parse(&content, path).map_err(invalid)? {
+    match kubeconfig::parse(&content, path).map_err(|error| CredentialsError::invalid(path, error))? {
         Some(context) => Ok(Source { path: path.to_owned(), context, content }),
-        None => service_account(path).map_err(|_| {
-            invalid("no cluster is selected; set current-context to a context whose cluster is defined".to_owned())
-        }),
+        None => service_account(path).map_err(|_| CredentialsError::invalid(path, KubeconfigError::NoCluster)),
     }
 }
 
+/// Another kubeconfig to use if `path` does not exist.
 fn alternative(path: &Path) -> Option<PathBuf> {
+    // A path that the operator has chosen is never replaced.
+    if path != Path::new(KUBEADM) {
+        return None;
+    }
+
     // A container may have no home directory.
     let in_home = [files::home_dir().unwrap_or_default().join(IN_HOME), Path::new("/").join(IN_HOME)];
-    let candidates = RANCHER.map(PathBuf::from).into_iter().chain(in_home);
-    candidates.filter(|_| path == Path::new(KUBEADM)).find(|candidate| candidate.is_file())
+    let mut candidates = RANCHER.map(PathBuf::from).into_iter().chain(in_home);
+    candidates.find(|candidate| candidate.is_file())
 }
 
 fn service_account(path: &Path) -> Result<Source, CredentialsError> {
     let missing = |error| CredentialsError::Nothing(path.to_owned(), error);
     #[expect(clippy::disallowed_methods, reason = "kubelet sets these variables; they are not vipcast options")]
     let variable = |name| std::env::var(name).map_err(|error| missing(InClusterError::ReadEnvironmentVariable(error)));
-    let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+    let host = variable("KUBERNETES_SERVICE_HOST")?;
+    let port = variable("KUBERNETES_SERVICE_PORT")?;
     // kubelet also sets the variables in static pods, which have no service account.
     std::fs::metadata(SERVICE_ACCOUNT).map_err(|error| missing(InClusterError::ReadCertificateBundle(error)))?;
+
     let host = if host.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{host}]") } else { host };
     let port = if port == "443" { String::new() } else { format!(":{port}") };
     let mut context = CurrentContext::default();
     context.cluster.server = Text(format!("https://{host}{port}"));
-    let ca = Some(format!("{SERVICE_ACCOUNT}/ca.crt"));
-    context.cluster.certificate_authority = ca.filter(|ca| Path::new(ca).exists()).into();
+    let ca = format!("{SERVICE_ACCOUNT}/ca.crt");
+    if Path::new(&ca).exists() {
+        context.cluster.certificate_authority = Text(ca);
+    }
     context.user.token_file = Text(format!("{SERVICE_ACCOUNT}/token"));
     Ok(Source { path: SERVICE_ACCOUNT.into(), context, content: Vec::new() })
 }
@@ -137,30 +152,42 @@ impl Source {
         Self { path: PathBuf::new(), context, content: Vec::new() }
     }
 
-    pub fn credentials(&self) -> Result<Credentials, String> {
+    pub fn credentials(&self) -> Result<Credentials, KubeconfigError> {
         let CurrentContext { cluster, user, namespace } = &self.context;
-        let trust = match cluster.ca()?.filter(|pem| !pem.is_empty()) {
-            _ if cluster.insecure_skip_tls_verify == Some(true) => Trust::Insecure,
-            Some(pem) => Trust::Cas(tls::parse_cas(&pem).map_err(|error| format!("certificate-authority: {error}"))?),
-            None => Trust::System,
-        };
+        let invalid = |field, reason| KubeconfigError::Url { field, reason };
+        let trust = trust(cluster)?;
+        let fingerprint = hash((&self.content, &trust));
+
         // client-go assumes HTTP for `host:port`, but credentials must not be sent in the clear on a guess.
         let has_user = *user != User::default();
         let scheme = if has_user || trust != Trust::System { "https" } else { "http" };
-        let url = BaseUrl::server(&cluster.server.0, scheme).map_err(|error| format!("server {error}"))?;
-        let server_name = cluster.tls_server_name.get().map(client::server_name).transpose();
-        let proxy = cluster.proxy_url.get().map(BaseUrl::proxy).transpose();
-        let authenticator = || Arc::new(Authenticator::new(self.path.clone(), self.context.clone()));
-        let fingerprint = hash((&self.content, &trust));
-        let options = ClientOptions {
-            server_name: server_name.map_err(|error| format!("tls-server-name {error}"))?,
-            proxy: proxy.map_err(|error| format!("proxy-url {error}"))?,
-            auth: (has_user || url.login.is_some()).then(authenticator),
-            namespace: namespace.get().map(str::to_owned),
-            ..ClientOptions::new(url, trust)
-        };
-        Ok(Credentials { options, fingerprint })
+        let url = BaseUrl::server(&cluster.server.0, scheme).map_err(|error| invalid("server", error))?;
+
+        let mut options = ClientOptions::new(url, trust);
+        if let Some(name) = cluster.tls_server_name.get() {
+            options.server_name = Some(url::server_name(name).map_err(|error| invalid("tls-server-name", error))?);
+        }
+        if let Some(proxy) = cluster.proxy_url.get() {
+            options.proxy = Some(BaseUrl::proxy(proxy).map_err(|error| invalid("proxy-url", error))?);
+        }
+        if has_user || options.url.login.is_some() {
+            options.auth = Some(Arc::new(UserAuthenticator::new(self.path.clone(), self.context.clone())));
+        }
+        let namespace = namespace.get().unwrap_or("default").to_owned();
+        Ok(Credentials { options, namespace, fingerprint })
     }
+}
+
+/// Which server certificates the cluster's clients accept. Blocks.
+fn trust(cluster: &Cluster) -> Result<Trust, KubeconfigError> {
+    let ca = cluster.ca()?.unwrap_or_default();
+    if cluster.insecure_skip_tls_verify == Some(true) {
+        return Ok(Trust::Insecure);
+    }
+    if ca.is_empty() {
+        return Ok(Trust::System);
+    }
+    tls::parse_cas(&ca).map(Trust::Cas).map_err(KubeconfigError::Ca)
 }
 
 pub(super) fn hash(value: impl Hash) -> u64 {

@@ -1,11 +1,11 @@
 //! Classifies API errors into rejected requests and server failures, which cause a failover.
 
-use std::error::Error;
 use std::time::Duration;
 
 use kube::core::Status;
 
 use super::startup::{NOT_READY, NOT_READY_REASON};
+use crate::integrations::http::{error_chain, is_certificate_error};
 
 /// How hyper reports that it could not open a connection.
 const CONNECT_FAILED: &str = "client error (Connect)";
@@ -58,6 +58,7 @@ pub enum Refusal {
     },
 }
 
+// The variants are exported and `Failed` holds only text, so its kinds are recognized by the constants in that text.
 impl CallError {
     /// The call took longer than `limit`.
     pub(crate) fn timeout(limit: Duration) -> Self {
@@ -66,14 +67,14 @@ impl CallError {
 
     /// Whether the server is down or starting, so that a retry causes it no work.
     pub(super) fn is_server_down(&self) -> bool {
-        matches!(self, Self::Failed(text) if text.contains(CONNECT_FAILED) || text.starts_with(NOT_READY))
+        matches!(self, Self::Failed(message) if message.contains(CONNECT_FAILED) || message.starts_with(NOT_READY))
     }
 
     /// Whether the server rejected the account (401 or 403), which only an administrator can fix.
     pub(super) fn is_account_error(&self) -> bool {
         match self {
             Self::Denied(_) => true,
-            Self::Failed(text) => text.starts_with(AUTHENTICATION_FAILED),
+            Self::Failed(message) => message.starts_with(AUTHENTICATION_FAILED),
             Self::Answer(_) => false,
         }
     }
@@ -83,7 +84,7 @@ impl From<kube::Error> for CallError {
     fn from(error: kube::Error) -> Self {
         match error {
             kube::Error::Api(status) => status_error(&status),
-            other => Self::Failed(connection_error(&chain(&other))),
+            other => Self::Failed(connection_error(&error_chain(&other))),
         }
     }
 }
@@ -99,7 +100,7 @@ pub(super) fn status_error(status: &Status) -> CallError {
         (401, _) => return failed(status, AUTHENTICATION_FAILED),
         (403, _) => {
             let remedy = super::rights::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
-            return CallError::Denied(text(status, "not permitted") + &remedy);
+            return CallError::Denied(describe(status, "not permitted") + &remedy);
         }
         (404 | 408 | 429, _) => return failed(status, "the API server is unavailable or overloaded"),
         (code, reason) if (400..500).contains(&code) => {
@@ -111,37 +112,22 @@ pub(super) fn status_error(status: &Status) -> CallError {
 }
 
 fn failed(status: &Status, meaning: &str) -> CallError {
-    CallError::Failed(text(status, meaning))
+    CallError::Failed(describe(status, meaning))
 }
 
-fn text(status: &Status, meaning: &str) -> String {
+fn describe(status: &Status, meaning: &str) -> String {
     format!("{meaning} ({} {}: {})", status.code, status.reason, status.message)
 }
 
 /// Adds the remedy to a certificate error.
-fn connection_error(text: &str) -> String {
-    if text.contains("peer certificate") || text.contains("UnknownIssuer") {
+fn connection_error(message: &str) -> String {
+    if is_certificate_error(message) {
         return format!(
-            "{text} (configuration error: the API server's certificate must be signed by the kubeconfig's CA and be \
+            "{message} (configuration error: the API server's certificate must be signed by the kubeconfig's CA and be \
              valid for the server's address or the name `kubernetes`)"
         );
     }
-    text.to_owned()
-}
-
-/// Formats an error with its causes, omitting repeated text.
-pub(super) fn chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
-        }
-        source = cause.source();
-    }
-    text
+    message.to_owned()
 }
 
 #[cfg(test)]

@@ -13,12 +13,42 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_saphyr::{Budget, DuplicateKeyPolicy, Options};
 
-use super::tls;
+use crate::integrations::http::tls::{self, PemError, TlsError};
+use crate::integrations::http::url::UrlError;
 
 /// Size limit of a kubeconfig, both as a file and with its YAML aliases expanded.
 pub(super) const MAX_BYTES: u32 = 4 << 20;
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+
+/// What is wrong with a kubeconfig. No message quotes a secret.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KubeconfigError {
+    #[error("the file is neither UTF-8 nor UTF-16")]
+    Encoding,
+    #[error("invalid YAML or wrong field type{}; check the file with `kubectl config view`", at_line(*.line))]
+    Syntax { line: Option<u64> },
+    #[error("its YAML aliases expand beyond the size limit of {MAX_BYTES} bytes; use fewer aliases")]
+    AliasExpansion,
+    #[error("--context {0:?} is not defined; see `kubectl config get-contexts`")]
+    UnknownContext(String),
+    #[error("current-context {0:?} is not defined; add it to contexts")]
+    UnknownCurrentContext(String),
+    #[error("no cluster is selected; set current-context to a context whose cluster is defined")]
+    NoCluster,
+    #[error("{field}-data is not valid base64")]
+    Base64 { field: &'static str },
+    #[error("{field} {reason}")]
+    File { field: &'static str, reason: TlsError },
+    #[error("{field} {reason}")]
+    Url { field: &'static str, reason: UrlError },
+    #[error("certificate-authority: {0}")]
+    Ca(PemError),
+}
+
+fn at_line(line: Option<u64>) -> String {
+    line.map(|line| format!(" at line {line}")).unwrap_or_default()
+}
 
 /// A string field. As in Go, absent, null and empty all mean unset. It may be secret, so `Debug` hides it.
 #[derive(Clone, Default, Deserialize, PartialEq, Eq)]
@@ -92,7 +122,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// The CA bundle in PEM. Blocks.
-    pub fn ca(&self) -> Result<Option<Vec<u8>>, String> {
+    pub fn ca(&self) -> Result<Option<Vec<u8>>, KubeconfigError> {
         pem("certificate-authority", &self.certificate_authority_data, &self.certificate_authority)
     }
 }
@@ -157,86 +187,115 @@ pub(super) struct File<'a> {
 }
 
 impl<'a> File<'a> {
-    pub fn parse(bytes: &[u8], path: &'a Path) -> Result<Self, String> {
-        Ok(Self { path, documents: documents(&decode(bytes).ok_or("the file is neither UTF-8 nor UTF-16")?)? })
+    pub fn parse(bytes: &[u8], path: &'a Path) -> Result<Self, KubeconfigError> {
+        let text = decode(bytes).ok_or(KubeconfigError::Encoding)?;
+        Ok(Self { path, documents: documents(&text)? })
     }
 }
 
 /// Parses the content of the kubeconfig at `path`. Returns `None` if it selects no cluster.
-pub(super) fn parse(bytes: &[u8], path: &Path) -> Result<Option<CurrentContext>, String> {
+pub(super) fn parse(bytes: &[u8], path: &Path) -> Result<Option<CurrentContext>, KubeconfigError> {
     select(&[File::parse(bytes, path)?], None)
 }
 
 /// Selects the `wanted` or else the current context. As in kubectl, the first file that defines a name wins.
-pub(super) fn select(files: &[File<'_>], wanted: Option<&str>) -> Result<Option<CurrentContext>, String> {
-    let documents = || files.iter().flat_map(|file| file.documents.iter().map(|document| (file.path, document)));
-    let find = |list: fn(&Document) -> &Entries, name: &str| {
-        documents().find_map(|(path, document)| {
-            let entry = list(document).iter().flatten().flatten().find(|entry| entry.name.0 == name)?;
-            Some((path.parent().unwrap_or(path), entry))
-        })
-    };
-    let name = wanted.or_else(|| documents().find_map(|(_, document)| document.current_context.get()));
-    let name = name.unwrap_or_default();
-    let context = match find(|document| &document.contexts, name) {
-        Some((_, entry)) => entry.context.clone().unwrap_or_default(),
+pub(super) fn select(files: &[File<'_>], wanted: Option<&str>) -> Result<Option<CurrentContext>, KubeconfigError> {
+    let mut documents = files.iter().flat_map(|file| &file.documents);
+    let name = wanted.or_else(|| documents.find_map(|document| document.current_context.get())).unwrap_or_default();
+    let context = match find(files, |document| &document.contexts, name) {
+        Some(found) => found.entry.context.clone().unwrap_or_default(),
+        // As in client-go, an empty name selects the cluster and user that have no name either.
         None if name.is_empty() => Context::default(),
-        None if wanted.is_some() => {
-            return Err(format!("--context {name:?} is not defined; see `kubectl config get-contexts`"));
-        }
-        None => return Err(format!("current-context {name:?} is not defined; add it to contexts")),
+        None if wanted.is_some() => return Err(KubeconfigError::UnknownContext(name.to_owned())),
+        None => return Err(KubeconfigError::UnknownCurrentContext(name.to_owned())),
     };
-    let Some((directory, entry)) = find(|document| &document.clusters, &context.cluster.0) else { return Ok(None) };
-    let Some(mut cluster) = entry.cluster.as_deref().filter(|it| **it != Cluster::default()).cloned() else {
-        return Ok(None);
-    };
-    cluster.certificate_authority.resolve_against(directory);
-    let mut user = User::default();
-    if let Some((directory, entry)) = find(|document| &document.users, &context.user.0) {
-        user = entry.user.as_deref().cloned().unwrap_or_default();
-        // A command without a slash is looked up in PATH.
-        let command = user.exec.as_mut().map(|exec| &mut exec.command).filter(|command| command.0.contains('/'));
-        let files = [&mut user.client_certificate, &mut user.client_key, &mut user.token_file];
-        files.into_iter().chain(command).for_each(|file| file.resolve_against(directory));
-    }
+
+    let cluster = find(files, |document| &document.clusters, &context.cluster.0);
+    let Some(cluster) = cluster.and_then(Found::into_cluster) else { return Ok(None) };
+    let user = find(files, |document| &document.users, &context.user.0);
+    let user = user.map(Found::into_user).unwrap_or_default();
     Ok(Some(CurrentContext { cluster, user, namespace: context.namespace }))
 }
 
-fn documents(text: &str) -> Result<Vec<Document>, String> {
-    let (mut options, mut budget) = (Options::default(), Budget::default());
+/// An entry, and the directory that its paths are relative to.
+struct Found<'a> {
+    entry: &'a Entry,
+    directory: &'a Path,
+}
+
+impl Found<'_> {
+    /// Returns `None` if the entry sets no field.
+    fn into_cluster(self) -> Option<Cluster> {
+        let mut cluster = self.entry.cluster.as_deref()?.clone();
+        if cluster == Cluster::default() {
+            return None;
+        }
+        cluster.certificate_authority.resolve_against(self.directory);
+        Some(cluster)
+    }
+
+    fn into_user(self) -> User {
+        let mut user = self.entry.user.as_deref().cloned().unwrap_or_default();
+        for file in [&mut user.client_certificate, &mut user.client_key, &mut user.token_file] {
+            file.resolve_against(self.directory);
+        }
+        // A command without a slash is looked up in PATH.
+        if let Some(exec) = &mut user.exec
+            && exec.command.0.contains('/')
+        {
+            exec.command.resolve_against(self.directory);
+        }
+        user
+    }
+}
+
+/// The first entry with this name in one of a document's lists.
+fn find<'a>(files: &'a [File<'_>], list: fn(&Document) -> &Entries, name: &str) -> Option<Found<'a>> {
+    files.iter().find_map(|file| {
+        let mut entries = file.documents.iter().flat_map(list).flatten().flatten();
+        let entry = entries.find(|entry| entry.name.0 == name)?;
+        Some(Found { entry, directory: file.path.parent().unwrap_or(file.path) })
+    })
+}
+
+fn documents(text: &str) -> Result<Vec<Document>, KubeconfigError> {
+    let mut budget = Budget::default();
     budget.max_total_scalar_bytes = MAX_BYTES as usize;
     budget.enforce_alias_anchor_ratio = false;
+
+    let mut options = Options::default();
     options.budget = Some(budget);
     options.duplicate_keys = DuplicateKeyPolicy::LastWins;
     options.with_snippet = false;
+
     // The parser's message is not passed on, because it may quote a token.
     serde_saphyr::from_multiple_with_options(text, options).map_err(|error| {
         if error.to_string().contains("ScalarBytes") {
-            return format!("its YAML aliases expand beyond the size limit of {MAX_BYTES} bytes; use fewer aliases");
+            return KubeconfigError::AliasExpansion;
         }
-        let line = error.location().map(|location| format!(" at line {}", location.line())).unwrap_or_default();
-        format!("invalid YAML or wrong field type{line}; check the file with `kubectl config view`")
+        KubeconfigError::Syntax { line: error.location().map(|location| location.line()) }
     })
 }
 
 fn decode(bytes: &[u8]) -> Option<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks();
-        let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-        text.ok().filter(|_| rest.is_empty())
-    };
     match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
     }
 }
 
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
+    let (pairs, []) = bytes.as_chunks() else { return None };
+    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
+}
+
 /// The content of `FIELD-data`, or else of the file that `FIELD` names. Blocks.
-pub(super) fn pem(field: &str, data: &Text, file: &Text) -> Result<Option<Vec<u8>>, String> {
+pub(super) fn pem(field: &'static str, data: &Text, file: &Text) -> Result<Option<Vec<u8>>, KubeconfigError> {
     if let Some(data) = data.get() {
         let decoded = BASE64.decode(data.split_ascii_whitespace().collect::<String>());
-        return decoded.map(Some).map_err(|_| format!("{field}-data is not valid base64"));
+        return decoded.map(Some).map_err(|_| KubeconfigError::Base64 { field });
     }
-    file.get().map(|path| tls::read_pem(Path::new(path)).map_err(|error| format!("{field} {error}"))).transpose()
+    let Some(path) = file.get() else { return Ok(None) };
+    tls::read_pem(Path::new(path)).map(Some).map_err(|reason| KubeconfigError::File { field, reason })
 }

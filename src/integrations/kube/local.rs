@@ -7,8 +7,10 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::client::Vips;
-use super::url::BaseUrl;
+use crate::base::publish;
+use crate::integrations::http::Vips;
+use crate::integrations::http::url::BaseUrl;
+use crate::protocols::dns;
 
 /// A name in every API server certificate. kubeadm's certificate does not include 127.0.0.1.
 pub(super) const SERVER_NAME: &str = "kubernetes";
@@ -38,9 +40,12 @@ impl Resolved {
     pub async fn lookup(url: &BaseUrl) -> Self {
         // In its own task, a slow lookup still fills the resolver's cache for the next attempt.
         let host = url.host().to_owned();
-        let found =
-            timeout(LOOKUP_TIMEOUT, tokio::spawn(async move { crate::protocols::dns::lookup(&host).await })).await;
-        Self { url: url.clone(), addresses: found.into_iter().flatten().flatten().flatten().collect() }
+        let lookup = tokio::spawn(async move { dns::lookup(&host).await });
+        let addresses = match timeout(LOOKUP_TIMEOUT, lookup).await {
+            Ok(Ok(Ok(addresses))) => addresses.into_iter().collect(),
+            _ => Vec::new(),
+        };
+        Self { url: url.clone(), addresses }
     }
 }
 
@@ -56,10 +61,14 @@ pub(super) fn is_kubernetes_addr(address: SocketAddr) -> bool {
 /// The address of this node's API server. `kubernetes_addr` counts only if it names this node at `port`: another node
 /// or a local load balancer would hide the failure of this node's server from the health check.
 pub(super) fn address(port: u16, kubernetes_addr: Option<&Resolved>, vips: &Vips) -> SocketAddr {
-    let vips = vips.borrow().clone();
-    let named = kubernetes_addr.into_iter().filter(|server| server.url.port() == port);
-    let own = named.flat_map(|server| &server.addresses).copied().filter(|ip| !vips.contains(ip) && is_own(*ip));
-    SocketAddr::new(own.min().unwrap_or(Ipv4Addr::LOCALHOST.into()), port)
+    let mut own = None;
+    if let Some(server) = kubernetes_addr
+        && server.url.port() == port
+    {
+        let vips = publish::get(vips);
+        own = server.addresses.iter().copied().filter(|ip| !vips.contains(ip) && is_own(*ip)).min();
+    }
+    SocketAddr::new(own.unwrap_or(Ipv4Addr::LOCALHOST.into()), port)
 }
 
 /// Like [`address`], with the configured `kubernetes_addr`.
@@ -69,7 +78,7 @@ pub(crate) async fn api_address(port: u16, vips: &Vips) -> SocketAddr {
 
 /// Whether the kernel would use `address` as the source to reach it, as it does for its own. Sends no packet.
 pub(super) fn is_own(address: IpAddr) -> bool {
-    crate::protocols::dns::source_towards(SocketAddr::new(address, 9)).is_some_and(|source| source.ip() == address)
+    dns::source_towards(SocketAddr::new(address, 9)).is_some_and(|source| source.ip() == address)
 }
 
 pub(super) async fn is_listening(address: SocketAddr) -> bool {

@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use super::auth;
 use super::credentials::{self, CredentialsError};
-use super::{auth, tls};
 use crate::base::clock;
+use crate::integrations::http::tls;
 
 /// A certificate's validity by this host's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,21 +35,25 @@ pub enum Validity {
 pub fn validity(path: &Path) -> Result<Option<Validity>, CredentialsError> {
     credentials::load(path)?;
     let source = credentials::find(path)?;
-    let invalid = |reason| CredentialsError::Invalid(source.path.clone(), reason);
+    let invalid = |error| CredentialsError::invalid(&source.path, error);
     // This runs a credential plugin to report its failure. A certificate that it issues is renewed automatically.
     auth::read(&source.context).map_err(invalid)?;
+
     let Some(identity) = auth::from_files(&source.context).map_err(invalid)?.identity else { return Ok(None) };
-    let period = identity.chain().first().and_then(tls::validity_period);
-    let period = period.ok_or_else(|| invalid("the client certificate is not a valid X.509 certificate".to_owned()))?;
-    Ok(Some(validity_at(period, clock::wall().as_secs())))
+    let Some((not_before, not_after)) = identity.chain().first().and_then(tls::validity_period) else {
+        return Err(CredentialsError::invalid(&source.path, "the client certificate is not a valid X.509 certificate"));
+    };
+    Ok(Some(validity_at(not_before, not_after, clock::wall().as_secs())))
 }
 
-fn validity_at((from, to): (u64, u64), now: u64) -> Validity {
-    let between = |a: u64, b: u64| Duration::from_secs(b.saturating_sub(a));
-    match now {
-        _ if now < from => Validity::NotYet { until: between(now, from) },
-        _ if now > to => Validity::Over { ago: between(to, now) },
-        _ => Validity::For { left: between(now, to) },
+/// All times are in seconds since the Unix epoch.
+fn validity_at(not_before: u64, not_after: u64, now: u64) -> Validity {
+    if now < not_before {
+        Validity::NotYet { until: Duration::from_secs(not_before - now) }
+    } else if now > not_after {
+        Validity::Over { ago: Duration::from_secs(now - not_after) }
+    } else {
+        Validity::For { left: Duration::from_secs(not_after - now) }
     }
 }
 
@@ -57,8 +62,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_good_between_its_dates() {
-        let at = |now| validity_at((100, 200), now);
+    fn a_certificate_is_valid_between_its_dates() {
+        let at = |now| validity_at(100, 200, now);
         let seconds = Duration::from_secs;
         assert_eq!(
             [99, 100, 200, 201].map(at),

@@ -1,12 +1,34 @@
 //! API access for a command that a person runs: one server, selected from kubeconfigs as kubectl does.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use tower::BoxError;
+
 use super::credentials::{self, Source};
-use super::kubeconfig::{self, CurrentContext, File, Text};
-use super::web::Web;
+use super::kubeconfig::{self, CurrentContext, File, KubeconfigError, Text};
 use crate::base::files;
+use crate::integrations::http::{Client, SetupError};
+
+/// Why no client could be created.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConnectError {
+    /// None of these comma-separated paths exists.
+    #[error("kubeconfig {0} does not exist; set --kubeconfig or KUBECONFIG")]
+    Missing(String),
+    #[error("kubeconfig {}: {}", .0.display(), .1)]
+    Read(PathBuf, io::Error),
+    #[error("kubeconfig {}: {}", .0.display(), .1)]
+    Parse(PathBuf, KubeconfigError),
+    #[error("the kubeconfig selects no cluster; set --context")]
+    NoCluster,
+    #[error("{0}")]
+    Authentication(BoxError),
+    #[error(transparent)]
+    Kubeconfig(#[from] KubeconfigError),
+    #[error(transparent)]
+    Setup(#[from] SetupError),
+}
 
 /// kubectl's options for choosing a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,40 +42,49 @@ pub(crate) struct Selection {
 
 impl Selection {
     /// A client and its server's URL. Runs a credential plugin, so that it can prompt before any timeout starts. Blocks.
-    pub(crate) async fn connect(&self) -> Result<(Web, String), String> {
+    pub(crate) async fn client(&self) -> Result<(Client, String), ConnectError> {
         let mut context = self.context()?;
         if let Some(server) = &self.server {
             context.cluster.server = Text(server.clone());
         }
         let options = Source::fixed(context).credentials()?.options;
         if let Some(auth) = &options.auth {
-            auth.secrets(None).await?;
+            auth.secrets(None).await.map_err(ConnectError::Authentication)?;
         }
         let server = options.url.to_string();
-        Ok((Web::with(options)?, server))
+        Ok((Client::new(options)?, server))
     }
 
-    fn context(&self) -> Result<CurrentContext, String> {
+    fn context(&self) -> Result<CurrentContext, ConnectError> {
         let default = [files::home_dir().unwrap_or_default().join(".kube/config")];
         let paths = if self.files.is_empty() { &default[..] } else { &self.files };
-        let read = |path| match files::read(path, kubeconfig::MAX_BYTES.into()) {
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            result => {
-                let file = result.map_err(|error| error.to_string()).and_then(|bytes| File::parse(&bytes, path));
-                Some(file.map_err(|error| format!("kubeconfig {}: {error}", path.display())))
-            }
-        };
-        let files: Vec<File<'_>> = paths.iter().map(PathBuf::as_path).filter_map(read).collect::<Result<_, _>>()?;
-        if files.is_empty() {
-            let is_default = self.files.is_empty() && self.context.is_none();
-            let source = is_default.then(|| credentials::find(Path::new(credentials::KUBEADM)).ok()).flatten();
-            let names: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
-            let missing = || format!("kubeconfig {} does not exist; set --kubeconfig or KUBECONFIG", names.join(", "));
-            return source.map(|source| source.context).ok_or_else(missing);
+        let files = read_existing(paths)?;
+        if !files.is_empty() {
+            return kubeconfig::select(&files, self.context.as_deref())?.ok_or(ConnectError::NoCluster);
         }
-        let unselected = || "the kubeconfig selects no cluster; set --context".to_owned();
-        kubeconfig::select(&files, self.context.as_deref())?.ok_or_else(unselected)
+
+        // Other credentials may belong to another cluster, so they never replace what the user has selected.
+        let is_default = self.files.is_empty() && self.context.is_none();
+        if is_default && let Ok(source) = credentials::find(Path::new(credentials::KUBEADM)) {
+            return Ok(source.context);
+        }
+        let names: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
+        Err(ConnectError::Missing(names.join(", ")))
     }
+}
+
+/// Parses the kubeconfigs. Like kubectl, skips those that do not exist.
+fn read_existing(paths: &[PathBuf]) -> Result<Vec<File<'_>>, ConnectError> {
+    let mut parsed = Vec::new();
+    for path in paths {
+        let content = match files::read(path, kubeconfig::MAX_BYTES.into()) {
+            Ok(content) => content,
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            Err(error) => return Err(ConnectError::Read(path.clone(), error)),
+        };
+        parsed.push(File::parse(&content, path).map_err(|error| ConnectError::Parse(path.clone(), error))?);
+    }
+    Ok(parsed)
 }
 
 #[cfg(test)]
@@ -69,7 +100,7 @@ mod tests {
         let files = [(first, "/1/config"), (second, "/2/config")];
         let files = files.map(|(text, path)| File::parse(text.as_bytes(), Path::new(path)).unwrap());
         let paths = |wanted| {
-            let context = kubeconfig::select(&files, wanted)?.unwrap();
+            let context = kubeconfig::select(&files, wanted).map_err(|error| error.to_string())?.unwrap();
             Ok::<_, String>(format!("{} {}", context.cluster.certificate_authority.0, context.user.token_file.0))
         };
         assert_eq!([None, Some("b")].map(|wanted| paths(wanted).unwrap()), ["/2/ca /1/t", "/2/ca /2/t"]);
@@ -79,6 +110,6 @@ mod tests {
     #[test]
     fn a_missing_file_is_not_replaced_by_other_credentials() {
         let error = Selection { files: vec!["/no/config".into()], ..Selection::default() }.context().unwrap_err();
-        assert_eq!(error, "kubeconfig /no/config does not exist; set --kubeconfig or KUBECONFIG");
+        assert_eq!(error.to_string(), "kubeconfig /no/config does not exist; set --kubeconfig or KUBECONFIG");
     }
 }

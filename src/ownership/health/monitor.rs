@@ -153,7 +153,7 @@ pub(crate) fn question(check: &HealthConfig, config: &Config, vips: Vips) -> Que
 
 impl Ask for Asker {
     async fn ask(&mut self) -> Outcome {
-        match Self::ask(self).await {
+        match self.check().await {
             Ok(()) => Outcome::Good,
             Err(Trouble::Failed(text)) => Outcome::Failed(text),
             Err(Trouble::Refused(text)) => Outcome::Refused(text),

@@ -59,5 +59,8 @@ const V1: [&str; 2] = [
 fn a_v1_client_certificate_is_accepted_and_a_wrong_key_is_not() {
     let [certificate, key] = V1.map(str::as_bytes);
     assert_eq!(Identity::from_pem(certificate, key).unwrap().chain(), certificates(certificate));
-    assert_eq!(Identity::from_pem(CA, key).unwrap_err(), "the client key does not match the client certificate");
+    assert_eq!(
+        Identity::from_pem(CA, key).unwrap_err().to_string(),
+        "the client key does not match the client certificate"
+    );
 }

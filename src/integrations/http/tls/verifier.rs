@@ -21,9 +21,7 @@ impl Verifier {
     pub(super) fn new(trust: &Trust, aliases: Vec<ServerName<'static>>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(match trust {
-            Trust::System => Some(rustls_native_certs::load_native_certs().certs)
-                .filter(|cas| !cas.is_empty())
-                .unwrap_or_else(|| webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec()),
+            Trust::System => system_cas(),
             Trust::Cas(cas) => cas.clone(),
             Trust::Insecure => Vec::new(),
         });
@@ -35,6 +33,12 @@ impl Verifier {
         matches!(&self.trust, Trust::Cas(cas) if cas.iter().any(|ca| ca.as_ref() == leaf.as_ref()))
             && validity_period(leaf).is_some_and(|(from, to)| (from..=to).contains(&now.as_secs()))
     }
+}
+
+/// The system's CAs, or the built-in ones if it has none. Blocks.
+fn system_cas() -> Vec<CertificateDer<'static>> {
+    let native = rustls_native_certs::load_native_certs().certs;
+    if native.is_empty() { webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec() } else { native }
 }
 
 impl ServerCertVerifier for Verifier {

@@ -2,6 +2,7 @@
 //!
 //! A plugin's arguments and output may be secret and never appear in errors. It inherits stderr, as in client-go.
 
+use std::ffi::OsString;
 use std::io::{self, Read as _};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -11,14 +12,31 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
 use crate::base::clock;
-use crate::integrations::kube::kubeconfig::{AuthProvider, Cluster, Exec, Text, User};
-use crate::integrations::kube::tls::Identity;
+use crate::integrations::http::tls::{Identity, PemError};
+use crate::integrations::kube::kubeconfig::{AuthProvider, Cluster, Exec, KubeconfigError, Text, User};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 /// The cluster extension that is passed to an exec plugin.
 const EXTENSION: &str = "client.authentication.k8s.io/exec";
+
+/// Why a plugin supplied no credentials.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PluginError {
+    #[error("exec has no command; set it to the credential plugin")]
+    NoCommand,
+    #[error("credential plugin {program:?} failed: {reason}")]
+    Failed { program: OsString, reason: io::Error },
+    #[error("credential plugin {0:?} printed no ExecCredential with a token or certificate")]
+    NoCredential(String),
+    #[error("auth-provider {0:?} has no token; use an exec credential plugin")]
+    NoToken(String),
+    #[error(transparent)]
+    Kubeconfig(#[from] KubeconfigError),
+    #[error(transparent)]
+    Pem(#[from] PemError),
+}
 
 /// What a plugin returned.
 pub(super) struct Issued {
@@ -31,8 +49,8 @@ pub(super) const fn is_configured(user: &User) -> bool {
     user.exec.is_some() || user.auth_provider.is_some()
 }
 
-pub(super) fn exec(exec: &Exec, cluster: &Cluster) -> Result<Issued, String> {
-    let program = exec.command.get().ok_or("exec has no command; set it to the credential plugin")?;
+pub(super) fn exec(exec: &Exec, cluster: &Cluster) -> Result<Issued, PluginError> {
+    let program = exec.command.get().ok_or(PluginError::NoCommand)?;
     let spec = match exec.provide_cluster_info {
         Some(true) => json!({"interactive": false, "cluster": cluster_info(cluster)?}),
         Some(false) | None => json!({"interactive": false}),
@@ -42,18 +60,21 @@ pub(super) fn exec(exec: &Exec, cluster: &Cluster) -> Result<Issued, String> {
     command.args(exec.args.iter().flatten().map(|argument| &argument.0));
     command.envs(exec.env.iter().flatten().map(|variable| (&variable.name.0, &variable.value.0)));
     let output = run(command.env("KUBERNETES_EXEC_INFO", info.to_string()))?;
+
     let credential: Value = serde_saphyr::from_str(&output).unwrap_or_default();
     let field = |name: &str| credential.get("status")?.get(name)?.as_str().filter(|text| !text.is_empty());
-    let pair = field("clientCertificateData").zip(field("clientKeyData"));
-    let identity = pair.map(|(chain, key)| Identity::from_pem(chain.as_bytes(), key.as_bytes())).transpose()?;
+    let identity = match (field("clientCertificateData"), field("clientKeyData")) {
+        (Some(chain), Some(key)) => Some(Identity::from_pem(chain.as_bytes(), key.as_bytes())?),
+        _ => None,
+    };
     let token = field("token").map(str::to_owned);
     if token.is_none() && identity.is_none() {
-        return Err(format!("credential plugin {program:?} printed no ExecCredential with a token or certificate"));
+        return Err(PluginError::NoCredential(program.to_owned()));
     }
     Ok(Issued { token, identity, lifetime: field("expirationTimestamp").and_then(time_until) })
 }
 
-fn cluster_info(cluster: &Cluster) -> Result<Value, String> {
+fn cluster_info(cluster: &Cluster) -> Result<Value, PluginError> {
     let mut extensions = cluster.extensions.iter().flatten();
     let config = extensions.find(|entry| entry.get("name").is_some_and(|name| name == EXTENSION));
     Ok(json!({
@@ -67,19 +88,25 @@ fn cluster_info(cluster: &Cluster) -> Result<Value, String> {
 }
 
 /// Uses the token stored by the `oidc` or `gcp` provider, or runs the command of the latter.
-pub(super) fn auth_provider(provider: &AuthProvider) -> Result<Issued, String> {
+pub(super) fn auth_provider(provider: &AuthProvider) -> Result<Issued, PluginError> {
     let setting = |name: &str| provider.config.as_ref()?.get(name).and_then(Text::get);
     let is_current = setting("expiry").and_then(time_until).is_some_and(|left| !left.is_zero());
-    let stored = setting("id-token").or(setting("access-token").filter(|_| is_current));
+    let access_token = if is_current { setting("access-token") } else { None };
+    let stored = setting("id-token").or(access_token);
+
     let token = match (stored, setting("cmd-path")) {
         (None, Some(program)) => {
-            let output = run(Command::new(program).args(setting("cmd-args").unwrap_or_default().split_whitespace()))?;
-            setting("token-key").map_or_else(|| Some(output.clone()), |path| json_field(&output, path))
+            let args = setting("cmd-args").unwrap_or_default().split_whitespace();
+            let output = run(Command::new(program).args(args))?;
+            match setting("token-key") {
+                Some(path) => json_field(&output, path),
+                None => Some(output),
+            }
         }
         (stored, _) => stored.map(str::to_owned),
     };
-    let missing = || format!("auth-provider {:?} has no token; use an exec credential plugin", provider.name.0);
-    Ok(Issued { token: Some(token.ok_or_else(missing)?), identity: None, lifetime: None })
+    let token = token.ok_or_else(|| PluginError::NoToken(provider.name.0.clone()))?;
+    Ok(Issued { token: Some(token), identity: None, lifetime: None })
 }
 
 /// The string at a path such as `{.credential.access_token}`.
@@ -94,21 +121,25 @@ fn time_until(timestamp: &str) -> Option<Duration> {
     Some(Duration::from_secs(seconds.try_into().ok()?).saturating_sub(clock::wall()))
 }
 
-fn run(command: &mut Command) -> Result<String, String> {
+fn run(command: &mut Command) -> Result<String, PluginError> {
     let output = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().and_then(|mut child| {
         let output = collect_output(&mut child);
         // Neither has an effect if the plugin has exited.
-        let _ = (child.kill(), child.wait());
+        let _ = child.kill();
+        let _ = child.wait();
         output
     });
-    output.map_err(|error| format!("credential plugin {:?} failed: {error}", command.get_program()))
+    output.map_err(|reason| PluginError::Failed { program: command.get_program().to_owned(), reason })
 }
 
 fn collect_output(child: &mut Child) -> io::Result<String> {
     let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     rustix::io::ioctl_fionbio(&stdout, true)?;
-    let (mut stdout, mut output, deadline) = (stdout.take(MAX_OUTPUT_BYTES + 1), Vec::new(), clock::now() + TIMEOUT);
+    let mut stdout = stdout.take(MAX_OUTPUT_BYTES + 1);
+    let mut output = Vec::new();
+    let deadline = clock::now() + TIMEOUT;
     loop {
+        // The status is taken before the read, so that the output is complete if the plugin has exited.
         let status = child.try_wait()?;
         if let Err(error) = stdout.read_to_end(&mut output)
             && error.kind() != io::ErrorKind::WouldBlock

@@ -1,11 +1,16 @@
 use std::fs;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
+use kube::Client;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 use super::*;
-use crate::integrations::kube::fault::chain;
+use crate::integrations::http::error_chain;
+use crate::integrations::http::tls::Trust;
+use crate::integrations::http::url::BaseUrl;
 use crate::integrations::kube::{CallError, Endpoint, credentials};
 
 /// A temporary directory.
@@ -42,10 +47,13 @@ impl Server {
     /// `status` gets the number of earlier requests and the request head.
     pub async fn start(status: fn(usize, &str) -> &'static str) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-        let (url, (log, requests)) = (format!("http://{}", listener.local_addr().unwrap()), watch::channel(Vec::new()));
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let (log, requests) = watch::channel(Vec::new());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (mut stream, log, mut head) = (BufReader::new(stream), log.clone(), String::new());
+                let mut stream = BufReader::new(stream);
+                let log = log.clone();
+                let mut head = String::new();
                 tokio::spawn(async move {
                     while stream.read_line(&mut head).await.is_ok_and(|length| length > 0) {
                         if head.ends_with("\r\n\r\n") {
@@ -78,7 +86,7 @@ impl Server {
 
 fn anonymous(url: &str, vips: Vec<IpAddr>) -> Client {
     let options = ClientOptions::new(BaseUrl::server(url, "http").unwrap(), Trust::Insecure);
-    api_client(options, watch::channel(vips).1).unwrap()
+    api_client(options, "default", watch::channel(vips).1).unwrap()
 }
 
 fn kubeconfig(dir: &Dir, cluster: &str, user: &str) -> PathBuf {
@@ -87,11 +95,11 @@ fn kubeconfig(dir: &Dir, cluster: &str, user: &str) -> PathBuf {
 
 fn client(dir: &Dir, cluster: &str, user: &str) -> Client {
     let options = credentials::load(&kubeconfig(dir, cluster, user)).unwrap().options;
-    api_client(options, watch::channel(Vec::new()).1).unwrap()
+    api_client(options, "default", watch::channel(Vec::new()).1).unwrap()
 }
 
 async fn get(client: &Client) -> Result<String, String> {
-    client.request_text(Request::get("/version").body(Vec::new()).unwrap()).await.map_err(|error| chain(&error))
+    client.request_text(Request::get("/version").body(Vec::new()).unwrap()).await.map_err(|error| error_chain(&error))
 }
 
 #[tokio::test]
@@ -109,7 +117,10 @@ async fn requests_carry_the_path_prefix_user_agent_and_impersonation() {
     get(&client(&dir, &format!("{}/k8s/", server.url), user)).await.unwrap();
     assert_eq!(server.requests()[0].lines().next(), Some("GET /k8s/version HTTP/1.1"));
     let names = ["user-agent", "impersonate-user", "impersonate-group", "impersonate-extra-a%2fb"];
-    assert_eq!(names.map(|name| server.headers(name).join(",")), [AGENT, "vip", "a,b", "c"]);
+    assert_eq!(
+        names.map(|name| server.headers(name).join(",")),
+        [concat!("vipcast/", env!("CARGO_PKG_VERSION")), "vip", "a,b", "c"]
+    );
 }
 
 fn revokes_the_old_token(count: usize, head: &str) -> &'static str {
@@ -193,7 +204,7 @@ async fn a_request_succeeds_if_the_startup_ends_just_after_the_rejection() {
 }
 
 #[tokio::test]
-async fn a_ready_server_is_believed_at_once() {
+async fn a_rejection_by_a_ready_server_counts_at_once() {
     let (result, _) = write_to(|_, head| if head.contains(READYZ) { "200 OK" } else { "403 Forbidden" }).await;
     assert!(matches!(result, Err(CallError::Denied(_))), "{result:?}");
 

@@ -1,11 +1,11 @@
 use super::*;
 use crate::integrations::kube::client::tests::Dir;
 
-fn fault(path: &Path) -> String {
+fn load_error(path: &Path) -> String {
     load(path).expect_err("no credentials").to_string().replace(&path.display().to_string(), "FILE")
 }
 
-const GOOD: &str = "
+const VALID: &str = "
 apiVersion: v1
 kind: Config
 current-context: c
@@ -15,20 +15,20 @@ users: [{name: u, user: {token: SECRET}}]
 ";
 
 #[test]
-fn names_what_is_wrong_with_the_file() {
+fn errors_name_the_problem_with_the_file() {
     let dir = Dir::new("faults");
     assert_eq!(
-        fault(&dir.0),
+        load_error(&dir.0),
         "read the kubeconfig FILE: it is a directory (kubelet creates one if a hostPath volume without `type: File` \
          does not exist); replace it with the file"
     );
     assert_eq!(
-        fault(&dir.file(" \n")),
+        load_error(&dir.file(" \n")),
         "read the kubeconfig FILE: it is empty; provide a kubeconfig such as kubeadm's /etc/kubernetes/admin.conf"
     );
-    let context = GOOD.replace("current-context: c", "current-context: other");
+    let context = VALID.replace("current-context: c", "current-context: other");
     assert_eq!(
-        fault(&dir.file(&context)),
+        load_error(&dir.file(&context)),
         "use the kubeconfig FILE: current-context \"other\" is not defined; add it to contexts"
     );
 }
@@ -36,9 +36,9 @@ fn names_what_is_wrong_with_the_file() {
 #[test]
 fn never_quotes_the_file() {
     let dir = Dir::new("secret");
-    let broken = GOOD.replace("token: SECRET", "token: [SECRET");
+    let broken = VALID.replace("token: SECRET", "token: [SECRET");
     assert_eq!(
-        fault(&dir.file(&broken)),
+        load_error(&dir.file(&broken)),
         "use the kubeconfig FILE: invalid YAML or wrong field type at line 7; check the file with `kubectl config view`"
     );
 }
@@ -51,11 +51,11 @@ fn an_absent_file_means_the_service_account() {
 }
 
 #[test]
-fn what_may_do_everything_lies_beside_the_file() {
+fn super_admin_conf_is_found_next_to_the_kubeconfig() {
     let dir = Dir::new("super");
-    let path = dir.file(GOOD);
+    let path = dir.file(VALID);
     assert!(load_super_admin(&path).is_none());
-    std::fs::write(dir.0.join("super-admin.conf"), GOOD.replace("SECRET", "SUPER")).unwrap();
+    std::fs::write(dir.0.join("super-admin.conf"), VALID.replace("SECRET", "SUPER")).unwrap();
     let all = load_super_admin(&path).unwrap().unwrap();
     assert_ne!(all.fingerprint, load(&path).unwrap().fingerprint);
     assert!(load_super_admin(&dir.0.join("super-admin.conf")).is_none());
@@ -64,9 +64,9 @@ fn what_may_do_everything_lies_beside_the_file() {
 #[test]
 fn the_fingerprint_follows_the_file() {
     let dir = Dir::new("fingerprint");
-    let first = load(&dir.file(GOOD)).unwrap();
-    let same = load(&dir.file(GOOD)).unwrap();
-    let other = load(&dir.file(&GOOD.replace("SECRET", "RENEWED"))).unwrap();
+    let first = load(&dir.file(VALID)).unwrap();
+    let same = load(&dir.file(VALID)).unwrap();
+    let other = load(&dir.file(&VALID.replace("SECRET", "RENEWED"))).unwrap();
     assert_eq!(first.options.url.uri(), "https://10.88.0.11:6443/");
     assert_eq!((first.fingerprint == same.fingerprint, first.fingerprint == other.fingerprint), (true, false));
 }
@@ -83,13 +83,13 @@ fn server_urls_are_normalized() {
         ("HTTPS://api.test:/k8s/c-1/?a=b#c", "https://api.test/k8s/c-1"),
         ("http://user:SECRET@api.test:8080", "http://api.test:8080"),
     ] {
-        assert_eq!(load(&dir.file(&GOOD.replace(SERVER, given))).unwrap().options.url.to_string(), expected);
+        assert_eq!(load(&dir.file(&VALID.replace(SERVER, given))).unwrap().options.url.to_string(), expected);
     }
     for given in ["", "/api", "https://", "https://:6443", "a:65536", "a:x", "ftp://a", "fd00::1", "[a]", "a b"] {
-        let text = GOOD.replace(SERVER, given).replace("server:", "tls-server-name: a, server:");
+        let text = VALID.replace(SERVER, given).replace("server:", "tls-server-name: a, server:");
         let expected =
             format!("use the kubeconfig FILE: server {given:?} is not a valid URL; expected https://HOST:PORT");
-        assert_eq!(fault(&dir.file(&text)), expected);
+        assert_eq!(load_error(&dir.file(&text)), expected);
     }
 }
 
@@ -110,8 +110,8 @@ fn accepts_what_client_go_accepts() {
         ("\napiVersion: v1\nkind: Config", "\u{feff}preferences: {unknown: 1}"),
         ("\n", "\r\n"),
     ];
-    let utf16 = format!("\u{feff}{GOOD}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for content in edits.map(|(from, to)| GOOD.replace(from, to).into_bytes()).into_iter().chain([utf16]) {
+    let utf16 = format!("\u{feff}{VALID}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for content in edits.map(|(from, to)| VALID.replace(from, to).into_bytes()).into_iter().chain([utf16]) {
         let (path, text) = (dir.file(""), String::from_utf8_lossy(&content));
         std::fs::write(&path, &content).unwrap();
         assert_eq!(load(&path).expect(&text).options.url.to_string(), SERVER);
@@ -125,11 +125,11 @@ fn every_field_in_use_is_validated_at_load() {
     let dir = Dir::new("fields");
     let too_large =
         |field, limit| format!("{field} /dev/zero: the file exceeds the size limit of {limit} bytes; check the path");
-    let cluster = |fields| fault(&dir.file(&GOOD.replace("server:", &format!("{fields}, server:"))));
-    let user = |fields| fault(&dir.file(&GOOD.replace("token: SECRET", fields)));
+    let cluster = |fields| load_error(&dir.file(&VALID.replace("server:", &format!("{fields}, server:"))));
+    let user = |fields| load_error(&dir.file(&VALID.replace("token: SECRET", fields)));
     let aliases = format!("username: &a {}, as-groups: [{}]", "x".repeat(150_000), "*a,".repeat(900));
     for (error, expected) in [
-        (fault(Path::new("/dev/zero")), "the file exceeds the size limit of 4194304 bytes; check the path"),
+        (load_error(Path::new("/dev/zero")), "the file exceeds the size limit of 4194304 bytes; check the path"),
         (cluster("certificate-authority: /dev/zero"), &too_large("certificate-authority", 4 << 20)),
         (user("client-certificate: /dev/zero"), &too_large("client-certificate", 4 << 20)),
         (user("client-certificate-data: YQ==, client-key: /dev/zero"), &too_large("client-key", 4 << 20)),
@@ -157,9 +157,9 @@ fn plugin_failures_do_not_quote_arguments_or_output() {
         ("echo SECRET", "printed no ExecCredential with a token or certificate"),
         ("exec yes SECRET", "failed: its output exceeds the size limit of 1048576 bytes"),
     ] {
-        let path = dir.file(&GOOD.replace("token: SECRET", &format!("exec: {{command: sh, args: [-c, '{script}']}}")));
+        let path = dir.file(&VALID.replace("token: SECRET", &format!("exec: {{command: sh, args: [-c, '{script}']}}")));
         assert_eq!(
-            auth::read(&find(&path).unwrap().context).unwrap_err(),
+            auth::read(&find(&path).unwrap().context).unwrap_err().to_string(),
             format!("credential plugin \"sh\" {expected}")
         );
     }
@@ -172,7 +172,7 @@ fn legacy_auth_providers_supply_a_token() {
         "{name: oidc, config: {id-token: T}}",
         r#"{name: gcp, config: {cmd-path: echo, cmd-args: '{"a":{"b":"T"}}', token-key: '{.a.b}'}}"#,
     ] {
-        let path = dir.file(&GOOD.replace("token: SECRET", &format!("auth-provider: {provider}")));
+        let path = dir.file(&VALID.replace("token: SECRET", &format!("auth-provider: {provider}")));
         assert_eq!(auth::read(&find(&path).unwrap().context).unwrap().0.headers["authorization"], "Bearer T");
     }
 }

@@ -12,7 +12,7 @@ use super::answers::{
     find_reservation, is_id,
 };
 use super::fault::Fault;
-use crate::integrations::kube::{Https, HttpsError, HttpsRequest};
+use crate::integrations::http::json::{JsonClient, JsonError, JsonRequest};
 use crate::settings::{MetalConfig, MetalDevice, MetalProject, Provided};
 
 /// How long one request may take.
@@ -31,7 +31,7 @@ pub type Assignments = BTreeMap<IpAddr, Result<Option<Assignment>, String>>;
 #[derive(Debug)]
 pub struct Metal {
     config: MetalConfig,
-    https: Option<Https>,
+    client: Option<JsonClient>,
     project: Option<String>,
     device: Option<Device>,
 }
@@ -40,7 +40,7 @@ impl Metal {
     /// Creates a client without performing any I/O.
     #[must_use]
     pub const fn new(config: MetalConfig) -> Self {
-        Self { config, https: None, project: None, device: None }
+        Self { config, client: None, project: None, device: None }
     }
 
     /// This node's BGP neighbours.
@@ -176,7 +176,7 @@ impl Metal {
         let what = format!("assign {address} to device {}", name(&device));
         let body = format!(r#"{{"address":"{address}"}}"#);
         let path = format!("/devices/{}/ips", device.id);
-        let result = self.call(&what, HttpsRequest { method: "POST", path: &path, body: Some(&body) }).await;
+        let result = self.call(&what, JsonRequest { method: "POST", path: &path, body: Some(&body) }).await;
         self.forgetting(result).map(drop)
     }
 
@@ -191,7 +191,7 @@ impl Metal {
             return Err(Fault::lasting(&what, "invalid ID"));
         }
         let path = format!("/ips/{id}");
-        match self.call(&what, HttpsRequest { method: "DELETE", path: &path, body: None }).await {
+        match self.call(&what, JsonRequest { method: "DELETE", path: &path, body: None }).await {
             Err(fault) if fault.is_missing => Ok(()),
             result => result.map(drop),
         }
@@ -228,7 +228,7 @@ impl Metal {
     }
 
     async fn get<T: DeserializeOwned>(&mut self, what: &str, path: &str) -> Result<T, Fault> {
-        let body = self.call(what, HttpsRequest { method: "GET", path, body: None }).await?;
+        let body = self.call(what, JsonRequest { method: "GET", path, body: None }).await?;
         // The parser's message may quote the response, which can contain passwords.
         serde_json::from_slice(&body).map_err(|error| {
             let (line, column, size) = (error.line(), error.column(), body.len());
@@ -238,9 +238,9 @@ impl Metal {
     }
 
     /// Sends a request and returns the body of a 2xx response.
-    async fn call(&mut self, what: &str, request: HttpsRequest<'_>) -> Result<Vec<u8>, Fault> {
-        let https = self.https(what).await?;
-        let answer = https.ask(request, REQUEST_TIMEOUT).await.map_err(|error| https_fault(what, &error))?;
+    async fn call(&mut self, what: &str, request: JsonRequest<'_>) -> Result<Vec<u8>, Fault> {
+        let client = self.client(what).await?;
+        let answer = client.request(request, REQUEST_TIMEOUT).await.map_err(|error| request_error(what, &error))?;
         if (200..300).contains(&answer.status) {
             return Ok(answer.body);
         }
@@ -248,28 +248,29 @@ impl Metal {
         Err(Fault::of_status(what, answer.status, answer.retry_after, &answer.body, token))
     }
 
-    async fn https(&mut self, what: &str) -> Result<Https, Fault> {
-        if let Some(https) = &self.https {
-            return Ok(https.clone());
+    async fn client(&mut self, what: &str) -> Result<JsonClient, Fault> {
+        if let Some(client) = &self.client {
+            return Ok(client.clone());
         }
         let MetalConfig { api, authority, token, .. } = &self.config;
-        let made =
-            Https::new(api, authority.clone(), HEADER, token).await.map_err(|error| https_fault(what, &error))?;
-        Ok(self.https.insert(made).clone())
+        let made = JsonClient::new(api, authority.clone(), HEADER, token)
+            .await
+            .map_err(|error| request_error(what, &error))?;
+        Ok(self.client.insert(made).clone())
     }
 }
 
-fn https_fault(what: &str, error: &HttpsError) -> Fault {
+fn request_error(what: &str, error: &JsonError) -> Fault {
     match error {
-        HttpsError::Certificate(text) => Fault::lasting(
+        JsonError::Certificate(text) => Fault::lasting(
             what,
             &format!(
                 "{text} (behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in \
                  --metalAPI)"
             ),
         ),
-        HttpsError::Authority(text) => Fault::lasting(what, &format!("--metalCA (metal_ca) {text}")),
-        HttpsError::Failed(text) => Fault::passing(what, text),
+        JsonError::Authority(text) => Fault::lasting(what, &format!("--metalCA (metal_ca) {text}")),
+        JsonError::Failed(text) => Fault::passing(what, text),
     }
 }
 

@@ -1,0 +1,19 @@
+//! The HTTP client for the Kubernetes API, health checks, hooks, provider APIs and the status pages of other nodes.
+//!
+//! A [`Client`] talks to one server and keeps its connections. It follows no redirects, and has no timeout of its own.
+
+pub(super) mod auth;
+mod client;
+mod connector;
+mod error;
+pub(crate) mod json;
+pub(crate) mod keepalive;
+pub(super) mod response;
+pub(crate) mod tls;
+pub(super) mod url;
+
+pub(crate) use client::Client;
+pub(super) use client::ClientOptions;
+pub use connector::Vips;
+pub(crate) use error::{RequestError, SetupError};
+pub(super) use error::{error_chain, is_certificate_error};

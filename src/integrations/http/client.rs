@@ -1,0 +1,164 @@
+//! The client for one server: TLS, connection reuse, User-Agent, and one retry with reloaded secrets after a 401.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use http::header::{HeaderValue, USER_AGENT};
+use http::request::Parts;
+use http::uri::PathAndQuery;
+use http::{Request, StatusCode};
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName};
+use hyper_util::client::legacy;
+use hyper_util::rt::TokioExecutor;
+use tokio::sync::{Mutex, watch};
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tower::BoxError;
+
+use super::auth::{Authenticator, Secrets};
+use super::connector::{Connector, Vips};
+use super::response::Response;
+use super::tls::{self, Identity, Trust};
+use super::url::{self, BaseUrl};
+use super::{RequestError, SetupError};
+
+const AGENT: &str = concat!("vipcast/", env!("CARGO_PKG_VERSION"));
+
+/// Which server a client connects to, and how.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientOptions {
+    pub(crate) url: BaseUrl,
+    pub(crate) trust: Trust,
+    /// The name for SNI and certificate verification; `None`: the URL's host.
+    pub(crate) server_name: Option<ServerName<'static>>,
+    /// Other names for which the server's certificate may be issued.
+    pub(crate) aliases: Vec<ServerName<'static>>,
+    pub(crate) proxy: Option<BaseUrl>,
+    pub(crate) auth: Option<Arc<dyn Authenticator>>,
+    /// Whether connections use TCP [keepalive](super::keepalive).
+    pub(crate) has_keepalive: bool,
+}
+
+impl ClientOptions {
+    /// Options for an anonymous, direct connection.
+    pub(crate) const fn new(url: BaseUrl, trust: Trust) -> Self {
+        Self { url, trust, server_name: None, aliases: Vec::new(), proxy: None, auth: None, has_keepalive: false }
+    }
+
+    /// The name that the server's certificate is verified against.
+    pub(crate) fn verified_name(&self) -> Option<ServerName<'static>> {
+        self.server_name.clone().or_else(|| url::server_name(self.url.host()).ok())
+    }
+}
+
+/// A client for one server. Clones share their connections.
+#[derive(Clone)]
+pub(crate) struct Client(Arc<Transport>);
+
+impl Client {
+    /// An anonymous client for `SCHEME://HOST[:PORT]` that trusts the CAs in the file `ca`, or else the system's. Blocks
+    /// for HTTPS.
+    pub(crate) fn for_origin(origin: &str, ca: Option<&Path>) -> Result<Self, SetupError> {
+        let url = BaseUrl::server(origin, "http")?;
+        let trust = match ca {
+            // Plain HTTP must work without any CA file.
+            _ if url.scheme() == "http" => Trust::Cas(Vec::new()),
+            Some(path) => Trust::from_file(path)?,
+            None => Trust::System,
+        };
+        Self::new(ClientOptions::new(url, trust))
+    }
+
+    /// A client that may connect to any address. Blocks if it reads the system's CAs.
+    pub(crate) fn new(options: ClientOptions) -> Result<Self, SetupError> {
+        Self::avoiding(options, watch::channel(Vec::new()).1)
+    }
+
+    /// A client whose server name never resolves to one of `vips`. Blocks if it reads the system's CAs.
+    pub(crate) fn avoiding(options: ClientOptions, vips: Vips) -> Result<Self, SetupError> {
+        let connector = Connector::new(&options, vips)?;
+        let ClientOptions { url, trust, server_name, aliases, auth, .. } = options;
+        let tls = tls::anonymous_config(&trust, aliases)?;
+        let transport = Transport { base: url.to_string(), connector, tls, server_name, auth, pool: Mutex::new(None) };
+        Ok(Self(Arc::new(transport)))
+    }
+
+    /// Sends a request whose URI is a path, and reads the body up to about `limit` bytes.
+    pub(crate) async fn send(&self, request: Request<Vec<u8>>, limit: usize) -> Result<Response, RequestError> {
+        let response = self.stream(request.map(Bytes::from)).await.map_err(RequestError::Send)?;
+        Response::read(response, limit).await
+    }
+
+    /// Sends a request whose URI is a path, and returns once the response head has arrived. Dropping the unread body
+    /// closes the connection.
+    pub(crate) async fn stream(&self, request: Request<Bytes>) -> Result<http::Response<Incoming>, BoxError> {
+        let transport = &*self.0;
+        let (mut head, body) = request.into_parts();
+        let path = head.uri.path_and_query().map_or("/", PathAndQuery::as_str);
+        head.uri = format!("{}{path}", transport.base).parse()?;
+        head.headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
+
+        let Some(auth) = &transport.auth else { return transport.send(head, body, &Secrets::default()).await };
+        let secrets = auth.secrets(None).await?;
+        let response = transport.send(head.clone(), body.clone(), &secrets).await?;
+        if response.status() != StatusCode::UNAUTHORIZED {
+            return Ok(response);
+        }
+
+        // The server has not processed the request, so even a write is safe to repeat.
+        let reloaded = auth.secrets(Some(&secrets)).await?;
+        if reloaded == secrets { Ok(response) } else { transport.send(head, body, &reloaded).await }
+    }
+}
+
+struct Transport {
+    base: String,
+    connector: Connector,
+    tls: ClientConfig,
+    server_name: Option<ServerName<'static>>,
+    auth: Option<Arc<dyn Authenticator>>,
+    pool: Mutex<Option<Pool>>,
+}
+
+type Connections = legacy::Client<HttpsConnector<Connector>, Full<Bytes>>;
+
+/// The open connections, and the client certificate that they presented.
+struct Pool {
+    identity: Option<Identity>,
+    connections: Connections,
+}
+
+impl Transport {
+    async fn send(
+        &self,
+        mut head: Parts,
+        body: Bytes,
+        secrets: &Secrets,
+    ) -> Result<http::Response<Incoming>, BoxError> {
+        head.headers.extend(secrets.headers.clone());
+        let connections = self.connections(secrets.identity.as_ref()).await;
+        Ok(connections.request(Request::from_parts(head, Full::new(body))).await?)
+    }
+
+    async fn connections(&self, identity: Option<&Identity>) -> Connections {
+        let mut pool = self.pool.lock().await;
+        // A certificate is presented only in the handshake, so a renewed one needs new connections.
+        pool.take_if(|pool| pool.identity.as_ref() != identity);
+        pool.get_or_insert_with(|| self.new_pool(identity)).connections.clone()
+    }
+
+    fn new_pool(&self, identity: Option<&Identity>) -> Pool {
+        let name: Arc<dyn ResolveServerName + Send + Sync> = match &self.server_name {
+            Some(name) => Arc::new(FixedServerNameResolver::new(name.clone())),
+            None => Arc::new(DefaultServerNameResolver::default()),
+        };
+        let tls = tls::with_identity(self.tls.clone(), identity);
+        let connector = HttpsConnector::new(self.connector.clone(), tls, false, name);
+        Pool {
+            identity: identity.cloned(),
+            connections: legacy::Client::builder(TokioExecutor::new()).build(connector),
+        }
+    }
+}

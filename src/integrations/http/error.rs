@@ -1,0 +1,86 @@
+//! The errors of the HTTP client.
+
+use std::error::Error;
+use std::{fmt, io};
+
+use tower::BoxError;
+
+use super::connector::ResolvesToVip;
+use super::tls::TlsError;
+use super::url::UrlError;
+
+/// Why a client could not be created.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SetupError {
+    #[error(transparent)]
+    Url(#[from] UrlError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
+/// Why a request got no complete response.
+#[derive(Debug)]
+pub(crate) enum RequestError {
+    /// No response arrived.
+    Send(BoxError),
+    /// The connection failed within the response body.
+    Body(hyper::Error),
+}
+
+impl RequestError {
+    /// The message with all causes. Unlike `Display`, it tells whether the failure was in opening the connection.
+    pub(crate) fn details(&self) -> String {
+        match self {
+            Self::Send(error) => error_chain(&**error),
+            Self::Body(error) => format!("failed to read the response: {}", error_chain(error)),
+        }
+    }
+
+    /// Whether nothing listens at the server's port.
+    pub(crate) fn is_connection_refused(&self) -> bool {
+        self.io_errors().any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
+    /// Whether the server's name has no address other than a VIP.
+    pub(crate) fn resolves_to_vip(&self) -> bool {
+        self.io_errors().filter_map(io::Error::get_ref).any(|error| error.is::<ResolvesToVip>())
+    }
+
+    /// The I/O errors among the causes.
+    fn io_errors(&self) -> impl Iterator<Item = &io::Error> {
+        let first: &(dyn Error + 'static) = match self {
+            Self::Send(error) => &**error,
+            Self::Body(error) => error,
+        };
+        std::iter::successors(Some(first), |&error| error.source()).filter_map(|error| error.downcast_ref())
+    }
+}
+
+impl fmt::Display for RequestError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.details().trim_start_matches("client error (Connect): "))
+    }
+}
+
+impl Error for RequestError {}
+
+/// Formats an error with its causes, omitting repeated text.
+pub(crate) fn error_chain(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let cause_text = cause.to_string();
+        if !text.contains(&cause_text) {
+            text.push_str(": ");
+            text.push_str(&cause_text);
+        }
+        source = cause.source();
+    }
+    text
+}
+
+/// Whether an [`error_chain`] reports an untrusted server certificate. The error of rustls is wrapped in I/O errors,
+/// which `Error::source` skips, so only its text is certain to arrive.
+pub(crate) fn is_certificate_error(text: &str) -> bool {
+    text.contains("peer certificate") || text.contains("UnknownIssuer")
+}

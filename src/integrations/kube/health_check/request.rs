@@ -1,0 +1,93 @@
+//! Sends one probe, and classifies its result.
+
+use http::header::CONTENT_LENGTH;
+use http::uri::PathAndQuery;
+use http::{Request, StatusCode, Uri};
+use hyper::body::Bytes;
+
+use super::Trouble;
+use crate::integrations::http::response::{MAX_TEXT_BYTES, Response};
+use crate::integrations::http::url::BaseUrl;
+use crate::integrations::http::{Client, RequestError, is_certificate_error};
+
+/// How many of the failed checks in a response are reported.
+const MAX_REPORTED_CHECKS: usize = 3;
+
+pub(crate) struct ProbeResponse {
+    pub(crate) status: StatusCode,
+    /// The failed checks that an API server lists in the body.
+    details: Option<String>,
+}
+
+impl ProbeResponse {
+    /// Whether the server rejected the client's identity.
+    pub(super) const fn is_unauthorized(&self) -> bool {
+        matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+    }
+
+    pub(super) fn into_result(self) -> Result<(), Trouble> {
+        match self.status {
+            StatusCode::OK => Ok(()),
+            status if status.is_redirection() => {
+                Err(Trouble::Failed(format!("{status}: redirects are not followed; configure the final URL")))
+            }
+            status => Err(Trouble::Failed(match self.details {
+                Some(details) => format!("{status}: {details}"),
+                None => status.to_string(),
+            })),
+        }
+    }
+}
+
+/// The URL without its path.
+pub(crate) fn origin(url: &str) -> Result<BaseUrl, Trouble> {
+    BaseUrl::server(url, "https").map(BaseUrl::origin).map_err(|error| Trouble::Fault(error.to_string()))
+}
+
+/// Requests the path of `url` from the client's server.
+pub(crate) async fn send(client: &Client, url: &str) -> Result<ProbeResponse, Trouble> {
+    let request = request(url).map_err(|error| Trouble::Fault(format!("{url}: {error}")))?;
+    let response = client.stream(request).await.map_err(|error| classify(&RequestError::Send(error)))?;
+    let status = response.status();
+
+    // Only a body that is known to be short is worth waiting for. Dropping any other closes the connection.
+    let length = response.headers().get(CONTENT_LENGTH);
+    let length = length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    if length.is_none_or(|length| length > MAX_TEXT_BYTES) {
+        return Ok(ProbeResponse { status, details: None });
+    }
+    let response = Response::read(response, MAX_TEXT_BYTES).await.map_err(|error| classify(&error))?;
+    Ok(ProbeResponse { status, details: failed_checks(&String::from_utf8_lossy(&response.body)) })
+}
+
+fn request(url: &str) -> http::Result<Request<Bytes>> {
+    let uri: Uri = url.parse()?;
+    let path = uri.path_and_query().map_or("/", PathAndQuery::as_str);
+    Request::get(path).body(Bytes::new())
+}
+
+/// The first failed checks in a `/readyz` or `/livez` response.
+fn failed_checks(text: &str) -> Option<String> {
+    let failed: Vec<&str> =
+        text.lines().filter_map(|line| line.strip_prefix("[-]")).take(MAX_REPORTED_CHECKS).collect();
+    (!failed.is_empty()).then(|| failed.join(", "))
+}
+
+fn classify(error: &RequestError) -> Trouble {
+    let text = error.details();
+    if error.is_connection_refused() {
+        return Trouble::Refused(text);
+    }
+    if error.resolves_to_vip() {
+        return Trouble::Fault(format!(
+            "{text}: --controlPlaneHealthCheckAddress (control_plane_health_check_address)"
+        ));
+    }
+    if is_certificate_error(&text) {
+        return Trouble::Fault(format!(
+            "{text} (configuration error: set --controlPlaneHealthCheckCAPath to the CA that signed the certificate, \
+             and --controlPlaneHealthCheckServerName to a name in it)"
+        ));
+    }
+    Trouble::Failed(text)
+}
