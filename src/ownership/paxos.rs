@@ -2,16 +2,20 @@
 //!
 //! Each value has a version number, and a write names the version that it replaces. Proposers and acceptors follow
 //! CASPaxos (Rystsov, arXiv 1802.07000). As in PaxosLease (Trencséni et al., arXiv 1209.4187) nothing is written to
-//! disk: a restarted member abstains until every earlier lease has expired ([`opening`]).
+//! disk: a restarted member abstains until every earlier lease has expired ([`voting`]).
 
 #[cfg(feature = "daemon")]
 mod link;
 #[cfg(feature = "daemon")]
 mod member;
 #[cfg(feature = "daemon")]
+mod message;
+#[cfg(feature = "daemon")]
 mod secret;
+#[cfg(feature = "daemon")]
+mod server;
 
-pub(crate) mod opening;
+pub(crate) mod voting;
 
 #[cfg(feature = "daemon")]
 pub use member::{Learned, Member, Trouble};
@@ -27,7 +31,7 @@ pub struct Ballot {
     pub by: u64,
 }
 
-/// A value with its number.
+/// A value with its version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Numbered<V> {
     /// The version, unique to each write.
@@ -75,8 +79,8 @@ impl<V> Default for Acceptor<V> {
 }
 
 impl<V: Clone> Acceptor<V> {
-    /// Answers a proposer.
-    pub fn answer(&mut self, request: Request<V>) -> Reply<V> {
+    /// Responds to a proposer.
+    pub(crate) fn handle(&mut self, request: Request<V>) -> Reply<V> {
         match request {
             Request::Read => Reply::Has(self.accepted.clone()),
             Request::Prepare(ballot) | Request::Accept(ballot, _) if ballot < self.promised => {
@@ -87,7 +91,8 @@ impl<V: Clone> Acceptor<V> {
                 Reply::Has(self.accepted.clone())
             }
             Request::Accept(ballot, value) => {
-                (self.promised, self.accepted) = (ballot, Some((ballot, value)));
+                self.promised = ballot;
+                self.accepted = Some((ballot, value));
                 Reply::Accepted
             }
         }
@@ -96,7 +101,8 @@ impl<V: Clone> Acceptor<V> {
     /// Adopts a chosen value if the local one is older.
     pub fn learn(&mut self, ballot: Ballot, value: Numbered<V>) {
         if self.accepted.as_ref().is_none_or(|(known, _)| *known < ballot) {
-            (self.promised, self.accepted) = (self.promised.max(ballot), Some((ballot, value)));
+            self.promised = self.promised.max(ballot);
+            self.accepted = Some((ballot, value));
         }
     }
 }
@@ -112,15 +118,15 @@ pub enum Wish<V> {
 
 /// The next step of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Step<V> {
+pub(crate) enum Step<V> {
     /// Send this request to every member and discard earlier replies.
-    Ask(Request<V>),
-    /// Done: the register holds this value.
-    Is(Option<Numbered<V>>),
+    Send(Request<V>),
+    /// The register holds this value.
+    Done(Option<Numbered<V>>),
     /// The version did not match. Nothing was written.
-    Differs,
-    /// Preempted: retry with a round above this ballot.
-    Late(Ballot),
+    Mismatch,
+    /// Retry with a round above this ballot.
+    Preempted(Ballot),
 }
 
 /// One attempt at an operation.
@@ -129,76 +135,80 @@ pub struct Proposer<V> {
     /// How many members make a majority.
     majority: usize,
     ballot: Ballot,
-    wish: Wish<V>,
+    operation: Wish<V>,
     phase: Phase<V>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase<V> {
-    /// What members have, without a promise.
+    /// Collects the accepted values without requesting a promise.
     Reading(Vec<Accepted<V>>),
+    /// Phase 1: collects promises and the accepted values.
     Preparing(Vec<Accepted<V>>),
-    /// How many accepted this.
+    /// Phase 2: counts the acceptors of this value.
     Accepting(usize, Numbered<V>),
 }
 
 impl<V: Clone + PartialEq> Proposer<V> {
     /// Returns the proposer and its first request. Never reuse a ballot.
     #[must_use]
-    pub fn new(members: usize, ballot: Ballot, wish: Wish<V>) -> (Self, Request<V>) {
-        let (phase, first) = match wish {
+    pub fn new(members: usize, ballot: Ballot, operation: Wish<V>) -> (Self, Request<V>) {
+        let (phase, first) = match operation {
             Wish::Read => (Phase::Reading(Vec::new()), Request::Read),
             Wish::Replace(..) => (Phase::Preparing(Vec::new()), Request::Prepare(ballot)),
         };
-        (Self { majority: members / 2 + 1, ballot, wish, phase }, first)
+        (Self { majority: members / 2 + 1, ballot, operation, phase }, first)
     }
 
     /// Handles one reply to the last request. Returns `None` until enough have arrived.
-    pub fn hear(&mut self, reply: Reply<V>) -> Option<Step<V>> {
+    pub(crate) fn handle_reply(&mut self, reply: Reply<V>) -> Option<Step<V>> {
         match (&mut self.phase, reply) {
-            (_, Reply::Promised(later)) => Some(Step::Late(later)),
-            (Phase::Reading(heard) | Phase::Preparing(heard), Reply::Has(accepted)) => {
-                heard.push(accepted);
-                (heard.len() == self.majority).then(|| self.decide())
+            (_, Reply::Promised(higher)) => Some(Step::Preempted(higher)),
+            (Phase::Reading(replies) | Phase::Preparing(replies), Reply::Has(accepted)) => {
+                replies.push(accepted);
+                (replies.len() == self.majority).then(|| self.decide())
             }
             (Phase::Accepting(count, value), Reply::Accepted) => {
                 *count += 1;
-                (*count == self.majority).then(|| Step::Is(Some(value.clone())))
+                (*count == self.majority).then(|| Step::Done(Some(value.clone())))
             }
-            // No answer to what was asked.
+            // The reply belongs to another request.
             (Phase::Reading(_) | Phase::Preparing(_), Reply::Accepted) | (Phase::Accepting(..), Reply::Has(_)) => None,
         }
     }
 
     /// Decides the next step from a majority's replies.
     fn decide(&mut self) -> Step<V> {
-        let (Phase::Reading(heard) | Phase::Preparing(heard)) = &self.phase else { return Step::Differs };
-        let newest = heard.iter().flatten().max_by_key(|(ballot, _)| *ballot);
-        let ballot = newest.map(|(ballot, _)| *ballot);
-        let is_chosen = heard.iter().all(|one| one.as_ref().map(|(ballot, _)| *ballot) == ballot);
-        let newest = newest.map(|(_, value)| value.clone());
-        match (&self.wish, &newest) {
-            (Wish::Read, _) if is_chosen => return Step::Is(newest),
+        let (Phase::Reading(replies) | Phase::Preparing(replies)) = &self.phase else { return Step::Mismatch };
+        let newest = replies.iter().flatten().max_by_key(|(ballot, _)| *ballot);
+        let newest_ballot = newest.map(|(ballot, _)| *ballot);
+        // A value is chosen once a majority has accepted it with the same ballot.
+        let is_chosen = replies.iter().all(|reply| reply.as_ref().map(|(ballot, _)| *ballot) == newest_ballot);
+        let current = newest.map(|(_, value)| value.clone());
+
+        match &self.operation {
+            Wish::Read if is_chosen => Step::Done(current),
             // The value may be on a minority only. Complete that write before returning it.
-            (Wish::Read, _) if matches!(self.phase, Phase::Reading(_)) => {
+            Wish::Read if matches!(self.phase, Phase::Reading(_)) => {
                 self.phase = Phase::Preparing(Vec::new());
-                return Step::Ask(Request::Prepare(self.ballot));
+                Step::Send(Request::Prepare(self.ballot))
             }
-            (Wish::Read, None) => return Step::Is(None),
-            (Wish::Read, Some(value)) => return self.accept(value.clone()),
-            (Wish::Replace(..), _) => {}
+            Wish::Read => match current {
+                Some(value) => self.accept(value),
+                None => Step::Done(None),
+            },
+            Wish::Replace(expected, new) => {
+                // An earlier attempt at this write may have succeeded.
+                let is_written = current.as_ref() == Some(new);
+                let is_expected = current.map(|value| value.number) == *expected;
+                if is_written || is_expected { self.accept(new.clone()) } else { Step::Mismatch }
+            }
         }
-        let Wish::Replace(over, new) = &self.wish else { return Step::Differs };
-        // An earlier attempt at this write may have succeeded.
-        if newest.as_ref() == Some(new) || newest.map(|value| value.number) == *over {
-            return self.accept(new.clone());
-        }
-        Step::Differs
     }
 
     fn accept(&mut self, value: Numbered<V>) -> Step<V> {
         self.phase = Phase::Accepting(0, value.clone());
-        Step::Ask(Request::Accept(self.ballot, value))
+        Step::Send(Request::Accept(self.ballot, value))
     }
 }
 

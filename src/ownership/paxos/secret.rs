@@ -20,7 +20,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// Separates this key from other uses of the secret. It is part of the member protocol and must not change.
 const KEY_DERIVATION_LABEL: &[u8] = b"vipcast: members of an election";
-/// What stands before the 32 bytes of an Ed25519 key (RFC 8410 §7).
+/// The PKCS #8 header before the 32 bytes of an Ed25519 key (RFC 8410 §7).
 const PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
@@ -40,15 +40,16 @@ impl MemberTls {
         let public = key.public_key().ok_or_else(|| Error::General("failed to derive the public key".to_owned()))?;
         let public = public.as_ref().to_vec();
         let own = Arc::new(CertifiedKey::new(vec![CertificateDer::from(public.clone())], key));
-        let same = Arc::new(SameKey { public, algorithms: provider.signature_verification_algorithms });
+        let verifier = Arc::new(SameKey { public, algorithms: provider.signature_verification_algorithms });
+
         let client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(same.clone())
+            .with_custom_certificate_verifier(verifier.clone())
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own.clone())));
         let server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(same)
+            .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(own)));
         Ok(Self { connector: Arc::new(client).into(), acceptor: Arc::new(server).into() })
     }
@@ -62,22 +63,24 @@ struct SameKey {
 }
 
 impl SameKey {
-    fn check(&self, shown: &CertificateDer<'_>) -> Result<(), Error> {
-        let is_same = shown.as_ref() == self.public;
-        is_same.then_some(()).ok_or(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))
+    fn check(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
+        if presented.as_ref() != self.public {
+            return Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure));
+        }
+        Ok(())
     }
 }
 
 impl ServerCertVerifier for SameKey {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(shown).map(|()| ServerCertVerified::assertion())
+        self.check(presented).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -115,11 +118,11 @@ impl ClientCertVerifier for SameKey {
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check(shown).map(|()| ClientCertVerified::assertion())
+        self.check(presented).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

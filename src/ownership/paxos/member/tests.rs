@@ -4,18 +4,21 @@ use serde_json::json;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use super::*;
-use crate::settings::MemberConfig;
+use crate::base::clock::now;
+use crate::ownership::paxos::voting::founders;
 
 const LEASE: Duration = Duration::from_secs(2);
 const LIMIT: Duration = Duration::from_secs(5);
 const SECRET: &[u8] = b"thirty-two bytes that nobody else knows";
 
-/// Members on this host, which each test has for itself: 127.N.0.1. No connection of others is given one of these ports,
-/// as could happen to a free one while its member is restarted.
-fn places<const N: usize>(host: impl Into<IpAddr>) -> [MemberConfig; N] {
-    let (mut number, host) = (0, host.into().to_string());
+/// Members at a loopback address that no other test uses. The ports are below the ephemeral range, so that no outgoing
+/// connection takes one while its member restarts.
+fn configs<const N: usize>(host: impl Into<IpAddr>) -> [MemberConfig; N] {
+    let host = host.into().to_string();
+    let mut number = 0;
     std::array::from_fn(|_| {
         number += 1;
         MemberConfig { id: format!("n{number}"), host: host.clone(), port: 10_000 + number }
@@ -25,44 +28,44 @@ fn places<const N: usize>(host: impl Into<IpAddr>) -> [MemberConfig; N] {
 fn start(all: &[MemberConfig], own: usize, secret: Option<&[u8]>) -> (Member, JoinHandle<()>) {
     let others = all.iter().filter(|other| **other != all[own]).cloned().collect();
     let config = MembersConfig { own: all[own].clone(), others, leads: own == 0, key_file: None };
-    let (member, run) = Member::new(config, secret, LEASE, true).unwrap();
+    let (member, run) = Member::create(config, secret, LEASE, true).unwrap();
     (member, tokio::spawn(run))
 }
 
-fn write(over: Option<u64>, number: u64) -> Wish<Value> {
-    Wish::Replace(over, Numbered { number, value: json!({ "number": number }) })
+fn write(expected: Option<u64>, number: u64) -> Wish<Value> {
+    Wish::Replace(expected, Numbered { number, value: json!({ "number": number }) })
 }
 
-async fn number(member: &Member, wish: Wish<Value>) -> Result<Option<u64>, Trouble> {
-    member.propose("a", wish, LIMIT).await.map(|value| value.map(|value| value.number))
+async fn number(member: &Member, operation: Wish<Value>) -> Result<Option<u64>, Trouble> {
+    member.propose("a", operation, LIMIT).await.map(|value| value.map(|value| value.number))
 }
 
 #[tokio::test]
-async fn a_majority_keeps_a_value_and_who_forgot_it_waits() {
-    let all = places::<3>([127, 1, 0, 1]);
+async fn a_majority_keeps_a_value_and_a_restarted_member_waits() {
+    let all = configs::<3>([127, 1, 0, 1]);
     let [one, two, three] = [0, 1, 2].map(|own| start(&all, own, Some(SECRET)));
     assert_eq!(number(&one.0, write(None, 1)).await, Ok(Some(1)));
     assert_eq!(number(&two.0, write(None, 2)).await, Err(Trouble::Differs));
     assert_eq!(number(&three.0, write(Some(1), 3)).await, Ok(Some(3)));
     let mut learned = two.0.learned();
-    let told = timeout(LIMIT, learned.wait_for(|learned| learned["a"].1.number == 3)).await;
-    assert!(told.unwrap().is_ok());
-    // One that is gone is no loss; two are.
+    let received = timeout(LIMIT, learned.wait_for(|learned| learned["a"].1.number == 3)).await;
+    assert!(received.unwrap().is_ok());
+    // The quorum survives the loss of one member, but not of two.
     three.1.abort();
     assert_eq!(number(&one.0, write(Some(3), 4)).await, Ok(Some(4)));
     two.1.abort();
     let alone = one.0.propose("a", Wish::Read, Duration::from_secs(1)).await;
     assert!(matches!(alone, Err(Trouble::NoMajority { needed: 2, members: 3, .. })), "{alone:?}");
-    // A new process votes when nothing hangs on what it forgot, and not before.
+    // A restarted member votes only after one lease duration.
     let began = now();
-    let (anew, _run) = start(&all, 2, Some(SECRET));
-    assert_eq!(number(&anew, Wish::Read).await, Ok(Some(4)));
+    let (restarted, _run) = start(&all, 2, Some(SECRET));
+    assert_eq!(number(&restarted, Wish::Read).await, Ok(Some(4)));
     assert!(now() >= began + LEASE);
 }
 
 #[tokio::test]
-async fn five_members_bear_the_loss_of_two() {
-    let all = places::<5>(Ipv6Addr::LOCALHOST);
+async fn five_members_tolerate_the_loss_of_two() {
+    let all = configs::<5>(Ipv6Addr::LOCALHOST);
     let [one, _two, three, four, five] = [0, 1, 2, 3, 4].map(|own| start(&all, own, None));
     assert_eq!(number(&one.0, write(None, 1)).await, Ok(Some(1)));
     four.1.abort();
@@ -74,10 +77,10 @@ async fn five_members_bear_the_loss_of_two() {
 }
 
 #[tokio::test]
-async fn a_connection_from_a_strangers_address_is_closed() {
-    let all = places::<3>([127, 2, 0, 1]);
+async fn a_connection_from_an_unknown_address_is_closed() {
+    let all = configs::<3>([127, 2, 0, 1]);
     let members = [0, 1, 2].map(|own| start(&all, own, None));
-    // By then they listen.
+    // After a successful write the members are listening.
     assert_eq!(number(&members[0].0, write(None, 1)).await, Ok(Some(1)));
     let is_closed = async |from: [u8; 4]| {
         let socket = TcpSocket::new_v4().unwrap();
@@ -89,56 +92,58 @@ async fn a_connection_from_a_strangers_address_is_closed() {
 }
 
 #[tokio::test]
-async fn whoever_does_not_know_the_secret_is_no_member() {
-    let all = places::<3>([127, 3, 0, 1]);
+async fn members_with_different_keys_form_no_quorum() {
+    let all = configs::<3>([127, 3, 0, 1]);
     let members = [(0, Some(SECRET)), (1, Some(&b"another secret that is as long as the other one"[..])), (2, None)]
         .map(|(own, secret)| start(&all, own, secret));
-    let trouble = |voting| Err(Trouble::NoMajority { needed: 2, members: 3, voting });
+    let no_quorum = |voting| Err(Trouble::NoMajority { needed: 2, members: 3, voting });
     for (member, _) in &members {
         let found = member.propose("a", Wish::Read, LEASE + Duration::from_secs(2)).await;
-        assert!(found == trouble(0) || found == trouble(1), "{found:?}");
+        assert!(found == no_quorum(0) || found == no_quorum(1), "{found:?}");
     }
 }
 
 #[tokio::test]
-async fn what_a_proposer_began_that_is_gone_is_finished() {
-    let all = places::<3>([127, 4, 0, 1]);
+async fn the_write_of_a_failed_proposer_is_completed() {
+    let all = configs::<3>([127, 4, 0, 1]);
     let members = [0, 1, 2].map(|own| start(&all, own, None));
     assert_eq!(number(&members[0].0, write(None, 1)).await, Ok(Some(1)));
-    let (ballot, new) = (Ballot { round: micros() + 1000, by: 9 }, Numbered { number: 2, value: json!(2) });
-    let answer = members[1].0.answer(Question::On("a".to_owned(), Request::Accept(ballot, new)));
-    assert!(matches!(answer, Answer::Reply(Reply::Accepted)), "{answer:?}");
+    let ballot = Ballot { round: wall_micros() + 1000, by: 9 };
+    let new = Numbered { number: 2, value: json!(2) };
+    let response = members[1].0.handle(MemberRequest::Paxos("a".to_owned(), Request::Accept(ballot, new)));
+    assert!(matches!(response, MemberResponse::Reply(Reply::Accepted)), "{response:?}");
     let mut learned = members[2].0.learned();
     let is_known = |learned: &Learned| learned.get("a").is_some_and(|(_, value)| value.number == 2);
     assert!(timeout(LIMIT, learned.wait_for(is_known)).await.is_ok());
 }
 
 #[tokio::test]
-async fn whose_clock_is_far_ahead_is_in_nobodys_way() {
-    let all = places::<3>([127, 6, 0, 1]);
+async fn a_clock_that_is_far_ahead_blocks_no_other_member() {
+    let all = configs::<3>([127, 6, 0, 1]);
     let members = [0, 1, 2].map(|own| start(&all, own, None));
     let mut ahead = Acceptor::default();
-    ahead.answer(Request::Prepare(Ballot { round: micros() + 2 * MAX_CLOCK_LEAD_MICROS, by: 9 }));
+    ahead.handle(Request::Prepare(Ballot { round: wall_micros() + 2 * MAX_CLOCK_LEAD_MICROS, by: 9 }));
     members[0].0.0.acceptors.lock().unwrap().insert("a".to_owned(), ahead);
     assert_eq!(number(&members[1].0, write(None, 1)).await, Ok(Some(1)));
     assert_eq!(number(&members[2].0, write(Some(1), 2)).await, Ok(Some(2)));
-    // Its clock was set right.
+    // Its clock has been corrected.
     assert_eq!([members[0].0.reset_after_clock_step(), members[0].0.reset_after_clock_step()], [true, false]);
     assert!(!members[0].0.votes() && members[1].0.votes());
-    // It was new with the others, and is not any more: it waits for a lease.
-    let [own, other] = [0, 1].map(|one| match members[one].0.answer(Question::Greet) {
-        Answer::Greeting(greeting, _) => greeting,
+    // After the reset it is no longer a founder, so it waits for one lease duration.
+    let [own, other] = [0, 1].map(|one| match members[one].0.handle(MemberRequest::Greet) {
+        MemberResponse::Greeting(greeting, _) => greeting,
         other => panic!("{other:?}"),
     });
     assert_eq!(founders(&own, &[other], 3), None);
 }
 
 #[tokio::test]
-async fn who_was_told_a_value_is_not_new() {
-    let (member, _run) = start(&places::<3>([127, 5, 0, 1]), 0, None);
-    let is = |state| matches!(member.answer(Question::Greet), Answer::Greeting(greeting, _) if greeting.state == state);
-    assert!(is(State::New));
-    let (ballot, value) = (Ballot { round: 1, by: 9 }, Numbered { number: 1, value: json!(1) });
-    assert!(matches!(member.answer(Question::Learn("a".to_owned(), ballot, value)), Answer::Learned));
-    assert!(is(State::Waiting));
+async fn a_member_that_has_learned_a_value_is_not_new() {
+    let (member, _run) = start(&configs::<3>([127, 5, 0, 1]), 0, None);
+    let is = |state| matches!(member.handle(MemberRequest::Greet), MemberResponse::Greeting(greeting, _) if greeting.state == state);
+    assert!(is(VotingState::New));
+    let ballot = Ballot { round: 1, by: 9 };
+    let value = Numbered { number: 1, value: json!(1) };
+    assert!(matches!(member.handle(MemberRequest::Learn("a".to_owned(), ballot, value)), MemberResponse::Learned));
+    assert!(is(VotingState::Waiting));
 }

@@ -12,14 +12,14 @@ pub struct Greeting {
     /// A random ID of its process.
     pub process: u64,
     /// Whether it votes.
-    pub state: State,
+    pub state: VotingState,
     /// Whether it is the preferred initial leader.
     pub leads: bool,
 }
 
 /// Whether a member votes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum State {
+pub enum VotingState {
     /// Not voting. The node has no leftover VIP and the member has seen no value.
     New,
     /// Not voting. The node may have a leftover VIP, or the member has seen a value.
@@ -33,13 +33,21 @@ pub enum State {
 #[must_use]
 pub fn founders(own: &Greeting, others: &[Greeting], members: usize) -> Option<Vec<u64>> {
     // This member may receive the founders' first value before their greetings.
-    let known = others.iter().find_map(|other| match &other.state {
-        State::Open(founders) if founders.contains(&own.process) => Some(founders.clone()),
-        _ => None,
-    });
-    let are_new = others.len() + 1 == members && [own].into_iter().chain(others).all(|one| one.state == State::New);
-    let all = || others.iter().map(|other| other.process).chain([own.process]).collect();
-    known.or_else(|| are_new.then(all))
+    for other in others {
+        if let VotingState::Open(founders) = &other.state
+            && founders.contains(&own.process)
+        {
+            return Some(founders.clone());
+        }
+    }
+
+    // A member that has not responded may have voted for a lease.
+    if others.len() + 1 != members {
+        return None;
+    }
+    let all = others.iter().chain([own]);
+    let are_new = all.clone().all(|member| member.state == VotingState::New);
+    are_new.then(|| all.map(|member| member.process).collect())
 }
 
 #[cfg(test)]
@@ -47,27 +55,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_was_new_with_all_others_votes_at_once_and_nobody_else() {
-        let one = |process, state| Greeting { process, state, leads: false };
-        let (own, open) = (one(1, State::New), |founders: &[u64]| State::Open(founders.to_vec()));
+    fn only_a_member_that_was_new_with_all_others_votes_at_once() {
+        let greeting = |process, state| Greeting { process, state, leads: false };
+        let own = greeting(1, VotingState::New);
+        let open = |founders: &[u64]| VotingState::Open(founders.to_vec());
         let cases = [
-            (vec![one(2, State::New), one(3, State::New)], Some(vec![2, 3, 1])),
+            (vec![greeting(2, VotingState::New), greeting(3, VotingState::New)], Some(vec![2, 3, 1])),
             // A member that does not respond may have voted.
-            (vec![one(2, State::New)], None),
-            (vec![one(2, State::New), one(3, State::Waiting)], None),
-            (vec![one(2, State::New), one(3, open(&[]))], None),
+            (vec![greeting(2, VotingState::New)], None),
+            (vec![greeting(2, VotingState::New), greeting(3, VotingState::Waiting)], None),
+            (vec![greeting(2, VotingState::New), greeting(3, open(&[]))], None),
             // The others bootstrapped before this member received all greetings.
-            (vec![one(2, open(&[3, 1, 2]))], Some(vec![3, 1, 2])),
+            (vec![greeting(2, open(&[3, 1, 2]))], Some(vec![3, 1, 2])),
             // This member has restarted since the bootstrap.
-            (vec![one(2, open(&[3, 9, 2])), one(3, open(&[3, 9, 2]))], None),
+            (vec![greeting(2, open(&[3, 9, 2])), greeting(3, open(&[3, 9, 2]))], None),
         ];
         for (others, expected) in cases {
             assert_eq!(founders(&own, &others, 3), expected, "{others:?}");
         }
         assert_eq!(founders(&own, &[], 1), Some(vec![1]));
-        let waiting = one(1, State::Waiting);
+        let waiting = greeting(1, VotingState::Waiting);
         assert_eq!(founders(&waiting, &[], 1), None);
-        assert_eq!(founders(&waiting, &[one(2, State::New), one(3, State::New)], 3), None);
-        assert_eq!(founders(&waiting, &[one(2, open(&[3, 1, 2]))], 3), Some(vec![3, 1, 2]));
+        assert_eq!(founders(&waiting, &[greeting(2, VotingState::New), greeting(3, VotingState::New)], 3), None);
+        assert_eq!(founders(&waiting, &[greeting(2, open(&[3, 1, 2]))], 3), Some(vec![3, 1, 2]));
     }
 }

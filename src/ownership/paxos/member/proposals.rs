@@ -1,0 +1,201 @@
+//! The member's role as proposer: reads and writes through a quorum, with retries.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use super::{Member, is_far_ahead};
+use crate::base::clock::now;
+use crate::base::time::Instant;
+use crate::ownership::paxos::message::{MemberRequest, MemberResponse, wall_micros};
+use crate::ownership::paxos::{Ballot, Numbered, Proposer, Reply, Request, Step, Wish};
+
+/// A random delay between attempts separates duelling proposers.
+const RETRY_JITTER_MILLIS: std::ops::Range<u64> = 5..40;
+/// Backoff without a quorum, because a stopped member refuses connections immediately.
+const MAX_BACKOFF_DOUBLINGS: u32 = 3;
+
+/// Why a read or write failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Trouble {
+    /// The version did not match.
+    #[error("the value was modified concurrently")]
+    Differs,
+    /// Other proposers preempted every attempt.
+    #[error("the proposal was preempted by other members")]
+    Contended,
+    /// Too few members vote.
+    #[error("no quorum: {needed} of {members} members are required, but {voting} responded")]
+    NoMajority {
+        /// The quorum size.
+        needed: usize,
+        /// The cluster size.
+        members: usize,
+        /// The members that voted.
+        voting: usize,
+    },
+}
+
+/// The failed attempts at one operation.
+struct Retries {
+    /// What the operation reports if it times out.
+    last_error: Trouble,
+    /// Consecutive attempts without a quorum.
+    without_quorum: u32,
+}
+
+impl Retries {
+    /// Records a failed attempt, and sleeps until the next one.
+    async fn back_off(&mut self, error: Trouble) {
+        self.without_quorum = if matches!(error, Trouble::NoMajority { .. }) { self.without_quorum + 1 } else { 0 };
+        self.last_error = error;
+        let millis = rand::random_range(RETRY_JITTER_MILLIS) << self.without_quorum.min(MAX_BACKOFF_DOUBLINGS);
+        sleep(Duration::from_millis(millis)).await;
+    }
+}
+
+impl Member {
+    /// Lists the register names from a quorum within `limit`.
+    ///
+    /// # Errors
+    /// If there is no quorum.
+    pub async fn names(&self, limit: Duration) -> Result<BTreeSet<String>, Trouble> {
+        let mut retries = self.retries();
+        let attempts = async {
+            loop {
+                match self.list().await {
+                    Ok(names) => return names,
+                    Err(error) => retries.back_off(error).await,
+                }
+            }
+        };
+        let result = timeout(limit, attempts).await;
+        result.map_err(|_| retries.last_error)
+    }
+
+    async fn list(&self) -> Result<BTreeSet<String>, Trouble> {
+        let mut responses = self.broadcast(&MemberRequest::Names);
+        let mut names = BTreeSet::new();
+        let mut voting = 0;
+        while let Some(response) = responses.recv().await {
+            if let MemberResponse::Names(known) = response {
+                names.extend(known);
+                voting += 1;
+            }
+            if voting >= self.quorum() {
+                return Ok(names);
+            }
+        }
+        Err(self.no_quorum(voting))
+    }
+
+    /// Runs an operation on the named register within `limit`, and returns the resulting value.
+    ///
+    /// # Errors
+    /// On a version mismatch, contention or a missing quorum. Without a quorum the write may still have been applied.
+    pub async fn propose(
+        &self,
+        name: &str,
+        operation: Wish<Value>,
+        limit: Duration,
+    ) -> Result<Option<Numbered<Value>>, Trouble> {
+        if let Wish::Replace(None, _) = &operation {
+            self.wait_for_head_start().await;
+        }
+
+        let deadline = now() + limit;
+        let mut retries = self.retries();
+        let attempts = async {
+            loop {
+                match self.attempt(name, &operation, deadline).await {
+                    Err(error @ (Trouble::Contended | Trouble::NoMajority { .. })) => retries.back_off(error).await,
+                    result @ (Ok(_) | Err(Trouble::Differs)) => return result,
+                }
+            }
+        };
+        let result = timeout(limit, attempts).await;
+        result.unwrap_or(Err(retries.last_error))
+    }
+
+    /// Runs an operation with one ballot.
+    async fn attempt(
+        &self,
+        name: &str,
+        operation: &Wish<Value>,
+        deadline: Instant,
+    ) -> Result<Option<Numbered<Value>>, Trouble> {
+        let ballot = self.next_ballot();
+        let (mut proposer, mut request) = Proposer::new(self.members(), ballot, operation.clone());
+        loop {
+            // A process that was frozen may hold promises that restarted acceptors have forgotten.
+            if now() >= deadline {
+                return std::future::pending().await;
+            }
+
+            let is_write = matches!(request, Request::Accept(..));
+            match self.run_phase(name, &mut proposer, request).await? {
+                Step::Send(next) => request = next,
+                Step::Done(None) => return Ok(None),
+                Step::Done(Some(value)) => {
+                    if is_write {
+                        self.announce_chosen(name, ballot, value.clone());
+                    }
+                    self.note_value();
+                    return Ok(Some(value));
+                }
+                Step::Mismatch => return Err(Trouble::Differs),
+                Step::Preempted(higher) => {
+                    self.0.round.fetch_max(higher.round, Ordering::Relaxed);
+                    return Err(Trouble::Contended);
+                }
+            }
+        }
+    }
+
+    /// Sends one request to all members, and passes their replies to `proposer` until it can go on.
+    async fn run_phase(
+        &self,
+        name: &str,
+        proposer: &mut Proposer<Value>,
+        request: Request<Value>,
+    ) -> Result<Step<Value>, Trouble> {
+        let mut responses = self.broadcast(&MemberRequest::Paxos(name.to_owned(), request));
+        let mut voting = 0;
+        let mut far_ahead = 0;
+        while let Some(response) = responses.recv().await {
+            let MemberResponse::Reply(reply) = response else { continue };
+            // Ignore a promise made to a proposer whose clock is days ahead. If a majority made one, the local clock is
+            // behind.
+            if matches!(&reply, Reply::Promised(higher) if is_far_ahead(higher.round)) {
+                far_ahead += 1;
+                if far_ahead < self.quorum() {
+                    continue;
+                }
+            }
+
+            voting += 1;
+            if let Some(step) = proposer.handle_reply(reply) {
+                return Ok(step);
+            }
+        }
+        Err(self.no_quorum(voting))
+    }
+
+    fn next_ballot(&self) -> Ballot {
+        // Rounds follow the wall clock, so they keep increasing after all members have restarted.
+        self.0.round.fetch_max(wall_micros(), Ordering::Relaxed);
+        let round = self.0.round.fetch_add(1, Ordering::Relaxed) + 1;
+        Ballot { round, by: self.0.process.load(Ordering::Relaxed) }
+    }
+
+    fn retries(&self) -> Retries {
+        Retries { last_error: self.no_quorum(0), without_quorum: 0 }
+    }
+
+    fn no_quorum(&self, voting: usize) -> Trouble {
+        Trouble::NoMajority { needed: self.quorum(), members: self.members(), voting }
+    }
+}

@@ -1,0 +1,134 @@
+//! When the member starts to vote: after its start, and again after the system clock has stepped back.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::{Member, is_far_ahead};
+use crate::base::clock::{now, sleep_until};
+use crate::ownership::paxos::Ballot;
+use crate::ownership::paxos::message::{MemberRequest, MemberResponse};
+use crate::ownership::paxos::voting::{Greeting, VotingState, founders};
+
+/// How often a starting member checks whether all members are new.
+const GREETING_INTERVAL: Duration = Duration::from_millis(50);
+/// The preferred initial leader's lead over the other members.
+const HEAD_START: Duration = Duration::from_millis(500);
+/// How often clocks are compared.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+impl Member {
+    /// Runs forever. `lease` is the longest lease duration.
+    pub(super) async fn maintain_vote(&self, lease: Duration) {
+        loop {
+            self.start_voting(lease).await;
+            self.watch_clocks().await;
+        }
+    }
+
+    /// Starts voting once no lease can depend on this member's lost state.
+    async fn start_voting(&self, lease: Duration) {
+        let leases_expire = now() + lease;
+        let mut previous = None;
+        loop {
+            let own = self.greeting();
+            let others = self.greet_others(&own).await;
+            let mut current = founders(&own, &others, self.members());
+            if let Some(founders) = &mut current {
+                founders.sort_unstable();
+            }
+
+            // Require the same result twice, because a member may restart during one round.
+            if let Some(founders) = &current
+                && current == previous
+            {
+                tracing::info!(
+                    count = self.members(),
+                    event = "members_bootstrapped",
+                    "all election members are new; voting starts immediately"
+                );
+                if !own.leads && others.iter().any(|other| other.leads) {
+                    let _ = self.0.head_start_ends.set(now() + HEAD_START);
+                }
+                self.0.state.send_replace(VotingState::Open(founders.clone()));
+                return;
+            }
+            if now() >= leases_expire {
+                tracing::info!(
+                    seconds = lease.as_secs(),
+                    event = "member_voting",
+                    "voting started; leases granted before this member started have expired"
+                );
+                self.0.state.send_replace(VotingState::Open(Vec::new()));
+                return;
+            }
+
+            previous = current;
+            sleep(GREETING_INTERVAL).await;
+        }
+    }
+
+    /// The greetings of the other members that respond.
+    async fn greet_others(&self, own: &Greeting) -> Vec<Greeting> {
+        let mut responses = self.broadcast(&MemberRequest::Greet);
+        let mut others = Vec::new();
+        while let Some(response) = responses.recv().await {
+            if let MemberResponse::Greeting(greeting, _) = response
+                && greeting.process != own.process
+            {
+                others.push(greeting);
+            }
+        }
+        others
+    }
+
+    /// Waits for the preferred leader's head start, which is known only once this member votes.
+    pub(super) async fn wait_for_head_start(&self) {
+        let mut state = self.0.state.subscribe();
+        let _ = timeout(HEAD_START, state.wait_for(|state| matches!(state, VotingState::Open(_)))).await;
+        if let Some(end) = self.0.head_start_ends.get() {
+            sleep_until(*end).await;
+        }
+    }
+
+    /// Checks the clocks periodically. Returns after a reset.
+    async fn watch_clocks(&self) {
+        loop {
+            sleep(CLOCK_CHECK_INTERVAL).await;
+            if self.reset_after_clock_step() {
+                return;
+            }
+            // The link logs any clock skew in the response.
+            drop(self.broadcast(&MemberRequest::Greet));
+        }
+    }
+
+    /// Resets the state as a restart would, if the clock stepped back so far that other members reject this one's
+    /// ballots. Returns whether it did.
+    pub(super) fn reset_after_clock_step(&self) -> bool {
+        let mut acceptors = self.acceptors();
+        let has_stepped_back = is_far_ahead(self.0.round.load(Ordering::Relaxed))
+            || acceptors.values().any(|acceptor| is_far_ahead(acceptor.promised.round));
+        if !has_stepped_back {
+            return false;
+        }
+
+        tracing::warn!(
+            event = "clock_stepped_back",
+            "the system clock stepped back by more than a day; resetting this member's election state"
+        );
+        // With a new ID the member is no founder, so it waits for a lease duration.
+        self.0.process.store(rand::random(), Ordering::Relaxed);
+        self.0.state.send_replace(VotingState::Waiting);
+        acceptors.clear();
+        self.0.round.store(0, Ordering::Relaxed);
+        // Values chosen from now on have lower ballots, and must still replace the learned ones.
+        self.0.learned.send_modify(|learned| {
+            for (ballot, _) in learned.values_mut() {
+                *ballot = Ballot::default();
+            }
+        });
+        true
+    }
+}

@@ -1,0 +1,153 @@
+//! Accepts the connections of other members, and responds to their requests.
+
+use std::io::{ErrorKind, Result};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::{SinkExt as _, StreamExt as _};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT, encode, framed};
+use super::secret::MemberTls;
+use crate::base::clock::now;
+use crate::base::time::Said;
+use crate::host::listen::{self, everywhere};
+use crate::protocols::dns::Directory;
+use crate::settings::MemberConfig;
+
+/// Further connections from the same member are rejected.
+const MAX_CONNECTIONS_PER_MEMBER: usize = 16;
+/// Idle time before the first TCP keepalive probe.
+const TCP_KEEPALIVE_TIME: Duration = Duration::from_secs(60);
+/// The delay after a failed `accept`.
+const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
+
+/// Listens for other members, waiting while the port is in use.
+pub(super) async fn listen(own: &MemberConfig) -> TcpListener {
+    let address = match own.host.parse::<IpAddr>() {
+        Ok(ip) => (ip, own.port).into(),
+        // A name may resolve to several addresses.
+        Err(_) => everywhere(own.port),
+    };
+    listen::at(address, "the member election (--localPeer)", TcpListener::bind).await
+}
+
+/// Admits connections by their source address.
+struct Admission {
+    /// The other members, each with its free connection slots.
+    members: Vec<(MemberConfig, Arc<Semaphore>)>,
+    directory: Directory,
+    log: Said,
+}
+
+impl Admission {
+    fn new(others: Vec<MemberConfig>, directory: Directory) -> Self {
+        let members = others.into_iter().map(|member| (member, Arc::new(Semaphore::new(MAX_CONNECTIONS_PER_MEMBER))));
+        Self { members: members.collect(), directory, log: Said::default() }
+    }
+
+    /// Returns the connection's slot, or `None` if it is rejected.
+    fn admit(&mut self, address: IpAddr) -> Option<OwnedSemaphorePermit> {
+        let member = self.members.iter().find(|(member, _)| self.directory.of(&member.host).contains(&address));
+        if let Some((_, slots)) = member
+            && let Ok(slot) = slots.clone().try_acquire_owned()
+        {
+            return Some(slot);
+        }
+
+        // A member whose name is not resolved yet will reconnect.
+        let are_resolved = self.members.iter().all(|(member, _)| !self.directory.of(&member.host).is_empty());
+        if are_resolved && self.log.is_news(now(), &address.to_string()) {
+            tracing::warn!(
+                %address,
+                event = "member_unknown",
+                "rejected an election connection: the address is not in --remotePeers (vip_peers) or has too many open \
+                 connections; add it if it is a member"
+            );
+        }
+        None
+    }
+}
+
+/// Responds to the other members forever.
+pub(super) async fn serve<H>(
+    listener: TcpListener,
+    others: Vec<MemberConfig>,
+    directory: Directory,
+    tls: Option<MemberTls>,
+    handler: H,
+) where
+    H: Fn(MemberRequest) -> MemberResponse + Clone + Send + 'static,
+{
+    let mut admission = Admission::new(others, directory);
+    let invalid_log = Arc::new(Mutex::new(Said::default()));
+    // Dropping the set closes the connections.
+    let mut connections = JoinSet::new();
+    loop {
+        let Ok((stream, from)) = listener.accept().await else {
+            // The usual cause is a lack of file descriptors, which an immediate retry does not fix.
+            sleep(ACCEPT_BACKOFF).await;
+            continue;
+        };
+        while connections.try_join_next().is_some() {}
+
+        let address = from.ip().to_canonical();
+        let Some(slot) = admission.admit(address) else { continue };
+        let serving = serve_connection(stream, tls.clone(), handler.clone());
+        let invalid_log = invalid_log.clone();
+        connections.spawn(async move {
+            let result = serving.await;
+            drop(slot);
+            if let Err(error) = result
+                && error.kind() == ErrorKind::InvalidData
+            {
+                log_invalid_message(&invalid_log, address, &error.to_string());
+            }
+        });
+    }
+}
+
+fn log_invalid_message(log: &Mutex<Said>, address: IpAddr, reason: &str) {
+    if log.lock().is_ok_and(|mut log| log.is_news(now(), reason)) {
+        tracing::warn!(
+            %address,
+            reason,
+            event = "member_message_rejected",
+            "rejected an invalid message from an election member; use the same --memberKeyFile (member_key_file) on \
+             all members, or on none"
+        );
+    }
+}
+
+async fn serve_connection(
+    stream: TcpStream,
+    tls: Option<MemberTls>,
+    handler: impl Fn(MemberRequest) -> MemberResponse,
+) -> Result<()> {
+    stream.set_nodelay(true)?;
+    // Detect peers that vanish without closing the connection.
+    let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE_TIME).with_interval(TCP_KEEPALIVE_TIME / 6);
+    SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+    let mut connection = match tls {
+        Some(tls) => {
+            let handshake = timeout(REQUEST_TIMEOUT, tls.acceptor.accept(stream)).await;
+            framed(handshake.map_err(|_| ErrorKind::TimedOut)??)
+        }
+        None => framed(stream),
+    };
+
+    // A new connection must send its first request promptly, or it would hold a slot for nothing.
+    let mut next = timeout(REQUEST_TIMEOUT, connection.next()).await.map_err(|_| ErrorKind::TimedOut)?;
+    while let Some(frame) = next {
+        let request = serde_json::from_slice(&frame?)?;
+        let response = encode(&handler(request))?;
+        connection.send(response).await?;
+        next = connection.next().await;
+    }
+    Ok(())
+}
