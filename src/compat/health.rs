@@ -1,8 +1,108 @@
 //! Node health.
 
-pub use crate::ownership::health::{
-    Ability, BLIP, Failure, Fitness, GRACE, Gate, Health, Heard, Hearing, MOMENT, Outcome, REMEMBERED, Rules, Served,
-    Serving, Sessions, State, condition,
-};
+use crate::base::time::Instant;
+use crate::base::vip::Condition;
+#[doc(hidden)]
+pub use crate::base::vip::Fitness;
+use crate::ownership::health::{self, Connectivity};
 #[cfg(feature = "daemon")]
 pub use crate::ownership::health::{Ask, probe};
+pub use crate::ownership::health::{
+    ConnectivityTracker as Heard, FAILURE_GRACE as MOMENT, Failure, Gate, Health, INITIAL_PENALTY as REMEMBERED,
+    Outcome, Rules, SESSION_LOSS_GRACE as BLIP, STARTUP_GRACE as GRACE, Served, ServingTracker as Serving, State,
+};
+
+/// The combined state of the BGP sessions and their links.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Sessions {
+    /// At least one is Established, over a link that has carrier.
+    Some,
+    /// None is Established.
+    None,
+    /// A required link has no carrier; the text names it.
+    Dark(String),
+}
+
+/// Whether the node's advertisements reach a router.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Hearing {
+    /// They do, or did within the last [`BLIP`].
+    Heard,
+    /// No session yet, within the start-up grace period.
+    NotYet,
+    /// They do not, for this reason.
+    Unheard(String),
+}
+
+/// Whether this node can serve its VIPs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Ability {
+    /// It can.
+    Able,
+    /// Degraded, for this reason: a healthy node should take over.
+    Hampered(String),
+    /// It serves none, for this reason: any other node should take over.
+    Unable(String),
+}
+
+/// Combines the inputs. In order of precedence: the health check, draining, the ability to serve VIPs, connectivity.
+#[must_use]
+pub fn condition(health: &Health, ability: Ability, hearing: Hearing, drained: bool) -> Condition {
+    let ability = match ability {
+        Ability::Able => health::Ability::Able,
+        Ability::Hampered(reason) => health::Ability::Degraded(reason),
+        Ability::Unable(reason) => health::Ability::Unable(reason),
+    };
+    let connectivity = match hearing {
+        Hearing::Heard => Connectivity::Connected,
+        Hearing::NotYet => Connectivity::Starting,
+        Hearing::Unheard(reason) => Connectivity::Disconnected(reason),
+    };
+    health::condition(health, ability, connectivity, drained)
+}
+
+impl Gate {
+    /// Records the result of a check that ran from `began` to `now`. `dice` is a random number for jitter.
+    pub fn take(&mut self, began: Instant, now: Instant, outcome: Outcome, dice: u64) {
+        self.record(began, now, outcome, dice);
+    }
+}
+
+impl Heard {
+    /// Records the current session state.
+    pub fn see(&mut self, now: Instant, sessions: &Sessions) {
+        let sessions = match sessions {
+            Sessions::Some => health::Sessions::Established,
+            Sessions::None => health::Sessions::None,
+            Sessions::Dark(reason) => health::Sessions::LinkDown(reason.clone()),
+        };
+        self.update(now, &sessions);
+    }
+
+    /// The connectivity at `now`.
+    #[must_use]
+    pub fn hearing(&self, now: Instant) -> Hearing {
+        match self.connectivity(now) {
+            Connectivity::Connected => Hearing::Heard,
+            Connectivity::Starting => Hearing::NotYet,
+            Connectivity::Disconnected(reason) => Hearing::Unheard(reason),
+        }
+    }
+}
+
+impl Serving {
+    /// Records what is currently served.
+    pub fn see(&mut self, now: Instant, served: Served) {
+        self.update(now, served);
+    }
+
+    /// The node's ability at `now`.
+    #[must_use]
+    pub fn ability(&self, now: Instant) -> Ability {
+        match self.ability_at(now) {
+            health::Ability::Able => Ability::Able,
+            health::Ability::Degraded(reason) => Ability::Hampered(reason),
+            health::Ability::Unable(reason) => Ability::Unable(reason),
+        }
+    }
+}

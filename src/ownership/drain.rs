@@ -1,15 +1,14 @@
 //! Node drain: tracks drain requests and withdraws the node's VIPs gracefully.
 //!
-//! ```text
-//! vipcast drain, cordon ─► Drains ─► mark routes as about to go (RFC 8326), wait ─► watch<bool> ─► no candidate,
-//!                                    (only where it is set, and something is announced)             nothing announced
-//! ```
+//! `vipcast drain` or a cordon starts a drain. If the node advertises routes, it first marks them for graceful shutdown
+//! (RFC 8326) and waits for the configured period. Then it leaves the elections and withdraws its VIPs.
 
 pub(crate) mod cordon;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+
 use tokio::sync::watch;
 
 use crate::base::clock::{Timer, now};
@@ -86,7 +85,8 @@ impl Switch {
 
     /// Starts a manual drain. A persistent drain stays persistent until it is ended.
     pub(crate) fn drain(&self, persistent: bool) -> Result<(), String> {
-        if let (true, Some(file)) = (persistent, &self.file) {
+        // The marker comes first, so that a drain which cannot be made persistent does not start.
+        if persistent && let Some(file) = &self.file {
             create_marker(file)
                 .map_err(|error| format!("create the drain marker {}: {error}; nothing was changed", file.display()))?;
         }
@@ -119,19 +119,28 @@ impl Switch {
 }
 
 fn has_marker(file: &Path) -> bool {
-    let is_there = fs::exists(file);
+    let exists = fs::exists(file);
     let path = file.display();
-    match &is_there {
+    match &exists {
         Ok(true) => {
-            tracing::warn!(%path, event = "drain_restored", "restored a persistent drain; run `vipcast undrain` to return this node to service")
+            tracing::warn!(
+                %path,
+                event = "drain_restored",
+                "restored a persistent drain; run `vipcast undrain` to return this node to service"
+            );
         }
         Ok(false) => {}
         Err(error) => {
-            tracing::warn!(%path, reason = %error, event = "drain_restore_failed", "failed to read the drain marker; starting undrained; run `vipcast drain --persistent` to drain this \
-                 node again");
+            tracing::warn!(
+                %path,
+                reason = %error,
+                event = "drain_restore_failed",
+                "failed to read the drain marker; starting undrained; run `vipcast drain --persistent` to drain this \
+                 node again"
+            );
         }
     }
-    is_there.unwrap_or_default()
+    exists.unwrap_or_default()
 }
 
 /// Creates the marker and syncs it and its directory, so that an acknowledged drain survives a power loss.
@@ -140,33 +149,37 @@ fn create_marker(file: &Path) -> io::Result<()> {
     file.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }
 
-/// Whether the node is cordoned.
+/// Records whether the Node is cordoned.
 pub(crate) fn set_cordoned(drains: &watch::Sender<Drains>, cordoned: bool) {
     drains.send_if_modified(|drains| drains.change(now(), |drains| drains.cordoned = cordoned));
 }
 
-/// Executes drains: marks routes for graceful shutdown, waits for the configured period, then sets `gate`.
+/// Executes drains: marks routes for graceful shutdown, waits for the configured period, then sets `drained`.
 pub(crate) async fn carry_out(
     drains: watch::Sender<Drains>,
     speaker: SpeakerHandle,
-    gate: watch::Sender<bool>,
+    drained: watch::Sender<bool>,
 ) -> Result<(), Error> {
-    let mut wanted = drains.subscribe();
+    let mut requests = drains.subscribe();
     let mut timer = Timer::new()?;
     loop {
-        let current = wanted.borrow_and_update().clone();
+        let current = requests.borrow_and_update().clone();
         speaker.mark_about_to_go(current.is_wanted());
-        publish::set(&gate, current.is_carried_out);
+        publish::set(&drained, current.is_carried_out);
+
+        // Without advertised routes no traffic has to move first.
         let announces = speaker.status().borrow().values().any(|status| !status.announced.is_empty());
-        let since = current.since.filter(|_| !current.is_carried_out);
+        let since = if current.is_carried_out { None } else { current.since };
         let due = since.map(|since| if announces { since + speaker.graceful_shutdown() } else { since });
         tokio::select! {
-            changed = wanted.changed() => if changed.is_err() { return Ok(()) },
+            changed = requests.changed() => if changed.is_err() { return Ok(()) },
             () = timer.until(due) => {
                 drains.send_if_modified(|drains| {
                     // The drain may have been cancelled in the meantime.
                     let is_due = drains.since == since && !drains.is_carried_out;
-                    drains.is_carried_out |= is_due;
+                    if is_due {
+                        drains.is_carried_out = true;
+                    }
                     is_due
                 });
             }
@@ -205,37 +218,37 @@ mod tests {
     }
 
     #[test]
-    fn only_a_persistent_drain_is_there_after_a_restart() {
+    fn only_a_persistent_drain_survives_a_restart() {
         let dir = Dir::new("restart");
         let switch = dir.switch();
         assert_eq!((by_hand(&switch), switch.drains.borrow().since), (None, None));
         switch.drain(false).unwrap();
         assert_eq!((by_hand(&switch), by_hand(&dir.switch())), (Some(false), None));
         switch.drain(true).unwrap();
-        // One that is asked for again without it stays what it is.
+        // A later request without `--persistent` leaves the drain persistent.
         switch.drain(false).unwrap();
-        let again = dir.switch();
-        assert_eq!((by_hand(&switch), by_hand(&again)), (Some(true), Some(true)));
-        assert!(again.drains.borrow().is_carried_out, "nothing may be announced before it is looked at");
+        let restarted = dir.switch();
+        assert_eq!((by_hand(&switch), by_hand(&restarted)), (Some(true), Some(true)));
+        assert!(restarted.drains.borrow().is_carried_out, "a restored drain must take effect before any advertisement");
         switch.undrain().unwrap();
         switch.undrain().unwrap();
         assert_eq!((by_hand(&switch), by_hand(&dir.switch())), (None, None));
     }
 
     #[test]
-    fn a_drain_that_cannot_be_kept_is_none() {
+    fn a_drain_does_not_start_if_its_marker_cannot_be_written() {
         let dir = Dir::new("lost");
         let switch = Switch::new(Some(&dir.0.join("gone").join("vipcast.sock")));
-        let why = format!(
+        let error = format!(
             "create the drain marker {}: No such file or directory (os error 2); nothing was changed",
             dir.0.join("gone/vipcast.drained").display()
         );
-        assert_eq!((switch.drain(true), by_hand(&switch)), (Err(why), None));
+        assert_eq!((switch.drain(true), by_hand(&switch)), (Err(error), None));
         assert_eq!((switch.drain(false), by_hand(&switch), switch.undrain()), (Ok(()), Some(false), Ok(())));
     }
 
     #[test]
-    fn it_lasts_from_the_first_who_wants_it_to_the_last() {
+    fn a_drain_lasts_from_the_first_request_until_the_last_one_ends() {
         let at = |secs| Instant::from_boot(Duration::from_secs(secs));
         let mut drains = Drains::default();
         assert!(drains.change(at(1), |drains| drains.cordoned = true));

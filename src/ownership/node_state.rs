@@ -39,7 +39,8 @@ impl NodeState {
         }
         let local_as = config.bgp.local_as;
         let mut peers = self.peers.clone();
-        sender.send_replace(Some(peering(local_as, &peers.borrow_and_update())));
+        let initial = peering(local_as, &peers.borrow_and_update());
+        sender.send_replace(Some(initial));
         tokio::spawn(async move {
             while peers.changed().await.is_ok() {
                 let current = peering(local_as, &peers.borrow_and_update());
@@ -62,7 +63,9 @@ fn peering(local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus>) -> Peering {
     for (key, status) in peers {
         let Some(asn) = status.remote_as() else { continue };
         peering.router_as.insert(asn);
-        peering.has_local_router |= key.host.is_loopback();
+        if key.host.is_loopback() {
+            peering.has_local_router = true;
+        }
     }
     peering
 }
@@ -70,10 +73,12 @@ fn peering(local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus>) -> Peering {
 /// The URL of this node's status page, if other hosts can reach it.
 pub(crate) fn page_of(config: &Config) -> Option<String> {
     let address = config.http?;
-    let own = || Identity::find(&[], &BTreeSet::new(), &config.vip_addresses());
     let ip = match address.ip() {
         ip if ip.is_loopback() => return None,
-        ip if ip.is_unspecified() => own().v4.map(IpAddr::V4).or_else(|| own().v6.map(IpAddr::V6))?,
+        ip if ip.is_unspecified() => {
+            let own = Identity::find(&[], &BTreeSet::new(), &config.vip_addresses());
+            own.v4.map(IpAddr::V4).or(own.v6.map(IpAddr::V6))?
+        }
         ip => ip,
     };
     Some(page_at(SocketAddr::new(ip, address.port())))

@@ -18,7 +18,9 @@ pub(crate) fn watch(
     nodes: &NodeWatch,
     drains: watch::Sender<Drains>,
 ) {
-    if let Some(kubernetes) = kubernetes.filter(|_| config.drain_on_cordon) {
+    if config.drain_on_cordon
+        && let Some(kubernetes) = kubernetes
+    {
         tasks.spawn("cordon watch", run(nodes.local(&kubernetes.api), drains));
     }
 }
@@ -28,7 +30,8 @@ async fn run(mut node: watch::Receiver<Lookup>, drains: watch::Sender<Drains>) {
     let mut logged = Said::default();
     node.mark_changed();
     while node.changed().await.is_ok() {
-        match &*node.borrow_and_update() {
+        let lookup = node.borrow_and_update().clone();
+        match &lookup {
             Lookup::Found(node) => set_cordoned(&drains, node.is_cordoned),
             Lookup::Failed(reason) if logged.is_news(now(), reason) => tracing::warn!(
                 reason,

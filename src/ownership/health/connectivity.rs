@@ -1,99 +1,103 @@
 //! Tracks whether the node has a working BGP session. Performs no I/O.
 //!
 //! A session works if it is Established and its link has carrier. Carrier loss counts immediately, the loss of all
-//! sessions after [`BLIP`], and a starting node has [`GRACE`] to establish one.
+//! sessions after [`SESSION_LOSS_GRACE`], and a starting node has [`STARTUP_GRACE`] to establish one.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
 
 /// How long after start-up a node may have no session.
-pub const GRACE: Duration = Duration::from_secs(10);
+pub const STARTUP_GRACE: Duration = Duration::from_secs(10);
 
 /// How long the loss of all sessions is tolerated. A session that a router resets is back within this time.
-pub const BLIP: Duration = Duration::from_secs(1);
+pub const SESSION_LOSS_GRACE: Duration = Duration::from_secs(1);
 
 /// The combined state of the BGP sessions and their links.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sessions {
-    /// One at least is Established, over a link that has its carrier.
-    Some,
+pub(crate) enum Sessions {
+    /// At least one is Established, over a link that has carrier.
+    Established,
     /// None is Established.
     None,
     /// A required link has no carrier; the text names it.
-    Dark(String),
+    LinkDown(String),
 }
 
 /// Whether the node's advertisements reach a router.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Hearing {
-    /// They do, or did within the last [`BLIP`].
-    Heard,
+pub(crate) enum Connectivity {
+    /// They do, or did within the last [`SESSION_LOSS_GRACE`].
+    Connected,
     /// No session yet, within the start-up grace period.
-    NotYet,
+    Starting,
     /// They do not, for this reason.
-    Unheard(String),
+    Disconnected(String),
 }
 
 /// Debounces the session state.
 #[derive(Clone, Debug)]
-pub struct Heard {
-    state: State,
+pub struct ConnectivityTracker {
+    phase: Phase,
     /// Whether there ever was a session.
-    was_heard: bool,
+    was_connected: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum State {
-    Heard,
+enum Phase {
+    Up,
     /// Disconnected, which is reported from `counts_from`.
-    Silent {
+    Down {
         counts_from: Instant,
-        why: String,
+        reason: String,
     },
 }
 
 const NO_SESSION: &str = "no BGP session is established";
 
-impl Heard {
+impl ConnectivityTracker {
     /// Starts the grace period.
     #[must_use]
     pub fn new(now: Instant) -> Self {
-        let state = State::Silent { counts_from: now + GRACE, why: NO_SESSION.to_owned() };
-        Self { state, was_heard: false }
+        let phase = Phase::Down { counts_from: now + STARTUP_GRACE, reason: NO_SESSION.to_owned() };
+        Self { phase, was_connected: false }
     }
 
     /// Records the current session state.
-    pub fn see(&mut self, now: Instant, sessions: &Sessions) {
-        self.was_heard |= *sessions == Sessions::Some;
-        self.state = match (&self.state, sessions) {
-            (_, Sessions::Some) => State::Heard,
-            (State::Heard, Sessions::None) => State::Silent { counts_from: now + BLIP, why: NO_SESSION.to_owned() },
+    pub(crate) fn update(&mut self, now: Instant, sessions: &Sessions) {
+        if *sessions == Sessions::Established {
+            self.was_connected = true;
+        }
+        self.phase = match (&self.phase, sessions) {
+            (_, Sessions::Established) => Phase::Up,
+            (Phase::Up, Sessions::None) => {
+                Phase::Down { counts_from: now + SESSION_LOSS_GRACE, reason: NO_SESSION.to_owned() }
+            }
             // Keep the original reason when the session over a dead link times out.
-            (State::Silent { .. }, Sessions::None) => return,
-            (State::Heard, Sessions::Dark(why)) => State::Silent { counts_from: now, why: why.clone() },
-            (State::Silent { counts_from, .. }, Sessions::Dark(why)) => {
-                State::Silent { counts_from: now.min(*counts_from), why: why.clone() }
+            (Phase::Down { .. }, Sessions::None) => return,
+            (Phase::Up, Sessions::LinkDown(reason)) => Phase::Down { counts_from: now, reason: reason.clone() },
+            (Phase::Down { counts_from, .. }, Sessions::LinkDown(reason)) => {
+                Phase::Down { counts_from: now.min(*counts_from), reason: reason.clone() }
             }
         };
     }
 
     /// The connectivity at `now`.
     #[must_use]
-    pub fn hearing(&self, now: Instant) -> Hearing {
-        match &self.state {
-            State::Silent { counts_from, why } if now >= *counts_from => Hearing::Unheard(why.clone()),
-            State::Silent { .. } if !self.was_heard => Hearing::NotYet,
-            State::Silent { .. } | State::Heard => Hearing::Heard,
+    pub(crate) fn connectivity(&self, now: Instant) -> Connectivity {
+        match &self.phase {
+            Phase::Down { counts_from, reason } if now >= *counts_from => Connectivity::Disconnected(reason.clone()),
+            Phase::Down { .. } if !self.was_connected => Connectivity::Starting,
+            Phase::Down { .. } | Phase::Up => Connectivity::Connected,
         }
     }
 
     /// When the result next changes without new input.
     #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        match self.state {
-            State::Silent { counts_from, .. } if now < counts_from => Some(counts_from),
-            State::Silent { .. } | State::Heard => None,
+        match self.phase {
+            Phase::Down { counts_from, .. } if now < counts_from => Some(counts_from),
+            Phase::Down { .. } | Phase::Up => None,
         }
     }
 }
@@ -106,64 +110,64 @@ mod tests {
         Instant::from_boot(Duration::from_millis(millis))
     }
 
-    /// What is known and what comes next.
-    fn says(heard: &Heard, millis: u64) -> (Hearing, Option<Instant>) {
-        (heard.hearing(at(millis)), heard.next_deadline(at(millis)))
+    /// The connectivity and the next deadline.
+    fn status(tracker: &ConnectivityTracker, millis: u64) -> (Connectivity, Option<Instant>) {
+        (tracker.connectivity(at(millis)), tracker.next_deadline(at(millis)))
     }
 
-    fn no_session() -> Hearing {
-        Hearing::Unheard("no BGP session is established".to_owned())
+    fn no_session() -> Connectivity {
+        Connectivity::Disconnected("no BGP session is established".to_owned())
     }
 
-    fn no_carrier() -> Hearing {
-        Hearing::Unheard("no carrier on eth0, used by the BGP sessions".to_owned())
+    fn no_carrier() -> Connectivity {
+        Connectivity::Disconnected("no carrier on eth0, used by the BGP sessions".to_owned())
     }
 
-    fn dark() -> Sessions {
-        Sessions::Dark("no carrier on eth0, used by the BGP sessions".to_owned())
-    }
-
-    #[test]
-    fn after_the_start_there_is_a_grace() {
-        let mut heard = Heard::new(at(0));
-        heard.see(at(100), &Sessions::None);
-        assert_eq!(says(&heard, 9_999), (Hearing::NotYet, Some(at(10_000))));
-        assert_eq!(says(&heard, 10_000), (no_session(), None));
-        heard.see(at(12_000), &Sessions::Some);
-        assert_eq!(says(&heard, 12_000), (Hearing::Heard, None));
+    fn link_down() -> Sessions {
+        Sessions::LinkDown("no carrier on eth0, used by the BGP sessions".to_owned())
     }
 
     #[test]
-    fn a_blip_does_not_count_and_ends_the_grace() {
-        let mut heard = Heard::new(at(0));
-        heard.see(at(100), &Sessions::Some);
-        heard.see(at(200), &Sessions::None);
-        assert_eq!(says(&heard, 1_199), (Hearing::Heard, Some(at(1_200))));
-        heard.see(at(1_199), &Sessions::Some);
-        assert_eq!(says(&heard, 5_000), (Hearing::Heard, None));
-        heard.see(at(5_000), &Sessions::None);
-        heard.see(at(5_500), &Sessions::None);
-        assert_eq!(says(&heard, 6_000), (no_session(), None));
+    fn a_starting_node_has_a_grace_period() {
+        let mut tracker = ConnectivityTracker::new(at(0));
+        tracker.update(at(100), &Sessions::None);
+        assert_eq!(status(&tracker, 9_999), (Connectivity::Starting, Some(at(10_000))));
+        assert_eq!(status(&tracker, 10_000), (no_session(), None));
+        tracker.update(at(12_000), &Sessions::Established);
+        assert_eq!(status(&tracker, 12_000), (Connectivity::Connected, None));
+    }
+
+    #[test]
+    fn a_brief_session_loss_is_tolerated() {
+        let mut tracker = ConnectivityTracker::new(at(0));
+        tracker.update(at(100), &Sessions::Established);
+        tracker.update(at(200), &Sessions::None);
+        assert_eq!(status(&tracker, 1_199), (Connectivity::Connected, Some(at(1_200))));
+        tracker.update(at(1_199), &Sessions::Established);
+        assert_eq!(status(&tracker, 5_000), (Connectivity::Connected, None));
+        tracker.update(at(5_000), &Sessions::None);
+        tracker.update(at(5_500), &Sessions::None);
+        assert_eq!(status(&tracker, 6_000), (no_session(), None));
     }
 
     #[test]
     fn lost_carrier_counts_at_once_and_for_as_long_as_there_is_no_session() {
-        let mut heard = Heard::new(at(0));
-        heard.see(at(100), &Sessions::Some);
-        heard.see(at(200), &dark());
-        assert_eq!(says(&heard, 200), (no_carrier(), None));
-        heard.see(at(300), &Sessions::None);
-        assert_eq!(says(&heard, 300), (no_carrier(), None));
-        heard.see(at(400), &Sessions::Some);
-        assert_eq!(says(&heard, 400), (Hearing::Heard, None));
+        let mut tracker = ConnectivityTracker::new(at(0));
+        tracker.update(at(100), &Sessions::Established);
+        tracker.update(at(200), &link_down());
+        assert_eq!(status(&tracker, 200), (no_carrier(), None));
+        tracker.update(at(300), &Sessions::None);
+        assert_eq!(status(&tracker, 300), (no_carrier(), None));
+        tracker.update(at(400), &Sessions::Established);
+        assert_eq!(status(&tracker, 400), (Connectivity::Connected, None));
     }
 
     #[test]
-    fn lost_carrier_ends_a_blip() {
-        let mut heard = Heard::new(at(0));
-        heard.see(at(0), &Sessions::Some);
-        heard.see(at(100), &Sessions::None);
-        heard.see(at(500), &dark());
-        assert_eq!(says(&heard, 500), (no_carrier(), None));
+    fn lost_carrier_ends_the_tolerance_of_a_session_loss() {
+        let mut tracker = ConnectivityTracker::new(at(0));
+        tracker.update(at(0), &Sessions::Established);
+        tracker.update(at(100), &Sessions::None);
+        tracker.update(at(500), &link_down());
+        assert_eq!(status(&tracker, 500), (no_carrier(), None));
     }
 }

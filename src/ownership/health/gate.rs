@@ -110,8 +110,8 @@ impl Gate {
         self.next
     }
 
-    /// Records the result of a check that ran from `began` to `now`. `dice` is a random number for jitter.
-    pub fn take(&mut self, began: Instant, now: Instant, outcome: Outcome, dice: u64) {
+    /// Records the result of a check that ran from `started` to `now`. `random` is a random number for jitter.
+    pub(crate) fn record(&mut self, started: Instant, now: Instant, outcome: Outcome, random: u64) {
         match outcome {
             Outcome::Good => self.record_success(),
             Outcome::Failed(text) => self.record_failure(Failure { at: now, text, is_refused: false }, false),
@@ -119,7 +119,8 @@ impl Gate {
             Outcome::Fault(text) => self.record_failure(Failure { at: now, text, is_refused: false }, true),
         }
         let period = if self.health.was_good { self.rules.period } else { self.rules.period / STARTUP_SPEEDUP };
-        self.next = now.max(began + jittered(period, dice));
+        // A check that took longer than the period is followed by the next one at once.
+        self.next = now.max(started + jittered(period, random));
     }
 
     fn record_success(&mut self) {
@@ -134,15 +135,15 @@ impl Gate {
         }
     }
 
-    /// A `certain` failure bypasses the threshold, as does any failure of the first check.
-    fn record_failure(&mut self, failure: Failure, certain: bool) {
+    /// A failure that `is_certain` bypasses the threshold, as does any failure of the first check.
+    fn record_failure(&mut self, failure: Failure, is_certain: bool) {
         self.health.last_error = Some(failure);
         if self.health.state == State::Bad {
             self.streak = 0;
             return;
         }
         self.streak += 1;
-        if certain || self.streak >= self.rules.fall || self.health.state == State::Unknown {
+        if is_certain || self.streak >= self.rules.fall || self.health.state == State::Unknown {
             self.transition(State::Bad);
         }
     }
@@ -154,8 +155,8 @@ impl Gate {
 }
 
 /// `period` ± a tenth.
-fn jittered(period: Duration, dice: u64) -> Duration {
-    let per_mille = 900 + u32::try_from(dice % 201).unwrap_or(0);
+fn jittered(period: Duration, random: u64) -> Duration {
+    let per_mille = 900 + u32::try_from(random % 201).unwrap_or(0);
     period * per_mille / 1000
 }
 

@@ -17,7 +17,9 @@ use crate::integrations::kube::local::is_loopback_api;
 use crate::integrations::kube::{Asker, Question, Trouble, Vips};
 use crate::ownership::health::served;
 use crate::ownership::health::vip_port::{VipCheck, VipPort};
-use crate::ownership::health::{self, Ability, Ask, Health, Heard, Outcome, Rules, Serving, Sessions, probe};
+use crate::ownership::health::{
+    self, Ability, Ask, ConnectivityTracker, Health, Outcome, Rules, ServingTracker, Sessions, probe,
+};
 use crate::ownership::node_state::NodeState;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::{Config, HealthConfig, HealthTarget, ServicesConfig};
@@ -28,7 +30,7 @@ const REPUBLISH_INTERVAL: Duration = Duration::from_secs(60);
 type Statuses = BTreeMap<PeerKey, PeerStatus>;
 
 /// The VIPs that a condition applies to.
-struct Scope {
+struct MonitorScope {
     owners: fn(&Owner) -> bool,
     /// The interface that has them.
     interface: String,
@@ -61,16 +63,16 @@ pub(crate) fn watch(
         Some(services) => watch_for_services(tasks, config, services, asked, node_state, interface),
         None => watch::channel(Condition::default()).1,
     };
-    let is_asked = !config.vips.is_empty();
-    let scope = Scope {
+    let has_control_plane = !config.vips.is_empty();
+    let scope = MonitorScope {
         owners: Owner::is_control_plane,
         interface: interface.to_owned(),
         // Without an election no other node can take over.
         is_elected: config.election.is_some(),
-        logs_changes: is_asked,
+        logs_changes: has_control_plane,
     };
     let for_control_plane = spawn_monitor(tasks, config, health.clone(), node_state, scope);
-    let shown = if is_asked { &for_control_plane } else { &for_services }.clone();
+    let shown = if has_control_plane { &for_control_plane } else { &for_services }.clone();
     Conditions { for_control_plane, for_services, shown, health }
 }
 
@@ -81,28 +83,23 @@ fn watch_for_services(
     services: &ServicesConfig,
     mut asked: watch::Receiver<Arc<Asked>>,
     node_state: &NodeState,
-    usual: &str,
+    default_interface: &str,
 ) -> watch::Receiver<Condition> {
-    let unread =
+    let pending =
         health::Failure { at: now(), text: "waiting for the initial list of Services".to_owned(), is_refused: false };
-    let (read, health) = watch::channel(Health { last_error: Some(unread), ..Health::UNKNOWN });
+    let (sender, health) = watch::channel(Health { last_error: Some(pending), ..Health::UNKNOWN });
     tokio::spawn(async move {
         let _ = asked.wait_for(|asked| !asked.is_incomplete).await;
-        read.send_replace(Health::OFF);
+        sender.send_replace(Health::OFF);
     });
     let interface = match &services.interface {
         Interface::Named(name) => name.to_string(),
-        Interface::Usual | Interface::None => usual.to_owned(),
+        Interface::Usual | Interface::None => default_interface.to_owned(),
     };
     // If the node also serves the control plane, that monitor does the logging.
     let logs_changes = config.vips.is_empty();
-    spawn_monitor(
-        tasks,
-        config,
-        health,
-        node_state,
-        Scope { owners: Owner::is_service, interface, is_elected: true, logs_changes },
-    )
+    let scope = MonitorScope { owners: Owner::is_service, interface, is_elected: true, logs_changes };
+    spawn_monitor(tasks, config, health, node_state, scope)
 }
 
 fn spawn_monitor(
@@ -110,7 +107,7 @@ fn spawn_monitor(
     config: &Config,
     health: watch::Receiver<Health>,
     node_state: &NodeState,
-    scope: Scope,
+    scope: MonitorScope,
 ) -> watch::Receiver<Condition> {
     let (condition_tx, condition) = watch::channel(Condition::default());
     let monitor = Monitor {
@@ -120,7 +117,7 @@ fn spawn_monitor(
         session_links: SessionLinks::default(),
         needs_carrier: config.arp.is_some(),
         needs_session: config.bgp.is_on,
-        reason: Said::default(),
+        reason_throttle: Said::default(),
         condition: condition_tx,
     };
     tasks.spawn("node health monitor", monitor.run());
@@ -136,10 +133,10 @@ fn check(tasks: &mut Tasks, config: &Config, vips: Vips) -> watch::Receiver<Heal
     };
     tx.send_replace(Health::UNKNOWN);
     let vip_port = VipPort::new(config, vips.clone());
-    let asker = VipCheck { check: Asker::new(question(&check, config, vips)), vip_port };
+    let check_with_vips = VipCheck { check: Asker::new(question(&check, config, vips)), vip_port };
     let rules = Rules { period: check.period, fall: check.fall, rise: check.rise };
     let timeout = check.timeout;
-    tasks.spawn("health check", probe(rules, timeout, asker, tx, None));
+    tasks.spawn("health check", probe(rules, timeout, check_with_vips, tx, None));
     health
 }
 
@@ -166,36 +163,31 @@ impl Ask for Asker {
 struct Monitor {
     health: watch::Receiver<Health>,
     node_state: NodeState,
-    scope: Scope,
+    scope: MonitorScope,
     session_links: SessionLinks,
     /// Whether ARP mode needs carrier on the interface.
     needs_carrier: bool,
     /// Whether a BGP session is required.
     needs_session: bool,
-    /// The last published reason.
-    reason: Said,
+    /// Rate-limits changes of the reason alone.
+    reason_throttle: Said,
     condition: watch::Sender<Condition>,
 }
 
 impl Monitor {
     async fn run(mut self) -> std::io::Result<()> {
-        let (mut heard, mut serving) = (Heard::new(now()), Serving::default());
-        let (mut timer, mut evidence) = (Timer::new()?, self.node_state.liveness.evidence.clone());
+        let mut connectivity = ConnectivityTracker::new(now());
+        let mut serving = ServingTracker::default();
+        let mut timer = Timer::new()?;
+        let mut evidence = self.node_state.liveness.evidence.clone();
         loop {
             let outage = evidence.borrow_and_update().outage();
-            heard.see(now(), &self.sessions());
-            let hearing = heard.hearing(now());
-            let drained = *self.node_state.drained.borrow_and_update();
-            let ability = self.ability(&mut serving);
-            let health = self.health.borrow_and_update().clone();
-            // Without an election, draining takes precedence over the health check.
-            let health = if drained && !self.scope.is_elected { Health::OFF } else { health };
-            let heard_by = self.node_state.peers.borrow().values().filter(|peer| peer.established()).count();
-            let condition = health::condition(&health, ability, hearing, drained);
-            let is_published = self.publish(Condition { heard_by, ..condition });
-            let again = (!is_published).then(|| now() + REPUBLISH_INTERVAL);
-            let deadline =
-                heard.next_deadline(now()).into_iter().chain(serving.next_deadline(now())).chain(again).min();
+            let condition = self.evaluate(&mut connectivity, &mut serving);
+            let is_published = self.publish(condition);
+
+            let republish_at = (!is_published).then(|| now() + REPUBLISH_INTERVAL);
+            let deadlines = [connectivity.next_deadline(now()), serving.next_deadline(now()), republish_at];
+            let deadline = deadlines.into_iter().flatten().min();
             tokio::select! {
                 Ok(()) = self.health.changed() => {}
                 Ok(()) = self.node_state.peers.changed() => {}
@@ -209,40 +201,53 @@ impl Monitor {
         }
     }
 
-    /// The state of the links and sessions that advertise the VIPs.
-    fn sessions(&mut self) -> Sessions {
-        let links = self.node_state.links.borrow_and_update();
-        if self.needs_carrier {
-            let name = &self.scope.interface;
-            let lacks = match links.iter().find(|(_, link)| link.is_named(name)) {
-                Some((index, _)) => without_carrier(&links, *index).map(|dark| format!("no carrier on {dark}")),
-                None => Some(format!("interface {name} does not exist")),
-            };
-            if let Some(lacks) = lacks {
-                return Sessions::Dark(format!("{lacks}; cannot advertise the virtual IPs by ARP or NDP"));
-            }
+    fn evaluate(&mut self, tracker: &mut ConnectivityTracker, serving: &mut ServingTracker) -> Condition {
+        tracker.update(now(), &self.sessions());
+        let connectivity = tracker.connectivity(now());
+        let drained = *self.node_state.drained.borrow_and_update();
+        let ability = self.ability(serving);
+        let mut health = self.health.borrow_and_update().clone();
+        // Without an election, draining takes precedence over the health check.
+        if drained && !self.scope.is_elected {
+            health = Health::OFF;
         }
-        if let Some(reason) = self.node_state.liveness.evidence.borrow().outage() {
-            return Sessions::Dark(reason.to_owned());
-        }
-        let established = established(&self.node_state.peers.borrow_and_update());
-        if self.needs_session { self.session_links.sessions(&established, &links) } else { Sessions::Some }
+
+        let mut condition = health::condition(&health, ability, connectivity, drained);
+        condition.heard_by = self.node_state.peers.borrow().values().filter(|peer| peer.established()).count();
+        condition
     }
 
-    fn ability(&mut self, serving: &mut Serving) -> Ability {
+    /// The state of the links and sessions that advertise the VIPs.
+    fn sessions(&mut self) -> Sessions {
+        let links = self.node_state.links.borrow_and_update().clone();
+        if self.needs_carrier
+            && let Some(error) = interface_error(&links, &self.scope.interface)
+        {
+            return Sessions::LinkDown(format!("{error}; cannot advertise the virtual IPs by ARP or NDP"));
+        }
+        let outage = self.node_state.liveness.evidence.borrow().outage();
+        if let Some(reason) = outage {
+            return Sessions::LinkDown(reason.to_owned());
+        }
+
+        let established = established(&self.node_state.peers.borrow_and_update());
+        if self.needs_session { self.session_links.sessions(&established, &links) } else { Sessions::Established }
+    }
+
+    fn ability(&mut self, serving: &mut ServingTracker) -> Ability {
         if !self.scope.is_elected {
             return Ability::Able;
         }
         if let Some(served) = served::current(&mut self.node_state, self.scope.owners, now()) {
-            serving.see(now(), served);
+            serving.update(now(), served);
         }
-        serving.ability(now())
+        serving.ability_at(now())
     }
 
     /// Returns whether the published condition is current. If not, the caller retries later.
     fn publish(&mut self, condition: Condition) -> bool {
         let before = self.condition.borrow().clone();
-        if !is_news(&mut self.reason, now(), &before, &condition) {
+        if !should_publish(&mut self.reason_throttle, now(), &before, &condition) {
             return before == condition;
         }
         match (before.fitness, condition.fitness) {
@@ -261,12 +266,25 @@ impl Monitor {
 }
 
 /// Whether to publish `condition`. Each change causes an API write, so changes of the reason alone are rate-limited.
-fn is_news(reason: &mut Said, now: Instant, before: &Condition, condition: &Condition) -> bool {
-    let is_other = (before.fitness, before.heard_by) != (condition.fitness, condition.heard_by);
-    if is_other {
-        *reason = Said::default();
+fn should_publish(throttle: &mut Said, now: Instant, before: &Condition, condition: &Condition) -> bool {
+    if before == condition {
+        return false;
     }
-    before != condition && (reason.is_news(now, &condition.reason) || is_other)
+    // Other nodes act on these two fields, so a change in them is never delayed.
+    let is_urgent = before.fitness != condition.fitness || before.heard_by != condition.heard_by;
+    if is_urgent {
+        *throttle = Said::default();
+    }
+    let is_reason_due = throttle.is_news(now, &condition.reason);
+    is_urgent || is_reason_due
+}
+
+/// Why the named interface cannot send.
+fn interface_error(links: &Links, name: &str) -> Option<String> {
+    match links.iter().find(|(_, link)| link.is_named(name)) {
+        Some((index, _)) => without_carrier(links, *index).map(|link| format!("no carrier on {link}")),
+        None => Some(format!("interface {name} does not exist")),
+    }
 }
 
 /// The established sessions and their local addresses.
@@ -283,25 +301,29 @@ struct SessionLinks(BTreeMap<PeerKey, (SocketAddr, u32)>);
 impl SessionLinks {
     fn sessions(&mut self, established: &BTreeMap<PeerKey, SocketAddr>, links: &Links) -> Sessions {
         self.0.retain(|key, (local, _)| established.get(key) == Some(&*local));
-        let mut dark = BTreeSet::new();
-        let mut is_heard = false;
+        let mut link_down = BTreeSet::new();
+        let mut has_working_session = false;
         for (key, local) in established {
             if let Some(index) = link_of(local, links) {
                 self.0.insert(key.clone(), (*local, index));
             }
             match self.0.get(key).and_then(|(_, index)| without_carrier(links, *index)) {
-                Some(link) => drop(dark.insert(link)),
-                None => is_heard = true,
+                Some(link) => {
+                    link_down.insert(link);
+                }
+                // This includes a session whose link is unknown.
+                None => has_working_session = true,
             }
         }
-        match dark.is_empty() {
-            _ if is_heard => Sessions::Some,
-            true => Sessions::None,
-            false => {
-                let links = dark.into_iter().collect::<Vec<_>>().join(", ");
-                Sessions::Dark(format!("no carrier on {links}, used by the BGP sessions"))
-            }
+
+        if has_working_session {
+            return Sessions::Established;
         }
+        if link_down.is_empty() {
+            return Sessions::None;
+        }
+        let links = link_down.into_iter().collect::<Vec<_>>().join(", ");
+        Sessions::LinkDown(format!("no carrier on {links}, used by the BGP sessions"))
     }
 }
 
@@ -334,63 +356,65 @@ mod tests {
         SocketAddr::from(([10, 0, last, 1], 40000))
     }
 
-    fn dark(links: &str) -> Sessions {
-        Sessions::Dark(format!("no carrier on {links}, used by the BGP sessions"))
+    fn link_down(links: &str) -> Sessions {
+        Sessions::LinkDown(format!("no carrier on {links}, used by the BGP sessions"))
     }
 
-    /// A link with the end of the session with this peer.
+    /// A link that has the local address of the session with this peer.
     fn link(name: &str, last: u8, has_carrier: bool) -> Link {
         Link::new(name, has_carrier, &[IpNetwork::new(local(last).ip(), 24).unwrap()])
     }
 
     #[test]
     fn a_reason_that_changes_with_every_check_is_published_once_a_minute() {
-        let (mut said, mut published) = (Said::default(), Condition::default());
-        let mut tell = |seconds, fitness, reason: &str| {
+        let mut throttle = Said::default();
+        let mut published = Condition::default();
+        let mut publish = |seconds, fitness, reason: &str| {
             let condition = Condition { fitness, reason: reason.to_owned(), ..Condition::default() };
-            let is_news = is_news(&mut said, Instant::from_boot(Duration::from_secs(seconds)), &published, &condition);
-            if is_news {
+            let is_published =
+                should_publish(&mut throttle, Instant::from_boot(Duration::from_secs(seconds)), &published, &condition);
+            if is_published {
                 published = condition;
             }
-            is_news
+            is_published
         };
-        assert!(!tell(0, Fitness::Unknown, ""));
-        assert!(tell(1, Fitness::Unfit, "expired 1 seconds ago"));
-        assert!(!tell(2, Fitness::Unfit, "expired 2 seconds ago"));
-        assert!(!tell(3, Fitness::Unfit, "no answer"));
-        assert!(tell(61, Fitness::Unfit, "no answer"));
-        assert!(!tell(62, Fitness::Unfit, "500"));
-        assert!(tell(63, Fitness::Fit, ""));
-        assert!(tell(64, Fitness::Unfit, "500"));
+        assert!(!publish(0, Fitness::Unknown, ""));
+        assert!(publish(1, Fitness::Unfit, "expired 1 seconds ago"));
+        assert!(!publish(2, Fitness::Unfit, "expired 2 seconds ago"));
+        assert!(!publish(3, Fitness::Unfit, "no answer"));
+        assert!(publish(61, Fitness::Unfit, "no answer"));
+        assert!(!publish(62, Fitness::Unfit, "500"));
+        assert!(publish(63, Fitness::Fit, ""));
+        assert!(publish(64, Fitness::Unfit, "500"));
     }
 
     #[test]
-    fn a_session_is_dark_when_its_link_is() {
-        let sees = |peers: &[u8], links: &[(u32, Link)]| {
+    fn a_session_is_down_if_its_link_has_no_carrier() {
+        let sessions_with = |peers: &[u8], links: &[(u32, Link)]| {
             let established = peers.iter().map(|n| (key(*n), local(*n))).collect();
             SessionLinks::default().sessions(&established, &links.iter().cloned().collect())
         };
         let both = |one, two| [(1, link("eth0", 1, one)), (2, link("eth1", 2, two))];
-        assert_eq!(sees(&[], &both(true, true)), Sessions::None);
-        assert_eq!(sees(&[1, 2], &both(false, true)), Sessions::Some);
-        assert_eq!(sees(&[1], &both(false, true)), dark("eth0"));
-        assert_eq!(sees(&[1, 2], &both(false, false)), dark("eth0, eth1"));
-        // Nobody knows over which link the third runs.
-        assert_eq!(sees(&[1, 2, 3], &both(false, false)), Sessions::Some);
+        assert_eq!(sessions_with(&[], &both(true, true)), Sessions::None);
+        assert_eq!(sessions_with(&[1, 2], &both(false, true)), Sessions::Established);
+        assert_eq!(sessions_with(&[1], &both(false, true)), link_down("eth0"));
+        assert_eq!(sessions_with(&[1, 2], &both(false, false)), link_down("eth0, eth1"));
+        // The link of the third session is unknown.
+        assert_eq!(sessions_with(&[1, 2, 3], &both(false, false)), Sessions::Established);
     }
 
     #[test]
-    fn a_link_that_is_made_anew_carries_its_sessions_again() {
+    fn a_recreated_link_carries_its_sessions_again() {
         let mut session_links = SessionLinks::default();
-        let mut sees = |links: &[(u32, Link)]| {
+        let mut sessions_with = |links: &[(u32, Link)]| {
             session_links.sessions(&[(key(1), local(1))].into(), &links.iter().cloned().collect())
         };
         let bare = |has_carrier| Link::new("eth0", has_carrier, &[]);
-        assert_eq!(sees(&[(1, link("eth0", 1, true))]), Sessions::Some);
-        assert_eq!(sees(&[(1, bare(false))]), dark("eth0"));
-        assert_eq!(sees(&[]), dark("the link with index 1"));
-        assert_eq!(sees(&[(7, bare(true))]), dark("the link with index 1"));
-        assert_eq!(sees(&[(7, link("eth0", 1, true))]), Sessions::Some);
-        assert_eq!(sees(&[(7, bare(false))]), dark("eth0"));
+        assert_eq!(sessions_with(&[(1, link("eth0", 1, true))]), Sessions::Established);
+        assert_eq!(sessions_with(&[(1, bare(false))]), link_down("eth0"));
+        assert_eq!(sessions_with(&[]), link_down("the link with index 1"));
+        assert_eq!(sessions_with(&[(7, bare(true))]), link_down("the link with index 1"));
+        assert_eq!(sessions_with(&[(7, link("eth0", 1, true))]), Sessions::Established);
+        assert_eq!(sessions_with(&[(7, bare(false))]), link_down("eth0"));
     }
 }

@@ -30,26 +30,28 @@ pub async fn probe(
     subject: Option<String>,
 ) -> io::Result<()> {
     let mut gate = Gate::new(rules, now());
-    let (mut due, mut limit) = (Timer::new()?, Timer::new()?);
+    let mut due = Timer::new()?;
+    let mut limit = Timer::new()?;
     let mut state_log = StateLog { subject, ..StateLog::default() };
     loop {
         due.until(Some(gate.next_check())).await;
-        let began = now();
+        let started = now();
         let outcome = tokio::select! {
             biased;
             outcome = ask.ask() => outcome,
-            () = limit.until(Some(began + timeout)) => Outcome::Failed(format!("timed out after {timeout:?}")),
+            () = limit.until(Some(started + timeout)) => Outcome::Failed(format!("timed out after {timeout:?}")),
         };
-        let who = state_log.subject.as_deref().unwrap_or("this node's API server");
+        let target = state_log.subject.as_deref().unwrap_or("this node's API server");
         tracing::debug!(
-            seconds = (now() - began).as_secs_f64(),
+            seconds = (now() - started).as_secs_f64(),
             event = "health_probe",
-            "health check of {who}: {outcome:?}"
+            "health check of {target}: {outcome:?}"
         );
-        let is_fault = matches!(outcome, Outcome::Fault(_));
+
+        let is_misconfigured = matches!(outcome, Outcome::Fault(_));
         let before = gate.health().state;
-        gate.take(began, now(), outcome, rand::random());
-        state_log.record(now(), before, gate.health(), is_fault);
+        gate.record(started, now(), outcome, rand::random());
+        state_log.record(now(), before, gate.health(), is_misconfigured);
         publish::set(&tx, gate.health().clone());
     }
 }
@@ -59,7 +61,7 @@ pub async fn probe(
 struct StateLog {
     subject: Option<String>,
     /// Configuration errors.
-    faults: Said,
+    config_errors: Said,
     failures: Said,
 }
 
@@ -68,18 +70,18 @@ struct StateLog {
 enum Line {
     Good,
     Failed,
-    Fault,
+    Misconfigured,
 }
 
 impl StateLog {
     /// Logs each change of state or kind of failure, and rate-limits other changes of reason.
-    fn record(&mut self, now: Instant, before: State, after: &Health, is_fault: bool) {
+    fn record(&mut self, now: Instant, before: State, after: &Health, is_misconfigured: bool) {
         let reason = after.last_error.as_ref().map(|failure| failure.text.as_str()).unwrap_or_default();
-        let line = self.line(now, before, after.state, is_fault, reason);
+        let line = self.line(now, before, after.state, is_misconfigured, reason);
         if let Some(subject) = &self.subject {
             match line {
                 Some(Line::Good) => tracing::info!(event = "backend_ready", "{subject}, is ready"),
-                Some(Line::Failed | Line::Fault) => {
+                Some(Line::Failed | Line::Misconfigured) => {
                     tracing::warn!(reason, event = "backend_not_ready", "{subject}, is not ready")
                 }
                 None => {}
@@ -93,7 +95,7 @@ impl StateLog {
             Some(Line::Failed) => {
                 tracing::warn!(reason, event = "unhealthy", "health check failed; node is unhealthy")
             }
-            Some(Line::Fault) => {
+            Some(Line::Misconfigured) => {
                 tracing::error!(
                     reason,
                     event = "health_check_invalid",
@@ -104,18 +106,25 @@ impl StateLog {
         }
     }
 
-    fn line(&mut self, now: Instant, before: State, after: State, is_fault: bool, reason: &str) -> Option<Line> {
+    fn line(
+        &mut self,
+        now: Instant,
+        before: State,
+        after: State,
+        is_misconfigured: bool,
+        reason: &str,
+    ) -> Option<Line> {
         if before != after {
-            (self.faults, self.failures) = Default::default();
+            self.config_errors = Said::default();
+            self.failures = Said::default();
         }
-        let (said, line) = match is_fault {
-            true => (&mut self.faults, Line::Fault),
-            false => (&mut self.failures, Line::Failed),
-        };
         match (before, after) {
             (State::Good, State::Good) | (_, State::Off | State::Unknown) => None,
             (_, State::Good) => Some(Line::Good),
-            (_, State::Bad) => said.is_news(now, reason).then_some(line),
+            (_, State::Bad) if is_misconfigured => {
+                self.config_errors.is_news(now, reason).then_some(Line::Misconfigured)
+            }
+            (_, State::Bad) => self.failures.is_news(now, reason).then_some(Line::Failed),
         }
     }
 }
@@ -126,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers one after the other; `None`: never.
+    /// Returns these results in order. `None` never completes.
     struct Script(VecDeque<Option<Outcome>>);
 
     impl Ask for Script {
@@ -139,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn a_trouble_that_goes_on_is_said_once_and_each_kind_of_it() {
+    fn each_kind_of_persistent_failure_is_logged_once() {
         use State::{Bad, Good, Unknown};
         let mut state_log = StateLog::default();
-        let mut line = |seconds, before, after, is_fault, reason: &str| {
+        let mut line = |seconds, before, after, is_misconfigured, reason: &str| {
             let now = Instant::from_boot(Duration::from_secs(seconds));
-            state_log.line(now, before, after, is_fault, reason)
+            state_log.line(now, before, after, is_misconfigured, reason)
         };
-        assert_eq!(line(1, Unknown, Bad, true, "expired 1 seconds ago"), Some(Line::Fault));
+        assert_eq!(line(1, Unknown, Bad, true, "expired 1 seconds ago"), Some(Line::Misconfigured));
         assert_eq!(line(2, Bad, Bad, true, "expired 2 seconds ago"), None);
         assert_eq!(line(3, Bad, Bad, false, "500"), Some(Line::Failed));
         assert_eq!(line(4, Bad, Bad, false, "no answer"), None);
@@ -156,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_is_a_failure_and_verdicts_are_published() {
+    async fn a_timeout_is_a_failure_and_states_are_published() {
         let rules = Rules { period: Duration::from_millis(20), fall: 2, rise: 2 };
         let script = [Some(Outcome::Good), Some(Outcome::Failed("500".to_owned())), None, Some(Outcome::Good)];
         let (tx, mut rx) = watch::channel(Health::OFF);

@@ -8,9 +8,9 @@ use std::time::Duration;
 use crate::base::time::Instant;
 
 /// How long a failure is tolerated. Within this time a binding is retried and a session re-established.
-pub const MOMENT: Duration = Duration::from_secs(2);
+pub const FAILURE_GRACE: Duration = Duration::from_secs(2);
 /// How long a first failure is remembered.
-pub const REMEMBERED: Duration = Duration::from_secs(60);
+pub const INITIAL_PENALTY: Duration = Duration::from_secs(60);
 /// The longest time a failure is remembered.
 const MAX_PENALTY: Duration = Duration::from_secs(24 * 3600);
 
@@ -21,33 +21,33 @@ pub enum Served {
     Nothing,
     /// All of them, as far as the node can tell.
     All,
-    /// Some are missing; why.
+    /// Some are missing, for this reason.
     Part(String),
-    /// None is served; why.
+    /// None is served, for this reason.
     None(String),
 }
 
 /// Whether this node can serve its VIPs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ability {
+pub(crate) enum Ability {
     /// It can.
     Able,
     /// Degraded, for this reason: a healthy node should take over.
-    Hampered(String),
+    Degraded(String),
     /// It serves none, for this reason: any other node should take over.
     Unable(String),
 }
 
 /// Debounces and remembers failures to serve.
 #[derive(Clone, Debug)]
-pub struct Serving {
-    state: State,
+pub struct ServingTracker {
+    phase: Phase,
     /// How long the next failure is remembered.
     penalty: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum State {
+enum Phase {
     Able,
     /// Failing, which is reported from `counts_from`.
     Failing {
@@ -57,62 +57,67 @@ enum State {
     /// It failed, and serves nothing now.
     Failed {
         until: Instant,
-        why: String,
+        reason: String,
     },
 }
 
-impl Default for Serving {
+impl Default for ServingTracker {
     fn default() -> Self {
-        Self { state: State::Able, penalty: REMEMBERED }
+        Self { phase: Phase::Able, penalty: INITIAL_PENALTY }
     }
 }
 
-impl Serving {
+impl ServingTracker {
     /// Records what is currently served.
-    pub fn see(&mut self, now: Instant, served: Served) {
+    pub(crate) fn update(&mut self, now: Instant, served: Served) {
         let ability = match served {
-            Served::All => return *self = Self::default(),
+            Served::All => {
+                // Only a success resets the penalty.
+                *self = Self::default();
+                return;
+            }
             Served::Nothing => return self.become_idle(now),
-            Served::Part(why) => Ability::Hampered(why),
-            Served::None(why) => Ability::Unable(why),
+            Served::Part(reason) => Ability::Degraded(reason),
+            Served::None(reason) => Ability::Unable(reason),
         };
-        let counts_from = match &self.state {
-            State::Able => now + MOMENT,
-            State::Failing { counts_from, .. } => *counts_from,
-            State::Failed { .. } => now,
+        let counts_from = match &self.phase {
+            Phase::Able => now + FAILURE_GRACE,
+            Phase::Failing { counts_from, .. } => *counts_from,
+            // A node that has failed recently gets no second grace period.
+            Phase::Failed { .. } => now,
         };
-        self.state = State::Failing { counts_from, ability };
+        self.phase = Phase::Failing { counts_from, ability };
     }
 
     fn become_idle(&mut self, now: Instant) {
-        match &self.state {
-            State::Failing { counts_from, ability: Ability::Hampered(why) | Ability::Unable(why) }
+        match &self.phase {
+            Phase::Failing { counts_from, ability: Ability::Degraded(reason) | Ability::Unable(reason) }
                 if now >= *counts_from =>
             {
-                self.state = State::Failed { until: now + self.penalty, why: why.clone() };
+                self.phase = Phase::Failed { until: now + self.penalty, reason: reason.clone() };
                 self.penalty = (self.penalty * 2).min(MAX_PENALTY);
             }
-            State::Failed { until, .. } if now < *until => {}
-            State::Able | State::Failing { .. } | State::Failed { .. } => self.state = State::Able,
+            Phase::Failed { until, .. } if now < *until => {}
+            Phase::Able | Phase::Failing { .. } | Phase::Failed { .. } => self.phase = Phase::Able,
         }
     }
 
     /// The node's ability at `now`.
     #[must_use]
-    pub fn ability(&self, now: Instant) -> Ability {
-        match &self.state {
-            State::Failing { counts_from, ability } if now >= *counts_from => ability.clone(),
-            State::Failed { until, why } if now < *until => Ability::Hampered(format!("{why} (recent failure)")),
-            State::Able | State::Failing { .. } | State::Failed { .. } => Ability::Able,
+    pub(crate) fn ability_at(&self, now: Instant) -> Ability {
+        match &self.phase {
+            Phase::Failing { counts_from, ability } if now >= *counts_from => ability.clone(),
+            Phase::Failed { until, reason } if now < *until => Ability::Degraded(format!("{reason} (recent failure)")),
+            Phase::Able | Phase::Failing { .. } | Phase::Failed { .. } => Ability::Able,
         }
     }
 
     /// When the result next changes without new input.
     #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        match self.state {
-            State::Failing { counts_from: at, .. } | State::Failed { until: at, .. } => Some(at).filter(|at| now < *at),
-            State::Able => None,
+        match self.phase {
+            Phase::Failing { counts_from: at, .. } | Phase::Failed { until: at, .. } => Some(at).filter(|at| now < *at),
+            Phase::Able => None,
         }
     }
 }
@@ -130,42 +135,42 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_counts_after_a_moment() {
-        let mut serving = Serving::default();
-        serving.see(at(10), none());
-        assert_eq!((serving.ability(at(11)), serving.next_deadline(at(11))), (Ability::Able, Some(at(12))));
-        serving.see(at(11), Served::Part("bind one".to_owned()));
-        assert_eq!(serving.ability(at(12)), Ability::Hampered("bind one".to_owned()));
-        serving.see(at(12), none());
+    fn a_failure_counts_after_the_grace_period() {
+        let mut serving = ServingTracker::default();
+        serving.update(at(10), none());
+        assert_eq!((serving.ability_at(at(11)), serving.next_deadline(at(11))), (Ability::Able, Some(at(12))));
+        serving.update(at(11), Served::Part("bind one".to_owned()));
+        assert_eq!(serving.ability_at(at(12)), Ability::Degraded("bind one".to_owned()));
+        serving.update(at(12), none());
         assert_eq!(
-            (serving.ability(at(12)), serving.next_deadline(at(12))),
+            (serving.ability_at(at(12)), serving.next_deadline(at(12))),
             (Ability::Unable("bind it".to_owned()), None)
         );
-        serving.see(at(13), Served::All);
-        assert_eq!((serving.ability(at(13)), serving.next_deadline(at(13))), (Ability::Able, None));
+        serving.update(at(13), Served::All);
+        assert_eq!((serving.ability_at(at(13)), serving.next_deadline(at(13))), (Ability::Able, None));
     }
 
     #[test]
-    fn who_failed_is_hampered_for_a_while_each_time_longer_until_it_succeeds() {
-        let mut serving = Serving::default();
-        let mut lasts = |from: u64, after: Served| {
-            serving.see(at(from), none());
-            serving.see(at(from + 2), Served::Nothing);
+    fn the_penalty_doubles_with_each_failure_until_a_success() {
+        let mut serving = ServingTracker::default();
+        let mut penalty = |from: u64, after: Served| {
+            serving.update(at(from), none());
+            serving.update(at(from + 2), Served::Nothing);
             let end = serving.next_deadline(at(from + 2)).unwrap();
-            assert_eq!(serving.ability(at(from + 2)), Ability::Hampered("bind it (recent failure)".to_owned()));
-            assert_eq!(serving.ability(end), Ability::Able);
-            serving.see(end, after);
+            assert_eq!(serving.ability_at(at(from + 2)), Ability::Degraded("bind it (recent failure)".to_owned()));
+            assert_eq!(serving.ability_at(end), Ability::Able);
+            serving.update(end, after);
             (end - at(from + 2)).as_secs()
         };
-        let all = [lasts(0, Served::Nothing), lasts(1000, Served::All), lasts(2000, Served::Nothing)];
+        let all = [penalty(0, Served::Nothing), penalty(1000, Served::All), penalty(2000, Served::Nothing)];
         assert_eq!(all, [60, 120, 60]);
     }
 
     #[test]
-    fn what_was_missing_for_less_than_a_moment_is_forgotten() {
-        let mut serving = Serving::default();
-        serving.see(at(10), none());
-        serving.see(at(11), Served::Nothing);
-        assert_eq!((serving.ability(at(12)), serving.next_deadline(at(12))), (Ability::Able, None));
+    fn a_failure_within_the_grace_period_is_forgotten() {
+        let mut serving = ServingTracker::default();
+        serving.update(at(10), none());
+        serving.update(at(11), Served::Nothing);
+        assert_eq!((serving.ability_at(at(12)), serving.next_deadline(at(12))), (Ability::Able, None));
     }
 }

@@ -47,7 +47,7 @@ impl VipPort {
     pub(crate) async fn reachability(&self) -> Reachability {
         let vips: Vec<IpAddr> = self.vips.borrow().iter().copied().take(MAX_CHECKED_VIPS).collect();
         let addresses = vips.into_iter().map(|vip| SocketAddr::new(vip, self.port));
-        // If the kernel does not tell, the node keeps the result of its health check.
+        // If the test fails, the node keeps the result of its health check.
         let (open, closed): (Vec<_>, Vec<_>) = addresses.partition(|address| has_listener(*address).unwrap_or(true));
         let Some(&first) = closed.first() else { return Reachability::Reachable };
         if open.is_empty() && self.is_checked_on_loopback().await {

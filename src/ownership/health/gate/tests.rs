@@ -21,10 +21,10 @@ fn fault() -> Outcome {
 }
 
 /// The verdict after each of these, one a second.
-fn verdicts(outcomes: &[Outcome]) -> Vec<State> {
+fn states(outcomes: &[Outcome]) -> Vec<State> {
     let mut gate = Gate::new(RULES, at(0));
     let mut after = |(n, outcome): (u64, &Outcome)| {
-        gate.take(at(1000 * n), at(1000 * n + 5), outcome.clone(), 100);
+        gate.record(at(1000 * n), at(1000 * n + 5), outcome.clone(), 100);
         gate.health().state
     };
     (0..).zip(outcomes).map(&mut after).collect()
@@ -34,36 +34,36 @@ use Outcome::Good as Ok;
 use State::{Bad, Good};
 
 #[test]
-fn the_first_good_check_is_enough_and_so_is_the_first_bad_one() {
+fn the_first_check_decides_the_state() {
     assert_eq!(Gate::new(RULES, at(7)).health(), &Health { state: State::Unknown, was_good: false, last_error: None });
-    assert_eq!(verdicts(&[Ok]), [Good]);
-    // Not fit yet, so one good check is enough still.
-    assert_eq!(verdicts(&[failed(), refused(), Ok]), [Bad, Bad, Good]);
+    assert_eq!(states(&[Ok]), [Good]);
+    // It has never been healthy, so one success is still enough.
+    assert_eq!(states(&[failed(), refused(), Ok]), [Bad, Bad, Good]);
 }
 
 #[test]
 fn three_failures_in_a_row_fall_and_two_successes_in_a_row_rise() {
     let seen = [Ok, failed(), failed(), Ok, failed(), failed(), failed(), Ok, failed(), Ok, Ok];
-    assert_eq!(verdicts(&seen), [Good, Good, Good, Good, Good, Good, Bad, Bad, Bad, Bad, Good]);
+    assert_eq!(states(&seen), [Good, Good, Good, Good, Good, Good, Bad, Bad, Bad, Bad, Good]);
 }
 
 #[test]
-fn a_refused_connection_and_a_fault_are_bad_at_once() {
-    assert_eq!(verdicts(&[Ok, refused(), Ok, Ok]), [Good, Bad, Bad, Good]);
-    assert_eq!(verdicts(&[Ok, fault(), Ok, Ok]), [Good, Bad, Bad, Good]);
+fn a_refused_connection_or_configuration_error_counts_at_once() {
+    assert_eq!(states(&[Ok, refused(), Ok, Ok]), [Good, Bad, Bad, Good]);
+    assert_eq!(states(&[Ok, fault(), Ok, Ok]), [Good, Bad, Bad, Good]);
 }
 
 #[test]
-fn the_verdict_says_since_when_and_what_failed_last() {
+fn health_records_the_last_failure() {
     let mut gate = Gate::new(RULES, at(0));
-    gate.take(at(0), at(5), Ok, 0);
-    gate.take(at(1000), at(1007), failed(), 0);
+    gate.record(at(0), at(5), Ok, 0);
+    gate.record(at(1000), at(1007), failed(), 0);
     let failure =
         |millis, text: &str| Some(Failure { at: at(millis), text: text.to_owned(), is_refused: text == "refused" });
     assert_eq!(gate.health(), &Health { state: Good, was_good: true, last_error: failure(1007, "500") });
-    gate.take(at(2000), at(2009), refused(), 0);
+    gate.record(at(2000), at(2009), refused(), 0);
     assert_eq!(gate.health(), &Health { state: Bad, was_good: true, last_error: failure(2009, "refused") });
-    gate.take(at(3000), at(3009), failed(), 0);
+    gate.record(at(3000), at(3009), failed(), 0);
     assert_eq!(gate.health(), &Health { state: Bad, was_good: true, last_error: failure(3009, "500") });
 }
 
@@ -71,8 +71,8 @@ fn the_verdict_says_since_when_and_what_failed_last() {
 fn checks_are_a_period_apart_give_or_take_a_tenth_and_never_overlap() {
     let mut gate = Gate::new(RULES, at(0));
     assert_eq!(gate.next_check(), at(0));
-    let next = |gate: &mut Gate, began, over, dice| {
-        gate.take(at(began), at(over), Ok, dice);
+    let next = |gate: &mut Gate, started, over, random| {
+        gate.record(at(started), at(over), Ok, random);
         gate.next_check()
     };
     assert_eq!(next(&mut gate, 0, 3, 0), at(900));
@@ -84,8 +84,8 @@ fn checks_are_a_period_apart_give_or_take_a_tenth_and_never_overlap() {
 #[test]
 fn before_the_first_good_check_they_are_a_quarter_of_a_period_apart() {
     let mut gate = Gate::new(RULES, at(0));
-    let next = |gate: &mut Gate, began, outcome| {
-        gate.take(at(began), at(began + 1), outcome, 100);
+    let next = |gate: &mut Gate, started, outcome| {
+        gate.record(at(started), at(started + 1), outcome, 100);
         gate.next_check()
     };
     assert_eq!(next(&mut gate, 0, refused()), at(250));
@@ -95,12 +95,12 @@ fn before_the_first_good_check_they_are_a_quarter_of_a_period_apart() {
 }
 
 proptest! {
-    /// Whatever comes: no verdict changes but by the counts.
+    /// For any sequence of results, the state changes only at a threshold.
     #[test]
-    fn verdicts_change_by_the_counts_alone(kinds in prop::collection::vec(0u8..10, 1..200)) {
+    fn only_the_thresholds_change_the_state(kinds in prop::collection::vec(0u8..10, 1..200)) {
         let outcomes: Vec<Outcome> =
             kinds.iter().map(|kind| match kind { 0..=4 => Ok, 5..=8 => failed(), _ => refused() }).collect();
-        let seen = verdicts(&outcomes);
+        let seen = states(&outcomes);
         for (n, pair) in seen.windows(2).enumerate() {
             let before = &outcomes[..=n + 1];
             let last = |count: usize| &before[before.len() - count.min(before.len())..];
