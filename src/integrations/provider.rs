@@ -4,7 +4,7 @@
 
 pub(crate) mod annotations;
 #[cfg(feature = "daemon")]
-mod leased;
+mod dhcp;
 pub(crate) mod metal;
 #[cfg(feature = "daemon")]
 mod names;
@@ -20,7 +20,8 @@ pub use publisher::Reported;
 use {
     crate::integrations::kube::nodes::NodeWatch,
     crate::settings::{Config, NamesConfig},
-    node::Follower,
+    metal::MetalProvider,
+    node::NodeProvider,
     publisher::Publisher,
     std::future::Future,
     std::net::IpAddr,
@@ -32,42 +33,28 @@ use {
 #[derive(Debug)]
 enum Provider {
     /// This node's Node object: its annotations, its labels or both.
-    Node(Follower),
+    Node(NodeProvider),
     /// The API of Equinix Metal.
-    Metal(metal::Follower),
-    /// DNS.
-    Names(NamesConfig),
-    /// DHCP, on this interface.
-    Leases(NamesConfig, Option<String>),
+    Metal(MetalProvider),
+    /// VIP names, resolved by DNS.
+    Dns(NamesConfig),
+    /// VIP names, leased by DHCP on this interface.
+    Dhcp(NamesConfig, Option<String>),
 }
 
 #[cfg(feature = "daemon")]
 impl Provider {
     async fn run(self, publisher: Publisher) {
         match self {
-            Self::Node(follower) => follower.run(publisher).await,
-            Self::Metal(follower) => follower.run(publisher).await,
-            Self::Names(names) => names::follow(names, publisher).await,
-            Self::Leases(names, interface) => leased::keep(names, interface, publisher).await,
+            Self::Node(provider) => provider.run(publisher).await,
+            Self::Metal(provider) => provider.run(publisher).await,
+            Self::Dns(names) => names::run(names, publisher).await,
+            Self::Dhcp(names, interface) => dhcp::run(names, interface, publisher).await,
         }
     }
 }
 
 /// Returns the task that runs the configured providers, and their output. API requests never go through `vips`.
-#[cfg(feature = "daemon")]
-pub fn watch(
-    config: &Config,
-    vips: watch::Receiver<Vec<IpAddr>>,
-) -> (impl Future<Output = ()> + Send + use<>, watch::Receiver<Reported>) {
-    let (nodes, node_watch) = NodeWatch::new(config.node_name.clone());
-    let (providers, reported) = watch_with(config, vips, &nodes);
-    let run = async {
-        tokio::join!(node_watch, providers);
-    };
-    (run, reported)
-}
-
-/// Like [`watch()`], with a Node watch that the caller runs and shares.
 #[cfg(feature = "daemon")]
 pub(crate) fn watch_with(
     config: &Config,
@@ -75,14 +62,13 @@ pub(crate) fn watch_with(
     nodes: &NodeWatch,
 ) -> (impl Future<Output = ()> + Send + use<>, watch::Receiver<Reported>) {
     let (publisher, reported) = Publisher::new();
-    let metal = metal::Follower::new(config).map(Provider::Metal);
-    let names = config.names.clone().map(|names| match names.by_dhcp {
-        true => Provider::Leases(names, config.interface.clone()),
-        false => Provider::Names(names),
+    let node = NodeProvider::new(config, vips, nodes).map(Provider::Node);
+    let metal = MetalProvider::new(config).map(Provider::Metal);
+    let names = config.names.clone().map(|names| {
+        if names.by_dhcp { Provider::Dhcp(names, config.interface.clone()) } else { Provider::Dns(names) }
     });
-    let providers = [Follower::new(config, vips, nodes).map(Provider::Node), metal, names];
-    let running = providers.into_iter().flatten().map(move |provider| provider.run(publisher.clone()));
-    let running = futures::future::join_all(running.collect::<Vec<_>>());
+    let providers = [node, metal, names].into_iter().flatten();
+    let running = futures::future::join_all(providers.map(|provider| provider.run(publisher.clone())));
     let run = async {
         running.await;
         std::future::pending().await

@@ -45,8 +45,8 @@ pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) ->
         reader.missing(SRC_IP, "0");
     }
     let peers = reader.peers(source);
-    match (local_as, source, reader.errors) {
-        (Some(local_as), Some(source), errors) if errors.is_empty() => Ok(Provided {
+    match (local_as, source) {
+        (Some(local_as), Some(source)) if reader.errors.is_empty() => Ok(Provided {
             source: format!("the annotations {prefix}/… of node {node}"),
             local_as: Some(local_as),
             // As in kube-vip. An IPv6 source address provides no router ID.
@@ -54,48 +54,58 @@ pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) ->
             source_ip: Some(source),
             peers,
         }),
-        (_, _, errors) => Err(errors),
+        _ => Err(reader.errors),
     }
 }
 
-/// The annotations of one field at one index, key and value; none of them is empty.
-type Given<'a> = BTreeMap<(u32, &'static str), Vec<(&'a str, &'a str)>>;
+#[derive(Clone, Copy)]
+struct Annotation<'a> {
+    key: &'a str,
+    /// Trimmed, and never empty.
+    value: &'a str,
+}
 
-fn gather<'a>(prefix: &str, annotations: &'a BTreeMap<String, String>) -> Given<'a> {
-    let mut given = Given::new();
+/// The annotations by index and field. There are several if the keys are aliases.
+type Fields<'a> = BTreeMap<(u32, &'static str), Vec<Annotation<'a>>>;
+
+fn gather<'a>(prefix: &str, annotations: &'a BTreeMap<String, String>) -> Fields<'a> {
+    let mut given = Fields::new();
     for (key, value) in annotations {
         let name = key.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('/'));
-        let Some(place) = name.and_then(place) else { continue };
+        let Some(slot) = name.and_then(parse_key) else { continue };
         let value = value.trim();
         if !value.is_empty() {
-            given.entry(place).or_default().push((key.as_str(), value));
+            given.entry(slot).or_default().push(Annotation { key, value });
         }
     }
     given
 }
 
 /// The number of listed peers, including duplicates, or the number of indexes if that is larger.
-fn count(given: &Given<'_>) -> usize {
+fn count(given: &Fields<'_>) -> usize {
     let lists = given.iter().filter(|((_, field), _)| *field == PEER_IP).flat_map(|(_, lists)| lists);
-    let peers = lists.flat_map(|(_, list)| listed(list)).count();
+    let peers = lists.flat_map(|list| listed(list.value)).count();
     let indexes: BTreeSet<u32> = given.keys().map(|(index, _)| *index).collect();
     peers.max(indexes.len())
 }
 
 /// Index and field of a key without its prefix.
-fn place(name: &str) -> Option<(u32, &'static str)> {
+fn parse_key(name: &str) -> Option<(u32, &'static str)> {
     let known = |name: &str| FIELDS.into_iter().find(|field| *field == name);
     if let Some(field) = known(name) {
         return Some((0, field));
     }
     let (index, field) = name.strip_prefix("bgp-peers-")?.split_once('-')?;
-    let is_number = index.bytes().all(|byte| byte.is_ascii_digit());
-    Some((index.parse().ok().filter(|_| is_number)?, known(field)?))
+    // `parse` would accept a leading plus sign.
+    if !index.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    Some((index.parse().ok()?, known(field)?))
 }
 
 struct Reader<'a> {
     prefix: &'a str,
-    given: Given<'a>,
+    given: Fields<'a>,
     errors: Vec<String>,
 }
 
@@ -112,27 +122,33 @@ impl<'a> Reader<'a> {
         self.error(format!("Node annotation {prefix}/{field} (or {prefix}/bgp-peers-{index}-{field}) is required"));
     }
 
-    /// Key and value of a field that has one value.
-    fn scalar(&mut self, index: u32, field: &'static str) -> Option<(&'a str, &'a str)> {
+    /// The annotation of a field that has one value.
+    fn scalar(&mut self, index: u32, field: &'static str) -> Option<Annotation<'a>> {
         let all = self.given.get(&(index, field))?;
         let first = *all.first()?;
-        if let Some((key, value)) = all.iter().copied().find(|(_, value)| *value != first.1) {
-            let (one, shown) = first;
+        if let Some(other) = all.iter().copied().find(|other| other.value != first.value) {
             let differ = match field {
-                BGP_PASS => format!("{one} and {key} differ"),
-                _ => format!("{one} is {} and {key} is {}", before_colon(shown), before_colon(value)),
+                BGP_PASS => format!("{} and {} differ", first.key, other.key),
+                _ => format!(
+                    "{} is {} and {} is {}",
+                    first.key,
+                    before_colon(first.value),
+                    other.key,
+                    before_colon(other.value)
+                ),
             };
             self.error(format!("{differ}; these annotations are aliases, so set only one"));
         }
         Some(first)
     }
 
-    fn inherited(&mut self, index: u32, field: &'static str) -> Option<(&'a str, &'a str)> {
+    fn inherited(&mut self, index: u32, field: &'static str) -> Option<Annotation<'a>> {
         self.scalar(index, field).or_else(|| self.scalar(0, field))
     }
 
-    fn asn(&mut self, (key, value): (&str, &str)) -> Option<u32> {
-        asn(value).map_err(|why| self.error(format!("{key}: AS number {} {why}", before_colon(value)))).ok()
+    fn asn(&mut self, annotation: Annotation<'_>) -> Option<u32> {
+        let Annotation { key, value } = annotation;
+        asn(value).map_err(|reason| self.error(format!("{key}: AS number {} {reason}", before_colon(value)))).ok()
     }
 
     /// The local AS number, which must be the same at every index.
@@ -151,9 +167,9 @@ impl<'a> Reader<'a> {
         for index in indexes {
             let Some(other) = self.scalar(index, NODE_ASN) else { continue };
             if self.asn(other).is_some_and(|asn| asn != local_as) {
-                let ((one, one_as), (key, key_as)) = (first, other);
                 self.error(format!(
-                    "{one} is {one_as} and {key} is {key_as}; the local AS number must be the same for all peers"
+                    "{} is {} and {} is {}; the local AS number must be the same for all peers",
+                    first.key, first.value, other.key, other.value
                 ));
             }
         }
@@ -162,7 +178,7 @@ impl<'a> Reader<'a> {
 
     /// The source address set at this index.
     fn source(&mut self, index: u32) -> Option<IpAddr> {
-        let (key, value) = self.scalar(index, SRC_IP)?;
+        let Annotation { key, value } = self.scalar(index, SRC_IP)?;
         let address = value.parse().ok();
         if address.is_none() {
             let shown = before_colon(value);
@@ -172,7 +188,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Parses one peer address. The error omits the value, which may be part of a `host:AS:password` entry.
-    fn router(&mut self, key: &str, number: usize, value: &str) -> Option<IpAddr> {
+    fn peer_address(&mut self, key: &str, number: usize, value: &str) -> Option<IpAddr> {
         let address = value.parse().ok();
         if address.is_none() {
             let text = format!("{key}: address {number} (not shown) is not an IP address; expected a peer address");
@@ -214,14 +230,15 @@ impl<'a> Reader<'a> {
                 None
             }
         };
-        let password = self.inherited(index, BGP_PASS).and_then(|(key, text)| self.password(key, text));
-        let multihop = self.inherited(index, MULTI_HOP).is_some_and(|(key, text)| self.multihop(key, text));
+        let password = self.inherited(index, BGP_PASS).and_then(|given| self.password(given.key, given.value));
+        let multihop = self.inherited(index, MULTI_HOP).is_some_and(|given| self.multihop(given.key, given.value));
         let source_ip = if index == 0 { None } else { self.source(index).filter(|own| Some(*own) != source) };
         let mut peers = Vec::new();
-        for (key, list) in self.given.get(&(index, PEER_IP)).cloned().unwrap_or_default() {
+        for Annotation { key, value: list } in self.given.get(&(index, PEER_IP)).cloned().unwrap_or_default() {
             for (number, text) in (1..).zip(listed(list)) {
-                let Some(address) = self.router(key, number, text) else { continue };
-                let (password, label) = (password.clone(), format!("peer {address} ({key})"));
+                let Some(address) = self.peer_address(key, number, text) else { continue };
+                let password = password.clone();
+                let label = format!("peer {address} ({key})");
                 let asn = asn.unwrap_or_default();
                 peers.push(ProvidedPeer { address, asn, password, multihop, source_ip, label });
             }
@@ -235,7 +252,7 @@ impl<'a> Reader<'a> {
             Ok(bytes) => FilePassword::read(&bytes),
             Err(_) => Err("the value (not shown) is not base64; encode it with printf %s PASSWORD | base64".to_owned()),
         };
-        read.map(|password| password.secret).map_err(|why| self.error(format!("{key}: {why}"))).ok()
+        read.map(|password| password.secret).map_err(|reason| self.error(format!("{key}: {reason}"))).ok()
     }
 
     fn multihop(&mut self, key: &str, text: &str) -> bool {

@@ -10,15 +10,17 @@ use crate::protocols::dhcp::Keeper;
 use crate::settings::NamesConfig;
 
 /// Maintains one lease per name and address family on `interface`. Never returns.
-pub(super) async fn keep(config: NamesConfig, interface: Option<String>, publisher: Publisher) {
-    let families = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
-    let families: Vec<IpAddr> = families.into_iter().filter(|any| config.mode.has(*any)).collect();
-    let all = config.names.iter().flat_map(|name| families.iter().map(move |any| (name, any.is_ipv6())));
-    join_all(all.map(|(name, is_v6)| {
-        let keeper = Keeper::new(interface.as_deref(), name, name, is_v6, None).with_dns_name(name);
-        maintain_lease(name, keeper, is_v6, publisher.clone())
-    }))
-    .await;
+pub(super) async fn run(config: NamesConfig, interface: Option<String>, publisher: Publisher) {
+    let families: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+    let mut leases = Vec::new();
+    for name in &config.names {
+        for family in families.into_iter().filter(|family| config.mode.has(*family)) {
+            let is_v6 = family.is_ipv6();
+            let keeper = Keeper::new(interface.as_deref(), name, name, is_v6, None).with_dns_name(name);
+            leases.push(maintain_lease(name, keeper, is_v6, publisher.clone()));
+        }
+    }
+    join_all(leases).await;
 }
 
 /// Publishes the address of one lease. It stays published while no server responds.
@@ -36,13 +38,15 @@ async fn maintain_lease(name: &str, mut keeper: Keeper, is_v6: bool, publisher: 
                     None
                 }
                 Err(error) => {
-                    if let (true, Some(addresses)) = (error.takes_away(), reported.learned.names.get_mut(name)) {
+                    if error.takes_away()
+                        && let Some(addresses) = reported.learned.names.get_mut(name)
+                    {
                         addresses.retain(|known| known.is_ipv6() != is_v6);
                     }
                     Some(format!("failed to obtain or renew the {family} DHCP lease for VIP name {name}: {error}"))
                 }
             };
-            reported.trouble(&format!("{family} by DHCP for {name}"), problem.into_iter().collect());
+            reported.set_errors(&format!("{family} by DHCP for {name}"), problem.into_iter().collect());
         });
         sleep_until(now() + keeper.rest()).await;
     }

@@ -17,27 +17,15 @@ const GRACE_PERIOD: Duration = Duration::from_secs(60);
 const SOURCE: &str = "names";
 
 /// Publishes the addresses of the names. The last known addresses stay in use while a name does not resolve.
-pub(super) async fn follow(config: NamesConfig, publisher: Publisher) {
+pub(super) async fn run(config: NamesConfig, publisher: Publisher) {
     let mut known: BTreeMap<String, Resolved> = BTreeMap::new();
     dns::watch(&config.names, |results| {
         let mut errors = Vec::new();
         for (name, result) in config.names.iter().zip(results) {
             match result {
                 Ok(found) => {
-                    let (valid, invalid): (Vec<IpAddr>, _) =
-                        found.into_iter().partition(|address| virtual_ip(&address.to_string()).is_ok());
-                    if let (true, Some(invalid)) = (valid.is_empty(), invalid.first()) {
-                        errors.push(format!(
-                            "VIP name {name} resolves to {invalid}, which cannot be a VIP; correct it in DNS or /etc/hosts"
-                        ));
-                    }
-                    let known = known.entry(name.clone()).or_default();
-                    known.update(now(), config.mode, &valid);
-                    if let (true, Some(other)) = (known.current.is_empty(), valid.first()) {
-                        errors.push(format!(
-                            "VIP name {name} resolves to {other}, but --dnsMode (dns_mode) selects the other address family"
-                        ));
-                    }
+                    let resolved = known.entry(name.clone()).or_default();
+                    errors.extend(apply_lookup(name, resolved, config.mode, &found));
                 }
                 Err(error) => errors.push(format!("failed to resolve VIP name {name}: {error}")),
             }
@@ -45,10 +33,27 @@ pub(super) async fn follow(config: NamesConfig, publisher: Publisher) {
         let addresses = known.iter_mut().map(|(name, known)| (name.clone(), known.served(now()))).collect();
         publisher.change(|reported| {
             reported.learned.names = addresses;
-            reported.trouble(SOURCE, errors);
+            reported.set_errors(SOURCE, errors);
         });
     })
     .await;
+}
+
+/// Updates the addresses of `name`. Returns an error message if none of those `found` can be used.
+fn apply_lookup(name: &str, resolved: &mut Resolved, mode: DnsMode, found: &[IpAddr]) -> Option<String> {
+    let (valid, invalid): (Vec<IpAddr>, Vec<IpAddr>) =
+        found.iter().partition(|address| virtual_ip(&address.to_string()).is_ok());
+    resolved.update(now(), mode, &valid);
+
+    match (valid.first(), invalid.first()) {
+        (None, Some(invalid)) => Some(format!(
+            "VIP name {name} resolves to {invalid}, which cannot be a VIP; correct it in DNS or /etc/hosts"
+        )),
+        (Some(other), _) if resolved.current.is_empty() => Some(format!(
+            "VIP name {name} resolves to {other}, but --dnsMode (dns_mode) selects the other address family"
+        )),
+        _ => None,
+    }
 }
 
 /// The addresses of one name.
@@ -74,9 +79,10 @@ impl Resolved {
         if new.is_empty() || new == self.current {
             return;
         }
-        let gone =
+
+        let replaced =
             self.current.iter().filter(|address| !new.contains(address)).map(|address| (*address, now + GRACE_PERIOD));
-        self.previous.extend(gone);
+        self.previous.extend(replaced);
         self.previous.retain(|(address, _)| !new.contains(address));
         self.current = new;
     }
@@ -110,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_stays_until_another_one_of_its_family_is_there() {
+    fn an_address_stays_until_one_of_its_family_replaces_it() {
         let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let (a, b, six) = (ip("10.0.0.1"), ip("10.0.0.2"), ip("fd00::1"));

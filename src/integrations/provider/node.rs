@@ -20,16 +20,16 @@ const ANNOTATIONS: &str = "annotations";
 
 /// The Node provider.
 #[derive(Debug)]
-pub(super) struct Follower {
+pub(super) struct NodeProvider {
     endpoints: Endpoints,
-    keeper: Keeper,
+    updater: Keeper,
     nodes: NodeWatch,
     /// The prefix of the annotations to read, if any.
     prefix: Option<String>,
     wants_labels: bool,
 }
 
-impl Follower {
+impl NodeProvider {
     /// Returns `None` if the configuration does not depend on the Node. API requests never go through `vips`.
     pub(super) fn new(config: &Config, vips: watch::Receiver<Vec<IpAddr>>, nodes: &NodeWatch) -> Option<Self> {
         let prefix = match &config.provider {
@@ -40,30 +40,31 @@ impl Follower {
             return None;
         }
         // The daemon's shared client is created later, from the configuration that this provider completes.
-        let (endpoints, keeper) = Endpoints::new(Settings {
+        let (endpoints, updater) = Endpoints::new(Settings {
             kubeconfig: config.kubeconfig.clone(),
             api_port: config.api_port,
             vips,
             call_limit: REQUEST_TIMEOUT,
             leases_in: None,
         });
-        Some(Self { endpoints, keeper, nodes: nodes.clone(), prefix, wants_labels: config.depends_on_labels })
+        Some(Self { endpoints, updater, nodes: nodes.clone(), prefix, wants_labels: config.depends_on_labels })
     }
 
     /// Runs until the process exits. The last valid settings are kept during an API outage and if the Node is deleted.
     pub(super) async fn run(self, publisher: Publisher) {
-        let Self { endpoints, keeper, nodes, prefix, wants_labels } = self;
+        let Self { endpoints, updater, nodes, prefix, wants_labels } = self;
         let mut local = nodes.local(&endpoints);
         local.mark_changed();
         let publish = async {
             while local.changed().await.is_ok() {
                 let lookup = local.borrow_and_update().clone();
                 publisher.change(|reported| match lookup {
-                    Lookup::Pending(reason) | Lookup::Failed(reason) => reported.trouble(NODE, vec![reason]),
+                    Lookup::Pending(reason) | Lookup::Failed(reason) => reported.set_errors(NODE, vec![reason]),
                     Lookup::Found(node) => {
-                        reported.trouble(NODE, Vec::new());
+                        reported.set_errors(NODE, Vec::new());
                         if let Some(prefix) = &prefix {
-                            reported.provided(ANNOTATIONS, annotations::read(prefix, &node.name, &node.annotations));
+                            reported
+                                .set_provided(ANNOTATIONS, annotations::read(prefix, &node.name, &node.annotations));
                         }
                         if wants_labels {
                             reported.learned.node_labels = Some(node.labels);
@@ -72,6 +73,6 @@ impl Follower {
                 });
             }
         };
-        tokio::join!(keeper.run(), publish);
+        tokio::join!(updater.run(), publish);
     }
 }

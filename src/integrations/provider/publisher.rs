@@ -13,31 +13,30 @@ pub struct Reported {
     /// The last valid settings from each provider.
     pub learned: Learned,
     /// The current errors by provider.
-    troubles: BTreeMap<String, Vec<String>>,
+    errors: BTreeMap<String, Vec<String>>,
 }
 
 impl Reported {
     /// The current errors.
-    #[must_use]
-    pub fn troubles(&self) -> Vec<String> {
-        self.troubles.values().flatten().cloned().collect()
+    pub(crate) fn errors(&self) -> Vec<String> {
+        self.errors.values().flatten().cloned().collect()
     }
 
     /// Stores a provider's BGP settings, or its errors. After an error the last valid settings are kept.
-    pub(super) fn provided(&mut self, provider: &str, result: Result<Provided, Vec<String>>) {
+    pub(super) fn set_provided(&mut self, provider: &str, result: Result<Provided, Vec<String>>) {
         match result {
             Ok(provided) => {
                 self.learned.provided = Some(provided);
-                self.trouble(provider, Vec::new());
+                self.set_errors(provider, Vec::new());
             }
-            Err(errors) => self.trouble(provider, errors),
+            Err(errors) => self.set_errors(provider, errors),
         }
     }
 
     /// Replaces the errors of a provider.
-    pub(super) fn trouble(&mut self, provider: &str, errors: Vec<String>) {
-        self.troubles.insert(provider.to_owned(), errors);
-        self.troubles.retain(|_, errors| !errors.is_empty());
+    pub(super) fn set_errors(&mut self, provider: &str, errors: Vec<String>) {
+        self.errors.insert(provider.to_owned(), errors);
+        self.errors.retain(|_, errors| !errors.is_empty());
     }
 }
 
@@ -67,29 +66,29 @@ mod tests {
     }
 
     #[test]
-    fn the_last_good_word_stays_and_only_news_are_told() {
+    fn the_last_valid_settings_stay_and_only_changes_are_published() {
         let (publisher, mut reported) = Publisher::new();
-        let mut seen = || {
-            let is_news = reported.has_changed().unwrap();
-            let reported = reported.borrow_and_update();
+        let mut observe = || {
+            let has_changed = reported.has_changed().unwrap();
+            let reported = reported.borrow_and_update().clone();
             let local_as = reported.learned.provided.as_ref().and_then(|provided| provided.local_as);
-            (is_news, local_as, reported.troubles().join("; "))
+            (has_changed, local_as, reported.errors().join("; "))
         };
-        let mut says = |change: &dyn Fn(&mut Reported)| {
+        let mut apply = |change: &dyn Fn(&mut Reported)| {
             publisher.change(change);
-            seen()
+            observe()
         };
         let none = String::new;
-        assert_eq!(says(&|reported| reported.trouble("x", vec![])), (false, None, none()));
-        assert_eq!(says(&|reported| reported.provided("x", Ok(provided(1)))), (true, Some(1), none()));
-        assert_eq!(says(&|reported| reported.provided("x", Ok(provided(1)))), (false, Some(1), none()));
+        assert_eq!(apply(&|reported| reported.set_errors("x", vec![])), (false, None, none()));
+        assert_eq!(apply(&|reported| reported.set_provided("x", Ok(provided(1)))), (true, Some(1), none()));
+        assert_eq!(apply(&|reported| reported.set_provided("x", Ok(provided(1)))), (false, Some(1), none()));
         let bad = || Err(vec!["bad".to_owned()]);
-        assert_eq!(says(&|reported| reported.provided("x", bad())), (true, Some(1), "bad".to_owned()));
-        assert_eq!(says(&|reported| reported.provided("x", bad())), (false, Some(1), "bad".to_owned()));
-        let worse = |reported: &mut Reported| reported.trouble("a", vec!["worse".to_owned(), "worst".to_owned()]);
-        assert_eq!(says(&worse), (true, Some(1), "worse; worst; bad".to_owned()));
+        assert_eq!(apply(&|reported| reported.set_provided("x", bad())), (true, Some(1), "bad".to_owned()));
+        assert_eq!(apply(&|reported| reported.set_provided("x", bad())), (false, Some(1), "bad".to_owned()));
+        let worse = |reported: &mut Reported| reported.set_errors("a", vec!["worse".to_owned(), "worst".to_owned()]);
+        assert_eq!(apply(&worse), (true, Some(1), "worse; worst; bad".to_owned()));
         assert_eq!(
-            says(&|reported| reported.provided("x", Ok(provided(2)))),
+            apply(&|reported| reported.set_provided("x", Ok(provided(2)))),
             (true, Some(2), "worse; worst".to_owned())
         );
     }

@@ -17,14 +17,14 @@ const PLAIN: [(&str, &str); 4] = [
 ];
 
 /// `PLAIN` with these in place of those of the same key; an empty value takes one away.
-fn plain_but(changes: &[(&'static str, &'static str)]) -> Result<Provided, Vec<String>> {
+fn plain_with(changes: &[(&'static str, &'static str)]) -> Result<Provided, Vec<String>> {
     let mut all: BTreeMap<&str, &str> = PLAIN.into_iter().collect();
     all.extend(changes.iter().copied());
     read_all(&all.into_iter().collect::<Vec<_>>())
 }
 
-fn wrong(changes: &[(&'static str, &'static str)]) -> Vec<String> {
-    plain_but(changes).unwrap_err()
+fn errors(changes: &[(&'static str, &'static str)]) -> Vec<String> {
+    plain_with(changes).unwrap_err()
 }
 
 fn peer(address: &str, key: &str) -> ProvidedPeer {
@@ -45,10 +45,10 @@ fn provided(peers: Vec<ProvidedPeer>) -> Provided {
 }
 
 #[test]
-fn both_spellings_of_index_0_say_the_same() {
+fn both_spellings_of_index_0_are_equivalent() {
     let expected = Ok(provided(vec![peer("10.0.0.1", "x.io/peer-ip")]));
     assert_eq!(read_all(&PLAIN), expected);
-    assert_eq!(plain_but(&[("x.io/bgp-peers-0-node-asn", "65010"), ("x.io/bgp-peers-0-peer-ip", " 10.0.0.1,")]), {
+    assert_eq!(plain_with(&[("x.io/bgp-peers-0-node-asn", "65010"), ("x.io/bgp-peers-0-peer-ip", " 10.0.0.1,")]), {
         Ok(provided(vec![peer("10.0.0.1", "x.io/bgp-peers-0-peer-ip")]))
     });
     let numbered = PLAIN.map(|(key, value)| (key.replace("x.io/", "x.io/bgp-peers-0-"), value));
@@ -65,12 +65,12 @@ fn both_spellings_of_index_0_say_the_same() {
         ("x.io/bgp-pass", ""),
         ("x.io/bgp-peers-1-peer-asn", "65002"),
     ];
-    assert_eq!(plain_but(&others), expected);
+    assert_eq!(plain_with(&others), expected);
 }
 
 #[test]
-fn an_index_inherits_what_it_does_not_say_and_peers_come_in_order() {
-    let said = plain_but(&[
+fn an_index_inherits_unset_fields_and_peers_are_ordered() {
+    let said = plain_with(&[
         ("x.io/bgp-pass", "c2VjcmV0"),
         ("x.io/peer-multi-hop", "true"),
         ("x.io/peer-ip", "10.0.0.9, 10.0.0.1"),
@@ -96,7 +96,7 @@ fn an_index_inherits_what_it_does_not_say_and_peers_come_in_order() {
             with("10.0.0.1", "x.io/peer-ip"),
             ProvidedPeer {
                 asn: 65002,
-                // What echo adds is not part of it.
+                // The newline that echo adds is not part of the password.
                 password: Some("other".into()),
                 ..peer("10.0.0.3", "x.io/bgp-peers-2-peer-ip")
             },
@@ -113,7 +113,7 @@ fn an_index_inherits_what_it_does_not_say_and_peers_come_in_order() {
 
 #[test]
 fn an_ipv6_source_leaves_the_router_id_to_be_derived() {
-    let said = plain_but(&[("x.io/src-ip", "2001:db8::11"), ("x.io/peer-ip", "2001:db8::1")]);
+    let said = plain_with(&[("x.io/src-ip", "2001:db8::11"), ("x.io/peer-ip", "2001:db8::1")]);
     let expected = Provided {
         router_id: None,
         source_ip: Some("2001:db8::11".parse().unwrap()),
@@ -123,7 +123,7 @@ fn an_ipv6_source_leaves_the_router_id_to_be_derived() {
 }
 
 #[test]
-fn all_that_is_missing_is_said_at_once() {
+fn all_missing_annotations_are_reported_together() {
     let missing =
         |field: &str, n: &str| format!("Node annotation x.io/{field} (or x.io/bgp-peers-{n}-{field}) is required");
     let all =
@@ -131,20 +131,20 @@ fn all_that_is_missing_is_said_at_once() {
     assert_eq!(read_all(&[]), Err(all.clone()));
     let empty = PLAIN.map(|(key, _)| (key, " "));
     assert_eq!(read_all(&empty), Err(all));
-    assert_eq!(wrong(&[("x.io/peer-ip", ",")]), [missing("peer-ip", "N")]);
+    assert_eq!(errors(&[("x.io/peer-ip", ",")]), [missing("peer-ip", "N")]);
     for (n, field) in [("0", "node-asn"), ("0", "src-ip"), ("0", "peer-asn"), ("N", "peer-ip")] {
         let key = PLAIN.map(|(key, _)| key).into_iter().find(|key| key.ends_with(field)).unwrap();
-        assert_eq!(wrong(&[(key, "")]), [missing(field, n)]);
+        assert_eq!(errors(&[(key, "")]), [missing(field, n)]);
     }
-    // Inherited it can be only from index 0.
+    // A field is inherited only from index 0.
     let changes = [("x.io/peer-asn", ""), ("x.io/bgp-peers-1-peer-asn", "65002")];
-    assert_eq!(wrong(&changes), [missing("peer-asn", "0")]);
+    assert_eq!(errors(&changes), [missing("peer-asn", "0")]);
 }
 
 #[test]
-fn all_that_is_wrong_is_said_at_once_and_no_password() {
+fn all_errors_are_reported_together_without_passwords() {
     let base64 = "x.io/bgp-pass: the value (not shown) is not base64; encode it with printf %s PASSWORD | base64";
-    let said = wrong(&[
+    let said = errors(&[
         ("x.io/node-asn", "65010"),
         ("x.io/bgp-peers-1-node-asn", "65011"),
         ("x.io/bgp-peers-0-src-ip", "10.0.0.12"),
@@ -174,16 +174,16 @@ fn all_that_is_wrong_is_said_at_once_and_no_password() {
             "x.io/bgp-peers-1-src-ip: \"n1\" is not an IP address; expected an address of this node",
         ]
     );
-    assert_eq!(wrong(&[("x.io/bgp-pass", "hunter2")]), [base64]);
+    assert_eq!(errors(&[("x.io/bgp-pass", "hunter2")]), [base64]);
     let long = "x.io/bgp-pass: the password has 81 bytes; the TCP-MD5 limit is 80";
-    assert_eq!(wrong(&[("x.io/bgp-pass", "eHh4".repeat(27).leak())]), [long]);
+    assert_eq!(errors(&[("x.io/bgp-pass", "eHh4".repeat(27).leak())]), [long]);
 }
 
 /// A peer as the variable has it, in the place of what the annotation is for.
 #[test]
 fn a_password_in_the_wrong_annotation_is_not_shown() {
     let peer = "10.0.0.1:65001:hun,ter2";
-    let said = wrong(&[
+    let said = errors(&[
         ("x.io/node-asn", "65010:hunter2"),
         ("x.io/src-ip", peer),
         ("x.io/bgp-peers-0-src-ip", "10.0.0.12:hunter2"),
@@ -209,7 +209,7 @@ fn a_password_in_the_wrong_annotation_is_not_shown() {
 }
 
 proptest::proptest! {
-    /// Any annotations give a word or mistakes, and never a password.
+    /// Any annotations yield settings or errors, and no error contains a password.
     #[test]
     fn any_annotations(
         all in proptest::collection::vec(
@@ -228,7 +228,7 @@ proptest::proptest! {
 }
 
 #[test]
-fn more_peers_than_a_node_can_have_are_one_mistake() {
+fn too_many_peers_are_one_error() {
     let list = |count: u32| {
         let peers = (1..=count).map(|number| Ipv4Addr::from_bits(0x0a01_0000 + number).to_string());
         peers.collect::<Vec<_>>().join(",")
@@ -242,7 +242,7 @@ fn more_peers_than_a_node_can_have_are_one_mistake() {
     let refused = |count| Err(vec![format!("x.io/… lists {count} peers; the maximum is 256")]);
     assert_eq!(with("x.io/peer-ip", &list(256)), Ok(256));
     assert_eq!(with("x.io/peer-ip", &list(257)), refused(257));
-    // As many as the object has room for.
+    // As many peers as fit into a Node object.
     assert_eq!(with("x.io/bgp-peers-1-peer-ip", &list(25_000)), refused(25_000));
     let indexes: Vec<String> = (1..=300).map(|index| format!("x.io/bgp-peers-{index}-node-asn")).collect();
     let all: Vec<_> = PLAIN.into_iter().chain(indexes.iter().map(|key| (key.as_str(), "1"))).collect();

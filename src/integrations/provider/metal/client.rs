@@ -7,11 +7,11 @@ use std::time::Duration;
 use secrecy::ExposeSecret as _;
 use serde::de::DeserializeOwned;
 
-use super::answers::{
+use super::error::Fault;
+use super::responses::{
     Assignment, AssignmentEntry, Device, Entry, Neighbors, Page, Project, Reservation, find_device, find_project,
     find_reservation, is_id,
 };
-use super::fault::Fault;
 use crate::integrations::http::json::{JsonClient, JsonError, JsonRequest};
 use crate::settings::{MetalConfig, MetalDevice, MetalProject, Provided};
 
@@ -49,10 +49,10 @@ impl Metal {
     /// If a request fails or the neighbour data is unusable.
     pub async fn neighbors(&mut self) -> Result<Provided, Fault> {
         let device = self.device().await?;
-        let what = format!("list the BGP neighbours of device {}", name(&device));
-        let result = self.get::<Neighbors>(&what, &format!("/devices/{}/bgp/neighbors", device.id)).await;
-        let neighbors = self.forgetting(result)?;
-        neighbors.provided(&name(&device)).map_err(|why| Fault::lasting(&what, &why))
+        let operation = format!("list the BGP neighbours of device {}", name(&device));
+        let result = self.get::<Neighbors>(&operation, &format!("/devices/{}/bgp/neighbors", device.id)).await;
+        let neighbors = self.invalidate_on_404(result)?;
+        neighbors.provided(&name(&device)).map_err(|reason| Fault::permanent(&operation, &reason.to_string()))
     }
 
     /// This node's device.
@@ -66,16 +66,16 @@ impl Metal {
         let project = self.project().await?;
         let device = match self.config.device.clone() {
             MetalDevice::Id(id) => {
-                let what = format!("look up the device {id}");
-                self.get::<Device>(&what, &format!("/devices/{id}")).await?
+                let operation = format!("look up the device {id}");
+                self.get::<Device>(&operation, &format!("/devices/{id}")).await?
             }
             wanted @ MetalDevice::Names(_) => {
-                let what = format!("list the devices of project {project}");
-                let result = self.all::<Device>(&what, &format!("/projects/{project}/devices")).await;
-                let devices = self.forgetting(result)?;
+                let operation = format!("list the devices of project {project}");
+                let result = self.list_all::<Device>(&operation, &format!("/projects/{project}/devices")).await;
+                let devices = self.invalidate_on_404(result)?;
                 find_device(&devices, &wanted)
                     .cloned()
-                    .map_err(|why| Fault::lasting("find this node's device", &why))?
+                    .map_err(|reason| Fault::permanent("find this node's device", &reason.to_string()))?
             }
         };
         tracing::info!(
@@ -96,8 +96,9 @@ impl Metal {
         let project = match self.config.project.clone() {
             MetalProject::Id(id) => id,
             MetalProject::Name(name) => {
-                let projects = self.all::<Project>("list the projects", "/projects").await?;
-                find_project(&projects, &name).map_err(|why| Fault::lasting("find the project", &why))?
+                let projects = self.list_all::<Project>("list the projects", "/projects").await?;
+                find_project(&projects, &name)
+                    .map_err(|reason| Fault::permanent("find the project", &reason.to_string()))?
             }
         };
         self.project = Some(project.clone());
@@ -110,58 +111,60 @@ impl Metal {
     /// If a failure affects all addresses.
     pub async fn assignments(&mut self, addresses: &[IpAddr]) -> Result<Assignments, Fault> {
         let project = self.project().await?;
-        let what = format!("list the addresses of project {project}");
+        let operation = format!("list the addresses of project {project}");
         let path = format!("/projects/{project}/ips?include=assignments");
-        let result = self.all::<Reservation>(&what, &path).await;
-        let reservations = self.forgetting(result)?;
+        let result = self.list_all::<Reservation>(&operation, &path).await;
+        let reservations = self.invalidate_on_404(result)?;
         let mut found = Assignments::new();
         for &address in addresses {
-            let holder = match find_reservation(&reservations, address) {
-                Ok(reservation) => self.holder(address, reservation.entries()).await?,
-                Err(why) => Err(why),
+            let assignment = match find_reservation(&reservations, address) {
+                Ok(reservation) => self.find_assignment(address, reservation.entries()).await?,
+                Err(error) => Err(error.to_string()),
             };
-            found.insert(address, holder);
+            found.insert(address, assignment);
         }
         Ok(found)
     }
 
     /// Finds the assignment of `address`. Without a match, an unreadable entry is an error, because it could be the
     /// match.
-    async fn holder(
+    async fn find_assignment(
         &mut self,
         address: IpAddr,
         entries: Vec<Entry>,
     ) -> Result<Result<Option<Assignment>, String>, Fault> {
-        let mut unread = None;
+        let mut first_error = None;
         for entry in entries {
             let known = match entry {
-                Entry::Known(of, assignment) => Some((of, assignment)),
-                Entry::Named(id) => match self.assignment(&id).await {
-                    Err(fault) if fault.is_of_one => {
-                        unread.get_or_insert(fault.text);
+                Entry::Known(assigned, assignment) => Some((assigned, assignment)),
+                Entry::Link(id) => match self.assignment(&id).await {
+                    Err(error) if error.is_of_one => {
+                        first_error.get_or_insert(error.text);
                         None
                     }
                     known => known?,
                 },
             };
-            if let Some((_, assignment)) = known.filter(|(of, _)| *of == address) {
+            if let Some((assigned, assignment)) = known
+                && assigned == address
+            {
                 return Ok(Ok(Some(assignment)));
             }
         }
-        Ok(unread.map_or(Ok(None), Err))
+        Ok(first_error.map_or(Ok(None), Err))
     }
 
     /// Reads an assignment. `None` if it no longer exists.
     async fn assignment(&mut self, id: &str) -> Result<Option<(IpAddr, Assignment)>, Fault> {
-        let what = format!("look up the assignment {id}");
-        match self.get::<AssignmentEntry>(&what, &format!("/ips/{id}")).await {
-            Err(fault) if fault.is_missing => Ok(None),
-            Err(fault) => Err(fault),
+        let operation = format!("look up the assignment {id}");
+        match self.get::<AssignmentEntry>(&operation, &format!("/ips/{id}")).await {
+            Err(error) if error.is_missing => Ok(None),
+            Err(error) => Err(error),
             Ok(entry) => match entry.entry() {
                 Some(Entry::Known(address, assignment)) => Ok(Some((address, assignment))),
-                Some(Entry::Named(_)) | None => {
-                    let fault = Fault::passing(&what, "the response contains neither an address nor a device");
-                    Err(Fault { is_of_one: true, ..fault })
+                Some(Entry::Link(_)) | None => {
+                    let error = Fault::transient(&operation, "the response contains neither an address nor a device");
+                    Err(Fault { is_of_one: true, ..error })
                 }
             },
         }
@@ -173,11 +176,11 @@ impl Metal {
     /// If the request fails. The API rejects an address that is already assigned.
     pub async fn attach(&mut self, address: IpAddr) -> Result<(), Fault> {
         let device = self.device().await?;
-        let what = format!("assign {address} to device {}", name(&device));
+        let operation = format!("assign {address} to device {}", name(&device));
         let body = format!(r#"{{"address":"{address}"}}"#);
         let path = format!("/devices/{}/ips", device.id);
-        let result = self.call(&what, JsonRequest { method: "POST", path: &path, body: Some(&body) }).await;
-        self.forgetting(result).map(drop)
+        let result = self.call(&operation, JsonRequest { method: "POST", path: &path, body: Some(&body) }).await;
+        self.invalidate_on_404(result).map(drop)
     }
 
     /// Deletes an assignment. Succeeds if it no longer exists.
@@ -185,92 +188,98 @@ impl Metal {
     /// # Errors
     /// If `id` is invalid or the request fails.
     pub async fn detach(&mut self, id: &str) -> Result<(), Fault> {
-        let what = format!("remove the assignment {id}");
+        let operation = format!("remove the assignment {id}");
         // An invalid ID could make the path refer to another resource.
         if !is_id(id) {
-            return Err(Fault::lasting(&what, "invalid ID"));
+            return Err(Fault::permanent(&operation, "invalid ID"));
         }
         let path = format!("/ips/{id}");
-        match self.call(&what, JsonRequest { method: "DELETE", path: &path, body: None }).await {
-            Err(fault) if fault.is_missing => Ok(()),
+        match self.call(&operation, JsonRequest { method: "DELETE", path: &path, body: None }).await {
+            Err(error) if error.is_missing => Ok(()),
             result => result.map(drop),
         }
     }
 
     /// Clears the cached project and device after a 404, because they may be stale.
-    fn forgetting<T>(&mut self, result: Result<T, Fault>) -> Result<T, Fault> {
-        if result.as_ref().is_err_and(|fault| fault.is_missing) {
-            (self.project, self.device) = (None, None);
+    fn invalidate_on_404<T>(&mut self, result: Result<T, Fault>) -> Result<T, Fault> {
+        if result.as_ref().is_err_and(|error| error.is_missing) {
+            self.project = None;
+            self.device = None;
         }
         result
     }
 
     /// All pages of a list.
-    async fn all<T: DeserializeOwned>(&mut self, what: &str, path: &str) -> Result<Vec<T>, Fault> {
-        let joint = if path.contains('?') { '&' } else { '?' };
+    async fn list_all<T: DeserializeOwned>(&mut self, operation: &str, path: &str) -> Result<Vec<T>, Fault> {
+        let separator = if path.contains('?') { '&' } else { '?' };
         let mut all = Vec::new();
         for page in 1..=MAX_PAGES {
-            let page: Page<T> = self.get(what, &format!("{path}{joint}per_page={PER_PAGE}&page={page}")).await?;
-            let (is_empty, meta) = (page.entries.is_empty(), page.meta.unwrap_or_default());
+            let page: Page<T> =
+                self.get(operation, &format!("{path}{separator}per_page={PER_PAGE}&page={page}")).await?;
+            let is_empty = page.entries.is_empty();
+            let meta = page.meta.unwrap_or_default();
             all.extend(page.entries);
             let is_last = meta.current_page.zip(meta.last_page).is_none_or(|(current, last)| current >= last);
             if !is_last && !is_empty {
                 continue;
             }
+            // A partial list could hide an assignment, so it is an error.
             return match meta.total.filter(|total| *total > all.len()) {
                 Some(total) => {
-                    Err(Fault::passing(what, &format!("the list ends after {} of {total} entries", all.len())))
+                    Err(Fault::transient(operation, &format!("the list ends after {} of {total} entries", all.len())))
                 }
                 None => Ok(all),
             };
         }
-        Err(Fault::lasting(what, &format!("the list exceeds the limit of {MAX_PAGES} pages")))
+        Err(Fault::permanent(operation, &format!("the list exceeds the limit of {MAX_PAGES} pages")))
     }
 
-    async fn get<T: DeserializeOwned>(&mut self, what: &str, path: &str) -> Result<T, Fault> {
-        let body = self.call(what, JsonRequest { method: "GET", path, body: None }).await?;
+    async fn get<T: DeserializeOwned>(&mut self, operation: &str, path: &str) -> Result<T, Fault> {
+        let body = self.call(operation, JsonRequest { method: "GET", path, body: None }).await?;
         // The parser's message may quote the response, which can contain passwords.
         serde_json::from_slice(&body).map_err(|error| {
-            let (line, column, size) = (error.line(), error.column(), body.len());
-            let why = format!("invalid API response of {size} bytes (line {line}, column {column})");
-            Fault { is_of_one: true, ..Fault::passing(what, &why) }
+            let size = body.len();
+            let reason =
+                format!("invalid API response of {size} bytes (line {}, column {})", error.line(), error.column());
+            Fault { is_of_one: true, ..Fault::transient(operation, &reason) }
         })
     }
 
     /// Sends a request and returns the body of a 2xx response.
-    async fn call(&mut self, what: &str, request: JsonRequest<'_>) -> Result<Vec<u8>, Fault> {
-        let client = self.client(what).await?;
-        let answer = client.request(request, REQUEST_TIMEOUT).await.map_err(|error| request_error(what, &error))?;
-        if (200..300).contains(&answer.status) {
-            return Ok(answer.body);
+    async fn call(&mut self, operation: &str, request: JsonRequest<'_>) -> Result<Vec<u8>, Fault> {
+        let client = self.client(operation).await?;
+        let response =
+            client.request(request, REQUEST_TIMEOUT).await.map_err(|error| request_error(operation, &error))?;
+        if (200..300).contains(&response.status) {
+            return Ok(response.body);
         }
         let token = self.config.token.expose_secret();
-        Err(Fault::of_status(what, answer.status, answer.retry_after, &answer.body, token))
+        Err(Fault::from_status(operation, response.status, response.retry_after, &response.body, token))
     }
 
-    async fn client(&mut self, what: &str) -> Result<JsonClient, Fault> {
+    async fn client(&mut self, operation: &str) -> Result<JsonClient, Fault> {
         if let Some(client) = &self.client {
             return Ok(client.clone());
         }
         let MetalConfig { api, authority, token, .. } = &self.config;
-        let made = JsonClient::new(api, authority.clone(), HEADER, token)
+        let created = JsonClient::new(api, authority.clone(), HEADER, token)
             .await
-            .map_err(|error| request_error(what, &error))?;
-        Ok(self.client.insert(made).clone())
+            .map_err(|error| request_error(operation, &error))?;
+        Ok(self.client.insert(created).clone())
     }
 }
 
-fn request_error(what: &str, error: &JsonError) -> Fault {
+fn request_error(operation: &str, error: &JsonError) -> Fault {
     match error {
-        JsonError::Certificate(text) => Fault::lasting(
-            what,
+        JsonError::Certificate(text) => Fault::permanent(
+            operation,
             &format!(
                 "{text} (behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in \
                  --metalAPI)"
             ),
         ),
-        JsonError::Authority(text) => Fault::lasting(what, &format!("--metalCA (metal_ca) {text}")),
-        JsonError::Failed(text) => Fault::passing(what, text),
+        JsonError::Authority(text) => Fault::permanent(operation, &format!("--metalCA (metal_ca) {text}")),
+        JsonError::Failed(text) => Fault::transient(operation, text),
     }
 }
 

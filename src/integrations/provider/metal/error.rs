@@ -44,53 +44,63 @@ struct Explanation {
 impl Fault {
     /// An error that requires operator action.
     #[must_use]
-    pub fn lasting(what: &str, why: &str) -> Self {
-        Self { text: format!("{what}: {why}"), again: Again::Later, is_missing: false, is_of_one: false }
+    pub(crate) fn permanent(operation: &str, reason: &str) -> Self {
+        Self { text: format!("{operation}: {reason}"), again: Again::Later, is_missing: false, is_of_one: false }
     }
 
     /// A transient error.
     #[must_use]
-    pub fn passing(what: &str, why: &str) -> Self {
-        Self { text: format!("{what}: {why}"), again: Again::Soon, is_missing: false, is_of_one: false }
+    pub(crate) fn transient(operation: &str, reason: &str) -> Self {
+        Self { text: format!("{operation}: {reason}"), again: Again::Soon, is_missing: false, is_of_one: false }
     }
 
     /// Classifies a non-2xx response. Redacts `token`, which the API may echo.
     #[must_use]
-    pub fn of_status(what: &str, status: u16, retry_after: Option<Duration>, body: &[u8], token: &str) -> Self {
-        let said = words(status, body, token);
-        let fault = match status {
-            401 => Self::lasting(
-                what,
+    pub(crate) fn from_status(
+        operation: &str,
+        status: u16,
+        retry_after: Option<Duration>,
+        body: &[u8],
+        token: &str,
+    ) -> Self {
+        let summary = summarize(status, body, token);
+        let error = match status {
+            401 => Self::permanent(
+                operation,
                 &format!(
-                    "the API rejected the token ({said}); set a valid one with --metalKeyFile, --metalKey, \
+                    "the API rejected the token ({summary}); set a valid one with --metalKeyFile, --metalKey, \
                      --provider-config or PACKET_AUTH_TOKEN"
                 ),
             ),
-            403 => Self::lasting(what, &format!("permission denied ({said}); use a read-write user or project token")),
+            403 => Self::permanent(
+                operation,
+                &format!("permission denied ({summary}); use a read-write user or project token"),
+            ),
             404 => Self {
                 is_missing: true,
-                ..Self::lasting(what, &format!("not found, or not visible to this token ({said})"))
+                ..Self::permanent(operation, &format!("not found, or not visible to this token ({summary})"))
             },
             429 => {
-                let rest = retry_after.unwrap_or(Duration::from_secs(60)).min(MAX_RETRY_AFTER);
-                let seconds = rest.as_secs();
-                let text = format!("{what}: API rate limit exceeded ({said}); retrying in {seconds} s");
-                Self { text, again: Again::After(rest), is_missing: false, is_of_one: false }
+                let delay = retry_after.unwrap_or(Duration::from_secs(60)).min(MAX_RETRY_AFTER);
+                let seconds = delay.as_secs();
+                let text = format!("{operation}: API rate limit exceeded ({summary}); retrying in {seconds} s");
+                Self { text, again: Again::After(delay), is_missing: false, is_of_one: false }
             }
-            500.. => Self::passing(what, &format!("API server error ({said})")),
-            300..=399 => Self::lasting(
-                what,
-                &format!("the API returned a redirect ({said}), which vipcast does not follow; correct --metalAPI"),
+            500.. => Self::transient(operation, &format!("API server error ({summary})")),
+            300..=399 => Self::permanent(
+                operation,
+                &format!("the API returned a redirect ({summary}), which vipcast does not follow; correct --metalAPI"),
             ),
             // Possibly transient, such as an address that is still assigned to another device.
-            _ => Self::passing(what, &format!("the API rejected the request ({said})")),
+            _ => Self::transient(operation, &format!("the API rejected the request ({summary})")),
         };
-        Self { is_of_one: !matches!(status, 300..=399 | 401 | 429), ..fault }
+        // A redirect, a rejected token and the rate limit affect every request.
+        Self { is_of_one: !matches!(status, 300..=399 | 401 | 429), ..error }
     }
 }
 
 /// Formats the status and message on one line. The token is redacted before truncation could split it.
-fn words(status: u16, body: &[u8], token: &str) -> String {
+fn summarize(status: u16, body: &[u8], token: &str) -> String {
     let Explanation { error, errors } = serde_json::from_slice(body).unwrap_or_default();
     let all: Vec<String> = error.into_iter().chain(errors.into_iter().flatten()).collect();
     let all = all.join("; ");
@@ -103,12 +113,12 @@ fn words(status: u16, body: &[u8], token: &str) -> String {
 /// The retry delay after `failures` consecutive failures.
 #[must_use]
 pub fn pause(again: Again, failures: u32) -> Duration {
-    const FIRST: Duration = Duration::from_secs(1);
-    const LONGEST: Duration = Duration::from_secs(30);
+    const MIN_DELAY: Duration = Duration::from_secs(1);
+    const MAX_DELAY: Duration = Duration::from_secs(30);
     match again {
-        Again::Soon => FIRST.saturating_mul(1 << failures.saturating_sub(1).min(5)).min(LONGEST),
-        Again::After(rest) => rest.max(FIRST),
-        Again::Later => LONGEST,
+        Again::Soon => MIN_DELAY.saturating_mul(1 << failures.saturating_sub(1).min(5)).min(MAX_DELAY),
+        Again::After(delay) => delay.max(MIN_DELAY),
+        Again::Later => MAX_DELAY,
     }
 }
 
@@ -117,9 +127,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_status_has_its_remedy_and_its_rest() {
-        let fault = |status, body: &str| Fault::of_status("list the devices", status, None, body.as_bytes(), "");
-        let text = |status, body| fault(status, body).text;
+    fn each_status_has_a_remedy_and_a_retry_delay() {
+        let error = |status, body: &str| Fault::from_status("list the devices", status, None, body.as_bytes(), "");
+        let text = |status, body| error(status, body).text;
         assert_eq!(
             text(401, r#"{"errors":["Invalid authentication token"],"error":"Invalid"}"#),
             "list the devices: the API rejected the token (401: Invalid; Invalid authentication token); set a valid \
@@ -127,32 +137,32 @@ mod tests {
         );
         assert_eq!(text(502, "<html>"), "list the devices: API server error (502)");
         assert_eq!(text(422, r#"{"errors":["a\nb"]}"#), "list the devices: the API rejected the request (422: a b)");
-        assert!(fault(404, "").is_missing);
-        let agains = [401, 403, 404, 422, 429, 500, 503].map(|status| fault(status, "").again);
+        assert!(error(404, "").is_missing);
+        let retries = [401, 403, 404, 422, 429, 500, 503].map(|status| error(status, "").again);
         let later = Again::Later;
         let minute = Again::After(Duration::from_secs(60));
-        assert_eq!(agains, [later, later, later, Again::Soon, minute, Again::Soon, Again::Soon]);
+        assert_eq!(retries, [later, later, later, Again::Soon, minute, Again::Soon, Again::Soon]);
     }
 
     #[test]
-    fn the_token_is_not_shown_where_the_words_are_cut_off_in_it_either() {
+    fn the_token_is_redacted_before_truncation() {
         let text = |before: usize| {
             let body = format!(r#"{{"error":"{}t0ken-of-32-characters is bad"}}"#, "x".repeat(before));
-            Fault::of_status("x", 422, None, body.as_bytes(), "t0ken-of-32-characters").text
+            Fault::from_status("x", 422, None, body.as_bytes(), "t0ken-of-32-characters").text
         };
         assert_eq!(text(2), "x: the API rejected the request (422: xx[REDACTED] is bad)");
         assert_eq!(text(195), format!("x: the API rejected the request (422: {}[REDA)", "x".repeat(195)));
     }
 
     #[test]
-    fn the_apis_rest_is_obeyed_within_reason() {
-        let rest = |seconds| Fault::of_status("x", 429, Some(Duration::from_secs(seconds)), b"", "").again;
-        assert_eq!(rest(7), Again::After(Duration::from_secs(7)));
-        assert_eq!(rest(86_400), Again::After(Duration::from_secs(300)));
+    fn retry_after_is_honoured_up_to_a_limit() {
+        let delay = |seconds| Fault::from_status("x", 429, Some(Duration::from_secs(seconds)), b"", "").again;
+        assert_eq!(delay(7), Again::After(Duration::from_secs(7)));
+        assert_eq!(delay(86_400), Again::After(Duration::from_secs(300)));
     }
 
     #[test]
-    fn attempts_come_later_and_later() {
+    fn the_retry_delay_doubles_up_to_a_limit() {
         let seconds = |again, failures| pause(again, failures).as_secs();
         assert_eq!([1, 2, 3, 5, 6, 1000].map(|n| seconds(Again::Soon, n)), [1, 2, 4, 16, 30, 30]);
         assert_eq!([seconds(Again::Later, 1), seconds(Again::After(Duration::ZERO), 1)], [30, 1]);

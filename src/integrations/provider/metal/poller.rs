@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Metal, answers::SOURCE, pause};
+use super::{Metal, pause, responses::SOURCE};
 use crate::base::clock::{now, sleep_until};
 use crate::integrations::provider::publisher::Publisher;
 use crate::settings::{Config, ProviderConfig};
@@ -14,11 +14,11 @@ const METAL: &str = "Equinix Metal";
 
 /// The polling task.
 #[derive(Debug)]
-pub(in crate::integrations::provider) struct Follower {
+pub(in crate::integrations::provider) struct MetalProvider {
     metal: Metal,
 }
 
-impl Follower {
+impl MetalProvider {
     /// Returns `None` unless Equinix Metal is the provider.
     pub(in crate::integrations::provider) fn new(config: &Config) -> Option<Self> {
         match &config.provider {
@@ -29,23 +29,23 @@ impl Follower {
 
     /// Polls forever. The last valid data stays in effect while the API fails.
     pub(in crate::integrations::provider) async fn run(mut self, publisher: Publisher) {
-        publisher.change(|reported| reported.trouble(METAL, vec![format!("no response from {SOURCE} yet")]));
+        publisher.change(|reported| reported.set_errors(METAL, vec![format!("no response from {SOURCE} yet")]));
         let mut failures = 0;
         loop {
-            let rest = match self.metal.neighbors().await {
+            let delay = match self.metal.neighbors().await {
                 Ok(provided) => {
                     failures = 0;
-                    publisher.change(|reported| reported.provided(METAL, Ok(provided)));
+                    publisher.change(|reported| reported.set_provided(METAL, Ok(provided)));
                     POLL_INTERVAL
                 }
-                Err(fault) => {
+                Err(error) => {
                     failures += 1;
-                    let wrong = vec![format!("failed to {fault}")];
-                    publisher.change(|reported| reported.provided(METAL, Err(wrong)));
-                    pause(fault.again, failures)
+                    let errors = vec![format!("failed to {error}")];
+                    publisher.change(|reported| reported.set_provided(METAL, Err(errors)));
+                    pause(error.again, failures)
                 }
             };
-            sleep_until(now() + rest).await;
+            sleep_until(now() + delay).await;
         }
     }
 }

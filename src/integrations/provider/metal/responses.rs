@@ -11,7 +11,47 @@ use serde::Deserialize;
 use crate::settings::{MetalDevice, Provided, ProvidedPeer, password_rules};
 
 /// The maximum number of names listed in a "not found" error.
-const LISTED: usize = 10;
+const MAX_LISTED: usize = 10;
+
+/// Why a response does not contain what vipcast needs.
+#[derive(Debug, thiserror::Error)]
+pub enum ResponseError {
+    #[error(
+        "project {name:?} not found (the token can read {found}); set --metalProjectID (vip_packetprojectid), or use \
+         a token with access to it"
+    )]
+    NoProject { name: String, found: String },
+    #[error("{count} projects are named {name:?}; select one with --metalProjectID")]
+    AmbiguousProject { name: String, count: usize },
+    #[error("the project has no device with the ID {0}; correct --metalDevice")]
+    NoDeviceWithId(String),
+    #[error(
+        "no device in the project is named {names} (found {found}); set --metalDevice (metal_device) to this node's ID"
+    )]
+    NoDeviceWithName { names: String, found: String },
+    #[error("several devices are named {names}: {ids}; select this node with --metalDevice")]
+    AmbiguousDevice { names: String, ids: String },
+    #[error(
+        "device {device} has no BGP neighbours: BGP is not enabled; enable it for the project, and for the device with \
+         IPv4, IPv6 or both"
+    )]
+    NoNeighbors { device: String },
+    #[error("the neighbours of device {device} disagree on its AS number: {first} and {other}")]
+    ConflictingAs { device: String, first: u32, other: u32 },
+    #[error("the neighbour of {neighbor} has no {field}")]
+    MissingField { neighbor: String, field: &'static str },
+    #[error(
+        "the neighbour of {neighbor} has MD5 enabled, but the API returned no password; use a token that can read it"
+    )]
+    MissingPassword { neighbor: String },
+    #[error("the neighbour of {neighbor}: {reason}")]
+    InvalidPassword { neighbor: String, reason: String },
+    #[error(
+        "no IP reservation in the project contains {address} (found {found}); reserve an Elastic IP, or correct \
+         --address"
+    )]
+    NoReservation { address: IpAddr, found: String },
+}
 
 /// Pagination metadata.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -112,7 +152,7 @@ pub enum Entry {
     /// The address and its assignment.
     Known(IpAddr, Assignment),
     /// Only the ID. The details need another request.
-    Named(String),
+    Link(String),
 }
 
 /// Whether `text` is safe to use as an ID in a URL path.
@@ -125,16 +165,15 @@ pub fn is_id(text: &str) -> bool {
 ///
 /// # Errors
 /// If no project or several projects match.
-pub fn find_project(projects: &[Project], name: &str) -> Result<String, String> {
+pub fn find_project(projects: &[Project], name: &str) -> Result<String, ResponseError> {
     let named: Vec<&Project> = projects.iter().filter(|project| project.name.as_deref() == Some(name)).collect();
     match named.as_slice() {
         [project] if is_id(&project.id) => Ok(project.id.clone()),
-        [] => Err(format!(
-            "project {name:?} not found (the token can read {}); set --metalProjectID (vip_packetprojectid), or use \
-             a token with access to it",
-            listed(projects.iter().map(|project| project.name.as_deref()))
-        )),
-        _ => Err(format!("{} projects are named {name:?}; select one with --metalProjectID", named.len())),
+        [] => {
+            let found = listed(projects.iter().map(|project| project.name.as_deref()));
+            Err(ResponseError::NoProject { name: name.to_owned(), found })
+        }
+        _ => Err(ResponseError::AmbiguousProject { name: name.to_owned(), count: named.len() }),
     }
 }
 
@@ -142,51 +181,49 @@ pub fn find_project(projects: &[Project], name: &str) -> Result<String, String> 
 ///
 /// # Errors
 /// If no device or several devices match.
-pub fn find_device<'a>(devices: &'a [Device], wanted: &MetalDevice) -> Result<&'a Device, String> {
+pub fn find_device<'a>(devices: &'a [Device], wanted: &MetalDevice) -> Result<&'a Device, ResponseError> {
     let names = match wanted {
         MetalDevice::Id(id) => {
             let found = devices.iter().find(|device| device.id.eq_ignore_ascii_case(id));
-            return found.ok_or_else(|| format!("the project has no device with the ID {id}; correct --metalDevice"));
+            return found.ok_or_else(|| ResponseError::NoDeviceWithId(id.clone()));
         }
         MetalDevice::Names(names) => names,
     };
     for short in [false, true] {
-        let is_one = |device: &&Device| {
+        let has_name = |device: &&Device| {
             let hostname = device.hostname.as_deref().unwrap_or_default();
-            names.iter().any(|name| is_same(name, hostname, short))
+            names.iter().any(|name| is_same_host(name, hostname, short))
         };
-        let found: Vec<&Device> = devices.iter().filter(is_one).collect();
+        let found: Vec<&Device> = devices.iter().filter(has_name).collect();
         match found.as_slice() {
             [] => {}
             [device] if is_id(&device.id) => return Ok(device),
             several => {
                 let ids: Vec<&str> = several.iter().map(|device| device.id.as_str()).collect();
-                let (name, ids) = (names.join(" or "), ids.join(", "));
-                return Err(format!("several devices are named {name}: {ids}; select this node with --metalDevice"));
+                return Err(ResponseError::AmbiguousDevice { names: names.join(" or "), ids: ids.join(", ") });
             }
         }
     }
-    Err(format!(
-        "no device in the project is named {} (found {}); set --metalDevice (metal_device) to this node's ID",
-        names.join(" or "),
-        listed(devices.iter().map(|device| device.hostname.as_deref()))
-    ))
+    let found = listed(devices.iter().map(|device| device.hostname.as_deref()));
+    Err(ResponseError::NoDeviceWithName { names: names.join(" or "), found })
 }
 
 /// Compares host names case-insensitively. With `short`, only the first labels are compared.
-fn is_same(one: &str, other: &str, short: bool) -> bool {
+fn is_same_host(one: &str, other: &str, short: bool) -> bool {
     let part = |name: &str| if short { name.split('.').next().unwrap_or_default().to_owned() } else { name.to_owned() };
     !other.is_empty() && part(one).eq_ignore_ascii_case(&part(other))
 }
 
 fn listed<'a>(names: impl Iterator<Item = Option<&'a str>>) -> String {
     let names: Vec<&str> = names.flatten().collect();
-    let more = names.len().saturating_sub(LISTED);
-    let shown = names.into_iter().take(LISTED).collect::<Vec<_>>().join(", ");
-    match (shown.is_empty(), more) {
-        (true, _) => "none".to_owned(),
-        (false, 0) => shown,
-        (false, more) => format!("{shown} and {more} more"),
+    let more = names.len().saturating_sub(MAX_LISTED);
+    let shown = names.into_iter().take(MAX_LISTED).collect::<Vec<_>>().join(", ");
+    if shown.is_empty() {
+        "none".to_owned()
+    } else if more == 0 {
+        shown
+    } else {
+        format!("{shown} and {more} more")
     }
 }
 
@@ -195,12 +232,9 @@ impl Neighbors {
     ///
     /// # Errors
     /// If BGP is not enabled for the device, or the data is incomplete or inconsistent.
-    pub fn provided(self, device: &str) -> Result<Provided, String> {
+    pub fn provided(self, device: &str) -> Result<Provided, ResponseError> {
         let Some(first) = self.bgp_neighbors.first() else {
-            return Err(format!(
-                "device {device} has no BGP neighbours: BGP is not enabled; enable it for the project, and for the device \
-                 with IPv4, IPv6 or both"
-            ));
+            return Err(ResponseError::NoNeighbors { device: device.to_owned() });
         };
         let local_as = first.asn("customer_as", first.customer_as)?;
         let router_id = self.bgp_neighbors.iter().find_map(|neighbor| match neighbor.customer_ip {
@@ -211,9 +245,7 @@ impl Neighbors {
         for neighbor in &self.bgp_neighbors {
             let own = neighbor.asn("customer_as", neighbor.customer_as)?;
             if own != local_as {
-                return Err(format!(
-                    "the neighbours of device {device} disagree on its AS number: {local_as} and {own}"
-                ));
+                return Err(ResponseError::ConflictingAs { device: device.to_owned(), first: local_as, other: own });
             }
             peers.extend(neighbor.peers()?);
         }
@@ -225,24 +257,13 @@ impl Neighbors {
 pub const SOURCE: &str = "Equinix Metal's API";
 
 impl Neighbor {
-    fn peers(&self) -> Result<Vec<ProvidedPeer>, String> {
+    fn peers(&self) -> Result<Vec<ProvidedPeer>, ResponseError> {
         let addresses = self.peer_ips.as_deref().unwrap_or_default();
         if addresses.is_empty() {
-            return Err(format!("the neighbour of {} has no peer_ips", self.name()));
+            return Err(self.missing("peer_ips"));
         }
         let asn = self.asn("peer_as", self.peer_as)?;
-        let password = match (self.md5_enabled, self.md5_password.as_deref().filter(|text| !text.is_empty())) {
-            (Some(true), None) => {
-                let what = "has MD5 enabled, but the API returned no password; use a token that can read it";
-                return Err(format!("the neighbour of {} {what}", self.name()));
-            }
-            (Some(true), Some(password)) => {
-                password_rules(password.as_bytes())
-                    .map_err(|why| format!("the neighbour of {}: {why}", self.name()))?;
-                Some(SecretString::from(password))
-            }
-            (Some(false) | None, _) => None,
-        };
+        let password = self.password()?;
         let peer = |address: &IpAddr| ProvidedPeer {
             address: *address,
             asn,
@@ -254,9 +275,26 @@ impl Neighbor {
         Ok(addresses.iter().map(peer).collect())
     }
 
-    fn asn(&self, key: &str, number: Option<u32>) -> Result<u32, String> {
-        let number = number.filter(|number| *number != 0);
-        number.ok_or_else(|| format!("the neighbour of {} has no {key}", self.name()))
+    fn password(&self) -> Result<Option<SecretString>, ResponseError> {
+        if self.md5_enabled != Some(true) {
+            return Ok(None);
+        }
+        let password = self.md5_password.as_deref().unwrap_or_default();
+        if password.is_empty() {
+            return Err(ResponseError::MissingPassword { neighbor: self.name() });
+        }
+        if let Err(reason) = password_rules(password.as_bytes()) {
+            return Err(ResponseError::InvalidPassword { neighbor: self.name(), reason: reason.to_string() });
+        }
+        Ok(Some(SecretString::from(password)))
+    }
+
+    fn asn(&self, field: &'static str, number: Option<u32>) -> Result<u32, ResponseError> {
+        number.filter(|number| *number != 0).ok_or_else(|| self.missing(field))
+    }
+
+    fn missing(&self, field: &'static str) -> ResponseError {
+        ResponseError::MissingField { neighbor: self.name(), field }
     }
 
     fn name(&self) -> String {
@@ -268,16 +306,12 @@ impl Neighbor {
 ///
 /// # Errors
 /// If there is none. The message lists the project's reservations.
-pub fn find_reservation(reservations: &[Reservation], address: IpAddr) -> Result<&Reservation, String> {
+pub fn find_reservation(reservations: &[Reservation], address: IpAddr) -> Result<&Reservation, ResponseError> {
     let found =
         reservations.iter().find(|reservation| reservation.block().is_some_and(|block| block.contains(address)));
     found.ok_or_else(|| {
         let blocks: Vec<String> = reservations.iter().filter_map(|r| Some(r.block()?.to_string())).collect();
-        format!(
-            "no IP reservation in the project contains {address} (found {}); reserve an Elastic IP, or correct \
-             --address",
-            listed(blocks.iter().map(|block| Some(block.as_str())))
-        )
+        ResponseError::NoReservation { address, found: listed(blocks.iter().map(|block| Some(block.as_str()))) }
     })
 }
 
@@ -298,7 +332,7 @@ impl Reservation {
 impl Entry {
     fn id(&self) -> &str {
         match self {
-            Self::Known(_, Assignment { id, .. }) | Self::Named(id) => id,
+            Self::Known(_, Assignment { id, .. }) | Self::Link(id) => id,
         }
     }
 }
@@ -307,17 +341,17 @@ impl AssignmentEntry {
     /// Returns `None` if the entry has no valid ID.
     #[must_use]
     pub fn entry(&self) -> Option<Entry> {
-        let id = self.id.clone().or_else(|| last(self.href.as_deref()?)).filter(|id| is_id(id))?;
-        let device = self.assigned_to.as_ref().and_then(|to| last(to.href.as_deref()?)).filter(|id| is_id(id));
+        let id = self.id.clone().or_else(|| last_segment(self.href.as_deref()?)).filter(|id| is_id(id))?;
+        let device = self.assigned_to.as_ref().and_then(|to| last_segment(to.href.as_deref()?)).filter(|id| is_id(id));
         Some(match (self.address, device) {
             (Some(address), Some(device)) => Entry::Known(address, Assignment { id, device }),
-            _ => Entry::Named(id),
+            _ => Entry::Link(id),
         })
     }
 }
 
 /// The last path segment of a link.
-fn last(href: &str) -> Option<String> {
+fn last_segment(href: &str) -> Option<String> {
     href.trim_end_matches('/').rsplit('/').next().map(str::to_owned)
 }
 

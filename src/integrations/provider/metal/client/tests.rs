@@ -9,16 +9,16 @@ fn metal(api: &str) -> Metal {
 }
 
 #[tokio::test]
-async fn nothing_is_removed_by_what_is_no_id() {
-    // Nobody is asked: no connection would be refused in these words.
+async fn an_invalid_id_is_never_deleted() {
+    // No request is sent: that would fail with another message.
     for id in ["", "../projects/p"] {
-        let fault = metal("http://127.0.0.1:1").detach(id).await.unwrap_err();
-        assert_eq!(fault, Fault::lasting(&format!("remove the assignment {id}"), "invalid ID"));
+        let error = metal("http://127.0.0.1:1").detach(id).await.unwrap_err();
+        assert_eq!(error, Fault::permanent(&format!("remove the assignment {id}"), "invalid ID"));
     }
 }
 
-/// An API that answers each path with this status and body, else 404; its address.
-async fn api(answers: &'static [(&'static str, u16, &'static str)]) -> String {
+/// Starts an API that responds to each path with this status and body, or else with 404. Returns its URL.
+async fn api(responses: &'static [(&'static str, u16, &'static str)]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -27,7 +27,7 @@ async fn api(answers: &'static [(&'static str, u16, &'static str)]) -> String {
             let mut request = String::new();
             while !request.ends_with("\r\n\r\n") && stream.read_line(&mut request).await.unwrap() > 0 {}
             let path = request.split([' ', '?']).nth(1).unwrap();
-            let found = answers.iter().find(|(known, ..)| *known == path);
+            let found = responses.iter().find(|(known, ..)| *known == path);
             let (status, body) = found.map_or((404, ""), |(_, status, body)| (*status, *body));
             let head = format!("HTTP/1.1 {status} x\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
             stream.write_all((head + body).as_bytes()).await.unwrap();
@@ -37,8 +37,8 @@ async fn api(answers: &'static [(&'static str, u16, &'static str)]) -> String {
 }
 
 #[tokio::test]
-async fn an_entry_that_cannot_be_read_is_trouble_of_its_address_alone() {
-    const ANSWERS: &[(&str, u16, &str)] = &[
+async fn an_unreadable_entry_affects_only_its_own_address() {
+    const RESPONSES: &[(&str, u16, &str)] = &[
         (
             "/projects/p/ips",
             200,
@@ -51,8 +51,8 @@ async fn an_entry_that_cannot_be_read_is_trouble_of_its_address_alone() {
         ("/ips/b", 200, r#"{"id": "b", "address": "192.0.2.2", "assigned_to": {"href": "/devices/d"}}"#),
     ];
     let [one, two, three] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
-    let found = metal(&api(ANSWERS).await).assignments(&[one, two, three]).await.unwrap();
-    let unread = || Err("look up the assignment a: API server error (500)".to_owned());
+    let found = metal(&api(RESPONSES).await).assignments(&[one, two, three]).await.unwrap();
+    let unreadable = || Err("look up the assignment a: API server error (500)".to_owned());
     let b = Assignment { id: "b".to_owned(), device: "d".to_owned() };
-    assert_eq!(found, Assignments::from([(one, unread()), (two, Ok(Some(b))), (three, unread())]));
+    assert_eq!(found, Assignments::from([(one, unreadable()), (two, Ok(Some(b))), (three, unreadable())]));
 }

@@ -24,7 +24,9 @@ fn devices() -> Vec<Device> {
 
 fn found(names: &[&str]) -> Result<String, String> {
     let wanted = MetalDevice::Names(names.iter().map(|name| (*name).to_owned()).collect());
-    find_device(&devices(), &wanted).map(|device| device.id.chars().last().unwrap().to_string())
+    find_device(&devices(), &wanted)
+        .map(|device| device.id.chars().last().unwrap().to_string())
+        .map_err(|error| error.to_string())
 }
 
 #[test]
@@ -47,11 +49,11 @@ fn a_device_is_found_by_host_name_whole_or_short_in_any_case() {
 fn a_project_is_found_by_its_name_and_nothing_else() {
     let page: Page<_> = read(r#"{"projects": [{"id": "p-1", "name": "one"}, {"id": "p-2", "name": "two"}]}"#);
     let projects: Vec<Project> = page.entries;
-    assert_eq!(find_project(&projects, "two"), Ok("p-2".to_owned()));
+    assert_eq!(find_project(&projects, "two").map_err(|error| error.to_string()), Ok("p-2".to_owned()));
     let none = "project \"One\" not found (the token can read one, two); set --metalProjectID (vip_packetprojectid), or use \
          a token with access to it";
-    assert_eq!(find_project(&projects, "One"), Err(none.to_owned()));
-    assert!(find_project(&[], "one").unwrap_err().contains("can read none"));
+    assert_eq!(find_project(&projects, "One").map_err(|error| error.to_string()), Err(none.to_owned()));
+    assert!(find_project(&[], "one").unwrap_err().to_string().contains("can read none"));
 }
 
 const FOUR: &str = r#"{"address_family": 4, "customer_as": 65000, "customer_ip": "10.77.0.11", "md5_enabled": true,
@@ -61,7 +63,9 @@ const SIX: &str = r#"{"address_family": 6, "customer_as": 65000, "customer_ip": 
     "md5_password": null, "multihop": false, "peer_as": 65530, "peer_ips": ["2604:1380::2"]}"#;
 
 fn provided(neighbors: &[&str]) -> Result<Provided, String> {
-    read::<Neighbors>(&format!(r#"{{"bgp_neighbors": [{}]}}"#, neighbors.join(","))).provided("d-1")
+    read::<Neighbors>(&format!(r#"{{"bgp_neighbors": [{}]}}"#, neighbors.join(",")))
+        .provided("d-1")
+        .map_err(|error| error.to_string())
 }
 
 #[test]
@@ -86,7 +90,7 @@ fn ipv6_alone_has_no_router_id() {
 }
 
 #[test]
-fn what_is_missing_of_neighbours_is_named() {
+fn missing_neighbour_fields_are_reported() {
     let none = "device d-1 has no BGP neighbours: BGP is not enabled; enable it for the project, and for the device with IPv4, \
                 IPv6 or both";
     assert_eq!(provided(&[]), Err(none.to_owned()));
@@ -97,8 +101,8 @@ fn what_is_missing_of_neighbours_is_named() {
     let password =
         "the neighbour of 10.77.0.11 has MD5 enabled, but the API returned no password; use a token that can read it";
     assert_eq!(provided(&[&hidden]), Err(password.to_owned()));
-    let nobody = SIX.replace("\"2604:1380::2\"", "");
-    assert_eq!(provided(&[&nobody]), Err("the neighbour of 2604:1380::3 has no peer_ips".to_owned()));
+    let no_peers = SIX.replace("\"2604:1380::2\"", "");
+    assert_eq!(provided(&[&no_peers]), Err("the neighbour of 2604:1380::3 has no peer_ips".to_owned()));
     let zero = FOUR.replace("65530", "0");
     assert_eq!(provided(&[&zero]), Err("the neighbour of 10.77.0.11 has no peer_as".to_owned()));
 }
@@ -114,14 +118,18 @@ fn reservations() -> Vec<Reservation> {
 }
 
 #[test]
-fn a_reservation_is_found_by_what_is_in_its_block() {
-    let entries = |address: &str| find_reservation(&reservations(), address.parse().unwrap()).map(Reservation::entries);
-    assert_eq!(entries("147.75.1.1"), Ok(vec![Entry::Named("a-1".to_owned())]));
+fn a_reservation_is_found_by_any_address_in_its_block() {
+    let entries = |address: &str| {
+        find_reservation(&reservations(), address.parse().unwrap())
+            .map(Reservation::entries)
+            .map_err(|error| error.to_string())
+    };
+    assert_eq!(entries("147.75.1.1"), Ok(vec![Entry::Link("a-1".to_owned())]));
     let assignment = Assignment { id: "a-2".to_owned(), device: "d-9".to_owned() };
-    // What names the reservation itself is never taken for an assignment, nor what is no ID.
+    // Entries with the ID of the reservation, or an invalid one, are skipped.
     assert_eq!(
         entries("147.75.2.3"),
-        Ok(vec![Entry::Known(IpAddr::from([147, 75, 2, 2]), assignment), Entry::Named("x".to_owned())])
+        Ok(vec![Entry::Known(IpAddr::from([147, 75, 2, 2]), assignment), Entry::Link("x".to_owned())])
     );
     let none = "no IP reservation in the project contains 10.1.1.1 (found 147.75.1.1/32, 147.75.2.0/30); reserve an Elastic \
          IP, or correct --address";
