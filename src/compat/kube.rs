@@ -12,8 +12,8 @@ pub use crate::integrations::http::json::{
     JsonClient as Https, JsonError as HttpsError, JsonRequest as HttpsRequest, JsonResponse as HttpsAnswer,
 };
 pub use crate::integrations::kube::{
-    Asker, CallError, CredentialsError, Endpoint, Endpoints, Follow, Keeper, Pulse, QUIET, Question, Refusal, Route,
-    Scope, Seen, Select, Settings, Trouble, Validity, Vips, endpoints_now, validity,
+    Asker, CallError, CredentialsError, Endpoint, EndpointUpdater as Keeper, Endpoints, Follow, Pulse, QUIET, Question,
+    Refusal, Route, Scope, Seen, Select, Settings, Trouble, Validity, Vips, validity,
 };
 
 /// Records Kubernetes Events through a rate-limited queue.
@@ -24,6 +24,22 @@ pub mod events {
 /// RBAC permissions.
 pub mod rights {
     pub use crate::integrations::kube::rights::{EVENT_CREATE, LEASE_WRITE, Right, may};
+
+    impl Right {
+        /// The access review for this permission, in one namespace or in all.
+        #[must_use]
+        pub fn question(self, namespace: Option<&str>) -> k8s_openapi::api::authorization::v1::SelfSubjectAccessReview {
+            self.access_review(namespace)
+        }
+    }
+}
+
+/// The initial endpoint list, without discovery.
+///
+/// # Errors
+/// If the credentials cannot be loaded.
+pub async fn endpoints_now(settings: Settings) -> Result<Vec<Endpoint>, String> {
+    crate::integrations::kube::endpoints_now(settings).await.map_err(|error| error.to_string())
 }
 
 impl Route {

@@ -1,6 +1,6 @@
 //! The Kubernetes client: credentials, API server discovery and failover, watches and Events.
 //!
-//! [`Endpoints::new`] returns the server list and the [`Keeper`] that maintains it. Each caller uses its own [`Route`],
+//! [`Endpoints::new`] returns the server list and the [`EndpointUpdater`] that maintains it. Each caller uses its own [`Route`],
 //! which bounds a call by a timeout and fails over to the next server. One call may send its request more than once: to
 //! further servers if the first is slow, and again to confirm a 401 or 403. Writes must therefore be
 //! idempotent or conditional; see [`Refusal::Doubled`]. Retrying a failed call is up to the caller.
@@ -34,7 +34,8 @@ pub(crate) mod workstation;
 
 pub use backend_probe::Pulse;
 pub use credentials::CredentialsError;
-pub use endpoints::{Endpoint, Endpoints, Keeper, Settings, endpoints_now};
+pub(crate) use endpoints::endpoints_now;
+pub use endpoints::{Endpoint, EndpointUpdater, Endpoints, Settings};
 pub use fault::{CallError, Refusal};
 pub use follow::{Follow, QUIET, Scope, Seen, Select};
 pub use health_check::{Asker, Question, Trouble};

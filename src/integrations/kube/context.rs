@@ -28,14 +28,14 @@ impl Kubernetes {
             return None;
         }
         let lease = config.lease_in_kubernetes();
-        let (api, keeper) = Endpoints::new(Settings {
+        let (api, updater) = Endpoints::new(Settings {
             kubeconfig: config.kubeconfig.clone(),
             api_port: config.api_port,
             vips,
             call_limit: lease.map_or(DEFAULT_TIMEOUT, |lease| lease.renew_deadline),
             leases_in: lease.map(|lease| lease.namespace.clone()),
         });
-        tasks.spawn("API server discovery", keeper.run());
+        tasks.spawn("API server discovery", updater.run());
         let (notices, writer) = events::writer(api.clone(), config.node_name.clone());
         tasks.spawn("Kubernetes Event writer", writer);
         Some(Self { api, notices })

@@ -56,14 +56,14 @@ impl Subject {
         Self { kind: "Lease", api_version: "coordination.k8s.io/v1", ..Self::service(namespace, name, uid) }
     }
 
-    /// A Node. The kubelet takes its name for a UID in Events, and there `kubectl describe node` looks for them.
+    /// A Node. Its name serves as the UID, as in the Events of the kubelet, so that `kubectl describe node` shows them.
     #[must_use]
     pub fn node(name: &str) -> Self {
         Self { kind: "Node", namespace: None, ..Self::service("", name, name) }
     }
 
     /// The namespace of Events about it.
-    fn place(&self) -> &str {
+    fn event_namespace(&self) -> &str {
         self.namespace.as_deref().unwrap_or("default")
     }
 }
@@ -110,7 +110,7 @@ impl Notice {
         Event {
             metadata: ObjectMeta {
                 name: Some(format!("{name}.{:016x}", self.id())),
-                namespace: Some(self.about.place().to_owned()),
+                namespace: Some(self.about.event_namespace().to_owned()),
                 ..ObjectMeta::default()
             },
             involved_object: ObjectReference {
@@ -145,29 +145,31 @@ impl fmt::Display for Notice {
 
 /// Returns the Event queue and the task that drains it. `node` is the local node name.
 pub fn writer(api: Endpoints, node: String) -> (mpsc::Sender<Notice>, impl Future<Output = ()> + Send) {
-    let (notices, waiting) = mpsc::channel(QUEUE_DEPTH);
-    (notices, write(api, node, waiting))
+    let (notices, queue) = mpsc::channel(QUEUE_DEPTH);
+    (notices, write(api, node, queue))
 }
 
 /// Writes the queued Events. A failed one moves to the back, so that a broken webhook in one namespace blocks no
 /// others.
-async fn write(api: Endpoints, node: String, mut waiting: mpsc::Receiver<Notice>) {
-    let (mut route, mut permissions) = (api.route("Events"), Permissions::default());
-    let (mut late, mut retry_at) = (VecDeque::new(), now());
+async fn write(api: Endpoints, node: String, mut queue: mpsc::Receiver<Notice>) {
+    let mut route = api.route("Events");
+    let mut permissions = Permissions::default();
+    let mut failed = VecDeque::new();
+    let mut retry_at = now();
     loop {
         let (namespace, event) = tokio::select! {
             biased;
-            notice = waiting.recv(), if late.len() < QUEUE_DEPTH => match notice {
-                Some(notice) => (notice.about.place().to_owned(), notice.event(&node)),
+            notice = queue.recv(), if failed.len() < QUEUE_DEPTH => match notice {
+                Some(notice) => (notice.about.event_namespace().to_owned(), notice.event(&node)),
                 None => return,
             },
-            Some(event) = async { sleep_until(retry_at).await; late.pop_front() }, if !late.is_empty() => event,
+            Some(event) = async { sleep_until(retry_at).await; failed.pop_front() }, if !failed.is_empty() => event,
         };
         match create(&mut route, &mut permissions, &namespace, &event).await {
             Ok(()) => retry_at = now(),
             Err(error) => {
                 tracing::debug!(reason = %error, event = "event_write_failed", "failed to create an Event; retrying");
-                late.push_back((namespace, event));
+                failed.push_back((namespace, event));
                 retry_at = now() + RETRY_INTERVAL;
             }
         }
@@ -182,11 +184,12 @@ async fn create(
     namespace: &str,
     event: &Event,
 ) -> Result<(), CallError> {
-    if !permissions.may_write(route, namespace).await? {
+    if !permissions.can_create(route, namespace).await? {
         return Ok(());
     }
     let written = route.call(REQUEST_TIMEOUT, |client| {
-        let (api, event) = (Api::<Event>::namespaced(client, namespace), event.clone());
+        let api = Api::<Event>::namespaced(client, namespace);
+        let event = event.clone();
         async move { api.create(&PostParams::default(), &event).await }
     });
     match written.await {
@@ -203,23 +206,31 @@ async fn create(
 /// Cached access reviews by namespace. kube-vip's role cannot create Events, and each 403 would be logged as a failed
 /// call.
 #[derive(Default)]
-struct Permissions(BTreeMap<String, (bool, Instant)>);
+struct Permissions(BTreeMap<String, Access>);
+
+enum Access {
+    Allowed,
+    Denied { since: Instant },
+}
 
 impl Permissions {
-    async fn may_write(&mut self, route: &mut Route, namespace: &str) -> Result<bool, CallError> {
+    async fn can_create(&mut self, route: &mut Route, namespace: &str) -> Result<bool, CallError> {
         match self.0.get(namespace) {
-            Some((true, _)) => return Ok(true),
-            Some((false, since)) if now() < *since + DENIED_FOR => return Ok(false),
+            Some(Access::Allowed) => return Ok(true),
+            Some(Access::Denied { since }) if now() < *since + DENIED_FOR => return Ok(false),
             Some(_) | None => {}
         }
-        let question = EVENT_CREATE.question(Some(namespace));
-        let answer = route.call(REQUEST_TIMEOUT, |client| rights::review(client, question.clone()));
-        let may = match answer.await {
+
+        let review = EVENT_CREATE.access_review(Some(namespace));
+        let response = route.call(REQUEST_TIMEOUT, |client| rights::review(client, review.clone()));
+        let is_allowed = match response.await {
             Ok(is_allowed) => is_allowed,
             Err(error @ CallError::Failed(_)) => return Err(error),
             Err(CallError::Answer(_) | CallError::Denied(_)) => false,
         };
-        if !may && self.0.is_empty() {
+
+        // Only the first review is logged, because all namespaces usually have the same permissions.
+        if !is_allowed && self.0.is_empty() {
             let Right { group, resource, verb } = EVENT_CREATE;
             let rule = Rule { group, resource, verbs: &[verb], namespace: Some(namespace), name: None };
             tracing::info!(
@@ -228,7 +239,8 @@ impl Permissions {
                 "Events are not recorded because the account cannot create resource \"events\"; {rule}"
             );
         }
-        self.0.insert(namespace.to_owned(), (may, now()));
-        Ok(may)
+        let access = if is_allowed { Access::Allowed } else { Access::Denied { since: now() } };
+        self.0.insert(namespace.to_owned(), access);
+        Ok(is_allowed)
     }
 }

@@ -6,6 +6,7 @@
 mod fallback;
 mod list;
 mod restore;
+mod scope;
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -24,10 +25,11 @@ use super::staleness::Failover;
 use crate::base::clock::{now, sleep_until};
 use crate::base::time::Instant;
 pub(crate) use fallback::{Fallback, Source, Updates};
-use list::Policy;
+use list::RequestPolicy;
 pub(super) use list::is_denial;
 pub(crate) use list::{ListError, list_all};
 use restore::{Cache, revision, went_back};
+pub use scope::{Scope, Seen, Select};
 
 /// Server-side timeout of a watch.
 const WATCH_SECONDS: u32 = 290;
@@ -51,77 +53,17 @@ const POLL_FACTOR: u32 = 4;
 /// A name that no object has, for a list that returns only its `resourceVersion`.
 const NO_OBJECT: &str = "-";
 
-/// The objects to watch.
-#[derive(Clone, Debug)]
-pub struct Scope {
-    /// The namespace; empty for all namespaces and for cluster-scoped resources.
-    pub namespace: String,
-    /// The selector.
-    pub select: Select,
-}
-
-/// A field or label selector.
-#[derive(Clone, Debug)]
-pub enum Select {
-    /// The object with this name.
-    Named(String),
-    /// A label selector, such as `name=value`.
-    Labels(String),
-    /// All objects.
-    All,
-}
-
-impl Select {
-    /// The field selector and the label selector.
-    fn selectors(&self) -> (Option<String>, Option<String>) {
-        match self {
-            Self::Named(name) => (Some(format!("metadata.name={name}")), None),
-            Self::Labels(labels) => (None, Some(labels.clone())),
-            Self::All => (None, None),
-        }
-    }
-}
-
-/// A list result or a watch event.
-#[derive(Clone, Debug)]
-pub enum Seen<K> {
-    /// A complete list, which replaces all earlier state.
-    All {
-        /// The `resourceVersion` of the list.
-        version: String,
-        /// The objects.
-        items: Vec<K>,
-    },
-    /// The object was added.
-    New(K),
-    /// The object was modified.
-    Changed(K),
-    /// The object was deleted. Its `resourceVersion` is that of the deletion.
-    Gone(K),
-}
-
-impl<K> Seen<K> {
-    /// The current object of a single-object watch, if it exists.
-    pub fn only(self) -> Option<K> {
-        match self {
-            Self::All { items, .. } => items.into_iter().next(),
-            Self::New(one) | Self::Changed(one) => Some(one),
-            Self::Gone(_) => None,
-        }
-    }
-}
-
 /// Lists and then watches the objects in a [`Scope`].
 #[derive(Debug)]
 pub struct Follow<K> {
     route: Route,
     scope: Scope,
     api: fn(Client, &str) -> Api<K>,
-    policy: Policy,
-    state: State<K>,
+    policy: RequestPolicy,
+    stage: Stage<K>,
     /// Failures since the last stable watch.
     failures: u32,
-    /// Earliest time of the next list. It is not part of `state`, so that cancelling a wait does not skip the backoff.
+    /// Earliest time of the next list. It is not part of `stage`, so that cancelling a wait does not skip the backoff.
     retry_at: Option<Instant>,
     /// What stops working if the list is denied, for the log. `None` if the caller reports denials.
     impact: Option<&'static str>,
@@ -133,7 +75,7 @@ pub struct Follow<K> {
     cache: Cache,
 }
 
-enum State<K> {
+enum Stage<K> {
     List,
     Open { from: String },
     Watching(Watch<K>),
@@ -160,7 +102,7 @@ async fn failover_from(server: Option<&str>, failovers: &mut broadcast::Receiver
     }
 }
 
-impl<K> Debug for State<K> {
+impl<K> Debug for Stage<K> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::List => "List",
@@ -179,8 +121,8 @@ impl<K> Follow<K> {
             route,
             scope,
             api,
-            policy: Policy { timeout, allows_slow: false },
-            state: State::List,
+            policy: RequestPolicy { timeout, allows_slow: false },
+            stage: Stage::List,
             failures: 0,
             retry_at: None,
             impact: Some("retrying"),
@@ -219,12 +161,12 @@ where
     K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
     K::DynamicType: Default,
 {
-    /// Waits for the next list result or event, retrying on failure. A watch that is idle for `quiet` is replaced by a
+    /// Waits for the next list result or event, retrying on failure. A watch that is idle for `idle_timeout` is replaced by a
     /// list from another server. Cancelling the wait loses no change, but the next call may relist.
-    pub async fn next(&mut self, quiet: Duration) -> Seen<K> {
+    pub async fn next(&mut self, idle_timeout: Duration) -> Seen<K> {
         loop {
-            if let Ok(seen) = self.try_next(quiet).await {
-                return seen;
+            if let Ok(update) = self.try_next(idle_timeout).await {
+                return update;
             }
         }
     }
@@ -237,14 +179,14 @@ where
         futures::stream::unfold(self, |mut follow| async move { Some((follow.try_next(QUIET).await, follow)) }).boxed()
     }
 
-    async fn try_next(&mut self, quiet: Duration) -> Result<Seen<K>, ListError> {
+    async fn try_next(&mut self, idle_timeout: Duration) -> Result<Seen<K>, ListError> {
         loop {
-            match std::mem::replace(&mut self.state, State::List) {
-                State::List => return self.list().await,
-                State::Open { from } => self.open(from).await,
-                State::Watching(watch) => {
-                    if let Some(seen) = self.receive(watch, quiet).await {
-                        return Ok(seen);
+            match std::mem::replace(&mut self.stage, Stage::List) {
+                Stage::List => return self.list().await,
+                Stage::Open { from } => self.open(from).await,
+                Stage::Watching(watch) => {
+                    if let Some(update) = self.receive(watch, idle_timeout).await {
+                        return Ok(update);
                     }
                 }
             }
@@ -273,7 +215,7 @@ where
     async fn fetch(&mut self) -> Result<Seen<K>, ListError> {
         if self.restores.has_changed().unwrap_or(false) {
             self.restores.mark_unchanged();
-            self.cache.doubt();
+            self.cache.mark_suspect();
         }
         let cached = match self.cache {
             Cache::Trusted => None,
@@ -295,7 +237,7 @@ where
             self.poll(now() - started);
         } else {
             self.cache = Cache::Trusted;
-            self.state = State::Open { from: version.clone() };
+            self.stage = Stage::Open { from: version.clone() };
         }
         Ok(Seen::All { version, items })
     }
@@ -308,7 +250,8 @@ where
             Select::Labels(_) | Select::All => NO_OBJECT,
         };
         let params = ListParams::default().fields(&format!("metadata.name={name}")).match_any();
-        let (api, namespace) = (self.api, &self.scope.namespace);
+        let api = self.api;
+        let namespace = &self.scope.namespace;
         let list = self.policy.send(&mut self.route, |client| {
             let api = api(client, namespace);
             let params = params.clone();
@@ -338,9 +281,12 @@ where
         let (field_selector, label_selector) = self.scope.select.selectors();
         let timeout = Some(WATCH_SECONDS);
         let params = WatchParams { bookmarks: true, field_selector, label_selector, timeout, ..WatchParams::default() };
-        let (api, namespace) = (self.api, &self.scope.namespace);
+        let api = self.api;
+        let namespace = &self.scope.namespace;
         let events = self.policy.send(&mut self.route, |client| {
-            let (api, params, from) = (api(client, namespace), params.clone(), from.clone());
+            let api = api(client, namespace);
+            let params = params.clone();
+            let from = from.clone();
             async move { api.watch(&params, &from).await.map(StreamExt::boxed) }.boxed()
         });
         match events.await {
@@ -348,30 +294,37 @@ where
                 self.logged = None;
                 let server = self.route.server();
                 let failovers = self.route.staleness().failovers();
-                self.state = State::Watching(Watch { events, version: from, opened: now(), server, failovers });
+                self.stage = Stage::Watching(Watch { events, version: from, opened: now(), server, failovers });
             }
             Err(error) => {
                 if self.record_failure(&error) {
-                    let (kind, namespace) = (Self::plural(), &self.scope.namespace);
-                    tracing::warn!(kind, namespace, reason = %error, event = "watch_denied", "cannot watch {kind}; polling instead");
+                    let kind = Self::plural();
+                    let namespace = &self.scope.namespace;
+                    tracing::warn!(
+                        kind,
+                        namespace,
+                        reason = %error,
+                        event = "watch_denied",
+                        "cannot watch {kind}; polling instead"
+                    );
                 }
             }
         }
     }
 
     /// Waits for one event and sets the next state.
-    async fn receive(&mut self, mut watch: Watch<K>, quiet: Duration) -> Option<Seen<K>> {
+    async fn receive(&mut self, mut watch: Watch<K>, idle_timeout: Duration) -> Option<Seen<K>> {
         let received = tokio::select! {
             biased;
             Ok(()) = self.restores.changed() => {
-                self.cache.doubt();
+                self.cache.mark_suspect();
                 return None;
             }
             failover = failover_from(watch.server.as_deref(), &mut watch.failovers) => {
                 self.route.fail_over(failover);
                 return None;
             }
-            received = tokio::time::timeout(quiet, watch.events.next()) => received,
+            received = tokio::time::timeout(idle_timeout, watch.events.next()) => received,
         };
         let is_stable = now() >= watch.opened + STABLE_AFTER;
         if is_stable {
@@ -383,16 +336,16 @@ where
                 self.route.leave(&format!("watch failed: {error}"));
                 self.back_off(self.max_backoff());
             }
-            Ok(None) if now() >= watch.opened + RESUMABLE_AFTER => self.state = State::Open { from: watch.version },
+            Ok(None) if now() >= watch.opened + RESUMABLE_AFTER => self.stage = Stage::Open { from: watch.version },
             Ok(None) => self.back_off(self.max_backoff()),
-            Err(_) => self.route.leave_stale(&format!("no watch event for {quiet:?}")),
+            Err(_) => self.route.leave_stale(&format!("no watch event for {idle_timeout:?}")),
         }
         None
     }
 
     fn apply(&mut self, watch: Watch<K>, event: WatchEvent<K>) -> Option<Seen<K>> {
         let version = |object: &K| object.meta().resource_version.clone().unwrap_or_default();
-        let (version, seen) = match event {
+        let (version, update) = match event {
             WatchEvent::Added(object) => (version(&object), Some(Seen::New(object))),
             WatchEvent::Modified(object) => (version(&object), Some(Seen::Changed(object))),
             WatchEvent::Deleted(object) => (version(&object), Some(Seen::Gone(object))),
@@ -408,13 +361,13 @@ where
             }
         };
         self.revision = revision(&version);
-        self.state = State::Watching(Watch { version, ..watch });
-        seen
+        self.stage = Stage::Watching(Watch { version, ..watch });
+        update
     }
 
     /// Schedules the retry, and returns whether the error still has to be logged. The route logs endpoint failures.
     fn record_failure(&mut self, error: &ListError) -> bool {
-        let is_lasting = match error {
+        let is_permanent = match error {
             ListError::Denied(_) => true,
             ListError::Transient(CallError::Answer(refusal)) => *refusal != Refusal::Expired,
             ListError::Transient(CallError::Failed(_) | CallError::Denied(_)) => false,
@@ -423,8 +376,13 @@ where
             // Keep the delay short, so that the watch returns with the server.
             self.failures = self.failures.min(FAILOVER_RETRIES);
         }
-        self.back_off(if is_lasting { MAX_DENIED_BACKOFF } else { self.max_backoff() });
-        is_lasting && self.logged.replace(error.clone()).as_ref() != Some(error)
+        self.back_off(if is_permanent { MAX_DENIED_BACKOFF } else { self.max_backoff() });
+
+        if !is_permanent || self.logged.as_ref() == Some(error) {
+            return false;
+        }
+        self.logged = Some(error.clone());
+        true
     }
 
     /// Scales with the request timeout, so that a Lease watch recovers from an outage within its renew deadline.

@@ -15,7 +15,7 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases
 const LEASE: &str = "plndr-cp-lock";
 
 #[derive(Clone, Debug)]
-struct State {
+struct Store {
     revision: u64,
     /// By name.
     objects: BTreeMap<String, Value>,
@@ -26,7 +26,7 @@ struct State {
 /// What the servers of one cluster share.
 #[derive(Clone, Debug)]
 pub(crate) struct Etcd {
-    state: Arc<watch::Sender<State>>,
+    state: Arc<watch::Sender<Store>>,
     requests: Arc<Mutex<Vec<String>>>,
 }
 
@@ -35,13 +35,13 @@ pub(crate) struct Etcd {
 pub(crate) enum Mood {
     Serves,
     Hangs,
-    /// Answers everything with 503.
+    /// Responds to every request with 503.
     Unavailable,
 }
 
 impl Etcd {
     pub(crate) fn new() -> Self {
-        let state = State { revision: 1, objects: BTreeMap::new(), deleted: Vec::new() };
+        let state = Store { revision: 1, objects: BTreeMap::new(), deleted: Vec::new() };
         Self { state: Arc::new(watch::channel(state).0), requests: Arc::default() }
     }
 
@@ -162,13 +162,13 @@ async fn connection(etcd: Etcd, stream: TcpStream, mood: watch::Receiver<Mood>) 
     while let Some((method, path, body)) = request(&mut stream).await {
         etcd.requests.lock().unwrap().push(format!("{method} {path}"));
         let mood = *mood.borrow();
-        let (code, answer) = match mood {
+        let (code, response) = match mood {
             Mood::Hangs => return std::future::pending().await,
             Mood::Unavailable => failure(503, "ServiceUnavailable"),
             Mood::Serves if path.contains("watch=true") => return watch_stream(&etcd, &mut stream, &path).await,
             Mood::Serves => etcd.respond(&method, &path, &body),
         };
-        let text = answer.to_string();
+        let text = response.to_string();
         let head =
             format!("HTTP/1.1 {code} X\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n", text.len());
         if stream.write_all(format!("{head}{text}").as_bytes()).await.is_err() {
@@ -194,8 +194,8 @@ async fn request(stream: &mut BufReader<TcpStream>) -> Option<(String, String, V
     }
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await.ok()?;
-    let mut words = first.split_whitespace();
-    Some((words.next()?.to_owned(), words.next()?.to_owned(), body))
+    let mut parts = first.split_whitespace();
+    Some((parts.next()?.to_owned(), parts.next()?.to_owned(), body))
 }
 
 /// Streams later states of the object as watch events. Rapid changes are coalesced.
@@ -212,9 +212,9 @@ async fn watch_stream(etcd: &Etcd, stream: &mut BufReader<TcpStream>, path: &str
         let revision = |object: &Value| object["metadata"]["resourceVersion"].as_str().unwrap().parse::<u64>().unwrap();
         let all = state.objects.values().map(|object| ("MODIFIED", object));
         let all = all.chain(state.deleted.iter().map(|object| ("DELETED", object)));
-        let mut news: Vec<_> = all.filter(|(_, object)| revision(object) > seen && selects(path, object)).collect();
-        news.sort_by_key(|(_, object)| revision(object));
-        for (kind, object) in news {
+        let mut events: Vec<_> = all.filter(|(_, object)| revision(object) > seen && selects(path, object)).collect();
+        events.sort_by_key(|(_, object)| revision(object));
+        for (kind, object) in events {
             let text = format!("{}\n", json!({ "type": kind, "object": object }));
             if stream.write_all(format!("{:x}\r\n{text}\r\n", text.len()).as_bytes()).await.is_err() {
                 return;

@@ -35,25 +35,25 @@ pub(crate) type NodeAddresses = Option<BTreeMap<String, Vec<IpAddr>>>;
 struct Node {
     #[serde(deserialize_with = "metadata")]
     metadata: ObjectMeta,
-    spec: Option<Spec>,
-    status: Option<Status>,
+    spec: Option<NodeSpec>,
+    status: Option<NodeStatus>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct Spec {
+struct NodeSpec {
     unschedulable: Option<bool>,
     #[serde(rename = "podCIDRs")]
     pod_networks: Option<Vec<String>>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct Status {
+struct NodeStatus {
     addresses: Option<Vec<NodeAddress>>,
-    conditions: Option<Vec<Condition>>,
+    conditions: Option<Vec<NodeCondition>>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct Condition {
+struct NodeCondition {
     #[serde(rename = "type")]
     kind: String,
     status: String,
@@ -125,8 +125,13 @@ impl NodeWatch {
     pub(crate) fn new(name: String) -> (Self, impl Future<Output = ()> + Send) {
         let (demand, demand_rx) = watch::channel(Demand::default());
         let cache = Cache::new(name);
-        let (local, addresses) = (cache.local.subscribe(), cache.addresses.subscribe());
-        (Self { demand, local, addresses, inventory: cache.inventory.subscribe() }, cache.run(demand_rx))
+        let handle = Self {
+            demand,
+            local: cache.local.subscribe(),
+            addresses: cache.addresses.subscribe(),
+            inventory: cache.inventory.subscribe(),
+        };
+        (handle, cache.run(demand_rx))
     }
 
     /// Subscribes to the local Node.
@@ -171,7 +176,8 @@ struct Cache {
 impl Cache {
     fn new(name: String) -> Self {
         let local = watch::Sender::new(Lookup::Pending(format!("Node {name} has not been read yet")));
-        let (addresses, inventory) = (watch::Sender::new(None), watch::Sender::new(None));
+        let addresses = watch::Sender::new(None);
+        let inventory = watch::Sender::new(None);
         Self { resolved: name.clone(), name, candidates: BTreeMap::new(), local, addresses, inventory }
     }
 
@@ -192,31 +198,35 @@ impl Cache {
         let open = |select, impact| {
             Follow::<Node>::of_cluster(api.route("nodes"), select, REQUEST_TIMEOUT).into_updates(impact)
         };
-        let (named, covers_all) = (Select::Named(self.resolved.clone()), demand.addresses || is_searching);
+        let named = Select::Named(self.resolved.clone());
+        let covers_all = demand.addresses || is_searching;
         let select = if covers_all { Select::All } else { named.clone() };
         let preferred = open(select, demand.addresses.then_some(WITHOUT_ADDRESSES));
         // An account may be restricted to its own Node, as a kubelet is.
         let mut updates = Fallback::new(preferred, || (covers_all && demand.local).then(|| open(named.clone(), None)));
         loop {
             let (source, update) = updates.next().await;
-            let is_of_all = covers_all && source == Source::Preferred;
+            let is_from_all_nodes = covers_all && source == Source::Preferred;
             match update {
-                Ok(seen) => {
-                    if is_of_all && demand.addresses {
+                Ok(change) => {
+                    if is_from_all_nodes && demand.addresses {
                         // Reconciliation waits for the addresses, and needs the inventory by then.
-                        self.update_inventory(&seen);
-                        self.update_addresses(&seen);
+                        self.update_inventory(&change);
+                        self.update_addresses(&change);
                     }
-                    let lookup = self.identify(seen);
+                    let lookup = self.identify(change);
                     let is_found = matches!(lookup, Lookup::Found(_));
+                    // The Node may still be found by its label, so a miss by name alone is not reported.
                     if is_found || covers_all {
                         publish::set(&self.local, lookup);
                     }
+                    // A search starts when the Node is missing by name, and stops when it is found.
                     if !demand.addresses && is_found == is_searching {
                         return;
                     }
                 }
-                Err(ListError::Denied(_)) if is_of_all => {
+                Err(ListError::Denied(_)) if is_from_all_nodes => {
+                    // Subscribers go on without the other nodes instead of waiting for a permission.
                     publish::change(&self.addresses, |known| *known = Some(known.take().unwrap_or_default()));
                     publish::change(&self.inventory, |known| *known = Some(known.take().unwrap_or_default()));
                 }
@@ -235,42 +245,71 @@ impl Cache {
         }
     }
 
-    fn update_addresses(&self, seen: &Seen<Node>) {
-        self.addresses.send_if_modified(|known| match seen {
+    fn update_addresses(&self, change: &Seen<Node>) {
+        match change {
             Seen::All { items, .. } => {
-                known.replace(items.iter().map(|node| (node.name_any(), node.addresses())).collect()) != *known
+                let all = items.iter().map(|node| (node.name_any(), node.addresses())).collect();
+                publish::set(&self.addresses, Some(all));
             }
             Seen::New(node) | Seen::Changed(node) => {
-                known.get_or_insert_default().insert(node.name_any(), node.addresses()) != Some(node.addresses())
+                let addresses = node.addresses();
+                self.addresses.send_if_modified(|known| {
+                    let previous = known.get_or_insert_default().insert(node.name_any(), addresses.clone());
+                    previous != Some(addresses)
+                });
             }
-            Seen::Gone(node) => known.get_or_insert_default().remove(&node.name_any()).is_some(),
-        });
+            Seen::Gone(node) => {
+                let name = node.name_any();
+                self.addresses.send_if_modified(|known| known.get_or_insert_default().remove(&name).is_some());
+            }
+        }
     }
 
-    fn update_inventory(&self, seen: &Seen<Node>) {
-        let entry = |node: &Node| (node.name_any().to_lowercase(), node.info());
-        self.inventory.send_if_modified(|known| match seen {
-            Seen::All { items, .. } => known.replace(Arc::new(items.iter().map(entry).collect())) != *known,
-            Seen::New(node) | Seen::Changed(node) => {
-                let ((name, info), known) = (entry(node), known.get_or_insert_default());
-                known.get(&name) != Some(&info) && Arc::make_mut(known).insert(name, info.clone()) != Some(info)
+    fn update_inventory(&self, change: &Seen<Node>) {
+        let key = |node: &Node| node.name_any().to_lowercase();
+        match change {
+            Seen::All { items, .. } => {
+                let all = items.iter().map(|node| (key(node), node.info())).collect();
+                publish::set(&self.inventory, Some(Arc::new(all)));
             }
-            Seen::Gone(node) => Arc::make_mut(known.get_or_insert_default()).remove(&entry(node).0).is_some(),
-        });
+            Seen::New(node) | Seen::Changed(node) => {
+                let name = key(node);
+                let info = node.info();
+                self.inventory.send_if_modified(|known| {
+                    let known = known.get_or_insert_default();
+                    // Most updates change nothing here, and must not copy the shared map.
+                    if known.get(&name) == Some(&info) {
+                        return false;
+                    }
+                    Arc::make_mut(known).insert(name, info);
+                    true
+                });
+            }
+            Seen::Gone(node) => {
+                let name = key(node);
+                self.inventory
+                    .send_if_modified(|known| Arc::make_mut(known.get_or_insert_default()).remove(&name).is_some());
+            }
+        }
     }
 
     /// Applies an update and picks the local Node. Once identified, a Node stays the local one until it is deleted.
-    fn identify(&mut self, seen: Seen<Node>) -> Lookup {
-        match seen {
+    fn identify(&mut self, change: Seen<Node>) -> Lookup {
+        match change {
             Seen::All { items, .. } => {
                 self.candidates.clear();
-                items.into_iter().for_each(|node| self.consider(node));
+                for node in items {
+                    self.consider(node);
+                }
             }
             Seen::New(node) | Seen::Changed(node) => self.consider(node),
-            Seen::Gone(node) => drop(self.candidates.remove(&node.name_any())),
+            Seen::Gone(node) => {
+                self.candidates.remove(&node.name_any());
+            }
         }
+
         let Self { name, resolved, candidates, .. } = self;
-        let only = candidates.values().next().filter(|_| candidates.len() == 1);
+        let only = if candidates.len() == 1 { candidates.values().next() } else { None };
         let Some(node) = candidates.get(resolved).or_else(|| candidates.get(name)).or(only) else {
             let problem = match candidates.keys().map(String::as_str).collect::<Vec<_>>().as_slice() {
                 [] => format!("no Node is named {name} or has the label {HOSTNAME}={name}"),

@@ -18,19 +18,18 @@ pub struct Right {
     pub group: &'static str,
     /// The resource as RBAC names it, such as `services` or `services/status`.
     pub resource: &'static str,
-    /// The verb of RBAC.
+    /// The verb, such as `update`.
     pub verb: &'static str,
 }
 
 impl Right {
     /// The access review for this permission, in one namespace or in all.
-    #[must_use]
-    pub fn question(self, namespace: Option<&str>) -> SelfSubjectAccessReview {
-        let (resource, part) = self.resource.split_once('/').unzip();
+    pub(crate) fn access_review(self, namespace: Option<&str>) -> SelfSubjectAccessReview {
+        let (resource, subresource) = self.resource.split_once('/').unzip();
         let attributes = ResourceAttributes {
             group: Some(self.group.to_owned()),
             resource: Some(resource.unwrap_or(self.resource).to_owned()),
-            subresource: part.map(str::to_owned),
+            subresource: subresource.map(str::to_owned),
             verb: Some(self.verb.to_owned()),
             namespace: namespace.map(str::to_owned),
             ..ResourceAttributes::default()
@@ -51,14 +50,19 @@ pub const EVENT_CREATE: Right = Right { group: "", resource: "events", verb: "cr
 ///
 /// # Errors
 /// If the access review fails or takes longer than `limit`.
-pub async fn may(client: Client, right: Right, namespace: Option<&str>, limit: Duration) -> Result<bool, CallError> {
-    let answer = tokio::time::timeout(limit, review(client, right.question(namespace))).await;
-    answer.map_err(|_| CallError::timeout(limit))?.map_err(CallError::from)
+pub async fn may(
+    client: Client,
+    permission: Right,
+    namespace: Option<&str>,
+    limit: Duration,
+) -> Result<bool, CallError> {
+    let result = tokio::time::timeout(limit, review(client, permission.access_review(namespace))).await;
+    result.map_err(|_| CallError::timeout(limit))?.map_err(CallError::from)
 }
 
 /// Runs an access review. A refusal is confirmed like a 403: a starting server may have loaded only some RBAC rules.
-pub(super) async fn review(client: Client, question: SelfSubjectAccessReview) -> kube::Result<bool> {
-    if is_allowed(&client, &question).await? {
+pub(super) async fn review(client: Client, access_review: SelfSubjectAccessReview) -> kube::Result<bool> {
+    if submit(&client, &access_review).await? {
         return Ok(true);
     }
     let request = http::Request::get(READYZ).body(Body::empty()).map_err(kube::Error::HttpError)?;
@@ -67,13 +71,13 @@ pub(super) async fn review(client: Client, question: SelfSubjectAccessReview) ->
     match Phase::from_readyz(head.status, &String::from_utf8_lossy(&body)) {
         Phase::Starting => Err(startup::not_ready("it refused an access review")),
         // The review itself was authorized, so a rejection of `/readyz` is deliberate.
-        Phase::Started | Phase::Unknown => is_allowed(&client, &question).await,
+        Phase::Started | Phase::Unknown => submit(&client, &access_review).await,
     }
 }
 
-async fn is_allowed(client: &Client, question: &SelfSubjectAccessReview) -> kube::Result<bool> {
+async fn submit(client: &Client, access_review: &SelfSubjectAccessReview) -> kube::Result<bool> {
     let api = Api::<SelfSubjectAccessReview>::all(client.clone());
-    let review = api.create(&PostParams::default(), question).await?;
+    let review = api.create(&PostParams::default(), access_review).await?;
     Ok(review.status.is_some_and(|status| status.allowed))
 }
 
@@ -103,8 +107,8 @@ impl fmt::Display for Rule<'_> {
 /// The rule that permits a request, from the message of its 403 response: the Status has no field for the verb or the
 /// namespace. Returns `None` if the denial did not come from the authorizer, for example from an admission webhook.
 pub(crate) fn remedy(message: &str) -> Option<String> {
-    let quoted = |prefix: &str| Some(message.split_once(prefix)?.1.split_once('"')?.0);
-    let verb = message.split_once("\" cannot ")?.1.split_once(' ')?.0;
+    let quoted = |prefix| between(message, prefix, '"');
+    let verb = between(message, "\" cannot ", ' ')?;
     let rule = Rule {
         group: quoted(" in API group \"")?,
         resource: quoted(" resource \"")?,
@@ -115,6 +119,13 @@ pub(crate) fn remedy(message: &str) -> Option<String> {
         name: quoted("configmaps \""),
     };
     Some(rule.to_string())
+}
+
+/// The text after the first `prefix`, up to `end`.
+fn between<'a>(text: &'a str, prefix: &str, end: char) -> Option<&'a str> {
+    let (_, rest) = text.split_once(prefix)?;
+    let (found, _) = rest.split_once(end)?;
+    Some(found)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use super::endpoints::Endpoint;
 
 /// How long a suspected server may take to pass `/readyz`. An API with 2 s of latency is still usable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2500);
-/// Unread failovers per watch. A watch that misses one is told again after the next failed request.
+/// Unread failovers per watch. A watch that misses one receives another after the next failed request.
 const QUEUE_DEPTH: usize = 8;
 
 /// A server is not ready, and another one is.

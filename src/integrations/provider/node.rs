@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::annotations;
 use super::publisher::Publisher;
 use crate::integrations::kube::nodes::{Lookup, NodeWatch};
-use crate::integrations::kube::{Endpoints, Keeper, Settings};
+use crate::integrations::kube::{EndpointUpdater, Endpoints, Settings};
 use crate::settings::{Config, ProviderConfig};
 
 /// Timeout of one API request.
@@ -22,7 +22,7 @@ const ANNOTATIONS: &str = "annotations";
 #[derive(Debug)]
 pub(super) struct NodeProvider {
     endpoints: Endpoints,
-    updater: Keeper,
+    updater: EndpointUpdater,
     nodes: NodeWatch,
     /// The prefix of the annotations to read, if any.
     prefix: Option<String>,

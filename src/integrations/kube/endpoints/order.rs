@@ -20,7 +20,7 @@ pub(super) struct Target {
     pub url: String,
     pub origin: Origin,
     /// Whether it is known to be another node's server.
-    pub another: bool,
+    pub is_other_node: bool,
 }
 
 /// Every known way to reach an API server.
@@ -40,34 +40,37 @@ impl Candidates {
     /// other nodes: if it hangs, calling it again would use up a leader's renew deadline.
     pub fn ordered(&self, is_own: impl Fn(IpAddr) -> bool) -> Vec<Target> {
         let scheme = self.kubeconfig.url.scheme();
-        let discovered = |address: SocketAddr, another| Target {
+        let discovered = |address: SocketAddr, is_other_node| Target {
             url: format!("{scheme}://{address}"),
             origin: Origin::Discovered,
-            another,
+            is_other_node,
         };
         let is_local = |address, port| port == self.local.port() && is_own(address);
-        let (mut preferred, mut last) = (Vec::new(), Vec::new());
+        let mut preferred = Vec::new();
+        let mut last = Vec::new();
+
+        // On a worker nothing listens at the local address.
         let list = if self.has_local { &mut preferred } else { &mut last };
         list.push(discovered(self.local, false));
+
         for server in self.kubernetes_addr.iter().chain([&self.kubeconfig]).filter(|server| self.is_usable(server)) {
             let is_alias = server.addresses.iter().all(|&address| is_local(address, server.url.port()));
             let list = if is_alias && self.has_local { &mut last } else { &mut preferred };
-            list.push(Target { url: server.url.to_string(), origin: Origin::Configured, another: false });
+            list.push(Target { url: server.url.to_string(), origin: Origin::Configured, is_other_node: false });
         }
-        let proxied = (self.has_proxy && !self.is_vip(&self.kubeconfig)).then(|| self.kubeconfig.url.to_string());
-        preferred.extend(proxied.map(|url| Target { url, origin: Origin::Proxied, another: false }));
+        if self.has_proxy && !self.is_vip(&self.kubeconfig) {
+            preferred.push(Target {
+                url: self.kubeconfig.url.to_string(),
+                origin: Origin::Proxied,
+                is_other_node: false,
+            });
+        }
+
         for &address in self.discovered.iter().filter(|address| !self.vips.contains(&address.ip())) {
             let list = if is_local(address.ip(), address.port()) { &mut last } else { &mut preferred };
             list.push(discovered(address, !is_own(address.ip())));
         }
-        let mut unique: Vec<Target> = Vec::new();
-        for target in preferred.into_iter().chain(last) {
-            match unique.iter_mut().find(|known| known.url == target.url && target.origin != Origin::Proxied) {
-                Some(known) => known.another |= target.another,
-                None => unique.push(target),
-            }
-        }
-        unique
+        without_duplicates(preferred.into_iter().chain(last))
     }
 
     fn is_vip(&self, server: &Resolved) -> bool {
@@ -81,13 +84,28 @@ impl Candidates {
 
     /// A warning if no server is reachable and the kubeconfig suggests that `--port` is wrong.
     pub fn port_hint(&self) -> Option<String> {
-        let (url, port, local) = (&self.kubeconfig.url, self.kubeconfig.url.port(), self.local);
+        let url = &self.kubeconfig.url;
+        let port = url.port();
+        let local = self.local;
         let has_other = self.kubernetes_addr.iter().chain([&self.kubeconfig]).any(|server| self.is_usable(server));
-        (port != local.port() && !(self.has_local || self.has_proxy || has_other)).then(|| {
-            format!(
-                "the kubeconfig's server is {url}, but vipcast connects to the local API server at {local}; if it \
-                 listens on port {port}, set --port {port} (port)"
-            )
-        })
+        if port == local.port() || self.has_local || self.has_proxy || has_other {
+            return None;
+        }
+        Some(format!(
+            "the kubeconfig's server is {url}, but vipcast connects to the local API server at {local}; if it listens \
+             on port {port}, set --port {port} (port)"
+        ))
     }
+}
+
+/// Keeps the first target for each URL. The same URL through a proxy is another target.
+fn without_duplicates(targets: impl Iterator<Item = Target>) -> Vec<Target> {
+    let mut unique: Vec<Target> = Vec::new();
+    for target in targets {
+        match unique.iter_mut().find(|known| known.url == target.url && target.origin != Origin::Proxied) {
+            Some(known) => known.is_other_node |= target.is_other_node,
+            None => unique.push(target),
+        }
+    }
+    unique
 }

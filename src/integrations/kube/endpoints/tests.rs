@@ -2,9 +2,12 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointPort, EndpointSlice};
 
+use super::order::{Candidates, Origin};
 use super::*;
+use crate::integrations::http::url::BaseUrl;
+use crate::integrations::kube::local::{Resolved, is_own};
 
-fn candidates(server: &str, resolved: &[&str], learned: &[&str]) -> Candidates {
+fn candidates(server: &str, resolved: &[&str], discovered: &[&str]) -> Candidates {
     let addresses = resolved.iter().map(|text| text.parse().unwrap()).collect();
     Candidates {
         local: "127.0.0.1:6443".parse().unwrap(),
@@ -12,7 +15,7 @@ fn candidates(server: &str, resolved: &[&str], learned: &[&str]) -> Candidates {
         kubernetes_addr: None,
         kubeconfig: Resolved { url: BaseUrl::server(server, "https").unwrap(), addresses },
         has_proxy: false,
-        discovered: learned.iter().map(|text| text.parse().unwrap()).collect(),
+        discovered: discovered.iter().map(|text| text.parse().unwrap()).collect(),
         vips: vec!["10.88.0.40".parse().unwrap(), "fd00::40".parse().unwrap()],
     }
 }
@@ -22,15 +25,15 @@ fn order(candidates: &Candidates) -> Vec<(String, Origin)> {
     targets.into_iter().map(|target| (target.url, target.origin)).collect()
 }
 
-fn urls(server: &str, resolved: &[&str], learned: &[&str]) -> Vec<(String, Origin)> {
-    order(&candidates(server, resolved, learned))
+fn urls(server: &str, resolved: &[&str], discovered: &[&str]) -> Vec<(String, Origin)> {
+    order(&candidates(server, resolved, discovered))
 }
 
-fn named(url: &str) -> (String, Origin) {
+fn discovered_at(url: &str) -> (String, Origin) {
     (url.to_owned(), Origin::Discovered)
 }
 
-fn plain(url: &str) -> (String, Origin) {
+fn configured_at(url: &str) -> (String, Origin) {
     (url.to_owned(), Origin::Configured)
 }
 
@@ -39,33 +42,33 @@ fn the_local_server_comes_first_then_the_kubeconfigs_then_the_clusters() {
     assert_eq!(
         urls("https://10.88.0.11:6443", &["10.88.0.11"], &["10.88.0.11:6443", "10.88.0.12:6443", "[fd00::13]:6443"]),
         [
-            named("https://127.0.0.1:6443"),
-            plain("https://10.88.0.11:6443"),
-            named("https://10.88.0.12:6443"),
-            named("https://[fd00::13]:6443")
+            discovered_at("https://127.0.0.1:6443"),
+            configured_at("https://10.88.0.11:6443"),
+            discovered_at("https://10.88.0.12:6443"),
+            discovered_at("https://[fd00::13]:6443")
         ]
     );
 }
 
 #[test]
 fn this_hosts_own_addresses_come_last() {
-    let learned = ["10.88.0.12:6443", "10.88.0.14:6443", "10.88.0.15:6443"];
+    let discovered = ["10.88.0.12:6443", "10.88.0.14:6443", "10.88.0.15:6443"];
     let expected = [
-        named("https://127.0.0.1:6443"),
-        named("https://10.88.0.12:6443"),
-        named("https://10.88.0.15:6443"),
-        plain("https://10.88.0.14:6443"),
+        discovered_at("https://127.0.0.1:6443"),
+        discovered_at("https://10.88.0.12:6443"),
+        discovered_at("https://10.88.0.15:6443"),
+        configured_at("https://10.88.0.14:6443"),
     ];
-    assert_eq!(urls("https://10.88.0.14:6443", &["10.88.0.14"], &learned), expected);
+    assert_eq!(urls("https://10.88.0.14:6443", &["10.88.0.14"], &discovered), expected);
 }
 
 #[test]
-fn another_nodes_server_is_one_that_the_cluster_names() {
+fn only_a_discovered_server_counts_as_another_nodes() {
     let is_own = |address| address == IpAddr::from([10, 88, 0, 14]);
-    let others = |server: &str, learned: &[&str]| -> Vec<String> {
+    let others = |server: &str, discovered: &[&str]| -> Vec<String> {
         let url = BaseUrl::server(server, "https").unwrap();
-        let targets = candidates(server, &[url.host()], learned).ordered(is_own);
-        targets.into_iter().filter(|target| target.another).map(|target| target.url).collect()
+        let targets = candidates(server, &[url.host()], discovered).ordered(is_own);
+        targets.into_iter().filter(|target| target.is_other_node).map(|target| target.url).collect()
     };
     // A cluster of one, by its own address, by the ClusterIP of its Service, by a load balancer.
     for server in ["https://10.88.0.14:6443", "https://10.96.0.1:443", "https://10.88.0.99:6443"] {
@@ -81,20 +84,24 @@ fn another_nodes_server_is_one_that_the_cluster_names() {
 fn another_port_of_this_host_is_another_server() {
     assert_eq!(
         urls("https://10.88.0.14:8443", &["10.88.0.14"], &["10.88.0.12:6443"]),
-        [named("https://127.0.0.1:6443"), plain("https://10.88.0.14:8443"), named("https://10.88.0.12:6443")]
+        [
+            discovered_at("https://127.0.0.1:6443"),
+            configured_at("https://10.88.0.14:8443"),
+            discovered_at("https://10.88.0.12:6443")
+        ]
     );
 }
 
 #[test]
-fn the_kernel_tells_what_is_our_own() {
+fn own_addresses_are_recognized() {
     assert!(is_own(Ipv4Addr::new(127, 0, 0, 1).into()));
     assert!(!is_own(Ipv4Addr::new(192, 0, 2, 1).into()));
 }
 
 #[test]
-fn never_the_vip_by_address_name_or_list() {
-    let local = [named("https://127.0.0.1:6443")];
-    // A name that resolves to nothing today may be the VIP's tomorrow.
+fn a_vip_is_never_an_endpoint() {
+    let local = [discovered_at("https://127.0.0.1:6443")];
+    // A name that does not resolve yet may later resolve to the VIP.
     assert_eq!(urls("https://api.example.org:6443", &[], &[]), local);
     assert_eq!(urls("https://10.88.0.40:6443", &["10.88.0.40"], &[]), local);
     assert_eq!(urls("https://api.example.org:6443", &["10.88.0.11", "10.88.0.40"], &[]), local);
@@ -102,7 +109,7 @@ fn never_the_vip_by_address_name_or_list() {
 }
 
 #[test]
-fn an_endpoint_at_another_port_than_ours_is_spoken_of() {
+fn a_server_at_another_port_causes_a_hint() {
     let hint = |server: &str, resolved: &[&str]| {
         Candidates { has_local: false, ..candidates(server, resolved, &[]) }.port_hint()
     };
@@ -117,7 +124,7 @@ fn an_endpoint_at_another_port_than_ours_is_spoken_of() {
 
 #[test]
 fn the_local_server_is_not_listed_twice() {
-    assert_eq!(urls("https://127.0.0.1:6443", &["127.0.0.1"], &[]), [named("https://127.0.0.1:6443")]);
+    assert_eq!(urls("https://127.0.0.1:6443", &["127.0.0.1"], &[]), [discovered_at("https://127.0.0.1:6443")]);
 }
 
 #[test]
@@ -145,11 +152,11 @@ fn a_worker_tries_kubernetes_addr_first_and_loopback_last() {
         ..candidates("https://10.96.0.1", &["10.96.0.1"], &["10.88.0.11:6443"])
     };
     let expected = [
-        plain("https://lb:8443"),
-        plain("https://10.96.0.1"),
+        configured_at("https://lb:8443"),
+        configured_at("https://10.96.0.1"),
         ("https://10.96.0.1".to_owned(), Origin::Proxied),
-        named("https://10.88.0.11:6443"),
-        named("https://127.0.0.1:6443"),
+        discovered_at("https://10.88.0.11:6443"),
+        discovered_at("https://127.0.0.1:6443"),
     ];
     assert_eq!(order(&worker), expected);
 }

@@ -11,6 +11,7 @@ use kube::client::Body;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
+use crate::integrations::kube::startup::READYZ;
 use crate::integrations::kube::{CallError, Route};
 
 /// Objects per page, as in client-go.
@@ -31,7 +32,7 @@ pub(crate) enum ListError {
 
 /// How list and watch requests are sent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Policy {
+pub(super) struct RequestPolicy {
     /// Time after which an unresponsive API server is given up.
     pub(super) timeout: Duration,
     /// Wait beyond `timeout` for a server that still responds to other requests.
@@ -53,14 +54,14 @@ pub(crate) async fn list_all<K>(
 where
     K: Clone + Debug + DeserializeOwned + Send + 'static,
 {
-    let policy = Policy { timeout, allows_slow: true };
+    let policy = RequestPolicy { timeout, allows_slow: true };
     match policy.list(route, ListParams::default(), api).await {
         Ok((_, items)) => Ok(items),
         Err(ListError::Denied(error) | ListError::Transient(error)) => Err(error),
     }
 }
 
-impl Policy {
+impl RequestPolicy {
     /// Returns the `resourceVersion` and the objects of all pages. A partial list is never returned.
     pub(super) async fn list<K>(
         self,
@@ -71,10 +72,12 @@ impl Policy {
     where
         K: Clone + Debug + DeserializeOwned + Send + 'static,
     {
-        let (mut params, mut items) = (params.limit(PAGE_SIZE), Vec::new());
+        let mut params = params.limit(PAGE_SIZE);
+        let mut items = Vec::new();
         loop {
             let page = self.send(route, |client| {
-                let (api, params) = (api(client), params.clone());
+                let api = api(client);
+                let params = params.clone();
                 async move { api.list(&params).await }.boxed()
             });
             let page = page.await?;
@@ -110,6 +113,8 @@ impl Policy {
             Reply::Complete(result) => return result,
             Reply::Slow(client, pending) => (client, pending),
         };
+
+        // The route has returned, so this request is waited for only while its server responds to others.
         let error = tokio::select! {
             result = pending => match result {
                 Ok(result) => return result,
@@ -162,6 +167,6 @@ pub(in crate::integrations::kube) fn is_denial(error: &kube::Error) -> bool {
 
 /// The status of `/readyz`, or `None` if the server is unreachable.
 async fn readyz(client: &Client) -> Option<http::StatusCode> {
-    let request = http::Request::get("/readyz").body(Body::empty()).ok()?;
+    let request = http::Request::get(READYZ).body(Body::empty()).ok()?;
     client.send(request).await.ok().map(|response| response.status())
 }

@@ -16,7 +16,7 @@ pub(super) enum Cache {
 
 impl Cache {
     /// Applies the report of a restore.
-    pub(super) fn doubt(&mut self) {
+    pub(super) fn mark_suspect(&mut self) {
         if *self == Self::Trusted {
             *self = Self::Suspect;
         }

@@ -23,7 +23,7 @@ async fn listed(follow: &mut Follow<Lease>) -> (String, Vec<Lease>) {
 }
 
 #[tokio::test]
-async fn a_quiet_watch_shows_the_same_again_and_an_api_that_is_gone_shows_nothing() {
+async fn an_idle_watch_relists_and_an_unavailable_api_yields_nothing() {
     let etcd = Etcd::new();
     etcd.put(json!({
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
@@ -105,7 +105,7 @@ async fn a_list_slower_than_the_timeout_succeeds_on_the_first_attempt() {
 }
 
 #[tokio::test]
-async fn only_a_ready_server_is_believed_when_it_denies_a_list() {
+async fn a_denied_list_counts_only_from_a_ready_server() {
     let outcome = async |respond: fn(usize, &str) -> (u16, Value)| {
         let result = scripted(Duration::ZERO, respond).0.try_next(QUIET).await;
         result.map(drop).map_err(|error| matches!(error, ListError::Denied(_)))

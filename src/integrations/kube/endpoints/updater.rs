@@ -1,0 +1,288 @@
+//! The task that reloads credentials, discovers API servers and publishes the endpoint list.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::{JoinError, spawn_blocking};
+
+use super::known::KnownServers;
+use super::order::{Candidates, Origin, Target};
+use super::{Endpoint, Endpoints, RefreshTrigger, Settings};
+use crate::base::{clock, publish};
+use crate::integrations::http::url::{BaseUrl, UrlError, server_name};
+use crate::integrations::http::{ClientOptions, SetupError, Vips};
+use crate::integrations::kube::client::api_client;
+use crate::integrations::kube::credentials::{self, Credentials, CredentialsError};
+use crate::integrations::kube::local::{self, Resolved, SERVER_NAME, is_own};
+use crate::integrations::kube::staleness::Staleness;
+use crate::integrations::kube::{Route, discovery, rights};
+
+/// How often the list is refreshed without a request.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+/// The interval while servers are likely to appear: no other node's server is known, or a known one is missing.
+const UNSETTLED_INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest interval between refreshes.
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// How often credentials that cannot be used are read again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Why the endpoint list could not be built.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UpdateError {
+    #[error("failed to {0}")]
+    Credentials(#[from] CredentialsError),
+    #[error("failed to create a client for {name}: {reason}")]
+    Client { name: String, reason: SetupError },
+    #[error(transparent)]
+    Url(#[from] UrlError),
+    #[error(transparent)]
+    Task(#[from] JoinError),
+}
+
+/// The task that reloads credentials and discovers API servers.
+#[derive(Debug)]
+pub struct EndpointUpdater {
+    settings: Settings,
+    list: watch::Sender<Arc<[Endpoint]>>,
+    trigger: RefreshTrigger,
+    staleness: Staleness,
+    local: watch::Sender<Option<SocketAddr>>,
+    /// Whether the local API server has ever accepted a connection.
+    has_local: bool,
+    discovered: KnownServers,
+    published: ListSource,
+    last_error: Option<String>,
+    /// Whether `super-admin.conf` is in use.
+    uses_super_admin: bool,
+    /// Whether the warning about `--port` has been logged.
+    port_warning_logged: bool,
+}
+
+/// What a list is built from. Rebuilding it closes the connections, so that happens only if this changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct ListSource {
+    targets: Vec<Target>,
+    /// That of the credentials.
+    fingerprint: u64,
+}
+
+impl EndpointUpdater {
+    pub(super) fn new(settings: Settings) -> (Endpoints, Self) {
+        let updater = Self {
+            settings,
+            list: watch::Sender::new(Arc::from([])),
+            trigger: RefreshTrigger::default(),
+            staleness: Staleness::default(),
+            local: watch::Sender::new(None),
+            has_local: false,
+            discovered: KnownServers::default(),
+            published: ListSource::default(),
+            last_error: None,
+            uses_super_admin: false,
+            port_warning_logged: false,
+        };
+        let endpoints = Endpoints {
+            list: updater.list.subscribe(),
+            local: updater.local.subscribe(),
+            trigger: updater.trigger.clone(),
+            staleness: updater.staleness.clone(),
+        };
+        (endpoints, updater)
+    }
+
+    /// Maintains the list forever. Failures are logged and retried.
+    pub async fn run(mut self) {
+        // A failed discovery call must not trigger another refresh.
+        let mut route =
+            Route::new("endpoint list", self.list.subscribe(), RefreshTrigger::default(), self.staleness.clone());
+        loop {
+            match self.refresh(&mut route).await {
+                Ok(()) => self.wait_for_next_refresh().await,
+                Err(error) => {
+                    self.log_error(error.to_string());
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    async fn wait_for_next_refresh(&self) {
+        tokio::time::sleep(MIN_REFRESH_INTERVAL).await;
+        // There is no server to fail over to yet, or super-admin.conf must be dropped as soon as possible.
+        if self.discovered.addresses().is_empty() || self.uses_super_admin {
+            return;
+        }
+
+        // Failed calls request a refresh, so a long wait is safe.
+        let is_alone = !self.list.borrow().iter().any(|endpoint| endpoint.another);
+        let interval = if is_alone || self.discovered.has_missing() { UNSETTLED_INTERVAL } else { REFRESH_INTERVAL };
+        tokio::select! {
+            () = tokio::time::sleep(interval) => {}
+            () = self.trigger.0.notified() => {}
+            () = self.local_server_started(), if !self.has_local => {}
+        }
+    }
+
+    /// Waits until the local API server accepts connections, as it does once this node has joined the control plane.
+    async fn local_server_started(&self) {
+        let address = *self.local.borrow();
+        let Some(address) = address else { return };
+        while !local::is_listening(address).await {
+            tokio::time::sleep(MIN_REFRESH_INTERVAL).await;
+        }
+    }
+
+    async fn refresh(&mut self, route: &mut Route) -> Result<(), UpdateError> {
+        self.publish().await?;
+        self.last_error = None;
+        // The route logs a failure, and the known servers are kept.
+        let Ok(listed) = route.call(self.settings.call_limit, discovery::api_servers).await else { return Ok(()) };
+        if self.discovered.update(clock::now(), &listed) {
+            self.publish().await?;
+        }
+        Ok(())
+    }
+
+    fn log_error(&mut self, reason: String) {
+        if self.last_error.as_ref() != Some(&reason) {
+            tracing::error!(
+                %reason,
+                event = "api_unavailable",
+                "cannot create a Kubernetes API client; retrying every second"
+            );
+            self.last_error = Some(reason);
+        }
+    }
+
+    /// The credentials to use. kubeadm grants `admin.conf` its permissions through the VIP, so the first node needs
+    /// `super-admin.conf` to acquire the Lease.
+    async fn credentials(&mut self) -> Result<Credentials, UpdateError> {
+        let path = self.settings.kubeconfig.clone();
+        let namespace = self.settings.leases_in.clone();
+        let allows_super_admin = namespace.is_some();
+        let loading = spawn_blocking(move || {
+            let super_admin = if allows_super_admin { credentials::load_super_admin(&path) } else { None };
+            (credentials::load(&path), super_admin)
+        });
+        let (own, super_admin) = loading.await?;
+        let (Some(namespace), Some(Ok(super_admin))) = (namespace, super_admin) else { return Ok(own?) };
+
+        let can_write = match &own {
+            Ok(own) => self.can_write_leases(own, &namespace).await,
+            Err(_) => Some(false),
+        };
+        match can_write {
+            Some(true) => {
+                // Bootstrap is over: never fall back to super-admin.conf again.
+                self.settings.leases_in = None;
+                self.set_super_admin(false);
+            }
+            Some(false) => self.set_super_admin(true),
+            // An outage shows nothing about the permissions.
+            None => {}
+        }
+        if self.uses_super_admin { Ok(super_admin) } else { Ok(own?) }
+    }
+
+    fn set_super_admin(&mut self, is_used: bool) {
+        if is_used == self.uses_super_admin {
+            return;
+        }
+        self.uses_super_admin = is_used;
+        if is_used {
+            tracing::warn!(
+                event = "super_admin_used",
+                "the kubeconfig has no permission to write Leases yet; using super-admin.conf until it does"
+            );
+        } else {
+            tracing::info!(
+                event = "super_admin_dropped",
+                "the kubeconfig can now write Leases; no longer using super-admin.conf"
+            );
+        }
+    }
+
+    /// Whether this account may write Leases in `namespace`; `None` if the API server does not respond.
+    async fn can_write_leases(&self, credentials: &Credentials, namespace: &str) -> Option<bool> {
+        let first = self.candidates(credentials).await.ordered(is_own).into_iter().next()?;
+        let credentials = credentials.clone();
+        let vips = self.settings.vips.clone();
+        let built = spawn_blocking(move || endpoint(&credentials, &first, vips)).await;
+        let client = built.ok()?.ok()?.client;
+        rights::may(client, rights::LEASE_WRITE, Some(namespace), self.settings.call_limit).await.ok()
+    }
+
+    async fn candidates(&self, credentials: &Credentials) -> Candidates {
+        let options = &credentials.options;
+        let (kubeconfig, kubernetes_addr) = tokio::join!(Resolved::lookup(&options.url), local::kubernetes_addr());
+        let local = local::address(self.settings.api_port, kubernetes_addr.as_ref(), &self.settings.vips);
+        let has_local = self.has_local || local::is_listening(local).await;
+        Candidates {
+            local,
+            has_local,
+            kubernetes_addr,
+            kubeconfig,
+            has_proxy: options.proxy.is_some(),
+            discovered: self.discovered.addresses(),
+            vips: publish::get(&self.settings.vips),
+        }
+    }
+
+    /// Rebuilds the list and publishes it if it changed.
+    pub(super) async fn publish(&mut self) -> Result<(), UpdateError> {
+        let credentials = self.credentials().await?;
+        let candidates = self.candidates(&credentials).await;
+        self.has_local = candidates.has_local;
+        self.local.send_replace(Some(candidates.local));
+        if !self.port_warning_logged
+            && let Some(hint) = candidates.port_hint()
+        {
+            tracing::warn!(event = "api_endpoint_warning", "{hint}");
+            self.port_warning_logged = true;
+        }
+
+        let source = ListSource { targets: candidates.ordered(is_own), fingerprint: credentials.fingerprint };
+        if source == self.published {
+            return Ok(());
+        }
+        let targets = source.targets.clone();
+        let vips = self.settings.vips.clone();
+        let list = spawn_blocking(move || endpoints(&credentials, &targets, &vips)).await??;
+        tracing::info!(endpoints = ?list, event = "api_endpoints", "API endpoints updated");
+        self.published = source;
+        self.list.send_replace(Arc::from(list));
+        Ok(())
+    }
+}
+
+/// Builds the clients. Blocks if it reads the system's CAs.
+fn endpoints(credentials: &Credentials, targets: &[Target], vips: &Vips) -> Result<Vec<Endpoint>, UpdateError> {
+    targets.iter().map(|target| endpoint(credentials, target, vips.clone())).collect()
+}
+
+fn endpoint(credentials: &Credentials, target: &Target, vips: Vips) -> Result<Endpoint, UpdateError> {
+    let cluster = &credentials.options;
+    let mut options = ClientOptions { url: BaseUrl::server(&target.url, "https")?, ..cluster.clone() };
+    if target.origin != Origin::Proxied {
+        options.proxy = None;
+    }
+
+    // A certificate need not name the address at which its server was discovered.
+    let standard_name = server_name(SERVER_NAME)?;
+    options.aliases = cluster.verified_name().into_iter().chain(options.verified_name()).collect();
+    options.aliases.push(standard_name.clone());
+    if target.origin == Origin::Discovered && options.url.uri() != cluster.url.uri() {
+        options.server_name = Some(standard_name);
+    }
+
+    let name = match &options.proxy {
+        Some(proxy) => format!("{} via {proxy}", target.url),
+        None => target.url.clone(),
+    };
+    match api_client(options, &credentials.namespace, vips) {
+        Ok(client) => Ok(Endpoint { name, client, another: target.is_other_node }),
+        Err(reason) => Err(UpdateError::Client { name, reason }),
+    }
+}

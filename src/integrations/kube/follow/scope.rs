@@ -1,0 +1,61 @@
+//! What a watch selects, and what it yields.
+
+/// The objects to watch.
+#[derive(Clone, Debug)]
+pub struct Scope {
+    /// The namespace; empty for all namespaces and for cluster-scoped resources.
+    pub namespace: String,
+    /// The selector.
+    pub select: Select,
+}
+
+/// A field or label selector.
+#[derive(Clone, Debug)]
+pub enum Select {
+    /// The object with this name.
+    Named(String),
+    /// A label selector, such as `name=value`.
+    Labels(String),
+    /// All objects.
+    All,
+}
+
+impl Select {
+    /// The field selector and the label selector.
+    pub(super) fn selectors(&self) -> (Option<String>, Option<String>) {
+        match self {
+            Self::Named(name) => (Some(format!("metadata.name={name}")), None),
+            Self::Labels(labels) => (None, Some(labels.clone())),
+            Self::All => (None, None),
+        }
+    }
+}
+
+/// A list result or a watch event.
+#[derive(Clone, Debug)]
+pub enum Seen<K> {
+    /// A complete list, which replaces all earlier state.
+    All {
+        /// The `resourceVersion` of the list.
+        version: String,
+        /// The objects.
+        items: Vec<K>,
+    },
+    /// The object was added.
+    New(K),
+    /// The object was modified.
+    Changed(K),
+    /// The object was deleted. Its `resourceVersion` is that of the deletion.
+    Gone(K),
+}
+
+impl<K> Seen<K> {
+    /// The current object of a single-object watch, if it exists.
+    pub fn only(self) -> Option<K> {
+        match self {
+            Self::All { items, .. } => items.into_iter().next(),
+            Self::New(object) | Self::Changed(object) => Some(object),
+            Self::Gone(_) => None,
+        }
+    }
+}
