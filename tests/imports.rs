@@ -24,13 +24,8 @@ const AREAS: &[(&str, &str)] = &[
 ];
 
 /// Imports against that order that remain to be removed.
-const EXCEPTIONS: &[(&str, &str)] = &[
-    ("ownership", "announcer"),
-    ("ownership", "controller"),
-    ("announcer", "ownership"),
-    ("settings", "protocols"),
-    ("host", "protocols"),
-];
+const EXCEPTIONS: &[(&str, &str)] =
+    &[("ownership", "announcer"), ("ownership", "controller"), ("announcer", "ownership"), ("host", "protocols")];
 
 /// Modules that must stay free of clocks and sockets.
 const PURE: &[&str] = &[
@@ -39,6 +34,7 @@ const PURE: &[&str] = &[
     "src/announcer/schedule.rs",
     "src/announcer/sharing.rs",
     "src/base/backoff.rs",
+    "src/base/peer.rs",
     "src/base/time",
     "src/base/time.rs",
     "src/base/vip",

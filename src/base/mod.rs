@@ -7,6 +7,7 @@ pub(crate) mod clock;
 pub(crate) mod files;
 #[cfg(feature = "daemon")]
 pub(crate) mod memory;
+pub(crate) mod peer;
 #[cfg(feature = "daemon")]
 pub(crate) mod publish;
 #[cfg(feature = "daemon")]

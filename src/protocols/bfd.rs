@@ -12,7 +12,6 @@
 //! Not implemented: local Demand mode, the Echo function and authentication.
 
 pub(crate) mod session;
-mod settings;
 
 #[cfg(feature = "daemon")]
 mod service;
@@ -23,6 +22,7 @@ mod thread;
 
 #[cfg(feature = "daemon")]
 pub use service::{Handle, Service, Status};
-pub use settings::BfdSettings;
 #[cfg(feature = "daemon")]
 pub use socket::{Path, Reach};
+
+pub use crate::base::peer::BfdSettings;

@@ -69,8 +69,8 @@ pub use speaker::{Speaker, SpeakerHandle};
 #[cfg(feature = "daemon")]
 pub(crate) use {other_speaker::REMEDY as CONFLICT_REMEDY, reach::connected_speaker};
 
-/// BGP's port (RFC 4271 §8.2.1).
-pub(crate) const BGP_PORT: u16 = 179;
+#[cfg(feature = "daemon")]
+pub(crate) use crate::base::peer::BGP_PORT;
 
 /// The complete set of routes to advertise.
 pub type RouteSet = BTreeMap<IpNetwork, Announcement>;

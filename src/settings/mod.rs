@@ -61,8 +61,8 @@ pub use types::{
     LogFormat, LogLevel, MemberConfig, MembersConfig, NamesConfig, PrefixLengths, Register, RouteKind, TableConfig,
 };
 
+pub use crate::base::peer::{BfdSettings, Connect, Hops, LocalEnd, PeerSettings};
 pub use crate::base::vip::PeerHost;
-pub use crate::protocols::bgp::{BfdSettings, Connect, Hops, LocalEnd, PeerSettings};
 
 #[cfg(test)]
 mod tests;

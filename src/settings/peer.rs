@@ -11,7 +11,7 @@ use secrecy::SecretString;
 use super::mpbgp::{MpBgp, Wrong};
 use super::scalar::{decimal, go_bool, is_interface_name};
 use super::{Hops, PeerHost, PeerSettings, bfd};
-pub(super) use crate::protocols::bgp::BGP_PORT;
+pub(super) use crate::base::peer::BGP_PORT;
 
 /// The warning for peer AS 0, which turns off the AS check in kube-vip.
 pub(super) const ANY_AS: &str = "AS 0 accepts a peer in any external AS; set the router's AS number";

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::scalar::host_port;
 use super::{HealthConfig, Learned, MetalConfig, ProviderConfig, ServicesConfig};
+use crate::base::peer::PeerSettings;
 use crate::base::vip::{Attributes, ObjectName, Vip};
-use crate::protocols::bgp::PeerSettings;
 
 /// The validated configuration of the daemon.
 #[derive(Clone, Debug)]

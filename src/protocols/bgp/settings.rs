@@ -1,16 +1,12 @@
-//! Speaker and peer settings.
+//! Speaker settings, and the rules that decide which changes of a peer reset its session.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use secrecy::{ExposeSecret, SecretString};
 
-use crate::base::vip::{Attributes, PeerHost};
-use crate::protocols::bfd::BfdSettings;
-use crate::wire::bgp::Family;
+pub use crate::base::peer::{Connect, Hops, LocalEnd, PeerKey, PeerSettings};
 
 /// The configuration of the speaker.
 #[derive(Clone, Debug)]
@@ -32,206 +28,60 @@ pub struct SpeakerConfig {
 /// The passwords that changed since the start, by peer.
 pub type Passwords = BTreeMap<PeerKey, SecretString>;
 
-/// The configuration of a peer.
-#[derive(Clone, Debug)]
-pub struct PeerSettings {
-    /// The peer's address, or its interface if unnumbered.
-    pub host: PeerHost,
-    /// The peer's TCP port.
-    pub port: u16,
-    /// The expected peer AS. `None` accepts any external AS.
-    pub asn: Option<u32>,
-    /// A description for logs and status.
-    pub description: Option<String>,
-    /// The initial TCP-MD5 key (RFC 2385), 1 to 80 bytes.
-    pub password: Option<SecretString>,
-    /// The file that the password was read from. The caller watches it and reports changes.
-    pub password_file: Option<PathBuf>,
-    /// The TTL policy: default, multihop or GTSM.
-    pub hops: Hops,
-    /// Which side initiates the connection.
-    pub connect: Connect,
-    /// The source address or interface.
-    pub source: LocalEnd,
-    /// VIPs, which are never used as source address or next hop. Advertised addresses are always excluded.
-    pub avoid_source: Vec<IpAddr>,
-    /// The address families advertised in the OPEN.
-    pub families: BTreeSet<Family>,
-    /// Whether to reject a peer that does not support all of `families` (RFC 5492 §5).
-    pub require_families: bool,
-    /// Whether we offer IPv4 routes with an IPv6 next hop (RFC 8950).
-    pub extended_next_hop: bool,
-    /// The next hop of IPv4 routes, regardless of transport. `None` uses the session's local address or another address
-    /// on its interface.
-    pub next_hop_v4: Option<Ipv4Addr>,
-    /// The next hop of IPv6 routes, as above.
-    pub next_hop_v6: Option<Ipv6Addr>,
-    /// Additional path attributes. Those of a VIP take precedence.
-    pub attributes: Attributes,
-    /// BFD parameters (RFC 5880). With `None`, failure detection relies on the hold timer.
-    pub bfd: Option<BfdSettings>,
-    /// The Shutdown Communication (RFC 9003). `None` uses the text of the stop request.
-    pub shutdown_text: Option<String>,
-    /// How long routes carry the GRACEFUL_SHUTDOWN community (RFC 8326) before they are withdrawn on shutdown.
-    pub graceful_shutdown: Option<Duration>,
-    /// Allows a loopback next hop even if neither end of the session is a loopback address.
-    pub loopback_next_hop: bool,
-}
-
 impl PeerSettings {
-    /// Creates an active peer with default settings. Unnumbered sessions run over IPv6, so they enable extended next
-    /// hop encoding for IPv4 routes.
-    #[must_use]
-    pub fn new(host: PeerHost, port: u16, asn: Option<u32>) -> Self {
-        let extended_next_hop = matches!(host, PeerHost::Interface(_));
-        Self {
+    /// Whether all settings that require a session reset are equal.
+    pub(super) fn makes_same_session_as(&self, other: &Self) -> bool {
+        // The pattern is exhaustive, so that a new field does not compile until it is classified.
+        let Self {
             host,
             port,
             asn,
-            description: None,
-            password: None,
-            password_file: None,
-            hops: Hops::Default,
-            connect: Connect::Active,
-            source: LocalEnd::Any,
-            avoid_source: Vec::new(),
-            families: [Family::Ipv4Unicast, Family::Ipv6Unicast].into(),
-            require_families: false,
+            description: _,
+            password,
+            password_file: _,
+            hops,
+            connect,
+            source,
+            avoid_source: _,
+            families,
+            require_families,
             extended_next_hop,
-            next_hop_v4: None,
-            next_hop_v6: None,
-            attributes: Attributes::default(),
-            bfd: None,
-            shutdown_text: None,
-            graceful_shutdown: None,
-            loopback_next_hop: false,
-        }
-    }
+            next_hop_v4,
+            next_hop_v6,
+            attributes: _,
+            bfd,
+            shutdown_text: _,
+            graceful_shutdown: _,
+            loopback_next_hop,
+        } = self;
 
-    /// Whether all settings that require a session reset are equal. Adding or removing a password requires a reset;
-    /// changing one is handled by rotation.
-    pub(super) fn makes_same_session_as(&self, other: &Self) -> bool {
-        let parts = |peer: &Self| {
-            let Self {
-                host,
-                port,
-                asn,
-                description: _,
-                password,
-                password_file: _,
-                hops,
-                connect,
-                source,
-                avoid_source: _,
-                families,
-                require_families,
-                extended_next_hop,
-                next_hop_v4,
-                next_hop_v6,
-                attributes: _,
-                bfd,
-                shutdown_text: _,
-                graceful_shutdown: _,
-                loopback_next_hop,
-            } = peer.clone();
-            let ends = (host, port, source, connect, hops, password.is_some());
-            let open = (asn, families, require_families, extended_next_hop);
-            (ends, open, (next_hop_v4, next_hop_v6, loopback_next_hop), bfd)
-        };
-        parts(self) == parts(other)
+        let is_same_connection = *host == other.host
+            && *port == other.port
+            && *source == other.source
+            && *connect == other.connect
+            && *hops == other.hops
+            // A changed password is rotated in place. Only adding or removing one needs a new connection.
+            && password.is_some() == other.password.is_some();
+        let is_same_open = *asn == other.asn
+            && *families == other.families
+            && *require_families == other.require_families
+            && *extended_next_hop == other.extended_next_hop;
+        let has_same_next_hops = *next_hop_v4 == other.next_hop_v4
+            && *next_hop_v6 == other.next_hop_v6
+            && *loopback_next_hop == other.loopback_next_hop;
+
+        is_same_connection && is_same_open && has_same_next_hops && *bfd == other.bfd
     }
 
     /// Whether the settings applied in place are equal. `avoid_source` is ignored, as it is not externally visible.
     pub(super) fn goes_on_as(&self, other: &Self) -> bool {
-        let parts = |peer: &Self| {
-            let Self { description, attributes, shutdown_text, graceful_shutdown, .. } = peer.clone();
-            (description, attributes, shutdown_text, graceful_shutdown)
-        };
-        let password = |peer: &Self| peer.password.as_ref().map(|password| password.expose_secret().to_owned());
-        parts(self) == parts(other) && password(self) == password(other)
+        let password = self.password.as_ref().map(ExposeSecret::expose_secret);
+        let other_password = other.password.as_ref().map(ExposeSecret::expose_secret);
+
+        self.description == other.description
+            && self.attributes == other.attributes
+            && self.shutdown_text == other.shutdown_text
+            && self.graceful_shutdown == other.graceful_shutdown
+            && password == other_password
     }
-
-    /// The key that identifies this peer.
-    #[must_use]
-    pub fn key(&self) -> PeerKey {
-        PeerKey { host: self.host.clone(), port: self.port }
-    }
-
-    /// The peer's name in messages.
-    #[must_use]
-    pub fn name(&self) -> String {
-        self.key().to_string()
-    }
-
-    /// The configured description, for use as a log field.
-    #[must_use]
-    pub fn description(&self) -> Option<&str> {
-        self.description.as_deref()
-    }
-}
-
-/// Identifies a peer by host and port.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PeerKey {
-    /// The peer's address, or its interface if unnumbered.
-    pub host: PeerHost,
-    /// The peer's TCP port.
-    pub port: u16,
-}
-
-impl From<SocketAddr> for PeerKey {
-    fn from(address: SocketAddr) -> Self {
-        Self { host: PeerHost::Address(address.ip()), port: address.port() }
-    }
-}
-
-impl fmt::Display for PeerKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.host, self.port)
-    }
-}
-
-/// The TTL policy: default, multihop or GTSM.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Hops {
-    /// TTL 1 for eBGP (RFC 4271 §5.1.3) and 64 for iBGP.
-    #[default]
-    Default,
-    /// Multihop eBGP.
-    Multihop,
-    /// GTSM (RFC 5082) with this maximum hop count, where 1 means directly connected. Packets are sent with TTL 255,
-    /// and those received with less than 256 - hops are dropped.
-    Security(u8),
-}
-
-impl Hops {
-    /// Converts a boolean multihop option.
-    #[must_use]
-    pub const fn multihop(is_on: bool) -> Self {
-        if is_on { Self::Multihop } else { Self::Default }
-    }
-}
-
-/// Which side initiates the connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Connect {
-    /// Only initiate connections.
-    #[default]
-    Active,
-    /// Only accept connections.
-    Passive,
-    /// Initiate and accept connections, resolving collisions (RFC 4271 §6.8).
-    Both,
-}
-
-/// The local end of a session.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum LocalEnd {
-    /// The source address that the kernel selects, but never a VIP.
-    #[default]
-    Any,
-    /// This address.
-    Address(IpAddr),
-    /// This interface.
-    Interface(String),
 }

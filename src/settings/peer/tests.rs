@@ -78,7 +78,7 @@ fn bfd_is_the_last_field_whatever_colons_an_ipv6_address_has() {
         let [Ok(peer)] = &parse_list(&format!("10.0.0.1:1::::{before}:true;300000;;"))[..] else { panic!("{before}") };
         assert_eq!(
             (peer.peer.bfd, &peer.notes),
-            (Some(crate::protocols::bgp::BfdSettings::default()), &vec![note.to_owned()]),
+            (Some(crate::base::peer::BfdSettings::default()), &vec![note.to_owned()]),
             "{before}"
         );
     }

@@ -1,0 +1,197 @@
+//! The settings of a BGP peer, which the configuration produces and the BGP and BFD implementations consume.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use secrecy::SecretString;
+
+use crate::base::vip::{Attributes, PeerHost};
+use crate::wire::bgp::Family;
+
+/// The well-known TCP port of BGP (RFC 4271 §8.2.1).
+pub(crate) const BGP_PORT: u16 = 179;
+
+/// The configuration of a peer.
+#[derive(Clone, Debug)]
+pub struct PeerSettings {
+    /// The peer's address, or its interface if unnumbered.
+    pub host: PeerHost,
+    /// The peer's TCP port.
+    pub port: u16,
+    /// The expected peer AS. `None` accepts any external AS.
+    pub asn: Option<u32>,
+    /// A description for logs and status.
+    pub description: Option<String>,
+    /// The initial TCP-MD5 key (RFC 2385), 1 to 80 bytes.
+    pub password: Option<SecretString>,
+    /// The file that the password was read from. The caller watches it and reports changes.
+    pub password_file: Option<PathBuf>,
+    /// The TTL policy: default, multihop or GTSM.
+    pub hops: Hops,
+    /// Which side initiates the connection.
+    pub connect: Connect,
+    /// The source address or interface.
+    pub source: LocalEnd,
+    /// VIPs, which are never used as source address or next hop. Advertised addresses are always excluded.
+    pub avoid_source: Vec<IpAddr>,
+    /// The address families advertised in the OPEN.
+    pub families: BTreeSet<Family>,
+    /// Whether to reject a peer that does not support all of `families` (RFC 5492 §5).
+    pub require_families: bool,
+    /// Whether we offer IPv4 routes with an IPv6 next hop (RFC 8950).
+    pub extended_next_hop: bool,
+    /// The next hop of IPv4 routes, regardless of transport. `None` uses the session's local address or another address
+    /// on its interface.
+    pub next_hop_v4: Option<Ipv4Addr>,
+    /// The next hop of IPv6 routes, as above.
+    pub next_hop_v6: Option<Ipv6Addr>,
+    /// Additional path attributes. Those of a VIP take precedence.
+    pub attributes: Attributes,
+    /// BFD parameters (RFC 5880). With `None`, failure detection relies on the hold timer.
+    pub bfd: Option<BfdSettings>,
+    /// The Shutdown Communication (RFC 9003). `None` uses the text of the stop request.
+    pub shutdown_text: Option<String>,
+    /// How long routes carry the GRACEFUL_SHUTDOWN community (RFC 8326) before they are withdrawn on shutdown.
+    pub graceful_shutdown: Option<Duration>,
+    /// Allows a loopback next hop even if neither end of the session is a loopback address.
+    pub loopback_next_hop: bool,
+}
+
+impl PeerSettings {
+    /// Creates an active peer with default settings. Unnumbered sessions run over IPv6, so they enable extended next
+    /// hop encoding for IPv4 routes.
+    #[must_use]
+    pub fn new(host: PeerHost, port: u16, asn: Option<u32>) -> Self {
+        let extended_next_hop = matches!(host, PeerHost::Interface(_));
+        Self {
+            host,
+            port,
+            asn,
+            description: None,
+            password: None,
+            password_file: None,
+            hops: Hops::Default,
+            connect: Connect::Active,
+            source: LocalEnd::Any,
+            avoid_source: Vec::new(),
+            families: [Family::Ipv4Unicast, Family::Ipv6Unicast].into(),
+            require_families: false,
+            extended_next_hop,
+            next_hop_v4: None,
+            next_hop_v6: None,
+            attributes: Attributes::default(),
+            bfd: None,
+            shutdown_text: None,
+            graceful_shutdown: None,
+            loopback_next_hop: false,
+        }
+    }
+
+    /// The key that identifies this peer.
+    #[must_use]
+    pub fn key(&self) -> PeerKey {
+        PeerKey { host: self.host.clone(), port: self.port }
+    }
+
+    /// The peer's name in messages.
+    #[must_use]
+    pub fn name(&self) -> String {
+        self.key().to_string()
+    }
+
+    /// The configured description, for use as a log field.
+    #[must_use]
+    pub fn description(&self) -> Option<&str> {
+        self.description.as_deref()
+    }
+}
+
+/// Identifies a peer by host and port.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PeerKey {
+    /// The peer's address, or its interface if unnumbered.
+    pub host: PeerHost,
+    /// The peer's TCP port.
+    pub port: u16,
+}
+
+impl From<SocketAddr> for PeerKey {
+    fn from(address: SocketAddr) -> Self {
+        Self { host: PeerHost::Address(address.ip()), port: address.port() }
+    }
+}
+
+impl fmt::Display for PeerKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.host, self.port)
+    }
+}
+
+/// The TTL policy: default, multihop or GTSM.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Hops {
+    /// TTL 1 for eBGP (RFC 4271 §5.1.3) and 64 for iBGP.
+    #[default]
+    Default,
+    /// Multihop eBGP.
+    Multihop,
+    /// GTSM (RFC 5082) with this maximum hop count, where 1 means directly connected. Packets are sent with TTL 255,
+    /// and those received with less than 256 - hops are dropped.
+    Security(u8),
+}
+
+impl Hops {
+    /// Converts a boolean multihop option.
+    #[must_use]
+    pub const fn multihop(is_on: bool) -> Self {
+        if is_on { Self::Multihop } else { Self::Default }
+    }
+}
+
+/// Which side initiates the connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Connect {
+    /// Only initiate connections.
+    #[default]
+    Active,
+    /// Only accept connections.
+    Passive,
+    /// Initiate and accept connections, resolving collisions (RFC 4271 §6.8).
+    Both,
+}
+
+/// The local end of a session.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum LocalEnd {
+    /// The source address that the kernel selects, but never a VIP.
+    #[default]
+    Any,
+    /// This address.
+    Address(IpAddr),
+    /// This interface.
+    Interface(String),
+}
+
+/// Bidirectional Forwarding Detection with a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BfdSettings {
+    /// Desired Min TX Interval while Up: 10 ms to 1 s.
+    pub tx: Duration,
+    /// Required Min RX Interval: 10 ms to 1 s.
+    pub rx: Duration,
+    /// Detect Mult, the number of missed packets after which the peer declares the session down: 3 to 255.
+    pub multiplier: u8,
+    /// Strict mode: BGP is not established until BFD is Up.
+    pub strict: bool,
+}
+
+impl Default for BfdSettings {
+    /// The defaults that kube-vip documents: 300 ms with a multiplier of 3.
+    fn default() -> Self {
+        let interval = Duration::from_millis(300);
+        Self { tx: interval, rx: interval, multiplier: 3, strict: false }
+    }
+}
