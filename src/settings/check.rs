@@ -161,7 +161,7 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
     let (vips, names) = if has_control_plane { vips::vips(r) } else { (Some(Vec::new()), None) };
     let prefix_lengths = local::prefix_lengths(r);
     let interface = r.interface(&super::options::INTERFACE);
-    let api_port = r.number(&PORT, 1..=65535, "a port");
+    let api_port = r.number(&PORT);
     let (arp, table) = (local::arp(r), local::table(r));
     let election = if has_control_plane { lease::lease(r) } else { Some(None) };
     let register = lease_store::register(r);
@@ -191,7 +191,7 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
         vip_leases: vip_leases?,
         prefix_lengths: prefix_lengths?,
         interface: interface?,
-        api_port: u16::try_from(api_port?).ok()?,
+        api_port: api_port?,
         bgp: bgp?,
         arp: arp?,
         table: table?,

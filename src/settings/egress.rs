@@ -31,19 +31,3 @@ impl Default for EgressConfig {
         }
     }
 }
-
-#[cfg(feature = "daemon")]
-impl EgressConfig {
-    /// The options whose values differ in `other`. Those that act only at startup do not count.
-    pub(super) fn differences(&self, other: &Self) -> impl Iterator<Item = &'static super::options::Spec> {
-        use super::options::{EGRESS_PODS, EGRESS_PORT, EGRESS_SERVICES, EGRESS_SNAT, FWMARK_MASK};
-        let all = [
-            (self.pod_networks != other.pod_networks, &EGRESS_PODS),
-            (self.service_networks != other.service_networks, &EGRESS_SERVICES),
-            (self.always_excludes_cluster != other.always_excludes_cluster, &EGRESS_SNAT),
-            (self.tunnel_port != other.tunnel_port, &EGRESS_PORT),
-            (self.fwmark_mask != other.fwmark_mask, &FWMARK_MASK),
-        ];
-        all.into_iter().filter_map(|(differs, spec)| differs.then_some(spec))
-    }
-}

@@ -57,35 +57,12 @@ impl Default for Priority {
 }
 
 impl Features {
-    /// The options whose values differ in `other`.
+    /// The options whose values differ in `other`, in the order of the option table.
     #[cfg(feature = "daemon")]
     pub(crate) fn differences(&self, other: &Self) -> Vec<&'static super::options::Spec> {
-        use super::options::{
-            ARP_BURST_RATE, AS_PATH_FENCE, EXCLUDE_LABEL, FAILBACK_DELAY, GRACEFUL_RESTART, HEARTBEAT_INTERVAL,
-            HEARTBEAT_PORT, KUBE_PROXY_HEALTH, NODE_PRIORITY, PRESERVE, RETURN_PATH, SERVICES_HOLDOVER,
-            SERVICES_INTERFACE, SHARE_VIP,
-        };
-        let all = [
-            (self.arp_burst_rate != other.arp_burst_rate, &ARP_BURST_RATE),
-            (self.graceful_restart != other.graceful_restart, &GRACEFUL_RESTART),
-            (self.detects_path_fence != other.detects_path_fence, &AS_PATH_FENCE),
-            (self.symmetric_return_path != other.symmetric_return_path, &RETURN_PATH),
-            (self.selects_interface != other.selects_interface, &SERVICES_INTERFACE),
-            (self.honors_exclude_label != other.honors_exclude_label, &EXCLUDE_LABEL),
-            (self.shares_control_plane_vip != other.shares_control_plane_vip, &SHARE_VIP),
-            (self.kube_proxy_health != other.kube_proxy_health, &KUBE_PROXY_HEALTH),
-            (self.heartbeat_interval != other.heartbeat_interval, &HEARTBEAT_INTERVAL),
-            (self.heartbeat_port != other.heartbeat_port, &HEARTBEAT_PORT),
-            (self.preserves_vip != other.preserves_vip, &PRESERVE),
-            (self.services_holdover != other.services_holdover, &SERVICES_HOLDOVER),
-            (self.priority.value != other.priority.value, &NODE_PRIORITY),
-            (self.priority.failback != other.priority.failback, &FAILBACK_DELAY),
-        ];
-        let hooks = Hooks::differences(self.hooks.as_ref(), other.hooks.as_ref());
-        all.into_iter()
-            .filter_map(|(differs, spec)| differs.then_some(spec))
-            .chain(hooks)
-            .chain(self.egress.differences(&other.egress))
+        super::options::rows()
+            .filter(|row| row.rules.needs_restart.is_some_and(|has_changed| has_changed(self, other)))
+            .map(|row| row.spec)
             .collect()
     }
 }

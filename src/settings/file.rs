@@ -1,16 +1,18 @@
 //! Configuration files, in vipcast's format and in all of kube-vip's.
 //!
 //! A file is parsed into a tree with source locations ([`tree`]) and converted to option values, which variables and
-//! flags override. [`kubevip`] maps kube-vip's keys. [`typed`] maps vipcast's keys and also defines the JSON schema.
+//! flags override. [`kubevip`] converts kube-vip's formats and [`typed`] converts vipcast's, whose [`layout`] also
+//! defines the JSON schema.
 //! Messages name the file, line, column and key, but never quote the surrounding text.
 
-mod form;
 mod keys;
 mod kubevip;
+mod layout;
 mod place;
 mod schema;
 mod tree;
 mod typed;
+mod value_type;
 mod values;
 
 use std::collections::BTreeMap;
@@ -21,12 +23,13 @@ use super::mpbgp::MpBgp;
 use super::settings::Setting;
 use super::{Finding, Mistakes, PeerSettings};
 use crate::base::vip::Vip;
-use form::Misfit;
 pub(super) use keys::rows;
 pub use place::Place;
 use place::Source;
 pub use schema::schema;
 use tree::{Entry, Fault, Node, Position, Value};
+use value_type::Misfit;
+pub(super) use value_type::ValueType;
 pub use values::FileWords;
 
 /// A per-peer or per-VIP setting with its location and its `--bgpPeerOptions` key.
@@ -116,7 +119,7 @@ impl File {
             return kubevip::words(&self.root, &self.source);
         }
         let mut misfits = Vec::new();
-        typed::ROOT.check(&self.root, false, &mut misfits);
+        layout::ROOT.check(&self.root, false, &mut misfits);
         let places: Vec<(Place, String)> = misfits.iter().map(|misfit| self.misfit(misfit)).collect();
         let good = without(&self.root, &places).unwrap_or_else(|| self.root.clone());
         let overrides = good.get("overrides").map(Node::items).unwrap_or_default();

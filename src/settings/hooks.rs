@@ -27,30 +27,6 @@ impl Hooks {
     pub(crate) fn covers(&self, address: IpAddr) -> bool {
         self.addresses.is_empty() || self.addresses.iter().any(|network| network.contains(address))
     }
-
-    /// The options whose values differ. A hook counts as its command or URL.
-    #[cfg(feature = "daemon")]
-    pub(super) fn differences(old: Option<&Self>, new: Option<&Self>) -> Vec<&'static super::options::Spec> {
-        use super::options::{
-            GAIN_COMMAND, GAIN_URL, HOOK_ADDRESSES, HOOK_CA, HOOK_HEADERS, HOOK_RETRIES, HOOK_TIMEOUT, LOSS_COMMAND,
-            LOSS_URL,
-        };
-        let hook = |of: fn(&Self) -> Option<&Hook>, command, url| {
-            let (old, new) = (old.and_then(of), new.and_then(of));
-            (old != new, if matches!(new.or(old), Some(Hook::Http(_))) { url } else { command })
-        };
-        let differs = |test: fn(&Self, &Self) -> bool| old.zip(new).is_some_and(|(old, new)| test(old, new));
-        let all = [
-            hook(|hooks| hooks.gain.as_ref(), &GAIN_COMMAND, &GAIN_URL),
-            hook(|hooks| hooks.loss.as_ref(), &LOSS_COMMAND, &LOSS_URL),
-            (differs(|old, new| old.addresses != new.addresses), &HOOK_ADDRESSES),
-            (differs(|old, new| old.timeout != new.timeout), &HOOK_TIMEOUT),
-            (differs(|old, new| old.retries != new.retries), &HOOK_RETRIES),
-            (differs(|old, new| old.headers_file != new.headers_file), &HOOK_HEADERS),
-            (differs(|old, new| old.ca != new.ca), &HOOK_CA),
-        ];
-        all.into_iter().filter_map(|(differs, spec)| differs.then_some(spec)).collect()
-    }
 }
 
 /// What runs on one event. It is displayed without arguments, credentials, path or query, which may be secret.

@@ -1,4 +1,5 @@
-//! The option table. Flags, environment variables, help, completions and the reference pages are generated from it.
+//! The option table. One row declares an option's flag, variables, default, range and file keys (see [`Declaration`]).
+//! Parsing, both file formats, the JSON schema, help, completions and the reference pages are derived from it.
 //!
 //! It lists every current and former kube-vip flag and variable with its support status ([`Class`]).
 
@@ -6,6 +7,7 @@ mod announce;
 mod balancer;
 mod bgp;
 mod control_plane;
+mod declaration;
 mod hooks;
 mod ignored;
 mod services;
@@ -14,6 +16,8 @@ pub(crate) use announce::*;
 pub(crate) use balancer::*;
 pub(crate) use bgp::*;
 pub(crate) use control_plane::*;
+use declaration::Declaration;
+pub(super) use declaration::{NumberRange, Row, Rules, Tolerated};
 pub(crate) use hooks::*;
 pub(crate) use ignored::*;
 pub(crate) use services::*;
@@ -196,100 +200,15 @@ pub struct Spec {
 }
 
 impl Spec {
-    const fn switch(group: Group, flag: &'static str, variable: &'static [&'static str], help: &'static str) -> Self {
-        Self::new(group, Kind::Switch, flag, variable, "BOOL", help).default("false")
+    /// How the option is parsed and reloaded, and its file keys.
+    pub(super) fn rules(&self) -> &'static Rules {
+        let row = rows().find(|row| row.spec.flag == self.flag);
+        row.map_or(&Rules::NONE, |row| &row.rules)
     }
 
-    const fn new(
-        group: Group,
-        kind: Kind,
-        flag: &'static str,
-        variables: &'static [&'static str],
-        value: &'static str,
-        help: &'static str,
-    ) -> Self {
-        Self {
-            flag,
-            is_flag: true,
-            short: None,
-            aliases: &[],
-            local: &[],
-            variables,
-            kind,
-            value,
-            default: "",
-            help,
-            group,
-            class: Class::Works,
-            life: Life::Since(""),
-            differs: "",
-        }
-    }
-
-    const fn default(mut self, text: &'static str) -> Self {
-        self.default = text;
-        self
-    }
-
-    const fn alias(mut self, flags: &'static [&'static str]) -> Self {
-        self.aliases = flags;
-        self
-    }
-
-    const fn local(mut self, spellings: &'static [(&'static str, &'static str)]) -> Self {
-        self.local = spellings;
-        self
-    }
-
-    const fn short(mut self, letter: char) -> Self {
-        self.short = Some(letter);
-        self
-    }
-
-    /// Marks an option that has no global flag.
-    const fn bare(mut self) -> Self {
-        self.is_flag = false;
-        self
-    }
-
-    const fn turns(mut self, mode: Mode) -> Self {
-        self.class = Class::Turns(mode);
-        self
-    }
-
-    const fn of(mut self, mode: Mode) -> Self {
-        self.class = Class::Of(mode);
-        self
-    }
-
-    const fn anyway(mut self, how: &'static str) -> Self {
-        self.class = Class::Anyway(how);
-        self
-    }
-
-    const fn ignored(mut self, why: &'static str) -> Self {
-        self.class = Class::Ignored(why);
-        self
-    }
-
-    const fn ours(mut self) -> Self {
-        self.life = Life::Ours;
-        self
-    }
-
-    const fn since(mut self, version: &'static str) -> Self {
-        self.life = Life::Since(version);
-        self
-    }
-
-    const fn lived(mut self, first: &'static str, last: &'static str) -> Self {
-        self.life = Life::Lived(first, last);
-        self
-    }
-
-    const fn differs(mut self, text: &'static str) -> Self {
-        self.differs = text;
-        self
+    /// Whether this is one of `specs`.
+    pub(super) fn is_one_of(&self, specs: &[&Self]) -> bool {
+        specs.iter().any(|other| other.flag == self.flag)
     }
 
     /// The option's primary name in messages.
@@ -305,60 +224,63 @@ impl Spec {
     }
 }
 
-/// Defines a static for each option, and a table that lists them.
+/// Defines a [`Spec`] static for each row, and a table that pairs them with their [`Rules`].
 macro_rules! options {
-    ($table:ident: $($group:ident { $($name:ident = $make:ident($($arg:expr),*)$(.$set:ident($($val:expr),*))*;)* })*) => {
-        use super::{Group, Kind, Spec};
+    ($table:ident: $($group:ident { $($name:ident = $kind:ident($($arg:expr),*)$(.$set:ident($($val:expr),*))*;)* })*) => {
+        use super::{Declaration, Group, Row, Spec};
 
-        $($(pub(crate) static $name: Spec = options!(@ $group $make $($arg),*)$(.$set($($val),*))*;)*)*
+        $($(pub(crate) static $name: Spec = Declaration::$kind(Group::$group, $($arg),*)$(.$set($($val),*))*.spec;)*)*
 
         /// All options in this table.
-        pub(super) static $table: &[&Spec] = &[$($(&$name),*),*];
+        pub(super) static $table: &[Row] = &[$($(
+            Row { spec: &$name, rules: Declaration::$kind(Group::$group, $($arg),*)$(.$set($($val),*))*.rules }
+        ),*),*];
     };
-    (@ $group:ident switch $($arg:expr),*) => { Spec::switch(Group::$group, $($arg),*) };
-    (@ $group:ident value $($arg:expr),*) => { Spec::new(Group::$group, Kind::Value, $($arg),*) };
-    (@ $group:ident list $($arg:expr),*) => { Spec::new(Group::$group, Kind::List, $($arg),*) };
-    (@ $group:ident secret $($arg:expr),*) => { Spec::new(Group::$group, Kind::Secret, $($arg),*) };
-    (@ $group:ident secrets $($arg:expr),*) => { Spec::new(Group::$group, Kind::SecretList, $($arg),*) };
 }
 use options;
 
 /// The tables, each in a file of its own.
-const TABLES: [&[&Spec]; 7] =
-    [CONTROL_PLANE_ROWS, HOOK_ROWS, BGP_ROWS, ANNOUNCE_ROWS, SERVICE_ROWS, BALANCER_ROWS, GONE_ROWS];
+static TABLES: [&[Row]; 7] =
+    [CONTROL_PLANE_ROWS, HOOK_ROWS, BGP_ROWS, ANNOUNCE_ROWS, SERVICE_ROWS, BALANCER_ROWS, IGNORED_ROWS];
 
 /// All options.
 pub static OPTIONS: &[&Spec] = &ALL;
 
+/// All options with their rules, in the order of [`OPTIONS`].
+pub(super) fn rows() -> impl Iterator<Item = &'static Row> {
+    TABLES.into_iter().flatten()
+}
+
 /// Finds an option by flag, alias or variable name. Names are unique.
 #[must_use]
 pub fn named(name: &str) -> Option<&'static Spec> {
-    let is_it = |spec: &&Spec| spec.flag == name || spec.aliases.contains(&name) || spec.variables.contains(&name);
-    OPTIONS.iter().copied().find(is_it)
+    let has_name = |spec: &&Spec| spec.flag == name || spec.aliases.contains(&name) || spec.variables.contains(&name);
+    OPTIONS.iter().copied().find(has_name)
 }
 
 static ALL: [&Spec; count(&TABLES)] = join(&TABLES);
 
-const fn count(mut tables: &[&[&Spec]]) -> usize {
+const fn count(mut tables: &[&[Row]]) -> usize {
     let mut count = 0;
-    while let Some((first, rest)) = tables.split_first() {
-        count += first.len();
+    while let Some((table, rest)) = tables.split_first() {
+        count += table.len();
         tables = rest;
     }
     count
 }
 
 #[expect(clippy::indexing_slicing, reason = "the compiler evaluates it")]
-const fn join<const N: usize>(tables: &[&[&'static Spec]]) -> [&'static Spec; N] {
+const fn join<const N: usize>(mut tables: &[&[Row]]) -> [&'static Spec; N] {
     let mut all = [&ADDRESS; N];
-    let (mut table, mut n) = (0, 0);
-    while table < tables.len() {
+    let mut filled = 0;
+    while let Some((table, rest)) = tables.split_first() {
         let mut row = 0;
-        while row < tables[table].len() {
-            all[n] = tables[table][row];
-            (row, n) = (row + 1, n + 1);
+        while row < table.len() {
+            all[filled] = table[row].spec;
+            filled += 1;
+            row += 1;
         }
-        table += 1;
+        tables = rest;
     }
     all
 }

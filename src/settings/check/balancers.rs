@@ -66,7 +66,7 @@ fn has_kubernetes(r: &Reader<'_>, register: Option<&Register>) -> bool {
 /// The election members as backends, if `--addPeersToLB` is set.
 fn members(r: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<String>> {
     let (true, Some(Register::Members(members))) = (r.switch(&ADD_PEERS)?, register) else { return Some(Vec::new()) };
-    let port = r.number(&LB_BACKEND_PORT, 1..=65535, "a port")?;
+    let port: u16 = r.number(&LB_BACKEND_PORT)?;
     Some(members.others.iter().chain([&members.own]).map(|member| host_port(&member.host, port)).collect())
 }
 
@@ -103,7 +103,7 @@ fn is_here(r: &Reader<'_>, host: &str, register: Option<&Register>) -> bool {
 /// The load balancer of `--enableLoadBalancer`. It fronts all API servers at the VIP, unless legacy options list
 /// backends.
 fn of_kube_vip(r: &mut Reader<'_>) -> Option<BalancerConfig> {
-    let port = r.number(&LB_PORT, 1..=65535, "a port").and_then(|port| u16::try_from(port).ok());
+    let port = r.number(&LB_PORT);
     let bind = r.switch(&LB_BIND)?;
     let servers: Vec<String> = listed(r.text(&LB_BACKENDS).unwrap_or_default()).map(str::to_owned).collect();
     if let Some(wrong) = servers.iter().find(|server| !is_place(server)) {

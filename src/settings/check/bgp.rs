@@ -31,7 +31,7 @@ pub(super) fn bgp(r: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOpti
     if let (Some(options), Some(peers)) = (vip_options, peers.as_ref().filter(|_| !is_awaited)) {
         effects::of_vips(r, options, peers, local_as);
     }
-    let listen_port = r.number(&LISTEN_PORT, 1..=65535, "a TCP port").and_then(|port| u16::try_from(port).ok());
+    let listen_port = r.number(&LISTEN_PORT);
     let (standby, as_path_fence) = (r.switch(&STANDBY), fences::as_path(r));
     let is_alone = enabled::has_arp(r);
     if standby == Some(true) && is_alone {
@@ -75,7 +75,7 @@ fn router_id(r: &mut Reader<'_>) -> Option<Option<Ipv4Addr>> {
 /// Hold time and keepalive interval (RFC 4271 §4.2 and §4.4).
 fn timers(r: &mut Reader<'_>) -> Option<(Duration, Duration)> {
     let hold = hold_time(r);
-    let keepalive = r.number(&KEEPALIVE, 0..=65535, "a number of seconds");
+    let keepalive: Option<u64> = r.number(&KEEPALIVE);
     let (hold, keepalive) = (hold?, keepalive?);
     let keepalive = match keepalive {
         _ if hold == 0 => keepalive,

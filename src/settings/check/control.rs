@@ -14,8 +14,7 @@ pub(super) fn health_port(r: &mut Reader<'_>) -> Option<Option<u16>> {
     if r.text(&HEALTH_PORT) == Some("0") {
         return Some(None);
     }
-    let port = r.number(&HEALTH_PORT, 1024..=65535, "0 (disabled) or an unprivileged port");
-    port.and_then(|port| u16::try_from(port).ok()).map(Some)
+    r.number(&HEALTH_PORT).map(Some)
 }
 
 /// The address of the metrics server. As in kube-vip, an unusable address only disables that server.

@@ -17,7 +17,7 @@ const KUBERNETES_MARK_BITS: u32 = 0xc000;
 pub(super) fn egress(r: &mut Reader<'_>) -> Option<EgressConfig> {
     let (pod_networks, service_networks) = (networks(r, &EGRESS_PODS), networks(r, &EGRESS_SERVICES));
     let (excludes, cleans) = (r.switch(&EGRESS_SNAT), r.switch(&EGRESS_CLEAN));
-    let port = r.number(&EGRESS_PORT, 1..=65_535, "a UDP port");
+    let port = r.number(&EGRESS_PORT);
     let fwmark_mask = fwmark_mask(r);
     Some(EgressConfig {
         pod_networks,
@@ -25,7 +25,7 @@ pub(super) fn egress(r: &mut Reader<'_>) -> Option<EgressConfig> {
         always_excludes_cluster: excludes?,
         removes_kube_vip_tables: cleans?,
         kube_vip_instance: r.text(&INSTANCE_NAME).map(str::to_owned),
-        tunnel_port: u16::try_from(port?).ok()?,
+        tunnel_port: port?,
         fwmark_mask: fwmark_mask?,
     })
 }

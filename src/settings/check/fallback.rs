@@ -42,47 +42,45 @@ fn is_unused(r: &Reader<'_>, spec: &'static Spec) -> bool {
         ARP, BGP, BGP_PEERS, LOAD_BALANCER, LOCAL_AS, METAL, MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, MULTIHOP,
         PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE, ROUTER_ID, ROUTER_INTERFACE, SERVICES, TABLE,
     };
-    let is = |specs: &[&Spec]| specs.iter().any(|other| other.flag == spec.flag);
+
     let has_provider = provided::spec(r).is_some();
     match (spec.class, spec.group) {
         // An unreadable feature switch leaves the intent unknown.
-        _ if is(&[&BGP, &ARP, &TABLE, &SERVICES, &LOAD_BALANCER, &METAL]) => false,
+        _ if spec.is_one_of(&[&BGP, &ARP, &TABLE, &SERVICES, &LOAD_BALANCER, &METAL]) => false,
         (Class::Of(_) | Class::Anyway(_) | Class::Ignored(_), _) => true,
         (Class::Turns(Mode::Zebra), _) | (_, Group::Bgp) if is_bgp_off(r) => true,
-        _ if is(&[&options::FWMARK_MASK]) => !(enabled::has_services(r) || enabled::is_on(r, &options::RETURN_PATH)),
+        _ if spec.is_one_of(&[&options::FWMARK_MASK]) => {
+            !(enabled::has_services(r) || enabled::is_on(r, &options::RETURN_PATH))
+        }
         (_, Group::Arp) => !enabled::has_arp(r),
         (_, Group::Table) => !enabled::has_table(r),
         (_, Group::Services) => !enabled::has_services(r),
         (_, Group::Balancer) => !balancers::are_there(r),
         (_, Group::Metal) => !metal::is_on(r),
-        _ if is(&[&BGP_PEERS, &PEER_ADDRESS, &LOCAL_AS]) => has_provider,
-        _ if is(&[&PEER_AS, &PEER_PASS, &PEER_PASS_FILE, &MULTIHOP]) => has_provider || r.text(&PEER_ADDRESS).is_none(),
-        _ if is(&[&ROUTER_INTERFACE]) => r.text(&ROUTER_ID).is_some(),
-        _ if is(&[&MPBGP_IPV4, &MPBGP_IPV6]) => r.text(&MPBGP_NEXTHOP).is_none_or(|mode| mode.starts_with("auto_")),
+        _ if spec.is_one_of(&[&BGP_PEERS, &PEER_ADDRESS, &LOCAL_AS]) => has_provider,
+        _ if spec.is_one_of(&[&PEER_AS, &PEER_PASS, &PEER_PASS_FILE, &MULTIHOP]) => {
+            has_provider || r.text(&PEER_ADDRESS).is_none()
+        }
+        _ if spec.is_one_of(&[&ROUTER_INTERFACE]) => r.text(&ROUTER_ID).is_some(),
+        _ if spec.is_one_of(&[&MPBGP_IPV4, &MPBGP_IPV6]) => {
+            r.text(&MPBGP_NEXTHOP).is_none_or(|mode| mode.starts_with("auto_"))
+        }
         _ => false,
     }
 }
 
 /// Whether kube-vip starts with this invalid value, and vipcast can use its default instead.
 fn has_safe_default(r: &Reader<'_>, spec: &'static Spec) -> bool {
-    use options::{
-        ARP_RATE, DHCP_MODE, DNS_MODE, HEALTH_ADDRESS, HEALTH_FAILURES, HEALTH_PERIOD, HEALTH_TIMEOUT, INTERFACE,
-        KEEPALIVE, LB_PORT, PORT, SOURCE_IP, TABLE_TYPE, VIP_SUBNET,
-    };
-    let is = |specs: &[&Spec]| specs.iter().any(|other| other.flag == spec.flag);
     let text = r.raw.get(spec).text;
-    let numbers = [&ARP_RATE, &KEEPALIVE, &TABLE_TYPE, &HEALTH_PERIOD, &HEALTH_TIMEOUT, &HEALTH_FAILURES];
-    match () {
-        () if is(&[&DNS_MODE, &DHCP_MODE]) => true,
-        () if is(&numbers) => text.parse::<i64>().is_ok(),
-        () if is(&[&PORT, &LB_PORT, &VIP_SUBNET]) => text == "0",
-        () if is(&[&SOURCE_IP]) => matches!(text, "0.0.0.0" | "::"),
-        () if is(&[&INTERFACE]) => text == "auto",
-        // kube-vip sends no probes in ARP mode. In the other modes it binds the VIP first, and so probes its own node.
-        () if is(&[&HEALTH_ADDRESS]) => {
-            let host = text.split('/').nth(2).and_then(split_host_port).and_then(|(host, _)| host.parse().ok());
-            !(enabled::has_bgp(r) || enabled::has_table(r)) || host.is_some_and(|host| vips::is_one(r, host))
-        }
-        () => false,
+    if !spec.is_one_of(&[&options::HEALTH_ADDRESS]) {
+        return spec.rules().tolerated.includes(text);
     }
+
+    // kube-vip sends no probes in ARP mode.
+    if !enabled::has_bgp(r) && !enabled::has_table(r) {
+        return true;
+    }
+    // In the other modes it binds the VIP first, so a URL with the VIP probes its own node, as our default does.
+    let Some((host, _port)) = text.split('/').nth(2).and_then(split_host_port) else { return false };
+    host.parse().is_ok_and(|host| vips::is_one(r, host))
 }

@@ -6,26 +6,23 @@ use std::time::Duration;
 use super::reader::Reader;
 use crate::settings::options::{
     ARP_BURST_RATE, AS_PATH_FENCE, EXCLUDE_LABEL, GRACEFUL_RESTART, HEARTBEAT_INTERVAL, HEARTBEAT_PORT,
-    KUBE_PROXY_HEALTH, PRESERVE, RETURN_PATH, SERVICES_HOLDOVER, SERVICES_INTERFACE, SHARE_VIP,
+    KUBE_PROXY_HEALTH, MAX_HEARTBEAT_MILLIS, PRESERVE, RETURN_PATH, SERVICES_HOLDOVER, SERVICES_INTERFACE, SHARE_VIP,
 };
 use crate::settings::{Config, Election, Features};
 
-/// The restart time has 12 bits (RFC 4724 §3).
-const MAX_RESTART_TIME: u64 = 4095;
 /// With a shorter interval in milliseconds, scheduling delays alone would cause failovers.
 const MIN_HEARTBEAT_INTERVAL: u64 = 20;
-const MAX_HEARTBEAT_INTERVAL: u64 = 10_000;
 /// The default interval for the default lease, and for shorter ones.
 const BASE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// The default number of heartbeats per lease duration.
 const HEARTBEATS_PER_LEASE: u32 = 50;
 
 pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> {
-    let rate = r.number(&ARP_BURST_RATE, 1..=100_000, "a number of packets per second");
+    let rate = r.number(&ARP_BURST_RATE);
     let (graceful_restart, kube_proxy_health) = (graceful_restart(r, config), kube_proxy_health(r));
     let (return_path, label, shares) = (r.switch(&RETURN_PATH), r.switch(&EXCLUDE_LABEL), r.switch(&SHARE_VIP));
     let heartbeat_interval = heartbeat_interval(r, config);
-    let port = r.number(&HEARTBEAT_PORT, 1..=65_535, "a UDP port");
+    let port = r.number(&HEARTBEAT_PORT);
     let (preserves_vip, services_holdover) = (preserves_vip(r, config), r.switch(&SERVICES_HOLDOVER));
     let (priority, hooks) = (super::priority::priority(r, config), super::hooks::hooks(r, config));
     let egress = super::egress::egress(r);
@@ -34,10 +31,10 @@ pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> 
         priority: priority?,
         hooks: hooks?,
         heartbeat_interval: heartbeat_interval?,
-        heartbeat_port: u16::try_from(port?).ok()?,
+        heartbeat_port: port?,
         preserves_vip: preserves_vip?,
         services_holdover: services_holdover?,
-        arp_burst_rate: u32::try_from(rate?).ok()?,
+        arp_burst_rate: rate?,
         graceful_restart: graceful_restart?,
         detects_path_fence: r.text(&AS_PATH_FENCE).is_none(),
         symmetric_return_path: return_path?,
@@ -55,14 +52,14 @@ fn default_heartbeat_interval(config: &Config) -> Duration {
     let lease = config.election.as_ref().or(of_services);
     let duration = lease.map_or(Duration::ZERO, |lease| lease.duration);
     let interval = duration / HEARTBEATS_PER_LEASE;
-    interval.clamp(BASE_HEARTBEAT_INTERVAL, Duration::from_millis(MAX_HEARTBEAT_INTERVAL))
+    interval.clamp(BASE_HEARTBEAT_INTERVAL, Duration::from_millis(MAX_HEARTBEAT_MILLIS))
 }
 
 fn heartbeat_interval(r: &mut Reader<'_>, config: &Config) -> Option<Option<Duration>> {
     if r.text(&HEARTBEAT_INTERVAL).is_none() {
         return Some(Some(default_heartbeat_interval(config)));
     }
-    match r.number(&HEARTBEAT_INTERVAL, 0..=MAX_HEARTBEAT_INTERVAL, "a number of milliseconds")? {
+    match r.number::<u64>(&HEARTBEAT_INTERVAL)? {
         0 => Some(None),
         millis @ 1..MIN_HEARTBEAT_INTERVAL => {
             let remedy = format!("use at least {MIN_HEARTBEAT_INTERVAL}, or 0 to turn heartbeats off");
@@ -82,7 +79,7 @@ fn preserves_vip(r: &mut Reader<'_>, config: &Config) -> Option<bool> {
 
 /// The capability covers a whole session, so no route on it may depend on a lease or a health check.
 fn graceful_restart(r: &mut Reader<'_>, config: &Config) -> Option<Option<Duration>> {
-    let seconds = r.number(&GRACEFUL_RESTART, 0..=MAX_RESTART_TIME, "a number of seconds")?;
+    let seconds: u64 = r.number(&GRACEFUL_RESTART)?;
     let conflict = match &config.services {
         _ if seconds == 0 => return Some(None),
         _ if !config.bgp.is_on => "requires --bgp",

@@ -1,7 +1,7 @@
 //! Validates AS-path fencing and standby routes.
 
 use super::reader::Reader;
-use crate::settings::options::{AS_PATH_FENCE, LEADER_ELECTION, STANDBY};
+use crate::settings::options::{AS_PATH_FENCE, LEADER_ELECTION, MAX_FENCE_STEP, STANDBY};
 use crate::settings::outages::by_router;
 use crate::settings::scalar::decimal;
 use crate::settings::{Attributes, Config, PeerSettings};
@@ -12,12 +12,12 @@ pub(super) fn as_path(r: &mut Reader<'_>) -> Option<Option<u8>> {
         None | Some("off") => return Some(None),
         Some(text) => text,
     };
-    let step = decimal(text).and_then(|step| u8::try_from(step).ok()).filter(|step| (1..=10).contains(step));
-    if step.is_none() {
-        let expected = "expected off, or the number of prepends removed at each takeover, 1 to 10";
-        r.mistake(&AS_PATH_FENCE, format!("{text:?} is not a valid AS-path fence step; {expected}"));
+    if let Some(step @ 1..=MAX_FENCE_STEP) = decimal(text) {
+        return u8::try_from(step).ok().map(Some);
     }
-    step.map(Some)
+
+    let expected = format!("expected off, or the number of prepends removed at each takeover, 1 to {MAX_FENCE_STEP}");
+    r.refuse(&AS_PATH_FENCE, format!("{text:?} is not a valid AS-path fence step; {expected}"))
 }
 
 /// Warns if fencing or standby routes would be partly or wholly ineffective.

@@ -17,8 +17,6 @@ use crate::settings::{HealthConfig, HealthTarget};
 const SERVER_NAME: &str = "kubernetes";
 /// The number of consecutive successes that restore health.
 const RISE: u32 = 2;
-/// The longest period, in seconds.
-const LONGEST: u64 = 3600;
 /// The value that disables the check.
 const OFF: &str = "off";
 
@@ -26,7 +24,7 @@ const OFF: &str = "off";
 struct Defaults {
     period: u64,
     timeout: u64,
-    failures: u64,
+    failures: u32,
 }
 
 /// The defaults for the local API server, which is reached over loopback.
@@ -35,7 +33,7 @@ const OWN: Defaults = Defaults { period: 1, timeout: 1, failures: 3 };
 const GIVEN: Defaults = Defaults { period: 5, timeout: 3, failures: 3 };
 
 /// The health check. `Some(None)` if it is disabled, `None` on error.
-pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u64>, vips: &[Vip]) -> Option<Option<HealthConfig>> {
+pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u16>, vips: &[Vip]) -> Option<Option<HealthConfig>> {
     let address = r.text(&HEALTH_ADDRESS);
     let fail_open = r.switch(&HEALTH_FAIL_OPEN);
     if address == Some(OFF) {
@@ -52,13 +50,13 @@ pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u64>, vips: &[Vip]) ->
         return Some(None);
     }
     let target = match address {
-        None => api_port.and_then(|port| u16::try_from(port).ok()).map(|port| HealthTarget::Own { port }),
+        None => api_port.map(|port| HealthTarget::Own { port }),
         Some(text) => match url(text, vips) {
             Ok(()) => Some(HealthTarget::Url(text.to_owned())),
             Err(why) => r.refuse(&HEALTH_ADDRESS, why),
         },
     };
-    let times = times(r, if address.is_none() { &OWN } else { &GIVEN });
+    let timing = timing(r, if address.is_none() { &OWN } else { &GIVEN });
     let server_name = server_name(r, address);
     let ca = r.text(&HEALTH_CA).map(Into::into);
     warn_of_http(r, address);
@@ -66,21 +64,36 @@ pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u64>, vips: &[Vip]) ->
         let text = "has no effect with leader election: the leader already keeps the VIP if no candidate is healthy";
         r.warn(&HEALTH_FAIL_OPEN, text);
     }
-    let (target, (period, timeout, fall)) = (target?, times?);
-    let (server_name, fail_open) = (server_name?, fail_open?);
-    Some(Some(HealthConfig { target, server_name, ca, period, timeout, fall, rise: RISE, fail_open }))
+
+    let Timing { period, timeout, failures } = timing?;
+    Some(Some(HealthConfig {
+        target: target?,
+        server_name: server_name?,
+        ca,
+        period,
+        timeout,
+        fall: failures,
+        rise: RISE,
+        fail_open: fail_open?,
+    }))
 }
 
-/// Period, timeout and failures.
-fn times(r: &mut Reader<'_>, defaults: &Defaults) -> Option<(Duration, Duration, u32)> {
-    let mut number = |spec: &'static Spec, most, what, default| {
-        if r.is_default(spec) { Some(default) } else { r.number(spec, 1..=most, what) }
-    };
-    let period = number(&HEALTH_PERIOD, LONGEST, "a number of seconds", defaults.period);
-    let short = period.map_or(defaults.timeout, |period| defaults.timeout.min(period));
-    let timeout = number(&HEALTH_TIMEOUT, LONGEST, "a number of seconds", short);
-    let failures = number(&HEALTH_FAILURES, 1000, "a number of checks", defaults.failures);
-    let (period, timeout) = (period?, timeout?);
+/// The timing of the check.
+struct Timing {
+    period: Duration,
+    timeout: Duration,
+    failures: u32,
+}
+
+fn timing(r: &mut Reader<'_>, defaults: &Defaults) -> Option<Timing> {
+    let period = number_or(r, &HEALTH_PERIOD, defaults.period);
+    // A short period must not turn the default timeout into an error.
+    let default_timeout = period.map_or(defaults.timeout, |period| defaults.timeout.min(period));
+    let timeout = number_or(r, &HEALTH_TIMEOUT, default_timeout);
+    let failures = number_or(r, &HEALTH_FAILURES, defaults.failures);
+
+    let period = period?;
+    let timeout = timeout?;
     if timeout > period {
         let name = r.name(&HEALTH_PERIOD);
         let text = format!(
@@ -88,7 +101,11 @@ fn times(r: &mut Reader<'_>, defaults: &Defaults) -> Option<(Duration, Duration,
         );
         return r.refuse(&HEALTH_TIMEOUT, text);
     }
-    Some((Duration::from_secs(period), Duration::from_secs(timeout), u32::try_from(failures?).ok()?))
+    Some(Timing { period: Duration::from_secs(period), timeout: Duration::from_secs(timeout), failures: failures? })
+}
+
+fn number_or<N: TryFrom<u64>>(r: &mut Reader<'_>, spec: &'static Spec, default: N) -> Option<N> {
+    if r.is_default(spec) { Some(default) } else { r.number(spec) }
 }
 
 fn server_name(r: &mut Reader<'_>, address: Option<&str>) -> Option<Option<String>> {

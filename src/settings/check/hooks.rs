@@ -20,14 +20,14 @@ const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 pub(super) fn hooks(r: &mut Reader<'_>, config: &Config) -> Option<Option<Hooks>> {
     let gain = hook(r, [&GAIN_COMMAND, &GAIN_URL, &GAIN_METHOD, &GAIN_BODY]);
     let loss = hook(r, [&LOSS_COMMAND, &LOSS_URL, &LOSS_METHOD, &LOSS_BODY]);
-    let timeout = r.number(&HOOK_TIMEOUT, 1..=600, "a number of seconds");
-    let (retries, addresses) = (r.number(&HOOK_RETRIES, 0..=100_000, "a number of retries"), addresses(r));
+    let timeout = r.number(&HOOK_TIMEOUT);
+    let (retries, addresses) = (r.number(&HOOK_RETRIES), addresses(r));
     let hooks = Hooks {
         gain: gain?,
         loss: loss?,
         addresses: addresses?,
         timeout: Duration::from_secs(timeout?),
-        retries: u32::try_from(retries?).ok()?,
+        retries: retries?,
         headers_file: r.text(&HOOK_HEADERS).map(PathBuf::from),
         ca: r.text(&HOOK_CA).map(PathBuf::from),
     };

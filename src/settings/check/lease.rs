@@ -36,9 +36,7 @@ pub(super) fn lease(r: &mut Reader<'_>) -> Option<Option<LeaseConfig>> {
 
 /// Duration, renew deadline and retry period in seconds.
 fn times(r: &mut Reader<'_>) -> [Option<u64>; 3] {
-    // `leaseDurationSeconds` is an int32 in the API.
-    [&LEASE_DURATION, &RENEW_DEADLINE, &RETRY_PERIOD]
-        .map(|spec| r.number(spec, 1..=2_147_483_647, "a number of seconds"))
+    [&LEASE_DURATION, &RENEW_DEADLINE, &RETRY_PERIOD].map(|spec| r.number(spec))
 }
 
 /// Default lease times of the member election in ARP mode; short because members respond from memory. BGP keeps the

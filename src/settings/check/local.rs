@@ -19,7 +19,7 @@ const USUAL: u64 = 3000;
 /// The ARP settings, or `Some(None)` if the mode is off.
 pub(super) fn arp(r: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
     let take = r.switch(&ARP_TAKE);
-    let every = r.number(&ARP_RATE, 0..=3_600_000, "a number of milliseconds");
+    let every: Option<u64> = r.number(&ARP_RATE);
     if !enabled::has_arp(r) {
         return Some(None);
     }
@@ -39,26 +39,32 @@ pub(super) fn arp(r: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
 /// The routing-table settings, or `Some(None)` if the mode is off.
 pub(super) fn table(r: &mut Reader<'_>) -> Option<Option<TableConfig>> {
     /// The kernel's table of local addresses.
-    const LOCAL: u64 = 255;
+    const LOCAL_TABLE: u32 = 255;
     /// The table that the kernel uses for table 0.
-    const MAIN: u64 = 254;
-    let id = r.number(&TABLE_ID, 0..=u64::from(u32::MAX), "a routing table ID");
-    let protocol = r.number(&TABLE_PROTOCOL, 0..=255, "a routing protocol number");
-    let (kind, clean) = (r.number(&TABLE_TYPE, 0..=2, "a route type"), r.switch(&TABLE_CLEAN));
+    const MAIN_TABLE: u32 = 254;
+    /// The kernel's route type for local addresses.
+    const RTN_LOCAL: u8 = 2;
+
+    let id: Option<u32> = r.number(&TABLE_ID);
+    let protocol: Option<u8> = r.number(&TABLE_PROTOCOL);
+    let route_type: Option<u8> = r.number(&TABLE_TYPE);
+    let clean = r.switch(&TABLE_CLEAN);
     if !enabled::has_table(r) {
         return Some(None);
     }
+
+    let id = match id? {
+        0 => MAIN_TABLE,
+        id => id,
+    };
     // kube-vip replaces protocol 0 with 1.
-    let (id, protocol) = (if id? == 0 { MAIN } else { id? }, protocol?.max(1));
-    if id == LOCAL {
+    let protocol = protocol?.max(1);
+    if id == LOCAL_TABLE {
         return r.refuse(&TABLE_ID, "255 is the kernel's local table; use another ID, such as 198");
     }
-    Some(Some(TableConfig {
-        id: u32::try_from(id).ok()?,
-        protocol: u8::try_from(protocol).ok()?,
-        kind: if kind? == 2 { RouteKind::Local } else { RouteKind::Unicast },
-        clean: clean?,
-    }))
+
+    let kind = if route_type? == RTN_LOCAL { RouteKind::Local } else { RouteKind::Unicast };
+    Some(Some(TableConfig { id, protocol, kind, clean: clean? }))
 }
 
 /// The prefix lengths for binding. The first value up to 32 applies to IPv4, and the first larger one to IPv6.

@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::reader::Reader;
-use crate::settings::options::{FAILBACK_DELAY, NODE_PRIORITY};
+use crate::settings::options::{FAILBACK_DELAY, MAX_FAILBACK_SECONDS, NODE_PRIORITY};
 use crate::settings::scalar::{decimal, listed, shortened};
 use crate::settings::{Config, Priority};
-
-const MAX_FAILBACK_SECONDS: u64 = 86_400;
 
 pub(super) fn priority(r: &mut Reader<'_>, config: &Config) -> Option<Priority> {
     let (value, failback) = (value(r, &config.node_name), failback(r));

@@ -1,8 +1,6 @@
 //! Parses option values and collects their errors and warnings.
 
-use std::ops::RangeInclusive;
-
-use crate::settings::options::{Kind, OPTIONS, Spec};
+use crate::settings::options::{Kind, NumberRange, OPTIONS, Spec};
 use crate::settings::scalar::{go_bool, go_integer, is_interface_name};
 use crate::settings::{Facts, FileWords, Finding, Origin, RawConfig};
 
@@ -114,14 +112,17 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Parses a number within `range`. `what` completes "is not" in the error.
-    pub(super) fn number(&mut self, spec: &'static Spec, range: RangeInclusive<u64>, what: &str) -> Option<u64> {
+    /// Parses a number within the range that the option declares. The range must fit in `N`.
+    pub(super) fn number<N: TryFrom<u64>>(&mut self, spec: &'static Spec) -> Option<N> {
+        let range = spec.rules().range;
+        debug_assert!(range.is_some(), "{} declares no range", spec.flag);
+        let NumberRange { min, max, noun } = range?;
+
         let text = self.raw.get(spec).text;
-        let number = go_integer(text).filter(|n| range.contains(n));
-        if number.is_none() {
-            self.mistake(spec, format!("{text:?} is not {what}; expected {} to {}", range.start(), range.end()));
+        match go_integer(text) {
+            Some(number) if (min..=max).contains(&number) => N::try_from(number).ok(),
+            _ => self.refuse(spec, format!("{text:?} is not {noun}; expected {min} to {max}")),
         }
-        number
     }
 
     /// Validates an interface name. `Some(None)` if the option is not set.

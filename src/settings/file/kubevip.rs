@@ -13,13 +13,11 @@ use super::{FilePeer, FileWords, Place};
 use crate::settings::bfd;
 use crate::settings::items::{NEAR, distance};
 use crate::settings::mpbgp::{MpBgp, Wrong};
-use crate::settings::options::{
-    Kind, LB_BACKEND_PORT, LB_BIND, LEADER_ELECTION, LOAD_BALANCERS, PEER_ADDRESS, Spec, named,
-};
+use crate::settings::options::{Kind, LB_BACKEND_PORT, LB_BIND, LEADER_ELECTION, LOAD_BALANCERS, PEER_ADDRESS, Spec};
 use crate::settings::peer::{BGP_PORT, asn, before_colon, parse_address, password_rules};
 use crate::settings::scalar::{decimal, go_bool, host_port, is_interface_name};
 use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings};
-use keys::{Key, Means, PEER, TOP};
+use keys::{Conversion, Key, PEER, Section, TOP};
 
 /// The node name, if the file sets it.
 pub(super) fn node_name(root: &Node) -> Option<&Node> {
@@ -30,19 +28,21 @@ pub(super) fn node_name(root: &Node) -> Option<&Node> {
 /// Converts a file to option values.
 pub(super) fn words(root: &Node, file: &Source) -> FileWords {
     let mut words = FileWords::default();
-    section(root, TOP, file, &mut words);
+    section(root, &TOP, file, &mut words);
     single_node(root, file, &mut words);
     words
 }
 
-/// Converts a mapping using the table `keys`.
-fn section(node: &Node, keys: &'static [Key], file: &Source, words: &mut FileWords) {
+/// Converts the keys of a mapping.
+fn section(node: &Node, layout: &Section, file: &Source, words: &mut FileWords) {
     if !matches!(node.value, Value::Map(_)) {
         if !matches!(node.value, Value::Null) {
             words.mistake(&file.place(node), "is not a mapping of keys to values");
         }
         return;
     }
+
+    let keys = &layout.keys();
     let mut seen: Vec<(&str, usize)> = Vec::new();
     for entry in node.entries() {
         let Some(key) = find(keys, &entry.key) else {
@@ -64,36 +64,33 @@ fn section(node: &Node, keys: &'static [Key], file: &Source, words: &mut FileWor
     }
 }
 
-fn find(keys: &'static [Key], name: &str) -> Option<&'static Key> {
+fn find<'a>(keys: &'a [Key], name: &str) -> Option<&'a Key> {
     keys.iter().find(|key| key.name.eq_ignore_ascii_case(name))
 }
 
-fn suggestion(keys: &'static [Key], name: &str) -> String {
+fn suggestion(keys: &[Key], name: &str) -> String {
     let far = |key: &Key| distance(&name.to_lowercase(), &key.name.to_lowercase());
     let near = keys.iter().map(|key| (far(key), key.name)).min().filter(|(far, _)| *far <= NEAR);
     near.map(|(_, known)| format!("; did you mean {known}?")).unwrap_or_default()
 }
 
-fn take(key: &'static Key, entry: &Entry, file: &Source, words: &mut FileWords) {
+fn take(key: &Key, entry: &Entry, file: &Source, words: &mut FileWords) {
     let value = &entry.value;
-    match key.means {
-        Means::Option(name) => match named(name) {
-            Some(spec) => option(spec, value, file, words),
-            None => words.warn(&file.key(entry), "is a kube-vip key that vipcast does not use"),
-        },
-        Means::Section(keys) => section(value, keys, file, words),
-        Means::Peers => {
+    match key.conversion {
+        Conversion::Option(spec) => option(spec, value, file, words),
+        Conversion::Section(layout) => section(value, layout, file, words),
+        Conversion::Peers => {
             let peers = value.items().iter().filter_map(|item| peer(item, file, words)).collect();
             if !matches!(value.value, Value::List(_)) {
                 words.mistake(&file.place(value), "is not a list; expected a list of peers");
             }
             words.peers = Some((file.place(value), peers));
         }
-        Means::SinglePeer => single_peer(value, file, words),
-        Means::Balancers => balancers(value, file, words),
-        Means::RaftPeers => raft_peers(name_of_raft(key), value, file, words),
-        Means::Nothing(why) => words.warn(&file.key(entry), format!("is ignored: {why}")),
-        Means::Part => {}
+        Conversion::SinglePeer => single_peer(value, file, words),
+        Conversion::Balancers => balancers(value, file, words),
+        Conversion::RaftPeers(spec) => raft_peers(spec, value, file, words),
+        Conversion::Ignored(why) => words.warn(&file.key(entry), format!("is ignored: {why}")),
+        Conversion::Part => {}
     }
 }
 
@@ -165,12 +162,8 @@ fn single_node(root: &Node, file: &Source, words: &mut FileWords) {
     words.set(&LEADER_ELECTION, "false", file.place(node));
 }
 
-fn name_of_raft(key: &Key) -> &'static str {
-    if key.name == "localPeer" { "vip_localpeer" } else { "vip_peers" }
-}
-
 /// Converts Raft peers to the `id:address:port` form of the legacy variables.
-fn raft_peers(variable: &str, value: &Node, file: &Source, words: &mut FileWords) {
+fn raft_peers(spec: &'static Spec, value: &Node, file: &Source, words: &mut FileWords) {
     let items = if let Value::List(items) = &value.value { items } else { std::slice::from_ref(value) };
     let text = |item: &Node| match &item.value {
         Value::Scalar { text, .. } => text.clone(),
@@ -178,10 +171,8 @@ fn raft_peers(variable: &str, value: &Node, file: &Source, words: &mut FileWords
     };
     // A peer without a name and address is Go's zero value.
     let all: Vec<String> = items.iter().map(text).filter(|text| !matches!(text.as_str(), "" | "::" | "::0")).collect();
-    match named(variable) {
-        _ if all.is_empty() => {}
-        Some(spec) => words.set(spec, all.join(","), file.place(value)),
-        None => {}
+    if !all.is_empty() {
+        words.set(spec, all.join(","), file.place(value));
     }
 }
 
@@ -196,7 +187,7 @@ fn balancers(list: &Node, file: &Source, words: &mut FileWords) {
     let mut members_port = None;
     let mut copied_bytes = 0;
     for item in list.items() {
-        section(item, keys::BALANCER, file, words);
+        section(item, &keys::BALANCER, file, words);
         let backends = value(item, "backends").map(Node::items).unwrap_or_default();
         let backends: Vec<String> = backends.iter().map(|backend| server(backend, file, words)).collect();
         if let (true, Some(port)) = (backends.is_empty(), value(item, "backendPort")) {
@@ -229,7 +220,7 @@ fn balancers(list: &Node, file: &Source, words: &mut FileWords) {
 
 /// A backend as `HOST:PORT`. Legacy `type: http` backends have a URL instead of an address.
 fn server(backend: &Node, file: &Source, words: &mut FileWords) -> String {
-    section(backend, keys::BACKEND, file, words);
+    section(backend, &keys::BACKEND, file, words);
     let text = |key| scalar(backend, key).map_or("", |(text, _)| text);
     let Some((url, node)) = scalar(backend, "url").or_else(|| scalar(backend, "rawURL")) else {
         return host_port(text("address"), text("port"));
@@ -248,7 +239,7 @@ fn server(backend: &Node, file: &Source, words: &mut FileWords) -> String {
 
 /// Converts the `--peerAddress` peer, appending its port to the address.
 fn single_peer(value: &Node, file: &Source, words: &mut FileWords) {
-    section(value, keys::SINGLE_PEER, file, words);
+    section(value, &keys::SINGLE_PEER, file, words);
     let (Some((address, node)), Some((port, _))) = (scalar(value, "address"), scalar(value, "port")) else { return };
     if let (Some((ip, BGP_PORT)), Some(port)) =
         (parse_address(address), decimal(port).and_then(|n| u16::try_from(n).ok()))
@@ -260,7 +251,7 @@ fn single_peer(value: &Node, file: &Source, words: &mut FileWords) {
 
 fn peer(node: &Node, file: &Source, words: &mut FileWords) -> Option<FilePeer> {
     let before = words.mistakes.len();
-    section(node, PEER, file, words);
+    section(node, &PEER, file, words);
     let mut reader = PeerReader { node, file, words };
     let (host, mut port) = match reader.host() {
         Some((host, port)) => (Some(host), port),

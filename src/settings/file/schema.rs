@@ -2,9 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use super::form::{Field, Form, Target};
-use super::typed::ROOT;
-use crate::settings::options::named;
+use super::layout::ROOT;
+use super::value_type::{Field, Target, ValueType};
 use crate::settings::settings::KEYS;
 
 /// The file `docs/config.schema.json` (JSON Schema 2020-12).
@@ -25,16 +24,17 @@ pub fn schema() -> String {
 }
 
 /// The schema of a mapping. In a `patch`, no key is required and `null` deletes a value.
-fn object(form: &Form, patch: bool) -> Value {
+fn object(value_type: &ValueType, patch: bool) -> Value {
     let mut properties = Map::new();
-    for field in form.fields() {
-        let mut value = if patch { nullable(field) } else { of(&field.form, false) };
+    for field in value_type.fields() {
+        let mut value = if patch { nullable(&field) } else { of(&field.value_type, false) };
         if let Value::Object(map) = &mut value {
-            map.insert("description".to_owned(), describe(field).into());
+            map.insert("description".to_owned(), describe(&field).into());
         }
         properties.insert(field.key.to_owned(), value);
     }
-    let required: Vec<&str> = form.fields().filter(|field| field.required && !patch).map(|field| field.key).collect();
+    let required: Vec<&str> =
+        value_type.fields().filter(|field| field.required && !patch).map(|field| field.key).collect();
     let mut object = json!({ "type": "object", "properties": properties, "additionalProperties": false });
     if let (Value::Object(map), false) = (&mut object, required.is_empty()) {
         map.insert("required".to_owned(), required.into());
@@ -43,30 +43,32 @@ fn object(form: &Form, patch: bool) -> Value {
 }
 
 fn nullable(field: &Field) -> Value {
-    json!({ "anyOf": [of(&field.form, true), { "type": "null" }] })
+    json!({ "anyOf": [of(&field.value_type, true), { "type": "null" }] })
 }
 
-fn of(form: &Form, patch: bool) -> Value {
-    match form {
-        Form::Switch => json!({ "type": "boolean" }),
-        Form::Number { from, to } => json!({ "anyOf": [
+fn of(value_type: &ValueType, patch: bool) -> Value {
+    match value_type {
+        ValueType::Switch => json!({ "type": "boolean" }),
+        ValueType::Number { from, to } => json!({ "anyOf": [
             { "type": "integer", "minimum": from, "maximum": to },
             { "type": "string", "pattern": "^[0-9]+$" },
         ] }),
-        Form::NumberOr { from, to, word } => json!({ "anyOf": [
+        ValueType::NumberOr { from, to, word } => json!({ "anyOf": [
             { "type": "integer", "minimum": from, "maximum": to },
             { "type": "string", "pattern": format!("^([0-9]+|{word})$") },
         ] }),
-        Form::Text | Form::Secret => json!({ "type": "string", "minLength": 1 }),
-        Form::Word(words) => json!({ "enum": words }),
-        Form::List { of: item, least, alone } => {
-            let list = json!({ "type": "array", "items": of(item, false), "minItems": least });
-            if *alone { json!({ "anyOf": [list, of(item, false)] }) } else { list }
+        ValueType::Text | ValueType::Secret => json!({ "type": "string", "minLength": 1 }),
+        ValueType::Keyword(words) => json!({ "enum": words }),
+        ValueType::List { of: item, min_items, accepts_scalar } => {
+            let list = json!({ "type": "array", "items": of(item, false), "minItems": min_items });
+            if *accepts_scalar { json!({ "anyOf": [list, of(item, false)] }) } else { list }
         }
-        Form::Patches(item) => json!({ "type": "array", "items": object(item, true) }),
-        Form::TextOr(form) => json!({ "anyOf": [{ "type": "string", "minLength": 1 }, of(form, patch)] }),
-        Form::Keys(_) => object(form, patch),
-        Form::Labels => json!({ "type": "object", "additionalProperties": { "type": "string", "minLength": 1 } }),
+        ValueType::Patches(item) => json!({ "type": "array", "items": object(item, true) }),
+        ValueType::TextOr(value_type) => {
+            json!({ "anyOf": [{ "type": "string", "minLength": 1 }, of(value_type, patch)] })
+        }
+        ValueType::Keys(_) => object(value_type, patch),
+        ValueType::Labels => json!({ "type": "object", "additionalProperties": { "type": "string", "minLength": 1 } }),
     }
 }
 
@@ -74,10 +76,10 @@ fn of(form: &Form, patch: bool) -> Value {
 fn describe(field: &Field) -> String {
     match field.target {
         _ if !field.help.is_empty() => field.help.to_owned(),
-        Target::Option(flag) => named(flag).map(|spec| spec.help.to_owned()).unwrap_or_default(),
+        Target::Option(spec) => spec.help.to_owned(),
         Target::Setting(name) => {
             KEYS.iter().find(|key| key.name == name).map(|key| key.help.to_owned()).unwrap_or_default()
         }
-        Target::Own => String::new(),
+        Target::Custom => String::new(),
     }
 }

@@ -2,11 +2,12 @@
 
 use super::tree::{Entry, Node, Value};
 use crate::settings::items::{NEAR, distance};
+use crate::settings::options::{self, Kind, Row, Spec};
 use crate::settings::scalar::decimal;
 
 /// The type of a value.
 #[derive(Clone, Copy)]
-pub(super) enum Form {
+pub(in crate::settings) enum ValueType {
     /// `true` or `false`, without quotes.
     Switch,
     /// A decimal number, optionally quoted.
@@ -18,23 +19,67 @@ pub(super) enum Form {
     /// Text that is never shown.
     Secret,
     /// One of these keywords.
-    Word(&'static [&'static str]),
-    /// A list. With `alone`, a scalar is accepted as a list of one.
-    List { of: &'static Form, least: usize, alone: bool },
+    Keyword(&'static [&'static str]),
+    /// A list. With `accepts_scalar`, a scalar is accepted as a list of one.
+    List { of: &'static ValueType, min_items: usize, accepts_scalar: bool },
     /// A list of merge patches, in which no key is required and `null` deletes a value.
-    Patches(&'static Form),
+    Patches(&'static ValueType),
     /// A string or the given mapping.
-    TextOr(&'static Form),
+    TextOr(&'static ValueType),
     /// A mapping with these keys and no others.
-    Keys(&'static [&'static [Field]]),
+    Keys(&'static [KeyGroup]),
     /// A mapping of any keys to text.
     Labels,
 }
 
+/// Consecutive keys of a mapping.
+#[derive(Clone, Copy)]
+pub(in crate::settings) enum KeyGroup {
+    Listed(&'static [Field]),
+    /// The keys that the option table declares in the section with this path.
+    Options {
+        section: &'static str,
+        /// The keys that the reference lists first. The others follow in the order of the option table.
+        order: &'static [&'static str],
+    },
+}
+
+impl KeyGroup {
+    fn fields(&self) -> Vec<Field> {
+        match *self {
+            Self::Listed(fields) => fields.to_vec(),
+            Self::Options { section, order } => {
+                let mut fields: Vec<Field> = options::rows().filter_map(|row| option_field(row, section)).collect();
+                fields.sort_by_key(|field| order.iter().position(|key| *key == field.key).unwrap_or(order.len()));
+                fields
+            }
+        }
+    }
+}
+
+/// The option's key, if it is directly in `section`.
+fn option_field(row: &Row, section: &str) -> Option<Field> {
+    let path = row.rules.file_key?;
+    let (parent, key) = path.rsplit_once('.').unwrap_or(("", path));
+    if parent != section {
+        return None;
+    }
+
+    let implied_type = match (row.spec.kind, row.rules.range) {
+        (_, Some(range)) => ValueType::number(range.min, range.max),
+        (Kind::Switch, None) => ValueType::Switch,
+        (Kind::Value | Kind::List, None) => ValueType::Text,
+        (Kind::Secret | Kind::SecretList, None) => ValueType::Secret,
+    };
+    let value_type = row.rules.file_type.unwrap_or(implied_type);
+    Some(Field { key, value_type, target: Target::Option(row.spec), help: "", required: false })
+}
+
 /// A key of a mapping.
-pub(super) struct Field {
+#[derive(Clone, Copy)]
+pub(in crate::settings) struct Field {
     pub key: &'static str,
-    pub form: Form,
+    pub value_type: ValueType,
     pub target: Target,
     /// A one-line description. If empty, that of the option or setting is used.
     pub help: &'static str,
@@ -42,14 +87,14 @@ pub(super) struct Field {
 }
 
 /// What a key sets.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Target {
-    /// The option with this flag name.
-    Option(&'static str),
+#[derive(Clone, Copy)]
+pub(in crate::settings) enum Target {
+    /// This option.
+    Option(&'static Spec),
     /// This key of `--bgpPeerOptions` or `--vipOptions`.
     Setting(&'static str),
     /// A section, or a key with custom handling.
-    Own,
+    Custom,
 }
 
 /// A type error in a value or one of its keys.
@@ -60,11 +105,28 @@ pub(super) struct Misfit<'a> {
     pub text: String,
 }
 
-impl Form {
+impl ValueType {
+    pub(in crate::settings) const AS_NUMBER: Self = Self::number(1, u32::MAX as u64);
+    pub(in crate::settings) const TEXTS: Self = Self::List { of: &Self::Text, min_items: 1, accepts_scalar: true };
+    /// A program and its arguments, which may hold credentials.
+    pub(in crate::settings) const COMMAND: Self = Self::List { of: &Self::Secret, min_items: 1, accepts_scalar: true };
+
+    pub(in crate::settings) const fn number(from: u64, to: u64) -> Self {
+        Self::Number { from, to }
+    }
+
+    pub(in crate::settings) const fn number_or_off(from: u64, to: u64) -> Self {
+        Self::NumberOr { from, to, word: "off" }
+    }
+
     /// The fields of a `Keys` mapping. Empty for other types.
-    pub(super) fn fields(&self) -> impl Iterator<Item = &'static Field> {
-        let groups: &'static [&'static [Field]] = if let Self::Keys(groups) = self { groups } else { &[] };
-        groups.iter().flat_map(|group| group.iter())
+    pub(super) fn fields(&self) -> impl Iterator<Item = Field> {
+        let groups: &'static [KeyGroup] = if let Self::Keys(groups) = self { groups } else { &[] };
+        groups.iter().flat_map(KeyGroup::fields)
+    }
+
+    pub(super) fn field(&self, key: &str) -> Option<Field> {
+        self.fields().find(|field| field.key == key)
     }
 
     /// Collects all type errors. In a `patch`, no key is required and `null` is allowed.
@@ -75,19 +137,19 @@ impl Form {
             (Self::Keys(_), Value::Null) => misfit(format!("has no value; expected {}, or {{}}", self.expected())),
             (_, Value::Null) => misfit(format!("has no value; expected {}", self.expected())),
             (Self::TextOr(_), Value::Scalar { .. }) => Self::Text.check(node, patch, found),
-            (Self::TextOr(form), _) => form.check(node, patch, found),
+            (Self::TextOr(value_type), _) => value_type.check(node, patch, found),
             (Self::Keys(_), Value::Map(entries)) => self.check_keys(node, entries, patch, found),
             (Self::Labels, Value::Map(entries)) => {
                 entries.iter().for_each(|entry| Self::Text.check(&entry.value, false, found));
             }
-            (Self::List { of, least, .. }, Value::List(items)) => {
-                if items.len() < *least {
+            (Self::List { of, min_items, .. }, Value::List(items)) => {
+                if items.len() < *min_items {
                     misfit(format!("is empty; expected {}", self.expected()));
                 }
                 items.iter().for_each(|item| of.check(item, false, found));
             }
             (Self::Patches(of), Value::List(items)) => items.iter().for_each(|item| of.check(item, true, found)),
-            (Self::List { of, alone: true, .. }, Value::Scalar { .. }) => of.check(node, patch, found),
+            (Self::List { of, accepts_scalar: true, .. }, Value::Scalar { .. }) => of.check(node, patch, found),
             (_, Value::Scalar { text, quoted }) => {
                 if let Some(wrong) = self.misfit(text, *quoted) {
                     misfit(wrong);
@@ -100,8 +162,8 @@ impl Form {
 
     fn check_keys<'a>(&self, node: &'a Node, entries: &'a [Entry], patch: bool, found: &mut Vec<Misfit<'a>>) {
         for entry in entries {
-            match self.fields().find(|field| field.key == entry.key) {
-                Some(field) => field.form.check(&entry.value, patch, found),
+            match self.field(&entry.key) {
+                Some(field) => field.value_type.check(&entry.value, patch, found),
                 None => {
                     let text = format!("unknown key{}", self.suggestion(&entry.key));
                     found.push(Misfit { node: &entry.value, key: Some(entry), text });
@@ -110,7 +172,7 @@ impl Form {
         }
         let missing = self.fields().filter(|field| field.required && !patch && node.get(field.key).is_none());
         for field in missing {
-            let text = format!("has no {}; expected {}", field.key, field.form.expected());
+            let text = format!("has no {}; expected {}", field.key, field.value_type.expected());
             found.push(Misfit { node, key: None, text });
         }
     }
@@ -137,7 +199,7 @@ impl Form {
             }
             Self::Number { from, to } => unless(is_number(text, *from, *to)),
             Self::NumberOr { from, to, word } => unless(text == *word || is_number(text, *from, *to)),
-            Self::Word(words) => unless(words.contains(&text)),
+            Self::Keyword(words) => unless(words.contains(&text)),
             Self::Text | Self::Secret if text.is_empty() => Some(format!("is empty; expected {}", expected())),
             Self::Text | Self::Secret => {
                 let what = if quoted { None } else { not_text(text) };
@@ -159,11 +221,11 @@ impl Form {
             Self::Number { from, to } => format!("a number, {from} to {to}"),
             Self::NumberOr { from, to, word } => format!("a number, {from} to {to}, or {word}"),
             Self::Text | Self::Secret => "text".to_owned(),
-            Self::Word([only]) => format!("{only:?}"),
-            Self::Word(words) => format!("one of {}", words.join(", ")),
-            Self::List { of, alone: true, .. } => format!("one or a list of {}", of.expected()),
+            Self::Keyword([only]) => format!("{only:?}"),
+            Self::Keyword(words) => format!("one of {}", words.join(", ")),
+            Self::List { of, accepts_scalar: true, .. } => format!("one or a list of {}", of.expected()),
             Self::List { of, .. } | Self::Patches(of) => format!("a list of {}", of.expected()),
-            Self::TextOr(form) => format!("text or {}", form.expected()),
+            Self::TextOr(value_type) => format!("text or {}", value_type.expected()),
             Self::Keys(_) if self.fields().count() > 8 => "a mapping".to_owned(),
             Self::Keys(_) => {
                 let keys: Vec<&str> = self.fields().map(|field| field.key).collect();

@@ -1,0 +1,224 @@
+//! The builder in which the rows of the option table are written.
+//!
+//! A row yields two values. The fields of [`Spec`] are a public interface, so the rest goes into [`Rules`].
+
+use std::ops::RangeInclusive;
+
+use super::{Class, Group, Kind, Life, Mode, Spec};
+use crate::settings::Features;
+use crate::settings::file::ValueType;
+
+type Text = &'static str;
+type Texts = &'static [&'static str];
+
+/// An option with its rules.
+pub(in crate::settings) struct Row {
+    pub spec: &'static Spec,
+    pub rules: Rules,
+}
+
+/// How an option is parsed and reloaded, and where it appears in configuration files.
+#[derive(Clone, Copy)]
+pub(in crate::settings) struct Rules {
+    /// The valid values of a numeric option.
+    pub range: Option<NumberRange>,
+    /// The key path in vipcast's file format, such as `bgp.localAS`.
+    pub file_key: Option<Text>,
+    /// The type of that key, if it does not follow from the option's kind and range.
+    pub file_type: Option<ValueType>,
+    /// The keys in kube-vip's file formats, as `key` or `section.key`. A renamed key is listed under each name.
+    pub kube_vip_keys: Texts,
+    pub tolerated: Tolerated,
+    /// For an option that sets a field of [`Features`]: whether the old and new values differ, which needs a restart.
+    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reloads"))]
+    pub needs_restart: Option<fn(&Features, &Features) -> bool>,
+}
+
+impl Rules {
+    pub(super) const NONE: Self = Self {
+        range: None,
+        file_key: None,
+        file_type: None,
+        kube_vip_keys: &[],
+        tolerated: Tolerated::Values(&[]),
+        needs_restart: None,
+    };
+}
+
+/// The valid values of a numeric option, both ends included.
+#[derive(Clone, Copy)]
+pub(in crate::settings) struct NumberRange {
+    pub min: u64,
+    pub max: u64,
+    /// Completes "is not" in the error, such as "a port".
+    pub noun: Text,
+}
+
+/// The invalid values with which kube-vip starts. They select the default, so that a working manifest keeps working.
+#[derive(Clone, Copy)]
+pub(in crate::settings) enum Tolerated {
+    Values(Texts),
+    AnyInteger,
+    AnyValue,
+}
+
+impl Tolerated {
+    pub(in crate::settings) fn includes(self, text: &str) -> bool {
+        match self {
+            Self::Values(values) => values.contains(&text),
+            Self::AnyInteger => text.parse::<i64>().is_ok(),
+            Self::AnyValue => true,
+        }
+    }
+}
+
+/// A row under construction.
+pub(super) struct Declaration {
+    pub spec: Spec,
+    pub rules: Rules,
+}
+
+impl Declaration {
+    pub(super) const fn switch(group: Group, flag: Text, variables: Texts, help: Text) -> Self {
+        Self::new(group, Kind::Switch, flag, variables, "BOOL", help).default("false")
+    }
+
+    pub(super) const fn value(group: Group, flag: Text, variables: Texts, value: Text, help: Text) -> Self {
+        Self::new(group, Kind::Value, flag, variables, value, help)
+    }
+
+    pub(super) const fn list(group: Group, flag: Text, variables: Texts, value: Text, help: Text) -> Self {
+        Self::new(group, Kind::List, flag, variables, value, help)
+    }
+
+    pub(super) const fn secret(group: Group, flag: Text, variables: Texts, value: Text, help: Text) -> Self {
+        Self::new(group, Kind::Secret, flag, variables, value, help)
+    }
+
+    pub(super) const fn secrets(group: Group, flag: Text, variables: Texts, value: Text, help: Text) -> Self {
+        Self::new(group, Kind::SecretList, flag, variables, value, help)
+    }
+
+    const fn new(group: Group, kind: Kind, flag: Text, variables: Texts, value: Text, help: Text) -> Self {
+        let spec = Spec {
+            flag,
+            is_flag: true,
+            short: None,
+            aliases: &[],
+            local: &[],
+            variables,
+            kind,
+            value,
+            default: "",
+            help,
+            group,
+            class: Class::Works,
+            life: Life::Since(""),
+            differs: "",
+        };
+        Self { spec, rules: Rules::NONE }
+    }
+
+    pub(super) const fn default(mut self, text: Text) -> Self {
+        self.spec.default = text;
+        self
+    }
+
+    pub(super) const fn alias(mut self, flags: Texts) -> Self {
+        self.spec.aliases = flags;
+        self
+    }
+
+    pub(super) const fn local(mut self, spellings: &'static [(Text, Text)]) -> Self {
+        self.spec.local = spellings;
+        self
+    }
+
+    pub(super) const fn short(mut self, letter: char) -> Self {
+        self.spec.short = Some(letter);
+        self
+    }
+
+    /// Marks an option that has no global flag.
+    pub(super) const fn bare(mut self) -> Self {
+        self.spec.is_flag = false;
+        self
+    }
+
+    /// Marks a switch that enables an unsupported mode.
+    pub(super) const fn turns(mut self, mode: Mode) -> Self {
+        self.spec.class = Class::Turns(mode);
+        self
+    }
+
+    /// Marks a setting of an unsupported mode.
+    pub(super) const fn of(mut self, mode: Mode) -> Self {
+        self.spec.class = Class::Of(mode);
+        self
+    }
+
+    /// Marks an option whose behaviour is built in.
+    pub(super) const fn anyway(mut self, how: Text) -> Self {
+        self.spec.class = Class::Anyway(how);
+        self
+    }
+
+    pub(super) const fn ignored(mut self, why: Text) -> Self {
+        self.spec.class = Class::Ignored(why);
+        self
+    }
+
+    /// Marks a vipcast extension.
+    pub(super) const fn ours(mut self) -> Self {
+        self.spec.life = Life::Ours;
+        self
+    }
+
+    pub(super) const fn since(mut self, version: Text) -> Self {
+        self.spec.life = Life::Since(version);
+        self
+    }
+
+    /// Marks an option that kube-vip had from version `first` to `last`.
+    pub(super) const fn lived(mut self, first: Text, last: Text) -> Self {
+        self.spec.life = Life::Lived(first, last);
+        self
+    }
+
+    /// Describes the difference from kube-vip.
+    pub(super) const fn differs(mut self, text: Text) -> Self {
+        self.spec.differs = text;
+        self
+    }
+
+    pub(super) const fn number(mut self, range: RangeInclusive<u64>, noun: Text) -> Self {
+        self.rules.range = Some(NumberRange { min: *range.start(), max: *range.end(), noun });
+        self
+    }
+
+    pub(super) const fn file_key(mut self, path: Text) -> Self {
+        self.rules.file_key = Some(path);
+        self
+    }
+
+    /// Overrides the type of the file key. The file can be stricter than the flag, which must accept kube-vip's values.
+    pub(super) const fn file_type(mut self, value_type: ValueType) -> Self {
+        self.rules.file_type = Some(value_type);
+        self
+    }
+
+    pub(super) const fn kube_vip_keys(mut self, paths: Texts) -> Self {
+        self.rules.kube_vip_keys = paths;
+        self
+    }
+
+    pub(super) const fn tolerates(mut self, values: Tolerated) -> Self {
+        self.rules.tolerated = values;
+        self
+    }
+
+    pub(super) const fn restart_if(mut self, has_changed: fn(&Features, &Features) -> bool) -> Self {
+        self.rules.needs_restart = Some(has_changed);
+        self
+    }
+}
