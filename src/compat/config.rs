@@ -7,9 +7,27 @@ pub use crate::settings::{
     MemberConfig, MembersConfig, MetalConfig, MetalDevice, MetalProject, Mistakes, NamesConfig, Origin, Outage,
     OutageEstimate, PeerHost, PeerSettings, Place, PoolName, PrefixLengths, Provided, ProvidedPeer, ProviderConfig,
     ROUTER_SLACK, RawConfig, Redacted, Register, RouteKind, ServicesConfig, TableConfig, asn, attributes, check,
-    compatibility, meant_by, outage_table, outages, password_files, password_rules, reference, schema,
-    with_password_file, without_passwords,
+    compatibility, meant_by, outage_table, outages, password_files, reference, schema, with_password_file,
+    without_passwords,
 };
+
+/// Validates a TCP-MD5 key: at most 80 bytes (`TCP_MD5SIG_MAXKEYLEN`), without NUL. Empty means no key.
+///
+/// # Errors
+/// If the key is invalid. The message never quotes it.
+pub fn password_rules(bytes: &[u8]) -> Result<(), String> {
+    crate::settings::password_rules(bytes).map_err(|error| error.to_string())
+}
+
+impl FilePassword {
+    /// Reads the content of a file; one line break at its end is not part of the password.
+    ///
+    /// # Errors
+    /// If the password is invalid. The text follows the file name and a colon, and never quotes the content.
+    pub fn read(content: &[u8]) -> Result<Self, String> {
+        Self::parse(content).map_err(|error| error.to_string())
+    }
+}
 
 /// The option table.
 pub mod options {

@@ -7,16 +7,25 @@ use super::BfdSettings;
 use super::scalar::{decimal, go_bool};
 
 /// The valid intervals, in milliseconds.
-pub(super) const INTERVALS: RangeInclusive<u64> = SHORTEST..=LONGEST;
+pub(super) const INTERVALS: RangeInclusive<u64> = MIN_INTERVAL..=MAX_INTERVAL;
 /// The valid multipliers. Below 3, one lost and one late packet would end the session.
 pub(super) const MULTIPLIERS: RangeInclusive<u8> = 3..=255;
-const SHORTEST: u64 = 10;
-const LONGEST: u64 = 1000;
+const MIN_INTERVAL: u64 = 10;
+const MAX_INTERVAL: u64 = 1000;
 /// Values from this threshold up are read as microseconds. kube-vip documents milliseconds but uses the values as
 /// microseconds, so such configurations exist, including its own sample with 300000.
 const MICROSECONDS_FROM: u64 = 10_000;
 
-const FORM: &str = "bfd is not \"enabled;rx;tx;multiplier\", as in true;300;300;3";
+const SYNTAX_ERROR: &str = "bfd is not \"enabled;rx;tx;multiplier\", as in true;300;300;3";
+
+/// A value that is out of range, as it may be shown.
+#[derive(Debug, thiserror::Error)]
+enum RangeError<'a> {
+    #[error("bfd {name} {value} is out of range; expected {MIN_INTERVAL} to {MAX_INTERVAL} (milliseconds)")]
+    Interval { name: &'static str, value: &'a str },
+    #[error("bfd multiplier {0} is out of range; expected {min} to {max}", min = MULTIPLIERS.start(), max = MULTIPLIERS.end())]
+    Multiplier(&'a str),
+}
 
 /// Returns the settings (`None` if BFD is off) and any warnings. If `hidden`, the values may be part of a password and
 /// are not quoted.
@@ -28,8 +37,8 @@ pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Ve
         return Ok((None, Vec::new()));
     }
     let parts: Vec<&str> = text.split(';').map(str::trim).collect();
-    let [enabled, rx, tx, multiplier, more @ ..] = parts.as_slice() else { return Err(vec![FORM.to_owned()]) };
-    let Some(enabled) = go_bool(enabled) else { return Err(vec![FORM.to_owned()]) };
+    let [enabled, rx, tx, multiplier, more @ ..] = parts.as_slice() else { return Err(vec![SYNTAX_ERROR.to_owned()]) };
+    let Some(enabled) = go_bool(enabled) else { return Err(vec![SYNTAX_ERROR.to_owned()]) };
     if ![rx, tx, multiplier].iter().all(|n| n.is_empty() || decimal(n).is_some()) {
         return Err(vec!["bfd has a value that is not a number; expected true;300;300;3".to_owned()]);
     }
@@ -46,7 +55,9 @@ pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Ve
     }
     match (rx, tx, multiplier) {
         (Ok(rx), Ok(tx), Ok(multiplier)) => Ok((Some(BfdSettings { tx, rx, multiplier, strict }), notes)),
-        (rx, tx, multiplier) => Err([rx.err(), tx.err(), multiplier.err()].into_iter().flatten().collect()),
+        (rx, tx, multiplier) => {
+            Err([rx.err(), tx.err(), multiplier.err()].iter().flatten().map(RangeError::to_string).collect())
+        }
     }
 }
 
@@ -54,38 +65,38 @@ fn shown(text: &str, hidden: bool) -> &str {
     if hidden { "(not shown)" } else { text }
 }
 
-fn interval(name: &str, text: &str, hidden: bool, notes: &mut Vec<String>) -> Result<Duration, String> {
+fn interval<'a>(
+    name: &'static str,
+    text: &'a str,
+    hidden: bool,
+    notes: &mut Vec<String>,
+) -> Result<Duration, RangeError<'a>> {
     if text.is_empty() {
         return Ok(BfdSettings::default().rx);
     }
-    let shown = shown(text, hidden);
-    let wrong = || format!("bfd {name} {shown} is out of range; expected {SHORTEST} to {LONGEST} (milliseconds)");
-    match decimal(text).ok_or_else(wrong)? {
-        milliseconds @ SHORTEST..=LONGEST => Ok(Duration::from_millis(milliseconds)),
-        microseconds @ MICROSECONDS_FROM.. if microseconds <= LONGEST * 1000 => {
-            let milliseconds = Duration::from_micros(microseconds);
-            let (what, that) = match hidden {
-                true => (String::new(), String::new()),
-                false => (format!("{text} "), format!(", that is {} ms", milliseconds.as_millis())),
+    match decimal(text) {
+        Some(milliseconds @ MIN_INTERVAL..=MAX_INTERVAL) => Ok(Duration::from_millis(milliseconds)),
+        Some(microseconds @ MICROSECONDS_FROM..) if microseconds <= MAX_INTERVAL * 1000 => {
+            let interval = Duration::from_micros(microseconds);
+            let reading = if hidden {
+                "is interpreted as microseconds".to_owned()
+            } else {
+                format!("{text} is interpreted as microseconds, that is {} ms", interval.as_millis())
             };
-            notes.push(format!("bfd {name} {what}is interpreted as microseconds{that}; specify it in milliseconds"));
-            Ok(milliseconds)
+            notes.push(format!("bfd {name} {reading}; specify it in milliseconds"));
+            Ok(interval)
         }
-        _ => Err(wrong()),
+        _ => Err(RangeError::Interval { name, value: shown(text, hidden) }),
     }
 }
 
-fn multiplier(text: &str, hidden: bool) -> Result<u8, String> {
+fn multiplier(text: &str, hidden: bool) -> Result<u8, RangeError<'_>> {
     if text.is_empty() {
         return Ok(BfdSettings::default().multiplier);
     }
     match decimal(text).map(u8::try_from) {
         Some(Ok(n)) if MULTIPLIERS.contains(&n) => Ok(n),
-        _ => Err(format!(
-            "bfd multiplier {} is out of range; expected {} to 255",
-            shown(text, hidden),
-            MULTIPLIERS.start()
-        )),
+        _ => Err(RangeError::Multiplier(shown(text, hidden))),
     }
 }
 
@@ -135,8 +146,8 @@ mod tests {
         let interval = |name, text| format!("bfd {name} {text} is out of range; expected 10 to 1000 (milliseconds)");
         let multiplier = |text| format!("bfd multiplier {text} is out of range; expected 3 to 255");
         let cases = [
-            ("x;300;300;3", false, vec![FORM.to_owned()]),
-            ("true;300;300", false, vec![FORM.to_owned()]),
+            ("x;300;300;3", false, vec![SYNTAX_ERROR.to_owned()]),
+            ("true;300;300", false, vec![SYNTAX_ERROR.to_owned()]),
             ("true;a;1;1", false, vec![number.to_owned()]),
             ("true;-1;;", false, vec![number.to_owned()]),
             ("true;9;1001;2", false, vec![interval("rx", "9"), interval("tx", "1001"), multiplier("2")]),
@@ -168,9 +179,9 @@ mod tests {
             text in "\\PC*", numbers in "true;[0-9]{0,25};[0-9]{0,25};[0-9]{0,25}",
         ) {
             let _ = parse(&text, false);
-            let said = format!("{:?}", parse(&numbers, true).map(|(_, notes)| notes));
+            let output = format!("{:?}", parse(&numbers, true).map(|(_, notes)| notes));
             for part in numbers.split(';').filter(|part| part.len() > 4) {
-                prop_assert!(!said.contains(part), "{said}");
+                prop_assert!(!output.contains(part), "{output}");
             }
         }
     }

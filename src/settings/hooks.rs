@@ -9,6 +9,39 @@ use ipnetwork::IpNetwork;
 
 use super::scalar::{decimal, is_host_name};
 
+const ARRAY_EXAMPLE: &str = r#"["/opt/hook", "an argument"]"#;
+/// A hook's command line is not passed to a shell, so these characters would not do what the operator expects.
+const SHELL_CHARACTERS: &str = "'\"\\|&;<>$`";
+
+/// Why a command, URL or body is invalid. The message never quotes it, because it may hold credentials.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum HookError {
+    #[error("is not a JSON array of strings (column {column}); expected a value such as {ARRAY_EXAMPLE}")]
+    NotAnArray { column: usize },
+    #[error(
+        "contains {0:?}, but no shell interprets the command; to pass it literally, write a JSON array such as \
+         {ARRAY_EXAMPLE}"
+    )]
+    ShellSyntax(char),
+    #[error("contains a NUL character; remove it")]
+    Nul,
+    #[error("does not start with the absolute path of a program; expected a value such as /opt/hook")]
+    NoProgram,
+    #[error("has white space in the program's path; make each argument an item, as in {ARRAY_EXAMPLE}")]
+    SpaceInPath,
+    #[error("the URL (not shown) has no valid scheme; start it with https:// or http://")]
+    UrlScheme,
+    #[error("the URL (not shown) contains a space or a special character such as # or {{; percent-encode it")]
+    UrlCharacter,
+    #[error(
+        "the URL (not shown) has an invalid host or port; expected [USER:PASSWORD@]HOST[:PORT] without placeholders, \
+         and any other @, or a / or ? in the password, percent-encoded"
+    )]
+    UrlAuthority,
+    #[error("contains an unknown placeholder; expected one of {}", Placeholder::list())]
+    UnknownPlaceholder,
+}
+
 /// At least one of `gain` and `loss` is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hooks {
@@ -52,39 +85,35 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// Parses words separated by white space, or a JSON array. The error never quotes the text.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        const EXAMPLE: &str = r#"["/opt/hook", "an argument"]"#;
-        let words: Vec<String> = if text.trim_start().starts_with('[') {
-            serde_json::from_str(text).map_err(|error| {
-                format!(
-                    "is not a JSON array of strings (column {}); expected a value such as {EXAMPLE}",
-                    error.column()
-                )
-            })?
-        } else if let Some(special) = text.chars().find(|c| "'\"\\|&;<>$`".contains(*c)) {
-            return Err(format!(
-                "contains {special:?}, but no shell interprets the command; to pass it literally, write a JSON array \
-                 such as {EXAMPLE}"
-            ));
-        } else {
-            text.split_whitespace().map(str::to_owned).collect()
-        };
-        if words.iter().any(|word| word.contains('\0')) {
-            return Err("contains a NUL character; remove it".to_owned());
+    /// Parses arguments separated by white space, or a JSON array.
+    pub(crate) fn parse(text: &str) -> Result<Self, HookError> {
+        let argv = split_command(text)?;
+        if argv.iter().any(|argument| argument.contains('\0')) {
+            return Err(HookError::Nul);
         }
-        let is_path = |word: &String| word.starts_with('/') && !word.contains("{{");
-        let Some((path, arguments)) = words.split_first().filter(|(first, _)| is_path(first)) else {
-            return Err(
-                "does not start with the absolute path of a program; expected a value such as /opt/hook".to_owned()
-            );
-        };
+
+        let (path, arguments) = argv.split_first().ok_or(HookError::NoProgram)?;
+        // Neither PATH nor the event may choose the program.
+        if !path.starts_with('/') || path.contains("{{") {
+            return Err(HookError::NoProgram);
+        }
         if path.contains(char::is_whitespace) {
-            return Err(format!("has white space in the program's path; make each argument an item, as in {EXAMPLE}"));
+            return Err(HookError::SpaceInPath);
         }
-        let arguments = arguments.iter().map(|word| Template::parse(word)).collect::<Result<_, _>>()?;
+
+        let arguments = arguments.iter().map(|argument| Template::parse(argument)).collect::<Result<_, _>>()?;
         Ok(Self { path: path.into(), arguments })
     }
+}
+
+fn split_command(text: &str) -> Result<Vec<String>, HookError> {
+    if text.trim_start().starts_with('[') {
+        return serde_json::from_str(text).map_err(|error| HookError::NotAnArray { column: error.column() });
+    }
+    if let Some(special) = text.chars().find(|c| SHELL_CHARACTERS.contains(*c)) {
+        return Err(HookError::ShellSyntax(special));
+    }
+    Ok(text.split_whitespace().map(str::to_owned).collect())
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,26 +134,22 @@ pub(crate) struct Url {
 }
 
 impl Url {
-    /// Parses an HTTP or HTTPS URL. The error never quotes the text.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let invalid = |why: &str| format!("the URL (not shown) {why}");
+    /// Parses an HTTP or HTTPS URL.
+    pub(crate) fn parse(text: &str) -> Result<Self, HookError> {
         let (scheme, rest) = text.trim().split_once("://").unwrap_or_default();
         let scheme = scheme.to_ascii_lowercase();
         if scheme != "http" && scheme != "https" {
-            return Err(invalid("has no valid scheme; start it with https:// or http://"));
+            return Err(HookError::UrlScheme);
         }
         let plain = Template::parse(rest)?.expand(|_| "0".to_owned());
         if !plain.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"#<>\\^`{|}".contains(&byte)) {
-            return Err(invalid("contains a space or a special character such as # or {; percent-encode it"));
+            return Err(HookError::UrlCharacter);
         }
         let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let (login, address) = authority.rsplit_once('@').unwrap_or(("", authority));
         // With a slash in the password, the user name would be taken for the host and displayed.
         if authority.contains("{{") || !is_address(address) || (login.is_empty() && target.contains('@')) {
-            return Err(invalid(
-                "has an invalid host or port; expected [USER:PASSWORD@]HOST[:PORT] without placeholders, and any \
-                 other @, or a / or ? in the password, percent-encoded",
-            ));
+            return Err(HookError::UrlAuthority);
         }
         Ok(Self {
             origin: format!("{scheme}://{address}"),
@@ -149,10 +174,15 @@ impl Url {
 
 /// Whether `text` is `HOST[:PORT]`.
 fn is_address(text: &str) -> bool {
-    let (host, port) = text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, "1"));
+    let (host, port) = match text.rsplit_once(':') {
+        // The last colon of a bracketed address is no port separator.
+        Some((host, port)) if !text.ends_with(']') => (host, Some(port)),
+        _ => (text, None),
+    };
+
     let literal = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     let is_host = literal.map_or_else(|| is_host_name(host), |ip| ip.parse::<std::net::Ipv6Addr>().is_ok());
-    is_host && decimal(port).is_some_and(|port| (1..=65_535).contains(&port))
+    is_host && port.is_none_or(|port| matches!(decimal(port), Some(1..=65_535)))
 }
 
 /// A value that describes the event.
@@ -178,9 +208,16 @@ impl Placeholder {
         }
     }
 
+    /// All placeholders as they are written, for messages.
+    fn list() -> String {
+        Self::ALL.map(|placeholder| format!("{{{{{}}}}}", placeholder.name())).join(", ")
+    }
+
     /// The placeholder that `text` starts with, after the opening braces, and the text that follows it.
     fn strip(text: &str) -> Option<(Self, &str)> {
-        Self::ALL.into_iter().find_map(|one| Some((one, text.strip_prefix(one.name())?.strip_prefix("}}")?)))
+        Self::ALL
+            .into_iter()
+            .find_map(|placeholder| Some((placeholder, text.strip_prefix(placeholder.name())?.strip_prefix("}}")?)))
     }
 }
 
@@ -189,20 +226,18 @@ impl Placeholder {
 pub(crate) struct Template(String);
 
 impl Template {
-    /// The error never quotes the text.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, HookError> {
         if text.split("{{").skip(1).all(|rest| Placeholder::strip(rest).is_some()) {
             return Ok(Self(text.to_owned()));
         }
-        let known = Placeholder::ALL.map(|one| format!("{{{{{}}}}}", one.name())).join(", ");
-        Err(format!("contains an unknown placeholder; expected one of {known}"))
+        Err(HookError::UnknownPlaceholder)
     }
 
     /// Replaces the placeholders. Their values are not expanded again.
     pub(crate) fn expand(&self, value: impl Fn(Placeholder) -> String) -> String {
         let mut parts = self.0.split("{{");
         let first = parts.next().unwrap_or_default().to_owned();
-        parts.filter_map(Placeholder::strip).fold(first, |text, (one, rest)| text + &value(one) + rest)
+        parts.filter_map(Placeholder::strip).fold(first, |text, (placeholder, rest)| text + &value(placeholder) + rest)
     }
 
     pub(crate) fn names_vip(&self) -> bool {

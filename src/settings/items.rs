@@ -9,7 +9,8 @@ use std::net::IpAddr;
 
 use super::peer::parse_address;
 use super::scalar::{is_interface_name, listed};
-use super::settings::{KEYS, Key, Setting};
+use super::settings::{KEYS, Key, Setting, ValueError};
+use super::typo::closest;
 
 /// What an item sets, by key.
 pub(super) type Settings = BTreeMap<&'static str, Setting>;
@@ -41,14 +42,39 @@ impl Of {
             Self::Services => key.of_vip && key.name != "lease",
         })
     }
+
+    fn key_names(self) -> String {
+        self.keys().map(|key| key.name).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// Why a `key=value` pair is invalid.
+#[derive(Debug, thiserror::Error)]
+enum SettingError {
+    #[error("{key} has no value; expected {key}={placeholder}")]
+    NoValue { key: &'static str, placeholder: &'static str },
+    #[error("{key} {value:?} {reason}")]
+    InvalidValue { key: &'static str, value: String, reason: ValueError },
+    #[error("lease does not apply to a Service; use the kube-vip.io/leaseName annotation")]
+    ServiceLease,
+    #[error("{0} is a peer option; set it in --bgpPeerOptions")]
+    PeerOnly(&'static str),
+    #[error("{0} is a VIP option; set it in --vipOptions")]
+    VipOnly(&'static str),
+    #[error("unknown key (not shown); expected one of {}", .0.key_names())]
+    UnknownHidden(Of),
+    #[error("unknown key {name:?}; did you mean {suggestion}?")]
+    Misspelled { name: String, suggestion: &'static str },
+    #[error("unknown key {name:?}; expected one of {}", .scope.key_names())]
+    Unknown { name: String, scope: Of },
 }
 
 /// Returns the valid items and the errors of the others.
 pub(super) fn parse(text: &str, of: Of) -> (Vec<Item<'_>>, Vec<String>) {
     let (mut items, mut mistakes) = (Vec::new(), Vec::new());
     let mut hidden = false;
-    for (n, item) in (1..).zip(listed(text)) {
-        match parse_item(n, item, of, &mut hidden) {
+    for (number, item) in (1..).zip(listed(text)) {
+        match parse_item(number, item, of, &mut hidden) {
             Ok(item) => items.push(item),
             Err(wrong) => mistakes.extend(wrong),
         }
@@ -56,17 +82,21 @@ pub(super) fn parse(text: &str, of: Of) -> (Vec<Item<'_>>, Vec<String>) {
     (items, mistakes)
 }
 
-/// Parses item number `n`. `hidden` is set once the remaining text may be part of a password.
-fn parse_item<'a>(n: usize, text: &'a str, of: Of, hidden: &mut bool) -> Result<Item<'a>, Vec<String>> {
+/// Parses item number `number`. `hidden` is set once the remaining text may be part of a password.
+fn parse_item<'a>(number: usize, text: &'a str, of: Of, hidden: &mut bool) -> Result<Item<'a>, Vec<String>> {
     let mut pieces = text.split(';').map(str::trim);
     let selector = pieces.next().unwrap_or_default();
-    let label = if is_harmless(selector) { format!("{selector:?}") } else { format!("item {n}") };
-    *hidden |= selector.contains(':') && !is_harmless(selector);
+    let label = if is_safe_to_quote(selector) { format!("{selector:?}") } else { format!("item {number}") };
+    // Such a selector may be `host:AS:password`.
+    if selector.contains(':') && !is_safe_to_quote(selector) {
+        *hidden = true;
+    }
+
     let mut settings = Settings::new();
     let mut mistakes = Vec::new();
-    let mut any = false;
+    let mut has_settings = false;
     for piece in pieces.filter(|piece| !piece.is_empty()) {
-        any = true;
+        has_settings = true;
         match parse_setting(piece, of, hidden) {
             Ok((key, setting)) => {
                 if settings.insert(key, setting).is_some() {
@@ -76,7 +106,7 @@ fn parse_item<'a>(n: usize, text: &'a str, of: Of, hidden: &mut bool) -> Result<
             Err(wrong) => mistakes.push(format!("{label}: {wrong}")),
         }
     }
-    if !any {
+    if !has_settings {
         let shape = match of {
             Of::Peers => "PEER;key=value",
             Of::Vips => "VIP;key=value",
@@ -89,7 +119,7 @@ fn parse_item<'a>(n: usize, text: &'a str, of: Of, hidden: &mut bool) -> Result<
 
 /// Whether a selector is safe to quote: `*`, an address with an optional port or prefix length, or
 /// `unnumbered:INTERFACE`. A bare interface name is indistinguishable from a password.
-fn is_harmless(selector: &str) -> bool {
+fn is_safe_to_quote(selector: &str) -> bool {
     let is_prefix = |(address, len): (&str, &str)| address.parse::<IpAddr>().is_ok() && len.parse::<u8>().is_ok();
     selector == "*"
         || parse_address(selector).is_some()
@@ -97,60 +127,45 @@ fn is_harmless(selector: &str) -> bool {
         || selector.strip_prefix("unnumbered:").is_some_and(is_interface_name)
 }
 
-fn parse_setting(piece: &str, of: Of, hidden: &mut bool) -> Result<(&'static str, Setting), String> {
+fn parse_setting(piece: &str, of: Of, hidden: &mut bool) -> Result<(&'static str, Setting), SettingError> {
     let (name, value) = match piece.split_once('=') {
         Some((name, value)) => (name.trim_end(), Some(value.trim_start())),
         None => (piece, None),
     };
-    let key = of.keys().find(|key| key.name == name).ok_or_else(|| {
-        let is_far = KEYS.iter().all(|key| distance(name, key.name) > NEAR);
-        let wrong = unknown(name, of, *hidden);
-        // The value may be a password, so hide the text that follows.
-        *hidden |= value.is_some() && is_far;
-        wrong
-    })?;
-    match value.or(key.bare) {
-        None | Some("") => Err(format!("{name} has no value; expected {name}={}", key.value)),
-        Some(value) => (key.read)(value).map(|read| (key.name, read)).map_err(|why| format!("{name} {value:?} {why}")),
+    let Some(key) = of.keys().find(|key| key.name == name) else {
+        let error = unknown(name, of, *hidden);
+        // Unless the key is a typo, its value may be a password, so hide the text that follows.
+        if value.is_some() && closest(name, KEYS.iter().map(|key| key.name)).is_none() {
+            *hidden = true;
+        }
+        return Err(error);
+    };
+
+    let value = value.or(key.bare).unwrap_or_default();
+    if value.is_empty() {
+        return Err(SettingError::NoValue { key: key.name, placeholder: key.value });
+    }
+    match (key.parse)(value) {
+        Ok(setting) => Ok((key.name, setting)),
+        Err(reason) => Err(SettingError::InvalidValue { key: key.name, value: value.to_owned(), reason }),
     }
 }
 
-/// The maximum edit distance that counts as a typo.
-pub(super) const NEAR: usize = 2;
-
-fn unknown(name: &str, of: Of, hidden: bool) -> String {
-    if KEYS.iter().any(|key| key.name == name) {
+fn unknown(name: &str, of: Of, hidden: bool) -> SettingError {
+    if let Some(key) = KEYS.iter().find(|key| key.name == name) {
         return match of {
-            Of::Services if name == "lease" => {
-                "lease does not apply to a Service; use the kube-vip.io/leaseName annotation".to_owned()
-            }
-            Of::Vips | Of::Services => format!("{name} is a peer option; set it in --bgpPeerOptions"),
-            Of::Peers => format!("{name} is a VIP option; set it in --vipOptions"),
+            Of::Services if name == "lease" => SettingError::ServiceLease,
+            Of::Vips | Of::Services => SettingError::PeerOnly(key.name),
+            Of::Peers => SettingError::VipOnly(key.name),
         };
     }
-    let near = of.keys().map(|key| (distance(name, key.name), key.name)).min().filter(|(far, _)| *far <= NEAR);
-    let all = || of.keys().map(|key| key.name).collect::<Vec<_>>().join(", ");
-    match near {
-        _ if hidden => format!("unknown key (not shown); expected one of {}", all()),
-        Some((_, near)) => format!("unknown key {name:?}; did you mean {near}?"),
-        None => format!("unknown key {name:?}; expected one of {}", all()),
+    if hidden {
+        return SettingError::UnknownHidden(of);
     }
-}
-
-/// The Levenshtein distance.
-pub(crate) fn distance(a: &str, b: &str) -> usize {
-    /// Far longer than any known name; bounds the work for a huge unknown key.
-    const MAX_COMPARED: usize = 256;
-    let mut row: Vec<usize> = (0..=b.chars().count()).collect();
-    for (n, letter) in (1..=MAX_COMPARED).zip(a.chars()) {
-        let mut next = vec![n];
-        for ((other, left_above), above) in b.chars().zip(&row).zip(row.iter().skip(1)) {
-            let left = next.last().copied().unwrap_or_default();
-            next.push((left_above + usize::from(letter != other)).min(left + 1).min(above + 1));
-        }
-        row = next;
+    match closest(name, of.keys().map(|key| key.name)) {
+        Some(suggestion) => SettingError::Misspelled { name: name.to_owned(), suggestion },
+        None => SettingError::Unknown { name: name.to_owned(), scope: of },
     }
-    row.last().copied().unwrap_or_default()
 }
 
 #[cfg(test)]

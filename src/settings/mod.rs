@@ -29,6 +29,7 @@ mod scalar;
 mod services;
 mod settings;
 mod types;
+mod typo;
 
 pub use crate::base::vip::Attributes;
 pub use capabilities::Capability;
@@ -39,15 +40,14 @@ pub(crate) use features::{Features, Priority};
 pub use file::{File, FileWords, Place, schema};
 pub use finding::{Finding, Mistakes};
 pub use health::{HealthConfig, HealthTarget};
-#[cfg(feature = "daemon")]
-pub(crate) use items::distance;
 pub use metal::{MetalConfig, MetalDevice, MetalProject};
 #[cfg(feature = "daemon")]
 pub(crate) use outages::describe_outages;
 pub use outages::{Failure, Outage, OutageEstimate, ROUTER_SLACK, outage_table, outages};
+pub(crate) use password::password_rules;
 pub use password::{FilePassword, password_files};
+pub use peer::asn;
 pub(crate) use peer::before_colon;
-pub use peer::{asn, password_rules};
 pub use provided::{Learned, Provided, ProvidedPeer, ProviderConfig};
 pub use raw::{Given, Origin, RawConfig, meant_by};
 pub use redacted::{Redacted, with_password_file, without_passwords};
@@ -60,6 +60,8 @@ pub use types::{
     ArpConfig, BalancerConfig, BgpConfig, Config, DnsMode, EtcdConfig, GRACE_PERIOD, LEAVING, LeaseConfig, LogConfig,
     LogFormat, LogLevel, MemberConfig, MembersConfig, NamesConfig, PrefixLengths, Register, RouteKind, TableConfig,
 };
+#[cfg(feature = "daemon")]
+pub(crate) use typo::distance;
 
 pub use crate::base::peer::{BfdSettings, Connect, Hops, LocalEnd, PeerSettings};
 pub use crate::base::vip::PeerHost;

@@ -1,14 +1,40 @@
-//! Extracts and validates the password in a password file.
+//! Validates TCP-MD5 passwords, and extracts them from password files.
 
 use std::path::PathBuf;
 
 use secrecy::{ExposeSecret as _, SecretString};
 
+use super::RawConfig;
 use super::items::{self, Of};
 use super::options::{BGP_PEER_OPTIONS, METAL_KEY_FILE, PEER_PASS_FILE, PROVIDER_CONFIG};
-use super::peer::password_rules;
 use super::settings::Setting;
-use super::{FileWords, RawConfig};
+
+/// The longest TCP-MD5 key that Linux accepts (`TCP_MD5SIG_MAXKEYLEN`), in bytes.
+const MAX_KEY_LENGTH: usize = 80;
+
+/// Why a password cannot be a TCP-MD5 key. The message never quotes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PasswordError {
+    #[error("the password contains a NUL byte")]
+    Nul,
+    #[error("the password has {0} bytes; the TCP-MD5 limit is {MAX_KEY_LENGTH}")]
+    TooLong(usize),
+    #[error("the password is empty; expected 1 to {MAX_KEY_LENGTH} bytes")]
+    Empty,
+    #[error("the password is not UTF-8")]
+    NotUtf8,
+}
+
+/// Validates a TCP-MD5 key. Empty means no key.
+pub(crate) fn password_rules(bytes: &[u8]) -> Result<(), PasswordError> {
+    if bytes.contains(&0) {
+        return Err(PasswordError::Nul);
+    }
+    if bytes.len() > MAX_KEY_LENGTH {
+        return Err(PasswordError::TooLong(bytes.len()));
+    }
+    Ok(())
+}
 
 /// A password read from a file.
 #[derive(Clone, Debug)]
@@ -27,29 +53,37 @@ impl FilePassword {
     pub(crate) fn invisible_characters(password: &SecretString) -> Option<String> {
         let text = password.expose_secret();
         let line = text.trim_matches(['\u{feff}', '\r', '\n']);
-        let causes = [
-            (text.starts_with('\u{feff}'), "a byte order mark (BOM)"),
-            (line.starts_with(char::is_whitespace), "leading whitespace"),
-            (line.ends_with(char::is_whitespace), "trailing whitespace"),
-            (text.contains(['\r', '\n']), "a blank line or extra line break"),
-        ];
-        let found: Vec<&str> = causes.into_iter().filter_map(|(found, cause)| found.then_some(cause)).collect();
+
+        let mut found = Vec::new();
+        if text.starts_with('\u{feff}') {
+            found.push("a byte order mark (BOM)");
+        }
+        if line.starts_with(char::is_whitespace) {
+            found.push("leading whitespace");
+        }
+        if line.ends_with(char::is_whitespace) {
+            found.push("trailing whitespace");
+        }
+        if text.contains(['\r', '\n']) {
+            found.push("a blank line or extra line break");
+        }
+        if found.is_empty() {
+            return None;
+        }
+
         let remedy = "remove the extra characters unless the router's password includes them too";
-        (!found.is_empty()).then(|| format!("the password includes {}; {remedy}", found.join(" and ")))
+        Some(format!("the password includes {}; {remedy}", found.join(" and ")))
     }
 
     /// Reads the content of a file; one line break at its end is not part of the password.
-    ///
-    /// # Errors
-    /// If the password is invalid. The text follows the file name and a colon, and never quotes the content.
-    pub fn read(content: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse(content: &[u8]) -> Result<Self, PasswordError> {
         let line = content.strip_suffix(b"\n").map(|line| line.strip_suffix(b"\r").unwrap_or(line));
         let bytes = line.unwrap_or(content);
         password_rules(bytes)?;
         match std::str::from_utf8(bytes) {
-            Ok("") => Err("the password is empty; expected 1 to 80 bytes".to_owned()),
+            Ok("") => Err(PasswordError::Empty),
             Ok(password) => Ok(Self { secret: password.into(), trimmed: line.is_some() }),
-            Err(_) => Err("the password is not UTF-8".to_owned()),
+            Err(_) => Err(PasswordError::NotUtf8),
         }
     }
 }
@@ -57,13 +91,24 @@ impl FilePassword {
 /// The configured password and token files, for [`super::Facts::password_files`].
 #[must_use]
 pub fn password_files(raw: &RawConfig) -> Vec<PathBuf> {
-    let single = [&PEER_PASS_FILE, &METAL_KEY_FILE, &PROVIDER_CONFIG].map(|spec| raw.get(spec).text);
-    let single = single.into_iter().filter(|path| !path.is_empty()).map(PathBuf::from);
-    let (items, _) = items::parse(raw.get(&BGP_PEER_OPTIONS).text, Of::Peers);
-    let listed = items.into_iter().flat_map(|item| item.settings.into_values()).filter_map(|setting| match setting {
-        Setting::PasswordFile(path) => Some(path),
-        _ => None,
-    });
-    let filed = raw.file().into_iter().flat_map(FileWords::password_files);
-    single.chain(listed).chain(filed).collect()
+    let mut paths = Vec::new();
+    for spec in [&PEER_PASS_FILE, &METAL_KEY_FILE, &PROVIDER_CONFIG] {
+        let path = raw.get(spec).text;
+        if !path.is_empty() {
+            paths.push(PathBuf::from(path));
+        }
+    }
+
+    // Validation reports the invalid items.
+    let (items, _errors) = items::parse(raw.get(&BGP_PEER_OPTIONS).text, Of::Peers);
+    for setting in items.into_iter().flat_map(|item| item.settings.into_values()) {
+        if let Setting::PasswordFile(path) = setting {
+            paths.push(path);
+        }
+    }
+
+    if let Some(file) = raw.file() {
+        paths.extend(file.password_files());
+    }
+    paths
 }

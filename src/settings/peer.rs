@@ -4,17 +4,55 @@
 //! A comma or colon in a password splits it, so its fragments can appear as later fields or peers. Messages therefore
 //! never quote text that follows the first password.
 
+use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use secrecy::SecretString;
 
 use super::mpbgp::{MpBgp, Wrong};
 use super::scalar::{decimal, go_bool, is_interface_name};
-use super::{Hops, PeerHost, PeerSettings, bfd};
+use super::{Hops, PeerHost, PeerSettings, bfd, password_rules};
 pub(super) use crate::base::peer::BGP_PORT;
 
 /// The warning for peer AS 0, which turns off the AS check in kube-vip.
 pub(super) const ANY_AS: &str = "AS 0 accepts a peer in any external AS; set the router's AS number";
+
+const BRACKETS: &str = "enclose an IPv6 address in brackets: [2001:db8::1]:65001";
+
+/// Why a field of a peer is invalid. Values are already quoted or hidden by [`Quote`].
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FieldError {
+    #[error("{0} is not a valid interface name; expected unnumbered:eth0")]
+    InterfaceName(String),
+    #[error("{0} is not an IP address; host names are not supported")]
+    Address(String),
+    #[error("{BRACKETS}")]
+    MissingBrackets,
+    #[error("\"[\" without \"]\"; {BRACKETS}")]
+    UnclosedBracket,
+    #[error("has a zone in the brackets; use --sourceIF for a link-local peer")]
+    Zone,
+    #[error("has no IPv6 address in the brackets; {BRACKETS}")]
+    NotIpv6,
+    #[error("has unexpected text between \"]\" and \":\"; expected [2001:db8::1]:65001")]
+    TextAfterBracket,
+    #[error("AS number is missing; expected host:AS, AS 1 to 4294967295")]
+    MissingAs,
+    #[error("AS number {value} {reason}")]
+    AsNumber { value: String, reason: &'static str },
+    #[error("multihop {value} is not true or false{hint}")]
+    Multihop { value: String, hint: &'static str },
+    #[error("port {value} is invalid; expected 1 to 65535{hint}")]
+    Port { value: String, hint: &'static str },
+    #[error("{0} is missing a value (expected key=value)")]
+    OptionWithoutValue(String),
+    #[error("{0} is not supported; expected mpbgp_nexthop, mpbgp_ipv4 or mpbgp_ipv6")]
+    UnknownOption(String),
+    #[error("{key} {value} {reason}")]
+    OptionValue { key: String, value: String, reason: &'static str },
+    #[error("has more than 7 fields; a password cannot hold a colon here: use --peerPassFile")]
+    TooManyFields,
+}
 
 /// A parsed peer.
 #[derive(Clone, Debug)]
@@ -41,61 +79,111 @@ fn has_password(piece: &str) -> bool {
     host(piece, true).map_or(true, |(_, rest)| rest.split(':').nth(1).is_some_and(|field| !field.is_empty()))
 }
 
+/// The fields after the host. Missing ones are empty.
+struct Fields<'a> {
+    asn: &'a str,
+    /// Not trimmed: white space is part of a password.
+    password: &'a str,
+    multihop: &'a str,
+    port: &'a str,
+    mpbgp: &'a str,
+    bfd: &'a str,
+    count: usize,
+}
+
+impl<'a> Fields<'a> {
+    const MAX_COUNT: usize = 6;
+
+    fn new(text: &'a str) -> Self {
+        let fields = split_fields(text);
+        let field = |index: usize| fields.get(index).copied().unwrap_or("");
+        Self {
+            asn: field(0),
+            password: field(1),
+            multihop: field(2).trim_end(),
+            port: field(3).trim_end(),
+            mpbgp: field(4).trim_end(),
+            bfd: field(5).trim_end(),
+            count: fields.len(),
+        }
+    }
+
+    /// Warnings about values that are valid but probably not what the operator meant.
+    fn warnings(&self, host: &PeerHost, asn: Option<u32>) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.count == 2 && go_bool(self.password).is_some() {
+            warnings.push("the password looks like a boolean; to enable multihop, add a colon: host:AS::true");
+        }
+        if self.asn == "0" && host.address().is_some() {
+            warnings.push(ANY_AS);
+        }
+        if asn == Some(BGP_PORT.into()) {
+            warnings.push("179 is read as the AS number; the port is the fifth field");
+        }
+        if self.password.trim() != self.password {
+            warnings.push("the password begins or ends with white space, which is part of it");
+        }
+        warnings.into_iter().map(str::to_owned).collect()
+    }
+}
+
+/// Parses one peer. `hidden` means that it follows a password and may be a fragment of it.
 fn parse(piece: &str, hidden: bool) -> Result<PeerText, Vec<String>> {
     // v0.8.10 to v1.2.1 put the MP-BGP options behind a slash; IPv6 values have colons there.
-    let (piece, old_options) = match piece.split_once("/mpbgp_") {
-        Some((before, _)) => (before, piece.get(before.len() + 1..)),
-        None => (piece, None),
+    let (piece, legacy_mpbgp) = match piece.split_once("/mpbgp_") {
+        Some((before, _)) => (before, piece.get(before.len() + 1..).unwrap_or_default()),
+        None => (piece, ""),
     };
-    let (host, rest) = host(piece, hidden).map_err(|wrong| vec![wrong])?;
-    let fields = fields(rest);
-    let field = |n: usize| fields.get(n).copied().unwrap_or("");
-    let quote = Quote { hidden: hidden || !field(1).is_empty() };
+    let (host, rest) = host(piece, hidden).map_err(|error| vec![error.to_string()])?;
+    let fields = Fields::new(rest);
+    let has_password = !fields.password.is_empty();
+    let quote = Quote { hidden: hidden || has_password };
 
-    let mut wrong = Vec::new();
-    let mut keep = |result: Result<(), String>| wrong.extend(result.err());
-    let asn = match field(0) {
-        "" if host.address().is_none() => Ok(None),
-        "0" => Ok(None),
-        "" => Err("AS number is missing; expected host:AS, AS 1 to 4294967295".to_owned()),
-        text => asn(text).map(Some).map_err(|why| format!("AS number {} {why}", Quote { hidden }.of_field(text))),
-    };
-    let multihop = multihop(field(2).trim_end(), &quote);
-    let port = port(field(3).trim_end(), &quote);
+    let mut errors = Vec::new();
+    // The AS number precedes this peer's password, so only an earlier password hides it.
+    let asn = or_record(peer_as(fields.asn, &host, &Quote { hidden }), &mut errors);
+    let multihop = or_record(multihop(fields.multihop, &quote), &mut errors);
+    let port = or_record(port(fields.port, &quote), &mut errors);
     let mut mpbgp = MpBgp::default();
-    keep(options(field(4).trim_end(), &quote, &mut mpbgp));
-    keep(options(old_options.unwrap_or("").trim_end(), &quote, &mut mpbgp));
-    if fields.len() > 6 {
-        keep(Err("has more than 7 fields; a password cannot hold a colon here: use --peerPassFile".to_owned()));
+    or_record(options(fields.mpbgp, &quote, &mut mpbgp), &mut errors);
+    or_record(options(legacy_mpbgp.trim_end(), &quote, &mut mpbgp), &mut errors);
+    if fields.count > Fields::MAX_COUNT {
+        errors.push(FieldError::TooManyFields.to_string());
     }
-    let password = if field(1).is_empty() { None } else { Some(SecretString::from(field(1))) };
-    keep(password_rules(field(1).as_bytes()));
-    let (bfd, mut notes) = bfd::parse(field(5).trim_end(), quote.hidden).unwrap_or_else(|mistakes| {
-        wrong.extend(mistakes);
-        (None, Vec::new())
-    });
-    if fields.len() == 2 && go_bool(field(1)).is_some() {
-        notes.push("the password looks like a boolean; to enable multihop, add a colon: host:AS::true".to_owned());
-    }
-    if field(0) == "0" && host.address().is_some() {
-        notes.push(ANY_AS.to_owned());
-    }
-    if matches!(asn, Ok(Some(179))) {
-        notes.push("179 is read as the AS number; the port is the fifth field".to_owned());
-    }
-    if field(1).starts_with(char::is_whitespace) || field(1).ends_with(char::is_whitespace) {
-        notes.push("the password begins or ends with white space, which is part of it".to_owned());
-    }
-    match (asn, multihop, port) {
-        (Ok(asn), Ok(multihop), Ok(port)) if wrong.is_empty() => {
-            let hops = Hops::multihop(multihop);
-            let peer = PeerSettings { password, hops, bfd, ..PeerSettings::new(host, port, asn) };
-            Ok(PeerText { peer, mpbgp, notes })
+    or_record(password_rules(fields.password.as_bytes()), &mut errors);
+
+    let (bfd, mut notes) = match bfd::parse(fields.bfd, quote.hidden) {
+        Ok(parsed) => parsed,
+        Err(bfd_errors) => {
+            errors.extend(bfd_errors);
+            return Err(errors);
         }
-        (asn, multihop, port) => {
-            let fields = [asn.err(), multihop.err(), port.err()];
-            Err(fields.into_iter().flatten().chain(wrong).collect())
-        }
+    };
+    if !errors.is_empty() {
+        return Err(errors);
+    }
+
+    notes.extend(fields.warnings(&host, asn));
+    let password = has_password.then(|| SecretString::from(fields.password));
+    let peer = PeerSettings { password, hops: Hops::multihop(multihop), bfd, ..PeerSettings::new(host, port, asn) };
+    Ok(PeerText { peer, mpbgp, notes })
+}
+
+/// Records an error and returns a placeholder, so that the remaining fields are validated too.
+fn or_record<T: Default>(result: Result<T, impl Display>, errors: &mut Vec<String>) -> T {
+    result.unwrap_or_else(|error| {
+        errors.push(error.to_string());
+        T::default()
+    })
+}
+
+/// The peer's AS number. `None` accepts any external AS.
+fn peer_as(text: &str, host: &PeerHost, quote: &Quote) -> Result<Option<u32>, FieldError> {
+    match text {
+        "" if host.address().is_none() => Ok(None),
+        "" => Err(FieldError::MissingAs),
+        "0" => Ok(None),
+        _ => asn(text).map(Some).map_err(|reason| FieldError::AsNumber { value: quote.field(text), reason }),
     }
 }
 
@@ -105,25 +193,23 @@ struct Quote {
 }
 
 impl Quote {
-    fn of(&self, text: &str) -> String {
+    fn value(&self, text: &str) -> String {
         if self.hidden { "(not shown)".to_owned() } else { format!("{text:?}") }
     }
 
     /// Quotes a field only if it looks like a number or boolean. A missing or extra colon can shift the password into
     /// it.
-    fn of_field(&self, text: &str) -> String {
+    fn field(&self, text: &str) -> String {
         let number = text.strip_prefix("AS").unwrap_or(text);
         let is_number = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-        let is_word = ["yes", "no", "on", "off", "true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word));
-        Self { hidden: self.hidden || !(is_number || is_word) }.of(text)
+        let is_boolean = ["yes", "no", "on", "off", "true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word));
+        Self { hidden: self.hidden || !(is_number || is_boolean) }.value(text)
     }
 }
 
-const BRACKETS: &str = "enclose an IPv6 address in brackets: [2001:db8::1]:65001";
-
 /// Splits the fields after the host. MP-BGP options may contain an IPv6 address, whose colons kube-vip treats as
 /// separators, so after them the last field counts as BFD only if it has that syntax.
-fn fields(rest: &str) -> Vec<&str> {
+fn split_fields(rest: &str) -> Vec<&str> {
     const MPBGP: usize = 4;
     let mut fields: Vec<&str> = rest.splitn(MPBGP + 1, ':').collect();
     let Some(last) = fields.pop() else { return fields };
@@ -140,47 +226,47 @@ fn fields(rest: &str) -> Vec<&str> {
 }
 
 /// The host and what follows its colon.
-pub(super) fn host(piece: &str, hidden: bool) -> Result<(PeerHost, &str), String> {
+pub(super) fn host(piece: &str, hidden: bool) -> Result<(PeerHost, &str), FieldError> {
     match piece.strip_prefix("unnumbered:") {
         Some(rest) => interface(rest, hidden),
         None => address(piece, hidden).map(|(address, rest)| (PeerHost::Address(address), rest)),
     }
 }
 
-fn interface(text: &str, hidden: bool) -> Result<(PeerHost, &str), String> {
+fn interface(text: &str, hidden: bool) -> Result<(PeerHost, &str), FieldError> {
     let (name, rest) = text.split_once(':').unwrap_or((text, ""));
     let name = name.trim_end();
     if is_interface_name(name) {
         return Ok((PeerHost::Interface(name.to_owned()), rest));
     }
-    Err(format!("{} is not a valid interface name; expected unnumbered:eth0", Quote { hidden }.of(name)))
+    Err(FieldError::InterfaceName(Quote { hidden }.value(name)))
 }
 
-fn address(piece: &str, hidden: bool) -> Result<(IpAddr, &str), String> {
+fn address(piece: &str, hidden: bool) -> Result<(IpAddr, &str), FieldError> {
     let quote = Quote { hidden };
     let Some(bracketed) = piece.strip_prefix('[') else {
         let (host, rest) = piece.split_once(':').unwrap_or((piece, ""));
         let host = host.trim_end();
         return match host.parse::<Ipv4Addr>() {
             Ok(ip) => Ok((ip.into(), rest)),
-            Err(_) if looks_like_ipv6(piece, host) => Err(BRACKETS.to_owned()),
-            Err(_) => Err(format!("{} is not an IP address; host names are not supported", quote.of(host))),
+            Err(_) if looks_like_ipv6(piece, host) => Err(FieldError::MissingBrackets),
+            Err(_) => Err(FieldError::Address(quote.value(host))),
         };
     };
     let Some((host, rest)) = bracketed.split_once(']') else {
-        return Err(format!("\"[\" without \"]\"; {BRACKETS}"));
+        return Err(FieldError::UnclosedBracket);
     };
     // Do not quote the bracketed text, which may be a whole peer with its password.
     if host.contains('%') {
-        return Err("has a zone in the brackets; use --sourceIF for a link-local peer".to_owned());
+        return Err(FieldError::Zone);
     }
     let Ok(ip) = host.parse::<Ipv6Addr>() else {
-        return Err(format!("has no IPv6 address in the brackets; {BRACKETS}"));
+        return Err(FieldError::NotIpv6);
     };
     match rest.strip_prefix(':') {
         Some(rest) => Ok((ip.into(), rest)),
         None if rest.trim_end().is_empty() => Ok((ip.into(), "")),
-        None => Err("has unexpected text between \"]\" and \":\"; expected [2001:db8::1]:65001".to_owned()),
+        None => Err(FieldError::TextAfterBracket),
     }
 }
 
@@ -214,54 +300,41 @@ pub(crate) fn before_colon(text: &str) -> String {
     }
 }
 
-fn multihop(text: &str, quote: &Quote) -> Result<bool, String> {
+fn multihop(text: &str, quote: &Quote) -> Result<bool, FieldError> {
     if text.is_empty() {
         return Ok(false);
     }
-    go_bool(text).ok_or_else(|| format!("multihop {} is not true or false{}", quote.of_field(text), torn(quote)))
+    go_bool(text).ok_or_else(|| FieldError::Multihop { value: quote.field(text), hint: separator_hint(quote) })
 }
 
-fn port(text: &str, quote: &Quote) -> Result<u16, String> {
+fn port(text: &str, quote: &Quote) -> Result<u16, FieldError> {
     if matches!(text, "" | "0") {
         return Ok(BGP_PORT);
     }
     match decimal(text).map(u16::try_from) {
         Some(Ok(n)) if n > 0 => Ok(n),
-        _ => Err(format!("port {} is invalid; expected 1 to 65535{}", quote.of_field(text), torn(quote))),
+        _ => Err(FieldError::Port { value: quote.field(text), hint: separator_hint(quote) }),
     }
 }
 
 /// The remedy to append if a separator in the password may have shifted the fields.
-fn torn(quote: &Quote) -> &'static str {
+fn separator_hint(quote: &Quote) -> &'static str {
     if quote.hidden { "; for a password with a colon or a comma, use --peerPassFile" } else { "" }
 }
 
 /// `key=value;…` for MP-BGP next hops.
-fn options(text: &str, quote: &Quote, mpbgp: &mut MpBgp) -> Result<(), String> {
-    for option in text.split(';').filter(|_| !text.is_empty()) {
+fn options(text: &str, quote: &Quote, mpbgp: &mut MpBgp) -> Result<(), FieldError> {
+    if text.is_empty() {
+        return Ok(());
+    }
+    for option in text.split(';') {
         let Some((key, value)) = option.split_once('=').filter(|(_, value)| !value.is_empty()) else {
-            return Err(format!("{} is missing a value (expected key=value)", quote.of(option)));
+            return Err(FieldError::OptionWithoutValue(quote.value(option)));
         };
-        mpbgp.set(key, value).map_err(|wrong| match wrong {
-            Wrong::Key => {
-                format!("{} is not supported; expected mpbgp_nexthop, mpbgp_ipv4 or mpbgp_ipv6", quote.of(key))
-            }
-            Wrong::Value(why) => format!("{key} {} {why}", quote.of(value)),
+        mpbgp.set(key, value).map_err(|error| match error {
+            Wrong::Key => FieldError::UnknownOption(quote.value(key)),
+            Wrong::Value(reason) => FieldError::OptionValue { key: key.to_owned(), value: quote.value(value), reason },
         })?;
-    }
-    Ok(())
-}
-
-/// Validates a TCP-MD5 key: at most 80 bytes (`TCP_MD5SIG_MAXKEYLEN`), without NUL. Empty means no key.
-///
-/// # Errors
-/// If the key is invalid. The message never quotes it.
-pub fn password_rules(bytes: &[u8]) -> Result<(), String> {
-    if bytes.contains(&0) {
-        return Err("the password contains a NUL byte".to_owned());
-    }
-    if bytes.len() > 80 {
-        return Err(format!("the password has {} bytes; the TCP-MD5 limit is 80", bytes.len()));
     }
     Ok(())
 }

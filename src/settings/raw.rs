@@ -5,9 +5,9 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::items::distance;
 use super::options::{ADDRESS, CONFIG_FILE, CONTROL_PLANE, Group, Kind, OPTIONS, SERVICES, Spec, VIP};
 use super::scalar::go_bool;
+use super::typo::distance;
 use super::{FileWords, Finding, Place};
 
 /// Where a value came from.
@@ -62,7 +62,7 @@ pub struct RawConfig {
     file: Option<FileWords>,
     is_file_first: bool,
     /// Unknown variables and their probable intended names.
-    misspelt: Vec<(String, &'static str)>,
+    misspelled: Vec<(String, &'static str)>,
     /// Warnings about input that was discarded.
     pub(super) discarded: Vec<Finding>,
 }
@@ -70,18 +70,27 @@ pub struct RawConfig {
 /// The known variable that differs from `name` only in case, underscores or one letter.
 #[must_use]
 pub fn meant_by(name: &str) -> Option<&'static str> {
-    let plain = |name: &str| name.replace('_', "").to_lowercase();
-    let name = Some(name).filter(|name| name.contains('_'))?;
-    let given = plain(name);
-    // In a short name, one different letter is probably not a typo.
-    let near = usize::from(given.len() > 7);
-    let far = |known: &&str| {
-        let known = plain(known);
-        (known.len().abs_diff(given.len()) <= near).then(|| distance(&known, &given)).filter(|far| *far <= near)
-    };
     // Generic names such as PORT belong to other programs.
-    let known = OPTIONS.iter().flat_map(|spec| spec.variables).filter(|known| known.contains('_') && **known != name);
-    known.filter_map(|known| Some((far(known)?, *known))).min().map(|(_, known)| known)
+    if !name.contains('_') {
+        return None;
+    }
+    let normalize = |name: &str| name.replace('_', "").to_lowercase();
+    let given = normalize(name);
+    // In a short name, one different letter is probably not a typo.
+    let max_edits = usize::from(given.len() > 7);
+
+    let mut candidates = Vec::new();
+    for &variable in OPTIONS.iter().flat_map(|spec| spec.variables) {
+        let known = normalize(variable);
+        if !variable.contains('_') || variable == name || known.len().abs_diff(given.len()) > max_edits {
+            continue;
+        }
+        let edits = distance(&known, &given);
+        if edits <= max_edits {
+            candidates.push((edits, variable));
+        }
+    }
+    candidates.into_iter().min().map(|(_, variable)| variable)
 }
 
 impl RawConfig {
@@ -108,9 +117,11 @@ impl RawConfig {
             let known = OPTIONS.iter().flat_map(|spec| spec.variables).find(|known| **known == name);
             if let Some(known) = known {
                 raw.variables.insert(known, text);
-            } else if let Some(meant) = meant_by(&name).filter(|_| !text.contains("://")) {
+            } else if !text.contains("://")
+                && let Some(meant) = meant_by(&name)
+            {
                 // URLs are excluded because Kubernetes sets LB_PORT=tcp://10.96.0.1:80 for a Service named `lb`.
-                raw.misspelt.push((name, meant));
+                raw.misspelled.push((name, meant));
             }
         }
         raw
@@ -192,7 +203,7 @@ impl RawConfig {
         for &spec in OPTIONS {
             let mut given = self.all(spec);
             let Some(winner) = given.next() else { continue };
-            for loser in given.filter(|loser| !same(spec.kind, winner.text, loser.text)) {
+            for loser in given.filter(|loser| !is_same_value(spec.kind, winner.text, loser.text)) {
                 found.push(conflict(spec, &winner, &loser));
             }
         }
@@ -200,12 +211,12 @@ impl RawConfig {
     }
 
     /// One finding for each misspelled variable.
-    pub(super) fn misspelt(&self) -> impl Iterator<Item = Finding> {
+    pub(super) fn misspelled(&self) -> impl Iterator<Item = Finding> {
         let finding = |(name, meant): &(String, &str)| Finding {
             subject: name.clone(),
             text: format!("unknown variable; did you mean {meant}?"),
         };
-        self.misspelt.iter().map(finding)
+        self.misspelled.iter().map(finding)
     }
 
     fn all(&self, spec: &'static Spec) -> impl Iterator<Item = Given<'_>> {
@@ -221,13 +232,13 @@ impl RawConfig {
     }
 }
 
-fn same(kind: Kind, a: &str, b: &str) -> bool {
+fn is_same_value(kind: Kind, a: &str, b: &str) -> bool {
     a == b || (kind == Kind::Switch && go_bool(a).is_some() && go_bool(a) == go_bool(b))
 }
 
 /// Whether `text` may contain a password: a secret option, a URL with user information, or `address:AS:password` in a
 /// BGP option.
-fn hides(spec: &Spec, text: &str) -> bool {
+fn may_hold_password(spec: &Spec, text: &str) -> bool {
     let is_plain = |part: &str| !part.contains(':') || part.trim().parse::<IpAddr>().is_ok();
     spec.kind.is_secret() || text.contains('@') || (spec.group == Group::Bgp && !text.split(',').all(is_plain))
 }
@@ -240,7 +251,7 @@ fn conflict(spec: &'static Spec, winner: &Given<'_>, loser: &Given<'_>) -> Findi
         (_, Origin::File(_)) => "variables and flags take precedence over the file",
         _ => "a variable takes precedence over a flag, as in kube-vip",
     };
-    let text = if hides(spec, winner.text) || hides(spec, loser.text) {
+    let text = if may_hold_password(spec, winner.text) || may_hold_password(spec, loser.text) {
         format!("differs from {second}, which is ignored: {rule}")
     } else {
         format!("{first} is {:?} and {second} is {:?}, which is ignored: {rule}", winner.text, loser.text)
@@ -254,7 +265,7 @@ impl fmt::Debug for RawConfig {
         let mut map = f.debug_map();
         for &spec in OPTIONS {
             for given in self.all(spec) {
-                let text = if hides(spec, given.text) { "[REDACTED]" } else { given.text };
+                let text = if may_hold_password(spec, given.text) { "[REDACTED]" } else { given.text };
                 map.entry(&given.origin.short(spec), &text);
             }
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,37 @@ pub(super) enum Setting {
     Lease(String),
 }
 
+/// Why a key's value is invalid. The message follows the key and the quoted value.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ValueError {
+    #[error("has {0:?}, which is not a peer; expected addresses, or unnumbered:eth0")]
+    Peer(String),
+    #[error("is not a valid lease name; expected lower-case letters, digits and \"-\"")]
+    LeaseName,
+    #[error("is not valid; expected a number, {} to {}", .0.start(), .0.end())]
+    Number(RangeInclusive<u64>),
+    #[error("is not a number of milliseconds; expected {} to {}", .0.start(), .0.end())]
+    Milliseconds(RangeInclusive<u64>),
+    #[error("is not a boolean; expected true or false, or the key alone")]
+    Boolean,
+    #[error("has {0} bytes; expected {MAX_TEXT_LENGTH} at most")]
+    TextTooLong(usize),
+    #[error("contains a control character")]
+    ControlCharacter,
+    #[error("has {0:?}, which {1}")]
+    Community(String, <Community as FromStr>::Err),
+    #[error("takes {0} bytes of a message; {limit} is the limit", limit = Communities::MAX_LEN)]
+    CommunitiesTooLong(usize),
+    #[error("has {0:?}, which is not an IP address; expected self, or addresses")]
+    NextHop(String),
+    #[error("has two addresses of one family; expected one of each at most")]
+    DuplicateNextHop,
+    #[error("has {0:?}, which is not an address family; expected ipv4, ipv6 or both")]
+    Family(String),
+    #[error("is not a connection mode; expected active, passive or both")]
+    ConnectMode,
+}
+
 /// The definition of a key.
 pub(super) struct Key {
     pub name: &'static str,
@@ -51,20 +83,19 @@ pub(super) struct Key {
     pub of_vip: bool,
     /// The value implied if the key has no `=value`.
     pub bare: Option<&'static str>,
-    /// Parses the value. The error text follows the key and the quoted value.
-    pub read: fn(&str) -> Result<Setting, String>,
+    pub parse: fn(&str) -> Result<Setting, ValueError>,
 }
 
-const fn both(name: &'static str, value: &'static str, read: fn(&str) -> Result<Setting, String>) -> Key {
-    Key { name, value, help: "", of_peer: true, of_vip: true, bare: None, read }
+const fn both(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
+    Key { name, value, help: "", of_peer: true, of_vip: true, bare: None, parse }
 }
 
-const fn peer(name: &'static str, value: &'static str, read: fn(&str) -> Result<Setting, String>) -> Key {
-    Key { of_vip: false, ..both(name, value, read) }
+const fn peer(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
+    Key { of_vip: false, ..both(name, value, parse) }
 }
 
-const fn vip(name: &'static str, value: &'static str, read: fn(&str) -> Result<Setting, String>) -> Key {
-    Key { of_peer: false, ..both(name, value, read) }
+const fn vip(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
+    Key { of_peer: false, ..both(name, value, parse) }
 }
 
 impl Key {
@@ -102,9 +133,9 @@ pub(super) static KEYS: &[Key] = &[
         .bare("true")
         .help("IPv4 routes with an IPv6 next hop over a session over IPv6 (RFC 8950); on for unnumbered peers"),
     peer("connect", "active, passive or both", connect).help("which side opens the connection; active by default"),
-    peer("description", "TEXT", |text| plain(text).map(Setting::Description))
+    peer("description", "TEXT", |text| free_text(text).map(Setting::Description))
         .help("description of the peer in logs and status"),
-    peer("shutdown-text", "TEXT", |text| plain(text).map(Setting::ShutdownText))
+    peer("shutdown-text", "TEXT", |text| free_text(text).map(Setting::ShutdownText))
         .help("shutdown communication sent to the peer (RFC 9003), up to 255 bytes"),
     peer("graceful-shutdown", "0-60000", |text| millis(text, 0..=60_000).map(Setting::GracefulShutdown))
         .help("milliseconds to advertise routes with GRACEFUL_SHUTDOWN (RFC 8326) before withdrawing them"),
@@ -147,96 +178,99 @@ pub(super) fn bracketed(text: &str) -> Option<IpAddr> {
     text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text).parse().ok()
 }
 
-fn peers(text: &str) -> Result<Setting, String> {
-    let read = |word: &str| {
-        let interface = || word.strip_prefix("unnumbered:").filter(|name| is_interface_name(name));
-        let host = bracketed(word).map(PeerHost::Address);
-        let host = host.or_else(|| interface().map(|name| PeerHost::Interface(name.to_owned())));
-        host.ok_or_else(|| format!("has {word:?}, which is not a peer; expected addresses, or unnumbered:eth0"))
-    };
-    let peers: BTreeSet<PeerHost> = text.split_whitespace().map(read).collect::<Result<_, _>>()?;
+fn peers(text: &str) -> Result<Setting, ValueError> {
+    let peers: BTreeSet<PeerHost> = text.split_whitespace().map(peer_host).collect::<Result<_, _>>()?;
     Ok(Setting::Peers(peers.into()))
 }
 
-fn lease(text: &str) -> Result<Setting, String> {
-    let is_good = is_dns_subdomain(text);
-    let wrong = || "is not a valid lease name; expected lower-case letters, digits and \"-\"".to_owned();
-    is_good.then(|| Setting::Lease(text.to_owned())).ok_or_else(wrong)
+fn peer_host(text: &str) -> Result<PeerHost, ValueError> {
+    if let Some(address) = bracketed(text) {
+        return Ok(PeerHost::Address(address));
+    }
+    match text.strip_prefix("unnumbered:") {
+        Some(name) if is_interface_name(name) => Ok(PeerHost::Interface(name.to_owned())),
+        _ => Err(ValueError::Peer(text.to_owned())),
+    }
+}
+
+fn lease(text: &str) -> Result<Setting, ValueError> {
+    if is_dns_subdomain(text) { Ok(Setting::Lease(text.to_owned())) } else { Err(ValueError::LeaseName) }
 }
 
 /// The maximum length of a Shutdown Communication (RFC 9003 §2), also used for descriptions.
-const LONGEST_TEXT: usize = 255;
+const MAX_TEXT_LENGTH: usize = 255;
 
 /// Parses a number within `range`, which must fit in `N`.
-fn number<N: TryFrom<u64>>(text: &str, range: RangeInclusive<u64>) -> Result<N, String> {
+fn number<N: TryFrom<u64>>(text: &str, range: RangeInclusive<u64>) -> Result<N, ValueError> {
     let number = decimal(text).filter(|n| range.contains(n)).and_then(|n| N::try_from(n).ok());
-    number.ok_or_else(|| format!("is not valid; expected a number, {} to {}", range.start(), range.end()))
+    number.ok_or(ValueError::Number(range))
 }
 
-fn millis(text: &str, range: RangeInclusive<u64>) -> Result<Duration, String> {
-    let wrong = || format!("is not a number of milliseconds; expected {} to {}", range.start(), range.end());
-    number(text, range.clone()).map(Duration::from_millis).map_err(|_| wrong())
+fn millis(text: &str, range: RangeInclusive<u64>) -> Result<Duration, ValueError> {
+    number(text, range.clone()).map(Duration::from_millis).map_err(|_| ValueError::Milliseconds(range))
 }
 
-fn multiplier(text: &str) -> Result<Setting, String> {
+fn multiplier(text: &str) -> Result<Setting, ValueError> {
     let (start, end) = (*bfd::MULTIPLIERS.start(), *bfd::MULTIPLIERS.end());
     number(text, start.into()..=end.into()).map(Setting::BfdMultiplier)
 }
 
-fn switch(text: &str) -> Result<bool, String> {
-    go_bool(text).ok_or_else(|| "is not a boolean; expected true or false, or the key alone".to_owned())
+fn switch(text: &str) -> Result<bool, ValueError> {
+    go_bool(text).ok_or(ValueError::Boolean)
 }
 
-fn plain(text: &str) -> Result<String, String> {
-    match text {
-        _ if text.len() > LONGEST_TEXT => Err(format!("has {} bytes; expected {LONGEST_TEXT} at most", text.len())),
-        _ if text.chars().any(char::is_control) => Err("contains a control character".to_owned()),
-        _ => Ok(text.to_owned()),
+fn free_text(text: &str) -> Result<String, ValueError> {
+    if text.len() > MAX_TEXT_LENGTH {
+        return Err(ValueError::TextTooLong(text.len()));
     }
+    if text.chars().any(char::is_control) {
+        return Err(ValueError::ControlCharacter);
+    }
+    Ok(text.to_owned())
 }
 
-fn communities(text: &str) -> Result<Setting, String> {
-    let read = |word: &str| word.parse::<Community>().map_err(|error| format!("has {word:?}, which {error}"));
-    let communities: Communities = text.split_whitespace().map(read).collect::<Result<_, _>>()?;
+fn communities(text: &str) -> Result<Setting, ValueError> {
+    let parse = |item: &str| item.parse::<Community>().map_err(|error| ValueError::Community(item.to_owned(), error));
+    let communities: Communities = text.split_whitespace().map(parse).collect::<Result<_, _>>()?;
     let len = communities.encoded_len();
     if len > Communities::MAX_LEN {
-        return Err(format!("takes {len} bytes of a message; {} is the limit", Communities::MAX_LEN));
+        return Err(ValueError::CommunitiesTooLong(len));
     }
     Ok(Setting::Communities(communities))
 }
 
-fn next_hop(text: &str) -> Result<Setting, String> {
+fn next_hop(text: &str) -> Result<Setting, ValueError> {
     if text == "self" {
         return Ok(Setting::NextHop { v4: None, v6: None });
     }
     let (mut v4, mut v6) = (None, None);
-    for word in text.split_whitespace() {
-        let twice = match word.parse() {
+    for item in text.split_whitespace() {
+        let is_duplicate = match item.parse() {
             Ok(IpAddr::V4(address)) => v4.replace(address).is_some(),
             Ok(IpAddr::V6(address)) => v6.replace(address).is_some(),
-            Err(_) => return Err(format!("has {word:?}, which is not an IP address; expected self, or addresses")),
+            Err(_) => return Err(ValueError::NextHop(item.to_owned())),
         };
-        if twice {
-            return Err("has two addresses of one family; expected one of each at most".to_owned());
+        if is_duplicate {
+            return Err(ValueError::DuplicateNextHop);
         }
     }
     Ok(Setting::NextHop { v4, v6 })
 }
 
-fn families(text: &str) -> Result<Setting, String> {
-    let family = |word| match word {
+fn families(text: &str) -> Result<Setting, ValueError> {
+    let family = |item: &str| match item {
         "ipv4" => Ok(Family::Ipv4Unicast),
         "ipv6" => Ok(Family::Ipv6Unicast),
-        _ => Err(format!("has {word:?}, which is not an address family; expected ipv4, ipv6 or both")),
+        _ => Err(ValueError::Family(item.to_owned())),
     };
     text.split_whitespace().map(family).collect::<Result<_, _>>().map(Setting::Families)
 }
 
-fn connect(text: &str) -> Result<Setting, String> {
+fn connect(text: &str) -> Result<Setting, ValueError> {
     match text {
         "active" => Ok(Setting::Connect(Connect::Active)),
         "passive" => Ok(Setting::Connect(Connect::Passive)),
         "both" => Ok(Setting::Connect(Connect::Both)),
-        _ => Err("is not a connection mode; expected active, passive or both".to_owned()),
+        _ => Err(ValueError::ConnectMode),
     }
 }

@@ -14,6 +14,19 @@ use crate::settings::{BalancerConfig, Register};
 /// The remedy for a forwarding loop or a port conflict.
 const REMEDY: &str = "listen only on the VIPs (;vip, --lbBindToVip or bindToVip: true), or use another port";
 
+/// Why an item of `--loadBalancers` is invalid. The message follows the quoted item.
+#[derive(Debug, thiserror::Error)]
+enum BalancerError<'a> {
+    #[error("does not begin with a port; expected PORT;backends=HOST:PORT …")]
+    NoPort,
+    #[error("has {0:?}, which is not a valid backend; expected HOST:PORT")]
+    Backend(&'a str),
+    #[error("has {0:?}, which is an unknown key; expected backends, vip or type")]
+    UnknownKey(&'a str),
+    #[error("{0:?} is not a supported protocol; expected tcp or http")]
+    Protocol(&'a str),
+}
+
 /// All load balancers, or `None` on error.
 pub(super) fn balancers(r: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<BalancerConfig>> {
     let (mut all, mut is_good) = (Vec::new(), true);
@@ -26,20 +39,21 @@ pub(super) fn balancers(r: &mut Reader<'_>, register: Option<&Register>) -> Opti
             }
         }
     }
-    if is_described(r) {
-        all.push(of_kube_vip(r)?);
+    if has_kube_vip_balancer(r) {
+        all.push(kube_vip_balancer(r)?);
     }
     for balancer in all.iter_mut().filter(|balancer| balancer.servers.is_empty()) {
-        balancer.servers = members(r, register)?;
+        balancer.servers = member_backends(r, register)?;
     }
     let mut ports = BTreeSet::new();
     for balancer in &all {
         let port = balancer.port;
         if !ports.insert(port) {
-            r.mistake(&LOAD_BALANCERS, format!("port {port} is used twice; give each load balancer its own port (--enableLoadBalancer uses --lbPort)"));
+            let remedy = "give each load balancer its own port (--enableLoadBalancer uses --lbPort)";
+            r.mistake(&LOAD_BALANCERS, format!("port {port} is used twice; {remedy}"));
             is_good = false;
         }
-        if let Some(wrong) = backends(r, balancer, register) {
+        if let Some(wrong) = backend_error(r, balancer, register) {
             r.mistake(&LOAD_BALANCERS, format!("port {port} {wrong}"));
             is_good = false;
         }
@@ -49,13 +63,13 @@ pub(super) fn balancers(r: &mut Reader<'_>, register: Option<&Register>) -> Opti
 
 /// Whether any load balancer is configured.
 pub(super) fn are_there(r: &Reader<'_>) -> bool {
-    !r.is_default(&LOAD_BALANCERS) || is_described(r)
+    !r.is_default(&LOAD_BALANCERS) || has_kube_vip_balancer(r)
 }
 
 /// Whether kube-vip's options configure a load balancer. v0.1.5 had no enable flag, so the settings alone enable it.
-fn is_described(r: &Reader<'_>) -> bool {
-    let has_words = [&LB_TYPE, &LB_BACKENDS].into_iter().any(|spec| !r.is_default(spec));
-    enabled::is_on(r, &LOAD_BALANCER) || (r.is_default(&LOAD_BALANCER) && has_words)
+fn has_kube_vip_balancer(r: &Reader<'_>) -> bool {
+    let has_settings = [&LB_TYPE, &LB_BACKENDS].into_iter().any(|spec| !r.is_default(spec));
+    enabled::is_on(r, &LOAD_BALANCER) || (r.is_default(&LOAD_BALANCER) && has_settings)
 }
 
 /// Whether Kubernetes is available for discovering API servers.
@@ -64,14 +78,17 @@ fn has_kubernetes(r: &Reader<'_>, register: Option<&Register>) -> bool {
 }
 
 /// The election members as backends, if `--addPeersToLB` is set.
-fn members(r: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<String>> {
-    let (true, Some(Register::Members(members))) = (r.switch(&ADD_PEERS)?, register) else { return Some(Vec::new()) };
+fn member_backends(r: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<String>> {
+    if !r.switch(&ADD_PEERS)? {
+        return Some(Vec::new());
+    }
+    let Some(Register::Members(members)) = register else { return Some(Vec::new()) };
     let port: u16 = r.number(&LB_BACKEND_PORT)?;
     Some(members.others.iter().chain([&members.own]).map(|member| host_port(&member.host, port)).collect())
 }
 
 /// The error for missing backends or a forwarding loop, if any.
-fn backends(r: &Reader<'_>, balancer: &BalancerConfig, register: Option<&Register>) -> Option<String> {
+fn backend_error(r: &Reader<'_>, balancer: &BalancerConfig, register: Option<&Register>) -> Option<String> {
     let BalancerConfig { port, at_vips, servers, .. } = balancer;
     // An invalid lease store has already been reported.
     if servers.is_empty() && register.is_some() && !has_kubernetes(r, register) {
@@ -83,17 +100,17 @@ fn backends(r: &Reader<'_>, balancer: &BalancerConfig, register: Option<&Registe
         return Some(format!("conflicts with the API server; {REMEDY}"));
     }
     servers.iter().find_map(|server| {
-        let (host, to) = split_host_port(server)?;
+        let (host, backend_port) = split_host_port(server)?;
         if host.parse::<IpAddr>().is_ok_and(|address| vips::is_one(r, address)) {
             return Some(format!("has the backend {server}, which is a VIP; use the servers' own addresses"));
         }
-        let is_itself = !at_vips && to == *port && is_here(r, host, register);
+        let is_itself = !at_vips && backend_port == *port && is_local(r, host, register);
         is_itself.then(|| format!("has the backend {server}, which is the load balancer itself; {REMEDY}"))
     })
 }
 
 /// Whether `host` is this node or another member, which runs the same load balancers.
-fn is_here(r: &Reader<'_>, host: &str, register: Option<&Register>) -> bool {
+fn is_local(r: &Reader<'_>, host: &str, register: Option<&Register>) -> bool {
     let is_member = matches!(register, Some(Register::Members(members))
         if members.others.iter().chain([&members.own]).any(|member| member.host == host));
     let is_own = |address: IpAddr| address.is_loopback() || r.facts.addresses.contains(&address);
@@ -102,46 +119,47 @@ fn is_here(r: &Reader<'_>, host: &str, register: Option<&Register>) -> bool {
 
 /// The load balancer of `--enableLoadBalancer`. It fronts all API servers at the VIP, unless legacy options list
 /// backends.
-fn of_kube_vip(r: &mut Reader<'_>) -> Option<BalancerConfig> {
+fn kube_vip_balancer(r: &mut Reader<'_>) -> Option<BalancerConfig> {
     let port = r.number(&LB_PORT);
     let bind = r.switch(&LB_BIND)?;
     let servers: Vec<String> = listed(r.text(&LB_BACKENDS).unwrap_or_default()).map(str::to_owned).collect();
     if let Some(wrong) = servers.iter().find(|server| !is_place(server)) {
         return r.refuse(&LB_BACKENDS, format!("{wrong:?} is not a valid backend; expected HOST:PORT"));
     }
-    let is_http = kind(r.text(&LB_TYPE).unwrap_or_default()).map_err(|why| r.mistake(&LB_TYPE, why)).ok()?;
+    let is_http = parse_is_http(r.text(&LB_TYPE).unwrap_or_default()).map_err(|why| r.mistake(&LB_TYPE, why)).ok()?;
     Some(BalancerConfig { port: port?, at_vips: bind || servers.is_empty(), servers, is_http })
 }
 
 /// `PORT;vip;type=tcp;backends=HOST:PORT …`.
-fn parse(text: &str) -> Result<BalancerConfig, String> {
-    let mut words = text.split(';').map(str::trim);
-    let port = words.next().and_then(|port| port.parse().ok()).filter(|port| *port != 0);
-    let port = port.ok_or("does not begin with a port; expected PORT;backends=HOST:PORT …")?;
+fn parse(text: &str) -> Result<BalancerConfig, BalancerError<'_>> {
+    let mut fields = text.split(';').map(str::trim);
+    let port = fields.next().and_then(|port| port.parse().ok()).filter(|port| *port != 0);
+    let port = port.ok_or(BalancerError::NoPort)?;
+
     let mut balancer = BalancerConfig { port, at_vips: false, servers: Vec::new(), is_http: false };
-    for word in words.filter(|word| !word.is_empty()) {
-        match word.split_once('=').unwrap_or((word, "true")) {
+    for field in fields.filter(|field| !field.is_empty()) {
+        match field.split_once('=').unwrap_or((field, "true")) {
             ("vip", "true") => balancer.at_vips = true,
             ("vip", "false") => balancer.at_vips = false,
-            ("type", text) => balancer.is_http = kind(text)?,
+            ("type", text) => balancer.is_http = parse_is_http(text)?,
             ("backends", list) => {
-                balancer.servers = list.split_whitespace().map(str::to_owned).collect();
-                if let Some(wrong) = balancer.servers.iter().find(|server| !is_place(server)) {
-                    return Err(format!("has {wrong:?}, which is not a valid backend; expected HOST:PORT"));
+                if let Some(invalid) = list.split_whitespace().find(|server| !is_place(server)) {
+                    return Err(BalancerError::Backend(invalid));
                 }
+                balancer.servers = list.split_whitespace().map(str::to_owned).collect();
             }
-            (key, _) => return Err(format!("has {key:?}, which is an unknown key; expected backends, vip or type")),
+            (key, _) => return Err(BalancerError::UnknownKey(key)),
         }
     }
     Ok(balancer)
 }
 
 /// Parses the type. Returns `true` for HTTP.
-fn kind(text: &str) -> Result<bool, String> {
+fn parse_is_http(text: &str) -> Result<bool, BalancerError<'_>> {
     match text.to_ascii_lowercase().as_str() {
         "" | "tcp" => Ok(false),
         "http" => Ok(true),
-        _ => Err(format!("{text:?} is not a supported protocol; expected tcp or http")),
+        _ => Err(BalancerError::Protocol(text)),
     }
 }
 

@@ -28,21 +28,22 @@ struct Defaults {
 }
 
 /// The defaults for the local API server, which is reached over loopback.
-const OWN: Defaults = Defaults { period: 1, timeout: 1, failures: 3 };
+const LOCAL_DEFAULTS: Defaults = Defaults { period: 1, timeout: 1, failures: 3 };
 /// kube-vip's defaults, used with an explicit URL.
-const GIVEN: Defaults = Defaults { period: 5, timeout: 3, failures: 3 };
+const URL_DEFAULTS: Defaults = Defaults { period: 5, timeout: 3, failures: 3 };
 
 /// The health check. `Some(None)` if it is disabled, `None` on error.
 pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u16>, vips: &[Vip]) -> Option<Option<HealthConfig>> {
     let address = r.text(&HEALTH_ADDRESS);
     let fail_open = r.switch(&HEALTH_FAIL_OPEN);
     if address == Some(OFF) {
-        idle(r, "the check is off");
+        warn_if_unused(r, "the check is off");
         return Some(None);
     }
-    let is_alone_in_lan = enabled::is_single(r) && enabled::has_arp(r) && !enabled::has_bgp(r);
-    if address.is_none() && (super::lease_store::is_elsewhere(r) || is_alone_in_lan) {
-        idle(
+    // Without a lease in Kubernetes, the VIP need not front an API server, so the default check could never pass.
+    let is_single_arp_node = enabled::is_single(r) && enabled::has_arp(r) && !enabled::has_bgp(r);
+    if address.is_none() && (super::lease_store::is_elsewhere(r) || is_single_arp_node) {
+        warn_if_unused(
             r,
             "health checks are off by default when the lease is not in Kubernetes; set a health check address to \
              enable them",
@@ -51,15 +52,15 @@ pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u16>, vips: &[Vip]) ->
     }
     let target = match address {
         None => api_port.map(|port| HealthTarget::Own { port }),
-        Some(text) => match url(text, vips) {
+        Some(text) => match check_url(text, vips) {
             Ok(()) => Some(HealthTarget::Url(text.to_owned())),
             Err(why) => r.refuse(&HEALTH_ADDRESS, why),
         },
     };
-    let timing = timing(r, if address.is_none() { &OWN } else { &GIVEN });
+    let timing = timing(r, if address.is_none() { &LOCAL_DEFAULTS } else { &URL_DEFAULTS });
     let server_name = server_name(r, address);
     let ca = r.text(&HEALTH_CA).map(Into::into);
-    warn_of_http(r, address);
+    warn_if_plain_http(r, address);
     if fail_open == Some(true) && enabled::is_elected(r) {
         let text = "has no effect with leader election: the leader already keeps the VIP if no candidate is healthy";
         r.warn(&HEALTH_FAIL_OPEN, text);
@@ -121,7 +122,7 @@ fn server_name(r: &mut Reader<'_>, address: Option<&str>) -> Option<Option<Strin
 }
 
 /// Warns about TLS options that are set for a plain HTTP URL.
-fn warn_of_http(r: &mut Reader<'_>, address: Option<&str>) {
+fn warn_if_plain_http(r: &mut Reader<'_>, address: Option<&str>) {
     if address.is_some_and(|address| address.starts_with("http://")) {
         let text = "has no effect: the health check URL uses plain HTTP";
         r.warn_of_given(&[&HEALTH_CA, &HEALTH_SERVER_NAME], text);
@@ -129,43 +130,50 @@ fn warn_of_http(r: &mut Reader<'_>, address: Option<&str>) {
 }
 
 /// Warns about options that are set while the check is disabled.
-fn idle(r: &mut Reader<'_>, why: &str) {
+fn warn_if_unused(r: &mut Reader<'_>, why: &str) {
     let specs = [&HEALTH_PERIOD, &HEALTH_TIMEOUT, &HEALTH_FAILURES, &HEALTH_CA, &HEALTH_SERVER_NAME, &HEALTH_FAIL_OPEN];
     r.warn_of_given(&specs, &format!("has no effect: {why}"));
 }
 
-/// Validates the URL. The error is a complete message.
-fn url(text: &str, vips: &[Vip]) -> Result<(), String> {
-    let wrong = |what: &str| {
-        Err(format!(
-            "{text:?} {what}; expected a URL like https://10.0.0.1:6443/readyz, {OFF}, or nothing for /readyz of \
-             this node's own API server"
-        ))
-    };
+const EXPECTED_URL: &str =
+    "expected a URL like https://10.0.0.1:6443/readyz, off, or nothing for /readyz of this node's own API server";
+
+#[derive(Debug, thiserror::Error)]
+enum UrlError<'a> {
+    /// The URL is not quoted, because it may contain a password.
+    #[error("the URL contains \"@\"; remove the user name and password")]
+    Credentials,
+    #[error("{0:?} is not a URL; {EXPECTED_URL}")]
+    Scheme(&'a str),
+    #[error("{0:?} contains an invalid character; {EXPECTED_URL}")]
+    Character(&'a str),
+    #[error("{0:?} has no host; {EXPECTED_URL}")]
+    Host(&'a str),
+    #[error("{0:?} has an invalid port; {EXPECTED_URL}")]
+    Port(&'a str),
+    #[error("{0:?} points to the VIP, so the leader would answer for every node; use this node's own server")]
+    Vip(&'a str),
+}
+
+fn check_url<'a>(text: &'a str, vips: &[Vip]) -> Result<(), UrlError<'a>> {
     if text.contains('@') {
-        // Do not quote the URL, which may contain a password.
-        return Err("the URL contains \"@\"; remove the user name and password".to_owned());
+        return Err(UrlError::Credentials);
     }
-    let Some(rest) = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")) else {
-        return wrong("is not a URL");
-    };
+    let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).ok_or(UrlError::Scheme(text))?;
     if !text.bytes().all(|b| b.is_ascii_graphic() && !b"\"<>\\^`{|}#".contains(&b)) {
-        return wrong("contains an invalid character");
+        return Err(UrlError::Character(text));
     }
+
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
-    let Some((host, port)) = host_and_port(authority) else {
-        return wrong("has no host");
-    };
-    if port.is_some_and(|port| !decimal(port).is_some_and(|port| (1..=65535).contains(&port))) {
-        return wrong("has an invalid port");
+    let (host, port) = host_and_port(authority).ok_or(UrlError::Host(text))?;
+    if port.is_some_and(|port| !matches!(decimal(port), Some(1..=65535))) {
+        return Err(UrlError::Port(text));
     }
     match host.parse::<IpAddr>() {
-        Ok(address) if vips.iter().any(|vip| vip.address() == address) => Err(format!(
-            "{text:?} points to the VIP, so the leader would answer for every node; use this node's own server"
-        )),
+        Ok(address) if vips.iter().any(|vip| vip.address() == address) => Err(UrlError::Vip(text)),
         Ok(_) => Ok(()),
         Err(_) if !authority.starts_with('[') && is_host_name(host) => Ok(()),
-        Err(_) => wrong("has no host"),
+        Err(_) => Err(UrlError::Host(text)),
     }
 }
 

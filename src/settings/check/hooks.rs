@@ -7,7 +7,7 @@ use ipnetwork::IpNetwork;
 
 use super::reader::Reader;
 use crate::settings::Config;
-use crate::settings::hooks::{Hook, Hooks, HttpCall, Program, Template, Url};
+use crate::settings::hooks::{Hook, HookError, Hooks, HttpCall, Program, Template, Url};
 use crate::settings::options::{
     GAIN_BODY, GAIN_COMMAND, GAIN_METHOD, GAIN_URL, HOOK_ADDRESSES, HOOK_CA, HOOK_HEADERS, HOOK_RETRIES, HOOK_TIMEOUT,
     LOSS_BODY, LOSS_COMMAND, LOSS_METHOD, LOSS_URL, Spec,
@@ -16,10 +16,23 @@ use crate::settings::scalar::{listed, shortened};
 
 const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 
+/// The options that define the hook for one event.
+struct HookOptions {
+    command: &'static Spec,
+    url: &'static Spec,
+    method: &'static Spec,
+    body: &'static Spec,
+}
+
+static GAIN: HookOptions =
+    HookOptions { command: &GAIN_COMMAND, url: &GAIN_URL, method: &GAIN_METHOD, body: &GAIN_BODY };
+static LOSS: HookOptions =
+    HookOptions { command: &LOSS_COMMAND, url: &LOSS_URL, method: &LOSS_METHOD, body: &LOSS_BODY };
+
 /// `Some(None)` without a hook.
 pub(super) fn hooks(r: &mut Reader<'_>, config: &Config) -> Option<Option<Hooks>> {
-    let gain = hook(r, [&GAIN_COMMAND, &GAIN_URL, &GAIN_METHOD, &GAIN_BODY]);
-    let loss = hook(r, [&LOSS_COMMAND, &LOSS_URL, &LOSS_METHOD, &LOSS_BODY]);
+    let gain = hook(r, &GAIN);
+    let loss = hook(r, &LOSS);
     let timeout = r.number(&HOOK_TIMEOUT);
     let (retries, addresses) = (r.number(&HOOK_RETRIES), addresses(r));
     let hooks = Hooks {
@@ -42,7 +55,8 @@ pub(super) fn hooks(r: &mut Reader<'_>, config: &Config) -> Option<Option<Hooks>
     Some(Some(hooks))
 }
 
-fn hook(r: &mut Reader<'_>, [command, url, method, body]: [&'static Spec; 4]) -> Option<Option<Hook>> {
+fn hook(r: &mut Reader<'_>, options: &HookOptions) -> Option<Option<Hook>> {
+    let HookOptions { command, url, method, body } = *options;
     let Some(address) = r.text(url) else {
         r.warn_of_given(&[method, body], &format!("has no effect without {}", url.name()));
         return parsed(r, command, Program::parse).map(|program| program.map(Hook::Command));
@@ -50,28 +64,37 @@ fn hook(r: &mut Reader<'_>, [command, url, method, body]: [&'static Spec; 4]) ->
     if r.text(command).is_some() {
         return r.refuse(command, format!("conflicts with {}; set only one of them", r.name(url)));
     }
-    let name = r.text(method)?;
-    let known = METHODS.into_iter().find(|known| known.eq_ignore_ascii_case(name)).or_else(|| {
-        r.refuse(method, format!("{} is not an HTTP method; expected {}", shortened(name), METHODS.join(", ")))
-    });
-    let (url, body) = (Url::parse(address).map_err(|why| r.mistake(url, why)), parsed(r, body, Template::parse));
-    Some(Some(Hook::Http(HttpCall { method: known?, url: url.ok()?, body: body? })))
+
+    let method = http_method(r, method);
+    let url = Url::parse(address).map_err(|error| r.mistake(url, error)).ok();
+    let body = parsed(r, body, Template::parse);
+    Some(Some(Hook::Http(HttpCall { method: method?, url: url?, body: body? })))
+}
+
+fn http_method(r: &mut Reader<'_>, spec: &'static Spec) -> Option<&'static str> {
+    let name = r.text(spec)?;
+    let known = METHODS.into_iter().find(|known| known.eq_ignore_ascii_case(name));
+    if known.is_none() {
+        r.mistake(spec, format!("{} is not an HTTP method; expected {}", shortened(name), METHODS.join(", ")));
+    }
+    known
 }
 
 /// `Some(None)` if the option is not set.
-fn parsed<T>(r: &mut Reader<'_>, spec: &'static Spec, parse: fn(&str) -> Result<T, String>) -> Option<Option<T>> {
+fn parsed<T>(r: &mut Reader<'_>, spec: &'static Spec, parse: fn(&str) -> Result<T, HookError>) -> Option<Option<T>> {
     r.text(spec).map(parse).transpose().map_err(|why| r.mistake(spec, why)).ok()
 }
 
 fn addresses(r: &mut Reader<'_>) -> Option<Vec<IpNetwork>> {
-    let items = listed(r.text(&HOOK_ADDRESSES).unwrap_or_default());
-    let parse = |item: &str| {
-        item.parse().ok().or_else(|| {
+    let mut networks = Vec::new();
+    for item in listed(r.text(&HOOK_ADDRESSES).unwrap_or_default()) {
+        let Ok(network) = item.parse() else {
             let expected = "expected a value such as 203.0.113.10 or 203.0.113.0/28";
-            r.refuse(&HOOK_ADDRESSES, format!("{} is not an IP address or CIDR; {expected}", shortened(item)))
-        })
-    };
-    items.map(parse).collect()
+            return r.refuse(&HOOK_ADDRESSES, format!("{} is not an IP address or CIDR; {expected}", shortened(item)));
+        };
+        networks.push(network);
+    }
+    Some(networks)
 }
 
 fn warn(r: &mut Reader<'_>, config: &Config, hooks: &Hooks) {
@@ -82,6 +105,7 @@ fn warn(r: &mut Reader<'_>, config: &Config, hooks: &Hooks) {
     let has_several = hooks.addresses.is_empty() && (config.services.is_some() || config.vips.len() > 1);
     for (hook, spec) in [(&hooks.gain, &GAIN_URL), (&hooks.loss, &LOSS_URL)] {
         let Some(Hook::Http(HttpCall { method, url, body })) = hook else { continue };
+        // Without a configured body, all methods but GET and DELETE send the event, which names the VIP.
         let names_vip = body.as_ref().map_or(!matches!(*method, "GET" | "DELETE"), Template::names_vip);
         if has_several && !names_vip && !url.target.names_vip() {
             r.warn(spec, "the same request is sent for every VIP; use {{vip}} in it, or set --hookAddresses");

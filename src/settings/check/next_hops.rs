@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use super::peers::Candidate;
 use super::reader::Reader;
 use super::vips::class;
 use crate::base::vip::Vip;
@@ -9,8 +10,30 @@ use crate::settings::mpbgp::{Mode, MpBgp, Wrong};
 use crate::settings::options::{MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, SOURCE_IF, SOURCE_IP, Spec};
 use crate::settings::{LocalEnd, PeerHost, PeerSettings};
 
+/// Why an MP-BGP mode cannot be applied to a peer.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ModeError {
+    #[error("mpbgp_nexthop=fixed needs an address; set mpbgp_ipv4, mpbgp_ipv6 or both")]
+    MissingAddress,
+    #[error("mpbgp_nexthop=auto_sourceip needs --sourceIP (bgp_sourceip)")]
+    MissingSourceIp,
+    #[error("mpbgp_nexthop=auto_sourceif needs --sourceIF (bgp_sourceif)")]
+    MissingSourceInterface,
+    #[error("the next hop {0}")]
+    Unusable(#[from] NextHopError),
+}
+
+/// Why an address cannot be a next hop.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NextHopError {
+    #[error("{0} is a VIP; expected an address of this node")]
+    Vip(IpAddr),
+    #[error("{0} is {1}; expected a routable address")]
+    NotRoutable(IpAddr, &'static str),
+}
+
 /// The global MP-BGP options, or `None` on error.
-pub(super) fn given(r: &mut Reader<'_>) -> Option<MpBgp> {
+pub(super) fn global(r: &mut Reader<'_>) -> Option<MpBgp> {
     let specs: [(&'static Spec, &str); 3] =
         [(&MPBGP_NEXTHOP, "mpbgp_nexthop"), (&MPBGP_IPV4, "mpbgp_ipv4"), (&MPBGP_IPV6, "mpbgp_ipv6")];
     let mut given = MpBgp::default();
@@ -28,22 +51,27 @@ pub(super) fn given(r: &mut Reader<'_>) -> Option<MpBgp> {
     good.then_some(given)
 }
 
-/// Warns about next hops that no peer uses. `peers` has each peer's option name, label and own settings.
-pub(super) fn unused(r: &mut Reader<'_>, all: MpBgp, peers: &[(&str, &str, MpBgp)]) {
-    let is_fixed = |own: &MpBgp| own.over(all).mode == Some(Mode::Fixed);
-    let takes = |is_own: fn(&MpBgp) -> bool| peers.iter().any(|(_, _, own)| is_fixed(own) && !is_own(own));
-    let given = [
-        (&MPBGP_IPV4, all.ipv4.is_some() && !takes(|own| own.ipv4.is_some())),
-        (&MPBGP_IPV6, all.ipv6.is_some() && !takes(|own| own.ipv6.is_some())),
-    ];
-    for (spec, _) in given.into_iter().filter(|(_, is_unused)| *is_unused) {
-        let mode = r.name(&MPBGP_NEXTHOP);
-        r.warn(spec, format!("has no effect: no peer uses the fixed mode, through {mode} or its own settings"));
+/// Warns about next hops that no peer uses.
+pub(super) fn warn_if_unused(r: &mut Reader<'_>, global: MpBgp, peers: &[Candidate]) {
+    let is_fixed = |peer: &&Candidate| peer.mpbgp.over(global).mode == Some(Mode::Fixed);
+    let (fixed, automatic): (Vec<&Candidate>, Vec<&Candidate>) = peers.iter().partition(is_fixed);
+
+    // A global address is used only by a peer in fixed mode that has none of its own.
+    let mode = r.name(&MPBGP_NEXTHOP);
+    let text = format!("has no effect: no peer uses the fixed mode, through {mode} or its own settings");
+    if global.ipv4.is_some() && fixed.iter().all(|peer| peer.mpbgp.ipv4.is_some()) {
+        r.warn(&MPBGP_IPV4, &text);
     }
-    for (subject, label, own) in peers.iter().filter(|(_, _, own)| !is_fixed(own)) {
-        for (key, _) in [("mpbgp_ipv4", own.ipv4.is_some()), ("mpbgp_ipv6", own.ipv6.is_some())].iter().filter(|k| k.1)
-        {
-            r.warn_at((*subject).to_owned(), format!("{label}: {key} applies only with mpbgp_nexthop=fixed"));
+    if global.ipv6.is_some() && fixed.iter().all(|peer| peer.mpbgp.ipv6.is_some()) {
+        r.warn(&MPBGP_IPV6, &text);
+    }
+
+    for Candidate { subject, label, mpbgp, .. } in automatic {
+        if mpbgp.ipv4.is_some() {
+            r.warn_at(subject.clone(), format!("{label}: mpbgp_ipv4 applies only with mpbgp_nexthop=fixed"));
+        }
+        if mpbgp.ipv6.is_some() {
+            r.warn_at(subject.clone(), format!("{label}: mpbgp_ipv6 applies only with mpbgp_nexthop=fixed"));
         }
     }
 }
@@ -53,22 +81,22 @@ pub(super) fn unused(r: &mut Reader<'_>, all: MpBgp, peers: &[(&str, &str, MpBgp
 /// In `fixed` mode, kube-vip also binds the session to the next hop of the peer's family, and routers may expect that
 /// source. The other two modes match the default: the session's local address, and its interface's address of the other
 /// family.
-pub(super) fn set(r: &Reader<'_>, peer: &mut PeerSettings, given: MpBgp, vips: &[Vip]) -> Result<(), String> {
+pub(super) fn assign(r: &Reader<'_>, peer: &mut PeerSettings, given: MpBgp, vips: &[Vip]) -> Result<(), ModeError> {
     match (given.mode, &peer.source) {
         (Some(Mode::Fixed), _) if given.ipv4.is_none() && given.ipv6.is_none() => {
-            return Err("mpbgp_nexthop=fixed needs an address; set mpbgp_ipv4, mpbgp_ipv6 or both".to_owned());
+            return Err(ModeError::MissingAddress);
         }
         (Some(Mode::SourceIp), LocalEnd::Any | LocalEnd::Interface(_)) if r.text(&SOURCE_IP).is_none() => {
-            return Err("mpbgp_nexthop=auto_sourceip needs --sourceIP (bgp_sourceip)".to_owned());
+            return Err(ModeError::MissingSourceIp);
         }
         (Some(Mode::SourceIf), LocalEnd::Any | LocalEnd::Address(_)) if r.text(&SOURCE_IF).is_none() => {
-            return Err("mpbgp_nexthop=auto_sourceif needs --sourceIF (bgp_sourceif)".to_owned());
+            return Err(ModeError::MissingSourceInterface);
         }
         (None | Some(Mode::SourceIp | Mode::SourceIf), _) => return Ok(()),
         (Some(Mode::Fixed), _) => {}
     }
     for address in [given.ipv4.map(IpAddr::from), given.ipv6.map(IpAddr::from)].into_iter().flatten() {
-        usable(address, &peer.host, vips).map_err(|why| format!("the next hop {address} {why}"))?;
+        check_usable(address, &peer.host, vips)?;
     }
     (peer.next_hop_v4, peer.next_hop_v6) = (given.ipv4, given.ipv6);
     let own = peer.host.address().and_then(|host| match host {
@@ -81,15 +109,15 @@ pub(super) fn set(r: &Reader<'_>, peer: &mut PeerSettings, given: MpBgp, vips: &
     Ok(())
 }
 
-/// Validates a next hop for the peer at `host`. The error text follows the address.
-pub(super) fn usable(address: IpAddr, host: &PeerHost, vips: &[Vip]) -> Result<(), String> {
+/// Validates a next hop for the peer at `host`.
+pub(super) fn check_usable(address: IpAddr, host: &PeerHost, vips: &[Vip]) -> Result<(), NextHopError> {
     if vips.iter().any(|vip| vip.address() == address) {
-        return Err("is a VIP; expected an address of this node".to_owned());
+        return Err(NextHopError::Vip(address));
     }
     let is_local_daemon = host.is_loopback();
     match class(address) {
         Some(_) if is_local_daemon && address.is_loopback() => Ok(()),
-        Some(class) => Err(format!("is {class}; expected a routable address")),
+        Some(class) => Err(NextHopError::NotRoutable(address, class)),
         None => Ok(()),
     }
 }

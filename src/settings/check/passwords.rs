@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use secrecy::{ExposeSecret, SecretString};
 
 use super::reader::Reader;
-use crate::settings::FilePassword;
 use crate::settings::options::{PEER_PASS, PEER_PASS_FILE};
-use crate::settings::peer::password_rules;
+use crate::settings::{FilePassword, password_rules};
 
 /// A peer's password, if it has one, and the file it is from.
 #[derive(Default)]
@@ -46,7 +45,7 @@ pub(super) fn password(r: &mut Reader<'_>) -> Option<Password> {
 /// empty.
 pub(super) fn password_in(r: &mut Reader<'_>, subject: &str, label: &str, path: &Path) -> Option<Password> {
     let wrong = match r.facts.password_files.get(path) {
-        Some(Ok(content)) => match FilePassword::read(content.expose_secret()) {
+        Some(Ok(content)) => match FilePassword::parse(content.expose_secret()) {
             Ok(FilePassword { secret, trimmed }) => {
                 if let Some(warning) = FilePassword::invisible_characters(&secret) {
                     r.warn_at(subject.to_owned(), format!("{label}{path:?}: {warning}"));

@@ -33,15 +33,16 @@ pub(super) fn peers(r: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSettings
     let source = source(r, vips);
     let (listed, single) = (listed(r), single(r));
     let mut good = listed.is_some() && single.is_some();
-    let words = listed.into_iter().flatten().chain(single.flatten()).collect();
+    let configured = listed.into_iter().flatten().chain(single.flatten()).collect();
     let candidates: Vec<Candidate> = match provided::state(r) {
-        State::None => words,
+        State::None => configured,
         State::Awaited => Vec::new(),
         State::Here(given) => provided::candidates(r, given, vips)?,
     };
     provided::instead_of_peers(r);
     if matches!(provided::state(r), State::Awaited) {
-        return (next_hops::given(r).is_some() && source.is_some() && good).then(Vec::new);
+        // The options are validated now, although the peers arrive later.
+        return (next_hops::global(r).is_some() && source.is_some() && good).then(Vec::new);
     }
     if candidates.is_empty() && good {
         match provided::spec(r) {
@@ -50,42 +51,55 @@ pub(super) fn peers(r: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSettings
         }
         return None;
     }
-    for (n, candidate) in candidates.iter().enumerate() {
-        if let Some(text) = no_interface(r.facts, &candidate.peer.host) {
+    for (index, candidate) in candidates.iter().enumerate() {
+        if let Some(text) = missing_interface_warning(r.facts, &candidate.peer.host) {
             r.warn_at(candidate.subject.clone(), format!("{}: {text}", candidate.label));
         }
-        if let Some(wrong) = wrong(candidate, candidates.get(..n).unwrap_or_default(), vips, source.as_ref()) {
+        if let Some(wrong) =
+            unusable_reason(candidate, candidates.get(..index).unwrap_or_default(), vips, source.as_ref())
+        {
             r.mistake_at(candidate.subject.clone(), format!("{}: {wrong}", candidate.label));
             good = false;
         }
     }
-    let mpbgp = next_hops::given(r);
-    let source = source.filter(|_| good)?;
-    let candidates = bind(r, candidates, &source)?;
-    finish(r, candidates, mpbgp?, vips)
+    let mpbgp = next_hops::global(r);
+    if !good {
+        return None;
+    }
+    let candidates = assign_sources(r, candidates, &source?)?;
+    assign_next_hops(r, candidates, mpbgp?, vips)
 }
 
 /// Gives each peer its next hops.
-fn finish(r: &mut Reader<'_>, candidates: Vec<Candidate>, all: MpBgp, vips: &[Vip]) -> Option<Vec<PeerSettings>> {
-    let own: Vec<_> = candidates.iter().map(|c| (c.subject.as_str(), c.label.as_str(), c.mpbgp)).collect();
-    next_hops::unused(r, all, &own);
-    let mut peers = Some(Vec::new());
+fn assign_next_hops(
+    r: &mut Reader<'_>,
+    candidates: Vec<Candidate>,
+    global: MpBgp,
+    vips: &[Vip],
+) -> Option<Vec<PeerSettings>> {
+    next_hops::warn_if_unused(r, global, &candidates);
+
+    let mut peers = Vec::new();
+    let mut good = true;
     for Candidate { subject, label, mut peer, mpbgp, .. } in candidates {
-        match next_hops::set(r, &mut peer, mpbgp.over(all), vips) {
-            Ok(()) => peers.iter_mut().for_each(|peers| peers.push(peer.clone())),
-            Err(wrong) => {
-                r.mistake_at(subject, format!("{label}: {wrong}"));
-                peers = None;
-            }
+        if let Err(error) = next_hops::assign(r, &mut peer, mpbgp.over(global), vips) {
+            r.mistake_at(subject, format!("{label}: {error}"));
+            good = false;
         }
+        peers.push(peer);
     }
-    peers
+    good.then_some(peers)
 }
 
 /// Why a parsed peer is unusable, if it is.
-fn wrong(candidate: &Candidate, earlier: &[Candidate], vips: &[Vip], source: Option<&LocalEnd>) -> Option<String> {
+fn unusable_reason(
+    candidate: &Candidate,
+    earlier: &[Candidate],
+    vips: &[Vip],
+    source: Option<&LocalEnd>,
+) -> Option<String> {
     let PeerSettings { host, port, .. } = &candidate.peer;
-    if earlier.iter().any(|other| (&other.peer.host, &other.peer.port) == (host, port)) {
+    if earlier.iter().any(|other| other.peer.host == *host && other.peer.port == *port) {
         return Some("duplicates another peer's address and port".to_owned());
     }
     let address = host.address()?;
@@ -96,7 +110,9 @@ fn wrong(candidate: &Candidate, earlier: &[Candidate], vips: &[Vip], source: Opt
     match class(address) {
         Some(_) if link_local && matches!(source, Some(LocalEnd::Interface(_)) | None) => None,
         Some(_) if link_local => Some("is a link-local address; set its interface with --sourceIF".to_owned()),
+        // A routing daemon on this host.
         Some(_) if address.is_loopback() => None,
+        // Unlike an IPv6 one, it is reachable without naming an interface.
         Some(_) if matches!(address, IpAddr::V4(ip) if ip.is_link_local()) => None,
         Some(class) => Some(format!("is {class}; expected the router's own address")),
         None => None,
@@ -104,9 +120,12 @@ fn wrong(candidate: &Candidate, earlier: &[Candidate], vips: &[Vip], source: Opt
 }
 
 /// The warning for an unnumbered peer's missing interface. An interface such as a bond may appear later.
-fn no_interface(facts: &Facts, host: &PeerHost) -> Option<String> {
+fn missing_interface_warning(facts: &Facts, host: &PeerHost) -> Option<String> {
     let (PeerHost::Interface(name), Some(known)) = (host, &facts.interfaces) else { return None };
-    let known = (!known.contains(name)).then(|| known.join(", "))?;
+    if known.contains(name) {
+        return None;
+    }
+    let known = known.join(", ");
     Some(format!("the interface does not exist yet, so the session waits for it; available: {known}"))
 }
 
@@ -114,10 +133,13 @@ fn no_interface(facts: &Facts, host: &PeerHost) -> Option<String> {
 pub(super) fn filed<'a>(r: &Reader<'a>) -> Option<&'a (Place, Vec<FilePeer>)> {
     let is_file =
         matches!(r.raw.get(&BGP_PEERS).origin, Origin::File(_) | Origin::Default) || r.raw.is_behind_file(&BGP_PEERS);
-    r.raw.file().and_then(|file| file.peers.as_ref()).filter(|_| is_file && provided::spec(r).is_none())
+    if !is_file || provided::spec(r).is_some() {
+        return None;
+    }
+    r.raw.file()?.peers.as_ref()
 }
 
-fn of_file(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> Candidate {
+fn file_candidate(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> Candidate {
     let label = match &peer.host {
         PeerHost::Address(address) => format!("peer {address}"),
         PeerHost::Interface(name) => format!("peer unnumbered on {name}"),
@@ -128,9 +150,12 @@ fn of_file(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> Candidate {
 /// The peers from `--bgppeers` and the file, or `None` on error.
 fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
     let mut good = true;
-    let mut candidates: Vec<Candidate> = filed(r).into_iter().flat_map(|(_, peers)| peers).map(of_file).collect();
-    let ignored = r.raw.file().and_then(|file| file.peers.as_ref()).filter(|_| filed(r).is_none());
-    if let (Some((place, _)), None) = (ignored, provided::spec(r)) {
+    let mut candidates: Vec<Candidate> =
+        filed(r).into_iter().flat_map(|(_, peers)| peers).map(file_candidate).collect();
+    if let Some((place, _)) = r.raw.file().and_then(|file| file.peers.as_ref())
+        && filed(r).is_none()
+        && provided::spec(r).is_none()
+    {
         r.warn(
             &BGP_PEERS,
             format!("the peers of {place} are ignored: variables and flags take precedence over the file"),
@@ -138,25 +163,27 @@ fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
     }
     let subject = r.name(&BGP_PEERS);
     let mut text = r.text(&BGP_PEERS).unwrap_or_default();
-    if let Some((place, _)) = filed(r).filter(|_| r.raw.is_behind_file(&BGP_PEERS)) {
+    if let Some((place, _)) = filed(r)
+        && r.raw.is_behind_file(&BGP_PEERS)
+    {
         r.warn(
             &BGP_PEERS,
             format!("is ignored: with `start`, the file takes precedence over flags and lists peers at {place}"),
         );
         text = "";
     }
-    for (n, parsed) in (1..).zip(parse_list(text)) {
+    for (number, parsed) in (1..).zip(parse_list(text)) {
         let PeerText { peer, mpbgp, notes } = match parsed {
             Ok(peer) => peer,
             Err(mistakes) => {
-                mistakes.iter().for_each(|wrong| r.mistake(&BGP_PEERS, format!("peer {n}: {wrong}")));
+                mistakes.iter().for_each(|wrong| r.mistake(&BGP_PEERS, format!("peer {number}: {wrong}")));
                 good = false;
                 continue;
             }
         };
         let label = match &peer.host {
-            PeerHost::Address(address) => format!("peer {n} ({address})"),
-            PeerHost::Interface(name) => format!("peer {n} (unnumbered on {name})"),
+            PeerHost::Address(address) => format!("peer {number} ({address})"),
+            PeerHost::Interface(name) => format!("peer {number} (unnumbered on {name})"),
         };
         notes.iter().for_each(|note| r.warn(&BGP_PEERS, format!("{label}: {note}")));
         candidates.push(Candidate { subject: subject.clone(), label, peer, mpbgp, own_source: None });
@@ -167,18 +194,24 @@ fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
 /// The `--peerAddress` peer, or `Some(None)` if it is not set.
 fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
     let multihop = r.switch(&MULTIHOP);
+    // As in kube-vip, AS 0 accepts any peer.
     let asn = if r.text(&PEER_AS) == Some("0") { Some(None) } else { asn(r, &PEER_AS).map(Some) };
     let password = password(r);
     let Some(text) = r.text(&PEER_ADDRESS) else {
-        let idle = [(&PEER_PASS, r.text(&PEER_PASS).is_some()), (&PEER_PASS_FILE, r.text(&PEER_PASS_FILE).is_some())];
-        for (spec, _) in idle.into_iter().chain([(&MULTIHOP, multihop == Some(true))]).filter(|(_, given)| *given) {
-            r.warn(spec, "has no effect: it applies to the --peerAddress peer, which is not set");
+        let text = "has no effect: it applies to the --peerAddress peer, which is not set";
+        for spec in [&PEER_PASS, &PEER_PASS_FILE] {
+            if r.text(spec).is_some() {
+                r.warn(spec, text);
+            }
+        }
+        if multihop == Some(true) {
+            r.warn(&MULTIHOP, text);
         }
         return Some(None);
     };
     let Some((address, port)) = parse_address(text) else {
         let expected = "expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179";
-        let shown = harmless(text);
+        let shown = quotable_host(text);
         let more = if shown == text { "" } else { " and more" };
         return r.refuse(&PEER_ADDRESS, format!("{shown:?}{more} is not a valid peer address; {expected}"));
     };
@@ -197,15 +230,15 @@ fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
 }
 
 /// The host part, which is safe to quote. In `--bgppeers` syntax a password may follow it.
-fn harmless(text: &str) -> &str {
+fn quotable_host(text: &str) -> &str {
     let bracketed = text.find("]:").and_then(|end| text.get(..=end)).filter(|host| parse_address(host).is_some());
     bracketed.or_else(|| text.split([':', ',']).next()).unwrap_or_default()
 }
 
 /// The global session source, before it is matched to address families. The provider's value takes precedence.
 fn source(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
-    let words = source_of_words(r, vips)?;
-    let Some(ip) = provided::source_ip(r) else { return Some(words) };
+    let configured = configured_source(r, vips)?;
+    let Some(ip) = provided::source_ip(r) else { return Some(configured) };
     provided::is_own(r, ip, "", vips).then_some(LocalEnd::Address(ip))
 }
 
@@ -214,10 +247,13 @@ pub(super) const OWN: &str = "; expected one of this node's own addresses";
 /// Why `ip` cannot be a source address. A loopback address reaches a routing daemon on this host.
 pub(super) fn unfit(ip: IpAddr, vips: &[Vip]) -> Option<&'static str> {
     let is_vip = vips.iter().any(|vip| vip.address() == ip);
-    if is_vip { Some("a virtual IP") } else { class(ip).filter(|_| !ip.is_loopback()) }
+    if is_vip {
+        return Some("a virtual IP");
+    }
+    if ip.is_loopback() { None } else { class(ip) }
 }
 
-fn source_of_words(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
+fn configured_source(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
     let interface = r.interface(&SOURCE_IF);
     let Some(text) = r.text(&SOURCE_IP) else {
         return interface.map(|name| name.map_or(LocalEnd::Any, LocalEnd::Interface));
@@ -237,7 +273,7 @@ fn source_of_words(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
 
 /// Assigns each peer's source. An address applies only to peers of its family; unnumbered peers use their own
 /// interface.
-fn bind(r: &mut Reader<'_>, mut candidates: Vec<Candidate>, source: &LocalEnd) -> Option<Vec<Candidate>> {
+fn assign_sources(r: &mut Reader<'_>, mut candidates: Vec<Candidate>, source: &LocalEnd) -> Option<Vec<Candidate>> {
     let fits = |host: &PeerHost| match (source, host) {
         (LocalEnd::Any, _) | (LocalEnd::Interface(_), PeerHost::Address(_)) => true,
         (LocalEnd::Address(ip), PeerHost::Address(address)) => ip.is_ipv4() == address.is_ipv4(),
@@ -252,9 +288,11 @@ fn bind(r: &mut Reader<'_>, mut candidates: Vec<Candidate>, source: &LocalEnd) -
         peer.source = own_source.map_or(LocalEnd::Any, LocalEnd::Address);
     }
     let is_numbered = |c: &Candidate| c.peer.host.address().is_some() && c.own_source.is_none();
-    let none =
+    let fits_no_peer =
         candidates.iter().any(is_numbered) && !candidates.iter().any(|c| c.own_source.is_some() || fits(&c.peer.host));
-    if let (LocalEnd::Address(ip), true) = (source, none) {
+    if let LocalEnd::Address(ip) = source
+        && fits_no_peer
+    {
         let (ours, theirs) = if ip.is_ipv4() { ("IPv4", "IPv6") } else { ("IPv6", "IPv4") };
         let labels: Vec<&str> = candidates.iter().map(|c| c.label.as_str()).collect();
         let list = labels.join(", ");

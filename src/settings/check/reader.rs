@@ -1,8 +1,10 @@
 //! Parses option values and collects their errors and warnings.
 
+use std::fmt::Display;
+
 use crate::settings::options::{Kind, NumberRange, OPTIONS, Spec};
 use crate::settings::scalar::{go_bool, go_integer, is_interface_name};
-use crate::settings::{Facts, FileWords, Finding, Origin, RawConfig};
+use crate::settings::{Checked, Config, Facts, FileWords, Finding, Mistakes, Origin, RawConfig};
 
 /// The raw options, the host's facts, and the findings so far.
 pub(super) struct Reader<'a> {
@@ -11,7 +13,7 @@ pub(super) struct Reader<'a> {
     mistakes: Vec<Finding>,
     warnings: Vec<Finding>,
     /// Warnings from before validation, mostly about ignored input.
-    odd: Vec<Finding>,
+    input_warnings: Vec<Finding>,
     notes: Vec<Finding>,
 }
 
@@ -19,47 +21,50 @@ impl<'a> Reader<'a> {
     pub(super) fn new(raw: &'a RawConfig, facts: &'a Facts) -> Self {
         let file = raw.file();
         let mistakes = file.map(FileWords::mistakes).unwrap_or_default();
-        let mut odd = file.map(FileWords::warnings).unwrap_or_default();
-        odd.extend(raw.conflicts());
-        odd.extend(raw.misspelt());
-        odd.extend_from_slice(&raw.discarded);
-        Self { raw, facts, mistakes, warnings: Vec::new(), odd, notes: Vec::new() }
+        let mut input_warnings = file.map(FileWords::warnings).unwrap_or_default();
+        input_warnings.extend(raw.conflicts());
+        input_warnings.extend(raw.misspelled());
+        input_warnings.extend_from_slice(&raw.discarded);
+        Self { raw, facts, mistakes, warnings: Vec::new(), input_warnings, notes: Vec::new() }
     }
 
-    /// The errors, warnings and notes. Ignored input may explain an error, so it is reported with the errors.
-    pub(super) fn finish(self) -> (Vec<Finding>, Vec<Finding>, Vec<Finding>) {
-        let Self { mut mistakes, warnings, mut odd, notes, .. } = self;
-        if mistakes.is_empty() {
-            odd.extend(warnings);
-            return (mistakes, odd, notes);
+    /// Returns the validated configuration, or the errors. Ignored input may explain an error, so it is reported with
+    /// the errors.
+    pub(super) fn finish(self, config: Option<Config>) -> Result<Checked, Mistakes> {
+        let Self { mut mistakes, warnings, mut input_warnings, notes, .. } = self;
+        if !mistakes.is_empty() {
+            mistakes.extend(input_warnings);
+            return Err(Mistakes(mistakes));
         }
-        mistakes.extend(odd);
-        (mistakes, warnings, notes)
+
+        let config = config.ok_or(Mistakes(mistakes))?;
+        input_warnings.extend(warnings);
+        Ok(Checked { config, warnings: input_warnings, notes })
     }
 
     /// Records an error. Skips unset options if the file is malformed, because the malformed part may set them.
-    pub(super) fn mistake(&mut self, spec: &'static Spec, text: impl Into<String>) {
+    pub(super) fn mistake(&mut self, spec: &'static Spec, text: impl Display) {
         if !(self.is_default(spec) && self.raw.file().is_some_and(FileWords::is_broken)) {
             self.mistake_at(self.name(spec), text);
         }
     }
 
     /// Records an error and returns `None`.
-    pub(super) fn refuse<T>(&mut self, spec: &'static Spec, text: impl Into<String>) -> Option<T> {
+    pub(super) fn refuse<T>(&mut self, spec: &'static Spec, text: impl Display) -> Option<T> {
         self.mistake(spec, text);
         None
     }
 
     /// Records an error about `subject`, which need not be an option.
-    pub(super) fn mistake_at(&mut self, subject: String, text: impl Into<String>) {
-        keep(&mut self.mistakes, Finding { subject, text: text.into() });
+    pub(super) fn mistake_at(&mut self, subject: String, text: impl Display) {
+        push_unique(&mut self.mistakes, Finding { subject, text: text.to_string() });
     }
 
-    pub(super) fn warn_at(&mut self, subject: String, text: impl Into<String>) {
-        keep(&mut self.warnings, Finding { subject, text: text.into() });
+    pub(super) fn warn_at(&mut self, subject: String, text: impl Display) {
+        push_unique(&mut self.warnings, Finding { subject, text: text.to_string() });
     }
 
-    pub(super) fn warn(&mut self, spec: &'static Spec, text: impl Into<String>) {
+    pub(super) fn warn(&mut self, spec: &'static Spec, text: impl Display) {
         self.warn_at(self.name(spec), text);
     }
 
@@ -72,8 +77,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) fn note(&mut self, spec: &'static Spec, text: impl Into<String>) {
-        self.notes.push(Finding { subject: self.name(spec), text: text.into() });
+    pub(super) fn note(&mut self, spec: &'static Spec, text: impl Display) {
+        self.notes.push(Finding { subject: self.name(spec), text: text.to_string() });
     }
 
     /// The option's names, as in every message.
@@ -132,7 +137,9 @@ impl<'a> Reader<'a> {
             let expected = "expected 1 to 127 bytes without \"/\", \":\" or white space";
             return self.refuse(spec, format!("{name:?} is not a valid interface name; {expected}"));
         }
-        if let Some(known) = self.facts.interfaces.as_ref().filter(|known| !known.iter().any(|k| k == name)) {
+        if let Some(known) = &self.facts.interfaces
+            && !known.iter().any(|interface| interface == name)
+        {
             let known = known.join(", ");
             return self.refuse(spec, format!("{name:?} is not an interface of this host; available: {known}"));
         }
@@ -141,7 +148,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Adds a finding unless it is a duplicate.
-fn keep(findings: &mut Vec<Finding>, finding: Finding) {
+fn push_unique(findings: &mut Vec<Finding>, finding: Finding) {
     if !findings.contains(&finding) {
         findings.push(finding);
     }

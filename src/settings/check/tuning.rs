@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::effects::{self, Group};
-use super::next_hops::usable;
+use super::next_hops::{NextHopError, check_usable};
 use super::passwords::password_in;
 use super::peers;
 use super::provided::{self, State};
@@ -18,6 +18,22 @@ use crate::settings::scalar::is_interface_name;
 use crate::settings::settings::{Setting, bracketed};
 use crate::settings::{Attributes, BfdSettings, Hops, PeerHost, PeerSettings, Place};
 use crate::wire::bgp::Communities;
+
+/// Why a setting cannot be applied to a peer.
+#[derive(Debug, thiserror::Error)]
+enum ApplyError {
+    #[error(
+        "ttl-security and multihop are mutually exclusive; remove multihop and set the maximum distance with \
+         ttl-security=N"
+    )]
+    TtlSecurityWithMultihop,
+    #[error("next-hop {0}")]
+    NextHop(#[from] NextHopError),
+    #[error("password-file: this peer has a password already; set only one of them")]
+    SecondPassword,
+    #[error("{0} has no effect because BFD is disabled for this peer; add bfd")]
+    BfdDisabled(&'static str),
+}
 
 /// The target of an item. Later variants are more specific and take precedence, key by key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,52 +54,58 @@ pub(super) fn peers(
     local_as: Option<u32>,
     vips: &[Vip],
 ) -> Option<Vec<PeerSettings>> {
-    let items = read(r, &BGP_PEER_OPTIONS, Of::Peers, peer_selector);
+    let items = parse_items(r, &BGP_PEER_OPTIONS, Of::Peers, peer_selector);
     let (mut peers, items) = (peers?, items?);
     let items = match provided::state(r) {
         State::Awaited => return Some(peers),
-        State::Here(_) => present(r, items, &peers),
-        State::None => known(r, &BGP_PEER_OPTIONS, items, |selector| {
-            let is_one = peers.iter().any(|peer| selects(selector, peer));
-            (is_one, format!("is not a configured peer; the peers are {}", names(&peers)))
-        })?,
+        State::Here(_) => retain_current_peers(r, items, &peers),
+        State::None => {
+            let error = format!("is not a configured peer; the peers are {}", names(&peers));
+            require_matches(r, &BGP_PEER_OPTIONS, items, &error, |selector| {
+                peers.iter().any(|peer| selects(selector, peer))
+            })?
+        }
     };
     let mut good = true;
     let filed = peers::filed(r).map(|(_, peers)| peers.as_slice()).unwrap_or_default();
     for peer in &mut peers {
-        for (setting, place) in of_peer(peer, filed, &items) {
-            good &= put(r, peer, setting, place, vips);
+        for (setting, place) in peer_settings(peer, filed, &items) {
+            good &= apply_or_report(r, peer, setting, place, vips);
         }
     }
-    good &= is_bfd_clear(r, &peers);
-    if good {
-        let mut groups: Vec<Group<'_>> = filed.iter().map(|peer| Group::filed(&peer.place, &peer.settings)).collect();
-        for (group, peer) in groups.iter_mut().zip(filed) {
-            group.peers = peers.iter().filter(|other| other.key() == peer.peer.key()).collect();
-        }
-        let subject = r.name(&BGP_PEER_OPTIONS);
-        groups.extend(items.iter().map(|(selector, item)| {
-            let mut group = Group::of(&subject, item);
-            group.peers = peers.iter().filter(|peer| selects(selector, peer)).collect();
-            group
-        }));
-        effects::of_peers(r, &groups, &peers, local_as);
+    good &= check_bfd_addresses(r, &peers);
+    if !good {
+        return None;
     }
-    good.then_some(peers)
+
+    let mut groups = Vec::new();
+    for file_peer in filed {
+        let mut group = Group::filed(&file_peer.place, &file_peer.settings);
+        group.peers = peers.iter().filter(|peer| peer.key() == file_peer.peer.key()).collect();
+        groups.push(group);
+    }
+    let subject = r.name(&BGP_PEER_OPTIONS);
+    for (selector, item) in &items {
+        let mut group = Group::of(&subject, item);
+        group.peers = peers.iter().filter(|peer| selects(selector, peer)).collect();
+        groups.push(group);
+    }
+    effects::of_peers(r, &groups, &peers, local_as);
+    Some(peers)
 }
 
 /// Keeps the items that select a current peer. A provider's peers can change, so a missing one is only a warning.
-fn present<'a>(
+fn retain_current_peers<'a>(
     r: &mut Reader<'_>,
     mut items: Selected<'a, PeerHost>,
     peers: &[PeerSettings],
 ) -> Selected<'a, PeerHost> {
     items.retain(|selector, Item { label, .. }| {
-        let is_one = peers.iter().any(|peer| selects(selector, peer));
-        if !is_one {
+        let is_peer = peers.iter().any(|peer| selects(selector, peer));
+        if !is_peer {
             r.warn(&BGP_PEER_OPTIONS, format!("{label} is not currently a peer; the peers are {}", names(peers)));
         }
-        is_one
+        is_peer
     });
     items
 }
@@ -93,18 +115,25 @@ fn names(peers: &[PeerSettings]) -> String {
 }
 
 /// A peer's settings and their file locations. `--bgpPeerOptions` takes precedence over the file.
-fn of_peer<'a>(
+fn peer_settings<'a>(
     peer: &PeerSettings,
     filed: &'a [FilePeer],
     items: &Selected<'_, PeerHost>,
 ) -> Vec<(Setting, Option<&'a Place>)> {
-    let own = filed.iter().find(|own| own.peer.key() == peer.key());
-    let own = own.into_iter().flat_map(|own| &own.settings);
-    let own = own.map(|(place, key, setting)| (*key, (setting.clone(), Some(place))));
-    let chosen = items.iter().filter(|(selector, _)| selects(selector, peer));
-    let chosen =
-        chosen.flat_map(|(_, item)| item.settings.iter().map(|(key, setting)| (*key, (setting.clone(), None))));
-    let mut settings: BTreeMap<&'static str, (Setting, Option<&Place>)> = own.chain(chosen).collect();
+    let mut settings = BTreeMap::new();
+    if let Some(file_peer) = filed.iter().find(|file_peer| file_peer.peer.key() == peer.key()) {
+        for (place, key, setting) in &file_peer.settings {
+            settings.insert(*key, (setting.clone(), Some(place)));
+        }
+    }
+    // The items are ordered by specificity, so a more specific selector overwrites the others.
+    for (_, item) in items.iter().filter(|(selector, _)| selects(selector, peer)) {
+        for (key, setting) in &item.settings {
+            settings.insert(*key, (setting.clone(), None));
+        }
+    }
+
+    // A peer can turn BFD off although it inherits BFD timers, which would otherwise be an error.
     if settings.get("bfd").is_some_and(|(setting, _)| *setting == Setting::Bfd(false)) {
         settings.retain(|key, _| !key.starts_with("bfd-"));
     }
@@ -112,13 +141,19 @@ fn of_peer<'a>(
 }
 
 /// Applies a setting to a peer and reports any error. Returns whether it succeeded.
-fn put(r: &mut Reader<'_>, peer: &mut PeerSettings, setting: Setting, place: Option<&Place>, vips: &[Vip]) -> bool {
+fn apply_or_report(
+    r: &mut Reader<'_>,
+    peer: &mut PeerSettings,
+    setting: Setting,
+    place: Option<&Place>,
+    vips: &[Vip],
+) -> bool {
     let label = format!("{}: ", peer.name());
     let (subject, label) = match place {
         Some(place) => (place.to_string(), ""),
         None => (r.name(&BGP_PEER_OPTIONS), label.as_str()),
     };
-    match apply(r, (&subject, label), peer, setting, vips) {
+    match apply(r, &subject, label, peer, setting, vips) {
         Ok(done) => done,
         Err(why) => {
             r.mistake_at(subject, format!("{label}{why}"));
@@ -128,12 +163,12 @@ fn put(r: &mut Reader<'_>, peer: &mut PeerSettings, setting: Setting, place: Opt
 }
 
 /// Checks that at most one peer per address uses BFD, which cannot distinguish BGP ports.
-fn is_bfd_clear(r: &mut Reader<'_>, peers: &[PeerSettings]) -> bool {
+fn check_bfd_addresses(r: &mut Reader<'_>, peers: &[PeerSettings]) -> bool {
     let mut good = true;
-    for (n, peer) in peers.iter().enumerate().filter(|(_, peer)| peer.bfd.is_some()) {
-        let mut earlier = peers.iter().take(n);
-        if let Some(twin) = earlier.find(|other| other.bfd.is_some() && other.host == peer.host) {
-            let (host, one, other) = (&peer.host, twin.port, peer.port);
+    for (index, peer) in peers.iter().enumerate().filter(|(_, peer)| peer.bfd.is_some()) {
+        let mut earlier = peers.iter().take(index);
+        if let Some(duplicate) = earlier.find(|other| other.bfd.is_some() && other.host == peer.host) {
+            let (host, one, other) = (&peer.host, duplicate.port, peer.port);
             let wrong = format!("{host}:{one} and {host}:{other} share an address and both use BFD");
             r.mistake(&BGP_PEER_OPTIONS, format!("{wrong}; enable it for only one of them"));
             good = false;
@@ -154,52 +189,65 @@ pub(super) struct VipOptions {
 
 /// Resolves the per-VIP options. `None` on error.
 pub(super) fn vips(r: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOptions> {
-    let items = read(r, &VIP_OPTIONS, Of::Vips, vip_selector);
+    let items = parse_items(r, &VIP_OPTIONS, Of::Vips, vip_selector);
     let vips = vips?;
-    let items = known(r, &VIP_OPTIONS, items?, |selector| {
-        let names: Vec<String> = vips.iter().map(|vip| vip.address().to_string()).collect();
-        let is_one = vips.iter().any(|vip| matches!(selector, Selector::Host(host) if host == vip));
-        (is_one || *selector == Selector::All, format!("is not a configured VIP; the VIPs are {}", names.join(", ")))
+    let items = items?;
+    let names: Vec<String> = vips.iter().map(|vip| vip.address().to_string()).collect();
+    let error = format!("is not a configured VIP; the VIPs are {}", names.join(", "));
+    let items = require_matches(r, &VIP_OPTIONS, items, &error, |selector| match selector {
+        Selector::All => true,
+        Selector::Host(vip) => vips.contains(vip),
+        Selector::Port(..) => false,
     })?;
+
     // Use a set, because there may be thousands of VIPs.
     let all: BTreeSet<Vip> = vips.iter().copied().collect();
     let filed = r.raw.file().map(|file| file.vips.as_slice()).unwrap_or_default();
-    let used = filed.iter().filter(|own| all.contains(&own.vip));
-    let mut own: BTreeMap<Vip, Vec<&Setting>> = BTreeMap::new();
-    for filed in used.clone() {
-        own.entry(filed.vip).or_default().extend(filed.settings.iter().map(|(_, _, setting)| setting));
+    let used = filed.iter().filter(|file_vip| all.contains(&file_vip.vip));
+    let mut file_settings: BTreeMap<Vip, Vec<&Setting>> = BTreeMap::new();
+    for file_vip in used.clone() {
+        file_settings.entry(file_vip.vip).or_default().extend(file_vip.settings.iter().map(|(_, _, setting)| setting));
     }
     let (mut attributes, mut leases) = (BTreeMap::new(), BTreeMap::new());
     for vip in vips {
         let mut given = Attributes::default();
         let chosen = [Selector::All, Selector::Host(*vip)];
         let chosen = chosen.iter().filter_map(|selector| items.get(selector));
-        let settings = own.remove(vip).into_iter().flatten().chain(chosen.flat_map(|item| item.settings.values()));
+        let settings =
+            file_settings.remove(vip).into_iter().flatten().chain(chosen.flat_map(|item| item.settings.values()));
         for setting in settings {
             match setting {
-                Setting::Lease(name) => drop(leases.insert(*vip, name.clone())),
-                setting => _ = setting.put(&mut given),
+                Setting::Lease(name) => {
+                    leases.insert(*vip, name.clone());
+                }
+                setting => {
+                    setting.put(&mut given);
+                }
             }
         }
         if given != Attributes::default() {
             attributes.insert(*vip, given);
         }
     }
-    let mut groups: Vec<Group<'_>> = used.map(|own| Group::filed(&own.place, &own.settings)).collect();
+    let mut groups: Vec<Group<'_>> = used.map(|file_vip| Group::filed(&file_vip.place, &file_vip.settings)).collect();
     let subject = r.name(&VIP_OPTIONS);
     groups.extend(items.values().map(|item| Group::of(&subject, item)));
     Some(VipOptions { attributes, leases, groups })
 }
 
 /// Rejects peer and VIP communities that fit in an UPDATE separately but not together.
-pub(super) fn fit(r: &mut Reader<'_>, peers: &[PeerSettings], vips: &BTreeMap<Vip, Attributes>) -> Option<()> {
+pub(super) fn check_community_size(
+    r: &mut Reader<'_>,
+    peers: &[PeerSettings],
+    vips: &BTreeMap<Vip, Attributes>,
+) -> Option<()> {
     for peer in peers {
         for (vip, attributes) in vips {
             let len = peer.attributes.communities.union(&attributes.communities).encoded_len();
             if len > Communities::MAX_LEN {
-                let (peer, most) = (peer.name(), Communities::MAX_LEN);
+                let (peer, limit) = (peer.name(), Communities::MAX_LEN);
                 let vip = vip.address();
-                let text = format!("{vip}: its communities and those of {peer} take {len} bytes; {most} is the limit");
+                let text = format!("{vip}: its communities and those of {peer} take {len} bytes; {limit} is the limit");
                 return r.refuse(&VIP_OPTIONS, text);
             }
         }
@@ -208,7 +256,7 @@ pub(super) fn fit(r: &mut Reader<'_>, peers: &[PeerSettings], vips: &BTreeMap<Vi
 }
 
 /// Parses an option's items and reports all errors.
-fn read<'a, T: Ord>(
+fn parse_items<'a, T: Ord>(
     r: &mut Reader<'a>,
     spec: &'static Spec,
     of: Of,
@@ -234,18 +282,18 @@ fn read<'a, T: Ord>(
     good.then_some(selected)
 }
 
-/// Returns the items if every selector matches. `is_known` tests one selector and supplies its error text.
-fn known<'a, T: Ord>(
+/// Returns the items if every selector matches. Reports `error` for each one that does not.
+fn require_matches<'a, T: Ord>(
     r: &mut Reader<'a>,
     spec: &'static Spec,
     items: Selected<'a, T>,
-    is_known: impl Fn(&Selector<T>) -> (bool, String),
+    error: &str,
+    matches: impl Fn(&Selector<T>) -> bool,
 ) -> Option<Selected<'a, T>> {
     let mut good = true;
     for (selector, Item { label, .. }) in &items {
-        let (is_known, otherwise) = is_known(selector);
-        if !is_known {
-            r.mistake(spec, format!("{label} {otherwise}"));
+        if !matches(selector) {
+            r.mistake(spec, format!("{label} {error}"));
             good = false;
         }
     }
@@ -278,18 +326,19 @@ fn selects(selector: &Selector<PeerHost>, peer: &PeerSettings) -> bool {
     match selector {
         Selector::All => true,
         Selector::Host(host) => *host == peer.host,
-        Selector::Port(host, port) => (host, port) == (&peer.host, &peer.port),
+        Selector::Port(host, port) => *host == peer.host && *port == peer.port,
     }
 }
 
 /// Applies a setting to a peer. `Ok(false)` means that an error has already been reported.
 fn apply(
     r: &mut Reader<'_>,
-    (subject, label): (&str, &str),
+    subject: &str,
+    label: &str,
     peer: &mut PeerSettings,
     setting: Setting,
     vips: &[Vip],
-) -> Result<bool, String> {
+) -> Result<bool, ApplyError> {
     if setting.put(&mut peer.attributes) {
         return Ok(true);
     }
@@ -302,16 +351,12 @@ fn apply(
         | Setting::Peers(_)
         | Setting::Lease(_) => {}
         Setting::TtlSecurity(_) if peer.hops == Hops::Multihop => {
-            return Err(
-                "ttl-security and multihop are mutually exclusive; remove multihop and set the maximum distance with \
-                 ttl-security=N"
-                    .to_owned(),
-            );
+            return Err(ApplyError::TtlSecurityWithMultihop);
         }
         Setting::TtlSecurity(hops) => peer.hops = Hops::Security(hops),
         Setting::NextHop { v4, v6 } => {
             for address in [v4.map(IpAddr::from), v6.map(IpAddr::from)].into_iter().flatten() {
-                usable(address, &peer.host, vips).map_err(|why| format!("next-hop {address} {why}"))?;
+                check_usable(address, &peer.host, vips)?;
             }
             (peer.next_hop_v4, peer.next_hop_v6) = (v4, v6);
         }
@@ -323,7 +368,7 @@ fn apply(
         Setting::ShutdownText(text) => peer.shutdown_text = Some(text),
         Setting::GracefulShutdown(time) => peer.graceful_shutdown = Some(time).filter(|time| !time.is_zero()),
         Setting::PasswordFile(_) if peer.password.is_some() => {
-            return Err("password-file: this peer has a password already; set only one of them".to_owned());
+            return Err(ApplyError::SecondPassword);
         }
         Setting::PasswordFile(path) => {
             let Some(password) = password_in(r, subject, &format!("{label}password-file "), &path) else {
@@ -340,6 +385,6 @@ fn apply(
     Ok(true)
 }
 
-fn bfd<'a>(peer: &'a mut PeerSettings, key: &str) -> Result<&'a mut BfdSettings, String> {
-    peer.bfd.as_mut().ok_or_else(|| format!("{key} has no effect because BFD is disabled for this peer; add bfd"))
+fn bfd<'a>(peer: &'a mut PeerSettings, key: &'static str) -> Result<&'a mut BfdSettings, ApplyError> {
+    peer.bfd.as_mut().ok_or(ApplyError::BfdDisabled(key))
 }

@@ -15,10 +15,12 @@ pub(super) fn vips(r: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesConfig>
     let by_dhcp = r.switch(&DDNS) == Some(true);
     let mode = mode(r, by_dhcp);
     let Some((spec, text)) = source(r) else { return (None, None) };
+
     let (names, addresses): (Vec<&str>, Vec<&str>) = listed(text).partition(|entry| is_name(entry));
     // The final dot turns off DNS search domains, but is not part of a DHCP host name.
     let names = names.into_iter().map(|name| if by_dhcp { name.trim_end_matches('.') } else { name });
     let names: Vec<String> = names.map(str::to_lowercase).collect();
+
     let mut all: Vec<String> = addresses.into_iter().map(str::to_owned).collect();
     for address in names.iter().filter_map(|name| r.facts.names.get(name)).flatten().map(IpAddr::to_string) {
         // A name may resolve to an address that is already listed.
@@ -27,28 +29,32 @@ pub(super) fn vips(r: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesConfig>
         }
     }
     let vips = read(r, spec, &all, !names.is_empty());
-    let asks = if by_dhcp { &DDNS } else { &DNS_MODE };
-    if names.is_empty() && !r.is_default(asks) && mode != Some(DnsMode::First) {
-        r.note(asks, "has no effect: no VIP is a host name");
+
+    let name_option = if by_dhcp { &DDNS } else { &DNS_MODE };
+    if names.is_empty() && !r.is_default(name_option) && mode != Some(DnsMode::First) {
+        r.note(name_option, "has no effect: no VIP is a host name");
     }
-    let names = mode.filter(|_| !names.is_empty()).map(|mode| NamesConfig { names, mode, by_dhcp });
-    (vips.filter(|_| mode.is_some()), names)
+
+    let Some(mode) = mode else { return (None, None) };
+    if names.is_empty() {
+        return (vips, None);
+    }
+    (vips, Some(NamesConfig { names, mode, by_dhcp }))
 }
 
 /// Which addresses of a host name to use. With DHCP, `first` means IPv4.
 fn mode(r: &mut Reader<'_>, by_dhcp: bool) -> Option<DnsMode> {
-    let of_dns = read_mode(r, &DNS_MODE);
-    let of_dhcp = r.text(&DHCP_MODE).map(|_| read_mode(r, &DHCP_MODE));
-    match (by_dhcp, of_dhcp) {
-        (false, None) => of_dns,
-        (false, Some(_)) => {
+    let mut mode = read_mode(r, &DNS_MODE);
+    if r.text(&DHCP_MODE).is_some() {
+        let dhcp_mode = read_mode(r, &DHCP_MODE);
+        if by_dhcp {
+            mode = dhcp_mode;
+        } else {
             r.note(&DHCP_MODE, format!("has no effect without {}", r.name(&DDNS)));
-            of_dns
-        }
-        (true, of_dhcp) => {
-            of_dhcp.unwrap_or(of_dns).map(|mode| if mode == DnsMode::First { DnsMode::Ipv4 } else { mode })
         }
     }
+
+    if by_dhcp && mode == Some(DnsMode::First) { Some(DnsMode::Ipv4) } else { mode }
 }
 
 fn read_mode(r: &mut Reader<'_>, spec: &'static Spec) -> Option<DnsMode> {
@@ -93,14 +99,19 @@ pub(crate) fn is_name(entry: &str) -> bool {
 }
 
 fn read(r: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_names: bool) -> Option<Vec<Vip>> {
-    let (mut vips, mut seen): (Vec<Vip>, BTreeSet<Vip>) = Default::default();
+    let mut vips = Vec::new();
+    let mut seen = BTreeSet::new();
     let mut good = true;
     for entry in entries {
-        let link_local = entry.parse().ok().filter(Ipv4Addr::is_link_local);
-        if link_local.is_some() {
-            r.warn(spec, format!("{entry:?} is a link-local address; only clients on the same link can reach it"));
-        }
-        match link_local.map_or_else(|| vip(entry), |address| Ok(Vip::new(address.into()))) {
+        let parsed = match entry.parse::<Ipv4Addr>() {
+            // Valid for the control plane, although Services cannot use it.
+            Ok(address) if address.is_link_local() => {
+                r.warn(spec, format!("{entry:?} is a link-local address; only clients on the same link can reach it"));
+                Ok(Vip::new(address.into()))
+            }
+            _ => vip(entry),
+        };
+        match parsed {
             Ok(vip) if !seen.insert(vip) => r.warn(spec, format!("{entry:?} is listed twice; remove one")),
             Ok(vip) => vips.push(vip),
             Err(why) => {
@@ -109,10 +120,13 @@ fn read(r: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_names: 
             }
         }
     }
-    if good && vips.is_empty() && !has_names {
-        r.mistake(spec, "is empty; set at least one IPv4 or IPv6 address");
+    if !good {
+        return None;
     }
-    (good && (has_names || !vips.is_empty())).then_some(vips)
+    if vips.is_empty() && !has_names {
+        return r.refuse(spec, "is empty; set at least one IPv4 or IPv6 address");
+    }
+    Some(vips)
 }
 
 /// Parses an address that has brackets or a port.
@@ -161,39 +175,50 @@ fn is_filed(r: &Reader<'_>, spec: &'static Spec) -> bool {
     matches!(r.raw.get(spec).origin, Origin::File(_))
 }
 
-/// Parses a VIP. The error text follows the quoted value.
-pub(crate) fn vip(entry: &str) -> Result<Vip, String> {
-    let (address, mask) = entry.split_once('/').map_or((entry, None), |(a, m)| (a, Some(m)));
-    if let Some(ip) = adorned(address) {
-        return Err(format!("has text after the address; expected {ip} (set the API server's port with --port)"));
-    }
-    let Ok(ip) = address.parse::<IpAddr>() else {
-        return Err("is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40".to_owned());
+/// Why a text is not a VIP. The message follows the quoted value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum VipError {
+    #[error("has text after the address; expected {0} (set the API server's port with --port)")]
+    TrailingText(IpAddr),
+    #[error("is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40")]
+    NotAnAddress,
+    #[error("is a subnet; expected {0} or {0}/{1}")]
+    Subnet(IpAddr, &'static str),
+    #[error("is {0}; expected a routable address")]
+    NotRoutable(&'static str),
+}
+
+/// Parses an address, optionally with the prefix length of a host route.
+pub(crate) fn vip(entry: &str) -> Result<Vip, VipError> {
+    let (address, mask) = match entry.split_once('/') {
+        Some((address, mask)) => (address, Some(mask)),
+        None => (entry, None),
     };
-    let host = if ip.is_ipv4() { "32" } else { "128" };
-    if mask.is_some_and(|mask| mask != host) {
-        return Err(format!("is a subnet; expected {ip} or {ip}/{host}"));
+    if let Some(ip) = adorned(address) {
+        return Err(VipError::TrailingText(ip));
+    }
+    let ip: IpAddr = address.parse().map_err(|_| VipError::NotAnAddress)?;
+
+    let host_mask = if ip.is_ipv4() { "32" } else { "128" };
+    if mask.is_some_and(|mask| mask != host_mask) {
+        return Err(VipError::Subnet(ip, host_mask));
     }
     match class(ip) {
-        Some(class) => Err(format!("is {class}; expected a routable address")),
+        Some(class) => Err(VipError::NotRoutable(class)),
         None => Ok(Vip::new(ip)),
     }
 }
 
 /// The special-purpose class that makes `ip` unusable as a host address, if any.
 pub(super) fn class(ip: IpAddr) -> Option<&'static str> {
-    let mapped = matches!(ip, IpAddr::V6(v6) if v6.to_ipv4_mapped().is_some());
-    let (link_local, broadcast) = match ip {
-        IpAddr::V4(v4) => (v4.is_link_local(), v4.is_broadcast()),
-        IpAddr::V6(v6) => (v6.is_unicast_link_local(), false),
-    };
-    match () {
-        () if ip.is_unspecified() => Some("the unspecified address"),
-        () if ip.is_loopback() => Some("a loopback address"),
-        () if ip.is_multicast() => Some("a multicast address"),
-        () if link_local => Some("a link-local address"),
-        () if broadcast => Some("the broadcast address"),
-        () if mapped => Some("an IPv4-mapped IPv6 address"),
-        () => None,
+    match ip {
+        _ if ip.is_unspecified() => Some("the unspecified address"),
+        _ if ip.is_loopback() => Some("a loopback address"),
+        _ if ip.is_multicast() => Some("a multicast address"),
+        IpAddr::V4(v4) if v4.is_link_local() => Some("a link-local address"),
+        IpAddr::V6(v6) if v6.is_unicast_link_local() => Some("a link-local address"),
+        IpAddr::V4(v4) if v4.is_broadcast() => Some("the broadcast address"),
+        IpAddr::V6(v6) if v6.to_ipv4_mapped().is_some() => Some("an IPv4-mapped IPv6 address"),
+        IpAddr::V4(_) | IpAddr::V6(_) => None,
     }
 }

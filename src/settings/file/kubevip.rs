@@ -11,12 +11,12 @@ use super::place::Source;
 use super::tree::{Entry, MAX_EXPANSION, Node, Value, expansion_error};
 use super::{FilePeer, FileWords, Place};
 use crate::settings::bfd;
-use crate::settings::items::{NEAR, distance};
 use crate::settings::mpbgp::{MpBgp, Wrong};
 use crate::settings::options::{Kind, LB_BACKEND_PORT, LB_BIND, LEADER_ELECTION, LOAD_BALANCERS, PEER_ADDRESS, Spec};
-use crate::settings::peer::{BGP_PORT, asn, before_colon, parse_address, password_rules};
+use crate::settings::peer::{BGP_PORT, asn, before_colon, parse_address};
 use crate::settings::scalar::{decimal, go_bool, host_port, is_interface_name};
-use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings};
+use crate::settings::typo::{MAX_TYPO_DISTANCE, distance};
+use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings, password_rules};
 use keys::{Conversion, Key, PEER, Section, TOP};
 
 /// The node name, if the file sets it.
@@ -69,9 +69,11 @@ fn find<'a>(keys: &'a [Key], name: &str) -> Option<&'a Key> {
 }
 
 fn suggestion(keys: &[Key], name: &str) -> String {
-    let far = |key: &Key| distance(&name.to_lowercase(), &key.name.to_lowercase());
-    let near = keys.iter().map(|key| (far(key), key.name)).min().filter(|(far, _)| *far <= NEAR);
-    near.map(|(_, known)| format!("; did you mean {known}?")).unwrap_or_default()
+    let name = name.to_lowercase();
+    match keys.iter().map(|key| (distance(&name, &key.name.to_lowercase()), key.name)).min() {
+        Some((..=MAX_TYPO_DISTANCE, known)) => format!("; did you mean {known}?"),
+        _ => String::new(),
+    }
 }
 
 fn take(key: &Key, entry: &Entry, file: &Source, words: &mut FileWords) {

@@ -13,10 +13,10 @@ use crate::settings::options::{
     ADDRESS, ARP, BGP, CONTROL_PLANE, HEALTH_ADDRESS, LEADER_ELECTION, LOAD_BALANCERS, LOG, METAL, SERVICES, Spec,
     TABLE,
 };
-use crate::settings::peer::{BGP_PORT, asn, password_rules};
+use crate::settings::peer::{BGP_PORT, asn};
 use crate::settings::scalar::{decimal, go_bool, is_interface_name};
 use crate::settings::settings::{KEYS, Setting};
-use crate::settings::{Hops, PeerHost, PeerSettings};
+use crate::settings::{Hops, PeerHost, PeerSettings, password_rules};
 
 /// Converts a type-checked document, with its overrides applied, to option values.
 pub(super) fn words(root: &Node, file: &Source) -> FileWords {
@@ -137,7 +137,7 @@ fn settings(
         };
         let Some(known) = KEYS.iter().find(|known| known.name == name) else { continue };
         let text = joined(value);
-        match (known.read)(&text) {
+        match (known.parse)(&text) {
             Ok(setting) => found.push((file.place(value), known.name, setting)),
             Err(why) => words.mistake(&file.place(value), format!("{text:?} {why}")),
         }

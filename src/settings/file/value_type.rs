@@ -1,9 +1,9 @@
 //! Value types of vipcast's file format. File validation and the JSON schema both derive from them.
 
 use super::tree::{Entry, Node, Value};
-use crate::settings::items::{NEAR, distance};
 use crate::settings::options::{self, Kind, Row, Spec};
 use crate::settings::scalar::decimal;
+use crate::settings::typo::closest;
 
 /// The type of a value.
 #[derive(Clone, Copy)]
@@ -12,8 +12,8 @@ pub(in crate::settings) enum ValueType {
     Switch,
     /// A decimal number, optionally quoted.
     Number { from: u64, to: u64 },
-    /// A decimal number or the keyword `word`.
-    NumberOr { from: u64, to: u64, word: &'static str },
+    /// A decimal number or the keyword `keyword`.
+    NumberOr { from: u64, to: u64, keyword: &'static str },
     /// A string. It must be quoted if YAML would read it as another type.
     Text,
     /// Text that is never shown.
@@ -116,7 +116,7 @@ impl ValueType {
     }
 
     pub(in crate::settings) const fn number_or_off(from: u64, to: u64) -> Self {
-        Self::NumberOr { from, to, word: "off" }
+        Self::NumberOr { from, to, keyword: "off" }
     }
 
     /// The fields of a `Keys` mapping. Empty for other types.
@@ -130,66 +130,65 @@ impl ValueType {
     }
 
     /// Collects all type errors. In a `patch`, no key is required and `null` is allowed.
-    pub(super) fn check<'a>(&self, node: &'a Node, patch: bool, found: &mut Vec<Misfit<'a>>) {
-        let mut misfit = |text: String| found.push(Misfit { node, key: None, text });
+    pub(super) fn check<'a>(&self, node: &'a Node, patch: bool, errors: &mut Vec<Misfit<'a>>) {
+        let mut report = |text: String| errors.push(Misfit { node, key: None, text });
         match (self, &node.value) {
             (_, Value::Null) if patch => {}
-            (Self::Keys(_), Value::Null) => misfit(format!("has no value; expected {}, or {{}}", self.expected())),
-            (_, Value::Null) => misfit(format!("has no value; expected {}", self.expected())),
-            (Self::TextOr(_), Value::Scalar { .. }) => Self::Text.check(node, patch, found),
-            (Self::TextOr(value_type), _) => value_type.check(node, patch, found),
-            (Self::Keys(_), Value::Map(entries)) => self.check_keys(node, entries, patch, found),
+            (Self::Keys(_), Value::Null) => report(format!("has no value; expected {}, or {{}}", self.expected())),
+            (_, Value::Null) => report(format!("has no value; expected {}", self.expected())),
+            (Self::TextOr(_), Value::Scalar { .. }) => Self::Text.check(node, patch, errors),
+            (Self::TextOr(value_type), _) => value_type.check(node, patch, errors),
+            (Self::Keys(_), Value::Map(entries)) => self.check_keys(node, entries, patch, errors),
             (Self::Labels, Value::Map(entries)) => {
-                entries.iter().for_each(|entry| Self::Text.check(&entry.value, false, found));
+                entries.iter().for_each(|entry| Self::Text.check(&entry.value, false, errors));
             }
             (Self::List { of, min_items, .. }, Value::List(items)) => {
                 if items.len() < *min_items {
-                    misfit(format!("is empty; expected {}", self.expected()));
+                    report(format!("is empty; expected {}", self.expected()));
                 }
-                items.iter().for_each(|item| of.check(item, false, found));
+                items.iter().for_each(|item| of.check(item, false, errors));
             }
-            (Self::Patches(of), Value::List(items)) => items.iter().for_each(|item| of.check(item, true, found)),
-            (Self::List { of, accepts_scalar: true, .. }, Value::Scalar { .. }) => of.check(node, patch, found),
+            (Self::Patches(of), Value::List(items)) => items.iter().for_each(|item| of.check(item, true, errors)),
+            (Self::List { of, accepts_scalar: true, .. }, Value::Scalar { .. }) => of.check(node, patch, errors),
             (_, Value::Scalar { text, quoted }) => {
-                if let Some(wrong) = self.misfit(text, *quoted) {
-                    misfit(wrong);
+                if let Some(wrong) = self.check_scalar(text, *quoted) {
+                    report(wrong);
                 }
             }
-            (_, Value::List(_)) => misfit(format!("is a list; expected {}", self.expected())),
-            (_, Value::Map(_)) => misfit(format!("is a mapping; expected {}", self.expected())),
+            (_, Value::List(_)) => report(format!("is a list; expected {}", self.expected())),
+            (_, Value::Map(_)) => report(format!("is a mapping; expected {}", self.expected())),
         }
     }
 
-    fn check_keys<'a>(&self, node: &'a Node, entries: &'a [Entry], patch: bool, found: &mut Vec<Misfit<'a>>) {
+    fn check_keys<'a>(&self, node: &'a Node, entries: &'a [Entry], patch: bool, errors: &mut Vec<Misfit<'a>>) {
         for entry in entries {
             match self.field(&entry.key) {
-                Some(field) => field.value_type.check(&entry.value, patch, found),
+                Some(field) => field.value_type.check(&entry.value, patch, errors),
                 None => {
                     let text = format!("unknown key{}", self.suggestion(&entry.key));
-                    found.push(Misfit { node: &entry.value, key: Some(entry), text });
+                    errors.push(Misfit { node: &entry.value, key: Some(entry), text });
                 }
             }
         }
         let missing = self.fields().filter(|field| field.required && !patch && node.get(field.key).is_none());
         for field in missing {
             let text = format!("has no {}; expected {}", field.key, field.value_type.expected());
-            found.push(Misfit { node, key: None, text });
+            errors.push(Misfit { node, key: None, text });
         }
     }
 
     /// The hint that follows "unknown key".
     fn suggestion(&self, key: &str) -> String {
         let keys: Vec<&str> = self.fields().map(|field| field.key).collect();
-        let same = keys.iter().find(|known| known.eq_ignore_ascii_case(key));
-        let near = keys.iter().map(|known| (distance(key, known), *known)).min().filter(|(far, _)| *far <= NEAR);
-        match (same.copied(), near) {
-            (Some(known), _) | (None, Some((_, known))) => format!("; did you mean {known}?"),
-            (None, None) => format!("; expected one of {}", keys.join(", ")),
+        let other_case = keys.iter().copied().find(|known| known.eq_ignore_ascii_case(key));
+        match other_case.or_else(|| closest(key, keys.iter().copied())) {
+            Some(known) => format!("; did you mean {known}?"),
+            None => format!("; expected one of {}", keys.join(", ")),
         }
     }
 
     /// The type error in a scalar, if any.
-    fn misfit(&self, text: &str, quoted: bool) -> Option<String> {
+    fn check_scalar(&self, text: &str, quoted: bool) -> Option<String> {
         let expected = || self.expected();
         let unless = |fits: bool| (!fits).then(|| format!("{} is not valid; expected {}", shown(text), expected()));
         match self {
@@ -198,11 +197,11 @@ impl ValueType {
                 (!is_switch(text)).then(|| format!("{} is not a boolean; expected {}", shown(text), expected()))
             }
             Self::Number { from, to } => unless(is_number(text, *from, *to)),
-            Self::NumberOr { from, to, word } => unless(text == *word || is_number(text, *from, *to)),
-            Self::Keyword(words) => unless(words.contains(&text)),
+            Self::NumberOr { from, to, keyword } => unless(text == *keyword || is_number(text, *from, *to)),
+            Self::Keyword(keywords) => unless(keywords.contains(&text)),
             Self::Text | Self::Secret if text.is_empty() => Some(format!("is empty; expected {}", expected())),
             Self::Text | Self::Secret => {
-                let what = if quoted { None } else { not_text(text) };
+                let what = if quoted { None } else { non_string_type(text) };
                 what.map(|what| format!("is {what} in YAML; put it in quotes"))
             }
             Self::Keys(_) if is_switch(text) => {
@@ -219,10 +218,10 @@ impl ValueType {
         match self {
             Self::Switch => "true or false".to_owned(),
             Self::Number { from, to } => format!("a number, {from} to {to}"),
-            Self::NumberOr { from, to, word } => format!("a number, {from} to {to}, or {word}"),
+            Self::NumberOr { from, to, keyword } => format!("a number, {from} to {to}, or {keyword}"),
             Self::Text | Self::Secret => "text".to_owned(),
             Self::Keyword([only]) => format!("{only:?}"),
-            Self::Keyword(words) => format!("one of {}", words.join(", ")),
+            Self::Keyword(keywords) => format!("one of {}", keywords.join(", ")),
             Self::List { of, accepts_scalar: true, .. } => format!("one or a list of {}", of.expected()),
             Self::List { of, .. } | Self::Patches(of) => format!("a list of {}", of.expected()),
             Self::TextOr(value_type) => format!("text or {}", value_type.expected()),
@@ -238,8 +237,8 @@ impl ValueType {
 
 /// Quotes an invalid value, unless it may contain a password.
 fn shown(text: &str) -> String {
-    let is_word = text.len() <= 40 && !text.contains([':', ',', ' ']);
-    if is_word { format!("{text:?}") } else { "the value (not shown)".to_owned() }
+    let is_safe_to_quote = text.len() <= 40 && !text.contains([':', ',', ' ']);
+    if is_safe_to_quote { format!("{text:?}") } else { "the value (not shown)".to_owned() }
 }
 
 pub(super) fn is_switch(text: &str) -> bool {
@@ -251,13 +250,15 @@ fn is_number(text: &str, from: u64, to: u64) -> bool {
 }
 
 /// The non-string type of a plain scalar under the YAML 1.2 core schema, if any.
-fn not_text(text: &str) -> Option<&'static str> {
+fn non_string_type(text: &str) -> Option<&'static str> {
     let digits = text.trim_start_matches(['+', '-', '.']);
     let is_number = digits.starts_with(|c: char| c.is_ascii_digit())
         && (text.parse::<f64>().is_ok() || digits.starts_with("0x") || digits.starts_with("0o"));
-    match () {
-        () if is_switch(text) => Some("a boolean"),
-        () if is_number => Some("a number"),
-        () => None,
+    if is_switch(text) {
+        Some("a boolean")
+    } else if is_number {
+        Some("a number")
+    } else {
+        None
     }
 }

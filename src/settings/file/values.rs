@@ -1,6 +1,7 @@
 //! The option values that a configuration file sets.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::PathBuf;
 
 use super::{FilePeer, FileVip, Place};
@@ -11,7 +12,7 @@ use crate::settings::settings::Setting;
 /// A file's option values with their locations, and its structured settings.
 #[derive(Clone, Default)]
 pub struct FileWords {
-    words: BTreeMap<&'static str, (String, Place)>,
+    values: BTreeMap<&'static str, (String, Place)>,
     /// The structured peer list and its location, if the file has one.
     pub(in crate::settings) peers: Option<(Place, Vec<FilePeer>)>,
     /// The per-VIP settings.
@@ -28,16 +29,16 @@ pub struct FileWords {
 impl FileWords {
     /// Sets an option, replacing any previous value.
     pub(super) fn set(&mut self, spec: &'static Spec, text: impl Into<String>, place: Place) {
-        self.words.insert(spec.flag, (text.into(), place));
+        self.values.insert(spec.flag, (text.into(), place));
     }
 
     /// Sets an option unless the file already has.
     pub(super) fn set_if_absent(&mut self, spec: &'static Spec, text: impl Into<String>, place: Place) {
-        self.words.entry(spec.flag).or_insert_with(|| (text.into(), place));
+        self.values.entry(spec.flag).or_insert_with(|| (text.into(), place));
     }
 
     pub(in crate::settings) fn remove(&mut self, spec: &Spec) {
-        self.words.remove(spec.flag);
+        self.values.remove(spec.flag);
     }
 
     /// Turns the errors below a top-level key into warnings; returns whether there were any.
@@ -51,7 +52,7 @@ impl FileWords {
 
     /// Adds to a list.
     pub(super) fn push(&mut self, spec: &'static Spec, text: &str, place: Place) {
-        let (list, _) = self.words.entry(spec.flag).or_insert_with(|| (String::new(), place));
+        let (list, _) = self.values.entry(spec.flag).or_insert_with(|| (String::new(), place));
         if !list.is_empty() {
             list.push(',');
         }
@@ -59,15 +60,15 @@ impl FileWords {
     }
 
     /// Records an error only once, although the peer defaults are validated with every peer.
-    pub(super) fn mistake(&mut self, place: &Place, text: impl Into<String>) {
-        let mistake = (place.clone(), text.into());
+    pub(super) fn mistake(&mut self, place: &Place, text: impl Display) {
+        let mistake = (place.clone(), text.to_string());
         if !self.mistakes.contains(&mistake) {
             self.mistakes.push(mistake);
         }
     }
 
-    pub(super) fn warn(&mut self, place: &Place, text: impl Into<String>) {
-        self.warnings.push((place.clone(), text.into()));
+    pub(super) fn warn(&mut self, place: &Place, text: impl Display) {
+        self.warnings.push((place.clone(), text.to_string()));
     }
 
     /// The file's errors.
@@ -82,7 +83,7 @@ impl FileWords {
 
     /// An option's value and location, unless it is empty.
     pub(in crate::settings) fn get(&self, spec: &Spec) -> Option<(&str, &Place)> {
-        self.words.get(spec.flag).map(|(text, place)| (text.as_str(), place)).filter(|(text, _)| !text.is_empty())
+        self.values.get(spec.flag).map(|(text, place)| (text.as_str(), place)).filter(|(text, _)| !text.is_empty())
     }
 
     /// The password files of the peers.

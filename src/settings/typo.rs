@@ -1,0 +1,27 @@
+//! Suggestions for misspelled names.
+
+/// The maximum edit distance that counts as a typo.
+pub(super) const MAX_TYPO_DISTANCE: usize = 2;
+/// Far longer than any known name; bounds the work for a huge unknown key.
+const MAX_COMPARED: usize = 256;
+
+/// The known name that `name` is most likely a typo of, if any.
+pub(super) fn closest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let (edits, closest) = known.map(|known| (distance(name, known), known)).min()?;
+    (edits <= MAX_TYPO_DISTANCE).then_some(closest)
+}
+
+/// The Levenshtein distance.
+pub(crate) fn distance(a: &str, b: &str) -> usize {
+    let mut row: Vec<usize> = (0..=b.chars().count()).collect();
+    for (row_number, letter) in (1..=MAX_COMPARED).zip(a.chars()) {
+        let mut next = vec![row_number];
+        for ((other, above_left), above) in b.chars().zip(&row).zip(row.iter().skip(1)) {
+            let left = next.last().copied().unwrap_or_default();
+            let substitution = above_left + usize::from(letter != other);
+            next.push(substitution.min(left + 1).min(above + 1));
+        }
+        row = next;
+    }
+    row.last().copied().unwrap_or_default()
+}
