@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn delays_double_up_to_the_longest() {
-        let (mut backoff, mut jitter) = (Backoff::default(), Jitter::new(1));
+        let mut backoff = Backoff::default();
+        let mut jitter = Jitter::new(1);
         let mut plain = Vec::new();
         for _ in 0..8 {
             plain.push(backoff.next.as_millis());

@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn a_file_at_the_limit_is_read_whole() {
-        let (path, text) = (Path::new("LICENSE"), include_str!("../../LICENSE"));
+        let path = Path::new("LICENSE");
+        let text = include_str!("../../LICENSE");
         assert_eq!(read_to_string(path, text.len() as u64).unwrap(), text);
         assert_eq!(read(path, text.len() as u64 - 1).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
     }

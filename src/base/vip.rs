@@ -73,9 +73,11 @@ impl ObjectName {
     /// A hash of this name and `other` (FNV-1a) that is the same on every node.
     #[must_use]
     pub fn hash_with(&self, other: &str) -> u64 {
+        const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+        const FNV_PRIME: u64 = 0x0100_0000_01b3;
+
         let bytes = self.0.bytes().chain(" ".bytes()).chain(other.bytes());
-        let hash =
-            bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
+        let hash = bytes.fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME));
         // Mix the result, because the last bytes affect few of its bits.
         (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 8
     }
@@ -108,7 +110,9 @@ impl Claim {
     /// A control-plane claim with default settings.
     #[must_use]
     pub fn new(vip: Vip, nodes: Nodes) -> Self {
-        let (owner, interface, attributes) = (Owner::ControlPlane, Interface::Usual, Attributes::default());
+        let owner = Owner::ControlPlane;
+        let interface = Interface::Usual;
+        let attributes = Attributes::default();
         Self { vip, owner, nodes, interface, attributes, is_new: false }
     }
 }
@@ -160,7 +164,7 @@ impl Nodes {
         self.lease().is_some_and(|lease| lease.0.starts_with('/'))
     }
 
-    /// The lease, where there is one.
+    /// The lease, if there is one.
     #[must_use]
     pub const fn lease(&self) -> Option<&ObjectName> {
         match self {

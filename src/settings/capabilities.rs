@@ -15,27 +15,51 @@ pub struct Capability {
     pub is_vital: bool,
 }
 
+const NET_BIND_SERVICE: Capability = Capability { bit: 10, name: "NET_BIND_SERVICE", purpose: "", is_vital: true };
+const NET_ADMIN: Capability = Capability { bit: 12, name: "NET_ADMIN", purpose: "", is_vital: true };
+const NET_RAW: Capability = Capability { bit: 13, name: "NET_RAW", purpose: "", is_vital: true };
+/// BFD works without real-time scheduling, but is more likely to miss a deadline under load.
+const SYS_NICE: Capability = Capability { bit: 23, name: "SYS_NICE", purpose: "", is_vital: false };
+
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+
+impl Capability {
+    const fn needed_for(self, purpose: &'static str) -> Self {
+        Self { purpose, ..self }
+    }
+}
+
 impl Config {
     /// The required capabilities, with one entry per purpose.
     #[must_use]
     pub fn capabilities(&self) -> Vec<Capability> {
         let peers = &self.bgp.peers;
-        let is_dialled = peers.iter().any(|peer| peer.connect != Connect::Active);
+        let accepts_connections = peers.iter().any(|peer| peer.connect != Connect::Active);
         let is_unnumbered = peers.iter().any(|peer| matches!(peer.host, PeerHost::Interface(_)));
         // A load balancer that is restricted to the VIPs listens on a different port.
-        let has_low_port = self.balancers.iter().any(|balancer| !balancer.at_vips && balancer.port < 1024);
+        let has_low_port =
+            self.balancers.iter().any(|balancer| !balancer.at_vips && balancer.port < FIRST_UNPRIVILEGED_PORT);
         let by_dhcp = self.names.as_ref().is_some_and(|names| names.by_dhcp);
-        let all = [
-            (true, 12, "NET_ADMIN", "addresses and TCP-MD5"),
-            (is_dialled && self.bgp.listen_port < 1024, 10, "NET_BIND_SERVICE", "incoming BGP connections"),
-            (has_low_port, 10, "NET_BIND_SERVICE", "load balancers at ports below 1024"),
-            (is_unnumbered, 13, "NET_RAW", "unnumbered peers"),
-            (self.arp.is_some(), 13, "NET_RAW", "ARP and NDP"),
-            (by_dhcp, 13, "NET_RAW", "DHCP"),
-            (peers.iter().any(|peer| peer.bfd.is_some()), 23, "SYS_NICE", "real-time scheduling for BFD"),
-        ];
-        let needed = all.into_iter().filter(|(is_needed, ..)| *is_needed);
-        let of = |(_, bit, name, purpose)| Capability { bit, name, purpose, is_vital: name != "SYS_NICE" };
-        needed.map(of).collect()
+
+        let mut needed = vec![NET_ADMIN.needed_for("addresses and TCP-MD5")];
+        if accepts_connections && self.bgp.listen_port < FIRST_UNPRIVILEGED_PORT {
+            needed.push(NET_BIND_SERVICE.needed_for("incoming BGP connections"));
+        }
+        if has_low_port {
+            needed.push(NET_BIND_SERVICE.needed_for("load balancers at ports below 1024"));
+        }
+        if is_unnumbered {
+            needed.push(NET_RAW.needed_for("unnumbered peers"));
+        }
+        if self.arp.is_some() {
+            needed.push(NET_RAW.needed_for("ARP and NDP"));
+        }
+        if by_dhcp {
+            needed.push(NET_RAW.needed_for("DHCP"));
+        }
+        if peers.iter().any(|peer| peer.bfd.is_some()) {
+            needed.push(SYS_NICE.needed_for("real-time scheduling for BFD"));
+        }
+        needed
     }
 }

@@ -15,17 +15,23 @@ impl Config {
     /// records it.
     #[must_use]
     pub fn taking_up(&self, new: Self) -> (Self, Vec<String>) {
-        let mut waits = Vec::new();
-        let mut wait = |differs: bool, what: String| {
-            if differs {
-                waits.push(what);
-            }
-        };
+        let mut pending = self.startup_differences(&new);
+        let bgp = self.reloaded_bgp(new.bgp, &mut pending);
+        // Elastic IPs are fixed at startup.
+        let vips = if self.eip.is_some() { self.vips.clone() } else { new.vips };
+        let log = LogConfig { level: new.log.level, ..self.log };
+
+        (Self { vips, vip_attributes: new.vip_attributes, bgp, log, ..self.clone() }, pending.0)
+    }
+
+    /// The differences in the settings that are read only at startup.
+    fn startup_differences(&self, new: &Self) -> PendingRestart {
+        // The pattern is exhaustive, so that a new field does not compile until it is classified.
         let Self {
             node_name,
             vips,
             names,
-            vip_attributes,
+            vip_attributes: _,
             vip_leases,
             prefix_lengths,
             interface,
@@ -49,55 +55,63 @@ impl Config {
             depends_on_labels,
             log,
         } = new;
-        // Elastic IPs are fixed at startup.
-        wait(self.eip.is_some() && vips != self.vips, name(&ADDRESS));
-        let vips = if self.eip.is_some() { self.vips.clone() } else { vips };
-        wait(node_name != self.node_name, name(&NODE_NAME));
-        wait(interface != self.interface, name(&INTERFACE));
-        let ways = (&self.arp, &self.table, self.prefix_lengths, self.bgp.is_on);
-        wait((&arp, &table, prefix_lengths, bgp.is_on) != ways, "--bgp, --arp, --table and --vipSubnet".to_owned());
-        let differs = (&election, &register) != (&self.election, &self.register);
-        wait(differs, format!("{} and the lease settings", name(&LEADER_ELECTION)));
-        wait(vip_leases != self.vip_leases, "the assignment of VIPs to leases".to_owned());
-        wait(balancers != self.balancers, "load balancers".to_owned());
-        wait(services != self.services, format!("{} and its related settings", name(&SERVICES)));
-        wait(health != self.health, format!("{} and the other health check settings", name(&HEALTH_ADDRESS)));
-        wait(kubeconfig != self.kubeconfig, name(&KUBECONFIG));
-        wait(control_socket != self.control_socket, name(&CONTROL_SOCKET));
-        wait(health_port != self.health_port, name(&HEALTH_PORT));
-        wait(http != self.http, name(&HTTP));
-        self.of_node(api_port, (labels_node, drain_on_cordon), &mut wait);
-        wait(
-            (&provider, &eip, &names, depends_on_labels)
-                != (&self.provider, &self.eip, &self.names, self.depends_on_labels),
-            "--annotations, --metal, VIP host names and node label overrides".to_owned(),
+        let modes_differ = *arp != self.arp || *table != self.table || bgp.is_on != self.bgp.is_on;
+        let election_differs = *election != self.election || *register != self.register;
+        let providers_differ = *provider != self.provider || *eip != self.eip;
+        let lookups_differ = *names != self.names || *depends_on_labels != self.depends_on_labels;
+
+        let mut pending = PendingRestart::default();
+        pending.add_if(self.eip.is_some() && *vips != self.vips, name(&ADDRESS));
+        pending.add_if(*node_name != self.node_name, name(&NODE_NAME));
+        pending.add_if(*interface != self.interface, name(&INTERFACE));
+        pending.add_if(modes_differ || *prefix_lengths != self.prefix_lengths, "--bgp, --arp, --table and --vipSubnet");
+        pending.add_if(election_differs, name(&LEADER_ELECTION) + " and the lease settings");
+        pending.add_if(*vip_leases != self.vip_leases, "the assignment of VIPs to leases");
+        pending.add_if(*balancers != self.balancers, "load balancers");
+        pending.add_if(*services != self.services, name(&SERVICES) + " and its related settings");
+        pending.add_if(*health != self.health, name(&HEALTH_ADDRESS) + " and the other health check settings");
+        pending.add_if(*kubeconfig != self.kubeconfig, name(&KUBECONFIG));
+        pending.add_if(*control_socket != self.control_socket, name(&CONTROL_SOCKET));
+        pending.add_if(*health_port != self.health_port, name(&HEALTH_PORT));
+        pending.add_if(*http != self.http, name(&HTTP));
+        pending.add_if(*api_port != self.api_port, name(&PORT));
+        pending.add_if(*labels_node != self.labels_node, name(&NODE_LABELING));
+        pending.add_if(*drain_on_cordon != self.drain_on_cordon, name(&DRAIN_ON_CORDON));
+        pending.add_if(
+            providers_differ || lookups_differ,
+            "--annotations, --metal, VIP host names and node label overrides",
         );
-        wait(log.format != self.log.format, name(&LOG_FORMAT));
-        let bgp = self.taking_up_bgp(bgp, &mut wait);
-        let log = LogConfig { level: log.level, ..self.log };
-        (Self { vips, vip_attributes, bgp, log, ..self.clone() }, waits)
+        pending.add_if(log.format != self.log.format, name(&LOG_FORMAT));
+        pending
     }
 
-    fn of_node(
-        &self,
-        api_port: u16,
-        (labels_node, drain_on_cordon): (bool, bool),
-        wait: &mut impl FnMut(bool, String),
-    ) {
-        wait(api_port != self.api_port, name(&PORT));
-        wait(labels_node != self.labels_node, name(&NODE_LABELING));
-        wait(drain_on_cordon != self.drain_on_cordon, name(&DRAIN_ON_CORDON));
-    }
-
-    fn taking_up_bgp(&self, new: BgpConfig, wait: &mut impl FnMut(bool, String)) -> BgpConfig {
-        wait(new.standby != self.bgp.standby, name(&STANDBY));
-        wait(new.as_path_fence != self.bgp.as_path_fence, name(&AS_PATH_FENCE));
-        // The lease records the holder's AS, and AS path fencing depends on it.
-        let is_stuck = self.election.is_some() && new.local_as != self.bgp.local_as;
-        wait(is_stuck, format!("{}, and therefore all BGP settings", name(&LOCAL_AS)));
+    fn reloaded_bgp(&self, new: BgpConfig, pending: &mut PendingRestart) -> BgpConfig {
         let BgpConfig { is_on, standby, as_path_fence, .. } = self.bgp;
+        pending.add_if(new.standby != standby, name(&STANDBY));
+        pending.add_if(new.as_path_fence != as_path_fence, name(&AS_PATH_FENCE));
+
+        // The lease records the holder's AS, and AS path fencing depends on it.
+        if self.election.is_some() && new.local_as != self.bgp.local_as {
+            pending.0.push(name(&LOCAL_AS) + ", and therefore all BGP settings");
+            return self.bgp.clone();
+        }
         // A reload cannot enable or disable BGP.
-        if is_stuck || new.is_on != is_on { self.bgp.clone() } else { BgpConfig { standby, as_path_fence, ..new } }
+        if new.is_on != is_on {
+            return self.bgp.clone();
+        }
+        BgpConfig { standby, as_path_fence, ..new }
+    }
+}
+
+/// The names of the changed settings that take effect only after a restart.
+#[derive(Default)]
+struct PendingRestart(Vec<String>);
+
+impl PendingRestart {
+    fn add_if(&mut self, has_changed: bool, name: impl Into<String>) {
+        if has_changed {
+            self.0.push(name.into());
+        }
     }
 }
 
@@ -123,25 +137,28 @@ mod tests {
             ("leaderElection", "false"),
             ("interface", "eth1"),
         ];
-        let (taken, waits) = before.taking_up(config(&flags, &[]));
+        let (reloaded, pending) = before.taking_up(config(&flags, &[]));
         let lease = "--leaderElection (vip_leaderelection) and the lease settings";
-        assert_eq!(waits, ["--interface (vip_interface)", lease, "--localAS (bgp_as), and therefore all BGP settings"]);
-        // The lease and its fence hold with the AS that is in its record.
-        assert_eq!((taken.bgp.local_as, taken.bgp.peers[0].name()), (65000, "10.0.0.1:179".to_owned()));
-        assert_eq!((taken.vips[0].to_string(), taken.interface), ("10.88.0.41/32".to_owned(), None));
-        assert_eq!(taken.log.level, crate::settings::LogLevel::Debug);
-
-        let (taken, waits) = config(&[], &[]).taking_up(config(&flags[1..4], &[]));
-        assert_eq!((waits, taken.bgp.local_as), (Vec::<String>::new(), 65009));
         assert_eq!(
-            (taken.bgp.hold_time, taken.bgp.peers[0].name()),
+            pending,
+            ["--interface (vip_interface)", lease, "--localAS (bgp_as), and therefore all BGP settings"]
+        );
+        // The fence depends on the AS in the lease record, so the old BGP settings stay.
+        assert_eq!((reloaded.bgp.local_as, reloaded.bgp.peers[0].name()), (65000, "10.0.0.1:179".to_owned()));
+        assert_eq!((reloaded.vips[0].to_string(), reloaded.interface), ("10.88.0.41/32".to_owned(), None));
+        assert_eq!(reloaded.log.level, crate::settings::LogLevel::Debug);
+
+        let (reloaded, pending) = config(&[], &[]).taking_up(config(&flags[1..4], &[]));
+        assert_eq!((pending, reloaded.bgp.local_as), (Vec::<String>::new(), 65009));
+        assert_eq!(
+            (reloaded.bgp.hold_time, reloaded.bgp.peers[0].name()),
             (Duration::from_secs(90), "10.0.0.2:179".to_owned())
         );
     }
 
     #[test]
     fn the_same_again_is_no_change() {
-        let (_, waits) = config(&[], &[]).taking_up(config(&[], &[]));
-        assert_eq!(waits, Vec::<String>::new());
+        let (_, pending) = config(&[], &[]).taking_up(config(&[], &[]));
+        assert_eq!(pending, Vec::<String>::new());
     }
 }

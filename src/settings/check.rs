@@ -42,8 +42,8 @@ use super::options::{
 };
 use super::scalar::is_dns_subdomain;
 use super::{
-    Config, Features, Finding, LogConfig, LogFormat, LogLevel, Mistakes, Provided, ProviderConfig, RawConfig,
-    password_files,
+    Config, Features, Finding, LogConfig, LogFormat, LogLevel, MetalConfig, Mistakes, Provided, ProviderConfig,
+    RawConfig, password_files,
 };
 use reader::Reader;
 
@@ -88,7 +88,9 @@ impl Facts {
         let given = |spec| Some(raw.get(spec).text).filter(|text| !text.is_empty());
         let token = given(&METAL_KEY).or(given(&METAL_AUTH_TOKEN)).unwrap_or("token");
         let project = given(&METAL_PROJECT_ID).unwrap_or("00000000-0000-0000-0000-000000000000");
-        let file = |path: PathBuf| {
+
+        let mut files = BTreeMap::new();
+        for path in password_files(raw) {
             let content = match path.to_str() {
                 name if name == given(&PROVIDER_CONFIG) => {
                     serde_json::json!({"apiKey": token, "projectId": project}).to_string()
@@ -96,10 +98,9 @@ impl Facts {
                 name if name == given(&METAL_KEY_FILE) => token.to_owned(),
                 _ => "password".to_owned(),
             };
-            (path, Ok(content.into_bytes().into()))
-        };
-        let password_files = password_files(raw).into_iter().map(file).collect();
-        Self { host_name: Some("node".to_owned()), password_files, ..Self::default() }
+            files.insert(path, Ok(content.into_bytes().into()));
+        }
+        Self { host_name: Some("node".to_owned()), password_files: files, ..Self::default() }
     }
 }
 
@@ -143,47 +144,60 @@ impl Features {
 
 fn check_strictly(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Checked, Mistakes> {
     let mut reader = Reader::new(raw, facts);
-    let config = assemble(&mut reader, command);
+    let config = validate(&mut reader, command);
     // Also validate the booleans that nothing else reads.
     reader.switches();
-    let (mistakes, warnings, notes) = reader.finish();
-    match config {
-        Some(config) if mistakes.is_empty() => Ok(Checked { config, warnings, notes }),
-        _ => Err(Mistakes(mistakes)),
-    }
+    reader.finish(config)
 }
 
-fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
+fn validate(r: &mut Reader<'_>, command: Command) -> Option<Config> {
     if !enabled::are_known(r) || !modes::modes(r, command) {
         return None;
     }
+    let config = assemble(r, command)?;
+
+    // These checks combine several options, so they need a complete configuration.
+    timings::timings(r, &config);
+    fences::fences(r, &config);
+    features::features(r, &config)?;
+    Some(config)
+}
+
+/// Runs every validator before it gives up, so that all errors are reported at once. A validator that returns `None` has
+/// recorded its error.
+fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
     let has_control_plane = enabled::has_control_plane(r, command);
     let (vips, names) = if has_control_plane { vips::vips(r) } else { (Some(Vec::new()), None) };
     let prefix_lengths = local::prefix_lengths(r);
     let interface = r.interface(&super::options::INTERFACE);
     let api_port = r.number(&PORT);
-    let (arp, table) = (local::arp(r), local::table(r));
+    let arp = local::arp(r);
+    let table = local::table(r);
+
     let election = if has_control_plane { lease::lease(r) } else { Some(None) };
-    let register = lease_store::register(r);
+    let register = lease_store::lease_store(r);
     let balancers = balancers::balancers(r, register.as_ref());
     let services = services::services(r, election.as_ref().and_then(Option::as_ref), has_control_plane);
-    let health = match has_control_plane {
-        true => health::health(r, api_port, vips.as_deref().unwrap_or_default()),
-        false => Some(None),
-    };
+    let valid_vips = vips.as_deref().unwrap_or_default();
+    let health = if has_control_plane { health::health(r, api_port, valid_vips) } else { Some(None) };
+
     let vip_options = tuning::vips(r, vips.as_deref());
     let vip_leases = lease::of_vips(r, vip_options.as_ref(), election.as_ref());
     let annotations = provided::annotations(r);
-    let bgp = bgp::bgp(r, vips.as_deref().unwrap_or_default(), vip_options.as_ref());
+    let bgp = bgp::bgp(r, valid_vips, vip_options.as_ref());
+
     let node_name = node_name(r);
     let metal = metal::metal(r, node_name.as_deref());
     let eip = metal::eip(r, metal.as_ref(), election.as_ref());
     let kubeconfig = PathBuf::from(r.text(&KUBECONFIG)?);
     let control_socket = control::socket(r);
-    let (health_port, http) = (control::health_port(r), control::http(r));
-    let (labels_node, drain_on_cordon) = (r.switch(&NODE_LABELING), r.switch(&DRAIN_ON_CORDON));
+    let health_port = control::health_port(r);
+    let http = control::http(r);
+    let labels_node = r.switch(&NODE_LABELING);
+    let drain_on_cordon = r.switch(&DRAIN_ON_CORDON);
     let log = log(r);
-    let config = Config {
+
+    Some(Config {
         node_name: node_name?,
         vips: vips?,
         names,
@@ -195,7 +209,7 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
         bgp: bgp?,
         arp: arp?,
         table: table?,
-        provider: annotations?.or(metal?.map(ProviderConfig::Metal)).filter(|_| enabled::has_bgp(r)),
+        provider: provider(r, annotations?, metal?),
         eip,
         depends_on_labels: r.raw.file().is_some_and(|file| file.depends_on_labels),
         election: election?,
@@ -210,34 +224,40 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
         labels_node: labels_node?,
         drain_on_cordon: drain_on_cordon?,
         log: log?,
-    };
-    timings::timings(r, &config);
-    fences::fences(r, &config);
-    features::features(r, &config).map(|_| config)
+    })
+}
+
+/// A provider supplies BGP peers, so it is not used without BGP.
+fn provider(r: &Reader<'_>, annotations: Option<ProviderConfig>, metal: Option<MetalConfig>) -> Option<ProviderConfig> {
+    if enabled::has_bgp(r) { annotations.or(metal.map(ProviderConfig::Metal)) } else { None }
 }
 
 /// The configured name or else the host name, in lower case as in kube-vip. In the member election, the member ID takes
 /// precedence over the host name.
 fn node_name(r: &mut Reader<'_>) -> Option<String> {
-    let id = r.text(&LOCAL_PEER).and_then(|member| member.split(':').next()).filter(|_| members::are_chosen(r));
-    let Some(name) = r.text(&NODE_NAME).or(id).or(r.facts.host_name.as_deref()).map(str::to_lowercase) else {
+    let configured = r.text(&NODE_NAME);
+    let member = if members::are_chosen(r) { r.text(&LOCAL_PEER) } else { None };
+    let member_id = member.and_then(|member| member.split(':').next());
+    let Some(name) = configured.or(member_id).or(r.facts.host_name.as_deref()).map(str::to_lowercase) else {
         return r.refuse(&NODE_NAME, "not set, and the host name is empty; set it to the Kubernetes node name");
     };
-    if !name.is_empty() && !name.contains(char::is_control) {
-        let uses_node =
-            enabled::has_services(r) || enabled::is_on(r, &NODE_LABELING) || enabled::is_on(r, &DRAIN_ON_CORDON);
-        if uses_node && !is_dns_subdomain(&name) {
-            let text = format!(
-                "{name:?} cannot be the name of a Kubernetes Node, so node labels, cordons and externalTrafficPolicy Local \
-                 will not work; use the name that kubectl get nodes shows"
-            );
-            r.warn(&NODE_NAME, text);
-        }
-        return Some(name);
+
+    if name.is_empty() || name.contains(char::is_control) {
+        let origin = if configured.is_some() { "" } else { "not set, and the host name " };
+        return r.refuse(&NODE_NAME, format!("{origin}{name:?} is not a node name; expected printable characters"));
     }
-    let wrong = "is not a node name; expected printable characters";
-    let whose = if r.text(&NODE_NAME).is_some() { "" } else { "not set, and the host name " };
-    r.refuse(&NODE_NAME, format!("{whose}{name:?} {wrong}"))
+
+    // Any printable name works as a lease identity, so this is no error.
+    let uses_node =
+        enabled::has_services(r) || enabled::is_on(r, &NODE_LABELING) || enabled::is_on(r, &DRAIN_ON_CORDON);
+    if uses_node && !is_dns_subdomain(&name) {
+        let text = format!(
+            "{name:?} cannot be the name of a Kubernetes Node, so node labels, cordons and externalTrafficPolicy Local \
+             will not work; use the name that kubectl get nodes shows"
+        );
+        r.warn(&NODE_NAME, text);
+    }
+    Some(name)
 }
 
 fn log(r: &mut Reader<'_>) -> Option<LogConfig> {

@@ -57,7 +57,7 @@ pub(super) struct FileVip {
 pub struct File {
     source: Source,
     root: Node,
-    is_ours: bool,
+    is_vipcast_format: bool,
 }
 
 impl File {
@@ -68,40 +68,41 @@ impl File {
     pub fn parse(name: &str, text: &str) -> Result<Self, Mistakes> {
         let text = text.trim_start_matches('\u{feff}');
         let source = Source(Arc::from(name));
-        let wrong = |faults: Vec<Fault>| {
+        let to_errors = |faults: Vec<Fault>| {
             let finding = |Fault { at, text }| Finding { subject: source.at(at, "").to_string(), text };
             Mistakes(faults.into_iter().map(finding).collect())
         };
-        if Path::new(name).extension().is_some_and(|ending| ending.eq_ignore_ascii_case("json")) {
-            strict_json(text).map_err(|fault| wrong(vec![fault]))?;
+        if Path::new(name).extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json")) {
+            strict_json(text).map_err(|fault| to_errors(vec![fault]))?;
         }
-        let root = tree::parse(text).map_err(wrong)?;
+        let root = tree::parse(text).map_err(to_errors)?;
         if !matches!(root.value, Value::Map(_)) {
-            return Err(wrong(vec![Fault { at: root.at, text: "is not a mapping of keys to values".to_owned() }]));
+            return Err(to_errors(vec![Fault { at: root.at, text: "is not a mapping of keys to values".to_owned() }]));
         }
         // kube-vip has neither key.
-        let is_ours = ["apiVersion", "kind"].iter().any(|key| root.get(key).is_some());
-        Ok(Self { source, root, is_ours })
+        let is_vipcast_format = ["apiVersion", "kind"].iter().any(|key| root.get(key).is_some());
+        Ok(Self { source, root, is_vipcast_format })
     }
 
     /// The node name set in the file, ignoring overrides.
     #[must_use]
     pub fn node_name(&self) -> Option<&str> {
-        let name = if self.is_ours { self.root.get("node")?.get("name")? } else { kubevip::node_name(&self.root)? };
+        let name =
+            if self.is_vipcast_format { self.root.get("node")?.get("name")? } else { kubevip::node_name(&self.root)? };
         if let Value::Scalar { text, .. } = &name.value { Some(text) } else { None }
     }
 
     /// Whether any override has a `nodeSelector`.
     #[must_use]
     pub fn wants_labels(&self) -> bool {
-        self.is_ours && self.overrides().any(|item| item.get("nodeSelector").is_some())
+        self.is_vipcast_format && self.overrides().any(|item| item.get("nodeSelector").is_some())
     }
 
     /// The option values and errors for a node with the given lowercase name and labels. Overrides that select labels
     /// are skipped if `labels` is `None`.
     #[must_use]
     pub fn words(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileWords {
-        self.with_overrides(|_, item| is_for(item, node, labels), labels.is_some())
+        self.with_overrides(|_, item| selects_node(item, node, labels), labels.is_some())
     }
 
     /// The settings without overrides, then with each override alone, then with all of them.
@@ -110,28 +111,37 @@ impl File {
         let count = self.overrides().count();
         let mut variants = vec![self.with_overrides(|_, _| false, true)];
         variants.extend((0..count).map(|chosen| self.with_overrides(|index, _| index == chosen, true)));
-        variants.extend((count > 1).then(|| self.with_overrides(|_, _| true, true)));
+        if count > 1 {
+            variants.push(self.with_overrides(|_, _| true, true));
+        }
         variants
     }
 
     fn with_overrides(&self, applies: impl Fn(usize, &Node) -> bool, has_labels: bool) -> FileWords {
-        if !self.is_ours {
-            return kubevip::words(&self.root, &self.source);
+        if !self.is_vipcast_format {
+            return kubevip::convert(&self.root, &self.source);
         }
-        let mut misfits = Vec::new();
-        layout::ROOT.check(&self.root, false, &mut misfits);
-        let places: Vec<(Place, String)> = misfits.iter().map(|misfit| self.misfit(misfit)).collect();
-        let good = without(&self.root, &places).unwrap_or_else(|| self.root.clone());
-        let overrides = good.get("overrides").map(Node::items).unwrap_or_default();
+        let mut schema_errors = Vec::new();
+        layout::ROOT.check(&self.root, false, &mut schema_errors);
+        let type_errors: Vec<(Place, String)> = schema_errors.iter().map(|error| self.locate(error)).collect();
+        // Convert the rest of the document, so that one type error does not hide all other errors.
+        let well_typed = without_invalid(&self.root, &type_errors).unwrap_or_else(|| self.root.clone());
+
+        let overrides = well_typed.get("overrides").map(Node::items).unwrap_or_default();
         let chosen = overrides.iter().enumerate().filter(|(index, item)| applies(*index, item));
-        let merged = chosen.fold(good.clone(), |base, (_, item)| merge(Some(base), item));
-        let mut words = typed::words(&merged, &self.source);
+        let merged = chosen.fold(well_typed.clone(), |base, (_, item)| merge(Some(base), item));
+        let mut words = typed::convert(&merged, &self.source);
         words.depends_on_labels = self.wants_labels();
         words.awaits_labels = words.depends_on_labels && !has_labels;
-        let is_new = |(place, _): &(Place, String)| !places.iter().any(|(other, _)| related(&other.key, &place.key));
+
+        // A removed value causes follow-up errors at its own path and above, which would only confuse.
+        let is_new =
+            |(place, _): &(Place, String)| !type_errors.iter().any(|(other, _)| are_nested(&other.key, &place.key));
         words.mistakes.retain(is_new);
-        words.mistakes.splice(0..0, places);
-        self.overrides().for_each(|item| self.check_override(item, &mut words));
+        words.mistakes.splice(0..0, type_errors);
+        for item in self.overrides() {
+            self.check_override(item, &mut words);
+        }
         words
     }
 
@@ -139,9 +149,9 @@ impl File {
         self.root.get("overrides").map(Node::items).unwrap_or_default().iter()
     }
 
-    fn misfit(&self, misfit: &Misfit<'_>) -> (Place, String) {
-        let place = misfit.key.map_or_else(|| self.source.place(misfit.node), |entry| self.source.key(entry));
-        (place, misfit.text.clone())
+    fn locate(&self, error: &Misfit<'_>) -> (Place, String) {
+        let place = error.key.map_or_else(|| self.source.place(error.node), |entry| self.source.key(entry));
+        (place, error.text.clone())
     }
 
     fn check_override(&self, item: &Node, words: &mut FileWords) {
@@ -162,16 +172,16 @@ impl File {
 fn strict_json(text: &str) -> Result<(), Fault> {
     serde_json::from_str::<serde::de::IgnoredAny>(text).map(|_| ()).map_err(|error| {
         let at = Position { line: error.line().max(1), column: error.column().max(1) };
-        let said = error.to_string();
+        let message = error.to_string();
         // The message quotes no input. Strip its trailing position.
-        let why = said.split(" at line ").next().unwrap_or_default();
+        let why = message.split(" at line ").next().unwrap_or_default();
         Fault { at, text: format!("is not JSON: {why}") }
     })
 }
 
 /// Whether one key path contains the other. The root does not count, because a missing top-level key causes no other
 /// errors.
-fn related(one: &str, other: &str) -> bool {
+fn are_nested(one: &str, other: &str) -> bool {
     let part = |whole: &str, part: &str| {
         part.strip_prefix(whole)
             .is_some_and(|rest| rest.is_empty() || (!whole.is_empty() && rest.starts_with(['.', '['])))
@@ -180,16 +190,16 @@ fn related(one: &str, other: &str) -> bool {
 }
 
 /// The tree without its invalid values. `None` if `node` itself is removed.
-fn without(node: &Node, wrong: &[(Place, String)]) -> Option<Node> {
+fn without_invalid(node: &Node, errors: &[(Place, String)]) -> Option<Node> {
     // A missing key is reported on its mapping, which must be kept.
-    let is_whole = matches!(node.value, Value::Map(_));
-    if !is_whole && wrong.iter().any(|(place, _)| place.key == node.path) {
+    let is_mapping = matches!(node.value, Value::Map(_));
+    if !is_mapping && errors.iter().any(|(place, _)| place.key == node.path) {
         return None;
     }
     let value = match &node.value {
-        Value::List(items) => Value::List(items.iter().filter_map(|item| without(item, wrong)).collect()),
+        Value::List(items) => Value::List(items.iter().filter_map(|item| without_invalid(item, errors)).collect()),
         Value::Map(entries) => {
-            let kept = |entry: &Entry| Some(Entry { value: without(&entry.value, wrong)?, ..entry.clone() });
+            let kept = |entry: &Entry| Some(Entry { value: without_invalid(&entry.value, errors)?, ..entry.clone() });
             Value::Map(entries.iter().filter_map(kept).collect())
         }
         value => value.clone(),
@@ -198,7 +208,7 @@ fn without(node: &Node, wrong: &[(Place, String)]) -> Option<Node> {
 }
 
 /// Whether an override is for this node.
-fn is_for(item: &Node, node: &str, labels: Option<&BTreeMap<String, String>>) -> bool {
+fn selects_node(item: &Node, node: &str, labels: Option<&BTreeMap<String, String>>) -> bool {
     let is_text = |node: &Node, wanted: &str| matches!(&node.value, Value::Scalar { text, .. } if text == wanted);
     let named = item.get("nodes").is_none_or(|names| {
         let all = if names.items().is_empty() { std::slice::from_ref(names) } else { names.items() };

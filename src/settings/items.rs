@@ -71,7 +71,8 @@ enum SettingError {
 
 /// Returns the valid items and the errors of the others.
 pub(super) fn parse(text: &str, of: Of) -> (Vec<Item<'_>>, Vec<String>) {
-    let (mut items, mut mistakes) = (Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut mistakes = Vec::new();
     let mut hidden = false;
     for (number, item) in (1..).zip(listed(text)) {
         match parse_item(number, item, of, &mut hidden) {

@@ -14,19 +14,18 @@ use std::time::Duration;
 pub(crate) use early::describe_outages;
 
 use super::{Config, Election, HealthConfig, LeaseConfig, PeerSettings};
+use crate::base::vip::WITHDRAW_LEAD;
 
 /// Routers clear a silent peer's routes after up to twice the hold time (BIRD 2.0.12 needs 5.8 s at 3 s).
 pub const ROUTER_SLACK: u32 = 2;
 /// The time from lease expiry until routers use the new route: an API write, binding the VIP, and an UPDATE.
-const TAKE_OVER: Duration = Duration::from_millis(300);
+const TAKEOVER: Duration = Duration::from_millis(300);
 /// The time that a router needs to switch traffic to another path.
-const TURN: Duration = Duration::from_millis(100);
+const ROUTER_SWITCH: Duration = Duration::from_millis(100);
 /// The time from the leader becoming unhealthy until the successor's route is in use: an offer and a takeover.
-const HAND_OVER: Duration = Duration::from_millis(600);
+const HANDOVER: Duration = Duration::from_millis(600);
 /// How long a lost session is tolerated while the link has carrier.
-const BLIP: Duration = Duration::from_secs(1);
-/// How long before its entitlement expires a leader withdraws.
-const WITHDRAWN_BEFORE: Duration = Duration::from_millis(250);
+const SESSION_GRACE: Duration = Duration::from_secs(1);
 
 /// A failure of the node that serves the VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,29 +110,33 @@ pub(super) struct Notice {
 
 /// How a router detects the failure of this node.
 pub(super) fn by_router(peer: &PeerSettings, hold: Duration) -> Notice {
-    let bfd = peer.bfd.map(|bfd| (bfd.tx, bfd.multiplier));
-    notice(bfd, hold, ROUTER_SLACK)
+    let bfd = peer.bfd.map(|bfd| bfd_detection(bfd.tx, bfd.multiplier));
+    fastest(bfd, hold_detection(hold, ROUTER_SLACK))
 }
 
 /// How this node detects a failed path, assuming that the router's BFD uses the local receive interval and multiplier.
 pub(super) fn by_us(peer: &PeerSettings, hold: Duration) -> Notice {
-    let bfd = peer.bfd.map(|bfd| (bfd.rx, bfd.multiplier));
-    notice(bfd, hold, 1)
+    let bfd = peer.bfd.map(|bfd| bfd_detection(bfd.rx, bfd.multiplier));
+    fastest(bfd, hold_detection(hold, 1))
 }
 
-fn notice(bfd: Option<(Duration, u8)>, hold: Duration, slack: u32) -> Notice {
-    let timer = (!hold.is_zero()).then_some(hold * slack);
-    let bfd = bfd.map(|(interval, multiplier)| (interval * u32::from(multiplier), interval, multiplier));
-    match (bfd, timer) {
-        (Some((after, interval, multiplier)), timer) if timer.is_none_or(|timer| after < timer) => {
-            let by = format!("BFD ({multiplier} x {})", seconds(interval));
-            Notice { after: Outage::AtMost(after), by }
-        }
-        (_, Some(after)) => {
-            let times = if slack == 1 { "" } else { "twice " };
-            Notice { after: Outage::AtMost(after), by: format!("{times}the hold time of {}", seconds(hold)) }
-        }
-        (_, None) => Notice { after: Outage::Unbounded, by: "nothing (hold time 0, no BFD)".to_owned() },
+fn bfd_detection(interval: Duration, multiplier: u8) -> Notice {
+    let by = format!("BFD ({multiplier} x {})", seconds(interval));
+    Notice { after: Outage::AtMost(interval * u32::from(multiplier)), by }
+}
+
+fn hold_detection(hold: Duration, slack: u32) -> Notice {
+    if hold.is_zero() {
+        return Notice { after: Outage::Unbounded, by: "nothing (hold time 0, no BFD)".to_owned() };
+    }
+    let times = if slack == 1 { "" } else { "twice " };
+    Notice { after: Outage::AtMost(hold * slack), by: format!("{times}the hold time of {}", seconds(hold)) }
+}
+
+fn fastest(bfd: Option<Notice>, hold_timer: Notice) -> Notice {
+    match bfd {
+        Some(bfd) if bfd.after < hold_timer.after => bfd,
+        _ => hold_timer,
     }
 }
 
@@ -143,10 +146,7 @@ fn is_fenced(config: &Config, peer: &PeerSettings) -> bool {
     let med = given().any(|attributes| attributes.med.is_some());
     let local_pref = given().any(|attributes| attributes.local_pref.is_some());
     // iBGP also has an increasing LOCAL_PREF, but no prepending.
-    match peer.asn == Some(config.bgp.local_as) {
-        true => !med || !local_pref,
-        false => !med || config.bgp.as_path_fence.is_some(),
-    }
+    if peer.asn == Some(config.bgp.local_as) { !med || !local_pref } else { !med || config.bgp.as_path_fence.is_some() }
 }
 
 /// The estimates without heartbeats and holdover, for the applicable failures, in the order of [`Failure`]'s variants.
@@ -156,23 +156,25 @@ pub fn outages(config: &Config) -> Vec<OutageEstimate> {
     let router = |peer: &PeerSettings| Router {
         name: peer.name(),
         is_fenced: is_fenced(config, peer),
-        notice: by_router(peer, hold),
+        detection: by_router(peer, hold),
     };
     let routers: Vec<Router> = config.bgp.peers.iter().map(router).collect();
-    let ours = config.bgp.peers.iter().map(|peer| by_us(peer, hold)).max_by_key(|notice| notice.after);
+    let local_detection = config.bgp.peers.iter().map(|peer| by_us(peer, hold)).max_by_key(|detection| detection.after);
     let lease = lease(config);
-    let mut rows = match (lease, ours) {
-        (Some(lease), Some(ours)) => Holder { lease, ours, standby: config.bgp.standby, routers }.outages(),
-        (None, None) if config.table.is_some() => of_table(),
-        (None, _) => routers.iter().max_by_key(|router| router.notice.after).map(anycast).unwrap_or_default(),
+    let mut rows = match (lease, local_detection) {
+        (Some(lease), Some(local_detection)) => {
+            ElectedBgp { lease, local_detection, standby: config.bgp.standby, routers }.outages()
+        }
+        (None, None) if config.table.is_some() => table_mode(),
+        (None, _) => routers.iter().max_by_key(|router| router.detection.after).map(anycast).unwrap_or_default(),
         (Some(lease), None) if config.arp.is_some() => lan::outages(lease, !config.balancers.is_empty()),
         // The outage depends on a cloud provider or an external routing daemon.
         (Some(_), None) => return Vec::new(),
     };
     if has_control_plane(config) {
         let (more, then) = match lease {
-            Some(_) => (HAND_OVER, "the lease is handed to a healthy node"),
-            None => (TURN, "its route is withdrawn"),
+            Some(_) => (HANDOVER, "the lease is handed to a healthy node"),
+            None => (ROUTER_SWITCH, "its route is withdrawn"),
         };
         rows.push(server_dead(config.health.as_ref(), more, then));
     }
@@ -181,11 +183,8 @@ pub fn outages(config: &Config) -> Vec<OutageEstimate> {
 
 /// The control-plane lease, or the Service lease if there are no control-plane VIPs.
 fn lease(config: &Config) -> Option<&LeaseConfig> {
-    let of_services = config.services.as_ref().filter(|services| services.election != Election::None);
-    match has_control_plane(config) {
-        true => config.election.as_ref(),
-        false => of_services?.lease.as_ref(),
-    }
+    let services = config.services.as_ref().filter(|services| services.election != Election::None);
+    if has_control_plane(config) { config.election.as_ref() } else { services?.lease.as_ref() }
 }
 
 /// Whether there is a control-plane VIP, including one whose name is not resolved yet.
@@ -214,107 +213,115 @@ fn server_dead(health: Option<&HealthConfig>, more: Duration, then: &str) -> Out
 struct Router {
     name: String,
     is_fenced: bool,
-    notice: Notice,
+    detection: Notice,
 }
 
 impl Router {
     /// The time until the router drops the stale route on its own.
-    fn alone(&self) -> Outage {
-        self.notice.after.plus(TURN)
+    fn stale_route_time(&self) -> Outage {
+        self.detection.after.plus(ROUTER_SWITCH)
     }
 }
 
 /// Routing-table mode: the node's BGP daemon keeps advertising a route whether or not vipcast is running.
-fn of_table() -> Vec<OutageEstimate> {
+fn table_mode() -> Vec<OutageEstimate> {
     let how = "its route stays, even if the backend fails, until vipcast restarts";
     let row = |failure| OutageEstimate { failure, worst: Outage::Unbounded, how: how.to_owned() };
     vec![row(Failure::Killed), row(Failure::Frozen)]
 }
 
 fn anycast(slowest: &Router) -> Vec<OutageEstimate> {
-    let gone = format!("routers detect it by {} and use the other nodes", slowest.notice.by);
+    let detected = format!("routers detect it by {} and use the other nodes", slowest.detection.by);
     let at_once = "routers use the other nodes";
-    let silent = slowest.alone();
+    let silent = slowest.stale_route_time();
     let row = |failure, worst, how: &str| OutageEstimate { failure, worst, how: how.to_owned() };
     vec![
-        row(Failure::Stopped, Outage::AtMost(TURN), "withdrawn while the address still answers"),
-        row(Failure::Killed, Outage::AtMost(TURN), &format!("its sessions close immediately; {at_once}")),
-        row(Failure::Frozen, silent, &gone),
-        row(Failure::CutOff, silent, &gone),
-        row(Failure::NoCarrier, silent, &gone),
-        row(Failure::UplinkSilent, silent, &gone),
+        row(Failure::Stopped, Outage::AtMost(ROUTER_SWITCH), "withdrawn while the address still answers"),
+        row(Failure::Killed, Outage::AtMost(ROUTER_SWITCH), &format!("its sessions close immediately; {at_once}")),
+        row(Failure::Frozen, silent, &detected),
+        row(Failure::CutOff, silent, &detected),
+        row(Failure::NoCarrier, silent, &detected),
+        row(Failure::UplinkSilent, silent, &detected),
     ]
 }
 
 /// The model for BGP with leader election and optional standby routes.
-struct Holder<'a> {
+struct ElectedBgp<'a> {
     lease: &'a LeaseConfig,
     /// How the leader detects that it has lost all sessions.
-    ours: Notice,
+    local_detection: Notice,
     standby: bool,
     routers: Vec<Router>,
 }
 
-impl Holder<'_> {
+impl ElectedBgp<'_> {
     fn outages(&self) -> Vec<OutageEstimate> {
-        let expiry = Outage::AtMost(self.lease.duration + TAKE_OVER);
+        let expiry = Outage::AtMost(self.lease.duration + TAKEOVER);
         let lease = format!("another node takes the lease {} after its last renewal", seconds(self.lease.duration));
-        let unheard = self.ours.after.plus(BLIP + HAND_OVER);
-        let handed = "the lease is handed to a node with a BGP session";
+        let silent_uplink = self.local_detection.after.plus(SESSION_GRACE + HANDOVER);
+        let handover = "the lease is handed to a node with a BGP session";
         let stopped = OutageEstimate {
             failure: Failure::Stopped,
-            worst: Outage::AtMost(TURN),
+            worst: Outage::AtMost(ROUTER_SWITCH),
             how: "make-before-break handover, if another vipcast node is healthy".to_owned(),
         };
-        let noticed = format!("detected by {}, then {handed}", self.ours.by);
+        let detected = format!("detected by {}, then {handover}", self.local_detection.by);
         vec![
             stopped,
             self.killed(expiry, &lease),
             self.stale(Failure::Frozen, expiry, &lease),
             self.stale(Failure::CutOff, expiry, &lease),
-            self.stale(Failure::NoCarrier, Outage::AtMost(HAND_OVER), handed),
-            self.stale(Failure::UplinkSilent, unheard, &noticed),
+            self.stale(Failure::NoCarrier, Outage::AtMost(HANDOVER), handover),
+            self.stale(Failure::UplinkSilent, silent_uplink, &detected),
             self.api_lost(&lease),
         ]
     }
 
     fn killed(&self, expiry: Outage, lease: &str) -> OutageEstimate {
-        let (worst, next) = match self.standby {
-            true => (Outage::AtMost(TURN), "routers switch to a standby route"),
-            false => (expiry, lease),
+        let (worst, next) = if self.standby {
+            (Outage::AtMost(ROUTER_SWITCH), "routers switch to a standby route")
+        } else {
+            (expiry, lease)
         };
         OutageEstimate { failure: Failure::Killed, worst, how: format!("its sessions close immediately; {next}") }
     }
 
     fn api_lost(&self, lease: &str) -> OutageEstimate {
-        let speaks = self.lease.entitlement(Duration::ZERO);
-        let (worst, next) = match self.standby {
-            true => (TURN, "routers switch to a standby route"),
-            false => (self.lease.duration.saturating_sub(speaks) + WITHDRAWN_BEFORE + TAKE_OVER, lease),
+        let valid_for = self.lease.entitlement(Duration::ZERO);
+        let (worst, next) = if self.standby {
+            (ROUTER_SWITCH, "routers switch to a standby route")
+        } else {
+            (self.lease.duration.saturating_sub(valid_for) + WITHDRAW_LEAD + TAKEOVER, lease)
         };
-        let how = format!("it withdraws {} after its last renewal; {next}", seconds(speaks));
+        let how = format!("it withdraws {} after its last renewal; {next}", seconds(valid_for));
         OutageEstimate { failure: Failure::ApiLost, worst: Outage::AtMost(worst), how }
     }
 
     /// The estimate for a failure that leaves a stale route, at the slowest router.
     fn stale(&self, failure: Failure, worst: Outage, how: &str) -> OutageEstimate {
-        let of = |router: &Router| {
-            let Router { name, is_fenced, notice } = router;
-            let (then, next) = match is_fenced {
-                true => (worst, format!("{how}; its route is preferred over the stale one")),
-                false => (
-                    worst.max(router.alone()),
-                    format!("{how}; {name} has a fixed MED and keeps the stale route until {} clears it", notice.by),
-                ),
-            };
-            match self.standby && router.alone() <= then {
-                true => (router.alone(), format!("routers detect it by {} and switch to a standby route", notice.by)),
-                false => (then, next),
-            }
-        };
-        let slowest = self.routers.iter().map(of).max_by_key(|(worst, _)| *worst);
-        let (worst, how) = slowest.unwrap_or_else(|| (worst, how.to_owned()));
-        OutageEstimate { failure, worst, how }
+        let takeover = OutageEstimate { failure, worst, how: how.to_owned() };
+        let estimates = self.routers.iter().map(|router| self.at_router(router, &takeover));
+        estimates.max_by_key(|estimate| estimate.worst).unwrap_or(takeover)
+    }
+
+    /// The outage at one router, given the time that the successor needs to take over.
+    fn at_router(&self, router: &Router, takeover: &OutageEstimate) -> OutageEstimate {
+        let Router { name, is_fenced, detection } = router;
+        let mut estimate = takeover.clone();
+        if *is_fenced {
+            estimate.how += "; its route is preferred over the stale one";
+        } else {
+            estimate.worst = estimate.worst.max(router.stale_route_time());
+            estimate.how +=
+                &format!("; {name} has a fixed MED and keeps the stale route until {} clears it", detection.by);
+        }
+
+        // A standby route is already installed, so the router need not wait for the takeover.
+        if self.standby && router.stale_route_time() <= estimate.worst {
+            estimate.worst = router.stale_route_time();
+            estimate.how = format!("routers detect it by {} and switch to a standby route", detection.by);
+        }
+        estimate
     }
 }
 
@@ -329,13 +336,12 @@ pub fn outage_table(rows: &[OutageEstimate], has_routers: bool) -> String {
         "\nThese estimates assume a single failure and another healthy node. After repeated moves, an \
          unhealthy\nleader first stays for 10 s.",
     );
-    text.push_str(match has_routers {
-        true => {
-            " A router that peers with both nodes prefers the new leader's route by MED.\nIf the nodes or their \
+    text.push_str(if has_routers {
+        " A router that peers with both nodes prefers the new leader's route by MED.\nIf the nodes or their \
              routers are in different ASes (a leaf per rack), the AS-path fence turns on. With\n--bgpASPathFence \
              off, the stale route then stays until its own router detects the failure.\n"
-        }
-        false => "\n",
+    } else {
+        "\n"
     });
     text
 }

@@ -53,9 +53,15 @@ pub struct ProvidedPeer {
 
 impl PartialEq for ProvidedPeer {
     fn eq(&self, other: &Self) -> bool {
-        let password = |peer: &Self| peer.password.as_ref().map(|secret| secret.expose_secret().to_owned());
-        let rest = |peer: &Self| (peer.address, peer.asn, peer.multihop, peer.source_ip, peer.label.clone());
-        rest(self) == rest(other) && password(self) == password(other)
+        let password = self.password.as_ref().map(|secret| secret.expose_secret());
+        let other_password = other.password.as_ref().map(|secret| secret.expose_secret());
+
+        self.address == other.address
+            && self.asn == other.asn
+            && self.multihop == other.multihop
+            && self.source_ip == other.source_ip
+            && self.label == other.label
+            && password == other_password
     }
 }
 

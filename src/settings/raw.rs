@@ -244,7 +244,8 @@ fn may_hold_password(spec: &Spec, text: &str) -> bool {
 }
 
 fn conflict(spec: &'static Spec, winner: &Given<'_>, loser: &Given<'_>) -> Finding {
-    let (first, second) = (winner.origin.short(spec), loser.origin.short(spec));
+    let first = winner.origin.short(spec);
+    let second = loser.origin.short(spec);
     let rule = match (&winner.origin, &loser.origin) {
         (Origin::File(_), _) => "with `start`, the file takes precedence over a flag, as in kube-vip",
         (Origin::Variable(_), Origin::Variable(_)) => "the newer name takes precedence",

@@ -20,34 +20,38 @@ pub struct Redacted {
 /// # Errors
 /// All errors in the list. They never quote a password.
 pub fn without_passwords(text: &str) -> Result<Redacted, Vec<String>> {
-    let (mut hosts, mut wrong) = (Vec::new(), Vec::new());
-    for (n, peer) in (1..).zip(parse_list(text)) {
-        match peer {
-            Ok(PeerText { peer, .. }) => hosts.push((peer.host, peer.port, peer.password.is_some())),
-            Err(why) => wrong.extend(why.into_iter().map(|why| format!("peer {n}: {why}"))),
+    let mut peers = Vec::new();
+    let mut errors = Vec::new();
+    for (number, parsed) in (1..).zip(parse_list(text)) {
+        match parsed {
+            Ok(PeerText { peer, .. }) => peers.push(peer),
+            Err(reasons) => errors.extend(reasons.into_iter().map(|reason| format!("peer {number}: {reason}"))),
         }
     }
-    if !wrong.is_empty() {
-        return Err(wrong);
+    if !errors.is_empty() {
+        return Err(errors);
     }
-    let several = |wanted: &PeerHost| hosts.iter().filter(|(host, ..)| host == wanted).count() > 1;
-    let with_one = hosts.iter().filter(|(.., has_password)| *has_password);
-    let owners = with_one.map(|(host, port, _)| selector(host, *port, several(host))).collect();
+
+    let mut owners = Vec::new();
+    for peer in peers.iter().filter(|peer| peer.password.is_some()) {
+        let shares_host = peers.iter().filter(|other| other.host == peer.host).count() > 1;
+        owners.push(selector(&peer.host, peer.port, shares_host));
+    }
     let pieces = text.split(',').map(str::trim_start).filter(|piece| !piece.is_empty());
-    Ok(Redacted { peers: pieces.map(blank).collect::<Vec<_>>().join(","), owners })
+    Ok(Redacted { peers: pieces.map(without_password).collect::<Vec<_>>().join(","), owners })
 }
 
 /// The `--bgpPeerOptions` selector for a peer.
-fn selector(host: &PeerHost, port: u16, several: bool) -> String {
+fn selector(host: &PeerHost, port: u16, shares_host: bool) -> String {
     match host {
         PeerHost::Interface(name) => format!("unnumbered:{name}"),
-        PeerHost::Address(_) if several || port != BGP_PORT => format!("{host}:{port}"),
+        PeerHost::Address(_) if shares_host || port != BGP_PORT => format!("{host}:{port}"),
         PeerHost::Address(address) => address.to_string(),
     }
 }
 
 /// Removes the password from a valid peer.
-fn blank(piece: &str) -> String {
+fn without_password(piece: &str) -> String {
     let (body, options) = piece.find("/mpbgp_").map_or((piece, ""), |at| piece.split_at(at));
     let Ok((_, rest)) = host(body, true) else { return String::new() };
     let head = body.strip_suffix(rest).unwrap_or_default();
@@ -63,8 +67,8 @@ fn blank(piece: &str) -> String {
 #[must_use]
 pub fn with_password_file(options: &str, selector: &str, file: &str) -> String {
     let mut items: Vec<String> = listed(options).map(str::to_owned).collect();
-    let is_it = |item: &&mut String| canonical(item.split(';').next().unwrap_or_default()) == canonical(selector);
-    match items.iter_mut().find(is_it) {
+    let is_selected = |item: &&mut String| canonical(item.split(';').next().unwrap_or_default()) == canonical(selector);
+    match items.iter_mut().find(is_selected) {
         Some(item) => item.push_str(&format!(";password-file={file}")),
         None => items.push(format!("{selector};password-file={file}")),
     }

@@ -12,8 +12,8 @@ pub fn reference() -> String {
         (format!("## {}", group.title()), table("| flag | variable | default | description |", rows))
     });
     let keys = table("| key | value | applies to | description |", KEYS.iter().map(key_row));
-    let of_files = table("| key | value | description |", file::rows());
-    let others = [("## Per-peer and per-VIP options", keys), ("### vipcast's format", of_files)];
+    let file_keys = table("| key | value | description |", file::rows());
+    let others = [("## Per-peer and per-VIP options", keys), ("### vipcast's format", file_keys)];
     let others = others.map(|(title, table)| (title.to_owned(), table));
     with_tables(include_str!("../../docs/configuration.md"), groups.into_iter().chain(others))
 }
@@ -21,11 +21,11 @@ pub fn reference() -> String {
 /// The page `docs/compatibility.md`.
 #[must_use]
 pub fn compatibility() -> String {
-    let section = |title: &str, is_in: &dyn Fn(&Spec) -> bool| {
-        let rows = OPTIONS.iter().filter(|spec| is_in(spec)).map(|spec| fate(spec));
+    let section = |title: &str, includes: &dyn Fn(&Spec) -> bool| {
+        let rows = OPTIONS.iter().filter(|spec| includes(spec)).map(|spec| compatibility_row(spec));
         (format!("## {title}"), table("| flag | variable | kube-vip | purpose | in vipcast |", rows))
     };
-    let works = section("Supported options", &|spec| spec.class == Class::Works && spec.life != Life::Ours);
+    let supported = section("Supported options", &|spec| spec.class == Class::Works && spec.versions != Life::Ours);
     let modes = Mode::ALL.map(|mode| {
         section(&format!("Not supported: {}", mode.title()), &|spec| {
             [Class::Turns(mode), Class::Of(mode)].contains(&spec.class)
@@ -34,9 +34,9 @@ pub fn compatibility() -> String {
     let others = [
         section("Built-in behaviour", &|spec| matches!(spec.class, Class::Anyway(_))),
         section("Ignored options", &|spec| matches!(spec.class, Class::Ignored(_))),
-        section("vipcast extensions", &|spec| spec.life == Life::Ours),
+        section("vipcast extensions", &|spec| spec.versions == Life::Ours),
     ];
-    with_tables(include_str!("../../docs/compatibility.md"), [works].into_iter().chain(modes).chain(others))
+    with_tables(include_str!("../../docs/compatibility.md"), [supported].into_iter().chain(modes).chain(others))
 }
 
 /// Replaces the first table under each heading.
@@ -69,12 +69,12 @@ fn key_row(key: &Key) -> String {
         Some(_) => format!("[={}]", key.value),
         None => format!("={}", key.value),
     };
-    let whom = match (key.of_peer, key.of_vip) {
+    let scope = match (key.of_peer, key.of_vip) {
         (true, true) => "peer, VIP",
         (false, _) => "VIP",
         (true, false) => "peer",
     };
-    format!("| `{}` | `{value}` | {whom} | {} |\n", key.name, key.help)
+    format!("| `{}` | `{value}` | {scope} | {} |\n", key.name, key.help)
 }
 
 fn row(spec: &Spec) -> String {
@@ -92,7 +92,7 @@ fn code(names: &[&str]) -> String {
 }
 
 /// An option's row in the compatibility table.
-fn fate(spec: &Spec) -> String {
+fn compatibility_row(spec: &Spec) -> String {
     let local = spec.local.iter().map(|(command, spelling)| {
         let dashes = if spelling.len() == 1 { "-" } else { "--" };
         format!(" `{command} {dashes}{spelling}`")
@@ -104,21 +104,21 @@ fn fate(spec: &Spec) -> String {
     } else {
         String::new()
     };
-    let life = match spec.life {
+    let versions = match spec.versions {
         Life::Ours => "–".to_owned(),
         Life::Since("") => "in v1.2.3".to_owned(),
         Life::Since(first) => format!("since {first}"),
         Life::Lived(first, last) => format!("{first} to {last}"),
     };
-    format!("| {flag} | {} | {life} | {} | {} |\n", code(spec.variables), spec.help, here(spec))
+    format!("| {flag} | {} | {versions} | {} | {} |\n", code(spec.variables), spec.help, support_status(spec))
 }
 
 /// The option's support status and differences from kube-vip.
-fn here(spec: &Spec) -> String {
-    let becomes = match spec.class {
+fn support_status(spec: &Spec) -> String {
+    let status = match spec.class {
         Class::Works | Class::Of(_) => "",
         Class::Turns(_) => "**rejected if enabled**",
         Class::Anyway(how) | Class::Ignored(how) => how,
     };
-    [becomes, spec.differs].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
+    [status, spec.differs].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
 }

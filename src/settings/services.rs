@@ -43,7 +43,7 @@ impl ServicesConfig {
     /// The lease that is needed even without Services, because its holder serves all of them or allocates addresses.
     #[must_use]
     pub fn for_all(&self) -> Option<&LeaseConfig> {
-        self.lease.as_ref().filter(|_| self.election == Election::One || self.pool.is_some())
+        if self.election == Election::One || self.pool.is_some() { self.lease.as_ref() } else { None }
     }
 }
 

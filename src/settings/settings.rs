@@ -211,7 +211,8 @@ fn millis(text: &str, range: RangeInclusive<u64>) -> Result<Duration, ValueError
 }
 
 fn multiplier(text: &str) -> Result<Setting, ValueError> {
-    let (start, end) = (*bfd::MULTIPLIERS.start(), *bfd::MULTIPLIERS.end());
+    let start = *bfd::MULTIPLIERS.start();
+    let end = *bfd::MULTIPLIERS.end();
     number(text, start.into()..=end.into()).map(Setting::BfdMultiplier)
 }
 
@@ -243,7 +244,8 @@ fn next_hop(text: &str) -> Result<Setting, ValueError> {
     if text == "self" {
         return Ok(Setting::NextHop { v4: None, v6: None });
     }
-    let (mut v4, mut v6) = (None, None);
+    let mut v4 = None;
+    let mut v6 = None;
     for item in text.split_whitespace() {
         let is_duplicate = match item.parse() {
             Ok(IpAddr::V4(address)) => v4.replace(address).is_some(),

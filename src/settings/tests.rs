@@ -103,7 +103,8 @@ fn the_defaults() {
     assert_eq!(vip_attributes, BTreeMap::new());
     let vip = Vip::new(Ipv4Addr::new(10, 88, 0, 40).into());
     assert_eq!((node_name.as_str(), vips, interface, api_port), ("node-1", vec![vip], None, 6443));
-    let (hold, keepalive) = (Duration::from_secs(30), Duration::from_secs(10));
+    let hold = Duration::from_secs(30);
+    let keepalive = Duration::from_secs(10);
     assert_eq!((bgp.local_as, bgp.router_id, bgp.hold_time, bgp.keepalive), (65000, None, hold, keepalive));
     assert_eq!((bgp.standby, bgp.as_path_fence, election), (false, None, None));
     assert_eq!(health, Some(health::own()));
@@ -346,7 +347,8 @@ fn the_table_names_nothing_twice() {
         let longs = spec.local.iter().map(|(_, spelling)| *spelling).filter(|s| s.len() > 1 && *s != spec.flag);
         flags.extend(longs.collect::<std::collections::BTreeSet<_>>());
     }
-    let (all_flags, all_variables) = (flags.len(), variables.len());
+    let all_flags = flags.len();
+    let all_variables = variables.len();
     flags.sort_unstable();
     flags.dedup();
     variables.sort_unstable();

@@ -85,14 +85,14 @@ impl Config {
     /// The control-plane lease, if it is stored in Kubernetes.
     #[must_use]
     pub fn lease_in_kubernetes(&self) -> Option<&LeaseConfig> {
-        self.election.as_ref().filter(|_| self.register == Register::Kubernetes)
+        if self.register == Register::Kubernetes { self.election.as_ref() } else { None }
     }
 
     /// Whether any feature other than providers and the health check uses the Kubernetes API.
     #[must_use]
     pub fn needs_kubernetes(&self) -> bool {
-        let is_before_servers = self.balancers.iter().any(|balancer| balancer.servers.is_empty());
-        let is_needed = self.lease_in_kubernetes().is_some() || self.services.is_some() || is_before_servers;
+        let discovers_api_servers = self.balancers.iter().any(|balancer| balancer.servers.is_empty());
+        let is_needed = self.lease_in_kubernetes().is_some() || self.services.is_some() || discovers_api_servers;
         is_needed || self.drain_on_cordon || self.labels_node
     }
 
@@ -105,8 +105,9 @@ impl Config {
     /// Whether `other` depends on the same run-time data.
     #[must_use]
     pub fn learns_as(&self, other: &Self) -> bool {
-        (&self.provider, &self.names, self.depends_on_labels)
-            == (&other.provider, &other.names, other.depends_on_labels)
+        self.provider == other.provider
+            && self.names == other.names
+            && self.depends_on_labels == other.depends_on_labels
     }
 
     /// Whether `learned` has all the run-time data that the configuration needs.

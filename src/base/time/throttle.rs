@@ -15,29 +15,29 @@ impl Said {
     /// Returns whether `reason` should be logged, and if so records it. The first reason is always logged, and a
     /// different one after a minute. Digits are ignored, as in the growing age of an expired certificate.
     pub fn is_news(&mut self, now: Instant, reason: &str) -> bool {
-        let is_news = match &self.0 {
+        let is_due = match &self.0 {
             None => true,
-            Some((at, said)) => now >= *at + REPEAT_INTERVAL && !is_same(said, reason),
+            Some((at, logged)) => now >= *at + REPEAT_INTERVAL && !is_same(logged, reason),
         };
-        if is_news {
+        if is_due {
             self.0 = Some((now, reason.to_owned()));
         }
-        is_news
+        is_due
     }
 
     /// Records a recovery. The next failure counts as a different reason, but is still rate limited.
     pub fn settle(&mut self) {
-        if let Some((_, said)) = &mut self.0 {
-            said.clear();
+        if let Some((_, logged)) = &mut self.0 {
+            logged.clear();
         }
     }
 }
 
 fn is_same(one: &str, other: &str) -> bool {
-    fn words(text: &str) -> impl Iterator<Item = char> + '_ {
+    fn without_digits(text: &str) -> impl Iterator<Item = char> + '_ {
         text.chars().filter(|c| !c.is_ascii_digit())
     }
-    words(one).eq(words(other))
+    without_digits(one).eq(without_digits(other))
 }
 
 #[cfg(test)]

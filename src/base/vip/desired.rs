@@ -28,6 +28,7 @@ impl Facts {
     #[must_use]
     pub fn mandate(&self, nodes: &Nodes) -> Mandate {
         match self.mandates.get(nodes).copied().unwrap_or(Mandate::UNKNOWN) {
+            // The addresses belong to another process on this node, so they stay even during shutdown.
             Mandate::Silent(Leftovers::Foreign) => Mandate::Silent(Leftovers::Foreign),
             _ if self.is_leaving => Mandate::Silent(Leftovers::Remove),
             mandate => mandate,
@@ -124,7 +125,9 @@ impl Mandate {
         }
         match *self {
             Self::Speak { until, term, tenure, preference } => {
-                let (interface, attributes) = (claim.interface.clone(), claim.attributes.clone());
+                let interface = claim.interface.clone();
+                let attributes = claim.attributes.clone();
+                // An address that nobody has served before must not be taken from a host that already uses it.
                 let tenure = if claim.is_new && tenure == Tenure::Settled { Tenure::First } else { tenure };
                 Some(Wish::Announce(Announcement { until, term, tenure, preference, interface, attributes }))
             }
@@ -171,7 +174,8 @@ mod tests {
 
     #[test]
     fn who_may_speak_announces_until_the_lead_before_its_end() {
-        let (until, facts) = (Until::At(at(10_000)), facts(speak(Until::At(at(10_000)), 7)));
+        let until = Until::At(at(10_000));
+        let facts = facts(speak(Until::At(at(10_000)), 7));
         let announced = (VipSet::from([(vip(1), announce(until, 7))]), Some(at(9_750)));
         assert_eq!(desired(&facts, at(0)), announced);
         assert_eq!(desired(&facts, at(9_749)), announced);
@@ -242,7 +246,8 @@ mod tests {
 
     #[test]
     fn each_claim_goes_by_its_own_lease() {
-        let (early, late) = (Until::At(at(5_000)), Until::At(at(6_000)));
+        let early = Until::At(at(5_000));
+        let late = Until::At(at(6_000));
         let facts = Facts {
             claims: vec![claim(1, lease("a")), claim(2, lease("b")), claim(3, lease("c")), claim(4, Nodes::Fit)],
             mandates: [
@@ -261,7 +266,8 @@ mod tests {
 
     #[test]
     fn of_two_claims_for_an_address_the_longer_entitlement_counts() {
-        let (early, late) = (Until::At(at(5_000)), Until::At(at(6_000)));
+        let early = Until::At(at(5_000));
+        let late = Until::At(at(6_000));
         for (one, other) in [("a", "b"), ("b", "a")] {
             let facts = Facts {
                 claims: vec![claim(1, lease(one)), claim(1, lease(other)), claim(1, lease("c"))],

@@ -39,28 +39,45 @@ impl Lifetimes {
     /// checks lifetimes at most once a second, so an address that expires just after another is removed late.
     #[must_use]
     pub fn due(&self, wanted: &VipSet, now: Instant) -> Vec<Vip> {
-        let longer_by = |least: Duration| -> Vec<Vip> {
-            let is_longer = |(vip, wish): &(&Vip, &Wish)| {
-                let longer = lifetime(wish.until(), now).map(|seconds| now + SECOND * seconds);
-                self.0.get(vip).is_some_and(|end| longer.is_some_and(|longer| longer > *end + least))
-            };
-            wanted.iter().filter(is_longer).map(|(vip, _)| *vip).collect()
-        };
-        let leases = || wanted.values().map(Wish::until).collect::<BTreeSet<Until>>().len();
-        let due = longer_by(MIN_EXTENSION);
-        if due.is_empty() || leases() > MAX_ALIGNED_LEASES { due } else { longer_by(EXPIRY_TOLERANCE) }
+        let due = self.extendable(wanted, now, MIN_EXTENSION);
+        if due.is_empty() {
+            return due;
+        }
+
+        // Each lease has its own expiry time.
+        let leases: BTreeSet<Until> = wanted.values().map(Wish::until).collect();
+        if leases.len() > MAX_ALIGNED_LEASES { due } else { self.extendable(wanted, now, EXPIRY_TOLERANCE) }
+    }
+
+    /// The addresses whose lifetime would grow by more than `min_gain` if it were set now.
+    fn extendable(&self, wanted: &VipSet, now: Instant, min_gain: Duration) -> Vec<Vip> {
+        let mut vips = Vec::new();
+        for (vip, desired) in wanted {
+            let Some(expiry) = self.0.get(vip) else { continue };
+            let Some(seconds) = lifetime(desired.until(), now) else { continue };
+            if now + SECOND * seconds > *expiry + min_gain {
+                vips.push(*vip);
+            }
+        }
+        vips
     }
 
     /// When a final extension is due if the lease is not renewed. Lifetimes are whole seconds and may end up to one
     /// early.
     #[must_use]
     pub fn next(&self, wanted: &VipSet, now: Instant) -> Option<Instant> {
-        let last = |(vip, wish): (&Vip, &Wish)| {
-            let end = wish.until().end()?.saturating_sub(LATE);
-            let is_short = self.0.get(vip).is_some_and(|known| *known + MIN_EXTENSION < end);
-            Some(end.saturating_sub(SECOND + RENEWAL_MARGIN)).filter(|at| is_short && *at > now)
-        };
-        wanted.iter().filter_map(last).min()
+        let extensions = wanted.iter().filter_map(|(vip, desired)| self.final_extension(vip, desired.until()));
+        extensions.filter(|at| *at > now).min()
+    }
+
+    /// The last moment to set a lifetime that ends by `until`. `None` if that would gain too little.
+    fn final_extension(&self, vip: &Vip, until: Until) -> Option<Instant> {
+        let latest_expiry = until.end()?.saturating_sub(LATE);
+        let expiry = *self.0.get(vip)?;
+        if expiry + MIN_EXTENSION >= latest_expiry {
+            return None;
+        }
+        Some(latest_expiry.saturating_sub(SECOND + RENEWAL_MARGIN))
     }
 }
 

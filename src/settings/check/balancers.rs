@@ -29,7 +29,8 @@ enum BalancerError<'a> {
 
 /// All load balancers, or `None` on error.
 pub(super) fn balancers(r: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<BalancerConfig>> {
-    let (mut all, mut is_good) = (Vec::new(), true);
+    let mut all = Vec::new();
+    let mut is_good = true;
     for text in listed(r.text(&LOAD_BALANCERS).unwrap_or_default()) {
         match parse(text) {
             Ok(balancer) => all.push(balancer),

@@ -15,7 +15,7 @@ use crate::settings::options::{
     ARP, HOLD_TIME, KEEPALIVE, LISTEN_PORT, LOCAL_AS, ROUTER_ID, ROUTER_INTERFACE, STANDBY, Spec,
 };
 use crate::settings::scalar::decimal;
-use crate::settings::{BgpConfig, before_colon, peer};
+use crate::settings::{BgpConfig, PeerSettings, before_colon, peer};
 
 /// The BGP configuration, or `None` on error.
 pub(super) fn bgp(r: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOptions>) -> Option<BgpConfig> {
@@ -24,17 +24,12 @@ pub(super) fn bgp(r: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOpti
     let router_id = router_id(r).map(|given| provided::router_id(r, given));
     let router_interface = r.interface(&ROUTER_INTERFACE);
     let timers = timers(r);
-    let is_awaited = matches!(provided::state(r), State::Awaited);
-    let peers = peers::peers(r, vips);
-    let peers = tuning::peers(r, peers, local_as, vips)
-        .filter(|peers| vip_options.is_none_or(|options| tuning::fit(r, peers, &options.attributes).is_some()));
-    if let (Some(options), Some(peers)) = (vip_options, peers.as_ref().filter(|_| !is_awaited)) {
-        effects::of_vips(r, options, peers, local_as);
-    }
+    let peers = configured_peers(r, vips, vip_options, local_as);
     let listen_port = r.number(&LISTEN_PORT);
-    let (standby, as_path_fence) = (r.switch(&STANDBY), fences::as_path(r));
-    let is_alone = enabled::has_arp(r);
-    if standby == Some(true) && is_alone {
+    let standby = r.switch(&STANDBY);
+    let as_path_fence = fences::as_path(r);
+    let has_arp = enabled::has_arp(r);
+    if standby == Some(true) && has_arp {
         r.warn(&STANDBY, format!("has no effect with {}: only one node in a LAN can own the address", r.name(&ARP)));
     }
     let (hold_time, keepalive) = timers?;
@@ -47,10 +42,29 @@ pub(super) fn bgp(r: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOpti
         hold_time,
         keepalive,
         listen_port,
-        standby: standby? && enabled::has_bgp(r) && !is_alone,
+        standby: standby? && enabled::has_bgp(r) && !has_arp,
         as_path_fence: as_path_fence?,
         peers: peers?,
     })
+}
+
+/// The peers with their options applied, checked against the options of the VIPs.
+fn configured_peers(
+    r: &mut Reader<'_>,
+    vips: &[Vip],
+    vip_options: Option<&VipOptions>,
+    local_as: Option<u32>,
+) -> Option<Vec<PeerSettings>> {
+    let peers = peers::peers(r, vips);
+    let peers = tuning::peers(r, peers, local_as, vips)?;
+    let Some(options) = vip_options else { return Some(peers) };
+
+    tuning::check_community_size(r, &peers, &options.attributes)?;
+    // While the peers are pending, every VIP option would seem to have no effect.
+    if !matches!(provided::state(r), State::Awaited) {
+        effects::of_vips(r, options, &peers, local_as);
+    }
+    Some(peers)
 }
 
 /// The AS number of an option.
@@ -76,26 +90,28 @@ fn router_id(r: &mut Reader<'_>) -> Option<Option<Ipv4Addr>> {
 fn timers(r: &mut Reader<'_>) -> Option<(Duration, Duration)> {
     let hold = hold_time(r);
     let keepalive: Option<u64> = r.number(&KEEPALIVE);
-    let (hold, keepalive) = (hold?, keepalive?);
+    let hold = hold?;
+    let keepalive = keepalive?;
     let keepalive = match keepalive {
         _ if hold == 0 => keepalive,
+        // The default must not conflict with a short hold time.
         _ if r.is_default(&KEEPALIVE) => keepalive.min(hold / 3),
         0 => {
             let text = format!("0 disables keepalives, so the peer's hold time of {hold} s would end every session");
             return r.refuse(&KEEPALIVE, text);
         }
-        n if n >= hold => {
+        seconds if seconds >= hold => {
             let why = format!("is not shorter than the {hold} s of {}; a third of it is usual", r.name(&HOLD_TIME));
-            return r.refuse(&KEEPALIVE, format!("{n} s {why}"));
+            return r.refuse(&KEEPALIVE, format!("{seconds} s {why}"));
         }
-        n => n,
+        seconds => seconds,
     };
     Some((Duration::from_secs(hold), Duration::from_secs(keepalive)))
 }
 
 fn hold_time(r: &mut Reader<'_>) -> Option<u64> {
     let text = r.raw.get(&HOLD_TIME).text;
-    let Some(hold) = decimal(text).filter(|n| matches!(n, 0 | 3..=65535)) else {
+    let Some(hold) = decimal(text).filter(|seconds| matches!(seconds, 0 | 3..=65535)) else {
         let expected = "expected 0, or 3 to 65535 s (RFC 4271 §4.2)";
         return r.refuse(&HOLD_TIME, format!("{text:?} is not a valid hold time; {expected}"));
     };

@@ -7,7 +7,7 @@ use super::reader::Reader;
 use crate::settings::options::{CONTROL_SOCKET, HEALTH_PORT, HTTP};
 
 /// The maximum path length. The kernel allows 107 bytes, but the socket is first bound under a longer temporary name.
-const LONGEST: usize = 90;
+const MAX_PATH_LENGTH: usize = 90;
 
 /// The port of `/healthz`, or `Some(None)` if it is disabled.
 pub(super) fn health_port(r: &mut Reader<'_>) -> Option<Option<u16>> {
@@ -44,12 +44,15 @@ pub(super) fn socket(r: &mut Reader<'_>) -> Option<Option<PathBuf>> {
         return Some(None);
     }
     let path = PathBuf::from(text);
-    let wrong = if !path.is_absolute() || path.file_name().is_none() {
+    let problem = if !path.is_absolute() || path.file_name().is_none() {
         "is not a valid socket path"
-    } else if text.len() > LONGEST {
+    } else if text.len() > MAX_PATH_LENGTH {
         "is too long for a socket path"
     } else {
         return Some(Some(path));
     };
-    r.refuse(&CONTROL_SOCKET, format!("{text:?} {wrong}; expected an absolute path of at most {LONGEST} bytes, or off"))
+    r.refuse(
+        &CONTROL_SOCKET,
+        format!("{text:?} {problem}; expected an absolute path of at most {MAX_PATH_LENGTH} bytes, or off"),
+    )
 }

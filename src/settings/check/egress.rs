@@ -15,8 +15,10 @@ const MIN_MARK_BITS: u32 = 4;
 const KUBERNETES_MARK_BITS: u32 = 0xc000;
 
 pub(super) fn egress(r: &mut Reader<'_>) -> Option<EgressConfig> {
-    let (pod_networks, service_networks) = (networks(r, &EGRESS_PODS), networks(r, &EGRESS_SERVICES));
-    let (excludes, cleans) = (r.switch(&EGRESS_SNAT), r.switch(&EGRESS_CLEAN));
+    let pod_networks = networks(r, &EGRESS_PODS);
+    let service_networks = networks(r, &EGRESS_SERVICES);
+    let excludes = r.switch(&EGRESS_SNAT);
+    let cleans = r.switch(&EGRESS_CLEAN);
     let port = r.number(&EGRESS_PORT);
     let fwmark_mask = fwmark_mask(r);
     Some(EgressConfig {

@@ -16,18 +16,24 @@ const DEFAULTED: &str = "using the default instead";
 pub(super) fn without_tolerated(r: &Reader<'_>, Mistakes(errors): &Mistakes) -> Option<RawConfig> {
     let mut raw = r.raw.clone();
     let mut has_changed = is_bgp_off(r) && raw.tolerate_file_section("bgpConfig", UNUSED);
+
+    // The list of errors also carries these warnings, which are no reason to drop a value.
     let warnings = r.raw.conflicts();
     for &spec in OPTIONS.iter().filter(|spec| !r.is_default(spec)) {
         let subject = r.name(spec);
         let Some(error) = errors.iter().find(|error| error.subject == subject && !warnings.contains(error)) else {
             continue;
         };
-        let outcome = is_unused(r, spec).then_some(UNUSED).or_else(|| has_safe_default(r, spec).then_some(DEFAULTED));
-        if let Some(outcome) = outcome {
-            raw.remove(spec);
-            raw.warn(Finding { subject, text: format!("{} ({outcome})", error.text) });
-            has_changed = true;
-        }
+        let outcome = if is_unused(r, spec) {
+            UNUSED
+        } else if has_safe_default(r, spec) {
+            DEFAULTED
+        } else {
+            continue;
+        };
+        raw.remove(spec);
+        raw.warn(Finding { subject, text: format!("{} ({outcome})", error.text) });
+        has_changed = true;
     }
     has_changed.then_some(raw)
 }

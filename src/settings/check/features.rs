@@ -19,12 +19,17 @@ const HEARTBEATS_PER_LEASE: u32 = 50;
 
 pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> {
     let rate = r.number(&ARP_BURST_RATE);
-    let (graceful_restart, kube_proxy_health) = (graceful_restart(r, config), kube_proxy_health(r));
-    let (return_path, label, shares) = (r.switch(&RETURN_PATH), r.switch(&EXCLUDE_LABEL), r.switch(&SHARE_VIP));
+    let graceful_restart = graceful_restart(r, config);
+    let kube_proxy_health = kube_proxy_health(r);
+    let return_path = r.switch(&RETURN_PATH);
+    let label = r.switch(&EXCLUDE_LABEL);
+    let shares = r.switch(&SHARE_VIP);
     let heartbeat_interval = heartbeat_interval(r, config);
     let port = r.number(&HEARTBEAT_PORT);
-    let (preserves_vip, services_holdover) = (preserves_vip(r, config), r.switch(&SERVICES_HOLDOVER));
-    let (priority, hooks) = (super::priority::priority(r, config), super::hooks::hooks(r, config));
+    let preserves_vip = preserves_vip(r, config);
+    let services_holdover = r.switch(&SERVICES_HOLDOVER);
+    let priority = super::priority::priority(r, config);
+    let hooks = super::hooks::hooks(r, config);
     let egress = super::egress::egress(r);
     Some(Features {
         egress: egress?,
@@ -48,8 +53,8 @@ pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> 
 
 /// Operators lengthen the lease to ride out pauses, so the detection time grows with it.
 fn default_heartbeat_interval(config: &Config) -> Duration {
-    let of_services = config.services.as_ref().and_then(|services| services.lease.as_ref());
-    let lease = config.election.as_ref().or(of_services);
+    let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    let lease = config.election.as_ref().or(services_lease);
     let duration = lease.map_or(Duration::ZERO, |lease| lease.duration);
     let interval = duration / HEARTBEATS_PER_LEASE;
     interval.clamp(BASE_HEARTBEAT_INTERVAL, Duration::from_millis(MAX_HEARTBEAT_MILLIS))
@@ -70,7 +75,8 @@ fn heartbeat_interval(r: &mut Reader<'_>, config: &Config) -> Option<Option<Dura
 }
 
 fn preserves_vip(r: &mut Reader<'_>, config: &Config) -> Option<bool> {
-    let (is_set, is_arp_only) = (r.switch(&PRESERVE)?, config.arp.is_some() && !config.has_routes());
+    let is_set = r.switch(&PRESERVE)?;
+    let is_arp_only = config.arp.is_some() && !config.has_routes();
     if is_set && !is_arp_only {
         r.warn(&PRESERVE, "applies only to --arp without routes: a route is always withdrawn with its lease");
     }

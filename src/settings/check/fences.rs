@@ -23,44 +23,56 @@ pub(super) fn as_path(r: &mut Reader<'_>) -> Option<Option<u8>> {
 /// Warns if fencing or standby routes would be partly or wholly ineffective.
 pub(super) fn fences(r: &mut Reader<'_>, config: &Config) {
     if config.election.is_none() {
-        let on = [(&STANDBY, config.bgp.standby), (&AS_PATH_FENCE, config.bgp.as_path_fence.is_some())];
-        for (spec, _) in on.into_iter().filter(|(_, on)| *on) {
-            let election = r.name(&LEADER_ELECTION);
-            r.warn(spec, format!("has no effect without {election}: all nodes advertise equal routes"));
+        let text = format!("has no effect without {}: all nodes advertise equal routes", r.name(&LEADER_ELECTION));
+        if config.bgp.standby {
+            r.warn(&STANDBY, &text);
+        }
+        if config.bgp.as_path_fence.is_some() {
+            r.warn(&AS_PATH_FENCE, &text);
         }
         return;
     }
     if config.bgp.as_path_fence.is_some() {
-        inside_the_as(r, config);
+        warn_of_ibgp_peers(r, config);
     }
     if config.bgp.standby {
-        config.bgp.peers.iter().filter(|peer| peer.bfd.is_none()).for_each(|peer| without_bfd(r, config, peer));
-        config.bgp.peers.iter().filter(|peer| is_level(config, peer)).for_each(|peer| level(r, peer));
+        for peer in config.bgp.peers.iter().filter(|peer| peer.bfd.is_none()) {
+            warn_of_missing_bfd(r, config, peer);
+        }
+        for peer in config.bgp.peers.iter().filter(|peer| standby_ties(config, peer)) {
+            warn_of_tie(r, peer);
+        }
     }
 }
 
-fn inside_the_as(r: &mut Reader<'_>, config: &Config) {
-    let inside = config.bgp.peers.iter().filter(|peer| peer.asn == Some(config.bgp.local_as));
-    let inside: Vec<String> = inside.map(PeerSettings::name).collect();
-    if !inside.is_empty() {
+fn warn_of_ibgp_peers(r: &mut Reader<'_>, config: &Config) {
+    let ibgp_peers = config.bgp.peers.iter().filter(|peer| peer.asn == Some(config.bgp.local_as));
+    let ibgp_peers: Vec<String> = ibgp_peers.map(PeerSettings::name).collect();
+    if !ibgp_peers.is_empty() {
         let text =
             "in the local AS, where paths are not prepended; LOCAL_PREF selects the newest leader's route instead";
-        r.warn(&AS_PATH_FENCE, format!("{}: {text}", inside.join(", ")));
+        r.warn(&AS_PATH_FENCE, format!("{}: {text}", ibgp_peers.join(", ")));
     }
 }
 
 /// Whether fixed attributes make a standby's route tie with the leader's at this peer.
-fn is_level(config: &Config, peer: &PeerSettings) -> bool {
-    let of_vips = config.vips.iter().map(|vip| config.vip_attributes.get(vip));
-    let is_given = |of: fn(&Attributes) -> Option<u32>| {
-        let mut of_vips = of_vips.clone().map(|attributes| attributes.and_then(of));
-        of_vips.any(|given| given.or_else(|| of(&peer.attributes)).is_some())
-    };
-    let inside = peer.asn == Some(config.bgp.local_as);
-    inside && is_given(|attributes| attributes.med) && is_given(|attributes| attributes.local_pref)
+fn standby_ties(config: &Config, peer: &PeerSettings) -> bool {
+    // eBGP peers can still tell the routes apart by their AS paths.
+    let is_ibgp = peer.asn == Some(config.bgp.local_as);
+    is_ibgp
+        && is_fixed(config, peer, |attributes| attributes.med)
+        && is_fixed(config, peer, |attributes| attributes.local_pref)
 }
 
-fn level(r: &mut Reader<'_>, peer: &PeerSettings) {
+/// Whether the route of any VIP to this peer has a configured value for `attribute`.
+fn is_fixed(config: &Config, peer: &PeerSettings, attribute: fn(&Attributes) -> Option<u32>) -> bool {
+    config
+        .vips
+        .iter()
+        .any(|vip| config.vip_attributes.get(vip).and_then(attribute).or(attribute(&peer.attributes)).is_some())
+}
+
+fn warn_of_tie(r: &mut Reader<'_>, peer: &PeerSettings) {
     let text = format!(
         "{}: both med and local-pref are fixed and iBGP paths are not prepended, so this router cannot tell a \
          standby route from the leader's; set at most one of them",
@@ -69,14 +81,14 @@ fn level(r: &mut Reader<'_>, peer: &PeerSettings) {
     r.warn(&STANDBY, text);
 }
 
-fn without_bfd(r: &mut Reader<'_>, config: &Config, peer: &PeerSettings) {
-    let notice = by_router(peer, config.bgp.hold_time);
+fn warn_of_missing_bfd(r: &mut Reader<'_>, config: &Config, peer: &PeerSettings) {
+    let detection = by_router(peer, config.bgp.hold_time);
     let text = format!(
         "{}: without BFD, this router switches to a standby route only after {}, as set by {}; enable bfd for this \
          peer",
         peer.name(),
-        notice.after,
-        notice.by
+        detection.after,
+        detection.by
     );
     r.warn(&STANDBY, text);
 }

@@ -34,7 +34,8 @@ pub(super) fn hooks(r: &mut Reader<'_>, config: &Config) -> Option<Option<Hooks>
     let gain = hook(r, &GAIN);
     let loss = hook(r, &LOSS);
     let timeout = r.number(&HOOK_TIMEOUT);
-    let (retries, addresses) = (r.number(&HOOK_RETRIES), addresses(r));
+    let retries = r.number(&HOOK_RETRIES);
+    let addresses = addresses(r);
     let hooks = Hooks {
         gain: gain?,
         loss: loss?,

@@ -13,53 +13,93 @@ use crate::settings::options::{
 };
 use crate::settings::scalar::{is_dns_label, is_dns_subdomain};
 
-/// The control-plane lease. `Some(None)` without an election, `None` on error. ARP mode has no routes to withdraw, so
-/// its leader keeps the VIP for almost the whole lease duration.
+/// The control-plane lease. `Some(None)` without an election, `None` on error.
 pub(super) fn lease(r: &mut Reader<'_>) -> Option<Option<LeaseConfig>> {
-    let asked = r.switch(&LEADER_ELECTION);
-    let is_on = enabled::is_elected(r);
-    if is_on {
-        let _ = times(r);
+    let is_requested = r.switch(&LEADER_ELECTION);
+    let is_elected = enabled::is_elected(r);
+    if is_elected {
+        // Report invalid timers even if the switch is invalid too.
+        read_timers(r);
     }
-    if asked? != is_on && !r.is_default(&LEADER_ELECTION) {
-        let text = match is_on {
-            true => "leader election stays enabled, as in kube-vip: only one node in a LAN can own the address",
-            false => {
-                "routing-table mode does not use leader election, as in kube-vip: every healthy node installs the \
-                 route"
-            }
+
+    if is_requested? != is_elected && !r.is_default(&LEADER_ELECTION) {
+        let text = if is_elected {
+            "leader election stays enabled, as in kube-vip: only one node in a LAN can own the address"
+        } else {
+            "routing-table mode does not use leader election, as in kube-vip: every healthy node installs the route"
         };
         r.note(&LEADER_ELECTION, text);
     }
-    if is_on { named(r, &LEASE_NAME).map(Some) } else { Some(None) }
+    if is_elected { named(r, &LEASE_NAME).map(Some) } else { Some(None) }
 }
 
-/// Duration, renew deadline and retry period in seconds.
-fn times(r: &mut Reader<'_>) -> [Option<u64>; 3] {
-    [&LEASE_DURATION, &RENEW_DEADLINE, &RETRY_PERIOD].map(|spec| r.number(spec))
+/// The lease timers, in seconds.
+#[derive(Clone, Copy)]
+struct Timers {
+    duration: u64,
+    renew_deadline: u64,
+    retry_period: u64,
+}
+
+impl Timers {
+    /// The defaults of kube-vip since v1.1.0.
+    const KUBE_VIP: Self = Self { duration: 15, renew_deadline: 10, retry_period: 2 };
+
+    /// client-go's first rule: the leader must give up before its lease expires.
+    const fn withdraws_in_time(self) -> bool {
+        self.renew_deadline < self.duration
+    }
+
+    /// client-go's second rule: the deadline must exceed a retry period with its jitter factor of 1.2.
+    const fn allows_retry(self) -> bool {
+        self.renew_deadline * 10 > self.retry_period * 12
+    }
+
+    const fn are_consistent(self) -> bool {
+        self.withdraws_in_time() && self.allows_retry()
+    }
+}
+
+static TIMER_OPTIONS: [&Spec; 3] = [&LEASE_DURATION, &RENEW_DEADLINE, &RETRY_PERIOD];
+
+fn read_timers(r: &mut Reader<'_>) -> Option<Timers> {
+    let duration = r.number(&LEASE_DURATION);
+    let renew_deadline = r.number(&RENEW_DEADLINE);
+    let retry_period = r.number(&RETRY_PERIOD);
+    Some(Timers { duration: duration?, renew_deadline: renew_deadline?, retry_period: retry_period? })
 }
 
 /// Default lease times of the member election in ARP mode; short because members respond from memory. BGP keeps the
 /// longer defaults, so that the AS-path fence record outlives stale routes (see `docs/design/election.md`).
-const OF_MEMBERS: [Duration; 3] = [Duration::from_secs(2), Duration::from_millis(1600), Duration::from_millis(400)];
+const MEMBER_TIMERS: [Duration; 3] = [Duration::from_secs(2), Duration::from_millis(1600), Duration::from_millis(400)];
 
 /// The lease named by `spec`. All leases share the same timers.
 pub(super) fn named(r: &mut Reader<'_>, spec: &'static Spec) -> Option<LeaseConfig> {
-    let [duration, renew, retry] = times(r);
-    let name = name(r, spec);
-    let ((namespace, name), duration, renew, retry) = (name?, duration?, renew?, retry?);
-    let are_ours = [&LEASE_DURATION, &RENEW_DEADLINE, &RETRY_PERIOD].into_iter().all(|spec| r.is_default(spec));
-    if are_ours && members::are_chosen(r) && !enabled::has_bgp(r) {
-        let [duration, renew_deadline, retry_period] = OF_MEMBERS;
+    let timers = read_timers(r);
+    let (namespace, name) = name(r, spec)?;
+    let timers = timers?;
+
+    let are_unset = TIMER_OPTIONS.into_iter().all(|spec| r.is_default(spec));
+    if are_unset && members::are_chosen(r) && !enabled::has_bgp(r) {
+        let [duration, renew_deadline, retry_period] = MEMBER_TIMERS;
         return Some(LeaseConfig { name, namespace, duration, renew_deadline, retry_period });
     }
-    let (duration, renew, retry) = completed(r, (duration, renew, retry));
-    (timing(r, duration, renew, retry) && fits_the_kernel(r, duration)).then(|| LeaseConfig {
+
+    let mut timers = with_compatible_defaults(r, timers);
+    if !check_consistency(r, timers) || !check_arp_duration(r, timers.duration) {
+        return None;
+    }
+    // ARP mode has no routes to withdraw, so its leader keeps the VIP for almost the whole lease duration.
+    if enabled::has_arp(r) {
+        timers.renew_deadline = timers.renew_deadline.max(timers.duration - timers.retry_period);
+    }
+
+    Some(LeaseConfig {
         name,
         namespace,
-        duration: Duration::from_secs(duration),
-        renew_deadline: Duration::from_secs(if enabled::has_arp(r) { renew.max(duration - retry) } else { renew }),
-        retry_period: Duration::from_secs(retry),
+        duration: Duration::from_secs(timers.duration),
+        renew_deadline: Duration::from_secs(timers.renew_deadline),
+        retry_period: Duration::from_secs(timers.retry_period),
     })
 }
 
@@ -69,7 +109,8 @@ pub(super) fn of_vips(
     options: Option<&VipOptions>,
     election: Option<&Option<LeaseConfig>>,
 ) -> Option<BTreeMap<Vip, String>> {
-    let (mut leases, election) = (options?.leases.clone(), election?);
+    let mut leases = options?.leases.clone();
+    let election = election?;
     let Some(main) = election else {
         if let Some((vip, name)) = leases.first_key_value() {
             let on = r.name(&LEADER_ELECTION);
@@ -84,63 +125,67 @@ pub(super) fn of_vips(
 
 /// Uses kube-vip's defaults (15, 10 and 2 s) for unset timers if vipcast's conflict with the others. A kube-vip
 /// manifest may set one timer and rely on its defaults for the rest.
-fn completed(r: &mut Reader<'_>, ours: (u64, u64, u64)) -> (u64, u64, u64) {
-    let fits = |(duration, renew, retry): (u64, u64, u64)| renew < duration && renew * 10 > retry * 12;
-    let specs: [&'static Spec; 3] = [&LEASE_DURATION, &RENEW_DEADLINE, &RETRY_PERIOD];
-    let [no_duration, no_renew, no_retry] = specs.map(|spec| r.is_default(spec));
-    let or = |is_missing, theirs, ours| if is_missing { theirs } else { ours };
-    let theirs = (or(no_duration, 15, ours.0), or(no_renew, 10, ours.1), or(no_retry, 2, ours.2));
-    if fits(ours) || !fits(theirs) {
-        return ours;
+fn with_compatible_defaults(r: &mut Reader<'_>, configured: Timers) -> Timers {
+    let mut timers = configured;
+    if r.is_default(&LEASE_DURATION) {
+        timers.duration = Timers::KUBE_VIP.duration;
     }
-    if let Some(given) = specs.into_iter().find(|spec| !r.is_default(spec)) {
-        let (duration, renew, retry) = theirs;
+    if r.is_default(&RENEW_DEADLINE) {
+        timers.renew_deadline = Timers::KUBE_VIP.renew_deadline;
+    }
+    if r.is_default(&RETRY_PERIOD) {
+        timers.retry_period = Timers::KUBE_VIP.retry_period;
+    }
+    if configured.are_consistent() || !timers.are_consistent() {
+        return configured;
+    }
+
+    if let Some(given) = TIMER_OPTIONS.into_iter().find(|spec| !r.is_default(spec)) {
+        let Timers { duration, renew_deadline, retry_period } = timers;
         let text = format!(
             "conflicts with the defaults of 5, 3 and 1 s, so unset timers use the defaults of kube-vip v1.1.0: lease \
-             {duration} s, renew deadline {renew} s, retry period {retry} s"
+             {duration} s, renew deadline {renew_deadline} s, retry period {retry_period} s"
         );
         r.warn(given, text);
     }
-    theirs
+    timers
 }
 
-/// client-go's rules: lease > renew deadline > 1.2 (its jitter factor) × retry period.
-fn timing(r: &mut Reader<'_>, duration: u64, renew: u64, retry: u64) -> bool {
-    let mut good = true;
-    if renew >= duration {
+/// Reports each of client-go's rules that the timers violate. Returns whether they satisfy all.
+fn check_consistency(r: &mut Reader<'_>, timers: Timers) -> bool {
+    let Timers { duration, renew_deadline: renew, retry_period: retry } = timers;
+    if !timers.withdraws_in_time() {
         let lease = r.name(&LEASE_DURATION);
         let text = format!(
             "{renew} s is not shorter than the {duration} s of {lease}: the leader would announce after its lease \
              expires"
         );
         r.mistake(&RENEW_DEADLINE, text);
-        good = false;
     }
-    if renew * 10 <= retry * 12 {
+    if !timers.allows_retry() {
         let retry_name = r.name(&RETRY_PERIOD);
         let text = format!(
             "{renew} s is not longer than 1.2 times the {retry} s of {retry_name}: a failed renewal could not be \
              retried"
         );
         r.mistake(&RENEW_DEADLINE, text);
-        good = false;
     }
-    good
+    timers.are_consistent()
 }
 
 /// Enforces ARP mode's minimum duration. Kernel address lifetimes are in whole seconds and expire imprecisely.
-fn fits_the_kernel(r: &mut Reader<'_>, duration: u64) -> bool {
-    const SHORTEST: u64 = 3;
-    let is_good = !enabled::has_arp(r) || duration >= SHORTEST;
+fn check_arp_duration(r: &mut Reader<'_>, duration: u64) -> bool {
+    const MIN_SECONDS: u64 = 3;
+    let is_good = !enabled::has_arp(r) || duration >= MIN_SECONDS;
     if !is_good {
         let arp = r.name(&ARP);
-        r.mistake(&LEASE_DURATION, format!("{duration} s is too short with {arp}; expected {SHORTEST} or more"));
+        r.mistake(&LEASE_DURATION, format!("{duration} s is too short with {arp}; expected {MIN_SECONDS} or more"));
     }
     is_good
 }
 
 /// The name prefix of kube-vip's per-Service Leases.
-const OF_SERVICES: &str = "kubevip-";
+const SERVICE_LEASE_PREFIX: &str = "kubevip-";
 
 /// Namespace and name, by kube-vip's rules: `namespace/name`, else the service account's namespace, else the option.
 fn name(r: &mut Reader<'_>, spec: &'static Spec) -> Option<(String, String)> {
@@ -149,7 +194,7 @@ fn name(r: &mut Reader<'_>, spec: &'static Spec) -> Option<(String, String)> {
         Some((namespace, name)) => (namespace, name),
         None => (namespace(r)?, text),
     };
-    if let Some(service) = name.strip_prefix(OF_SERVICES) {
+    if let Some(service) = name.strip_prefix(SERVICE_LEASE_PREFIX) {
         r.warn(
             spec,
             format!("{text:?} is also the Lease name of a Service {namespace}/{service}; do not create that Service"),
@@ -158,28 +203,34 @@ fn name(r: &mut Reader<'_>, spec: &'static Spec) -> Option<(String, String)> {
     if is_dns_label(namespace) && is_dns_subdomain(name) {
         return Some((namespace.to_owned(), name.to_owned()));
     }
-    let spec = if is_dns_subdomain(name) && !text.contains('/') { &NAMESPACE } else { spec };
-    let (what, shown) = if spec.flag == NAMESPACE.flag { ("namespace", namespace) } else { ("lease", text) };
-    r.refuse(spec, format!("{shown:?} is not a valid {what} name; expected lower-case letters, digits and \"-\""))
+
+    let expected = "expected lower-case letters, digits and \"-\"";
+    if is_dns_subdomain(name) && !text.contains('/') {
+        return r.refuse(&NAMESPACE, format!("{namespace:?} is not a valid namespace name; {expected}"));
+    }
+    r.refuse(spec, format!("{text:?} is not a valid lease name; {expected}"))
 }
 
 fn namespace<'a>(r: &mut Reader<'a>) -> Option<&'a str> {
     let configured = r.text(&NAMESPACE)?;
-    let Some(own) = r.facts.service_account_namespace.as_deref().filter(|own| !own.is_empty()) else {
+    let Some(pod_namespace) =
+        r.facts.service_account_namespace.as_deref().filter(|pod_namespace| !pod_namespace.is_empty())
+    else {
         return Some(configured);
     };
-    if own != configured {
-        let text = match r.is_default(&NAMESPACE) {
-            true => format!(
-                "as in kube-vip, the lease is in this pod's namespace {own:?}, but static pods use {configured:?}, \
+    if pod_namespace != configured {
+        let text = if r.is_default(&NAMESPACE) {
+            format!(
+                "as in kube-vip, the lease is in this pod's namespace {pod_namespace:?}, but static pods use {configured:?}, \
                  so mixing them causes split brain; set --leaseName {configured}/NAME to share one lease"
-            ),
-            false => format!(
-                "{configured:?} is ignored: as in kube-vip, the lease is in this pod's namespace {own:?}; set \
+            )
+        } else {
+            format!(
+                "{configured:?} is ignored: as in kube-vip, the lease is in this pod's namespace {pod_namespace:?}; set \
                  --leaseName {configured}/NAME to override that"
-            ),
+            )
         };
         r.warn(&NAMESPACE, text);
     }
-    Some(own)
+    Some(pod_namespace)
 }

@@ -1,5 +1,6 @@
 //! Validates the lease store: Kubernetes, etcd or the member election.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::balancers::is_place;
@@ -15,7 +16,7 @@ pub(super) fn is_elsewhere(r: &Reader<'_>) -> bool {
 }
 
 /// The lease store, or `None` on error.
-pub(super) fn register(r: &mut Reader<'_>) -> Option<Register> {
+pub(super) fn lease_store(r: &mut Reader<'_>) -> Option<Register> {
     let kind = r.text(&ELECTION_TYPE)?;
     if kind != "etcd" {
         for spec in [&ETCD_ENDPOINTS, &ETCD_CA, &ETCD_CERT, &ETCD_KEY] {
@@ -44,15 +45,18 @@ pub(super) fn register(r: &mut Reader<'_>) -> Option<Register> {
 
 fn etcd(r: &mut Reader<'_>) -> Option<EtcdConfig> {
     let path = |r: &Reader<'_>, spec: &'static Spec| r.text(spec).map(PathBuf::from);
-    let (authority, certificate, key) = (path(r, &ETCD_CA), path(r, &ETCD_CERT), path(r, &ETCD_KEY));
-    let (is_certificate, is_key) = (certificate.is_some(), key.is_some());
-    if is_certificate != is_key {
-        let (spec, other) = if is_key { (&ETCD_CERT, &ETCD_KEY) } else { (&ETCD_KEY, &ETCD_CERT) };
+    let authority = path(r, &ETCD_CA);
+    let certificate = path(r, &ETCD_CERT);
+    let key = path(r, &ETCD_KEY);
+    let has_certificate = certificate.is_some();
+    let has_key = key.is_some();
+    if has_certificate != has_key {
+        let (spec, other) = if has_key { (&ETCD_CERT, &ETCD_KEY) } else { (&ETCD_KEY, &ETCD_CERT) };
         r.mistake(spec, format!("is required with {}: set both the certificate and its key", r.name(other)));
     }
-    let scheme = if authority.is_some() || is_certificate || is_key { "https" } else { "http" };
+    let scheme = if authority.is_some() || has_certificate || has_key { "https" } else { "http" };
     let endpoints = endpoints(r, scheme)?;
-    (is_certificate == is_key).then(|| EtcdConfig { endpoints, authority, certificate: certificate.zip(key) })
+    (has_certificate == has_key).then(|| EtcdConfig { endpoints, authority, certificate: certificate.zip(key) })
 }
 
 /// The etcd URLs. `scheme` is the default scheme.
@@ -61,11 +65,14 @@ fn endpoints(r: &mut Reader<'_>, scheme: &str) -> Option<Vec<String>> {
         .map(|endpoint| if endpoint.contains("://") { endpoint.to_owned() } else { format!("{scheme}://{endpoint}") })
         .collect();
     if endpoints.is_empty() {
-        let on = r.name(&ELECTION_TYPE);
-        return r.refuse(&ETCD_ENDPOINTS, format!("is needed with {on} etcd; expected URLs like http://10.0.0.1:2379"));
+        let type_option = r.name(&ELECTION_TYPE);
+        return r.refuse(
+            &ETCD_ENDPOINTS,
+            format!("is needed with {type_option} etcd; expected URLs like http://10.0.0.1:2379"),
+        );
     }
-    let wrong: Vec<&String> = endpoints.iter().filter(|endpoint| !is_url(endpoint)).collect();
-    for endpoint in &wrong {
+    let invalid: Vec<&String> = endpoints.iter().filter(|endpoint| !is_url(endpoint)).collect();
+    for endpoint in &invalid {
         // Do not quote a URL that may contain a password.
         let shown = if endpoint.contains('@') { "one".to_owned() } else { format!("{endpoint:?}") };
         r.mistake(
@@ -73,14 +80,21 @@ fn endpoints(r: &mut Reader<'_>, scheme: &str) -> Option<Vec<String>> {
             format!("{shown} is not an etcd endpoint; expected a value such as http://10.0.0.1:2379"),
         );
     }
-    let host = |endpoint: &str| endpoint.split("://").nth(1)?.rsplit_once(':')?.0.trim_matches(['[', ']']).parse().ok();
-    if let Some(vip) = endpoints.iter().filter_map(|endpoint| host(endpoint)).find(|address| vips::is_one(r, *address))
+    if let Some(vip) =
+        endpoints.iter().filter_map(|endpoint| endpoint_address(endpoint)).find(|address| vips::is_one(r, *address))
     {
         let text =
             format!("{vip} is the VIP, which is unreachable until a leader is elected; use etcd's own addresses");
         return r.refuse(&ETCD_ENDPOINTS, text);
     }
-    wrong.is_empty().then_some(endpoints)
+    invalid.is_empty().then_some(endpoints)
+}
+
+/// The host of an endpoint URL, if it is an IP address.
+fn endpoint_address(endpoint: &str) -> Option<IpAddr> {
+    let authority = endpoint.split("://").nth(1)?;
+    let (host, _port) = authority.rsplit_once(':')?;
+    host.trim_matches(['[', ']']).parse().ok()
 }
 
 /// Whether `text` is `http[s]://HOST:PORT` without a path.

@@ -12,9 +12,9 @@ use crate::settings::scalar::{decimal, listed};
 use crate::settings::{ArpConfig, PrefixLengths, RouteKind, TableConfig};
 
 /// The shortest time between two announcements of an address, in milliseconds.
-const FASTEST: u64 = 500;
+const MIN_INTERVAL: u64 = 500;
 /// The interval used if the configured one is too short, as in kube-vip.
-const USUAL: u64 = 3000;
+const DEFAULT_INTERVAL: u64 = 3000;
 
 /// The ARP settings, or `Some(None)` if the mode is off.
 pub(super) fn arp(r: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
@@ -27,9 +27,12 @@ pub(super) fn arp(r: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
         r.warn(&INTERFACE, "ARP cannot reach other hosts from the loopback interface \"lo\"; use the LAN interface");
     }
     let every = match every? {
-        fast @ ..FASTEST => {
-            r.warn(&ARP_RATE, format!("{fast} is less than {FASTEST}; {USUAL} is used, as in kube-vip"));
-            USUAL
+        millis @ ..MIN_INTERVAL => {
+            r.warn(
+                &ARP_RATE,
+                format!("{millis} is less than {MIN_INTERVAL}; {DEFAULT_INTERVAL} is used, as in kube-vip"),
+            );
+            DEFAULT_INTERVAL
         }
         every => every,
     };
@@ -69,17 +72,19 @@ pub(super) fn table(r: &mut Reader<'_>) -> Option<Option<TableConfig>> {
 
 /// The prefix lengths for binding. The first value up to 32 applies to IPv4, and the first larger one to IPv6.
 pub(super) fn prefix_lengths(r: &mut Reader<'_>) -> Option<PrefixLengths> {
-    let (mut v4, mut v6) = (None, None);
+    let mut v4 = None;
+    let mut v6 = None;
     for mask in listed(r.text(&VIP_SUBNET).unwrap_or_default()) {
         let length = decimal(mask.strip_prefix('/').unwrap_or(mask)).and_then(|length| u8::try_from(length).ok());
         match length {
             Some(1..=31 | 33..=127) if !enabled::has_arp(r) => {
                 r.warn(&VIP_SUBNET, format!("{mask:?}: BGP always advertises host routes, /32 and /128"));
             }
-            Some(length @ 1..=32) => drop(v4.get_or_insert(length)),
-            Some(length @ 33..=128) => drop(v6.get_or_insert(length)),
+            Some(length @ 1..=32) => v4 = v4.or(Some(length)),
+            Some(length @ 33..=128) => v6 = v6.or(Some(length)),
             _ if mask == "auto" => r.note(&VIP_SUBNET, "\"auto\" is 32 and 128"),
             _ => {
+                // For a netmask such as 255.255.255.0, suggest its length.
                 let bits = mask.parse::<Ipv4Addr>().ok().map(Ipv4Addr::to_bits);
                 let is_mask = |bits: &u32| *bits != 0 && bits.leading_ones() == bits.count_ones();
                 let length = bits.filter(is_mask).map(|bits| bits.leading_ones().to_string());
@@ -88,6 +93,6 @@ pub(super) fn prefix_lengths(r: &mut Reader<'_>) -> Option<PrefixLengths> {
             }
         }
     }
-    let whole = PrefixLengths::default();
-    Some(PrefixLengths { v4: v4.unwrap_or(whole.v4), v6: v6.unwrap_or(whole.v6) })
+    let host_routes = PrefixLengths::default();
+    Some(PrefixLengths { v4: v4.unwrap_or(host_routes.v4), v6: v6.unwrap_or(host_routes.v6) })
 }

@@ -11,35 +11,36 @@ use crate::settings::{MemberConfig, MembersConfig, Origin};
 
 /// Whether the member election is selected, explicitly or by a legacy kube-vip configuration.
 pub(super) fn are_chosen(r: &Reader<'_>) -> bool {
-    let is_said = !r.is_default(&ELECTION_TYPE);
-    r.text(&ELECTION_TYPE) == Some("members") || (!is_said && are_alone(r) && !enabled::is_single(r))
+    let is_explicit = !r.is_default(&ELECTION_TYPE);
+    r.text(&ELECTION_TYPE) == Some("members") || (!is_explicit && are_alone(r) && !enabled::is_single(r))
 }
 
 /// Whether members are listed without another election or routing mode, which implies one LAN. `vip_localpeer` alone
 /// does not count, because kube-vip's generator also wrote it for Kubernetes elections.
 pub(super) fn are_alone(r: &Reader<'_>) -> bool {
-    let is_by_itself =
+    let is_generated =
         matches!(r.raw.get(&LOCAL_PEER).origin, Origin::Variable(_)) && !enabled::is_on(r, &START_AS_LEADER);
-    let are_listed = r.text(&REMOTE_PEERS).is_some() || (r.text(&LOCAL_PEER).is_some() && !is_by_itself);
-    let is_elsewhere = enabled::has_bgp(r) || enabled::has_table(r) || super::metal::is_eip(r);
-    are_listed && !is_elsewhere && !enabled::is_on(r, &LEADER_ELECTION)
+    let are_listed = r.text(&REMOTE_PEERS).is_some() || (r.text(&LOCAL_PEER).is_some() && !is_generated);
+    let has_routing_mode = enabled::has_bgp(r) || enabled::has_table(r) || super::metal::is_eip(r);
+    are_listed && !has_routing_mode && !enabled::is_on(r, &LEADER_ELECTION)
 }
 
 /// Reports member options that are ignored.
 pub(super) fn idle(r: &mut Reader<'_>) {
-    let on = r.name(&ELECTION_TYPE);
-    let instead = match enabled::is_elected(r) {
-        true => "another lease store is configured",
-        false => "leader election is disabled",
-    };
+    let type_option = r.name(&ELECTION_TYPE);
+    let reason =
+        if enabled::is_elected(r) { "another lease store is configured" } else { "leader election is disabled" };
     let names_others = !r.is_default(&REMOTE_PEERS);
     for spec in [&LOCAL_PEER, &REMOTE_PEERS, &MEMBER_KEY, &START_AS_LEADER] {
-        let text = format!("is ignored: {instead}; set {on} members to use the member election");
-        match !r.is_default(spec) && r.text(spec) != Some("false") {
-            // See `are_alone`.
-            true if spec.flag == LOCAL_PEER.flag && !names_others => r.note(spec, text),
-            true => r.warn(spec, text),
-            false => {}
+        let text = format!("is ignored: {reason}; set {type_option} members to use the member election");
+        if r.is_default(spec) || r.text(spec) == Some("false") {
+            continue;
+        }
+        // kube-vip's generator wrote `vip_localpeer` for every kind of election, so alone it is no sign of intent.
+        if spec.is_one_of(&[&LOCAL_PEER]) && !names_others {
+            r.note(spec, text);
+        } else {
+            r.warn(spec, text);
         }
     }
 }
@@ -67,10 +68,10 @@ pub(super) fn members(r: &mut Reader<'_>) -> Option<MembersConfig> {
             &REMOTE_PEERS,
             "a two-member cluster loses quorum and the VIP if either member fails; add a third member",
         ),
-        more if more % 2 == 1 => {
+        count if count % 2 == 1 => {
             let text = format!(
                 "the cluster has {} members, which tolerates no more failures than one fewer; use an odd number",
-                more + 1
+                count + 1
             );
             r.note(&REMOTE_PEERS, text);
         }
@@ -87,33 +88,41 @@ pub(super) fn members(r: &mut Reader<'_>) -> Option<MembersConfig> {
 
 /// The other members, or `None` on error.
 fn others(r: &mut Reader<'_>, own: Option<&MemberConfig>) -> Option<Vec<MemberConfig>> {
-    let (mut others, mut is_good): (Vec<MemberConfig>, bool) = (Vec::new(), true);
+    let mut others = Vec::new();
+    let mut is_good = true;
     for text in listed(r.text(&REMOTE_PEERS).unwrap_or_default()) {
-        let wrong = match member(text) {
+        let problem = match member(text) {
+            None => "is not a valid member; expected a value such as server2:10.0.0.2:10000",
             // The list may include this node, so that all nodes can share it.
-            Some(other) if own.is_some_and(|own| own.host == other.host && own.port == other.port) => continue,
-            Some(other)
-                if others
-                    .iter()
-                    .chain(own)
-                    .any(|known| known.id == other.id || (&known.host, known.port) == (&other.host, other.port)) =>
-            {
+            Some(other) if own.is_some_and(|own| has_same_address(own, &other)) => continue,
+            Some(other) if others.iter().chain(own).any(|known| is_duplicate(known, &other)) => {
                 "duplicates another member's name or address"
             }
             // Members identify each other by source address, which fails across families.
-            Some(other) if own.is_some_and(|own| is_ipv4(own).is_some_and(|own| is_ipv4(&other) == Some(!own))) => {
+            Some(other) if own.is_some_and(|own| families_differ(own, &other)) => {
                 "and --localPeer use different address families; use one family for all members"
             }
             Some(other) => {
                 others.push(other);
                 continue;
             }
-            None => "is not a valid member; expected a value such as server2:10.0.0.2:10000",
         };
-        r.mistake(&REMOTE_PEERS, format!("{text:?} {wrong}"));
+        r.mistake(&REMOTE_PEERS, format!("{text:?} {problem}"));
         is_good = false;
     }
     is_good.then_some(others)
+}
+
+fn has_same_address(a: &MemberConfig, b: &MemberConfig) -> bool {
+    a.host == b.host && a.port == b.port
+}
+
+fn is_duplicate(a: &MemberConfig, b: &MemberConfig) -> bool {
+    a.id == b.id || has_same_address(a, b)
+}
+
+fn families_differ(a: &MemberConfig, b: &MemberConfig) -> bool {
+    is_ipv4(a).zip(is_ipv4(b)).is_some_and(|(a, b)| a != b)
 }
 
 /// Whether the member's address is IPv4. `None` for a host name, which may resolve to both families.
@@ -123,8 +132,8 @@ fn is_ipv4(member: &MemberConfig) -> Option<bool> {
 
 /// Parses `ID:HOST:PORT`. Brackets around an IPv6 address are optional.
 fn member(text: &str) -> Option<MemberConfig> {
-    let (id, place) = text.split_once(':')?;
-    let (host, port) = place.rsplit_once(':')?;
+    let (id, address) = text.split_once(':')?;
+    let (host, port) = address.rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     let is_host = host.parse::<IpAddr>().is_ok() || is_host_name(host);
     let port = decimal(port).and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0)?;

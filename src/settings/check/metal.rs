@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 
+use super::enabled;
 use super::reader::Reader;
 use crate::settings::options::{
     ARP, BGP, LEADER_ELECTION, METAL, METAL_API, METAL_AUTH_TOKEN, METAL_CA, METAL_DEVICE, METAL_KEY, METAL_KEY_FILE,
@@ -14,7 +15,7 @@ use crate::settings::scalar::{go_bool, is_dns_subdomain};
 use crate::settings::{LeaseConfig, MetalConfig, MetalDevice, MetalProject};
 
 /// The maximum token length. Equinix Metal's tokens have 32 characters.
-const LONGEST_TOKEN: usize = 1024;
+const MAX_TOKEN_LENGTH: usize = 1024;
 
 /// The contents of `--provider-config`.
 #[derive(Deserialize)]
@@ -26,7 +27,7 @@ struct ProviderFile {
 
 /// Whether Equinix Metal is enabled.
 pub(super) fn is_on(r: &Reader<'_>) -> bool {
-    go_bool(r.raw.get(&METAL).text) == Some(true)
+    enabled::is_on(r, &METAL)
 }
 
 /// Whether Elastic IPs take the place of BGP.
@@ -43,10 +44,10 @@ pub(super) fn eip(
     if !is_eip(r) {
         return None;
     }
-    if go_bool(r.raw.get(&ARP).text) == Some(true) {
+    if enabled::is_on(r, &ARP) {
         r.warn(&ARP, "has no effect: Equinix Metal routes each Elastic IP to a device without ARP");
     }
-    if go_bool(r.raw.get(&STANDBY).text) == Some(true) {
+    if enabled::is_on(r, &STANDBY) {
         r.warn(&STANDBY, "has no effect without --bgp: an Elastic IP is assigned to one device");
     }
     if election.is_some_and(Option::is_none) {
@@ -61,11 +62,12 @@ pub(super) fn eip(
 /// The API settings, or `Some(None)` if Equinix Metal is off. `node` is this node's name.
 pub(super) fn metal(r: &mut Reader<'_>, node: Option<&str>) -> Option<Option<MetalConfig>> {
     if !r.switch(&METAL)? {
-        idle(r);
+        warn_if_unused(r);
         return Some(None);
     }
     let file = provider_file(r);
-    let (api, authority) = (api(r), r.text(&METAL_CA).map(PathBuf::from));
+    let api = api(r);
+    let authority = r.text(&METAL_CA).map(PathBuf::from);
     let (token, project) = match &file {
         Some(file) => (token(r, file.as_ref()), project(r, file.as_ref())),
         None => (None, None),
@@ -74,7 +76,7 @@ pub(super) fn metal(r: &mut Reader<'_>, node: Option<&str>) -> Option<Option<Met
     Some(Some(MetalConfig { api: api?, token: token?, project: project?, device: device?, authority }))
 }
 
-fn idle(r: &mut Reader<'_>) {
+fn warn_if_unused(r: &mut Reader<'_>) {
     let all = [
         &METAL_KEY,
         &METAL_KEY_FILE,
@@ -109,7 +111,8 @@ fn provider_file(r: &mut Reader<'_>) -> Option<Option<ProviderFile>> {
         Ok(file) => Some(Some(file)),
         // The parser's message may quote the token.
         Err(error) => {
-            let (line, column) = (error.line(), error.column());
+            let line = error.line();
+            let column = error.column();
             let expected = "expected a JSON object with apiKey and projectId";
             r.refuse(&PROVIDER_CONFIG, format!("{path:?}: line {line}, column {column}: {expected}"))
         }
@@ -118,7 +121,7 @@ fn provider_file(r: &mut Reader<'_>) -> Option<Option<ProviderFile>> {
 
 /// The text of a file that an option names.
 fn content(r: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Option<SecretString> {
-    let wrong = match r.facts.password_files.get(Path::new(path)) {
+    let problem = match r.facts.password_files.get(Path::new(path)) {
         Some(Ok(content)) => match std::str::from_utf8(content.expose_secret()) {
             Ok(text) => return Some(text.trim_start_matches('\u{feff}').into()),
             Err(_) => ": it is not UTF-8".to_owned(),
@@ -126,7 +129,7 @@ fn content(r: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Option<Secret
         Some(Err(why)) => format!(" cannot be read: {why}"),
         None => " was not read".to_owned(),
     };
-    r.refuse(spec, format!("{path:?}{wrong}"))
+    r.refuse(spec, format!("{path:?}{problem}"))
 }
 
 /// The token from, in order of precedence, the flag or token file, the provider file, and the environment.
@@ -139,12 +142,12 @@ fn token(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString
         Some(path) => Some(content(r, &METAL_KEY_FILE, path)?),
         None => None,
     };
-    let of_provider =
+    let provider_token =
         file.and_then(|file| file.api_key.as_deref()).filter(|key| !key.is_empty()).map(SecretString::from);
     let given = [
         (&METAL_KEY, r.text(&METAL_KEY).map(SecretString::from)),
         (&METAL_KEY_FILE, in_file),
-        (&PROVIDER_CONFIG, of_provider),
+        (&PROVIDER_CONFIG, provider_token),
         (&METAL_AUTH_TOKEN, r.text(&METAL_AUTH_TOKEN).map(SecretString::from)),
     ];
     let mut given = given.into_iter().filter_map(|(spec, token)| Some((spec, token?)));
@@ -156,23 +159,23 @@ fn token(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString
         );
     };
     let token: SecretString = token.expose_secret().trim().into();
-    for (loser, other) in given {
+    for (overridden, other) in given {
         if other.expose_secret().trim() != token.expose_secret() {
-            r.warn(loser, format!("its token differs from that of {}, which takes precedence", r.name(spec)));
+            r.warn(overridden, format!("its token differs from that of {}, which takes precedence", r.name(spec)));
         }
     }
     let text = token.expose_secret();
-    if !text.is_empty() && text.len() <= LONGEST_TOKEN && text.bytes().all(|b| b.is_ascii_graphic()) {
+    if !text.is_empty() && text.len() <= MAX_TOKEN_LENGTH && text.bytes().all(|b| b.is_ascii_graphic()) {
         return Some(token);
     }
-    let what = format!("expected 1 to {LONGEST_TOKEN} printable ASCII characters without spaces");
+    let what = format!("expected 1 to {MAX_TOKEN_LENGTH} printable ASCII characters without spaces");
     r.refuse(spec, format!("invalid token (not shown): {what}"))
 }
 
 /// The project, by ID if one is set and otherwise by name.
 fn project(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<MetalProject> {
-    let of_file = file.and_then(|file| file.project_id.as_deref()).filter(|id| !id.is_empty());
-    let (spec, id) = match (r.text(&METAL_PROJECT_ID), of_file) {
+    let file_id = file.and_then(|file| file.project_id.as_deref()).filter(|id| !id.is_empty());
+    let (spec, id) = match (r.text(&METAL_PROJECT_ID), file_id) {
         (Some(id), other) => {
             if let Some(other) = other.filter(|other| *other != id) {
                 let winner = r.name(&METAL_PROJECT_ID);
@@ -185,8 +188,8 @@ fn project(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<MetalProje
         (None, None) => {
             let name = r.text(&METAL_PROJECT).map(|name| MetalProject::Name(name.to_owned()));
             if name.is_none() {
-                let wanted = r.name(&METAL_PROJECT_ID);
-                let text = format!("no project is set; set its ID with {wanted}, or its name with --metalProject");
+                let id_option = r.name(&METAL_PROJECT_ID);
+                let text = format!("no project is set; set its ID with {id_option}, or its name with --metalProject");
                 r.mistake(&METAL, text);
             }
             return name;

@@ -11,36 +11,35 @@ use crate::settings::scalar::go_bool;
 /// Validates the modes. Returns `false` if only an unsupported mode is enabled, which makes further validation
 /// pointless.
 pub(super) fn modes(r: &mut Reader<'_>, command: Command) -> bool {
-    let on: Vec<Mode> = OPTIONS.iter().filter_map(|&spec| refused(r, spec)).collect();
+    let unsupported: Vec<Mode> = OPTIONS.iter().filter_map(|&spec| reject_unsupported(r, spec)).collect();
     let bgp = r.switch(&BGP);
     let eip = metal::is_eip(r);
-    let elsewhere = on.contains(&Mode::WireGuard);
+    let has_unsupported_mode = unsupported.contains(&Mode::WireGuard);
     let is_on = bgp != Some(false) || eip || enabled::has_arp(r) || enabled::has_table(r);
-    if !is_on && !elsewhere {
+    if !is_on && !has_unsupported_mode {
         r.mistake(&BGP, "no mode is enabled; add --bgp, --arp or --table");
     }
-    let is_meant = command == Command::Start || r.raw.implies_control_plane() || enabled::has_services(r);
-    if r.switch(&CONTROL_PLANE) == Some(false) && !is_meant {
+    let has_feature = command == Command::Start || r.raw.implies_control_plane() || enabled::has_services(r);
+    if r.switch(&CONTROL_PLANE) == Some(false) && !has_feature {
         r.mistake(&CONTROL_PLANE, "no features are enabled; add --controlplane or --services");
     }
-    OPTIONS.iter().for_each(|&spec| idle(r, spec, &on));
-    is_on || !elsewhere
+    for &spec in OPTIONS {
+        report_if_unused(r, spec, &unsupported);
+    }
+    is_on || !has_unsupported_mode
 }
 
 /// Rejects and returns the unsupported mode that `spec` enables, if any.
-fn refused(r: &mut Reader<'_>, spec: &'static Spec) -> Option<Mode> {
+fn reject_unsupported(r: &mut Reader<'_>, spec: &'static Spec) -> Option<Mode> {
     let Class::Turns(mode) = spec.class else { return None };
-    let is_on = match (mode, spec.kind) {
-        (_, Kind::Switch) => r.switch(spec) == Some(true),
+    let is_on = match spec.kind {
+        Kind::Switch => r.switch(spec) == Some(true),
         _ => r.text(spec).is_some_and(|text| text != spec.default),
     };
     if !is_on {
         return None;
     }
-    let remedy = match mode {
-        _ if spec.kind == Kind::Switch => "turn it off",
-        _ => "remove it",
-    };
+    let remedy = if spec.kind == Kind::Switch { "turn it off" } else { "remove it" };
     r.mistake(spec, format!("{}: not supported; {remedy}", mode.title()));
     Some(mode)
 }
@@ -59,22 +58,30 @@ fn switch_of(spec: &'static Spec) -> Option<&'static Spec> {
 }
 
 /// Reports an option that is set but has no effect.
-fn idle(r: &mut Reader<'_>, spec: &'static Spec, on: &[Mode]) {
-    let Some(text) = r.text(spec).filter(|_| !r.is_default(spec)) else { return };
-    let asks_nothing = spec.kind == Kind::Switch && go_bool(text) == Some(false);
+fn report_if_unused(r: &mut Reader<'_>, spec: &'static Spec, unsupported: &[Mode]) {
+    if r.is_default(spec) {
+        return;
+    }
+    let Some(text) = r.text(spec) else { return };
+    let is_off = spec.kind == Kind::Switch && go_bool(text) == Some(false);
     match spec.class {
         Class::Works => {
             let is_used = spec.group == Group::Balancer && balancers::are_there(r);
-            if let Some(switch) = switch_of(spec).filter(|switch| !is_used && !enabled::is_on(r, switch)) {
+            if let Some(switch) = switch_of(spec)
+                && !is_used
+                && !enabled::is_on(r, switch)
+            {
                 let switch = switch.name();
                 r.note(spec, format!("has no effect without {switch}"));
             }
         }
         Class::Turns(_) => {}
-        Class::Of(mode) if !on.contains(&mode) => r.note(spec, format!("has no effect without {}", mode.title())),
+        Class::Of(mode) if !unsupported.contains(&mode) => {
+            r.note(spec, format!("has no effect without {}", mode.title()))
+        }
         Class::Of(_) => {}
         Class::Anyway(how) => r.note(spec, format!("has no effect: {how}")),
-        Class::Ignored(why) if asks_nothing => r.note(spec, format!("has no effect: {why}")),
+        Class::Ignored(why) if is_off => r.note(spec, format!("has no effect: {why}")),
         Class::Ignored(why) => r.warn(spec, format!("is ignored: {why}")),
     }
 }

@@ -98,7 +98,8 @@ pub(super) fn assign(r: &Reader<'_>, peer: &mut PeerSettings, given: MpBgp, vips
     for address in [given.ipv4.map(IpAddr::from), given.ipv6.map(IpAddr::from)].into_iter().flatten() {
         check_usable(address, &peer.host, vips)?;
     }
-    (peer.next_hop_v4, peer.next_hop_v6) = (given.ipv4, given.ipv6);
+    peer.next_hop_v4 = given.ipv4;
+    peer.next_hop_v6 = given.ipv6;
     let own = peer.host.address().and_then(|host| match host {
         IpAddr::V4(_) => given.ipv4.map(IpAddr::from),
         IpAddr::V6(_) => given.ipv6.map(IpAddr::from),

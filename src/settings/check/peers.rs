@@ -31,7 +31,8 @@ pub(super) struct Candidate {
 /// The peers, or `None` on error. Empty only if BGP is off or run-time data is pending.
 pub(super) fn peers(r: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSettings>> {
     let source = source(r, vips);
-    let (listed, single) = (listed(r), single(r));
+    let listed = listed(r);
+    let single = single(r);
     let mut good = listed.is_some() && single.is_some();
     let configured = listed.into_iter().flatten().chain(single.flatten()).collect();
     let candidates: Vec<Candidate> = match provided::state(r) {
@@ -130,7 +131,7 @@ fn missing_interface_warning(facts: &Facts, host: &PeerHost) -> Option<String> {
 }
 
 /// The file's peers, unless a variable, flag or provider overrides them.
-pub(super) fn filed<'a>(r: &Reader<'a>) -> Option<&'a (Place, Vec<FilePeer>)> {
+pub(super) fn file_peers<'a>(r: &Reader<'a>) -> Option<&'a (Place, Vec<FilePeer>)> {
     let is_file =
         matches!(r.raw.get(&BGP_PEERS).origin, Origin::File(_) | Origin::Default) || r.raw.is_behind_file(&BGP_PEERS);
     if !is_file || provided::spec(r).is_some() {
@@ -151,9 +152,9 @@ fn file_candidate(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> Candidate {
 fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
     let mut good = true;
     let mut candidates: Vec<Candidate> =
-        filed(r).into_iter().flat_map(|(_, peers)| peers).map(file_candidate).collect();
+        file_peers(r).into_iter().flat_map(|(_, peers)| peers).map(file_candidate).collect();
     if let Some((place, _)) = r.raw.file().and_then(|file| file.peers.as_ref())
-        && filed(r).is_none()
+        && file_peers(r).is_none()
         && provided::spec(r).is_none()
     {
         r.warn(
@@ -163,7 +164,7 @@ fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
     }
     let subject = r.name(&BGP_PEERS);
     let mut text = r.text(&BGP_PEERS).unwrap_or_default();
-    if let Some((place, _)) = filed(r)
+    if let Some((place, _)) = file_peers(r)
         && r.raw.is_behind_file(&BGP_PEERS)
     {
         r.warn(
@@ -176,7 +177,9 @@ fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
         let PeerText { peer, mpbgp, notes } = match parsed {
             Ok(peer) => peer,
             Err(mistakes) => {
-                mistakes.iter().for_each(|wrong| r.mistake(&BGP_PEERS, format!("peer {number}: {wrong}")));
+                for wrong in &mistakes {
+                    r.mistake(&BGP_PEERS, format!("peer {number}: {wrong}"));
+                }
                 good = false;
                 continue;
             }
@@ -185,7 +188,9 @@ fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
             PeerHost::Address(address) => format!("peer {number} ({address})"),
             PeerHost::Interface(name) => format!("peer {number} (unnumbered on {name})"),
         };
-        notes.iter().for_each(|note| r.warn(&BGP_PEERS, format!("{label}: {note}")));
+        for note in &notes {
+            r.warn(&BGP_PEERS, format!("{label}: {note}"));
+        }
         candidates.push(Candidate { subject: subject.clone(), label, peer, mpbgp, own_source: None });
     }
     good.then_some(candidates)
@@ -225,7 +230,8 @@ fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
         hops: Hops::multihop(multihop?),
         ..PeerSettings::new(PeerHost::Address(address), port, asn?)
     };
-    let (subject, label) = (r.name(&PEER_ADDRESS), format!("{text:?}"));
+    let subject = r.name(&PEER_ADDRESS);
+    let label = format!("{text:?}");
     Some(Some(Candidate { subject, label, peer, mpbgp: MpBgp::default(), own_source: None }))
 }
 

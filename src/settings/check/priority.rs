@@ -9,7 +9,8 @@ use crate::settings::scalar::{decimal, listed, shortened};
 use crate::settings::{Config, Priority};
 
 pub(super) fn priority(r: &mut Reader<'_>, config: &Config) -> Option<Priority> {
-    let (value, failback) = (value(r, &config.node_name), failback(r));
+    let value = value(r, &config.node_name);
+    let failback = failback(r);
     let priority = Priority { value: value?, failback: failback? };
     if config.election.is_some() {
         return Some(priority);
@@ -21,21 +22,23 @@ pub(super) fn priority(r: &mut Reader<'_>, config: &Config) -> Option<Priority> 
 
 /// The number given for `node`, or else the one without a name.
 fn value(r: &mut Reader<'_>, node: &str) -> Option<u8> {
-    let mut all = BTreeMap::new();
+    let mut priorities = BTreeMap::new();
     for item in listed(r.text(&NODE_PRIORITY)?) {
-        let named = item.rsplit_once('=').map(|(name, number)| (Some(name.trim().to_lowercase()), number.trim()));
-        let (name, number) = named.unwrap_or((None, item));
+        let (name, number) = match item.rsplit_once('=') {
+            Some((name, number)) => (Some(name.trim().to_lowercase()), number.trim()),
+            None => (None, item),
+        };
         let number = decimal(number).and_then(|number| u8::try_from(number).ok());
         let Some(number) = number.filter(|number| *number > 0 && name.as_deref() != Some("")) else {
             let expected = "expected 1 to 255, or a list such as cp1=200,cp2=150";
             return r.refuse(&NODE_PRIORITY, format!("{} is not a priority; {expected}", shortened(item)));
         };
-        if let Some(earlier) = all.insert(name, number).filter(|earlier| *earlier != number) {
+        if let Some(earlier) = priorities.insert(name, number).filter(|earlier| *earlier != number) {
             let text = format!("{} contradicts the earlier priority {earlier}; remove one of them", shortened(item));
             return r.refuse(&NODE_PRIORITY, text);
         }
     }
-    Some(all.get(&Some(node.to_owned())).or(all.get(&None)).copied().unwrap_or(Priority::default().value))
+    Some(priorities.get(&Some(node.to_owned())).or(priorities.get(&None)).copied().unwrap_or(Priority::default().value))
 }
 
 fn failback(r: &mut Reader<'_>) -> Option<Option<Duration>> {

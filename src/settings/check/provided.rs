@@ -23,7 +23,7 @@ pub(super) enum State<'a> {
     /// The data is not complete yet, so there are no peers.
     Awaited,
     /// The data is available.
-    Here(&'a Provided),
+    Available(&'a Provided),
 }
 
 /// The option that turns the provider on; `None`: there is no provider.
@@ -93,9 +93,10 @@ pub(super) fn instead_of_peers(r: &mut Reader<'_>) {
     let provider = r.name(spec);
     for given in [&BGP_PEERS, &PEER_ADDRESS] {
         if r.text(given).is_some() {
-            let text = match metal::is_eip(r) {
-                true => format!("has no effect: with {provider} and without --bgp there are no sessions"),
-                false => format!("is ignored: the peers come from {provider}"),
+            let text = if metal::is_eip(r) {
+                format!("has no effect: with {provider} and without --bgp there are no sessions")
+            } else {
+                format!("is ignored: the peers come from {provider}")
             };
             r.warn(given, text);
         }
@@ -131,7 +132,8 @@ pub(super) fn candidates(r: &mut Reader<'_>, given: &Provided, vips: &[Vip]) -> 
             hops: Hops::multihop(*multihop),
             ..PeerSettings::new(PeerHost::Address(*address), BGP_PORT, Some(*asn))
         };
-        let (subject, label) = (r.name(spec), label.clone());
+        let subject = r.name(spec);
+        let label = label.clone();
         candidates.push(Candidate { subject, label, peer, mpbgp: MpBgp::default(), own_source: *source_ip });
     }
     good.then_some(candidates)

@@ -26,26 +26,33 @@ pub(super) fn services(
     if !enabled::has_services(r) {
         return Some(None);
     }
-    let (namespace, class, interface, pool) = (namespace(r), class(r), interface(r), pool(r));
-    let (endpoints, silent, attach) = (r.switch(&ENDPOINTS), r.switch(&SERVICE_UPDATES), r.switch(&ATTACH_IP));
-    let (election, on_demand) = (election(r), r.switch(&ON_DEMAND_ELECTION));
+    let namespace = namespace(r);
+    let class = class(r);
+    let interface = interface(r);
+    let pool = pool(r);
+    let endpoints = r.switch(&ENDPOINTS);
+    let disables_updates = r.switch(&SERVICE_UPDATES);
+    let attach = r.switch(&ATTACH_IP);
+    let election = election(r);
+    let on_demand = r.switch(&ON_DEMAND_ELECTION);
     let closes_ports = r.switch(&SERVICE_SECURITY);
     let needs_lease = election != Some(Election::None) || r.text(&SERVICES_POOL).is_some() || on_demand == Some(true);
     let lease = if needs_lease { Some(separate_lease(r, other)?) } else { None };
-    let (interface, pool, election, leases_on_demand) = (interface?, pool?, election?, on_demand?);
+    let interface = interface?;
+
     // ARP and routing-table modes need the address to be bound.
     let is_bound = attach? || !enabled::has_bgp(r) || enabled::has_arp(r);
     Some(Some(ServicesConfig {
         namespace: namespace?,
         class: class?,
         lease,
-        election,
-        leases_on_demand,
+        election: election?,
+        leases_on_demand: on_demand?,
         interface: if is_bound { interface } else { Interface::None },
         reads_endpoints: endpoints?,
         closes_ports: closes_ports?,
-        writes_status: !silent?,
-        pool,
+        writes_status: !disables_updates?,
+        pool: pool?,
         reserved: if has_control_plane { Vec::new() } else { vips::of_others(r) },
     }))
 }
@@ -63,9 +70,10 @@ fn separate_lease(r: &mut Reader<'_>, control_plane: Option<&LeaseConfig>) -> Op
 
 /// As in kube-vip: ARP needs a single owner, while routers can use several paths.
 fn election(r: &mut Reader<'_>) -> Option<Election> {
-    let (is_asked, each) = (r.switch(&LEADER_ELECTION)?, r.switch(&SERVICES_ELECTION)?);
-    let is_one = enabled::has_arp(r) || (enabled::has_table(r) && !enabled::has_bgp(r) && is_asked);
-    Some(match (each, is_one) {
+    let is_requested = r.switch(&LEADER_ELECTION)?;
+    let per_service = r.switch(&SERVICES_ELECTION)?;
+    let needs_single_owner = enabled::has_arp(r) || (enabled::has_table(r) && !enabled::has_bgp(r) && is_requested);
+    Some(match (per_service, needs_single_owner) {
         (true, _) => Election::Each,
         (false, true) => Election::One,
         (false, false) => Election::None,
@@ -82,7 +90,8 @@ fn namespace(r: &mut Reader<'_>) -> Option<Option<String>> {
 }
 
 fn class(r: &mut Reader<'_>) -> Option<Class> {
-    let (only, legacy) = (r.switch(&LB_CLASS_ONLY), r.switch(&LB_CLASS_LEGACY));
+    let only = r.switch(&LB_CLASS_ONLY);
+    let legacy = r.switch(&LB_CLASS_LEGACY);
     Some(Class { name: r.text(&LB_CLASS_NAME)?.to_owned(), or_none: legacy? && !only? })
 }
 

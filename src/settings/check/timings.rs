@@ -12,23 +12,25 @@ use crate::settings::{BgpConfig, Config, Failure, HealthConfig, LeaseConfig, Pee
 /// Warns about timers that have no effect or prolong an outage.
 pub(super) fn timings(r: &mut Reader<'_>, config: &Config) {
     keepalive(r, &config.bgp);
-    config.bgp.peers.iter().for_each(|peer| bfd(r, peer, config.bgp.hold_time));
-    let of_services = config.services.as_ref().and_then(|services| services.lease.as_ref());
-    if let Some(lease) = config.election.as_ref().or(of_services) {
+    for peer in &config.bgp.peers {
+        bfd(r, peer, config.bgp.hold_time);
+    }
+    let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    if let Some(lease) = config.election.as_ref().or(services_lease) {
         duration(r, lease);
     }
     if let Some(lease) = &config.election {
         hold(r, config, lease);
     }
     if let Some(health) = &config.health {
-        checks(r, health);
+        health_checks(r, health);
     }
 }
 
 /// Warns about a duration that was probably meant as milliseconds.
 fn duration(r: &mut Reader<'_>, lease: &LeaseConfig) {
-    const LONG: Duration = Duration::from_secs(300);
-    if lease.duration > LONG {
+    const WARN_ABOVE: Duration = Duration::from_secs(300);
+    if lease.duration > WARN_ABOVE {
         let text =
             format!("is {}, so failover takes that long; the unit is seconds, for example 5", seconds(lease.duration));
         r.warn(&LEASE_DURATION, text);
@@ -36,10 +38,10 @@ fn duration(r: &mut Reader<'_>, lease: &LeaseConfig) {
 }
 
 /// Warns about very slow health checks.
-fn checks(r: &mut Reader<'_>, health: &HealthConfig) {
-    const LONG: Duration = Duration::from_secs(30);
+fn health_checks(r: &mut Reader<'_>, health: &HealthConfig) {
+    const WARN_ABOVE: Duration = Duration::from_secs(30);
     let longest = by_check(health);
-    if longest > LONG {
+    if longest > WARN_ABOVE {
         let HealthConfig { period, timeout, fall, .. } = health;
         let text = format!(
             "detecting a hung API server takes up to {} ({fall} checks, period {}, timeout {}), during which the VIP \
@@ -57,7 +59,9 @@ fn keepalive(r: &mut Reader<'_>, bgp: &BgpConfig) {
     let longest = bgp.hold_time / 3;
     if bgp.keepalive > longest && !longest.is_zero() {
         let hold = r.name(&HOLD_TIME);
-        let (given, hold_time, longest) = (seconds(bgp.keepalive), seconds(bgp.hold_time), seconds(longest));
+        let given = seconds(bgp.keepalive);
+        let hold_time = seconds(bgp.hold_time);
+        let longest = seconds(longest);
         r.warn(
             &KEEPALIVE,
             format!("{given} is more than a third of the {hold_time} of {hold}: a KEEPALIVE is sent every {longest}"),
@@ -67,9 +71,13 @@ fn keepalive(r: &mut Reader<'_>, bgp: &BgpConfig) {
 
 /// Warns if BFD is slower than the hold timer.
 fn bfd(r: &mut Reader<'_>, peer: &PeerSettings, hold: Duration) {
-    let Some(bfd) = peer.bfd.filter(|_| !hold.is_zero()) else { return };
+    let Some(bfd) = peer.bfd else { return };
+    if hold.is_zero() {
+        return;
+    }
     let multiplier = u32::from(bfd.multiplier);
-    let (detection, name) = (bfd.tx.max(bfd.rx) * multiplier, peer.name());
+    let detection = bfd.tx.max(bfd.rx) * multiplier;
+    let name = peer.name();
     if detection >= hold {
         let hold_name = r.name(&HOLD_TIME);
         let text = format!(
@@ -92,14 +100,15 @@ fn spec_of_bfd(r: &Reader<'_>) -> &'static Spec {
 /// Warns if BFD or the hold timer takes much longer than the lease duration to detect a silent uplink failure.
 fn hold(r: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
     /// Detection times up to this many lease durations cause no warning.
-    const FAR: u32 = 2;
+    const MAX_LEASE_DURATIONS: u32 = 2;
+    // The operator has not tuned anything, so there is nothing to correct.
     if r.is_default(&HOLD_TIME) && r.is_default(&LEASE_DURATION) {
         return;
     }
-    let notices = config.bgp.peers.iter().map(|peer| (peer.name(), by_us(peer, config.bgp.hold_time)));
-    let slowest = notices.max_by_key(|(_, notice)| notice.after);
+    let detections = config.bgp.peers.iter().map(|peer| (peer.name(), by_us(peer, config.bgp.hold_time)));
+    let slowest = detections.max_by_key(|(_, detection)| detection.after);
     let Some((name, Notice { after: after @ Outage::AtMost(_), by })) = slowest else { return };
-    if after <= Outage::AtMost(lease.duration * FAR) {
+    if after <= Outage::AtMost(lease.duration * MAX_LEASE_DURATIONS) {
         return;
     }
     let worst = outages(config).into_iter().find(|row| row.failure == Failure::UplinkSilent);
@@ -108,7 +117,7 @@ fn hold(r: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
     let text = format!(
         "{name}: a silent uplink failure is detected after {after}, by {by}, which exceeds the lease of {duration} s \
          and, without heartbeats, causes an outage of up to {worst}; enable BFD for this peer, or use a hold time of {} s or less",
-        (duration * u64::from(FAR)).max(3),
+        (duration * u64::from(MAX_LEASE_DURATIONS)).max(3),
     );
     r.warn(&HOLD_TIME, text);
 }

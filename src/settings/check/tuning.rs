@@ -55,7 +55,8 @@ pub(super) fn peers(
     vips: &[Vip],
 ) -> Option<Vec<PeerSettings>> {
     let items = parse_items(r, &BGP_PEER_OPTIONS, Of::Peers, peer_selector);
-    let (mut peers, items) = (peers?, items?);
+    let mut peers = peers?;
+    let items = items?;
     let items = match provided::state(r) {
         State::Awaited => return Some(peers),
         State::Here(_) => retain_current_peers(r, items, &peers),
@@ -67,9 +68,9 @@ pub(super) fn peers(
         }
     };
     let mut good = true;
-    let filed = peers::filed(r).map(|(_, peers)| peers.as_slice()).unwrap_or_default();
+    let from_file = peers::file_peers(r).map(|(_, peers)| peers.as_slice()).unwrap_or_default();
     for peer in &mut peers {
-        for (setting, place) in peer_settings(peer, filed, &items) {
+        for (setting, place) in peer_settings(peer, from_file, &items) {
             good &= apply_or_report(r, peer, setting, place, vips);
         }
     }
@@ -79,14 +80,14 @@ pub(super) fn peers(
     }
 
     let mut groups = Vec::new();
-    for file_peer in filed {
-        let mut group = Group::filed(&file_peer.place, &file_peer.settings);
+    for file_peer in from_file {
+        let mut group = Group::from_file(&file_peer.place, &file_peer.settings);
         group.peers = peers.iter().filter(|peer| peer.key() == file_peer.peer.key()).collect();
         groups.push(group);
     }
     let subject = r.name(&BGP_PEER_OPTIONS);
     for (selector, item) in &items {
-        let mut group = Group::of(&subject, item);
+        let mut group = Group::from_item(&subject, item);
         group.peers = peers.iter().filter(|peer| selects(selector, peer)).collect();
         groups.push(group);
     }
@@ -117,11 +118,11 @@ fn names(peers: &[PeerSettings]) -> String {
 /// A peer's settings and their file locations. `--bgpPeerOptions` takes precedence over the file.
 fn peer_settings<'a>(
     peer: &PeerSettings,
-    filed: &'a [FilePeer],
+    from_file: &'a [FilePeer],
     items: &Selected<'_, PeerHost>,
 ) -> Vec<(Setting, Option<&'a Place>)> {
     let mut settings = BTreeMap::new();
-    if let Some(file_peer) = filed.iter().find(|file_peer| file_peer.peer.key() == peer.key()) {
+    if let Some(file_peer) = from_file.iter().find(|file_peer| file_peer.peer.key() == peer.key()) {
         for (place, key, setting) in &file_peer.settings {
             settings.insert(*key, (setting.clone(), Some(place)));
         }
@@ -154,7 +155,7 @@ fn apply_or_report(
         None => (r.name(&BGP_PEER_OPTIONS), label.as_str()),
     };
     match apply(r, &subject, label, peer, setting, vips) {
-        Ok(done) => done,
+        Ok(is_applied) => is_applied,
         Err(why) => {
             r.mistake_at(subject, format!("{label}{why}"));
             false
@@ -168,7 +169,9 @@ fn check_bfd_addresses(r: &mut Reader<'_>, peers: &[PeerSettings]) -> bool {
     for (index, peer) in peers.iter().enumerate().filter(|(_, peer)| peer.bfd.is_some()) {
         let mut earlier = peers.iter().take(index);
         if let Some(duplicate) = earlier.find(|other| other.bfd.is_some() && other.host == peer.host) {
-            let (host, one, other) = (&peer.host, duplicate.port, peer.port);
+            let host = &peer.host;
+            let one = duplicate.port;
+            let other = peer.port;
             let wrong = format!("{host}:{one} and {host}:{other} share an address and both use BFD");
             r.mistake(&BGP_PEER_OPTIONS, format!("{wrong}; enable it for only one of them"));
             good = false;
@@ -202,13 +205,14 @@ pub(super) fn vips(r: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOption
 
     // Use a set, because there may be thousands of VIPs.
     let all: BTreeSet<Vip> = vips.iter().copied().collect();
-    let filed = r.raw.file().map(|file| file.vips.as_slice()).unwrap_or_default();
-    let used = filed.iter().filter(|file_vip| all.contains(&file_vip.vip));
+    let from_file = r.raw.file().map(|file| file.vips.as_slice()).unwrap_or_default();
+    let used = from_file.iter().filter(|file_vip| all.contains(&file_vip.vip));
     let mut file_settings: BTreeMap<Vip, Vec<&Setting>> = BTreeMap::new();
     for file_vip in used.clone() {
         file_settings.entry(file_vip.vip).or_default().extend(file_vip.settings.iter().map(|(_, _, setting)| setting));
     }
-    let (mut attributes, mut leases) = (BTreeMap::new(), BTreeMap::new());
+    let mut attributes = BTreeMap::new();
+    let mut leases = BTreeMap::new();
     for vip in vips {
         let mut given = Attributes::default();
         let chosen = [Selector::All, Selector::Host(*vip)];
@@ -229,9 +233,10 @@ pub(super) fn vips(r: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOption
             attributes.insert(*vip, given);
         }
     }
-    let mut groups: Vec<Group<'_>> = used.map(|file_vip| Group::filed(&file_vip.place, &file_vip.settings)).collect();
+    let mut groups: Vec<Group<'_>> =
+        used.map(|file_vip| Group::from_file(&file_vip.place, &file_vip.settings)).collect();
     let subject = r.name(&VIP_OPTIONS);
-    groups.extend(items.values().map(|item| Group::of(&subject, item)));
+    groups.extend(items.values().map(|item| Group::from_item(&subject, item)));
     Some(VipOptions { attributes, leases, groups })
 }
 
@@ -245,7 +250,8 @@ pub(super) fn check_community_size(
         for (vip, attributes) in vips {
             let len = peer.attributes.communities.union(&attributes.communities).encoded_len();
             if len > Communities::MAX_LEN {
-                let (peer, limit) = (peer.name(), Communities::MAX_LEN);
+                let peer = peer.name();
+                let limit = Communities::MAX_LEN;
                 let vip = vip.address();
                 let text = format!("{vip}: its communities and those of {peer} take {len} bytes; {limit} is the limit");
                 return r.refuse(&VIP_OPTIONS, text);
@@ -264,7 +270,9 @@ fn parse_items<'a, T: Ord>(
 ) -> Option<Selected<'a, T>> {
     let (items, mistakes) = items::parse(r.text(spec).unwrap_or_default(), of);
     let mut good = mistakes.is_empty();
-    mistakes.into_iter().for_each(|mistake| r.mistake(spec, mistake));
+    for mistake in mistakes {
+        r.mistake(spec, mistake);
+    }
     let mut selected = Selected::new();
     for item in items {
         let label = item.label.clone();
@@ -358,7 +366,8 @@ fn apply(
             for address in [v4.map(IpAddr::from), v6.map(IpAddr::from)].into_iter().flatten() {
                 check_usable(address, &peer.host, vips)?;
             }
-            (peer.next_hop_v4, peer.next_hop_v6) = (v4, v6);
+            peer.next_hop_v4 = v4;
+            peer.next_hop_v6 = v6;
         }
         Setting::Families(families) => peer.families = families,
         Setting::RequireFamilies(on) => peer.require_families = on,
@@ -374,7 +383,8 @@ fn apply(
             let Some(password) = password_in(r, subject, &format!("{label}password-file "), &path) else {
                 return Ok(false);
             };
-            (peer.password, peer.password_file) = (password.secret, password.file);
+            peer.password = password.secret;
+            peer.password_file = password.file;
         }
         Setting::Bfd(on) => peer.bfd = on.then(|| peer.bfd.unwrap_or_default()),
         Setting::BfdRx(time) => bfd(peer, "bfd-rx")?.rx = time,

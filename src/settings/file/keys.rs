@@ -6,44 +6,44 @@ use super::value_type::{Field, Target, ValueType};
 /// The rows of the table in `docs/configuration.md`.
 pub(in crate::settings) fn rows() -> impl Iterator<Item = String> {
     let mut all = Vec::new();
-    add(&ROOT, "", &mut all);
+    add_rows(&ROOT, "", &mut all);
     all.into_iter()
 }
 
-fn add(value_type: &ValueType, before: &str, rows: &mut Vec<String>) {
+fn add_rows(value_type: &ValueType, prefix: &str, rows: &mut Vec<String>) {
     for field in value_type.fields() {
-        let key = format!("{before}{}", field.key);
-        rows.push(format!("| `{key}` | {} | {} |\n", kind(&field.value_type), what(&field, &key)));
+        let key = format!("{prefix}{}", field.key);
+        rows.push(format!("| `{key}` | {} | {} |\n", type_name(&field.value_type), description(&field, &key)));
         match field.value_type {
             // An override's other keys are already listed.
-            ValueType::Patches(of) => {
-                for field in of.fields().filter(|field| matches!(field.key, "nodes" | "nodeSelector")) {
+            ValueType::Patches(nested) => {
+                for field in nested.fields().filter(|field| matches!(field.key, "nodes" | "nodeSelector")) {
                     rows.push(format!(
                         "| `{key}[].{}` | {} | {} |\n",
                         field.key,
-                        kind(&field.value_type),
-                        what(&field, &key)
+                        type_name(&field.value_type),
+                        description(&field, &key)
                     ));
                 }
             }
-            ValueType::List { of, .. } => {
-                let of = if let ValueType::TextOr(mapping) = of { mapping } else { of };
-                add(of, &format!("{key}[]."), rows);
+            ValueType::List { nested, .. } => {
+                let nested = if let ValueType::TextOr(mapping) = nested { mapping } else { nested };
+                add_rows(nested, &format!("{key}[]."), rows);
             }
             // These keys are listed under the peers.
             ValueType::Keys(_) if field.key == "peerDefaults" => {}
-            of => add(&of, &format!("{key}."), rows),
+            nested => add_rows(&nested, &format!("{key}."), rows),
         }
     }
 }
 
-fn kind(value_type: &ValueType) -> String {
+fn type_name(value_type: &ValueType) -> String {
     match value_type {
         ValueType::Switch => "boolean".to_owned(),
         ValueType::Number { from, to } => format!("{from} to {to}"),
         ValueType::NumberOr { from, to, word } => format!("{from} to {to}, or `{word}`"),
         ValueType::Text | ValueType::Secret => "text".to_owned(),
-        ValueType::Keyword(words) => words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", "),
+        ValueType::Keyword(keywords) => keywords.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", "),
         ValueType::List { .. } | ValueType::Patches(_) => "list".to_owned(),
         ValueType::TextOr(_) => "text, or a mapping".to_owned(),
         ValueType::Keys(_) | ValueType::Labels => "mapping".to_owned(),
@@ -51,7 +51,7 @@ fn kind(value_type: &ValueType) -> String {
 }
 
 /// The key's description, or the name of its equivalent option.
-fn what(field: &Field, path: &str) -> String {
+fn description(field: &Field, path: &str) -> String {
     match field.target {
         _ if !field.help.is_empty() => field.help.to_owned(),
         Target::Option(spec) if spec.is_flag => format!("`--{}`", spec.flag),

@@ -26,7 +26,7 @@ pub(super) fn node_name(root: &Node) -> Option<&Node> {
 }
 
 /// Converts a file to option values.
-pub(super) fn words(root: &Node, file: &Source) -> FileWords {
+pub(super) fn convert(root: &Node, file: &Source) -> FileWords {
     let mut words = FileWords::default();
     section(root, &TOP, file, &mut words);
     single_node(root, file, &mut words);
@@ -59,7 +59,7 @@ fn section(node: &Node, layout: &Section, file: &Source, words: &mut FileWords) 
         }
         seen.push((key.name, entry.at.line));
         if !matches!(entry.value.value, Value::Null) {
-            take(key, entry, file, words);
+            convert_entry(key, entry, file, words);
         }
     }
 }
@@ -76,7 +76,7 @@ fn suggestion(keys: &[Key], name: &str) -> String {
     }
 }
 
-fn take(key: &Key, entry: &Entry, file: &Source, words: &mut FileWords) {
+fn convert_entry(key: &Key, entry: &Entry, file: &Source, words: &mut FileWords) {
     let value = &entry.value;
     match key.conversion {
         Conversion::Option(spec) => option(spec, value, file, words),
@@ -100,8 +100,8 @@ fn take(key: &Key, entry: &Entry, file: &Source, words: &mut FileWords) {
 fn option(spec: &'static Spec, value: &Node, file: &Source, words: &mut FileWords) {
     let place = file.place(value);
     match &value.value {
-        Value::Scalar { text, quoted } if !quoted && is_unsaid(spec, text) => {}
-        Value::Scalar { text, quoted } => words.set(spec, word(spec, text, *quoted), place),
+        Value::Scalar { text, quoted } if !quoted && is_go_zero_value(spec, text) => {}
+        Value::Scalar { text, quoted } => words.set(spec, normalize_bool(spec, text, *quoted), place),
         Value::List(items) if spec.kind.is_list() => {
             for item in items {
                 match &item.value {
@@ -119,12 +119,12 @@ fn option(spec: &'static Spec, value: &Node, file: &Source, words: &mut FileWord
 
 /// Whether the value is Go's zero value for an unset number, which `sample config` prints. Log level 0 is also the
 /// default.
-fn is_unsaid(spec: &Spec, text: &str) -> bool {
+fn is_go_zero_value(spec: &Spec, text: &str) -> bool {
     text == "0" && matches!(spec.value, "PORT" | "AS" | "SECONDS" | "CHECKS" | "NUMBER")
 }
 
 /// Normalizes the unquoted booleans of YAML 1.1, which kube-vip's parser accepts.
-fn word<'a>(spec: &Spec, text: &'a str, quoted: bool) -> &'a str {
+fn normalize_bool<'a>(spec: &Spec, text: &'a str, quoted: bool) -> &'a str {
     match text {
         "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "y" | "Y" if spec.kind == Kind::Switch && !quoted => "true",
         "no" | "No" | "NO" | "off" | "Off" | "OFF" | "n" | "N" if spec.kind == Kind::Switch && !quoted => "false",
@@ -148,17 +148,17 @@ fn scalar<'a>(node: &'a Node, name: &str) -> Option<(&'a str, &'a Node)> {
 /// In all kube-vip versions, `singleNode: true` disables both Raft and any configured lease.
 fn single_node(root: &Node, file: &Source, words: &mut FileWords) {
     let Some((text, node)) = scalar(root, "singleNode") else { return };
-    if go_bool(word(&LEADER_ELECTION, text, false)) != Some(true) {
+    if go_bool(normalize_bool(&LEADER_ELECTION, text, false)) != Some(true) {
         return;
     }
     // Such a file would use the member election, which needs no further setting.
     let are_members = value(root, "remotePeers").is_some() && value(root, "enableBGP").is_none();
-    let instead = if are_members { "" } else { " and set enableLeaderElection: true" };
+    let remedy = if are_members { "" } else { " and set enableLeaderElection: true" };
     words.warn(
         &file.place(node),
         format!(
             "disables leader election, as in kube-vip, so every node with this file announces; if there are several \
-             nodes, remove it{instead}"
+             nodes, remove it{remedy}"
         ),
     );
     words.set(&LEADER_ELECTION, "false", file.place(node));
@@ -192,14 +192,18 @@ fn balancers(list: &Node, file: &Source, words: &mut FileWords) {
         section(item, &keys::BALANCER, file, words);
         let backends = value(item, "backends").map(Node::items).unwrap_or_default();
         let backends: Vec<String> = backends.iter().map(|backend| server(backend, file, words)).collect();
-        if let (true, Some(port)) = (backends.is_empty(), value(item, "backendPort")) {
+        if backends.is_empty()
+            && let Some(port) = value(item, "backendPort")
+        {
             let before = members_port.replace(text(item, "backendPort"));
             if before.is_some_and(|before| before != text(item, "backendPort")) {
                 words.mistake(&file.place(port), "differs from another load balancer's; list the backends of this one");
             }
             option(&LB_BACKEND_PORT, port, file, words);
         }
-        let at = match scalar(item, "bindToVip").map(|(text, node)| (go_bool(word(&LB_BIND, text, false)), node)) {
+        let vip_flag = match scalar(item, "bindToVip")
+            .map(|(text, node)| (go_bool(normalize_bool(&LB_BIND, text, false)), node))
+        {
             Some((None, node)) => {
                 words.mistake(&file.place(node), "is not a boolean; expected true or false");
                 ""
@@ -209,8 +213,9 @@ fn balancers(list: &Node, file: &Source, words: &mut FileWords) {
         };
         let ports = value(item, "ports").map_or(std::slice::from_ref(item), Node::items);
         for port in ports {
-            let (kind, backends) = (text(port, "type"), backends.join(" "));
-            let balancer = format!("{};type={kind}{at};backends={backends}", text(port, "port"));
+            let kind = text(port, "type");
+            let backends = backends.join(" ");
+            let balancer = format!("{};type={kind}{vip_flag};backends={backends}", text(port, "port"));
             copied_bytes += balancer.len();
             if copied_bytes > MAX_EXPANSION {
                 return words.mistake(&file.place(item), expansion_error("the backends of all ports"));
@@ -228,27 +233,28 @@ fn server(backend: &Node, file: &Source, words: &mut FileWords) -> String {
         return host_port(text("address"), text("port"));
     };
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-    let (place, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     if !scheme.eq_ignore_ascii_case("http") {
         words.mistake(&file.place(node), "is not an http:// URL; for other backends, set address and port");
     }
     if !path.is_empty() {
         words.warn(&file.place(node), "has a path, which is ignored because vipcast forwards TCP connections");
     }
-    let has_port = place.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
-    if has_port { place.to_owned() } else { format!("{place}:80") }
+    let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
+    if has_port { authority.to_owned() } else { format!("{authority}:80") }
 }
 
 /// Converts the `--peerAddress` peer, appending its port to the address.
 fn single_peer(value: &Node, file: &Source, words: &mut FileWords) {
     section(value, &keys::SINGLE_PEER, file, words);
-    let (Some((address, node)), Some((port, _))) = (scalar(value, "address"), scalar(value, "port")) else { return };
-    if let (Some((ip, BGP_PORT)), Some(port)) =
-        (parse_address(address), decimal(port).and_then(|n| u16::try_from(n).ok()))
-    {
-        let at = std::net::SocketAddr::new(ip, if port == 0 { BGP_PORT } else { port });
-        words.set(&PEER_ADDRESS, at.to_string(), file.place(node));
-    }
+    let Some((address, node)) = scalar(value, "address") else { return };
+    let Some((port, _)) = scalar(value, "port") else { return };
+
+    // A port in the address takes precedence.
+    let Some((ip, BGP_PORT)) = parse_address(address) else { return };
+    let Some(port) = decimal(port).and_then(|port| u16::try_from(port).ok()) else { return };
+    let address = std::net::SocketAddr::new(ip, if port == 0 { BGP_PORT } else { port });
+    words.set(&PEER_ADDRESS, address.to_string(), file.place(node));
 }
 
 fn peer(node: &Node, file: &Source, words: &mut FileWords) -> Option<FilePeer> {
@@ -268,9 +274,12 @@ fn peer(node: &Node, file: &Source, words: &mut FileWords) -> Option<FilePeer> {
     let asn = reader.asn(host.as_ref());
     let multihop = reader.read("multiHop", go_bool, "expected true or false").unwrap_or_default();
     let password = reader.password();
-    let (mpbgp, bfd) = (reader.mpbgp(), reader.bfd());
-    let host = host.filter(|_| words.mistakes.len() == before)?;
-    let peer = PeerSettings { password, hops: Hops::multihop(multihop), bfd, ..PeerSettings::new(host, port, asn) };
+    let mpbgp = reader.mpbgp();
+    let bfd = reader.bfd();
+    if words.mistakes.len() > before {
+        return None;
+    }
+    let peer = PeerSettings { password, hops: Hops::multihop(multihop), bfd, ..PeerSettings::new(host?, port, asn) };
     Some(FilePeer { place: file.place(node), peer, mpbgp, settings: Vec::new() })
 }
 
@@ -327,8 +336,8 @@ impl PeerReader<'_> {
     fn asn(&mut self, host: Option<&PeerHost>) -> Option<u32> {
         match (scalar(self.node, "as").filter(|(text, _)| *text != "0"), host) {
             (Some((text, node)), _) => {
-                let said = before_colon(text);
-                asn(text).map_err(|why| self.words.mistake(&self.place(node), format!("AS number {said} {why}"))).ok()
+                let quoted = before_colon(text);
+                asn(text).map_err(|why| self.words.mistake(&self.place(node), format!("AS number {quoted} {why}"))).ok()
             }
             (None, Some(PeerHost::Address(_))) => {
                 self.words.mistake(&self.place(self.node), "has no as; expected the peer's AS number, 1 to 4294967295");
@@ -370,11 +379,15 @@ impl PeerReader<'_> {
         let place = self.place(node);
         match bfd::parse(&format!("{enabled};{parts}"), false) {
             Ok((bfd, notes)) => {
-                notes.into_iter().for_each(|note| self.words.warn(&place, note));
+                for note in notes {
+                    self.words.warn(&place, note);
+                }
                 bfd
             }
-            Err(wrong) => {
-                wrong.into_iter().for_each(|wrong| self.words.mistake(&place, wrong));
+            Err(errors) => {
+                for wrong in errors {
+                    self.words.mistake(&place, wrong);
+                }
                 None
             }
         }

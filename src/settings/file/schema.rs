@@ -27,7 +27,7 @@ pub fn schema() -> String {
 fn object(value_type: &ValueType, patch: bool) -> Value {
     let mut properties = Map::new();
     for field in value_type.fields() {
-        let mut value = if patch { nullable(&field) } else { of(&field.value_type, false) };
+        let mut value = if patch { nullable(&field) } else { type_schema(&field.value_type, false) };
         if let Value::Object(map) = &mut value {
             map.insert("description".to_owned(), describe(&field).into());
         }
@@ -36,17 +36,19 @@ fn object(value_type: &ValueType, patch: bool) -> Value {
     let required: Vec<&str> =
         value_type.fields().filter(|field| field.required && !patch).map(|field| field.key).collect();
     let mut object = json!({ "type": "object", "properties": properties, "additionalProperties": false });
-    if let (Value::Object(map), false) = (&mut object, required.is_empty()) {
+    if !required.is_empty()
+        && let Value::Object(map) = &mut object
+    {
         map.insert("required".to_owned(), required.into());
     }
     object
 }
 
 fn nullable(field: &Field) -> Value {
-    json!({ "anyOf": [of(&field.value_type, true), { "type": "null" }] })
+    json!({ "anyOf": [type_schema(&field.value_type, true), { "type": "null" }] })
 }
 
-fn of(value_type: &ValueType, patch: bool) -> Value {
+fn type_schema(value_type: &ValueType, patch: bool) -> Value {
     match value_type {
         ValueType::Switch => json!({ "type": "boolean" }),
         ValueType::Number { from, to } => json!({ "anyOf": [
@@ -58,14 +60,14 @@ fn of(value_type: &ValueType, patch: bool) -> Value {
             { "type": "string", "pattern": format!("^([0-9]+|{word})$") },
         ] }),
         ValueType::Text | ValueType::Secret => json!({ "type": "string", "minLength": 1 }),
-        ValueType::Keyword(words) => json!({ "enum": words }),
+        ValueType::Keyword(keywords) => json!({ "enum": keywords }),
         ValueType::List { of: item, min_items, accepts_scalar } => {
-            let list = json!({ "type": "array", "items": of(item, false), "minItems": min_items });
-            if *accepts_scalar { json!({ "anyOf": [list, of(item, false)] }) } else { list }
+            let list = json!({ "type": "array", "items": type_schema(item, false), "minItems": min_items });
+            if *accepts_scalar { json!({ "anyOf": [list, type_schema(item, false)] }) } else { list }
         }
         ValueType::Patches(item) => json!({ "type": "array", "items": object(item, true) }),
         ValueType::TextOr(value_type) => {
-            json!({ "anyOf": [{ "type": "string", "minLength": 1 }, of(value_type, patch)] })
+            json!({ "anyOf": [{ "type": "string", "minLength": 1 }, type_schema(value_type, patch)] })
         }
         ValueType::Keys(_) => object(value_type, patch),
         ValueType::Labels => json!({ "type": "object", "additionalProperties": { "type": "string", "minLength": 1 } }),

@@ -124,11 +124,11 @@ pub(super) fn parse(text: &str) -> Result<Node, Vec<Fault>> {
     options.block_nesting_limit = MAX_DEPTH;
     let mut builder = Builder::default();
     for event in Parser::new_from_str_with_options(text, options) {
-        let (event, span) = event.map_err(|error| vec![scan_fault(&error)])?;
-        builder.take(event, &span).map_err(|fault| vec![fault])?;
+        let (event, span) = event.map_err(|error| vec![scan_error(&error)])?;
+        builder.handle_event(event, &span).map_err(|fault| vec![fault])?;
     }
     match builder.root {
-        Some(root) if builder.faults.is_empty() => Ok(named(root, String::new())),
+        Some(root) if builder.faults.is_empty() => Ok(with_paths(root, String::new())),
         Some(_) => Err(builder.faults),
         None => Err(vec![fault(Position { line: 1, column: 1 }, "is empty; expected a mapping")]),
     }
@@ -139,19 +139,19 @@ fn node(at: Position, value: Value) -> Node {
 }
 
 /// Assigns the key path of every node.
-fn named(node: Node, path: String) -> Node {
+fn with_paths(node: Node, path: String) -> Node {
     let value = match node.value {
         Value::List(items) => {
-            let named = |(n, item)| named(item, format!("{path}[{n}]"));
-            Value::List(items.into_iter().enumerate().map(named).collect())
+            let with_paths = |(n, item)| with_paths(item, format!("{path}[{n}]"));
+            Value::List(items.into_iter().enumerate().map(with_paths).collect())
         }
         Value::Map(entries) => {
             let dot = if path.is_empty() { "" } else { "." };
-            let named = |entry: Entry| {
-                let value = named(entry.value, format!("{path}{dot}{}", shown_key(&entry.key)));
+            let with_paths = |entry: Entry| {
+                let value = with_paths(entry.value, format!("{path}{dot}{}", shown_key(&entry.key)));
                 Entry { value, ..entry }
             };
-            Value::Map(entries.into_iter().map(named).collect())
+            Value::Map(entries.into_iter().map(with_paths).collect())
         }
         value => value,
     };
@@ -163,7 +163,7 @@ fn position(span: &Span) -> Position {
 }
 
 /// Converts a parser error, omitting the one input character that it may quote.
-fn scan_fault(error: &ScanError) -> Fault {
+fn scan_error(error: &ScanError) -> Fault {
     let at = Position { line: error.marker().line(), column: error.marker().col() + 1 };
     match error.kind() {
         ErrorKind::UnexpectedCharacter { .. } => fault(at, "is not YAML: an unexpected character"),
@@ -173,7 +173,7 @@ fn scan_fault(error: &ScanError) -> Fault {
 }
 
 /// A list or mapping that is not complete yet.
-struct Open {
+struct OpenCollection {
     node: Node,
     anchor: usize,
     /// A key whose value comes next.
@@ -182,7 +182,7 @@ struct Open {
 
 #[derive(Default)]
 struct Builder {
-    open: Vec<Open>,
+    open: Vec<OpenCollection>,
     anchors: BTreeMap<usize, Node>,
     nodes: usize,
     copied_bytes: usize,
@@ -193,31 +193,31 @@ struct Builder {
 }
 
 impl Builder {
-    fn take(&mut self, event: Event<'_>, span: &Span) -> Result<(), Fault> {
+    fn handle_event(&mut self, event: Event<'_>, span: &Span) -> Result<(), Fault> {
         let at = position(span);
         match event {
             Event::Scalar(text, style, anchor, tag) => {
-                no_tag(tag.is_some(), at)?;
+                reject_tag(tag.is_some(), at)?;
                 let value = scalar(text, style, span)?;
                 self.add(node(at, value), anchor)
             }
             Event::SequenceStart(_, anchor, tag) => {
-                no_tag(tag.is_some(), at)?;
+                reject_tag(tag.is_some(), at)?;
                 self.open(node(at, Value::List(Vec::new())), anchor)
             }
             Event::MappingStart(_, anchor, tag) => {
-                no_tag(tag.is_some(), at)?;
+                reject_tag(tag.is_some(), at)?;
                 self.open(node(at, Value::Map(Vec::new())), anchor)
             }
             Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
-                Some(Open { node, anchor, .. }) => self.add(apply_merge_key(node)?, anchor),
+                Some(OpenCollection { node, anchor, .. }) => self.add(apply_merge_key(node)?, anchor),
                 None => Ok(()),
             },
             Event::Alias(id) => {
-                let named = self.anchors.get(&id).cloned();
-                let node = named.ok_or_else(|| fault(at, "has a recursive alias"))?;
+                let anchored = self.anchors.get(&id).cloned();
+                let node = anchored.ok_or_else(|| fault(at, "has a recursive alias"))?;
                 self.count_copy(&node, at)?;
-                self.shallow(node.depth(), at)?;
+                self.check_depth(node.depth(), at)?;
                 self.add(node, 0)
             }
             Event::DocumentStart(..) if self.root.is_some() => {
@@ -243,7 +243,7 @@ impl Builder {
     }
 
     /// Fails if `more` further levels would exceed the depth limit.
-    fn shallow(&self, more: usize, at: Position) -> Result<(), Fault> {
+    fn check_depth(&self, more: usize, at: Position) -> Result<(), Fault> {
         if self.open.len() + more <= MAX_DEPTH {
             return Ok(());
         }
@@ -255,8 +255,8 @@ impl Builder {
         if self.open.last().is_some_and(|open| open.key.is_none() && matches!(open.node.value, Value::Map(_))) {
             return Err(fault(node.at, "has a key that is a list or a mapping; expected text"));
         }
-        self.shallow(1, node.at)?;
-        self.open.push(Open { node, anchor, key: None });
+        self.check_depth(1, node.at)?;
+        self.open.push(OpenCollection { node, anchor, key: None });
         Ok(())
     }
 
@@ -267,7 +267,7 @@ impl Builder {
             self.count_copy(&node, node.at)?;
             self.anchors.insert(anchor, node.clone());
         }
-        let Some(Open { node: Node { value, .. }, key, .. }) = self.open.last_mut() else {
+        let Some(OpenCollection { node: Node { value, .. }, key, .. }) = self.open.last_mut() else {
             match self.extra_document {
                 None => self.root = Some(node),
                 Some(_) if matches!(node.value, Value::Null) => {}
@@ -327,7 +327,7 @@ fn apply_merge_key(mut node: Node) -> Result<Node, Fault> {
     Ok(node)
 }
 
-fn no_tag(tagged: bool, at: Position) -> Result<(), Fault> {
+fn reject_tag(tagged: bool, at: Position) -> Result<(), Fault> {
     if tagged {
         Err(fault(at, "has a YAML tag (\"!…\"); remove the tag, and quote the value if it is a string"))
     } else {
@@ -352,9 +352,9 @@ fn scalar(text: Cow<'_, str>, style: ScalarStyle, span: &Span) -> Result<Value, 
 
 /// The key, if it is safe to show. A missing space after a colon can make a password part of a key.
 pub(super) fn shown_key(key: &str) -> &str {
-    let is_word =
+    let is_safe_to_quote =
         (1..=63).contains(&key.len()) && key.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./".contains(&b));
-    if is_word { key } else { "(not shown)" }
+    if is_safe_to_quote { key } else { "(not shown)" }
 }
 
 #[cfg(test)]

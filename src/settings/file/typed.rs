@@ -6,7 +6,7 @@ use super::layout::{BFD_MAPPING, PEER_MAPPING, ROOT, VIP_MAPPING};
 use super::place::Source;
 use super::tree::{Entry, MAX_EXPANSION, Node, Value, expansion_error};
 use super::value_type::{Field, Target, ValueType};
-use super::{FilePeer, FileVip, FileWords, Place};
+use super::{FilePeer, FileVip, FileWords, PlacedSetting};
 use crate::settings::check;
 use crate::settings::mpbgp::MpBgp;
 use crate::settings::options::{
@@ -19,16 +19,22 @@ use crate::settings::settings::{KEYS, Setting};
 use crate::settings::{Hops, PeerHost, PeerSettings, password_rules};
 
 /// Converts a type-checked document, with its overrides applied, to option values.
-pub(super) fn words(root: &Node, file: &Source) -> FileWords {
+pub(super) fn convert(root: &Node, file: &Source) -> FileWords {
     let mut words = FileWords::default();
     walk(&ROOT, root, file, &mut words);
     if let Some(vips) = root.get("vips") {
         words.set_if_absent(&CONTROL_PLANE, "true", file.place(vips));
         let items = if vips.items().is_empty() { std::slice::from_ref(vips) } else { vips.items() };
-        items.iter().for_each(|item| vip(item, file, &mut words));
+        for item in items {
+            vip(item, file, &mut words);
+        }
     }
     let balancers = root.get("loadBalancers").map(Node::items).unwrap_or_default();
-    balancers.iter().for_each(|item| words.push(&LOAD_BALANCERS, text(item), file.place(item)));
+    for item in balancers {
+        words.push(&LOAD_BALANCERS, text(item), file.place(item));
+    }
+
+    // A section enables its feature, unless it has an `enabled` key.
     let metal = root.get("provider").and_then(|provider| provider.get("metal"));
     let sections = [
         (root.get("bgp"), &BGP),
@@ -38,9 +44,9 @@ pub(super) fn words(root: &Node, file: &Source) -> FileWords {
         (root.get("election"), &LEADER_ELECTION),
         (metal, &METAL),
     ];
-    for (section, on) in sections {
+    for (section, switch) in sections {
         if let Some(section) = section {
-            words.set_if_absent(on, "true", file.place(section));
+            words.set_if_absent(switch, "true", file.place(section));
         }
     }
     if let Some(off) = root.get("health").and_then(|health| health.get("enabled")).filter(|on| is_off(on)) {
@@ -107,7 +113,7 @@ fn vip(node: &Node, file: &Source, words: &mut FileWords) {
     }
     if check::is_name(text(address)) {
         words.push(&ADDRESS, text(address), file.place(address));
-        if node.get("address").is_some_and(|_| node.entries().len() > 1) {
+        if node.get("address").is_some() && node.entries().len() > 1 {
             words.mistake(&file.place(node), "has per-VIP settings for a host name; they require an IP address");
         }
         return;
@@ -124,12 +130,7 @@ fn vip(node: &Node, file: &Source, words: &mut FileWords) {
 }
 
 /// The settings of a peer or VIP with their locations. Errors are recorded in `words`.
-fn settings(
-    value_type: &'static ValueType,
-    node: &Node,
-    file: &Source,
-    words: &mut FileWords,
-) -> Vec<(Place, &'static str, Setting)> {
+fn settings(value_type: &'static ValueType, node: &Node, file: &Source, words: &mut FileWords) -> Vec<PlacedSetting> {
     let mut found = Vec::new();
     for Entry { key, value, .. } in node.entries() {
         let Some(Field { target: Target::Setting(name), .. }) = value_type.field(key) else {
@@ -147,13 +148,14 @@ fn settings(
 
 fn peers(bgp: &Node, file: &Source, words: &mut FileWords) {
     let Some(list) = bgp.get("peers") else { return };
+    // The defaults are copied for every peer, so they count against the limit for YAML aliases.
     if bgp.get("peerDefaults").map_or(0, Node::bytes).saturating_mul(list.items().len()) > MAX_EXPANSION {
         return words.mistake(&file.place(list), expansion_error("peerDefaults"));
     }
     let mut peers = Vec::new();
     for item in list.items() {
         let merged = match bgp.get("peerDefaults") {
-            Some(defaults) => over(defaults, item),
+            Some(defaults) => with_defaults(defaults, item),
             None => item.clone(),
         };
         peers.extend(peer(&merged, file, words));
@@ -162,11 +164,10 @@ fn peers(bgp: &Node, file: &Source, words: &mut FileWords) {
 }
 
 /// Merges a peer over the defaults. Either of its password keys replaces both default ones.
-fn over(defaults: &Node, item: &Node) -> Node {
+fn with_defaults(defaults: &Node, item: &Node) -> Node {
     let mut defaults = defaults.clone();
-    if let (Value::Map(entries), true) =
-        (&mut defaults.value, ["password", "passwordFile"].iter().any(|key| item.get(key).is_some()))
-    {
+    let has_password = item.get("password").is_some() || item.get("passwordFile").is_some();
+    if has_password && let Value::Map(entries) = &mut defaults.value {
         entries.retain(|entry| entry.key != "password" && entry.key != "passwordFile");
     }
     let merged = super::merge(Some(defaults), item);
@@ -174,10 +175,12 @@ fn over(defaults: &Node, item: &Node) -> Node {
 }
 
 fn peer(node: &Node, file: &Source, words: &mut FileWords) -> Option<FilePeer> {
-    let before = words.mistakes.len();
+    let earlier_errors = words.mistakes.len();
     let host = host(node, file, words);
-    let asn = number_of(node, "as", file, words);
-    if let (Some(PeerHost::Address(_)), None, true) = (&host, node.get("as"), words.mistakes.len() == before) {
+    let asn = as_number(node, file, words);
+    // Only an unnumbered peer may omit its AS.
+    if matches!(host, Some(PeerHost::Address(_))) && node.get("as").is_none() && words.mistakes.len() == earlier_errors
+    {
         words.mistake(&file.place(node), "has no as; expected the peer's AS number, 1 to 4294967295");
     }
     let password = node.get("password").map(|password| {
@@ -194,29 +197,29 @@ fn peer(node: &Node, file: &Source, words: &mut FileWords) -> Option<FilePeer> {
         if bfd.get("enabled").is_none() {
             settings.push((file.place(bfd), "bfd", Setting::Bfd(true)));
         }
-        let more = self::settings(&BFD_MAPPING, bfd, file, words);
+        let bfd_settings = self::settings(&BFD_MAPPING, bfd, file, words);
         let is_off = bfd.get("enabled").is_some_and(is_off);
-        settings.extend(more.into_iter().filter(|(_, name, _)| !is_off || *name == "bfd"));
+        settings.extend(bfd_settings.into_iter().filter(|(_, name, _)| !is_off || *name == "bfd"));
     }
     let port = node.get("port").and_then(|port| decimal(text(port))).and_then(|port| u16::try_from(port).ok());
     let multihop = node.get("multihop").is_some_and(|on| go_bool(text(on)) == Some(true));
-    let host = host.filter(|_| words.mistakes.len() == before)?;
+    if words.mistakes.len() > earlier_errors {
+        return None;
+    }
     let hops = Hops::multihop(multihop);
-    let peer = PeerSettings { password, hops, ..PeerSettings::new(host, port.unwrap_or(BGP_PORT), asn) };
+    let peer = PeerSettings { password, hops, ..PeerSettings::new(host?, port.unwrap_or(BGP_PORT), asn) };
     Some(FilePeer { place: file.place(node), peer, mpbgp: MpBgp::default(), settings })
 }
 
 fn host(node: &Node, file: &Source, words: &mut FileWords) -> Option<PeerHost> {
     match (node.get("address"), node.get("interface")) {
         (Some(address), None) => {
-            let ip = text(address).parse();
-            // Do not quote the value: in kube-vip's peer syntax, a password follows the address.
-            ip.map(PeerHost::Address)
-                .map_err(|_| {
-                    words
-                        .mistake(&file.place(address), "is not an IP address (not shown); host names are not supported")
-                })
-                .ok()
+            let Ok(ip) = text(address).parse() else {
+                // Do not quote the value: in kube-vip's peer syntax, a password follows the address.
+                words.mistake(&file.place(address), "is not an IP address (not shown); host names are not supported");
+                return None;
+            };
+            Some(PeerHost::Address(ip))
         }
         (None, Some(name)) if is_interface_name(text(name)) => Some(PeerHost::Interface(text(name).to_owned())),
         (None, Some(name)) => {
@@ -241,7 +244,7 @@ fn host(node: &Node, file: &Source, words: &mut FileWords) -> Option<PeerHost> {
     }
 }
 
-fn number_of(node: &Node, key: &str, file: &Source, words: &mut FileWords) -> Option<u32> {
-    let value = node.get(key)?;
+fn as_number(node: &Node, file: &Source, words: &mut FileWords) -> Option<u32> {
+    let value = node.get("as")?;
     asn(text(value)).map_err(|why| words.mistake(&file.place(value), format!("AS number {:?} {why}", text(value)))).ok()
 }

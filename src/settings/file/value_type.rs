@@ -140,15 +140,23 @@ impl ValueType {
             (Self::TextOr(value_type), _) => value_type.check(node, patch, errors),
             (Self::Keys(_), Value::Map(entries)) => self.check_keys(node, entries, patch, errors),
             (Self::Labels, Value::Map(entries)) => {
-                entries.iter().for_each(|entry| Self::Text.check(&entry.value, false, errors));
+                for entry in entries {
+                    Self::Text.check(&entry.value, false, errors);
+                }
             }
             (Self::List { of, min_items, .. }, Value::List(items)) => {
                 if items.len() < *min_items {
                     report(format!("is empty; expected {}", self.expected()));
                 }
-                items.iter().for_each(|item| of.check(item, false, errors));
+                for item in items {
+                    of.check(item, false, errors);
+                }
             }
-            (Self::Patches(of), Value::List(items)) => items.iter().for_each(|item| of.check(item, true, errors)),
+            (Self::Patches(of), Value::List(items)) => {
+                for item in items {
+                    of.check(item, true, errors);
+                }
+            }
             (Self::List { of, accepts_scalar: true, .. }, Value::Scalar { .. }) => of.check(node, patch, errors),
             (_, Value::Scalar { text, quoted }) => {
                 if let Some(wrong) = self.check_scalar(text, *quoted) {

@@ -1,15 +1,16 @@
 //! Adjusts the outage estimates for early takeover and holdover.
 
-use super::{Failure, Outage, OutageEstimate, TAKE_OVER, TURN, has_control_plane, is_fenced, lease};
+use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH, TAKEOVER, has_control_plane, is_fenced, lease};
 use super::{outage_table, outages, seconds};
-use crate::settings::{Config, Features};
+use crate::settings::{Config, Election, Features};
 
 /// The number of heartbeat intervals after which successors take over.
 const INTERVALS: u32 = 5;
 
 /// The outage table of `vipcast check`.
 pub(crate) fn describe_outages(config: &Config, features: &Features) -> String {
-    let (mut rows, has_routers) = (outages(config), !config.bgp.peers.is_empty());
+    let mut rows = outages(config);
+    let has_routers = !config.bgp.peers.is_empty();
     if lease(config).is_none() || rows.is_empty() {
         return outage_table(&rows, has_routers);
     }
@@ -17,10 +18,14 @@ pub(crate) fn describe_outages(config: &Config, features: &Features) -> String {
     for row in &mut rows {
         if row.failure == Failure::ApiLost && holds_over && !config.has_routes() {
             let how = "it keeps the VIP until its successor announces it".to_owned();
-            *row = OutageEstimate { worst: Outage::AtMost(TURN), how, ..*row };
+            *row = OutageEstimate { worst: Outage::AtMost(ROUTER_SWITCH), how, ..*row };
         }
-        let Some(interval) = features.heartbeat_interval.filter(|_| is_early(config, row.failure)) else { continue };
-        let worst = Outage::AtMost(interval * INTERVALS + TAKE_OVER);
+
+        let Some(interval) = features.heartbeat_interval else { continue };
+        if !has_early_takeover(config, row.failure) {
+            continue;
+        }
+        let worst = Outage::AtMost(interval * INTERVALS + TAKEOVER);
         if worst < row.worst {
             let how = format!(
                 "a successor takes over after {INTERVALS} x {}; {} without heartbeats",
@@ -46,7 +51,7 @@ pub(crate) fn describe_outages(config: &Config, features: &Features) -> String {
 }
 
 /// Whether successors take over early after this failure, and traffic follows them.
-fn is_early(config: &Config, failure: Failure) -> bool {
+fn has_early_takeover(config: &Config, failure: Failure) -> bool {
     let is_followed = config.bgp.peers.iter().all(|peer| is_fenced(config, peer));
     match failure {
         // In ARP mode the kernel keeps answering.
@@ -59,13 +64,17 @@ fn is_early(config: &Config, failure: Failure) -> bool {
 
 /// What happens while no node can reach the lease store.
 fn store_outage(config: &Config, features: &Features) -> String {
-    let fate = |stays| if stays { "kept (holdover)" } else { "withdrawn" };
-    let control_plane = config.election.as_ref().filter(|_| has_control_plane(config));
-    let control_plane = control_plane.map(|_| format!("the control-plane VIP is {}", fate(features.preserves_vip)));
-    let is_confirmable = features.heartbeat_interval.is_some() && config.places_services();
-    let stay = features.services_holdover && (!config.has_routes() || is_confirmable);
-    let services = config.services.as_ref().filter(|it| it.election != crate::settings::Election::None);
-    let services = services.map(|_| format!("elected Services are {}", fate(stay)));
-    let all: Vec<String> = control_plane.into_iter().chain(services).collect();
-    format!("If the lease store is down for all nodes, {}.", all.join(", and "))
+    let outcome = |is_kept| if is_kept { "kept (holdover)" } else { "withdrawn" };
+    let mut outcomes = Vec::new();
+    if config.election.is_some() && has_control_plane(config) {
+        outcomes.push(format!("the control-plane VIP is {}", outcome(features.preserves_vip)));
+    }
+
+    if config.services.as_ref().is_some_and(|services| services.election != Election::None) {
+        // Nodes cannot see each other's routes, so only heartbeats can confirm that nobody else has taken over.
+        let is_confirmable = features.heartbeat_interval.is_some() && config.places_services();
+        let are_kept = features.services_holdover && (!config.has_routes() || is_confirmable);
+        outcomes.push(format!("elected Services are {}", outcome(are_kept)));
+    }
+    format!("If the lease store is down for all nodes, {}.", outcomes.join(", and "))
 }

@@ -19,17 +19,17 @@ fn worst(flags: &[(&str, &str)]) -> Vec<(Failure, Option<u128>)> {
 
 #[test]
 fn without_election_the_routers_notice() {
-    let gone = "routers detect it by twice the hold time of 9 s and use the other nodes";
+    let detected = "routers detect it by twice the hold time of 9 s and use the other nodes";
     let row = |failure, worst, how: &str| (failure, Some(worst), how.to_owned());
     assert_eq!(
         rows(&[("bgpHoldTimer", "9")]),
         [
             row(Failure::Stopped, 100, "withdrawn while the address still answers"),
             row(Failure::Killed, 100, "its sessions close immediately; routers use the other nodes"),
-            row(Failure::Frozen, 18_100, gone),
-            row(Failure::CutOff, 18_100, gone),
-            row(Failure::NoCarrier, 18_100, gone),
-            row(Failure::UplinkSilent, 18_100, gone),
+            row(Failure::Frozen, 18_100, detected),
+            row(Failure::CutOff, 18_100, detected),
+            row(Failure::NoCarrier, 18_100, detected),
+            row(Failure::UplinkSilent, 18_100, detected),
             row(Failure::ServerDead, 4_400, "3 checks fail, one every 1 s for 1 s each, then its route is withdrawn"),
         ]
     );
@@ -40,7 +40,7 @@ fn without_election_the_routers_notice() {
 fn under_a_lease_its_duration_counts_and_the_hold_time_for_a_silent_uplink_alone() {
     let lease = "another node takes the lease 5 s after its last renewal";
     let wins = "; its route is preferred over the stale one";
-    let handed = "the lease is handed to a node with a BGP session";
+    let handover = "the lease is handed to a node with a BGP session";
     let checks = "3 checks fail, one every 1 s for 1 s each, then the lease is handed to a healthy node".to_owned();
     let row = |failure, worst, how: String| (failure, Some(worst), how);
     assert_eq!(
@@ -50,14 +50,14 @@ fn under_a_lease_its_duration_counts_and_the_hold_time_for_a_silent_uplink_alone
             row(Failure::Killed, 5_300, format!("its sessions close immediately; {lease}")),
             row(Failure::Frozen, 5_300, format!("{lease}{wins}")),
             row(Failure::CutOff, 5_300, format!("{lease}{wins}")),
-            row(Failure::NoCarrier, 600, format!("{handed}{wins}")),
-            row(Failure::UplinkSilent, 31_600, format!("detected by the hold time of 30 s, then {handed}{wins}")),
+            row(Failure::NoCarrier, 600, format!("{handover}{wins}")),
+            row(Failure::UplinkSilent, 31_600, format!("detected by the hold time of 30 s, then {handover}{wins}")),
             row(Failure::ApiLost, 1_550, format!("it withdraws 4 s after its last renewal; {lease}")),
             row(Failure::ServerDead, 4_900, checks),
         ]
     );
     let by_bfd = rows(&[LEASE, BFD]).into_iter().find(|row| row.0 == Failure::UplinkSilent);
-    let how = format!("detected by BFD (3 x 0.05 s), then {handed}{wins}");
+    let how = format!("detected by BFD (3 x 0.05 s), then {handover}{wins}");
     assert_eq!(by_bfd, Some(row(Failure::UplinkSilent, 1_750, how)));
 }
 
@@ -133,7 +133,7 @@ fn the_slowest_peer_counts_and_bfd_only_where_it_is_the_faster() {
 fn the_table_is_one_line_a_failure() {
     let how = |text: &str| text.to_owned();
     let rows = [
-        OutageEstimate { failure: Failure::Stopped, worst: Outage::AtMost(TURN), how: how("a") },
+        OutageEstimate { failure: Failure::Stopped, worst: Outage::AtMost(ROUTER_SWITCH), how: how("a") },
         OutageEstimate {
             failure: Failure::NoCarrier,
             worst: Outage::AtMost(Duration::from_millis(5_300)),
@@ -159,17 +159,17 @@ If the nodes or their routers are in different ASes (a leaf per rack), the AS-pa
 fn a_standby_takes_over_as_soon_as_the_router_notices() {
     let standby = ("bgpStandby", "true");
     let turn = "routers switch to a standby route";
-    let noticed = "routers detect it by BFD (3 x 0.05 s) and switch to a standby route";
+    let detected = "routers detect it by BFD (3 x 0.05 s) and switch to a standby route";
     let row = |failure, worst, how: &str| (failure, Some(worst), how.to_owned());
     assert_eq!(
         rows(&[LEASE, standby, BFD]),
         [
             row(Failure::Stopped, 100, "make-before-break handover, if another vipcast node is healthy"),
             row(Failure::Killed, 100, &format!("its sessions close immediately; {turn}")),
-            row(Failure::Frozen, 250, noticed),
-            row(Failure::CutOff, 250, noticed),
-            row(Failure::NoCarrier, 250, noticed),
-            row(Failure::UplinkSilent, 250, noticed),
+            row(Failure::Frozen, 250, detected),
+            row(Failure::CutOff, 250, detected),
+            row(Failure::NoCarrier, 250, detected),
+            row(Failure::UplinkSilent, 250, detected),
             row(Failure::ApiLost, 100, &format!("it withdraws 4 s after its last renewal; {turn}")),
             row(
                 Failure::ServerDead,

@@ -50,7 +50,8 @@ fn the_as_of_an_unnumbered_peer_may_be_absent() {
 
 #[test]
 fn next_hops_of_both_families_are_read_in_every_form() {
-    let (four, six) = (Some([10, 0, 0, 9].into()), Some("2001:db8::9".parse().unwrap()));
+    let four = Some([10, 0, 0, 9].into());
+    let six = Some("2001:db8::9".parse().unwrap());
     let fixed = |ipv4, ipv6| MpBgp { mode: Some(Mode::Fixed), ipv4, ipv6 };
     let mode = |mode| MpBgp { mode: Some(mode), ..MpBgp::default() };
     let cases = [

@@ -83,7 +83,8 @@ fn invalid_peers_in_a_file_matter_only_with_bgp() {
 #[test]
 fn two_members_and_a_missing_key_cause_warnings() {
     let flags = [ARP, &[("localPeer", "n1:10.0.0.1:1")]].concat();
-    let (one, two) = (("vip_peers", "n2:10.0.0.2:1"), ("vip_peers", "n2:10.0.0.2:1,n3:10.0.0.3:1"));
+    let one = ("vip_peers", "n2:10.0.0.2:1");
+    let two = ("vip_peers", "n2:10.0.0.2:1,n3:10.0.0.3:1");
     assert_eq!(warned_options(&flags, &[one]), ["vip_peers", "--memberKeyFile"]);
     assert_eq!(warned_options(&flags, &[two, ("member_key_file", "/key")]), [""; 0]);
 }

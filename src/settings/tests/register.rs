@@ -84,7 +84,8 @@ fn nodes_that_elect_among_themselves() {
 #[test]
 fn load_balancers() {
     let balancers = |flags: &[(&str, &str)]| config(flags, &[]).balancers;
-    let (own, cluster) = (("loadBalancers", "8443;vip;backends=10.0.0.1:6443 api:6443"), ("leaderElection", "true"));
+    let own = ("loadBalancers", "8443;vip;backends=10.0.0.1:6443 api:6443");
+    let cluster = ("leaderElection", "true");
     let servers = vec!["10.0.0.1:6443".to_owned(), "api:6443".to_owned()];
     assert_eq!(balancers(&[own]), [BalancerConfig { port: 8443, at_vips: true, servers, is_http: false }]);
     // Today's: at the virtual IP, before all API servers.

@@ -115,7 +115,8 @@ fn an_unnumbered_peer_takes_any_as_and_ipv4_routes_over_ipv6() {
         extended_next_hop: true,
         ..PeerSettings::new(PeerHost::Interface(name.to_owned()), 179, asn)
     };
-    let (source, password) = (LocalEnd::Interface("eth1".to_owned()), Some("pw".into()));
+    let source = LocalEnd::Interface("eth1".to_owned());
+    let password = Some("pw".into());
     let expected = [peer("eth0", None), PeerSettings { source, password, ..peer("eth1", Some(65001)) }];
     assert_eq!(shown(&config.bgp.peers), shown(&expected));
     let unused = "--sourceIF (bgp_sourceif): is not used for peer 1 (unnumbered on eth0): its sessions run over eth0";
@@ -207,7 +208,8 @@ fn next_hops_that_no_peer_takes_are_said() {
              (mpbgp_nexthop) or its own settings"
         )
     };
-    let (four, six) = (("mpbgpIPv4", "10.0.0.9"), ("mpbgpIPv6", "2001:db8::9"));
+    let four = ("mpbgpIPv4", "10.0.0.9");
+    let six = ("mpbgpIPv6", "2001:db8::9");
     assert_eq!(said("10.0.0.1:1", &[four, six]), [unused("4"), unused("6")]);
     let auto = [four, ("mpbgpNexthop", "auto_sourceif"), ("sourceIF", "eth0")];
     assert_eq!(said("10.0.0.1:1", &auto), [unused("4")]);
