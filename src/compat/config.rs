@@ -2,13 +2,13 @@
 
 pub use crate::settings::{
     ArpConfig, Attributes, BalancerConfig, BfdSettings, BgpConfig, Capability, Checked, Class, Command, Config,
-    Connect, DnsMode, Election, EtcdConfig, Facts, Failure, File, FilePassword, FileWords, Finding, GRACE_PERIOD,
-    Given, HealthConfig, HealthTarget, Hops, LEAVING, Learned, LeaseConfig, LocalEnd, LogConfig, LogFormat, LogLevel,
-    MemberConfig, MembersConfig, MetalConfig, MetalDevice, MetalProject, Mistakes, NamesConfig, Origin, Outage,
-    OutageEstimate, PeerHost, PeerSettings, Place, PoolName, PrefixLengths, Provided, ProvidedPeer, ProviderConfig,
-    ROUTER_SLACK, RawConfig, Redacted, Register, RouteKind, ServicesConfig, TableConfig, asn, attributes, check,
-    compatibility, meant_by, outage_table, outages, password_files, reference, schema, with_password_file,
-    without_passwords,
+    Connect, DnsMode, Election, EtcdConfig, Facts, Failure, File, FileOptions as FileWords, FilePassword, Finding,
+    GRACE_PERIOD, HealthConfig, HealthTarget, Hops, LEAVING, Learned, LeaseConfig, LocalEnd, LogConfig, LogFormat,
+    LogLevel, MemberConfig, MembersConfig, MetalConfig, MetalDevice, MetalProject, Mistakes, NamesConfig,
+    OptionValue as Given, Origin, Outage, OutageEstimate, PeerHost, PeerSettings, Place, PoolName, PrefixLengths,
+    Provided, ProvidedPeer, ProviderConfig, ROUTER_SLACK, RawConfig, Redacted, Register, RouteKind, ServicesConfig,
+    TableConfig, asn, attributes, check, compatibility, meant_by, outage_table, outages, password_files, reference,
+    schema, with_password_file, without_passwords,
 };
 
 /// Validates a TCP-MD5 key: at most 80 bytes (`TCP_MD5SIG_MAXKEYLEN`), without NUL. Empty means no key.

@@ -11,9 +11,10 @@ mod features;
 mod fences;
 mod health;
 mod hooks;
+mod item_options;
 mod lease;
 mod lease_store;
-mod local;
+mod local_modes;
 mod members;
 mod metal;
 mod modes;
@@ -25,7 +26,6 @@ mod provided;
 mod reader;
 mod services;
 mod timings;
-mod tuning;
 mod vips;
 
 pub(crate) use vips::{is_name, vip as virtual_ip};
@@ -150,52 +150,52 @@ fn check_strictly(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Ch
     reader.finish(config)
 }
 
-fn validate(r: &mut Reader<'_>, command: Command) -> Option<Config> {
-    if !enabled::are_known(r) || !modes::modes(r, command) {
+fn validate(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
+    if !enabled::check_mode_switches(reader) || !modes::modes(reader, command) {
         return None;
     }
-    let config = assemble(r, command)?;
+    let config = assemble(reader, command)?;
 
     // These checks combine several options, so they need a complete configuration.
-    timings::timings(r, &config);
-    fences::fences(r, &config);
-    features::features(r, &config)?;
+    timings::timings(reader, &config);
+    fences::fences(reader, &config);
+    features::features(reader, &config)?;
     Some(config)
 }
 
 /// Runs every validator before it gives up, so that all errors are reported at once. A validator that returns `None` has
 /// recorded its error.
-fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
-    let has_control_plane = enabled::has_control_plane(r, command);
-    let (vips, names) = if has_control_plane { vips::vips(r) } else { (Some(Vec::new()), None) };
-    let prefix_lengths = local::prefix_lengths(r);
-    let interface = r.interface(&super::options::INTERFACE);
-    let api_port = r.number(&PORT);
-    let arp = local::arp(r);
-    let table = local::table(r);
+fn assemble(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
+    let has_control_plane = enabled::has_control_plane(reader, command);
+    let (vips, names) = if has_control_plane { vips::vips(reader) } else { (Some(Vec::new()), None) };
+    let prefix_lengths = local_modes::prefix_lengths(reader);
+    let interface = reader.interface(&super::options::INTERFACE);
+    let api_port = reader.number(&PORT);
+    let arp = local_modes::arp(reader);
+    let table = local_modes::table(reader);
 
-    let election = if has_control_plane { lease::lease(r) } else { Some(None) };
-    let register = lease_store::lease_store(r);
-    let balancers = balancers::balancers(r, register.as_ref());
-    let services = services::services(r, election.as_ref().and_then(Option::as_ref), has_control_plane);
+    let election = if has_control_plane { lease::lease(reader) } else { Some(None) };
+    let register = lease_store::lease_store(reader);
+    let balancers = balancers::balancers(reader, register.as_ref());
+    let services = services::services(reader, election.as_ref().and_then(Option::as_ref), has_control_plane);
     let valid_vips = vips.as_deref().unwrap_or_default();
-    let health = if has_control_plane { health::health(r, api_port, valid_vips) } else { Some(None) };
+    let health = if has_control_plane { health::health(reader, api_port, valid_vips) } else { Some(None) };
 
-    let vip_options = tuning::vips(r, vips.as_deref());
-    let vip_leases = lease::of_vips(r, vip_options.as_ref(), election.as_ref());
-    let annotations = provided::annotations(r);
-    let bgp = bgp::bgp(r, valid_vips, vip_options.as_ref());
+    let vip_options = item_options::vips(reader, vips.as_deref());
+    let vip_leases = lease::of_vips(reader, vip_options.as_ref(), election.as_ref());
+    let annotations = provided::annotations(reader);
+    let bgp = bgp::bgp(reader, valid_vips, vip_options.as_ref());
 
-    let node_name = node_name(r);
-    let metal = metal::metal(r, node_name.as_deref());
-    let eip = metal::eip(r, metal.as_ref(), election.as_ref());
-    let kubeconfig = PathBuf::from(r.text(&KUBECONFIG)?);
-    let control_socket = control::socket(r);
-    let health_port = control::health_port(r);
-    let http = control::http(r);
-    let labels_node = r.switch(&NODE_LABELING);
-    let drain_on_cordon = r.switch(&DRAIN_ON_CORDON);
-    let log = log(r);
+    let node_name = node_name(reader);
+    let metal = metal::metal(reader, node_name.as_deref());
+    let eip = metal::eip(reader, metal.as_ref(), election.as_ref());
+    let kubeconfig = PathBuf::from(reader.text(&KUBECONFIG)?);
+    let control_socket = control::socket(reader);
+    let health_port = control::health_port(reader);
+    let http = control::http(reader);
+    let labels_node = reader.switch(&NODE_LABELING);
+    let drain_on_cordon = reader.switch(&DRAIN_ON_CORDON);
+    let log = log(reader);
 
     Some(Config {
         node_name: node_name?,
@@ -209,9 +209,9 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
         bgp: bgp?,
         arp: arp?,
         table: table?,
-        provider: provider(r, annotations?, metal?),
+        provider: provider(reader, annotations?, metal?),
         eip,
-        depends_on_labels: r.raw.file().is_some_and(|file| file.depends_on_labels),
+        depends_on_labels: reader.raw.file().is_some_and(|file| file.depends_on_labels),
         election: election?,
         register: register?,
         balancers: balancers?,
@@ -228,54 +228,60 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
 }
 
 /// A provider supplies BGP peers, so it is not used without BGP.
-fn provider(r: &Reader<'_>, annotations: Option<ProviderConfig>, metal: Option<MetalConfig>) -> Option<ProviderConfig> {
-    if enabled::has_bgp(r) { annotations.or(metal.map(ProviderConfig::Metal)) } else { None }
+fn provider(
+    reader: &Reader<'_>,
+    annotations: Option<ProviderConfig>,
+    metal: Option<MetalConfig>,
+) -> Option<ProviderConfig> {
+    if enabled::has_bgp(reader) { annotations.or(metal.map(ProviderConfig::Metal)) } else { None }
 }
 
 /// The configured name or else the host name, in lower case as in kube-vip. In the member election, the member ID takes
 /// precedence over the host name.
-fn node_name(r: &mut Reader<'_>) -> Option<String> {
-    let configured = r.text(&NODE_NAME);
-    let member = if members::are_chosen(r) { r.text(&LOCAL_PEER) } else { None };
+fn node_name(reader: &mut Reader<'_>) -> Option<String> {
+    let configured = reader.text(&NODE_NAME);
+    let member = if members::is_selected(reader) { reader.text(&LOCAL_PEER) } else { None };
     let member_id = member.and_then(|member| member.split(':').next());
-    let Some(name) = configured.or(member_id).or(r.facts.host_name.as_deref()).map(str::to_lowercase) else {
-        return r.refuse(&NODE_NAME, "not set, and the host name is empty; set it to the Kubernetes node name");
+    let Some(name) = configured.or(member_id).or(reader.facts.host_name.as_deref()).map(str::to_lowercase) else {
+        return reader.reject(&NODE_NAME, "not set, and the host name is empty; set it to the Kubernetes node name");
     };
 
     if name.is_empty() || name.contains(char::is_control) {
         let origin = if configured.is_some() { "" } else { "not set, and the host name " };
-        return r.refuse(&NODE_NAME, format!("{origin}{name:?} is not a node name; expected printable characters"));
+        return reader
+            .reject(&NODE_NAME, format!("{origin}{name:?} is not a node name; expected printable characters"));
     }
 
     // Any printable name works as a lease identity, so this is no error.
-    let uses_node =
-        enabled::has_services(r) || enabled::is_on(r, &NODE_LABELING) || enabled::is_on(r, &DRAIN_ON_CORDON);
+    let uses_node = enabled::has_services(reader)
+        || enabled::is_on(reader, &NODE_LABELING)
+        || enabled::is_on(reader, &DRAIN_ON_CORDON);
     if uses_node && !is_dns_subdomain(&name) {
         let text = format!(
             "{name:?} cannot be the name of a Kubernetes Node, so node labels, cordons and externalTrafficPolicy Local \
              will not work; use the name that kubectl get nodes shows"
         );
-        r.warn(&NODE_NAME, text);
+        reader.warn(&NODE_NAME, text);
     }
     Some(name)
 }
 
-fn log(r: &mut Reader<'_>) -> Option<LogConfig> {
-    let level = level(r);
-    let format = match r.text(&LOG_FORMAT)? {
+fn log(reader: &mut Reader<'_>) -> Option<LogConfig> {
+    let level = level(reader);
+    let format = match reader.text(&LOG_FORMAT)? {
         "text" => Some(LogFormat::Text),
         "json" => Some(LogFormat::Json),
-        other => r.refuse(&LOG_FORMAT, format!("{other:?} is not a log format; expected text or json")),
+        other => reader.reject(&LOG_FORMAT, format!("{other:?} is not a log format; expected text or json")),
     };
     Some(LogConfig { level: level?, format: format? })
 }
 
 /// Parses a Go `slog` level, rounding up to the next named level.
-fn level(r: &mut Reader<'_>) -> Option<LogLevel> {
-    let text = r.raw.get(&LOG).text;
+fn level(reader: &mut Reader<'_>) -> Option<LogLevel> {
+    let text = reader.raw.get(&LOG).text;
     let Ok(number) = text.parse::<i32>() else {
         let expected = "expected -4 (debug), 0 (info), 4 (warn) or 8 (error)";
-        return r.refuse(&LOG, format!("{text:?} is not a log level; {expected}"));
+        return reader.reject(&LOG, format!("{text:?} is not a log level; {expected}"));
     };
     let (level, name) = match number {
         ..=-4 => (LogLevel::Debug, "-4 (debug)"),
@@ -286,7 +292,7 @@ fn level(r: &mut Reader<'_>) -> Option<LogLevel> {
         7.. => (LogLevel::Error, "8 (error)"),
     };
     if !matches!(number, -4 | 0 | 4 | 8) {
-        r.warn(&LOG, format!("{number} is not a standard level; using {name}"));
+        reader.warn(&LOG, format!("{number} is not a standard level; using {name}"));
     }
     Some(level)
 }

@@ -5,10 +5,10 @@
 //! defines the JSON schema.
 //! Messages name the file, line, column and key, but never quote the surrounding text.
 
-mod keys;
 mod kubevip;
 mod layout;
 mod place;
+mod reference;
 mod schema;
 mod tree;
 mod typed;
@@ -20,17 +20,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::mpbgp::MpBgp;
-use super::settings::Setting;
+use super::option_keys::Setting;
 use super::{Finding, Mistakes, PeerSettings};
 use crate::base::vip::Vip;
-pub(super) use keys::rows;
 pub use place::Place;
 use place::Source;
+pub(super) use reference::rows;
 pub use schema::schema;
-use tree::{Entry, Fault, Node, Position, Value};
-use value_type::Misfit;
+use tree::{Entry, Node, Position, SyntaxError, Value};
+use value_type::SchemaError;
 pub(super) use value_type::ValueType;
-pub use values::FileWords;
+pub use values::FileOptions;
 
 /// A per-peer or per-VIP setting with its location and its `--bgpPeerOptions` key.
 pub(super) type PlacedSetting = (Place, &'static str, Setting);
@@ -68,16 +68,17 @@ impl File {
     pub fn parse(name: &str, text: &str) -> Result<Self, Mistakes> {
         let text = text.trim_start_matches('\u{feff}');
         let source = Source(Arc::from(name));
-        let to_errors = |faults: Vec<Fault>| {
-            let finding = |Fault { at, text }| Finding { subject: source.at(at, "").to_string(), text };
-            Mistakes(faults.into_iter().map(finding).collect())
+        let to_errors = |errors: Vec<SyntaxError>| {
+            let finding = |SyntaxError { at, text }| Finding { subject: source.at(at, "").to_string(), text };
+            Mistakes(errors.into_iter().map(finding).collect())
         };
         if Path::new(name).extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json")) {
-            strict_json(text).map_err(|fault| to_errors(vec![fault]))?;
+            strict_json(text).map_err(|error| to_errors(vec![error]))?;
         }
         let root = tree::parse(text).map_err(to_errors)?;
         if !matches!(root.value, Value::Map(_)) {
-            return Err(to_errors(vec![Fault { at: root.at, text: "is not a mapping of keys to values".to_owned() }]));
+            let text = "is not a mapping of keys to values".to_owned();
+            return Err(to_errors(vec![SyntaxError { at: root.at, text }]));
         }
         // kube-vip has neither key.
         let is_vipcast_format = ["apiVersion", "kind"].iter().any(|key| root.get(key).is_some());
@@ -101,13 +102,13 @@ impl File {
     /// The option values and errors for a node with the given lowercase name and labels. Overrides that select labels
     /// are skipped if `labels` is `None`.
     #[must_use]
-    pub fn words(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileWords {
+    pub fn words(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileOptions {
         self.with_overrides(|_, item| selects_node(item, node, labels), labels.is_some())
     }
 
     /// The settings without overrides, then with each override alone, then with all of them.
     #[cfg(feature = "daemon")]
-    pub(crate) fn variants(&self) -> Vec<FileWords> {
+    pub(crate) fn variants(&self) -> Vec<FileOptions> {
         let count = self.overrides().count();
         let mut variants = vec![self.with_overrides(|_, _| false, true)];
         variants.extend((0..count).map(|chosen| self.with_overrides(|index, _| index == chosen, true)));
@@ -117,7 +118,7 @@ impl File {
         variants
     }
 
-    fn with_overrides(&self, applies: impl Fn(usize, &Node) -> bool, has_labels: bool) -> FileWords {
+    fn with_overrides(&self, applies: impl Fn(usize, &Node) -> bool, has_labels: bool) -> FileOptions {
         if !self.is_vipcast_format {
             return kubevip::convert(&self.root, &self.source);
         }
@@ -130,52 +131,52 @@ impl File {
         let overrides = well_typed.get("overrides").map(Node::items).unwrap_or_default();
         let chosen = overrides.iter().enumerate().filter(|(index, item)| applies(*index, item));
         let merged = chosen.fold(well_typed.clone(), |base, (_, item)| merge(Some(base), item));
-        let mut words = typed::convert(&merged, &self.source);
-        words.depends_on_labels = self.wants_labels();
-        words.awaits_labels = words.depends_on_labels && !has_labels;
+        let mut options = typed::convert(&merged, &self.source);
+        options.depends_on_labels = self.wants_labels();
+        options.awaits_labels = options.depends_on_labels && !has_labels;
 
         // A removed value causes follow-up errors at its own path and above, which would only confuse.
         let is_new =
             |(place, _): &(Place, String)| !type_errors.iter().any(|(other, _)| are_nested(&other.key, &place.key));
-        words.mistakes.retain(is_new);
-        words.mistakes.splice(0..0, type_errors);
+        options.errors.retain(is_new);
+        options.errors.splice(0..0, type_errors);
         for item in self.overrides() {
-            self.check_override(item, &mut words);
+            self.check_override(item, &mut options);
         }
-        words
+        options
     }
 
     fn overrides(&self) -> impl Iterator<Item = &Node> {
         self.root.get("overrides").map(Node::items).unwrap_or_default().iter()
     }
 
-    fn locate(&self, error: &Misfit<'_>) -> (Place, String) {
+    fn locate(&self, error: &SchemaError<'_>) -> (Place, String) {
         let place = error.key.map_or_else(|| self.source.place(error.node), |entry| self.source.key(entry));
         (place, error.text.clone())
     }
 
-    fn check_override(&self, item: &Node, words: &mut FileWords) {
+    fn check_override(&self, item: &Node, options: &mut FileOptions) {
         if item.get("nodes").is_none() && item.get("nodeSelector").is_none() {
-            words.mistake(&self.source.place(item), "selects no node; set nodes, nodeSelector or both");
+            options.error(&self.source.place(item), "selects no node; set nodes, nodeSelector or both");
         }
         if let Some(name) = item.get("node").and_then(|node| node.get("name")) {
-            words.mistake(&self.source.place(name), "cannot be overridden, because it selects the overrides");
+            options.error(&self.source.place(name), "cannot be overridden, because it selects the overrides");
         }
-        if words.awaits_labels && item.get("nodeSelector").is_some() {
-            let why = "selects nodes by label, and this node's labels are not known yet";
-            words.warn(&self.source.place(item), why);
+        if options.awaits_labels && item.get("nodeSelector").is_some() {
+            let reason = "selects nodes by label, and this node's labels are not known yet";
+            options.warn(&self.source.place(item), reason);
         }
     }
 }
 
 /// Checks JSON syntax, which is stricter than YAML.
-fn strict_json(text: &str) -> Result<(), Fault> {
+fn strict_json(text: &str) -> Result<(), SyntaxError> {
     serde_json::from_str::<serde::de::IgnoredAny>(text).map(|_| ()).map_err(|error| {
         let at = Position { line: error.line().max(1), column: error.column().max(1) };
         let message = error.to_string();
         // The message quotes no input. Strip its trailing position.
-        let why = message.split(" at line ").next().unwrap_or_default();
-        Fault { at, text: format!("is not JSON: {why}") }
+        let reason = message.split(" at line ").next().unwrap_or_default();
+        SyntaxError { at, text: format!("is not JSON: {reason}") }
     })
 }
 

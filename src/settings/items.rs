@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use super::option_keys::{KEYS, Key, Setting, ValueError};
 use super::peer::parse_address;
 use super::scalar::{is_interface_name, listed};
-use super::settings::{KEYS, Key, Setting, ValueError};
 use super::typo::closest;
 
 /// What an item sets, by key.
@@ -26,20 +26,20 @@ pub(super) struct Item<'a> {
 
 /// The kind of object that a list configures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Of {
+pub(super) enum Scope {
     Peers,
     Vips,
     /// A Service, through its annotation.
     Services,
 }
 
-impl Of {
+impl Scope {
     fn keys(self) -> impl Iterator<Item = &'static Key> {
         KEYS.iter().filter(move |key| match self {
-            Self::Peers => key.of_peer,
-            Self::Vips => key.of_vip,
+            Self::Peers => key.for_peers,
+            Self::Vips => key.for_vips,
             // A separate annotation names a Service's lease.
-            Self::Services => key.of_vip && key.name != "lease",
+            Self::Services => key.for_vips && key.name != "lease",
         })
     }
 
@@ -62,29 +62,29 @@ enum SettingError {
     #[error("{0} is a VIP option; set it in --vipOptions")]
     VipOnly(&'static str),
     #[error("unknown key (not shown); expected one of {}", .0.key_names())]
-    UnknownHidden(Of),
+    UnknownHidden(Scope),
     #[error("unknown key {name:?}; did you mean {suggestion}?")]
     Misspelled { name: String, suggestion: &'static str },
     #[error("unknown key {name:?}; expected one of {}", .scope.key_names())]
-    Unknown { name: String, scope: Of },
+    Unknown { name: String, scope: Scope },
 }
 
 /// Returns the valid items and the errors of the others.
-pub(super) fn parse(text: &str, of: Of) -> (Vec<Item<'_>>, Vec<String>) {
+pub(super) fn parse(text: &str, scope: Scope) -> (Vec<Item<'_>>, Vec<String>) {
     let mut items = Vec::new();
-    let mut mistakes = Vec::new();
+    let mut errors = Vec::new();
     let mut hidden = false;
     for (number, item) in (1..).zip(listed(text)) {
-        match parse_item(number, item, of, &mut hidden) {
+        match parse_item(number, item, scope, &mut hidden) {
             Ok(item) => items.push(item),
-            Err(wrong) => mistakes.extend(wrong),
+            Err(error) => errors.extend(error),
         }
     }
-    (items, mistakes)
+    (items, errors)
 }
 
 /// Parses item number `number`. `hidden` is set once the remaining text may be part of a password.
-fn parse_item<'a>(number: usize, text: &'a str, of: Of, hidden: &mut bool) -> Result<Item<'a>, Vec<String>> {
+fn parse_item<'a>(number: usize, text: &'a str, scope: Scope, hidden: &mut bool) -> Result<Item<'a>, Vec<String>> {
     let mut pieces = text.split(';').map(str::trim);
     let selector = pieces.next().unwrap_or_default();
     let label = if is_safe_to_quote(selector) { format!("{selector:?}") } else { format!("item {number}") };
@@ -94,28 +94,28 @@ fn parse_item<'a>(number: usize, text: &'a str, of: Of, hidden: &mut bool) -> Re
     }
 
     let mut settings = Settings::new();
-    let mut mistakes = Vec::new();
+    let mut errors = Vec::new();
     let mut has_settings = false;
     for piece in pieces.filter(|piece| !piece.is_empty()) {
         has_settings = true;
-        match parse_setting(piece, of, hidden) {
+        match parse_setting(piece, scope, hidden) {
             Ok((key, setting)) => {
                 if settings.insert(key, setting).is_some() {
-                    mistakes.push(format!("{label}: {key} appears twice"));
+                    errors.push(format!("{label}: {key} appears twice"));
                 }
             }
-            Err(wrong) => mistakes.push(format!("{label}: {wrong}")),
+            Err(error) => errors.push(format!("{label}: {error}")),
         }
     }
     if !has_settings {
-        let shape = match of {
-            Of::Peers => "PEER;key=value",
-            Of::Vips => "VIP;key=value",
-            Of::Services => "key=value;key=value",
+        let shape = match scope {
+            Scope::Peers => "PEER;key=value",
+            Scope::Vips => "VIP;key=value",
+            Scope::Services => "key=value;key=value",
         };
-        mistakes.push(format!("{label} sets nothing; expected {shape}, and no comma or semicolon in a value"));
+        errors.push(format!("{label} sets nothing; expected {shape}, and no comma or semicolon in a value"));
     }
-    if mistakes.is_empty() { Ok(Item { selector, label, settings }) } else { Err(mistakes) }
+    if errors.is_empty() { Ok(Item { selector, label, settings }) } else { Err(errors) }
 }
 
 /// Whether a selector is safe to quote: `*`, an address with an optional port or prefix length, or
@@ -128,13 +128,13 @@ fn is_safe_to_quote(selector: &str) -> bool {
         || selector.strip_prefix("unnumbered:").is_some_and(is_interface_name)
 }
 
-fn parse_setting(piece: &str, of: Of, hidden: &mut bool) -> Result<(&'static str, Setting), SettingError> {
+fn parse_setting(piece: &str, scope: Scope, hidden: &mut bool) -> Result<(&'static str, Setting), SettingError> {
     let (name, value) = match piece.split_once('=') {
         Some((name, value)) => (name.trim_end(), Some(value.trim_start())),
         None => (piece, None),
     };
-    let Some(key) = of.keys().find(|key| key.name == name) else {
-        let error = unknown(name, of, *hidden);
+    let Some(key) = scope.keys().find(|key| key.name == name) else {
+        let error = unknown(name, scope, *hidden);
         // Unless the key is a typo, its value may be a password, so hide the text that follows.
         if value.is_some() && closest(name, KEYS.iter().map(|key| key.name)).is_none() {
             *hidden = true;
@@ -152,20 +152,20 @@ fn parse_setting(piece: &str, of: Of, hidden: &mut bool) -> Result<(&'static str
     }
 }
 
-fn unknown(name: &str, of: Of, hidden: bool) -> SettingError {
+fn unknown(name: &str, scope: Scope, hidden: bool) -> SettingError {
     if let Some(key) = KEYS.iter().find(|key| key.name == name) {
-        return match of {
-            Of::Services if name == "lease" => SettingError::ServiceLease,
-            Of::Vips | Of::Services => SettingError::PeerOnly(key.name),
-            Of::Peers => SettingError::VipOnly(key.name),
+        return match scope {
+            Scope::Services if name == "lease" => SettingError::ServiceLease,
+            Scope::Vips | Scope::Services => SettingError::PeerOnly(key.name),
+            Scope::Peers => SettingError::VipOnly(key.name),
         };
     }
     if hidden {
-        return SettingError::UnknownHidden(of);
+        return SettingError::UnknownHidden(scope);
     }
-    match closest(name, of.keys().map(|key| key.name)) {
+    match closest(name, scope.keys().map(|key| key.name)) {
         Some(suggestion) => SettingError::Misspelled { name: name.to_owned(), suggestion },
-        None => SettingError::Unknown { name: name.to_owned(), scope: of },
+        None => SettingError::Unknown { name: name.to_owned(), scope },
     }
 }
 

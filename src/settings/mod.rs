@@ -5,7 +5,6 @@
 
 mod bfd;
 mod capabilities;
-mod change;
 mod check;
 mod egress;
 mod features;
@@ -17,6 +16,7 @@ pub(crate) mod hooks;
 mod items;
 mod metal;
 mod mpbgp;
+mod option_keys;
 pub(crate) mod options;
 mod outages;
 mod password;
@@ -25,9 +25,9 @@ mod provided;
 mod raw;
 mod redacted;
 mod reference;
+mod reload;
 mod scalar;
 mod services;
-mod settings;
 mod types;
 mod typo;
 
@@ -37,7 +37,7 @@ pub(crate) use check::virtual_ip;
 pub use check::{Checked, Command, Facts, check};
 pub(crate) use egress::EgressConfig;
 pub(crate) use features::{Features, Priority};
-pub use file::{File, FileWords, Place, schema};
+pub use file::{File, FileOptions, Place, schema};
 pub use finding::{Finding, Mistakes};
 pub use health::{HealthConfig, HealthTarget};
 pub use metal::{MetalConfig, MetalDevice, MetalProject};
@@ -49,7 +49,7 @@ pub use password::{FilePassword, password_files};
 pub use peer::asn;
 pub(crate) use peer::before_colon;
 pub use provided::{Learned, Provided, ProvidedPeer, ProviderConfig};
-pub use raw::{Given, Origin, RawConfig, meant_by};
+pub use raw::{OptionValue, Origin, RawConfig, meant_by};
 pub use redacted::{Redacted, with_password_file, without_passwords};
 pub use reference::{compatibility, reference};
 #[cfg(feature = "daemon")]

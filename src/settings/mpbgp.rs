@@ -23,11 +23,11 @@ pub(super) struct MpBgp {
 
 /// Why a key or its value is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wrong {
+pub(super) enum MpBgpError {
     /// There is no such key.
-    Key,
+    UnknownKey,
     /// The value is invalid. The text follows the value in the message.
-    Value(&'static str),
+    InvalidValue(&'static str),
 }
 
 impl MpBgp {
@@ -37,29 +37,29 @@ impl MpBgp {
     }
 
     /// Parses and sets one option.
-    pub(super) fn set(&mut self, key: &str, value: &str) -> Result<(), Wrong> {
+    pub(super) fn set(&mut self, key: &str, value: &str) -> Result<(), MpBgpError> {
         match key {
             "mpbgp_nexthop" => self.mode = Some(mode(value)?),
             "mpbgp_ipv4" => {
-                let wrong = Wrong::Value("is not an IPv4 address");
-                self.ipv4 = Some(value.parse().map_err(|_| wrong)?);
+                let error = MpBgpError::InvalidValue("is not an IPv4 address");
+                self.ipv4 = Some(value.parse().map_err(|_| error)?);
             }
             "mpbgp_ipv6" => {
-                let wrong = Wrong::Value("is not an IPv6 address");
+                let error = MpBgpError::InvalidValue("is not an IPv6 address");
                 let bare = value.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(value);
-                self.ipv6 = Some(bare.parse().map_err(|_| wrong)?);
+                self.ipv6 = Some(bare.parse().map_err(|_| error)?);
             }
-            _ => return Err(Wrong::Key),
+            _ => return Err(MpBgpError::UnknownKey),
         }
         Ok(())
     }
 }
 
-fn mode(text: &str) -> Result<Mode, Wrong> {
+fn mode(text: &str) -> Result<Mode, MpBgpError> {
     match text {
         "fixed" => Ok(Mode::Fixed),
         "auto_sourceip" => Ok(Mode::SourceIp),
         "auto_sourceif" => Ok(Mode::SourceIf),
-        _ => Err(Wrong::Value("is not a next hop mode; expected fixed, auto_sourceip or auto_sourceif")),
+        _ => Err(MpBgpError::InvalidValue("is not a next hop mode; expected fixed, auto_sourceip or auto_sourceif")),
     }
 }

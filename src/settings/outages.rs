@@ -103,37 +103,37 @@ pub struct OutageEstimate {
 
 /// The time and mechanism for detecting a failed path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Notice {
+pub(super) struct Detection {
     pub after: Outage,
     pub by: String,
 }
 
 /// How a router detects the failure of this node.
-pub(super) fn by_router(peer: &PeerSettings, hold: Duration) -> Notice {
+pub(super) fn router_detection(peer: &PeerSettings, hold: Duration) -> Detection {
     let bfd = peer.bfd.map(|bfd| bfd_detection(bfd.tx, bfd.multiplier));
     fastest(bfd, hold_detection(hold, ROUTER_SLACK))
 }
 
 /// How this node detects a failed path, assuming that the router's BFD uses the local receive interval and multiplier.
-pub(super) fn by_us(peer: &PeerSettings, hold: Duration) -> Notice {
+pub(super) fn node_detection(peer: &PeerSettings, hold: Duration) -> Detection {
     let bfd = peer.bfd.map(|bfd| bfd_detection(bfd.rx, bfd.multiplier));
     fastest(bfd, hold_detection(hold, 1))
 }
 
-fn bfd_detection(interval: Duration, multiplier: u8) -> Notice {
+fn bfd_detection(interval: Duration, multiplier: u8) -> Detection {
     let by = format!("BFD ({multiplier} x {})", seconds(interval));
-    Notice { after: Outage::AtMost(interval * u32::from(multiplier)), by }
+    Detection { after: Outage::AtMost(interval * u32::from(multiplier)), by }
 }
 
-fn hold_detection(hold: Duration, slack: u32) -> Notice {
+fn hold_detection(hold: Duration, slack: u32) -> Detection {
     if hold.is_zero() {
-        return Notice { after: Outage::Unbounded, by: "nothing (hold time 0, no BFD)".to_owned() };
+        return Detection { after: Outage::Unbounded, by: "nothing (hold time 0, no BFD)".to_owned() };
     }
     let times = if slack == 1 { "" } else { "twice " };
-    Notice { after: Outage::AtMost(hold * slack), by: format!("{times}the hold time of {}", seconds(hold)) }
+    Detection { after: Outage::AtMost(hold * slack), by: format!("{times}the hold time of {}", seconds(hold)) }
 }
 
-fn fastest(bfd: Option<Notice>, hold_timer: Notice) -> Notice {
+fn fastest(bfd: Option<Detection>, hold_timer: Detection) -> Detection {
     match bfd {
         Some(bfd) if bfd.after < hold_timer.after => bfd,
         _ => hold_timer,
@@ -156,10 +156,11 @@ pub fn outages(config: &Config) -> Vec<OutageEstimate> {
     let router = |peer: &PeerSettings| Router {
         name: peer.name(),
         is_fenced: is_fenced(config, peer),
-        detection: by_router(peer, hold),
+        detection: router_detection(peer, hold),
     };
     let routers: Vec<Router> = config.bgp.peers.iter().map(router).collect();
-    let local_detection = config.bgp.peers.iter().map(|peer| by_us(peer, hold)).max_by_key(|detection| detection.after);
+    let local_detection =
+        config.bgp.peers.iter().map(|peer| node_detection(peer, hold)).max_by_key(|detection| detection.after);
     let lease = lease(config);
     let mut rows = match (lease, local_detection) {
         (Some(lease), Some(local_detection)) => {
@@ -193,7 +194,7 @@ fn has_control_plane(config: &Config) -> bool {
 }
 
 /// The worst-case time to detect a hung server: up to 1.1 periods before each check, plus the timeout of the last one.
-pub(super) fn by_check(health: &HealthConfig) -> Duration {
+pub(super) fn health_detection_time(health: &HealthConfig) -> Duration {
     health.period * 11 / 10 * health.fall + health.timeout
 }
 
@@ -203,7 +204,7 @@ fn server_dead(health: Option<&HealthConfig>, more: Duration, then: &str) -> Out
         Some(health) => {
             let HealthConfig { period, timeout, fall, .. } = health;
             let checks = format!("{fall} checks fail, one every {} for {} each", seconds(*period), seconds(*timeout));
-            (Outage::AtMost(by_check(health) + more), format!("{checks}, then {then}"))
+            (Outage::AtMost(health_detection_time(health) + more), format!("{checks}, then {then}"))
         }
     };
     OutageEstimate { failure: Failure::ServerDead, worst, how }
@@ -213,7 +214,7 @@ fn server_dead(health: Option<&HealthConfig>, more: Duration, then: &str) -> Out
 struct Router {
     name: String,
     is_fenced: bool,
-    detection: Notice,
+    detection: Detection,
 }
 
 impl Router {
@@ -249,7 +250,7 @@ fn anycast(slowest: &Router) -> Vec<OutageEstimate> {
 struct ElectedBgp<'a> {
     lease: &'a LeaseConfig,
     /// How the leader detects that it has lost all sessions.
-    local_detection: Notice,
+    local_detection: Detection,
     standby: bool,
     routers: Vec<Router>,
 }

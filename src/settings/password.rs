@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use secrecy::{ExposeSecret as _, SecretString};
 
 use super::RawConfig;
-use super::items::{self, Of};
+use super::items::{self, Scope};
+use super::option_keys::Setting;
 use super::options::{BGP_PEER_OPTIONS, METAL_KEY_FILE, PEER_PASS_FILE, PROVIDER_CONFIG};
-use super::settings::Setting;
 
 /// The longest TCP-MD5 key that Linux accepts (`TCP_MD5SIG_MAXKEYLEN`), in bytes.
 const MAX_KEY_LENGTH: usize = 80;
@@ -100,7 +100,7 @@ pub fn password_files(raw: &RawConfig) -> Vec<PathBuf> {
     }
 
     // Validation reports the invalid items.
-    let (items, _errors) = items::parse(raw.get(&BGP_PEER_OPTIONS).text, Of::Peers);
+    let (items, _errors) = items::parse(raw.get(&BGP_PEER_OPTIONS).text, Scope::Peers);
     for setting in items.into_iter().flat_map(|item| item.settings.into_values()) {
         if let Setting::PasswordFile(path) = setting {
             paths.push(path);

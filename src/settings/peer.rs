@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use secrecy::SecretString;
 
-use super::mpbgp::{MpBgp, Wrong};
+use super::mpbgp::{MpBgp, MpBgpError};
 use super::scalar::{decimal, go_bool, is_interface_name};
 use super::{Hops, PeerHost, PeerSettings, bfd, password_rules};
 pub(super) use crate::base::peer::BGP_PORT;
@@ -56,7 +56,7 @@ pub(super) enum FieldError {
 
 /// A parsed peer.
 #[derive(Clone, Debug)]
-pub(super) struct PeerText {
+pub(super) struct ParsedPeer {
     pub peer: PeerSettings,
     pub mpbgp: MpBgp,
     /// Warnings about the peer.
@@ -64,7 +64,7 @@ pub(super) struct PeerText {
 }
 
 /// Parses a list into one result per peer, skipping empty items.
-pub(super) fn parse_list(text: &str) -> Vec<Result<PeerText, Vec<String>>> {
+pub(super) fn parse_list(text: &str) -> Vec<Result<ParsedPeer, Vec<String>>> {
     let mut hidden = false;
     let mut peers = Vec::new();
     for piece in text.split(',').map(str::trim_start).filter(|piece| !piece.is_empty()) {
@@ -128,7 +128,7 @@ impl<'a> Fields<'a> {
 }
 
 /// Parses one peer. `hidden` means that it follows a password and may be a fragment of it.
-fn parse(piece: &str, hidden: bool) -> Result<PeerText, Vec<String>> {
+fn parse(piece: &str, hidden: bool) -> Result<ParsedPeer, Vec<String>> {
     // v0.8.10 to v1.2.1 put the MP-BGP options behind a slash; IPv6 values have colons there.
     let (piece, legacy_mpbgp) = match piece.split_once("/mpbgp_") {
         Some((before, _)) => (before, piece.get(before.len() + 1..).unwrap_or_default()),
@@ -166,7 +166,7 @@ fn parse(piece: &str, hidden: bool) -> Result<PeerText, Vec<String>> {
     notes.extend(fields.warnings(&host, asn));
     let password = has_password.then(|| SecretString::from(fields.password));
     let peer = PeerSettings { password, hops: Hops::multihop(multihop), bfd, ..PeerSettings::new(host, port, asn) };
-    Ok(PeerText { peer, mpbgp, notes })
+    Ok(ParsedPeer { peer, mpbgp, notes })
 }
 
 /// Records an error and returns a placeholder, so that the remaining fields are validated too.
@@ -332,8 +332,10 @@ fn options(text: &str, quote: &Quote, mpbgp: &mut MpBgp) -> Result<(), FieldErro
             return Err(FieldError::OptionWithoutValue(quote.value(option)));
         };
         mpbgp.set(key, value).map_err(|error| match error {
-            Wrong::Key => FieldError::UnknownOption(quote.value(key)),
-            Wrong::Value(reason) => FieldError::OptionValue { key: key.to_owned(), value: quote.value(value), reason },
+            MpBgpError::UnknownKey => FieldError::UnknownOption(quote.value(key)),
+            MpBgpError::InvalidValue(reason) => {
+                FieldError::OptionValue { key: key.to_owned(), value: quote.value(value), reason }
+            }
         })?;
     }
     Ok(())

@@ -8,7 +8,7 @@ use std::path::Path;
 use super::options::{ADDRESS, CONFIG_FILE, CONTROL_PLANE, Group, Kind, OPTIONS, SERVICES, Spec, VIP};
 use super::scalar::go_bool;
 use super::typo::distance;
-use super::{FileWords, Finding, Place};
+use super::{FileOptions, Finding, Place};
 
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Origin {
 
 /// An option's effective value.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Given<'a> {
+pub struct OptionValue<'a> {
     /// Its text, not yet checked; may be secret.
     pub text: &'a str,
     /// Where it came from.
@@ -59,7 +59,7 @@ pub struct Given<'a> {
 pub struct RawConfig {
     flags: BTreeMap<&'static str, String>,
     variables: BTreeMap<&'static str, String>,
-    file: Option<FileWords>,
+    file: Option<FileOptions>,
     is_file_first: bool,
     /// Unknown variables and their probable intended names.
     misspelled: Vec<(String, &'static str)>,
@@ -129,7 +129,7 @@ impl RawConfig {
 
     /// Adds a file's values, which take precedence only over the defaults.
     #[must_use]
-    pub fn with_file(self, file: FileWords) -> Self {
+    pub fn with_file(self, file: FileOptions) -> Self {
         Self { file: Some(file), ..self }
     }
 
@@ -176,15 +176,15 @@ impl RawConfig {
     }
 
     /// The file's values, if there is a file.
-    pub(super) fn file(&self) -> Option<&FileWords> {
+    pub(super) fn file(&self) -> Option<&FileOptions> {
         self.file.as_ref()
     }
 
     /// The effective value. As in kube-vip, the precedence is variable, flag, file, default. `with_file_first` swaps
     /// flag and file.
     #[must_use]
-    pub fn get(&self, spec: &'static Spec) -> Given<'_> {
-        self.all(spec).next().unwrap_or(Given { text: spec.default, origin: Origin::Default })
+    pub fn get(&self, spec: &'static Spec) -> OptionValue<'_> {
+        self.all(spec).next().unwrap_or(OptionValue { text: spec.default, origin: Origin::Default })
     }
 
     /// Whether `--controlplane` is implied, as kube-vip's documented `manifest` commands assume: a VIP is set, the flag
@@ -219,14 +219,13 @@ impl RawConfig {
         self.misspelled.iter().map(finding)
     }
 
-    fn all(&self, spec: &'static Spec) -> impl Iterator<Item = Given<'_>> {
-        let variables = spec
-            .variables
-            .iter()
-            .filter_map(|&name| self.variables.get(name).map(|text| Given { text, origin: Origin::Variable(name) }));
-        let flag = self.flags.get(spec.flag).map(|text| Given { text, origin: Origin::Flag });
+    fn all(&self, spec: &'static Spec) -> impl Iterator<Item = OptionValue<'_>> {
+        let variables = spec.variables.iter().filter_map(|&name| {
+            self.variables.get(name).map(|text| OptionValue { text, origin: Origin::Variable(name) })
+        });
+        let flag = self.flags.get(spec.flag).map(|text| OptionValue { text, origin: Origin::Flag });
         let file = self.file.as_ref().and_then(|file| file.get(spec));
-        let file = file.map(|(text, place)| Given { text, origin: Origin::File(place.clone()) });
+        let file = file.map(|(text, place)| OptionValue { text, origin: Origin::File(place.clone()) });
         let (second, third) = if self.is_file_first { (file, flag) } else { (flag, file) };
         variables.chain(second).chain(third)
     }
@@ -243,7 +242,7 @@ fn may_hold_password(spec: &Spec, text: &str) -> bool {
     spec.kind.is_secret() || text.contains('@') || (spec.group == Group::Bgp && !text.split(',').all(is_plain))
 }
 
-fn conflict(spec: &'static Spec, winner: &Given<'_>, loser: &Given<'_>) -> Finding {
+fn conflict(spec: &'static Spec, winner: &OptionValue<'_>, loser: &OptionValue<'_>) -> Finding {
     let first = winner.origin.short(spec);
     let second = loser.origin.short(spec);
     let rule = match (&winner.origin, &loser.origin) {
@@ -275,7 +274,7 @@ impl fmt::Debug for RawConfig {
 }
 
 /// Omits the value, which may be secret.
-impl fmt::Debug for Given<'_> {
+impl fmt::Debug for OptionValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Given").field("origin", &self.origin).finish_non_exhaustive()
     }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::PeerHost;
-use super::peer::{BGP_PORT, PeerText, host, parse_list};
+use super::peer::{BGP_PORT, ParsedPeer, host, parse_list};
 use super::scalar::listed;
 
 /// A peer list with its passwords removed.
@@ -24,7 +24,7 @@ pub fn without_passwords(text: &str) -> Result<Redacted, Vec<String>> {
     let mut errors = Vec::new();
     for (number, parsed) in (1..).zip(parse_list(text)) {
         match parsed {
-            Ok(PeerText { peer, .. }) => peers.push(peer),
+            Ok(ParsedPeer { peer, .. }) => peers.push(peer),
             Err(reasons) => errors.extend(reasons.into_iter().map(|reason| format!("peer {number}: {reason}"))),
         }
     }
@@ -108,8 +108,8 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_said_without_a_password() {
-        let wrong = without_passwords("10.0.0.1:65001:pass,word:false").unwrap_err();
-        assert_eq!(wrong, ["peer 2: (not shown) is not an IP address; host names are not supported"]);
+        let error = without_passwords("10.0.0.1:65001:pass,word:false").unwrap_err();
+        assert_eq!(error, ["peer 2: (not shown) is not an IP address; host names are not supported"]);
     }
 
     #[test]

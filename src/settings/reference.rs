@@ -1,8 +1,8 @@
 //! The tables of `docs/configuration.md` and `docs/compatibility.md`, from the table of options.
 
 use super::file;
+use super::option_keys::{KEYS, Key};
 use super::options::{Class, Group, Kind, Life, Mode, OPTIONS, Spec};
-use super::settings::{KEYS, Key};
 
 /// The page `docs/configuration.md`.
 #[must_use]
@@ -25,7 +25,7 @@ pub fn compatibility() -> String {
         let rows = OPTIONS.iter().filter(|spec| includes(spec)).map(|spec| compatibility_row(spec));
         (format!("## {title}"), table("| flag | variable | kube-vip | purpose | in vipcast |", rows))
     };
-    let supported = section("Supported options", &|spec| spec.class == Class::Works && spec.versions != Life::Ours);
+    let supported = section("Supported options", &|spec| spec.class == Class::Works && spec.life != Life::Ours);
     let modes = Mode::ALL.map(|mode| {
         section(&format!("Not supported: {}", mode.title()), &|spec| {
             [Class::Turns(mode), Class::Of(mode)].contains(&spec.class)
@@ -34,7 +34,7 @@ pub fn compatibility() -> String {
     let others = [
         section("Built-in behaviour", &|spec| matches!(spec.class, Class::Anyway(_))),
         section("Ignored options", &|spec| matches!(spec.class, Class::Ignored(_))),
-        section("vipcast extensions", &|spec| spec.versions == Life::Ours),
+        section("vipcast extensions", &|spec| spec.life == Life::Ours),
     ];
     with_tables(include_str!("../../docs/compatibility.md"), [supported].into_iter().chain(modes).chain(others))
 }
@@ -69,7 +69,7 @@ fn key_row(key: &Key) -> String {
         Some(_) => format!("[={}]", key.value),
         None => format!("={}", key.value),
     };
-    let scope = match (key.of_peer, key.of_vip) {
+    let scope = match (key.for_peers, key.for_vips) {
         (true, true) => "peer, VIP",
         (false, _) => "VIP",
         (true, false) => "peer",
@@ -104,7 +104,7 @@ fn compatibility_row(spec: &Spec) -> String {
     } else {
         String::new()
     };
-    let versions = match spec.versions {
+    let versions = match spec.life {
         Life::Ours => "–".to_owned(),
         Life::Since("") => "in v1.2.3".to_owned(),
         Life::Since(first) => format!("since {first}"),

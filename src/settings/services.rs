@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::LeaseConfig;
-use super::items::{self, Of};
+use super::items::{self, Scope};
 use crate::base::vip::{Attributes, Interface};
 
 /// Which Services vipcast manages, and how it serves them.
@@ -90,13 +90,13 @@ pub struct PoolName {
 /// One message fragment for each error.
 pub fn attributes(text: &str) -> Result<Attributes, Vec<String>> {
     let item = format!("*;{text}");
-    let (items, mistakes) = items::parse(&item, Of::Services);
-    if !mistakes.is_empty() {
-        return Err(mistakes.iter().map(|wrong| wrong.trim_start_matches("\"*\": ").to_owned()).collect());
+    let (items, errors) = items::parse(&item, Scope::Services);
+    if !errors.is_empty() {
+        return Err(errors.iter().map(|error| error.trim_start_matches("\"*\": ").to_owned()).collect());
     }
     let mut attributes = Attributes::default();
     for setting in items.iter().flat_map(|item| item.settings.values()) {
-        setting.put(&mut attributes);
+        setting.apply_attribute(&mut attributes);
     }
     Ok(attributes)
 }

@@ -12,20 +12,20 @@ use crate::base::vip::Vip;
 
 mod control;
 mod egress;
-mod eras;
+mod errors;
 mod fallback;
 mod fences;
 mod file;
 mod health;
 mod hooks;
-mod local;
+mod item_options;
+mod kube_vip_manifests;
+mod lease_store;
+mod local_modes;
 mod metal;
-mod mistakes;
 mod priority;
 mod provided;
-mod register;
 mod timings;
-mod tuning;
 
 /// What every good configuration needs.
 const BASE: &[(&str, &str)] =
@@ -74,7 +74,7 @@ fn warnings(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Vec<String> {
     lines(&checked(flags, variables, &facts()).unwrap().warnings)
 }
 
-fn mistakes(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Vec<String> {
+fn errors(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Vec<String> {
     lines(&checked(flags, variables, &facts()).unwrap_err().0)
 }
 
@@ -202,9 +202,9 @@ fn virtual_ips_of_a_control_plane_elsewhere_are_no_services() {
     let Config { vips, services, .. } = config(&with("10.88.0.40,fd00::40"), &[]);
     let reserved = ["10.88.0.40", "fd00::40"].map(|text| text.parse::<std::net::IpAddr>().unwrap()).to_vec();
     assert_eq!((vips, services.map(|services| services.reserved)), (vec![], Some(reserved)));
-    let said = "--address (address): contains an invalid IP address; without --controlplane, it lists the addresses that \
+    let output = "--address (address): contains an invalid IP address; without --controlplane, it lists the addresses that \
          Services cannot use";
-    assert!(warnings(&with("vip.example.com"), &[]).contains(&said.to_owned()));
+    assert!(warnings(&with("vip.example.com"), &[]).contains(&output.to_owned()));
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn a_misspelt_variable_is_named_with_the_mistake_that_it_causes() {
         ["vip_adress: unknown variable; did you mean vip_address?", "VIP_ARP: unknown variable; did you mean vip_arp?"];
     assert_eq!(warnings(&[], &variables), odd);
     let missing = "--address (address): no VIP is set; expected an IPv4 or IPv6 address";
-    assert_eq!(mistakes(&[("address", "")], &variables), [&[missing], &odd[..]].concat());
+    assert_eq!(errors(&[("address", "")], &variables), [&[missing], &odd[..]].concat());
 }
 
 #[test]
@@ -304,12 +304,12 @@ fn the_password_file() {
                 assert_eq!(config.bgp.peers[0].password_file, Some("/p".into()));
                 (peers(&config).remove(0).2, lines(&warnings))
             }
-            Err(Mistakes(mistakes)) => (None, lines(&mistakes)),
+            Err(Mistakes(errors)) => (None, lines(&errors)),
         }
     };
     let name = "--peerPassFile (bgp_peerpass_file): \"/p\"";
-    let said = |text: &str| vec![format!("{name}{text}")];
-    let trimmed = said(": the trailing line break is not part of the password");
+    let output = |text: &str| vec![format!("{name}{text}")];
+    let trimmed = output(": the trailing line break is not part of the password");
     assert_eq!(read(Ok(b"a:b, c")), (Some("a:b, c".to_owned()), vec![]));
     for (content, password, cause) in [
         ("\u{feff}pw", "\u{feff}pw", "a byte order mark (BOM)"),
@@ -318,17 +318,17 @@ fn the_password_file() {
         ("pw\n\n", "pw\n", "a blank line or extra line break"),
     ] {
         let remedy = "remove the extra characters unless the router's password includes them too";
-        let warning = said(&format!(": the password includes {cause}; {remedy}"));
+        let warning = output(&format!(": the password includes {cause}; {remedy}"));
         assert_eq!(read(Ok(content.as_bytes())), (Some(password.to_owned()), warning));
     }
     assert_eq!(read(Ok(b"pw\n")), (Some("pw".to_owned()), trimmed.clone()));
     assert_eq!(read(Ok(b"pw\r\n")), (Some("pw".to_owned()), trimmed.clone()));
     assert_eq!(read(Ok(&[&[b'x'; 80][..], b"\n"].concat())), (Some("x".repeat(80)), trimmed));
-    assert_eq!(read(Ok(b"\n")), (None, said(": the password is empty; expected 1 to 80 bytes")));
-    assert_eq!(read(Ok(b"GG\0GG")), (None, said(": the password contains a NUL byte")));
-    assert_eq!(read(Ok(&[b'x'; 81])), (None, said(": the password has 81 bytes; the TCP-MD5 limit is 80")));
-    assert_eq!(read(Ok(b"G\xff")), (None, said(": the password is not UTF-8")));
-    assert_eq!(read(Err("it is a directory")), (None, said(" cannot be read: it is a directory")));
+    assert_eq!(read(Ok(b"\n")), (None, output(": the password is empty; expected 1 to 80 bytes")));
+    assert_eq!(read(Ok(b"GG\0GG")), (None, output(": the password contains a NUL byte")));
+    assert_eq!(read(Ok(&[b'x'; 81])), (None, output(": the password has 81 bytes; the TCP-MD5 limit is 80")));
+    assert_eq!(read(Ok(b"G\xff")), (None, output(": the password is not UTF-8")));
+    assert_eq!(read(Err("it is a directory")), (None, output(" cannot be read: it is a directory")));
 }
 
 #[test]
@@ -396,7 +396,7 @@ proptest! {
         let raw = RawConfig::new(flags, variables);
         let shown = match check(&raw, Command::Manager, &facts()) {
             Ok(checked) => format!("{checked:?}"),
-            Err(mistakes) => format!("{mistakes} {mistakes:?}"),
+            Err(errors) => format!("{errors} {errors:?}"),
         };
         prop_assert!(!shown.contains(&password) && !format!("{raw:?}").contains(&password), "{shown}");
     }

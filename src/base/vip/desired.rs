@@ -123,6 +123,7 @@ impl Mandate {
         if self.end().is_some_and(|end| now >= end) {
             return None;
         }
+
         match *self {
             Self::Speak { until, term, tenure, preference } => {
                 let interface = claim.interface.clone();

@@ -28,106 +28,108 @@ enum BalancerError<'a> {
 }
 
 /// All load balancers, or `None` on error.
-pub(super) fn balancers(r: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<BalancerConfig>> {
+pub(super) fn balancers(reader: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<BalancerConfig>> {
     let mut all = Vec::new();
-    let mut is_good = true;
-    for text in listed(r.text(&LOAD_BALANCERS).unwrap_or_default()) {
+    let mut is_valid = true;
+    for text in listed(reader.text(&LOAD_BALANCERS).unwrap_or_default()) {
         match parse(text) {
             Ok(balancer) => all.push(balancer),
-            Err(why) => {
-                r.mistake(&LOAD_BALANCERS, format!("{text:?} {why}"));
-                is_good = false;
+            Err(reason) => {
+                reader.error(&LOAD_BALANCERS, format!("{text:?} {reason}"));
+                is_valid = false;
             }
         }
     }
-    if has_kube_vip_balancer(r) {
-        all.push(kube_vip_balancer(r)?);
+    if has_kube_vip_balancer(reader) {
+        all.push(kube_vip_balancer(reader)?);
     }
     for balancer in all.iter_mut().filter(|balancer| balancer.servers.is_empty()) {
-        balancer.servers = member_backends(r, register)?;
+        balancer.servers = member_backends(reader, register)?;
     }
     let mut ports = BTreeSet::new();
     for balancer in &all {
         let port = balancer.port;
         if !ports.insert(port) {
             let remedy = "give each load balancer its own port (--enableLoadBalancer uses --lbPort)";
-            r.mistake(&LOAD_BALANCERS, format!("port {port} is used twice; {remedy}"));
-            is_good = false;
+            reader.error(&LOAD_BALANCERS, format!("port {port} is used twice; {remedy}"));
+            is_valid = false;
         }
-        if let Some(wrong) = backend_error(r, balancer, register) {
-            r.mistake(&LOAD_BALANCERS, format!("port {port} {wrong}"));
-            is_good = false;
+        if let Some(error) = backend_error(reader, balancer, register) {
+            reader.error(&LOAD_BALANCERS, format!("port {port} {error}"));
+            is_valid = false;
         }
     }
-    is_good.then_some(all)
+    is_valid.then_some(all)
 }
 
 /// Whether any load balancer is configured.
-pub(super) fn are_there(r: &Reader<'_>) -> bool {
-    !r.is_default(&LOAD_BALANCERS) || has_kube_vip_balancer(r)
+pub(super) fn are_configured(reader: &Reader<'_>) -> bool {
+    !reader.is_default(&LOAD_BALANCERS) || has_kube_vip_balancer(reader)
 }
 
 /// Whether kube-vip's options configure a load balancer. v0.1.5 had no enable flag, so the settings alone enable it.
-fn has_kube_vip_balancer(r: &Reader<'_>) -> bool {
-    let has_settings = [&LB_TYPE, &LB_BACKENDS].into_iter().any(|spec| !r.is_default(spec));
-    enabled::is_on(r, &LOAD_BALANCER) || (r.is_default(&LOAD_BALANCER) && has_settings)
+fn has_kube_vip_balancer(reader: &Reader<'_>) -> bool {
+    let has_settings = [&LB_TYPE, &LB_BACKENDS].into_iter().any(|spec| !reader.is_default(spec));
+    enabled::is_on(reader, &LOAD_BALANCER) || (reader.is_default(&LOAD_BALANCER) && has_settings)
 }
 
 /// Whether Kubernetes is available for discovering API servers.
-fn has_kubernetes(r: &Reader<'_>, register: Option<&Register>) -> bool {
-    enabled::has_services(r) || register == Some(&Register::Kubernetes)
+fn has_kubernetes(reader: &Reader<'_>, register: Option<&Register>) -> bool {
+    enabled::has_services(reader) || register == Some(&Register::Kubernetes)
 }
 
 /// The election members as backends, if `--addPeersToLB` is set.
-fn member_backends(r: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<String>> {
-    if !r.switch(&ADD_PEERS)? {
+fn member_backends(reader: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<String>> {
+    if !reader.switch(&ADD_PEERS)? {
         return Some(Vec::new());
     }
     let Some(Register::Members(members)) = register else { return Some(Vec::new()) };
-    let port: u16 = r.number(&LB_BACKEND_PORT)?;
+    let port: u16 = reader.number(&LB_BACKEND_PORT)?;
     Some(members.others.iter().chain([&members.own]).map(|member| host_port(&member.host, port)).collect())
 }
 
 /// The error for missing backends or a forwarding loop, if any.
-fn backend_error(r: &Reader<'_>, balancer: &BalancerConfig, register: Option<&Register>) -> Option<String> {
+fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, register: Option<&Register>) -> Option<String> {
     let BalancerConfig { port, at_vips, servers, .. } = balancer;
     // An invalid lease store has already been reported.
-    if servers.is_empty() && register.is_some() && !has_kubernetes(r, register) {
+    if servers.is_empty() && register.is_some() && !has_kubernetes(reader, register) {
         return Some(
             "has no backends, and API servers cannot be discovered without Kubernetes; list the backends".to_owned(),
         );
     }
-    if servers.is_empty() && !at_vips && decimal(r.raw.get(&PORT).text) == Some(u64::from(*port)) {
+    if servers.is_empty() && !at_vips && decimal(reader.raw.get(&PORT).text) == Some(u64::from(*port)) {
         return Some(format!("conflicts with the API server; {REMEDY}"));
     }
     servers.iter().find_map(|server| {
         let (host, backend_port) = split_host_port(server)?;
-        if host.parse::<IpAddr>().is_ok_and(|address| vips::is_one(r, address)) {
+        if host.parse::<IpAddr>().is_ok_and(|address| vips::is_configured(reader, address)) {
             return Some(format!("has the backend {server}, which is a VIP; use the servers' own addresses"));
         }
-        let is_itself = !at_vips && backend_port == *port && is_local(r, host, register);
+        let is_itself = !at_vips && backend_port == *port && is_local(reader, host, register);
         is_itself.then(|| format!("has the backend {server}, which is the load balancer itself; {REMEDY}"))
     })
 }
 
 /// Whether `host` is this node or another member, which runs the same load balancers.
-fn is_local(r: &Reader<'_>, host: &str, register: Option<&Register>) -> bool {
+fn is_local(reader: &Reader<'_>, host: &str, register: Option<&Register>) -> bool {
     let is_member = matches!(register, Some(Register::Members(members))
         if members.others.iter().chain([&members.own]).any(|member| member.host == host));
-    let is_own = |address: IpAddr| address.is_loopback() || r.facts.addresses.contains(&address);
+    let is_own = |address: IpAddr| address.is_loopback() || reader.facts.addresses.contains(&address);
     is_member || host == "localhost" || host.parse::<IpAddr>().is_ok_and(is_own)
 }
 
 /// The load balancer of `--enableLoadBalancer`. It fronts all API servers at the VIP, unless legacy options list
 /// backends.
-fn kube_vip_balancer(r: &mut Reader<'_>) -> Option<BalancerConfig> {
-    let port = r.number(&LB_PORT);
-    let bind = r.switch(&LB_BIND)?;
-    let servers: Vec<String> = listed(r.text(&LB_BACKENDS).unwrap_or_default()).map(str::to_owned).collect();
-    if let Some(wrong) = servers.iter().find(|server| !is_place(server)) {
-        return r.refuse(&LB_BACKENDS, format!("{wrong:?} is not a valid backend; expected HOST:PORT"));
+fn kube_vip_balancer(reader: &mut Reader<'_>) -> Option<BalancerConfig> {
+    let port = reader.number(&LB_PORT);
+    let bind = reader.switch(&LB_BIND)?;
+    let servers: Vec<String> = listed(reader.text(&LB_BACKENDS).unwrap_or_default()).map(str::to_owned).collect();
+    if let Some(error) = servers.iter().find(|server| !is_host_port(server)) {
+        return reader.reject(&LB_BACKENDS, format!("{error:?} is not a valid backend; expected HOST:PORT"));
     }
-    let is_http = parse_is_http(r.text(&LB_TYPE).unwrap_or_default()).map_err(|why| r.mistake(&LB_TYPE, why)).ok()?;
+    let is_http = parse_is_http(reader.text(&LB_TYPE).unwrap_or_default())
+        .map_err(|reason| reader.error(&LB_TYPE, reason))
+        .ok()?;
     Some(BalancerConfig { port: port?, at_vips: bind || servers.is_empty(), servers, is_http })
 }
 
@@ -144,7 +146,7 @@ fn parse(text: &str) -> Result<BalancerConfig, BalancerError<'_>> {
             ("vip", "false") => balancer.at_vips = false,
             ("type", text) => balancer.is_http = parse_is_http(text)?,
             ("backends", list) => {
-                if let Some(invalid) = list.split_whitespace().find(|server| !is_place(server)) {
+                if let Some(invalid) = list.split_whitespace().find(|server| !is_host_port(server)) {
                     return Err(BalancerError::Backend(invalid));
                 }
                 balancer.servers = list.split_whitespace().map(str::to_owned).collect();
@@ -165,7 +167,7 @@ fn parse_is_http(text: &str) -> Result<bool, BalancerError<'_>> {
 }
 
 /// Whether it is `HOST:PORT`.
-pub(super) fn is_place(text: &str) -> bool {
+pub(super) fn is_host_port(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && !host.contains(['/', '@', ' ', '?', '#']) && port.parse::<u16>().is_ok_and(|port| port != 0)
     })

@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::effects;
 use super::enabled;
 use super::fences;
+use super::item_options::{self, VipOptions};
 use super::peers;
-use super::provided::{self, State};
+use super::provided::{self, ProviderState};
 use super::reader::Reader;
-use super::tuning::{self, VipOptions};
 use crate::base::vip::Vip;
 use crate::settings::options::{
     ARP, HOLD_TIME, KEEPALIVE, LISTEN_PORT, LOCAL_AS, ROUTER_ID, ROUTER_INTERFACE, STANDBY, Spec,
@@ -18,31 +18,34 @@ use crate::settings::scalar::decimal;
 use crate::settings::{BgpConfig, PeerSettings, before_colon, peer};
 
 /// The BGP configuration, or `None` on error.
-pub(super) fn bgp(r: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOptions>) -> Option<BgpConfig> {
-    let local_as = asn(r, &LOCAL_AS);
-    let local_as = provided::local_as(r, local_as);
-    let router_id = router_id(r).map(|given| provided::router_id(r, given));
-    let router_interface = r.interface(&ROUTER_INTERFACE);
-    let timers = timers(r);
-    let peers = configured_peers(r, vips, vip_options, local_as);
-    let listen_port = r.number(&LISTEN_PORT);
-    let standby = r.switch(&STANDBY);
-    let as_path_fence = fences::as_path(r);
-    let has_arp = enabled::has_arp(r);
+pub(super) fn bgp(reader: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOptions>) -> Option<BgpConfig> {
+    let local_as = asn(reader, &LOCAL_AS);
+    let local_as = provided::local_as(reader, local_as);
+    let router_id = router_id(reader).map(|given| provided::router_id(reader, given));
+    let router_interface = reader.interface(&ROUTER_INTERFACE);
+    let timers = timers(reader);
+    let peers = configured_peers(reader, vips, vip_options, local_as);
+    let listen_port = reader.number(&LISTEN_PORT);
+    let standby = reader.switch(&STANDBY);
+    let as_path_fence = fences::as_path(reader);
+    let has_arp = enabled::has_arp(reader);
     if standby == Some(true) && has_arp {
-        r.warn(&STANDBY, format!("has no effect with {}: only one node in a LAN can own the address", r.name(&ARP)));
+        reader.warn(
+            &STANDBY,
+            format!("has no effect with {}: only one node in a LAN can own the address", reader.name(&ARP)),
+        );
     }
     let (hold_time, keepalive) = timers?;
     let listen_port = listen_port?;
     Some(BgpConfig {
-        is_on: enabled::has_bgp(r),
+        is_on: enabled::has_bgp(reader),
         local_as: local_as?,
         router_id: router_id?,
         router_interface: router_interface?,
         hold_time,
         keepalive,
         listen_port,
-        standby: standby? && enabled::has_bgp(r) && !has_arp,
+        standby: standby? && enabled::has_bgp(reader) && !has_arp,
         as_path_fence: as_path_fence?,
         peers: peers?,
     })
@@ -50,36 +53,36 @@ pub(super) fn bgp(r: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOpti
 
 /// The peers with their options applied, checked against the options of the VIPs.
 fn configured_peers(
-    r: &mut Reader<'_>,
+    reader: &mut Reader<'_>,
     vips: &[Vip],
     vip_options: Option<&VipOptions>,
     local_as: Option<u32>,
 ) -> Option<Vec<PeerSettings>> {
-    let peers = peers::peers(r, vips);
-    let peers = tuning::peers(r, peers, local_as, vips)?;
+    let peers = peers::peers(reader, vips);
+    let peers = item_options::peers(reader, peers, local_as, vips)?;
     let Some(options) = vip_options else { return Some(peers) };
 
-    tuning::check_community_size(r, &peers, &options.attributes)?;
+    item_options::check_community_size(reader, &peers, &options.attributes)?;
     // While the peers are pending, every VIP option would seem to have no effect.
-    if !matches!(provided::state(r), State::Awaited) {
-        effects::of_vips(r, options, &peers, local_as);
+    if !matches!(provided::state(reader), ProviderState::Pending) {
+        effects::of_vips(reader, options, &peers, local_as);
     }
     Some(peers)
 }
 
 /// The AS number of an option.
-pub(super) fn asn(r: &mut Reader<'_>, spec: &'static Spec) -> Option<u32> {
-    let text = r.raw.get(spec).text;
-    peer::asn(text).map_err(|why| r.mistake(spec, format!("AS number {} {why}", before_colon(text)))).ok()
+pub(super) fn asn(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<u32> {
+    let text = reader.raw.get(spec).text;
+    peer::asn(text).map_err(|reason| reader.error(spec, format!("AS number {} {reason}", before_colon(text)))).ok()
 }
 
 /// The router ID. `Some(None)` means that it is derived at startup.
-fn router_id(r: &mut Reader<'_>) -> Option<Option<Ipv4Addr>> {
-    let Some(text) = r.text(&ROUTER_ID) else { return Some(None) };
+fn router_id(reader: &mut Reader<'_>) -> Option<Option<Ipv4Addr>> {
+    let Some(text) = reader.text(&ROUTER_ID) else { return Some(None) };
     match text.parse::<Ipv4Addr>() {
         // RFC 6286 §2.1: any 4-octet number but zero.
         Ok(id) if !id.is_unspecified() => Some(Some(id)),
-        _ => r.refuse(
+        _ => reader.reject(
             &ROUTER_ID,
             format!("{text:?} is not a BGP Identifier; expected an IPv4 address other than 0.0.0.0"),
         ),
@@ -87,37 +90,38 @@ fn router_id(r: &mut Reader<'_>) -> Option<Option<Ipv4Addr>> {
 }
 
 /// Hold time and keepalive interval (RFC 4271 §4.2 and §4.4).
-fn timers(r: &mut Reader<'_>) -> Option<(Duration, Duration)> {
-    let hold = hold_time(r);
-    let keepalive: Option<u64> = r.number(&KEEPALIVE);
+fn timers(reader: &mut Reader<'_>) -> Option<(Duration, Duration)> {
+    let hold = hold_time(reader);
+    let keepalive: Option<u64> = reader.number(&KEEPALIVE);
     let hold = hold?;
     let keepalive = keepalive?;
     let keepalive = match keepalive {
         _ if hold == 0 => keepalive,
         // The default must not conflict with a short hold time.
-        _ if r.is_default(&KEEPALIVE) => keepalive.min(hold / 3),
+        _ if reader.is_default(&KEEPALIVE) => keepalive.min(hold / 3),
         0 => {
             let text = format!("0 disables keepalives, so the peer's hold time of {hold} s would end every session");
-            return r.refuse(&KEEPALIVE, text);
+            return reader.reject(&KEEPALIVE, text);
         }
         seconds if seconds >= hold => {
-            let why = format!("is not shorter than the {hold} s of {}; a third of it is usual", r.name(&HOLD_TIME));
-            return r.refuse(&KEEPALIVE, format!("{seconds} s {why}"));
+            let reason =
+                format!("is not shorter than the {hold} s of {}; a third of it is usual", reader.name(&HOLD_TIME));
+            return reader.reject(&KEEPALIVE, format!("{seconds} s {reason}"));
         }
         seconds => seconds,
     };
     Some((Duration::from_secs(hold), Duration::from_secs(keepalive)))
 }
 
-fn hold_time(r: &mut Reader<'_>) -> Option<u64> {
-    let text = r.raw.get(&HOLD_TIME).text;
+fn hold_time(reader: &mut Reader<'_>) -> Option<u64> {
+    let text = reader.raw.get(&HOLD_TIME).text;
     let Some(hold) = decimal(text).filter(|seconds| matches!(seconds, 0 | 3..=65535)) else {
         let expected = "expected 0, or 3 to 65535 s (RFC 4271 §4.2)";
-        return r.refuse(&HOLD_TIME, format!("{text:?} is not a valid hold time; {expected}"));
+        return reader.reject(&HOLD_TIME, format!("{text:?} is not a valid hold time; {expected}"));
     };
-    if hold == 0 && enabled::has_bgp(r) && enabled::is_elected(r) {
+    if hold == 0 && enabled::has_bgp(reader) && enabled::is_elected(reader) {
         let text = "0 disables the hold timer, so routers keep a failed leader's route indefinitely; use 3 or more";
-        r.warn(&HOLD_TIME, text);
+        reader.warn(&HOLD_TIME, text);
     }
     Some(hold)
 }

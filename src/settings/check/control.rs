@@ -10,17 +10,17 @@ use crate::settings::options::{CONTROL_SOCKET, HEALTH_PORT, HTTP};
 const MAX_PATH_LENGTH: usize = 90;
 
 /// The port of `/healthz`, or `Some(None)` if it is disabled.
-pub(super) fn health_port(r: &mut Reader<'_>) -> Option<Option<u16>> {
-    if r.text(&HEALTH_PORT) == Some("0") {
+pub(super) fn health_port(reader: &mut Reader<'_>) -> Option<Option<u16>> {
+    if reader.text(&HEALTH_PORT) == Some("0") {
         return Some(None);
     }
-    r.number(&HEALTH_PORT).map(Some)
+    reader.number(&HEALTH_PORT).map(Some)
 }
 
 /// The address of the metrics server. As in kube-vip, an unusable address only disables that server.
-pub(super) fn http(r: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
+pub(super) fn http(reader: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
     // As in kube-vip, an empty value disables the server.
-    let text = r.raw.get(&HTTP).text;
+    let text = reader.raw.get(&HTTP).text;
     if matches!(text, "" | "off") {
         return Some(None);
     }
@@ -29,7 +29,7 @@ pub(super) fn http(r: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
     let address = full.parse().ok().filter(|address: &SocketAddr| address.port() > 0);
     if address.is_none() {
         let expected = "expected a value such as :2112 or 127.0.0.1:2112, or off";
-        r.warn(
+        reader.warn(
             &HTTP,
             format!("the metrics server is disabled: {text:?} is not an IP address with a fixed port; {expected}"),
         );
@@ -38,8 +38,8 @@ pub(super) fn http(r: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
 }
 
 /// The control socket path, or `Some(None)` if it is disabled.
-pub(super) fn socket(r: &mut Reader<'_>) -> Option<Option<PathBuf>> {
-    let text = r.text(&CONTROL_SOCKET)?;
+pub(super) fn socket(reader: &mut Reader<'_>) -> Option<Option<PathBuf>> {
+    let text = reader.text(&CONTROL_SOCKET)?;
     if text == "off" {
         return Some(None);
     }
@@ -51,7 +51,7 @@ pub(super) fn socket(r: &mut Reader<'_>) -> Option<Option<PathBuf>> {
     } else {
         return Some(Some(path));
     };
-    r.refuse(
+    reader.reject(
         &CONTROL_SOCKET,
         format!("{text:?} {problem}; expected an absolute path of at most {MAX_PATH_LENGTH} bytes, or off"),
     )

@@ -1,13 +1,13 @@
 //! Warnings for per-peer and per-VIP settings that have no effect or weaken failover.
 
 use super::enabled;
+use super::item_options::VipOptions;
 use super::reader::Reader;
-use super::tuning::VipOptions;
 use crate::settings::file::PlacedSetting;
 use crate::settings::items::{Item, Settings};
+use crate::settings::option_keys::Setting;
 use crate::settings::options::{BGP_PEER_OPTIONS, HOLD_TIME};
 use crate::settings::scalar::decimal;
-use crate::settings::settings::Setting;
 use crate::settings::{GRACE_PERIOD, LEAVING, PeerSettings, Place, ROUTER_SLACK};
 
 /// Settings that were specified together, and their targets.
@@ -36,22 +36,22 @@ impl Group<'_> {
 }
 
 /// Warns about per-peer settings.
-pub(super) fn of_peers(r: &mut Reader<'_>, groups: &[Group<'_>], peers: &[PeerSettings], local_as: Option<u32>) {
+pub(super) fn of_peers(reader: &mut Reader<'_>, groups: &[Group<'_>], peers: &[PeerSettings], local_as: Option<u32>) {
     for group in groups {
-        warn_if_unused(r, group, &group.peers, local_as);
+        warn_if_unused(reader, group, &group.peers, local_as);
     }
     for group in groups {
-        warn_if_unfenced(r, group, &group.peers, local_as);
+        warn_if_unfenced(reader, group, &group.peers, local_as);
     }
-    warn_if_shutdown_is_slow(r, peers);
+    warn_if_shutdown_is_slow(reader, peers);
 }
 
 /// Warns about per-VIP settings.
-pub(super) fn of_vips(r: &mut Reader<'_>, options: &VipOptions, peers: &[PeerSettings], local_as: Option<u32>) {
+pub(super) fn of_vips(reader: &mut Reader<'_>, options: &VipOptions, peers: &[PeerSettings], local_as: Option<u32>) {
     let all: Vec<&PeerSettings> = peers.iter().collect();
     for group in &options.groups {
-        warn_if_unused(r, group, &all, local_as);
-        warn_if_unfenced(r, group, &all, local_as);
+        warn_if_unused(reader, group, &all, local_as);
+        warn_if_unfenced(reader, group, &all, local_as);
         if let Some(Setting::Peers(chosen)) = group.settings.get("peers")
             && !peers.iter().any(|peer| chosen.contains(&peer.host))
         {
@@ -59,7 +59,7 @@ pub(super) fn of_vips(r: &mut Reader<'_>, options: &VipOptions, peers: &[PeerSet
                 "{}peers matches none of this node's peers, so the VIP is not advertised; list a configured peer",
                 group.prefix
             );
-            r.warn_at(group.subject.clone(), text);
+            reader.warn_at(group.subject.clone(), text);
         }
     }
 }
@@ -69,33 +69,33 @@ fn is_ibgp(peer: &PeerSettings, local_as: Option<u32>) -> bool {
 }
 
 /// Warns about settings that apply to none of the selected peers.
-fn warn_if_unused(r: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
+fn warn_if_unused(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
     let Group { subject, prefix, settings, .. } = group;
     let is_v6 = |peer: &&PeerSettings| peer.host.address().is_none_or(|address| address.is_ipv6());
-    let warn = |r: &mut Reader<'_>, key: &str, target: &str| {
+    let warn = |reader: &mut Reader<'_>, key: &str, target: &str| {
         if settings.contains_key(key) {
-            r.warn_at(subject.clone(), format!("{prefix}{key} applies only to {target}"));
+            reader.warn_at(subject.clone(), format!("{prefix}{key} applies only to {target}"));
         }
     };
 
     if !peers.iter().any(|peer| is_ibgp(peer, local_as)) {
-        warn(r, "local-pref", "an iBGP peer");
+        warn(reader, "local-pref", "an iBGP peer");
     }
     if peers.iter().all(|peer| is_ibgp(peer, local_as)) {
-        warn(r, "prepend", "an eBGP peer");
+        warn(reader, "prepend", "an eBGP peer");
     }
     if !peers.iter().any(is_v6) {
-        warn(r, "extended-next-hop", "an IPv6 session");
+        warn(reader, "extended-next-hop", "an IPv6 session");
     }
 }
 
 /// Warns about fixed attributes that disable fencing.
-fn warn_if_unfenced(r: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
+fn warn_if_unfenced(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
     let Group { subject, prefix, settings, .. } = group;
-    if !enabled::is_elected(r) {
+    if !enabled::is_elected(reader) {
         return;
     }
-    let stale_seconds = decimal(r.raw.get(&HOLD_TIME).text).unwrap_or_default() * u64::from(ROUTER_SLACK);
+    let stale_seconds = decimal(reader.raw.get(&HOLD_TIME).text).unwrap_or_default() * u64::from(ROUTER_SLACK);
     let duration = if stale_seconds == 0 { "indefinitely".to_owned() } else { format!("up to {stale_seconds} s") };
 
     // LOCAL_PREF is sent to iBGP peers only.
@@ -106,12 +106,12 @@ fn warn_if_unfenced(r: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSetting
             "{prefix}{key} is fixed, so routers cannot prefer a new leader's route and may keep using the failed \
              leader's {duration}; remove it"
         );
-        r.warn_at(subject.clone(), text);
+        reader.warn_at(subject.clone(), text);
     }
 }
 
 /// Warns once if graceful shutdown exceeds the pod's default grace period.
-fn warn_if_shutdown_is_slow(r: &mut Reader<'_>, peers: &[PeerSettings]) {
+fn warn_if_shutdown_is_slow(reader: &mut Reader<'_>, peers: &[PeerSettings]) {
     let longest = peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default();
     if longest + LEAVING > GRACE_PERIOD {
         let millis = longest.as_millis();
@@ -121,6 +121,6 @@ fn warn_if_shutdown_is_slow(r: &mut Reader<'_>, peers: &[PeerSettings]) {
              more, or the kubelet kills vipcast during shutdown",
             GRACE_PERIOD.as_secs()
         );
-        r.warn(&BGP_PEER_OPTIONS, text);
+        reader.warn(&BGP_PEER_OPTIONS, text);
     }
 }

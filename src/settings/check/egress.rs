@@ -14,34 +14,34 @@ const MIN_MARK_BITS: u32 = 4;
 /// The bits with which kube-proxy requests masquerading, and older kubelets drop a packet.
 const KUBERNETES_MARK_BITS: u32 = 0xc000;
 
-pub(super) fn egress(r: &mut Reader<'_>) -> Option<EgressConfig> {
-    let pod_networks = networks(r, &EGRESS_PODS);
-    let service_networks = networks(r, &EGRESS_SERVICES);
-    let excludes = r.switch(&EGRESS_SNAT);
-    let cleans = r.switch(&EGRESS_CLEAN);
-    let port = r.number(&EGRESS_PORT);
-    let fwmark_mask = fwmark_mask(r);
+pub(super) fn egress(reader: &mut Reader<'_>) -> Option<EgressConfig> {
+    let pod_networks = networks(reader, &EGRESS_PODS);
+    let service_networks = networks(reader, &EGRESS_SERVICES);
+    let excludes = reader.switch(&EGRESS_SNAT);
+    let cleans = reader.switch(&EGRESS_CLEAN);
+    let port = reader.number(&EGRESS_PORT);
+    let fwmark_mask = fwmark_mask(reader);
     Some(EgressConfig {
         pod_networks,
         service_networks,
         always_excludes_cluster: excludes?,
         removes_kube_vip_tables: cleans?,
-        kube_vip_instance: r.text(&INSTANCE_NAME).map(str::to_owned),
+        kube_vip_instance: reader.text(&INSTANCE_NAME).map(str::to_owned),
         tunnel_port: port?,
         fwmark_mask: fwmark_mask?,
     })
 }
 
-fn fwmark_mask(r: &mut Reader<'_>) -> Option<u32> {
-    let text = r.text(&FWMARK_MASK)?;
+fn fwmark_mask(reader: &mut Reader<'_>) -> Option<u32> {
+    let text = reader.text(&FWMARK_MASK)?;
     let mask = go_integer(text).and_then(|number| u32::try_from(number).ok());
     let Some(mask) = mask.filter(|mask| mask.count_ones() >= MIN_MARK_BITS) else {
         let expected = format!("expected a 32-bit number with at least {MIN_MARK_BITS} bits set, such as 0x101e");
-        return r.refuse(&FWMARK_MASK, format!("{} is not a usable mask; {expected}", shortened(text)));
+        return reader.reject(&FWMARK_MASK, format!("{} is not a usable mask; {expected}", shortened(text)));
     };
     if mask & KUBERNETES_MARK_BITS != 0 {
         let remedy = "choose other bits unless kube-proxy is absent or uses others";
-        r.warn(
+        reader.warn(
             &FWMARK_MASK,
             format!("{mask:#x} overlaps the marks of Kubernetes, {KUBERNETES_MARK_BITS:#x}; {remedy}"),
         );
@@ -50,12 +50,12 @@ fn fwmark_mask(r: &mut Reader<'_>) -> Option<u32> {
 }
 
 /// An invalid item is only a warning: kube-vip starts with it, and the control-plane VIP must not depend on it.
-fn networks(r: &mut Reader<'_>, spec: &'static Spec) -> Vec<IpNetwork> {
+fn networks(reader: &mut Reader<'_>, spec: &'static Spec) -> Vec<IpNetwork> {
     let mut all = Vec::new();
-    for item in listed(r.text(spec).unwrap_or_default()) {
+    for item in listed(reader.text(spec).unwrap_or_default()) {
         match item.parse() {
             Ok(network) => all.push(network),
-            Err(_) => r.warn(
+            Err(_) => reader.warn(
                 spec,
                 format!("{} is ignored; expected networks such as 10.244.0.0/16,fd00::/48", shortened(item)),
             ),

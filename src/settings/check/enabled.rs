@@ -7,49 +7,49 @@ use crate::settings::options::{ARP, BGP, CONTROL_PLANE, LEADER_ELECTION, SERVICE
 use crate::settings::scalar::go_bool;
 
 /// Whether a switch is on.
-pub(super) fn is_on(r: &Reader<'_>, spec: &'static Spec) -> bool {
-    go_bool(r.raw.get(spec).text) == Some(true)
+pub(super) fn is_on(reader: &Reader<'_>, spec: &'static Spec) -> bool {
+    go_bool(reader.raw.get(spec).text) == Some(true)
 }
 
 /// Whether the mode flags are valid booleans. Other options cannot be validated without them.
-pub(super) fn are_known(r: &mut Reader<'_>) -> bool {
-    [&ARP, &TABLE, &SERVICES, &SINGLE_NODE].map(|spec| r.switch(spec)).iter().all(Option::is_some)
+pub(super) fn check_mode_switches(reader: &mut Reader<'_>) -> bool {
+    [&ARP, &TABLE, &SERVICES, &SINGLE_NODE].map(|spec| reader.switch(spec)).iter().all(Option::is_some)
 }
 
 /// Whether the control plane has VIPs. Assumed if no feature is enabled, so that its options are still validated.
-pub(super) fn has_control_plane(r: &Reader<'_>, command: Command) -> bool {
-    command == Command::Start || is_on(r, &CONTROL_PLANE) || !has_services(r)
+pub(super) fn has_control_plane(reader: &Reader<'_>, command: Command) -> bool {
+    command == Command::Start || is_on(reader, &CONTROL_PLANE) || !has_services(reader)
 }
 
 /// Whether Services are enabled.
-pub(super) fn has_services(r: &Reader<'_>) -> bool {
-    is_on(r, &SERVICES)
+pub(super) fn has_services(reader: &Reader<'_>) -> bool {
+    is_on(reader, &SERVICES)
 }
 
 /// Whether BGP is enabled.
-pub(super) fn has_bgp(r: &Reader<'_>) -> bool {
-    is_on(r, &BGP)
+pub(super) fn has_bgp(reader: &Reader<'_>) -> bool {
+    is_on(reader, &BGP)
 }
 
 /// Whether ARP mode is enabled. It is off with Elastic IPs, which the provider routes to one device.
-pub(super) fn has_arp(r: &Reader<'_>) -> bool {
-    (is_on(r, &ARP) || members::are_alone(r)) && !metal::is_eip(r)
+pub(super) fn has_arp(reader: &Reader<'_>) -> bool {
+    (is_on(reader, &ARP) || members::is_implied(reader)) && !metal::is_eip(reader)
 }
 
 /// Whether routing-table mode is enabled.
-pub(super) fn has_table(r: &Reader<'_>) -> bool {
-    is_on(r, &TABLE)
+pub(super) fn has_table(reader: &Reader<'_>) -> bool {
+    is_on(reader, &TABLE)
 }
 
 /// Whether leader election is used. As in kube-vip, ARP mode implies it and routing-table mode alone disables it,
 /// regardless of `--leaderElection`.
-pub(super) fn is_elected(r: &Reader<'_>) -> bool {
-    let is_table_alone = has_table(r) && !has_bgp(r) && !metal::is_eip(r);
-    let is_asked = is_on(r, &LEADER_ELECTION) || members::are_chosen(r);
-    !is_single(r) && (has_arp(r) || (is_asked && !is_table_alone))
+pub(super) fn is_elected(reader: &Reader<'_>) -> bool {
+    let is_table_alone = has_table(reader) && !has_bgp(reader) && !metal::is_eip(reader);
+    let is_requested = is_on(reader, &LEADER_ELECTION) || members::is_selected(reader);
+    !is_single(reader) && (has_arp(reader) || (is_requested && !is_table_alone))
 }
 
 /// Whether kube-vip's legacy single-node mode applies, which has no election.
-pub(super) fn is_single(r: &Reader<'_>) -> bool {
-    is_on(r, &SINGLE_NODE) && !is_on(r, &LEADER_ELECTION)
+pub(super) fn is_single(reader: &Reader<'_>) -> bool {
+    is_on(reader, &SINGLE_NODE) && !is_on(reader, &LEADER_ELECTION)
 }

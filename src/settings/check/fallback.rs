@@ -13,20 +13,20 @@ const UNUSED: &str = "ignored, because this configuration does not use it";
 const DEFAULTED: &str = "using the default instead";
 
 /// The settings without those whose errors are tolerated; `None` if there are none.
-pub(super) fn without_tolerated(r: &Reader<'_>, Mistakes(errors): &Mistakes) -> Option<RawConfig> {
-    let mut raw = r.raw.clone();
-    let mut has_changed = is_bgp_off(r) && raw.tolerate_file_section("bgpConfig", UNUSED);
+pub(super) fn without_tolerated(reader: &Reader<'_>, Mistakes(errors): &Mistakes) -> Option<RawConfig> {
+    let mut raw = reader.raw.clone();
+    let mut has_changed = is_bgp_off(reader) && raw.tolerate_file_section("bgpConfig", UNUSED);
 
     // The list of errors also carries these warnings, which are no reason to drop a value.
-    let warnings = r.raw.conflicts();
-    for &spec in OPTIONS.iter().filter(|spec| !r.is_default(spec)) {
-        let subject = r.name(spec);
+    let warnings = reader.raw.conflicts();
+    for &spec in OPTIONS.iter().filter(|spec| !reader.is_default(spec)) {
+        let subject = reader.name(spec);
         let Some(error) = errors.iter().find(|error| error.subject == subject && !warnings.contains(error)) else {
             continue;
         };
-        let outcome = if is_unused(r, spec) {
+        let outcome = if is_unused(reader, spec) {
             UNUSED
-        } else if has_safe_default(r, spec) {
+        } else if has_safe_default(reader, spec) {
             DEFAULTED
         } else {
             continue;
@@ -39,54 +39,54 @@ pub(super) fn without_tolerated(r: &Reader<'_>, Mistakes(errors): &Mistakes) -> 
 }
 
 /// False if the switch itself is invalid, so that all BGP errors are reported together with that one.
-fn is_bgp_off(r: &Reader<'_>) -> bool {
-    go_bool(r.raw.get(&options::BGP).text) == Some(false)
+fn is_bgp_off(reader: &Reader<'_>) -> bool {
+    go_bool(reader.raw.get(&options::BGP).text) == Some(false)
 }
 
-fn is_unused(r: &Reader<'_>, spec: &'static Spec) -> bool {
+fn is_unused(reader: &Reader<'_>, spec: &'static Spec) -> bool {
     use options::{
         ARP, BGP, BGP_PEERS, LOAD_BALANCER, LOCAL_AS, METAL, MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, MULTIHOP,
         PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE, ROUTER_ID, ROUTER_INTERFACE, SERVICES, TABLE,
     };
 
-    let has_provider = provided::spec(r).is_some();
+    let has_provider = provided::spec(reader).is_some();
     match (spec.class, spec.group) {
         // An unreadable feature switch leaves the intent unknown.
         _ if spec.is_one_of(&[&BGP, &ARP, &TABLE, &SERVICES, &LOAD_BALANCER, &METAL]) => false,
         (Class::Of(_) | Class::Anyway(_) | Class::Ignored(_), _) => true,
-        (Class::Turns(Mode::Zebra), _) | (_, Group::Bgp) if is_bgp_off(r) => true,
+        (Class::Turns(Mode::Zebra), _) | (_, Group::Bgp) if is_bgp_off(reader) => true,
         _ if spec.is_one_of(&[&options::FWMARK_MASK]) => {
-            !(enabled::has_services(r) || enabled::is_on(r, &options::RETURN_PATH))
+            !(enabled::has_services(reader) || enabled::is_on(reader, &options::RETURN_PATH))
         }
-        (_, Group::Arp) => !enabled::has_arp(r),
-        (_, Group::Table) => !enabled::has_table(r),
-        (_, Group::Services) => !enabled::has_services(r),
-        (_, Group::Balancer) => !balancers::are_there(r),
-        (_, Group::Metal) => !metal::is_on(r),
+        (_, Group::Arp) => !enabled::has_arp(reader),
+        (_, Group::Table) => !enabled::has_table(reader),
+        (_, Group::Services) => !enabled::has_services(reader),
+        (_, Group::Balancer) => !balancers::are_configured(reader),
+        (_, Group::Metal) => !metal::is_on(reader),
         _ if spec.is_one_of(&[&BGP_PEERS, &PEER_ADDRESS, &LOCAL_AS]) => has_provider,
         _ if spec.is_one_of(&[&PEER_AS, &PEER_PASS, &PEER_PASS_FILE, &MULTIHOP]) => {
-            has_provider || r.text(&PEER_ADDRESS).is_none()
+            has_provider || reader.text(&PEER_ADDRESS).is_none()
         }
-        _ if spec.is_one_of(&[&ROUTER_INTERFACE]) => r.text(&ROUTER_ID).is_some(),
+        _ if spec.is_one_of(&[&ROUTER_INTERFACE]) => reader.text(&ROUTER_ID).is_some(),
         _ if spec.is_one_of(&[&MPBGP_IPV4, &MPBGP_IPV6]) => {
-            r.text(&MPBGP_NEXTHOP).is_none_or(|mode| mode.starts_with("auto_"))
+            reader.text(&MPBGP_NEXTHOP).is_none_or(|mode| mode.starts_with("auto_"))
         }
         _ => false,
     }
 }
 
 /// Whether kube-vip starts with this invalid value, and vipcast can use its default instead.
-fn has_safe_default(r: &Reader<'_>, spec: &'static Spec) -> bool {
-    let text = r.raw.get(spec).text;
+fn has_safe_default(reader: &Reader<'_>, spec: &'static Spec) -> bool {
+    let text = reader.raw.get(spec).text;
     if !spec.is_one_of(&[&options::HEALTH_ADDRESS]) {
         return spec.rules().tolerated.includes(text);
     }
 
     // kube-vip sends no probes in ARP mode.
-    if !enabled::has_bgp(r) && !enabled::has_table(r) {
+    if !enabled::has_bgp(reader) && !enabled::has_table(reader) {
         return true;
     }
     // In the other modes it binds the VIP first, so a URL with the VIP probes its own node, as our default does.
     let Some((host, _port)) = text.split('/').nth(2).and_then(split_host_port) else { return false };
-    host.parse().is_ok_and(|host| vips::is_one(r, host))
+    host.parse().is_ok_and(|host| vips::is_configured(reader, host))
 }

@@ -17,20 +17,20 @@ const BASE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// The default number of heartbeats per lease duration.
 const HEARTBEATS_PER_LEASE: u32 = 50;
 
-pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> {
-    let rate = r.number(&ARP_BURST_RATE);
-    let graceful_restart = graceful_restart(r, config);
-    let kube_proxy_health = kube_proxy_health(r);
-    let return_path = r.switch(&RETURN_PATH);
-    let label = r.switch(&EXCLUDE_LABEL);
-    let shares = r.switch(&SHARE_VIP);
-    let heartbeat_interval = heartbeat_interval(r, config);
-    let port = r.number(&HEARTBEAT_PORT);
-    let preserves_vip = preserves_vip(r, config);
-    let services_holdover = r.switch(&SERVICES_HOLDOVER);
-    let priority = super::priority::priority(r, config);
-    let hooks = super::hooks::hooks(r, config);
-    let egress = super::egress::egress(r);
+pub(super) fn features(reader: &mut Reader<'_>, config: &Config) -> Option<Features> {
+    let rate = reader.number(&ARP_BURST_RATE);
+    let graceful_restart = graceful_restart(reader, config);
+    let kube_proxy_health = kube_proxy_health(reader);
+    let return_path = reader.switch(&RETURN_PATH);
+    let label = reader.switch(&EXCLUDE_LABEL);
+    let shares = reader.switch(&SHARE_VIP);
+    let heartbeat_interval = heartbeat_interval(reader, config);
+    let port = reader.number(&HEARTBEAT_PORT);
+    let preserves_vip = preserves_vip(reader, config);
+    let services_holdover = reader.switch(&SERVICES_HOLDOVER);
+    let priority = super::priority::priority(reader, config);
+    let hooks = super::hooks::hooks(reader, config);
+    let egress = super::egress::egress(reader);
     Some(Features {
         egress: egress?,
         priority: priority?,
@@ -41,9 +41,9 @@ pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> 
         services_holdover: services_holdover?,
         arp_burst_rate: rate?,
         graceful_restart: graceful_restart?,
-        detects_path_fence: r.text(&AS_PATH_FENCE).is_none(),
+        detects_path_fence: reader.text(&AS_PATH_FENCE).is_none(),
         symmetric_return_path: return_path?,
-        selects_interface: r.text(&SERVICES_INTERFACE) == Some("auto"),
+        selects_interface: reader.text(&SERVICES_INTERFACE) == Some("auto"),
         honors_exclude_label: label?,
         shares_control_plane_vip: shares?,
         kube_proxy_health: kube_proxy_health?,
@@ -60,32 +60,32 @@ fn default_heartbeat_interval(config: &Config) -> Duration {
     interval.clamp(BASE_HEARTBEAT_INTERVAL, Duration::from_millis(MAX_HEARTBEAT_MILLIS))
 }
 
-fn heartbeat_interval(r: &mut Reader<'_>, config: &Config) -> Option<Option<Duration>> {
-    if r.text(&HEARTBEAT_INTERVAL).is_none() {
+fn heartbeat_interval(reader: &mut Reader<'_>, config: &Config) -> Option<Option<Duration>> {
+    if reader.text(&HEARTBEAT_INTERVAL).is_none() {
         return Some(Some(default_heartbeat_interval(config)));
     }
-    match r.number::<u64>(&HEARTBEAT_INTERVAL)? {
+    match reader.number::<u64>(&HEARTBEAT_INTERVAL)? {
         0 => Some(None),
         millis @ 1..MIN_HEARTBEAT_INTERVAL => {
             let remedy = format!("use at least {MIN_HEARTBEAT_INTERVAL}, or 0 to turn heartbeats off");
-            r.refuse(&HEARTBEAT_INTERVAL, format!("{millis} ms would cause false failovers; {remedy}"))
+            reader.reject(&HEARTBEAT_INTERVAL, format!("{millis} ms would cause false failovers; {remedy}"))
         }
         millis => Some(Some(Duration::from_millis(millis))),
     }
 }
 
-fn preserves_vip(r: &mut Reader<'_>, config: &Config) -> Option<bool> {
-    let is_set = r.switch(&PRESERVE)?;
+fn preserves_vip(reader: &mut Reader<'_>, config: &Config) -> Option<bool> {
+    let is_set = reader.switch(&PRESERVE)?;
     let is_arp_only = config.arp.is_some() && !config.has_routes();
     if is_set && !is_arp_only {
-        r.warn(&PRESERVE, "applies only to --arp without routes: a route is always withdrawn with its lease");
+        reader.warn(&PRESERVE, "applies only to --arp without routes: a route is always withdrawn with its lease");
     }
     Some(is_set && is_arp_only)
 }
 
 /// The capability covers a whole session, so no route on it may depend on a lease or a health check.
-fn graceful_restart(r: &mut Reader<'_>, config: &Config) -> Option<Option<Duration>> {
-    let seconds: u64 = r.number(&GRACEFUL_RESTART)?;
+fn graceful_restart(reader: &mut Reader<'_>, config: &Config) -> Option<Option<Duration>> {
+    let seconds: u64 = reader.number(&GRACEFUL_RESTART)?;
     let conflict = match &config.services {
         _ if seconds == 0 => return Some(None),
         _ if !config.bgp.is_on => "requires --bgp",
@@ -99,15 +99,15 @@ fn graceful_restart(r: &mut Reader<'_>, config: &Config) -> Option<Option<Durati
         }
         Some(_) => return Some(Some(Duration::from_secs(seconds))),
     };
-    r.refuse(&GRACEFUL_RESTART, format!("a restart time of {seconds} s {conflict}, or set it to 0"))
+    reader.reject(&GRACEFUL_RESTART, format!("a restart time of {seconds} s {conflict}, or set it to 0"))
 }
 
-fn kube_proxy_health(r: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
-    match r.text(&KUBE_PROXY_HEALTH)? {
+fn kube_proxy_health(reader: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
+    match reader.text(&KUBE_PROXY_HEALTH)? {
         "off" => Some(None),
         text => text.parse().ok().map(Some).or_else(|| {
             let expected = "expected a value such as 127.0.0.1:10256, or off";
-            r.refuse(&KUBE_PROXY_HEALTH, format!("{text:?} is not an IP address with a port; {expected}"))
+            reader.reject(&KUBE_PROXY_HEALTH, format!("{text:?} is not an IP address with a port; {expected}"))
         }),
     }
 }

@@ -2,13 +2,13 @@
 
 use super::reader::Reader;
 use crate::settings::options::{AS_PATH_FENCE, LEADER_ELECTION, MAX_FENCE_STEP, STANDBY};
-use crate::settings::outages::by_router;
+use crate::settings::outages::router_detection;
 use crate::settings::scalar::decimal;
 use crate::settings::{Attributes, Config, PeerSettings};
 
 /// The AS-path fence's step. `Some(None)` if the option is `off` or unset.
-pub(super) fn as_path(r: &mut Reader<'_>) -> Option<Option<u8>> {
-    let text = match r.text(&AS_PATH_FENCE) {
+pub(super) fn as_path(reader: &mut Reader<'_>) -> Option<Option<u8>> {
+    let text = match reader.text(&AS_PATH_FENCE) {
         None | Some("off") => return Some(None),
         Some(text) => text,
     };
@@ -17,41 +17,41 @@ pub(super) fn as_path(r: &mut Reader<'_>) -> Option<Option<u8>> {
     }
 
     let expected = format!("expected off, or the number of prepends removed at each takeover, 1 to {MAX_FENCE_STEP}");
-    r.refuse(&AS_PATH_FENCE, format!("{text:?} is not a valid AS-path fence step; {expected}"))
+    reader.reject(&AS_PATH_FENCE, format!("{text:?} is not a valid AS-path fence step; {expected}"))
 }
 
 /// Warns if fencing or standby routes would be partly or wholly ineffective.
-pub(super) fn fences(r: &mut Reader<'_>, config: &Config) {
+pub(super) fn fences(reader: &mut Reader<'_>, config: &Config) {
     if config.election.is_none() {
-        let text = format!("has no effect without {}: all nodes advertise equal routes", r.name(&LEADER_ELECTION));
+        let text = format!("has no effect without {}: all nodes advertise equal routes", reader.name(&LEADER_ELECTION));
         if config.bgp.standby {
-            r.warn(&STANDBY, &text);
+            reader.warn(&STANDBY, &text);
         }
         if config.bgp.as_path_fence.is_some() {
-            r.warn(&AS_PATH_FENCE, &text);
+            reader.warn(&AS_PATH_FENCE, &text);
         }
         return;
     }
     if config.bgp.as_path_fence.is_some() {
-        warn_of_ibgp_peers(r, config);
+        warn_of_ibgp_peers(reader, config);
     }
     if config.bgp.standby {
         for peer in config.bgp.peers.iter().filter(|peer| peer.bfd.is_none()) {
-            warn_of_missing_bfd(r, config, peer);
+            warn_of_missing_bfd(reader, config, peer);
         }
         for peer in config.bgp.peers.iter().filter(|peer| standby_ties(config, peer)) {
-            warn_of_tie(r, peer);
+            warn_of_tie(reader, peer);
         }
     }
 }
 
-fn warn_of_ibgp_peers(r: &mut Reader<'_>, config: &Config) {
+fn warn_of_ibgp_peers(reader: &mut Reader<'_>, config: &Config) {
     let ibgp_peers = config.bgp.peers.iter().filter(|peer| peer.asn == Some(config.bgp.local_as));
     let ibgp_peers: Vec<String> = ibgp_peers.map(PeerSettings::name).collect();
     if !ibgp_peers.is_empty() {
         let text =
             "in the local AS, where paths are not prepended; LOCAL_PREF selects the newest leader's route instead";
-        r.warn(&AS_PATH_FENCE, format!("{}: {text}", ibgp_peers.join(", ")));
+        reader.warn(&AS_PATH_FENCE, format!("{}: {text}", ibgp_peers.join(", ")));
     }
 }
 
@@ -72,17 +72,17 @@ fn is_fixed(config: &Config, peer: &PeerSettings, attribute: fn(&Attributes) -> 
         .any(|vip| config.vip_attributes.get(vip).and_then(attribute).or(attribute(&peer.attributes)).is_some())
 }
 
-fn warn_of_tie(r: &mut Reader<'_>, peer: &PeerSettings) {
+fn warn_of_tie(reader: &mut Reader<'_>, peer: &PeerSettings) {
     let text = format!(
         "{}: both med and local-pref are fixed and iBGP paths are not prepended, so this router cannot tell a \
          standby route from the leader's; set at most one of them",
         peer.name()
     );
-    r.warn(&STANDBY, text);
+    reader.warn(&STANDBY, text);
 }
 
-fn warn_of_missing_bfd(r: &mut Reader<'_>, config: &Config, peer: &PeerSettings) {
-    let detection = by_router(peer, config.bgp.hold_time);
+fn warn_of_missing_bfd(reader: &mut Reader<'_>, config: &Config, peer: &PeerSettings) {
+    let detection = router_detection(peer, config.bgp.hold_time);
     let text = format!(
         "{}: without BFD, this router switches to a standby route only after {}, as set by {}; enable bfd for this \
          peer",
@@ -90,5 +90,5 @@ fn warn_of_missing_bfd(r: &mut Reader<'_>, config: &Config, peer: &PeerSettings)
         detection.after,
         detection.by
     );
-    r.warn(&STANDBY, text);
+    reader.warn(&STANDBY, text);
 }

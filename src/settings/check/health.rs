@@ -33,18 +33,18 @@ const LOCAL_DEFAULTS: Defaults = Defaults { period: 1, timeout: 1, failures: 3 }
 const URL_DEFAULTS: Defaults = Defaults { period: 5, timeout: 3, failures: 3 };
 
 /// The health check. `Some(None)` if it is disabled, `None` on error.
-pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u16>, vips: &[Vip]) -> Option<Option<HealthConfig>> {
-    let address = r.text(&HEALTH_ADDRESS);
-    let fail_open = r.switch(&HEALTH_FAIL_OPEN);
+pub(super) fn health(reader: &mut Reader<'_>, api_port: Option<u16>, vips: &[Vip]) -> Option<Option<HealthConfig>> {
+    let address = reader.text(&HEALTH_ADDRESS);
+    let fail_open = reader.switch(&HEALTH_FAIL_OPEN);
     if address == Some(OFF) {
-        warn_if_unused(r, "the check is off");
+        warn_if_unused(reader, "the check is off");
         return Some(None);
     }
     // Without a lease in Kubernetes, the VIP need not front an API server, so the default check could never pass.
-    let is_single_arp_node = enabled::is_single(r) && enabled::has_arp(r) && !enabled::has_bgp(r);
-    if address.is_none() && (super::lease_store::is_elsewhere(r) || is_single_arp_node) {
+    let is_single_arp_node = enabled::is_single(reader) && enabled::has_arp(reader) && !enabled::has_bgp(reader);
+    if address.is_none() && (super::lease_store::is_outside_kubernetes(reader) || is_single_arp_node) {
         warn_if_unused(
-            r,
+            reader,
             "health checks are off by default when the lease is not in Kubernetes; set a health check address to \
              enable them",
         );
@@ -54,16 +54,16 @@ pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u16>, vips: &[Vip]) ->
         None => api_port.map(|port| HealthTarget::Own { port }),
         Some(text) => match check_url(text, vips) {
             Ok(()) => Some(HealthTarget::Url(text.to_owned())),
-            Err(why) => r.refuse(&HEALTH_ADDRESS, why),
+            Err(reason) => reader.reject(&HEALTH_ADDRESS, reason),
         },
     };
-    let timing = timing(r, if address.is_none() { &LOCAL_DEFAULTS } else { &URL_DEFAULTS });
-    let server_name = server_name(r, address);
-    let ca = r.text(&HEALTH_CA).map(Into::into);
-    warn_if_plain_http(r, address);
-    if fail_open == Some(true) && enabled::is_elected(r) {
+    let timing = timing(reader, if address.is_none() { &LOCAL_DEFAULTS } else { &URL_DEFAULTS });
+    let server_name = server_name(reader, address);
+    let ca = reader.text(&HEALTH_CA).map(Into::into);
+    warn_if_plain_http(reader, address);
+    if fail_open == Some(true) && enabled::is_elected(reader) {
         let text = "has no effect with leader election: the leader already keeps the VIP if no candidate is healthy";
-        r.warn(&HEALTH_FAIL_OPEN, text);
+        reader.warn(&HEALTH_FAIL_OPEN, text);
     }
 
     let Timing { period, timeout, failures } = timing?;
@@ -86,31 +86,31 @@ struct Timing {
     failures: u32,
 }
 
-fn timing(r: &mut Reader<'_>, defaults: &Defaults) -> Option<Timing> {
-    let period = number_or(r, &HEALTH_PERIOD, defaults.period);
+fn timing(reader: &mut Reader<'_>, defaults: &Defaults) -> Option<Timing> {
+    let period = number_or(reader, &HEALTH_PERIOD, defaults.period);
     // A short period must not turn the default timeout into an error.
     let default_timeout = period.map_or(defaults.timeout, |period| defaults.timeout.min(period));
-    let timeout = number_or(r, &HEALTH_TIMEOUT, default_timeout);
-    let failures = number_or(r, &HEALTH_FAILURES, defaults.failures);
+    let timeout = number_or(reader, &HEALTH_TIMEOUT, default_timeout);
+    let failures = number_or(reader, &HEALTH_FAILURES, defaults.failures);
 
     let period = period?;
     let timeout = timeout?;
     if timeout > period {
-        let name = r.name(&HEALTH_PERIOD);
+        let name = reader.name(&HEALTH_PERIOD);
         let text = format!(
             "{timeout} s is longer than the {period} s of {name}, so checks would overlap; expected 1 to {period}"
         );
-        return r.refuse(&HEALTH_TIMEOUT, text);
+        return reader.reject(&HEALTH_TIMEOUT, text);
     }
     Some(Timing { period: Duration::from_secs(period), timeout: Duration::from_secs(timeout), failures: failures? })
 }
 
-fn number_or<N: TryFrom<u64>>(r: &mut Reader<'_>, spec: &'static Spec, default: N) -> Option<N> {
-    if r.is_default(spec) { Some(default) } else { r.number(spec) }
+fn number_or<N: TryFrom<u64>>(reader: &mut Reader<'_>, spec: &'static Spec, default: N) -> Option<N> {
+    if reader.is_default(spec) { Some(default) } else { reader.number(spec) }
 }
 
-fn server_name(r: &mut Reader<'_>, address: Option<&str>) -> Option<Option<String>> {
-    let Some(name) = r.text(&HEALTH_SERVER_NAME) else {
+fn server_name(reader: &mut Reader<'_>, address: Option<&str>) -> Option<Option<String>> {
+    let Some(name) = reader.text(&HEALTH_SERVER_NAME) else {
         return Some(address.is_none().then(|| SERVER_NAME.to_owned()));
     };
     if is_dns_subdomain(name) || name.parse::<IpAddr>().is_ok() {
@@ -118,21 +118,21 @@ fn server_name(r: &mut Reader<'_>, address: Option<&str>) -> Option<Option<Strin
     }
     let text =
         format!("{name:?} is not a valid TLS server name; expected a DNS name such as {SERVER_NAME}, or an IP address");
-    r.refuse(&HEALTH_SERVER_NAME, text)
+    reader.reject(&HEALTH_SERVER_NAME, text)
 }
 
 /// Warns about TLS options that are set for a plain HTTP URL.
-fn warn_if_plain_http(r: &mut Reader<'_>, address: Option<&str>) {
+fn warn_if_plain_http(reader: &mut Reader<'_>, address: Option<&str>) {
     if address.is_some_and(|address| address.starts_with("http://")) {
         let text = "has no effect: the health check URL uses plain HTTP";
-        r.warn_of_given(&[&HEALTH_CA, &HEALTH_SERVER_NAME], text);
+        reader.warn_if_set(&[&HEALTH_CA, &HEALTH_SERVER_NAME], text);
     }
 }
 
 /// Warns about options that are set while the check is disabled.
-fn warn_if_unused(r: &mut Reader<'_>, why: &str) {
+fn warn_if_unused(reader: &mut Reader<'_>, reason: &str) {
     let specs = [&HEALTH_PERIOD, &HEALTH_TIMEOUT, &HEALTH_FAILURES, &HEALTH_CA, &HEALTH_SERVER_NAME, &HEALTH_FAIL_OPEN];
-    r.warn_of_given(&specs, &format!("has no effect: {why}"));
+    reader.warn_if_set(&specs, &format!("has no effect: {reason}"));
 }
 
 const EXPECTED_URL: &str =

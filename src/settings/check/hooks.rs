@@ -30,78 +30,83 @@ static LOSS: HookOptions =
     HookOptions { command: &LOSS_COMMAND, url: &LOSS_URL, method: &LOSS_METHOD, body: &LOSS_BODY };
 
 /// `Some(None)` without a hook.
-pub(super) fn hooks(r: &mut Reader<'_>, config: &Config) -> Option<Option<Hooks>> {
-    let gain = hook(r, &GAIN);
-    let loss = hook(r, &LOSS);
-    let timeout = r.number(&HOOK_TIMEOUT);
-    let retries = r.number(&HOOK_RETRIES);
-    let addresses = addresses(r);
+pub(super) fn hooks(reader: &mut Reader<'_>, config: &Config) -> Option<Option<Hooks>> {
+    let gain = hook(reader, &GAIN);
+    let loss = hook(reader, &LOSS);
+    let timeout = reader.number(&HOOK_TIMEOUT);
+    let retries = reader.number(&HOOK_RETRIES);
+    let addresses = addresses(reader);
     let hooks = Hooks {
         gain: gain?,
         loss: loss?,
         addresses: addresses?,
         timeout: Duration::from_secs(timeout?),
         retries: retries?,
-        headers_file: r.text(&HOOK_HEADERS).map(PathBuf::from),
-        ca: r.text(&HOOK_CA).map(PathBuf::from),
+        headers_file: reader.text(&HOOK_HEADERS).map(PathBuf::from),
+        ca: reader.text(&HOOK_CA).map(PathBuf::from),
     };
-    if r.text(&GAIN_URL).or(r.text(&LOSS_URL)).is_none() {
-        r.warn_of_given(&[&HOOK_HEADERS, &HOOK_CA], "has no effect without --gainHookURL or --lossHookURL");
+    if reader.text(&GAIN_URL).or(reader.text(&LOSS_URL)).is_none() {
+        reader.warn_if_set(&[&HOOK_HEADERS, &HOOK_CA], "has no effect without --gainHookURL or --lossHookURL");
     }
     if hooks.gain.is_none() && hooks.loss.is_none() {
-        r.warn_of_given(&[&HOOK_ADDRESSES, &HOOK_TIMEOUT, &HOOK_RETRIES], "has no effect without a hook");
+        reader.warn_if_set(&[&HOOK_ADDRESSES, &HOOK_TIMEOUT, &HOOK_RETRIES], "has no effect without a hook");
         return Some(None);
     }
-    warn(r, config, &hooks);
+    warn(reader, config, &hooks);
     Some(Some(hooks))
 }
 
-fn hook(r: &mut Reader<'_>, options: &HookOptions) -> Option<Option<Hook>> {
+fn hook(reader: &mut Reader<'_>, options: &HookOptions) -> Option<Option<Hook>> {
     let HookOptions { command, url, method, body } = *options;
-    let Some(address) = r.text(url) else {
-        r.warn_of_given(&[method, body], &format!("has no effect without {}", url.name()));
-        return parsed(r, command, Program::parse).map(|program| program.map(Hook::Command));
+    let Some(address) = reader.text(url) else {
+        reader.warn_if_set(&[method, body], &format!("has no effect without {}", url.name()));
+        return parsed(reader, command, Program::parse).map(|program| program.map(Hook::Command));
     };
-    if r.text(command).is_some() {
-        return r.refuse(command, format!("conflicts with {}; set only one of them", r.name(url)));
+    if reader.text(command).is_some() {
+        return reader.reject(command, format!("conflicts with {}; set only one of them", reader.name(url)));
     }
 
-    let method = http_method(r, method);
-    let url = Url::parse(address).map_err(|error| r.mistake(url, error)).ok();
-    let body = parsed(r, body, Template::parse);
+    let method = http_method(reader, method);
+    let url = Url::parse(address).map_err(|error| reader.error(url, error)).ok();
+    let body = parsed(reader, body, Template::parse);
     Some(Some(Hook::Http(HttpCall { method: method?, url: url?, body: body? })))
 }
 
-fn http_method(r: &mut Reader<'_>, spec: &'static Spec) -> Option<&'static str> {
-    let name = r.text(spec)?;
+fn http_method(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<&'static str> {
+    let name = reader.text(spec)?;
     let known = METHODS.into_iter().find(|known| known.eq_ignore_ascii_case(name));
     if known.is_none() {
-        r.mistake(spec, format!("{} is not an HTTP method; expected {}", shortened(name), METHODS.join(", ")));
+        reader.error(spec, format!("{} is not an HTTP method; expected {}", shortened(name), METHODS.join(", ")));
     }
     known
 }
 
 /// `Some(None)` if the option is not set.
-fn parsed<T>(r: &mut Reader<'_>, spec: &'static Spec, parse: fn(&str) -> Result<T, HookError>) -> Option<Option<T>> {
-    r.text(spec).map(parse).transpose().map_err(|why| r.mistake(spec, why)).ok()
+fn parsed<T>(
+    reader: &mut Reader<'_>,
+    spec: &'static Spec,
+    parse: fn(&str) -> Result<T, HookError>,
+) -> Option<Option<T>> {
+    reader.text(spec).map(parse).transpose().map_err(|reason| reader.error(spec, reason)).ok()
 }
 
-fn addresses(r: &mut Reader<'_>) -> Option<Vec<IpNetwork>> {
+fn addresses(reader: &mut Reader<'_>) -> Option<Vec<IpNetwork>> {
     let mut networks = Vec::new();
-    for item in listed(r.text(&HOOK_ADDRESSES).unwrap_or_default()) {
+    for item in listed(reader.text(&HOOK_ADDRESSES).unwrap_or_default()) {
         let Ok(network) = item.parse() else {
             let expected = "expected a value such as 203.0.113.10 or 203.0.113.0/28";
-            return r.refuse(&HOOK_ADDRESSES, format!("{} is not an IP address or CIDR; {expected}", shortened(item)));
+            return reader
+                .reject(&HOOK_ADDRESSES, format!("{} is not an IP address or CIDR; {expected}", shortened(item)));
         };
         networks.push(network);
     }
     Some(networks)
 }
 
-fn warn(r: &mut Reader<'_>, config: &Config, hooks: &Hooks) {
+fn warn(reader: &mut Reader<'_>, config: &Config, hooks: &Hooks) {
     let is_fixed = config.services.is_none() && config.names.is_none();
     if is_fixed && !config.vips.iter().any(|vip| hooks.covers(vip.address())) {
-        r.warn(&HOOK_ADDRESSES, "matches no VIP, so no hook runs; add the addresses of --address");
+        reader.warn(&HOOK_ADDRESSES, "matches no VIP, so no hook runs; add the addresses of --address");
     }
     let has_several = hooks.addresses.is_empty() && (config.services.is_some() || config.vips.len() > 1);
     for (hook, spec) in [(&hooks.gain, &GAIN_URL), (&hooks.loss, &LOSS_URL)] {
@@ -109,10 +114,10 @@ fn warn(r: &mut Reader<'_>, config: &Config, hooks: &Hooks) {
         // Without a configured body, all methods but GET and DELETE send the event, which names the VIP.
         let names_vip = body.as_ref().map_or(!matches!(*method, "GET" | "DELETE"), Template::names_vip);
         if has_several && !names_vip && !url.target.names_vip() {
-            r.warn(spec, "the same request is sent for every VIP; use {{vip}} in it, or set --hookAddresses");
+            reader.warn(spec, "the same request is sent for every VIP; use {{vip}} in it, or set --hookAddresses");
         }
         if !url.is_encrypted() && (url.has_credentials() || hooks.headers_file.is_some()) {
-            r.warn(spec, format!("{} receives credentials unencrypted; use https", url.origin));
+            reader.warn(spec, format!("{} receives credentials unencrypted; use https", url.origin));
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::item_options::VipOptions;
 use super::reader::Reader;
-use super::tuning::VipOptions;
 use super::{enabled, members};
 use crate::base::vip::Vip;
 use crate::settings::LeaseConfig;
@@ -14,23 +14,23 @@ use crate::settings::options::{
 use crate::settings::scalar::{is_dns_label, is_dns_subdomain};
 
 /// The control-plane lease. `Some(None)` without an election, `None` on error.
-pub(super) fn lease(r: &mut Reader<'_>) -> Option<Option<LeaseConfig>> {
-    let is_requested = r.switch(&LEADER_ELECTION);
-    let is_elected = enabled::is_elected(r);
+pub(super) fn lease(reader: &mut Reader<'_>) -> Option<Option<LeaseConfig>> {
+    let is_requested = reader.switch(&LEADER_ELECTION);
+    let is_elected = enabled::is_elected(reader);
     if is_elected {
         // Report invalid timers even if the switch is invalid too.
-        read_timers(r);
+        read_timers(reader);
     }
 
-    if is_requested? != is_elected && !r.is_default(&LEADER_ELECTION) {
+    if is_requested? != is_elected && !reader.is_default(&LEADER_ELECTION) {
         let text = if is_elected {
             "leader election stays enabled, as in kube-vip: only one node in a LAN can own the address"
         } else {
             "routing-table mode does not use leader election, as in kube-vip: every healthy node installs the route"
         };
-        r.note(&LEADER_ELECTION, text);
+        reader.note(&LEADER_ELECTION, text);
     }
-    if is_elected { named(r, &LEASE_NAME).map(Some) } else { Some(None) }
+    if is_elected { named(reader, &LEASE_NAME).map(Some) } else { Some(None) }
 }
 
 /// The lease timers, in seconds.
@@ -62,10 +62,10 @@ impl Timers {
 
 static TIMER_OPTIONS: [&Spec; 3] = [&LEASE_DURATION, &RENEW_DEADLINE, &RETRY_PERIOD];
 
-fn read_timers(r: &mut Reader<'_>) -> Option<Timers> {
-    let duration = r.number(&LEASE_DURATION);
-    let renew_deadline = r.number(&RENEW_DEADLINE);
-    let retry_period = r.number(&RETRY_PERIOD);
+fn read_timers(reader: &mut Reader<'_>) -> Option<Timers> {
+    let duration = reader.number(&LEASE_DURATION);
+    let renew_deadline = reader.number(&RENEW_DEADLINE);
+    let retry_period = reader.number(&RETRY_PERIOD);
     Some(Timers { duration: duration?, renew_deadline: renew_deadline?, retry_period: retry_period? })
 }
 
@@ -74,23 +74,23 @@ fn read_timers(r: &mut Reader<'_>) -> Option<Timers> {
 const MEMBER_TIMERS: [Duration; 3] = [Duration::from_secs(2), Duration::from_millis(1600), Duration::from_millis(400)];
 
 /// The lease named by `spec`. All leases share the same timers.
-pub(super) fn named(r: &mut Reader<'_>, spec: &'static Spec) -> Option<LeaseConfig> {
-    let timers = read_timers(r);
-    let (namespace, name) = name(r, spec)?;
+pub(super) fn named(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<LeaseConfig> {
+    let timers = read_timers(reader);
+    let (namespace, name) = name(reader, spec)?;
     let timers = timers?;
 
-    let are_unset = TIMER_OPTIONS.into_iter().all(|spec| r.is_default(spec));
-    if are_unset && members::are_chosen(r) && !enabled::has_bgp(r) {
+    let are_unset = TIMER_OPTIONS.into_iter().all(|spec| reader.is_default(spec));
+    if are_unset && members::is_selected(reader) && !enabled::has_bgp(reader) {
         let [duration, renew_deadline, retry_period] = MEMBER_TIMERS;
         return Some(LeaseConfig { name, namespace, duration, renew_deadline, retry_period });
     }
 
-    let mut timers = with_compatible_defaults(r, timers);
-    if !check_consistency(r, timers) || !check_arp_duration(r, timers.duration) {
+    let mut timers = with_compatible_defaults(reader, timers);
+    if !check_consistency(reader, timers) || !check_arp_duration(reader, timers.duration) {
         return None;
     }
     // ARP mode has no routes to withdraw, so its leader keeps the VIP for almost the whole lease duration.
-    if enabled::has_arp(r) {
+    if enabled::has_arp(reader) {
         timers.renew_deadline = timers.renew_deadline.max(timers.duration - timers.retry_period);
     }
 
@@ -105,7 +105,7 @@ pub(super) fn named(r: &mut Reader<'_>, spec: &'static Spec) -> Option<LeaseConf
 
 /// The per-VIP leases, or `None` on error.
 pub(super) fn of_vips(
-    r: &mut Reader<'_>,
+    reader: &mut Reader<'_>,
     options: Option<&VipOptions>,
     election: Option<&Option<LeaseConfig>>,
 ) -> Option<BTreeMap<Vip, String>> {
@@ -113,9 +113,9 @@ pub(super) fn of_vips(
     let election = election?;
     let Some(main) = election else {
         if let Some((vip, name)) = leases.first_key_value() {
-            let on = r.name(&LEADER_ELECTION);
+            let on = reader.name(&LEADER_ELECTION);
             let text = format!("{}: lease {name:?} has no effect without election; set {on}", vip.address());
-            r.mistake(&VIP_OPTIONS, text);
+            reader.error(&VIP_OPTIONS, text);
         }
         return leases.is_empty().then_some(leases);
     };
@@ -125,77 +125,77 @@ pub(super) fn of_vips(
 
 /// Uses kube-vip's defaults (15, 10 and 2 s) for unset timers if vipcast's conflict with the others. A kube-vip
 /// manifest may set one timer and rely on its defaults for the rest.
-fn with_compatible_defaults(r: &mut Reader<'_>, configured: Timers) -> Timers {
+fn with_compatible_defaults(reader: &mut Reader<'_>, configured: Timers) -> Timers {
     let mut timers = configured;
-    if r.is_default(&LEASE_DURATION) {
+    if reader.is_default(&LEASE_DURATION) {
         timers.duration = Timers::KUBE_VIP.duration;
     }
-    if r.is_default(&RENEW_DEADLINE) {
+    if reader.is_default(&RENEW_DEADLINE) {
         timers.renew_deadline = Timers::KUBE_VIP.renew_deadline;
     }
-    if r.is_default(&RETRY_PERIOD) {
+    if reader.is_default(&RETRY_PERIOD) {
         timers.retry_period = Timers::KUBE_VIP.retry_period;
     }
     if configured.are_consistent() || !timers.are_consistent() {
         return configured;
     }
 
-    if let Some(given) = TIMER_OPTIONS.into_iter().find(|spec| !r.is_default(spec)) {
+    if let Some(given) = TIMER_OPTIONS.into_iter().find(|spec| !reader.is_default(spec)) {
         let Timers { duration, renew_deadline, retry_period } = timers;
         let text = format!(
             "conflicts with the defaults of 5, 3 and 1 s, so unset timers use the defaults of kube-vip v1.1.0: lease \
              {duration} s, renew deadline {renew_deadline} s, retry period {retry_period} s"
         );
-        r.warn(given, text);
+        reader.warn(given, text);
     }
     timers
 }
 
 /// Reports each of client-go's rules that the timers violate. Returns whether they satisfy all.
-fn check_consistency(r: &mut Reader<'_>, timers: Timers) -> bool {
+fn check_consistency(reader: &mut Reader<'_>, timers: Timers) -> bool {
     let Timers { duration, renew_deadline: renew, retry_period: retry } = timers;
     if !timers.withdraws_in_time() {
-        let lease = r.name(&LEASE_DURATION);
+        let lease = reader.name(&LEASE_DURATION);
         let text = format!(
             "{renew} s is not shorter than the {duration} s of {lease}: the leader would announce after its lease \
              expires"
         );
-        r.mistake(&RENEW_DEADLINE, text);
+        reader.error(&RENEW_DEADLINE, text);
     }
     if !timers.allows_retry() {
-        let retry_name = r.name(&RETRY_PERIOD);
+        let retry_name = reader.name(&RETRY_PERIOD);
         let text = format!(
             "{renew} s is not longer than 1.2 times the {retry} s of {retry_name}: a failed renewal could not be \
              retried"
         );
-        r.mistake(&RENEW_DEADLINE, text);
+        reader.error(&RENEW_DEADLINE, text);
     }
     timers.are_consistent()
 }
 
 /// Enforces ARP mode's minimum duration. Kernel address lifetimes are in whole seconds and expire imprecisely.
-fn check_arp_duration(r: &mut Reader<'_>, duration: u64) -> bool {
+fn check_arp_duration(reader: &mut Reader<'_>, duration: u64) -> bool {
     const MIN_SECONDS: u64 = 3;
-    let is_good = !enabled::has_arp(r) || duration >= MIN_SECONDS;
-    if !is_good {
-        let arp = r.name(&ARP);
-        r.mistake(&LEASE_DURATION, format!("{duration} s is too short with {arp}; expected {MIN_SECONDS} or more"));
+    let is_valid = !enabled::has_arp(reader) || duration >= MIN_SECONDS;
+    if !is_valid {
+        let arp = reader.name(&ARP);
+        reader.error(&LEASE_DURATION, format!("{duration} s is too short with {arp}; expected {MIN_SECONDS} or more"));
     }
-    is_good
+    is_valid
 }
 
 /// The name prefix of kube-vip's per-Service Leases.
 const SERVICE_LEASE_PREFIX: &str = "kubevip-";
 
 /// Namespace and name, by kube-vip's rules: `namespace/name`, else the service account's namespace, else the option.
-fn name(r: &mut Reader<'_>, spec: &'static Spec) -> Option<(String, String)> {
-    let text = r.text(spec)?;
+fn name(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<(String, String)> {
+    let text = reader.text(spec)?;
     let (namespace, name) = match text.split_once('/') {
         Some((namespace, name)) => (namespace, name),
-        None => (namespace(r)?, text),
+        None => (namespace(reader)?, text),
     };
     if let Some(service) = name.strip_prefix(SERVICE_LEASE_PREFIX) {
-        r.warn(
+        reader.warn(
             spec,
             format!("{text:?} is also the Lease name of a Service {namespace}/{service}; do not create that Service"),
         );
@@ -206,20 +206,20 @@ fn name(r: &mut Reader<'_>, spec: &'static Spec) -> Option<(String, String)> {
 
     let expected = "expected lower-case letters, digits and \"-\"";
     if is_dns_subdomain(name) && !text.contains('/') {
-        return r.refuse(&NAMESPACE, format!("{namespace:?} is not a valid namespace name; {expected}"));
+        return reader.reject(&NAMESPACE, format!("{namespace:?} is not a valid namespace name; {expected}"));
     }
-    r.refuse(spec, format!("{text:?} is not a valid lease name; {expected}"))
+    reader.reject(spec, format!("{text:?} is not a valid lease name; {expected}"))
 }
 
-fn namespace<'a>(r: &mut Reader<'a>) -> Option<&'a str> {
-    let configured = r.text(&NAMESPACE)?;
+fn namespace<'a>(reader: &mut Reader<'a>) -> Option<&'a str> {
+    let configured = reader.text(&NAMESPACE)?;
     let Some(pod_namespace) =
-        r.facts.service_account_namespace.as_deref().filter(|pod_namespace| !pod_namespace.is_empty())
+        reader.facts.service_account_namespace.as_deref().filter(|pod_namespace| !pod_namespace.is_empty())
     else {
         return Some(configured);
     };
     if pod_namespace != configured {
-        let text = if r.is_default(&NAMESPACE) {
+        let text = if reader.is_default(&NAMESPACE) {
             format!(
                 "as in kube-vip, the lease is in this pod's namespace {pod_namespace:?}, but static pods use {configured:?}, \
                  so mixing them causes split brain; set --leaseName {configured}/NAME to share one lease"
@@ -230,7 +230,7 @@ fn namespace<'a>(r: &mut Reader<'a>) -> Option<&'a str> {
                  --leaseName {configured}/NAME to override that"
             )
         };
-        r.warn(&NAMESPACE, text);
+        reader.warn(&NAMESPACE, text);
     }
     Some(pod_namespace)
 }

@@ -10,61 +10,62 @@ use crate::settings::scalar::{decimal, is_host_name, listed};
 use crate::settings::{MemberConfig, MembersConfig, Origin};
 
 /// Whether the member election is selected, explicitly or by a legacy kube-vip configuration.
-pub(super) fn are_chosen(r: &Reader<'_>) -> bool {
-    let is_explicit = !r.is_default(&ELECTION_TYPE);
-    r.text(&ELECTION_TYPE) == Some("members") || (!is_explicit && are_alone(r) && !enabled::is_single(r))
+pub(super) fn is_selected(reader: &Reader<'_>) -> bool {
+    let is_explicit = !reader.is_default(&ELECTION_TYPE);
+    reader.text(&ELECTION_TYPE) == Some("members")
+        || (!is_explicit && is_implied(reader) && !enabled::is_single(reader))
 }
 
 /// Whether members are listed without another election or routing mode, which implies one LAN. `vip_localpeer` alone
 /// does not count, because kube-vip's generator also wrote it for Kubernetes elections.
-pub(super) fn are_alone(r: &Reader<'_>) -> bool {
+pub(super) fn is_implied(reader: &Reader<'_>) -> bool {
     let is_generated =
-        matches!(r.raw.get(&LOCAL_PEER).origin, Origin::Variable(_)) && !enabled::is_on(r, &START_AS_LEADER);
-    let are_listed = r.text(&REMOTE_PEERS).is_some() || (r.text(&LOCAL_PEER).is_some() && !is_generated);
-    let has_routing_mode = enabled::has_bgp(r) || enabled::has_table(r) || super::metal::is_eip(r);
-    are_listed && !has_routing_mode && !enabled::is_on(r, &LEADER_ELECTION)
+        matches!(reader.raw.get(&LOCAL_PEER).origin, Origin::Variable(_)) && !enabled::is_on(reader, &START_AS_LEADER);
+    let are_listed = reader.text(&REMOTE_PEERS).is_some() || (reader.text(&LOCAL_PEER).is_some() && !is_generated);
+    let has_routing_mode = enabled::has_bgp(reader) || enabled::has_table(reader) || super::metal::is_eip(reader);
+    are_listed && !has_routing_mode && !enabled::is_on(reader, &LEADER_ELECTION)
 }
 
 /// Reports member options that are ignored.
-pub(super) fn idle(r: &mut Reader<'_>) {
-    let type_option = r.name(&ELECTION_TYPE);
+pub(super) fn report_unused(reader: &mut Reader<'_>) {
+    let type_option = reader.name(&ELECTION_TYPE);
     let reason =
-        if enabled::is_elected(r) { "another lease store is configured" } else { "leader election is disabled" };
-    let names_others = !r.is_default(&REMOTE_PEERS);
+        if enabled::is_elected(reader) { "another lease store is configured" } else { "leader election is disabled" };
+    let names_others = !reader.is_default(&REMOTE_PEERS);
     for spec in [&LOCAL_PEER, &REMOTE_PEERS, &MEMBER_KEY, &START_AS_LEADER] {
         let text = format!("is ignored: {reason}; set {type_option} members to use the member election");
-        if r.is_default(spec) || r.text(spec) == Some("false") {
+        if reader.is_default(spec) || reader.text(spec) == Some("false") {
             continue;
         }
         // kube-vip's generator wrote `vip_localpeer` for every kind of election, so alone it is no sign of intent.
         if spec.is_one_of(&[&LOCAL_PEER]) && !names_others {
-            r.note(spec, text);
+            reader.note(spec, text);
         } else {
-            r.warn(spec, text);
+            reader.warn(spec, text);
         }
     }
 }
 
 /// The member configuration, or `None` on error.
-pub(super) fn members(r: &mut Reader<'_>) -> Option<MembersConfig> {
-    let leads = r.switch(&START_AS_LEADER);
-    let Some(text) = r.text(&LOCAL_PEER) else {
-        return r.refuse(
+pub(super) fn members(reader: &mut Reader<'_>) -> Option<MembersConfig> {
+    let leads = reader.switch(&START_AS_LEADER);
+    let Some(text) = reader.text(&LOCAL_PEER) else {
+        return reader.reject(
             &LOCAL_PEER,
             "is required for the member election; expected a value such as server1:10.0.0.1:10000",
         );
     };
     let own = member(text);
     if own.is_none() {
-        r.mistake(
+        reader.error(
             &LOCAL_PEER,
             format!("{text:?} is not a valid member; expected a value such as server1:10.0.0.1:10000"),
         );
     }
-    let others = others(r, own.as_ref())?;
+    let others = others(reader, own.as_ref())?;
     match others.len() {
-        0 => r.warn(&REMOTE_PEERS, "lists no other member, so this node always owns the VIPs"),
-        1 => r.warn(
+        0 => reader.warn(&REMOTE_PEERS, "lists no other member, so this node always owns the VIPs"),
+        1 => reader.warn(
             &REMOTE_PEERS,
             "a two-member cluster loses quorum and the VIP if either member fails; add a third member",
         ),
@@ -73,24 +74,24 @@ pub(super) fn members(r: &mut Reader<'_>) -> Option<MembersConfig> {
                 "the cluster has {} members, which tolerates no more failures than one fewer; use an odd number",
                 count + 1
             );
-            r.note(&REMOTE_PEERS, text);
+            reader.note(&REMOTE_PEERS, text);
         }
         _ => {}
     }
-    if !others.is_empty() && r.text(&MEMBER_KEY).is_none() {
-        r.warn(
+    if !others.is_empty() && reader.text(&MEMBER_KEY).is_none() {
+        reader.warn(
             &MEMBER_KEY,
             "not set, so election traffic is unauthenticated and unencrypted; give all members the same key file",
         );
     }
-    Some(MembersConfig { own: own?, others, leads: leads?, key_file: r.text(&MEMBER_KEY).map(PathBuf::from) })
+    Some(MembersConfig { own: own?, others, leads: leads?, key_file: reader.text(&MEMBER_KEY).map(PathBuf::from) })
 }
 
 /// The other members, or `None` on error.
-fn others(r: &mut Reader<'_>, own: Option<&MemberConfig>) -> Option<Vec<MemberConfig>> {
+fn others(reader: &mut Reader<'_>, own: Option<&MemberConfig>) -> Option<Vec<MemberConfig>> {
     let mut others = Vec::new();
-    let mut is_good = true;
-    for text in listed(r.text(&REMOTE_PEERS).unwrap_or_default()) {
+    let mut is_valid = true;
+    for text in listed(reader.text(&REMOTE_PEERS).unwrap_or_default()) {
         let problem = match member(text) {
             None => "is not a valid member; expected a value such as server2:10.0.0.2:10000",
             // The list may include this node, so that all nodes can share it.
@@ -107,10 +108,10 @@ fn others(r: &mut Reader<'_>, own: Option<&MemberConfig>) -> Option<Vec<MemberCo
                 continue;
             }
         };
-        r.mistake(&REMOTE_PEERS, format!("{text:?} {problem}"));
-        is_good = false;
+        reader.error(&REMOTE_PEERS, format!("{text:?} {problem}"));
+        is_valid = false;
     }
-    is_good.then_some(others)
+    is_valid.then_some(others)
 }
 
 fn has_same_address(a: &MemberConfig, b: &MemberConfig) -> bool {

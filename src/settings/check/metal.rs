@@ -26,57 +26,57 @@ struct ProviderFile {
 }
 
 /// Whether Equinix Metal is enabled.
-pub(super) fn is_on(r: &Reader<'_>) -> bool {
-    enabled::is_on(r, &METAL)
+pub(super) fn is_on(reader: &Reader<'_>) -> bool {
+    enabled::is_on(reader, &METAL)
 }
 
 /// Whether Elastic IPs take the place of BGP.
-pub(super) fn is_eip(r: &Reader<'_>) -> bool {
-    is_on(r) && go_bool(r.raw.get(&BGP).text) == Some(false)
+pub(super) fn is_eip(reader: &Reader<'_>) -> bool {
+    is_on(reader) && go_bool(reader.raw.get(&BGP).text) == Some(false)
 }
 
 /// The API settings, if Elastic IPs replace BGP.
 pub(super) fn eip(
-    r: &mut Reader<'_>,
+    reader: &mut Reader<'_>,
     metal: Option<&Option<MetalConfig>>,
     election: Option<&Option<LeaseConfig>>,
 ) -> Option<MetalConfig> {
-    if !is_eip(r) {
+    if !is_eip(reader) {
         return None;
     }
-    if enabled::is_on(r, &ARP) {
-        r.warn(&ARP, "has no effect: Equinix Metal routes each Elastic IP to a device without ARP");
+    if enabled::is_on(reader, &ARP) {
+        reader.warn(&ARP, "has no effect: Equinix Metal routes each Elastic IP to a device without ARP");
     }
-    if enabled::is_on(r, &STANDBY) {
-        r.warn(&STANDBY, "has no effect without --bgp: an Elastic IP is assigned to one device");
+    if enabled::is_on(reader, &STANDBY) {
+        reader.warn(&STANDBY, "has no effect without --bgp: an Elastic IP is assigned to one device");
     }
     if election.is_some_and(Option::is_none) {
-        let leader_election = r.name(&LEADER_ELECTION);
+        let leader_election = reader.name(&LEADER_ELECTION);
         let text =
             format!("without --bgp, the Elastic IP is assigned to the leader; enable {leader_election} to elect one");
-        r.mistake(&METAL, text);
+        reader.error(&METAL, text);
     }
     metal.cloned().flatten()
 }
 
 /// The API settings, or `Some(None)` if Equinix Metal is off. `node` is this node's name.
-pub(super) fn metal(r: &mut Reader<'_>, node: Option<&str>) -> Option<Option<MetalConfig>> {
-    if !r.switch(&METAL)? {
-        warn_if_unused(r);
+pub(super) fn metal(reader: &mut Reader<'_>, node: Option<&str>) -> Option<Option<MetalConfig>> {
+    if !reader.switch(&METAL)? {
+        warn_if_unused(reader);
         return Some(None);
     }
-    let file = provider_file(r);
-    let api = api(r);
-    let authority = r.text(&METAL_CA).map(PathBuf::from);
+    let file = provider_file(reader);
+    let api = api(reader);
+    let authority = reader.text(&METAL_CA).map(PathBuf::from);
     let (token, project) = match &file {
-        Some(file) => (token(r, file.as_ref()), project(r, file.as_ref())),
+        Some(file) => (token(reader, file.as_ref()), project(reader, file.as_ref())),
         None => (None, None),
     };
-    let device = device(r, node);
+    let device = device(reader, node);
     Some(Some(MetalConfig { api: api?, token: token?, project: project?, device: device?, authority }))
 }
 
-fn warn_if_unused(r: &mut Reader<'_>) {
+fn warn_if_unused(reader: &mut Reader<'_>) {
     let all = [
         &METAL_KEY,
         &METAL_KEY_FILE,
@@ -87,12 +87,12 @@ fn warn_if_unused(r: &mut Reader<'_>) {
         &METAL_DEVICE,
         &METAL_CA,
     ];
-    r.warn_of_given(&all, &format!("has no effect without {}", r.name(&METAL)));
+    reader.warn_if_set(&all, &format!("has no effect without {}", reader.name(&METAL)));
 }
 
 /// The base URL. It must use HTTPS, because every request carries the token.
-fn api(r: &mut Reader<'_>) -> Option<String> {
-    let text = r.text(&METAL_API)?;
+fn api(reader: &mut Reader<'_>) -> Option<String> {
+    let text = reader.text(&METAL_API)?;
     let host = text.strip_prefix("https://").and_then(|rest| rest.split('/').next());
     let is_plain = |c: char| c.is_ascii_graphic() && !matches!(c, '?' | '#' | '@' | '\\');
     if host.is_some_and(|host| !host.is_empty()) && text.chars().all(is_plain) {
@@ -100,13 +100,13 @@ fn api(r: &mut Reader<'_>) -> Option<String> {
     }
     // Do not quote a URL that may contain a password.
     let shown = if text.contains('@') { "it".to_owned() } else { format!("{text:?}") };
-    r.refuse(&METAL_API, format!("{shown} is not a valid base URL; expected https://host[:port][/path]"))
+    reader.reject(&METAL_API, format!("{shown} is not a valid base URL; expected https://host[:port][/path]"))
 }
 
 /// Parses `--provider-config`. `Some(None)` if it is not set.
-fn provider_file(r: &mut Reader<'_>) -> Option<Option<ProviderFile>> {
-    let Some(path) = r.text(&PROVIDER_CONFIG) else { return Some(None) };
-    let content = content(r, &PROVIDER_CONFIG, path)?;
+fn provider_file(reader: &mut Reader<'_>) -> Option<Option<ProviderFile>> {
+    let Some(path) = reader.text(&PROVIDER_CONFIG) else { return Some(None) };
+    let content = content(reader, &PROVIDER_CONFIG, path)?;
     match serde_json::from_str(content.expose_secret()) {
         Ok(file) => Some(Some(file)),
         // The parser's message may quote the token.
@@ -114,45 +114,45 @@ fn provider_file(r: &mut Reader<'_>) -> Option<Option<ProviderFile>> {
             let line = error.line();
             let column = error.column();
             let expected = "expected a JSON object with apiKey and projectId";
-            r.refuse(&PROVIDER_CONFIG, format!("{path:?}: line {line}, column {column}: {expected}"))
+            reader.reject(&PROVIDER_CONFIG, format!("{path:?}: line {line}, column {column}: {expected}"))
         }
     }
 }
 
 /// The text of a file that an option names.
-fn content(r: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Option<SecretString> {
-    let problem = match r.facts.password_files.get(Path::new(path)) {
+fn content(reader: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Option<SecretString> {
+    let problem = match reader.facts.password_files.get(Path::new(path)) {
         Some(Ok(content)) => match std::str::from_utf8(content.expose_secret()) {
             Ok(text) => return Some(text.trim_start_matches('\u{feff}').into()),
             Err(_) => ": it is not UTF-8".to_owned(),
         },
-        Some(Err(why)) => format!(" cannot be read: {why}"),
+        Some(Err(reason)) => format!(" cannot be read: {reason}"),
         None => " was not read".to_owned(),
     };
-    r.refuse(spec, format!("{path:?}{problem}"))
+    reader.reject(spec, format!("{path:?}{problem}"))
 }
 
 /// The token from, in order of precedence, the flag or token file, the provider file, and the environment.
-fn token(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString> {
-    if let (Some(_), Some(path)) = (r.text(&METAL_KEY), r.text(&METAL_KEY_FILE)) {
-        let other = r.name(&METAL_KEY_FILE);
-        return r.refuse(&METAL_KEY, format!("conflicts with {other} {path:?}; set only one of them"));
+fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString> {
+    if let (Some(_), Some(path)) = (reader.text(&METAL_KEY), reader.text(&METAL_KEY_FILE)) {
+        let other = reader.name(&METAL_KEY_FILE);
+        return reader.reject(&METAL_KEY, format!("conflicts with {other} {path:?}; set only one of them"));
     }
-    let in_file = match r.text(&METAL_KEY_FILE) {
-        Some(path) => Some(content(r, &METAL_KEY_FILE, path)?),
+    let in_file = match reader.text(&METAL_KEY_FILE) {
+        Some(path) => Some(content(reader, &METAL_KEY_FILE, path)?),
         None => None,
     };
     let provider_token =
         file.and_then(|file| file.api_key.as_deref()).filter(|key| !key.is_empty()).map(SecretString::from);
     let given = [
-        (&METAL_KEY, r.text(&METAL_KEY).map(SecretString::from)),
+        (&METAL_KEY, reader.text(&METAL_KEY).map(SecretString::from)),
         (&METAL_KEY_FILE, in_file),
         (&PROVIDER_CONFIG, provider_token),
-        (&METAL_AUTH_TOKEN, r.text(&METAL_AUTH_TOKEN).map(SecretString::from)),
+        (&METAL_AUTH_TOKEN, reader.text(&METAL_AUTH_TOKEN).map(SecretString::from)),
     ];
     let mut given = given.into_iter().filter_map(|(spec, token)| Some((spec, token?)));
     let Some((spec, token)) = given.next() else {
-        return r.refuse(
+        return reader.reject(
             &METAL,
             "no API token is set; use --metalKeyFile (metal_key_file), --metalKey, --provider-config \
              (provider_config) or PACKET_AUTH_TOKEN",
@@ -161,7 +161,10 @@ fn token(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString
     let token: SecretString = token.expose_secret().trim().into();
     for (overridden, other) in given {
         if other.expose_secret().trim() != token.expose_secret() {
-            r.warn(overridden, format!("its token differs from that of {}, which takes precedence", r.name(spec)));
+            reader.warn(
+                overridden,
+                format!("its token differs from that of {}, which takes precedence", reader.name(spec)),
+            );
         }
     }
     let text = token.expose_secret();
@@ -169,28 +172,28 @@ fn token(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString
         return Some(token);
     }
     let what = format!("expected 1 to {MAX_TOKEN_LENGTH} printable ASCII characters without spaces");
-    r.refuse(spec, format!("invalid token (not shown): {what}"))
+    reader.reject(spec, format!("invalid token (not shown): {what}"))
 }
 
 /// The project, by ID if one is set and otherwise by name.
-fn project(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<MetalProject> {
+fn project(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<MetalProject> {
     let file_id = file.and_then(|file| file.project_id.as_deref()).filter(|id| !id.is_empty());
-    let (spec, id) = match (r.text(&METAL_PROJECT_ID), file_id) {
+    let (spec, id) = match (reader.text(&METAL_PROJECT_ID), file_id) {
         (Some(id), other) => {
             if let Some(other) = other.filter(|other| *other != id) {
-                let winner = r.name(&METAL_PROJECT_ID);
+                let winner = reader.name(&METAL_PROJECT_ID);
                 let text = format!("its projectId {other:?} is ignored: {winner} {id:?} takes precedence");
-                r.warn(&PROVIDER_CONFIG, text);
+                reader.warn(&PROVIDER_CONFIG, text);
             }
             (&METAL_PROJECT_ID, id)
         }
         (None, Some(id)) => (&PROVIDER_CONFIG, id),
         (None, None) => {
-            let name = r.text(&METAL_PROJECT).map(|name| MetalProject::Name(name.to_owned()));
+            let name = reader.text(&METAL_PROJECT).map(|name| MetalProject::Name(name.to_owned()));
             if name.is_none() {
-                let id_option = r.name(&METAL_PROJECT_ID);
+                let id_option = reader.name(&METAL_PROJECT_ID);
                 let text = format!("no project is set; set its ID with {id_option}, or its name with --metalProject");
-                r.mistake(&METAL, text);
+                reader.error(&METAL, text);
             }
             return name;
         }
@@ -198,12 +201,12 @@ fn project(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<MetalProje
     if is_uuid(id) {
         return Some(MetalProject::Id(id.to_ascii_lowercase()));
     }
-    r.refuse(spec, format!("{id:?} is not a project ID; expected a UUID (use --metalProject for a name)"))
+    reader.reject(spec, format!("{id:?} is not a project ID; expected a UUID (use --metalProject for a name)"))
 }
 
-fn device(r: &mut Reader<'_>, node: Option<&str>) -> Option<MetalDevice> {
-    let Some(text) = r.text(&METAL_DEVICE).map(str::to_ascii_lowercase) else {
-        let host = r.facts.host_name.as_ref().map(|name| name.to_lowercase());
+fn device(reader: &mut Reader<'_>, node: Option<&str>) -> Option<MetalDevice> {
+    let Some(text) = reader.text(&METAL_DEVICE).map(str::to_ascii_lowercase) else {
+        let host = reader.facts.host_name.as_ref().map(|name| name.to_lowercase());
         let mut names: Vec<String> = node.map(str::to_owned).into_iter().chain(host).collect();
         names.dedup();
         return (!names.is_empty()).then_some(MetalDevice::Names(names));
@@ -214,7 +217,7 @@ fn device(r: &mut Reader<'_>, node: Option<&str>) -> Option<MetalDevice> {
     if is_dns_subdomain(&text) {
         return Some(MetalDevice::Names(vec![text]));
     }
-    r.refuse(&METAL_DEVICE, format!("{text:?} is not a valid device; expected a host name or a UUID"))
+    reader.reject(&METAL_DEVICE, format!("{text:?} is not a valid device; expected a host name or a UUID"))
 }
 
 /// 8-4-4-4-12 hexadecimal digits.

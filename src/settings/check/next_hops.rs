@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use super::peers::Candidate;
 use super::reader::Reader;
-use super::vips::class;
+use super::vips::special_purpose;
 use crate::base::vip::Vip;
-use crate::settings::mpbgp::{Mode, MpBgp, Wrong};
+use crate::settings::mpbgp::{Mode, MpBgp, MpBgpError};
 use crate::settings::options::{MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, SOURCE_IF, SOURCE_IP, Spec};
 use crate::settings::{LocalEnd, PeerHost, PeerSettings};
 
@@ -33,45 +33,45 @@ pub(super) enum NextHopError {
 }
 
 /// The global MP-BGP options, or `None` on error.
-pub(super) fn global(r: &mut Reader<'_>) -> Option<MpBgp> {
+pub(super) fn global(reader: &mut Reader<'_>) -> Option<MpBgp> {
     let specs: [(&'static Spec, &str); 3] =
         [(&MPBGP_NEXTHOP, "mpbgp_nexthop"), (&MPBGP_IPV4, "mpbgp_ipv4"), (&MPBGP_IPV6, "mpbgp_ipv6")];
     let mut given = MpBgp::default();
-    let mut good = true;
+    let mut is_valid = true;
     for (spec, key) in specs {
-        let Some(text) = r.text(spec) else { continue };
+        let Some(text) = reader.text(spec) else { continue };
         match given.set(key, text) {
-            Ok(()) | Err(Wrong::Key) => {}
-            Err(Wrong::Value(why)) => {
-                r.mistake(spec, format!("{text:?} {why}"));
-                good = false;
+            Ok(()) | Err(MpBgpError::UnknownKey) => {}
+            Err(MpBgpError::InvalidValue(reason)) => {
+                reader.error(spec, format!("{text:?} {reason}"));
+                is_valid = false;
             }
         }
     }
-    good.then_some(given)
+    is_valid.then_some(given)
 }
 
 /// Warns about next hops that no peer uses.
-pub(super) fn warn_if_unused(r: &mut Reader<'_>, global: MpBgp, peers: &[Candidate]) {
+pub(super) fn warn_if_unused(reader: &mut Reader<'_>, global: MpBgp, peers: &[Candidate]) {
     let is_fixed = |peer: &&Candidate| peer.mpbgp.over(global).mode == Some(Mode::Fixed);
     let (fixed, automatic): (Vec<&Candidate>, Vec<&Candidate>) = peers.iter().partition(is_fixed);
 
     // A global address is used only by a peer in fixed mode that has none of its own.
-    let mode = r.name(&MPBGP_NEXTHOP);
+    let mode = reader.name(&MPBGP_NEXTHOP);
     let text = format!("has no effect: no peer uses the fixed mode, through {mode} or its own settings");
     if global.ipv4.is_some() && fixed.iter().all(|peer| peer.mpbgp.ipv4.is_some()) {
-        r.warn(&MPBGP_IPV4, &text);
+        reader.warn(&MPBGP_IPV4, &text);
     }
     if global.ipv6.is_some() && fixed.iter().all(|peer| peer.mpbgp.ipv6.is_some()) {
-        r.warn(&MPBGP_IPV6, &text);
+        reader.warn(&MPBGP_IPV6, &text);
     }
 
     for Candidate { subject, label, mpbgp, .. } in automatic {
         if mpbgp.ipv4.is_some() {
-            r.warn_at(subject.clone(), format!("{label}: mpbgp_ipv4 applies only with mpbgp_nexthop=fixed"));
+            reader.warn_at(subject.clone(), format!("{label}: mpbgp_ipv4 applies only with mpbgp_nexthop=fixed"));
         }
         if mpbgp.ipv6.is_some() {
-            r.warn_at(subject.clone(), format!("{label}: mpbgp_ipv6 applies only with mpbgp_nexthop=fixed"));
+            reader.warn_at(subject.clone(), format!("{label}: mpbgp_ipv6 applies only with mpbgp_nexthop=fixed"));
         }
     }
 }
@@ -81,15 +81,20 @@ pub(super) fn warn_if_unused(r: &mut Reader<'_>, global: MpBgp, peers: &[Candida
 /// In `fixed` mode, kube-vip also binds the session to the next hop of the peer's family, and routers may expect that
 /// source. The other two modes match the default: the session's local address, and its interface's address of the other
 /// family.
-pub(super) fn assign(r: &Reader<'_>, peer: &mut PeerSettings, given: MpBgp, vips: &[Vip]) -> Result<(), ModeError> {
+pub(super) fn assign(
+    reader: &Reader<'_>,
+    peer: &mut PeerSettings,
+    given: MpBgp,
+    vips: &[Vip],
+) -> Result<(), ModeError> {
     match (given.mode, &peer.source) {
         (Some(Mode::Fixed), _) if given.ipv4.is_none() && given.ipv6.is_none() => {
             return Err(ModeError::MissingAddress);
         }
-        (Some(Mode::SourceIp), LocalEnd::Any | LocalEnd::Interface(_)) if r.text(&SOURCE_IP).is_none() => {
+        (Some(Mode::SourceIp), LocalEnd::Any | LocalEnd::Interface(_)) if reader.text(&SOURCE_IP).is_none() => {
             return Err(ModeError::MissingSourceIp);
         }
-        (Some(Mode::SourceIf), LocalEnd::Any | LocalEnd::Address(_)) if r.text(&SOURCE_IF).is_none() => {
+        (Some(Mode::SourceIf), LocalEnd::Any | LocalEnd::Address(_)) if reader.text(&SOURCE_IF).is_none() => {
             return Err(ModeError::MissingSourceInterface);
         }
         (None | Some(Mode::SourceIp | Mode::SourceIf), _) => return Ok(()),
@@ -116,7 +121,7 @@ pub(super) fn check_usable(address: IpAddr, host: &PeerHost, vips: &[Vip]) -> Re
         return Err(NextHopError::Vip(address));
     }
     let is_local_daemon = host.is_loopback();
-    match class(address) {
+    match special_purpose(address) {
         Some(_) if is_local_daemon && address.is_loopback() => Ok(()),
         Some(class) => Err(NextHopError::NotRoutable(address, class)),
         None => Ok(()),

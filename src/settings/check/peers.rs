@@ -5,16 +5,16 @@ use std::net::IpAddr;
 use super::bgp::asn;
 use super::next_hops;
 use super::passwords::password;
-use super::provided::{self, State};
+use super::provided::{self, ProviderState};
 use super::reader::Reader;
-use super::vips::class;
+use super::vips::special_purpose;
 use crate::base::vip::Vip;
 use crate::settings::file::FilePeer;
 use crate::settings::mpbgp::MpBgp;
 use crate::settings::options::{
     BGP_PEERS, MULTIHOP, PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE, SOURCE_IF, SOURCE_IP,
 };
-use crate::settings::peer::{ANY_AS, PeerText, parse_address, parse_list};
+use crate::settings::peer::{ANY_AS, ParsedPeer, parse_address, parse_list};
 use crate::settings::{Facts, Hops, LocalEnd, Origin, PeerHost, PeerSettings, Place};
 
 /// A parsed peer and its names in messages.
@@ -29,67 +29,67 @@ pub(super) struct Candidate {
 }
 
 /// The peers, or `None` on error. Empty only if BGP is off or run-time data is pending.
-pub(super) fn peers(r: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSettings>> {
-    let source = source(r, vips);
-    let listed = listed(r);
-    let single = single(r);
-    let mut good = listed.is_some() && single.is_some();
+pub(super) fn peers(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSettings>> {
+    let source = source(reader, vips);
+    let listed = listed(reader);
+    let single = single(reader);
+    let mut is_valid = listed.is_some() && single.is_some();
     let configured = listed.into_iter().flatten().chain(single.flatten()).collect();
-    let candidates: Vec<Candidate> = match provided::state(r) {
-        State::None => configured,
-        State::Awaited => Vec::new(),
-        State::Here(given) => provided::candidates(r, given, vips)?,
+    let candidates: Vec<Candidate> = match provided::state(reader) {
+        ProviderState::Unused => configured,
+        ProviderState::Pending => Vec::new(),
+        ProviderState::Available(given) => provided::candidates(reader, given, vips)?,
     };
-    provided::instead_of_peers(r);
-    if matches!(provided::state(r), State::Awaited) {
+    provided::warn_of_replaced_peers(reader);
+    if matches!(provided::state(reader), ProviderState::Pending) {
         // The options are validated now, although the peers arrive later.
-        return (next_hops::global(r).is_some() && source.is_some() && good).then(Vec::new);
+        return (next_hops::global(reader).is_some() && source.is_some() && is_valid).then(Vec::new);
     }
-    if candidates.is_empty() && good {
-        match provided::spec(r) {
-            Some(spec) => r.mistake(spec, "no peer is configured"),
-            None => r.mistake(&BGP_PEERS, "no peer is configured; set host:AS here, or use --peerAddress"),
+    if candidates.is_empty() && is_valid {
+        match provided::spec(reader) {
+            Some(spec) => reader.error(spec, "no peer is configured"),
+            None => reader.error(&BGP_PEERS, "no peer is configured; set host:AS here, or use --peerAddress"),
         }
         return None;
     }
     for (index, candidate) in candidates.iter().enumerate() {
-        if let Some(text) = missing_interface_warning(r.facts, &candidate.peer.host) {
-            r.warn_at(candidate.subject.clone(), format!("{}: {text}", candidate.label));
+        if let Some(text) = missing_interface_warning(reader.facts, &candidate.peer.host) {
+            reader.warn_at(candidate.subject.clone(), format!("{}: {text}", candidate.label));
         }
-        if let Some(wrong) =
+        if let Some(error) =
             unusable_reason(candidate, candidates.get(..index).unwrap_or_default(), vips, source.as_ref())
         {
-            r.mistake_at(candidate.subject.clone(), format!("{}: {wrong}", candidate.label));
-            good = false;
+            reader.error_at(candidate.subject.clone(), format!("{}: {error}", candidate.label));
+            is_valid = false;
         }
     }
-    let mpbgp = next_hops::global(r);
-    if !good {
+    let mpbgp = next_hops::global(reader);
+    if !is_valid {
         return None;
     }
-    let candidates = assign_sources(r, candidates, &source?)?;
-    assign_next_hops(r, candidates, mpbgp?, vips)
+    let candidates = assign_sources(reader, candidates, &source?)?;
+    assign_next_hops(reader, candidates, mpbgp?, vips)
 }
 
 /// Gives each peer its next hops.
 fn assign_next_hops(
-    r: &mut Reader<'_>,
+    reader: &mut Reader<'_>,
     candidates: Vec<Candidate>,
     global: MpBgp,
     vips: &[Vip],
 ) -> Option<Vec<PeerSettings>> {
-    next_hops::warn_if_unused(r, global, &candidates);
+    next_hops::warn_if_unused(reader, global, &candidates);
 
     let mut peers = Vec::new();
-    let mut good = true;
+    let mut is_valid = true;
     for Candidate { subject, label, mut peer, mpbgp, .. } in candidates {
-        if let Err(error) = next_hops::assign(r, &mut peer, mpbgp.over(global), vips) {
-            r.mistake_at(subject, format!("{label}: {error}"));
-            good = false;
+        if let Err(error) = next_hops::assign(reader, &mut peer, mpbgp.over(global), vips) {
+            reader.error_at(subject, format!("{label}: {error}"));
+            is_valid = false;
         }
         peers.push(peer);
     }
-    good.then_some(peers)
+    is_valid.then_some(peers)
 }
 
 /// Why a parsed peer is unusable, if it is.
@@ -108,7 +108,7 @@ fn unusable_reason(
         return Some("is a VIP; expected the router's address".to_owned());
     }
     let link_local = matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local());
-    match class(address) {
+    match special_purpose(address) {
         Some(_) if link_local && matches!(source, Some(LocalEnd::Interface(_)) | None) => None,
         Some(_) if link_local => Some("is a link-local address; set its interface with --sourceIF".to_owned()),
         // A routing daemon on this host.
@@ -131,13 +131,13 @@ fn missing_interface_warning(facts: &Facts, host: &PeerHost) -> Option<String> {
 }
 
 /// The file's peers, unless a variable, flag or provider overrides them.
-pub(super) fn file_peers<'a>(r: &Reader<'a>) -> Option<&'a (Place, Vec<FilePeer>)> {
-    let is_file =
-        matches!(r.raw.get(&BGP_PEERS).origin, Origin::File(_) | Origin::Default) || r.raw.is_behind_file(&BGP_PEERS);
-    if !is_file || provided::spec(r).is_some() {
+pub(super) fn file_peers<'a>(reader: &Reader<'a>) -> Option<&'a (Place, Vec<FilePeer>)> {
+    let is_file = matches!(reader.raw.get(&BGP_PEERS).origin, Origin::File(_) | Origin::Default)
+        || reader.raw.is_behind_file(&BGP_PEERS);
+    if !is_file || provided::spec(reader).is_some() {
         return None;
     }
-    r.raw.file()?.peers.as_ref()
+    reader.raw.file()?.peers.as_ref()
 }
 
 fn file_candidate(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> Candidate {
@@ -149,38 +149,38 @@ fn file_candidate(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> Candidate {
 }
 
 /// The peers from `--bgppeers` and the file, or `None` on error.
-fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
-    let mut good = true;
+fn listed(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
+    let mut is_valid = true;
     let mut candidates: Vec<Candidate> =
-        file_peers(r).into_iter().flat_map(|(_, peers)| peers).map(file_candidate).collect();
-    if let Some((place, _)) = r.raw.file().and_then(|file| file.peers.as_ref())
-        && file_peers(r).is_none()
-        && provided::spec(r).is_none()
+        file_peers(reader).into_iter().flat_map(|(_, peers)| peers).map(file_candidate).collect();
+    if let Some((place, _)) = reader.raw.file().and_then(|file| file.peers.as_ref())
+        && file_peers(reader).is_none()
+        && provided::spec(reader).is_none()
     {
-        r.warn(
+        reader.warn(
             &BGP_PEERS,
             format!("the peers of {place} are ignored: variables and flags take precedence over the file"),
         );
     }
-    let subject = r.name(&BGP_PEERS);
-    let mut text = r.text(&BGP_PEERS).unwrap_or_default();
-    if let Some((place, _)) = file_peers(r)
-        && r.raw.is_behind_file(&BGP_PEERS)
+    let subject = reader.name(&BGP_PEERS);
+    let mut text = reader.text(&BGP_PEERS).unwrap_or_default();
+    if let Some((place, _)) = file_peers(reader)
+        && reader.raw.is_behind_file(&BGP_PEERS)
     {
-        r.warn(
+        reader.warn(
             &BGP_PEERS,
             format!("is ignored: with `start`, the file takes precedence over flags and lists peers at {place}"),
         );
         text = "";
     }
     for (number, parsed) in (1..).zip(parse_list(text)) {
-        let PeerText { peer, mpbgp, notes } = match parsed {
+        let ParsedPeer { peer, mpbgp, notes } = match parsed {
             Ok(peer) => peer,
-            Err(mistakes) => {
-                for wrong in &mistakes {
-                    r.mistake(&BGP_PEERS, format!("peer {number}: {wrong}"));
+            Err(errors) => {
+                for error in &errors {
+                    reader.error(&BGP_PEERS, format!("peer {number}: {error}"));
                 }
-                good = false;
+                is_valid = false;
                 continue;
             }
         };
@@ -189,28 +189,28 @@ fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
             PeerHost::Interface(name) => format!("peer {number} (unnumbered on {name})"),
         };
         for note in &notes {
-            r.warn(&BGP_PEERS, format!("{label}: {note}"));
+            reader.warn(&BGP_PEERS, format!("{label}: {note}"));
         }
         candidates.push(Candidate { subject: subject.clone(), label, peer, mpbgp, own_source: None });
     }
-    good.then_some(candidates)
+    is_valid.then_some(candidates)
 }
 
 /// The `--peerAddress` peer, or `Some(None)` if it is not set.
-fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
-    let multihop = r.switch(&MULTIHOP);
+fn single(reader: &mut Reader<'_>) -> Option<Option<Candidate>> {
+    let multihop = reader.switch(&MULTIHOP);
     // As in kube-vip, AS 0 accepts any peer.
-    let asn = if r.text(&PEER_AS) == Some("0") { Some(None) } else { asn(r, &PEER_AS).map(Some) };
-    let password = password(r);
-    let Some(text) = r.text(&PEER_ADDRESS) else {
+    let asn = if reader.text(&PEER_AS) == Some("0") { Some(None) } else { asn(reader, &PEER_AS).map(Some) };
+    let password = password(reader);
+    let Some(text) = reader.text(&PEER_ADDRESS) else {
         let text = "has no effect: it applies to the --peerAddress peer, which is not set";
         for spec in [&PEER_PASS, &PEER_PASS_FILE] {
-            if r.text(spec).is_some() {
-                r.warn(spec, text);
+            if reader.text(spec).is_some() {
+                reader.warn(spec, text);
             }
         }
         if multihop == Some(true) {
-            r.warn(&MULTIHOP, text);
+            reader.warn(&MULTIHOP, text);
         }
         return Some(None);
     };
@@ -218,10 +218,10 @@ fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
         let expected = "expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179";
         let shown = quotable_host(text);
         let more = if shown == text { "" } else { " and more" };
-        return r.refuse(&PEER_ADDRESS, format!("{shown:?}{more} is not a valid peer address; {expected}"));
+        return reader.reject(&PEER_ADDRESS, format!("{shown:?}{more} is not a valid peer address; {expected}"));
     };
     if asn == Some(None) {
-        r.warn(&PEER_AS, ANY_AS);
+        reader.warn(&PEER_AS, ANY_AS);
     }
     let password = password?;
     let peer = PeerSettings {
@@ -230,7 +230,7 @@ fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
         hops: Hops::multihop(multihop?),
         ..PeerSettings::new(PeerHost::Address(address), port, asn?)
     };
-    let subject = r.name(&PEER_ADDRESS);
+    let subject = reader.name(&PEER_ADDRESS);
     let label = format!("{text:?}");
     Some(Some(Candidate { subject, label, peer, mpbgp: MpBgp::default(), own_source: None }))
 }
@@ -242,44 +242,49 @@ fn quotable_host(text: &str) -> &str {
 }
 
 /// The global session source, before it is matched to address families. The provider's value takes precedence.
-fn source(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
-    let configured = configured_source(r, vips)?;
-    let Some(ip) = provided::source_ip(r) else { return Some(configured) };
-    provided::is_own(r, ip, "", vips).then_some(LocalEnd::Address(ip))
+fn source(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
+    let configured = configured_source(reader, vips)?;
+    let Some(ip) = provided::source_ip(reader) else { return Some(configured) };
+    provided::check_source(reader, ip, "", vips).then_some(LocalEnd::Address(ip))
 }
 
-pub(super) const OWN: &str = "; expected one of this node's own addresses";
+pub(super) const EXPECTED_LOCAL_ADDRESS: &str = "; expected one of this node's own addresses";
 
 /// Why `ip` cannot be a source address. A loopback address reaches a routing daemon on this host.
-pub(super) fn unfit(ip: IpAddr, vips: &[Vip]) -> Option<&'static str> {
+pub(super) fn invalid_source_class(ip: IpAddr, vips: &[Vip]) -> Option<&'static str> {
     let is_vip = vips.iter().any(|vip| vip.address() == ip);
     if is_vip {
         return Some("a virtual IP");
     }
-    if ip.is_loopback() { None } else { class(ip) }
+    if ip.is_loopback() { None } else { special_purpose(ip) }
 }
 
-fn configured_source(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
-    let interface = r.interface(&SOURCE_IF);
-    let Some(text) = r.text(&SOURCE_IP) else {
+fn configured_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
+    let interface = reader.interface(&SOURCE_IF);
+    let Some(text) = reader.text(&SOURCE_IP) else {
         return interface.map(|name| name.map_or(LocalEnd::Any, LocalEnd::Interface));
     };
-    if r.text(&SOURCE_IF).is_some() {
-        let other = r.name(&SOURCE_IF);
-        return r.refuse(&SOURCE_IP, format!("{text:?} conflicts with {other}; set only one of them"));
+    if reader.text(&SOURCE_IF).is_some() {
+        let other = reader.name(&SOURCE_IF);
+        return reader.reject(&SOURCE_IP, format!("{text:?} conflicts with {other}; set only one of them"));
     }
     let Ok(ip) = text.parse::<IpAddr>() else {
-        return r.refuse(&SOURCE_IP, format!("{text:?} is not an IP address; expected one of this node's addresses"));
+        return reader
+            .reject(&SOURCE_IP, format!("{text:?} is not an IP address; expected one of this node's addresses"));
     };
-    match unfit(ip, vips) {
-        Some(class) => r.refuse(&SOURCE_IP, format!("{text:?} is {class}{OWN}")),
+    match invalid_source_class(ip, vips) {
+        Some(class) => reader.reject(&SOURCE_IP, format!("{text:?} is {class}{EXPECTED_LOCAL_ADDRESS}")),
         None => Some(LocalEnd::Address(ip)),
     }
 }
 
 /// Assigns each peer's source. An address applies only to peers of its family; unnumbered peers use their own
 /// interface.
-fn assign_sources(r: &mut Reader<'_>, mut candidates: Vec<Candidate>, source: &LocalEnd) -> Option<Vec<Candidate>> {
+fn assign_sources(
+    reader: &mut Reader<'_>,
+    mut candidates: Vec<Candidate>,
+    source: &LocalEnd,
+) -> Option<Vec<Candidate>> {
     let fits = |host: &PeerHost| match (source, host) {
         (LocalEnd::Any, _) | (LocalEnd::Interface(_), PeerHost::Address(_)) => true,
         (LocalEnd::Address(ip), PeerHost::Address(address)) => ip.is_ipv4() == address.is_ipv4(),
@@ -288,7 +293,7 @@ fn assign_sources(r: &mut Reader<'_>, mut candidates: Vec<Candidate>, source: &L
     };
     let spec = match source {
         LocalEnd::Interface(_) => &SOURCE_IF,
-        LocalEnd::Address(_) | LocalEnd::Any => provided::spec_of_source(r).unwrap_or(&SOURCE_IP),
+        LocalEnd::Address(_) | LocalEnd::Any => provided::source_option(reader).unwrap_or(&SOURCE_IP),
     };
     for Candidate { peer, own_source, .. } in &mut candidates {
         peer.source = own_source.map_or(LocalEnd::Any, LocalEnd::Address);
@@ -303,7 +308,7 @@ fn assign_sources(r: &mut Reader<'_>, mut candidates: Vec<Candidate>, source: &L
         let labels: Vec<&str> = candidates.iter().map(|c| c.label.as_str()).collect();
         let list = labels.join(", ");
         let text = format!("\"{ip}\" is {ours}, but every peer is {theirs}: {list}; give an {theirs} address");
-        return r.refuse(spec, text);
+        return reader.reject(spec, text);
     }
     for Candidate { label, peer, .. } in candidates.iter_mut().filter(|c| c.own_source.is_none()) {
         match (fits(&peer.host), &peer.host) {
@@ -311,12 +316,12 @@ fn assign_sources(r: &mut Reader<'_>, mut candidates: Vec<Candidate>, source: &L
             (false, PeerHost::Address(_)) => {
                 let text = format!(
                     "{}is not used for {label}, which has a different address family",
-                    provided::source_text(r)
+                    provided::source_text(reader)
                 );
-                r.warn(spec, text);
+                reader.warn(spec, text);
             }
             (false, PeerHost::Interface(name)) => {
-                r.warn(spec, format!("is not used for {label}: its sessions run over {name}"));
+                reader.warn(spec, format!("is not used for {label}: its sessions run over {name}"));
             }
         }
     }

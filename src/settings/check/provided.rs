@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::enabled;
 use super::metal;
-use super::peers::{Candidate, OWN, unfit};
+use super::peers::{Candidate, EXPECTED_LOCAL_ADDRESS, invalid_source_class};
 use super::reader::Reader;
 use crate::base::vip::Vip;
 use crate::settings::mpbgp::MpBgp;
@@ -17,114 +17,116 @@ use crate::settings::{Hops, PeerHost, PeerSettings, Provided, ProvidedPeer, Prov
 
 /// The availability of provider data.
 #[derive(Clone, Copy)]
-pub(super) enum State<'a> {
+pub(super) enum ProviderState<'a> {
     /// No provider is configured, so the options apply.
-    None,
+    Unused,
     /// The data is not complete yet, so there are no peers.
-    Awaited,
+    Pending,
     /// The data is available.
     Available(&'a Provided),
 }
 
 /// The option that turns the provider on; `None`: there is no provider.
-pub(super) fn spec(r: &Reader<'_>) -> Option<&'static Spec> {
-    if metal::is_on(r) { Some(&METAL) } else { r.text(&ANNOTATIONS).map(|_| &ANNOTATIONS) }
+pub(super) fn spec(reader: &Reader<'_>) -> Option<&'static Spec> {
+    if metal::is_on(reader) { Some(&METAL) } else { reader.text(&ANNOTATIONS).map(|_| &ANNOTATIONS) }
 }
 
-pub(super) fn state<'a>(r: &Reader<'a>) -> State<'a> {
-    match (spec(r), &r.facts.provided) {
+pub(super) fn state<'a>(reader: &Reader<'a>) -> ProviderState<'a> {
+    match (spec(reader), &reader.facts.provided) {
         // Without BGP no peers are needed.
-        _ if !enabled::has_bgp(r) => State::Awaited,
-        (None, _) if r.raw.file().is_some_and(|file| file.awaits_labels) => State::Awaited,
-        (None, _) => State::None,
-        (Some(_), None) => State::Awaited,
-        (Some(_), Some(provided)) => State::Here(provided),
+        _ if !enabled::has_bgp(reader) => ProviderState::Pending,
+        (None, _) if reader.raw.file().is_some_and(|file| file.awaits_labels) => ProviderState::Pending,
+        (None, _) => ProviderState::Unused,
+        (Some(_), None) => ProviderState::Pending,
+        (Some(_), Some(provided)) => ProviderState::Available(provided),
     }
 }
 
 /// The Node annotation provider. `Some(None)` if it is off, `None` on error.
-pub(super) fn annotations(r: &mut Reader<'_>) -> Option<Option<ProviderConfig>> {
-    let Some(prefix) = r.text(&ANNOTATIONS) else { return Some(None) };
-    if metal::is_on(r) {
-        let metal = r.name(&METAL);
-        return r.refuse(&ANNOTATIONS, format!("{prefix:?} conflicts with {metal}; set only one of them"));
+pub(super) fn annotations(reader: &mut Reader<'_>) -> Option<Option<ProviderConfig>> {
+    let Some(prefix) = reader.text(&ANNOTATIONS) else { return Some(None) };
+    if metal::is_on(reader) {
+        let metal = reader.name(&METAL);
+        return reader.reject(&ANNOTATIONS, format!("{prefix:?} conflicts with {metal}; set only one of them"));
     }
     // Kubernetes lowercases annotation keys before validating them.
     if is_dns_subdomain(&prefix.to_ascii_lowercase()) {
         return Some(Some(ProviderConfig::Annotations { prefix: prefix.to_owned() }));
     }
     let expected = "expected the part of the annotation keys before the slash, such as metal.equinix.com";
-    r.refuse(&ANNOTATIONS, format!("{prefix:?} is not an annotation prefix; {expected}"))
+    reader.reject(&ANNOTATIONS, format!("{prefix:?} is not an annotation prefix; {expected}"))
 }
 
 /// The local AS. The provider overrides the configured value, `given`.
-pub(super) fn local_as(r: &mut Reader<'_>, given: Option<u32>) -> Option<u32> {
+pub(super) fn local_as(reader: &mut Reader<'_>, given: Option<u32>) -> Option<u32> {
     let given = given?;
-    let State::Here(Provided { local_as: Some(asn), source, .. }) = state(r) else { return Some(given) };
-    if given != *asn && !r.is_default(&LOCAL_AS) {
-        r.warn(&LOCAL_AS, format!("{given} is overridden by {asn} from {source}"));
+    let ProviderState::Available(Provided { local_as: Some(asn), source, .. }) = state(reader) else {
+        return Some(given);
+    };
+    if given != *asn && !reader.is_default(&LOCAL_AS) {
+        reader.warn(&LOCAL_AS, format!("{given} is overridden by {asn} from {source}"));
     }
     Some(*asn)
 }
 
 /// The router ID. The provider overrides the configured value, `given`.
-pub(super) fn router_id(r: &mut Reader<'_>, given: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
-    let State::Here(Provided { router_id: Some(id), source, .. }) = state(r) else { return given };
+pub(super) fn router_id(reader: &mut Reader<'_>, given: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
+    let ProviderState::Available(Provided { router_id: Some(id), source, .. }) = state(reader) else { return given };
     if let Some(given) = given.filter(|given| given != id) {
-        r.warn(&ROUTER_ID, format!("{given} is overridden by {id} from {source}"));
+        reader.warn(&ROUTER_ID, format!("{given} is overridden by {id} from {source}"));
     }
     Some(*id)
 }
 
 /// The provider's source address, if any. Warns about the options that it overrides.
-pub(super) fn source_ip(r: &mut Reader<'_>) -> Option<IpAddr> {
-    let State::Here(Provided { source_ip: Some(ip), source, .. }) = state(r) else { return None };
+pub(super) fn source_ip(reader: &mut Reader<'_>) -> Option<IpAddr> {
+    let ProviderState::Available(Provided { source_ip: Some(ip), source, .. }) = state(reader) else { return None };
     for spec in [&SOURCE_IP, &SOURCE_IF] {
-        if let Some(given) = r.text(spec).filter(|given| given.parse() != Ok(*ip)) {
-            r.warn(spec, format!("{given:?} is overridden by {ip} from {source}"));
+        if let Some(given) = reader.text(spec).filter(|given| given.parse() != Ok(*ip)) {
+            reader.warn(spec, format!("{given:?} is overridden by {ip} from {source}"));
         }
     }
     Some(*ip)
 }
 
 /// Warns about configured peers that the provider replaces.
-pub(super) fn instead_of_peers(r: &mut Reader<'_>) {
-    let Some(spec) = spec(r) else { return };
-    let provider = r.name(spec);
+pub(super) fn warn_of_replaced_peers(reader: &mut Reader<'_>) {
+    let Some(spec) = spec(reader) else { return };
+    let provider = reader.name(spec);
     for given in [&BGP_PEERS, &PEER_ADDRESS] {
-        if r.text(given).is_some() {
-            let text = if metal::is_eip(r) {
+        if reader.text(given).is_some() {
+            let text = if metal::is_eip(reader) {
                 format!("has no effect: with {provider} and without --bgp there are no sessions")
             } else {
                 format!("is ignored: the peers come from {provider}")
             };
-            r.warn(given, text);
+            reader.warn(given, text);
         }
     }
-    if let Some((place, _)) = r.raw.file().and_then(|file| file.peers.as_ref()) {
-        r.warn_at(place.to_string(), format!("is ignored: the peers come from {provider}"));
+    if let Some((place, _)) = reader.raw.file().and_then(|file| file.peers.as_ref()) {
+        reader.warn_at(place.to_string(), format!("is ignored: the peers come from {provider}"));
     }
 }
 
 /// The provider's option, if the provider supplies the source address.
-pub(super) fn spec_of_source(r: &Reader<'_>) -> Option<&'static Spec> {
-    match state(r) {
-        State::Here(Provided { source_ip: Some(_), .. }) => spec(r),
-        State::Here(_) | State::None | State::Awaited => None,
+pub(super) fn source_option(reader: &Reader<'_>) -> Option<&'static Spec> {
+    match state(reader) {
+        ProviderState::Available(Provided { source_ip: Some(_), .. }) => spec(reader),
+        ProviderState::Available(_) | ProviderState::Unused | ProviderState::Pending => None,
     }
 }
 
 /// The provider's peers.
-pub(super) fn candidates(r: &mut Reader<'_>, given: &Provided, vips: &[Vip]) -> Option<Vec<Candidate>> {
-    let spec = spec(r)?;
-    let mut good = true;
+pub(super) fn candidates(reader: &mut Reader<'_>, given: &Provided, vips: &[Vip]) -> Option<Vec<Candidate>> {
+    let spec = spec(reader)?;
+    let mut is_valid = true;
     let mut candidates = Vec::new();
     for ProvidedPeer { address, asn, password, multihop, source_ip, label } in &given.peers {
         if let Some(ip) = source_ip {
-            good &= is_own(r, *ip, &format!("{label}: "), vips);
+            is_valid &= check_source(reader, *ip, &format!("{label}: "), vips);
             if ip.is_ipv4() != address.is_ipv4() {
-                r.mistake(spec, format!("{label}: the source {ip} is not in the peer's address family"));
-                good = false;
+                reader.error(spec, format!("{label}: the source {ip} is not in the peer's address family"));
+                is_valid = false;
             }
         }
         let peer = PeerSettings {
@@ -132,24 +134,24 @@ pub(super) fn candidates(r: &mut Reader<'_>, given: &Provided, vips: &[Vip]) -> 
             hops: Hops::multihop(*multihop),
             ..PeerSettings::new(PeerHost::Address(*address), BGP_PORT, Some(*asn))
         };
-        let subject = r.name(spec);
+        let subject = reader.name(spec);
         let label = label.clone();
         candidates.push(Candidate { subject, label, peer, mpbgp: MpBgp::default(), own_source: *source_ip });
     }
-    good.then_some(candidates)
+    is_valid.then_some(candidates)
 }
 
 /// Validates a source address from the provider. `label` is "PEER: " or empty.
-pub(super) fn is_own(r: &mut Reader<'_>, ip: IpAddr, label: &str, vips: &[Vip]) -> bool {
-    let (Some(class), Some(spec)) = (unfit(ip, vips), spec(r)) else { return true };
-    r.mistake(spec, format!("{label}the source {ip} is {class}{OWN}"));
+pub(super) fn check_source(reader: &mut Reader<'_>, ip: IpAddr, label: &str, vips: &[Vip]) -> bool {
+    let (Some(class), Some(spec)) = (invalid_source_class(ip, vips), spec(reader)) else { return true };
+    reader.error(spec, format!("{label}the source {ip} is {class}{EXPECTED_LOCAL_ADDRESS}"));
     false
 }
 
 /// A warning prefix that names the source address, if it comes from the provider.
-pub(super) fn source_text(r: &Reader<'_>) -> String {
-    match state(r) {
-        State::Here(Provided { source_ip: Some(ip), .. }) => format!("the source {ip} "),
-        State::Here(_) | State::None | State::Awaited => String::new(),
+pub(super) fn source_text(reader: &Reader<'_>) -> String {
+    match state(reader) {
+        ProviderState::Available(Provided { source_ip: Some(ip), .. }) => format!("the source {ip} "),
+        ProviderState::Available(_) | ProviderState::Unused | ProviderState::Pending => String::new(),
     }
 }

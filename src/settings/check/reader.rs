@@ -4,13 +4,13 @@ use std::fmt::Display;
 
 use crate::settings::options::{Kind, NumberRange, OPTIONS, Spec};
 use crate::settings::scalar::{go_bool, go_integer, is_interface_name};
-use crate::settings::{Checked, Config, Facts, FileWords, Finding, Mistakes, Origin, RawConfig};
+use crate::settings::{Checked, Config, Facts, FileOptions, Finding, Mistakes, Origin, RawConfig};
 
 /// The raw options, the host's facts, and the findings so far.
 pub(super) struct Reader<'a> {
     pub raw: &'a RawConfig,
     pub facts: &'a Facts,
-    mistakes: Vec<Finding>,
+    errors: Vec<Finding>,
     warnings: Vec<Finding>,
     /// Warnings from before validation, mostly about ignored input.
     input_warnings: Vec<Finding>,
@@ -20,44 +20,44 @@ pub(super) struct Reader<'a> {
 impl<'a> Reader<'a> {
     pub(super) fn new(raw: &'a RawConfig, facts: &'a Facts) -> Self {
         let file = raw.file();
-        let mistakes = file.map(FileWords::mistakes).unwrap_or_default();
-        let mut input_warnings = file.map(FileWords::warnings).unwrap_or_default();
+        let errors = file.map(FileOptions::errors).unwrap_or_default();
+        let mut input_warnings = file.map(FileOptions::warnings).unwrap_or_default();
         input_warnings.extend(raw.conflicts());
         input_warnings.extend(raw.misspelled());
         input_warnings.extend_from_slice(&raw.discarded);
-        Self { raw, facts, mistakes, warnings: Vec::new(), input_warnings, notes: Vec::new() }
+        Self { raw, facts, errors, warnings: Vec::new(), input_warnings, notes: Vec::new() }
     }
 
     /// Returns the validated configuration, or the errors. Ignored input may explain an error, so it is reported with
     /// the errors.
     pub(super) fn finish(self, config: Option<Config>) -> Result<Checked, Mistakes> {
-        let Self { mut mistakes, warnings, mut input_warnings, notes, .. } = self;
-        if !mistakes.is_empty() {
-            mistakes.extend(input_warnings);
-            return Err(Mistakes(mistakes));
+        let Self { mut errors, warnings, mut input_warnings, notes, .. } = self;
+        if !errors.is_empty() {
+            errors.extend(input_warnings);
+            return Err(Mistakes(errors));
         }
 
-        let config = config.ok_or(Mistakes(mistakes))?;
+        let config = config.ok_or(Mistakes(errors))?;
         input_warnings.extend(warnings);
         Ok(Checked { config, warnings: input_warnings, notes })
     }
 
     /// Records an error. Skips unset options if the file is malformed, because the malformed part may set them.
-    pub(super) fn mistake(&mut self, spec: &'static Spec, text: impl Display) {
-        if !(self.is_default(spec) && self.raw.file().is_some_and(FileWords::is_broken)) {
-            self.mistake_at(self.name(spec), text);
+    pub(super) fn error(&mut self, spec: &'static Spec, text: impl Display) {
+        if !(self.is_default(spec) && self.raw.file().is_some_and(FileOptions::is_broken)) {
+            self.error_at(self.name(spec), text);
         }
     }
 
     /// Records an error and returns `None`.
-    pub(super) fn refuse<T>(&mut self, spec: &'static Spec, text: impl Display) -> Option<T> {
-        self.mistake(spec, text);
+    pub(super) fn reject<T>(&mut self, spec: &'static Spec, text: impl Display) -> Option<T> {
+        self.error(spec, text);
         None
     }
 
     /// Records an error about `subject`, which need not be an option.
-    pub(super) fn mistake_at(&mut self, subject: String, text: impl Display) {
-        push_unique(&mut self.mistakes, Finding { subject, text: text.to_string() });
+    pub(super) fn error_at(&mut self, subject: String, text: impl Display) {
+        push_unique(&mut self.errors, Finding { subject, text: text.to_string() });
     }
 
     pub(super) fn warn_at(&mut self, subject: String, text: impl Display) {
@@ -69,7 +69,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Warns about each of `specs` that is set.
-    pub(super) fn warn_of_given(&mut self, specs: &[&'static Spec], text: &str) {
+    pub(super) fn warn_if_set(&mut self, specs: &[&'static Spec], text: &str) {
         for &spec in specs {
             if !self.is_default(spec) {
                 self.warn(spec, text);
@@ -103,7 +103,7 @@ impl<'a> Reader<'a> {
         let text = self.raw.get(spec).text;
         let on = go_bool(text);
         if on.is_none() {
-            self.mistake(spec, format!("{text:?} is not a boolean; expected true or false (1, t, T, 0, f, F)"));
+            self.error(spec, format!("{text:?} is not a boolean; expected true or false (1, t, T, 0, f, F)"));
         }
         on
     }
@@ -126,7 +126,7 @@ impl<'a> Reader<'a> {
         let text = self.raw.get(spec).text;
         match go_integer(text) {
             Some(number) if (min..=max).contains(&number) => N::try_from(number).ok(),
-            _ => self.refuse(spec, format!("{text:?} is not {noun}; expected {min} to {max}")),
+            _ => self.reject(spec, format!("{text:?} is not {noun}; expected {min} to {max}")),
         }
     }
 
@@ -135,13 +135,13 @@ impl<'a> Reader<'a> {
         let Some(name) = self.text(spec) else { return Some(None) };
         if !is_interface_name(name) {
             let expected = "expected 1 to 127 bytes without \"/\", \":\" or white space";
-            return self.refuse(spec, format!("{name:?} is not a valid interface name; {expected}"));
+            return self.reject(spec, format!("{name:?} is not a valid interface name; {expected}"));
         }
         if let Some(known) = &self.facts.interfaces
             && !known.iter().any(|interface| interface == name)
         {
             let known = known.join(", ");
-            return self.refuse(spec, format!("{name:?} is not an interface of this host; available: {known}"));
+            return self.reject(spec, format!("{name:?} is not an interface of this host; available: {known}"));
         }
         Some(Some(name.to_owned()))
     }

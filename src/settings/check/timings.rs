@@ -6,41 +6,41 @@ use super::reader::Reader;
 use crate::settings::options::{
     BGP_PEER_OPTIONS, BGP_PEERS, HEALTH_PERIOD, HOLD_TIME, KEEPALIVE, LEASE_DURATION, Spec,
 };
-use crate::settings::outages::{Notice, Outage, by_check, by_router, by_us, seconds};
+use crate::settings::outages::{Detection, Outage, health_detection_time, node_detection, router_detection, seconds};
 use crate::settings::{BgpConfig, Config, Failure, HealthConfig, LeaseConfig, PeerSettings, outages};
 
 /// Warns about timers that have no effect or prolong an outage.
-pub(super) fn timings(r: &mut Reader<'_>, config: &Config) {
-    keepalive(r, &config.bgp);
+pub(super) fn timings(reader: &mut Reader<'_>, config: &Config) {
+    keepalive(reader, &config.bgp);
     for peer in &config.bgp.peers {
-        bfd(r, peer, config.bgp.hold_time);
+        bfd(reader, peer, config.bgp.hold_time);
     }
     let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
     if let Some(lease) = config.election.as_ref().or(services_lease) {
-        duration(r, lease);
+        duration(reader, lease);
     }
     if let Some(lease) = &config.election {
-        hold(r, config, lease);
+        hold(reader, config, lease);
     }
     if let Some(health) = &config.health {
-        health_checks(r, health);
+        health_checks(reader, health);
     }
 }
 
 /// Warns about a duration that was probably meant as milliseconds.
-fn duration(r: &mut Reader<'_>, lease: &LeaseConfig) {
+fn duration(reader: &mut Reader<'_>, lease: &LeaseConfig) {
     const WARN_ABOVE: Duration = Duration::from_secs(300);
     if lease.duration > WARN_ABOVE {
         let text =
             format!("is {}, so failover takes that long; the unit is seconds, for example 5", seconds(lease.duration));
-        r.warn(&LEASE_DURATION, text);
+        reader.warn(&LEASE_DURATION, text);
     }
 }
 
 /// Warns about very slow health checks.
-fn health_checks(r: &mut Reader<'_>, health: &HealthConfig) {
+fn health_checks(reader: &mut Reader<'_>, health: &HealthConfig) {
     const WARN_ABOVE: Duration = Duration::from_secs(30);
-    let longest = by_check(health);
+    let longest = health_detection_time(health);
     if longest > WARN_ABOVE {
         let HealthConfig { period, timeout, fall, .. } = health;
         let text = format!(
@@ -50,19 +50,19 @@ fn health_checks(r: &mut Reader<'_>, health: &HealthConfig) {
             seconds(*period),
             seconds(*timeout),
         );
-        r.warn(&HEALTH_PERIOD, text);
+        reader.warn(&HEALTH_PERIOD, text);
     }
 }
 
 /// Warns if the keepalive interval is capped at a third of the hold time.
-fn keepalive(r: &mut Reader<'_>, bgp: &BgpConfig) {
+fn keepalive(reader: &mut Reader<'_>, bgp: &BgpConfig) {
     let longest = bgp.hold_time / 3;
     if bgp.keepalive > longest && !longest.is_zero() {
-        let hold = r.name(&HOLD_TIME);
+        let hold = reader.name(&HOLD_TIME);
         let given = seconds(bgp.keepalive);
         let hold_time = seconds(bgp.hold_time);
         let longest = seconds(longest);
-        r.warn(
+        reader.warn(
             &KEEPALIVE,
             format!("{given} is more than a third of the {hold_time} of {hold}: a KEEPALIVE is sent every {longest}"),
         );
@@ -70,7 +70,7 @@ fn keepalive(r: &mut Reader<'_>, bgp: &BgpConfig) {
 }
 
 /// Warns if BFD is slower than the hold timer.
-fn bfd(r: &mut Reader<'_>, peer: &PeerSettings, hold: Duration) {
+fn bfd(reader: &mut Reader<'_>, peer: &PeerSettings, hold: Duration) {
     let Some(bfd) = peer.bfd else { return };
     if hold.is_zero() {
         return;
@@ -79,35 +79,35 @@ fn bfd(r: &mut Reader<'_>, peer: &PeerSettings, hold: Duration) {
     let detection = bfd.tx.max(bfd.rx) * multiplier;
     let name = peer.name();
     if detection >= hold {
-        let hold_name = r.name(&HOLD_TIME);
+        let hold_name = reader.name(&HOLD_TIME);
         let text = format!(
             "{name}: the BFD detection time of {} ({multiplier} x {}) is not shorter than the {} of {hold_name}, so \
              this router may keep a failed leader's route for {}; reduce the interval or the multiplier",
             seconds(detection),
             seconds(bfd.tx.max(bfd.rx)),
             seconds(hold),
-            by_router(peer, hold).after,
+            router_detection(peer, hold).after,
         );
-        r.warn(spec_of_bfd(r), text);
+        reader.warn(bfd_option(reader), text);
     }
 }
 
 /// The option that most likely configured BFD.
-fn spec_of_bfd(r: &Reader<'_>) -> &'static Spec {
-    if r.is_default(&BGP_PEER_OPTIONS) { &BGP_PEERS } else { &BGP_PEER_OPTIONS }
+fn bfd_option(reader: &Reader<'_>) -> &'static Spec {
+    if reader.is_default(&BGP_PEER_OPTIONS) { &BGP_PEERS } else { &BGP_PEER_OPTIONS }
 }
 
 /// Warns if BFD or the hold timer takes much longer than the lease duration to detect a silent uplink failure.
-fn hold(r: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
+fn hold(reader: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
     /// Detection times up to this many lease durations cause no warning.
     const MAX_LEASE_DURATIONS: u32 = 2;
     // The operator has not tuned anything, so there is nothing to correct.
-    if r.is_default(&HOLD_TIME) && r.is_default(&LEASE_DURATION) {
+    if reader.is_default(&HOLD_TIME) && reader.is_default(&LEASE_DURATION) {
         return;
     }
-    let detections = config.bgp.peers.iter().map(|peer| (peer.name(), by_us(peer, config.bgp.hold_time)));
+    let detections = config.bgp.peers.iter().map(|peer| (peer.name(), node_detection(peer, config.bgp.hold_time)));
     let slowest = detections.max_by_key(|(_, detection)| detection.after);
-    let Some((name, Notice { after: after @ Outage::AtMost(_), by })) = slowest else { return };
+    let Some((name, Detection { after: after @ Outage::AtMost(_), by })) = slowest else { return };
     if after <= Outage::AtMost(lease.duration * MAX_LEASE_DURATIONS) {
         return;
     }
@@ -119,5 +119,5 @@ fn hold(r: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
          and, without heartbeats, causes an outage of up to {worst}; enable BFD for this peer, or use a hold time of {} s or less",
         (duration * u64::from(MAX_LEASE_DURATIONS)).max(3),
     );
-    r.warn(&HOLD_TIME, text);
+    reader.warn(&HOLD_TIME, text);
 }

@@ -11,10 +11,10 @@ use crate::settings::scalar::{is_host_name, listed};
 use crate::settings::{DnsMode, NamesConfig, Origin, before_colon};
 
 /// The VIPs (`None` on error) and the VIP host names. The list is empty only while names are unresolved.
-pub(super) fn vips(r: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesConfig>) {
-    let by_dhcp = r.switch(&DDNS) == Some(true);
-    let mode = mode(r, by_dhcp);
-    let Some((spec, text)) = source(r) else { return (None, None) };
+pub(super) fn vips(reader: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesConfig>) {
+    let by_dhcp = reader.switch(&DDNS) == Some(true);
+    let mode = mode(reader, by_dhcp);
+    let Some((spec, text)) = source(reader) else { return (None, None) };
 
     let (names, addresses): (Vec<&str>, Vec<&str>) = listed(text).partition(|entry| is_name(entry));
     // The final dot turns off DNS search domains, but is not part of a DHCP host name.
@@ -22,17 +22,17 @@ pub(super) fn vips(r: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesConfig>
     let names: Vec<String> = names.map(str::to_lowercase).collect();
 
     let mut all: Vec<String> = addresses.into_iter().map(str::to_owned).collect();
-    for address in names.iter().filter_map(|name| r.facts.names.get(name)).flatten().map(IpAddr::to_string) {
+    for address in names.iter().filter_map(|name| reader.facts.names.get(name)).flatten().map(IpAddr::to_string) {
         // A name may resolve to an address that is already listed.
         if !all.contains(&address) {
             all.push(address);
         }
     }
-    let vips = read(r, spec, &all, !names.is_empty());
+    let vips = read(reader, spec, &all, !names.is_empty());
 
     let name_option = if by_dhcp { &DDNS } else { &DNS_MODE };
-    if names.is_empty() && !r.is_default(name_option) && mode != Some(DnsMode::First) {
-        r.note(name_option, "has no effect: no VIP is a host name");
+    if names.is_empty() && !reader.is_default(name_option) && mode != Some(DnsMode::First) {
+        reader.note(name_option, "has no effect: no VIP is a host name");
     }
 
     let Some(mode) = mode else { return (None, None) };
@@ -43,45 +43,45 @@ pub(super) fn vips(r: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesConfig>
 }
 
 /// Which addresses of a host name to use. With DHCP, `first` means IPv4.
-fn mode(r: &mut Reader<'_>, by_dhcp: bool) -> Option<DnsMode> {
-    let mut mode = read_mode(r, &DNS_MODE);
-    if r.text(&DHCP_MODE).is_some() {
-        let dhcp_mode = read_mode(r, &DHCP_MODE);
+fn mode(reader: &mut Reader<'_>, by_dhcp: bool) -> Option<DnsMode> {
+    let mut mode = read_mode(reader, &DNS_MODE);
+    if reader.text(&DHCP_MODE).is_some() {
+        let dhcp_mode = read_mode(reader, &DHCP_MODE);
         if by_dhcp {
             mode = dhcp_mode;
         } else {
-            r.note(&DHCP_MODE, format!("has no effect without {}", r.name(&DDNS)));
+            reader.note(&DHCP_MODE, format!("has no effect without {}", reader.name(&DDNS)));
         }
     }
 
     if by_dhcp && mode == Some(DnsMode::First) { Some(DnsMode::Ipv4) } else { mode }
 }
 
-fn read_mode(r: &mut Reader<'_>, spec: &'static Spec) -> Option<DnsMode> {
-    match r.text(spec).unwrap_or_default().to_lowercase().as_str() {
+fn read_mode(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<DnsMode> {
+    match reader.text(spec).unwrap_or_default().to_lowercase().as_str() {
         "first" => Some(DnsMode::First),
         "ipv4" => Some(DnsMode::Ipv4),
         "ipv6" => Some(DnsMode::Ipv6),
         "dual" => Some(DnsMode::Dual),
-        other => r.refuse(spec, format!("{other:?} is not a valid mode; expected first, ipv4, ipv6 or dual")),
+        other => reader.reject(spec, format!("{other:?} is not a valid mode; expected first, ipv4, ipv6 or dual")),
     }
 }
 
 /// Whether `address` is a configured VIP.
-pub(super) fn is_one(r: &Reader<'_>, address: IpAddr) -> bool {
-    let given = [&ADDRESS, &VIP].map(|spec| r.text(spec).unwrap_or_default());
+pub(super) fn is_configured(reader: &Reader<'_>, address: IpAddr) -> bool {
+    let given = [&ADDRESS, &VIP].map(|spec| reader.text(spec).unwrap_or_default());
     given.into_iter().flat_map(listed).any(|entry| vip(entry) == Ok(Vip::new(address)))
 }
 
 /// The control-plane VIPs that another process manages. Services must not use them.
-pub(super) fn of_others(r: &mut Reader<'_>) -> Vec<IpAddr> {
+pub(super) fn externally_managed(reader: &mut Reader<'_>) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     for spec in [&ADDRESS, &VIP] {
-        for entry in r.text(spec).into_iter().flat_map(listed) {
+        for entry in reader.text(spec).into_iter().flat_map(listed) {
             match vip(entry) {
                 Ok(vip) => addresses.push(vip.address()),
                 // Do not quote the value, which may be a peer with a password.
-                Err(_) => r.warn(
+                Err(_) => reader.warn(
                     spec,
                     "contains an invalid IP address; without --controlplane, it lists the addresses that \
                          Services cannot use",
@@ -98,39 +98,42 @@ pub(crate) fn is_name(entry: &str) -> bool {
     !is_like_an_address && is_host_name(entry)
 }
 
-fn read(r: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_names: bool) -> Option<Vec<Vip>> {
+fn read(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_names: bool) -> Option<Vec<Vip>> {
     let mut vips = Vec::new();
     let mut seen = BTreeSet::new();
-    let mut good = true;
+    let mut is_valid = true;
     for entry in entries {
         let parsed = match entry.parse::<Ipv4Addr>() {
             // Valid for the control plane, although Services cannot use it.
             Ok(address) if address.is_link_local() => {
-                r.warn(spec, format!("{entry:?} is a link-local address; only clients on the same link can reach it"));
+                reader.warn(
+                    spec,
+                    format!("{entry:?} is a link-local address; only clients on the same link can reach it"),
+                );
                 Ok(Vip::new(address.into()))
             }
             _ => vip(entry),
         };
         match parsed {
-            Ok(vip) if !seen.insert(vip) => r.warn(spec, format!("{entry:?} is listed twice; remove one")),
+            Ok(vip) if !seen.insert(vip) => reader.warn(spec, format!("{entry:?} is listed twice; remove one")),
             Ok(vip) => vips.push(vip),
-            Err(why) => {
-                r.mistake(spec, format!("{} {why}", shown(entry)));
-                good = false;
+            Err(reason) => {
+                reader.error(spec, format!("{} {reason}", shown(entry)));
+                is_valid = false;
             }
         }
     }
-    if !good {
+    if !is_valid {
         return None;
     }
     if vips.is_empty() && !has_names {
-        return r.refuse(spec, "is empty; set at least one IPv4 or IPv6 address");
+        return reader.reject(spec, "is empty; set at least one IPv4 or IPv6 address");
     }
     Some(vips)
 }
 
 /// Parses an address that has brackets or a port.
-fn adorned(text: &str) -> Option<IpAddr> {
+fn parse_with_brackets_or_port(text: &str) -> Option<IpAddr> {
     let in_brackets = || text.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
     text.parse().map(|at: SocketAddr| at.ip()).ok().or_else(in_brackets)
 }
@@ -138,7 +141,7 @@ fn adorned(text: &str) -> Option<IpAddr> {
 /// Quotes only the address-like part of an invalid VIP, which may be a peer with a password.
 fn shown(entry: &str) -> String {
     let (address, _) = entry.split_once('/').filter(|(_, mask)| is_ipv6_group(mask)).unwrap_or((entry, ""));
-    if address.parse::<IpAddr>().is_ok() || adorned(address).is_some() {
+    if address.parse::<IpAddr>().is_ok() || parse_with_brackets_or_port(address).is_some() {
         return format!("{entry:?}");
     }
     match address.split_once("::") {
@@ -148,31 +151,31 @@ fn shown(entry: &str) -> String {
 }
 
 /// The option the addresses are read from.
-fn source<'a>(r: &mut Reader<'a>) -> Option<(&'static Spec, &'a str)> {
-    match (r.text(&ADDRESS), r.text(&VIP)) {
+fn source<'a>(reader: &mut Reader<'a>) -> Option<(&'static Spec, &'a str)> {
+    match (reader.text(&ADDRESS), reader.text(&VIP)) {
         // A legacy variable or flag takes precedence over the file.
-        (Some(address), Some(vip)) if is_filed(r, &ADDRESS) && !is_filed(r, &VIP) => {
+        (Some(address), Some(vip)) if is_from_file(reader, &ADDRESS) && !is_from_file(reader, &VIP) => {
             if address != vip {
-                let name = r.name(&VIP);
-                r.warn(&ADDRESS, format!("{} is ignored, because {name} is given too", shown(address)));
+                let name = reader.name(&VIP);
+                reader.warn(&ADDRESS, format!("{} is ignored, because {name} is given too", shown(address)));
             }
             Some((&VIP, vip))
         }
         (Some(address), Some(vip)) => {
             if address != vip {
-                let name = r.name(&ADDRESS);
-                r.warn(&VIP, format!("{} is ignored, because {name} is given too", shown(vip)));
+                let name = reader.name(&ADDRESS);
+                reader.warn(&VIP, format!("{} is ignored, because {name} is given too", shown(vip)));
             }
             Some((&ADDRESS, address))
         }
         (Some(address), None) => Some((&ADDRESS, address)),
         (None, Some(vip)) => Some((&VIP, vip)),
-        (None, None) => r.refuse(&ADDRESS, "no VIP is set; expected an IPv4 or IPv6 address"),
+        (None, None) => reader.reject(&ADDRESS, "no VIP is set; expected an IPv4 or IPv6 address"),
     }
 }
 
-fn is_filed(r: &Reader<'_>, spec: &'static Spec) -> bool {
-    matches!(r.raw.get(spec).origin, Origin::File(_))
+fn is_from_file(reader: &Reader<'_>, spec: &'static Spec) -> bool {
+    matches!(reader.raw.get(spec).origin, Origin::File(_))
 }
 
 /// Why a text is not a VIP. The message follows the quoted value.
@@ -194,7 +197,7 @@ pub(crate) fn vip(entry: &str) -> Result<Vip, VipError> {
         Some((address, mask)) => (address, Some(mask)),
         None => (entry, None),
     };
-    if let Some(ip) = adorned(address) {
+    if let Some(ip) = parse_with_brackets_or_port(address) {
         return Err(VipError::TrailingText(ip));
     }
     let ip: IpAddr = address.parse().map_err(|_| VipError::NotAnAddress)?;
@@ -203,14 +206,14 @@ pub(crate) fn vip(entry: &str) -> Result<Vip, VipError> {
     if mask.is_some_and(|mask| mask != host_mask) {
         return Err(VipError::Subnet(ip, host_mask));
     }
-    match class(ip) {
+    match special_purpose(ip) {
         Some(class) => Err(VipError::NotRoutable(class)),
         None => Ok(Vip::new(ip)),
     }
 }
 
 /// The special-purpose class that makes `ip` unusable as a host address, if any.
-pub(super) fn class(ip: IpAddr) -> Option<&'static str> {
+pub(super) fn special_purpose(ip: IpAddr) -> Option<&'static str> {
     match ip {
         _ if ip.is_unspecified() => Some("the unspecified address"),
         _ if ip.is_loopback() => Some("a loopback address"),

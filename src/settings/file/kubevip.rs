@@ -9,9 +9,9 @@ use secrecy::SecretString;
 
 use super::place::Source;
 use super::tree::{Entry, MAX_EXPANSION, Node, Value, expansion_error};
-use super::{FilePeer, FileWords, Place};
+use super::{FileOptions, FilePeer, Place};
 use crate::settings::bfd;
-use crate::settings::mpbgp::{MpBgp, Wrong};
+use crate::settings::mpbgp::{MpBgp, MpBgpError};
 use crate::settings::options::{Kind, LB_BACKEND_PORT, LB_BIND, LEADER_ELECTION, LOAD_BALANCERS, PEER_ADDRESS, Spec};
 use crate::settings::peer::{BGP_PORT, asn, before_colon, parse_address};
 use crate::settings::scalar::{decimal, go_bool, host_port, is_interface_name};
@@ -26,18 +26,18 @@ pub(super) fn node_name(root: &Node) -> Option<&Node> {
 }
 
 /// Converts a file to option values.
-pub(super) fn convert(root: &Node, file: &Source) -> FileWords {
-    let mut words = FileWords::default();
-    section(root, &TOP, file, &mut words);
-    single_node(root, file, &mut words);
-    words
+pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
+    let mut options = FileOptions::default();
+    section(root, &TOP, file, &mut options);
+    single_node(root, file, &mut options);
+    options
 }
 
 /// Converts the keys of a mapping.
-fn section(node: &Node, layout: &Section, file: &Source, words: &mut FileWords) {
+fn section(node: &Node, layout: &Section, file: &Source, options: &mut FileOptions) {
     if !matches!(node.value, Value::Map(_)) {
         if !matches!(node.value, Value::Null) {
-            words.mistake(&file.place(node), "is not a mapping of keys to values");
+            options.error(&file.place(node), "is not a mapping of keys to values");
         }
         return;
     }
@@ -46,7 +46,7 @@ fn section(node: &Node, layout: &Section, file: &Source, words: &mut FileWords) 
     let mut seen: Vec<(&str, usize)> = Vec::new();
     for entry in node.entries() {
         let Some(key) = find(keys, &entry.key) else {
-            words.warn(
+            options.warn(
                 &file.key(entry),
                 format!("is not a kube-vip key and is ignored{}", suggestion(keys, &entry.key)),
             );
@@ -54,12 +54,12 @@ fn section(node: &Node, layout: &Section, file: &Source, words: &mut FileWords) 
         };
         if let Some((_, line)) = seen.iter().find(|(name, _)| *name == key.name) {
             let text = format!("appears twice, first in line {line} (keys are case-insensitive)");
-            words.mistake(&file.key(entry), text);
+            options.error(&file.key(entry), text);
             continue;
         }
         seen.push((key.name, entry.at.line));
         if !matches!(entry.value.value, Value::Null) {
-            convert_entry(key, entry, file, words);
+            convert_entry(key, entry, file, options);
         }
     }
 }
@@ -76,43 +76,43 @@ fn suggestion(keys: &[Key], name: &str) -> String {
     }
 }
 
-fn convert_entry(key: &Key, entry: &Entry, file: &Source, words: &mut FileWords) {
+fn convert_entry(key: &Key, entry: &Entry, file: &Source, options: &mut FileOptions) {
     let value = &entry.value;
     match key.conversion {
-        Conversion::Option(spec) => option(spec, value, file, words),
-        Conversion::Section(layout) => section(value, layout, file, words),
+        Conversion::Option(spec) => option(spec, value, file, options),
+        Conversion::Section(layout) => section(value, layout, file, options),
         Conversion::Peers => {
-            let peers = value.items().iter().filter_map(|item| peer(item, file, words)).collect();
+            let peers = value.items().iter().filter_map(|item| peer(item, file, options)).collect();
             if !matches!(value.value, Value::List(_)) {
-                words.mistake(&file.place(value), "is not a list; expected a list of peers");
+                options.error(&file.place(value), "is not a list; expected a list of peers");
             }
-            words.peers = Some((file.place(value), peers));
+            options.peers = Some((file.place(value), peers));
         }
-        Conversion::SinglePeer => single_peer(value, file, words),
-        Conversion::Balancers => balancers(value, file, words),
-        Conversion::RaftPeers(spec) => raft_peers(spec, value, file, words),
-        Conversion::Ignored(why) => words.warn(&file.key(entry), format!("is ignored: {why}")),
+        Conversion::SinglePeer => single_peer(value, file, options),
+        Conversion::Balancers => balancers(value, file, options),
+        Conversion::RaftPeers(spec) => raft_peers(spec, value, file, options),
+        Conversion::Ignored(reason) => options.warn(&file.key(entry), format!("is ignored: {reason}")),
         Conversion::Part => {}
     }
 }
 
 /// Sets an option from a scalar or a list.
-fn option(spec: &'static Spec, value: &Node, file: &Source, words: &mut FileWords) {
+fn option(spec: &'static Spec, value: &Node, file: &Source, options: &mut FileOptions) {
     let place = file.place(value);
     match &value.value {
         Value::Scalar { text, quoted } if !quoted && is_go_zero_value(spec, text) => {}
-        Value::Scalar { text, quoted } => words.set(spec, normalize_bool(spec, text, *quoted), place),
+        Value::Scalar { text, quoted } => options.set(spec, normalize_bool(spec, text, *quoted), place),
         Value::List(items) if spec.kind.is_list() => {
             for item in items {
                 match &item.value {
-                    Value::Scalar { text, .. } => words.push(spec, text, place.clone()),
+                    Value::Scalar { text, .. } => options.push(spec, text, place.clone()),
                     Value::Null => {}
-                    Value::List(_) | Value::Map(_) => words.mistake(&file.place(item), "is not a single value"),
+                    Value::List(_) | Value::Map(_) => options.error(&file.place(item), "is not a single value"),
                 }
             }
         }
-        Value::List(_) => words.mistake(&place, "is a list; expected one value"),
-        Value::Map(_) => words.mistake(&place, "is a mapping; expected one value"),
+        Value::List(_) => options.error(&place, "is a list; expected one value"),
+        Value::Map(_) => options.error(&place, "is a mapping; expected one value"),
         Value::Null => {}
     }
 }
@@ -146,7 +146,7 @@ fn scalar<'a>(node: &'a Node, name: &str) -> Option<(&'a str, &'a Node)> {
 }
 
 /// In all kube-vip versions, `singleNode: true` disables both Raft and any configured lease.
-fn single_node(root: &Node, file: &Source, words: &mut FileWords) {
+fn single_node(root: &Node, file: &Source, options: &mut FileOptions) {
     let Some((text, node)) = scalar(root, "singleNode") else { return };
     if go_bool(normalize_bool(&LEADER_ELECTION, text, false)) != Some(true) {
         return;
@@ -154,18 +154,18 @@ fn single_node(root: &Node, file: &Source, words: &mut FileWords) {
     // Such a file would use the member election, which needs no further setting.
     let are_members = value(root, "remotePeers").is_some() && value(root, "enableBGP").is_none();
     let remedy = if are_members { "" } else { " and set enableLeaderElection: true" };
-    words.warn(
+    options.warn(
         &file.place(node),
         format!(
             "disables leader election, as in kube-vip, so every node with this file announces; if there are several \
              nodes, remove it{remedy}"
         ),
     );
-    words.set(&LEADER_ELECTION, "false", file.place(node));
+    options.set(&LEADER_ELECTION, "false", file.place(node));
 }
 
 /// Converts Raft peers to the `id:address:port` form of the legacy variables.
-fn raft_peers(spec: &'static Spec, value: &Node, file: &Source, words: &mut FileWords) {
+fn raft_peers(spec: &'static Spec, value: &Node, file: &Source, options: &mut FileOptions) {
     let items = if let Value::List(items) = &value.value { items } else { std::slice::from_ref(value) };
     let text = |item: &Node| match &item.value {
         Value::Scalar { text, .. } => text.clone(),
@@ -174,38 +174,38 @@ fn raft_peers(spec: &'static Spec, value: &Node, file: &Source, words: &mut File
     // A peer without a name and address is Go's zero value.
     let all: Vec<String> = items.iter().map(text).filter(|text| !matches!(text.as_str(), "" | "::" | "::0")).collect();
     if !all.is_empty() {
-        words.set(spec, all.join(","), file.place(value));
+        options.set(spec, all.join(","), file.place(value));
     }
 }
 
 /// Converts each load balancer port to `--loadBalancers` syntax. Current files list several ports; legacy files have
 /// one.
-fn balancers(list: &Node, file: &Source, words: &mut FileWords) {
+fn balancers(list: &Node, file: &Source, options: &mut FileOptions) {
     if !matches!(list.value, Value::List(_) | Value::Null) {
-        words.mistake(&file.place(list), "is not a list; expected a list of load balancers, such as [{port: 8443}]");
+        options.error(&file.place(list), "is not a list; expected a list of load balancers, such as [{port: 8443}]");
     }
     let text = |node, key| scalar(node, key).map_or("", |(text, _)| text);
     // The backend port used if the members are the backends.
     let mut members_port = None;
     let mut copied_bytes = 0;
     for item in list.items() {
-        section(item, &keys::BALANCER, file, words);
+        section(item, &keys::BALANCER, file, options);
         let backends = value(item, "backends").map(Node::items).unwrap_or_default();
-        let backends: Vec<String> = backends.iter().map(|backend| server(backend, file, words)).collect();
+        let backends: Vec<String> = backends.iter().map(|backend| server(backend, file, options)).collect();
         if backends.is_empty()
             && let Some(port) = value(item, "backendPort")
         {
             let before = members_port.replace(text(item, "backendPort"));
             if before.is_some_and(|before| before != text(item, "backendPort")) {
-                words.mistake(&file.place(port), "differs from another load balancer's; list the backends of this one");
+                options.error(&file.place(port), "differs from another load balancer's; list the backends of this one");
             }
-            option(&LB_BACKEND_PORT, port, file, words);
+            option(&LB_BACKEND_PORT, port, file, options);
         }
         let vip_flag = match scalar(item, "bindToVip")
             .map(|(text, node)| (go_bool(normalize_bool(&LB_BIND, text, false)), node))
         {
             Some((None, node)) => {
-                words.mistake(&file.place(node), "is not a boolean; expected true or false");
+                options.error(&file.place(node), "is not a boolean; expected true or false");
                 ""
             }
             Some((Some(true), _)) => ";vip",
@@ -218,16 +218,16 @@ fn balancers(list: &Node, file: &Source, words: &mut FileWords) {
             let balancer = format!("{};type={kind}{vip_flag};backends={backends}", text(port, "port"));
             copied_bytes += balancer.len();
             if copied_bytes > MAX_EXPANSION {
-                return words.mistake(&file.place(item), expansion_error("the backends of all ports"));
+                return options.error(&file.place(item), expansion_error("the backends of all ports"));
             }
-            words.push(&LOAD_BALANCERS, &balancer, file.place(item));
+            options.push(&LOAD_BALANCERS, &balancer, file.place(item));
         }
     }
 }
 
 /// A backend as `HOST:PORT`. Legacy `type: http` backends have a URL instead of an address.
-fn server(backend: &Node, file: &Source, words: &mut FileWords) -> String {
-    section(backend, &keys::BACKEND, file, words);
+fn server(backend: &Node, file: &Source, options: &mut FileOptions) -> String {
+    section(backend, &keys::BACKEND, file, options);
     let text = |key| scalar(backend, key).map_or("", |(text, _)| text);
     let Some((url, node)) = scalar(backend, "url").or_else(|| scalar(backend, "rawURL")) else {
         return host_port(text("address"), text("port"));
@@ -235,18 +235,18 @@ fn server(backend: &Node, file: &Source, words: &mut FileWords) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     if !scheme.eq_ignore_ascii_case("http") {
-        words.mistake(&file.place(node), "is not an http:// URL; for other backends, set address and port");
+        options.error(&file.place(node), "is not an http:// URL; for other backends, set address and port");
     }
     if !path.is_empty() {
-        words.warn(&file.place(node), "has a path, which is ignored because vipcast forwards TCP connections");
+        options.warn(&file.place(node), "has a path, which is ignored because vipcast forwards TCP connections");
     }
     let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
     if has_port { authority.to_owned() } else { format!("{authority}:80") }
 }
 
 /// Converts the `--peerAddress` peer, appending its port to the address.
-fn single_peer(value: &Node, file: &Source, words: &mut FileWords) {
-    section(value, &keys::SINGLE_PEER, file, words);
+fn single_peer(value: &Node, file: &Source, options: &mut FileOptions) {
+    section(value, &keys::SINGLE_PEER, file, options);
     let Some((address, node)) = scalar(value, "address") else { return };
     let Some((port, _)) = scalar(value, "port") else { return };
 
@@ -254,13 +254,13 @@ fn single_peer(value: &Node, file: &Source, words: &mut FileWords) {
     let Some((ip, BGP_PORT)) = parse_address(address) else { return };
     let Some(port) = decimal(port).and_then(|port| u16::try_from(port).ok()) else { return };
     let address = std::net::SocketAddr::new(ip, if port == 0 { BGP_PORT } else { port });
-    words.set(&PEER_ADDRESS, address.to_string(), file.place(node));
+    options.set(&PEER_ADDRESS, address.to_string(), file.place(node));
 }
 
-fn peer(node: &Node, file: &Source, words: &mut FileWords) -> Option<FilePeer> {
-    let before = words.mistakes.len();
-    section(node, &PEER, file, words);
-    let mut reader = PeerReader { node, file, words };
+fn peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<FilePeer> {
+    let before = options.errors.len();
+    section(node, &PEER, file, options);
+    let mut reader = PeerReader { node, file, options };
     let (host, mut port) = match reader.host() {
         Some((host, port)) => (Some(host), port),
         None => (None, BGP_PORT),
@@ -276,7 +276,7 @@ fn peer(node: &Node, file: &Source, words: &mut FileWords) -> Option<FilePeer> {
     let password = reader.password();
     let mpbgp = reader.mpbgp();
     let bfd = reader.bfd();
-    if words.mistakes.len() > before {
+    if options.errors.len() > before {
         return None;
     }
     let peer = PeerSettings { password, hops: Hops::multihop(multihop), bfd, ..PeerSettings::new(host?, port, asn) };
@@ -286,7 +286,7 @@ fn peer(node: &Node, file: &Source, words: &mut FileWords) -> Option<FilePeer> {
 struct PeerReader<'a> {
     node: &'a Node,
     file: &'a Source,
-    words: &'a mut FileWords,
+    options: &'a mut FileOptions,
 }
 
 impl PeerReader<'_> {
@@ -298,7 +298,7 @@ impl PeerReader<'_> {
         let (text, node) = scalar(self.node, key)?;
         let value = read(text);
         if value.is_none() {
-            self.words.mistake(&self.place(node), format!("is invalid (not shown); {expected}"));
+            self.options.error(&self.place(node), format!("is invalid (not shown); {expected}"));
         }
         value
     }
@@ -308,8 +308,8 @@ impl PeerReader<'_> {
             (Some((address, node)), _) => {
                 let host = parse_address(address).map(|(ip, port)| (PeerHost::Address(ip), port));
                 if host.is_none() {
-                    self.words
-                        .mistake(&self.place(node), "is not an IP address (not shown); host names are not supported");
+                    self.options
+                        .error(&self.place(node), "is not an IP address (not shown); host names are not supported");
                 }
                 host
             }
@@ -317,14 +317,14 @@ impl PeerReader<'_> {
                 Some((PeerHost::Interface(name.to_owned()), BGP_PORT))
             }
             (None, Some((_, node))) => {
-                self.words.mistake(
+                self.options.error(
                     &self.place(node),
                     "is not a valid interface name (not shown); expected a value such as eth0",
                 );
                 None
             }
             (None, None) => {
-                self.words.mistake(
+                self.options.error(
                     &self.place(self.node),
                     "has no address; give the peer's IP address, or the interface of an unnumbered peer",
                 );
@@ -337,10 +337,12 @@ impl PeerReader<'_> {
         match (scalar(self.node, "as").filter(|(text, _)| *text != "0"), host) {
             (Some((text, node)), _) => {
                 let quoted = before_colon(text);
-                asn(text).map_err(|why| self.words.mistake(&self.place(node), format!("AS number {quoted} {why}"))).ok()
+                asn(text)
+                    .map_err(|reason| self.options.error(&self.place(node), format!("AS number {quoted} {reason}")))
+                    .ok()
             }
             (None, Some(PeerHost::Address(_))) => {
-                self.words.mistake(&self.place(self.node), "has no as; expected the peer's AS number, 1 to 4294967295");
+                self.options.error(&self.place(self.node), "has no as; expected the peer's AS number, 1 to 4294967295");
                 None
             }
             (None, Some(PeerHost::Interface(_)) | None) => None,
@@ -351,8 +353,8 @@ impl PeerReader<'_> {
         let (text, node) = scalar(self.node, "password")?;
         match password_rules(text.as_bytes()) {
             Ok(()) => Some(text.into()),
-            Err(why) => {
-                self.words.mistake(&self.place(node), why);
+            Err(reason) => {
+                self.options.error(&self.place(node), reason);
                 None
             }
         }
@@ -363,8 +365,8 @@ impl PeerReader<'_> {
         for (key, name) in [("mpbgpNexthop", "mpbgp_nexthop"), ("mpbgpIPv4", "mpbgp_ipv4"), ("mpbgpIPv6", "mpbgp_ipv6")]
         {
             let Some((text, node)) = scalar(self.node, key) else { continue };
-            if let Err(Wrong::Value(why)) = given.set(name, text) {
-                self.words.mistake(&self.place(node), format!("{text:?} {why}"));
+            if let Err(MpBgpError::InvalidValue(reason)) = given.set(name, text) {
+                self.options.error(&self.place(node), format!("{text:?} {reason}"));
             }
         }
         given
@@ -380,13 +382,13 @@ impl PeerReader<'_> {
         match bfd::parse(&format!("{enabled};{parts}"), false) {
             Ok((bfd, notes)) => {
                 for note in notes {
-                    self.words.warn(&place, note);
+                    self.options.warn(&place, note);
                 }
                 bfd
             }
             Err(errors) => {
-                for wrong in errors {
-                    self.words.mistake(&place, wrong);
+                for error in errors {
+                    self.options.error(&place, error);
                 }
                 None
             }

@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::layout::ROOT;
 use super::value_type::{Field, Target, ValueType};
-use crate::settings::settings::KEYS;
+use crate::settings::option_keys::KEYS;
 
 /// The file `docs/config.schema.json` (JSON Schema 2020-12).
 #[must_use]
@@ -55,9 +55,9 @@ fn type_schema(value_type: &ValueType, patch: bool) -> Value {
             { "type": "integer", "minimum": from, "maximum": to },
             { "type": "string", "pattern": "^[0-9]+$" },
         ] }),
-        ValueType::NumberOr { from, to, word } => json!({ "anyOf": [
+        ValueType::NumberOr { from, to, keyword } => json!({ "anyOf": [
             { "type": "integer", "minimum": from, "maximum": to },
-            { "type": "string", "pattern": format!("^([0-9]+|{word})$") },
+            { "type": "string", "pattern": format!("^([0-9]+|{keyword})$") },
         ] }),
         ValueType::Text | ValueType::Secret => json!({ "type": "string", "minLength": 1 }),
         ValueType::Keyword(keywords) => json!({ "enum": keywords }),

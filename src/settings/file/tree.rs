@@ -59,13 +59,13 @@ pub(super) struct Entry {
 
 /// A parse error and its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Fault {
+pub(super) struct SyntaxError {
     pub at: Position,
     pub text: String,
 }
 
-fn fault(at: Position, text: impl Into<String>) -> Fault {
-    Fault { at, text: text.into() }
+fn syntax_error(at: Position, text: impl Into<String>) -> SyntaxError {
+    SyntaxError { at, text: text.into() }
 }
 
 impl Node {
@@ -114,9 +114,9 @@ impl Node {
 ///
 /// # Errors
 /// The first fatal error, or all duplicate keys.
-pub(super) fn parse(text: &str) -> Result<Node, Vec<Fault>> {
+pub(super) fn parse(text: &str) -> Result<Node, Vec<SyntaxError>> {
     if text.len() > MAX_SIZE {
-        return Err(vec![fault(Position { line: 1, column: 1 }, "exceeds the size limit of 1 MiB")]);
+        return Err(vec![syntax_error(Position { line: 1, column: 1 }, "exceeds the size limit of 1 MiB")]);
     }
     let mut options = Options::default();
     options.set_emit_comments(false);
@@ -125,12 +125,12 @@ pub(super) fn parse(text: &str) -> Result<Node, Vec<Fault>> {
     let mut builder = Builder::default();
     for event in Parser::new_from_str_with_options(text, options) {
         let (event, span) = event.map_err(|error| vec![scan_error(&error)])?;
-        builder.handle_event(event, &span).map_err(|fault| vec![fault])?;
+        builder.handle_event(event, &span).map_err(|syntax_error| vec![syntax_error])?;
     }
     match builder.root {
-        Some(root) if builder.faults.is_empty() => Ok(with_paths(root, String::new())),
-        Some(_) => Err(builder.faults),
-        None => Err(vec![fault(Position { line: 1, column: 1 }, "is empty; expected a mapping")]),
+        Some(root) if builder.errors.is_empty() => Ok(with_paths(root, String::new())),
+        Some(_) => Err(builder.errors),
+        None => Err(vec![syntax_error(Position { line: 1, column: 1 }, "is empty; expected a mapping")]),
     }
 }
 
@@ -163,12 +163,12 @@ fn position(span: &Span) -> Position {
 }
 
 /// Converts a parser error, omitting the one input character that it may quote.
-fn scan_error(error: &ScanError) -> Fault {
+fn scan_error(error: &ScanError) -> SyntaxError {
     let at = Position { line: error.marker().line(), column: error.marker().col() + 1 };
     match error.kind() {
-        ErrorKind::UnexpectedCharacter { .. } => fault(at, "is not YAML: an unexpected character"),
-        ErrorKind::RecursionLimitExceeded => fault(at, format!("is nested deeper than {MAX_DEPTH} levels")),
-        kind => fault(at, format!("is not YAML: {kind}")),
+        ErrorKind::UnexpectedCharacter { .. } => syntax_error(at, "is not YAML: an unexpected character"),
+        ErrorKind::RecursionLimitExceeded => syntax_error(at, format!("is nested deeper than {MAX_DEPTH} levels")),
+        kind => syntax_error(at, format!("is not YAML: {kind}")),
     }
 }
 
@@ -189,11 +189,11 @@ struct Builder {
     /// The start of a further document, which must be empty.
     extra_document: Option<Position>,
     root: Option<Node>,
-    faults: Vec<Fault>,
+    errors: Vec<SyntaxError>,
 }
 
 impl Builder {
-    fn handle_event(&mut self, event: Event<'_>, span: &Span) -> Result<(), Fault> {
+    fn handle_event(&mut self, event: Event<'_>, span: &Span) -> Result<(), SyntaxError> {
         let at = position(span);
         match event {
             Event::Scalar(text, style, anchor, tag) => {
@@ -215,7 +215,7 @@ impl Builder {
             },
             Event::Alias(id) => {
                 let anchored = self.anchors.get(&id).cloned();
-                let node = anchored.ok_or_else(|| fault(at, "has a recursive alias"))?;
+                let node = anchored.ok_or_else(|| syntax_error(at, "has a recursive alias"))?;
                 self.count_copy(&node, at)?;
                 self.check_depth(node.depth(), at)?;
                 self.add(node, 0)
@@ -228,32 +228,32 @@ impl Builder {
         }
     }
 
-    fn count(&mut self, more: usize, at: Position) -> Result<(), Fault> {
+    fn count(&mut self, more: usize, at: Position) -> Result<(), SyntaxError> {
         self.nodes += more;
-        if self.nodes > MAX_NODES { Err(fault(at, format!("has more than {MAX_NODES} values"))) } else { Ok(()) }
+        if self.nodes > MAX_NODES { Err(syntax_error(at, format!("has more than {MAX_NODES} values"))) } else { Ok(()) }
     }
 
     /// Charges the copy that an anchor or alias makes against the limits.
-    fn count_copy(&mut self, node: &Node, at: Position) -> Result<(), Fault> {
+    fn count_copy(&mut self, node: &Node, at: Position) -> Result<(), SyntaxError> {
         self.copied_bytes += node.bytes();
         if self.copied_bytes > MAX_EXPANSION {
-            return Err(fault(at, expansion_error("YAML aliases")));
+            return Err(syntax_error(at, expansion_error("YAML aliases")));
         }
         self.count(node.size(), at)
     }
 
     /// Fails if `more` further levels would exceed the depth limit.
-    fn check_depth(&self, more: usize, at: Position) -> Result<(), Fault> {
+    fn check_depth(&self, more: usize, at: Position) -> Result<(), SyntaxError> {
         if self.open.len() + more <= MAX_DEPTH {
             return Ok(());
         }
-        Err(fault(at, format!("is nested deeper than {MAX_DEPTH} levels")))
+        Err(syntax_error(at, format!("is nested deeper than {MAX_DEPTH} levels")))
     }
 
-    fn open(&mut self, node: Node, anchor: usize) -> Result<(), Fault> {
+    fn open(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
         // Reject a collection used as a key before building it.
         if self.open.last().is_some_and(|open| open.key.is_none() && matches!(open.node.value, Value::Map(_))) {
-            return Err(fault(node.at, "has a key that is a list or a mapping; expected text"));
+            return Err(syntax_error(node.at, "has a key that is a list or a mapping; expected text"));
         }
         self.check_depth(1, node.at)?;
         self.open.push(OpenCollection { node, anchor, key: None });
@@ -261,7 +261,7 @@ impl Builder {
     }
 
     /// Adds a complete value to its parent.
-    fn add(&mut self, node: Node, anchor: usize) -> Result<(), Fault> {
+    fn add(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
         self.count(1, node.at)?;
         if anchor != 0 {
             self.count_copy(&node, node.at)?;
@@ -271,7 +271,7 @@ impl Builder {
             match self.extra_document {
                 None => self.root = Some(node),
                 Some(_) if matches!(node.value, Value::Null) => {}
-                Some(at) => return Err(fault(at, "begins a second document; expected one in a file")),
+                Some(at) => return Err(syntax_error(at, "begins a second document; expected one in a file")),
             }
             return Ok(());
         };
@@ -281,7 +281,7 @@ impl Builder {
                     Some(first) => {
                         let text =
                             format!("the key {} appears twice, first in line {}", shown_key(&name), first.at.line);
-                        self.faults.push(fault(at, text));
+                        self.errors.push(syntax_error(at, text));
                     }
                     None => entries.push(Entry { key: name, at, value: node }),
                 }
@@ -292,7 +292,9 @@ impl Builder {
                     *key = Some((text, node.at));
                     Ok(())
                 }
-                Value::Null | Value::List(_) | Value::Map(_) => Err(fault(node.at, "has a key that is not a string")),
+                Value::Null | Value::List(_) | Value::Map(_) => {
+                    Err(syntax_error(node.at, "has a key that is not a string"))
+                }
             },
             (Value::List(items), _) => {
                 items.push(node);
@@ -309,14 +311,14 @@ pub(super) fn expansion_error(what: &str) -> String {
 }
 
 /// Replaces `<<` with the entries it refers to. The mapping's own keys take precedence, then earlier sources.
-fn apply_merge_key(mut node: Node) -> Result<Node, Fault> {
+fn apply_merge_key(mut node: Node) -> Result<Node, SyntaxError> {
     let Value::Map(entries) = &mut node.value else { return Ok(node) };
     let Some(index) = entries.iter().position(|entry| entry.key == MERGE_KEY) else { return Ok(node) };
     let Entry { at, value, .. } = entries.remove(index);
     let sources = if let Value::List(items) = value.value { items } else { vec![value] };
     for source in sources {
         let Value::Map(inherited) = source.value else {
-            return Err(fault(at, "the merge key << needs a mapping or a list of mappings, such as <<: *peer"));
+            return Err(syntax_error(at, "the merge key << needs a mapping or a list of mappings, such as <<: *peer"));
         };
         for entry in inherited {
             if entries.iter().all(|own| own.key != entry.key) {
@@ -327,19 +329,19 @@ fn apply_merge_key(mut node: Node) -> Result<Node, Fault> {
     Ok(node)
 }
 
-fn reject_tag(tagged: bool, at: Position) -> Result<(), Fault> {
+fn reject_tag(tagged: bool, at: Position) -> Result<(), SyntaxError> {
     if tagged {
-        Err(fault(at, "has a YAML tag (\"!…\"); remove the tag, and quote the value if it is a string"))
+        Err(syntax_error(at, "has a YAML tag (\"!…\"); remove the tag, and quote the value if it is a string"))
     } else {
         Ok(())
     }
 }
 
-fn scalar(text: Cow<'_, str>, style: ScalarStyle, span: &Span) -> Result<Value, Fault> {
+fn scalar(text: Cow<'_, str>, style: ScalarStyle, span: &Span) -> Result<Value, SyntaxError> {
     let quoted = style != ScalarStyle::Plain;
     // A missing colon or space folds two lines together, which could put a password into any value.
     if !quoted && span.start.line() != span.end.line() && !text.is_empty() {
-        return Err(fault(
+        return Err(syntax_error(
             position(span),
             "continues on the next line; put it in quotes, or add a space after the colon",
         ));

@@ -6,32 +6,32 @@ use super::layout::{BFD_MAPPING, PEER_MAPPING, ROOT, VIP_MAPPING};
 use super::place::Source;
 use super::tree::{Entry, MAX_EXPANSION, Node, Value, expansion_error};
 use super::value_type::{Field, Target, ValueType};
-use super::{FilePeer, FileVip, FileWords, PlacedSetting};
+use super::{FileOptions, FilePeer, FileVip, PlacedSetting};
 use crate::settings::check;
 use crate::settings::mpbgp::MpBgp;
+use crate::settings::option_keys::{KEYS, Setting};
 use crate::settings::options::{
     ADDRESS, ARP, BGP, CONTROL_PLANE, HEALTH_ADDRESS, LEADER_ELECTION, LOAD_BALANCERS, LOG, METAL, SERVICES, Spec,
     TABLE,
 };
 use crate::settings::peer::{BGP_PORT, asn};
 use crate::settings::scalar::{decimal, go_bool, is_interface_name};
-use crate::settings::settings::{KEYS, Setting};
 use crate::settings::{Hops, PeerHost, PeerSettings, password_rules};
 
 /// Converts a type-checked document, with its overrides applied, to option values.
-pub(super) fn convert(root: &Node, file: &Source) -> FileWords {
-    let mut words = FileWords::default();
-    walk(&ROOT, root, file, &mut words);
+pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
+    let mut options = FileOptions::default();
+    walk(&ROOT, root, file, &mut options);
     if let Some(vips) = root.get("vips") {
-        words.set_if_absent(&CONTROL_PLANE, "true", file.place(vips));
+        options.set_if_absent(&CONTROL_PLANE, "true", file.place(vips));
         let items = if vips.items().is_empty() { std::slice::from_ref(vips) } else { vips.items() };
         for item in items {
-            vip(item, file, &mut words);
+            vip(item, file, &mut options);
         }
     }
     let balancers = root.get("loadBalancers").map(Node::items).unwrap_or_default();
     for item in balancers {
-        words.push(&LOAD_BALANCERS, text(item), file.place(item));
+        options.push(&LOAD_BALANCERS, text(item), file.place(item));
     }
 
     // A section enables its feature, unless it has an `enabled` key.
@@ -46,11 +46,12 @@ pub(super) fn convert(root: &Node, file: &Source) -> FileWords {
     ];
     for (section, switch) in sections {
         if let Some(section) = section {
-            words.set_if_absent(switch, "true", file.place(section));
+            options.set_if_absent(switch, "true", file.place(section));
         }
     }
+
     if let Some(off) = root.get("health").and_then(|health| health.get("enabled")).filter(|on| is_off(on)) {
-        words.set(&HEALTH_ADDRESS, "off", file.place(off));
+        options.set(&HEALTH_ADDRESS, "off", file.place(off));
     }
     if let Some(level) = root.get("log").and_then(|log| log.get("level")) {
         let number = match text(level) {
@@ -59,12 +60,12 @@ pub(super) fn convert(root: &Node, file: &Source) -> FileWords {
             "error" => "8",
             _ => "0",
         };
-        words.set(&LOG, number, file.place(level));
+        options.set(&LOG, number, file.place(level));
     }
     if let Some(bgp) = root.get("bgp") {
-        peers(bgp, file, &mut words);
+        peers(bgp, file, &mut options);
     }
-    words
+    options
 }
 
 fn text(node: &Node) -> &str {
@@ -94,43 +95,48 @@ fn is_off(node: &Node) -> bool {
 }
 
 /// Recursively converts the keys that map directly to options.
-fn walk(value_type: &ValueType, node: &Node, file: &Source, words: &mut FileWords) {
+fn walk(value_type: &ValueType, node: &Node, file: &Source, options: &mut FileOptions) {
     for Entry { key, value, .. } in node.entries() {
         let Some(field) = value_type.field(key) else { continue };
         match (field.target, field.value_type) {
-            (Target::Option(spec), _) => words.set(spec, option_value(spec, value), file.place(value)),
-            (Target::Custom, ValueType::Keys(_)) => walk(&field.value_type, value, file, words),
+            (Target::Option(spec), _) => options.set(spec, option_value(spec, value), file.place(value)),
+            (Target::Custom, ValueType::Keys(_)) => walk(&field.value_type, value, file, options),
             (Target::Custom | Target::Setting(_), _) => {}
         }
     }
 }
 
-fn vip(node: &Node, file: &Source, words: &mut FileWords) {
+fn vip(node: &Node, file: &Source, options: &mut FileOptions) {
     let address = node.get("address").unwrap_or(node);
     if text(address).contains(',') {
-        words.mistake(&file.place(address), "contains a comma; expected one address per list item");
+        options.error(&file.place(address), "contains a comma; expected one address per list item");
         return;
     }
     if check::is_name(text(address)) {
-        words.push(&ADDRESS, text(address), file.place(address));
+        options.push(&ADDRESS, text(address), file.place(address));
         if node.get("address").is_some() && node.entries().len() > 1 {
-            words.mistake(&file.place(node), "has per-VIP settings for a host name; they require an IP address");
+            options.error(&file.place(node), "has per-VIP settings for a host name; they require an IP address");
         }
         return;
     }
     let vip = match check::virtual_ip(text(address)) {
         Ok(vip) => vip,
-        Err(why) => return words.mistake(&file.place(address), format!("{:?} {why}", text(address))),
+        Err(reason) => return options.error(&file.place(address), format!("{:?} {reason}", text(address))),
     };
-    words.push(&ADDRESS, text(address), file.place(address));
-    let settings = settings(&VIP_MAPPING, node, file, words);
+    options.push(&ADDRESS, text(address), file.place(address));
+    let settings = settings(&VIP_MAPPING, node, file, options);
     if !settings.is_empty() {
-        words.vips.push(FileVip { place: file.place(address), vip, settings });
+        options.vips.push(FileVip { place: file.place(address), vip, settings });
     }
 }
 
-/// The settings of a peer or VIP with their locations. Errors are recorded in `words`.
-fn settings(value_type: &'static ValueType, node: &Node, file: &Source, words: &mut FileWords) -> Vec<PlacedSetting> {
+/// The settings of a peer or VIP with their locations. Errors are recorded in `options`.
+fn settings(
+    value_type: &'static ValueType,
+    node: &Node,
+    file: &Source,
+    options: &mut FileOptions,
+) -> Vec<PlacedSetting> {
     let mut found = Vec::new();
     for Entry { key, value, .. } in node.entries() {
         let Some(Field { target: Target::Setting(name), .. }) = value_type.field(key) else {
@@ -140,17 +146,17 @@ fn settings(value_type: &'static ValueType, node: &Node, file: &Source, words: &
         let text = joined(value);
         match (known.parse)(&text) {
             Ok(setting) => found.push((file.place(value), known.name, setting)),
-            Err(why) => words.mistake(&file.place(value), format!("{text:?} {why}")),
+            Err(reason) => options.error(&file.place(value), format!("{text:?} {reason}")),
         }
     }
     found
 }
 
-fn peers(bgp: &Node, file: &Source, words: &mut FileWords) {
+fn peers(bgp: &Node, file: &Source, options: &mut FileOptions) {
     let Some(list) = bgp.get("peers") else { return };
     // The defaults are copied for every peer, so they count against the limit for YAML aliases.
     if bgp.get("peerDefaults").map_or(0, Node::bytes).saturating_mul(list.items().len()) > MAX_EXPANSION {
-        return words.mistake(&file.place(list), expansion_error("peerDefaults"));
+        return options.error(&file.place(list), expansion_error("peerDefaults"));
     }
     let mut peers = Vec::new();
     for item in list.items() {
@@ -158,9 +164,9 @@ fn peers(bgp: &Node, file: &Source, words: &mut FileWords) {
             Some(defaults) => with_defaults(defaults, item),
             None => item.clone(),
         };
-        peers.extend(peer(&merged, file, words));
+        peers.extend(peer(&merged, file, options));
     }
-    words.peers = Some((file.place(list), peers));
+    options.peers = Some((file.place(list), peers));
 }
 
 /// Merges a peer over the defaults. Either of its password keys replaces both default ones.
@@ -174,36 +180,36 @@ fn with_defaults(defaults: &Node, item: &Node) -> Node {
     Node { at: item.at, path: item.path.clone(), value: merged.value }
 }
 
-fn peer(node: &Node, file: &Source, words: &mut FileWords) -> Option<FilePeer> {
-    let earlier_errors = words.mistakes.len();
-    let host = host(node, file, words);
-    let asn = as_number(node, file, words);
+fn peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<FilePeer> {
+    let earlier_errors = options.errors.len();
+    let host = host(node, file, options);
+    let asn = as_number(node, file, options);
     // Only an unnumbered peer may omit its AS.
-    if matches!(host, Some(PeerHost::Address(_))) && node.get("as").is_none() && words.mistakes.len() == earlier_errors
+    if matches!(host, Some(PeerHost::Address(_))) && node.get("as").is_none() && options.errors.len() == earlier_errors
     {
-        words.mistake(&file.place(node), "has no as; expected the peer's AS number, 1 to 4294967295");
+        options.error(&file.place(node), "has no as; expected the peer's AS number, 1 to 4294967295");
     }
     let password = node.get("password").map(|password| {
-        if let Err(why) = password_rules(text(password).as_bytes()) {
-            words.mistake(&file.place(password), why);
+        if let Err(reason) = password_rules(text(password).as_bytes()) {
+            options.error(&file.place(password), reason);
         }
         SecretString::from(text(password))
     });
     if let (Some(_), Some(path)) = (&password, node.get("passwordFile")) {
-        words.mistake(&file.place(path), "conflicts with password; set only one of them");
+        options.error(&file.place(path), "conflicts with password; set only one of them");
     }
-    let mut settings = settings(&PEER_MAPPING, node, file, words);
+    let mut settings = settings(&PEER_MAPPING, node, file, options);
     if let Some(bfd) = node.get("bfd") {
         if bfd.get("enabled").is_none() {
             settings.push((file.place(bfd), "bfd", Setting::Bfd(true)));
         }
-        let bfd_settings = self::settings(&BFD_MAPPING, bfd, file, words);
+        let bfd_settings = self::settings(&BFD_MAPPING, bfd, file, options);
         let is_off = bfd.get("enabled").is_some_and(is_off);
         settings.extend(bfd_settings.into_iter().filter(|(_, name, _)| !is_off || *name == "bfd"));
     }
     let port = node.get("port").and_then(|port| decimal(text(port))).and_then(|port| u16::try_from(port).ok());
     let multihop = node.get("multihop").is_some_and(|on| go_bool(text(on)) == Some(true));
-    if words.mistakes.len() > earlier_errors {
+    if options.errors.len() > earlier_errors {
         return None;
     }
     let hops = Hops::multihop(multihop);
@@ -211,19 +217,19 @@ fn peer(node: &Node, file: &Source, words: &mut FileWords) -> Option<FilePeer> {
     Some(FilePeer { place: file.place(node), peer, mpbgp: MpBgp::default(), settings })
 }
 
-fn host(node: &Node, file: &Source, words: &mut FileWords) -> Option<PeerHost> {
+fn host(node: &Node, file: &Source, options: &mut FileOptions) -> Option<PeerHost> {
     match (node.get("address"), node.get("interface")) {
         (Some(address), None) => {
             let Ok(ip) = text(address).parse() else {
                 // Do not quote the value: in kube-vip's peer syntax, a password follows the address.
-                words.mistake(&file.place(address), "is not an IP address (not shown); host names are not supported");
+                options.error(&file.place(address), "is not an IP address (not shown); host names are not supported");
                 return None;
             };
             Some(PeerHost::Address(ip))
         }
         (None, Some(name)) if is_interface_name(text(name)) => Some(PeerHost::Interface(text(name).to_owned())),
         (None, Some(name)) => {
-            words.mistake(
+            options.error(
                 &file.place(name),
                 "is not a valid interface name (not shown); expected 1 to 127 bytes without \"/\", \":\" or white \
                  space",
@@ -231,11 +237,11 @@ fn host(node: &Node, file: &Source, words: &mut FileWords) -> Option<PeerHost> {
             None
         }
         (Some(_), Some(_)) => {
-            words.mistake(&file.place(node), "has an address and an interface; set only one of them");
+            options.error(&file.place(node), "has an address and an interface; set only one of them");
             None
         }
         (None, None) => {
-            words.mistake(
+            options.error(
                 &file.place(node),
                 "has no address; expected the peer's address, or interface for an unnumbered one",
             );
@@ -244,7 +250,9 @@ fn host(node: &Node, file: &Source, words: &mut FileWords) -> Option<PeerHost> {
     }
 }
 
-fn as_number(node: &Node, file: &Source, words: &mut FileWords) -> Option<u32> {
+fn as_number(node: &Node, file: &Source, options: &mut FileOptions) -> Option<u32> {
     let value = node.get("as")?;
-    asn(text(value)).map_err(|why| words.mistake(&file.place(value), format!("AS number {:?} {why}", text(value)))).ok()
+    asn(text(value))
+        .map_err(|reason| options.error(&file.place(value), format!("AS number {:?} {reason}", text(value))))
+        .ok()
 }

@@ -98,7 +98,7 @@ pub(in crate::settings) enum Target {
 }
 
 /// A type error in a value or one of its keys.
-pub(super) struct Misfit<'a> {
+pub(super) struct SchemaError<'a> {
     /// The location of the error, unless `key` is set.
     pub node: &'a Node,
     pub key: Option<&'a Entry>,
@@ -130,8 +130,8 @@ impl ValueType {
     }
 
     /// Collects all type errors. In a `patch`, no key is required and `null` is allowed.
-    pub(super) fn check<'a>(&self, node: &'a Node, patch: bool, errors: &mut Vec<Misfit<'a>>) {
-        let mut report = |text: String| errors.push(Misfit { node, key: None, text });
+    pub(super) fn check<'a>(&self, node: &'a Node, patch: bool, errors: &mut Vec<SchemaError<'a>>) {
+        let mut report = |text: String| errors.push(SchemaError { node, key: None, text });
         match (self, &node.value) {
             (_, Value::Null) if patch => {}
             (Self::Keys(_), Value::Null) => report(format!("has no value; expected {}, or {{}}", self.expected())),
@@ -159,8 +159,8 @@ impl ValueType {
             }
             (Self::List { of, accepts_scalar: true, .. }, Value::Scalar { .. }) => of.check(node, patch, errors),
             (_, Value::Scalar { text, quoted }) => {
-                if let Some(wrong) = self.check_scalar(text, *quoted) {
-                    report(wrong);
+                if let Some(error) = self.check_scalar(text, *quoted) {
+                    report(error);
                 }
             }
             (_, Value::List(_)) => report(format!("is a list; expected {}", self.expected())),
@@ -168,20 +168,20 @@ impl ValueType {
         }
     }
 
-    fn check_keys<'a>(&self, node: &'a Node, entries: &'a [Entry], patch: bool, errors: &mut Vec<Misfit<'a>>) {
+    fn check_keys<'a>(&self, node: &'a Node, entries: &'a [Entry], patch: bool, errors: &mut Vec<SchemaError<'a>>) {
         for entry in entries {
             match self.field(&entry.key) {
                 Some(field) => field.value_type.check(&entry.value, patch, errors),
                 None => {
                     let text = format!("unknown key{}", self.suggestion(&entry.key));
-                    errors.push(Misfit { node: &entry.value, key: Some(entry), text });
+                    errors.push(SchemaError { node: &entry.value, key: Some(entry), text });
                 }
             }
         }
         let missing = self.fields().filter(|field| field.required && !patch && node.get(field.key).is_none());
         for field in missing {
             let text = format!("has no {}; expected {}", field.key, field.value_type.expected());
-            errors.push(Misfit { node, key: None, text });
+            errors.push(SchemaError { node, key: None, text });
         }
     }
 

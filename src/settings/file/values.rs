@@ -6,12 +6,12 @@ use std::path::PathBuf;
 
 use super::{FilePeer, FileVip, Place};
 use crate::settings::Finding;
+use crate::settings::option_keys::Setting;
 use crate::settings::options::Spec;
-use crate::settings::settings::Setting;
 
 /// A file's option values with their locations, and its structured settings.
 #[derive(Clone, Default)]
-pub struct FileWords {
+pub struct FileOptions {
     values: BTreeMap<&'static str, (String, Place)>,
     /// The structured peer list and its location, if the file has one.
     pub(in crate::settings) peers: Option<(Place, Vec<FilePeer>)>,
@@ -21,12 +21,12 @@ pub struct FileWords {
     pub(in crate::settings) depends_on_labels: bool,
     pub(in crate::settings) awaits_labels: bool,
     /// The errors and their locations.
-    pub(super) mistakes: Vec<(Place, String)>,
+    pub(super) errors: Vec<(Place, String)>,
     /// The warnings and their locations.
     pub(super) warnings: Vec<(Place, String)>,
 }
 
-impl FileWords {
+impl FileOptions {
     /// Sets an option, replacing any previous value.
     pub(super) fn set(&mut self, spec: &'static Spec, text: impl Into<String>, place: Place) {
         self.values.insert(spec.flag, (text.into(), place));
@@ -45,7 +45,7 @@ impl FileWords {
     pub(in crate::settings) fn tolerate_section(&mut self, key: &str, outcome: &str) -> bool {
         let before = self.warnings.len();
         let is_below = |place: &Place| place.key.split_once('.').is_some_and(|(top, _)| top.eq_ignore_ascii_case(key));
-        let errors = self.mistakes.extract_if(.., |(place, _)| is_below(place));
+        let errors = self.errors.extract_if(.., |(place, _)| is_below(place));
         self.warnings.extend(errors.map(|(place, text)| (place, format!("{text} ({outcome})"))));
         self.warnings.len() > before
     }
@@ -60,10 +60,10 @@ impl FileWords {
     }
 
     /// Records an error only once, although the peer defaults are validated with every peer.
-    pub(super) fn mistake(&mut self, place: &Place, text: impl Display) {
-        let mistake = (place.clone(), text.to_string());
-        if !self.mistakes.contains(&mistake) {
-            self.mistakes.push(mistake);
+    pub(super) fn error(&mut self, place: &Place, text: impl Display) {
+        let error = (place.clone(), text.to_string());
+        if !self.errors.contains(&error) {
+            self.errors.push(error);
         }
     }
 
@@ -72,8 +72,8 @@ impl FileWords {
     }
 
     /// The file's errors.
-    pub(in crate::settings) fn mistakes(&self) -> Vec<Finding> {
-        self.mistakes.iter().map(finding).collect()
+    pub(in crate::settings) fn errors(&self) -> Vec<Finding> {
+        self.errors.iter().map(finding).collect()
     }
 
     /// The file's warnings.
@@ -97,7 +97,7 @@ impl FileWords {
 
     /// Whether the file has errors, which may hide options that it sets.
     pub(in crate::settings) fn is_broken(&self) -> bool {
-        !self.mistakes.is_empty()
+        !self.errors.is_empty()
     }
 }
 

@@ -10,8 +10,8 @@ use crate::settings::{Connect, PeerHost};
 use crate::wire::bgp::Family;
 
 fn settings(text: &str) -> Vec<Setting> {
-    let (items, mistakes) = parse(text, Of::Peers);
-    assert_eq!(mistakes, Vec::<String>::new(), "{text}");
+    let (items, errors) = parse(text, Scope::Peers);
+    assert_eq!(errors, Vec::<String>::new(), "{text}");
     items.into_iter().flat_map(|item| item.settings.into_values()).collect()
 }
 
@@ -61,23 +61,23 @@ fn the_peers_that_hear_of_a_vip_are_read() {
         PeerHost::Address("2001:db8::1".parse().unwrap()),
         PeerHost::Interface("eth0".to_owned()),
     ];
-    let (items, mistakes) = parse("*;peers=10.0.0.1 [2001:db8::1] unnumbered:eth0,10.0.0.4;peers=eth0", Of::Vips);
-    let wrong =
+    let (items, errors) = parse("*;peers=10.0.0.1 [2001:db8::1] unnumbered:eth0,10.0.0.4;peers=eth0", Scope::Vips);
+    let error =
         "\"10.0.0.4\": peers \"eth0\" has \"eth0\", which is not a peer; expected addresses, or unnumbered:eth0";
-    assert_eq!(mistakes, [wrong]);
+    assert_eq!(errors, [error]);
     let peers = Setting::Peers(hosts.into_iter().collect::<BTreeSet<_>>().into());
     assert_eq!(items[0].settings, [("peers", peers)].into());
 }
 
 #[test]
 fn items_are_told_apart_by_commas_and_settings_by_semicolons() {
-    let (items, mistakes) = parse(" 10.0.0.1 ; med=1 ;; bfd; ,, 2001:db8::1;med=2,", Of::Peers);
-    assert_eq!(mistakes, Vec::<String>::new());
+    let (items, errors) = parse(" 10.0.0.1 ; med=1 ;; bfd; ,, 2001:db8::1;med=2,", Scope::Peers);
+    assert_eq!(errors, Vec::<String>::new());
     let item = |selector: &'static str, settings| Item { selector, label: format!("{selector:?}"), settings };
     let first = item("10.0.0.1", [("med", Setting::Med(1)), ("bfd", Setting::Bfd(true))].into());
     let second = item("2001:db8::1", [("med", Setting::Med(2))].into());
     assert_eq!(items, [first, second]);
-    assert_eq!(parse("", Of::Vips), (vec![], vec![]));
+    assert_eq!(parse("", Scope::Vips), (vec![], vec![]));
 }
 
 /// Each wrong in one thing.
@@ -123,37 +123,37 @@ const WRONG: &[(&str, &str)] = &[
 
 #[test]
 fn each_mistake_says_what_was_expected() {
-    for (text, mistake) in WRONG {
-        assert_eq!(parse(text, Of::Peers), (vec![], vec![(*mistake).to_owned()]), "{text}");
+    for (text, error) in WRONG {
+        assert_eq!(parse(text, Scope::Peers), (vec![], vec![(*error).to_owned()]), "{text}");
     }
-    let of_vips = parse("10.0.0.4;bfd;prepent=1;x=1,10.0.0.5", Of::Vips);
-    let mistakes = [
+    let of_vips = parse("10.0.0.4;bfd;prepent=1;x=1,10.0.0.5", Scope::Vips);
+    let errors = [
         "\"10.0.0.4\": bfd is a peer option; set it in --bgpPeerOptions",
         "\"10.0.0.4\": unknown key \"prepent\"; did you mean prepend?",
         "\"10.0.0.4\": unknown key \"x\"; expected one of community, med, local-pref, prepend, peers, lease",
         "\"10.0.0.5\" sets nothing; expected VIP;key=value, and no comma or semicolon in a value",
     ];
-    assert_eq!(of_vips, (vec![], mistakes.map(str::to_owned).to_vec()));
+    assert_eq!(of_vips, (vec![], errors.map(str::to_owned).to_vec()));
 }
 
 #[test]
 fn what_may_be_a_password_is_not_quoted() {
-    let keys = |of: Of| of.keys().map(|key| key.name).collect::<Vec<_>>().join(", ");
-    let all = format!("expected one of {}", keys(Of::Peers));
+    let keys = |of: Scope| of.keys().map(|key| key.name).collect::<Vec<_>>().join(", ");
+    let all = format!("expected one of {}", keys(Scope::Peers));
     let hidden = format!("unknown key (not shown); {all}");
     let nothing = "sets nothing; expected PEER;key=value, and no comma or semicolon in a value";
-    let wrong = |text: &str| parse(text, Of::Peers).1;
+    let error = |text: &str| parse(text, Scope::Peers).1;
     assert_eq!(
-        wrong("10.0.0.1:65001:hunter2;med=x;bar=1"),
+        error("10.0.0.1:65001:hunter2;med=x;bar=1"),
         ["item 1: med \"x\" is not valid; expected a number, 0 to 4294967295".to_owned(), format!("item 1: {hidden}")]
     );
-    assert_eq!(wrong("*;med=1,10.0.0.1:65001:hun;ter2"), [format!("item 2: {hidden}")]);
-    assert_eq!(wrong("10.0.0.1:65001:hun,ter2"), [format!("item 1 {nothing}"), format!("item 2 {nothing}")]);
+    assert_eq!(error("*;med=1,10.0.0.1:65001:hun;ter2"), [format!("item 2: {hidden}")]);
+    assert_eq!(error("10.0.0.1:65001:hun,ter2"), [format!("item 1 {nothing}"), format!("item 2 {nothing}")]);
     let unknown = format!("\"10.0.0.1\": unknown key \"password\"; {all}");
-    assert_eq!(wrong("10.0.0.1;password=hun,ter2"), [unknown.clone(), format!("item 2 {nothing}")]);
-    assert_eq!(wrong("10.0.0.1;password=hun;medd"), [unknown, format!("\"10.0.0.1\": {hidden}")]);
+    assert_eq!(error("10.0.0.1;password=hun,ter2"), [unknown.clone(), format!("item 2 {nothing}")]);
+    assert_eq!(error("10.0.0.1;password=hun;medd"), [unknown, format!("\"10.0.0.1\": {hidden}")]);
     assert_eq!(
-        wrong("unnumbered:eth0;med,[2001:db8::1]:179;med,10.0.0.1/32;med,eth0;med"),
+        error("unnumbered:eth0;med,[2001:db8::1]:179;med,10.0.0.1/32;med,eth0;med"),
         ["\"unnumbered:eth0\"", "\"[2001:db8::1]:179\"", "\"10.0.0.1/32\"", "item 4"]
             .map(|label| format!("{label}: med has no value; expected med=0-4294967295"))
     );
@@ -163,20 +163,20 @@ fn what_may_be_a_password_is_not_quoted() {
 fn what_is_too_long_is_refused() {
     let long = "x".repeat(256);
     let many = (0..800).map(|n| format!("1:{n}")).collect::<Vec<_>>().join(" ");
-    let wrong = |text: &str| parse(text, Of::Peers).1;
+    let error = |text: &str| parse(text, Scope::Peers).1;
     assert_eq!(
-        wrong(&format!("*;shutdown-text={long}")),
+        error(&format!("*;shutdown-text={long}")),
         [format!("\"*\": shutdown-text \"{long}\" has 256 bytes; expected 255 at most")]
     );
     assert_eq!(
-        wrong(&format!("*;community={many}")),
+        error(&format!("*;community={many}")),
         [format!("\"*\": community \"{many}\" takes 3204 bytes of a message; 3072 is the limit")]
     );
 }
 
 #[test]
 fn the_help_of_both_options_names_their_keys() {
-    for (spec, of) in [(&BGP_PEER_OPTIONS, Of::Peers), (&VIP_OPTIONS, Of::Vips)] {
+    for (spec, of) in [(&BGP_PEER_OPTIONS, Scope::Peers), (&VIP_OPTIONS, Scope::Vips)] {
         let names: Vec<&str> = of.keys().map(|key| key.name).collect();
         assert_eq!(spec.help.rsplit_once("; ").unwrap().1, names.join(", "));
     }
@@ -185,7 +185,7 @@ fn the_help_of_both_options_names_their_keys() {
 proptest! {
     #[test]
     fn any_text_is_read_without_panic(text in "\\PC*", like in "[0-9a-z:.;=, *-]{0,60}", key in 0..KEYS.len()) {
-        for of in [Of::Peers, Of::Vips] {
+        for of in [Scope::Peers, Scope::Vips] {
             parse(&text, of);
             parse(&like, of);
             parse(&format!("*;{}={like}", KEYS[key].name), of);

@@ -8,7 +8,7 @@ use crate::settings::mpbgp::Mode;
 type Plain = (String, Option<u32>, Option<String>, bool, u16, Vec<String>);
 
 fn list(text: &str) -> Vec<Result<Plain, Vec<String>>> {
-    let plain = |PeerText { peer, notes, .. }: PeerText| {
+    let plain = |ParsedPeer { peer, notes, .. }: ParsedPeer| {
         let password = peer.password.map(|p| p.expose_secret().to_owned());
         (peer.host.to_string(), peer.asn, password, peer.hops == Hops::Multihop, peer.port, notes)
     };
@@ -200,7 +200,7 @@ proptest! {
             .into_iter()
             .map(|peer| match peer {
                 Ok(peer) => format!("{peer:?}"),
-                Err(wrong) => wrong.join("\n"),
+                Err(error) => error.join("\n"),
             })
             .collect::<Vec<_>>()
             .join("\n");

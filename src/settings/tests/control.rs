@@ -31,11 +31,11 @@ fn the_socket_is_somewhere_or_off() {
     assert_eq!((by_variables.control_socket, by_variables.drain_on_cordon), expected);
     let long = format!("/{}", "x".repeat(90));
     let cases = [("v.sock", "is not a valid socket path"), ("/", "is not a valid socket path"), (&long, LONG)];
-    for (text, wrong) in cases {
-        let said = format!(
-            "--controlSocket (control_socket): {text:?} {wrong}; expected an absolute path of at most 90 bytes, or off"
+    for (text, error) in cases {
+        let output = format!(
+            "--controlSocket (control_socket): {text:?} {error}; expected an absolute path of at most 90 bytes, or off"
         );
-        assert_eq!(mistakes(&[("controlSocket", text)], &[]), [said]);
+        assert_eq!(errors(&[("controlSocket", text)], &[]), [output]);
     }
 }
 

@@ -20,7 +20,7 @@ fn the_mark_mask_needs_four_of_32_bits() {
             "--fwmarkMask (vip_fwmark_mask): {text:?} is not a usable mask; expected a 32-bit number with at least 4 \
              bits set, such as 0x101e"
         );
-        assert_eq!(mistakes(&[("fwmarkMask", text), ("symmetricReturnPath", "true")], &[]), [expected]);
+        assert_eq!(errors(&[("fwmarkMask", text), ("symmetricReturnPath", "true")], &[]), [expected]);
     }
 }
 

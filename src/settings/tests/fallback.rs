@@ -63,7 +63,7 @@ fn values_keep_their_kube_vip_meaning() {
 #[test]
 fn services_cannot_use_the_control_plane_lease() {
     assert_eq!(
-        mistakes(ARP, &[("svc_enable", "true"), ("svc_leasename", "plndr-cp-lock")]),
+        errors(ARP, &[("svc_enable", "true"), ("svc_leasename", "plndr-cp-lock")]),
         [
             "svc_leasename (--servicesLeaseName): \"plndr-cp-lock\" is the control plane's Lease; set a different name on \
           all nodes, including those that still run kube-vip"

@@ -16,7 +16,7 @@ fn the_fence_is_off_or_has_a_step() {
             "{FENCE}: {text:?} is not a valid AS-path fence step; expected off, or the number of prepends removed \
              at each takeover, 1 to 10"
         );
-        assert_eq!(mistakes(&[LEASE, HOLD, ("bgpASPathFence", text)], &[]), [expected]);
+        assert_eq!(errors(&[LEASE, HOLD, ("bgpASPathFence", text)], &[]), [expected]);
     }
 }
 
@@ -57,7 +57,7 @@ fn a_standby_without_bfd_waits_for_the_hold_time() {
 fn a_standby_as_good_as_the_holder_is_warned_of() {
     let standby = ("bgpStandby", "true");
     let peers = ("bgppeers", "10.0.0.1:65001,10.0.0.2:65000");
-    let said = |options: &str, of_vips: &[(&str, &str)]| {
+    let output = |options: &str, of_vips: &[(&str, &str)]| {
         let options = format!("*;bfd,{options}");
         let flags = [&[LEASE, HOLD, standby, peers, ("bgpPeerOptions", &options)], of_vips].concat();
         warnings(&flags, &[]).into_iter().filter(|text| text.starts_with(STANDBY)).collect::<Vec<_>>()
@@ -66,9 +66,9 @@ fn a_standby_as_good_as_the_holder_is_warned_of() {
         "{STANDBY}: 10.0.0.2:179: both med and local-pref are fixed and iBGP paths are not prepended, so this router \
          cannot tell a standby route from the leader's; set at most one of them"
     );
-    assert_eq!(said("10.0.0.2;med=5;local-pref=7", &[]), [expected.as_str()]);
-    assert_eq!(said("10.0.0.2;med=5", &[("vipOptions", "*;local-pref=7")]), [expected.as_str()]);
+    assert_eq!(output("10.0.0.2;med=5;local-pref=7", &[]), [expected.as_str()]);
+    assert_eq!(output("10.0.0.2;med=5", &[("vipOptions", "*;local-pref=7")]), [expected.as_str()]);
     for one in ["10.0.0.2;med=5", "10.0.0.2;local-pref=7", "10.0.0.1;med=5;prepend=3"] {
-        assert_eq!(said(one, &[]), [""; 0], "{one}");
+        assert_eq!(output(one, &[]), [""; 0], "{one}");
     }
 }

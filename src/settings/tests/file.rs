@@ -22,11 +22,11 @@ fn files() -> Facts {
 }
 
 fn good(name: &str, text: &str) -> (Config, Vec<String>) {
-    let Checked { config, warnings, .. } = on(name, text, "cp-1", None).unwrap_or_else(|mistakes| panic!("{mistakes}"));
+    let Checked { config, warnings, .. } = on(name, text, "cp-1", None).unwrap_or_else(|errors| panic!("{errors}"));
     (config, lines(&warnings))
 }
 
-fn wrong(name: &str, text: &str) -> Vec<String> {
+fn error(name: &str, text: &str) -> Vec<String> {
     lines(&on(name, text, "cp-1", None).map(|_| ()).unwrap_err().0)
 }
 
@@ -65,25 +65,25 @@ fn of_start_the_file_counts_before_flags() {
             check(&raw(flags, variables).with_file(words).with_file_first(), Command::Start, &files()).unwrap();
         (config.bgp.local_as, config.bgp.hold_time.as_secs(), config.bgp.peers.len(), lines(&warnings))
     };
-    let said = "/f.yaml:5:12 bgp.localAS: /f.yaml:5:12 bgp.localAS is \"65002\" and --localAS is \"65000\", which is \
+    let output = "/f.yaml:5:12 bgp.localAS: /f.yaml:5:12 bgp.localAS is \"65002\" and --localAS is \"65000\", which is \
          ignored: with `start`, the file takes precedence over a flag, as in kube-vip";
     let flags = [("localAS", "65000"), ("bgpHoldTimer", "9")];
-    assert_eq!(layered(&flags, &[]), (65002, 9, 1, vec![said.to_owned()]));
-    let said = "--bgppeers (bgp_peers): is ignored: with `start`, the file takes precedence over flags and lists peers at \
+    assert_eq!(layered(&flags, &[]), (65002, 9, 1, vec![output.to_owned()]));
+    let output = "--bgppeers (bgp_peers): is ignored: with `start`, the file takes precedence over flags and lists peers at \
          /f.yaml:6:10 bgp.peers";
-    assert_eq!(layered(&[("bgppeers", "10.0.0.8:1,10.0.0.9:1")], &[]), (65002, 30, 1, vec![said.to_owned()]));
-    let said = "bgp_peers (--bgppeers): the peers of /f.yaml:6:10 bgp.peers are ignored: variables and flags take \
+    assert_eq!(layered(&[("bgppeers", "10.0.0.8:1,10.0.0.9:1")], &[]), (65002, 30, 1, vec![output.to_owned()]));
+    let output = "bgp_peers (--bgppeers): the peers of /f.yaml:6:10 bgp.peers are ignored: variables and flags take \
          precedence over the file";
-    assert_eq!(layered(&[], &[("bgp_peers", "10.0.0.8:1,10.0.0.9:1")]), (65002, 30, 2, vec![said.to_owned()]));
+    assert_eq!(layered(&[], &[("bgp_peers", "10.0.0.8:1,10.0.0.9:1")]), (65002, 30, 2, vec![output.to_owned()]));
 }
 
 #[test]
 fn peers_of_a_variable_take_the_place_of_the_files() {
     let Checked { config, warnings, .. } = layered(SMALL, &[("bgppeers", "10.0.0.9:65009")], &[]);
     assert_eq!(peers(&config), vec![at("10.0.0.9:179", 65009)]);
-    let said = "--bgppeers (bgp_peers): the peers of /f.yaml:6:10 bgp.peers are ignored: variables and flags take \
+    let output = "--bgppeers (bgp_peers): the peers of /f.yaml:6:10 bgp.peers are ignored: variables and flags take \
          precedence over the file";
-    assert_eq!(lines(&warnings), vec![said]);
+    assert_eq!(lines(&warnings), vec![output]);
     // One more peer is one more.
     let flags = [("peerAddress", "10.0.0.9"), ("peerAS", "65009"), ("bgpPeerOptions", "*;med=7")];
     let config = layered(SMALL, &flags, &[]).config;
@@ -94,8 +94,8 @@ fn peers_of_a_variable_take_the_place_of_the_files() {
 #[test]
 fn the_older_name_of_a_virtual_ip_counts_before_the_file_too() {
     let Checked { config, warnings, .. } = layered(SMALL, &[], &[("vip_address", "10.88.0.44")]);
-    let said = "/f.yaml:3:8 vips[0]: \"10.88.0.40\" is ignored, because vip_address (--vip) is given too";
-    assert_eq!((config.vips, lines(&warnings)), (vec![Vip::new([10, 88, 0, 44].into())], vec![said.to_owned()]));
+    let output = "/f.yaml:3:8 vips[0]: \"10.88.0.40\" is ignored, because vip_address (--vip) is given too";
+    assert_eq!((config.vips, lines(&warnings)), (vec![Vip::new([10, 88, 0, 44].into())], vec![output.to_owned()]));
 }
 
 #[test]
@@ -117,8 +117,8 @@ fn what_is_no_mapping_is_refused() {
         ("/f.conf", "{a: 1, a: 2}", "/f.conf:1:8: the key a appears twice, first in line 1"),
     ];
     for (name, text, expected) in cases {
-        let said = wrong(name, text);
-        assert!(said.len() == 1 && said[0].starts_with(expected) && !said[0].contains("GG"), "{said:?}");
+        let output = error(name, text);
+        assert!(output.len() == 1 && output[0].starts_with(expected) && !output[0].contains("GG"), "{output:?}");
     }
 }
 
@@ -137,7 +137,7 @@ proptest! {
             text.push_str(&format!("bgp:\n  peers:\n  - password: {password}\n"));
             let shown = match on("/f.yaml", &text, "cp-1", None) {
                 Ok(checked) => format!("{checked:?}"),
-                Err(mistakes) => format!("{mistakes} {mistakes:?}"),
+                Err(errors) => format!("{errors} {errors:?}"),
             };
             prop_assert!(!shown.contains(&password), "{shown}");
         }

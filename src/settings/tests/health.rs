@@ -99,8 +99,8 @@ fn what_has_no_effect_is_a_warning() {
 
 #[test]
 fn wrong_addresses() {
-    let said = |url: &str| {
-        let lines = mistakes(&[(ADDRESS, url)], &[]);
+    let output = |url: &str| {
+        let lines = errors(&[(ADDRESS, url)], &[]);
         assert_eq!(lines.len(), 1, "{lines:?}");
         let name = "--controlPlaneHealthCheckAddress (control_plane_health_check_address): ";
         lines[0].strip_prefix(name).map(str::to_owned).unwrap()
@@ -124,10 +124,10 @@ fn wrong_addresses() {
         ("https://localhost/#x", "contains an invalid character"),
         ("https://localhost/ü", "contains an invalid character"),
     ];
-    for (url, wrong) in cases {
-        assert_eq!(said(url), format!("{url:?} {wrong}{else_}"));
+    for (url, error) in cases {
+        assert_eq!(output(url), format!("{url:?} {error}{else_}"));
     }
-    let secret = said("https://user:hunter2@localhost/");
+    let secret = output("https://user:hunter2@localhost/");
     assert_eq!(secret, "the URL contains \"@\"; remove the user name and password");
 }
 
@@ -135,7 +135,7 @@ fn wrong_addresses() {
 fn wrong_numbers_and_names() {
     let flags = [(PERIOD, "x"), (TIMEOUT, "1s"), (FAILURES, "x"), (NAME, "two words"), (FAIL_OPEN, "maybe")];
     assert_eq!(
-        mistakes(&flags, &[]),
+        errors(&flags, &[]),
         [
             "--controlPlaneHealthCheckFailOpen (control_plane_health_check_fail_open): \"maybe\" is not a boolean; expected \
              true or false (1, t, T, 0, f, F)",

@@ -59,13 +59,13 @@ fn errors_give_the_remedy_and_never_the_value() {
         ("lossHookURL", "https://api.example/{vip}/hunter2", "percent-encode it"),
     ];
     for (flag, text, expected) in cases {
-        let found = mistakes(&[(flag, text)], &[]);
+        let found = errors(&[(flag, text)], &[]);
         let [line] = &found[..] else { panic!("{text}: {found:?}") };
         assert!(line.starts_with(&format!("--{flag} (")) && line.contains(expected), "{line}");
         assert!(!line.contains("hunter2"), "{line}");
     }
     assert_eq!(
-        mistakes(&[("gainHookCommand", "/opt/hook"), ("gainHookURL", "https://api.example")], &[]),
+        errors(&[("gainHookCommand", "/opt/hook"), ("gainHookURL", "https://api.example")], &[]),
         ["--gainHookCommand (gain_hook_command): conflicts with --gainHookURL (gain_hook_url); set only one of them"]
     );
     let flags = [("gainHookURL", "https://me:hunter2@api.example/hunter2"), ("lossHookCommand", "/opt/hook hunter2")];

@@ -106,7 +106,7 @@ fn the_token_is_the_flags_then_the_files_then_the_variables() {
 
 #[test]
 fn what_is_wrong_is_named_and_the_token_is_not() {
-    let wrong = |flags: &[(&'static str, &'static str)], vars: &[(&str, &str)], facts: &Facts| {
+    let error = |flags: &[(&'static str, &'static str)], vars: &[(&str, &str)], facts: &Facts| {
         let flags: Vec<_> = flags.iter().copied().chain([("metal", "true"), ("bgppeers", "")]).collect();
         lines(&checked(&flags, vars, facts).unwrap_err().0)
     };
@@ -116,7 +116,7 @@ fn what_is_wrong_is_named_and_the_token_is_not() {
         "--metal (vip_packet): no project is set; set its ID with --metalProjectID (vip_packetprojectid), or its \
          name with --metalProject",
     ];
-    assert_eq!(wrong(&[], &[], &facts()), nothing);
+    assert_eq!(error(&[], &[], &facts()), nothing);
     let given =
         [("metalKey", "se cret"), ("metalProjectID", "mine"), ("metalAPI", "http://api"), ("metalDevice", "a_b")];
     let expected = [
@@ -127,17 +127,17 @@ fn what_is_wrong_is_named_and_the_token_is_not() {
          for a name)",
         "--metalDevice (metal_device): \"a_b\" is not a valid device; expected a host name or a UUID",
     ];
-    assert_eq!(wrong(&given, &[], &facts()), expected);
+    assert_eq!(error(&given, &[], &facts()), expected);
     let broken = file("/p.json", "{\"apiKey\": \"s3cret\" \"x\"}");
     let expected = "--provider-config (provider_config): \"/p.json\": line 1, column 21: expected a JSON object with apiKey \
                     and projectId";
-    assert_eq!(wrong(&[("provider-config", "/p.json"), ("metalProjectID", PROJECT)], &[], &broken), [expected]);
+    assert_eq!(error(&[("provider-config", "/p.json"), ("metalProjectID", PROJECT)], &[], &broken), [expected]);
     let both = [("metalKey", "a"), ("metalKeyFile", "/key"), ("metalProjectID", PROJECT)];
     let expected =
         "--metalKey (metal_key): conflicts with --metalKeyFile (metal_key_file) \"/key\"; set only one of them";
-    assert_eq!(wrong(&both, &[], &facts()), [expected]);
+    assert_eq!(error(&both, &[], &facts()), [expected]);
     let unread = [("metalKeyFile", "/key"), ("metalProjectID", PROJECT)];
-    assert_eq!(wrong(&unread, &[], &facts()), ["--metalKeyFile (metal_key_file): \"/key\" was not read"]);
+    assert_eq!(error(&unread, &[], &facts()), ["--metalKeyFile (metal_key_file): \"/key\" was not read"]);
 }
 
 #[test]

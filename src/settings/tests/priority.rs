@@ -20,7 +20,7 @@ fn an_override_sets_the_priority_of_one_node() {
 #[test]
 fn invalid_values_are_named_with_the_remedy() {
     assert_eq!(
-        mistakes(&[ELECTED, ("nodePriority", "n2=256"), ("failbackDelay", "30s")], &[]),
+        errors(&[ELECTED, ("nodePriority", "n2=256"), ("failbackDelay", "30s")], &[]),
         [
             "--nodePriority (vip_node_priority): \"n2=256\" is not a priority; expected 1 to 255, or a list such as \
              cp1=200,cp2=150",
@@ -28,7 +28,7 @@ fn invalid_values_are_named_with_the_remedy() {
         ]
     );
     assert_eq!(
-        mistakes(&[ELECTED, ("nodePriority", "n2=1,N2=2")], &[]),
+        errors(&[ELECTED, ("nodePriority", "n2=1,N2=2")], &[]),
         ["--nodePriority (vip_node_priority): \"N2=2\" contradicts the earlier priority 1; remove one of them"]
     );
 }

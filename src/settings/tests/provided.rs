@@ -25,7 +25,7 @@ fn with(provided: Option<Provided>, flags: &[(&str, &str)]) -> Result<Checked, M
     checked(&flags, &[], &Facts { provided, ..facts() })
 }
 
-fn wrong(provided: Provided, flags: &[(&str, &str)]) -> Vec<String> {
+fn error(provided: Provided, flags: &[(&str, &str)]) -> Vec<String> {
     lines(&with(Some(provided), flags).unwrap_err().0)
 }
 
@@ -105,29 +105,29 @@ fn the_words_count_where_a_provider_says_nothing() {
 #[test]
 fn what_a_provider_says_is_checked_as_words_are() {
     let name = "--annotations (annotation): ";
-    let said = |text: &str| vec![format!("{name}{text}")];
-    assert_eq!(wrong(provided(vec![]), &[]), said("no peer is configured"));
+    let output = |text: &str| vec![format!("{name}{text}")];
+    assert_eq!(error(provided(vec![]), &[]), output("no peer is configured"));
     assert_eq!(
-        wrong(provided(vec![peer("10.88.0.40", 1), peer("10.0.0.1", 1), peer("10.0.0.1", 2)]), &[]),
+        error(provided(vec![peer("10.88.0.40", 1), peer("10.0.0.1", 1), peer("10.0.0.1", 2)]), &[]),
         [
-            said("peer-ip 10.88.0.40: is a VIP; expected the router's address"),
-            said("peer-ip 10.0.0.1: duplicates another peer's address and port"),
+            output("peer-ip 10.88.0.40: is a VIP; expected the router's address"),
+            output("peer-ip 10.0.0.1: duplicates another peer's address and port"),
         ]
         .concat()
     );
     let at = |ip: &str| Provided { source_ip: Some(ip.parse().unwrap()), ..provided(vec![peer("10.0.0.1", 1)]) };
     assert_eq!(
-        wrong(at("10.88.0.40"), &[]),
-        said("the source 10.88.0.40 is a virtual IP; expected one of this node's own addresses")
+        error(at("10.88.0.40"), &[]),
+        output("the source 10.88.0.40 is a virtual IP; expected one of this node's own addresses")
     );
     assert_eq!(
-        wrong(at("2001:db8::11"), &[]),
-        said("\"2001:db8::11\" is IPv6, but every peer is IPv4: peer-ip 10.0.0.1; give an IPv4 address")
+        error(at("2001:db8::11"), &[]),
+        output("\"2001:db8::11\" is IPv6, but every peer is IPv4: peer-ip 10.0.0.1; give an IPv4 address")
     );
     let own = ProvidedPeer { source_ip: Some("2001:db8::11".parse().unwrap()), ..peer("10.0.0.1", 1) };
     assert_eq!(
-        wrong(provided(vec![own]), &[]),
-        said("peer-ip 10.0.0.1: the source 2001:db8::11 is not in the peer's address family")
+        error(provided(vec![own]), &[]),
+        output("peer-ip 10.0.0.1: the source 2001:db8::11 is not in the peer's address family")
     );
 }
 
@@ -138,8 +138,8 @@ fn a_prefix_is_what_kubernetes_takes() {
     }
     for prefix in ["metal.equinix.com/", "bgp/node-asn", "-a", "a..b", "a_b", "é"] {
         let expected = "expected the part of the annotation keys before the slash, such as metal.equinix.com";
-        let said = format!("--annotations (annotation): {prefix:?} is not an annotation prefix; {expected}");
-        assert_eq!(mistakes(&[("annotations", prefix)], &[]), [said]);
+        let output = format!("--annotations (annotation): {prefix:?} is not an annotation prefix; {expected}");
+        assert_eq!(errors(&[("annotations", prefix)], &[]), [output]);
     }
     let both = [("annotation", "a.example"), ("annotations", "b.example")];
     let config = config(&[], &both);

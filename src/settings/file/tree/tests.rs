@@ -21,7 +21,7 @@ fn tree(text: &str) -> String {
 
 fn faults(text: &str) -> Vec<(usize, usize, String)> {
     let faults = parse(text).map(|node| shown(&node)).unwrap_err();
-    faults.into_iter().map(|Fault { at, text }| (at.line, at.column, text)).collect()
+    faults.into_iter().map(|SyntaxError { at, text }| (at.line, at.column, text)).collect()
 }
 
 fn fault(line: usize, column: usize, text: &str) -> Vec<(usize, usize, String)> {

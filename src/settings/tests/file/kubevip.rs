@@ -109,7 +109,7 @@ fn zeros_of_go_say_nothing() {
     let quoted =
         "EnableBGP: true\nVIP: 10.88.0.40\nBGPConfig: {AS: '0', Peers: [{Address: 10.0.0.1, AS: '65001:GGGG'}]}\n";
     assert_eq!(
-        wrong("/f.yaml", quoted),
+        error("/f.yaml", quoted),
         [
             "/f.yaml:3:54 BGPConfig.Peers[0].AS: AS number \"65001\" and more (not shown) is invalid; expected 1 to \
              4294967295, in plain decimal",
@@ -140,7 +140,7 @@ fn mistakes_have_their_places() {
     let text = "enableBGP: maybe\nenablebgp: true\nvip: {a: b}\nbgpConfig:\n  as: x\n  peers:\n  - {address: router, as: 1}\n  \
                 - {address: 10.0.0.1, multiHop: GGGG}\n  - {address: 10.0.0.2, as: 2, bfdEnabled: 1, bfdReceiveInterval: 5}\n";
     assert_eq!(
-        wrong("/f.yaml", text),
+        error("/f.yaml", text),
         [
             "/f.yaml:2:1 enablebgp: appears twice, first in line 1 (keys are case-insensitive)",
             "/f.yaml:3:6 vip: is a mapping; expected one value",
@@ -186,11 +186,11 @@ fn what_is_wrong_with_a_load_balancer_is_said() {
     let (config, _) = good("/vip.yaml", &text);
     let servers = vec!["192.168.0.7:80".to_owned(), "a:81".to_owned()];
     assert_eq!(config.balancers, [BalancerConfig { port: 80, at_vips: true, servers, is_http: true }]);
-    let mistake = |balancers: &str| wrong("/vip.yaml", &file(balancers)).concat();
+    let error = |balancers: &str| error("/vip.yaml", &file(balancers)).concat();
     let found = [
-        mistake("8443"),
-        mistake("[{port: 8443, bindToVip: yess, backends: [{address: b, port: 1}]}]"),
-        mistake("[{port: 8443, backends: [{url: 'https://b:6443'}]}]"),
+        error("8443"),
+        error("[{port: 8443, bindToVip: yess, backends: [{address: b, port: 1}]}]"),
+        error("[{port: 8443, backends: [{url: 'https://b:6443'}]}]"),
     ];
     let expected = [
         "/vip.yaml:5:16 loadBalancers: is not a list; expected a list of load balancers, such as [{port: 8443}]",
@@ -206,7 +206,7 @@ fn metal_of_the_0_3_releases() {
     let text = "enableBGP: true\naddress: 10.88.0.40\nenablePacket: true\npacketAPIKey: GGGG\npacketProjectID: x\n";
     let words = File::parse("/f.yaml", text).unwrap().words("cp-1", None);
     let raw = raw(&[], &[]).with_file(words);
-    let said = ["metal", "metalKey", "metalProjectID"].map(|flag| raw.get(spec(flag)).text.to_owned());
-    assert_eq!(said, ["true", "GGGG", "x"]);
+    let output = ["metal", "metalKey", "metalProjectID"].map(|flag| raw.get(spec(flag)).text.to_owned());
+    assert_eq!(output, ["true", "GGGG", "x"]);
     assert!(!format!("{raw:?}").contains("GGGG"));
 }

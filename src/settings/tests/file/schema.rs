@@ -13,8 +13,8 @@ fn is_valid(text: &str) -> bool {
 
 /// What the program says of the form: no mistake, whatever else is wrong.
 fn fits(text: &str) -> bool {
-    let mistakes = File::parse("/f.yaml", text).unwrap().words("cp-1", Some(&BTreeMap::new())).mistakes();
-    mistakes.is_empty()
+    let errors = File::parse("/f.yaml", text).unwrap().words("cp-1", Some(&BTreeMap::new())).errors();
+    errors.is_empty()
 }
 
 #[test]

@@ -67,8 +67,8 @@ fn labels_that_are_not_known_yet_are_waited_for() {
         (config.is_learned(), config.is_complete(&Learned::default()), config.bgp.peers.len()),
         (true, false, 0)
     );
-    let said = "/f.yaml:36:5 overrides[0]: selects nodes by label, and this node's labels are not known yet";
-    assert_eq!(lines(&warnings), vec![said]);
+    let output = "/f.yaml:36:5 overrides[0]: selects nodes by label, and this node's labels are not known yet";
+    assert_eq!(lines(&warnings), vec![output]);
 }
 
 #[test]
@@ -147,49 +147,52 @@ overrides:
         "/f.yaml:7:13 bgp.routerID: \"0.0.0.0\" is not a BGP Identifier; expected an IPv4 address other than 0.0.0.0",
         "/f.yaml:8:20 bgp.holdTimeSeconds: \"2\" is not a valid hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)",
     ];
-    assert_eq!(wrong("/f.yaml", text), expected);
+    assert_eq!(error("/f.yaml", text), expected);
 }
 
 #[test]
 fn what_is_wrong_together_has_the_place_too() {
     let peers = |peers: &str| SMALL.replace("[{address: 10.0.0.1, as: 65001, password: GGGG}]", peers);
-    let said = |text: &str| wrong("/f.yaml", &peers(text));
+    let output = |text: &str| error("/f.yaml", &peers(text));
     assert_eq!(
-        said("[{address: 10.0.0.1, as: 1}, {address: 10.0.0.1, as: 2}]"),
+        output("[{address: 10.0.0.1, as: 1}, {address: 10.0.0.1, as: 2}]"),
         ["/f.yaml:6:39 bgp.peers[1]: peer 10.0.0.1: duplicates another peer's address and port"]
     );
     assert_eq!(
-        said("[{address: 10.0.0.1, as: 1, passwordFile: /none}]"),
+        output("[{address: 10.0.0.1, as: 1, passwordFile: /none}]"),
         ["/f.yaml:6:52 bgp.peers[0].passwordFile: password-file \"/none\" was not read"]
     );
     assert_eq!(
-        said("[{address: 10.0.0.1, as: 1, bfd: {receiveMilliseconds: 9}, password: a, passwordFile: b}]"),
+        output("[{address: 10.0.0.1, as: 1, bfd: {receiveMilliseconds: 9}, password: a, passwordFile: b}]"),
         [
             "/f.yaml:6:65 bgp.peers[0].bfd.receiveMilliseconds: \"9\" is not valid; expected a number, 10 to 1000",
             "/f.yaml:6:96 bgp.peers[0].passwordFile: conflicts with password; set only one of them",
         ]
     );
     assert_eq!(
-        said("[{address: 10.0.0.1, as: 1, multihop: true, ttlSecurity: 2}]"),
+        output("[{address: 10.0.0.1, as: 1, multihop: true, ttlSecurity: 2}]"),
         ["/f.yaml:6:67 bgp.peers[0].ttlSecurity: ttl-security and multihop are mutually exclusive; remove \
              multihop and set the maximum distance with ttl-security=N",]
     );
     let long = format!("bgp:\n  peerDefaults: {{password: {}}}\n", "x".repeat(81));
     let said_once =
-        wrong("/f.yaml", &peers("[{address: 10.0.0.1, as: 1}, {address: 10.0.0.2, as: 1}]").replace("bgp:\n", &long));
+        error("/f.yaml", &peers("[{address: 10.0.0.1, as: 1}, {address: 10.0.0.2, as: 1}]").replace("bgp:\n", &long));
     assert_eq!(
         said_once,
         ["/f.yaml:5:28 bgp.peerDefaults.password: the password has 81 bytes; the TCP-MD5 limit is 80"]
     );
     let long = format!("[{{address: 10.0.0.1, as: 1, password: {}}}]", "x".repeat(81));
-    assert_eq!(said(&long), ["/f.yaml:6:48 bgp.peers[0].password: the password has 81 bytes; the TCP-MD5 limit is 80"]);
+    assert_eq!(
+        output(&long),
+        ["/f.yaml:6:48 bgp.peers[0].password: the password has 81 bytes; the TCP-MD5 limit is 80"]
+    );
 }
 
 #[test]
 fn a_key_that_lacks_hides_no_other_mistake() {
-    let said = wrong("/f.yaml", &SMALL.replace("kind: Config\n", "").replace("10.88.0.40", "1.2.3"));
+    let output = error("/f.yaml", &SMALL.replace("kind: Config\n", "").replace("10.88.0.40", "1.2.3"));
     assert_eq!(
-        said,
+        output,
         [
             "/f.yaml:1:1: has no kind; expected \"Config\"",
             "/f.yaml:2:8 vips[0]: \"1.2.3\" is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40",
@@ -199,9 +202,9 @@ fn a_key_that_lacks_hides_no_other_mistake() {
 
 #[test]
 fn another_document_of_kubernetes_is_no_configuration() {
-    let said = wrong("/f.yaml", "apiVersion: v1\nkind: Pod\n");
+    let output = error("/f.yaml", "apiVersion: v1\nkind: Pod\n");
     assert_eq!(
-        said,
+        output,
         [
             "/f.yaml:1:13 apiVersion: \"v1\" is not valid; expected \"vipcast.io/v1alpha1\"",
             "/f.yaml:2:7 kind: \"Pod\" is not valid; expected \"Config\"",

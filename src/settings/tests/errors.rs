@@ -20,7 +20,7 @@ fn all_mistakes_at_once() {
         ("logFormat", "xml"),
     ];
     assert_eq!(
-        mistakes(&flags, &[("vip_leaseduration", "x"), ("vip_loglevel", "info")]),
+        errors(&flags, &[("vip_leaseduration", "x"), ("vip_loglevel", "info")]),
         [
             "--address (address): \"10.88.0.40/24\" is a subnet; expected 10.88.0.40 or 10.88.0.40/32",
             "--interface (vip_interface): \"eth/0\" is not a valid interface name; expected 1 to 127 bytes without \
@@ -43,9 +43,9 @@ fn all_mistakes_at_once() {
 
 #[test]
 fn nothing_given_at_all() {
-    let wrong = check(&raw(&[], &[]), Command::Manager, &Facts::default()).unwrap_err();
+    let error = check(&raw(&[], &[]), Command::Manager, &Facts::default()).unwrap_err();
     assert_eq!(
-        lines(&wrong.0),
+        lines(&error.0),
         [
             "--bgp (bgp_enable): no mode is enabled; add --bgp, --arp or --table",
             "--controlplane (cp_enable): no features are enabled; add --controlplane or --services",
@@ -54,8 +54,8 @@ fn nothing_given_at_all() {
         ]
     );
     let flags = [("address", "10.0.0.40"), ("bgppeers", "10.0.0.1:1")];
-    let wrong = check(&raw(&flags, &[]), Command::Start, &facts()).unwrap_err();
-    assert_eq!(lines(&wrong.0), ["--bgp (bgp_enable): no mode is enabled; add --bgp, --arp or --table"]);
+    let error = check(&raw(&flags, &[]), Command::Start, &facts()).unwrap_err();
+    assert_eq!(lines(&error.0), ["--bgp (bgp_enable): no mode is enabled; add --bgp, --arp or --table"]);
 }
 
 /// Flags beyond the good ones, and the one line they get.
@@ -230,7 +230,7 @@ const WRONG: &[Case] = &[
 #[test]
 fn single_mistakes() {
     for (flags, expected) in WRONG {
-        assert_eq!(mistakes(flags, &[]), [*expected], "{flags:?}");
+        assert_eq!(errors(flags, &[]), [*expected], "{flags:?}");
     }
 }
 

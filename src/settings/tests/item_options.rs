@@ -22,9 +22,9 @@ fn shown(peers: &[PeerSettings]) -> Vec<String> {
     peers.iter().map(|peer| format!("{peer:?}")).collect()
 }
 
-fn wrong(flags: &[(&str, &str)]) -> Vec<String> {
+fn error(flags: &[(&str, &str)]) -> Vec<String> {
     let all: Vec<_> = [TWO, VIPS].into_iter().filter(|(flag, _)| flags.iter().all(|(f, _)| f != flag)).collect();
-    mistakes(&[&all, flags].concat(), &[])
+    errors(&[&all, flags].concat(), &[])
 }
 
 fn plain() -> [PeerSettings; 2] {
@@ -171,7 +171,7 @@ fn a_loopback_next_hop_is_valid_for_a_loopback_peer() {
 #[test]
 fn what_is_wrong_with_next_hops_is_said() {
     let peer = |options: &str| format!("10.0.0.1:1:::179:{options}");
-    let said = |text: &str| vec![format!("--bgppeers (bgp_peers): peer 1 (10.0.0.1): {text}")];
+    let output = |text: &str| vec![format!("--bgppeers (bgp_peers): peer 1 (10.0.0.1): {text}")];
     let cases = [
         ("mpbgp_nexthop=fixed", "mpbgp_nexthop=fixed needs an address; set mpbgp_ipv4, mpbgp_ipv6 or both"),
         ("mpbgp_nexthop=auto_sourceip", "mpbgp_nexthop=auto_sourceip needs --sourceIP (bgp_sourceip)"),
@@ -186,10 +186,10 @@ fn what_is_wrong_with_next_hops_is_said() {
         ),
     ];
     for (options, text) in cases {
-        assert_eq!(mistakes(&[("bgppeers", &peer(options))], &[]), said(text), "{options}");
+        assert_eq!(errors(&[("bgppeers", &peer(options))], &[]), output(text), "{options}");
     }
     assert_eq!(
-        mistakes(&[("mpbgpNexthop", "auto"), ("mpbgpIPv4", "x")], &[("mpbgp_ipv6", "10.0.0.1")]),
+        errors(&[("mpbgpNexthop", "auto"), ("mpbgpIPv4", "x")], &[("mpbgp_ipv6", "10.0.0.1")]),
         [
             "--mpbgpNexthop (mpbgp_nexthop): \"auto\" is not a next hop mode; expected fixed, auto_sourceip or \
              auto_sourceif",
@@ -201,7 +201,7 @@ fn what_is_wrong_with_next_hops_is_said() {
 
 #[test]
 fn next_hops_that_no_peer_takes_are_said() {
-    let said = |list: &str, flags: &[(&str, &str)]| warnings(&[&[("bgppeers", list)], flags].concat(), &[]);
+    let output = |list: &str, flags: &[(&str, &str)]| warnings(&[&[("bgppeers", list)], flags].concat(), &[]);
     let unused = |flag: &str| {
         format!(
             "--mpbgpIPv{flag} (mpbgp_ipv{flag}): has no effect: no peer uses the fixed mode, through --mpbgpNexthop \
@@ -210,19 +210,19 @@ fn next_hops_that_no_peer_takes_are_said() {
     };
     let four = ("mpbgpIPv4", "10.0.0.9");
     let six = ("mpbgpIPv6", "2001:db8::9");
-    assert_eq!(said("10.0.0.1:1", &[four, six]), [unused("4"), unused("6")]);
+    assert_eq!(output("10.0.0.1:1", &[four, six]), [unused("4"), unused("6")]);
     let auto = [four, ("mpbgpNexthop", "auto_sourceif"), ("sourceIF", "eth0")];
-    assert_eq!(said("10.0.0.1:1", &auto), [unused("4")]);
-    assert_eq!(said("10.0.0.1:1", &[four, ("mpbgpNexthop", "fixed")]), Vec::<String>::new());
+    assert_eq!(output("10.0.0.1:1", &auto), [unused("4")]);
+    assert_eq!(output("10.0.0.1:1", &[four, ("mpbgpNexthop", "fixed")]), Vec::<String>::new());
     // The only peer in the mode has an address of its own for IPv4.
     let one = "10.0.0.1:1:::179:mpbgp_nexthop=fixed;mpbgp_ipv4=10.0.0.8,10.0.0.2:1";
-    assert_eq!(said(one, &[four, six]), [unused("4")]);
+    assert_eq!(output(one, &[four, six]), [unused("4")]);
     let own =
         "10.0.0.1:1:::179:mpbgp_ipv4=10.0.0.8,10.0.0.2:1:::179:mpbgp_nexthop=auto_sourceif;mpbgp_ipv6=2001:db8::8";
     let idle = |peer: &str, family| {
         format!("--bgppeers (bgp_peers): peer {peer}: mpbgp_ipv{family} applies only with mpbgp_nexthop=fixed")
     };
-    assert_eq!(said(own, &[("sourceIF", "eth0")]), [idle("1 (10.0.0.1)", 4), idle("2 (10.0.0.2)", 6)]);
+    assert_eq!(output(own, &[("sourceIF", "eth0")]), [idle("1 (10.0.0.1)", 4), idle("2 (10.0.0.2)", 6)]);
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn all_mistakes_of_items_at_once() {
                 extended-next-hop, connect, description, shutdown-text, graceful-shutdown, password-file, bfd, bfd-rx, \
                 bfd-tx, bfd-multiplier, bfd-strict";
     assert_eq!(
-        wrong(&[("bgpPeerOptions", of_peers), ("vipOptions", of_vips)]),
+        error(&[("bgpPeerOptions", of_peers), ("vipOptions", of_vips)]),
         [
             format!("{vips}item 2 is not a virtual IP; expected its address, or * for all"),
             format!("{peers}\"10.0.0.1\": med \"x\" is not valid; expected a number, 0 to 4294967295"),
@@ -245,7 +245,7 @@ fn all_mistakes_of_items_at_once() {
         ]
     );
     assert_eq!(
-        wrong(&[
+        error(&[
             ("bgpPeerOptions", "eth0;med=1,10.0.0.1:180;med=1"),
             ("vipOptions", of_vips.split(',').next().unwrap())
         ]),
@@ -261,7 +261,7 @@ fn all_mistakes_of_items_at_once() {
 fn settings_that_cannot_be_together_are_refused() {
     let peers = "--bgpPeerOptions (bgp_peer_options): 10.0.0.1:179: ";
     let refused = |list: &str, items: &str, text: &str| {
-        assert_eq!(mistakes(&[("bgppeers", list), ("bgpPeerOptions", items)], &[]), [format!("{peers}{text}")]);
+        assert_eq!(errors(&[("bgppeers", list), ("bgpPeerOptions", items)], &[]), [format!("{peers}{text}")]);
     };
     refused(
         "10.0.0.1:1::true",
@@ -288,7 +288,7 @@ fn settings_that_cannot_be_together_are_refused() {
 fn bfd_is_for_one_of_the_peers_at_an_address() {
     let list = ("bgppeers", "10.0.0.1:1::false:179,10.0.0.1:1::false:180,10.0.0.2:1");
     assert_eq!(
-        mistakes(&[list, ("bgpPeerOptions", "*;bfd")], &[]),
+        errors(&[list, ("bgpPeerOptions", "*;bfd")], &[]),
         ["--bgpPeerOptions (bgp_peer_options): 10.0.0.1:179 and 10.0.0.1:180 share an address and both use BFD; \
              enable it for only one of them"]
     );
@@ -320,7 +320,7 @@ fn communities_of_a_peer_and_a_virtual_ip_fit_a_message_together() {
     let peers = format!("10.0.0.1;community={}", many(1));
     let vips = format!("*;community={}", many(2));
     assert_eq!(
-        wrong(&[("bgpPeerOptions", &peers), ("vipOptions", &vips)]),
+        error(&[("bgpPeerOptions", &peers), ("vipOptions", &vips)]),
         ["--vipOptions (vip_options): 10.88.0.40: its communities and those of 10.0.0.1:179 take 3204 bytes; 3072 \
              is the limit"]
     );
@@ -329,10 +329,11 @@ fn communities_of_a_peer_and_a_virtual_ip_fit_a_message_together() {
 #[test]
 fn what_has_no_effect_or_turns_the_fence_off_is_said() {
     let peers = "--bgpPeerOptions (bgp_peer_options): ";
-    let said = |items: &str, more: &[(&str, &str)]| warnings(&[&[TWO, ("bgpPeerOptions", items)], more].concat(), &[]);
-    assert_eq!(said("*;local-pref=1;prepend=1;extended-next-hop", &[]), Vec::<String>::new());
+    let output =
+        |items: &str, more: &[(&str, &str)]| warnings(&[&[TWO, ("bgpPeerOptions", items)], more].concat(), &[]);
+    assert_eq!(output("*;local-pref=1;prepend=1;extended-next-hop", &[]), Vec::<String>::new());
     assert_eq!(
-        said("10.0.0.1;local-pref=1;extended-next-hop,2001:db8::1;prepend=1", &[("localAS", "65000")]),
+        output("10.0.0.1;local-pref=1;extended-next-hop,2001:db8::1;prepend=1", &[("localAS", "65000")]),
         [
             format!("{peers}\"10.0.0.1\": local-pref applies only to an iBGP peer"),
             format!("{peers}\"10.0.0.1\": extended-next-hop applies only to an IPv6 session"),
@@ -341,9 +342,9 @@ fn what_has_no_effect_or_turns_the_fence_off_is_said() {
     );
     let fence = "is fixed, so routers cannot prefer a new leader's route and may keep using the failed leader's up to 60 s; \
          remove it";
-    assert_eq!(said("*;med=1", &[("vipOptions", "*;med=1")]), Vec::<String>::new());
+    assert_eq!(output("*;med=1", &[("vipOptions", "*;med=1")]), Vec::<String>::new());
     assert_eq!(
-        said("*;med=1", &[("vipOptions", "10.88.0.40;local-pref=1"), ("leaderElection", "true")]),
+        output("*;med=1", &[("vipOptions", "10.88.0.40;local-pref=1"), ("leaderElection", "true")]),
         [
             format!("{peers}\"*\": med {fence}"),
             format!("--vipOptions (vip_options): \"10.88.0.40\": local-pref {fence}"),
@@ -353,7 +354,7 @@ fn what_has_no_effect_or_turns_the_fence_off_is_said() {
     let vips = "--vipOptions (vip_options): ";
     let local_pref = [("localAS", "1"), ("vipOptions", "*;local-pref=1;prepend=1"), ("leaderElection", "true")];
     assert_eq!(
-        said("10.0.0.1;local-pref=1", &local_pref),
+        output("10.0.0.1;local-pref=1", &local_pref),
         [
             format!("{peers}\"10.0.0.1\": local-pref applies only to an iBGP peer"),
             format!("{vips}\"*\": local-pref applies only to an iBGP peer"),
@@ -367,10 +368,10 @@ fn what_has_no_effect_or_turns_the_fence_off_is_said() {
 
 #[test]
 fn a_drain_that_a_pod_has_no_time_for_is_said() {
-    let said = |items: &str| warnings(&[TWO, ("bgpPeerOptions", items)], &[]);
-    assert_eq!(said("*;graceful-shutdown=10000"), Vec::<String>::new());
+    let output = |items: &str| warnings(&[TWO, ("bgpPeerOptions", items)], &[]);
+    assert_eq!(output("*;graceful-shutdown=10000"), Vec::<String>::new());
     assert_eq!(
-        said("*;graceful-shutdown=60000,10.0.0.1;graceful-shutdown=0,2001:db8::1;graceful-shutdown=10001"),
+        output("*;graceful-shutdown=60000,10.0.0.1;graceful-shutdown=0,2001:db8::1;graceful-shutdown=10001"),
         ["--bgpPeerOptions (bgp_peer_options): graceful-shutdown=10001: set the pod's \
              terminationGracePeriodSeconds (30 by default) to 31 or more, or the kubelet kills vipcast during \
              shutdown"]

@@ -78,24 +78,24 @@ pub(super) struct Key {
     /// A one-line description.
     pub help: &'static str,
     /// Whether the key applies to peers.
-    pub of_peer: bool,
+    pub for_peers: bool,
     /// Whether the key applies to VIPs.
-    pub of_vip: bool,
+    pub for_vips: bool,
     /// The value implied if the key has no `=value`.
     pub bare: Option<&'static str>,
     pub parse: fn(&str) -> Result<Setting, ValueError>,
 }
 
 const fn both(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
-    Key { name, value, help: "", of_peer: true, of_vip: true, bare: None, parse }
+    Key { name, value, help: "", for_peers: true, for_vips: true, bare: None, parse }
 }
 
 const fn peer(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
-    Key { of_vip: false, ..both(name, value, parse) }
+    Key { for_vips: false, ..both(name, value, parse) }
 }
 
 const fn vip(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
-    Key { of_peer: false, ..both(name, value, parse) }
+    Key { for_peers: false, ..both(name, value, parse) }
 }
 
 impl Key {
@@ -160,7 +160,7 @@ pub(super) static KEYS: &[Key] = &[
 
 impl Setting {
     /// Applies a route attribute. Returns `false` for any other setting.
-    pub(super) fn put(&self, attributes: &mut Attributes) -> bool {
+    pub(super) fn apply_attribute(&self, attributes: &mut Attributes) -> bool {
         match self {
             Self::Communities(communities) => attributes.communities = communities.clone(),
             Self::Med(med) => attributes.med = Some(*med),

@@ -13,20 +13,15 @@ pub(in crate::settings) fn rows() -> impl Iterator<Item = String> {
 fn add_rows(value_type: &ValueType, prefix: &str, rows: &mut Vec<String>) {
     for field in value_type.fields() {
         let key = format!("{prefix}{}", field.key);
-        rows.push(format!("| `{key}` | {} | {} |\n", type_name(&field.value_type), description(&field, &key)));
+        rows.push(row(&key, &field));
         match field.value_type {
             // An override's other keys are already listed.
             ValueType::Patches(nested) => {
                 for field in nested.fields().filter(|field| matches!(field.key, "nodes" | "nodeSelector")) {
-                    rows.push(format!(
-                        "| `{key}[].{}` | {} | {} |\n",
-                        field.key,
-                        type_name(&field.value_type),
-                        description(&field, &key)
-                    ));
+                    rows.push(row(&format!("{key}[].{}", field.key), &field));
                 }
             }
-            ValueType::List { nested, .. } => {
+            ValueType::List { of: nested, .. } => {
                 let nested = if let ValueType::TextOr(mapping) = nested { mapping } else { nested };
                 add_rows(nested, &format!("{key}[]."), rows);
             }
@@ -37,13 +32,19 @@ fn add_rows(value_type: &ValueType, prefix: &str, rows: &mut Vec<String>) {
     }
 }
 
+fn row(path: &str, field: &Field) -> String {
+    format!("| `{path}` | {} | {} |\n", type_name(&field.value_type), description(field, path))
+}
+
 fn type_name(value_type: &ValueType) -> String {
     match value_type {
         ValueType::Switch => "boolean".to_owned(),
         ValueType::Number { from, to } => format!("{from} to {to}"),
-        ValueType::NumberOr { from, to, word } => format!("{from} to {to}, or `{word}`"),
+        ValueType::NumberOr { from, to, keyword } => format!("{from} to {to}, or `{keyword}`"),
         ValueType::Text | ValueType::Secret => "text".to_owned(),
-        ValueType::Keyword(keywords) => keywords.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", "),
+        ValueType::Keyword(keywords) => {
+            keywords.iter().map(|keyword| format!("`{keyword}`")).collect::<Vec<_>>().join(", ")
+        }
         ValueType::List { .. } | ValueType::Patches(_) => "list".to_owned(),
         ValueType::TextOr(_) => "text, or a mapping".to_owned(),
         ValueType::Keys(_) | ValueType::Labels => "mapping".to_owned(),

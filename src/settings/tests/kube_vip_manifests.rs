@@ -11,7 +11,7 @@ fn outcome(command: Command, variables: &[(&str, &str)]) -> Outcome {
         Ok(Checked { config, warnings, notes }) => {
             Ok((config.bgp.peers.len(), config.election.is_some(), lines(&warnings), lines(&notes)))
         }
-        Err(Mistakes(mistakes)) => Err(lines(&mistakes)),
+        Err(Mistakes(errors)) => Err(lines(&errors)),
     }
 }
 
@@ -310,10 +310,10 @@ fn the_load_balancer_of_0_1_5() {
 
 #[test]
 fn modes_that_are_not_built() {
-    let refused = |name: &str, value: &str, said: &str| {
+    let refused = |name: &str, value: &str, output: &str| {
         let all: Vec<_> = TODAY.iter().copied().chain([(name, value)]).collect();
         let end = "not supported";
-        assert_eq!(outcome(Command::Manager, &all), Err(vec![said.replace("…", end)]));
+        assert_eq!(outcome(Command::Manager, &all), Err(vec![output.replace("…", end)]));
     };
     refused("zebra_enable", "T", "zebra_enable (--zebra): routes to zebra: …; turn it off");
 }
@@ -334,7 +334,7 @@ fn lease_times_that_are_given_in_part() {
     };
     assert_eq!(times(&[("vip_leaseduration", "5")]), ([5, 3, 1], vec![]));
     assert_eq!(times(&[("vip_leaseduration", "15")]), ([15, 3, 1], vec![]));
-    let said = |name: &str, theirs: &str| {
+    let output = |name: &str, theirs: &str| {
         vec![format!(
             "{name}: conflicts with the defaults of 5, 3 and 1 s, so unset timers use the defaults of kube-vip \
              v1.1.0: {theirs}"
@@ -344,11 +344,11 @@ fn lease_times_that_are_given_in_part() {
         times(&[("vip_renewdeadline", "10")]),
         (
             [15, 10, 2],
-            said("vip_renewdeadline (--leaseRenewDuration)", "lease 15 s, renew deadline 10 s, retry period 2 s")
+            output("vip_renewdeadline (--leaseRenewDuration)", "lease 15 s, renew deadline 10 s, retry period 2 s")
         )
     );
     assert_eq!(
         times(&[("vip_retryperiod", "4")]),
-        ([15, 10, 4], said("vip_retryperiod (--leaseRetry)", "lease 15 s, renew deadline 10 s, retry period 4 s"))
+        ([15, 10, 4], output("vip_retryperiod (--leaseRetry)", "lease 15 s, renew deadline 10 s, retry period 4 s"))
     );
 }

@@ -23,15 +23,15 @@ fn a_lease_in_etcd() {
 
 #[test]
 fn what_is_wrong_with_it() {
-    let wrong = |flags: &[(&str, &str)]| {
-        mistakes(&[&[("leaderElectionType", "etcd"), ("leaderElection", "true")], flags].concat(), &[])
+    let error = |flags: &[(&str, &str)]| {
+        errors(&[&[("leaderElectionType", "etcd"), ("leaderElection", "true")], flags].concat(), &[])
     };
     assert_eq!(
-        wrong(&[]),
+        error(&[]),
         ["--etcdEndpoints: is needed with --leaderElectionType etcd; expected URLs like http://10.0.0.1:2379"]
     );
     assert_eq!(
-        wrong(&[("etcdEndpoints", "10.0.0.1"), ("etcdKey", "/k")]),
+        error(&[("etcdEndpoints", "10.0.0.1"), ("etcdKey", "/k")]),
         [
             "--etcdCert: is required with --etcdKey: set both the certificate and its key",
             "--etcdEndpoints: \"https://10.0.0.1\" is not an etcd endpoint; expected a value such as \
@@ -39,7 +39,7 @@ fn what_is_wrong_with_it() {
         ]
     );
     assert_eq!(
-        mistakes(&[("leaderElectionType", "raft")], &[]),
+        errors(&[("leaderElectionType", "raft")], &[]),
         ["--leaderElectionType: \"raft\" is not an election type; expected kubernetes, etcd or members"]
     );
 }
@@ -66,14 +66,14 @@ fn nodes_that_elect_among_themselves() {
     assert_eq!(config(&with(&[("leaderElection", "true")]), &[]).register, Register::Kubernetes);
     assert_eq!(config(&with(&[("singleNode", "true")]), &[]).election, None);
     assert_eq!(
-        mistakes(&with(&[("remotePeers", "n2:10.0.0.12:10000,n2:10.0.0.13:10000,n3")]), &[]),
+        errors(&with(&[("remotePeers", "n2:10.0.0.12:10000,n2:10.0.0.13:10000,n3")]), &[]),
         [
             "--remotePeers (vip_peers): \"n2:10.0.0.13:10000\" duplicates another member's name or address",
             "--remotePeers (vip_peers): \"n3\" is not a valid member; expected a value such as server2:10.0.0.2:10000",
         ]
     );
     assert_eq!(
-        mistakes(&with(&[("remotePeers", "n2:[fd00::12]:10000,n3:fd00::13:10000")]), &[]),
+        errors(&with(&[("remotePeers", "n2:[fd00::12]:10000,n3:fd00::13:10000")]), &[]),
         ["n2:[fd00::12]:10000", "n3:fd00::13:10000"].map(|other| format!(
             "--remotePeers (vip_peers): {other:?} and --localPeer use different address families; use one family for \
              all members"
@@ -94,7 +94,7 @@ fn load_balancers() {
     let web = BalancerConfig { port: 80, at_vips: false, servers: vec!["10.0.0.7:80".to_owned()], is_http: true };
     assert_eq!(balancers(&[("loadBalancers", "80;type=HTTP;backends=10.0.0.7:80")]), [web]);
     assert_eq!(
-        mistakes(&[("loadBalancers", "8443;backends=a,80;way=x")], &[]),
+        errors(&[("loadBalancers", "8443;backends=a,80;way=x")], &[]),
         [
             "--loadBalancers (load_balancers): \"8443;backends=a\" has \"a\", which is not a valid backend; expected \
              HOST:PORT",
@@ -107,7 +107,7 @@ fn load_balancers() {
 /// Connections would come back for ever, and an API server that starts later would find its port taken.
 #[test]
 fn load_balancers_that_lead_to_themselves() {
-    let wrong = |flags: &[(&str, &str)]| {
+    let error = |flags: &[(&str, &str)]| {
         let facts = Facts { addresses: vec![[10, 0, 0, 11].into()], ..facts() };
         checked(flags, &[], &facts).map(|checked| checked.config.balancers.len()).map_err(|Mistakes(all)| lines(&all))
     };
@@ -116,20 +116,20 @@ fn load_balancers_that_lead_to_themselves() {
         Err(vec![format!("--loadBalancers (load_balancers): port 6443 {why}; {remedy}")])
     };
     let own = "has the backend 10.0.0.11:6443, which is the load balancer itself";
-    assert_eq!(wrong(&[("loadBalancers", "6443;backends=10.0.0.12:6443 10.0.0.11:6443")]), refused(own));
-    assert_eq!(wrong(&[("loadBalancers", "6443;vip;backends=10.0.0.11:6443")]), Ok(1));
-    assert_eq!(wrong(&[("loadBalancers", "8443;backends=10.0.0.11:6443")]), Ok(1));
-    assert_eq!(wrong(&[("loadBalancers", "6443")]), refused("conflicts with the API server"));
+    assert_eq!(error(&[("loadBalancers", "6443;backends=10.0.0.12:6443 10.0.0.11:6443")]), refused(own));
+    assert_eq!(error(&[("loadBalancers", "6443;vip;backends=10.0.0.11:6443")]), Ok(1));
+    assert_eq!(error(&[("loadBalancers", "8443;backends=10.0.0.11:6443")]), Ok(1));
+    assert_eq!(error(&[("loadBalancers", "6443")]), refused("conflicts with the API server"));
     let members = [
         ("leaderElectionType", "members"),
         ("localPeer", "n1:10.1.0.1:10000"),
         ("remotePeers", "n2:10.1.0.2:10000,n3:10.1.0.3:10000"),
     ];
-    let with = |more: &[(&'static str, &'static str)]| wrong(&[&members[..], more].concat());
+    let with = |more: &[(&'static str, &'static str)]| error(&[&members[..], more].concat());
     let theirs = "has the backend 10.1.0.2:6443, which is the load balancer itself";
     assert_eq!(with(&[("loadBalancers", "6443"), ("addPeersToLB", "true")]), refused(theirs));
     assert_eq!(with(&[("enableLoadBalancer", "true"), ("addPeersToLB", "true")]), Ok(1));
     let vip = "--loadBalancers (load_balancers): port 8443 has the backend 10.88.0.40:6443, which is a VIP; use the \
          servers' own addresses";
-    assert_eq!(wrong(&[("loadBalancers", "8443;backends=10.88.0.40:6443")]), Err(vec![vip.to_owned()]));
+    assert_eq!(error(&[("loadBalancers", "8443;backends=10.88.0.40:6443")]), Err(vec![vip.to_owned()]));
 }

@@ -17,18 +17,19 @@ const MIN_INTERVAL: u64 = 500;
 const DEFAULT_INTERVAL: u64 = 3000;
 
 /// The ARP settings, or `Some(None)` if the mode is off.
-pub(super) fn arp(r: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
-    let take = r.switch(&ARP_TAKE);
-    let every: Option<u64> = r.number(&ARP_RATE);
-    if !enabled::has_arp(r) {
+pub(super) fn arp(reader: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
+    let take = reader.switch(&ARP_TAKE);
+    let every: Option<u64> = reader.number(&ARP_RATE);
+    if !enabled::has_arp(reader) {
         return Some(None);
     }
-    if r.text(&INTERFACE) == Some("lo") {
-        r.warn(&INTERFACE, "ARP cannot reach other hosts from the loopback interface \"lo\"; use the LAN interface");
+    if reader.text(&INTERFACE) == Some("lo") {
+        reader
+            .warn(&INTERFACE, "ARP cannot reach other hosts from the loopback interface \"lo\"; use the LAN interface");
     }
     let every = match every? {
         millis @ ..MIN_INTERVAL => {
-            r.warn(
+            reader.warn(
                 &ARP_RATE,
                 format!("{millis} is less than {MIN_INTERVAL}; {DEFAULT_INTERVAL} is used, as in kube-vip"),
             );
@@ -40,7 +41,7 @@ pub(super) fn arp(r: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
 }
 
 /// The routing-table settings, or `Some(None)` if the mode is off.
-pub(super) fn table(r: &mut Reader<'_>) -> Option<Option<TableConfig>> {
+pub(super) fn table(reader: &mut Reader<'_>) -> Option<Option<TableConfig>> {
     /// The kernel's table of local addresses.
     const LOCAL_TABLE: u32 = 255;
     /// The table that the kernel uses for table 0.
@@ -48,11 +49,11 @@ pub(super) fn table(r: &mut Reader<'_>) -> Option<Option<TableConfig>> {
     /// The kernel's route type for local addresses.
     const RTN_LOCAL: u8 = 2;
 
-    let id: Option<u32> = r.number(&TABLE_ID);
-    let protocol: Option<u8> = r.number(&TABLE_PROTOCOL);
-    let route_type: Option<u8> = r.number(&TABLE_TYPE);
-    let clean = r.switch(&TABLE_CLEAN);
-    if !enabled::has_table(r) {
+    let id: Option<u32> = reader.number(&TABLE_ID);
+    let protocol: Option<u8> = reader.number(&TABLE_PROTOCOL);
+    let route_type: Option<u8> = reader.number(&TABLE_TYPE);
+    let clean = reader.switch(&TABLE_CLEAN);
+    if !enabled::has_table(reader) {
         return Some(None);
     }
 
@@ -63,7 +64,7 @@ pub(super) fn table(r: &mut Reader<'_>) -> Option<Option<TableConfig>> {
     // kube-vip replaces protocol 0 with 1.
     let protocol = protocol?.max(1);
     if id == LOCAL_TABLE {
-        return r.refuse(&TABLE_ID, "255 is the kernel's local table; use another ID, such as 198");
+        return reader.reject(&TABLE_ID, "255 is the kernel's local table; use another ID, such as 198");
     }
 
     let kind = if route_type? == RTN_LOCAL { RouteKind::Local } else { RouteKind::Unicast };
@@ -71,25 +72,26 @@ pub(super) fn table(r: &mut Reader<'_>) -> Option<Option<TableConfig>> {
 }
 
 /// The prefix lengths for binding. The first value up to 32 applies to IPv4, and the first larger one to IPv6.
-pub(super) fn prefix_lengths(r: &mut Reader<'_>) -> Option<PrefixLengths> {
+pub(super) fn prefix_lengths(reader: &mut Reader<'_>) -> Option<PrefixLengths> {
     let mut v4 = None;
     let mut v6 = None;
-    for mask in listed(r.text(&VIP_SUBNET).unwrap_or_default()) {
+    for mask in listed(reader.text(&VIP_SUBNET).unwrap_or_default()) {
         let length = decimal(mask.strip_prefix('/').unwrap_or(mask)).and_then(|length| u8::try_from(length).ok());
         match length {
-            Some(1..=31 | 33..=127) if !enabled::has_arp(r) => {
-                r.warn(&VIP_SUBNET, format!("{mask:?}: BGP always advertises host routes, /32 and /128"));
+            Some(1..=31 | 33..=127) if !enabled::has_arp(reader) => {
+                reader.warn(&VIP_SUBNET, format!("{mask:?}: BGP always advertises host routes, /32 and /128"));
             }
             Some(length @ 1..=32) => v4 = v4.or(Some(length)),
             Some(length @ 33..=128) => v6 = v6.or(Some(length)),
-            _ if mask == "auto" => r.note(&VIP_SUBNET, "\"auto\" is 32 and 128"),
+            _ if mask == "auto" => reader.note(&VIP_SUBNET, "\"auto\" is 32 and 128"),
             _ => {
                 // For a netmask such as 255.255.255.0, suggest its length.
                 let bits = mask.parse::<Ipv4Addr>().ok().map(Ipv4Addr::to_bits);
                 let is_mask = |bits: &u32| *bits != 0 && bits.leading_ones() == bits.count_ones();
                 let length = bits.filter(is_mask).map(|bits| bits.leading_ones().to_string());
                 let expected = length.unwrap_or_else(|| "32 or 128, or the LAN's prefix length with --arp".to_owned());
-                return r.refuse(&VIP_SUBNET, format!("{mask:?} is not a valid prefix length; expected {expected}"));
+                return reader
+                    .reject(&VIP_SUBNET, format!("{mask:?} is not a valid prefix length; expected {expected}"));
             }
         }
     }

@@ -7,15 +7,15 @@ use super::effects::{self, Group};
 use super::next_hops::{NextHopError, check_usable};
 use super::passwords::password_in;
 use super::peers;
-use super::provided::{self, State};
+use super::provided::{self, ProviderState};
 use super::reader::Reader;
 use crate::base::vip::Vip;
 use crate::settings::file::FilePeer;
-use crate::settings::items::{self, Item, Of};
+use crate::settings::items::{self, Item, Scope};
+use crate::settings::option_keys::{Setting, bracketed};
 use crate::settings::options::{BGP_PEER_OPTIONS, Spec, VIP_OPTIONS};
 use crate::settings::peer::parse_address;
 use crate::settings::scalar::is_interface_name;
-use crate::settings::settings::{Setting, bracketed};
 use crate::settings::{Attributes, BfdSettings, Hops, PeerHost, PeerSettings, Place};
 use crate::wire::bgp::Communities;
 
@@ -49,33 +49,33 @@ type Selected<'a, T> = BTreeMap<Selector<T>, Item<'a>>;
 
 /// Applies the per-peer options. `None` on error.
 pub(super) fn peers(
-    r: &mut Reader<'_>,
+    reader: &mut Reader<'_>,
     peers: Option<Vec<PeerSettings>>,
     local_as: Option<u32>,
     vips: &[Vip],
 ) -> Option<Vec<PeerSettings>> {
-    let items = parse_items(r, &BGP_PEER_OPTIONS, Of::Peers, peer_selector);
+    let items = parse_items(reader, &BGP_PEER_OPTIONS, Scope::Peers, peer_selector);
     let mut peers = peers?;
     let items = items?;
-    let items = match provided::state(r) {
-        State::Awaited => return Some(peers),
-        State::Here(_) => retain_current_peers(r, items, &peers),
-        State::None => {
+    let items = match provided::state(reader) {
+        ProviderState::Pending => return Some(peers),
+        ProviderState::Available(_) => retain_current_peers(reader, items, &peers),
+        ProviderState::Unused => {
             let error = format!("is not a configured peer; the peers are {}", names(&peers));
-            require_matches(r, &BGP_PEER_OPTIONS, items, &error, |selector| {
+            require_matches(reader, &BGP_PEER_OPTIONS, items, &error, |selector| {
                 peers.iter().any(|peer| selects(selector, peer))
             })?
         }
     };
-    let mut good = true;
-    let from_file = peers::file_peers(r).map(|(_, peers)| peers.as_slice()).unwrap_or_default();
+    let mut is_valid = true;
+    let from_file = peers::file_peers(reader).map(|(_, peers)| peers.as_slice()).unwrap_or_default();
     for peer in &mut peers {
         for (setting, place) in peer_settings(peer, from_file, &items) {
-            good &= apply_or_report(r, peer, setting, place, vips);
+            is_valid &= apply_or_report(reader, peer, setting, place, vips);
         }
     }
-    good &= check_bfd_addresses(r, &peers);
-    if !good {
+    is_valid &= check_bfd_addresses(reader, &peers);
+    if !is_valid {
         return None;
     }
 
@@ -85,26 +85,26 @@ pub(super) fn peers(
         group.peers = peers.iter().filter(|peer| peer.key() == file_peer.peer.key()).collect();
         groups.push(group);
     }
-    let subject = r.name(&BGP_PEER_OPTIONS);
+    let subject = reader.name(&BGP_PEER_OPTIONS);
     for (selector, item) in &items {
         let mut group = Group::from_item(&subject, item);
         group.peers = peers.iter().filter(|peer| selects(selector, peer)).collect();
         groups.push(group);
     }
-    effects::of_peers(r, &groups, &peers, local_as);
+    effects::of_peers(reader, &groups, &peers, local_as);
     Some(peers)
 }
 
 /// Keeps the items that select a current peer. A provider's peers can change, so a missing one is only a warning.
 fn retain_current_peers<'a>(
-    r: &mut Reader<'_>,
+    reader: &mut Reader<'_>,
     mut items: Selected<'a, PeerHost>,
     peers: &[PeerSettings],
 ) -> Selected<'a, PeerHost> {
     items.retain(|selector, Item { label, .. }| {
         let is_peer = peers.iter().any(|peer| selects(selector, peer));
         if !is_peer {
-            r.warn(&BGP_PEER_OPTIONS, format!("{label} is not currently a peer; the peers are {}", names(peers)));
+            reader.warn(&BGP_PEER_OPTIONS, format!("{label} is not currently a peer; the peers are {}", names(peers)));
         }
         is_peer
     });
@@ -143,7 +143,7 @@ fn peer_settings<'a>(
 
 /// Applies a setting to a peer and reports any error. Returns whether it succeeded.
 fn apply_or_report(
-    r: &mut Reader<'_>,
+    reader: &mut Reader<'_>,
     peer: &mut PeerSettings,
     setting: Setting,
     place: Option<&Place>,
@@ -152,32 +152,32 @@ fn apply_or_report(
     let label = format!("{}: ", peer.name());
     let (subject, label) = match place {
         Some(place) => (place.to_string(), ""),
-        None => (r.name(&BGP_PEER_OPTIONS), label.as_str()),
+        None => (reader.name(&BGP_PEER_OPTIONS), label.as_str()),
     };
-    match apply(r, &subject, label, peer, setting, vips) {
+    match apply(reader, &subject, label, peer, setting, vips) {
         Ok(is_applied) => is_applied,
-        Err(why) => {
-            r.mistake_at(subject, format!("{label}{why}"));
+        Err(reason) => {
+            reader.error_at(subject, format!("{label}{reason}"));
             false
         }
     }
 }
 
 /// Checks that at most one peer per address uses BFD, which cannot distinguish BGP ports.
-fn check_bfd_addresses(r: &mut Reader<'_>, peers: &[PeerSettings]) -> bool {
-    let mut good = true;
+fn check_bfd_addresses(reader: &mut Reader<'_>, peers: &[PeerSettings]) -> bool {
+    let mut is_valid = true;
     for (index, peer) in peers.iter().enumerate().filter(|(_, peer)| peer.bfd.is_some()) {
         let mut earlier = peers.iter().take(index);
         if let Some(duplicate) = earlier.find(|other| other.bfd.is_some() && other.host == peer.host) {
             let host = &peer.host;
             let one = duplicate.port;
             let other = peer.port;
-            let wrong = format!("{host}:{one} and {host}:{other} share an address and both use BFD");
-            r.mistake(&BGP_PEER_OPTIONS, format!("{wrong}; enable it for only one of them"));
-            good = false;
+            let error = format!("{host}:{one} and {host}:{other} share an address and both use BFD");
+            reader.error(&BGP_PEER_OPTIONS, format!("{error}; enable it for only one of them"));
+            is_valid = false;
         }
     }
-    good
+    is_valid
 }
 
 /// The per-VIP options.
@@ -191,13 +191,13 @@ pub(super) struct VipOptions {
 }
 
 /// Resolves the per-VIP options. `None` on error.
-pub(super) fn vips(r: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOptions> {
-    let items = parse_items(r, &VIP_OPTIONS, Of::Vips, vip_selector);
+pub(super) fn vips(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOptions> {
+    let items = parse_items(reader, &VIP_OPTIONS, Scope::Vips, vip_selector);
     let vips = vips?;
     let items = items?;
     let names: Vec<String> = vips.iter().map(|vip| vip.address().to_string()).collect();
     let error = format!("is not a configured VIP; the VIPs are {}", names.join(", "));
-    let items = require_matches(r, &VIP_OPTIONS, items, &error, |selector| match selector {
+    let items = require_matches(reader, &VIP_OPTIONS, items, &error, |selector| match selector {
         Selector::All => true,
         Selector::Host(vip) => vips.contains(vip),
         Selector::Port(..) => false,
@@ -205,7 +205,7 @@ pub(super) fn vips(r: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOption
 
     // Use a set, because there may be thousands of VIPs.
     let all: BTreeSet<Vip> = vips.iter().copied().collect();
-    let from_file = r.raw.file().map(|file| file.vips.as_slice()).unwrap_or_default();
+    let from_file = reader.raw.file().map(|file| file.vips.as_slice()).unwrap_or_default();
     let used = from_file.iter().filter(|file_vip| all.contains(&file_vip.vip));
     let mut file_settings: BTreeMap<Vip, Vec<&Setting>> = BTreeMap::new();
     for file_vip in used.clone() {
@@ -225,7 +225,7 @@ pub(super) fn vips(r: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOption
                     leases.insert(*vip, name.clone());
                 }
                 setting => {
-                    setting.put(&mut given);
+                    setting.apply_attribute(&mut given);
                 }
             }
         }
@@ -235,14 +235,14 @@ pub(super) fn vips(r: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOption
     }
     let mut groups: Vec<Group<'_>> =
         used.map(|file_vip| Group::from_file(&file_vip.place, &file_vip.settings)).collect();
-    let subject = r.name(&VIP_OPTIONS);
+    let subject = reader.name(&VIP_OPTIONS);
     groups.extend(items.values().map(|item| Group::from_item(&subject, item)));
     Some(VipOptions { attributes, leases, groups })
 }
 
 /// Rejects peer and VIP communities that fit in an UPDATE separately but not together.
 pub(super) fn check_community_size(
-    r: &mut Reader<'_>,
+    reader: &mut Reader<'_>,
     peers: &[PeerSettings],
     vips: &BTreeMap<Vip, Attributes>,
 ) -> Option<()> {
@@ -254,7 +254,7 @@ pub(super) fn check_community_size(
                 let limit = Communities::MAX_LEN;
                 let vip = vip.address();
                 let text = format!("{vip}: its communities and those of {peer} take {len} bytes; {limit} is the limit");
-                return r.refuse(&VIP_OPTIONS, text);
+                return reader.reject(&VIP_OPTIONS, text);
             }
         }
     }
@@ -263,49 +263,49 @@ pub(super) fn check_community_size(
 
 /// Parses an option's items and reports all errors.
 fn parse_items<'a, T: Ord>(
-    r: &mut Reader<'a>,
+    reader: &mut Reader<'a>,
     spec: &'static Spec,
-    of: Of,
+    scope: Scope,
     selector: fn(&str) -> Option<Selector<T>>,
 ) -> Option<Selected<'a, T>> {
-    let (items, mistakes) = items::parse(r.text(spec).unwrap_or_default(), of);
-    let mut good = mistakes.is_empty();
-    for mistake in mistakes {
-        r.mistake(spec, mistake);
+    let (items, errors) = items::parse(reader.text(spec).unwrap_or_default(), scope);
+    let mut is_valid = errors.is_empty();
+    for error in errors {
+        reader.error(spec, error);
     }
     let mut selected = Selected::new();
     for item in items {
         let label = item.label.clone();
-        let wrong = match selector(item.selector) {
-            None if of == Of::Peers => "is not a peer; expected its address, its interface, or * for all",
+        let error = match selector(item.selector) {
+            None if scope == Scope::Peers => "is not a peer; expected its address, its interface, or * for all",
             None => "is not a virtual IP; expected its address, or * for all",
             Some(selector) => match selected.insert(selector, item) {
                 None => continue,
                 Some(_) => "appears twice; put all of its settings in one item",
             },
         };
-        r.mistake(spec, format!("{label} {wrong}"));
-        good = false;
+        reader.error(spec, format!("{label} {error}"));
+        is_valid = false;
     }
-    good.then_some(selected)
+    is_valid.then_some(selected)
 }
 
 /// Returns the items if every selector matches. Reports `error` for each one that does not.
 fn require_matches<'a, T: Ord>(
-    r: &mut Reader<'a>,
+    reader: &mut Reader<'a>,
     spec: &'static Spec,
     items: Selected<'a, T>,
     error: &str,
     matches: impl Fn(&Selector<T>) -> bool,
 ) -> Option<Selected<'a, T>> {
-    let mut good = true;
+    let mut is_valid = true;
     for (selector, Item { label, .. }) in &items {
         if !matches(selector) {
-            r.mistake(spec, format!("{label} {error}"));
-            good = false;
+            reader.error(spec, format!("{label} {error}"));
+            is_valid = false;
         }
     }
-    good.then_some(items)
+    is_valid.then_some(items)
 }
 
 fn peer_selector(text: &str) -> Option<Selector<PeerHost>> {
@@ -340,14 +340,14 @@ fn selects(selector: &Selector<PeerHost>, peer: &PeerSettings) -> bool {
 
 /// Applies a setting to a peer. `Ok(false)` means that an error has already been reported.
 fn apply(
-    r: &mut Reader<'_>,
+    reader: &mut Reader<'_>,
     subject: &str,
     label: &str,
     peer: &mut PeerSettings,
     setting: Setting,
     vips: &[Vip],
 ) -> Result<bool, ApplyError> {
-    if setting.put(&mut peer.attributes) {
+    if setting.apply_attribute(&mut peer.attributes) {
         return Ok(true);
     }
     match setting {
@@ -380,7 +380,7 @@ fn apply(
             return Err(ApplyError::SecondPassword);
         }
         Setting::PasswordFile(path) => {
-            let Some(password) = password_in(r, subject, &format!("{label}password-file "), &path) else {
+            let Some(password) = password_in(reader, subject, &format!("{label}password-file "), &path) else {
                 return Ok(false);
             };
             peer.password = password.secret;

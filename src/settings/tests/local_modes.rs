@@ -34,8 +34,8 @@ fn masks_are_those_of_the_lan() {
 #[test]
 fn what_is_odd_in_a_lan_is_said() {
     let variables = [("vip_arpRate", "100")];
-    let said = ["vip_arpRate: 100 is less than 500; 3000 is used, as in kube-vip"];
-    assert_eq!(warnings(&with(&[]), &variables), said);
+    let output = ["vip_arpRate: 100 is less than 500; 3000 is used, as in kube-vip"];
+    assert_eq!(warnings(&with(&[]), &variables), output);
     let lo = "--interface (vip_interface): ARP cannot reach other hosts from the loopback interface \"lo\"; use the LAN interface";
     assert_eq!(warnings(&with(&[("interface", "lo")]), &[]), [lo]);
     let both = with(&[("bgp", "true"), ("bgppeers", "10.0.0.1:65001"), ("bgpStandby", "true")]);
@@ -43,7 +43,7 @@ fn what_is_odd_in_a_lan_is_said() {
         "--bgpStandby (bgp_standby): has no effect with --arp (vip_arp): only one node in a LAN can own the address";
     assert_eq!(warnings(&both, &[]), [alone]);
     let short = with(&[("leaseDuration", "2"), ("leaseRenewDuration", "1"), ("leaseRetry", "0")]);
-    assert!(mistakes(&short, &[]).iter().any(|line| line.starts_with("--leaseRetry")));
+    assert!(errors(&short, &[]).iter().any(|line| line.starts_with("--leaseRetry")));
     let notes = checked(&with(&[("leaderElection", "false"), ("localAS", "65001")]), &[], &facts()).unwrap().notes;
     let expected = [
         "--localAS (bgp_as): has no effect without --bgp",
@@ -64,7 +64,7 @@ fn a_routing_table_is_for_every_node() {
          every healthy node installs the route";
     assert_eq!(lines(&notes), [none]);
     let own = "--tableID (vip_routingtableid): 255 is the kernel's local table; use another ID, such as 198";
-    assert_eq!(mistakes(&with(&[("table", "true"), ("tableID", "255")]), &[]), [own]);
+    assert_eq!(errors(&with(&[("table", "true"), ("tableID", "255")]), &[]), [own]);
 }
 
 #[test]
