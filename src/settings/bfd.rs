@@ -36,6 +36,7 @@ pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Ve
     if text.is_empty() {
         return Ok((None, Vec::new()));
     }
+
     let parts: Vec<&str> = text.split(';').map(str::trim).collect();
     let [enabled, rx, tx, multiplier, more @ ..] = parts.as_slice() else { return Err(vec![SYNTAX_ERROR.to_owned()]) };
     let Some(enabled) = go_bool(enabled) else { return Err(vec![SYNTAX_ERROR.to_owned()]) };
@@ -45,6 +46,7 @@ pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Ve
     if !enabled {
         return Ok((None, Vec::new()));
     }
+
     let mut notes = Vec::new();
     let rx = interval("rx", rx, hidden, &mut notes);
     let tx = interval("tx", tx, hidden, &mut notes);
@@ -53,6 +55,7 @@ pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Ve
     if more.iter().any(|part| !part.is_empty() && *part != "strict") {
         notes.push("bfd fields after enabled;rx;tx;multiplier;strict are ignored".to_owned());
     }
+
     match (rx, tx, multiplier) {
         (Ok(rx), Ok(tx), Ok(multiplier)) => Ok((Some(BfdSettings { tx, rx, multiplier, strict }), notes)),
         (rx, tx, multiplier) => {
@@ -74,6 +77,7 @@ fn interval<'a>(
     if text.is_empty() {
         return Ok(BfdSettings::default().rx);
     }
+
     match decimal(text) {
         Some(milliseconds @ MIN_INTERVAL..=MAX_INTERVAL) => Ok(Duration::from_millis(milliseconds)),
         Some(microseconds @ MICROSECONDS_FROM..) if microseconds <= MAX_INTERVAL * 1000 => {

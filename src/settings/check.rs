@@ -25,6 +25,7 @@ mod priority;
 mod provided;
 mod reader;
 mod services;
+mod sources;
 mod timings;
 mod vips;
 

@@ -75,11 +75,13 @@ impl File {
         if Path::new(name).extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json")) {
             strict_json(text).map_err(|error| to_errors(vec![error]))?;
         }
+
         let root = tree::parse(text).map_err(to_errors)?;
         if !matches!(root.value, Value::Map(_)) {
             let text = "is not a mapping of keys to values".to_owned();
             return Err(to_errors(vec![SyntaxError { at: root.at, text }]));
         }
+
         // kube-vip has neither key.
         let is_vipcast_format = ["apiVersion", "kind"].iter().any(|key| root.get(key).is_some());
         Ok(Self { source, root, is_vipcast_format })
@@ -122,6 +124,7 @@ impl File {
         if !self.is_vipcast_format {
             return kubevip::convert(&self.root, &self.source);
         }
+
         let mut schema_errors = Vec::new();
         layout::ROOT.check(&self.root, false, &mut schema_errors);
         let type_errors: Vec<(Place, String)> = schema_errors.iter().map(|error| self.locate(error)).collect();
@@ -140,6 +143,7 @@ impl File {
             |(place, _): &(Place, String)| !type_errors.iter().any(|(other, _)| are_nested(&other.key, &place.key));
         options.errors.retain(is_new);
         options.errors.splice(0..0, type_errors);
+
         for item in self.overrides() {
             self.check_override(item, &mut options);
         }
@@ -197,6 +201,7 @@ fn without_invalid(node: &Node, errors: &[(Place, String)]) -> Option<Node> {
     if !is_mapping && errors.iter().any(|(place, _)| place.key == node.path) {
         return None;
     }
+
     let value = match &node.value {
         Value::List(items) => Value::List(items.iter().filter_map(|item| without_invalid(item, errors)).collect()),
         Value::Map(entries) => {

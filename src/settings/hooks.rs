@@ -141,16 +141,19 @@ impl Url {
         if scheme != "http" && scheme != "https" {
             return Err(HookError::UrlScheme);
         }
+
         let plain = Template::parse(rest)?.expand(|_| "0".to_owned());
         if !plain.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"#<>\\^`{|}".contains(&byte)) {
             return Err(HookError::UrlCharacter);
         }
+
         let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let (login, address) = authority.rsplit_once('@').unwrap_or(("", authority));
         // With a slash in the password, the user name would be taken for the host and displayed.
         if authority.contains("{{") || !is_address(address) || (login.is_empty() && target.contains('@')) {
             return Err(HookError::UrlAuthority);
         }
+
         Ok(Self {
             origin: format!("{scheme}://{address}"),
             login: (!login.is_empty()).then(|| Template(login.to_owned())),

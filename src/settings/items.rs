@@ -146,6 +146,7 @@ fn parse_setting(piece: &str, scope: Scope, hidden: &mut bool) -> Result<(&'stat
     if value.is_empty() {
         return Err(SettingError::NoValue { key: key.name, placeholder: key.value });
     }
+
     match (key.parse)(value) {
         Ok(setting) => Ok((key.name, setting)),
         Err(reason) => Err(SettingError::InvalidValue { key: key.name, value: value.to_owned(), reason }),
@@ -163,6 +164,7 @@ fn unknown(name: &str, scope: Scope, hidden: bool) -> SettingError {
     if hidden {
         return SettingError::UnknownHidden(scope);
     }
+
     match closest(name, scope.keys().map(|key| key.name)) {
         Some(suggestion) => SettingError::Misspelled { name: name.to_owned(), suggestion },
         None => SettingError::Unknown { name: name.to_owned(), scope },

@@ -244,6 +244,7 @@ fn next_hop(text: &str) -> Result<Setting, ValueError> {
     if text == "self" {
         return Ok(Setting::NextHop { v4: None, v6: None });
     }
+
     let mut v4 = None;
     let mut v6 = None;
     for item in text.split_whitespace() {

@@ -256,10 +256,12 @@ fn address(piece: &str, hidden: bool) -> Result<(IpAddr, &str), FieldError> {
     let Some((host, rest)) = bracketed.split_once(']') else {
         return Err(FieldError::UnclosedBracket);
     };
+
     // Do not quote the bracketed text, which may be a whole peer with its password.
     if host.contains('%') {
         return Err(FieldError::Zone);
     }
+
     let Ok(ip) = host.parse::<Ipv6Addr>() else {
         return Err(FieldError::NotIpv6);
     };
@@ -327,6 +329,7 @@ fn options(text: &str, quote: &Quote, mpbgp: &mut MpBgp) -> Result<(), FieldErro
     if text.is_empty() {
         return Ok(());
     }
+
     for option in text.split(';') {
         let Some((key, value)) = option.split_once('=').filter(|(_, value)| !value.is_empty()) else {
             return Err(FieldError::OptionWithoutValue(quote.value(option)));

@@ -74,6 +74,7 @@ pub fn meant_by(name: &str) -> Option<&'static str> {
     if !name.contains('_') {
         return None;
     }
+
     let normalize = |name: &str| name.replace('_', "").to_lowercase();
     let given = normalize(name);
     // In a short name, one different letter is probably not a typo.
@@ -113,6 +114,7 @@ impl RawConfig {
                 }
             }
         }
+
         for (name, text) in variables.into_iter().filter(|(_, text)| !text.is_empty()) {
             let known = OPTIONS.iter().flat_map(|spec| spec.variables).find(|known| **known == name);
             if let Some(known) = known {

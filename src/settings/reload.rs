@@ -95,6 +95,7 @@ impl Config {
             pending.0.push(name(&LOCAL_AS) + ", and therefore all BGP settings");
             return self.bgp.clone();
         }
+
         // A reload cannot enable or disable BGP.
         if new.is_on != is_on {
             return self.bgp.clone();

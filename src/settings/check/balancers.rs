@@ -43,9 +43,11 @@ pub(super) fn balancers(reader: &mut Reader<'_>, register: Option<&Register>) ->
     if has_kube_vip_balancer(reader) {
         all.push(kube_vip_balancer(reader)?);
     }
+
     for balancer in all.iter_mut().filter(|balancer| balancer.servers.is_empty()) {
         balancer.servers = member_backends(reader, register)?;
     }
+
     let mut ports = BTreeSet::new();
     for balancer in &all {
         let port = balancer.port;

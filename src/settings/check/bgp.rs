@@ -35,6 +35,7 @@ pub(super) fn bgp(reader: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&Vi
             format!("has no effect with {}: only one node in a LAN can own the address", reader.name(&ARP)),
         );
     }
+
     let (hold_time, keepalive) = timers?;
     let listen_port = listen_port?;
     Some(BgpConfig {

@@ -24,6 +24,7 @@ pub(super) fn http(reader: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
     if matches!(text, "" | "off") {
         return Some(None);
     }
+
     // As in Go, an empty host means all addresses.
     let full = if text.starts_with(':') { format!("[::]{text}") } else { text.replace("localhost:", "127.0.0.1:") };
     let address = full.parse().ok().filter(|address: &SocketAddr| address.port() > 0);
@@ -43,6 +44,7 @@ pub(super) fn socket(reader: &mut Reader<'_>) -> Option<Option<PathBuf>> {
     if text == "off" {
         return Some(None);
     }
+
     let path = PathBuf::from(text);
     let problem = if !path.is_absolute() || path.file_name().is_none() {
         "is not a valid socket path"

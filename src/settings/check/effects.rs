@@ -95,6 +95,7 @@ fn warn_if_unfenced(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSe
     if !enabled::is_elected(reader) {
         return;
     }
+
     let stale_seconds = decimal(reader.raw.get(&HOLD_TIME).text).unwrap_or_default() * u64::from(ROUTER_SLACK);
     let duration = if stale_seconds == 0 { "indefinitely".to_owned() } else { format!("up to {stale_seconds} s") };
 

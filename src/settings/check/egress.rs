@@ -21,6 +21,7 @@ pub(super) fn egress(reader: &mut Reader<'_>) -> Option<EgressConfig> {
     let cleans = reader.switch(&EGRESS_CLEAN);
     let port = reader.number(&EGRESS_PORT);
     let fwmark_mask = fwmark_mask(reader);
+
     Some(EgressConfig {
         pod_networks,
         service_networks,

@@ -18,34 +18,35 @@ const BASE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 const HEARTBEATS_PER_LEASE: u32 = 50;
 
 pub(super) fn features(reader: &mut Reader<'_>, config: &Config) -> Option<Features> {
-    let rate = reader.number(&ARP_BURST_RATE);
+    let arp_burst_rate = reader.number(&ARP_BURST_RATE);
     let graceful_restart = graceful_restart(reader, config);
     let kube_proxy_health = kube_proxy_health(reader);
-    let return_path = reader.switch(&RETURN_PATH);
-    let label = reader.switch(&EXCLUDE_LABEL);
-    let shares = reader.switch(&SHARE_VIP);
+    let symmetric_return_path = reader.switch(&RETURN_PATH);
+    let honors_exclude_label = reader.switch(&EXCLUDE_LABEL);
+    let shares_control_plane_vip = reader.switch(&SHARE_VIP);
     let heartbeat_interval = heartbeat_interval(reader, config);
-    let port = reader.number(&HEARTBEAT_PORT);
+    let heartbeat_port = reader.number(&HEARTBEAT_PORT);
     let preserves_vip = preserves_vip(reader, config);
     let services_holdover = reader.switch(&SERVICES_HOLDOVER);
     let priority = super::priority::priority(reader, config);
     let hooks = super::hooks::hooks(reader, config);
     let egress = super::egress::egress(reader);
+
     Some(Features {
         egress: egress?,
         priority: priority?,
         hooks: hooks?,
         heartbeat_interval: heartbeat_interval?,
-        heartbeat_port: port?,
+        heartbeat_port: heartbeat_port?,
         preserves_vip: preserves_vip?,
         services_holdover: services_holdover?,
-        arp_burst_rate: rate?,
+        arp_burst_rate: arp_burst_rate?,
         graceful_restart: graceful_restart?,
         detects_path_fence: reader.text(&AS_PATH_FENCE).is_none(),
-        symmetric_return_path: return_path?,
+        symmetric_return_path: symmetric_return_path?,
         selects_interface: reader.text(&SERVICES_INTERFACE) == Some("auto"),
-        honors_exclude_label: label?,
-        shares_control_plane_vip: shares?,
+        honors_exclude_label: honors_exclude_label?,
+        shares_control_plane_vip: shares_control_plane_vip?,
         kube_proxy_health: kube_proxy_health?,
         services_lease: None,
     })
@@ -86,8 +87,11 @@ fn preserves_vip(reader: &mut Reader<'_>, config: &Config) -> Option<bool> {
 /// The capability covers a whole session, so no route on it may depend on a lease or a health check.
 fn graceful_restart(reader: &mut Reader<'_>, config: &Config) -> Option<Option<Duration>> {
     let seconds: u64 = reader.number(&GRACEFUL_RESTART)?;
+    if seconds == 0 {
+        return Some(None);
+    }
+
     let conflict = match &config.services {
-        _ if seconds == 0 => return Some(None),
         _ if !config.bgp.is_on => "requires --bgp",
         None => "requires --services",
         _ if !config.vips.is_empty() || config.names.is_some() => {
@@ -103,11 +107,14 @@ fn graceful_restart(reader: &mut Reader<'_>, config: &Config) -> Option<Option<D
 }
 
 fn kube_proxy_health(reader: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
-    match reader.text(&KUBE_PROXY_HEALTH)? {
-        "off" => Some(None),
-        text => text.parse().ok().map(Some).or_else(|| {
-            let expected = "expected a value such as 127.0.0.1:10256, or off";
-            reader.reject(&KUBE_PROXY_HEALTH, format!("{text:?} is not an IP address with a port; {expected}"))
-        }),
+    let text = reader.text(&KUBE_PROXY_HEALTH)?;
+    if text == "off" {
+        return Some(None);
     }
+    if let Ok(address) = text.parse() {
+        return Some(Some(address));
+    }
+
+    let expected = "expected a value such as 127.0.0.1:10256, or off";
+    reader.reject(&KUBE_PROXY_HEALTH, format!("{text:?} is not an IP address with a port; {expected}"))
 }

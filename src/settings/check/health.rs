@@ -40,6 +40,7 @@ pub(super) fn health(reader: &mut Reader<'_>, api_port: Option<u16>, vips: &[Vip
         warn_if_unused(reader, "the check is off");
         return Some(None);
     }
+
     // Without a lease in Kubernetes, the VIP need not front an API server, so the default check could never pass.
     let is_single_arp_node = enabled::is_single(reader) && enabled::has_arp(reader) && !enabled::has_bgp(reader);
     if address.is_none() && (super::lease_store::is_outside_kubernetes(reader) || is_single_arp_node) {
@@ -50,6 +51,7 @@ pub(super) fn health(reader: &mut Reader<'_>, api_port: Option<u16>, vips: &[Vip
         );
         return Some(None);
     }
+
     let target = match address {
         None => api_port.map(|port| HealthTarget::Own { port }),
         Some(text) => match check_url(text, vips) {
@@ -159,6 +161,7 @@ fn check_url<'a>(text: &'a str, vips: &[Vip]) -> Result<(), UrlError<'a>> {
     if text.contains('@') {
         return Err(UrlError::Credentials);
     }
+
     let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).ok_or(UrlError::Scheme(text))?;
     if !text.bytes().all(|b| b.is_ascii_graphic() && !b"\"<>\\^`{|}#".contains(&b)) {
         return Err(UrlError::Character(text));
@@ -169,6 +172,7 @@ fn check_url<'a>(text: &'a str, vips: &[Vip]) -> Result<(), UrlError<'a>> {
     if port.is_some_and(|port| !matches!(decimal(port), Some(1..=65535))) {
         return Err(UrlError::Port(text));
     }
+
     match host.parse::<IpAddr>() {
         Ok(address) if vips.iter().any(|vip| vip.address() == address) => Err(UrlError::Vip(text)),
         Ok(_) => Ok(()),

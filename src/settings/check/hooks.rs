@@ -108,6 +108,7 @@ fn warn(reader: &mut Reader<'_>, config: &Config, hooks: &Hooks) {
     if is_fixed && !config.vips.iter().any(|vip| hooks.covers(vip.address())) {
         reader.warn(&HOOK_ADDRESSES, "matches no VIP, so no hook runs; add the addresses of --address");
     }
+
     let has_several = hooks.addresses.is_empty() && (config.services.is_some() || config.vips.len() > 1);
     for (hook, spec) in [(&hooks.gain, &GAIN_URL), (&hooks.loss, &LOSS_URL)] {
         let Some(Hook::Http(HttpCall { method, url, body })) = hook else { continue };

@@ -69,6 +69,7 @@ pub(super) fn peers(
     };
     let mut is_valid = true;
     let from_file = peers::file_peers(reader).map(|(_, peers)| peers.as_slice()).unwrap_or_default();
+
     for peer in &mut peers {
         for (setting, place) in peer_settings(peer, from_file, &items) {
             is_valid &= apply_or_report(reader, peer, setting, place, vips);
@@ -85,6 +86,7 @@ pub(super) fn peers(
         group.peers = peers.iter().filter(|peer| peer.key() == file_peer.peer.key()).collect();
         groups.push(group);
     }
+
     let subject = reader.name(&BGP_PEER_OPTIONS);
     for (selector, item) in &items {
         let mut group = Group::from_item(&subject, item);
@@ -127,6 +129,7 @@ fn peer_settings<'a>(
             settings.insert(*key, (setting.clone(), Some(place)));
         }
     }
+
     // The items are ordered by specificity, so a more specific selector overwrites the others.
     for (_, item) in items.iter().filter(|(selector, _)| selects(selector, peer)) {
         for (key, setting) in &item.settings {
@@ -208,9 +211,11 @@ pub(super) fn vips(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipO
     let from_file = reader.raw.file().map(|file| file.vips.as_slice()).unwrap_or_default();
     let used = from_file.iter().filter(|file_vip| all.contains(&file_vip.vip));
     let mut file_settings: BTreeMap<Vip, Vec<&Setting>> = BTreeMap::new();
+
     for file_vip in used.clone() {
         file_settings.entry(file_vip.vip).or_default().extend(file_vip.settings.iter().map(|(_, _, setting)| setting));
     }
+
     let mut attributes = BTreeMap::new();
     let mut leases = BTreeMap::new();
     for vip in vips {
@@ -233,6 +238,7 @@ pub(super) fn vips(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipO
             attributes.insert(*vip, given);
         }
     }
+
     let mut groups: Vec<Group<'_>> =
         used.map(|file_vip| Group::from_file(&file_vip.place, &file_vip.settings)).collect();
     let subject = reader.name(&VIP_OPTIONS);
@@ -273,6 +279,7 @@ fn parse_items<'a, T: Ord>(
     for error in errors {
         reader.error(spec, error);
     }
+
     let mut selected = Selected::new();
     for item in items {
         let label = item.label.clone();
@@ -350,6 +357,7 @@ fn apply(
     if setting.apply_attribute(&mut peer.attributes) {
         return Ok(true);
     }
+
     match setting {
         // Handled above, or not a peer setting.
         Setting::Communities(_)

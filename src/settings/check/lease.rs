@@ -89,6 +89,7 @@ pub(super) fn named(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<Leas
     if !check_consistency(reader, timers) || !check_arp_duration(reader, timers.duration) {
         return None;
     }
+
     // ARP mode has no routes to withdraw, so its leader keeps the VIP for almost the whole lease duration.
     if enabled::has_arp(reader) {
         timers.renew_deadline = timers.renew_deadline.max(timers.duration - timers.retry_period);

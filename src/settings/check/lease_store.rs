@@ -71,6 +71,7 @@ fn endpoints(reader: &mut Reader<'_>, scheme: &str) -> Option<Vec<String>> {
             format!("is needed with {type_option} etcd; expected URLs like http://10.0.0.1:2379"),
         );
     }
+
     let invalid: Vec<&String> = endpoints.iter().filter(|endpoint| !is_url(endpoint)).collect();
     for endpoint in &invalid {
         // Do not quote a URL that may contain a password.

@@ -27,6 +27,7 @@ pub(super) fn arp(reader: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
         reader
             .warn(&INTERFACE, "ARP cannot reach other hosts from the loopback interface \"lo\"; use the LAN interface");
     }
+
     let every = match every? {
         millis @ ..MIN_INTERVAL => {
             reader.warn(
@@ -46,6 +47,7 @@ pub(super) fn table(reader: &mut Reader<'_>) -> Option<Option<TableConfig>> {
     const LOCAL_TABLE: u32 = 255;
     /// The table that the kernel uses for table 0.
     const MAIN_TABLE: u32 = 254;
+
     /// The kernel's route type for local addresses.
     const RTN_LOCAL: u8 = 2;
 
@@ -61,6 +63,7 @@ pub(super) fn table(reader: &mut Reader<'_>) -> Option<Option<TableConfig>> {
         0 => MAIN_TABLE,
         id => id,
     };
+
     // kube-vip replaces protocol 0 with 1.
     let protocol = protocol?.max(1);
     if id == LOCAL_TABLE {

@@ -32,6 +32,7 @@ pub(super) fn report_unused(reader: &mut Reader<'_>) {
     let reason =
         if enabled::is_elected(reader) { "another lease store is configured" } else { "leader election is disabled" };
     let names_others = !reader.is_default(&REMOTE_PEERS);
+
     for spec in [&LOCAL_PEER, &REMOTE_PEERS, &MEMBER_KEY, &START_AS_LEADER] {
         let text = format!("is ignored: {reason}; set {type_option} members to use the member election");
         if reader.is_default(spec) || reader.text(spec) == Some("false") {
@@ -62,6 +63,7 @@ pub(super) fn members(reader: &mut Reader<'_>) -> Option<MembersConfig> {
             format!("{text:?} is not a valid member; expected a value such as server1:10.0.0.1:10000"),
         );
     }
+
     let others = others(reader, own.as_ref())?;
     match others.len() {
         0 => reader.warn(&REMOTE_PEERS, "lists no other member, so this node always owns the VIPs"),

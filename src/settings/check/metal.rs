@@ -138,6 +138,7 @@ fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretS
         let other = reader.name(&METAL_KEY_FILE);
         return reader.reject(&METAL_KEY, format!("conflicts with {other} {path:?}; set only one of them"));
     }
+
     let in_file = match reader.text(&METAL_KEY_FILE) {
         Some(path) => Some(content(reader, &METAL_KEY_FILE, path)?),
         None => None,
@@ -159,6 +160,7 @@ fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretS
         );
     };
     let token: SecretString = token.expose_secret().trim().into();
+
     for (overridden, other) in given {
         if other.expose_secret().trim() != token.expose_secret() {
             reader.warn(
@@ -167,6 +169,7 @@ fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretS
             );
         }
     }
+
     let text = token.expose_secret();
     if !text.is_empty() && text.len() <= MAX_TOKEN_LENGTH && text.bytes().all(|b| b.is_ascii_graphic()) {
         return Some(token);

@@ -19,10 +19,12 @@ pub(super) fn modes(reader: &mut Reader<'_>, command: Command) -> bool {
     if !is_on && !has_unsupported_mode {
         reader.error(&BGP, "no mode is enabled; add --bgp, --arp or --table");
     }
+
     let has_feature = command == Command::Start || reader.raw.implies_control_plane() || enabled::has_services(reader);
     if reader.switch(&CONTROL_PLANE) == Some(false) && !has_feature {
         reader.error(&CONTROL_PLANE, "no features are enabled; add --controlplane or --services");
     }
+
     for &spec in OPTIONS {
         report_if_unused(reader, spec, &unsupported);
     }
@@ -62,6 +64,7 @@ fn report_if_unused(reader: &mut Reader<'_>, spec: &'static Spec, unsupported: &
     if reader.is_default(spec) {
         return;
     }
+
     let Some(text) = reader.text(spec) else { return };
     let is_off = spec.kind == Kind::Switch && go_bool(text) == Some(false);
     match spec.class {

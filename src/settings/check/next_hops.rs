@@ -38,6 +38,7 @@ pub(super) fn global(reader: &mut Reader<'_>) -> Option<MpBgp> {
         [(&MPBGP_NEXTHOP, "mpbgp_nexthop"), (&MPBGP_IPV4, "mpbgp_ipv4"), (&MPBGP_IPV6, "mpbgp_ipv6")];
     let mut given = MpBgp::default();
     let mut is_valid = true;
+
     for (spec, key) in specs {
         let Some(text) = reader.text(spec) else { continue };
         match given.set(key, text) {
@@ -100,6 +101,7 @@ pub(super) fn assign(
         (None | Some(Mode::SourceIp | Mode::SourceIf), _) => return Ok(()),
         (Some(Mode::Fixed), _) => {}
     }
+
     for address in [given.ipv4.map(IpAddr::from), given.ipv6.map(IpAddr::from)].into_iter().flatten() {
         check_usable(address, &peer.host, vips)?;
     }

@@ -7,13 +7,12 @@ use super::next_hops;
 use super::passwords::password;
 use super::provided::{self, ProviderState};
 use super::reader::Reader;
+use super::sources;
 use super::vips::special_purpose;
 use crate::base::vip::Vip;
 use crate::settings::file::FilePeer;
 use crate::settings::mpbgp::MpBgp;
-use crate::settings::options::{
-    BGP_PEERS, MULTIHOP, PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE, SOURCE_IF, SOURCE_IP,
-};
+use crate::settings::options::{BGP_PEERS, MULTIHOP, PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE};
 use crate::settings::peer::{ANY_AS, ParsedPeer, parse_address, parse_list};
 use crate::settings::{Facts, Hops, LocalEnd, Origin, PeerHost, PeerSettings, Place};
 
@@ -30,7 +29,7 @@ pub(super) struct Candidate {
 
 /// The peers, or `None` on error. Empty only if BGP is off or run-time data is pending.
 pub(super) fn peers(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSettings>> {
-    let source = source(reader, vips);
+    let source = sources::global(reader, vips);
     let listed = listed(reader);
     let single = single(reader);
     let mut is_valid = listed.is_some() && single.is_some();
@@ -43,7 +42,9 @@ pub(super) fn peers(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSet
     provided::warn_of_replaced_peers(reader);
     if matches!(provided::state(reader), ProviderState::Pending) {
         // The options are validated now, although the peers arrive later.
-        return (next_hops::global(reader).is_some() && source.is_some() && is_valid).then(Vec::new);
+        next_hops::global(reader)?;
+        source?;
+        return is_valid.then(Vec::new);
     }
     if candidates.is_empty() && is_valid {
         match provided::spec(reader) {
@@ -52,22 +53,23 @@ pub(super) fn peers(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSet
         }
         return None;
     }
+
     for (index, candidate) in candidates.iter().enumerate() {
         if let Some(text) = missing_interface_warning(reader.facts, &candidate.peer.host) {
             reader.warn_at(candidate.subject.clone(), format!("{}: {text}", candidate.label));
         }
-        if let Some(error) =
-            unusable_reason(candidate, candidates.get(..index).unwrap_or_default(), vips, source.as_ref())
-        {
+        let earlier = candidates.get(..index).unwrap_or_default();
+        if let Some(error) = unusable_reason(candidate, earlier, vips, source.as_ref()) {
             reader.error_at(candidate.subject.clone(), format!("{}: {error}", candidate.label));
             is_valid = false;
         }
     }
+
     let mpbgp = next_hops::global(reader);
     if !is_valid {
         return None;
     }
-    let candidates = assign_sources(reader, candidates, &source?)?;
+    let candidates = sources::assign(reader, candidates, &source?)?;
     assign_next_hops(reader, candidates, mpbgp?, vips)
 }
 
@@ -103,10 +105,12 @@ fn unusable_reason(
     if earlier.iter().any(|other| other.peer.host == *host && other.peer.port == *port) {
         return Some("duplicates another peer's address and port".to_owned());
     }
+
     let address = host.address()?;
     if vips.iter().any(|vip| vip.address() == address) {
         return Some("is a VIP; expected the router's address".to_owned());
     }
+
     let link_local = matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local());
     match special_purpose(address) {
         Some(_) if link_local && matches!(source, Some(LocalEnd::Interface(_)) | None) => None,
@@ -162,6 +166,7 @@ fn listed(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
             format!("the peers of {place} are ignored: variables and flags take precedence over the file"),
         );
     }
+
     let subject = reader.name(&BGP_PEERS);
     let mut text = reader.text(&BGP_PEERS).unwrap_or_default();
     if let Some((place, _)) = file_peers(reader)
@@ -173,6 +178,7 @@ fn listed(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
         );
         text = "";
     }
+
     for (number, parsed) in (1..).zip(parse_list(text)) {
         let ParsedPeer { peer, mpbgp, notes } = match parsed {
             Ok(peer) => peer,
@@ -223,6 +229,7 @@ fn single(reader: &mut Reader<'_>) -> Option<Option<Candidate>> {
     if asn == Some(None) {
         reader.warn(&PEER_AS, ANY_AS);
     }
+
     let password = password?;
     let peer = PeerSettings {
         password: password.secret,
@@ -239,91 +246,4 @@ fn single(reader: &mut Reader<'_>) -> Option<Option<Candidate>> {
 fn quotable_host(text: &str) -> &str {
     let bracketed = text.find("]:").and_then(|end| text.get(..=end)).filter(|host| parse_address(host).is_some());
     bracketed.or_else(|| text.split([':', ',']).next()).unwrap_or_default()
-}
-
-/// The global session source, before it is matched to address families. The provider's value takes precedence.
-fn source(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
-    let configured = configured_source(reader, vips)?;
-    let Some(ip) = provided::source_ip(reader) else { return Some(configured) };
-    provided::check_source(reader, ip, "", vips).then_some(LocalEnd::Address(ip))
-}
-
-pub(super) const EXPECTED_LOCAL_ADDRESS: &str = "; expected one of this node's own addresses";
-
-/// Why `ip` cannot be a source address. A loopback address reaches a routing daemon on this host.
-pub(super) fn invalid_source_class(ip: IpAddr, vips: &[Vip]) -> Option<&'static str> {
-    let is_vip = vips.iter().any(|vip| vip.address() == ip);
-    if is_vip {
-        return Some("a virtual IP");
-    }
-    if ip.is_loopback() { None } else { special_purpose(ip) }
-}
-
-fn configured_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
-    let interface = reader.interface(&SOURCE_IF);
-    let Some(text) = reader.text(&SOURCE_IP) else {
-        return interface.map(|name| name.map_or(LocalEnd::Any, LocalEnd::Interface));
-    };
-    if reader.text(&SOURCE_IF).is_some() {
-        let other = reader.name(&SOURCE_IF);
-        return reader.reject(&SOURCE_IP, format!("{text:?} conflicts with {other}; set only one of them"));
-    }
-    let Ok(ip) = text.parse::<IpAddr>() else {
-        return reader
-            .reject(&SOURCE_IP, format!("{text:?} is not an IP address; expected one of this node's addresses"));
-    };
-    match invalid_source_class(ip, vips) {
-        Some(class) => reader.reject(&SOURCE_IP, format!("{text:?} is {class}{EXPECTED_LOCAL_ADDRESS}")),
-        None => Some(LocalEnd::Address(ip)),
-    }
-}
-
-/// Assigns each peer's source. An address applies only to peers of its family; unnumbered peers use their own
-/// interface.
-fn assign_sources(
-    reader: &mut Reader<'_>,
-    mut candidates: Vec<Candidate>,
-    source: &LocalEnd,
-) -> Option<Vec<Candidate>> {
-    let fits = |host: &PeerHost| match (source, host) {
-        (LocalEnd::Any, _) | (LocalEnd::Interface(_), PeerHost::Address(_)) => true,
-        (LocalEnd::Address(ip), PeerHost::Address(address)) => ip.is_ipv4() == address.is_ipv4(),
-        (LocalEnd::Address(_), PeerHost::Interface(_)) => false,
-        (LocalEnd::Interface(source), PeerHost::Interface(name)) => source == name,
-    };
-    let spec = match source {
-        LocalEnd::Interface(_) => &SOURCE_IF,
-        LocalEnd::Address(_) | LocalEnd::Any => provided::source_option(reader).unwrap_or(&SOURCE_IP),
-    };
-    for Candidate { peer, own_source, .. } in &mut candidates {
-        peer.source = own_source.map_or(LocalEnd::Any, LocalEnd::Address);
-    }
-    let is_numbered = |c: &Candidate| c.peer.host.address().is_some() && c.own_source.is_none();
-    let fits_no_peer =
-        candidates.iter().any(is_numbered) && !candidates.iter().any(|c| c.own_source.is_some() || fits(&c.peer.host));
-    if let LocalEnd::Address(ip) = source
-        && fits_no_peer
-    {
-        let (ours, theirs) = if ip.is_ipv4() { ("IPv4", "IPv6") } else { ("IPv6", "IPv4") };
-        let labels: Vec<&str> = candidates.iter().map(|c| c.label.as_str()).collect();
-        let list = labels.join(", ");
-        let text = format!("\"{ip}\" is {ours}, but every peer is {theirs}: {list}; give an {theirs} address");
-        return reader.reject(spec, text);
-    }
-    for Candidate { label, peer, .. } in candidates.iter_mut().filter(|c| c.own_source.is_none()) {
-        match (fits(&peer.host), &peer.host) {
-            (true, _) => peer.source = source.clone(),
-            (false, PeerHost::Address(_)) => {
-                let text = format!(
-                    "{}is not used for {label}, which has a different address family",
-                    provided::source_text(reader)
-                );
-                reader.warn(spec, text);
-            }
-            (false, PeerHost::Interface(name)) => {
-                reader.warn(spec, format!("is not used for {label}: its sessions run over {name}"));
-            }
-        }
-    }
-    Some(candidates)
 }

@@ -4,8 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::enabled;
 use super::metal;
-use super::peers::{Candidate, EXPECTED_LOCAL_ADDRESS, invalid_source_class};
+use super::peers::Candidate;
 use super::reader::Reader;
+use super::sources::{EXPECTED_LOCAL_ADDRESS, invalid_source_class};
 use crate::base::vip::Vip;
 use crate::settings::mpbgp::MpBgp;
 use crate::settings::options::{

@@ -26,6 +26,7 @@ pub(super) fn services(
     if !enabled::has_services(reader) {
         return Some(None);
     }
+
     let namespace = namespace(reader);
     let class = class(reader);
     let interface = interface(reader);
@@ -112,6 +113,7 @@ fn pool(reader: &mut Reader<'_>) -> Option<Option<PoolName>> {
         return reader
             .reject(&SERVICES_POOL, format!("{text:?} lists addresses instead of a ConfigMap name; {remedy}"));
     }
+
     let (namespace, name) = text.split_once('/').unwrap_or((NAMESPACE, text));
     if !is_dns_label(namespace) || !is_dns_subdomain(name) {
         return reader.reject(

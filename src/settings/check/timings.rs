@@ -15,6 +15,7 @@ pub(super) fn timings(reader: &mut Reader<'_>, config: &Config) {
     for peer in &config.bgp.peers {
         bfd(reader, peer, config.bgp.hold_time);
     }
+
     let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
     if let Some(lease) = config.election.as_ref().or(services_lease) {
         duration(reader, lease);
@@ -75,6 +76,7 @@ fn bfd(reader: &mut Reader<'_>, peer: &PeerSettings, hold: Duration) {
     if hold.is_zero() {
         return;
     }
+
     let multiplier = u32::from(bfd.multiplier);
     let detection = bfd.tx.max(bfd.rx) * multiplier;
     let name = peer.name();
@@ -105,12 +107,14 @@ fn hold(reader: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
     if reader.is_default(&HOLD_TIME) && reader.is_default(&LEASE_DURATION) {
         return;
     }
+
     let detections = config.bgp.peers.iter().map(|peer| (peer.name(), node_detection(peer, config.bgp.hold_time)));
     let slowest = detections.max_by_key(|(_, detection)| detection.after);
     let Some((name, Detection { after: after @ Outage::AtMost(_), by })) = slowest else { return };
     if after <= Outage::AtMost(lease.duration * MAX_LEASE_DURATIONS) {
         return;
     }
+
     let worst = outages(config).into_iter().find(|row| row.failure == Failure::UplinkSilent);
     let worst = worst.map_or(after, |row| row.worst);
     let duration = lease.duration.as_secs();

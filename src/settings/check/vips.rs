@@ -28,6 +28,7 @@ pub(super) fn vips(reader: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesCo
             all.push(address);
         }
     }
+
     let vips = read(reader, spec, &all, !names.is_empty());
 
     let name_option = if by_dhcp { &DDNS } else { &DNS_MODE };
@@ -200,12 +201,14 @@ pub(crate) fn vip(entry: &str) -> Result<Vip, VipError> {
     if let Some(ip) = parse_with_brackets_or_port(address) {
         return Err(VipError::TrailingText(ip));
     }
+
     let ip: IpAddr = address.parse().map_err(|_| VipError::NotAnAddress)?;
 
     let host_mask = if ip.is_ipv4() { "32" } else { "128" };
     if mask.is_some_and(|mask| mask != host_mask) {
         return Err(VipError::Subnet(ip, host_mask));
     }
+
     match special_purpose(ip) {
         Some(class) => Err(VipError::NotRoutable(class)),
         None => Ok(Vip::new(ip)),

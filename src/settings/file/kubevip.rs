@@ -3,21 +3,19 @@
 //! Keys are case-insensitive, as in Go's JSON decoder, and legacy names are accepted. Unlike kube-vip, vipcast applies
 //! every supported key and warns about unknown ones.
 
+mod balancers;
 mod keys;
+mod peers;
 
-use secrecy::SecretString;
-
+use super::FileOptions;
 use super::place::Source;
-use super::tree::{Entry, MAX_EXPANSION, Node, Value, expansion_error};
-use super::{FileOptions, FilePeer, Place};
-use crate::settings::bfd;
-use crate::settings::mpbgp::{MpBgp, MpBgpError};
-use crate::settings::options::{Kind, LB_BACKEND_PORT, LB_BIND, LEADER_ELECTION, LOAD_BALANCERS, PEER_ADDRESS, Spec};
-use crate::settings::peer::{BGP_PORT, asn, before_colon, parse_address};
-use crate::settings::scalar::{decimal, go_bool, host_port, is_interface_name};
+use super::tree::{Entry, Node, Value};
+use crate::settings::options::{Kind, LEADER_ELECTION, Spec};
+use crate::settings::scalar::go_bool;
 use crate::settings::typo::{MAX_TYPO_DISTANCE, distance};
-use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings, password_rules};
-use keys::{Conversion, Key, PEER, Section, TOP};
+use balancers::balancers;
+use keys::{Conversion, Key, Section, TOP};
+use peers::{peer, single_peer};
 
 /// The node name, if the file sets it.
 pub(super) fn node_name(root: &Node) -> Option<&Node> {
@@ -145,12 +143,18 @@ fn scalar<'a>(node: &'a Node, name: &str) -> Option<(&'a str, &'a Node)> {
     }
 }
 
+/// The text of a scalar, or an empty string if it is unset.
+fn text<'a>(node: &'a Node, name: &str) -> &'a str {
+    scalar(node, name).map_or("", |(text, _)| text)
+}
+
 /// In all kube-vip versions, `singleNode: true` disables both Raft and any configured lease.
 fn single_node(root: &Node, file: &Source, options: &mut FileOptions) {
     let Some((text, node)) = scalar(root, "singleNode") else { return };
     if go_bool(normalize_bool(&LEADER_ELECTION, text, false)) != Some(true) {
         return;
     }
+
     // Such a file would use the member election, which needs no further setting.
     let are_members = value(root, "remotePeers").is_some() && value(root, "enableBGP").is_none();
     let remedy = if are_members { "" } else { " and set enableLeaderElection: true" };
@@ -167,231 +171,14 @@ fn single_node(root: &Node, file: &Source, options: &mut FileOptions) {
 /// Converts Raft peers to the `id:address:port` form of the legacy variables.
 fn raft_peers(spec: &'static Spec, value: &Node, file: &Source, options: &mut FileOptions) {
     let items = if let Value::List(items) = &value.value { items } else { std::slice::from_ref(value) };
-    let text = |item: &Node| match &item.value {
+    let member = |item: &Node| match &item.value {
         Value::Scalar { text, .. } => text.clone(),
-        _ => ["id", "address", "port"].map(|key| scalar(item, key).map_or("", |(text, _)| text)).join(":"),
+        _ => ["id", "address", "port"].map(|key| text(item, key)).join(":"),
     };
     // A peer without a name and address is Go's zero value.
-    let all: Vec<String> = items.iter().map(text).filter(|text| !matches!(text.as_str(), "" | "::" | "::0")).collect();
+    let all: Vec<String> =
+        items.iter().map(member).filter(|member| !matches!(member.as_str(), "" | "::" | "::0")).collect();
     if !all.is_empty() {
         options.set(spec, all.join(","), file.place(value));
-    }
-}
-
-/// Converts each load balancer port to `--loadBalancers` syntax. Current files list several ports; legacy files have
-/// one.
-fn balancers(list: &Node, file: &Source, options: &mut FileOptions) {
-    if !matches!(list.value, Value::List(_) | Value::Null) {
-        options.error(&file.place(list), "is not a list; expected a list of load balancers, such as [{port: 8443}]");
-    }
-    let text = |node, key| scalar(node, key).map_or("", |(text, _)| text);
-    // The backend port used if the members are the backends.
-    let mut members_port = None;
-    let mut copied_bytes = 0;
-    for item in list.items() {
-        section(item, &keys::BALANCER, file, options);
-        let backends = value(item, "backends").map(Node::items).unwrap_or_default();
-        let backends: Vec<String> = backends.iter().map(|backend| server(backend, file, options)).collect();
-        if backends.is_empty()
-            && let Some(port) = value(item, "backendPort")
-        {
-            let before = members_port.replace(text(item, "backendPort"));
-            if before.is_some_and(|before| before != text(item, "backendPort")) {
-                options.error(&file.place(port), "differs from another load balancer's; list the backends of this one");
-            }
-            option(&LB_BACKEND_PORT, port, file, options);
-        }
-        let vip_flag = match scalar(item, "bindToVip")
-            .map(|(text, node)| (go_bool(normalize_bool(&LB_BIND, text, false)), node))
-        {
-            Some((None, node)) => {
-                options.error(&file.place(node), "is not a boolean; expected true or false");
-                ""
-            }
-            Some((Some(true), _)) => ";vip",
-            Some((Some(false), _)) | None => "",
-        };
-        let ports = value(item, "ports").map_or(std::slice::from_ref(item), Node::items);
-        for port in ports {
-            let kind = text(port, "type");
-            let backends = backends.join(" ");
-            let balancer = format!("{};type={kind}{vip_flag};backends={backends}", text(port, "port"));
-            copied_bytes += balancer.len();
-            if copied_bytes > MAX_EXPANSION {
-                return options.error(&file.place(item), expansion_error("the backends of all ports"));
-            }
-            options.push(&LOAD_BALANCERS, &balancer, file.place(item));
-        }
-    }
-}
-
-/// A backend as `HOST:PORT`. Legacy `type: http` backends have a URL instead of an address.
-fn server(backend: &Node, file: &Source, options: &mut FileOptions) -> String {
-    section(backend, &keys::BACKEND, file, options);
-    let text = |key| scalar(backend, key).map_or("", |(text, _)| text);
-    let Some((url, node)) = scalar(backend, "url").or_else(|| scalar(backend, "rawURL")) else {
-        return host_port(text("address"), text("port"));
-    };
-    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-    if !scheme.eq_ignore_ascii_case("http") {
-        options.error(&file.place(node), "is not an http:// URL; for other backends, set address and port");
-    }
-    if !path.is_empty() {
-        options.warn(&file.place(node), "has a path, which is ignored because vipcast forwards TCP connections");
-    }
-    let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
-    if has_port { authority.to_owned() } else { format!("{authority}:80") }
-}
-
-/// Converts the `--peerAddress` peer, appending its port to the address.
-fn single_peer(value: &Node, file: &Source, options: &mut FileOptions) {
-    section(value, &keys::SINGLE_PEER, file, options);
-    let Some((address, node)) = scalar(value, "address") else { return };
-    let Some((port, _)) = scalar(value, "port") else { return };
-
-    // A port in the address takes precedence.
-    let Some((ip, BGP_PORT)) = parse_address(address) else { return };
-    let Some(port) = decimal(port).and_then(|port| u16::try_from(port).ok()) else { return };
-    let address = std::net::SocketAddr::new(ip, if port == 0 { BGP_PORT } else { port });
-    options.set(&PEER_ADDRESS, address.to_string(), file.place(node));
-}
-
-fn peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<FilePeer> {
-    let before = options.errors.len();
-    section(node, &PEER, file, options);
-    let mut reader = PeerReader { node, file, options };
-    let (host, mut port) = match reader.host() {
-        Some((host, port)) => (Some(host), port),
-        None => (None, BGP_PORT),
-    };
-    if let Some(given) =
-        reader.read("port", |text| decimal(text).and_then(|n| u16::try_from(n).ok()), "expected 1 to 65535")
-        && given != 0
-    {
-        port = given;
-    }
-    let asn = reader.asn(host.as_ref());
-    let multihop = reader.read("multiHop", go_bool, "expected true or false").unwrap_or_default();
-    let password = reader.password();
-    let mpbgp = reader.mpbgp();
-    let bfd = reader.bfd();
-    if options.errors.len() > before {
-        return None;
-    }
-    let peer = PeerSettings { password, hops: Hops::multihop(multihop), bfd, ..PeerSettings::new(host?, port, asn) };
-    Some(FilePeer { place: file.place(node), peer, mpbgp, settings: Vec::new() })
-}
-
-struct PeerReader<'a> {
-    node: &'a Node,
-    file: &'a Source,
-    options: &'a mut FileOptions,
-}
-
-impl PeerReader<'_> {
-    fn place(&self, node: &Node) -> Place {
-        self.file.place(node)
-    }
-
-    fn read<T>(&mut self, key: &str, read: impl Fn(&str) -> Option<T>, expected: &str) -> Option<T> {
-        let (text, node) = scalar(self.node, key)?;
-        let value = read(text);
-        if value.is_none() {
-            self.options.error(&self.place(node), format!("is invalid (not shown); {expected}"));
-        }
-        value
-    }
-
-    fn host(&mut self) -> Option<(PeerHost, u16)> {
-        match (scalar(self.node, "address"), scalar(self.node, "interface")) {
-            (Some((address, node)), _) => {
-                let host = parse_address(address).map(|(ip, port)| (PeerHost::Address(ip), port));
-                if host.is_none() {
-                    self.options
-                        .error(&self.place(node), "is not an IP address (not shown); host names are not supported");
-                }
-                host
-            }
-            (None, Some((name, _))) if is_interface_name(name) => {
-                Some((PeerHost::Interface(name.to_owned()), BGP_PORT))
-            }
-            (None, Some((_, node))) => {
-                self.options.error(
-                    &self.place(node),
-                    "is not a valid interface name (not shown); expected a value such as eth0",
-                );
-                None
-            }
-            (None, None) => {
-                self.options.error(
-                    &self.place(self.node),
-                    "has no address; give the peer's IP address, or the interface of an unnumbered peer",
-                );
-                None
-            }
-        }
-    }
-
-    fn asn(&mut self, host: Option<&PeerHost>) -> Option<u32> {
-        match (scalar(self.node, "as").filter(|(text, _)| *text != "0"), host) {
-            (Some((text, node)), _) => {
-                let quoted = before_colon(text);
-                asn(text)
-                    .map_err(|reason| self.options.error(&self.place(node), format!("AS number {quoted} {reason}")))
-                    .ok()
-            }
-            (None, Some(PeerHost::Address(_))) => {
-                self.options.error(&self.place(self.node), "has no as; expected the peer's AS number, 1 to 4294967295");
-                None
-            }
-            (None, Some(PeerHost::Interface(_)) | None) => None,
-        }
-    }
-
-    fn password(&mut self) -> Option<SecretString> {
-        let (text, node) = scalar(self.node, "password")?;
-        match password_rules(text.as_bytes()) {
-            Ok(()) => Some(text.into()),
-            Err(reason) => {
-                self.options.error(&self.place(node), reason);
-                None
-            }
-        }
-    }
-
-    fn mpbgp(&mut self) -> MpBgp {
-        let mut given = MpBgp::default();
-        for (key, name) in [("mpbgpNexthop", "mpbgp_nexthop"), ("mpbgpIPv4", "mpbgp_ipv4"), ("mpbgpIPv6", "mpbgp_ipv6")]
-        {
-            let Some((text, node)) = scalar(self.node, key) else { continue };
-            if let Err(MpBgpError::InvalidValue(reason)) = given.set(name, text) {
-                self.options.error(&self.place(node), format!("{text:?} {reason}"));
-            }
-        }
-        given
-    }
-
-    fn bfd(&mut self) -> Option<BfdSettings> {
-        let (_, node) = scalar(self.node, "bfdEnabled")?;
-        // Zero is Go's value for an unset field.
-        let part = |key: &str| scalar(self.node, key).map_or("", |(text, _)| text.trim_start_matches('0'));
-        let parts = ["bfdReceiveInterval", "bfdTransmitInterval", "bfdDetectMultiplier"].map(part).join(";");
-        let enabled = scalar(self.node, "bfdEnabled").map_or("", |(text, _)| text);
-        let place = self.place(node);
-        match bfd::parse(&format!("{enabled};{parts}"), false) {
-            Ok((bfd, notes)) => {
-                for note in notes {
-                    self.options.warn(&place, note);
-                }
-                bfd
-            }
-            Err(errors) => {
-                for error in errors {
-                    self.options.error(&place, error);
-                }
-                None
-            }
-        }
     }
 }

@@ -33,6 +33,7 @@ fn object(value_type: &ValueType, patch: bool) -> Value {
         }
         properties.insert(field.key.to_owned(), value);
     }
+
     let required: Vec<&str> =
         value_type.fields().filter(|field| field.required && !patch).map(|field| field.key).collect();
     let mut object = json!({ "type": "object", "properties": properties, "additionalProperties": false });

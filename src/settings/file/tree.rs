@@ -118,15 +118,18 @@ pub(super) fn parse(text: &str) -> Result<Node, Vec<SyntaxError>> {
     if text.len() > MAX_SIZE {
         return Err(vec![syntax_error(Position { line: 1, column: 1 }, "exceeds the size limit of 1 MiB")]);
     }
+
     let mut options = Options::default();
     options.set_emit_comments(false);
     options.flow_nesting_limit = MAX_DEPTH;
     options.block_nesting_limit = MAX_DEPTH;
     let mut builder = Builder::default();
+
     for event in Parser::new_from_str_with_options(text, options) {
         let (event, span) = event.map_err(|error| vec![scan_error(&error)])?;
         builder.handle_event(event, &span).map_err(|syntax_error| vec![syntax_error])?;
     }
+
     match builder.root {
         Some(root) if builder.errors.is_empty() => Ok(with_paths(root, String::new())),
         Some(_) => Err(builder.errors),
@@ -267,6 +270,7 @@ impl Builder {
             self.count_copy(&node, node.at)?;
             self.anchors.insert(anchor, node.clone());
         }
+
         let Some(OpenCollection { node: Node { value, .. }, key, .. }) = self.open.last_mut() else {
             match self.extra_document {
                 None => self.root = Some(node),
@@ -316,6 +320,7 @@ fn apply_merge_key(mut node: Node) -> Result<Node, SyntaxError> {
     let Some(index) = entries.iter().position(|entry| entry.key == MERGE_KEY) else { return Ok(node) };
     let Entry { at, value, .. } = entries.remove(index);
     let sources = if let Value::List(items) = value.value { items } else { vec![value] };
+
     for source in sources {
         let Value::Map(inherited) = source.value else {
             return Err(syntax_error(at, "the merge key << needs a mapping or a list of mappings, such as <<: *peer"));

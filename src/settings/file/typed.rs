@@ -29,6 +29,7 @@ pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
             vip(item, file, &mut options);
         }
     }
+
     let balancers = root.get("loadBalancers").map(Node::items).unwrap_or_default();
     for item in balancers {
         options.push(&LOAD_BALANCERS, text(item), file.place(item));
@@ -44,6 +45,7 @@ pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
         (root.get("election"), &LEADER_ELECTION),
         (metal, &METAL),
     ];
+
     for (section, switch) in sections {
         if let Some(section) = section {
             options.set_if_absent(switch, "true", file.place(section));
@@ -119,6 +121,7 @@ fn vip(node: &Node, file: &Source, options: &mut FileOptions) {
         }
         return;
     }
+
     let vip = match check::virtual_ip(text(address)) {
         Ok(vip) => vip,
         Err(reason) => return options.error(&file.place(address), format!("{:?} {reason}", text(address))),
@@ -158,6 +161,7 @@ fn peers(bgp: &Node, file: &Source, options: &mut FileOptions) {
     if bgp.get("peerDefaults").map_or(0, Node::bytes).saturating_mul(list.items().len()) > MAX_EXPANSION {
         return options.error(&file.place(list), expansion_error("peerDefaults"));
     }
+
     let mut peers = Vec::new();
     for item in list.items() {
         let merged = match bgp.get("peerDefaults") {
@@ -189,6 +193,7 @@ fn peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<FilePee
     {
         options.error(&file.place(node), "has no as; expected the peer's AS number, 1 to 4294967295");
     }
+
     let password = node.get("password").map(|password| {
         if let Err(reason) = password_rules(text(password).as_bytes()) {
             options.error(&file.place(password), reason);
@@ -198,6 +203,7 @@ fn peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<FilePee
     if let (Some(_), Some(path)) = (&password, node.get("passwordFile")) {
         options.error(&file.place(path), "conflicts with password; set only one of them");
     }
+
     let mut settings = settings(&PEER_MAPPING, node, file, options);
     if let Some(bfd) = node.get("bfd") {
         if bfd.get("enabled").is_none() {
@@ -207,11 +213,13 @@ fn peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<FilePee
         let is_off = bfd.get("enabled").is_some_and(is_off);
         settings.extend(bfd_settings.into_iter().filter(|(_, name, _)| !is_off || *name == "bfd"));
     }
+
     let port = node.get("port").and_then(|port| decimal(text(port))).and_then(|port| u16::try_from(port).ok());
     let multihop = node.get("multihop").is_some_and(|on| go_bool(text(on)) == Some(true));
     if options.errors.len() > earlier_errors {
         return None;
     }
+
     let hops = Hops::multihop(multihop);
     let peer = PeerSettings { password, hops, ..PeerSettings::new(host?, port.unwrap_or(BGP_PORT), asn) };
     Some(FilePeer { place: file.place(node), peer, mpbgp: MpBgp::default(), settings })

@@ -178,6 +178,7 @@ impl ValueType {
                 }
             }
         }
+
         let missing = self.fields().filter(|field| field.required && !patch && node.get(field.key).is_none());
         for field in missing {
             let text = format!("has no {}; expected {}", field.key, field.value_type.expected());

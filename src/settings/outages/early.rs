@@ -14,6 +14,7 @@ pub(crate) fn describe_outages(config: &Config, features: &Features) -> String {
     if lease(config).is_none() || rows.is_empty() {
         return outage_table(&rows, has_routers);
     }
+
     let holds_over = if has_control_plane(config) { features.preserves_vip } else { features.services_holdover };
     for row in &mut rows {
         if row.failure == Failure::ApiLost && holds_over && !config.has_routes() {
@@ -35,6 +36,7 @@ pub(crate) fn describe_outages(config: &Config, features: &Features) -> String {
             *row = OutageEstimate { worst, how, ..*row };
         }
     }
+
     let heartbeats = match features.heartbeat_interval {
         Some(_) => format!(
             "Early takeover needs a writable lease store and UDP port {} open between the nodes; `vipcast status`\n\

@@ -13,6 +13,7 @@ pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstim
     let withdraws = valid_for.saturating_sub(WITHDRAW_LEAD * 2);
     let lifetime = Duration::from_secs(valid_for.saturating_sub(LATE).as_secs());
     let next = format!("another node takes the lease {} after its last renewal", seconds(lease.duration));
+
     // The process may die between a renewal and the refresh of the address lifetime.
     let least = lifetime.saturating_sub(lease.retry_period);
     let kernel = format!("its kernel answers for at least {} more; {next}", seconds(least));

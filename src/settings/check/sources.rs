@@ -1,0 +1,108 @@
+//! Validates the source address or interface of the BGP sessions, and assigns it to the peers.
+
+use std::net::IpAddr;
+
+use super::peers::Candidate;
+use super::provided;
+use super::reader::Reader;
+use super::vips::special_purpose;
+use crate::base::vip::Vip;
+use crate::settings::options::{SOURCE_IF, SOURCE_IP};
+use crate::settings::{LocalEnd, PeerHost};
+
+/// The global session source, before it is matched to address families. The provider's value takes precedence.
+pub(super) fn global(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
+    let configured = configured_source(reader, vips)?;
+    let Some(ip) = provided::source_ip(reader) else { return Some(configured) };
+    provided::check_source(reader, ip, "", vips).then_some(LocalEnd::Address(ip))
+}
+
+pub(super) const EXPECTED_LOCAL_ADDRESS: &str = "; expected one of this node's own addresses";
+
+/// Why `ip` cannot be a source address. A loopback address reaches a routing daemon on this host.
+pub(super) fn invalid_source_class(ip: IpAddr, vips: &[Vip]) -> Option<&'static str> {
+    let is_vip = vips.iter().any(|vip| vip.address() == ip);
+    if is_vip {
+        return Some("a virtual IP");
+    }
+    if ip.is_loopback() { None } else { special_purpose(ip) }
+}
+
+fn configured_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
+    let interface = reader.interface(&SOURCE_IF);
+    let Some(text) = reader.text(&SOURCE_IP) else {
+        return interface.map(|name| name.map_or(LocalEnd::Any, LocalEnd::Interface));
+    };
+    if reader.text(&SOURCE_IF).is_some() {
+        let other = reader.name(&SOURCE_IF);
+        return reader.reject(&SOURCE_IP, format!("{text:?} conflicts with {other}; set only one of them"));
+    }
+
+    let Ok(ip) = text.parse::<IpAddr>() else {
+        return reader
+            .reject(&SOURCE_IP, format!("{text:?} is not an IP address; expected one of this node's addresses"));
+    };
+    match invalid_source_class(ip, vips) {
+        Some(class) => reader.reject(&SOURCE_IP, format!("{text:?} is {class}{EXPECTED_LOCAL_ADDRESS}")),
+        None => Some(LocalEnd::Address(ip)),
+    }
+}
+
+/// Assigns each peer's source. An address applies only to peers of its family; unnumbered peers use their own
+/// interface.
+pub(super) fn assign(
+    reader: &mut Reader<'_>,
+    mut candidates: Vec<Candidate>,
+    source: &LocalEnd,
+) -> Option<Vec<Candidate>> {
+    let spec = match source {
+        LocalEnd::Interface(_) => &SOURCE_IF,
+        LocalEnd::Address(_) | LocalEnd::Any => provided::source_option(reader).unwrap_or(&SOURCE_IP),
+    };
+
+    for Candidate { peer, own_source, .. } in &mut candidates {
+        peer.source = own_source.map_or(LocalEnd::Any, LocalEnd::Address);
+    }
+
+    // A source address that no peer can use is an error. If only some cannot, they get a warning below.
+    let is_numbered = |candidate: &Candidate| candidate.peer.host.address().is_some() && candidate.own_source.is_none();
+    let fits_no_peer = candidates.iter().any(is_numbered)
+        && !candidates
+            .iter()
+            .any(|candidate| candidate.own_source.is_some() || applies_to(source, &candidate.peer.host));
+    if let LocalEnd::Address(ip) = source
+        && fits_no_peer
+    {
+        let (ours, theirs) = if ip.is_ipv4() { ("IPv4", "IPv6") } else { ("IPv6", "IPv4") };
+        let labels: Vec<&str> = candidates.iter().map(|candidate| candidate.label.as_str()).collect();
+        let list = labels.join(", ");
+        let text = format!("\"{ip}\" is {ours}, but every peer is {theirs}: {list}; give an {theirs} address");
+        return reader.reject(spec, text);
+    }
+
+    for Candidate { label, peer, .. } in candidates.iter_mut().filter(|candidate| candidate.own_source.is_none()) {
+        if applies_to(source, &peer.host) {
+            peer.source = source.clone();
+            continue;
+        }
+        let text = match &peer.host {
+            PeerHost::Address(_) => {
+                let prefix = provided::source_text(reader);
+                format!("{prefix}is not used for {label}, which has a different address family")
+            }
+            PeerHost::Interface(name) => format!("is not used for {label}: its sessions run over {name}"),
+        };
+        reader.warn(spec, text);
+    }
+    Some(candidates)
+}
+
+/// Whether a session with `host` can use `source`.
+fn applies_to(source: &LocalEnd, host: &PeerHost) -> bool {
+    match (source, host) {
+        (LocalEnd::Any, _) | (LocalEnd::Interface(_), PeerHost::Address(_)) => true,
+        (LocalEnd::Address(ip), PeerHost::Address(address)) => ip.is_ipv4() == address.is_ipv4(),
+        (LocalEnd::Address(_), PeerHost::Interface(_)) => false,
+        (LocalEnd::Interface(source), PeerHost::Interface(name)) => source == name,
+    }
+}

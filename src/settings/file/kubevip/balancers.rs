@@ -1,0 +1,75 @@
+//! Converts the load balancers of kube-vip's file formats.
+
+use super::{keys, normalize_bool, option, scalar, section, text, value};
+use crate::settings::file::FileOptions;
+use crate::settings::file::place::Source;
+use crate::settings::file::tree::{MAX_EXPANSION, Node, Value, expansion_error};
+use crate::settings::options::{LB_BACKEND_PORT, LB_BIND, LOAD_BALANCERS};
+use crate::settings::scalar::{go_bool, host_port};
+
+/// Converts each load balancer port to `--loadBalancers` syntax. Current files list several ports; legacy files have
+/// one.
+pub(super) fn balancers(list: &Node, file: &Source, options: &mut FileOptions) {
+    if !matches!(list.value, Value::List(_) | Value::Null) {
+        options.error(&file.place(list), "is not a list; expected a list of load balancers, such as [{port: 8443}]");
+    }
+
+    // The backend port used if the members are the backends.
+    let mut members_port = None;
+    let mut copied_bytes = 0;
+    for item in list.items() {
+        section(item, &keys::BALANCER, file, options);
+        let backends = value(item, "backends").map(Node::items).unwrap_or_default();
+        let backends: Vec<String> = backends.iter().map(|backend| server(backend, file, options)).collect();
+        if backends.is_empty()
+            && let Some(port) = value(item, "backendPort")
+        {
+            // `--lbBackEndPort` is global, so all load balancers must agree on it.
+            let before = members_port.replace(text(item, "backendPort"));
+            if before.is_some_and(|before| before != text(item, "backendPort")) {
+                options.error(&file.place(port), "differs from another load balancer's; list the backends of this one");
+            }
+            option(&LB_BACKEND_PORT, port, file, options);
+        }
+
+        let vip_flag = if binds_to_vip(item, file, options) { ";vip" } else { "" };
+        let backends = backends.join(" ");
+        let ports = value(item, "ports").map_or(std::slice::from_ref(item), Node::items);
+        for port in ports {
+            let kind = text(port, "type");
+            let balancer = format!("{};type={kind}{vip_flag};backends={backends}", text(port, "port"));
+            copied_bytes += balancer.len();
+            if copied_bytes > MAX_EXPANSION {
+                return options.error(&file.place(item), expansion_error("the backends of all ports"));
+            }
+            options.push(&LOAD_BALANCERS, &balancer, file.place(item));
+        }
+    }
+}
+
+fn binds_to_vip(balancer: &Node, file: &Source, options: &mut FileOptions) -> bool {
+    let Some((text, node)) = scalar(balancer, "bindToVip") else { return false };
+    let is_on = go_bool(normalize_bool(&LB_BIND, text, false));
+    if is_on.is_none() {
+        options.error(&file.place(node), "is not a boolean; expected true or false");
+    }
+    is_on == Some(true)
+}
+
+/// A backend as `HOST:PORT`. Legacy `type: http` backends have a URL instead of an address.
+fn server(backend: &Node, file: &Source, options: &mut FileOptions) -> String {
+    section(backend, &keys::BACKEND, file, options);
+    let Some((url, node)) = scalar(backend, "url").or_else(|| scalar(backend, "rawURL")) else {
+        return host_port(text(backend, "address"), text(backend, "port"));
+    };
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+    if !scheme.eq_ignore_ascii_case("http") {
+        options.error(&file.place(node), "is not an http:// URL; for other backends, set address and port");
+    }
+    if !path.is_empty() {
+        options.warn(&file.place(node), "has a path, which is ignored because vipcast forwards TCP connections");
+    }
+    let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
+    if has_port { authority.to_owned() } else { format!("{authority}:80") }
+}

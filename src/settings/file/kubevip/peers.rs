@@ -1,0 +1,170 @@
+//! Converts the BGP peers of kube-vip's file formats.
+
+use secrecy::SecretString;
+
+use super::keys::{self, PEER};
+use super::{scalar, section, text};
+use crate::settings::file::place::Source;
+use crate::settings::file::tree::Node;
+use crate::settings::file::{FileOptions, FilePeer, Place};
+use crate::settings::mpbgp::{MpBgp, MpBgpError};
+use crate::settings::options::PEER_ADDRESS;
+use crate::settings::peer::{BGP_PORT, asn, before_colon, parse_address};
+use crate::settings::scalar::{decimal, go_bool, is_interface_name};
+use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings, bfd, password_rules};
+
+/// Converts the `--peerAddress` peer, appending its port to the address.
+pub(super) fn single_peer(value: &Node, file: &Source, options: &mut FileOptions) {
+    section(value, &keys::SINGLE_PEER, file, options);
+    let Some((address, node)) = scalar(value, "address") else { return };
+    let Some((port, _)) = scalar(value, "port") else { return };
+
+    // A port in the address takes precedence.
+    let Some((ip, BGP_PORT)) = parse_address(address) else { return };
+    let Some(port) = parse_port(port) else { return };
+    let address = std::net::SocketAddr::new(ip, if port == 0 { BGP_PORT } else { port });
+    options.set(&PEER_ADDRESS, address.to_string(), file.place(node));
+}
+
+/// Converts an item of the peer list. `None` if it has an error.
+pub(super) fn peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<FilePeer> {
+    let earlier_errors = options.errors.len();
+    section(node, &PEER, file, options);
+    let mut reader = PeerReader { node, file, options };
+    let (host, mut port) = match reader.host() {
+        Some((host, port)) => (Some(host), port),
+        None => (None, BGP_PORT),
+    };
+    if let Some(given) = reader.read("port", parse_port, "expected 1 to 65535")
+        && given != 0
+    {
+        port = given;
+    }
+
+    let asn = reader.asn(host.as_ref());
+    let multihop = reader.read("multiHop", go_bool, "expected true or false").unwrap_or_default();
+    let password = reader.password();
+    let mpbgp = reader.mpbgp();
+    let bfd = reader.bfd();
+    if options.errors.len() > earlier_errors {
+        return None;
+    }
+    let peer = PeerSettings { password, hops: Hops::multihop(multihop), bfd, ..PeerSettings::new(host?, port, asn) };
+    Some(FilePeer { place: file.place(node), peer, mpbgp, settings: Vec::new() })
+}
+
+fn parse_port(text: &str) -> Option<u16> {
+    u16::try_from(decimal(text)?).ok()
+}
+
+struct PeerReader<'a> {
+    node: &'a Node,
+    file: &'a Source,
+    options: &'a mut FileOptions,
+}
+
+impl PeerReader<'_> {
+    fn place(&self, node: &Node) -> Place {
+        self.file.place(node)
+    }
+
+    fn read<T>(&mut self, key: &str, read: impl Fn(&str) -> Option<T>, expected: &str) -> Option<T> {
+        let (text, node) = scalar(self.node, key)?;
+        let value = read(text);
+        if value.is_none() {
+            self.options.error(&self.place(node), format!("is invalid (not shown); {expected}"));
+        }
+        value
+    }
+
+    fn host(&mut self) -> Option<(PeerHost, u16)> {
+        match (scalar(self.node, "address"), scalar(self.node, "interface")) {
+            (Some((address, node)), _) => {
+                let host = parse_address(address).map(|(ip, port)| (PeerHost::Address(ip), port));
+                if host.is_none() {
+                    self.options
+                        .error(&self.place(node), "is not an IP address (not shown); host names are not supported");
+                }
+                host
+            }
+            (None, Some((name, _))) if is_interface_name(name) => {
+                Some((PeerHost::Interface(name.to_owned()), BGP_PORT))
+            }
+            (None, Some((_, node))) => {
+                self.options.error(
+                    &self.place(node),
+                    "is not a valid interface name (not shown); expected a value such as eth0",
+                );
+                None
+            }
+            (None, None) => {
+                self.options.error(
+                    &self.place(self.node),
+                    "has no address; give the peer's IP address, or the interface of an unnumbered peer",
+                );
+                None
+            }
+        }
+    }
+
+    fn asn(&mut self, host: Option<&PeerHost>) -> Option<u32> {
+        match (scalar(self.node, "as").filter(|(text, _)| *text != "0"), host) {
+            (Some((text, node)), _) => {
+                let quoted = before_colon(text);
+                asn(text)
+                    .map_err(|reason| self.options.error(&self.place(node), format!("AS number {quoted} {reason}")))
+                    .ok()
+            }
+            (None, Some(PeerHost::Address(_))) => {
+                self.options.error(&self.place(self.node), "has no as; expected the peer's AS number, 1 to 4294967295");
+                None
+            }
+            (None, Some(PeerHost::Interface(_)) | None) => None,
+        }
+    }
+
+    fn password(&mut self) -> Option<SecretString> {
+        let (text, node) = scalar(self.node, "password")?;
+        match password_rules(text.as_bytes()) {
+            Ok(()) => Some(text.into()),
+            Err(reason) => {
+                self.options.error(&self.place(node), reason);
+                None
+            }
+        }
+    }
+
+    fn mpbgp(&mut self) -> MpBgp {
+        let mut given = MpBgp::default();
+        for (key, name) in [("mpbgpNexthop", "mpbgp_nexthop"), ("mpbgpIPv4", "mpbgp_ipv4"), ("mpbgpIPv6", "mpbgp_ipv6")]
+        {
+            let Some((text, node)) = scalar(self.node, key) else { continue };
+            if let Err(MpBgpError::InvalidValue(reason)) = given.set(name, text) {
+                self.options.error(&self.place(node), format!("{text:?} {reason}"));
+            }
+        }
+        given
+    }
+
+    fn bfd(&mut self) -> Option<BfdSettings> {
+        let (enabled, node) = scalar(self.node, "bfdEnabled")?;
+        // Zero is Go's value for an unset field.
+        let part = |key: &str| text(self.node, key).trim_start_matches('0');
+        let parts = ["bfdReceiveInterval", "bfdTransmitInterval", "bfdDetectMultiplier"].map(part).join(";");
+        let place = self.place(node);
+        match bfd::parse(&format!("{enabled};{parts}"), false) {
+            Ok((bfd, notes)) => {
+                for note in notes {
+                    self.options.warn(&place, note);
+                }
+                bfd
+            }
+            Err(errors) => {
+                for error in errors {
+                    self.options.error(&place, error);
+                }
+                None
+            }
+        }
+    }
+}
