@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn milliseconds_are_milliseconds_and_what_is_empty_is_kube_vips_default() {
+    fn intervals_are_milliseconds_with_kube_vip_defaults() {
         let cases = [
             ("", None),
             ("false;;;", None),
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn large_numbers_are_microseconds_and_that_is_said() {
+    fn large_intervals_are_microseconds_with_a_warning() {
         let note = |name, us, ms| {
             format!("bfd {name} {us} is interpreted as microseconds, that is {ms} ms; specify it in milliseconds")
         };
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn each_mistake_says_what_was_expected() {
+    fn errors_state_the_expected_form() {
         let number = "bfd has a value that is not a number; expected true;300;300;3";
         let interval = |name, text| format!("bfd {name} {text} is out of range; expected 10 to 1000 (milliseconds)");
         let multiplier = |text| format!("bfd multiplier {text} is out of range; expected 3 to 255");
@@ -179,7 +179,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_read_without_panic_and_nothing_of_it_is_shown_where_it_is_hidden(
+        fn arbitrary_text_never_panics_or_shows_hidden_values(
             text in "\\PC*", numbers in "true;[0-9]{0,25};[0-9]{0,25};[0-9]{0,25}",
         ) {
             let _ = parse(&text, false);

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_are_taken_out_and_nothing_else() {
+    fn only_passwords_are_removed() {
         let text = "10.0.0.1:65001:a secret:true:1179, [2001:db8::1]:65001:other,10.0.0.2:65002,unnumbered:eth1::third,\
                     10.0.0.3:65003:p:false/mpbgp_nexthop=fixed;mpbgp_ipv6=2001:db8::9,10.0.0.1:65001:one::1180,10.0.0.4:1::true";
         let expected = Redacted {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_without_a_password() {
+    fn errors_never_show_a_password() {
         let error = without_passwords("10.0.0.1:65001:pass,word:false").unwrap_err();
         assert_eq!(error, ["peer 2: (not shown) is not an IP address; host names are not supported"]);
     }

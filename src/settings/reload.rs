@@ -127,7 +127,7 @@ mod tests {
     use super::super::tests::config;
 
     #[test]
-    fn what_can_change_while_it_runs_does() {
+    fn reloadable_settings_are_applied() {
         let before = config(&[("leaderElection", "true")], &[]);
         let flags = [
             ("address", "10.88.0.41"),
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_again_is_no_change() {
+    fn an_identical_configuration_needs_no_restart() {
         let (_, pending) = config(&[], &[]).taking_up(config(&[], &[]));
         assert_eq!(pending, Vec::<String>::new());
     }

@@ -27,7 +27,7 @@ mod priority;
 mod provided;
 mod timings;
 
-/// What every good configuration needs.
+/// A minimal valid configuration.
 const BASE: &[(&str, &str)] =
     &[("bgp", "true"), ("controlplane", "true"), ("address", "10.88.0.40"), ("bgppeers", "10.0.0.1:65001")];
 
@@ -114,7 +114,7 @@ fn the_defaults() {
 }
 
 #[test]
-fn everything_by_variables() {
+fn all_settings_can_come_from_variables() {
     let variables = [
         ("address", "10.88.0.40/32, 2001:db8::40"),
         ("vip_interface", "lo"),
@@ -184,7 +184,7 @@ fn start_implies_the_control_plane() {
 }
 
 #[test]
-fn a_line_of_0_3_means_the_control_plane() {
+fn a_v0_3_command_line_implies_the_control_plane() {
     let implies = |flags: &[(&str, &str)], variables: &[(&str, &str)]| raw(flags, variables).implies_control_plane();
     assert!(implies(&[("vip", "10.0.0.40"), ("arp", "true")], &[]));
     assert!(implies(&[], &[("address", "10.0.0.40"), ("cp_enable", ""), ("svc_enable", "false")]));
@@ -197,7 +197,7 @@ fn a_line_of_0_3_means_the_control_plane() {
 }
 
 #[test]
-fn virtual_ips_of_a_control_plane_elsewhere_are_no_services() {
+fn external_control_plane_vips_are_reserved() {
     let with = |address| [("controlplane", "false"), ("services", "true"), ("address", address)];
     let Config { vips, services, .. } = config(&with("10.88.0.40,fd00::40"), &[]);
     let reserved = ["10.88.0.40", "fd00::40"].map(|text| text.parse::<std::net::IpAddr>().unwrap()).to_vec();
@@ -208,7 +208,7 @@ fn virtual_ips_of_a_control_plane_elsewhere_are_no_services() {
 }
 
 #[test]
-fn a_variable_counts_before_a_flag() {
+fn a_variable_takes_precedence_over_a_flag() {
     let flags = [("localAS", "65001"), ("bgppeers", "10.0.0.1:1:GGGG"), ("controlplane", "true")];
     let variables = [
         ("bgp_as", "65002"),
@@ -236,7 +236,7 @@ fn a_variable_counts_before_a_flag() {
 }
 
 #[test]
-fn a_misspelt_variable_is_named_with_the_mistake_that_it_causes() {
+fn a_misspelled_variable_is_reported_with_the_error_it_causes() {
     let service = ("LB_PORT", "tcp://10.96.0.1:80");
     let variables = [("vip_adress", "10.88.0.40"), ("VIP_ARP", "true"), ("vip_apr", "true"), ("ADDRES", "x"), service];
     let odd =
@@ -272,7 +272,7 @@ fn log_levels_filter_as_slog_does() {
 }
 
 #[test]
-fn where_the_lease_lives() {
+fn the_lease_namespace_follows_kube_vip() {
     let place = |flags: &[(&str, &str)], own: Option<&str>| {
         let facts = Facts { service_account_namespace: own.map(str::to_owned), ..facts() };
         let flags: Vec<_> = flags.iter().chain(&[("leaderElection", "true")]).copied().collect();
@@ -340,7 +340,7 @@ fn secrets_stay_out_of_debug() {
 }
 
 #[test]
-fn the_table_names_nothing_twice() {
+fn option_names_are_unique() {
     let mut flags: Vec<&str> = OPTIONS.iter().flat_map(|s| s.aliases.iter().copied().chain([s.flag])).collect();
     let mut variables: Vec<&str> = OPTIONS.iter().flat_map(|s| s.variables).copied().collect();
     for spec in OPTIONS {
@@ -364,7 +364,7 @@ fn the_table_names_nothing_twice() {
 }
 
 #[test]
-fn the_pages_have_the_tables() {
+fn the_reference_pages_are_up_to_date() {
     let page = include_str!("../../docs/configuration.md");
     assert_eq!(page, reference(), "write its tables anew: vipcast reference > docs/configuration.md");
     assert!(page.contains(include_str!("../../docs/examples/config.yaml")), "the example is another one");
@@ -373,9 +373,9 @@ fn the_pages_have_the_tables() {
 }
 
 proptest! {
-    /// Any words give a configuration or mistakes, and a password is in neither's messages.
+    /// Any options yield a configuration or errors, and no message contains a password.
     #[test]
-    fn any_words_without_panic_or_password(
+    fn arbitrary_options_never_panic_or_leak_a_password(
         words in prop::collection::vec((0..OPTIONS.len(), any::<bool>(), "[a-f0-9:.,/\\[\\] -]{0,20}|true|\\PC{0,9}"), 0..12),
         password in "[G-Z]{9}",
         address in any::<bool>(),

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_lets_go_by_the_end_of_the_entitlement() {
+    fn the_address_expires_before_ownership_does() {
         let at = |millis| Instant::from_boot(Duration::from_millis(millis));
         let left = [4750, 4400, 4399, 1400, 1399, 0].map(|left| lifetime(Until::At(at(10_000 + left)), at(10_000)));
         assert_eq!(left, [Some(4), Some(4), Some(3), Some(1), None, None]);

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_reason_is_said_once_a_minute_and_numbers_make_none() {
+    fn a_new_reason_is_logged_once_a_minute_ignoring_digits() {
         let mut said = Said::default();
         assert!(said.is_news(Instant::from_boot(Duration::ZERO), "refused"));
         said.settle();
@@ -55,7 +55,7 @@ mod tests {
         let mut says = |seconds, reason: &str| said.is_news(Instant::from_boot(Duration::from_secs(seconds)), reason);
         assert!(says(0, "expired: 1 seconds ago"));
         assert!(!says(100, "expired: 101 seconds ago"));
-        // The last word was a minute ago and more.
+        // The last message was more than a minute ago.
         assert!(says(101, "no answer within 1s"));
         assert!(!says(102, "500: etcd failed"));
         assert!(!says(160, "500: etcd failed"));

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_speak_announces_until_the_lead_before_its_end() {
+    fn the_leader_withdraws_shortly_before_expiry() {
         let until = Until::At(at(10_000));
         let facts = facts(speak(Until::At(at(10_000)), 7));
         let announced = (VipSet::from([(vip(1), announce(until, 7))]), Some(at(9_750)));
@@ -185,13 +185,13 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_end_is_announced_for_ever() {
+    fn a_vip_without_expiry_is_advertised_indefinitely() {
         let facts = facts(speak(Until::Forever, 7));
         assert_eq!(desired(&facts, at(0)), (VipSet::from([(vip(1), announce(Until::Forever, 7))]), None));
     }
 
     #[test]
-    fn what_nobody_had_before_is_new_under_any_holder_but_the_last_moments_of_one() {
+    fn a_new_address_has_first_tenure_except_during_handover() {
         let mut facts = facts(Mandate::UNKNOWN);
         facts.claims[0].is_new = true;
         let tenures = [Tenure::First, Tenure::Settled, Tenure::Ending].map(|tenure| {
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_only_bind_announces_nothing() {
+    fn a_bind_only_node_advertises_nothing() {
         let facts = facts(Mandate::Bind { until: at(10_000) });
         assert_eq!(
             desired(&facts, at(9_999)),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_silent_want_nothing_and_so_does_who_knows_of_no_election() {
+    fn followers_and_unknown_elections_yield_no_vips() {
         for leftovers in [Leftovers::Remove, Leftovers::Keep, Leftovers::Foreign] {
             let facts = facts(Mandate::Silent(leftovers));
             assert_eq!((desired(&facts, at(0)), facts.leftovers(&facts.claims[0])), ((VipSet::new(), None), leftovers));
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_wants_nothing_whatever_it_is_allowed() {
+    fn shutdown_withdraws_every_vip() {
         let facts = Facts { is_leaving: true, ..facts(speak(Until::Forever, 7)) };
         assert_eq!(
             (desired(&facts, at(0)), facts.leftovers(&facts.claims[0])),
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_are_replaced_by_who_asks() {
+    fn claims_are_replaced_by_owner() {
         let service = Claim { owner: Owner::Service(ObjectName::new("a", "b")), ..claim(2, Nodes::All) };
         let mut facts = facts(speak(Until::Forever, 7));
         assert!(facts.replace(Owner::is_service, vec![service.clone()]));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn each_claim_goes_by_its_own_lease() {
+    fn each_claim_follows_its_own_lease() {
         let early = Until::At(at(5_000));
         let late = Until::At(at(6_000));
         let facts = Facts {
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_claims_for_an_address_the_longer_entitlement_counts() {
+    fn the_claim_that_expires_later_wins() {
         let early = Until::At(at(5_000));
         let late = Until::At(at(6_000));
         for (one, other) in [("a", "b"), ("b", "a")] {
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn each_vip_has_the_attributes_that_the_operator_gave_it() {
+    fn each_vip_has_its_configured_attributes() {
         let attributes = Attributes { med: Some(7), prepend: Some(2), ..Attributes::default() };
         let mut facts = facts(Mandate::Speak {
             until: Until::Forever,

@@ -87,7 +87,7 @@ mod tests {
     use crate::base::vip::Announcement;
 
     #[test]
-    fn the_kernel_hears_of_each_renewal_and_a_last_time_when_there_is_none() {
+    fn lifetimes_are_extended_on_renewal_and_once_before_expiry() {
         let at = |millis| Instant::from_boot(Duration::from_millis(millis));
         let vip = Vip::new([192, 0, 2, 1].into());
         let wanted = |until| VipSet::from([(vip, Wish::Announce(Announcement::new(Until::At(at(until)))))]);
@@ -96,7 +96,7 @@ mod tests {
             (lifetimes.due(&wanted(until), at(now)).len(), lifetimes.next(&wanted(until), at(now)))
         };
         assert_eq!(see(&lifetimes, 4750, 0), (0, None));
-        // Until 4000; the entitlement leaves room until 4350.
+        // The lifetime ends at 4000, and ownership would allow 4350.
         lifetimes.tell(vip, Until::At(at(4750)), at(0));
         assert_eq!(see(&lifetimes, 4750, 1000), (0, Some(at(3330))));
         assert_eq!(see(&lifetimes, 5750, 1010), (1, Some(at(4330))));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_a_few_leases_end_together_where_none_ends_sooner_for_it() {
+    fn lifetimes_of_a_few_leases_are_aligned_but_never_shortened() {
         let at = |millis| Instant::from_boot(Duration::from_millis(millis));
         let vip = |last| Vip::new([192, 0, 2, last].into());
         let due = |lifetimes: &Lifetimes, untils: &[u64], now| {
@@ -119,7 +119,7 @@ mod tests {
         let mut lifetimes = Lifetimes::default();
         lifetimes.tell(vip(1), Until::At(at(4750)), at(0));
         lifetimes.tell(vip(2), Until::At(at(4850)), at(100));
-        // The second has 3.45 s left: told now, it would end sooner.
+        // The second has 3.45 s left, so setting its lifetime now would shorten it.
         assert_eq!(due(&lifetimes, &[5750, 4850], 1000), [vip(1)]);
         lifetimes.tell(vip(1), Until::At(at(5750)), at(1000));
         assert_eq!(due(&lifetimes, &[5750, 5850], 1100), [vip(1), vip(2)]);

@@ -55,7 +55,7 @@ fn every_key_is_read() {
 }
 
 #[test]
-fn the_peers_that_hear_of_a_vip_are_read() {
+fn the_peer_list_of_a_vip_is_parsed() {
     let hosts = [
         PeerHost::Address([10, 0, 0, 1].into()),
         PeerHost::Address("2001:db8::1".parse().unwrap()),
@@ -70,7 +70,7 @@ fn the_peers_that_hear_of_a_vip_are_read() {
 }
 
 #[test]
-fn items_are_told_apart_by_commas_and_settings_by_semicolons() {
+fn commas_separate_items_and_semicolons_separate_settings() {
     let (items, errors) = parse(" 10.0.0.1 ; med=1 ;; bfd; ,, 2001:db8::1;med=2,", Scope::Peers);
     assert_eq!(errors, Vec::<String>::new());
     let item = |selector: &'static str, settings| Item { selector, label: format!("{selector:?}"), settings };
@@ -80,8 +80,8 @@ fn items_are_told_apart_by_commas_and_settings_by_semicolons() {
     assert_eq!(parse("", Scope::Vips), (vec![], vec![]));
 }
 
-/// Each wrong in one thing.
-const WRONG: &[(&str, &str)] = &[
+/// Each case has exactly one error.
+const INVALID: &[(&str, &str)] = &[
     ("*", "\"*\" sets nothing; expected PEER;key=value, and no comma or semicolon in a value"),
     ("*;comunity=1:1", "\"*\": unknown key \"comunity\"; did you mean community?"),
     (
@@ -122,8 +122,8 @@ const WRONG: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn each_mistake_says_what_was_expected() {
-    for (text, error) in WRONG {
+fn errors_state_the_expected_form() {
+    for (text, error) in INVALID {
         assert_eq!(parse(text, Scope::Peers), (vec![], vec![(*error).to_owned()]), "{text}");
     }
     let of_vips = parse("10.0.0.4;bfd;prepent=1;x=1,10.0.0.5", Scope::Vips);
@@ -137,7 +137,7 @@ fn each_mistake_says_what_was_expected() {
 }
 
 #[test]
-fn what_may_be_a_password_is_not_quoted() {
+fn possible_passwords_are_not_quoted() {
     let keys = |of: Scope| of.keys().map(|key| key.name).collect::<Vec<_>>().join(", ");
     let all = format!("expected one of {}", keys(Scope::Peers));
     let hidden = format!("unknown key (not shown); {all}");
@@ -160,7 +160,7 @@ fn what_may_be_a_password_is_not_quoted() {
 }
 
 #[test]
-fn what_is_too_long_is_refused() {
+fn overlong_values_are_rejected() {
     let long = "x".repeat(256);
     let many = (0..800).map(|n| format!("1:{n}")).collect::<Vec<_>>().join(" ");
     let error = |text: &str| parse(text, Scope::Peers).1;

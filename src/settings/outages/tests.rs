@@ -18,7 +18,7 @@ fn worst(flags: &[(&str, &str)]) -> Vec<(Failure, Option<u128>)> {
 }
 
 #[test]
-fn without_election_the_routers_notice() {
+fn anycast_outages_depend_on_router_detection() {
     let detected = "routers detect it by twice the hold time of 9 s and use the other nodes";
     let row = |failure, worst, how: &str| (failure, Some(worst), how.to_owned());
     assert_eq!(
@@ -37,7 +37,7 @@ fn without_election_the_routers_notice() {
 }
 
 #[test]
-fn under_a_lease_its_duration_counts_and_the_hold_time_for_a_silent_uplink_alone() {
+fn the_lease_bounds_all_outages_but_a_silent_uplink() {
     let lease = "another node takes the lease 5 s after its last renewal";
     let wins = "; its route is preferred over the stale one";
     let handover = "the lease is handed to a node with a BGP session";
@@ -62,7 +62,7 @@ fn under_a_lease_its_duration_counts_and_the_hold_time_for_a_silent_uplink_alone
 }
 
 #[test]
-fn where_the_fence_is_off_the_routers_timers_count() {
+fn router_timers_apply_without_fencing() {
     let two = ("bgppeers", "10.0.0.1:65001,10.0.0.2:65000");
     let of = |options: &str| worst(&[LEASE, two, ("bgpHoldTimer", "9"), ("bgpPeerOptions", options)]);
     let row = |failure, worst| (failure, Some(worst));
@@ -76,7 +76,7 @@ fn where_the_fence_is_off_the_routers_timers_count() {
         row(Failure::ApiLost, 1_550),
         row(Failure::ServerDead, 4_900),
     ];
-    // Inside the AS the rising LOCAL_PREF does it alone.
+    // For iBGP, the increasing LOCAL_PREF is enough.
     assert_eq!(of("10.0.0.2;med=5"), fenced);
     let mut exposed = fenced;
     for row in exposed
@@ -97,7 +97,7 @@ fn where_the_fence_is_off_the_routers_timers_count() {
 }
 
 #[test]
-fn what_no_timer_ends_is_unbounded() {
+fn an_outage_without_a_timer_is_unbounded() {
     let zero = ("bgpHoldTimer", "0");
     let row = |failure, worst| (failure, worst);
     assert_eq!(
@@ -113,12 +113,12 @@ fn what_no_timer_ends_is_unbounded() {
             row(Failure::ServerDead, Some(4_900)),
         ]
     );
-    // BFD goes on where there is no hold time.
+    // BFD still works with hold time 0.
     assert_eq!(worst(&[LEASE, zero, BFD]), worst(&[LEASE, BFD]));
 }
 
 #[test]
-fn the_slowest_peer_counts_and_bfd_only_where_it_is_the_faster() {
+fn the_slowest_peer_and_its_fastest_timer_decide() {
     let two = ("bgppeers", "10.0.0.1:65001,10.0.0.2:65002");
     let silent = |options: &str, hold| {
         let flags = [LEASE, two, ("bgpHoldTimer", hold), ("bgpPeerOptions", options)];
@@ -130,7 +130,7 @@ fn the_slowest_peer_counts_and_bfd_only_where_it_is_the_faster() {
 }
 
 #[test]
-fn the_table_is_one_line_a_failure() {
+fn the_table_has_one_line_per_failure() {
     let how = |text: &str| text.to_owned();
     let rows = [
         OutageEstimate { failure: Failure::Stopped, worst: Outage::AtMost(ROUTER_SWITCH), how: how("a") },
@@ -178,14 +178,14 @@ fn a_standby_takes_over_as_soon_as_the_router_notices() {
             ),
         ]
     );
-    // Where no BFD tells the router, the lease and the hold time of the holder are sooner than that of the router.
+    // Without BFD, the lease and the leader's hold timer expire before the router's.
     let without = worst(&[LEASE, standby, ("bgpHoldTimer", "9")]);
     let millis: Vec<_> = without.into_iter().filter_map(|(_, worst)| worst).collect();
     assert_eq!(millis, [100, 100, 5_300, 5_300, 600, 10_600, 100, 4_900]);
 }
 
 #[test]
-fn a_server_that_hangs_is_found_by_as_many_checks_as_it_takes() {
+fn a_hung_server_is_detected_at_the_failure_threshold() {
     let of = |flags: &[(&str, &str)]| rows(flags).pop();
     let url = ("controlPlaneHealthCheckAddress", "https://127.0.0.1:6443/readyz");
     let how = "3 checks fail, one every 5 s for 3 s each, then the lease is handed to a healthy node".to_owned();
@@ -195,7 +195,7 @@ fn a_server_that_hangs_is_found_by_as_many_checks_as_it_takes() {
 }
 
 #[test]
-fn in_a_lan_the_kernel_of_the_dead_answers_until_shortly_before_the_next_holder_does() {
+fn in_arp_mode_the_kernel_answers_until_shortly_before_takeover() {
     let lan = [("bgp", "false"), ("bgppeers", ""), ("arp", "true"), ("interface", "eth0"), ("address", "192.168.0.75")];
     assert_eq!(
         worst(&lan),
@@ -213,7 +213,7 @@ fn in_a_lan_the_kernel_of_the_dead_answers_until_shortly_before_the_next_holder_
 }
 
 #[test]
-fn nobody_checks_what_is_behind_the_route_that_a_dead_vipcast_left_in_a_table() {
+fn a_table_route_outlives_a_dead_process() {
     let table = [("bgp", "false"), ("bgppeers", ""), ("table", "true")];
     assert_eq!(worst(&table), [(Failure::Killed, None), (Failure::Frozen, None), (Failure::ServerDead, Some(4_400))]);
 }

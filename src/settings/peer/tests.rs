@@ -86,7 +86,7 @@ fn bfd_is_the_last_field_whatever_colons_an_ipv6_address_has() {
 }
 
 #[test]
-fn peers_are_told_apart_by_commas_and_empty_ones_count_for_nothing() {
+fn commas_separate_peers_and_empty_items_are_skipped() {
     let both = [peer("10.0.0.1", 1, "", false, 179, &[]), peer("10.0.0.2", 2, "", false, 179, &[])].concat();
     assert_eq!(list(",10.0.0.1:1,, 10.0.0.2:2,"), both.into_iter().map(Ok).collect::<Vec<_>>());
     assert_eq!(list(""), vec![]);
@@ -94,14 +94,14 @@ fn peers_are_told_apart_by_commas_and_empty_ones_count_for_nothing() {
 }
 
 #[test]
-fn white_space_around_a_password_is_kept_and_said() {
+fn white_space_around_a_password_is_kept_with_a_warning() {
     let note = "the password begins or ends with white space, which is part of it";
     let kept = peer("10.0.0.1", 1, "pw ", false, 179, &[note]);
     assert_eq!(list("10.0.0.1:1:pw "), kept.into_iter().map(Ok).collect::<Vec<_>>());
 }
 
 #[test]
-fn each_mistake_says_what_was_expected() {
+fn errors_state_the_expected_form() {
     let long = format!("10.0.0.1:1:{}", "x".repeat(81));
     let torn = "for a password with a colon or a comma, use --peerPassFile";
     let cases: &[(&str, &[&str])] = &[
@@ -156,7 +156,7 @@ fn each_mistake_says_what_was_expected() {
 }
 
 #[test]
-fn the_rest_of_a_torn_password_is_not_shown() {
+fn fragments_of_a_split_password_are_not_shown() {
     let hidden = "(not shown) is not an IP address; host names are not supported".to_owned();
     let mut expected: Vec<_> = peer("10.0.0.1", 1, "pa", false, 179, &[]).into_iter().map(Ok).collect();
     expected.push(Err(vec![hidden]));
@@ -164,7 +164,7 @@ fn the_rest_of_a_torn_password_is_not_shown() {
 }
 
 #[test]
-fn a_lone_address_takes_a_port() {
+fn a_peer_address_may_have_a_port() {
     let ip = |text: &str| text.parse::<IpAddr>().unwrap();
     assert_eq!(parse_address("10.0.0.1"), Some((ip("10.0.0.1"), 179)));
     assert_eq!(parse_address("10.0.0.1:1179"), Some((ip("10.0.0.1"), 1179)));
@@ -185,7 +185,7 @@ proptest! {
         parse_address(&list_like);
     }
 
-    /// Whatever a password tears apart, and whatever form the host has, no piece of it turns up in a message.
+    /// No fragment of a password appears in a message, whatever its separators and the form of the host.
     #[test]
     fn no_piece_of_a_password_is_shown(
         before in "(10\\.0\\.0\\.9:65001(::false)?,){0,2}",

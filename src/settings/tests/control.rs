@@ -3,13 +3,13 @@
 use super::*;
 
 #[test]
-fn healthz_has_a_port_where_one_is_given() {
+fn healthz_is_off_unless_a_port_is_set() {
     let port = |value: &str| config(&[], &[("health_check_port", value)]).health_port;
     assert_eq!([port("0"), port("8080")], [None, Some(8080)]);
 }
 
 #[test]
-fn http_is_answered_at_all_addresses_at_one_or_nowhere() {
+fn http_listens_on_all_addresses_one_or_none() {
     let http = |text: &str| config(&[("prometheusHTTPServer", text)], &[]).http.map(|address| address.to_string());
     let cases = [":2112", "127.0.0.1:9000", "[::1]:9000", "localhost:9000", "off", ""].map(http);
     assert_eq!(
@@ -22,7 +22,7 @@ fn http_is_answered_at_all_addresses_at_one_or_nowhere() {
 }
 
 #[test]
-fn the_socket_is_somewhere_or_off() {
+fn the_control_socket_has_a_path_or_is_off() {
     let socket = |text: &str| config(&[("controlSocket", text)], &[]).control_socket;
     assert_eq!(socket("/var/lib/vipcast/v.sock"), Some(PathBuf::from("/var/lib/vipcast/v.sock")));
     assert_eq!(socket("off"), None);

@@ -1,9 +1,9 @@
-//! What is wrong, what is odd, and the words it is said in.
+//! The text of errors and warnings.
 
 use super::*;
 
 #[test]
-fn all_mistakes_at_once() {
+fn all_errors_are_reported_at_once() {
     let flags = [
         ("arp", "true"),
         ("address", "10.88.0.40/24"),
@@ -42,7 +42,7 @@ fn all_mistakes_at_once() {
 }
 
 #[test]
-fn nothing_given_at_all() {
+fn an_empty_configuration_is_rejected() {
     let error = check(&raw(&[], &[]), Command::Manager, &Facts::default()).unwrap_err();
     assert_eq!(
         lines(&error.0),
@@ -58,11 +58,11 @@ fn nothing_given_at_all() {
     assert_eq!(lines(&error.0), ["--bgp (bgp_enable): no mode is enabled; add --bgp, --arp or --table"]);
 }
 
-/// Flags beyond the good ones, and the one line they get.
+/// Flags added to a valid configuration, and the one message that they cause.
 type Case = (&'static [(&'static str, &'static str)], &'static str);
 
-/// Each wrong in one thing.
-const WRONG: &[Case] = &[
+/// Each case has exactly one error.
+const INVALID: &[Case] = &[
     (&[("wireguard", "1")], "--wireguard (vip_wireguard): WireGuard mode: not supported; turn it off"),
     (
         &[("services", "1"), ("servicesPool", "Kube Vip")],
@@ -228,14 +228,14 @@ const WRONG: &[Case] = &[
 ];
 
 #[test]
-fn single_mistakes() {
-    for (flags, expected) in WRONG {
+fn each_invalid_value_has_one_error() {
+    for (flags, expected) in INVALID {
         assert_eq!(errors(flags, &[]), [*expected], "{flags:?}");
     }
 }
 
-/// Each good and worth a warning.
-const ODD: &[Case] = &[
+/// Each case is valid but causes a warning.
+const QUESTIONABLE: &[Case] = &[
     (&[("vip", "10.0.0.9")], "--vip (vip_address): \"10.0.0.9\" is ignored, because --address (address) is given too"),
     (
         &[("vip", "10.0.0.9:65001:hunter2")],
@@ -276,15 +276,15 @@ const ODD: &[Case] = &[
 ];
 
 #[test]
-fn odd_but_possible() {
-    for (flags, expected) in ODD {
+fn questionable_values_cause_warnings() {
+    for (flags, expected) in QUESTIONABLE {
         assert_eq!(warnings(flags, &[]), [*expected], "{flags:?}");
     }
     assert_eq!(warnings(&[("bgpHoldTimer", "0"), ("bgpKeepAliveInterval", "0")], &[]), Vec::<String>::new());
 }
 
 #[test]
-fn an_interface_the_host_does_not_have() {
+fn a_missing_interface_is_reported() {
     let facts = Facts { interfaces: Some(vec!["lo".to_owned(), "eth0".to_owned()]), ..facts() };
     let Err(Mistakes(found)) = checked(&[("interface", "eth1")], &[], &facts) else { panic!("eth1 was taken") };
     assert_eq!(

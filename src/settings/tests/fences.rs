@@ -21,7 +21,7 @@ fn the_fence_is_off_or_has_a_step() {
 }
 
 #[test]
-fn both_need_an_election() {
+fn fence_and_standby_need_an_election() {
     let expected = [STANDBY, FENCE].map(|option| {
         format!(
             "{option}: has no effect without --leaderElection (vip_leaderelection): all nodes advertise equal routes"
@@ -31,7 +31,7 @@ fn both_need_an_election() {
 }
 
 #[test]
-fn the_fence_reaches_no_peer_in_our_own_as() {
+fn the_fence_does_not_apply_to_ibgp_peers() {
     let peers = ("bgppeers", "10.0.0.1:65001,10.0.0.2:65000,10.0.0.3:65000");
     let expected = format!(
         "{FENCE}: 10.0.0.2:179, 10.0.0.3:179: in the local AS, where paths are not prepended; LOCAL_PREF selects the \
@@ -54,7 +54,7 @@ fn a_standby_without_bfd_waits_for_the_hold_time() {
 }
 
 #[test]
-fn a_standby_as_good_as_the_holder_is_warned_of() {
+fn a_standby_route_that_ties_with_the_leader_causes_a_warning() {
     let standby = ("bgpStandby", "true");
     let peers = ("bgppeers", "10.0.0.1:65001,10.0.0.2:65000");
     let output = |options: &str, of_vips: &[(&str, &str)]| {

@@ -30,7 +30,7 @@ fn error(name: &str, text: &str) -> Vec<String> {
     lines(&on(name, text, "cp-1", None).map(|_| ()).unwrap_err().0)
 }
 
-/// A file, flags and variables, as the program has them.
+/// Combines a file, flags and variables as the daemon does.
 fn layered(text: &str, flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Checked {
     let words = File::parse("/f.yaml", text).unwrap().words("cp-1", None);
     check(&raw(flags, variables).with_file(words), Command::Start, &files()).unwrap()
@@ -40,7 +40,7 @@ const SMALL: &str = "apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [10.88
                      peers: [{address: 10.0.0.1, as: 65001, password: GGGG}]\n";
 
 #[test]
-fn variables_and_flags_count_before_the_file_and_the_file_before_defaults() {
+fn variables_and_flags_override_the_file_which_overrides_defaults() {
     let Checked { config, warnings, .. } = layered(SMALL, &[], &[]);
     assert_eq!((config.bgp.local_as, lines(&warnings)), (65002, vec![]));
     let Checked { config, warnings, .. } = layered(SMALL, &[("localAS", "65000")], &[("bgp_as", "65003")]);
@@ -53,12 +53,12 @@ fn variables_and_flags_count_before_the_file_and_the_file_before_defaults() {
         ),
     ];
     assert_eq!((config.bgp.local_as, lines(&warnings)), (65003, expected));
-    // A flag with the default's value is a flag.
+    // A flag overrides the file even if it has the default value.
     assert_eq!(layered(SMALL, &[("localAS", "65000")], &[]).config.bgp.local_as, 65000);
 }
 
 #[test]
-fn of_start_the_file_counts_before_flags() {
+fn with_start_the_file_overrides_flags() {
     let layered = |flags: &[(&str, &str)], variables: &[(&str, &str)]| {
         let words = File::parse("/f.yaml", SMALL).unwrap().words("cp-1", None);
         let Checked { config, warnings, .. } =
@@ -78,13 +78,13 @@ fn of_start_the_file_counts_before_flags() {
 }
 
 #[test]
-fn peers_of_a_variable_take_the_place_of_the_files() {
+fn peers_in_a_variable_replace_those_in_the_file() {
     let Checked { config, warnings, .. } = layered(SMALL, &[("bgppeers", "10.0.0.9:65009")], &[]);
     assert_eq!(peers(&config), vec![at("10.0.0.9:179", 65009)]);
     let output = "--bgppeers (bgp_peers): the peers of /f.yaml:6:10 bgp.peers are ignored: variables and flags take \
          precedence over the file";
     assert_eq!(lines(&warnings), vec![output]);
-    // One more peer is one more.
+    // `--peerAddress` adds a peer instead of replacing the list.
     let flags = [("peerAddress", "10.0.0.9"), ("peerAS", "65009"), ("bgpPeerOptions", "*;med=7")];
     let config = layered(SMALL, &flags, &[]).config;
     let all: Vec<_> = config.bgp.peers.iter().map(|peer| (peer.name(), peer.attributes.med)).collect();
@@ -92,14 +92,14 @@ fn peers_of_a_variable_take_the_place_of_the_files() {
 }
 
 #[test]
-fn the_older_name_of_a_virtual_ip_counts_before_the_file_too() {
+fn the_legacy_vip_option_overrides_the_file() {
     let Checked { config, warnings, .. } = layered(SMALL, &[], &[("vip_address", "10.88.0.44")]);
     let output = "/f.yaml:3:8 vips[0]: \"10.88.0.40\" is ignored, because vip_address (--vip) is given too";
     assert_eq!((config.vips, lines(&warnings)), (vec![Vip::new([10, 88, 0, 44].into())], vec![output.to_owned()]));
 }
 
 #[test]
-fn passwords_of_a_file_are_nowhere_shown() {
+fn passwords_in_a_file_are_never_shown() {
     let words = File::parse("/f.yaml", SMALL).unwrap().words("cp-1", None);
     let raw = raw(&[], &[]).with_file(words);
     let config = check(&raw, Command::Start, &facts()).unwrap();
@@ -107,7 +107,7 @@ fn passwords_of_a_file_are_nowhere_shown() {
 }
 
 #[test]
-fn what_is_no_mapping_is_refused() {
+fn a_file_must_be_a_mapping() {
     let cases = [
         ("/f.yaml", "- a\n", "/f.yaml:1:1: is not a mapping of keys to values"),
         ("/f.yaml", "a: [\n", "/f.yaml:1:4: is not YAML: unclosed bracket"),
@@ -123,9 +123,9 @@ fn what_is_no_mapping_is_refused() {
 }
 
 proptest! {
-    /// Any file gives a configuration or mistakes, and no password is in what is said.
+    /// Any file yields a configuration or errors, and no message contains a password.
     #[test]
-    fn any_file_without_panic_or_password(
+    fn arbitrary_files_never_panic_or_leak_a_password(
         lines in prop::collection::vec(
             ("( {0,4}|- )", "(apiVersion|kind|vips|address|bgp|peers|as|bfd|overrides|nodes|bgpConfig|[a-zA-Z]{1,6})",
              "(: |:|: \\[|: \\{)", "([a-z0-9.:,]{0,9}|true|null|\\]|\\})"), 0..12),

@@ -1,8 +1,8 @@
-//! The health check: whom it asks, how often, and what is refused.
+//! The health check's target, timing and validation.
 
 use super::*;
 
-/// So many seconds, so many seconds, so many failures.
+/// The period and timeout in seconds, and the failure threshold.
 pub(super) fn every(period: u64, timeout: u64, fall: u32, target: HealthTarget) -> HealthConfig {
     HealthConfig {
         target,
@@ -34,7 +34,7 @@ fn health(flags: &[(&str, &str)]) -> Option<HealthConfig> {
 }
 
 #[test]
-fn without_an_address_it_is_this_nodes_own_server() {
+fn the_default_target_is_the_local_api_server() {
     assert_eq!(health(&[]), Some(own()));
     let port = HealthConfig { target: HealthTarget::Own { port: 8443 }, ..own() };
     assert_eq!(health(&[("port", "8443")]), Some(port));
@@ -50,7 +50,7 @@ fn without_an_address_it_is_this_nodes_own_server() {
 }
 
 #[test]
-fn with_an_address_kube_vips_defaults_hold() {
+fn a_custom_url_uses_kube_vip_defaults() {
     let urls = ["https://localhost:6443/livez", "http://[2001:db8::1]/", "https://API.example", "http://10.0.0.1?x=1"];
     for url in urls {
         assert_eq!(health(&[(ADDRESS, url)]), Some(every(5, 3, 3, HealthTarget::Url(url.to_owned()))));
@@ -60,7 +60,7 @@ fn with_an_address_kube_vips_defaults_hold() {
 }
 
 #[test]
-fn all_of_it_by_kube_vips_variables() {
+fn kube_vip_variables_configure_the_check() {
     let variables = [
         ("control_plane_health_check_address", "http://192.0.2.6:8080/healthz"),
         ("control_plane_health_check_period_seconds", "4"),
@@ -72,7 +72,7 @@ fn all_of_it_by_kube_vips_variables() {
 }
 
 #[test]
-fn off_is_off_and_says_what_has_no_effect() {
+fn a_disabled_check_warns_about_its_options() {
     assert_eq!(health(&[(ADDRESS, "off")]), None);
     assert_eq!(
         warnings(&[(ADDRESS, "off"), (TIMEOUT, "9"), (FAIL_OPEN, "true")], &[]),
@@ -85,7 +85,7 @@ fn off_is_off_and_says_what_has_no_effect() {
 }
 
 #[test]
-fn what_has_no_effect_is_a_warning() {
+fn ineffective_options_cause_warnings() {
     assert_eq!(
         warnings(&[(ADDRESS, "http://localhost/"), (CA, "/ca"), (FAIL_OPEN, "1"), ("leaderElection", "1")], &[]),
         [
@@ -98,7 +98,7 @@ fn what_has_no_effect_is_a_warning() {
 }
 
 #[test]
-fn wrong_addresses() {
+fn invalid_urls_are_rejected() {
     let output = |url: &str| {
         let lines = errors(&[(ADDRESS, url)], &[]);
         assert_eq!(lines.len(), 1, "{lines:?}");
@@ -132,7 +132,7 @@ fn wrong_addresses() {
 }
 
 #[test]
-fn wrong_numbers_and_names() {
+fn invalid_numbers_and_names_are_rejected() {
     let flags = [(PERIOD, "x"), (TIMEOUT, "1s"), (FAILURES, "x"), (NAME, "two words"), (FAIL_OPEN, "maybe")];
     assert_eq!(
         errors(&flags, &[]),

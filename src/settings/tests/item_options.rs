@@ -1,4 +1,4 @@
-//! What is set for single peers and virtual IPs.
+//! Per-peer and per-VIP options.
 
 use std::net::Ipv6Addr;
 
@@ -12,12 +12,12 @@ fn communities(text: &str) -> Communities {
     text.split(' ').map(|one| one.parse::<Community>().unwrap()).collect()
 }
 
-/// The peers of these options, next to the two and the two virtual IPs.
+/// The peers that result from these options, with two peers and two VIPs configured.
 fn tuned(items: &str) -> Vec<PeerSettings> {
     config(&[TWO, VIPS, ("bgpPeerOptions", items)], &[]).bgp.peers
 }
 
-/// A peer as it is shown: every field by equality.
+/// A peer's debug output, so that every field is compared.
 fn shown(peers: &[PeerSettings]) -> Vec<String> {
     peers.iter().map(|peer| format!("{peer:?}")).collect()
 }
@@ -33,7 +33,7 @@ fn plain() -> [PeerSettings; 2] {
 }
 
 #[test]
-fn every_setting_is_put_upon_the_peer_that_is_named() {
+fn every_setting_applies_to_the_selected_peer() {
     let [first, second] = plain();
     let six: Ipv6Addr = "2001:db8::9".parse().unwrap();
     let items = "10.0.0.1;ttl-security=2;community=65000:1 no-export;med=1;prepend=3;next-hop=10.0.0.9 2001:db8::9;\
@@ -71,7 +71,7 @@ fn every_setting_is_put_upon_the_peer_that_is_named() {
 }
 
 #[test]
-fn what_is_said_of_one_peer_counts_before_what_is_said_of_all_key_by_key() {
+fn a_specific_selector_overrides_the_wildcard_key_by_key() {
     let items = "[2001:db8::1]:179;med=3;bfd=false,2001:db8::1;med=2;prepend=0,*;med=1;prepend=1;bfd;bfd-rx=20";
     let [first, second] = plain();
     let of = |med, prepend| Attributes { med: Some(med), prepend: Some(prepend), ..Attributes::default() };
@@ -96,7 +96,7 @@ fn peers_are_named_by_address_address_and_port_or_interface() {
 }
 
 #[test]
-fn virtual_ips_have_what_is_set_for_them() {
+fn vip_options_set_route_attributes() {
     let given = |items: &str| config(&[VIPS, ("vipOptions", items)], &[]).vip_attributes;
     let [four, six] = ["10.88.0.40", "2001:db8::40"].map(|ip| Vip::new(ip.parse().unwrap()));
     let tagged = Attributes { communities: communities("1:1"), med: Some(1), ..Attributes::default() };
@@ -122,14 +122,14 @@ fn an_unnumbered_peer_takes_any_as_and_ipv4_routes_over_ipv6() {
     let unused = "--sourceIF (bgp_sourceif): is not used for peer 1 (unnumbered on eth0): its sessions run over eth0";
     assert_eq!(lines(&warnings), [unused]);
     let facts = Facts { interfaces: Some(vec!["lo".to_owned(), "eth1".to_owned()]), ..facts() };
-    // It may come later.
+    // The interface may appear later.
     let missing = "--bgppeers (bgp_peers): peer 1 (unnumbered on eth0): the interface does not exist yet, so the session waits \
          for it; available: lo, eth1";
     assert_eq!(lines(&checked(&flags, &[], &facts).unwrap().warnings), [missing, unused]);
 }
 
 #[test]
-fn next_hops_as_kube_vip_has_them() {
+fn next_hop_modes_match_kube_vip() {
     let hops = |peers: &str, flags: &[(&str, &str)], variables: &[(&str, &str)]| {
         let flags: Vec<_> = flags.iter().copied().chain([("bgppeers", peers)]).collect();
         let hop = |peer: PeerSettings| (peer.next_hop_v4, peer.next_hop_v6, peer.source);
@@ -145,7 +145,7 @@ fn next_hops_as_kube_vip_has_them() {
             (Some(four), Some(six), LocalEnd::Address(six.into()))
         ]
     );
-    // A source that is given stays, and what a peer says itself counts first.
+    // A configured source stays, and a peer's own options take precedence.
     let eth0 = LocalEnd::Interface("eth0".to_owned());
     let own = "10.0.0.1:1:::179:mpbgp_ipv4=10.0.0.8,10.0.0.2:1:::179:mpbgp_nexthop=auto_sourceif";
     assert_eq!(
@@ -154,7 +154,7 @@ fn next_hops_as_kube_vip_has_them() {
     );
     let auto = [("mpbgp_nexthop", "auto_sourceip"), ("bgp_sourceip", "10.0.0.7")];
     assert_eq!(hops("10.0.0.1:1", &[], &auto), [(None, None, LocalEnd::Address(Ipv4Addr::new(10, 0, 0, 7).into()))]);
-    // Our own option is the last word.
+    // `--bgpPeerOptions` takes precedence.
     let options = [("bgpPeerOptions", "*;next-hop=10.0.0.6")];
     let expected = (Some(Ipv4Addr::new(10, 0, 0, 6)), None, LocalEnd::Address(four.into()));
     assert_eq!(hops("10.0.0.1:1", &options, &global), [expected]);
@@ -169,7 +169,7 @@ fn a_loopback_next_hop_is_valid_for_a_loopback_peer() {
 }
 
 #[test]
-fn what_is_wrong_with_next_hops_is_said() {
+fn next_hop_errors_are_reported() {
     let peer = |options: &str| format!("10.0.0.1:1:::179:{options}");
     let output = |text: &str| vec![format!("--bgppeers (bgp_peers): peer 1 (10.0.0.1): {text}")];
     let cases = [
@@ -200,7 +200,7 @@ fn what_is_wrong_with_next_hops_is_said() {
 }
 
 #[test]
-fn next_hops_that_no_peer_takes_are_said() {
+fn unused_next_hops_cause_warnings() {
     let output = |list: &str, flags: &[(&str, &str)]| warnings(&[&[("bgppeers", list)], flags].concat(), &[]);
     let unused = |flag: &str| {
         format!(
@@ -226,7 +226,7 @@ fn next_hops_that_no_peer_takes_are_said() {
 }
 
 #[test]
-fn all_mistakes_of_items_at_once() {
+fn all_item_errors_are_reported_at_once() {
     let of_peers = "10.0.0.1;med=x;foo,eth0;med=1,a/b;med=1,*;med=1,*;med=2";
     let of_vips = "10.0.0.1;med=1,x;med=1";
     let peers = "--bgpPeerOptions (bgp_peer_options): ";
@@ -258,7 +258,7 @@ fn all_mistakes_of_items_at_once() {
 }
 
 #[test]
-fn settings_that_cannot_be_together_are_refused() {
+fn conflicting_settings_are_rejected() {
     let peers = "--bgpPeerOptions (bgp_peer_options): 10.0.0.1:179: ";
     let refused = |list: &str, items: &str, text: &str| {
         assert_eq!(errors(&[("bgppeers", list), ("bgpPeerOptions", items)], &[]), [format!("{peers}{text}")]);
@@ -285,7 +285,7 @@ fn settings_that_cannot_be_together_are_refused() {
 }
 
 #[test]
-fn bfd_is_for_one_of_the_peers_at_an_address() {
+fn only_one_peer_per_address_can_use_bfd() {
     let list = ("bgppeers", "10.0.0.1:1::false:179,10.0.0.1:1::false:180,10.0.0.2:1");
     assert_eq!(
         errors(&[list, ("bgpPeerOptions", "*;bfd")], &[]),
@@ -327,7 +327,7 @@ fn communities_of_a_peer_and_a_virtual_ip_fit_a_message_together() {
 }
 
 #[test]
-fn what_has_no_effect_or_turns_the_fence_off_is_said() {
+fn ineffective_or_unfencing_settings_cause_warnings() {
     let peers = "--bgpPeerOptions (bgp_peer_options): ";
     let output =
         |items: &str, more: &[(&str, &str)]| warnings(&[&[TWO, ("bgpPeerOptions", items)], more].concat(), &[]);
@@ -350,7 +350,7 @@ fn what_has_no_effect_or_turns_the_fence_off_is_said() {
             format!("--vipOptions (vip_options): \"10.88.0.40\": local-pref {fence}"),
         ]
     );
-    // No peer hears of it, so the fence's stays.
+    // No peer receives the attribute, so fencing still works.
     let vips = "--vipOptions (vip_options): ";
     let local_pref = [("localAS", "1"), ("vipOptions", "*;local-pref=1;prepend=1"), ("leaderElection", "true")];
     assert_eq!(
@@ -367,7 +367,7 @@ fn what_has_no_effect_or_turns_the_fence_off_is_said() {
 }
 
 #[test]
-fn a_drain_that_a_pod_has_no_time_for_is_said() {
+fn graceful_shutdown_beyond_the_grace_period_causes_a_warning() {
     let output = |items: &str| warnings(&[TWO, ("bgpPeerOptions", items)], &[]);
     assert_eq!(output("*;graceful-shutdown=10000"), Vec::<String>::new());
     assert_eq!(

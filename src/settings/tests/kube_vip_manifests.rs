@@ -1,11 +1,11 @@
-//! The environments that kube-vip's manifests of each era carry: each is taken as it is, or refused for its mode.
+//! The environments in the manifests of each kube-vip release. Each is accepted unless its mode is unsupported.
 
 use super::*;
 
-/// Peers, lease, warnings and notes, or the mistakes.
+/// The peer count, whether there is an election, the warnings and the notes; or the errors.
 type Outcome = Result<(usize, bool, Vec<String>, Vec<String>), Vec<String>>;
 
-/// What comes of an environment.
+/// Validates an environment.
 fn outcome(command: Command, variables: &[(&str, &str)]) -> Outcome {
     match check(&raw(&[], variables), command, &facts()) {
         Ok(Checked { config, warnings, notes }) => {
@@ -19,7 +19,7 @@ fn owned(lines: &[&str]) -> Vec<String> {
     lines.iter().map(|line| (*line).to_owned()).collect()
 }
 
-/// What is said of kube-vip's default hold time where the lease is given.
+/// The warning about kube-vip's default hold time if the lease duration is set.
 fn slow(peer: &str) -> String {
     format!(
         "--bgpHoldTimer (bgp_hold_time): {peer}:179: a silent uplink failure is detected after 30 s, by the hold \
@@ -29,7 +29,7 @@ fn slow(peer: &str) -> String {
 }
 
 /// v1.2.3's `manifest daemonset --bgp --controlplane --leaderElection`.
-const TODAY: &[(&str, &str)] = &[
+const CURRENT: &[(&str, &str)] = &[
     ("vip_arp", "false"),
     ("port", "6443"),
     ("vip_nodename", "n1"),
@@ -55,32 +55,32 @@ const TODAY: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn todays_daemonset() {
+fn current_daemonset() {
     let notes = owned(&["dhcp_mode (--dhcpMode): has no effect without --ddns (vip_ddns)"]);
-    assert_eq!(outcome(Command::Manager, TODAY), Ok((2, true, vec![], notes.clone())));
-    assert_eq!(outcome(Command::Service, TODAY), Ok((2, true, vec![], notes)));
+    assert_eq!(outcome(Command::Manager, CURRENT), Ok((2, true, vec![], notes.clone())));
+    assert_eq!(outcome(Command::Service, CURRENT), Ok((2, true, vec![], notes)));
 }
 
 #[test]
-fn todays_daemonset_with_services() {
+fn current_daemonset_with_services() {
     let services = [("svc_enable", "true"), ("svc_leasename", "plndr-svcs-lock"), ("svc_election", "true")];
-    let all: Vec<_> = TODAY.iter().chain(&services).copied().collect();
+    let all: Vec<_> = CURRENT.iter().chain(&services).copied().collect();
     let notes = owned(&["dhcp_mode (--dhcpMode): has no effect without --ddns (vip_ddns)"]);
     assert_eq!(outcome(Command::Manager, &all), Ok((2, true, vec![], notes)));
 }
 
 /// v1.2.3's `manifest daemonset --services --inCluster --bgp`: no control plane, and no election.
 #[test]
-fn todays_daemonset_for_services_alone() {
+fn current_daemonset_for_services_only() {
     let of_control_plane = |name: &str| ["address", "cp_", "vip_le", "vip_re"].iter().any(|of| name.starts_with(of));
     let services = [("svc_enable", "true"), ("svc_leasename", "plndr-svcs-lock"), ("vip_address", "")];
-    let all: Vec<_> = TODAY.iter().filter(|(name, _)| !of_control_plane(name)).chain(&services).copied().collect();
+    let all: Vec<_> = CURRENT.iter().filter(|(name, _)| !of_control_plane(name)).chain(&services).copied().collect();
     assert_eq!(outcome(Command::Manager, &all), Ok((2, false, vec![], vec![])));
 }
 
-/// What the generator of v1.2.3 can add, none of it in the way.
+/// The optional variables of v1.2.3's generator. None of them prevents startup.
 #[test]
-fn todays_extras() {
+fn current_optional_variables() {
     let extras = [
         ("vip_allow_interface_not_up", "true"),
         ("vip_interfaceloglobal", "true"),
@@ -98,7 +98,7 @@ fn todays_extras() {
         ("egress_withnftables", "true"),
         ("vip_skipdad", "true"),
     ];
-    let all: Vec<_> = TODAY.iter().filter(|(name, _)| !name.starts_with('d')).chain(&extras).copied().collect();
+    let all: Vec<_> = CURRENT.iter().filter(|(name, _)| !name.starts_with('d')).chain(&extras).copied().collect();
     let warnings = owned(&[
         "vip_interfaceloglobal (--loInterfaceGlobalScope): is ignored: a VIP takes the scope of the node's address and \
          is never a source address",
@@ -122,9 +122,9 @@ fn todays_extras() {
     assert_eq!(outcome(Command::Manager, &all), Ok((2, true, warnings, notes)));
 }
 
-/// kubespray's static pod with `kube_vip_arp_enabled`: booleans are Python's, and some words are there in any case.
+/// kubespray's static pod with `kube_vip_arp_enabled`. It has Python's booleans, and always sets some variables.
 #[test]
-fn kubesprays_pod_by_arp() {
+fn kubespray_pod_in_arp_mode() {
     let variables = [
         ("vip_arp", "True"),
         ("port", "6443"),
@@ -248,9 +248,9 @@ fn start_of_0_3() {
     assert_eq!(outcome(Command::Start, &bgp), Ok((1, true, vec![slow("10.0.0.1")], vec![])));
 }
 
-/// What raft was once: a LAN is meant, though nothing says so.
+/// Raft peers imply ARP mode, although no option enables it.
 #[test]
-fn start_among_listed_peers() {
+fn start_with_raft_peers() {
     let variables = [
         ("vip_interface", "eth0"),
         ("vip_address", "10.88.0.40"),
@@ -265,9 +265,9 @@ fn start_among_listed_peers() {
     assert_eq!(outcome(Command::Manager, &first), Ok((0, true, vec![alone.to_owned()], vec![])));
 }
 
-/// What v0.3's generator wrote wherever `--leaderElection` was left out: Kubernetes has the lease all the same.
+/// v0.3's generator wrote this whenever `--leaderElection` was omitted. The lease is still in Kubernetes.
 #[test]
-fn a_local_peer_that_nobody_gave() {
+fn a_generated_local_peer_selects_no_member_election() {
     let variables = [
         ("vip_arp", "true"),
         ("vip_interface", "eth0"),
@@ -309,9 +309,9 @@ fn the_load_balancer_of_0_1_5() {
 }
 
 #[test]
-fn modes_that_are_not_built() {
+fn unsupported_modes_are_rejected() {
     let refused = |name: &str, value: &str, output: &str| {
-        let all: Vec<_> = TODAY.iter().copied().chain([(name, value)]).collect();
+        let all: Vec<_> = CURRENT.iter().copied().chain([(name, value)]).collect();
         let end = "not supported";
         assert_eq!(outcome(Command::Manager, &all), Err(vec![output.replace("…", end)]));
     };
@@ -319,7 +319,7 @@ fn modes_that_are_not_built() {
 }
 
 #[test]
-fn lease_times_that_are_given_in_part() {
+fn partial_lease_timers_get_compatible_defaults() {
     let times = |variables: &[(&str, &str)]| {
         let Checked { config, warnings, .. } = checked(&[("leaderElection", "true")], variables, &facts()).unwrap();
         let lease = config.election.unwrap();

@@ -1,4 +1,4 @@
-//! Where the lease is kept.
+//! Lease stores and load balancers.
 
 use super::*;
 
@@ -22,7 +22,7 @@ fn a_lease_in_etcd() {
 }
 
 #[test]
-fn what_is_wrong_with_it() {
+fn invalid_lease_store_settings_are_rejected() {
     let error = |flags: &[(&str, &str)]| {
         errors(&[&[("leaderElectionType", "etcd"), ("leaderElection", "true")], flags].concat(), &[])
     };
@@ -44,9 +44,9 @@ fn what_is_wrong_with_it() {
     );
 }
 
-/// As `start -c` had it: nothing else is needed.
+/// As with kube-vip's `start -c`, no other option is needed.
 #[test]
-fn nodes_that_elect_among_themselves() {
+fn the_member_election_is_configured() {
     let member = |id: &str, host: &str| MemberConfig { id: id.to_owned(), host: host.to_owned(), port: 10000 };
     let lan = [("arp", "true"), ("bgp", "false"), ("interface", "eth0"), ("localPeer", "n1:10.0.0.11:10000")];
     let with = |more: &[(&'static str, &'static str)]| [&lan[..], more].concat();
@@ -88,7 +88,7 @@ fn load_balancers() {
     let cluster = ("leaderElection", "true");
     let servers = vec!["10.0.0.1:6443".to_owned(), "api:6443".to_owned()];
     assert_eq!(balancers(&[own]), [BalancerConfig { port: 8443, at_vips: true, servers, is_http: false }]);
-    // Today's: at the virtual IP, before all API servers.
+    // Current kube-vip listens on the VIP, in front of all API servers.
     let expected = BalancerConfig { port: 6443, at_vips: true, servers: vec![], is_http: false };
     assert_eq!(balancers(&[cluster, ("enableLoadBalancer", "true")]), [expected]);
     let web = BalancerConfig { port: 80, at_vips: false, servers: vec!["10.0.0.7:80".to_owned()], is_http: true };
@@ -104,9 +104,9 @@ fn load_balancers() {
     );
 }
 
-/// Connections would come back for ever, and an API server that starts later would find its port taken.
+/// Connections would loop forever, and an API server that starts later would find its port in use.
 #[test]
-fn load_balancers_that_lead_to_themselves() {
+fn forwarding_loops_are_rejected() {
     let error = |flags: &[(&str, &str)]| {
         let facts = Facts { addresses: vec![[10, 0, 0, 11].into()], ..facts() };
         checked(flags, &[], &facts).map(|checked| checked.config.balancers.len()).map_err(|Mistakes(all)| lines(&all))

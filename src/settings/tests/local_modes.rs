@@ -1,4 +1,4 @@
-//! The LAN and the routing table.
+//! ARP mode and routing-table mode.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn with(more: &[(&'static str, &'static str)]) -> Vec<(&'static str, &'static st
 }
 
 #[test]
-fn in_a_lan_there_is_always_an_election_and_no_session() {
+fn arp_mode_has_an_election_and_no_bgp_session() {
     let config = config(&with(&[]), &[]);
     let lease = config.election.as_ref().map(|lease| (lease.name.as_str(), lease.entitlement(Duration::ZERO)));
     assert_eq!(lease, Some(("plndr-cp-lock", Duration::from_millis(4750))));
@@ -20,7 +20,7 @@ fn in_a_lan_there_is_always_an_election_and_no_session() {
 }
 
 #[test]
-fn masks_are_those_of_the_lan() {
+fn arp_mode_uses_the_configured_prefix_lengths() {
     let lengths = |text| {
         let lengths = config(&with(&[("vipSubnet", text)]), &[]).prefix_lengths;
         (lengths.v4, lengths.v6)
@@ -32,7 +32,7 @@ fn masks_are_those_of_the_lan() {
 }
 
 #[test]
-fn what_is_odd_in_a_lan_is_said() {
+fn questionable_arp_settings_are_reported() {
     let variables = [("vip_arpRate", "100")];
     let output = ["vip_arpRate: 100 is less than 500; 3000 is used, as in kube-vip"];
     assert_eq!(warnings(&with(&[]), &variables), output);
@@ -54,7 +54,7 @@ fn what_is_odd_in_a_lan_is_said() {
 }
 
 #[test]
-fn a_routing_table_is_for_every_node() {
+fn routing_table_mode_has_no_election() {
     let table = [("arp", "false"), ("table", "true"), ("leaderElection", "true"), ("tableType", "2")];
     let Checked { config, notes, warnings, .. } = checked(&with(&table), &[], &facts()).unwrap();
     let kind = RouteKind::Local;
@@ -68,7 +68,7 @@ fn a_routing_table_is_for_every_node() {
 }
 
 #[test]
-fn ways_go_together() {
+fn modes_can_be_combined() {
     let config = config(&[("arp", "true"), ("table", "true")], &[]);
     let on = (config.bgp.is_on, config.arp.is_some(), config.table.is_some(), config.election.is_some());
     assert_eq!(on, (true, true, true, true));

@@ -4,10 +4,10 @@ use super::*;
 
 const PROJECT: &str = "6df7ab72-fdc6-4d3a-b7a8-4f1f4a3f2c11";
 
-/// Flags that turn it on beside BGP, with a token and a project.
+/// Flags that enable Equinix Metal with BGP, a token and a project.
 const ON: &[(&str, &str)] = &[("metal", "true"), ("metalKey", "t0ken"), ("metalProjectID", PROJECT)];
 
-/// The same in place of BGP.
+/// The same with Elastic IPs instead of BGP.
 const EIP: &[(&str, &str)] = &[("bgp", "false"), ("leaderElection", "true")];
 
 fn with(more: &[(&'static str, &'static str)]) -> Vec<(&'static str, &'static str)> {
@@ -30,7 +30,7 @@ fn metal(config: &Config) -> &MetalConfig {
 }
 
 #[test]
-fn beside_bgp_it_is_the_provider_and_in_its_place_it_moves_the_address() {
+fn metal_provides_peers_with_bgp_and_elastic_ips_without() {
     let Checked { config, warnings, .. } = checked(&with(&[]), &[], &facts()).unwrap();
     assert_eq!(lines(&warnings), Vec::<String>::new());
     let expected = MetalConfig {
@@ -47,7 +47,7 @@ fn beside_bgp_it_is_the_provider_and_in_its_place_it_moves_the_address() {
 }
 
 #[test]
-fn old_manifests_have_arp_beside_it() {
+fn old_manifests_combine_metal_with_arp() {
     let flags = [EIP, &[("arp", "true"), ("bgpStandby", "true"), ("bgppeers", "10.0.0.1:65001")]].concat();
     let flags = [ON, &flags].concat();
     let Checked { config, warnings, .. } = checked(&flags, &[], &facts()).unwrap();
@@ -74,7 +74,7 @@ fn the_old_names_are_the_same_options() {
 }
 
 #[test]
-fn the_token_is_the_flags_then_the_files_then_the_variables() {
+fn token_precedence_is_flag_file_variable() {
     const FILE: &str = r#"{"apiKey": "in-file", "projectId": "6DF7AB72-fdc6-4d3a-b7a8-4f1f4a3f2c12", "facility": "x"}"#;
     let facts = file("/p.json", FILE);
     let vars = [("PACKET_AUTH_TOKEN", "in-variable")];
@@ -105,7 +105,7 @@ fn the_token_is_the_flags_then_the_files_then_the_variables() {
 }
 
 #[test]
-fn what_is_wrong_is_named_and_the_token_is_not() {
+fn errors_never_show_the_token() {
     let error = |flags: &[(&'static str, &'static str)], vars: &[(&str, &str)], facts: &Facts| {
         let flags: Vec<_> = flags.iter().copied().chain([("metal", "true"), ("bgppeers", "")]).collect();
         lines(&checked(&flags, vars, facts).unwrap_err().0)
@@ -141,7 +141,7 @@ fn what_is_wrong_is_named_and_the_token_is_not() {
 }
 
 #[test]
-fn without_it_its_options_have_no_effect() {
+fn metal_options_have_no_effect_without_metal() {
     let expected = [
         "PACKET_AUTH_TOKEN (--metalAuthToken): has no effect without --metal (vip_packet)",
         "provider_config (--provider-config): has no effect without --metal (vip_packet)",

@@ -30,7 +30,7 @@ fn error(provided: Provided, flags: &[(&str, &str)]) -> Vec<String> {
 }
 
 #[test]
-fn while_the_provider_says_nothing_there_are_no_peers() {
+fn there_are_no_peers_while_provider_data_is_pending() {
     let options = [("bgpPeerOptions", "10.9.9.9;prepend=2"), ("mpbgpIPv4", "10.0.0.9"), ("vipOptions", "*;prepend=1")];
     let Checked { config, warnings, .. } = with(None, &options).unwrap();
     assert_eq!((peers(&config), warnings), (vec![], vec![]));
@@ -43,7 +43,7 @@ fn while_the_provider_says_nothing_there_are_no_peers() {
 }
 
 #[test]
-fn what_a_provider_says_lies_over_the_words() {
+fn provider_data_overrides_options() {
     let given = provided(vec![
         ProvidedPeer { password: Some("GGGG".into()), multihop: true, ..peer("10.0.0.1", 65001) },
         ProvidedPeer { source_ip: Some("2001:db8::11".parse().unwrap()), ..peer("2001:db8::1", 65001) },
@@ -91,7 +91,7 @@ fn what_a_provider_says_lies_over_the_words() {
 }
 
 #[test]
-fn the_words_count_where_a_provider_says_nothing() {
+fn options_apply_if_the_provider_omits_them() {
     let given =
         Provided { local_as: None, router_id: None, source_ip: None, ..provided(vec![peer("10.0.0.1", 65001)]) };
     let words = [("localAS", "65020"), ("bgpRouterID", "192.0.2.1"), ("sourceIP", "10.0.0.12")];
@@ -103,7 +103,7 @@ fn the_words_count_where_a_provider_says_nothing() {
 }
 
 #[test]
-fn what_a_provider_says_is_checked_as_words_are() {
+fn provider_data_is_validated_like_options() {
     let name = "--annotations (annotation): ";
     let output = |text: &str| vec![format!("{name}{text}")];
     assert_eq!(error(provided(vec![]), &[]), output("no peer is configured"));
@@ -132,7 +132,7 @@ fn what_a_provider_says_is_checked_as_words_are() {
 }
 
 #[test]
-fn a_prefix_is_what_kubernetes_takes() {
+fn the_annotation_prefix_follows_kubernetes_rules() {
     for prefix in ["metal.equinix.com", "bgp", "Metal.Equinix.com", "a-1.b"] {
         assert!(checked(&[("annotations", prefix)], &[], &facts()).is_ok(), "{prefix}");
     }
@@ -147,7 +147,7 @@ fn a_prefix_is_what_kubernetes_takes() {
 }
 
 #[test]
-fn a_virtual_ip_by_its_name() {
+fn a_vip_can_be_a_host_name() {
     let flags = [("address", "API.example.com,10.88.0.40"), ("dnsMode", "dual")];
     let unknown = config(&flags, &[]);
     let names = Some(NamesConfig { names: vec!["api.example.com".to_owned()], mode: DnsMode::Dual, by_dhcp: false });

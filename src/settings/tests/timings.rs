@@ -24,7 +24,7 @@ fn bfd_slower_than_the_hold_time_is_named_with_the_worst_case() {
     let text = warnings(&[("bgpHoldTimer", "9"), listed], &[]);
     assert_eq!(text.first().map(|text| text.starts_with("--bgppeers (bgp_peers): 10.0.0.1:179: the BFD")), Some(true));
     assert_eq!(warnings(&[("bgpHoldTimer", "21"), slow], &[]), Vec::<String>::new());
-    // Nothing is as slow as no timer at all.
+    // Hold time 0 is slower than any BFD timer.
     assert_eq!(warnings(&[("bgpHoldTimer", "0"), slow], &[]), Vec::<String>::new());
 }
 
@@ -52,7 +52,7 @@ fn a_hold_time_far_beyond_the_lease_is_named_with_the_worst_case() {
 }
 
 #[test]
-fn checks_that_take_long_are_named_with_the_worst_case() {
+fn slow_health_checks_are_reported_with_the_worst_case() {
     let failures = |number| warnings(&[("controlPlaneHealthCheckFailureThreshold", number)], &[]);
     let text = "--controlPlaneHealthCheckPeriodSeconds (control_plane_health_check_period_seconds): detecting a hung API \
          server takes up to 31.8 s (28 checks, period 1 s, timeout 1 s), during which the VIP points to it; reduce \

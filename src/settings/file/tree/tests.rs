@@ -29,7 +29,7 @@ fn fault(line: usize, column: usize, text: &str) -> Vec<(usize, usize, String)> 
 }
 
 #[test]
-fn yaml_and_json_are_one_tree() {
+fn yaml_and_json_give_the_same_tree() {
     let yaml = "# a comment\nbgp:\n  as: 65001\n  peers:\n  - {address: '10.0.0.1', as: \"1\"}\n  - address: fd00::1\nvip: ~\n";
     let expected = "{bgp@2:1={as@3:3=65001 peers@4:3=[{address@5:6=\"10.0.0.1\" as@5:27=\"1\"} {address@6:5=fd00::1}]} \
                     vip@7:1=null}";
@@ -40,7 +40,7 @@ fn yaml_and_json_are_one_tree() {
 }
 
 #[test]
-fn every_value_knows_its_way() {
+fn every_value_has_its_key_path() {
     let root = parse("a:\n- b: 1\n- c: [2, 3]\n").unwrap();
     let item = &root.get("a").unwrap().items()[1];
     let three = &item.get("c").unwrap().items()[1];
@@ -51,13 +51,13 @@ fn every_value_knows_its_way() {
 }
 
 #[test]
-fn an_alias_stands_for_what_it_names() {
+fn aliases_are_expanded() {
     assert_eq!(tree("a: &x {p: q}\nb: *x\n"), "{a@1:1={p@1:8=q} b@2:1={p@1:8=q}}");
     assert_eq!(faults("a: &x [*x]\n"), fault(1, 8, "has a recursive alias"));
 }
 
 #[test]
-fn what_is_no_document_is_refused_with_its_place() {
+fn syntax_errors_have_a_position() {
     assert_eq!(faults(""), fault(1, 1, "is empty; expected a mapping"));
     assert_eq!(faults("a: 1\n---\nb: 2\n"), fault(2, 1, "begins a second document; expected one in a file"));
     assert_eq!(
@@ -81,7 +81,7 @@ fn what_is_no_document_is_refused_with_its_place() {
 }
 
 #[test]
-fn hostile_documents_end_early() {
+fn oversized_documents_are_rejected_early() {
     let deep = "[".repeat(1000);
     assert_eq!(faults(&deep), fault(1, 33, "is nested deeper than 32 levels"));
     let indented: String = (0..200).map(|n| format!("{}a:\n", " ".repeat(n))).collect();

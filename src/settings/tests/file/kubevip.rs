@@ -1,6 +1,6 @@
 use super::*;
 
-/// What `sample config` of 0.1.1 prints, with a cluster's addresses; BGP is what came later.
+/// The output of `sample config` in v0.1.1, with a cluster's addresses and the BGP keys of later releases.
 const RAFT: &str = "remotePeers:
 - id: server2
   address: 192.168.0.2
@@ -28,7 +28,7 @@ loadBalancers:
 ";
 
 #[test]
-fn the_raft_era() {
+fn a_raft_era_file_is_converted() {
     let (config, warnings) = good("/vip.yaml", RAFT);
     assert_eq!(config.vips.iter().map(ToString::to_string).collect::<Vec<_>>(), ["10.88.0.40/32"]);
     assert_eq!((config.interface.as_deref(), config.election), (Some("eth0"), None));
@@ -39,9 +39,9 @@ fn the_raft_era() {
     assert_eq!(config.balancers, [BalancerConfig { port: 6443, at_vips: false, servers, is_http: false }]);
 }
 
-/// The keys of 0.1.5 and later are Go's names: in any case.
+/// Since v0.1.5 the keys are Go's field names, in any case.
 #[test]
-fn pascal_case_is_the_same() {
+fn keys_are_case_insensitive() {
     let pascal = "EnableBGP: yes\nVIP: 10.88.0.40\nInterface: eth0\nBGPConfig:\n  AS: 65002\n  RouterID: 10.0.0.5\n  Peers:\n  \
                   - Address: 10.0.0.1\n    AS: 65001\n    Password: 'a,b:c;d'\n    MultiHop: true\n";
     let camel = "enableBGP: true\nvip: 10.88.0.40\ninterface: eth0\nbgpConfig:\n  as: 65002\n  routerID: 10.0.0.5\n  peers:\n  \
@@ -56,7 +56,7 @@ fn pascal_case_is_the_same() {
 }
 
 #[test]
-fn the_0_3_releases_and_todays() {
+fn v0_3_and_current_files_are_converted() {
     let text = "enableBGP: true\nenableControlPane: true\nvipCidr: '32'\naddress: 10.88.0.40\nport: 8443\nnamespace: ha\n\
                 enableLeaderElection: true\nleaseDuration: 15\nrenewDeadline: 10\nretryPeriod: 2\nleaseName: lock\n\
                 nodeName: CP-7\nk8sConfigFile: /k\nlogging: -4\n\
@@ -85,9 +85,9 @@ fn the_0_3_releases_and_todays() {
     assert_eq!((config.bgp.hold_time, config.log.level), (Duration::from_secs(9), LogLevel::Debug));
 }
 
-/// `sample config` since 0.1.5 prints the whole of Go's structures: a zero, an empty text and null are nothing said.
+/// Since v0.1.5, `sample config` prints every field. Zero, an empty string and null mean unset.
 #[test]
-fn zeros_of_go_say_nothing() {
+fn go_zero_values_count_as_unset() {
     let zeros = "LocalPeer: {ID: '', Address: '', Port: 0}\nRemotePeers: []\nPort: 0\nLBPort: 0\nVIPCIDR: ''\nNamespace: ''\n\
                  LeaseName: ''\nLeaseDuration: 0\nRenewDeadline: 0\nRetryPeriod: 0\nRoutingTableID: 0\nLogging: 0\n\
                  HealthCheckPort: 0\nLoadBalancers: null\nEtcd: {CAFile: '', Endpoints: null}\nBGPPeers: null\n\
@@ -105,7 +105,7 @@ fn zeros_of_go_say_nothing() {
     };
     assert_eq!(read(zeros), read(plain));
     assert_eq!(read(zeros).2, Vec::<String>::new());
-    // In quotes Go would take it for text.
+    // Go would read a quoted value as a string.
     let quoted =
         "EnableBGP: true\nVIP: 10.88.0.40\nBGPConfig: {AS: '0', Peers: [{Address: 10.0.0.1, AS: '65001:GGGG'}]}\n";
     assert_eq!(
@@ -119,7 +119,7 @@ fn zeros_of_go_say_nothing() {
 }
 
 #[test]
-fn what_kube_vip_drops_is_said() {
+fn keys_that_kube_vip_drops_are_reported() {
     let text = format!(
         "{}enableBPG: true\nfoo: 1\nconfigFile: /x\n",
         "enableBGP: true\nvip: 10.88.0.40\nbgpPeers: '10.0.0.1:1'\n"
@@ -136,7 +136,7 @@ fn what_kube_vip_drops_is_said() {
 }
 
 #[test]
-fn mistakes_have_their_places() {
+fn errors_have_file_locations() {
     let text = "enableBGP: maybe\nenablebgp: true\nvip: {a: b}\nbgpConfig:\n  as: x\n  peers:\n  - {address: router, as: 1}\n  \
                 - {address: 10.0.0.1, multiHop: GGGG}\n  - {address: 10.0.0.2, as: 2, bfdEnabled: 1, bfdReceiveInterval: 5}\n";
     assert_eq!(
@@ -155,7 +155,7 @@ fn mistakes_have_their_places() {
 }
 
 #[test]
-fn who_asked_for_raft_has_an_election() {
+fn raft_settings_select_an_election() {
     let text = RAFT.replace("singleNode: true", "singleNode: false").replace("enableBGP: true\n", "");
     let (config, _) = good("/vip.yaml", &text);
     let Register::Members(members) = config.register else { panic!("{:?}", config.register) };
@@ -165,7 +165,7 @@ fn who_asked_for_raft_has_an_election() {
 }
 
 #[test]
-fn members_are_the_backends_where_that_is_said() {
+fn members_become_backends_on_request() {
     let text = "addPeersAsBackends: true\nlocalPeer: {id: server1, address: 192.168.0.1, port: 10000}\nremotePeers:\n- {id: \
                 server2, address: 192.168.0.2, port: 10000}\nvip: 10.88.0.40\ninterface: eth0\nloadBalancers:\n- {type: tcp, \
                 port: 8443, backendPort: 6444}\n";
@@ -175,7 +175,7 @@ fn members_are_the_backends_where_that_is_said() {
 }
 
 #[test]
-fn what_is_wrong_with_a_load_balancer_is_said() {
+fn load_balancer_errors_are_reported() {
     let file = |balancers: &str| {
         let members = "localPeer: {id: a, address: 192.168.0.1, port: 10000}\nremotePeers: []\n";
         format!("{members}vip: 10.88.0.40\ninterface: eth0\nloadBalancers: {balancers}\n")

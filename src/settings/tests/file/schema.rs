@@ -1,6 +1,6 @@
 use super::*;
 
-/// What another implementation of JSON Schema says, of what another implementation of YAML reads.
+/// Validates the text with independent implementations of YAML and JSON Schema.
 fn is_valid(text: &str) -> bool {
     let schema: serde_json::Value = serde_json::from_str(&schema()).unwrap();
     let mut compiler = boon::Compiler::new();
@@ -11,14 +11,14 @@ fn is_valid(text: &str) -> bool {
     schemas.validate(&document, index).is_ok()
 }
 
-/// What the program says of the form: no mistake, whatever else is wrong.
+/// Whether vipcast finds no schema error. Other errors do not count.
 fn fits(text: &str) -> bool {
     let errors = File::parse("/f.yaml", text).unwrap().words("cp-1", Some(&BTreeMap::new())).errors();
     errors.is_empty()
 }
 
 #[test]
-fn the_schema_in_the_documents_is_the_tables() {
+fn the_published_schema_is_up_to_date() {
     let page = include_str!("../../../../docs/config.schema.json");
     assert_eq!(page, schema(), "write it anew: vipcast schema > docs/config.schema.json");
 }

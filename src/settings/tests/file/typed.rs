@@ -2,7 +2,7 @@ use super::*;
 
 const EXAMPLE: &str = include_str!("../../../../docs/examples/config.yaml");
 
-/// A peer as plain values: name, AS, password, what it is called, BFD.
+/// A peer as plain values: name, AS, password, description, BFD.
 type Plain = (String, Option<u32>, Option<String>, Option<String>, Option<BfdSettings>);
 
 fn shown(config: &Config) -> Vec<Plain> {
@@ -55,7 +55,7 @@ fn the_example_of_the_reference_on_three_nodes() {
         (Some("eth0"), 65002, LogLevel::Debug)
     );
 
-    // The name in an override counts in any case, and another rack's override does not.
+    // Node names in overrides are case-insensitive. Another rack's override does not apply.
     let config = on("/f.yaml", &EXAMPLE.replace("cp-3", "CP-3"), "cp-3", Some(&[(RACK, "r3")])).unwrap().config;
     assert_eq!((config.interface.as_deref(), config.bgp.local_as), (Some("eth0"), 65000));
 }
@@ -72,7 +72,7 @@ fn labels_that_are_not_known_yet_are_waited_for() {
 }
 
 #[test]
-fn null_takes_away_and_lists_are_replaced() {
+fn overrides_delete_with_null_and_replace_lists() {
     let text = format!("{SMALL}election: {{}}\noverrides: [{{nodes: cp-1, election: null, vips: 10.88.0.41}}]\n");
     let (config, warnings) = good("/f.yaml", &text);
     assert_eq!((config.election, warnings), (None, vec![]));
@@ -81,7 +81,7 @@ fn null_takes_away_and_lists_are_replaced() {
 }
 
 #[test]
-fn json_says_the_same() {
+fn json_is_equivalent_to_yaml() {
     let json = r#"{"apiVersion": "vipcast.io/v1alpha1", "kind": "Config", "vips": ["10.88.0.40"], "health": {"enabled": false},
         "bgp": {"localAS": "65002", "listenPort": 1790, "peers": [{"address": "10.0.0.1", "as": 65001, "multihop": true,
         "communities": "no-export", "families": ["ipv4"], "nextHop": "self", "connect": "both"}]}}"#;
@@ -95,7 +95,7 @@ fn json_says_the_same() {
 }
 
 #[test]
-fn every_mistake_at_once_with_its_place() {
+fn all_errors_are_reported_with_their_locations() {
     let text = "apiVersion: vipcast.io/v1alpha1
 kind: Config
 vips: [10.88.0.400, {address: 10.88.0.41, communities: [x]}]
@@ -151,7 +151,7 @@ overrides:
 }
 
 #[test]
-fn what_is_wrong_together_has_the_place_too() {
+fn conflicting_settings_have_locations() {
     let peers = |peers: &str| SMALL.replace("[{address: 10.0.0.1, as: 65001, password: GGGG}]", peers);
     let output = |text: &str| error("/f.yaml", &peers(text));
     assert_eq!(
@@ -189,7 +189,7 @@ fn what_is_wrong_together_has_the_place_too() {
 }
 
 #[test]
-fn a_key_that_lacks_hides_no_other_mistake() {
+fn a_missing_key_hides_no_other_error() {
     let output = error("/f.yaml", &SMALL.replace("kind: Config\n", "").replace("10.88.0.40", "1.2.3"));
     assert_eq!(
         output,
@@ -201,7 +201,7 @@ fn a_key_that_lacks_hides_no_other_mistake() {
 }
 
 #[test]
-fn another_document_of_kubernetes_is_no_configuration() {
+fn other_kubernetes_documents_are_rejected() {
     let output = error("/f.yaml", "apiVersion: v1\nkind: Pod\n");
     assert_eq!(
         output,
@@ -212,9 +212,9 @@ fn another_document_of_kubernetes_is_no_configuration() {
     );
 }
 
-/// Each row of the table means something: its option and its setting exist.
+/// A key without a description would refer to a setting that does not exist.
 #[test]
-fn the_table_names_what_there_is() {
+fn every_key_has_a_description() {
     let page = schema();
     assert_eq!(page.matches("\"description\": \"\"").count(), 0, "a key has no description");
 }
