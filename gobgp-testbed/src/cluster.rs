@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::host::Host;
 use crate::lab::{Lab, Net, VIP};
-use crate::parts::api::{Api, EVENTS_OF_LEASES, LEASES, Lease, NODES, VIPCAST_USER};
+use crate::parts::api::{Api, LEASE_EVENTS, LEASES, Lease, NODES, VIPCAST_USER};
 use crate::parts::apiserver::{self, ApiServer};
 use crate::parts::etcd::Etcd;
 use crate::parts::pki::{Pair, Pki};
@@ -244,7 +244,7 @@ impl Cluster {
         }
 
         self.reset_endpoint_port()?;
-        for path in [LEASES, NODES, SERVICES, SLICES, EVENTS, EVENTS_OF_LEASES] {
+        for path in [LEASES, NODES, SERVICES, SLICES, EVENTS, LEASE_EVENTS] {
             self.delete_all(path)?;
         }
         Ok(())

@@ -117,7 +117,7 @@ impl Backend {
 
     fn spec(&self, number: u8) -> Result<Spec> {
         match self {
-            Self::Members(site) => Ok(site.spec(number, &[]).among_members(number)),
+            Self::Members(site) => Ok(site.spec(number, &[]).member_election(number)),
             Self::Kubernetes(cluster) => cluster.spec(number, &[]),
         }
     }
@@ -179,7 +179,7 @@ pub fn run(arguments: &[&str]) -> Result<()> {
     timeline.watch(&backend, OBSERVATION)?;
 
     let outage = timeline.probe.longest_gap(killed, clock::now())?;
-    let failover = timeline.probe.wait_answer(next, killed, TIMEOUT)?.saturating_sub(killed);
+    let failover = timeline.probe.wait_reply(next, killed, TIMEOUT)?.saturating_sub(killed);
     println!(
         "\nVIP {VIP} failed over from n{leader} to n{next} in {:.2} s; the longest outage was {:.2} s",
         failover.as_secs_f64(),
@@ -273,7 +273,7 @@ impl Timeline {
     }
 
     fn poll_ping(&mut self) -> Result<()> {
-        let replies = self.probe.answers()?;
+        let replies = self.probe.replies()?;
         for pair in replies.windows(2).skip(self.replies_seen.saturating_sub(1)) {
             let [before, after] = pair else { continue };
             let gap = after.received.saturating_sub(before.received);

@@ -132,7 +132,7 @@ impl<'a> Lan<'a> {
     /// # Errors
     /// If there is no such node.
     pub fn environment(&self, number: u8) -> Result<Vec<(&'static str, String)>> {
-        let mut environment = kubevip::in_the_lan(self.cluster, number)?;
+        let mut environment = kubevip::arp_environment(self.cluster, number)?;
         let socket = self.cluster.site.node(number)?.file("vipcast.sock");
         environment.push(("control_socket", socket.display().to_string()));
         environment.extend(self.extra_env.iter().cloned());
@@ -193,7 +193,7 @@ impl<'a> Lan<'a> {
         let from = clock::now();
         self.start_speaker(1)?;
         let reply = wait::until("the first reply", TIMEOUT, || {
-            let replies = probe.answers()?;
+            let replies = probe.replies()?;
             replies.iter().find(|reply| reply.sent >= from).copied().context("no reply")
         })?;
 
@@ -246,8 +246,8 @@ impl<'a> Lan<'a> {
         let probe = self.start_probe(vip())?;
         wait::until("replies from exactly one node", TIMEOUT, || {
             let since = clock::now().saturating_sub(STABLE_FOR);
-            let first = probe.answers()?.first().context("no reply")?.sent;
-            let nodes = probe.answered_by(since)?;
+            let first = probe.replies()?.first().context("no reply")?.sent;
+            let nodes = probe.replies_by_node(since)?;
             match nodes.keys().collect::<Vec<_>>()[..] {
                 [Some(node)] if first < since => Ok(*node),
                 _ => bail!("replies by node: {nodes:?}"),
@@ -287,7 +287,7 @@ impl<'a> Lan<'a> {
         let near = self.start_probe(vip())?;
         let far = Probe::start(&self.cluster.site.lab.client, vip(), PING_INTERVAL)?;
         for probe in [&near, &far] {
-            probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
+            probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
         }
 
         let from = clock::now();
@@ -401,7 +401,7 @@ impl<'a> Lan<'a> {
 /// Counts the replies of the old leader that arrived after the takeover.
 fn count_stale_replies(probe: &Probe, old_leader: u8, from: Duration) -> Result<usize> {
     let takeover = probe.first_takeover_reply(old_leader, from)?.context("no other node replied")?.received;
-    let replies = probe.answers()?;
+    let replies = probe.replies()?;
     Ok(replies.iter().filter(|reply| reply.received > takeover && reply.node == Some(old_leader)).count())
 }
 

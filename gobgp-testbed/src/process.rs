@@ -259,7 +259,7 @@ impl Log {
 
     /// The text written since the program was last started under this name.
     #[must_use]
-    pub fn of_last_start(&self) -> String {
+    pub fn since_last_start(&self) -> String {
         let text = self.text();
         // `Process::spawn` writes a header line that starts with "# ".
         let is_line_start = |offset: usize| offset == 0 || text.get(..offset).is_some_and(|head| head.ends_with('\n'));

@@ -148,7 +148,7 @@ impl RequestCounts {
         let mut count = 0;
         for number in 1..=3 {
             let api = cluster.api(number)?;
-            count += wait::until("an API server's counters", TIMEOUT, || api.requests_answered())?;
+            count += wait::until("an API server's counters", TIMEOUT, || api.request_count())?;
         }
         Ok(Self { at, count })
     }

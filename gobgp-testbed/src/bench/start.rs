@@ -112,7 +112,7 @@ impl Fixture {
     fn measure_session(&self, start: Duration, program: Program, results: &mut Measurements) -> Result<()> {
         let route = self.wait_route(start)?;
         let announced = self.wait_announced(start)?;
-        let established = established(&self.capture.seen()?, start, self.address)?;
+        let established = established(&self.capture.events()?, start, self.address)?;
         results.add(&ESTABLISHED, program, millis(start, established));
         results.add(&FIRST_UPDATE, program, millis(established, announced));
         results.add(&ROUTE_ALONE, program, millis(start, route));

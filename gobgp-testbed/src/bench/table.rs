@@ -78,7 +78,7 @@ impl Fixture {
         let node = site.lab.host(name, &[(Net::Data, NODE)])?;
         let router = |index| site.lab.host(&format!("{name}r{index}"), &[(Net::Data, FIRST_ROUTER + index)]);
         let routers = (0..routers).map(router);
-        let capture = Capture::of(&node, Net::Data, SYN_FILTER)?;
+        let capture = Capture::with_filter(&node, Net::Data, SYN_FILTER)?;
         Ok(Self { routers: routers.collect::<Result<_>>()?, capture, node })
     }
 
@@ -105,7 +105,7 @@ impl Fixture {
         self.node.nft("delete table inet gate")?;
 
         let full_at = wait_route_count(&routers, VIPS)?;
-        let events = self.capture.seen()?;
+        let events = self.capture.events()?;
         let mut longest = 0.0_f64;
         for (index, full_at) in (0..).zip(full_at) {
             // Earlier attempts were rejected, so the last SYN started the session.

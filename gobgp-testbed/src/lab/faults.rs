@@ -53,7 +53,7 @@ impl Lab {
     ///
     /// # Errors
     /// If `nft` fails.
-    pub fn lose(&self, net: Net, percent: u8) -> Result<()> {
+    pub fn drop_packets(&self, net: Net, percent: u8) -> Result<()> {
         let ports: Vec<String> = self.nodes.iter().flat_map(|node| self.ports(node, net)).collect();
         let ports = nft_set(&ports);
         let chance = format!("numgen random mod 100 < {percent} drop");

@@ -14,7 +14,7 @@ use crate::wait::{self, Fatal};
 /// The API path of Leases.
 pub const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 /// The API path of their Events.
-pub const EVENTS_OF_LEASES: &str = "/api/v1/namespaces/kube-system/events";
+pub const LEASE_EVENTS: &str = "/api/v1/namespaces/kube-system/events";
 /// The API path of Nodes.
 pub const NODES: &str = "/api/v1/nodes";
 /// The control-plane Lease of both kube-vip and vipcast.
@@ -69,7 +69,7 @@ impl Api {
     ///
     /// # Errors
     /// If the metrics cannot be read.
-    pub fn requests_answered(&self) -> Result<u64> {
+    pub fn request_count(&self) -> Result<u64> {
         let (code, text) = self.send("GET", "/metrics", None)?;
         ensure!(code == 200, "GET /metrics: {code}");
         let is_counted = |line: &&str| line.starts_with("apiserver_request_total{") && !line.contains("\"/readyz\"");

@@ -26,7 +26,7 @@ impl ReadyWatch {
     /// The time of the first success since boot, if there has been one.
     #[must_use]
     pub fn ready_at(&self) -> Option<Duration> {
-        let output = self.process.log().of_last_start();
+        let output = self.process.log().since_last_start();
         output.lines().find_map(|line| Some(Duration::from_secs_f64(line.parse().ok()?)))
     }
 }

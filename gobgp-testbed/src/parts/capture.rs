@@ -112,7 +112,7 @@ impl Capture {
     /// # Errors
     /// If tcpdump is missing or does not start.
     pub fn start(host: &Host, net: Net) -> Result<Self> {
-        Self::of(host, net, "tcp port 179")
+        Self::with_filter(host, net, "tcp port 179")
     }
 
     /// Starts a capture with this tcpdump filter. This module parses TCP, and [`Capture::datagrams`] UDP. For other
@@ -120,7 +120,7 @@ impl Capture {
     ///
     /// # Errors
     /// If tcpdump is missing, does not start or rejects the filter.
-    pub fn of(host: &Host, net: Net, filter: &str) -> Result<Self> {
+    pub fn with_filter(host: &Host, net: Net, filter: &str) -> Result<Self> {
         Self::on(host, net.device(), filter)
     }
 
@@ -128,8 +128,8 @@ impl Capture {
     /// [`Capture::file`] is usable.
     ///
     /// # Errors
-    /// As [`Capture::of`].
-    pub fn everywhere(host: &Host, filter: &str) -> Result<Self> {
+    /// As [`Capture::with_filter`].
+    pub fn on_all_devices(host: &Host, filter: &str) -> Result<Self> {
         Self::on(host, "any", filter)
     }
 
@@ -150,14 +150,14 @@ impl Capture {
     ///
     /// # Errors
     /// If the capture file is invalid.
-    pub fn seen(&self) -> Result<Vec<CapturedEvent>> {
+    pub fn events(&self) -> Result<Vec<CapturedEvent>> {
         Ok(self.read()?.events)
     }
 
     /// All messages since the start, oldest first.
     ///
     /// # Errors
-    /// As [`Capture::seen`].
+    /// As [`Capture::events`].
     pub fn messages(&self) -> Result<Vec<CapturedMessage>> {
         Ok(self.read()?.messages)
     }
@@ -165,7 +165,7 @@ impl Capture {
     /// All TCP segments since the start, oldest first.
     ///
     /// # Errors
-    /// As [`Capture::seen`].
+    /// As [`Capture::events`].
     pub fn packets(&self) -> Result<Vec<Packet>> {
         let file = self.bytes()?;
         let packet = |segment: Segment<'_>| Packet {
@@ -206,7 +206,7 @@ impl Capture {
         matches: impl Fn(&CapturedEvent) -> bool,
     ) -> Result<CapturedEvent> {
         wait::until(&format!("{what} on the wire"), within, || {
-            let events = self.seen()?;
+            let events = self.events()?;
             let found = events.iter().find(|event| event.at >= from && matches(event));
             found.copied().with_context(|| format!("{events:?}"))
         })

@@ -30,7 +30,7 @@ pub fn start(node: &Host, program: &Path, environment: Environment) -> Result<Pr
 ///
 /// # Errors
 /// If there is no such node.
-pub fn in_the_lan(cluster: &Cluster, number: u8) -> Result<Environment> {
+pub fn arp_environment(cluster: &Cluster, number: u8) -> Result<Environment> {
     let timers = [("vip_leaseduration", "5"), ("vip_renewdeadline", "3"), ("vip_retryperiod", "1")];
     let variables = [("vip_arp", "true"), ("vip_interface", Net::Data.device())];
     let mut environment = for_control_plane(cluster, number)?;
@@ -43,7 +43,7 @@ pub fn in_the_lan(cluster: &Cluster, number: u8) -> Result<Environment> {
 ///
 /// # Errors
 /// If there is no such node.
-pub fn by_bgp(cluster: &Cluster, number: u8, router: &Router) -> Result<Environment> {
+pub fn bgp_environment(cluster: &Cluster, number: u8, router: &Router) -> Result<Environment> {
     let mut environment = for_control_plane(cluster, number)?;
     let variables = [("bgp_enable", "true"), ("vip_interface", "lo")];
     let timers = [("vip_leaseduration", "15"), ("vip_renewdeadline", "10"), ("vip_retryperiod", "2")];

@@ -64,7 +64,7 @@ impl Probe {
     ///
     /// # Errors
     /// If the helper has exited.
-    pub fn answers(&self) -> Result<Vec<Reply>> {
+    pub fn replies(&self) -> Result<Vec<Reply>> {
         self.process.alive()?;
         Ok(complete_lines(&self.process.log().since(self.process.start_offset())).filter_map(parse).collect())
     }
@@ -74,7 +74,7 @@ impl Probe {
     /// # Errors
     /// If the helper has exited.
     pub fn longest_gap(&self, from: Duration, to: Duration) -> Result<Duration> {
-        Ok(longest_gap(self.answers()?.iter().map(|reply| reply.received), from, to))
+        Ok(longest_gap(self.replies()?.iter().map(|reply| reply.received), from, to))
     }
 
     /// The number of lost pings since the first reply after `from`.
@@ -85,7 +85,7 @@ impl Probe {
         let to = clock::now();
         // Recent requests may still be answered, and out of order.
         wait::promptly("replies to later pings", MAX_LATENCY * 10, || {
-            let has_later_reply = self.answers()?.iter().any(|reply| reply.sent > to + MAX_LATENCY);
+            let has_later_reply = self.replies()?.iter().any(|reply| reply.sent > to + MAX_LATENCY);
             ensure!(has_later_reply, "no such reply");
             Ok(())
         })?;
@@ -102,9 +102,9 @@ impl Probe {
     ///
     /// # Errors
     /// If the helper has exited.
-    pub fn answered_by(&self, from: Duration) -> Result<BTreeMap<Option<u8>, usize>> {
+    pub fn replies_by_node(&self, from: Duration) -> Result<BTreeMap<Option<u8>, usize>> {
         let mut counts = BTreeMap::new();
-        for reply in self.answers()?.iter().filter(|reply| reply.sent >= from) {
+        for reply in self.replies()?.iter().filter(|reply| reply.sent >= from) {
             *counts.entry(reply.node).or_default() += 1;
         }
         Ok(counts)
@@ -116,16 +116,16 @@ impl Probe {
     /// If the helper has exited.
     pub fn first_takeover_reply(&self, old_owner: u8, from: Duration) -> Result<Option<Reply>> {
         let is_takeover = |reply: &Reply| reply.sent >= from && reply.node.is_some_and(|node| node != old_owner);
-        Ok(self.answers()?.into_iter().find(is_takeover))
+        Ok(self.replies()?.into_iter().find(is_takeover))
     }
 
     /// Waits until `node` answers a request sent after `from`, and returns the reply's arrival time.
     ///
     /// # Errors
     /// If the wait times out.
-    pub fn wait_answer(&self, node: u8, from: Duration, within: Duration) -> Result<Duration> {
+    pub fn wait_reply(&self, node: u8, from: Duration, within: Duration) -> Result<Duration> {
         wait::until(&format!("a ping reply from n{node}"), within, || {
-            let replies = self.answers()?;
+            let replies = self.replies()?;
             let first = replies.iter().find(|reply| reply.sent >= from && reply.node == Some(node));
             first.map(|reply| reply.received).with_context(|| format!("the last reply is {:?}", replies.last()))
         })

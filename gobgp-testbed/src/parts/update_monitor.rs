@@ -56,7 +56,7 @@ impl UpdateMonitor {
     /// If the monitor exited or its output cannot be parsed.
     pub fn updates(&self) -> Result<Vec<Update>> {
         self.process.alive()?;
-        let text = self.process.log().of_last_start();
+        let text = self.process.log().since_last_start();
         // The last line may be incomplete.
         let complete = text.rsplit_once('\n').map_or("", |(complete, _)| complete);
         let updates: Vec<Vec<Update>> =

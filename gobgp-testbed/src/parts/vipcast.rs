@@ -86,7 +86,7 @@ impl Spec {
 
     /// Uses the etcd election, with lease timers of 5, 3 and 1 s.
     #[must_use]
-    pub fn lease_in(self, etcd: &Etcd) -> Self {
+    pub fn etcd_election(self, etcd: &Etcd) -> Self {
         let spec = self
             .without("leaderElection=false")
             .switch("leaderElection")
@@ -103,7 +103,7 @@ impl Spec {
 
     /// Uses the member election with the other two nodes.
     #[must_use]
-    pub fn among_members(self, number: u8) -> Self {
+    pub fn member_election(self, number: u8) -> Self {
         let member = |number: u8| format!("n{number}:{}:10000", Net::Management.v4(10 + number));
         let others: Vec<String> = (1..=3).filter(|other| *other != number).map(member).collect();
         let spec = self.without("leaderElection=false").flag("leaderElectionType", "members");

@@ -117,7 +117,7 @@ fn fixture_of(cluster: &mut Cluster, leader: u8, arrange: fn(Spec) -> Spec) -> R
     vipcasts.sort_by_key(|(number, _)| *number);
     let vipcasts: Vec<Rc<Process>> = vipcasts.into_iter().map(|(_, vipcast)| vipcast).collect();
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), EVERY)?;
-    let since = probe.wait_answer(leader, clock::now(), TIMEOUT)?;
+    let since = probe.wait_reply(leader, clock::now(), TIMEOUT)?;
     for vipcast in &vipcasts {
         vipcast.wait_log(
             &event("api_endpoints")
@@ -160,14 +160,14 @@ impl Fixture {
     /// The first answer to a question sent after `from`, by whoever.
     fn first_answer(&self, from: Duration) -> Result<Reply> {
         wait::until("an answer to the ping", TIMEOUT, || {
-            let answers = self.probe.answers()?;
+            let answers = self.probe.replies()?;
             answers.into_iter().find(|answer| answer.sent >= from).context("no answer")
         })
     }
 
     /// When the last answer came so far.
     fn last_answer(&self) -> Result<Duration> {
-        Ok(self.probe.answers()?.last().context("no answer at all")?.received)
+        Ok(self.probe.replies()?.last().context("no answer at all")?.received)
     }
 
     /// Waits until both routers have this node's route and nothing else; its MED.

@@ -215,7 +215,7 @@ pub(super) fn admin_down(site: &mut Site) -> Result<()> {
     let session = pair.router.wait_bfd(pair.node, "down", TIMEOUT, |session| !session.is_up())?;
     let output = pair.router.configure_bfdd(&["show bfd peers json"])?;
     ensure!(output.contains("\"remote-diagnostic\":\"administratively down\""), "{session:?} of {output}");
-    let text = pair.router.log()?.of_last_start();
+    let text = pair.router.log()?.since_last_start();
     let notifications: Vec<&str> = text.lines().filter(|line| line.contains("%NOTIFICATION")).collect();
     let read = matches!(notifications.as_slice(), [line] if line.contains("received") && line.contains("6/2"));
     ensure!(read, "FRR reports {notifications:?}");

@@ -187,7 +187,7 @@ fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     let (gobgpd, vipcasts, probe) = both_ways(cluster)?;
     let holder = vipcasts.first().context("no vipcast")?;
     let route = gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    probe.wait_answer(1, clock::now(), TIMEOUT)?;
+    probe.wait_reply(1, clock::now(), TIMEOUT)?;
     // It could hand over.
     holder.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     let before = cluster.wait_holder("n1", TIMEOUT)?;

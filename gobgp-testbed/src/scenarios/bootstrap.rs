@@ -178,7 +178,7 @@ fn expect_not_announced(cluster: &Cluster, router: &Router, number: u8) -> Resul
 
 /// Lines of a level.
 fn lines(vipcast: &Process, level: &str) -> usize {
-    vipcast.log().of_last_start().lines().filter(|line| line.contains(level)).count()
+    vipcast.log().since_last_start().lines().filter(|line| line.contains(level)).count()
 }
 
 /// More would be a log that fills up while nobody can do anything.

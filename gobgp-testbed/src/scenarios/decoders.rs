@@ -68,7 +68,7 @@ fn wireshark(site: &mut Site) -> Result<()> {
     let (kind, node, peer) = (Kind::Frr, node_address(1), Kind::Frr.address());
     let neighbors = vec![Neighbor { bfd: Some(figures), ..Neighbor::new(node) }];
     let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
-    let capture = Capture::of(site.node(1)?, Net::Data, "tcp port 179 or udp port 3784")?;
+    let capture = Capture::with_filter(site.node(1)?, Net::Data, "tcp port 179 or udp port 3784")?;
     let options = format!("{peer};bfd;bfd-tx=100;bfd-rx=100;med=7;prepend=1;shutdown-text=gone fishing");
     let spec = site.spec(1, &[&router]).flag("address", format!("{VIP},{VIP6}"));
     let spec = spec.flag("bgpPeerOptions", format!("{options};community=65000:1 rt:65000:2 65000:3:4"));

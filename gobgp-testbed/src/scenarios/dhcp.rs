@@ -93,7 +93,7 @@ fn together(site: &mut Site, host: &Host) -> Result<()> {
     let server = Server::start(Program::Kea, host, FIRST)?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = on_the_lan(site.spec(number, &[])).without("bgp").switch("arp").among_members(number);
+        let spec = on_the_lan(site.spec(number, &[])).without("bgp").switch("arp").member_election(number);
         vipcasts.push(site.vipcast(number, &spec.flag("address", NAME).switch("ddns"))?);
     }
     let owner_after = |former: u8| {

@@ -67,7 +67,7 @@ fn in_the_lan(site: &mut Site) -> Result<()> {
     resolve_to(former)?;
     // ARP mode always elects a leader, and two of the three members are a quorum.
     for number in [1, 2] {
-        let spec = on_the_lan(site.spec(number, &[])).without("bgp").switch("arp").among_members(number);
+        let spec = on_the_lan(site.spec(number, &[])).without("bgp").switch("arp").member_election(number);
         site.vipcast(number, &spec.flag("address", NAME))?;
     }
     let leader = wait::until("a node to bind the VIP", TIMEOUT, || {
@@ -78,10 +78,10 @@ fn in_the_lan(site: &mut Site) -> Result<()> {
         }
         anyhow::bail!("no node has {former}")
     })?;
-    let began = first.wait_answer(leader, Duration::ZERO, TIMEOUT)?;
+    let began = first.wait_reply(leader, Duration::ZERO, TIMEOUT)?;
     resolve_to(next)?;
-    let moved = second.wait_answer(leader, began, TIMEOUT)?;
-    first.wait_answer(leader, moved, TIMEOUT)?;
+    let moved = second.wait_reply(leader, began, TIMEOUT)?;
+    first.wait_reply(leader, moved, TIMEOUT)?;
     let lost = first.lost(began)?;
     ensure!(lost == 0, "{lost} pings to the former address were lost");
     Ok(())

@@ -44,7 +44,7 @@ const BAD: &str = "sll.pkttype == 4 && (bgp || bfd || icmpv6) && \
 
 fn run(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
-    let capture = Capture::everywhere(&node, SENT)?;
+    let capture = Capture::on_all_devices(&node, SENT)?;
     let ours = routers(site, &node)?;
     let (_middle, far) = site.lab.far_host()?;
     far_router(site, &far)?;

@@ -81,7 +81,7 @@ fn thaw(cluster: &Cluster, pair: &Pair, moved: &Moved, frozen: Duration) -> Resu
     println!("    figure: frozen for {:.1?}", clock::since(frozen));
     pair.one.thaw()?;
     pair.expect_settled(cluster, moved)?;
-    let answers = pair.probe.answers()?;
+    let answers = pair.probe.replies()?;
     let last = answers.iter().rfind(|answer| answer.node == Some(1)).context("n1 never answered")?;
     println!(
         "    figure: freeze to n1's last reply {:.1?}, to n2's first reply {:.1?}; longest outage {:.1?}",

@@ -63,7 +63,7 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     let pairs = [&site.lab.client, &behind_frr].into_iter().flat_map(|client| served.map(|vip| (client, vip)));
     let probes = pairs.map(|(client, vip)| Probe::start(client, vip, every)).collect::<Result<Vec<_>>>()?;
     for probe in &probes {
-        wait::until("a reply", TIMEOUT, || probe.answers()?.first().copied().context("there is none"))?;
+        wait::until("a reply", TIMEOUT, || probe.replies()?.first().copied().context("there is none"))?;
     }
     let from = clock::now();
 

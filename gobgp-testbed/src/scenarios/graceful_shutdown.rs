@@ -136,7 +136,7 @@ fn drain(site: &mut Site) -> Result<()> {
     }
     site.lab.client_via(Kind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
-    probe.wait_answer(1, clock::now(), TIMEOUT)?;
+    probe.wait_reply(1, clock::now(), TIMEOUT)?;
     let marks: Vec<u64> = routers.iter().map(|router| Ok(router.log()?.mark())).collect::<Result<_>>()?;
     let asked = clock::now();
     one.term()?;
@@ -155,7 +155,7 @@ fn drain(site: &mut Site) -> Result<()> {
     let elapsed = clock::since(asked);
     timing!(elapsed < DRAIN, "the routers were checked only after {elapsed:?}");
     print_timing("SIGTERM to updated attributes on four routers", elapsed);
-    let moved = probe.wait_answer(2, asked, TIMEOUT)?;
+    let moved = probe.wait_reply(2, asked, TIMEOUT)?;
     timing!(moved < asked + DRAIN, "the traffic moved only after the withdrawal");
     print_timing("SIGTERM to the first answer of the other node", moved.saturating_sub(asked));
     one.alive().context("it left before its time")?;

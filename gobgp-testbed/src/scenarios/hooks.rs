@@ -36,7 +36,7 @@ const MAX_GAP: Duration = Duration::from_millis(500);
 fn spec(site: &Site, number: u8, record: &Path) -> Spec {
     let command = json!(["/bin/sh", "-c", SCRIPT, "hook", record, "{{event}}"]);
     let spec = site.spec(number, &[]).without("bgp").switch("arp").flag("interface", Net::Data.device());
-    let spec = spec.flag("address", lan::vip()).among_members(number).lease_timer_only().flag("log", -4);
+    let spec = spec.flag("address", lan::vip()).member_election(number).lease_timer_only().flag("log", -4);
     let spec = spec.flag("nodePriority", "n1=200,n3=150").env("bgp_peerpass", "not-for-hooks");
     spec.flag("gainHookCommand", &command).flag("lossHookCommand", &command).flag("hookTimeout", 3)
 }
@@ -58,7 +58,7 @@ fn run(site: &mut Site) -> Result<()> {
         nodes.start(site, number, spec)?;
     }
     let probe = Probe::start(&site.host("neighbour", 70)?, vip, Duration::from_millis(10))?;
-    probe.wait_answer(1, clock::now(), TIMEOUT)?;
+    probe.wait_reply(1, clock::now(), TIMEOUT)?;
     retries(site, &nodes, &api)?;
 
     // Shutdown waits for the loss hook, and the successor's hanging gain hook does not delay the handover.
@@ -67,14 +67,14 @@ fn run(site: &mut Site) -> Result<()> {
     let stopped = clock::now();
     nodes.vipcast(1)?.terminate(TIMEOUT)?;
     pids(&record, "n1 loss")?;
-    probe.wait_answer(3, stopped, TIMEOUT)?;
+    probe.wait_reply(3, stopped, TIMEOUT)?;
     nodes.vipcast(3)?.wait_log(&event("hook_failed").mentions("timed out after 3 s"), TIMEOUT)?;
     wait::until("the retry of the gain hook", TIMEOUT, || {
         pids(&record, "n3 gain")?.get(1).cloned().context("none yet")
     })?;
     let (third, drained) = (Control::of(site.node(3)?), clock::now());
     third.run_ok(&["drain"])?;
-    probe.wait_answer(2, drained, TIMEOUT)?;
+    probe.wait_reply(2, drained, TIMEOUT)?;
     wait::until("the loss hook to replace the gain hook", TIMEOUT, || {
         pids(&record, "n3 loss")?;
         let mut running = pids(&record, "n3 gain")?;

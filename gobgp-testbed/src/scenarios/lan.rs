@@ -87,11 +87,11 @@ fn resumed(cluster: &mut Cluster) -> Result<()> {
     let mut lan = Lan::start(cluster, Speaker::Vipcast(paths::vipcast()?), Vec::new())?;
     let holder = lan.settle(Duration::ZERO)?;
     let probe = lan.start_probe(lan::vip())?;
-    probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
     let from = clock::now();
     let goes_on = |since: Duration| {
         let rest = UNRENEWED.saturating_sub(clock::since(since));
-        wait::holds("the holder to answer", rest, || probe.wait_answer(holder, clock::now(), TIMEOUT).map(drop))
+        wait::holds("the holder to answer", rest, || probe.wait_reply(holder, clock::now(), TIMEOUT).map(drop))
     };
     lan.speaker(holder)?.freeze()?;
     sleep(Duration::from_secs(2));
@@ -103,7 +103,7 @@ fn resumed(cluster: &mut Cluster) -> Result<()> {
     goes_on(killed)?;
     let (next, outage) = (lan.settle(Duration::ZERO)?, probe.longest_gap(from, clock::now())?);
     print_timing("longest LAN outage", outage);
-    let (answered, dual_owned) = (probe.answered_by(from)?, lan.monitor().dual_owned(from)?);
+    let (answered, dual_owned) = (probe.replies_by_node(from)?, lan.monitor().dual_owned(from)?);
     ensure!(next == holder && answered.keys().eq([&Some(holder)]), "n{next} has it; answers came from {answered:?}");
     ensure!(dual_owned.is_zero(), "dual ownership for {dual_owned:?}");
     timing!(outage < Duration::from_millis(200), "the outage lasted {outage:?}");

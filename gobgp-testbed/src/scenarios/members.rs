@@ -120,7 +120,7 @@ fn three_members(site: &mut Site) -> Result<()> {
     let began = clock::now();
     let mut nodes = (1..=3).map(|number| start(site, number)).collect::<Result<Vec<_>>>()?;
     // Whichever was started first, the one that is to lead does.
-    print_timing("started and answering after", probe.wait_answer(2, began, TIMEOUT)?.saturating_sub(began));
+    print_timing("started and answering after", probe.wait_reply(2, began, TIMEOUT)?.saturating_sub(began));
     wait_others(site, &nodes, 2)?;
     served(&tcp_probe, "started", began, STARTED)?;
     check_secrets(site.node(3)?)?;
@@ -233,7 +233,7 @@ fn start_again(
     wait_no_owner(&site.lab.nodes)?;
     let again = clock::now();
     (1..=3).try_for_each(|number| replace(site, nodes, number))?;
-    print_timing("all restarted: answering after", probe.wait_answer(2, again, TIMEOUT)?.saturating_sub(again));
+    print_timing("all restarted: answering after", probe.wait_reply(2, again, TIMEOUT)?.saturating_sub(again));
     served(tcp_probe, "all restarted", again, STARTED)
 }
 
@@ -256,7 +256,7 @@ fn cut_off(site: &Site, probe: &Probe, tcp_probe: &TcpProbe, holder: u8) -> Resu
     print_timing("outage after partition", outage);
     timing!(outage < KILLED, "the outage after the partition lasted {outage:?}");
     let stays = || -> Result<()> {
-        let by = probe.answered_by(clock::now().saturating_sub(Duration::from_millis(200)))?;
+        let by = probe.replies_by_node(clock::now().saturating_sub(Duration::from_millis(200)))?;
         ensure!(by.keys().copied().eq([Some(next)]), "it is answered by {by:?}");
         Ok(())
     };
@@ -358,7 +358,7 @@ fn replaced(site: &mut Site) -> Result<()> {
     let mut members = Members::new(site, 4, |number| Net::Data.v4(10 + number).to_string())?;
     let (monitor, probe) = (AddressMonitor::watch(&site.lab)?, Probe::start(&neighbor, vip(), PING)?);
     (1..=3).try_for_each(|number| members.start(number, &[1, 2, 3]))?;
-    let began = probe.wait_answer(2, Duration::ZERO, TIMEOUT)?;
+    let began = probe.wait_reply(2, Duration::ZERO, TIMEOUT)?;
     members.restart(&[4, 1, 2, 3], &[1, 2, 3, 4])?;
     Control::of(members.host(3)?).drain()?;
     members.restart(&[1, 2, 4], &[1, 2, 4])?;
@@ -431,7 +431,7 @@ fn by_kubelets(site: &mut Site) -> Result<()> {
         };
         pods.push(kubelet.start(documents(&manifest)?.first().context("no manifest is printed")?)?);
     }
-    probe.wait_answer(2, began, TIMEOUT)?;
+    probe.wait_reply(2, began, TIMEOUT)?;
     let second = pods.get(1).context("no second pod")?;
     second.wait_log(&event("balancer_listening"), TIMEOUT)?;
     let killed = clock::now();
@@ -464,7 +464,7 @@ fn wait_others(site: &Site, nodes: &[Rc<Process>], holder: u8) -> Result<()> {
 /// Who answers instead.
 fn other_than(probe: &Probe, holder: u8, from: Duration) -> Result<u8> {
     wait::until("another node to answer", TIMEOUT, || {
-        let answers = probe.answers()?;
+        let answers = probe.replies()?;
         let next =
             answers.iter().filter(|one| one.sent >= from).filter_map(|one| one.node).find(|node| *node != holder);
         next.context("none does yet")

@@ -68,7 +68,8 @@ fn vipcast(cluster: &mut Cluster, number: u8, bird: &Router) -> Result<Rc<Proces
 fn rolling(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let client = cluster.site.lab.client.clone();
-    let kube_vip = |cluster: &Cluster, number| kube_vip(cluster, number, kubevip::by_bgp(cluster, number, &bird)?);
+    let kube_vip =
+        |cluster: &Cluster, number| kube_vip(cluster, number, kubevip::bgp_environment(cluster, number, &bird)?);
     let vipcast = |cluster: &mut Cluster, number| vipcast(cluster, number, &bird);
     roll(cluster, (&client, VIP.into()), kube_vip, vipcast, |_| {
         Ok(bird.paths(PREFIX)?.iter().map(|path| path.next_hop).collect())
@@ -78,7 +79,7 @@ fn rolling(cluster: &mut Cluster) -> Result<()> {
 fn rolling_in_the_lan(cluster: &mut Cluster) -> Result<()> {
     let neighbor = cluster.site.host("neighbour", 70)?;
     let (monitor, start) = (AddressMonitor::watch(&cluster.site.lab)?, clock::now());
-    let kube_vip = |cluster: &Cluster, number| kube_vip(cluster, number, kubevip::in_the_lan(cluster, number)?);
+    let kube_vip = |cluster: &Cluster, number| kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?);
     roll(cluster, (&neighbor, lan::vip()), kube_vip, vipcast_in_the_lan, |cluster| {
         let own = (1..=3).map(|number| {
             let addresses = cluster.site.node(number)?.addresses(Net::Data.device())?;
@@ -131,7 +132,7 @@ fn roll(
 
 /// kube-vip with `--arp` on the node that leads.
 fn kube_vip_in_the_lan(cluster: &Cluster, number: u8) -> Result<Rc<Process>> {
-    let kube_vip = kube_vip(cluster, number, kubevip::in_the_lan(cluster, number)?)?;
+    let kube_vip = kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?)?;
     cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
     Ok(kube_vip)
 }
@@ -154,10 +155,10 @@ fn left_elsewhere(cluster: &mut Cluster) -> Result<()> {
     // So that it knows the other one's own address, too.
     second.exec("ping", &["-c", "1", "-W", "1", &node_address(3).to_string()])?;
     let neighbor = start_probe(cluster, "neighbour", 70)?;
-    neighbor.wait_answer(3, Duration::ZERO, TIMEOUT)?;
+    neighbor.wait_reply(3, Duration::ZERO, TIMEOUT)?;
     kube_vip.kill();
     let killed = clock::now();
-    let moved = neighbor.wait_answer(2, killed, TIMEOUT)?;
+    let moved = neighbor.wait_reply(2, killed, TIMEOUT)?;
     print_timing("kube-vip exit to first reply from vipcast", moved - killed);
     let other = "address conflict: 02:00:00:00:4d:0d (10.77.0.13) answers for the VIP (an unknown host, or a node where \
                  kube-vip crashed); remove the address from that host";
@@ -169,14 +170,14 @@ fn left_elsewhere(cluster: &mut Cluster) -> Result<()> {
     vipcast.wait_log(&event("address_conflict").mentions("02:00:00:00:4d:0d"), TIMEOUT)?;
     // Both machines answer who asks only now.
     let newcomer = start_probe(cluster, "newcomer", 71)?;
-    let turned = newcomer.wait_answer(2, Duration::ZERO, TIMEOUT)?;
+    let turned = newcomer.wait_reply(2, Duration::ZERO, TIMEOUT)?;
     vipcast_in_the_lan(cluster, 3)?;
     wait::until("the address to go from n3", TIMEOUT, || first.expect_address(Net::Data.device(), lan::vip(), false))?;
     for (probe, from) in [(neighbor, moved), (newcomer, turned)] {
-        let answered = probe.answered_by(from)?;
+        let answered = probe.replies_by_node(from)?;
         ensure!(answered.keys().eq([&Some(2)]), "answers came from {answered:?}");
     }
-    let mut environment = kubevip::in_the_lan(cluster, 1)?;
+    let mut environment = kubevip::arp_environment(cluster, 1)?;
     environment.push(("vip_leasename", "another-lock".to_owned()));
     let _other = kubevip::start(cluster.site.node(1)?, &cached("kube-vip")?, environment)?;
     wait::until("the status to name a live kube-vip", TIMEOUT, || {
@@ -191,7 +192,7 @@ fn left_elsewhere(cluster: &mut Cluster) -> Result<()> {
 fn left_here(cluster: &mut Cluster) -> Result<()> {
     let kube_vip = kube_vip_in_the_lan(cluster, 1)?;
     let neighbor = start_probe(cluster, "neighbour", 70)?;
-    neighbor.wait_answer(1, Duration::ZERO, TIMEOUT)?;
+    neighbor.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     kube_vip.kill();
     let killed = clock::now();
     vipcast_in_the_lan(cluster, 1)?;
@@ -204,7 +205,7 @@ fn left_here(cluster: &mut Cluster) -> Result<()> {
         );
         Ok(())
     })?;
-    neighbor.wait_answer(1, clock::now(), TIMEOUT)?;
+    neighbor.wait_reply(1, clock::now(), TIMEOUT)?;
     let outage = neighbor.longest_gap(killed, clock::now())?;
     print_timing("longest outage", outage);
     timing!(outage < Duration::from_millis(500), "the outage lasted {outage:?}");

@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::node_address;
-use crate::parts::api::{EVENTS_OF_LEASES, NODES};
+use crate::parts::api::{LEASE_EVENTS, NODES};
 use crate::parts::apiserver::ApiServer;
 use crate::parts::browser;
 use crate::parts::prometheus::{Prometheus, RULES};
@@ -107,7 +107,7 @@ fn describe(cluster: &mut Cluster) -> Result<()> {
         "Normal LeaderElection: n1: became the leader, term *",
         "Normal LeaderElection: n2: became the leader, term *: handover from n1",
     ];
-    output(EVENTS_OF_LEASES, "Lease", "plndr-cp-lock", &[&of_lease])?;
+    output(LEASE_EVENTS, "Lease", "plndr-cp-lock", &[&of_lease])?;
     let [fit, up] = ["Normal Fit: this node is healthy", "Normal SessionUp: the session with 10.77.0.1:179 came up"];
     let down = "Warning SessionDown: the session with 10.77.0.1:179 went down: the peer closed the connection";
     let unheard = "Warning Unfit: this node is degraded and yields to any healthy node: no BGP session is established";

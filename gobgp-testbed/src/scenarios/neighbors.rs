@@ -116,8 +116,8 @@ fn both_families(cluster: &mut Cluster) -> Result<()> {
     let began = clock::now();
     let mut lan = start(cluster, vec![environment("address", both)])?;
     let (four, six) = (lan.start_probe(lan::vip())?, lan.start_probe(vip6())?);
-    four.wait_answer(1, began, TIMEOUT)?;
-    let first = wait::until("an answer by IPv6", TIMEOUT, || six.answers()?.first().copied().context("none yet"))?;
+    four.wait_reply(1, began, TIMEOUT)?;
+    let first = wait::until("an answer by IPv6", TIMEOUT, || six.replies()?.first().copied().context("none yet"))?;
     print_timing("from the first start to an answer by IPv6, two more nodes started meanwhile", first.received - began);
     drop((four, six));
     let holder = lan.settle(Duration::ZERO)?;
@@ -133,7 +133,7 @@ fn both_families(cluster: &mut Cluster) -> Result<()> {
     ensure!(status.get("vips") == Some(&expected), "{:#}", status.get("vips").unwrap_or(&Value::Null));
 
     let six = lan.start_probe(vip6())?;
-    wait::until("an answer by IPv6", TIMEOUT, || six.answers()?.first().copied().context("none yet"))?;
+    wait::until("an answer by IPv6", TIMEOUT, || six.replies()?.first().copied().context("none yet"))?;
     let from = clock::now();
     let impact = lan.fail(Failure::Stopped)?;
     println!("    figure: stopped: {impact}; lost by IPv6 {}", six.lost(from)?);
@@ -208,10 +208,10 @@ fn single(site: &mut Site) -> Result<()> {
     vipcast.wait_log(&event("address_change_failed").vip(four).field_has("reason", "02:00:"), TIMEOUT)?;
     node.expect_address(net.device(), four, false)?;
     wait::until("the other address", TIMEOUT, || node.expect_address(net.device(), six, true))?;
-    let capture = Capture::of(&neighbor, net, &format!("arp host {four} or (icmp6 and ip6[40] == 136)"))?;
+    let capture = Capture::with_filter(&neighbor, net, &format!("arp host {four} or (icmp6 and ip6[40] == 136)"))?;
     drop(other_host);
     let probe = Probe::start(&neighbor, four, Duration::from_millis(10))?;
-    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     let file = capture.file().display().to_string();
     wait::until("repeated announcements of all VIPs", TIMEOUT, || {
         let text = neighbor.exec("tcpdump", &["-vntr", &file])?;
@@ -264,7 +264,7 @@ fn arp_disabled(cluster: &mut Cluster) -> Result<()> {
     let second = spec(cluster, 2)?;
     cluster.site.vipcast(2, &second)?;
     cluster.wait_holder("n2", TIMEOUT)?;
-    Probe::start(&neighbor, lan::vip(), Duration::from_millis(10))?.wait_answer(2, Duration::ZERO, TIMEOUT)?;
+    Probe::start(&neighbor, lan::vip(), Duration::from_millis(10))?.wait_reply(2, Duration::ZERO, TIMEOUT)?;
     first.wait_log(&event("lan_socket_failed").field_has("reason", "NET_RAW"), TIMEOUT).map(drop)
 }
 
@@ -316,7 +316,7 @@ fn address_conflict(cluster: &mut Cluster) -> Result<()> {
     let holder = lan.settle(Duration::from_secs(6))?;
     let node = lan.cluster().site.node(holder)?.clone();
     let probe = lan.start_probe(lan::vip())?;
-    probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
     let from = clock::now();
     let (host, address) = with_vip(lan.cluster(), "thief", 73, lan::vip())?;
     // Whoever it asks for learns that the address is there.
@@ -330,9 +330,9 @@ fn address_conflict(cluster: &mut Cluster) -> Result<()> {
     expect_event(lan.cluster(), node.name(), &format!("Warning AddressProblem: {}: {why}", lan::vip()))?;
     lan.speaker(holder)?.wait_log(&event("address_conflict").vip(lan::vip()), TIMEOUT)?;
     drop(address);
-    probe.wait_answer(holder, clock::now(), TIMEOUT)?;
+    probe.wait_reply(holder, clock::now(), TIMEOUT)?;
     print_timing("longest LAN outage", probe.longest_gap(from, clock::now())?);
-    let all = probe.answered_by(from)?;
+    let all = probe.replies_by_node(from)?;
     timing!(probe.longest_gap(from, clock::now())? < Duration::from_secs(1), "answers came from {all:?}");
     let (_host, _address) = with_vip(lan.cluster(), "thief", 73, vip6())?;
     lan.speaker(holder)?.wait_log(&event("address_conflict").vip(vip6()), TIMEOUT).map(drop)
@@ -343,12 +343,12 @@ fn drained(cluster: &mut Cluster) -> Result<()> {
     let holder = lan.settle(Duration::ZERO)?;
     let node = lan.cluster().site.node(holder)?.clone();
     let probe = lan.start_probe(lan::vip())?;
-    probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
     let from = clock::now();
     Control::of(&node).drain()?;
     let next = lan.settle(Duration::ZERO)?;
     ensure!(next != holder, "n{holder} is drained, and has the address");
-    probe.wait_answer(next, clock::now(), TIMEOUT)?;
+    probe.wait_reply(next, clock::now(), TIMEOUT)?;
     ensure!(probe.lost(from)? == 0, "{} pings were lost", probe.lost(from)?);
     for number in 1..=3 {
         // So that it knows the other one's own address, too.
@@ -410,7 +410,7 @@ fn with_bgp(cluster: &mut Cluster) -> Result<()> {
     for (number, vipcast) in (1..).zip(&vipcasts) {
         cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
         gobgpd.wait_best(PREFIX, node_address(number), TIMEOUT)?;
-        probe.wait_answer(number, clock::now(), TIMEOUT)?;
+        probe.wait_reply(number, clock::now(), TIMEOUT)?;
         vipcast.term()?;
         vipcast.wait_exit(TIMEOUT)?;
     }
@@ -430,5 +430,5 @@ fn reachable_by_routers_only(cluster: &mut Cluster, gobgpd: &Router, probe: &Pro
     cluster.site.vipcast(2, &second)?;
     cluster.wait_holder("n2", TIMEOUT)?;
     gobgpd.wait_best(PREFIX, node_address(2), TIMEOUT)?;
-    probe.wait_answer(2, clock::now(), TIMEOUT).map(drop)
+    probe.wait_reply(2, clock::now(), TIMEOUT).map(drop)
 }

@@ -245,7 +245,7 @@ pub(super) fn four_by_six(site: &mut Site) -> Result<()> {
             kernel_goes_to(router, site.node(1)?)?;
             site.lab.client_via(router.kind().number())?;
             let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(10))?;
-            probe.wait_answer(1, clock::now(), TIMEOUT)?;
+            probe.wait_reply(1, clock::now(), TIMEOUT)?;
         }
     }
     vipcast.terminate(TIMEOUT)?;

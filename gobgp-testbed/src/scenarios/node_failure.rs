@@ -108,7 +108,7 @@ pub(super) fn expect_outage_within(
 ) -> Result<()> {
     // Until well after the move: an answer that gets lost then counts too.
     wait::until("answers after the move", super::TIMEOUT, || {
-        let last = pair.probe.answers()?.last().map(|answer| answer.received);
+        let last = pair.probe.replies()?.last().map(|answer| answer.received);
         ensure!(last > Some(moved.first_answer + Duration::from_millis(500)), "the last one was at {last:?}");
         Ok(())
     })?;

@@ -83,7 +83,7 @@ impl Pair {
         let probe = Probe::start(&cluster.site.lab.client, VIP_ADDRESS, PING)?;
         let pair = Self { routers, one, two, med, probe };
         pair.expect_tables(&[pair.before(true)])?;
-        pair.probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
+        pair.probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
         Ok(pair)
     }
 
@@ -128,7 +128,7 @@ impl Pair {
         let med =
             first.wait_best(PREFIX, node_address(2), TIMEOUT)?.med.context("a route under a lease without MED")?;
         ensure!(med < self.med, "the later term's MED {med} is not below {}", self.med);
-        let first_answer = self.probe.wait_answer(2, Duration::ZERO, TIMEOUT)?;
+        let first_answer = self.probe.wait_reply(2, Duration::ZERO, TIMEOUT)?;
         Ok(Moved { med, lease, first_answer })
     }
 
@@ -153,8 +153,8 @@ impl Pair {
 
     /// From n2's first answer to a while from now nobody else has answered the client.
     pub(super) fn expect_no_return(&self, moved: &Moved) -> Result<()> {
-        self.probe.wait_answer(2, clock::now() + OBSERVATION, TIMEOUT)?;
-        let answers = self.probe.answered_by(moved.first_answer)?;
+        self.probe.wait_reply(2, clock::now() + OBSERVATION, TIMEOUT)?;
+        let answers = self.probe.replies_by_node(moved.first_answer)?;
         let by: Vec<_> = answers.keys().copied().collect();
         ensure!(by == [Some(2)], "after n2's first answer, answers came from: {answers:?}");
         Ok(())

@@ -58,7 +58,7 @@ fn client_gets_through(cluster: &Cluster) -> Result<()> {
         ensure!(by == 1, "n{by} answered");
     }
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
-    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     cluster.site.lab.cut(node, Net::Data, Cut::Both)?;
     let cut = clock::now();
     wait::until("a 100 ms outage", TIMEOUT, || {
@@ -67,8 +67,8 @@ fn client_gets_through(cluster: &Cluster) -> Result<()> {
         Ok(())
     })?;
     cluster.site.lab.heal(node, Net::Data, Cut::Both)?;
-    probe.wait_answer(1, clock::now(), TIMEOUT)?;
+    probe.wait_reply(1, clock::now(), TIMEOUT)?;
     let six = Probe::start(&cluster.site.lab.client, IpAddr::V6(VIP6), Duration::from_millis(2))?;
-    wait::until("an answer from the IPv6 VIP", TIMEOUT, || six.answers()?.first().copied().context("no answer"))?;
+    wait::until("an answer from the IPv6 VIP", TIMEOUT, || six.replies()?.first().copied().context("no answer"))?;
     Ok(())
 }

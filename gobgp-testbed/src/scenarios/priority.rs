@@ -44,7 +44,7 @@ fn run(cluster: &mut Cluster) -> Result<()> {
         cluster.wait_holder("n2", TIMEOUT)?;
     }
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), Duration::from_millis(10))?;
-    let begun = probe.wait_answer(2, clock::now(), TIMEOUT)?;
+    let begun = probe.wait_reply(2, clock::now(), TIMEOUT)?;
     nodes.vipcast(2)?.wait_log(&event("candidates_changed").field("nodes", "n3"), TIMEOUT)?;
 
     let first = spec(cluster, 1)?.flag("failbackDelay", DELAY.as_secs());
@@ -59,12 +59,12 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     Control::of(cluster.site.node(1)?).wait(Duration::ZERO, "/priority", &expected)?;
 
     health.set(Response::Unhealthy)?;
-    let left = probe.wait_answer(3, clock::now(), TIMEOUT)?;
+    let left = probe.wait_reply(3, clock::now(), TIMEOUT)?;
     wait::holds("n3 to keep the VIP while n1 is unhealthy", DELAY + Duration::from_secs(1), || {
         ensure!(cluster.lease()?.context("there is no Lease")?.holder() == "n3", "the lease moved");
         Ok(())
     })?;
-    ensure!(!probe.answered_by(left + MAX_GAP)?.contains_key(&Some(1)), "the unhealthy n1 replied");
+    ensure!(!probe.replies_by_node(left + MAX_GAP)?.contains_key(&Some(1)), "the unhealthy n1 replied");
     let recovered = clock::now();
     health.set(Response::Healthy)?;
     expect_failback(&probe, "n1 recovered", recovered)?;
@@ -88,7 +88,7 @@ fn run(cluster: &mut Cluster) -> Result<()> {
 
 /// Waits for n1 to take over, which it may do no sooner than [`DELAY`] after `from`.
 fn expect_failback(probe: &Probe, what: &str, from: Duration) -> Result<()> {
-    let took = probe.wait_answer(1, from, TIMEOUT)?.saturating_sub(from);
+    let took = probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from);
     print_timing(&format!("{what} to its first reply, with a delay of {DELAY:?}"), took);
     ensure!(took >= DELAY, "{what}: it took over after {took:?}");
     timing!(took < DELAY * 3, "{what}: it took over after {took:?}");

@@ -349,11 +349,11 @@ fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
     let mut start_probe =
         |name, number, vip| Probe::start(&cluster.site.host(name, number)?, vip, Duration::from_millis(2));
     let (kept, old, new) = (start_probe("a", 70, stays)?, start_probe("b", 71, goes)?, start_probe("c", 72, comes)?);
-    [&kept, &old].into_iter().try_for_each(|probe| probe.wait_answer(NODE, Duration::ZERO, TIMEOUT).map(drop))?;
+    [&kept, &old].into_iter().try_for_each(|probe| probe.wait_reply(NODE, Duration::ZERO, TIMEOUT).map(drop))?;
     let from = clock::now();
     map.write(&file(comes))?;
     vipcast.signal(Signal::HUP)?;
-    let answered = new.wait_answer(NODE, from, TIMEOUT)?;
+    let answered = new.wait_reply(NODE, from, TIMEOUT)?;
     print_timing("VIP added to first reply", answered - from);
     wait::until("the old VIP to be unbound", TIMEOUT, || node.expect_address(device, goes, false))?;
     // Longer than an address lives that is not renewed.

@@ -75,7 +75,7 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
     let vipcast = lead(cluster, &spec)?;
     routers.iter().try_for_each(|router| expect_n1(cluster, router))?;
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), Duration::from_millis(5))?;
-    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     short_flaps(cluster, &vipcast, &probe)?;
     routers.iter().try_for_each(|router| expect_n1(cluster, router))?;
     let node = cluster.site.node(1)?;
@@ -92,7 +92,7 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
         print_timing(&format!("carrier back to the route in {}", router.kind()), clock::since(up));
         expect_n1(cluster, router)?;
     }
-    probe.wait_answer(1, up, TIMEOUT)?;
+    probe.wait_reply(1, up, TIMEOUT)?;
     vipcast.alive()
 }
 
@@ -110,7 +110,7 @@ fn short_flaps(cluster: &Cluster, vipcast: &Process, probe: &Probe) -> Result<()
             Ok(())
         })?;
         cluster.site.lab.carrier(node, Net::Data, true)?;
-        probe.wait_answer(1, clock::now(), TIMEOUT)?;
+        probe.wait_reply(1, clock::now(), TIMEOUT)?;
     }
     // One hold time more: what the flaps could break would be broken by then.
     wait::holds("the sessions", Duration::from_secs(10), || watches.iter().try_for_each(Watch::expect_unchanged))

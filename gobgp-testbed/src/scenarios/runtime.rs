@@ -92,7 +92,7 @@ fn failed_start(site: &mut Site) -> Result<()> {
     let systemd = UnixDatagram::bind(&path)?;
     systemd.set_nonblocking(true)?;
     // The key file is read late in start-up, after the configuration has been accepted.
-    let spec = site.spec(1, &[&bird]).among_members(1).flag("memberKeyFile", "/nonexistent");
+    let spec = site.spec(1, &[&bird]).member_election(1).flag("memberKeyFile", "/nonexistent");
     let vipcast = site.vipcast(1, &spec.env("NOTIFY_SOCKET", path.display()))?;
     let status = vipcast.wait_exit(TIMEOUT)?;
     fs::remove_file(&path)?;

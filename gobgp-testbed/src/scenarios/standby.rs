@@ -108,12 +108,12 @@ impl<'a> Fixture<'a> {
     fn run(&mut self, fault: LeaderFault) -> Result<()> {
         let holder = self.wait_settled()?;
         let probe = Probe::start(&self.cluster.site.lab.client, VIP.into(), PING)?;
-        probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
+        probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
         let before = self.transitions(holder)?;
         let from = clock::now();
         self.inject(fault, holder)?;
         let next = wait_other(self.cluster, holder, || self.expect_one_way())?;
-        let moved = probe.wait_answer(next, clock::now(), TIMEOUT)?;
+        let moved = probe.wait_reply(next, clock::now(), TIMEOUT)?;
         std::thread::sleep(OBSERVATION);
         let outage = probe.longest_gap(from, clock::now())?;
         println!(
@@ -127,7 +127,7 @@ impl<'a> Fixture<'a> {
         self.heal(fault, holder)?;
         ensure!(self.wait_settled()? == next, "the lease moved when n{holder} came back");
         std::thread::sleep(OBSERVATION);
-        let answered = probe.answered_by(moved.max(returned))?;
+        let answered = probe.replies_by_node(moved.max(returned))?;
         let by: Vec<_> = answered.keys().copied().collect();
         ensure!(by == [Some(next)], "{fault:?}: after n{holder} came back, answers came from {answered:?}");
         let moves = self.transitions(next)? - before;
@@ -202,12 +202,12 @@ fn fabric(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     let before = fabric.wait_all_toward(1, TIMEOUT)?.map(|path| path.as_path.len());
     ensure!(before == [13, 14, 15], "the paths at leaf, spine and other leaf have {before:?} ASes");
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), PING)?;
-    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     let from = clock::now();
     let node = cluster.site.node(1)?.clone();
     [Net::Data, Net::Management].into_iter().try_for_each(|net| cluster.site.lab.cut(&node, net, Cut::Both))?;
     let next = wait_other(cluster, 1, || Ok(()))?;
-    probe.wait_answer(next, clock::now(), TIMEOUT)?;
+    probe.wait_reply(next, clock::now(), TIMEOUT)?;
     std::thread::sleep(OBSERVATION);
     let outage = probe.longest_gap(from, clock::now())?;
     println!("    figure: {kind} fabric: outage {:.0} ms", outage.as_secs_f64() * 1000.0);

@@ -106,7 +106,7 @@ fn routes_are_there(site: &Site, router: &Router, node: &Host, ours: Ipv6Addr) -
     for vip in [IpAddr::V4(VIP), IpAddr::V6(VIP6)] {
         let ping = Probe::start(&site.lab.client, vip, Duration::from_millis(50))?;
         wait::until(&format!("{vip} to answer the client"), TIMEOUT, || {
-            ensure!(!ping.answers()?.is_empty(), "nothing comes back");
+            ensure!(!ping.replies()?.is_empty(), "nothing comes back");
             Ok(())
         })?;
     }

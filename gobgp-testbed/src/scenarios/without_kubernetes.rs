@@ -48,7 +48,7 @@ fn run(site: &mut Site) -> Result<()> {
     etcd.wait_healthy(TIMEOUT * 2).context(SetupFailed)?;
     let mut nodes = Vec::new();
     for number in 1..=3 {
-        nodes.push(site.vipcast(number, &site.spec(number, &[&gobgpd]).lease_in(&etcd))?);
+        nodes.push(site.vipcast(number, &site.spec(number, &[&gobgpd]).etcd_election(&etcd))?);
         gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     }
     let [first, others @ ..] = &nodes[..] else { bail!("no vipcast") };
@@ -89,7 +89,7 @@ fn among_members(site: &mut Site) -> Result<()> {
     let mut nodes = Vec::new();
     for number in 1..=3 {
         let program = Healthz::start(site.node(number)?, Response::Healthy)?;
-        let spec = site.spec(number, &[&gobgpd]).among_members(number);
+        let spec = site.spec(number, &[&gobgpd]).member_election(number);
         let spec = spec.flag("controlPlaneHealthCheckAddress", Healthz::url());
         let spec = spec.flag("controlPlaneHealthCheckPeriodSeconds", 1);
         let spec = spec.flag("controlPlaneHealthCheckTimeoutSeconds", 1);

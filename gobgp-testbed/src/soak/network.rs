@@ -91,7 +91,7 @@ impl Network {
                 let mut samples = Vec::new();
                 for (probe, address) in probes.iter().zip(Mode::Bgp.addresses()) {
                     let now = clock::now();
-                    samples.extend(to_samples(address, &probe.answers()?, now));
+                    samples.extend(to_samples(address, &probe.replies()?, now));
                 }
                 samples.retain(|sample| sample.at >= from);
                 Ok(samples)

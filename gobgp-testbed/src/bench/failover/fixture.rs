@@ -109,7 +109,7 @@ impl<'a> FailoverFixture<'a> {
                 continue;
             };
             let outage = probe.longest_gap(from, end)?;
-            let stale = stale_replies(&probe.answers().unwrap_or_default(), leader, takeover);
+            let stale = stale_replies(&probe.replies().unwrap_or_default(), leader, takeover);
             samples.push(sample(router.clone(), Some(outage), stale));
         }
         if let Routers::Lan { rib: Some(rib), .. } = &self.routers {
@@ -138,7 +138,7 @@ impl<'a> FailoverFixture<'a> {
         }
         for (_, probe) in &probes {
             probe.set_realtime()?;
-            probe.wait_answer(leader, Duration::ZERO, TIMEOUT)?;
+            probe.wait_reply(leader, Duration::ZERO, TIMEOUT)?;
         }
         Ok(probes)
     }

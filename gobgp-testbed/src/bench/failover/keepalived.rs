@@ -40,7 +40,7 @@ pub(super) fn measure(site: &mut Site, runs: u32) -> Result<Vec<Sample>> {
         sleep(PHASE * run);
         let probe = Probe::start(&site.lab.client, IpAddr::V4(ADDRESS), PING_INTERVAL)?;
         probe.set_realtime()?;
-        probe.wait_answer(master, Duration::ZERO, TIMEOUT)?;
+        probe.wait_reply(master, Duration::ZERO, TIMEOUT)?;
 
         let from = clock::now();
         let node = site.node(master)?.clone();
@@ -59,7 +59,7 @@ pub(super) fn measure(site: &mut Site, runs: u32) -> Result<Vec<Sample>> {
         sleep(OBSERVATION);
 
         let is_stale = |reply: &&Reply| reply.node == Some(master) && takeover.is_some_and(|at| reply.received > at);
-        let stale_replies = probe.answers()?.iter().filter(is_stale).count();
+        let stale_replies = probe.replies()?.iter().filter(is_stale).count();
         let moves = if final_master == master { 2 } else { 1 };
         println!("  cut-off, run {run}: n{master}; {outage:?}; stale replies {stale_replies}");
         let router = bird.name().to_owned();

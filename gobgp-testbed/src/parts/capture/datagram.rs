@@ -27,7 +27,7 @@ impl Capture {
     /// All UDP datagrams over IPv4 since the start, oldest first.
     ///
     /// # Errors
-    /// As [`Capture::seen`].
+    /// As [`Capture::events`].
     pub fn datagrams(&self) -> Result<Vec<Datagram>> {
         let file = self.bytes()?;
         Ok(frames(&file)?

@@ -147,7 +147,7 @@ fn recovered(cluster: &Cluster, fixture: &Fixture, med: u32) -> Result<Duration>
     let holder =
         (1..=3).find(|&number| node_address(number) == newer.peer).context("an unknown host advertises the VIP")?;
     let now = clock::now();
-    let back = fixture.probe.wait_answer(holder, now.saturating_sub(EVERY), TIMEOUT)?;
+    let back = fixture.probe.wait_reply(holder, now.saturating_sub(EVERY), TIMEOUT)?;
     let outage = fixture.probe.longest_gap(fixture.since, clock::now())?;
     print_timing(&format!("n{holder} leads; longest outage"), outage);
     fixture.expect_only(holder)?;

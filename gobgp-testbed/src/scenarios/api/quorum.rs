@@ -39,7 +39,7 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
         (1..=3).find(|&number| number != leader && node_address(number) == peer).context("the dead node announces")
     })?;
     let announced = clock::since(start);
-    let back = fixture.probe.wait_answer(next, start, TIMEOUT)?;
+    let back = fixture.probe.wait_reply(next, start, TIMEOUT)?;
     let outage = fixture.probe.longest_gap(start, clock::now())?;
     print_timing("node failure to the successor's advertisement", announced);
     print_timing("node failure to the successor's first reply", back.saturating_sub(start));

@@ -32,7 +32,7 @@ const LATE: Duration = Duration::from_millis(10);
 pub(in super::super) fn pace(site: &mut Site) -> Result<()> {
     let figures = Bfd { tx: 100, rx: 100, multiplier: 10 };
     let pairs = Pair::start(site, &KINDS, figures)?;
-    let capture = Capture::of(site.node(NODE)?, Net::Data, "udp port 3784")?;
+    let capture = Capture::with_filter(site.node(NODE)?, Net::Data, "udp port 3784")?;
     sleep(WINDOW);
     let seen = capture.datagrams()?;
     for pair in &pairs {
@@ -70,7 +70,7 @@ pub(in super::super) fn never_up(site: &mut Site) -> Result<()> {
         routers.push(site.router(kind, Conf { neighbors: vec![Neighbor::new(node)], ..Conf::new(kind) })?);
         spec = spec.peer_text(peer_text(kind.address(), kind.asn(), false, FAST, ""));
     }
-    let capture = Capture::of(site.node(NODE)?, Net::Data, "udp port 3784")?;
+    let capture = Capture::with_filter(site.node(NODE)?, Net::Data, "udp port 3784")?;
     let vipcast = site.vipcast(NODE, &spec)?;
     for router in &routers {
         router.wait_best(PREFIX, node, TIMEOUT)?;
@@ -93,7 +93,7 @@ pub(super) fn spoofed_remotely(site: &Site, router: &Router, vipcast: &Process, 
     /// `multihop` of a peer is 50 hops, and packets set out with 64 or more.
     const LEAST: u32 = 64 - 49;
     let node = node_address(NODE);
-    let capture = Capture::of(site.node(NODE)?, Net::Data, &format!("udp and host {peer}"))?;
+    let capture = Capture::with_filter(site.node(NODE)?, Net::Data, &format!("udp and host {peer}"))?;
     wait::until("BFD packets both ways", TIMEOUT, || {
         let seen = capture.datagrams()?;
         ensure!(seen.iter().all(|seen| seen.port == MULTIHOP), "not all are for port {MULTIHOP}: {seen:?}");

@@ -46,12 +46,12 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
         Ok(())
     })?;
     let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;
-    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     let off = clock::now();
     site.lab.power_off(site.node(1)?)?;
     first.power_off();
     wait::until("another machine to answer", TIMEOUT, || {
-        let answered = probe.answered_by(off)?;
+        let answered = probe.replies_by_node(off)?;
         ensure!(answered.keys().any(|node| matches!(node, Some(2 | 3))), "{answered:?}");
         Ok(())
     })?;
@@ -86,7 +86,7 @@ pub(super) fn packages(site: &mut Site) -> Result<()> {
     {
         let from = clock::now();
         machine.run(install)?;
-        print_timing(install.trim(), probe.wait_answer(1, from, TIMEOUT)?.saturating_sub(from));
+        print_timing(install.trim(), probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from));
         machine.run("kubectl -n kube-system rollout status daemonset kube-vip-ds --timeout 30s")?;
         let server = format!("curl -fsS --cacert /etc/kubernetes/pki/ca.crt https://{}:6443/readyz", lan::vip());
         wait::until("the API server to have a certificate for the address", MINUTE, || machine.run(&server))?;
@@ -121,7 +121,7 @@ fn service(machine: &Node, probe: &Probe) -> Result<()> {
     machine.run("kubectl taint node --all node-role.kubernetes.io/control-plane-")?;
     let from = clock::now();
     machine.run(&format!("{commands}\nkubectl apply -f - <<'EOF'\n{service}---\n{POD}\nEOF"))?;
-    print_timing("the documented Service", probe.wait_answer(1, from, TIMEOUT)?.saturating_sub(from));
+    print_timing("the documented Service", probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from));
     wait::until("its status", TIMEOUT, || {
         let status = machine.run("kubectl get service web -o jsonpath={.status.loadBalancer.ingress}")?;
         ensure!(status.contains(&format!("\"ip\":\"{}\"", lan::vip())), "{status}");

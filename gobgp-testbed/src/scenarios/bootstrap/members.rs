@@ -65,7 +65,7 @@ fn elect(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
         let output = machine.run(&format!("{WARNED}\ncp {examples}/* {directory}/* .\n{correct}\n{start}"))?;
         match number {
             2 => wait::until("one of two to have the address", TIMEOUT, || {
-                ensure!(!probe.answered_by(Duration::ZERO)?.is_empty(), "no reply");
+                ensure!(!probe.replies_by_node(Duration::ZERO)?.is_empty(), "no reply");
                 Ok(())
             })?,
             1 => ensure!(output.contains("held by"), "{output}"),

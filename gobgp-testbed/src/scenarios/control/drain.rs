@@ -38,7 +38,7 @@ pub(super) fn by_hand(site: &mut Site) -> Result<()> {
     [&frr, &bird].iter().try_for_each(|router| wait_paths(router, PREFIX, &[one.clone(), beside.clone()]))?;
     site.lab.client_via(Kind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
-    probe.wait_answer(1, clock::now(), TIMEOUT)?;
+    probe.wait_reply(1, clock::now(), TIMEOUT)?;
     let watches = [&frr, &bird].map(|router| Watch::new(&first, router.kind().address()));
 
     let control = Control::of(site.node(1)?);
@@ -48,7 +48,7 @@ pub(super) fn by_hand(site: &mut Site) -> Result<()> {
     wait_paths(&frr, PREFIX, &[marked, two.clone()])?;
     wait_paths(&bird, PREFIX, &[one.clone(), beside.clone()])?;
     timing!(clock::since(asked) < MARKED, "the routers were looked at only after {:?}", clock::since(asked));
-    probe.wait_answer(2, asked, TIMEOUT)?;
+    probe.wait_reply(2, asked, TIMEOUT)?;
     // Asked again it waits for the end.
     control.drain()?;
     let took = clock::since(asked);

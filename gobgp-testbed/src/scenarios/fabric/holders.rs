@@ -56,7 +56,7 @@ pub(super) fn fence(cluster: &mut Cluster, kind: Kind, take_overs: u8) -> Result
 /// Cuts the holder off from everything, and waits for the next one's route; who that is. Then heals.
 fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, prepend: u8, is_spent: bool) -> Result<u8> {
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), Duration::from_millis(5))?;
-    probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
     let cut = clock::now();
     cut_off(cluster, holder)?;
     let (next, lease) = wait_other(cluster, holder)?;
@@ -64,12 +64,12 @@ fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, prepend: u8, is_spe
         // As short as the dead one's: only the new holder's own leaf is sure to turn.
         fabric.leaf_of(next).wait_best(PREFIX, node_address(next), TIMEOUT)?;
     } else {
-        let answered = probe.wait_answer(next, cut, TIMEOUT)?;
+        let answered = probe.wait_reply(next, cut, TIMEOUT)?;
         print_timing("silence", probe.longest_gap(cut, answered)?);
         wait_lengths(fabric, next, usize::from(prepend) + 1)?;
         fabric.expect_leaf_route(holder, false)?;
         std::thread::sleep(OBSERVATION);
-        let by: Vec<_> = probe.answered_by(answered)?.into_keys().collect();
+        let by: Vec<_> = probe.replies_by_node(answered)?.into_keys().collect();
         ensure!(by == [Some(next)], "after the move, answers came from {by:?}");
     }
     let noted = ["as", "prepend"].map(|key| lease.annotation(&format!("vipcast.io/{key}")).map(str::to_owned));

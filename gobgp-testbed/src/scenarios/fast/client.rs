@@ -71,7 +71,7 @@ impl Client {
         let from = clock::now();
         let reply = |probe: &Probe| {
             wait::until(&format!("a reply to the client of {}", self.address), TIMEOUT, || {
-                probe.answers()?.pop().filter(|answer| answer.sent >= from).context("none yet")
+                probe.replies()?.pop().filter(|answer| answer.sent >= from).context("none yet")
             })
         };
         self.probe6.as_ref().map(reply).transpose()?;
@@ -81,7 +81,7 @@ impl Client {
     /// Waits for the first reply since `from` that is not from `old`. Returns its node and time.
     pub(super) fn wait_other(&self, old: u8, from: Duration) -> Result<(u8, Duration)> {
         wait::until(&format!("a reply from another node than n{old}"), TIMEOUT, || {
-            let answers = self.probe.answers()?.into_iter().filter(|answer| answer.sent >= from);
+            let answers = self.probe.replies()?.into_iter().filter(|answer| answer.sent >= from);
             let mut replies = answers.filter_map(|answer| Some((answer.node?, answer.received)));
             replies.find(|(node, _)| *node != old).context("none yet")
         })
@@ -111,7 +111,7 @@ impl Client {
 
     /// Asserts that `owner`, and no other node, has replied since `from`.
     pub(super) fn expect_only(&self, what: &str, owner: u8, from: Duration) -> Result<()> {
-        let replies = self.probe.answered_by(from)?;
+        let replies = self.probe.replies_by_node(from)?;
         ensure!(
             replies.keys().eq([&Some(owner)]),
             "{what}: n{owner} is the owner, but the replies are from {replies:?}"
@@ -121,7 +121,7 @@ impl Client {
 
     /// Asserts that `old` has not replied since `from`.
     pub(super) fn expect_none_from(&self, what: &str, old: u8, from: Duration) -> Result<()> {
-        let replies = self.probe.answered_by(from)?;
+        let replies = self.probe.replies_by_node(from)?;
         ensure!(!replies.contains_key(&Some(old)), "{what}: traffic returned to n{old}: {replies:?}");
         Ok(())
     }

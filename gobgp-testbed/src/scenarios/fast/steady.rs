@@ -114,7 +114,7 @@ fn saturate(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
 }
 
 fn lossy(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
-    site.lab.lose(Net::Data, 5)?;
+    site.lab.drop_packets(Net::Data, 5)?;
     sleep(FAULT * 2);
     site.lab.heal_all()
 }

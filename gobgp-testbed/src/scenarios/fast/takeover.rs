@@ -54,7 +54,7 @@ pub(super) fn stores(site: &mut Site) -> Result<()> {
     let client = Client::on_lan(site, NEIGHBORS[0], CONTROL_PLANE)?;
     let specs = [1, 2, 3].map(|number| {
         let spec = site.spec(number, &[]).without("bgp").switch("arp").flag("interface", Net::Data.device());
-        spec.flag("address", lan::vip()).among_members(number)
+        spec.flag("address", lan::vip()).member_election(number)
     });
     let fixture = FailoverFixture::start(site, Role::Leader, specs)?;
     fail_over(site, (fixture, client), &[Fault::CutOff])?;
@@ -65,8 +65,9 @@ pub(super) fn stores(site: &mut Site) -> Result<()> {
     // Heartbeats use the sessions' local addresses.
     let neighbors = (1..=3).map(|number| Neighbor::new(node_address6(number))).collect();
     site.router(Kind::Bird, Conf { neighbors, ..Conf::new(Kind::Bird) })?;
-    let specs = [1, 2, 3]
-        .map(|number| site.spec(number, &[]).peer(Kind::Bird.address6(), Kind::Bird.asn(), "", false).lease_in(&etcd));
+    let specs = [1, 2, 3].map(|number| {
+        site.spec(number, &[]).peer(Kind::Bird.address6(), Kind::Bird.asn(), "", false).etcd_election(&etcd)
+    });
     let setup = (FailoverFixture::start(site, Role::Leader, specs)?, Client::routed(site)?);
     fail_over(site, setup, &[Fault::CutOff])?;
     etcd.remove()

@@ -37,7 +37,7 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     let altnames = |verb: &str| format!("link property {verb} dev {device} {ALTNAMES}");
     let _altnames = Undo::ip(&node, &altnames("add"), &altnames("del"))?;
     node.names(&format!("{} api.lab.test api_1.lab.test\n", lan::vip()))?;
-    let (arp, bgp) = (kubevip::in_the_lan(cluster, 1)?, kubevip::by_bgp(cluster, 1, &bird)?);
+    let (arp, bgp) = (kubevip::arp_environment(cluster, 1)?, kubevip::bgp_environment(cluster, 1, &bird)?);
     let bound = |device: &str, vip: IpAddr, is_bound: bool| {
         wait::until("the VIP to be added or removed", TIMEOUT, || node.expect_address(device, vip, is_bound))
     };
@@ -95,7 +95,7 @@ fn start(cluster: &Cluster, number: u8, program: &str, base: &Environment, case:
 fn hands_over_between_underscore_names(cluster: &Cluster) -> Result<()> {
     let start = |number| {
         let case = format!("vip_nodename=cp_{number} vip_loglevel=5");
-        start(cluster, number, "vipcast", &kubevip::in_the_lan(cluster, number)?, &case)
+        start(cluster, number, "vipcast", &kubevip::arp_environment(cluster, number)?, &case)
     };
     let leader = start(1)?;
     cluster.wait_holder("cp_1", TIMEOUT)?;

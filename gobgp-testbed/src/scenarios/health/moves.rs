@@ -54,7 +54,7 @@ fn fixture(cluster: &mut Cluster, dress: impl Fn(Spec) -> Spec) -> Result<Fixtur
         gobgpd.wait_established(node_address(number), TIMEOUT)?;
     }
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), EVERY)?;
-    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     for number in [2, 3] {
         wait_health(cluster, number, "fit")?;
     }
@@ -138,7 +138,7 @@ pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
     let start = clock::now();
     cluster.site.lab.carrier(&node, Net::Data, false)?;
     let leader = cluster.wait_holder_other_than(1, TIMEOUT)?;
-    let first = fixture.probe.wait_answer(leader, start, TIMEOUT)?;
+    let first = fixture.probe.wait_reply(leader, start, TIMEOUT)?;
     println!("    figure: carrier lost to the first answer by n{leader}: {:.2?}", first.saturating_sub(start));
     let vipcast = fixture.vipcasts.first().context("no vipcast")?;
     vipcast.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no carrier on data0"), TIMEOUT)?;
@@ -146,7 +146,7 @@ pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
     cluster.site.lab.carrier(&node, Net::Data, true)?;
     vipcast.wait_log_since(mark, &event("serving_recovered"), TIMEOUT * 2)?;
     fixture.stays(cluster, leader)?;
-    let answers = fixture.probe.answered_by(first)?;
+    let answers = fixture.probe.replies_by_node(first)?;
     ensure!(
         answers.keys().all(|node| *node == Some(leader)),
         "after n{leader}'s first answer others came: {answers:?}"

@@ -103,10 +103,10 @@ pub(super) fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
         nodes.push((kubelet, process));
     }
     let leader = cluster.wait_leader(TIMEOUT)?;
-    probe.wait_answer(leader, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(leader, Duration::ZERO, TIMEOUT)?;
     let (_, process) = nodes.get(usize::from(leader) - 1).context("no such node")?;
     end_of_leader(cluster, leader, process)?;
-    probe.wait_answer(cluster.wait_leader(TIMEOUT)?, clock::now(), TIMEOUT).map(drop)
+    probe.wait_reply(cluster.wait_leader(TIMEOUT)?, clock::now(), TIMEOUT).map(drop)
 }
 
 /// `vipcast check` in the pod of one that runs: the session is vipcast's own, though it was started as `/kube-vip`.

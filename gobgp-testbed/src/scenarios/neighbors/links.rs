@@ -8,14 +8,14 @@ pub(super) fn interface_recreated(cluster: &mut Cluster) -> Result<()> {
     let mut lan = start(cluster, Vec::new())?;
     let holder = lan.settle(Duration::ZERO)?;
     let probe = lan.start_probe(lan::vip())?;
-    probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
     let cluster = lan.cluster();
     let node = cluster.site.node(holder)?.clone();
     node.ip(&format!("link del {}", Net::Data.device()))?;
     cluster.site.lab.renew_uplink(&node, holder)?;
     let from = clock::now();
     let next = wait::until("an answer", TIMEOUT, || {
-        let answers = probe.answers()?;
+        let answers = probe.replies()?;
         answers.iter().find(|answer| answer.sent > from).copied().context("none yet")
     })?;
     print_timing("interface recreated to first reply", next.received - from);
@@ -49,10 +49,10 @@ fn on_bridge(cluster: &mut Cluster, node: &Host, port: &str) -> Result<()> {
         ensure!(output.contains(&format!("{}/24", lan::vip())), "{output}");
         Ok(())
     })?;
-    probe.wait_answer(1, clock::now(), TIMEOUT)?;
+    probe.wait_reply(1, clock::now(), TIMEOUT)?;
     // Nobody else is entitled to it now: it answers for several renewals.
     let from = clock::now();
-    wait::holds("it to answer", Duration::from_secs(6), || probe.wait_answer(1, clock::now(), TIMEOUT).map(drop))?;
+    wait::holds("it to answer", Duration::from_secs(6), || probe.wait_reply(1, clock::now(), TIMEOUT).map(drop))?;
     let outage = probe.longest_gap(from, clock::now())?;
     timing!(outage < Duration::from_millis(200), "the outage lasted {outage:?}");
     // The node's own address goes and comes, as with DHCP: it is the first one of its network again, and outlives ours.

@@ -63,7 +63,7 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
     wait_host(&web, holder)?;
     wait_owner(cluster, plane)?;
     let probe = Probe::start(&neighbor, address, Duration::from_millis(5))?;
-    probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
 
     // The control plane's lease is lost: its address may blink, the Service's does not.
     let from = clock::now();
@@ -82,10 +82,10 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
         ensure!(next != holder, "n{holder} has it still");
         Ok(next)
     })?;
-    probe.wait_answer(next, from, TIMEOUT)?;
+    probe.wait_reply(next, from, TIMEOUT)?;
     wait_host(&web, next)?;
     let by_six = Probe::start(&neighbor, six, Duration::from_millis(20))?;
-    wait::until("an answer by IPv6", TIMEOUT, || by_six.answers()?.first().copied().context("none yet"))?;
+    wait::until("an answer by IPv6", TIMEOUT, || by_six.replies()?.first().copied().context("none yet"))?;
     print_timing("Service outage after SIGKILL", probe.longest_gap(from, clock::now())?);
     let other = IpAddr::V4(Net::Data.v4(79));
     web.set_address(Some(&format!("{other},{six}")))?;
@@ -193,12 +193,12 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     wait_known(&first, first.start_offset(), "n2")?;
     let probes = hosts.iter().zip(all).map(|(host, address)| Probe::start(host, address, Duration::from_millis(5)));
     let probes = probes.collect::<Result<Vec<_>>>()?;
-    probes.iter().try_for_each(|probe| probe.wait_answer(1, Duration::ZERO, TIMEOUT).map(drop))?;
+    probes.iter().try_for_each(|probe| probe.wait_reply(1, Duration::ZERO, TIMEOUT).map(drop))?;
     let from = clock::now();
     first.term()?;
     first.wait_exit(TIMEOUT)?;
     for (probe, address) in probes.iter().zip(all) {
-        probe.wait_answer(2, from, TIMEOUT)?;
+        probe.wait_reply(2, from, TIMEOUT)?;
         print_timing(&format!("{address}: outage"), probe.longest_gap(from, clock::now())?);
         ensure!(probe.lost(from)? == 0, "{} pings to {address} were lost", probe.lost(from)?);
     }
@@ -209,7 +209,7 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     let killed = clock::now();
     second.kill();
     for (probe, address) in probes.iter().zip(all) {
-        probe.wait_answer(1, killed, TIMEOUT)?;
+        probe.wait_reply(1, killed, TIMEOUT)?;
         print_timing(&format!("{address}: outage after killing n2"), probe.longest_gap(killed, clock::now())?);
         let dual_owned = monitor.dual_owned_for(address, killed)?;
         ensure!(dual_owned.is_zero(), "two nodes had {address} for {dual_owned:?}");
@@ -262,9 +262,9 @@ pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
         ensure!(there == [3], "{there:?} have it");
         Ok(())
     })?;
-    let before = [1, 2, 3].map(|number| cluster.api(number)?.requests_answered()).into_iter().sum::<Result<u64>>()?;
+    let before = [1, 2, 3].map(|number| cluster.api(number)?.request_count()).into_iter().sum::<Result<u64>>()?;
     std::thread::sleep(Duration::from_secs(5));
-    let after = [1, 2, 3].map(|number| cluster.api(number)?.requests_answered()).into_iter().sum::<Result<u64>>()?;
+    let after = [1, 2, 3].map(|number| cluster.api(number)?.request_count()).into_iter().sum::<Result<u64>>()?;
     println!("    figure: calls to the API a second, all in all: {}", (after - before) / 5);
     local.set_endpoints("a", &[("n2", true, true)])?;
     wait::until("the local one to be on n2", TIMEOUT * 2, || {
@@ -288,7 +288,7 @@ pub(super) fn ports(cluster: &mut Cluster) -> Result<()> {
     wait_owner(cluster, address)?;
     let lease = api.lease_at(&format!("{LEASES}/other-lock"))?.context("no Lease has the name that was given")?;
     ensure!(lease.holder() == "n1", "{:?} holds it", lease.holder());
-    Probe::start(&neighbor, address, Duration::from_millis(20))?.wait_answer(1, Duration::ZERO, TIMEOUT)?;
+    Probe::start(&neighbor, address, Duration::from_millis(20))?.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     let query = |address: IpAddr| {
         let url = format!("http://{address}:2112/healthz");
         neighbor.exec("curl", &["--silent", "--show-error", "--max-time", "1", &url])

@@ -19,7 +19,7 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
     let mut vipcasts = (1..=3).map(|number| start(cluster, number)).collect::<Result<Vec<_>>>()?;
     wait_nodes(&bird, &address.to_string(), &[1, 2, 3])?;
     let probe = Probe::start(&cluster.site.lab.client, address, Duration::from_millis(2))?;
-    wait::until("an answer", TIMEOUT, || probe.answers()?.first().copied().context("there is none"))?;
+    wait::until("an answer", TIMEOUT, || probe.replies()?.first().copied().context("there is none"))?;
     let from = clock::now();
     for (vipcast, number) in vipcasts.iter_mut().zip(1..) {
         vipcast.term()?;
@@ -34,7 +34,7 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
     vipcasts.first().context("no vipcast")?.kill();
     wait_nodes(&bird, &address.to_string(), &[2, 3])?;
     wait::until("another node to answer", TIMEOUT, || {
-        let answered = probe.answered_by(clock::now().saturating_sub(Duration::from_millis(200)))?;
+        let answered = probe.replies_by_node(clock::now().saturating_sub(Duration::from_millis(200)))?;
         ensure!(answered.keys().any(|node| *node != Some(1)), "{answered:?}");
         Ok(())
     })?;

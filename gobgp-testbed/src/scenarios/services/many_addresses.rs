@@ -107,7 +107,7 @@ impl Clients {
         let wait_replies = |from: Duration| {
             wait::until("replies to both pings", TIMEOUT, || {
                 probes.iter().try_for_each(|probe| {
-                    ensure!(probe.answers()?.last().is_some_and(|answer| answer.sent >= from), "none yet");
+                    ensure!(probe.replies()?.last().is_some_and(|answer| answer.sent >= from), "none yet");
                     Ok(())
                 })
             })

@@ -82,12 +82,12 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     wait_host(&web, 2)?;
     third.wait_log(&event("placement_active"), TIMEOUT)?;
     let probe = Probe::start(&neighbor, address, Duration::from_millis(5))?;
-    probe.wait_answer(2, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(2, Duration::ZERO, TIMEOUT)?;
 
     let from = clock::now();
     web.set_endpoints("a", &[("n2", true, true), ("n3", true, true)])?;
     web.set_endpoints("a", &[("n2", false, true), ("n3", true, true)])?;
-    print_timing("move to the new pod's node", probe.wait_answer(3, from, TIMEOUT)?.saturating_sub(from));
+    print_timing("move to the new pod's node", probe.wait_reply(3, from, TIMEOUT)?.saturating_sub(from));
     wait_on(cluster, address, &[3])?;
     web.set_endpoints("a", &[("n3", true, true)])?;
     wait_host(&web, 3)?;

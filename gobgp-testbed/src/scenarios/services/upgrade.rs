@@ -39,7 +39,7 @@ fn roll(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<()> {
         hosts.iter().zip(addresses).map(|(host, address)| Probe::start(host, address, Duration::from_millis(10)));
     let probes = probes.collect::<Result<Vec<_>>>()?;
     for probe in &probes {
-        wait::until("an answer", TIMEOUT, || probe.answers()?.first().copied().context("there is none"))?;
+        wait::until("an answer", TIMEOUT, || probe.replies()?.first().copied().context("there is none"))?;
     }
     for (what, is_previous) in [("upgrade", false), ("rollback", true)] {
         let (began, mut longest) = (clock::now(), Duration::ZERO);

@@ -30,7 +30,7 @@ pub(super) fn shut_down(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     }
     let changes = kernel_changes(&fixture)?;
     let probe = Probe::start(&fixture.cluster.site.lab.client, VIP.into(), PING)?;
-    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
+    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     let before = fixture.transitions(2)?;
     let from = clock::now();
     fixture.vipcasts.get(&1).context("a vipcast")?.term()?;
@@ -44,7 +44,7 @@ pub(super) fn shut_down(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     let left = fixture.vipcasts.get(&1).context("a vipcast")?.wait_exit(TIMEOUT)?;
     ensure!(left.code() == Some(0), "vipcast on n1 ended with {left}");
     print_timing("SIGTERM to exit", clock::since(from));
-    let moved = probe.wait_answer(next, clock::now(), TIMEOUT)?;
+    let moved = probe.wait_reply(next, clock::now(), TIMEOUT)?;
 
     // It comes back, and stands by.
     let returned = clock::now();
@@ -55,7 +55,7 @@ pub(super) fn shut_down(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     let (lost, outage) = (probe.lost(from)?, probe.longest_gap(from, clock::now())?);
     println!("    figure: {kind}: n1 restarts: {lost} pings lost at 500 per second, outage {} ms", outage.as_millis());
     ensure!(lost == 0, "{lost} pings were lost");
-    let by: Vec<_> = probe.answered_by(moved)?.into_keys().collect();
+    let by: Vec<_> = probe.replies_by_node(moved)?.into_keys().collect();
     ensure!(by == [Some(next)], "after the move, answers came from {by:?}");
     let moves = fixture.transitions(2)? - before;
     ensure!(moves == 1, "the lease moved {moves} times");

@@ -97,7 +97,7 @@ fn http_ports_are_diagnosed(site: &mut Site, etcd: &Etcd, began: Duration) -> Re
 /// Flags that kube-vip and vipcast both accept.
 fn spec(number: u8, etcd: &Etcd) -> Spec {
     let spec = Spec::manager().switch("arp").switch("controlplane").flag("interface", Net::Data.device());
-    spec.flag("address", lan::vip()).flag("vipSubnet", 32).flag("nodeName", format!("n{number}")).lease_in(etcd)
+    spec.flag("address", lan::vip()).flag("vipSubnet", 32).flag("nodeName", format!("n{number}")).etcd_election(etcd)
 }
 
 fn kube_vip(site: &Site, number: u8, etcd: &Etcd) -> Result<Process> {
