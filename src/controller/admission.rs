@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 
 use super::ipam::pool::Pool;
-use super::request::{Object, Wanted};
+use super::request::{ServiceObject, Wanted};
 use crate::base::vip::ObjectName;
 use crate::settings::listed;
 
@@ -32,10 +32,12 @@ pub(super) struct Admission {
 
 impl Admission {
     /// Adds or updates a Service.
-    pub(super) fn see(&mut self, object: &Object, is_managed: bool) {
+    pub(super) fn apply(&mut self, object: &ServiceObject, is_managed: bool) {
         let name = object.full_name();
-        self.forget(&name);
-        self.consents.extend(object.annotations.get(SHARE_WITH).map(|text| (name.clone(), text.clone())));
+        self.remove(&name);
+        if let Some(namespaces) = object.annotations.get(SHARE_WITH) {
+            self.consents.insert(name.clone(), namespaces.clone());
+        }
         let ingress = &object.status.load_balancer.ingress;
         if !is_managed && !ingress.is_empty() {
             self.foreign.insert(name, ingress.iter().filter_map(|one| one.ip.as_ref()?.parse().ok()).collect());
@@ -43,7 +45,7 @@ impl Admission {
     }
 
     /// Removes a Service.
-    pub(super) fn forget(&mut self, name: &ObjectName) {
+    pub(super) fn remove(&mut self, name: &ObjectName) {
         self.foreign.remove(name);
         self.consents.remove(name);
     }
@@ -66,22 +68,31 @@ impl Admission {
     /// Why strict mode denies a Service a new address that `users` have, as a phrase that follows the address.
     pub(super) fn strict_refusal(
         &self,
-        (name, wanted): (&ObjectName, &Wanted),
+        name: &ObjectName,
+        wanted: &Wanted,
         address: IpAddr,
         users: &[&ObjectName],
     ) -> Option<String> {
+        // An assigned address is not checked, so that an error in the ConfigMap cannot take a Service down.
         if !self.pool.is_strict() || wanted.ingress.contains(&address) {
             return None;
         }
+
         let (namespace, _) = name.parts();
-        let consents = |user: &ObjectName| {
-            let allowed = self.consents.get(user).map_or("", String::as_str);
-            user.parts().0 == namespace || listed(allowed).any(|one| one == namespace || one == "*")
-        };
-        self.pool.violation(namespace, wanted, address).or_else(|| {
-            let user = users.first().filter(|_| !users.iter().copied().any(consents))?;
-            Some(format!("is used by {user}, which does not list {namespace} in {SHARE_WITH} (strict mode)"))
-        })
+        if let Some(violation) = self.pool.violation(namespace, wanted, address) {
+            return Some(violation);
+        }
+        if users.iter().any(|user| self.shares_with(user, namespace)) {
+            return None;
+        }
+        let user = users.first()?;
+        Some(format!("is used by {user}, which does not list {namespace} in {SHARE_WITH} (strict mode)"))
+    }
+
+    /// Whether `service` lets the Services in `namespace` share its addresses.
+    fn shares_with(&self, service: &ObjectName, namespace: &str) -> bool {
+        let allowed = self.consents.get(service).map_or("", String::as_str);
+        service.parts().0 == namespace || listed(allowed).any(|one| one == namespace || one == "*")
     }
 
     /// A warning for each address that a Service keeps although strict mode would no longer admit it.

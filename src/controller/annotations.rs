@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ipnetwork::IpNetwork;
 
-use super::request::Object;
+use super::request::ServiceObject;
 use crate::settings::{listed, shortened};
 
 /// The maximum length of a list of ports or networks.
@@ -15,7 +15,7 @@ pub(super) type Ports = BTreeSet<(u8, u16)>;
 
 /// The annotations of one Service. Each method returns `None` after it has recorded an error.
 pub(super) struct Annotations<'a> {
-    pub(super) object: &'a Object,
+    pub(super) object: &'a ServiceObject,
     pub(super) errors: &'a mut Vec<String>,
 }
 
@@ -56,7 +56,8 @@ impl<'a> Annotations<'a> {
 
     /// One invalid item invalidates the list, because a shorter one would select other traffic.
     fn list<T: Ord>(&mut self, key: &str, expected: &str, parse: impl Fn(&str) -> Option<T>) -> Option<BTreeSet<T>> {
-        let (text, expected) = (self.text(key), format!("up to {MAX_ITEMS} {expected}"));
+        let text = self.text(key);
+        let expected = format!("up to {MAX_ITEMS} {expected}");
         if listed(text).count() > MAX_ITEMS {
             return self.invalid(key, text, &expected);
         }

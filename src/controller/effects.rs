@@ -112,12 +112,14 @@ impl Reporter {
             let name = service.as_ref().map(|service| service.name.to_string());
             tracing::warn!(service = name, event = "service_node_problem", "{text}");
             if let Some(ServiceRef { name, uid }) = service {
-                let (subject, text) =
-                    (Subject::service(name.parts().0, name.parts().1, uid), format!("node {}: {text}", self.node));
+                let (namespace, name) = name.parts();
+                let subject = Subject::service(namespace, name, uid);
+                let text = format!("node {}: {text}", self.node);
                 // The Event is dropped if the queue is full.
                 let _ = self.notices.try_send(Notice::warning(subject, "NodeProblem", text));
             }
         }
+
         let line = |Problem { service, text }: &Problem| match service {
             Some(service) => format!("{}: {text}", service.name),
             None => text.clone(),

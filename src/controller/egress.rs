@@ -27,7 +27,7 @@ const INCLUDES_CLUSTER: &str = "kube-vip.io/egress-no-internal-traffic";
 
 /// The egress annotations of one Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Request {
+pub(super) struct EgressRequest {
     pub(super) covers_all_nodes: bool,
     /// Whether the only translated family is IPv6; `None` for both.
     only_v6: Option<bool>,
@@ -45,19 +45,23 @@ pub(super) type Pods = BTreeMap<IpAddr, String>;
 pub(super) struct Assignment {
     /// The address is unspecified while the Service has none of this family.
     pub(super) target: Target,
-    pub(super) request: Arc<Request>,
+    pub(super) request: Arc<EgressRequest>,
     pub(super) pods: Pods,
 }
 
-impl Request {
+impl EgressRequest {
     /// `None` if egress is off. If any annotation is invalid, the `previous` request stays in force.
     pub(super) fn read(annotations: &mut Annotations<'_>, previous: Option<Arc<Self>>) -> Option<Arc<Self>> {
         match annotations.switch(EGRESS) {
-            Some(true) => match Self::read_details(annotations) {
-                (request, true) => Some(Arc::new(request)),
-                // Otherwise a restart would let forwarded pods leave with their node's address.
-                (valid_part, false) => previous.or_else(|| valid_part.covers_all_nodes.then(|| Arc::new(valid_part))),
-            },
+            Some(true) => {
+                let known_errors = annotations.errors.len();
+                let request = Self::read_valid_settings(annotations);
+                if annotations.errors.len() == known_errors {
+                    return Some(Arc::new(request));
+                }
+                // Without the valid part, a restart would let forwarded pods leave with their node's address.
+                previous.or_else(|| request.covers_all_nodes.then(|| Arc::new(request)))
+            }
             Some(false) if annotations.switch(ALL_NODES) == Some(true) => {
                 annotations.errors.push(format!("{ALL_NODES} has no effect; also set {EGRESS} to true"));
                 None
@@ -67,18 +71,18 @@ impl Request {
         }
     }
 
-    /// Returns the valid settings, and whether all are valid.
-    fn read_details(annotations: &mut Annotations<'_>) -> (Self, bool) {
-        let known_errors = annotations.errors.len();
-        let request = Self {
-            covers_all_nodes: annotations.switch(ALL_NODES).unwrap_or_default(),
-            only_v6: annotations.switch(IPV6).filter(|_| !annotations.text(IPV6).is_empty()),
+    /// An invalid annotation leaves its setting at the default.
+    fn read_valid_settings(annotations: &mut Annotations<'_>) -> Self {
+        let covers_all_nodes = annotations.switch(ALL_NODES).unwrap_or_default();
+        let only_v6 = if annotations.text(IPV6).is_empty() { None } else { annotations.switch(IPV6) };
+        Self {
+            covers_all_nodes,
+            only_v6,
             allowed: annotations.networks(ALLOWED).unwrap_or_default(),
             denied: annotations.networks(DENIED).unwrap_or_default(),
             ports: annotations.ports(DESTINATION_PORTS).unwrap_or_default(),
             includes_cluster: !matches!(annotations.text(INCLUDES_CLUSTER), "" | "false"),
-        };
-        (request, annotations.errors.len() == known_errors)
+        }
     }
 
     pub(super) fn covers(&self, is_v6: bool) -> bool {
@@ -96,12 +100,13 @@ impl Request {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::Object;
+    use crate::controller::ServiceObject;
 
-    fn read(all: &[(&str, &str)], previous: Option<Arc<Request>>) -> (Option<Arc<Request>>, Vec<String>) {
+    fn read(all: &[(&str, &str)], previous: Option<Arc<EgressRequest>>) -> (Option<Arc<EgressRequest>>, Vec<String>) {
         let annotations = all.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        let (object, mut errors) = (Object { annotations, ..Object::default() }, Vec::new());
-        (Request::read(&mut Annotations { object: &object, errors: &mut errors }, previous), errors)
+        let object = ServiceObject { annotations, ..ServiceObject::default() };
+        let mut errors = Vec::new();
+        (EgressRequest::read(&mut Annotations { object: &object, errors: &mut errors }, previous), errors)
     }
 
     #[test]
@@ -115,7 +120,7 @@ mod tests {
             (INCLUDES_CLUSTER, "yes"),
         ];
         let networks = |all: &[&str]| all.iter().map(|text| text.parse().unwrap()).collect();
-        let expected = Request {
+        let expected = EgressRequest {
             covers_all_nodes: false,
             only_v6: Some(true),
             allowed: networks(&["10.0.0.0/8", "fd00::/8"]),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Verdict;
-use super::writer::{self, Reporting, Terms, Writer, terms};
+use super::writer::{self, Reporting, ServiceWriter, Terms, terms};
 use crate::base::clock::{now, sleep_until, wall};
 use crate::base::time::Instant;
 use crate::base::vip::Nodes;
@@ -21,6 +21,14 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const REFUSED: &str = "Refused";
 const SERVED: &str = "Served";
 
+/// When a notice is to be recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Due {
+    at: Instant,
+    /// Added to the occasion of the notice, to tell a recurrence from the first Event.
+    occasion: u64,
+}
+
 impl Verdict {
     /// The Service as the involved object of an Event.
     pub(super) fn subject(&self) -> Subject {
@@ -29,44 +37,33 @@ impl Verdict {
     }
 }
 
-impl Writer {
+impl ServiceWriter {
     /// Records an Event for each change in the state of a Service, until the process exits.
-    pub async fn keep_people_informed(self) {
-        self.record_events(Reporting::default()).await;
-    }
-
-    /// Like [`Self::keep_people_informed`], also for the Services that placement gives to other nodes.
-    pub(super) async fn record_events(mut self, reporting: Reporting) {
-        // By notice ID: the due time and the occasion, or `None` once recorded.
-        let mut known = BTreeMap::<u64, Option<(Instant, u64)>>::new();
-        let (mut was_there, mut free) = (false, now());
+    pub(crate) async fn record_events(mut self, reporting: Reporting) {
+        // By notice ID; `None` once the Event is recorded.
+        let mut schedule = BTreeMap::<u64, Option<Due>>::new();
+        let mut was_announcing = false;
+        let mut paced_until = now();
         loop {
-            let (asked, terms) = (self.asked.borrow_and_update().clone(), terms(&self.facts.borrow()));
-            let (before, now) = (std::mem::take(&mut known), now());
-            let (placements, records_shared) = (reporting.placements(), reporting.records_shared_events());
-            let verdicts = asked.verdicts.iter().filter(|verdict| records_shared || verdict.nodes != Nodes::All);
-            let notices = verdicts.flat_map(|verdict| {
+            let asked = self.asked.borrow_and_update().clone();
+            let terms = terms(&self.facts.borrow());
+            let before = std::mem::take(&mut schedule);
+            let now = now();
+            let placements = reporting.placements();
+            let records_shared = reporting.records_shared_events();
+
+            for verdict in asked.verdicts.iter().filter(|verdict| records_shared || verdict.nodes != Nodes::All) {
                 // The term of a placed address identifies its Event, so a new coordinator does not repeat it.
-                let saw_change = was_there && !placements.services.get(&verdict.name).is_some_and(Option::is_some);
-                notices_of(verdict, &terms, &self.node, &placements).into_iter().map(move |one| (one, saw_change))
-            });
-            for (notice, saw_change) in notices {
-                let id = notice.id();
-                let mut due = before.get(&id).copied().unwrap_or_else(|| first_due(&notice, now, saw_change));
-                let is_paced = notice.occasion == 0 && notice.reason != REFUSED;
-                match due.filter(|(at, _)| *at <= now) {
-                    Some((_, occasion)) if is_paced && now < free => due = Some((free, occasion)),
-                    Some((_, occasion)) => {
-                        free = if is_paced { now + MIN_INTERVAL } else { free };
-                        due = notice.is_warning.then_some((now + REPEAT_INTERVAL, 0));
-                        self.notice(Notice { occasion: notice.occasion + occasion, ..notice });
-                    }
-                    None => {}
+                let saw_change = was_announcing && !placements.services.get(&verdict.name).is_some_and(Option::is_some);
+                for notice in notices_of(verdict, &terms, &self.node, &placements) {
+                    let id = notice.id();
+                    let due = before.get(&id).copied().unwrap_or_else(|| first_due(&notice, now, saw_change));
+                    schedule.insert(id, due.and_then(|due| self.record_if_due(now, notice, due, &mut paced_until)));
                 }
-                known.insert(id, due);
             }
-            was_there = !asked.is_incomplete && terms.contains_key(&Nodes::All);
-            let next = known.values().flatten().map(|(at, _)| *at).min();
+            was_announcing = !asked.is_incomplete && terms.contains_key(&Nodes::All);
+
+            let next = schedule.values().flatten().map(|due| due.at).min();
             tokio::select! {
                 Ok(()) = self.asked.changed() => {}
                 Ok(_) = self.facts.wait_for(|facts| writer::terms(facts) != terms) => {}
@@ -74,52 +71,90 @@ impl Writer {
             }
         }
     }
+
+    /// Returns when the notice is due next, if ever.
+    fn record_if_due(&self, now: Instant, notice: Notice, due: Due, paced_until: &mut Instant) -> Option<Due> {
+        if now < due.at {
+            return Some(due);
+        }
+
+        // A notice without a term may come from every node.
+        if notice.occasion == 0 && notice.reason != REFUSED {
+            if now < *paced_until {
+                return Some(Due { at: *paced_until, ..due });
+            }
+            *paced_until = now + MIN_INTERVAL;
+        }
+
+        let repetition = notice.is_warning.then_some(Due { at: now + REPEAT_INTERVAL, occasion: 0 });
+        self.notice(Notice { occasion: notice.occasion + due.occasion, ..notice });
+        repetition
+    }
 }
 
-/// The due time and occasion of a new notice. `was_there` is true if this node observed the transition.
-fn first_due(notice: &Notice, now: Instant, was_there: bool) -> Option<(Instant, u64)> {
+/// When a new notice is due. `saw_change` is true if this node observed the transition.
+fn first_due(notice: &Notice, now: Instant, saw_change: bool) -> Option<Due> {
     // Using the minute merges the Events of all nodes, but keeps a later recurrence separate.
-    let minute = if was_there { wall().as_secs() / 60 } else { 0 };
+    let minute = if saw_change { wall().as_secs() / 60 } else { 0 };
     match notice.reason {
-        REFUSED => Some((now, 0)),
+        REFUSED => Some(Due { at: now, occasion: 0 }),
         // Other nodes have already reported a Service that they announced before this node started.
-        SERVED => (was_there || notice.occasion > 0).then_some((now, minute)),
-        _ => Some((now + WARNING_DELAY, minute)),
+        SERVED if !saw_change && notice.occasion == 0 => None,
+        SERVED => Some(Due { at: now, occasion: minute }),
+        _ => Some(Due { at: now + WARNING_DELAY, occasion: minute }),
     }
 }
 
 /// The notices that this node records for a Service.
 pub(super) fn notices_of(verdict: &Verdict, terms: &Terms, node: &str, placements: &Placements) -> Vec<Notice> {
-    let term = terms.get(&verdict.nodes);
-    let placed = placements.services.get(&verdict.name);
-    let refused = verdict.refusals.iter().filter(|_| term.is_some());
-    let refused = refused.map(|text| Notice::warning(verdict.subject(), REFUSED, text.clone()));
-    // If all nodes announce the Service, do not wait for the local binding.
-    let is_here = |term: &&Option<u64>| verdict.is_here || (term.is_none() && !verdict.served.is_empty());
-    let announcer = match placed {
-        Some(owner) => term.and(owner.as_ref()).map(|(node, term)| (&**node, Some(*term))),
-        None => term.filter(is_here).filter(|_| !placements.is_disconnected).map(|term| (node, *term)),
+    let mut notices = Vec::new();
+    if let Some(&term) = terms.get(&verdict.nodes) {
+        for text in &verdict.refusals {
+            notices.push(Notice::warning(verdict.subject(), REFUSED, text.clone()));
+        }
+
+        // If all nodes announce the Service, do not wait for the local binding.
+        let is_here = verdict.is_here || (term.is_none() && !verdict.served.is_empty());
+        match placements.services.get(&verdict.name) {
+            Some(Some((owner, term))) => notices.push(served_notice(verdict, owner, Some(*term))),
+            None if is_here && !placements.is_disconnected => notices.push(served_notice(verdict, node, term)),
+            Some(None) | None => {}
+        }
+    }
+
+    if let Some(text) = unserved_reason(verdict, terms, node, placements) {
+        let reason = if verdict.addresses.is_empty() { "NoAddress" } else { "NotServed" };
+        notices.push(Notice::warning(verdict.subject(), reason, text));
+    }
+    notices
+}
+
+/// `term` is `None` if there is no election.
+fn served_notice(verdict: &Verdict, node: &str, term: Option<u64>) -> Notice {
+    let announcers = match term {
+        Some(_) => format!("announced by node {node}"),
+        None if verdict.wanted.is_local => "announced by all nodes with a ready endpoint".to_owned(),
+        None => "announced by all nodes".to_owned(),
     };
-    let served = announcer.map(|(node, term)| {
-        let whom = match term {
-            Some(_) => format!("announced by node {node}"),
-            None if verdict.wanted.is_local => "announced by all nodes with a ready endpoint".to_owned(),
-            None => "announced by all nodes".to_owned(),
-        };
-        let addresses = verdict.served.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let text = format!("{addresses} {whom}");
-        Notice { occasion: term.unwrap_or_default(), ..Notice::normal(verdict.subject(), SERVED, text) }
-    });
-    let why_not = verdict.why_not.as_ref().and_then(|why| match term {
-        _ if placed.is_some() => term.filter(|_| verdict.is_general).map(|_| why.clone()),
-        // All nodes know this reason. If there is a leader, it reports it.
-        _ if verdict.is_general && (term.is_some() || verdict.wanted.is_local) => Some(why.clone()),
-        Some(Some(_)) => Some(format!("node {node} holds the lease but cannot announce the Service: {why}")),
-        Some(None) | None => None,
-    });
-    let reason = if verdict.addresses.is_empty() { "NoAddress" } else { "NotServed" };
-    let why_not = why_not.map(|text| Notice::warning(verdict.subject(), reason, text));
-    refused.chain(served).chain(why_not).collect()
+    let addresses = verdict.served.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let text = format!("{addresses} {announcers}");
+    Notice { occasion: term.unwrap_or_default(), ..Notice::normal(verdict.subject(), SERVED, text) }
+}
+
+/// Why a Service is not served, if this node is the one to report it.
+fn unserved_reason(verdict: &Verdict, terms: &Terms, node: &str, placements: &Placements) -> Option<String> {
+    let reason = verdict.why_not.as_ref()?;
+    let term = terms.get(&verdict.nodes);
+    if placements.services.contains_key(&verdict.name) {
+        return (term.is_some() && verdict.is_general).then(|| reason.clone());
+    }
+
+    // All nodes know a general reason. If there is a leader, it reports it.
+    if verdict.is_general && (term.is_some() || verdict.wanted.is_local) {
+        return Some(reason.clone());
+    }
+    let is_leader = term.is_some_and(Option::is_some);
+    is_leader.then(|| format!("node {node} holds the lease but cannot announce the Service: {reason}"))
 }
 
 #[cfg(test)]
@@ -127,12 +162,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_all_announce_already_is_no_news_to_a_node_that_comes() {
-        let (now, about) = (Instant::from_boot(WARNING_DELAY), || Subject::service("a", "web", "uid"));
+    fn a_starting_node_does_not_repeat_served_events() {
+        let now = Instant::from_boot(WARNING_DELAY);
+        let about = || Subject::service("a", "web", "uid");
         let served = Notice::normal(about(), SERVED, String::new());
         assert_eq!(first_due(&served, now, false), None);
-        assert_eq!(first_due(&served, now, true).map(|(at, _)| at), Some(now));
+        assert_eq!(first_due(&served, now, true).map(|due| due.at), Some(now));
         let idle = Notice::warning(about(), "NotServed", String::new());
-        assert_eq!(first_due(&idle, now, false), Some((now + WARNING_DELAY, 0)));
+        assert_eq!(first_due(&idle, now, false), Some(Due { at: now + WARNING_DELAY, occasion: 0 }));
     }
 }

@@ -24,19 +24,27 @@ pub(super) async fn guard(
     mut reconciled: watch::Receiver<Arc<Reconciled>>,
     mut served: watch::Receiver<State>,
 ) {
-    let (mut firewall, mut allowed, mut accepts_replies, mut is_reported) = (None, BTreeSet::new(), false, false);
+    let mut firewall = None;
+    let mut allowed = BTreeSet::new();
+    let mut accepts_replies = false;
+    let mut is_reported = false;
     loop {
-        let wanted = wanted(&asked.borrow_and_update(), &served.borrow_and_update().bound, &allowed);
+        let desired = asked.borrow_and_update().clone();
+        let wanted = allowed_ports(&desired, &served.borrow_and_update().bound, &allowed);
         let lacks_egress = reconciled.borrow().needs.egress.is_empty();
         let has_egress = !wanted.is_empty() && !lacks_egress;
-        let mut retry = false;
+
+        let mut needs_retry = false;
         if wanted != allowed || has_egress != accepts_replies {
+            let ports = wanted.clone();
             let result;
-            let allowed_now = wanted.clone();
-            (firewall, result) =
-                Firewall::change(firewall, move |table| table.filter_ports(&allowed_now, has_egress)).await;
+            (firewall, result) = Firewall::change(firewall, move |table| table.filter_ports(&ports, has_egress)).await;
             match result {
-                Ok(()) => (allowed, accepts_replies, is_reported) = (wanted, has_egress, false),
+                Ok(()) => {
+                    allowed = wanted;
+                    accepts_replies = has_egress;
+                    is_reported = false;
+                }
                 Err(error) => {
                     if !is_reported {
                         tracing::error!(
@@ -45,7 +53,8 @@ pub(super) async fn guard(
                             "failed to apply --onlyAllowTrafficServicePorts (requires CAP_NET_ADMIN and Linux 5.12); retrying"
                         );
                     }
-                    (retry, is_reported) = (true, true);
+                    needs_retry = true;
+                    is_reported = true;
                 }
             }
         }
@@ -53,14 +62,14 @@ pub(super) async fn guard(
             more = asked.changed() => if more.is_err() { return },
             Ok(()) = reconciled.wait_for(|all| all.needs.egress.is_empty() != lacks_egress).map_ok(drop) => {}
             more = served.changed() => if more.is_err() { return },
-            () = sleep_until(now() + RETRY_INTERVAL), if retry => {}
+            () = sleep_until(now() + RETRY_INTERVAL), if needs_retry => {}
         }
     }
 }
 
 /// The ports of the Services on this node. An address that is being removed keeps its previous ports until it is
 /// unbound.
-fn wanted(asked: &Asked, bound: &BTreeSet<Vip>, before: &BTreeSet<Allowed>) -> BTreeSet<Allowed> {
+fn allowed_ports(asked: &Asked, bound: &BTreeSet<Vip>, before: &BTreeSet<Allowed>) -> BTreeSet<Allowed> {
     let mut wanted = BTreeSet::new();
     // A Service that opts out disables the filter for every Service that shares its address.
     let open = asked.verdicts.iter().filter(|verdict| verdict.wanted.is_open).flat_map(|verdict| &verdict.served);
@@ -71,6 +80,7 @@ fn wanted(asked: &Asked, bound: &BTreeSet<Vip>, before: &BTreeSet<Allowed>) -> B
             wanted.extend(verdict.wanted.ports.iter().map(port));
         }
     }
+
     let served: BTreeSet<IpAddr> = wanted.iter().map(|one| one.address).chain(open).collect();
     let is_still_bound = |one: &&Allowed| !served.contains(&one.address) && bound.contains(&Vip::new(one.address));
     wanted.extend(before.iter().filter(is_still_bound));

@@ -19,14 +19,14 @@ use super::metrics::Metrics;
 use super::names::Lookup;
 use super::needs::PodCache;
 use super::rest::Rest;
-use super::{Asked, Host, Readiness, Service, Services, Slice, object, objects, ready_of_endpoints, ready_of_slice};
+use super::{HostState, Readiness, Service, ServiceCache, Slice, object, objects, ready_of_endpoints, ready_of_slice};
 use crate::base::clock::{Timer, now};
 use crate::base::memory;
 use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::host::net::{Link, Links};
 use crate::integrations::kube::follow::{Fallback, ListError, Source, Updates};
-use crate::integrations::kube::nodes::NodeWatch;
+
 use crate::integrations::kube::{Endpoints, Follow, Scope, Seen, Select};
 use crate::protocols::dns;
 use crate::settings::{PoolName, ServicesConfig};
@@ -63,52 +63,41 @@ impl Update {
 }
 
 /// Reconciles Services until the process exits. The last known state is kept during an API outage.
-///
-/// # Errors
-/// If a timer cannot be created.
-pub async fn follow(
-    config: ServicesConfig,
+pub(crate) async fn run_reconciler(
+    mut services: ServiceCache,
     api: Endpoints,
-    host: watch::Receiver<Host>,
-    asked: watch::Sender<Arc<Asked>>,
-) -> io::Result<()> {
-    let (reconciled, mut results) = watch::channel(Arc::<Reconciled>::default());
-    let forward = async {
-        while results.changed().await.is_ok() {
-            publish::set(&asked, results.borrow_and_update().asked.clone());
-        }
-    };
-    let links = watch::channel(Links::new()).1;
-    tokio::join!(reconcile(Services::new(config.clone()), (config, api), host, links, None, reconciled), forward).0
-}
-
-/// Like [`follow`], with the further inputs that restrict addresses.
-pub(super) async fn reconcile(
-    mut services: Services,
-    (config, api): (ServicesConfig, Endpoints),
-    mut host: watch::Receiver<Host>,
+    mut host: watch::Receiver<HostState>,
     mut links: watch::Receiver<Links>,
     pool: Option<watch::Receiver<Pool>>,
     reconciled: watch::Sender<Arc<Reconciled>>,
 ) -> io::Result<()> {
     let (queue_tx, mut queue) = mpsc::channel(QUEUE_DEPTH);
+    let relist = watch::Sender::new(());
+    let names = watch::Sender::new(Vec::new());
     // Dropping the set stops the watches.
-    let (relist, names) = (watch::Sender::new(()), watch::Sender::new(Vec::new()));
-    let mut watches = watches(&config, &api, &queue_tx, relist.subscribe());
+    let mut watches = watches(services.config(), &api, &queue_tx, relist.subscribe());
     watches.spawn(watch_names(names.subscribe(), queue_tx.clone()));
-    let (mut timer, mut release_timer) = (Timer::new()?, Timer::new()?);
+
+    let mut timer = Timer::new()?;
+    let mut release_timer = Timer::new()?;
     let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
-    let (mut last, mut rest, mut due, mut release_at) = (now(), Rest::new(), None, None);
+    let mut last = now();
+    let mut rest = Rest::new();
+    let mut due = None;
+    let mut release_at = None;
     services.admission.awaits_pool = pool.is_some();
     let mut pool = pool.unwrap_or_else(|| watch::channel(Pool::default()).1);
     attach(&mut services, &links.borrow_and_update());
+
     loop {
         tokio::select! {
             Some(one) = queue.recv() => {
                 if let Update::Services(seen) = &one {
-                    metrics.seen(seen);
+                    metrics.count_event(seen);
                 }
-                release_at = release_at.or_else(|| one.is_list().then(|| now() + RELEASE_DELAY));
+                if release_at.is_none() && one.is_list() {
+                    release_at = Some(now() + RELEASE_DELAY);
+                }
                 if apply(&mut services, one) {
                     // Later updates do not postpone a reconciliation that is already scheduled.
                     due = due.or(Some(last + BATCH_INTERVAL));
@@ -130,14 +119,16 @@ pub(super) async fn reconcile(
                 memory::release();
             }
             () = timer.until(due.map(|due| rest.end().max(due))) => {
-                (last, due) = (now(), None);
+                last = now();
+                due = None;
                 if services.update_pod_cache() {
                     relist.send_replace(());
                 }
                 publish::set(&names, services.names.all());
                 let host = host.borrow_and_update().clone();
                 let all = services.reconcile(&host);
-                metrics.reconciled(&reconciled.borrow().asked, &all.asked);
+                let before = reconciled.borrow().asked.clone();
+                metrics.reconciled(&before, &all.asked);
                 publish::set(&reconciled, Arc::new(all));
                 rest.record(last, now());
                 // A task whose inputs are always ready keeps its worker, and with it the task that it woke last.
@@ -149,7 +140,7 @@ pub(super) async fn reconcile(
 
 /// Records the subnets that this host is attached to, and returns whether they changed. Host addresses and prefixes on
 /// the loopback interface are not subnets.
-fn attach(services: &mut Services, links: &Links) -> bool {
+fn attach(services: &mut ServiceCache, links: &Links) -> bool {
     let of = |link: &Link| {
         let name: Arc<str> = link.name.as_str().into();
         link.addresses().into_iter().map(move |address| (address, name.clone()))
@@ -157,8 +148,13 @@ fn attach(services: &mut Services, links: &Links) -> bool {
     let addresses = links.values().filter(|link| link.name != "lo").flat_map(of);
     let attachments: BTreeMap<_, _> =
         addresses.filter(|(address, _)| *address != IpNetwork::from(address.ip())).collect();
+
+    if attachments == services.attachments {
+        return false;
+    }
     services.admission.subnets = attachments.keys().copied().collect();
-    std::mem::replace(&mut services.attachments, attachments) != services.attachments
+    services.attachments = attachments;
+    true
 }
 
 /// A change of `relist` restarts the watch of the endpoints.
@@ -173,11 +169,13 @@ fn watches(
     tasks.spawn(watch_services(api.clone(), scope(Select::All), queue.clone()));
     // Headless Services have no load balancer, and account for most endpoints in some clusters.
     let scope = scope(Select::Labels("!service.kubernetes.io/headless".to_owned()));
-    let order = match config.reads_endpoints {
-        true => [EndpointApi::Endpoints, EndpointApi::Slices],
-        false => [EndpointApi::Slices, EndpointApi::Endpoints],
+    let order = if config.reads_endpoints {
+        [EndpointApi::Endpoints, EndpointApi::Slices]
+    } else {
+        [EndpointApi::Slices, EndpointApi::Endpoints]
     };
-    let (api, queue) = (api.clone(), queue.clone());
+    let api = api.clone();
+    let queue = queue.clone();
     tasks.spawn(async move {
         loop {
             tokio::select! {
@@ -194,9 +192,8 @@ async fn watch_names(mut names: watch::Receiver<Vec<String>>, queue: mpsc::Sende
     loop {
         let all = names.borrow_and_update().clone();
         let report = |results: Vec<io::Result<Vec<IpAddr>>>| {
-            let lookups = results.into_iter().map(|result| result.map_err(|error| error.to_string()));
             // If the queue is full, the next round delivers the answers.
-            let _ = queue.try_send(Update::Names(all.iter().cloned().zip(lookups).collect()));
+            let _ = queue.try_send(Update::Names(all.iter().cloned().zip(results).collect()));
         };
         tokio::select! {
             () = dns::watch(&all, report), if !all.is_empty() => {}
@@ -233,7 +230,8 @@ impl EndpointApi {
     }
 
     fn watch(self, api: &Endpoints, scope: &Scope) -> Updates<Update> {
-        let (route, scope) = (api.route(self.resource()), scope.clone());
+        let route = api.route(self.resource());
+        let scope = scope.clone();
         match self {
             Self::Slices => {
                 Follow::new(route, scope, REQUEST_TIMEOUT).into_updates(None).map_ok(Update::Slices).boxed()
@@ -253,8 +251,10 @@ async fn watch_endpoints(
     queue: mpsc::Sender<Update>,
 ) {
     let mut updates = Fallback::new(preferred.watch(&api, &scope), || Some(alternative.watch(&api, &scope)));
-    let (kind, other) = (preferred.resource(), alternative.resource());
-    let (mut active, mut reason) = (Some(Source::Preferred), String::new());
+    let kind = preferred.resource();
+    let other = alternative.resource();
+    let mut active = Some(Source::Preferred);
+    let mut reason = String::new();
     loop {
         let (source, update) = match updates.next().await {
             (source, Ok(update)) => (Some(source), update),
@@ -265,7 +265,9 @@ async fn watch_endpoints(
             }
             (_, Err(ListError::Transient(_))) => continue,
         };
-        if std::mem::replace(&mut active, source) != source {
+
+        if active != source {
+            active = source;
             match source {
                 Some(Source::Preferred) => tracing::info!(kind, event = "endpoints_restored", "now watching {kind}"),
                 Some(Source::Alternative) => {
@@ -292,12 +294,12 @@ async fn watch_endpoints(
 }
 
 /// Applies an update, and returns whether it can change the result of reconciliation.
-fn apply(services: &mut Services, update: Update) -> bool {
+fn apply(services: &mut ServiceCache, update: Update) -> bool {
     match update {
         Update::Services(seen) => match *seen {
             Seen::All { items, .. } => services.replace(items.into_iter().map(object)),
-            Seen::New(one) | Seen::Changed(one) => services.see(&object(one)),
-            Seen::Gone(one) => services.forget(&object(one).full_name()),
+            Seen::New(one) | Seen::Changed(one) => services.apply(&object(one)),
+            Seen::Gone(one) => services.remove(&object(one).full_name()),
         },
         Update::Slices(seen) => return apply_endpoints(services, seen, ready_of_slice, objects::pods_of_slice),
         Update::Endpoints(seen) => {
@@ -306,7 +308,9 @@ fn apply(services: &mut Services, update: Update) -> bool {
         Update::EndpointsDenied => services.mark_endpoints_denied(),
         Update::Names(lookups) => {
             let outdated = services.names.update(now(), lookups);
-            outdated.iter().for_each(|object| services.see(object));
+            for object in &outdated {
+                services.apply(object);
+            }
             return !outdated.is_empty();
         }
     }
@@ -315,32 +319,33 @@ fn apply(services: &mut Services, update: Update) -> bool {
 
 /// Most endpoint changes affect no address, so their cost does not depend on the number of Services.
 fn apply_endpoints<K>(
-    services: &mut Services,
+    services: &mut ServiceCache,
     seen: Seen<K>,
     read: fn(&K) -> Option<(ObjectName, String, Readiness)>,
     pods: fn(&K) -> Pods,
 ) -> bool {
-    let (one, exists) = match seen {
+    let exists = !matches!(seen, Seen::Gone(_));
+    let one = match seen {
         Seen::All { items, .. } => {
             let mut cache = std::mem::replace(&mut services.pods, PodCache::new());
             cache.clear();
-            let note = |item| read(item).inspect(|(service, name, _)| cache.see(service, name, || pods(item)));
+            let note = |item| read(item).inspect(|(service, name, _)| cache.apply(service, name, || pods(item)));
             services.replace_endpoints(items.iter().filter_map(note));
             services.pods = cache;
             return true;
         }
-        Seen::New(one) | Seen::Changed(one) => (one, true),
-        Seen::Gone(one) => (one, false),
+        Seen::New(one) | Seen::Changed(one) | Seen::Gone(one) => one,
     };
+
     let Some((service, name, readiness)) = read(&one) else { return false };
     let before = services.endpoint_summary(&service);
-    services.pods.see(&service, &name, || if exists { pods(&one) } else { Pods::new() });
-    services.see_endpoints(service.clone(), name, exists.then_some(readiness));
+    services.pods.apply(&service, &name, || if exists { pods(&one) } else { Pods::new() });
+    services.apply_endpoints(service.clone(), name, exists.then_some(readiness));
     before != services.endpoint_summary(&service)
 }
 
 /// Watches the pool ConfigMap. A missing ConfigMap is an empty pool.
-pub async fn follow_pool(name: PoolName, api: Endpoints, pool: watch::Sender<Pool>) {
+pub async fn watch_pool(name: PoolName, api: Endpoints, pool: watch::Sender<Pool>) {
     let scope = Scope { namespace: name.namespace, select: Select::Named(name.name) };
     let maps = Follow::<ConfigMap>::new(api.route("pool"), scope, REQUEST_TIMEOUT);
     let mut updates = maps.into_updates(Some("the address pool cannot be read"));
@@ -352,16 +357,4 @@ pub async fn follow_pool(name: PoolName, api: Endpoints, pool: watch::Sender<Poo
             Err(ListError::Transient(_)) => {}
         }
     }
-}
-
-/// Publishes the addresses of all nodes by name, from a watch of its own. They are empty if the account cannot list Nodes.
-pub async fn follow_nodes(api: Endpoints, addresses: watch::Sender<Option<BTreeMap<String, Vec<IpAddr>>>>) {
-    let (nodes, run) = NodeWatch::new(String::new());
-    let mut known = nodes.addresses(&api);
-    let forward = async {
-        while known.changed().await.is_ok() {
-            publish::set(&addresses, known.borrow_and_update().clone());
-        }
-    };
-    tokio::join!(run, forward);
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::annotations::Annotations;
-use super::request::{INTERFACE, Object};
+use super::request::{INTERFACE, ServiceObject};
 use crate::settings::{is_dns_subdomain, listed};
 
 /// A label selector for the nodes that may serve the Service.
@@ -33,9 +33,10 @@ pub(crate) struct Hints {
 
 impl Hints {
     /// Parses the annotations. An invalid one adds to `errors` and keeps its value from `previous`.
-    pub(crate) fn read(object: &Object, previous: &Self, errors: &mut Vec<String>) -> Self {
+    pub(crate) fn read(object: &ServiceObject, previous: &Self, errors: &mut Vec<String>) -> Self {
         let mut annotations = Annotations { object, errors };
-        let (selector, nodes) = (annotations.text(NODE_SELECTOR), annotations.text(PREFERRED_NODES));
+        let selector = annotations.text(NODE_SELECTOR);
+        let nodes = annotations.text(PREFERRED_NODES);
         let selector = Selector::parse(selector)
             .or_else(|| annotations.invalid(NODE_SELECTOR, selector, "a label selector such as rack=a,edge"));
         let preferred = Some(listed(nodes).map(str::to_lowercase).collect::<Vec<_>>())
@@ -148,7 +149,7 @@ mod tests {
             let keys = [NODE_SELECTOR, PREFERRED_NODES, FAIL_BACK].map(str::to_owned);
             let annotations = keys.into_iter().zip(values.map(str::to_owned)).collect();
             let mut errors = Vec::new();
-            (Hints::read(&Object { annotations, ..Object::default() }, previous, &mut errors), errors)
+            (Hints::read(&ServiceObject { annotations, ..ServiceObject::default() }, previous, &mut errors), errors)
         };
         let (valid, errors) = read(["rack=a", "N2, n1", "true"], &Hints::default());
         assert_eq!((["n2", "n1", "n3"].map(|node| valid.preference(node)), errors), ([0, 1, MAX_ITEMS], Vec::new()));

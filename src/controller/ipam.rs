@@ -8,4 +8,4 @@ pub(crate) mod pool;
 pub(super) mod record;
 
 #[cfg(feature = "daemon")]
-pub use {allocator::Assigner, dhcp::Leaser};
+pub use {allocator::Allocator, dhcp::DhcpLeaser};

@@ -49,27 +49,29 @@ impl Metrics {
     }
 
     /// Counts a watch event.
-    pub(super) fn seen(&mut self, seen: &Seen<Service>) {
-        let (what, service) = match seen {
+    pub(super) fn count_event(&mut self, seen: &Seen<Service>) {
+        let (kind, service) = match seen {
             Seen::All { .. } => return,
             Seen::New(service) => ("ADDED", service),
             Seen::Changed(service) => ("MODIFIED", service),
             Seen::Gone(service) => ("DELETED", service),
         };
-        self.events.with_label_values(&[what]).inc();
+        self.events.with_label_values(&[kind]).inc();
         self.waiting.push((service.namespace().unwrap_or_default(), now()));
     }
 
     /// Records a reconciliation that changed the desired state from `before` to `asked`.
     pub(super) fn reconciled(&mut self, before: &Asked, asked: &Asked) {
         let is_same = |(one, other): (&Verdict, &Verdict)| {
-            (&one.name, &one.nodes, &one.refusals) == (&other.name, &other.nodes, &other.refusals)
+            one.name == other.name && one.nodes == other.nodes && one.refusals == other.refusals
         };
         let has_same_count = before.verdicts.len() == asked.verdicts.len();
         if self.waiting.is_empty() && has_same_count && before.verdicts.iter().zip(&asked.verdicts).all(is_same) {
             return;
         }
-        let (now, mut former) = (now(), by_name(before));
+
+        let now = now();
+        let mut former = by_name(before);
         let namespaces: BTreeSet<&str> = asked.verdicts.iter().map(|verdict| verdict.name.parts().0).collect();
         // Skip namespaces without load balancers to bound the cardinality.
         for (namespace, at) in self.waiting.drain(..).filter(|(namespace, _)| namespaces.contains(&**namespace)) {
@@ -78,8 +80,9 @@ impl Metrics {
         for verdict in asked.verdicts.iter().take(MAX_SERIES) {
             self.compare(former.get(&verdict.name).copied(), verdict);
         }
-        let there = by_name(asked);
-        former.retain(|name, _| !there.contains_key(name));
+
+        let current = by_name(asked);
+        former.retain(|name, _| !current.contains_key(name));
         for (namespace, name) in former.into_keys().map(ObjectName::parts) {
             if !namespaces.contains(namespace) {
                 let _ = self.durations.remove_label_values(&[namespace]);
@@ -120,15 +123,16 @@ mod tests {
     use crate::settings::Election;
 
     #[test]
-    fn each_mistake_and_each_election_counts_once() {
+    fn each_error_and_each_election_counts_once() {
         let registry = Registry::new();
-        let (mut metrics, mut asked) = (Metrics::new(&registry).unwrap(), Asked::default());
-        metrics.seen(&Seen::Gone(serde_json::from_str(r#"{"metadata": {"namespace": "a"}}"#).unwrap()));
+        let mut metrics = Metrics::new(&registry).unwrap();
+        let mut asked = Asked::default();
+        metrics.count_event(&Seen::Gone(serde_json::from_str(r#"{"metadata": {"namespace": "a"}}"#).unwrap()));
         // The address of the second is a router's.
         let objects = [object("good", 1, 1, 80, "Cluster"), object("wrong", 2, 99, 80, "Cluster")];
         let mut services = services(Election::One, &objects, &[("good", &["n1"]), ("wrong", &["n1"])]);
         for _ in 0..2 {
-            let now = services.asked(&host());
+            let now = services.desired_for(&host());
             metrics.reconciled(&asked, &now);
             asked = now;
         }
@@ -149,8 +153,8 @@ mod tests {
                 .to_owned(),
         ];
         assert_eq!(samples(), expected);
-        services.forget(&name("good"));
-        metrics.reconciled(&asked, &services.asked(&host()));
+        services.remove(&name("good"));
+        metrics.reconciled(&asked, &services.desired_for(&host()));
         assert_eq!(samples(), expected.into_iter().filter(|line| !line.contains(good)).collect::<Vec<_>>());
         let documents = include_str!("../../docs/monitoring.md");
         for family in registry.gather() {

@@ -1,8 +1,8 @@
 //! The controller for Services of type LoadBalancer. The model below performs no I/O.
 //!
 //! ```text
-//! Service ─► read ─► Wanted ─┐
-//! EndpointSlice ─► Readiness ┴─► Services::asked(&Host) ─► claims, leases, a Verdict for each ─► placement
+//! Service ─► read ─► ServiceRequest ─┐
+//! EndpointSlice ─► Readiness ────────┴─► ServiceCache::reconcile ─► claims, leases, demands ─► placement
 //! ```
 
 mod admission;
@@ -52,11 +52,17 @@ mod writer;
 #[cfg(feature = "daemon")]
 use objects::{Service, Slice, object, ready_of_endpoints, ready_of_slice};
 pub use readiness::Readiness;
-pub use reconcile::{Asked, Host, Services, Verdict, Whose};
-pub use request::{ByDhcp, Condition, Ingress, LoadBalancer, Object, Origin, Port, Spec, Status, Wanted, read};
+pub use reconcile::{Asked, HostState, ReservedBy, ServiceCache, Verdict};
+pub use request::{
+    DhcpRequest, Ingress, LoadBalancer, Origin, Port, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition,
+    Wanted, read,
+};
 #[cfg(feature = "daemon")]
 pub use {
-    follow::{follow, follow_nodes, follow_pool},
-    ipam::{Assigner, Leaser},
-    writer::Writer,
+    follow::watch_pool,
+    ipam::{Allocator, DhcpLeaser},
+    writer::ServiceWriter,
 };
+
+#[cfg(feature = "daemon")]
+pub(crate) use {follow::run_reconciler, writer::Reporting};

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::request::{ADDRESSES, MAX_ADDRESSES, Object};
+use super::request::{ADDRESSES, MAX_ADDRESSES, ServiceObject};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::settings::{is_dns_subdomain, listed, shortened, virtual_ip};
@@ -18,11 +18,11 @@ const MAX_NAMES: usize = 256;
 const ADOPTION_TIME: Duration = Duration::from_secs(35);
 
 /// The result of one lookup.
-pub(super) type Lookup = Result<Vec<IpAddr>, String>;
+pub(super) type Lookup = std::io::Result<Vec<IpAddr>>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
-    services: BTreeMap<ObjectName, (Object, Adoption)>,
+    services: BTreeMap<ObjectName, (ServiceObject, Adoption)>,
     /// An entry for each name that is being resolved.
     answers: BTreeMap<String, Answer>,
 }
@@ -31,11 +31,11 @@ pub(super) struct Names {
 struct Answer {
     /// The last known addresses of each family, in ascending order.
     addresses: BTreeSet<IpAddr>,
-    state: State,
+    state: LookupState,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum State {
+enum LookupState {
     #[default]
     Pending,
     Resolved,
@@ -52,13 +52,13 @@ enum Adoption {
 
 impl Names {
     /// The Service with addresses in place of its names, and warnings. `None` if it has no names.
-    pub(super) fn substitute(&mut self, object: &Object) -> Option<(Object, Vec<String>)> {
+    pub(super) fn substitute(&mut self, object: &ServiceObject) -> Option<(ServiceObject, Vec<String>)> {
         let previous = self.services.remove(&object.full_name());
         if names(object).next().is_none() {
-            return previous.and_then(|_| {
+            if previous.is_some() {
                 self.prune();
-                None
-            });
+            }
+            return None;
         }
         let is_known = |address: &IpAddr| {
             items(object).any(|item| item.parse() == Ok(*address))
@@ -69,6 +69,7 @@ impl Names {
             Some(_) if !ingress(object).iter().all(is_known) => Adoption::Started,
             Some(_) | None => Adoption::None,
         };
+
         self.services.insert(object.full_name(), (object.clone(), adoption));
         self.prune();
         for name in names(object) {
@@ -79,46 +80,49 @@ impl Names {
         Some(self.resolve(object, adoption))
     }
 
-    fn resolve(&self, object: &Object, adoption: Adoption) -> (Object, Vec<String>) {
-        let (mut texts, mut warnings) = (Vec::new(), Vec::new());
+    fn resolve(&self, object: &ServiceObject, adoption: Adoption) -> (ServiceObject, Vec<String>) {
+        let mut texts = Vec::new();
+        let mut warnings = Vec::new();
         let mut unused = ingress(object);
         unused.retain(|address| items(object).all(|item| item.parse() != Ok(*address)));
         let has_family = |family: &&str| {
             object.spec.ip_families.is_empty() || object.spec.ip_families.iter().any(|own| own == family)
         };
         let families: Vec<&str> = ["IPv4", "IPv6"].into_iter().filter(has_family).collect();
+
         for item in items(object) {
             let Some(name) = as_name(item) else {
                 texts.push(item.to_owned());
                 continue;
             };
-            let refused =
-                Answer { state: State::Failed(format!("more than {MAX_NAMES} names are in use")), ..Answer::default() };
-            let (answer, count) = (self.answers.get(&name).unwrap_or(&refused), texts.len());
+            let refused = Answer {
+                state: LookupState::Failed(format!("more than {MAX_NAMES} names are in use")),
+                ..Answer::default()
+            };
+            let answer = self.answers.get(&name).unwrap_or(&refused);
+            let count = texts.len();
             for is_v6 in families.iter().map(|family| *family == "IPv6") {
-                let mut current = unused.iter().filter(|address| address.is_ipv6() == is_v6);
-                let follows_status = adoption != Adoption::None || answer.state != State::Resolved;
-                let chosen = (current.clone().find(|address| answer.addresses.contains(address)))
-                    .or_else(|| current.next().filter(|_| follows_status))
-                    .or_else(|| answer.addresses.iter().find(|address| address.is_ipv6() == is_v6))
-                    .copied();
+                let chosen = answer.choose(is_v6, &unused, adoption);
                 unused.retain(|address| Some(*address) != chosen);
                 texts.extend(chosen.map(|address| address.to_string()));
             }
             let problem = match &answer.state {
-                State::Failed(reason) => format!("cannot be resolved: {reason}"),
-                State::Resolved if texts.len() == count => format!("has no usable {} address", families.join(" or ")),
-                State::Resolved | State::Pending => continue,
+                LookupState::Failed(reason) => format!("cannot be resolved: {reason}"),
+                LookupState::Resolved if texts.len() == count => {
+                    format!("has no usable {} address", families.join(" or "))
+                }
+                LookupState::Resolved | LookupState::Pending => continue,
             };
             warnings.push(format!("{ADDRESSES}: {} {problem}; correct the name or its DNS records", shortened(item)));
         }
+
         let mut object = object.clone();
         // Without the comma, an empty list would request an address from the pool.
         object.annotations.insert(ADDRESSES.to_owned(), texts.join(",") + ",");
         (object, warnings)
     }
 
-    pub(super) fn forget(&mut self, service: &ObjectName) {
+    pub(super) fn remove(&mut self, service: &ObjectName) {
         if self.services.remove(service).is_some() {
             self.prune();
         }
@@ -135,13 +139,14 @@ impl Names {
     }
 
     /// Records a round of lookups, and returns the Services that have to be read again.
-    pub(super) fn update(&mut self, now: Instant, lookups: Vec<(String, Lookup)>) -> Vec<Object> {
+    pub(super) fn update(&mut self, now: Instant, lookups: Vec<(String, Lookup)>) -> Vec<ServiceObject> {
         let mut changed = BTreeSet::new();
         for (name, lookup) in lookups {
             if self.answers.get_mut(&name).is_some_and(|answer| answer.update(lookup)) {
                 changed.insert(name);
             }
         }
+
         let outdated = self.services.values_mut().filter_map(|(object, adoption)| {
             let has_ended = matches!(*adoption, Adoption::Until(end) if end <= now);
             *adoption = match *adoption {
@@ -156,6 +161,21 @@ impl Names {
 }
 
 impl Answer {
+    /// The address of one family for this name. `in_status` are the addresses in the status that are not used yet.
+    fn choose(&self, is_v6: bool, in_status: &[IpAddr], adoption: Adoption) -> Option<IpAddr> {
+        let mut in_status = in_status.iter().copied().filter(|address| address.is_ipv6() == is_v6);
+        if let Some(address) = in_status.clone().find(|address| self.addresses.contains(address)) {
+            return Some(address);
+        }
+
+        // The node that wrote the status may have a newer answer than this one.
+        let follows_status = adoption != Adoption::None || self.state != LookupState::Resolved;
+        if follows_status && let Some(address) = in_status.next() {
+            return Some(address);
+        }
+        self.addresses.iter().copied().find(|address| address.is_ipv6() == is_v6)
+    }
+
     /// Returns whether anything changed. A lookup succeeds if one of its two queries does, so a missing family keeps
     /// its addresses.
     fn update(&mut self, lookup: Lookup) -> bool {
@@ -165,19 +185,19 @@ impl Answer {
                 found.retain(|address| virtual_ip(&address.to_string()).is_ok());
                 self.addresses.retain(|known| found.iter().all(|address| address.is_ipv6() != known.is_ipv6()));
                 self.addresses.extend(found);
-                self.state = State::Resolved;
+                self.state = LookupState::Resolved;
             }
-            Err(reason) => self.state = State::Failed(reason),
+            Err(error) => self.state = LookupState::Failed(error.to_string()),
         }
         *self != before
     }
 }
 
-fn items(object: &Object) -> impl Iterator<Item = &str> {
+fn items(object: &ServiceObject) -> impl Iterator<Item = &str> {
     object.annotations.get(ADDRESSES).into_iter().flat_map(|text| listed(text)).take(MAX_ADDRESSES + 1)
 }
 
-fn names(object: &Object) -> impl Iterator<Item = String> {
+fn names(object: &ServiceObject) -> impl Iterator<Item = String> {
     items(object).filter_map(as_name)
 }
 
@@ -188,7 +208,7 @@ fn as_name(item: &str) -> Option<String> {
     (starts_with_letter && is_dns_subdomain(&name.to_lowercase())).then(|| item.to_lowercase())
 }
 
-fn ingress(object: &Object) -> Vec<IpAddr> {
+fn ingress(object: &ServiceObject) -> Vec<IpAddr> {
     object.status.load_balancer.ingress.iter().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect()
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::annotations::Annotations;
 use super::egress::{self, Assignment, Pods};
 use super::flush::Flush;
-use super::request::{Object, Wanted};
+use super::request::{ServiceObject, Wanted};
 use super::vlan::{MAX_VLANS, VLAN, Vlan};
 use crate::base::vip::{Interface, ObjectName};
 use crate::settings::{Election, ServicesConfig};
@@ -49,17 +49,17 @@ pub(super) enum Holder {
 /// The annotations of one Service that lead to needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Requests {
-    pub(super) egress: Option<Arc<egress::Request>>,
+    pub(super) egress: Option<Arc<egress::EgressRequest>>,
     flush: Option<Flush>,
     vlan: Option<Vlan>,
 }
 
 impl Requests {
     /// Parses the annotations, and applies their effects on the interface and the election to `wanted`.
-    pub(super) fn read(object: &Object, previous: Self, config: &ServicesConfig, wanted: &mut Wanted) -> Self {
+    pub(super) fn read(object: &ServiceObject, previous: Self, config: &ServicesConfig, wanted: &mut Wanted) -> Self {
         let mut annotations = Annotations { object, errors: &mut wanted.refusals };
         let mut requests = Self {
-            egress: egress::Request::read(&mut annotations, previous.egress),
+            egress: egress::EgressRequest::read(&mut annotations, previous.egress),
             flush: Flush::read(&mut annotations, previous.flush),
             vlan: Vlan::read(&mut annotations, previous.vlan),
         };
@@ -79,39 +79,54 @@ impl Requests {
     pub(super) fn add_to(
         &self,
         needs: &mut Needs,
-        (name, wanted): (&ObjectName, &Wanted),
+        name: &ObjectName,
+        wanted: &Wanted,
         addresses: &[IpAddr],
-        (holder, pods): (impl Fn(IpAddr) -> Holder, &Pods),
+        holder: impl Fn(IpAddr) -> Holder,
+        pods: &Pods,
     ) -> Vec<String> {
-        let (service, mut warnings) = (ServiceRef { name: name.clone(), uid: wanted.uid.clone() }, Vec::new());
+        let service = ServiceRef { name: name.clone(), uid: wanted.uid.clone() };
         let target = |address: IpAddr| Target { service: service.clone(), address, holder: holder(address) };
+        let mut warnings = Vec::new();
         if let Some(flush) = &self.flush {
             needs.flushes.extend(addresses.iter().map(|address| (target(*address), flush.clone())));
         }
+
         // A Service whose addresses were all refused gets no interface. One that waits for DHCP needs it first.
         let is_refused = addresses.is_empty() && !wanted.addresses.is_empty();
-        match self.vlan.as_ref().filter(|vlan| !is_refused && needs.vlans.iter().all(|(known, _)| known != *vlan)) {
-            Some(vlan) if needs.vlans.len() < MAX_VLANS => needs.vlans.push((vlan.clone(), service.clone())),
-            Some(vlan) => warnings.push(format!(
-                "{VLAN}: {} would exceed the limit of {MAX_VLANS} VLANs; create the interface on the nodes",
-                vlan.name()
-            )),
-            None => {}
+        if let Some(vlan) = &self.vlan
+            && !is_refused
+            && needs.vlans.iter().all(|(known, _)| known != vlan)
+        {
+            if needs.vlans.len() < MAX_VLANS {
+                needs.vlans.push((vlan.clone(), service.clone()));
+            } else {
+                warnings.push(format!(
+                    "{VLAN}: {} would exceed the limit of {MAX_VLANS} VLANs; create the interface on the nodes",
+                    vlan.name()
+                ));
+            }
         }
+
         let Some(request) = &self.egress else { return warnings };
         let mut families: BTreeSet<bool> = wanted.addresses.iter().map(IpAddr::is_ipv6).collect();
         warnings.extend(request.family_refusal(&families));
-        families.extend(wanted.families.iter().filter(|_| wanted.addresses.is_empty()));
+        if wanted.addresses.is_empty() {
+            families.extend(&wanted.families);
+        }
+
         let mut is_shared = false;
         for is_v6 in families.into_iter().filter(|is_v6| request.covers(*is_v6)) {
-            let none = if is_v6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-            let target = target(addresses.iter().copied().find(|one| one.is_ipv6() == is_v6).unwrap_or(none));
+            let unspecified = if is_v6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+            let target = target(addresses.iter().copied().find(|one| one.is_ipv6() == is_v6).unwrap_or(unspecified));
             is_shared |= target.holder == Holder::Several;
             let pods = pods.iter().filter(|(pod, _)| pod.is_ipv6() == is_v6).map(|(pod, node)| (*pod, node.clone()));
             needs.egress.push(Assignment { target, request: request.clone(), pods: pods.collect() });
         }
-        let remedy = "set --servicesElection or --perServiceElectionOnDemand";
-        warnings.extend(is_shared.then(|| format!("{} needs a single announcing node; {remedy}", egress::EGRESS)));
+        if is_shared {
+            let remedy = "set --servicesElection or --perServiceElectionOnDemand";
+            warnings.push(format!("{} needs a single announcing node; {remedy}", egress::EGRESS));
+        }
         warnings
     }
 }
@@ -137,11 +152,13 @@ impl PodCache {
     }
 
     pub(super) fn clear(&mut self) {
-        self.all.iter_mut().for_each(BTreeMap::clear);
+        if let Some(all) = &mut self.all {
+            all.clear();
+        }
     }
 
     /// Replaces the pods of one EndpointSlice or Endpoints object.
-    pub(super) fn see(&mut self, service: &ObjectName, object: &str, pods: impl FnOnce() -> Pods) {
+    pub(super) fn apply(&mut self, service: &ObjectName, object: &str, pods: impl FnOnce() -> Pods) {
         let Some(all) = &mut self.all else { return };
         let objects = all.entry(service.clone()).or_default();
         objects.insert(object.to_owned(), pods());

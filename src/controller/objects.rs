@@ -5,13 +5,13 @@ use serde::Deserialize;
 
 use super::egress::Pods;
 use super::request::or_default;
-use super::{Object, Readiness, Spec, Status};
+use super::{Readiness, ServiceObject, ServiceSpec, ServiceStatus};
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::partial::{metadata, resource};
 
 /// The label of a slice that names its Service.
 const SERVICE: &str = "kubernetes.io/service-name";
-/// The finalizer by which a Service that is being deleted stays until a cloud provider has cleaned up.
+/// The finalizer that delays the deletion of a Service until a cloud provider has cleaned up.
 pub(super) const CLEANUP: &str = "service.kubernetes.io/load-balancer-cleanup";
 
 /// A Service.
@@ -20,9 +20,9 @@ pub struct Service {
     #[serde(deserialize_with = "metadata")]
     metadata: ObjectMeta,
     #[serde(default, deserialize_with = "or_default")]
-    spec: Spec,
+    spec: ServiceSpec,
     #[serde(default, deserialize_with = "or_default")]
-    status: Status,
+    status: ServiceStatus,
 }
 
 /// An `EndpointSlice`.
@@ -83,9 +83,9 @@ resource!(Endpoints, NamespaceResourceScope, "Endpoints", "", "endpoints");
 
 /// Converts a Service to the model.
 #[must_use]
-pub fn object(Service { metadata, spec, status }: Service) -> Object {
+pub fn object(Service { metadata, spec, status }: Service) -> ServiceObject {
     let is_deleted = metadata.deletion_timestamp.is_some();
-    Object {
+    ServiceObject {
         is_deleted,
         awaits_cleanup: is_deleted && metadata.finalizers.iter().flatten().any(|one| one == CLEANUP),
         name: metadata.name.unwrap_or_default(),
@@ -108,7 +108,7 @@ pub fn ready_of_slice(slice: &Slice) -> Option<(ObjectName, String, Readiness)> 
         // An unset condition counts as true (see EndpointConditions).
         let ready = endpoint.conditions.ready.unwrap_or(true);
         let serves = endpoint.conditions.serving.unwrap_or(ready);
-        readiness.see(endpoint.node_name.as_deref(), ready, serves);
+        readiness.add_endpoint(endpoint.node_name.as_deref(), ready, serves);
     }
     let service = ObjectName::new(meta.namespace.as_deref()?, service);
     if service.parts() == ("default", "kubernetes") {
@@ -121,10 +121,11 @@ pub fn ready_of_slice(slice: &Slice) -> Option<(ObjectName, String, Readiness)> 
 /// The Service, name and readiness of an Endpoints object.
 #[must_use]
 pub fn ready_of_endpoints(endpoints: &Endpoints) -> Option<(ObjectName, String, Readiness)> {
-    let (namespace, name) = (endpoints.metadata.namespace.as_deref()?, endpoints.metadata.name.as_deref()?);
+    let namespace = endpoints.metadata.namespace.as_deref()?;
+    let name = endpoints.metadata.name.as_deref()?;
     let mut readiness = Readiness::default();
     for address in endpoints.subsets.iter().flat_map(|subset| &subset.addresses) {
-        readiness.see(address.node_name.as_deref(), true, true);
+        readiness.add_endpoint(address.node_name.as_deref(), true, true);
         if let ("default", "kubernetes", Ok(ip)) = (namespace, name, address.ip.parse()) {
             readiness.servers.insert(ip);
         }
@@ -156,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_being_deleted_may_wait_for_a_cloud_provider() {
+    fn a_deleted_service_with_the_finalizer_awaits_cleanup() {
         let of = |meta: &str| {
             let service: Service = serde_json::from_str(&format!(r#"{{"metadata": {{{meta}}}}}"#)).unwrap();
             let object = object(service);
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn null_is_nothing_as_go_writes_it() {
+    fn null_fields_are_read_as_empty() {
         let meta = r#""metadata": {"name": "a", "namespace": "b", "labels": {"kubernetes.io/service-name": "web"}}"#;
         let slice = |rest: &str| {
             let slice: Slice = serde_json::from_str(&format!("{{{meta}, {rest}}}")).unwrap();

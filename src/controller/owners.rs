@@ -17,7 +17,8 @@ use crate::settings::Config;
 pub(super) fn follow(
     config: &Config,
     member: ObjectName,
-    (mut inventory, mut asked): (watch::Receiver<Option<Arc<Inventory>>>, watch::Receiver<Arc<Asked>>),
+    mut inventory: watch::Receiver<Option<Arc<Inventory>>>,
+    mut asked: watch::Receiver<Arc<Asked>>,
     owners: watch::Sender<Owners>,
 ) -> impl Future<Output = ()> + use<> {
     let node = config.node_name.clone();
@@ -27,9 +28,12 @@ pub(super) fn follow(
     async move {
         loop {
             let uid = inventory.borrow_and_update().as_ref().and_then(|all| Some(all.get(&node)?.uid.clone()));
-            let of_node =
-                uid.iter().flat_map(|uid| own.iter().map(|lease| (lease.clone(), reference("Node", &node, uid))));
-            let all = of_node.chain(asked.borrow_and_update().verdicts.iter().filter_map(dedicated_lease)).collect();
+            let desired = asked.borrow_and_update().clone();
+            let mut all = Owners::new();
+            if let Some(uid) = uid {
+                all.extend(own.iter().map(|lease| (lease.clone(), reference("Node", &node, &uid))));
+            }
+            all.extend(desired.verdicts.iter().filter_map(dedicated_lease));
             publish::set(&owners, all);
             tokio::select! {
                 Ok(()) = inventory.changed() => {}
@@ -42,12 +46,14 @@ pub(super) fn follow(
 
 /// The lease that is named after a Service, if the Service uses it.
 fn dedicated_lease(verdict: &Verdict) -> Option<(ObjectName, OwnerReference)> {
-    let (lease, (namespace, name)) = (verdict.nodes.lease()?, verdict.name.parts());
+    let lease = verdict.nodes.lease()?;
+    let (namespace, name) = verdict.name.parts();
     let is_own = lease.parts().0 == namespace && lease.parts().1.strip_prefix("kubevip-") == Some(name);
     is_own.then(|| (lease.clone(), reference("Service", name, &verdict.wanted.uid)))
 }
 
 fn reference(kind: &str, name: &str, uid: &str) -> OwnerReference {
-    let (api_version, kind) = ("v1".to_owned(), kind.to_owned());
+    let api_version = "v1".to_owned();
+    let kind = kind.to_owned();
     OwnerReference { api_version, kind, name: name.to_owned(), uid: uid.to_owned(), ..OwnerReference::default() }
 }

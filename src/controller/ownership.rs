@@ -1,4 +1,4 @@
-//! Tells the tasks that change the kernel what Services need, and which node has each address.
+//! Supplies the tasks that change the kernel with the needs of Services and the owner of each address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -41,7 +41,8 @@ impl Ownership {
         placements: &watch::Receiver<Arc<Placements>>,
         NodeState { facts, served, .. }: &NodeState,
     ) -> Self {
-        let (reconciled, placements) = (reconciled.clone(), placements.clone());
+        let reconciled = reconciled.clone();
+        let placements = placements.clone();
         Self { node: node.to_owned(), reconciled, placements, facts: facts.clone(), served: served.clone() }
     }
 
@@ -58,31 +59,33 @@ impl Ownership {
         }
     }
 
-    /// Holds one borrow at a time, so that it cannot deadlock with the publishers.
+    /// Where each of the addresses is announced.
     pub(super) fn locate<'a>(&mut self, targets: impl Iterator<Item = &'a Target>) -> BTreeMap<IpAddr, Location> {
         let targets: BTreeMap<IpAddr, &Holder> = targets.map(|target| (target.address, &target.holder)).collect();
         if targets.is_empty() {
             return BTreeMap::new();
         }
         let mut here = entitled(&self.facts.borrow_and_update(), |address| targets.contains_key(&address));
-        {
-            let served = self.served.borrow_and_update();
-            here.retain(|vip| served.bound.contains(vip) || served.told.outstanding.contains(vip));
-        }
+        retain_active(&mut here, &self.served.borrow_and_update());
         let placements = self.placements.borrow_and_update().clone();
-        let location = |address: IpAddr, holder: &Holder| {
+
+        let mut locations = BTreeMap::new();
+        for (address, holder) in targets {
             let named = match holder {
                 Holder::Elected(node) => node.as_deref(),
                 Holder::Sole(node) => Some(node.as_str()),
                 Holder::Several => None,
             };
-            match placements.owners.get(&address).map(|node| &**node).or(named) {
+            // The plan takes precedence over the annotation, which follows it with a delay.
+            let owner = placements.owners.get(&address).map(|node| &**node).or(named);
+            let location = match owner {
                 _ if here.contains(&Vip::new(address)) => Location::Here,
                 Some(node) if node != self.node => Location::On(node.to_owned()),
                 Some(_) | None => Location::Nowhere,
-            }
-        };
-        targets.into_iter().map(|(address, holder)| (address, location(address, holder))).collect()
+            };
+            locations.insert(address, location);
+        }
+        locations
     }
 
     /// Waits for new needs, for `deadline` and, if the caller `follows_owners`, for any change of ownership.
@@ -103,4 +106,9 @@ fn entitled(facts: &Facts, is_selected: impl Fn(IpAddr) -> bool) -> BTreeSet<Vip
     let claims = facts.claims.iter().filter(|claim| is_selected(claim.vip.address()));
     let speaks = |nodes: &Nodes| matches!(facts.mandate(nodes), Mandate::Speak { term, .. } if term.is_some() || *nodes == Nodes::All);
     claims.filter(|claim| speaks(&claim.nodes)).map(|claim| claim.vip).collect()
+}
+
+/// Keeps the addresses that are bound, or that may still attract traffic.
+fn retain_active(vips: &mut BTreeSet<Vip>, served: &State) {
+    vips.retain(|vip| served.bound.contains(vip) || served.told.outstanding.contains(vip));
 }

@@ -12,38 +12,44 @@ pub struct Readiness {
     pub is_ready: bool,
     /// Whether any endpoint is serving, including terminating ones.
     pub is_serving: bool,
-    /// The nodes with ready ones.
+    /// The nodes with ready endpoints.
     pub ready: BTreeSet<String>,
     /// The nodes with serving endpoints.
     pub serving: BTreeSet<String>,
-    /// The endpoints' addresses, where they are API servers.
+    /// The endpoints' addresses, if they are API servers.
     pub servers: BTreeSet<IpAddr>,
 }
 
 impl Readiness {
     /// Adds an endpoint with its `ready` and `serving` conditions.
-    pub fn see(&mut self, node: Option<&str>, ready: bool, serves: bool) {
+    pub(crate) fn add_endpoint(&mut self, node: Option<&str>, ready: bool, serves: bool) {
         self.is_ready |= ready;
         self.is_serving |= serves;
-        let node = node.map(str::to_lowercase);
-        self.ready.extend(node.clone().filter(|_| ready));
-        self.serving.extend(node.filter(|_| serves));
+
+        let Some(node) = node.map(str::to_lowercase) else { return };
+        if ready {
+            self.ready.insert(node.clone());
+        }
+        if serves {
+            self.serving.insert(node);
+        }
     }
 
     /// Merges several summaries.
     pub fn join<'a>(all: impl Iterator<Item = &'a Self>) -> Self {
-        all.fold(Self::default(), |mut joined, one| {
+        let mut joined = Self::default();
+        for one in all {
             joined.is_ready |= one.is_ready;
             joined.is_serving |= one.is_serving;
             joined.ready.extend(one.ready.iter().cloned());
             joined.serving.extend(one.serving.iter().cloned());
-            joined
-        })
+        }
+        joined
     }
 
     /// Whether any endpoint can receive traffic. Terminating endpoints count if there are no ready ones.
     #[must_use]
-    pub const fn is_there(&self) -> bool {
+    pub(crate) const fn has_endpoints(&self) -> bool {
         self.is_ready || self.is_serving
     }
 
@@ -59,11 +65,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_that_ends_counts_where_there_is_no_other() {
+    fn terminating_endpoints_count_if_none_is_ready() {
         let of = |all: &[(&str, bool, bool)]| {
             let mut readiness = Readiness::default();
-            all.iter().for_each(|(node, ready, serves)| readiness.see(Some(node), *ready, *serves));
-            (readiness.is_there(), readiness.nodes().iter().cloned().collect::<Vec<_>>())
+            all.iter().for_each(|(node, ready, serves)| readiness.add_endpoint(Some(node), *ready, *serves));
+            (readiness.has_endpoints(), readiness.nodes().iter().cloned().collect::<Vec<_>>())
         };
         let nodes = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         assert_eq!(of(&[]), (false, nodes(&[])));
@@ -73,11 +79,12 @@ mod tests {
     }
 
     #[test]
-    fn several_slices_are_one() {
-        let (mut one, mut other) = (Readiness::default(), Readiness::default());
-        one.see(Some("n1"), false, true);
-        other.see(Some("n2"), true, true);
-        other.see(None, true, true);
+    fn slices_are_merged() {
+        let mut one = Readiness::default();
+        let mut other = Readiness::default();
+        one.add_endpoint(Some("n1"), false, true);
+        other.add_endpoint(Some("n2"), true, true);
+        other.add_endpoint(None, true, true);
         let joined = Readiness::join([&one, &other].into_iter());
         assert_eq!(joined.nodes(), &BTreeSet::from(["n2".to_owned()]));
     }

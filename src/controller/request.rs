@@ -13,11 +13,11 @@ use crate::settings::{ServicesConfig, attributes, listed, shortened, virtual_ip}
 pub(super) const ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
 /// Excludes the Service from vipcast.
 const IGNORE: &str = "kube-vip.io/ignore";
-/// The interface of its addresses.
+/// The interface to bind the addresses to.
 pub(crate) const INTERFACE: &str = "kube-vip.io/serviceInterface";
 /// A lease that Services share.
 const LEASE: &str = "kube-vip.io/leaseName";
-/// It has a lease of its own.
+/// Gives the Service a dedicated lease.
 const OWN_ELECTION: &str = "kube-vip.io/forcePerServiceElection";
 /// Announces the Service even without endpoints.
 const WITHOUT_ENDPOINTS: &str = "kube-vip.io/allow-reconcile-without-endpoints";
@@ -27,7 +27,7 @@ const OPEN: &str = "kube-vip.io/ignore-service-security";
 pub(super) const OPTIONS: &str = "vipcast.io/options";
 /// The node that owns the addresses, written by that node.
 pub(super) const HOST: &str = "kube-vip.io/vipHost";
-/// The addresses that it got by DHCP, of IPv4 and of IPv6.
+/// The IPv4 and the IPv6 address that were leased by DHCP.
 pub(super) const LEASED: [&str; 2] = ["vipcast.io/dhcp-ipv4", "vipcast.io/dhcp-ipv6"];
 /// The address to request by DHCP. kube-vip also stores the leased address here.
 const REQUESTED: &str = "kube-vip.io/requestedIP";
@@ -47,14 +47,14 @@ const MAX_ERROR_CHARS: usize = 200;
 
 /// The fields of a Service that vipcast reads.
 #[derive(Clone, Debug, Default)]
-pub struct Object {
+pub struct ServiceObject {
     /// Its name.
     pub name: String,
     /// Its namespace.
     pub namespace: String,
-    /// Distinguishes it from another one that has its name later.
+    /// Distinguishes the Service from a later one with the same name.
     pub uid: String,
-    /// When it was made, in seconds since 1970.
+    /// The creation time, in seconds since 1970.
     pub created: i64,
     /// Its annotations.
     pub annotations: BTreeMap<String, String>,
@@ -63,12 +63,12 @@ pub struct Object {
     /// Whether deletion is blocked by the load balancer finalizer.
     pub awaits_cleanup: bool,
     /// The spec.
-    pub spec: Spec,
+    pub spec: ServiceSpec,
     /// The status.
-    pub status: Status,
+    pub status: ServiceStatus,
 }
 
-impl Object {
+impl ServiceObject {
     /// Its name with its namespace.
     #[must_use]
     pub fn full_name(&self) -> ObjectName {
@@ -84,7 +84,7 @@ pub(super) fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de
 /// `ServiceSpec`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Spec {
+pub struct ServiceSpec {
     /// The Service type. Only `LoadBalancer` is managed.
     #[serde(rename = "type")]
     pub kind: String,
@@ -136,13 +136,13 @@ impl Port {
 /// `ServiceStatus`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Status {
+pub struct ServiceStatus {
     /// The load balancer status.
     #[serde(deserialize_with = "or_default")]
     pub load_balancer: LoadBalancer,
     /// The conditions.
     #[serde(deserialize_with = "or_default")]
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<StatusCondition>,
 }
 
 /// `LoadBalancerStatus`.
@@ -165,7 +165,7 @@ pub struct Ingress {
 /// `Condition`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Condition {
+pub struct StatusCondition {
     /// The condition type.
     #[serde(rename = "type")]
     pub kind: String,
@@ -185,10 +185,10 @@ pub enum Origin {
     Over,
 }
 
-/// An address that a Service wants by DHCP.
+/// A request for an address by DHCP.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ByDhcp {
-    /// Whether it is to be an IPv6 one.
+pub struct DhcpRequest {
+    /// Whether to use DHCPv6.
     pub is_v6: bool,
     /// The hostname to send.
     pub host: String,
@@ -201,17 +201,17 @@ pub struct ByDhcp {
 /// The validated request of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// Distinguishes it from another one that has its name later.
+    /// Distinguishes the Service from a later one with the same name.
     pub uid: String,
     /// The creation time. The older Service wins an address conflict.
     pub created: i64,
     /// The valid addresses.
     pub addresses: Vec<IpAddr>,
-    /// Those that it wants by DHCP.
-    pub by_dhcp: Vec<ByDhcp>,
+    /// The addresses to lease by DHCP.
+    pub by_dhcp: Vec<DhcpRequest>,
     /// The source of the addresses.
     pub origin: Origin,
-    /// Whether each of its families is IPv6, the first one first.
+    /// Whether each of its families is IPv6, starting with the primary one.
     pub families: Vec<bool>,
     /// Whether a dual-stack Service accepts a single family.
     pub one_is_enough: bool,
@@ -225,9 +225,9 @@ pub struct Wanted {
     pub without_endpoints: bool,
     /// The interface to bind to; `None` for the default.
     pub interface: Option<Interface>,
-    /// The lease whose holder serves it, where it names one.
+    /// The lease whose holder serves the Service, if it names one.
     pub lease: Option<ObjectName>,
-    /// Whether it asks for a lease of its own.
+    /// Whether the Service requests a dedicated lease.
     pub own_election: bool,
     /// The BGP attributes; `None` if the annotation is invalid.
     pub attributes: Option<Attributes>,
@@ -255,15 +255,15 @@ impl Wanted {
 
     /// Whether both Services can share an address: their ports differ and the same nodes serve them.
     #[must_use]
-    pub fn goes_with(&self, other: &Self) -> bool {
+    pub(crate) fn can_share_with(&self, other: &Self) -> bool {
         self.ports.is_disjoint(&other.ports) && self.is_local == other.is_local && self.selector == other.selector
     }
 }
 
 /// Parses a Service. Returns `None` if vipcast does not manage it.
 #[must_use]
-pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
-    let Object { annotations, spec, status, .. } = object;
+pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Wanted> {
+    let ServiceObject { annotations, spec, status, .. } = object;
     let is_on = |key| annotations.get(key).is_some_and(|text| text.trim() == "true");
     if spec.kind != "LoadBalancer" || !config.class.has(spec.load_balancer_class.as_deref()) {
         return None;
@@ -272,6 +272,7 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
     if object.is_deleted || is_on(IGNORE) {
         return released(object, is_assigned);
     }
+
     let mut refusals = unsupported(annotations);
     let ingress: Vec<IpAddr> =
         status.load_balancer.ingress.iter().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect();
@@ -282,6 +283,7 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
         texts = record.effective(&families).iter().map(ToString::to_string).collect();
     }
     refusals.extend(overridden_request(object, &texts));
+
     let by_dhcp = by_dhcp(&mut texts, object, &mut refusals);
     let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
     let lease = annotations.get(LEASE).and_then(|text| lease(text, is_local, &object.namespace, &mut refusals));
@@ -295,6 +297,7 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
     if !one_is_enough && !is_pooled {
         refusals.extend(missing_family(&addresses, &by_dhcp));
     }
+
     Some(Wanted {
         uid: object.uid.clone(),
         created: object.created,
@@ -323,18 +326,18 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
 }
 
 /// A warning if a Service that requires both IP families requests only one.
-fn missing_family(addresses: &[IpAddr], by_dhcp: &[ByDhcp]) -> Option<String> {
+fn missing_family(addresses: &[IpAddr], by_dhcp: &[DhcpRequest]) -> Option<String> {
     let has = |is_v6: bool| {
         addresses.iter().any(|address| address.is_ipv6() == is_v6) || by_dhcp.iter().any(|one| one.is_v6 == is_v6)
     };
-    let missing = if has(true) { "IPv4" } else { "IPv6" };
+    let missing = family_name(!has(true));
     (has(false) != has(true)).then(|| {
         format!("ipFamilyPolicy is RequireDualStack but no {missing} address is requested; add one to {ADDRESSES}")
     })
 }
 
 /// A warning if the owner set a `loadBalancerIP` that is not among the `effective` addresses.
-fn overridden_request(object: &Object, effective: &[String]) -> Option<String> {
+fn overridden_request(object: &ServiceObject, effective: &[String]) -> Option<String> {
     let requested = object.spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty())?;
     let allocated = object.annotations.get(ALLOCATED).map_or("", String::as_str);
     let is_same = |text: &str| text == requested || virtual_ip(text).is_ok_and(|vip| virtual_ip(requested) == Ok(vip));
@@ -350,8 +353,10 @@ fn unsupported(annotations: &BTreeMap<String, String>) -> Vec<String> {
 }
 
 /// The request of a deleted or ignored Service; `None` if there is nothing to clean up.
-fn released(object: &Object, is_assigned: bool) -> Option<Wanted> {
-    let (uid, origin, awaits_cleanup) = (object.uid.clone(), Origin::Over, object.awaits_cleanup);
+fn released(object: &ServiceObject, is_assigned: bool) -> Option<Wanted> {
+    let uid = object.uid.clone();
+    let origin = Origin::Over;
+    let awaits_cleanup = object.awaits_cleanup;
     let released = Wanted { uid, origin, is_assigned, awaits_cleanup, ..Wanted::default() };
     (object.is_deleted || is_assigned).then_some(released)
 }
@@ -360,41 +365,46 @@ fn released(object: &Object, is_assigned: bool) -> Option<Wanted> {
 /// controller, in which `loadBalancerIP` replaces the address of its family.
 fn requested_addresses(
     annotation: Option<&String>,
-    spec: &Spec,
+    spec: &ServiceSpec,
     ingress: &[IpAddr],
     is_assigned: bool,
 ) -> (Vec<String>, Origin) {
-    let asked = spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty());
+    let requested = spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty());
     if let Some(text) = annotation.map(|text| text.trim()).filter(|text| !text.is_empty()) {
         return (listed(text).take(MAX_ADDRESSES + 1).map(str::to_owned).collect(), Origin::Words);
     }
-    let asked_family = asked.and_then(|text| text.parse::<IpAddr>().ok()).map(|address| address.is_ipv4());
-    let of_others = ingress.iter().filter(|address| !is_assigned && Some(address.is_ipv4()) != asked_family);
+
+    let requested_family = requested.and_then(|text| text.parse::<IpAddr>().ok()).map(|address| address.is_ipv4());
+    let of_others = ingress.iter().filter(|address| !is_assigned && Some(address.is_ipv4()) != requested_family);
     let of_others: Vec<String> = of_others.map(ToString::to_string).collect();
-    let origin = match (asked, of_others.is_empty()) {
-        (_, false) => Origin::Status,
-        (Some(_), true) => Origin::Words,
-        (None, true) => Origin::None,
+    let origin = if !of_others.is_empty() {
+        Origin::Status
+    } else if requested.is_some() {
+        Origin::Words
+    } else {
+        Origin::None
     };
-    (asked.map(str::to_owned).into_iter().chain(of_others).collect(), origin)
+    (requested.map(str::to_owned).into_iter().chain(of_others).collect(), origin)
 }
 
 /// Turns `0.0.0.0` and `::` into DHCP requests, and replaces them in `texts` with the leased addresses.
-fn by_dhcp(texts: &mut Vec<String>, object: &Object, refusals: &mut Vec<String>) -> Vec<ByDhcp> {
-    let word = |key: &str| object.annotations.get(key).map(|text| text.trim()).filter(|text| !text.is_empty());
+fn by_dhcp(texts: &mut Vec<String>, object: &ServiceObject, refusals: &mut Vec<String>) -> Vec<DhcpRequest> {
+    let annotation = |key: &str| object.annotations.get(key).map(|text| text.trim()).filter(|text| !text.is_empty());
     let mut wanted = Vec::new();
     for (any, leased) in ["0.0.0.0", "::"].into_iter().zip(LEASED) {
-        let (before, is_v6) = (texts.len(), any == "::");
-        let family = if is_v6 { "IPv6" } else { "IPv4" };
+        let before = texts.len();
+        let is_v6 = any == "::";
+        let family = family_name(is_v6);
         // A placeholder of the wrong family stays in the list and fails validation.
         let has_family = object.spec.ip_families.is_empty() || object.spec.ip_families.iter().any(|own| own == family);
         texts.retain(|text| text != any || !has_family);
         if texts.len() == before {
             continue;
         }
-        texts.extend(word(leased).map(str::to_owned));
-        let mut known = word(leased).into_iter().chain(word(REQUESTED).into_iter().flat_map(listed));
-        let mac = word(HARDWARE).and_then(|text| {
+
+        texts.extend(annotation(leased).map(str::to_owned));
+        let mut known = annotation(leased).into_iter().chain(annotation(REQUESTED).into_iter().flat_map(listed));
+        let mac = annotation(HARDWARE).and_then(|text| {
             let mac = mac(text);
             if mac.is_none() {
                 refusals
@@ -403,7 +413,7 @@ fn by_dhcp(texts: &mut Vec<String>, object: &Object, refusals: &mut Vec<String>)
             mac
         });
         let known = known.find_map(|text| text.parse().ok().filter(|address: &IpAddr| address.is_ipv6() == is_v6));
-        wanted.push(ByDhcp { is_v6, host: word(HOST_NAME).unwrap_or(&object.name).to_owned(), mac, known });
+        wanted.push(DhcpRequest { is_v6, host: annotation(HOST_NAME).unwrap_or(&object.name).to_owned(), mac, known });
     }
     wanted
 }
@@ -411,6 +421,11 @@ fn by_dhcp(texts: &mut Vec<String>, object: &Object, refusals: &mut Vec<String>)
 fn mac(text: &str) -> Option<[u8; 6]> {
     let octets = text.split(':').map(|octet| u8::from_str_radix(octet, 16).ok()).collect::<Option<Vec<u8>>>()?;
     octets.try_into().ok()
+}
+
+/// The name of an IP family, as in `spec.ipFamilies`.
+pub(super) const fn family_name(is_v6: bool) -> &'static str {
+    if is_v6 { "IPv6" } else { "IPv4" }
 }
 
 /// Whether a Service with these IP families can use the address.
@@ -427,7 +442,7 @@ fn addresses(texts: &[String], families: &[bool], refusals: &mut Vec<String>) ->
             Ok(vip) => {
                 let address = vip.address();
                 if !has_family(families, address) {
-                    let family = if address.is_ipv6() { "IPv6" } else { "IPv4" };
+                    let family = family_name(address.is_ipv6());
                     refusals.push(format!(
                         "{shown} is an {family} address, but spec.ipFamilies does not include that family"
                     ));
@@ -476,8 +491,8 @@ fn lease(text: &str, is_local: bool, namespace: &str, refusals: &mut Vec<String>
 
 fn options(text: &str, refusals: &mut Vec<String>) -> Option<Attributes> {
     // The errors quote input of any length.
-    let say = |wrong: &String| format!("{OPTIONS}: {}", wrong.chars().take(MAX_ERROR_CHARS).collect::<String>());
-    attributes(text).map_err(|wrong| refusals.extend(wrong.iter().take(MAX_ADDRESSES).map(say))).ok()
+    let shorten = |error: &String| format!("{OPTIONS}: {}", error.chars().take(MAX_ERROR_CHARS).collect::<String>());
+    attributes(text).map_err(|errors| refusals.extend(errors.iter().take(MAX_ADDRESSES).map(shorten))).ok()
 }
 
 #[cfg(test)]

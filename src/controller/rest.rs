@@ -39,7 +39,8 @@ mod tests {
 
     /// The start times in milliseconds of passes that take this long and run as early as they may.
     fn starts(millis: u64) -> Vec<u128> {
-        let (mut rest, first) = (Rest::new(), Instant::from_boot(Duration::from_secs(100)));
+        let mut rest = Rest::new();
+        let first = Instant::from_boot(Duration::from_secs(100));
         let mut now = first;
         let pass = |_| {
             let start = now.max(rest.end());

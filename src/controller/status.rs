@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::objects::CLEANUP;
 use super::request::{ASSIGNED, HOST};
-use super::writer::{self, Reporting, Terms, Writer};
+use super::writer::{self, Reporting, ServiceWriter, Terms};
 use super::{Service, Verdict};
 use crate::base::clock::{Timer, now};
 use crate::base::time::{Instant, Said};
@@ -33,76 +33,78 @@ const FAILOVER_DELAY: Duration = Duration::from_millis(500);
 const DENIED_FOR: Duration = Duration::from_secs(60);
 
 /// A pending write and its earliest time.
-struct Task {
+struct PendingWrite {
     at: Instant,
     verdict: Verdict,
-    /// The node that alone has its addresses.
+    /// The sole owner of the addresses, for the `vipHost` annotation.
     host: Option<String>,
 }
 
-/// The last write to each Service by UID, and when it may be repeated.
-type Written = BTreeMap<String, (Instant, Vec<IpAddr>, Option<String>)>;
+/// The last write to a Service.
+struct LastWrite {
+    repeat_at: Instant,
+    addresses: Vec<IpAddr>,
+    host: Option<String>,
+}
 
-impl Writer {
+/// By Service UID.
+type Written = BTreeMap<String, LastWrite>;
+
+/// A write that has finished.
+struct Completion {
+    route: Route,
+    service: ObjectName,
+    uid: String,
+    result: Result<(), CallError>,
+}
+
+impl ServiceWriter {
     /// Updates Service statuses until the process exits.
-    ///
-    /// # Errors
-    /// If a timer cannot be created.
-    pub async fn keep_statuses(self) -> io::Result<()> {
-        self.write_statuses(Reporting::default()).await
-    }
-
-    /// Like [`Self::keep_statuses`], also for the Services that placement gives to other nodes.
-    pub(super) async fn write_statuses(mut self, reporting: Reporting) -> io::Result<()> {
+    pub(crate) async fn write_statuses(mut self, reporting: Reporting) -> io::Result<()> {
         let mut idle: Vec<Route> = (0..CONCURRENCY).map(|_| self.api.route("status of Services")).collect();
-        let (mut busy, mut timer) = (FuturesUnordered::new(), Timer::new()?);
-        let (mut tasks, mut written) = (Vec::new(), Written::new());
-        let (mut terms, mut not_before, mut logged) = (Terms::new(), now(), Said::default());
+        let mut busy = FuturesUnordered::new();
+        let mut timer = Timer::new()?;
+        let mut tasks = Vec::new();
+        let mut written = Written::new();
+        let mut terms = Terms::new();
+        let mut not_before = now();
+        let mut logged = Said::default();
         let mut is_stale = true;
         loop {
             if is_stale {
                 terms = writer::terms(&self.facts.borrow());
-                written.retain(|_, (at, ..)| now() < *at);
+                written.retain(|_, last| now() < last.repeat_at);
                 tasks = self.tasks(&terms, &reporting, &written, &tasks);
                 is_stale = false;
             }
+
             while let Some(due) = tasks.iter().position(|task| task.at.max(not_before) <= now()) {
                 let Some(route) = idle.pop() else { break };
-                let Task { verdict, host, .. } = tasks.swap_remove(due);
-                written.insert(
-                    verdict.wanted.uid.clone(),
-                    (now() + RETRY_INTERVAL, verdict.addresses.clone(), host.clone()),
-                );
+                let PendingWrite { verdict, host, .. } = tasks.swap_remove(due);
+                let last = LastWrite {
+                    repeat_at: now() + RETRY_INTERVAL,
+                    addresses: verdict.addresses.clone(),
+                    host: host.clone(),
+                };
+                written.insert(verdict.wanted.uid.clone(), last);
                 busy.push(write(route, verdict, host));
             }
+
             // An overdue write waits for an idle route.
-            let next = tasks.iter().map(|task| task.at.max(not_before)).min().filter(|_| !idle.is_empty());
+            let next = if idle.is_empty() { None } else { tasks.iter().map(|task| task.at.max(not_before)).min() };
             tokio::select! {
                 Ok(()) = self.asked.changed() => is_stale = true,
                 Ok(_) = self.facts.wait_for(|facts| writer::terms(facts) != terms) => is_stale = true,
-                Some((route, (name, uid), outcome)) = busy.next() => {
+                Some(Completion { route, service, uid, result }) = busy.next() => {
                     idle.push(route);
-                    if outcome.is_ok() {
-                        reporting.note_write();
-                    }
-                    if let Err(error) = outcome {
-                        match error {
-                            // A denial may concern one namespace, object or field, so other writes continue.
-                            CallError::Denied(_) => {
-                                written.entry(uid).and_modify(|(at, ..)| *at = now() + DENIED_FOR);
-                            }
-                            CallError::Failed(_) => {
-                                not_before = now() + FAILOVER_DELAY;
-                                written.remove(&uid);
-                            }
-                            CallError::Answer(_) => {}
+                    match result {
+                        Ok(()) => reporting.note_write(),
+                        Err(error) => {
+                            schedule_retry(&error, &uid, &mut written, &mut not_before);
+                            log_failure(&service, &error, &mut logged);
+                            // A failed write produces no watch event, so schedule it again.
+                            is_stale = true;
                         }
-                        let (is_late, why) = (matches!(error, CallError::Answer(Refusal::Conflict)), error.to_string());
-                        if !is_late && logged.is_news(now(), &why) {
-                            tracing::warn!(service = %name, reason = why, event = "service_status_failed", "failed to update the Service; retrying");
-                        }
-                        // A failed write produces no watch event, so schedule it again.
-                        is_stale = true;
                     }
                 }
                 () = timer.until(next) => {}
@@ -111,33 +113,70 @@ impl Writer {
     }
 
     /// The writes that this node is responsible for.
-    fn tasks(&mut self, terms: &Terms, reporting: &Reporting, written: &Written, before: &[Task]) -> Vec<Task> {
+    fn tasks(
+        &mut self,
+        terms: &Terms,
+        reporting: &Reporting,
+        written: &Written,
+        before: &[PendingWrite],
+    ) -> Vec<PendingWrite> {
         let before: BTreeMap<&str, Instant> =
             before.iter().map(|task| (task.verdict.wanted.uid.as_str(), task.at)).collect();
-        self.asked.mark_unchanged();
-        let (asked, placements) = (self.asked.borrow(), reporting.placements());
-        let task = |verdict: &Verdict| {
-            let delay = self.delay(verdict, terms, placements.turn)?;
-            let (wanted, host) = (
-                &verdict.wanted,
-                match placements.services.get(&verdict.name) {
-                    Some(owner) => owner.as_ref().map(|(node, _)| node.to_string()),
-                    None => self.has(verdict, terms).then(|| self.node.clone()),
-                },
-            );
-            let is_host_wrong = host.is_some() && wanted.vip_host != host;
-            let is_wrong = verdict.is_status_wrong || is_host_wrong || verdict.awaits_cleanup;
-            let same = written.get(&wanted.uid).filter(|(_, those, by)| *those == verdict.addresses && *by == host);
-            let waits = before.get(wanted.uid.as_str()).copied();
-            let at = same.map(|(at, ..)| *at).or(waits).unwrap_or_else(|| now() + delay);
-            is_wrong.then(|| Task { at, verdict: verdict.clone(), host })
-        };
-        asked.verdicts.iter().filter_map(task).collect()
-    }
+        let asked = self.asked.borrow_and_update().clone();
+        let placements = reporting.placements();
 
-    /// Whether this node alone has its addresses.
-    fn has(&self, verdict: &Verdict, terms: &Terms) -> bool {
-        verdict.is_here && matches!(terms.get(&verdict.nodes), Some(Some(_)))
+        let mut tasks = Vec::new();
+        for verdict in &asked.verdicts {
+            let Some(delay) = self.delay(verdict, terms, placements.turn) else { continue };
+            let host = match placements.services.get(&verdict.name) {
+                Some(owner) => owner.as_ref().map(|(node, _)| node.to_string()),
+                None => is_sole_owner(verdict, terms).then(|| self.node.clone()),
+            };
+            let is_host_outdated = host.is_some() && verdict.wanted.vip_host != host;
+            if !verdict.is_status_wrong && !is_host_outdated && !verdict.awaits_cleanup {
+                continue;
+            }
+
+            let uid = verdict.wanted.uid.as_str();
+            let at = match written.get(uid) {
+                Some(last) if last.addresses == verdict.addresses && last.host == host => last.repeat_at,
+                // A write that is already waiting is not postponed.
+                Some(_) | None => before.get(uid).copied().unwrap_or_else(|| now() + delay),
+            };
+            tasks.push(PendingWrite { at, verdict: verdict.clone(), host });
+        }
+        tasks
+    }
+}
+
+/// Whether this node alone announces the Service's addresses.
+fn is_sole_owner(verdict: &Verdict, terms: &Terms) -> bool {
+    verdict.is_here && matches!(terms.get(&verdict.nodes), Some(Some(_)))
+}
+
+/// Decides when a failed write is repeated. `not_before` delays the writes to all Services.
+fn schedule_retry(error: &CallError, uid: &str, written: &mut Written, not_before: &mut Instant) {
+    match error {
+        // A denial may concern one namespace, object or field, so other writes continue.
+        CallError::Denied(_) => {
+            if let Some(last) = written.get_mut(uid) {
+                last.repeat_at = now() + DENIED_FOR;
+            }
+        }
+        CallError::Failed(_) => {
+            *not_before = now() + FAILOVER_DELAY;
+            written.remove(uid);
+        }
+        CallError::Answer(_) => {}
+    }
+}
+
+fn log_failure(service: &ObjectName, error: &CallError, logged: &mut Said) {
+    // A conflict means only that another writer was faster.
+    let is_conflict = matches!(error, CallError::Answer(Refusal::Conflict));
+    let reason = error.to_string();
+    if !is_conflict && logged.is_news(now(), &reason) {
+        tracing::warn!(%service, reason, event = "service_status_failed", "failed to update the Service; retrying");
     }
 }
 
@@ -150,11 +189,14 @@ fn dynamic_api(client: Client, namespace: &str) -> Api<DynamicObject> {
 pub(super) async fn revise(
     route: &mut Route,
     limit: Duration,
-    (object, uid): (&ObjectName, &str),
+    object: &ObjectName,
+    uid: &str,
     change: impl Fn(&mut DynamicObject) -> bool + Clone + Send + 'static,
 ) -> Result<bool, CallError> {
     let revised = route.call(limit, |client| {
-        let (object, uid, change) = (object.clone(), uid.to_owned(), change.clone());
+        let object = object.clone();
+        let uid = uid.to_owned();
+        let change = change.clone();
         async move {
             let (namespace, name) = object.parts();
             let api = dynamic_api(client, namespace);
@@ -171,14 +213,17 @@ pub(super) async fn revise(
     }
 }
 
-/// `host`: the node that alone has its addresses.
+/// Updates one Service. `host` is the sole owner of its addresses, if there is one.
 async fn write(
     mut route: Route,
     Verdict { name, wanted, addresses, is_status_wrong, awaits_cleanup, .. }: Verdict,
     host: Option<String>,
-) -> (Route, (ObjectName, String), Result<(), CallError>) {
+) -> Completion {
     let written = route.call(REQUEST_TIMEOUT, |client| {
-        let (object, wanted, addresses, host) = (name.clone(), wanted.clone(), addresses.clone(), host.clone());
+        let object = name.clone();
+        let wanted = wanted.clone();
+        let addresses = addresses.clone();
+        let host = host.clone();
         async move {
             let (namespace, name) = object.parts();
             let api = dynamic_api(client, namespace);
@@ -191,11 +236,13 @@ async fn write(
                 service.metadata.finalizers.get_or_insert_default().retain(|one| one != CLEANUP);
                 return api.replace(name, &PostParams::default(), &service).await.map(drop);
             }
+
             // The annotation does not carry over to a new address.
             let is_moved = addresses.iter().any(|address| !wanted.ingress.contains(address));
             let annotations = service.metadata.annotations.get_or_insert_default();
             let before = annotations.get(HOST).cloned();
-            match host.or_else(|| before.clone().filter(|_| !is_moved)) {
+            let kept = if is_moved { None } else { before.clone() };
+            match host.or(kept) {
                 Some(host) => annotations.insert(HOST.to_owned(), host),
                 None => annotations.remove(HOST),
             };
@@ -207,6 +254,7 @@ async fn write(
                     result => service = result?,
                 }
             }
+
             // Another node may have been faster.
             if is_status_wrong && !has_ingress(&service.data, &addresses) {
                 set_ingress(&mut service.data, &addresses);
@@ -215,12 +263,12 @@ async fn write(
             annotated
         }
     });
-    let outcome = match written.await {
+    let result = match written.await {
         // The Service was updated or deleted.
         Ok(()) | Err(CallError::Answer(Refusal::Doubled | Refusal::NotFound(_))) => Ok(()),
         Err(error) => Err(error),
     };
-    (route, (name, wanted.uid.clone()), outcome)
+    Completion { route, service: name, uid: wanted.uid.clone(), result }
 }
 
 /// Whether the status already has these addresses and the matching condition.
@@ -254,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_status_has_the_addresses_and_whose_word_they_are() {
+    fn the_status_has_the_addresses_and_the_assigned_condition() {
         let mut service = json!({"spec": {"type": "LoadBalancer"}, "status": {"conditions": [{"type": "other"}]}});
         let address = "10.0.0.9".parse().unwrap();
         assert!(!has_ingress(&service, &[address]) && has_ingress(&service, &[]));

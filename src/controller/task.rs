@@ -15,12 +15,13 @@ use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts, Fitness, Nodes, ObjectName};
 use crate::controller::demand::Reconciled;
 use crate::controller::effects::{Effects, Reporter};
-use crate::controller::follow::reconcile;
+use crate::controller::follow::run_reconciler;
 use crate::controller::ipam::pool::Pool;
 use crate::controller::ownership::Ownership;
 use crate::controller::writer::Reporting;
 use crate::controller::{
-    Asked, Assigner, Host, Leaser, Whose, Writer, egress, firewall, flush, follow_pool, owners, vlan,
+    Allocator, Asked, DhcpLeaser, HostState, ReservedBy, ServiceWriter, egress, firewall, flush, owners, vlan,
+    watch_pool,
 };
 use crate::host::net::{Link, gateways};
 use crate::integrations::kube::Endpoints;
@@ -43,7 +44,7 @@ const GATEWAY_POLL_INTERVAL: Duration = Duration::from_secs(60);
 const CONFLICT_GRACE: Duration = Duration::from_secs(5);
 
 /// The outputs of the Service controller.
-pub(crate) struct Services {
+pub(crate) struct ControllerOutputs {
     pub(crate) asked: watch::Receiver<Arc<Asked>>,
     pub(crate) placements: watch::Receiver<Arc<Placements>>,
     pub(crate) effects: watch::Receiver<Effects>,
@@ -57,7 +58,7 @@ pub(crate) struct Services {
     owners: watch::Receiver<Owners>,
 }
 
-impl Services {
+impl ControllerOutputs {
     /// Makes `store` set owner references if it is the Kubernetes API.
     pub(crate) fn with_owners(&self, config: &Config, store: SharedStore) -> SharedStore {
         match config.register == Register::Kubernetes && self.placement.is_some() {
@@ -76,14 +77,15 @@ pub(crate) fn start(
     facts: &watch::Sender<Facts>,
     node_state: &NodeState,
     interface: &str,
-) -> Services {
+) -> ControllerOutputs {
     let initial =
         Arc::new(Asked { is_incomplete: config.services.is_some() && kubernetes.is_some(), ..Asked::default() });
-    let (asked, placements, leases) =
-        (watch::Sender::new(initial.clone()), watch::Sender::default(), watch::Sender::default());
+    let asked = watch::Sender::new(initial.clone());
+    let placements = watch::Sender::default();
+    let leases = watch::Sender::default();
     let (owners, owners_rx) = watch::channel(Owners::new());
     let effects = watch::Sender::new(Effects::default());
-    let mut outputs = Services {
+    let mut outputs = ControllerOutputs {
         effects: effects.subscribe(),
         asked: asked.subscribe(),
         placements: placements.subscribe(),
@@ -95,7 +97,7 @@ pub(crate) fn start(
     let (Some(services), Some(Kubernetes { api, notices })) = (&config.services, kubernetes.cloned()) else {
         return outputs;
     };
-    let (host, host_rx) = watch::channel(Host::default());
+    let (host, host_rx) = watch::channel(HostState::default());
     let is_elected = config.election.is_some() || services.lease.is_some();
     outputs.neighbours = (!is_elected).then(|| neighbours(config, nodes.addresses(&api)));
     let sources = (nodes.addresses(&api), outputs.placements.clone());
@@ -105,15 +107,13 @@ pub(crate) fn start(
     );
     let pool = services.pool.as_ref().map(|name| {
         let (pool, pool_rx) = watch::channel(Pool::default());
-        tasks.spawn("address pool watch", follow_pool(name.clone(), api.clone(), pool));
+        tasks.spawn("address pool watch", watch_pool(name.clone(), api.clone(), pool));
         pool_rx
     });
     let (reconciled_tx, reconciled) = watch::channel(Arc::new(Reconciled { asked: initial, ..Reconciled::default() }));
-    let (cache, links) = (cache(config, features, services), node_state.links.clone());
-    tasks.spawn(
-        "Service watch",
-        reconcile(cache, (services.clone(), api.clone()), host_rx, links, pool.clone(), reconciled_tx),
-    );
+    let cache = cache(config, features, services);
+    let links = node_state.links.clone();
+    tasks.spawn("Service watch", run_reconciler(cache, api.clone(), host_rx, links, pool.clone(), reconciled_tx));
 
     if services.closes_ports {
         let filter = firewall::guard(outputs.asked.clone(), reconciled.clone(), node_state.served.clone());
@@ -129,14 +129,16 @@ pub(crate) fn start(
     let channels =
         Channels { reconciled, inventory: inventory.clone(), asked, placements, leases, facts: facts.clone() };
     let setup = Setup::new((config, features, services), &lease, interface, (store, channels, node_state.clone()));
-    tasks.spawn(
-        "Lease owners",
-        owners::follow(config, setup.member_lease(), (inventory, outputs.asked.clone()), owners),
-    );
+    tasks.spawn("Lease owners", owners::follow(config, setup.member_lease(), inventory, outputs.asked.clone(), owners));
     outputs.placement = Some(setup);
 
-    let writer =
-        Writer { api, node: config.node_name.clone(), asked: outputs.asked.clone(), facts: facts.subscribe(), notices };
+    let writer = ServiceWriter {
+        api,
+        node: config.node_name.clone(),
+        asked: outputs.asked.clone(),
+        facts: facts.subscribe(),
+        notices,
+    };
     write(tasks, services, (pool, interface), writer, &outputs.placements);
     outputs
 }
@@ -152,16 +154,18 @@ fn fulfil_needs(
     let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
     tasks.spawn("VLANs", vlan::task::run(selection.hash_with(""), ownership.clone(), links.clone(), reporter.clone()));
     tasks.spawn("conntrack flush", flush::task::run(ownership.clone(), reporter.clone()));
-    let (config, inventory, nodes) = (features.egress.clone(), nodes.inventory(api), nodes.addresses(api));
+    let config = features.egress.clone();
+    let inventory = nodes.inventory(api);
+    let nodes = nodes.addresses(api);
     tasks.spawn(
         "egress",
-        egress::task::Task { config, ownership, nodes, inventory, links: links.clone(), reporter }.run(),
+        egress::task::EgressTask { config, ownership, nodes, inventory, links: links.clone(), reporter }.run(),
     );
 }
 
 /// An empty cache with the optional features applied.
-fn cache(config: &Config, features: &Features, services: &ServicesConfig) -> super::Services {
-    let mut cache = super::Services::new(services.clone());
+fn cache(config: &Config, features: &Features, services: &ServicesConfig) -> super::ServiceCache {
+    let mut cache = super::ServiceCache::new(services.clone());
     cache.selects_interface = features.selects_interface;
     let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
     cache.admission.control_plane_ports = features.shares_control_plane_vip.then(|| ports.collect());
@@ -171,7 +175,8 @@ fn cache(config: &Config, features: &Features, services: &ServicesConfig) -> sup
 /// Names the member Leases if the lease settings are unused and invalid.
 fn default_lease() -> LeaseConfig {
     let [duration, renew_deadline, retry_period] = [5, 3, 1].map(Duration::from_secs);
-    let (name, namespace) = (SERVICES_LEASE.default.to_owned(), "kube-system".to_owned());
+    let name = SERVICES_LEASE.default.to_owned();
+    let namespace = "kube-system".to_owned();
     LeaseConfig { name, namespace, duration, renew_deadline, retry_period }
 }
 
@@ -180,22 +185,22 @@ fn write(
     tasks: &mut Tasks,
     services: &ServicesConfig,
     (pool, interface): (Option<watch::Receiver<Pool>>, &str),
-    writer: Writer,
+    writer: ServiceWriter,
     placements: &watch::Receiver<Arc<Placements>>,
 ) {
     let nodes = services.for_all().map_or(Nodes::All, |lease| Nodes::Holder(lease.lease()));
-    tasks.spawn("Service DHCP client", Leaser { nodes, interface: interface.into(), writer: writer.clone() }.run());
+    tasks.spawn("Service DHCP client", DhcpLeaser { nodes, interface: interface.into(), writer: writer.clone() }.run());
     let duty = Reporting::new(placements.clone());
     tasks.spawn("Service Event recorder", writer.clone().record_events(duty.clone()));
     if let (Some(pool), Some(lease)) = (pool, &services.lease) {
-        let assigner = Assigner {
+        let allocator = Allocator {
             lease: lease.lease(),
             config: services.clone(),
             pool,
             writer: writer.clone(),
             refused: BTreeMap::new(),
         };
-        tasks.spawn("IP allocator", assigner.run());
+        tasks.spawn("IP allocator", allocator.run());
     }
     if services.writes_status {
         tasks.spawn("Service status writer", writer.write_statuses(duty));
@@ -205,8 +210,8 @@ fn write(
 /// The other nodes with their status page URLs, assuming that they use the same port as this node.
 fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> watch::Receiver<Vec<Neighbour>> {
     let (neighbours, neighbours_rx) = watch::channel(Vec::new());
-    let (own, port) =
-        (config.node_name.clone(), config.http.filter(|http| !http.ip().is_loopback()).map(|http| http.port()));
+    let own = config.node_name.clone();
+    let port = config.http.filter(|http| !http.ip().is_loopback()).map(|http| http.port());
     let of = move |(node, addresses): (String, Vec<IpAddr>)| {
         let reason = "leader election is disabled; see the node's status page".to_owned();
         let page = addresses.first().zip(port).map(|(ip, port)| page_at(SocketAddr::new(*ip, port)));
@@ -227,9 +232,11 @@ async fn watch_host(
     mut api: Endpoints,
     (mut nodes, mut placements): (watch::Receiver<NodeAddresses>, watch::Receiver<Arc<Placements>>),
     NodeState { mut links, mut served, vips: mut own, mut peers, .. }: NodeState,
-    host: watch::Sender<Host>,
+    host: watch::Sender<HostState>,
 ) {
-    let (mut routes, mut poll_at, mut since) = (BTreeSet::new(), now(), BTreeMap::new());
+    let mut routes = BTreeSet::new();
+    let mut poll_at = now();
+    let mut since = BTreeMap::new();
     loop {
         if now() >= poll_at {
             // If the gateways cannot be read, they are not reserved.
@@ -246,13 +253,13 @@ async fn watch_host(
         let next = since.values().map(|since| *since + CONFLICT_GRACE).filter(|at| *at > now()).min();
         let peers_now: BTreeSet<PeerHost> = peers.borrow_and_update().keys().map(|key| key.host.clone()).collect();
         let routers = peers_now.iter().filter_map(PeerHost::address);
-        let vips = own.borrow_and_update().clone().into_iter().map(|vip| (vip, Whose::ControlPlane));
-        let routers = routers.chain(routes.iter().copied()).map(|router| (router, Whose::Router));
+        let vips = own.borrow_and_update().clone().into_iter().map(|vip| (vip, ReservedBy::ControlPlane));
+        let routers = routers.chain(routes.iter().copied()).map(|router| (router, ReservedBy::Router));
         // A namespaced endpoint watch does not include the API servers.
         let servers = api.servers().into_iter().filter_map(|server| server.parse().ok());
-        let servers = servers.map(|server: SocketAddr| (server.ip(), Whose::ApiServer));
+        let servers = servers.map(|server: SocketAddr| (server.ip(), ReservedBy::ApiServer));
         let reserved = servers.chain(routers).chain(vips).collect();
-        let all = Host {
+        let all = HostState {
             node: node.clone(),
             addresses,
             floating,

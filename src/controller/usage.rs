@@ -8,7 +8,7 @@ use kube::api::{Api, ListParams};
 use super::egress::{ALL_NODES, EGRESS};
 use super::flush::FLUSH;
 use super::vlan::VLAN;
-use super::{Host, Service, Services, object};
+use super::{HostState, Service, ServiceCache, object};
 use crate::settings::ServicesConfig;
 
 #[derive(Debug)]
@@ -30,10 +30,10 @@ impl Usage {
             Some(namespace) => Api::namespaced(client, namespace),
             None => Api::all(client),
         };
-        let mut services = Services::new(config.clone());
+        let mut services = ServiceCache::new(config.clone());
         services.replace(api.list(&ListParams::default()).await?.into_iter().map(object));
         services.replace_endpoints(std::iter::empty());
-        let all = services.reconcile(&Host { nodes: Some(BTreeSet::new()), ..Host::default() });
+        let all = services.reconcile(&HostState { nodes: Some(BTreeSet::new()), ..HostState::default() });
         let is_relevant = |text: &&String| [EGRESS, ALL_NODES, FLUSH, VLAN].iter().any(|key| text.starts_with(key));
         let warnings = all.asked.verdicts.iter().flat_map(|verdict| {
             verdict.refusals.iter().filter(is_relevant).map(|text| format!("{}: {text}", verdict.name))

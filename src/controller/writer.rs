@@ -24,7 +24,7 @@ const EVENT_RECORDERS: usize = 8;
 
 /// Decides, beyond the leases, what this node writes.
 #[derive(Clone, Debug)]
-pub(super) struct Reporting {
+pub(crate) struct Reporting {
     placements: watch::Receiver<Arc<Placements>>,
     /// Whether this node has written a status, which shows that the nodes before it do not.
     has_written: Arc<AtomicBool>,
@@ -68,7 +68,7 @@ fn shared_delay(turn: Option<usize>, hash: u64) -> Duration {
 
 /// The inputs of the tasks that write to Services.
 #[derive(Clone, Debug)]
-pub struct Writer {
+pub struct ServiceWriter {
     /// The API servers.
     pub api: Endpoints,
     /// This node's name.
@@ -93,7 +93,7 @@ pub(super) fn terms(facts: &Facts) -> Terms {
     facts.mandates.iter().filter_map(term).collect()
 }
 
-impl Writer {
+impl ServiceWriter {
     /// The delay before this node writes to a Service; `None` if it is drained or another node is the leader.
     pub(super) fn delay(&self, verdict: &Verdict, terms: &Terms, turn: Option<usize>) -> Option<Duration> {
         let shared = || shared_delay(turn, verdict.name.hash_with(&self.node));

@@ -33,24 +33,26 @@ pub(super) struct Cluster<'a> {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Outcome {
+pub(super) struct EgressOutcome {
     pub(super) plan: Plan,
     pub(super) states: Vec<EgressState>,
     pub(super) problems: Vec<Problem>,
 }
 
 impl Cluster<'_> {
-    pub(super) fn plan(&self, assignments: &[Assignment], locations: &BTreeMap<IpAddr, Location>) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub(super) fn plan(&self, assignments: &[Assignment], locations: &BTreeMap<IpAddr, Location>) -> EgressOutcome {
+        let mut outcome = EgressOutcome::default();
         let nodes: BTreeSet<IpAddr> = self.nodes.values().flatten().copied().collect();
         let hosts: BTreeSet<IpAddr> = nodes.iter().chain(&self.own).chain(&self.control_plane).copied().collect();
+
         // A pod is routed to one owner, so the oldest Service that forwards it has it alone.
         let forwarding = assignments.iter().rev().filter(|one| one.request.covers_all_nodes);
         let claimed: BTreeMap<IpAddr, &ServiceRef> =
             forwarding.flat_map(|one| one.pods.keys().map(|pod| (*pod, &one.target.service))).collect();
+
         for assignment in assignments {
             let mut warnings = BTreeSet::new();
-            let pods = self.usable_pods(assignment, (&hosts, &claimed), &mut warnings);
+            let pods = self.usable_pods(assignment, &hosts, &claimed, &mut warnings);
             let location = match locations.get(&assignment.target.address) {
                 Some(location) if assignment.target.holder != Holder::Several => location,
                 Some(_) | None => &Location::Nowhere,
@@ -63,9 +65,11 @@ impl Cluster<'_> {
             let service = || Some(assignment.target.service.clone());
             outcome.problems.extend(warnings.into_iter().map(|text| Problem { service: service(), text }));
         }
+
         let plan = &mut outcome.plan;
         if assignments.iter().any(|one| one.request.covers_all_nodes) {
-            (plan.tunnel_port, plan.nodes) = (Some(self.config.tunnel_port), nodes);
+            plan.tunnel_port = Some(self.config.tunnel_port);
+            plan.nodes = nodes;
         }
         if !plan.policies.is_empty() {
             plan.has_ipvs = self.has_ipvs;
@@ -80,32 +84,40 @@ impl Cluster<'_> {
     /// The pods that can be translated. Each node warns only of its own pods.
     fn usable_pods(
         &self,
-        Assignment { target, pods, .. }: &Assignment,
-        (hosts, claimed): (&BTreeSet<IpAddr>, &BTreeMap<IpAddr, &ServiceRef>),
+        assignment: &Assignment,
+        hosts: &BTreeSet<IpAddr>,
+        claimed: &BTreeMap<IpAddr, &ServiceRef>,
         warnings: &mut BTreeSet<String>,
     ) -> Pods {
-        let mut usable = pods.clone();
-        usable.retain(|pod, node| {
-            let obstacle = match claimed.get(pod).filter(|first| ***first != target.service) {
-                _ if hosts.contains(pod) => {
-                    Some("pods with hostNetwork get no egress address; use the pod network".to_owned())
-                }
-                Some(first) => {
-                    Some(format!("some pods already leave by {}, which has {ALL_NODES}; change a selector", first.name))
-                }
-                None => None,
+        let mut usable = Pods::new();
+        for (pod, node) in &assignment.pods {
+            let obstacle = if hosts.contains(pod) {
+                Some("pods with hostNetwork get no egress address; use the pod network".to_owned())
+            } else if let Some(first) = claimed.get(pod)
+                && **first != assignment.target.service
+            {
+                Some(format!("some pods already leave by {}, which has {ALL_NODES}; change a selector", first.name))
+            } else {
+                None
             };
-            let is_usable = obstacle.is_none();
-            if node == self.node {
-                let mut networks = self.pod_networks.get(node).into_iter().flatten().chain(&self.config.pod_networks);
-                let unknown =
-                    "the pod network is unknown, so connections between pods may be translated; set egress_podcidr";
-                warnings
-                    .extend(obstacle.or_else(|| (!networks.any(|net| net.contains(*pod))).then(|| unknown.to_owned())));
+
+            if obstacle.is_none() {
+                usable.insert(*pod, node.clone());
             }
-            is_usable
-        });
+            if node == self.node {
+                warnings.extend(obstacle.or_else(|| self.pod_network_warning(*pod)));
+            }
+        }
         usable
+    }
+
+    /// A warning if a local pod is in none of the known pod networks.
+    fn pod_network_warning(&self, pod: IpAddr) -> Option<String> {
+        let mut networks = self.pod_networks.get(self.node).into_iter().flatten().chain(&self.config.pod_networks);
+        if networks.any(|network| network.contains(pod)) {
+            return None;
+        }
+        Some("the pod network is unknown, so connections between pods may be translated; set egress_podcidr".to_owned())
     }
 
     fn policy(
@@ -118,33 +130,44 @@ impl Cluster<'_> {
         let request = &assignment.request;
         let local_pods: BTreeSet<IpAddr> =
             pods.iter().filter(|(_, node)| *node == self.node).map(|(pod, _)| *pod).collect();
-        let mut hop = |node: &str| {
-            let hop = self.hop(node);
-            let remedy = "allow vipcast to list Nodes, and give both an address of the same family";
-            warnings.extend(hop.is_none().then(|| format!("cannot forward egress traffic to node {node}; {remedy}")));
-            hop
-        };
+
         let route = match location {
             Location::Here => Route::Here,
             Location::On(node) if request.covers_all_nodes && !local_pods.is_empty() => {
-                hop(node).map_or(Route::Elsewhere, Route::Via)
+                self.hop_or_warn(node, warnings).map_or(Route::Elsewhere, Route::Via)
             }
             Location::On(_) => Route::Elsewhere,
             Location::Nowhere => Route::Nowhere,
         };
-        let remote =
-            pods.iter().filter(|(_, node)| request.covers_all_nodes && route == Route::Here && *node != self.node);
+
+        let mut remote_pods = BTreeMap::new();
+        if request.covers_all_nodes && route == Route::Here {
+            for (pod, node) in pods.iter().filter(|(_, node)| *node != self.node) {
+                if let Some(hop) = self.hop_or_warn(node, warnings) {
+                    remote_pods.insert(*pod, hop);
+                }
+            }
+        }
         Policy {
             address: assignment.target.address,
             route,
             is_guarded: request.covers_all_nodes,
             local_pods,
-            remote_pods: remote.filter_map(|(pod, node)| Some((*pod, hop(node)?))).collect(),
+            remote_pods,
             allowed: request.allowed.clone(),
             denied: request.denied.clone(),
             ports: request.ports.clone(),
             includes_cluster: request.includes_cluster && !self.config.always_excludes_cluster,
         }
+    }
+
+    fn hop_or_warn(&self, node: &str, warnings: &mut BTreeSet<String>) -> Option<Hop> {
+        let hop = self.hop(node);
+        if hop.is_none() {
+            let remedy = "allow vipcast to list Nodes, and give both an address of the same family";
+            warnings.insert(format!("cannot forward egress traffic to node {node}; {remedy}"));
+        }
+        hop
     }
 
     /// The first address of the other Node for which this one has a source address. Receivers accept only the addresses
@@ -183,7 +206,7 @@ mod tests {
 
     use super::*;
     use crate::base::vip::ObjectName;
-    use crate::controller::egress::Request;
+    use crate::controller::egress::EgressRequest;
     use crate::controller::needs::Target;
 
     const VIP: &str = "10.0.0.80";
@@ -197,13 +220,13 @@ mod tests {
         let service = ServiceRef { name: ObjectName::new("a", name), uid: String::new() };
         Assignment {
             target: Target { service, address: ip(VIP), holder: Holder::Elected(None) },
-            request: Arc::new(Request { covers_all_nodes, ..Request::default() }),
+            request: Arc::new(EgressRequest { covers_all_nodes, ..EgressRequest::default() }),
             pods: pods.iter().map(|(pod, node)| (ip(pod), (*node).to_owned())).collect(),
         }
     }
 
     /// The outcome on n1, which has only an IPv4 address of its own.
-    fn plan(assignments: &[Assignment], location: Location) -> Outcome {
+    fn plan(assignments: &[Assignment], location: Location) -> EgressOutcome {
         let nodes =
             [("n1", vec!["203.0.113.1", "10.0.0.1"]), ("n2", vec!["fd00::2", "10.0.0.2"]), ("n3", vec!["fd00::3"])];
         let cluster = Cluster {
@@ -221,7 +244,8 @@ mod tests {
     #[test]
     fn the_owner_and_the_opt_in_decide_what_happens_to_each_pod() {
         use Treatment::{Dropped, Forwarded, Translated, Untranslated};
-        let (hop, on) = (Hop { from: ip("10.0.0.1"), to: ip("10.0.0.2") }, |node: &str| Location::On(node.to_owned()));
+        let hop = Hop { from: ip("10.0.0.1"), to: ip("10.0.0.2") };
+        let on = |node: &str| Location::On(node.to_owned());
         for (all_nodes, location, expected) in [
             (false, Location::Here, (Route::Here, Translated, 1, 0)),
             (false, on("n2"), (Route::Elsewhere, Untranslated, 1, 0)),
@@ -231,7 +255,7 @@ mod tests {
             (true, on("n3"), (Route::Elsewhere, Dropped, 1, 1)),
             (true, Location::Nowhere, (Route::Nowhere, Dropped, 1, 0)),
         ] {
-            let Outcome { plan, states, problems } = plan(&[assignment("web", all_nodes, &PODS)], location);
+            let EgressOutcome { plan, states, problems } = plan(&[assignment("web", all_nodes, &PODS)], location);
             assert_eq!((plan.policies[0].route, states[0].treatment, states[0].pods, problems.len()), expected);
             assert_eq!(plan.tunnel_port.is_some(), all_nodes);
         }

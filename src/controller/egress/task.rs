@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use super::plan::{Cluster, Outcome};
+use super::plan::{Cluster, EgressOutcome};
 use crate::base::clock::now;
-use crate::controller::Whose;
+use crate::controller::ReservedBy;
 use crate::controller::effects::{EgressState, Feature, Problem, RETRY_INTERVAL, Reporter};
 use crate::controller::needs::Needs;
 use crate::controller::ownership::Ownership;
@@ -23,7 +23,7 @@ use crate::settings::EgressConfig;
 /// The delay before a new tunnel is configured again, because udev applies the host's sysctl settings to it.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 
-pub(in crate::controller) struct Task {
+pub(in crate::controller) struct EgressTask {
     pub(in crate::controller) config: EgressConfig,
     pub(in crate::controller) ownership: Ownership,
     pub(in crate::controller) nodes: watch::Receiver<NodeAddresses>,
@@ -32,7 +32,7 @@ pub(in crate::controller) struct Task {
     pub(in crate::controller) reporter: Reporter,
 }
 
-impl Task {
+impl EgressTask {
     /// Runs until the process exits.
     pub(in crate::controller) async fn run(mut self) -> io::Result<()> {
         self.clean_up().await?;
@@ -44,26 +44,34 @@ impl Task {
         let mut logged = Vec::new();
         loop {
             let needs = self.ownership.needs().await;
-            let Outcome { plan, states, mut problems } = self.plan(&needs);
+            let EgressOutcome { plan, states, mut problems } = self.plan(&needs);
             if plan != applied || due.is_some_and(|at| now() >= at) {
-                let (has_tunnel, had_tunnel) = (plan.tunnel_port.is_some(), applied.tunnel_port.is_some());
+                let has_tunnel = plan.tunnel_port.is_some();
+                let had_tunnel = applied.tunnel_port.is_some();
                 // Without a tunnel there is only the owned table, which no other program can change.
                 monitor.watch(has_tunnel.then_some(Subject::Egress));
                 let result;
                 (result, kernel, applied) = spawn_blocking(move || (kernel.apply(&plan), kernel, plan)).await?;
                 self.reporter.flushed(result.flushed);
                 errors = result.errors;
+
                 let refresh = has_tunnel.then_some(if had_tunnel { REFRESH_INTERVAL } else { SETTLE_DELAY });
-                let next = if errors.is_empty() { refresh } else { Some(RETRY_INTERVAL) }.map(|delay| now() + delay);
+                let delay = if errors.is_empty() { refresh } else { Some(RETRY_INTERVAL) };
+                let next = delay.map(|delay| now() + delay);
+                // An earlier refresh that is still outstanding is not postponed.
                 due = next.into_iter().chain(due.filter(|at| now() < *at)).min();
             }
+
             problems.extend(errors.iter().flat_map(|error| failures(&needs, error)));
             self.reporter.set_problems(Feature::Egress, problems);
             if errors.is_empty() && states != logged {
-                states.iter().filter(|state| state.pods > 0 && !logged.contains(*state)).for_each(log);
+                for state in states.iter().filter(|state| state.pods > 0 && !logged.contains(*state)) {
+                    log(state);
+                }
                 logged.clone_from(&states);
             }
             self.reporter.change(|effects| effects.egress = states);
+
             let is_used = !needs.egress.is_empty();
             tokio::select! {
                 () = self.ownership.changed(is_used, due) => {}
@@ -93,18 +101,21 @@ impl Task {
         Ok(())
     }
 
-    fn plan(&mut self, needs: &Needs) -> Outcome {
+    fn plan(&mut self, needs: &Needs) -> EgressOutcome {
         if needs.egress.is_empty() {
-            return Outcome::default();
+            return EgressOutcome::default();
         }
         let locations = self.ownership.locate(needs.egress.iter().map(|one| &one.target));
         let asked = self.ownership.reconciled.borrow().asked.clone();
-        let reserved =
-            asked.reserved.iter().filter(|(_, whose)| matches!(whose, Whose::ApiServer | Whose::ControlPlane));
+        let reserved = asked
+            .reserved
+            .iter()
+            .filter(|(_, reserved_by)| matches!(reserved_by, ReservedBy::ApiServer | ReservedBy::ControlPlane));
         let inventory = self.inventory.borrow_and_update().clone().unwrap_or_default();
         let nodes = self.nodes.borrow_and_update().clone().unwrap_or_default();
         let own = self.links.borrow_and_update().values().flat_map(Link::own).filter(is_routable).collect();
         let has_ipvs = self.links.borrow().values().any(Link::is_for_ipvs);
+
         let cluster = Cluster {
             node: self.ownership.node(),
             config: &self.config,
@@ -122,7 +133,9 @@ impl Task {
 fn failures(needs: &Needs, error: &StepError) -> Vec<Problem> {
     let mut all: Vec<Problem> = needs.egress.iter().map(|one| Problem::failure(&one.target.service, error)).collect();
     all.dedup();
-    all.extend(all.is_empty().then(|| Problem { service: None, text: format!("failed to {error}") }));
+    if all.is_empty() {
+        all.push(Problem { service: None, text: format!("failed to {error}") });
+    }
     all
 }
 

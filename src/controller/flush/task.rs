@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use super::Flush;
 use crate::base::clock::now;
+use crate::controller::annotations::Ports;
 use crate::controller::effects::{Feature, Problem, RETRY_INTERVAL, Reporter};
 use crate::controller::needs::Holder;
 use crate::controller::ownership::{Location, Ownership};
@@ -20,17 +21,15 @@ pub(in crate::controller) async fn run(mut ownership: Ownership, mut reporter: R
         // A restart is no takeover.
         let done = done.get_or_insert_with(|| {
             let holder = Holder::Elected(Some(ownership.node().to_owned()));
-            needs
-                .flushes
-                .iter()
-                .filter(|(target, _)| target.holder == holder)
-                .map(|(target, _)| target.address)
-                .collect()
+            let held = needs.flushes.iter().filter(|(target, _)| target.holder == holder);
+            held.map(|(target, _)| target.address).collect()
         });
+
         let locations = ownership.locate(needs.flushes.iter().map(|(target, _)| target));
         done.retain(|address| matches!(locations.get(address), Some(Location::Here | Location::Nowhere)));
         let is_due = |address: &IpAddr| locations.get(address) == Some(&Location::Here) && !done.contains(address);
         let due: Vec<_> = needs.flushes.iter().filter(|(target, _)| is_due(&target.address)).cloned().collect();
+
         let mut problems = Vec::new();
         if !due.is_empty() {
             let all = due.clone();
@@ -43,6 +42,7 @@ pub(in crate::controller) async fn run(mut ownership: Ownership, mut reporter: R
                 Err(error) => problems.extend(due.iter().map(|(target, _)| Problem::failure(&target.service, &error))),
             }
         }
+
         let retry_at = (!problems.is_empty()).then(|| now() + RETRY_INTERVAL);
         reporter.set_problems(Feature::Flush, problems);
         ownership.changed(!needs.flushes.is_empty(), retry_at).await;
@@ -52,9 +52,10 @@ pub(in crate::controller) async fn run(mut ownership: Ownership, mut reporter: R
 impl Flush {
     fn selects(&self, address: IpAddr, flow: &Flow) -> bool {
         let port = (flow.protocol, flow.destination.port());
-        [(flow.source, &self.outbound), (flow.destination.ip(), &self.inbound)]
-            .into_iter()
-            .any(|(end, ports)| end == address && (ports.is_empty() || ports.contains(&port)))
+        let matches = |ports: &Ports| ports.is_empty() || ports.contains(&port);
+        let is_outbound = flow.source == address && matches(&self.outbound);
+        let is_inbound = flow.destination.ip() == address && matches(&self.inbound);
+        is_outbound || is_inbound
     }
 }
 
@@ -65,7 +66,8 @@ mod tests {
     #[test]
     fn the_port_lists_narrow_each_direction() {
         let flow = |source: &str, destination: &str| {
-            let (source, destination) = (source.parse().unwrap(), destination.parse().unwrap());
+            let source = source.parse().unwrap();
+            let destination = destination.parse().unwrap();
             Flow { protocol: 17, source, destination, final_source: source, final_destination: destination }
         };
         let flows =

@@ -11,14 +11,14 @@ use kube::api::{Api, DynamicObject};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::pool::{Grant, Pool, Taken};
+use super::pool::{Allocation, Pool, PoolError, Taken};
 use super::record::{ALLOCATED, PINNED, Record};
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::time::{Instant, Said, Until};
 use crate::base::vip::{Facts, Mandate, Nodes, ObjectName, Tenure};
 use crate::controller::request::{ADDRESSES, INTERFACE};
 use crate::controller::status::{REQUEST_TIMEOUT, revise};
-use crate::controller::writer::Writer;
+use crate::controller::writer::ServiceWriter;
 use crate::controller::{Asked, Origin, Service, Verdict, Wanted, object, read};
 use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::follow::list_all;
@@ -41,7 +41,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The IP allocator.
 #[derive(Debug)]
-pub struct Assigner {
+pub struct Allocator {
     /// The lease whose holder allocates.
     pub lease: ObjectName,
     /// Selects the Services to manage.
@@ -49,18 +49,18 @@ pub struct Assigner {
     /// The ConfigMap's data.
     pub pool: watch::Receiver<Pool>,
     /// API access and the reconciled Services.
-    pub writer: Writer,
+    pub writer: ServiceWriter,
     /// The last allocation error of each Service.
     pub refused: BTreeMap<ObjectName, String>,
 }
 
 /// Allocations that the watch may not show yet, by Service UID.
-type Allocations = BTreeMap<String, Allocation>;
+type Reservations = BTreeMap<String, Reservation>;
 
 /// The allocation of one Service.
-struct Allocation {
+struct Reservation {
     at: Instant,
-    grant: Grant,
+    grant: Allocation,
     /// Whether the API confirmed the write.
     is_written: bool,
     /// The request that it was made for; `None` if it was listed.
@@ -72,7 +72,7 @@ struct Allocation {
 struct Ledger {
     /// The term in which the existing allocations were last listed.
     listed_in: Option<u64>,
-    allocations: Allocations,
+    allocations: Reservations,
     /// The stored addresses by Service UID. They spare a request for each Service that still lacks its second family.
     stored: BTreeMap<String, Vec<IpAddr>>,
     /// Addresses that other hosts use, each with the time when it may be tried again.
@@ -113,10 +113,10 @@ impl Ledger {
     fn next_write(
         &self,
         wanted: &Wanted,
-        allocate: impl FnOnce() -> Result<Grant, String>,
-    ) -> Result<Option<Grant>, String> {
+        allocate: impl FnOnce() -> Result<Allocation, PoolError>,
+    ) -> Result<Option<Allocation>, PoolError> {
         let is_current =
-            |one: &&Allocation| one.request.as_ref().is_none_or(|request| is_same_request(request, wanted));
+            |one: &&Reservation| one.request.as_ref().is_none_or(|request| is_same_request(request, wanted));
         if let Some(allocation) = self.allocations.get(&wanted.uid).filter(is_current) {
             // Repeat an unconfirmed write with the same addresses.
             return Ok((!allocation.is_written).then(|| allocation.grant.clone()));
@@ -127,44 +127,51 @@ impl Ledger {
     }
 }
 
-impl Assigner {
+impl Allocator {
     /// Assigns addresses for as long as the process runs, while this node holds the lease.
     ///
     /// # Errors
     /// If a timer cannot be created.
     pub async fn run(mut self) -> io::Result<()> {
-        let (mut route, mut timer) = (self.writer.api.route("addresses for Services"), Timer::new()?);
+        let mut route = self.writer.api.route("addresses for Services");
+        let mut timer = Timer::new()?;
         let nodes = Nodes::Holder(self.lease.clone());
-        let (mut ledger, mut logged) = (Ledger::default(), Said::default());
-        let (mut before, mut ready_at, mut has_led) = (None, now(), false);
+        let mut ledger = Ledger::default();
+        let mut logged = Said::default();
+        let mut before = None;
+        let mut ready_at = now();
+        let mut has_led = false;
         loop {
-            let term = entitlement(&self.writer.facts.borrow(), &nodes).map(|(_, term)| term);
+            let term = entitled_term(&self.writer.facts.borrow(), &nodes);
             if before != term {
-                (before, ready_at) = (term, now() + TAKEOVER_DELAY);
+                before = term;
+                ready_at = now() + TAKEOVER_DELAY;
                 if !has_led && self.is_first_holder(&mut route, &nodes).await {
                     ready_at = now();
                 }
                 has_led = true;
             }
+
             let asked = self.writer.asked.borrow_and_update().clone();
             let pool = self.pool.borrow_and_update().clone();
             ledger.update(&asked);
-            let mut again = None;
+            let mut retry_at = None;
             if asked.verdicts.iter().any(|verdict| verdict.needs_address)
                 && let Some(term) = term
-                && let Err(error) = self.assign(&mut route, (&pool, &asked), (term, ready_at), &mut ledger).await
+                && let Err(error) = self.assign(&mut route, &pool, &asked, term, ready_at, &mut ledger).await
             {
                 if error != CallError::Answer(Refusal::Conflict) && logged.is_news(now(), &error.to_string()) {
                     tracing::warn!(reason = %error, event = "ip_allocation_failed", "failed to allocate Service addresses; retrying");
                 }
-                again = Some(now() + RETRY_INTERVAL);
+                retry_at = Some(now() + RETRY_INTERVAL);
             }
-            let again = again.or_else(|| ledger.next_expiry());
+
+            let wake_at = retry_at.or_else(|| ledger.next_expiry());
             tokio::select! {
                 Ok(()) = self.writer.asked.changed() => {}
-                Ok(_) = self.writer.facts.wait_for(|facts| entitlement(facts, &nodes).map(|(_, now)| now) != term) => {}
+                Ok(_) = self.writer.facts.wait_for(|facts| entitled_term(facts, &nodes) != term) => {}
                 Ok(()) = self.pool.changed() => {}
-                () = timer.until(again) => {}
+                () = timer.until(wake_at) => {}
             }
         }
     }
@@ -175,6 +182,7 @@ impl Assigner {
         if !matches!(mandate, Mandate::Speak { tenure: Tenure::First, .. }) {
             return false;
         }
+
         let lease = route.call(REQUEST_TIMEOUT, |client| {
             let lease = self.lease.clone();
             async move {
@@ -192,8 +200,10 @@ impl Assigner {
     async fn assign(
         &mut self,
         route: &mut Route,
-        (pool, asked): (&Pool, &Asked),
-        (term, ready_at): (u64, Instant),
+        pool: &Pool,
+        asked: &Asked,
+        term: u64,
+        ready_at: Instant,
         ledger: &mut Ledger,
     ) -> Result<(), CallError> {
         if ledger.listed_in != Some(term) {
@@ -202,40 +212,40 @@ impl Assigner {
             ledger.listed_in = Some(term);
             ledger.update(asked);
         }
-        let (mut taken, mut outcome) = (taken(asked, ledger), Ok(()));
+
+        let mut taken = taken(asked, ledger);
+        let mut outcome = Ok(());
         let namespaces: BTreeMap<&str, &str> =
             asked.verdicts.iter().map(|one| (one.wanted.uid.as_str(), one.name.parts().0)).collect();
-        let nodes = Nodes::Holder(self.lease.clone());
+
         for verdict in asked.verdicts.iter().filter(|verdict| verdict.needs_address) {
-            let (wanted, (namespace, _)) = (&verdict.wanted, verdict.name.parts());
+            let wanted = &verdict.wanted;
+            let (namespace, _) = verdict.name.parts();
             let is_in_namespace = |other: &Wanted| namespaces.get(other.uid.as_str()) == Some(&namespace);
             let allocate = || pool.allocate(namespace, wanted, &verdict.addresses, &taken, is_in_namespace);
             let grant = match ledger.next_write(wanted, allocate) {
                 Ok(Some(grant)) => grant,
                 Ok(None) => continue,
-                Err(why) => {
-                    self.refuse(verdict, why);
+                Err(error) => {
+                    self.refuse(verdict, error.to_string());
                     continue;
                 }
             };
-            let entitled = entitlement(&self.writer.facts.borrow(), &nodes);
-            let Some((until, _)) = entitled.filter(|(_, now)| *now == term) else { break };
-            let left = until.end().map_or(WRITE_TIMEOUT, |end| end.saturating_since(now())).min(WRITE_TIMEOUT);
-            if left.is_zero() {
-                break;
-            }
-            let written = write_allocation(route, left, &self.config, verdict, &grant).await;
+
+            let Some(timeout) = self.write_timeout(term) else { break };
+            let written = write_allocation(route, timeout, &self.config, verdict, &grant).await;
             let is_written = matches!(written, Ok(true));
             if is_written {
                 ledger.stored.insert(wanted.uid.clone(), grant.addresses.clone());
                 self.report(verdict, &grant);
             }
+
             // A write that was not rejected may have been applied.
             if !matches!(written, Err(CallError::Answer(_) | CallError::Denied(_))) {
                 for address in &grant.addresses {
                     taken.entry(*address).or_default().push(wanted.clone());
                 }
-                let allocation = Allocation { at: now(), grant, is_written, request: Some(wanted.clone()) };
+                let allocation = Reservation { at: now(), grant, is_written, request: Some(wanted.clone()) };
                 ledger.allocations.insert(wanted.uid.clone(), allocation);
             }
             match written {
@@ -246,14 +256,26 @@ impl Assigner {
                 Err(error) => return Err(error),
             }
         }
+
         let waiting = asked.verdicts.iter().filter(|one| one.needs_address).map(|one| &one.name);
         let waiting: BTreeSet<&ObjectName> = waiting.collect();
         self.refused.retain(|name, _| waiting.contains(name));
         outcome
     }
 
+    /// The timeout for a write that must end within this node's `term`. `None` if the term is over.
+    fn write_timeout(&self, term: u64) -> Option<Duration> {
+        let nodes = Nodes::Holder(self.lease.clone());
+        let (until, current_term) = entitlement(&self.writer.facts.borrow(), &nodes)?;
+        let remaining = until.end().map_or(WRITE_TIMEOUT, |end| end.saturating_since(now()));
+        if current_term != term || remaining.is_zero() {
+            return None;
+        }
+        Some(remaining.min(WRITE_TIMEOUT))
+    }
+
     /// Reports the addresses that are new to the Service.
-    fn report(&self, verdict: &Verdict, grant: &Grant) {
+    fn report(&self, verdict: &Verdict, grant: &Allocation) {
         let new = grant.addresses.iter().filter(|address| !verdict.addresses.contains(address));
         let names = new.map(ToString::to_string).collect::<Vec<_>>().join(",");
         if !names.is_empty() {
@@ -283,8 +305,8 @@ impl Assigner {
         for one in objects {
             let Some(wanted) = read(&one, &self.config).filter(|wanted| !wanted.addresses.is_empty()) else { continue };
             ledger.stored.extend(Record::of(&one).map(|record| (one.uid.clone(), record.addresses)));
-            let grant = Grant { addresses: wanted.addresses, interface: None };
-            ledger.allocations.insert(one.uid, Allocation { at: now(), grant, is_written: true, request: None });
+            let grant = Allocation { addresses: wanted.addresses, interface: None };
+            ledger.allocations.insert(one.uid, Reservation { at: now(), grant, is_written: true, request: None });
         }
         Ok(())
     }
@@ -298,9 +320,13 @@ fn entitlement(facts: &Facts, nodes: &Nodes) -> Option<(Until, u64)> {
     }
 }
 
+fn entitled_term(facts: &Facts, nodes: &Nodes) -> Option<u64> {
+    entitlement(facts, nodes).map(|(_, term)| term)
+}
+
 /// Whether a grant for one version of a Service also suits the other.
 fn is_same_request(a: &Wanted, b: &Wanted) -> bool {
-    (a.origin, &a.addresses, &a.families, &a.ports) == (b.origin, &b.addresses, &b.families, &b.ports)
+    a.origin == b.origin && a.addresses == b.addresses && a.families == b.families && a.ports == b.ports
 }
 
 /// The addresses that are in use or reserved.
@@ -324,10 +350,12 @@ async fn write_allocation(
     limit: Duration,
     config: &ServicesConfig,
     verdict: &Verdict,
-    grant: &Grant,
+    grant: &Allocation,
 ) -> Result<bool, CallError> {
-    let (config, wanted, grant) = (config.clone(), verdict.wanted.clone(), grant.clone());
-    let written = revise(route, limit, (&verdict.name, &verdict.wanted.uid), move |service| {
+    let config = config.clone();
+    let wanted = verdict.wanted.clone();
+    let grant = grant.clone();
+    let written = revise(route, limit, &verdict.name, &verdict.wanted.uid, move |service| {
         let Ok(current) = serde_json::to_value(&*service).and_then(serde_json::from_value::<Service>).map(object)
         else {
             return false;
@@ -347,7 +375,7 @@ async fn write_allocation(
 }
 
 /// Stores a grant in the annotations and the spec. `pinned` is the owner's `loadBalancerIP`, which is left as it is.
-fn set_allocation(service: &mut DynamicObject, grant: &Grant, pinned: Option<IpAddr>) {
+fn set_allocation(service: &mut DynamicObject, grant: &Allocation, pinned: Option<IpAddr>) {
     let names: Vec<String> = grant.addresses.iter().map(ToString::to_string).collect();
     let (label, value) = IMPLEMENTATION;
     service.metadata.labels.get_or_insert_default().insert(label.to_owned(), value.to_owned());

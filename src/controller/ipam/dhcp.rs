@@ -14,8 +14,8 @@ use crate::base::clock::{now, sleep_until};
 use crate::base::vip::{Interface, Nodes, ObjectName};
 use crate::controller::request::LEASED;
 use crate::controller::status::{REQUEST_TIMEOUT, revise};
-use crate::controller::writer::{self, Writer, terms};
-use crate::controller::{ByDhcp, Verdict};
+use crate::controller::writer::{self, ServiceWriter, terms};
+use crate::controller::{DhcpRequest, Verdict};
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::{CallError, Refusal, Route};
 use crate::protocols::dhcp::Keeper;
@@ -28,13 +28,13 @@ const RELEASE_DELAY: Duration = Duration::from_secs(10);
 
 /// Maintains the DHCP leases of Services.
 #[derive(Debug)]
-pub struct Leaser {
+pub struct DhcpLeaser {
     /// The nodes that maintain the leases.
     pub nodes: Nodes,
     /// The interface for Services that do not name one.
     pub interface: Arc<str>,
     /// Updates Services and records Events.
-    pub writer: Writer,
+    pub writer: ServiceWriter,
 }
 
 /// The parameters of one lease.
@@ -48,39 +48,29 @@ struct LeaseSpec {
     interface: Arc<str>,
 }
 
-impl Leaser {
+/// The task that maintains one lease.
+struct LeaseTask {
+    handle: AbortHandle,
+    /// Dropping it makes the task release its lease.
+    keep: Option<oneshot::Sender<()>>,
+}
+
+impl DhcpLeaser {
     /// Runs one task per requested lease until shutdown.
     pub async fn run(mut self) {
-        // A task whose sender has been dropped is about to release its lease.
-        let mut tasks: BTreeMap<LeaseSpec, (AbortHandle, Option<oneshot::Sender<()>>)> = BTreeMap::new();
+        let mut tasks: BTreeMap<LeaseSpec, LeaseTask> = BTreeMap::new();
         loop {
             let terms = terms(&self.writer.facts.borrow());
             let asked = self.writer.asked.borrow_and_update().clone();
             if !terms.contains_key(&self.nodes) {
                 // Another node takes over, so the leases are not released.
-                tasks.extract_if(.., |_, (_, active)| active.is_some()).for_each(|(_, (task, _))| task.abort());
-            } else if !asked.is_incomplete {
-                let specs = asked.verdicts.iter().flat_map(|verdict| self.specs(verdict));
-                let mut wanted: BTreeMap<LeaseSpec, (Option<IpAddr>, Subject)> = specs.collect();
-                tasks.retain(|spec, (task, active)| {
-                    if active.is_some() && wanted.remove(spec).is_some() {
-                        return true;
-                    }
-                    // The Service still needs a lease, so a new task replaces this one without a release.
-                    if wanted.keys().any(|other| (&other.uid, other.is_v6) == (&spec.uid, spec.is_v6)) {
-                        task.abort();
-                        return false;
-                    }
-                    *active = None;
-                    !task.is_finished()
-                });
-                for (spec, (known, subject)) in wanted {
-                    let (active, removed) = oneshot::channel();
-                    let task =
-                        tokio::spawn(maintain_lease(spec.clone(), known, (self.writer.clone(), subject), removed));
-                    tasks.insert(spec, (task.abort_handle(), Some(active)));
+                for (_, task) in tasks.extract_if(.., |_, task| task.keep.is_some()) {
+                    task.handle.abort();
                 }
+            } else if !asked.is_incomplete {
+                self.update_tasks(&mut tasks, &asked.verdicts);
             }
+
             tokio::select! {
                 Ok(()) = self.writer.asked.changed() => {}
                 Ok(_) = self.writer.facts.wait_for(|facts| writer::terms(facts) != terms) => {}
@@ -89,13 +79,38 @@ impl Leaser {
         }
     }
 
+    /// Starts a task for each new lease, and ends those that no Service requests any more.
+    fn update_tasks(&self, tasks: &mut BTreeMap<LeaseSpec, LeaseTask>, verdicts: &[Verdict]) {
+        let mut missing: BTreeMap<_, _> = verdicts.iter().flat_map(|verdict| self.specs(verdict)).collect();
+        tasks.retain(|spec, task| {
+            if task.keep.is_some() && missing.remove(spec).is_some() {
+                return true;
+            }
+            // The Service still needs a lease, so a new task replaces this one without a release.
+            if missing.keys().any(|other| other.uid == spec.uid && other.is_v6 == spec.is_v6) {
+                task.handle.abort();
+                return false;
+            }
+            task.keep = None;
+            !task.handle.is_finished()
+        });
+
+        for (spec, (known, subject)) in missing {
+            let (keep, removed) = oneshot::channel();
+            let task = tokio::spawn(maintain_lease(spec.clone(), known, self.writer.clone(), subject, removed));
+            tasks.insert(spec, LeaseTask { handle: task.abort_handle(), keep: Some(keep) });
+        }
+    }
+
     fn specs(&self, verdict: &Verdict) -> impl Iterator<Item = (LeaseSpec, (Option<IpAddr>, Subject))> {
         let interface = match &verdict.interface {
             Interface::Named(name) => name.clone(),
             Interface::Usual | Interface::None => self.interface.clone(),
         };
-        verdict.wanted.by_dhcp.iter().map(move |ByDhcp { is_v6, host, mac, known }| {
-            let (service, uid, interface) = (verdict.name.clone(), verdict.wanted.uid.clone(), interface.clone());
+        verdict.wanted.by_dhcp.iter().map(move |DhcpRequest { is_v6, host, mac, known }| {
+            let service = verdict.name.clone();
+            let uid = verdict.wanted.uid.clone();
+            let interface = interface.clone();
             let spec = LeaseSpec { service, uid, is_v6: *is_v6, host: host.clone(), mac: *mac, interface };
             (spec, (*known, verdict.subject()))
         })
@@ -106,16 +121,18 @@ impl Leaser {
 async fn maintain_lease(
     spec: LeaseSpec,
     known: Option<IpAddr>,
-    (writer, subject): (Writer, Subject),
+    writer: ServiceWriter,
+    subject: Subject,
     mut removed: oneshot::Receiver<()>,
 ) {
-    let (mut route, mut last_error) = (writer.api.route("DHCP address allocation"), None);
+    let mut route = writer.api.route("DHCP address allocation");
+    let mut last_error = None;
     // The UID distinguishes Services of the same name in other clusters on this LAN.
     let name = format!("{} {}", spec.service, spec.uid);
     let keeper = Keeper::new(Some(&spec.interface), &name, &spec.host, spec.is_v6, known);
     let mut keeper = keeper.with_mac(spec.mac);
     loop {
-        let mut rest = None;
+        let mut retry_delay = None;
         match keeper.ask_with_record(|| recorded(&writer, &spec)).await {
             Ok(address) => match write(&mut route, &spec, Some(address)).await {
                 Ok(changed) => {
@@ -126,10 +143,10 @@ async fn maintain_lease(
                         writer.notice(Notice::normal(subject.clone(), "AddressAssigned", text));
                     }
                 }
-                Err(CallError::Answer(Refusal::Conflict)) => rest = Some(CONFLICT_RETRY_INTERVAL),
+                Err(CallError::Answer(Refusal::Conflict)) => retry_delay = Some(CONFLICT_RETRY_INTERVAL),
                 Err(error) => {
                     tracing::warn!(service = %spec.service, vip = %address, reason = %error, event = "dhcp_write_failed", "failed to record the DHCP address in the Service; retrying");
-                    rest = Some(RETRY_INTERVAL);
+                    retry_delay = Some(RETRY_INTERVAL);
                 }
             },
             Err(error) => {
@@ -144,10 +161,11 @@ async fn maintain_lease(
             }
         }
         tokio::select! {
-            () = sleep_until(now() + rest.unwrap_or_else(|| keeper.rest())) => {}
+            () = sleep_until(now() + retry_delay.unwrap_or_else(|| keeper.rest())) => {}
             _ = &mut removed => break,
         }
     }
+
     // If the Service still exists, it no longer requests DHCP.
     let _ = write(&mut route, &spec, None).await;
     sleep(RELEASE_DELAY).await;
@@ -155,8 +173,8 @@ async fn maintain_lease(
 }
 
 /// The address in the Service's annotations, which another node may have written.
-fn recorded(writer: &Writer, spec: &LeaseSpec) -> Option<IpAddr> {
-    let asked = writer.asked.borrow();
+fn recorded(writer: &ServiceWriter, spec: &LeaseSpec) -> Option<IpAddr> {
+    let asked = writer.asked.borrow().clone();
     let verdict = asked.verdicts.iter().find(|verdict| verdict.wanted.uid == spec.uid)?;
     verdict.wanted.by_dhcp.iter().find(|family| family.is_v6 == spec.is_v6)?.known
 }
@@ -164,8 +182,9 @@ fn recorded(writer: &Writer, spec: &LeaseSpec) -> Option<IpAddr> {
 /// Sets or removes the address annotation. Returns whether it changed.
 async fn write(route: &mut Route, spec: &LeaseSpec, address: Option<IpAddr>) -> Result<bool, CallError> {
     let [v4, v6] = LEASED;
-    let (key, text) = (if spec.is_v6 { v6 } else { v4 }, address.map(|address| address.to_string()));
-    revise(route, REQUEST_TIMEOUT, (&spec.service, &spec.uid), move |service| {
+    let key = if spec.is_v6 { v6 } else { v4 };
+    let text = address.map(|address| address.to_string());
+    revise(route, REQUEST_TIMEOUT, &spec.service, &spec.uid, move |service| {
         let annotations = service.metadata.annotations.get_or_insert_default();
         let before = match &text {
             Some(text) => annotations.insert(key.to_owned(), text.clone()),

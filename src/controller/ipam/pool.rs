@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use crate::controller::request::{Origin, Wanted};
+use crate::controller::request::{Origin, Wanted, family_name};
 use crate::settings::{listed, shortened, virtual_ip};
 
 /// Maximum number of addresses searched per range. An IPv6 range is too large to search completely.
@@ -16,7 +16,7 @@ const MAX_SEARCH: u128 = 1 << 17;
 
 /// The result of an allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Grant {
+pub struct Allocation {
     /// The addresses.
     pub addresses: Vec<IpAddr>,
     /// The interface to bind them to, if the ConfigMap names one.
@@ -29,8 +29,23 @@ pub type Taken = BTreeMap<IpAddr, Vec<Arc<Wanted>>>;
 /// From the first to the last address, both of one family.
 pub(crate) type Range = (IpAddr, IpAddr);
 
-/// `0.0.0.0/32`: each gets its address by DHCP.
+/// The pool `0.0.0.0/32`, with which each Service gets its address by DHCP.
 const BY_DHCP: Range = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+
+/// Why a pool cannot supply an address.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PoolError {
+    #[error("no address pool found; the pool ConfigMap must be readable and contain cidr-{namespace} or cidr-global")]
+    Missing { namespace: String },
+    #[error("pool {key}: {} is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20", shortened(.entry))]
+    Invalid { key: String, entry: String },
+    #[error("pool {key} has no {family} range; add one")]
+    NoRange { key: String, family: &'static str },
+    #[error("pool {key} has no free {family} address; extend it")]
+    NoFreeAddress { key: String, family: &'static str },
+    #[error("pool {key} is exhausted; extend it")]
+    Exhausted { key: String },
+}
 
 /// The ConfigMap's data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,16 +58,8 @@ impl Pool {
         Self(data)
     }
 
-    /// Chooses addresses for a Service in this namespace.
-    ///
-    /// # Errors
-    /// If the pool is missing, invalid or exhausted.
-    pub fn grant(&self, namespace: &str, wanted: &Wanted, taken: &Taken) -> Result<Grant, String> {
-        self.allocate(namespace, wanted, &[], taken, |_| false)
-    }
-
-    /// Like [`Self::grant`], for a Service that already holds the addresses `held`. In strict mode, it shares an address
-    /// only with Services for which `is_in_namespace` is true.
+    /// Chooses addresses for a Service that already has the addresses `held`. In strict mode, it shares an address only
+    /// with Services for which `is_in_namespace` is true.
     pub(crate) fn allocate(
         &self,
         namespace: &str,
@@ -60,19 +67,23 @@ impl Pool {
         held: &[IpAddr],
         taken: &Taken,
         is_in_namespace: impl Fn(&Wanted) -> bool,
-    ) -> Result<Grant, String> {
-        let is_compatible = |other: &Wanted| wanted.goes_with(other) && (!self.is_strict() || is_in_namespace(other));
+    ) -> Result<Allocation, PoolError> {
+        let is_compatible =
+            |other: &Wanted| wanted.can_share_with(other) && (!self.is_strict() || is_in_namespace(other));
         // An update of an existing allocation keeps its addresses and interface, even if the pool has changed.
         let is_update = wanted.origin == Origin::Words && !held.is_empty();
         if is_update && held.len() >= wanted.families.len() {
-            return Ok(Grant { addresses: held.to_vec(), interface: None });
+            return Ok(Allocation { addresses: held.to_vec(), interface: None });
         }
-        let interface = self.of(namespace, "interface").filter(|_| !is_update).map(|(_, name)| name.to_owned());
+
+        let interface =
+            if is_update { None } else { self.setting(namespace, "interface").map(|(_, name)| name.to_owned()) };
         let (key, ranges) = self.ranges(namespace)?;
         // A DHCP server assigns the address.
         if ranges == [BY_DHCP] && !is_update && wanted.families.first() != Some(&true) {
-            return Ok(Grant { addresses: vec![BY_DHCP.0], interface });
+            return Ok(Allocation { addresses: vec![BY_DHCP.0], interface });
         }
+
         let families = match &wanted.families[..] {
             [] => vec![ranges.first().is_some_and(|(first, _)| first.is_ipv6())],
             families => families.to_vec(),
@@ -92,16 +103,20 @@ impl Pool {
             match kept.or_else(former).or(shared).or_else(free) {
                 Some(address) => addresses.push(address),
                 None if wanted.one_is_enough && families.len() > 1 => {}
-                None => return Err(exhausted(key, *is_v6, of_family().next().is_some())),
+                None if of_family().next().is_some() => {
+                    return Err(PoolError::NoFreeAddress { key: key.to_owned(), family: family_name(*is_v6) });
+                }
+                None => return Err(PoolError::NoRange { key: key.to_owned(), family: family_name(*is_v6) }),
             }
         }
         if addresses.is_empty() {
-            return Err(format!("pool {key} is exhausted; extend it"));
+            return Err(PoolError::Exhausted { key: key.to_owned() });
         }
+
         // The first address selects the lease, so the families keep their order.
         let position = |new: &IpAddr| wanted.addresses.iter().position(|old| old.is_ipv6() == new.is_ipv6());
         addresses.sort_by_key(|address| position(address).unwrap_or(usize::MAX));
-        Ok(Grant { addresses, interface })
+        Ok(Allocation { addresses, interface })
     }
 
     /// Whether strict mode is on. A misspelled value enables it rather than leaving the cluster unprotected.
@@ -122,14 +137,14 @@ impl Pool {
         }
     }
 
-    /// The value for a namespace, or for all.
-    fn of<'a>(&'a self, namespace: &str, what: &str) -> Option<(&'a str, &'a str)> {
-        let key = |scope: &str| self.0.get_key_value(&format!("{what}-{scope}"));
+    /// The key and value of a setting for a namespace, or else the global one.
+    fn setting<'a>(&'a self, namespace: &str, name: &str) -> Option<(&'a str, &'a str)> {
+        let key = |scope: &str| self.0.get_key_value(&format!("{name}-{scope}"));
         key(namespace).or_else(|| key("global")).map(|(key, value)| (key.as_str(), value.trim()))
     }
 
     fn may_share(&self, namespace: &str) -> bool {
-        self.of(namespace, "allow-share").is_some_and(|(_, text)| text == "true")
+        self.setting(namespace, "allow-share").is_some_and(|(_, text)| text == "true")
     }
 
     fn is_on(&self, key: &str, value: &str) -> bool {
@@ -137,35 +152,28 @@ impl Pool {
     }
 
     /// The ConfigMap key and the ranges that apply to a namespace.
-    fn ranges(&self, namespace: &str) -> Result<(&str, Vec<Range>), String> {
-        let of = |what| self.of(namespace, what);
-        let Some((key, text)) = of("cidr").or_else(|| of("range")) else {
-            return Err(format!(
-                "no address pool found; the pool ConfigMap must be readable and contain cidr-{namespace} or \
-                 cidr-global"
-            ));
+    fn ranges(&self, namespace: &str) -> Result<(&str, Vec<Range>), PoolError> {
+        let Some((key, text)) = self.setting(namespace, "cidr").or_else(|| self.setting(namespace, "range")) else {
+            return Err(PoolError::Missing { namespace: namespace.to_owned() });
         };
-        let invalid = |word: String| {
-            format!(
-                "pool {key}: {} is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
-                shortened(&word)
-            )
-        };
-        Ok((key, self.parse(text).map_err(invalid)?))
+        let ranges = self.parse(text).map_err(|entry| PoolError::Invalid { key: key.to_owned(), entry })?;
+        Ok((key, ranges))
     }
 
     /// The ranges in the value of a `cidr-` or `range-` key, or the invalid entry.
     pub(crate) fn parse(&self, text: &str) -> Result<Vec<Range>, String> {
         let edge = u128::from(self.is_on("skip-end-ips-in-cidr", "true"));
-        let read = |word: &str| if word.contains('/') { cidr(word, edge) } else { range(word) };
-        entries(text).into_iter().map(|word| read(&word).ok_or(word)).collect()
+        let read = |entry: &str| if entry.contains('/') { cidr(entry, edge) } else { range(entry) };
+        entries(text).into_iter().map(|entry| read(&entry).ok_or(entry)).collect()
     }
 
     /// The usable addresses in search order.
     fn addresses<'a>(&self, ranges: impl Iterator<Item = &'a Range>) -> impl Iterator<Item = IpAddr> {
-        let (is_down, ranges) = (self.is_on("search-order", "desc"), ranges.copied().collect::<Vec<_>>());
+        let is_down = self.is_on("search-order", "desc");
+        let ranges = ranges.copied().collect::<Vec<_>>();
         let all = ranges.into_iter().flat_map(move |(first, last)| {
-            let (from, count) = (number(first), (number(last) - number(first)).min(MAX_SEARCH) + 1);
+            let from = number(first);
+            let count = (number(last) - number(first)).min(MAX_SEARCH) + 1;
             (0..count).map(move |n| address(if is_down { number(last) - n } else { from + n }, first.is_ipv6()))
         });
         let is_end = |address: &IpAddr| matches!(address, IpAddr::V4(v4) if matches!(v4.octets()[3], 0 | 255));
@@ -188,15 +196,6 @@ fn is_in<'a>(address: &IpAddr, mut ranges: impl Iterator<Item = &'a Range>) -> b
     ranges.any(|(first, last)| (first..=last).contains(&address))
 }
 
-fn exhausted(key: &str, is_v6: bool, has_any: bool) -> String {
-    let family = if is_v6 { "IPv6" } else { "IPv4" };
-    if has_any {
-        format!("pool {key} has no free {family} address; extend it")
-    } else {
-        format!("pool {key} has no {family} range; add one")
-    }
-}
-
 /// Splits a pool at commas and whitespace, ignoring comments, list markers and spaces around the dash of a range.
 fn entries(text: &str) -> Vec<String> {
     let mut entries = Vec::new();
@@ -213,11 +212,13 @@ fn entries(text: &str) -> Vec<String> {
 /// Parses a CIDR. For IPv4, `edge` addresses are excluded at each end.
 fn cidr(text: &str, edge: u128) -> Option<Range> {
     let (address_text, length) = text.split_once('/')?;
-    let (base, length) = (address_text.parse::<IpAddr>().ok()?, length.parse::<u32>().ok()?);
+    let base = address_text.parse::<IpAddr>().ok()?;
+    let length = length.parse::<u32>().ok()?;
     let bits = if base.is_ipv6() { 128 } else { 32 };
-    let hosts = bits - Some(length).filter(|length| *length <= bits)?;
+    let hosts = u32::checked_sub(bits, length)?;
     let mask = 1_u128.checked_shl(hosts).map_or(u128::MAX, |size| size - 1);
-    let (first, last) = (number(base) & !mask, number(base) | mask);
+    let first = number(base) & !mask;
+    let last = number(base) | mask;
     // Both addresses of a /31 are usable (RFC 3021).
     let edge = if base.is_ipv6() || hosts < 2 { 0 } else { edge };
     Some((address(first + edge, base.is_ipv6()), address(last - edge, base.is_ipv6())))
@@ -225,7 +226,8 @@ fn cidr(text: &str, edge: u128) -> Option<Range> {
 
 fn range(text: &str) -> Option<Range> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last): (IpAddr, IpAddr) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+    let first: IpAddr = first.trim().parse().ok()?;
+    let last: IpAddr = last.trim().parse().ok()?;
     (first.is_ipv6() == last.is_ipv6() && first <= last).then_some((first, last))
 }
 
@@ -257,14 +259,16 @@ mod tests {
     }
 
     fn request<'a>(namespace: &'a str, families: &[bool], one_is_enough: bool) -> (&'a str, Wanted) {
-        let (families, ports) = (families.to_vec(), [port(80)].into());
+        let families = families.to_vec();
+        let ports = [port(80)].into();
         (namespace, Wanted { families, one_is_enough, ports, ..Wanted::default() })
     }
 
     fn grant(pool: &Pool, (namespace, wanted): &(&str, Wanted), taken: &[(&str, u16)]) -> Result<Vec<String>, String> {
         let other = |number| Arc::new(Wanted { ports: [port(number)].into(), ..Wanted::default() });
         let taken = taken.iter().map(|(text, number)| (text.parse().unwrap(), vec![other(*number)])).collect();
-        pool.grant(namespace, wanted, &taken).map(|grant| grant.addresses.iter().map(ToString::to_string).collect())
+        let grant = pool.allocate(namespace, wanted, &[], &taken, |_| false).map_err(|error| error.to_string())?;
+        Ok(grant.addresses.iter().map(ToString::to_string).collect())
     }
 
     fn ok(addresses: &[&str]) -> Result<Vec<String>, String> {
@@ -272,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn the_namespaces_own_pool_counts_first_and_cidrs_before_ranges() {
+    fn a_namespace_pool_takes_precedence_and_cidrs_precede_ranges() {
         let pool = pool(&[
             ("cidr-global", "10.0.0.0/30"),
             ("cidr-shop", "10.1.0.0/24,fd00::/120"),
@@ -282,13 +286,15 @@ mod tests {
         assert_eq!(grant(&pool, &request("other", &[false], true), &[]), ok(&["10.0.0.1"]));
         assert_eq!(grant(&pool, &request("bank", &[false], true), &[]), ok(&["10.0.0.1"]));
         assert_eq!(grant(&pool, &request("shop", &[true, false], true), &[]), ok(&["fd00::", "10.1.0.1"]));
-        let of = |namespace| pool.grant(namespace, &Wanted::default(), &Taken::new()).unwrap().interface;
+        let of =
+            |namespace| pool.allocate(namespace, &Wanted::default(), &[], &Taken::new(), |_| false).unwrap().interface;
         assert_eq!([of("shop"), of("other")], [Some("eth1".to_owned()), None]);
     }
 
     #[test]
-    fn the_next_free_one_is_given_in_either_order_until_there_is_none() {
-        let (up, v4) = (pool(&[("range-global", "10.0.0.254 - 10.0.1.2")]), request("a", &[false], true));
+    fn addresses_are_allocated_in_search_order_until_exhausted() {
+        let up = pool(&[("range-global", "10.0.0.254 - 10.0.1.2")]);
+        let v4 = request("a", &[false], true);
         assert_eq!(grant(&up, &v4, &[]), ok(&["10.0.0.254"]));
         assert_eq!(grant(&up, &v4, &[("10.0.0.254", 80)]), ok(&["10.0.1.1"]));
         let all = [("10.0.0.254", 80), ("10.0.1.1", 80), ("10.0.1.2", 80)];
@@ -298,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn who_had_one_gets_it_again_where_it_is_free() {
+    fn the_address_in_the_status_is_reallocated_if_it_is_free() {
         let pool = pool(&[("cidr-global", "10.0.0.0/24")]);
         let (namespace, mut wanted) = request("a", &[false], true);
         wanted.ingress = vec!["10.9.0.1".parse().unwrap(), "10.0.0.7".parse().unwrap()];
@@ -308,8 +314,9 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_a_network_are_given_unless_they_are_left_out() {
-        let (cidr, v4) = (("cidr-global", "10.0.0.4/30"), request("a", &[false], true));
+    fn the_ends_of_a_cidr_are_allocated_unless_skipped() {
+        let cidr = ("cidr-global", "10.0.0.4/30");
+        let v4 = request("a", &[false], true);
         let taken = [("10.0.0.5", 80), ("10.0.0.6", 80)];
         assert_eq!(grant(&pool(&[cidr]), &v4, &taken), ok(&["10.0.0.4"]));
         let none = Err("pool cidr-global has no free IPv4 address; extend it".to_owned());
@@ -317,9 +324,9 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_shared_where_that_is_allowed_and_the_ports_differ() {
-        let (shares, v4) =
-            (pool(&[("cidr-global", "10.0.0.0/24"), ("allow-share-global", "true")]), request("a", &[false], true));
+    fn an_address_is_shared_if_allowed_and_the_ports_differ() {
+        let shares = pool(&[("cidr-global", "10.0.0.0/24"), ("allow-share-global", "true")]);
+        let v4 = request("a", &[false], true);
         assert_eq!(grant(&shares, &v4, &[("10.0.0.1", 80), ("10.0.0.2", 443), ("10.9.0.1", 22)]), ok(&["10.0.0.2"]));
         assert_eq!(grant(&shares, &v4, &[("10.0.0.1", 80)]), ok(&["10.0.0.2"]));
         // Other nodes serve it.
@@ -328,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn who_must_have_both_families_gets_both_or_nothing() {
+    fn require_dual_stack_gets_both_families_or_nothing() {
         let v4 = pool(&[("cidr-global", "10.0.0.0/24")]);
         assert_eq!(grant(&v4, &request("a", &[false, true], true), &[]), ok(&["10.0.0.1"]));
         let none = Err("pool cidr-global has no IPv6 range; add one".to_owned());
@@ -337,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn where_dhcp_gives_addresses_all_ask_for_one() {
+    fn a_dhcp_pool_allocates_the_placeholder() {
         let dhcp = pool(&[("cidr-global", "0.0.0.0/32")]);
         assert_eq!(grant(&dhcp, &request("a", &[false], true), &[("0.0.0.0", 80)]), ok(&["0.0.0.0"]));
     }
@@ -356,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pool_is_said() {
+    fn a_missing_or_invalid_pool_is_reported() {
         let v4 = request("a", &[false], true);
         let wrong = |data: &[(&str, &str)]| grant(&pool(data), &v4, &[]).unwrap_err();
         assert_eq!(

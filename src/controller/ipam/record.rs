@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::controller::request::{ADDRESSES, Object, Wanted, has_family};
+use crate::controller::request::{ADDRESSES, ServiceObject, Wanted, has_family};
 use crate::settings::{listed, virtual_ip};
 
 /// A copy of the address annotation as the allocator wrote it. If the two differ, the owner chose the addresses.
@@ -21,8 +21,8 @@ pub(crate) struct Record {
 
 impl Record {
     /// Returns `None` if the annotation is missing, requests DHCP or was written by someone else.
-    pub(crate) fn of(object: &Object) -> Option<Self> {
-        let Object { annotations, spec, .. } = object;
+    pub(crate) fn of(object: &ServiceObject) -> Option<Self> {
+        let ServiceObject { annotations, spec, .. } = object;
         let parse =
             |text: &str| virtual_ip(text.trim()).ok().map(|vip| vip.address()).filter(|ip| !ip.is_unspecified());
         let text = annotations.get(ALLOCATED).filter(|text| annotations.get(ADDRESSES) == Some(*text))?;

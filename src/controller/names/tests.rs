@@ -3,9 +3,11 @@ use crate::controller::Ingress;
 
 const NAME: &str = "web.example.com";
 
-fn service(annotation: &str, status: &[&str]) -> Object {
-    let mut object =
-        Object { annotations: [(ADDRESSES.to_owned(), annotation.to_owned())].into(), ..Object::default() };
+fn service(annotation: &str, status: &[&str]) -> ServiceObject {
+    let mut object = ServiceObject {
+        annotations: [(ADDRESSES.to_owned(), annotation.to_owned())].into(),
+        ..ServiceObject::default()
+    };
     object.spec.ip_families = vec!["IPv4".to_owned()];
     object.status.load_balancer.ingress = status.iter().map(|ip| Ingress { ip: Some((*ip).to_owned()) }).collect();
     object
@@ -14,7 +16,7 @@ fn service(annotation: &str, status: &[&str]) -> Object {
 /// Returns the number of Services that have to be read again.
 fn answer(names: &mut Names, second: u64, addresses: &[&str]) -> usize {
     let found: Vec<IpAddr> = addresses.iter().map(|text| text.parse().unwrap()).collect();
-    let lookup = if found.is_empty() { Err("timed out".to_owned()) } else { Ok(found) };
+    let lookup = if found.is_empty() { Err(std::io::Error::other("timed out")) } else { Ok(found) };
     names.update(Instant::from_boot(Duration::from_secs(second)), vec![(NAME.to_owned(), lookup)]).len()
 }
 

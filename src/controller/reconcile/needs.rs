@@ -3,14 +3,14 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::{EndpointSync, Services};
+use super::{EndpointSync, ServiceCache};
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::egress::{EGRESS, Pods};
 use crate::controller::hints::Hints;
 use crate::controller::needs::{Holder, Needs};
 use crate::controller::{Readiness, Wanted};
 
-impl Services {
+impl ServiceCache {
     /// Keeps the addresses of endpoints only while a Service has egress. Returns whether they have to be listed again.
     #[cfg(any(feature = "daemon", test))]
     pub(in crate::controller) fn update_pod_cache(&mut self) -> bool {
@@ -23,7 +23,7 @@ impl Services {
     }
 
     /// Without forwarding, egress works only where the pods are, so the address prefers their nodes.
-    pub(super) fn placement_hints(&self, (name, wanted): (&ObjectName, &Wanted), readiness: &Readiness) -> Arc<Hints> {
+    pub(super) fn placement_hints(&self, name: &ObjectName, wanted: &Wanted, readiness: &Readiness) -> Arc<Hints> {
         let hints = self.hints.get(name).unwrap_or(&self.no_hints);
         match self.requests.get(name).and_then(|requests| requests.egress.as_ref()) {
             Some(egress) if !egress.covers_all_nodes && !wanted.is_local => {
@@ -37,7 +37,8 @@ impl Services {
     pub(super) fn add_needs(
         &self,
         needs: &mut Needs,
-        (name, wanted): (&ObjectName, &Wanted),
+        name: &ObjectName,
+        wanted: &Wanted,
         nodes: &Nodes,
         addresses: &[IpAddr],
     ) -> Vec<String> {
@@ -54,11 +55,10 @@ impl Services {
         };
         let pods = self.egress_pods(name);
         let is_denied = pods.is_some() && self.endpoint_sync == EndpointSync::Denied;
-        let mut warnings = requests.add_to(needs, (name, wanted), addresses, (holder, &pods.unwrap_or_default()));
-        warnings.extend(
-            is_denied
-                .then(|| format!("{EGRESS} requires permission to list and watch endpointslices.discovery.k8s.io")),
-        );
+        let mut warnings = requests.add_to(needs, name, wanted, addresses, holder, &pods.unwrap_or_default());
+        if is_denied {
+            warnings.push(format!("{EGRESS} requires permission to list and watch endpointslices.discovery.k8s.io"));
+        }
         warnings
     }
 }
@@ -76,7 +76,7 @@ mod tests {
         web.annotations.insert(EGRESS.to_owned(), "true".to_owned());
         let mut all = services(election, &[web], &[]);
         let pods = nodes.iter().zip(1..).map(|(node, last)| ([10, 244, 0, last].into(), (*node).to_owned()));
-        all.pods.see(&name("web"), "slice", || pods.collect());
+        all.pods.apply(&name("web"), "slice", || pods.collect());
         all.reconcile(&host())
     }
 
@@ -108,10 +108,10 @@ mod tests {
         let mut web = object("web", 0, 1, 80, "Local");
         let mut all = services(Election::One, std::slice::from_ref(&web), &[]);
         assert!(!all.update_pod_cache());
-        all.pods.see(&name("web"), "slice", || [([10, 244, 0, 1].into(), "n1".to_owned())].into());
+        all.pods.apply(&name("web"), "slice", || [([10, 244, 0, 1].into(), "n1".to_owned())].into());
         assert_eq!(all.pods.of(&name("web")), Pods::new());
         web.annotations.insert(EGRESS.to_owned(), "true".to_owned());
-        all.see(&web);
+        all.apply(&web);
         assert_eq!([all.update_pod_cache(), all.update_pod_cache()], [true, false]);
     }
 }

@@ -3,7 +3,14 @@ mod assignments;
 use super::*;
 use crate::base::vip::Interface;
 use crate::base::vip::{Attributes, Owner, Vip};
+use crate::controller::request::ADDRESSES;
 use crate::settings::{Class, LeaseConfig};
+
+impl ServiceCache {
+    pub(in crate::controller) fn desired_for(&mut self, host: &HostState) -> Asked {
+        Arc::unwrap_or_clone(self.reconcile(host).asked)
+    }
+}
 
 fn config(election: Election) -> ServicesConfig {
     let seconds = std::time::Duration::from_secs;
@@ -38,25 +45,25 @@ fn ip(last: u8) -> IpAddr {
     [10, 0, 0, last].into()
 }
 
-pub(in super::super) fn host() -> Host {
+pub(in super::super) fn host() -> HostState {
     let (node, nodes) = ("n1".to_owned(), Some(BTreeSet::new()));
-    Host { node, nodes, reserved: [(ip(99), Whose::Router)].into(), ..Host::default() }
+    HostState { node, nodes, reserved: [(ip(99), ReservedBy::Router)].into(), ..HostState::default() }
 }
 
 /// The Service `a/NAME` with this address and port, which was made at this second.
-pub(in super::super) fn object(name: &str, created: i64, last: u8, port: u16, policy: &str) -> Object {
+pub(in super::super) fn object(name: &str, created: i64, last: u8, port: u16, policy: &str) -> ServiceObject {
     let spec = format!(
         r#"{{"type": "LoadBalancer", "loadBalancerIP": "{}", "externalTrafficPolicy": "{policy}",
             "ports": [{{"protocol": "TCP", "port": {port}}}]}}"#,
         ip(last)
     );
-    Object {
+    ServiceObject {
         name: name.to_owned(),
         namespace: "a".to_owned(),
         uid: name.to_owned(),
         created,
         spec: serde_json::from_str(&spec).unwrap(),
-        ..Object::default()
+        ..ServiceObject::default()
     }
 }
 
@@ -65,12 +72,16 @@ pub(in super::super) fn name(name: &str) -> ObjectName {
 }
 
 /// Those, with endpoints of each on these nodes.
-pub(in super::super) fn services(election: Election, objects: &[Object], endpoints: &[(&str, &[&str])]) -> Services {
-    let mut services = Services::new(config(election));
+pub(in super::super) fn services(
+    election: Election,
+    objects: &[ServiceObject],
+    endpoints: &[(&str, &[&str])],
+) -> ServiceCache {
+    let mut services = ServiceCache::new(config(election));
     services.replace(objects.iter().cloned());
     let readiness = |nodes: &[&str]| {
         let mut readiness = Readiness::default();
-        nodes.iter().for_each(|node| readiness.see(Some(node), true, true));
+        nodes.iter().for_each(|node| readiness.add_endpoint(Some(node), true, true));
         readiness
     };
     let all = endpoints.iter().map(|(service, nodes)| (name(service), "slice".to_owned(), readiness(nodes)));
@@ -85,7 +96,7 @@ fn outcome(asked: &Asked) -> (Vec<String>, Vec<Option<&str>>) {
 }
 
 #[test]
-fn a_service_is_served_where_somebody_stands_behind_it() {
+fn a_service_is_served_only_with_endpoints() {
     let objects = [
         object("far", 1, 1, 80, "Cluster"),
         object("far-local", 2, 2, 80, "Local"),
@@ -94,7 +105,7 @@ fn a_service_is_served_where_somebody_stands_behind_it() {
     ];
     let endpoints: [(&str, &[&str]); 3] = [("far", &["n2"]), ("far-local", &["n2", "n3"]), ("here", &["n1"])];
     let mut services = services(Election::None, &objects, &endpoints);
-    let asked = services.asked(&host());
+    let asked = services.desired_for(&host());
     let elsewhere = "externalTrafficPolicy is Local and the endpoints are on n2, n3";
     let expected = [None, Some(elsewhere), None, Some("no ready IPv4 endpoints")];
     assert_eq!(outcome(&asked), (vec!["10.0.0.1/32".to_owned(), "10.0.0.3/32".to_owned()], expected.to_vec()));
@@ -105,13 +116,13 @@ fn a_service_is_served_where_somebody_stands_behind_it() {
         ..Claim::new(Vip::new(ip(1)), Nodes::All)
     };
     assert_eq!(asked.claims.first(), Some(&claim));
-    services.see_endpoints(name("far"), "slice".to_owned(), None);
-    services.forget(&name("here"));
-    assert_eq!(services.asked(&host()).claims, []);
+    services.apply_endpoints(name("far"), "slice".to_owned(), None);
+    services.remove(&name("here"));
+    assert_eq!(services.desired_for(&host()).claims, []);
 }
 
 #[test]
-fn an_address_is_new_until_a_node_had_it() {
+fn an_address_is_new_until_a_node_has_served_it() {
     let ours = r#", "conditions": [{"type": "vipcast.io/Assigned"}]"#;
     let cases = [
         ("10.0.0.2", ours, true, true),
@@ -125,29 +136,29 @@ fn an_address_is_new_until_a_node_had_it() {
         let status = format!(r#"{{"loadBalancer": {{"ingress": [{{"ip": "{ip}"}}]}}{mark}}}"#);
         web.status = serde_json::from_str(&status).unwrap();
         let web = if has_host { with(&web, "kube-vip.io/vipHost", "n2") } else { web };
-        let claims = services(Election::None, &[web], &[("web", &["n1"])]).asked(&host()).claims;
+        let claims = services(Election::None, &[web], &[("web", &["n1"])]).desired_for(&host()).claims;
         assert_eq!(claims.iter().map(|claim| claim.is_new).collect::<Vec<_>>(), [expected], "{status} {has_host}");
     }
 }
 
 #[test]
-fn the_same_read_anew_changes_nothing() {
+fn an_identical_list_changes_nothing() {
     let objects = [object("web", 1, 1, 80, "Cluster")];
     let mut services = services(Election::None, &objects, &[("web", &["n2"])]);
-    let asked = services.asked(&host());
+    let asked = services.desired_for(&host());
     services.replace(objects.into_iter());
-    assert_eq!(services.asked(&host()), asked);
+    assert_eq!(services.desired_for(&host()), asked);
 }
 
 #[test]
-fn each_family_goes_by_its_own_endpoints() {
+fn each_family_depends_on_its_own_endpoints() {
     let both = with(&object("web", 1, 1, 80, "Cluster"), ADDRESSES, "10.0.0.1,fd00::1");
     let mut services = services(Election::None, &[both], &[]);
     let mut see = |slice: &str, is_v6| {
         let mut readiness = Readiness { is_v6, ..Readiness::default() };
-        readiness.see(Some("n2"), true, true);
-        services.see_endpoints(name("web"), slice.to_owned(), Some(readiness));
-        let asked = services.asked(&host());
+        readiness.add_endpoint(Some("n2"), true, true);
+        services.apply_endpoints(name("web"), slice.to_owned(), Some(readiness));
+        let asked = services.desired_for(&host());
         let (served, why_not) = outcome(&asked);
         (served.join(","), why_not.first().copied().flatten().map(str::to_owned))
     };
@@ -157,9 +168,9 @@ fn each_family_goes_by_its_own_endpoints() {
     // Endpoints list one family, whatever the Service has.
     services.replace_endpoints(std::iter::empty());
     let mut endpoints = Readiness::default();
-    endpoints.see(Some("n2"), true, true);
-    services.see_endpoints(name("web"), "web".to_owned(), Some(endpoints));
-    assert_eq!(services.asked(&host()).claims.len(), 2);
+    endpoints.add_endpoint(Some("n2"), true, true);
+    services.apply_endpoints(name("web"), "web".to_owned(), Some(endpoints));
+    assert_eq!(services.desired_for(&host()).claims.len(), 2);
 }
 
 #[test]
@@ -170,7 +181,7 @@ fn local_services_that_share_an_address_have_the_same_pods() {
         object
     };
     let objects = [local("one", 1, 80, "web"), local("same", 2, 443, "web"), local("other", 3, 22, "git")];
-    let asked = services(Election::None, &objects, &[]).asked(&host());
+    let asked = services(Election::None, &objects, &[]).desired_for(&host());
     let refusals: Vec<usize> = asked.verdicts.iter().map(|verdict| verdict.refusals.len()).collect();
     let refused = "10.0.0.1 cannot be shared with a/one, which has externalTrafficPolicy Local and a different selector; choose a different address";
     assert_eq!((&refusals[..], &asked.verdicts[2].refusals[..]), (&[0, 0, 1][..], &[refused.to_owned()][..]));
@@ -178,7 +189,7 @@ fn local_services_that_share_an_address_have_the_same_pods() {
 
 #[cfg(feature = "daemon")]
 #[test]
-fn people_hear_who_serves_a_service_or_why_nobody_does() {
+fn events_name_the_owner_or_the_reason_for_none() {
     let objects = [
         object("all", 1, 1, 80, "Cluster"),
         object("here", 2, 2, 80, "Local"),
@@ -187,7 +198,7 @@ fn people_hear_who_serves_a_service_or_why_nobody_does() {
     ];
     let said = |election, nodes, term: Option<u64>| -> Vec<String> {
         let endpoints: [(&str, &[&str]); 3] = [("all", &["n2"]), ("here", &["n1"]), ("far", &["n2"])];
-        let asked = services(election, &objects, &endpoints).asked(&host());
+        let asked = services(election, &objects, &endpoints).desired_for(&host());
         let terms: BTreeMap<Nodes, Option<u64>> = [(nodes, term)].into();
         let notices = asked
             .verdicts
@@ -213,17 +224,17 @@ fn people_hear_who_serves_a_service_or_why_nobody_does() {
 }
 
 #[test]
-fn nothing_is_known_before_all_is_read() {
-    let mut services = Services::new(config(Election::None));
+fn the_result_is_incomplete_until_all_lists_arrive() {
+    let mut services = ServiceCache::new(config(Election::None));
     services.replace([object("web", 1, 1, 80, "Cluster")].into_iter());
-    assert!(services.asked(&host()).is_incomplete);
+    assert!(services.desired_for(&host()).is_incomplete);
     services.replace_endpoints(std::iter::empty());
-    assert!(services.asked(&Host { nodes: None, ..host() }).is_incomplete);
-    assert!(!services.asked(&host()).is_incomplete);
+    assert!(services.desired_for(&HostState { nodes: None, ..host() }).is_incomplete);
+    assert!(!services.desired_for(&host()).is_incomplete);
 }
 
 #[test]
-fn an_address_is_shared_at_other_ports_and_the_older_service_keeps_its_own() {
+fn the_older_service_wins_a_port_conflict() {
     let objects = [
         object("younger", 2, 1, 80, "Cluster"),
         object("older", 1, 1, 80, "Cluster"),
@@ -233,10 +244,10 @@ fn an_address_is_shared_at_other_ports_and_the_older_service_keeps_its_own() {
     ];
     let all: Vec<(&str, &[&str])> = objects.iter().map(|one| (one.name.as_str(), &["n1"][..])).collect();
     let mut services = services(Election::None, &objects, &all);
-    let own = Host { addresses: [ip(50)].into(), ..host() };
+    let own = HostState { addresses: [ip(50)].into(), ..host() };
     let refusals =
         |asked: &Asked| -> Vec<String> { asked.verdicts.iter().flat_map(|verdict| verdict.refusals.clone()).collect() };
-    let asked = services.asked(&own);
+    let asked = services.desired_for(&own);
     assert_eq!(
         asked.claims.iter().map(|claim| &claim.owner).collect::<Vec<_>>(),
         [&Owner::Service(name("older")), &Owner::Service(name("other"))]
@@ -251,25 +262,25 @@ fn an_address_is_shared_at_other_ports_and_the_older_service_keeps_its_own() {
         .map(|why| format!("{why}; choose a different address"))
     );
     // What this process bound for a Service is no address of the node, whatever the kernel lists first.
-    let bound = Host { addresses: [ip(1), ip(50)].into(), ..host() };
-    assert_eq!(services.asked(&bound).claims, asked.claims);
+    let bound = HostState { addresses: [ip(1), ip(50)].into(), ..host() };
+    assert_eq!(services.desired_for(&bound).claims, asked.claims);
 }
 
 #[test]
-fn who_shares_an_address_is_served_by_the_same_nodes() {
+fn services_that_share_an_address_have_the_same_nodes() {
     let names = ["a", "b", "c", "d", "e"];
-    let mut objects: Vec<Object> = names
+    let mut objects: Vec<ServiceObject> = names
         .iter()
         .zip(1..)
         .map(|(name, at)| object(name, at, 1, 80 + u16::try_from(at).unwrap(), "Cluster"))
         .collect();
     objects.push(object("local", 9, 1, 90, "Local"));
     let all: Vec<(&str, &[&str])> = objects.iter().map(|one| (one.name.as_str(), &["n1"][..])).collect();
-    let asked = services(Election::Each, &objects, &all).asked(&host());
+    let asked = services(Election::Each, &objects, &all).desired_for(&host());
     let leases: BTreeSet<&Nodes> = asked.claims.iter().map(|claim| &claim.nodes).collect();
     assert_eq!((asked.claims.len(), leases.len()), (5, 1));
     // Nothing moves when the first of them goes.
-    let others = services(Election::Each, &objects[1..], &all[1..]).asked(&host());
+    let others = services(Election::Each, &objects[1..], &all[1..]).desired_for(&host());
     assert_eq!(leases, others.claims.iter().map(|claim| &claim.nodes).collect());
     let refused =
         "10.0.0.1 cannot be shared with a/a, which has a different externalTrafficPolicy; choose a different address";
@@ -277,54 +288,54 @@ fn who_shares_an_address_is_served_by_the_same_nodes() {
 }
 
 #[test]
-fn who_has_an_address_keeps_it() {
+fn a_service_keeps_the_address_in_its_status() {
     let mut younger = object("younger", 2, 1, 80, "Cluster");
     younger.status = serde_json::from_str(r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}"#).unwrap();
     let objects = [object("older", 1, 1, 80, "Cluster"), younger];
-    let asked = services(Election::None, &objects, &[("older", &["n1"]), ("younger", &["n1"])]).asked(&host());
+    let asked = services(Election::None, &objects, &[("older", &["n1"]), ("younger", &["n1"])]).desired_for(&host());
     let owners: Vec<&Owner> = asked.claims.iter().map(|claim| &claim.owner).collect();
     assert_eq!(owners, [&Owner::Service(name("younger"))]);
 }
 
 #[test]
-fn who_has_an_address_does_not_get_that_of_another_too() {
-    let has = |object: Object, last: u8| {
+fn an_assigned_service_cannot_take_the_address_of_another() {
+    let has = |object: ServiceObject, last: u8| {
         let status = format!(r#"{{"loadBalancer": {{"ingress": [{{"ip": "{}"}}]}}}}"#, ip(last));
-        Object { status: serde_json::from_str(&status).unwrap(), ..object }
+        ServiceObject { status: serde_json::from_str(&status).unwrap(), ..object }
     };
     let both = with(&has(object("older", 1, 1, 80, "Cluster"), 1), ADDRESSES, "10.0.0.1,10.0.0.2");
     let objects = [both, has(object("younger", 2, 2, 80, "Cluster"), 2)];
-    let asked = services(Election::None, &objects, &[("older", &["n1"]), ("younger", &["n1"])]).asked(&host());
+    let asked = services(Election::None, &objects, &[("older", &["n1"]), ("younger", &["n1"])]).desired_for(&host());
     let owners: Vec<(&Owner, Vip)> = asked.claims.iter().map(|claim| (&claim.owner, claim.vip)).collect();
     let [older, younger] = ["older", "younger"].map(|one| Owner::Service(name(one)));
     assert_eq!(owners, [(&older, Vip::new(ip(1))), (&younger, Vip::new(ip(2)))]);
 }
 
 #[test]
-fn what_this_host_alone_refuses_it_does_not_take_from_a_status() {
+fn a_local_refusal_does_not_clear_the_status() {
     let status =
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.50"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
-    let web = Object { status: serde_json::from_str(status).unwrap(), ..object("web", 1, 50, 80, "Cluster") };
-    let own = Host { addresses: [ip(50)].into(), ..host() };
-    let mut asked = services(Election::None, std::slice::from_ref(&web), &[("web", &["n1"])]).asked(&own);
+    let web = ServiceObject { status: serde_json::from_str(status).unwrap(), ..object("web", 1, 50, 80, "Cluster") };
+    let own = HostState { addresses: [ip(50)].into(), ..host() };
+    let mut asked = services(Election::None, std::slice::from_ref(&web), &[("web", &["n1"])]).desired_for(&own);
     let verdict = asked.verdicts.remove(0);
     assert_eq!((verdict.addresses, verdict.is_status_wrong), (Vec::new(), false));
     // The pool does not give it away either.
-    assert_eq!(asked.reserved, [(ip(50), Whose::Node), (ip(99), Whose::Router)].into());
+    assert_eq!(asked.reserved, [(ip(50), ReservedBy::Node), (ip(99), ReservedBy::Router)].into());
     // What the Service does not ask for any more goes, and what no node leaves to it.
     let other = object("web", 1, 51, 80, "Cluster");
-    let other = Object { status: web.status.clone(), ..other };
-    assert!(services(Election::None, &[other], &[]).asked(&own).verdicts.remove(0).is_status_wrong);
-    let own = Host { reserved: [(ip(50), Whose::ApiServer)].into(), ..host() };
-    assert!(services(Election::None, &[web], &[]).asked(&own).verdicts.remove(0).is_status_wrong);
+    let other = ServiceObject { status: web.status.clone(), ..other };
+    assert!(services(Election::None, &[other], &[]).desired_for(&own).verdicts.remove(0).is_status_wrong);
+    let own = HostState { reserved: [(ip(50), ReservedBy::ApiServer)].into(), ..host() };
+    assert!(services(Election::None, &[web], &[]).desired_for(&own).verdicts.remove(0).is_status_wrong);
 }
 
 #[test]
-fn an_api_servers_address_is_its_own() {
+fn api_server_addresses_are_reserved() {
     let mut services = services(Election::None, &[object("web", 1, 7, 6443, "Cluster")], &[("web", &["n1"])]);
     let servers = Readiness { servers: [ip(7)].into(), ..Readiness::default() };
-    services.see_endpoints(ObjectName::new("default", "kubernetes"), "kubernetes".to_owned(), Some(servers));
-    let asked = services.asked(&host());
+    services.apply_endpoints(ObjectName::new("default", "kubernetes"), "kubernetes".to_owned(), Some(servers));
+    let asked = services.desired_for(&host());
     assert_eq!(
         (&asked.claims[..], &asked.verdicts[0].refusals[..]),
         (&[][..], &["10.0.0.7 belongs to an API server; choose a different address".to_owned()][..])
@@ -332,63 +343,63 @@ fn an_api_servers_address_is_its_own() {
 }
 
 #[test]
-fn a_nodes_address_is_its_own_unless_a_service_was_given_it() {
+fn node_addresses_are_reserved_unless_already_assigned() {
     let (web, endpoints): (_, [(&str, &[&str]); 1]) = (object("web", 1, 7, 80, "Cluster"), [("web", &["n1"])]);
-    let outcome = |web: &Object, host: &Host, reserved: &[IpAddr]| {
+    let outcome = |web: &ServiceObject, host: &HostState, reserved: &[IpAddr]| {
         let mut services = services(Election::None, std::slice::from_ref(web), &endpoints);
         services.config.reserved = reserved.to_vec();
-        let asked = services.asked(host);
+        let asked = services.desired_for(host);
         (asked.claims.len(), asked.verdicts[0].refusals.join(", "), asked.verdicts[0].is_status_wrong)
     };
     let refused = |whose: &str| (0, format!("10.0.0.7 {whose}; choose a different address"), false);
-    let elsewhere = Host { nodes: Some([ip(7)].into()), ..host() };
+    let elsewhere = HostState { nodes: Some([ip(7)].into()), ..host() };
     assert_eq!(outcome(&web, &elsewhere, &[]), refused("belongs to a node"));
     assert_eq!(outcome(&web, &host(), &[ip(7)]), refused("is a control-plane VIP"));
     let status =
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.7"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
-    let web = Object { status: serde_json::from_str(status).unwrap(), ..web };
+    let web = ServiceObject { status: serde_json::from_str(status).unwrap(), ..web };
     assert_eq!(outcome(&web, &elsewhere, &[]), (1, String::new(), false));
 }
 
 #[test]
-fn what_another_machine_in_the_lan_has_is_left_to_it_until_it_goes() {
+fn a_conflicting_address_is_withheld_until_the_conflict_ends() {
     let status =
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
-    let web = Object { status: serde_json::from_str(status).unwrap(), ..object("web", 1, 1, 80, "Cluster") };
+    let web = ServiceObject { status: serde_json::from_str(status).unwrap(), ..object("web", 1, 1, 80, "Cluster") };
     let mut services = services(Election::One, &[web], &[("web", &["n1"])]);
     let said = "failed to bind 10.0.0.1: another machine answers for it".to_owned();
-    let mut asked = services.asked(&Host { answered_elsewhere: [(ip(1), said.clone())].into(), ..host() });
+    let mut asked = services.desired_for(&HostState { answered_elsewhere: [(ip(1), said.clone())].into(), ..host() });
     let verdict = asked.verdicts.remove(0);
     assert_eq!((verdict.addresses, verdict.refusals, verdict.is_status_wrong), (vec![], vec![said], true));
     // It is bound as soon as that can be, and the pool does not give it away.
-    assert_eq!((asked.claims.len(), asked.reserved.get(&ip(1))), (1, Some(&Whose::Node)));
-    let verdict = services.asked(&host()).verdicts.remove(0);
+    assert_eq!((asked.claims.len(), asked.reserved.get(&ip(1))), (1, Some(&ReservedBy::Node)));
+    let verdict = services.desired_for(&host()).verdicts.remove(0);
     assert_eq!((verdict.addresses, verdict.refusals, verdict.is_status_wrong), (vec![ip(1)], vec![], false));
 }
 
 #[test]
-fn each_may_have_a_lease_and_who_is_local_its_own() {
+fn services_share_leases_unless_their_policy_is_local() {
     let objects = [object("one", 1, 1, 80, "Cluster"), object("local", 2, 2, 80, "Local")];
     let endpoints: [(&str, &[&str]); 2] = [("one", &["n2"]), ("local", &["n2"])];
-    let each = services(Election::Each, &objects, &endpoints).asked(&host());
+    let each = services(Election::Each, &objects, &endpoints).desired_for(&host());
     let nodes = Some(BTreeSet::from(["n2".to_owned()]));
     let group = ObjectName::new("kube-system", &format!("lock-{}", lock().hash_with("10.0.0.1") % SHARED_LEASES));
     assert_eq!(each.leases, [(ObjectName::new("a", "kubevip-local"), nodes), (group.clone(), None)].into());
     assert_eq!(each.claims.iter().map(|claim| claim.nodes.lease()).collect::<Vec<_>>(), [Some(&group)]);
-    let one = services(Election::One, &objects, &endpoints).asked(&host());
+    let one = services(Election::One, &objects, &endpoints).desired_for(&host());
     let lock = ObjectName::new("kube-system", "lock");
     assert_eq!((one.leases.len(), one.claims.first().and_then(|claim| claim.nodes.lease())), (0, Some(&lock)));
 }
 
 #[test]
-fn a_status_is_written_where_it_differs_from_the_services_own_words() {
+fn a_status_is_written_if_it_differs_from_the_request() {
     let wrong = |status: &str, asks: bool| {
         let mut object = object("web", 1, 1, 80, "Cluster");
         object.status = serde_json::from_str(status).unwrap();
         if !asks {
             object.spec.load_balancer_ip = None;
         }
-        services(Election::None, &[object], &[]).asked(&host()).verdicts.remove(0).is_status_wrong
+        services(Election::None, &[object], &[]).desired_for(&host()).verdicts.remove(0).is_status_wrong
     };
     let ours = r#""conditions": [{"type": "vipcast.io/Assigned"}]"#;
     let has = |ip: &str, more: &str| format!(r#"{{"loadBalancer": {{"ingress": [{{"ip": "{ip}"}}]}}{more}}}"#);
@@ -403,12 +414,12 @@ fn a_status_is_written_where_it_differs_from_the_services_own_words() {
 }
 
 /// This Service with an annotation.
-fn with(object: &Object, key: &str, text: &str) -> Object {
-    Object { annotations: [(key.to_owned(), text.to_owned())].into(), ..object.clone() }
+fn with(object: &ServiceObject, key: &str, text: &str) -> ServiceObject {
+    ServiceObject { annotations: [(key.to_owned(), text.to_owned())].into(), ..object.clone() }
 }
 
 #[test]
-fn who_asks_for_a_lease_of_its_own_has_one_where_that_is_on() {
+fn a_dedicated_lease_is_granted_if_enabled() {
     let objects = [
         object("plain", 1, 1, 80, "Cluster"),
         with(&object("own", 2, 2, 80, "Local"), "kube-vip.io/forcePerServiceElection", "true"),
@@ -416,56 +427,57 @@ fn who_asks_for_a_lease_of_its_own_has_one_where_that_is_on() {
     let own = Nodes::Holder(name("kubevip-own"));
     for (election, for_all) in [(Election::None, Nodes::All), (Election::One, Nodes::Holder(lock()))] {
         let mut services = services(election, &objects, &[("plain", &["n1"]), ("own", &["n1", "n2"])]);
-        let nodes = |services: &mut Services| services.asked(&host()).claims.into_iter().map(|claim| claim.nodes);
+        let nodes =
+            |services: &mut ServiceCache| services.desired_for(&host()).claims.into_iter().map(|claim| claim.nodes);
         assert_eq!(nodes(&mut services).collect::<Vec<_>>(), [for_all.clone(), for_all.clone()]);
         services.config =
             ServicesConfig { leases_on_demand: true, lease: config(Election::One).lease, ..config(election) };
         assert_eq!(nodes(&mut services).collect::<Vec<_>>(), [for_all, own.clone()]);
         let able = ["n1", "n2"].map(str::to_owned).into();
-        assert_eq!(services.asked(&host()).leases, [(name("kubevip-own"), Some(able))].into());
+        assert_eq!(services.desired_for(&host()).leases, [(name("kubevip-own"), Some(able))].into());
     }
 }
 
 /// This Service with options.
-fn with_options(object: &Object, options: &str) -> Object {
+fn with_options(object: &ServiceObject, options: &str) -> ServiceObject {
     with(object, "vipcast.io/options", options)
 }
 
 #[test]
-fn a_service_is_for_the_peers_it_names_and_keeps_its_options_when_new_ones_cannot_be_read() {
+fn bgp_options_select_peers_and_survive_an_invalid_edit() {
     let plain = object("web", 1, 1, 80, "Cluster");
     let peers = |last: u8| [PeerHost::Address(ip(last))].into_iter().collect::<BTreeSet<_>>();
-    let host = Host { peers: peers(98), ..host() };
+    let host = HostState { peers: peers(98), ..host() };
     let mut services = services(Election::None, &[with_options(&plain, "med=x")], &[("web", &["n1"])]);
     let refused = (vec![], vec![Some("annotation vipcast.io/options is invalid")]);
-    assert_eq!(outcome(&services.asked(&host)), refused);
+    assert_eq!(outcome(&services.desired_for(&host)), refused);
     let chosen = |last: u8| Attributes { peers: Some(peers(last).into()), ..Attributes::default() };
-    services.see(&with_options(&plain, "peers=10.0.0.98"));
-    assert_eq!(services.asked(&host).claims[0].attributes, chosen(98));
+    services.apply(&with_options(&plain, "peers=10.0.0.98"));
+    assert_eq!(services.desired_for(&host).claims[0].attributes, chosen(98));
     let wrong = with_options(&plain, "peers=10.0.0.980");
-    services.see(&wrong);
+    services.apply(&wrong);
     services.replace([wrong].into_iter());
-    let asked = services.asked(&host);
+    let asked = services.desired_for(&host);
     assert_eq!(asked.claims[0].attributes, chosen(98));
     let why = "vipcast.io/options: peers \"10.0.0.980\" has \"10.0.0.980\", which is not a peer; expected addresses, or \
          unnumbered:eth0";
     assert_eq!(asked.verdicts[0].refusals, [why]);
-    services.see(&with_options(&plain, "peers=10.0.0.97"));
+    services.apply(&with_options(&plain, "peers=10.0.0.97"));
     let elsewhere = (vec![], vec![Some("annotation vipcast.io/options selects none of this node's peers")]);
-    assert_eq!(outcome(&services.asked(&host)), elsewhere);
+    assert_eq!(outcome(&services.desired_for(&host)), elsewhere);
     // In a LAN there are none to choose from.
-    assert_eq!(services.asked(&Host { peers: BTreeSet::new(), ..host }).claims[0].attributes, chosen(97));
+    assert_eq!(services.desired_for(&HostState { peers: BTreeSet::new(), ..host }).claims[0].attributes, chosen(97));
 }
 
 #[test]
 fn denied_endpoints_affect_only_policy_local() {
     let objects = [object("cluster", 1, 1, 80, "Cluster"), object("local", 2, 2, 80, "Local")];
-    let served = |services: &mut Services| -> Vec<IpAddr> {
-        services.asked(&host()).verdicts.into_iter().flat_map(|verdict| verdict.served).collect()
+    let served = |services: &mut ServiceCache| -> Vec<IpAddr> {
+        services.desired_for(&host()).verdicts.into_iter().flat_map(|verdict| verdict.served).collect()
     };
-    let mut starting = Services::new(config(Election::None));
+    let mut starting = ServiceCache::new(config(Election::None));
     starting.replace(objects.iter().cloned());
-    assert!(starting.asked(&host()).is_incomplete);
+    assert!(starting.desired_for(&host()).is_incomplete);
     starting.mark_endpoints_denied();
     assert_eq!(served(&mut starting), [ip(1)]);
     starting.replace_endpoints(std::iter::empty());

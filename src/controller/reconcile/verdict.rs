@@ -1,18 +1,20 @@
 //! Derives the claims, demands and verdict of one Service whose addresses have been admitted.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
-use super::{EndpointSync, Host, Outcome, Services, Verdict, Whose};
+use super::addresses::Admitted;
+use super::{EndpointSync, HostState, Reconciliation, ReservedBy, ServiceCache, Verdict};
 use crate::base::vip::{Attributes, Claim, Interface, Nodes, ObjectName, Owner, Vip};
 use crate::controller::demand::{Demand, History};
-use crate::controller::request::OPTIONS;
+use crate::controller::request::{ADDRESSES, OPTIONS, family_name};
 use crate::controller::{Origin, Readiness, Wanted};
 
 /// Why this node cannot serve an address.
 enum Absence {
     /// No node can.
     Everywhere(String),
+    /// The Service has no usable address, for a reason that is temporary or reported elsewhere.
+    NoAddress(&'static str),
     /// The Service's BGP options are invalid, which is reported as a refusal.
     InvalidOptions,
     /// Placement sees this from the node's interfaces or the Service's endpoints.
@@ -22,41 +24,42 @@ enum Absence {
 }
 
 impl Absence {
-    /// The reason, and whether it applies to all nodes and is not reported elsewhere.
-    fn explain(self) -> (String, bool) {
+    /// Whether the reason applies to all nodes and is not reported elsewhere.
+    const fn is_general(&self) -> bool {
+        matches!(self, Self::Everywhere(_))
+    }
+
+    fn into_reason(self) -> String {
         match self {
-            Self::Everywhere(reason) => (reason, true),
-            Self::InvalidOptions => (format!("annotation {OPTIONS} is invalid"), false),
-            Self::Ineligible(reason) | Self::Here(reason) => (reason, false),
+            Self::Everywhere(reason) | Self::Ineligible(reason) | Self::Here(reason) => reason,
+            Self::NoAddress(reason) => reason.to_owned(),
+            Self::InvalidOptions => format!("annotation {OPTIONS} is invalid"),
         }
     }
 }
 
-impl Services {
+impl ServiceCache {
     /// Adds the claims, the demands and the verdict of one Service.
-    pub(super) fn add_service(
-        &self,
-        outcome: &mut Outcome,
-        (name, wanted): (&ObjectName, &Arc<Wanted>),
-        host: &Host,
-        nodes: Nodes,
-        (mut addresses, mut refusals): (Vec<IpAddr>, Vec<String>),
-    ) {
+    pub(super) fn add_service(&self, outcome: &mut Reconciliation, host: &HostState, service: Admitted<'_>) {
+        let Admitted { name, wanted, nodes, mut addresses, mut refusals } = service;
         // Any node may report on a Service that has no address.
         let nodes = if addresses.is_empty() { Nodes::All } else { nodes };
-        self.join_election(&mut outcome.asked, (name, wanted), &nodes, &addresses);
-        let (mut served, mut why_not) = (Vec::new(), None);
+        self.join_election(&mut outcome.asked, name, wanted, &nodes, &addresses);
+
+        let mut served = Vec::new();
+        let mut why_not = None;
         for address in &addresses {
             // The control plane's leader announces a VIP that it shares.
             if outcome.asked.reserved.contains_key(address) {
                 continue;
             }
-            match self.add_address(outcome, (name, wanted), host, &nodes, *address) {
+            match self.add_address(outcome, name, wanted, host, &nodes, *address) {
                 None => served.push(*address),
-                Some(_) if host.answered_elsewhere.contains_key(address) => {}
-                Some(absence) => drop(why_not.get_or_insert(absence.explain())),
+                Some(_) if why_not.is_some() || host.answered_elsewhere.contains_key(address) => {}
+                Some(absence) => why_not = Some(absence),
             }
         }
+
         // A conflicting address stays claimed, because the other host may release it. Only a status that vipcast wrote
         // is retracted: the other host may be its author.
         let others = addresses.iter().filter_map(|address| host.answered_elsewhere.get(address));
@@ -68,23 +71,26 @@ impl Services {
         if addresses.is_empty() {
             why_not = Some(self.no_address_reason(wanted, refusals.is_empty()));
         }
-        refusals.extend(self.add_needs(&mut outcome.needs, (name, wanted), &nodes, &addresses));
+        refusals.extend(self.add_needs(&mut outcome.needs, name, wanted, &nodes, &addresses));
+
         let may_write = self.config.writes_status && (!has_conflict || wanted.is_assigned);
         let is_outdated = may_write && is_status_wrong(wanted, &addresses, outcome);
-        outcome.outdated.extend(is_outdated.then(|| name.clone()));
+        if is_outdated {
+            outcome.outdated.insert(name.clone());
+        }
         // Under a lease, the other host may also be the node that still serves the Service.
         let is_served_elsewhere = has_conflict && wanted.vip_host.as_ref().is_some_and(|node| *node != host.node);
         let interface = self.interface(name, wanted, addresses.first().copied());
         let is_bound = interface == Interface::None || served.iter().all(|address| host.bound.contains(address));
         // Conflicts are detected while binding. Until then, the status must not make kube-proxy capture the traffic.
         let is_awaited = !is_bound && served.iter().any(|address| !wanted.was_served_at(*address));
-        let (why_not, is_general) = why_not.unzip();
+
         outcome.asked.verdicts.push(Verdict {
             name: name.clone(),
             wanted: wanted.clone(),
             nodes,
-            why_not,
-            is_general: is_general == Some(true),
+            is_general: why_not.as_ref().is_some_and(Absence::is_general),
+            why_not: why_not.map(Absence::into_reason),
             refusals,
             is_status_wrong: is_outdated && !is_served_elsewhere && !is_awaited,
             is_here: !served.is_empty() && is_bound,
@@ -99,37 +105,43 @@ impl Services {
     /// Adds the demand for an address if any node can serve it, and the claim if this node can. Otherwise returns why not.
     fn add_address(
         &self,
-        outcome: &mut Outcome,
-        (name, wanted): (&ObjectName, &Wanted),
-        host: &Host,
+        outcome: &mut Reconciliation,
+        name: &ObjectName,
+        wanted: &Wanted,
+        host: &HostState,
         nodes: &Nodes,
         address: IpAddr,
     ) -> Option<Absence> {
         let readiness = self.readiness(name, &[address]);
         let absence = absence(&readiness, self.endpoint_sync, wanted, host, address);
-        let Some(attributes) = wanted.attributes.as_ref().filter(|_| !matches!(absence, Some(Absence::Everywhere(_))))
-        else {
+        if absence.as_ref().is_some_and(Absence::is_general) {
             return absence;
-        };
-        let history = match wanted.was_served_at(address) {
-            _ if !self.config.writes_status => History::Unknown,
-            true => History::Served,
-            false => History::New,
+        }
+        let Some(attributes) = &wanted.attributes else { return absence };
+
+        let history = if !self.config.writes_status {
+            History::Unknown
+        } else if wanted.was_served_at(address) {
+            History::Served
+        } else {
+            History::New
         };
         let binding = self.interface(name, wanted, Some(address));
-        outcome.asked.claims.extend(absence.is_none().then(|| Claim {
-            owner: Owner::Service(name.clone()),
-            interface: binding.clone(),
-            attributes: attributes.clone(),
-            is_new: history == History::New,
-            ..Claim::new(Vip::new(address), nodes.clone())
-        }));
+        if absence.is_none() {
+            outcome.asked.claims.push(Claim {
+                owner: Owner::Service(name.clone()),
+                interface: binding.clone(),
+                attributes: attributes.clone(),
+                is_new: history == History::New,
+                ..Claim::new(Vip::new(address), nodes.clone())
+            });
+        }
         outcome.demands.push(Demand {
             service: name.clone(),
             address,
             endpoints: wanted.is_local.then(|| readiness.nodes().clone()),
             interface: if let Some(Interface::Named(name)) = &wanted.interface { Some(name.clone()) } else { None },
-            hints: self.placement_hints((name, wanted), &readiness),
+            hints: self.placement_hints(name, wanted, &readiness),
             group: wanted.lease.clone(),
             history,
             binding,
@@ -140,12 +152,34 @@ impl Services {
 
     /// The interface on which this node binds an address.
     fn interface(&self, name: &ObjectName, wanted: &Wanted, address: Option<IpAddr>) -> Interface {
+        if let Some(interface) = &wanted.interface {
+            return interface.clone();
+        }
+
         let selects = self.selects_interface || self.hints.get(name).is_some_and(|hints| hints.selects_interface);
-        let address = address.filter(|_| selects && self.config.interface != Interface::None);
-        let attached = self.attachments.iter().filter(|(subnet, _)| address.is_some_and(|ip| subnet.contains(ip)));
-        let attached =
-            attached.max_by_key(|(subnet, _)| subnet.prefix()).map(|(_, name)| Interface::Named(name.clone()));
-        wanted.interface.clone().or(attached).unwrap_or_else(|| self.config.interface.clone())
+        if selects
+            && self.config.interface != Interface::None
+            && let Some(address) = address
+        {
+            let attached = self.attachments.iter().filter(|(subnet, _)| subnet.contains(address));
+            if let Some((_, name)) = attached.max_by_key(|(subnet, _)| subnet.prefix()) {
+                return Interface::Named(name.clone());
+            }
+        }
+        self.config.interface.clone()
+    }
+
+    /// Why a Service has no address.
+    fn no_address_reason(&self, wanted: &Wanted, is_valid: bool) -> Absence {
+        match wanted.origin {
+            _ if !wanted.by_dhcp.is_empty() && is_valid => Absence::NoAddress("waiting for a DHCP lease"),
+            Origin::Over => Absence::NoAddress("the Service is being deleted or is ignored"),
+            Origin::Words | Origin::Status => Absence::NoAddress("none of the requested addresses is usable"),
+            Origin::None if self.config.pool.is_some() => Absence::NoAddress("waiting for an address from the pool"),
+            Origin::None => Absence::Everywhere(format!(
+                "no address assigned; set the annotation {ADDRESSES}, or configure a pool with --servicesPool (svc_pool)"
+            )),
+        }
     }
 }
 
@@ -153,19 +187,20 @@ fn absence(
     readiness: &Readiness,
     sync: EndpointSync,
     wanted: &Wanted,
-    host: &Host,
+    host: &HostState,
     address: IpAddr,
 ) -> Option<Absence> {
     let is_denied = sync == EndpointSync::Denied;
-    if is_denied && wanted.is_local && !readiness.is_there() {
+    if is_denied && wanted.is_local && !readiness.has_endpoints() {
         let reason =
             "externalTrafficPolicy Local requires permission to list and watch endpointslices.discovery.k8s.io";
         return Some(Absence::Everywhere(reason.to_owned()));
     }
-    if !is_denied && !readiness.is_there() && (wanted.is_local || !wanted.without_endpoints) {
-        let family = if address.is_ipv6() { "IPv6" } else { "IPv4" };
+    if !is_denied && !readiness.has_endpoints() && (wanted.is_local || !wanted.without_endpoints) {
+        let family = family_name(address.is_ipv6());
         return Some(Absence::Everywhere(format!("no ready {family} endpoints")));
     }
+
     Some(match (&wanted.interface, &wanted.attributes) {
         (Some(Interface::Named(name)), _) if !host.interfaces.contains(&**name) => {
             Absence::Ineligible(format!("this node has no interface {name}"))
@@ -188,18 +223,20 @@ fn absence(
 
 /// Whether the status needs an update. A status written by another controller is left alone. So is an address that only
 /// this host may reject, because other nodes would write it back.
-fn is_status_wrong(wanted: &Wanted, addresses: &[IpAddr], outcome: &Outcome) -> bool {
+fn is_status_wrong(wanted: &Wanted, addresses: &[IpAddr], outcome: &Reconciliation) -> bool {
     match wanted.origin {
         Origin::None if wanted.addresses.is_empty() => wanted.is_assigned,
         Origin::Words | Origin::None => {
             let is_disputed = |address: &&IpAddr| {
-                let whose = outcome.asked.reserved.get(address).filter(|_| !addresses.contains(address));
-                whose.is_some_and(|whose| ![Whose::ApiServer, Whose::ClusterIp].contains(whose))
+                let reserved_by = outcome.asked.reserved.get(address);
+                let is_local_knowledge =
+                    matches!(reserved_by, Some(ReservedBy::Router | ReservedBy::ControlPlane | ReservedBy::Node));
+                is_local_knowledge && !addresses.contains(address)
             };
             let disputed: Vec<&IpAddr> = wanted.addresses.iter().filter(is_disputed).collect();
-            let there = wanted.ingress.iter().filter(|address| !disputed.contains(address));
+            let undisputed = wanted.ingress.iter().filter(|address| !disputed.contains(address));
             let is_mark_wrong = wanted.is_assigned == addresses.is_empty();
-            !there.eq(addresses) || (is_mark_wrong && (!addresses.is_empty() || disputed.is_empty()))
+            !undisputed.eq(addresses) || (is_mark_wrong && (!addresses.is_empty() || disputed.is_empty()))
         }
         Origin::Status => false,
         Origin::Over => wanted.is_assigned,

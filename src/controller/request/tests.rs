@@ -20,13 +20,13 @@ fn config() -> ServicesConfig {
 /// A Service by its JSON, as the API has it, with these annotations.
 fn service(spec: &str, status: &str, annotations: &[(&str, &str)]) -> Option<Wanted> {
     let annotations = annotations.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-    let object = Object {
+    let object = ServiceObject {
         name: "web".to_owned(),
         namespace: "shop".to_owned(),
         annotations,
         spec: serde_json::from_str(spec).unwrap(),
         status: serde_json::from_str(status).unwrap(),
-        ..Object::default()
+        ..ServiceObject::default()
     };
     read(&object, &config())
 }
@@ -44,7 +44,7 @@ fn addresses(texts: &[&str], origin: Origin) -> (Vec<String>, Origin) {
 }
 
 #[test]
-fn the_annotation_counts_before_the_status_and_that_before_the_older_field() {
+fn the_annotation_takes_precedence_over_status_and_spec() {
     let (asked, has) = (r#"{"type": "LoadBalancer", "loadBalancerIP": "10.0.0.1"}"#, r#"{"type": "LoadBalancer"}"#);
     let status = |ip: &str| format!(r#"{{"loadBalancer": {{"ingress": [{{"ip": "{ip}"}}]}}}}"#);
     let annotation = [(ADDRESSES, "10.0.0.3, fd00::3")];
@@ -61,7 +61,7 @@ fn the_annotation_counts_before_the_status_and_that_before_the_older_field() {
 }
 
 #[test]
-fn only_those_of_our_class_are_ours() {
+fn only_the_configured_class_is_managed() {
     let is_ours = |spec| service(spec, "{}", &[]).is_some();
     assert!(is_ours(r#"{"type": "LoadBalancer", "loadBalancerClass": "kube-vip.io/kube-vip-class"}"#));
     assert!(!is_ours(r#"{"type": "LoadBalancer", "loadBalancerClass": "metallb"}"#));
@@ -70,20 +70,20 @@ fn only_those_of_our_class_are_ours() {
 }
 
 #[test]
-fn who_is_deleted_or_left_alone_has_nothing_but_what_is_to_be_taken_back() {
+fn a_deleted_or_ignored_service_is_only_cleaned_up() {
     let ours =
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.2"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
     let ignored = service(r#"{"type": "LoadBalancer"}"#, ours, &[(ADDRESSES, "10.0.0.2"), (IGNORE, "true")]);
     let over = Wanted { origin: Origin::Over, is_assigned: true, ..Wanted::default() };
     assert_eq!(ignored, Some(over.clone()));
     let spec = serde_json::from_str(r#"{"type": "LoadBalancer", "loadBalancerIP": "10.0.0.2"}"#).unwrap();
-    let deleted = Object { spec, is_deleted: true, awaits_cleanup: true, ..Object::default() };
+    let deleted = ServiceObject { spec, is_deleted: true, awaits_cleanup: true, ..ServiceObject::default() };
     let expected = Wanted { is_assigned: false, awaits_cleanup: true, ..over };
     assert_eq!(read(&deleted, &config()), Some(expected));
 }
 
 #[test]
-fn what_cannot_be_is_refused_by_name_and_the_rest_counts() {
+fn invalid_values_are_reported_and_the_rest_applies() {
     let long = "x".repeat(200_000);
     let words = format!("10.0.0.9,10.0.0.9,fd00::9,web.example.com,127.0.0.1,{long}");
     let wanted = balanced(&[
@@ -108,7 +108,7 @@ fn what_cannot_be_is_refused_by_name_and_the_rest_counts() {
 }
 
 #[test]
-fn who_is_served_where_its_pods_are_shares_no_lease() {
+fn a_local_service_shares_no_lease() {
     let local = r#"{"type": "LoadBalancer", "externalTrafficPolicy": "Local"}"#;
     let wanted = service(local, "{}", &[(LEASE, "shared"), ("kube-vip.io/forwardUPNP", "false")]).unwrap();
     let refused = "kube-vip.io/leaseName has no effect with externalTrafficPolicy Local: the pods of Services that share a \
@@ -117,19 +117,19 @@ fn who_is_served_where_its_pods_are_shares_no_lease() {
 }
 
 #[test]
-fn a_service_says_what_its_routes_carry() {
+fn bgp_options_set_the_route_attributes() {
     let attributes = balanced(&[(OPTIONS, "med=5; prepend=2")]).attributes.unwrap();
     assert_eq!(attributes, Attributes { med: Some(5), prepend: Some(2), ..Attributes::default() });
 }
 
 #[test]
-fn what_is_asked_by_dhcp_has_the_address_that_it_got() {
+fn a_dhcp_request_uses_the_leased_address() {
     let of = |annotations: &[(&str, &str)]| {
         let wanted = balanced(annotations);
         let addresses: Vec<String> = wanted.addresses.iter().map(ToString::to_string).collect();
         (addresses.join(","), wanted.by_dhcp, wanted.refusals)
     };
-    let by_dhcp = |host: &str, mac, known: Option<&str>| ByDhcp {
+    let by_dhcp = |host: &str, mac, known: Option<&str>| DhcpRequest {
         is_v6: false,
         host: host.to_owned(),
         mac,

@@ -10,7 +10,7 @@ fn pool(data: &[(&str, &str)]) -> Pool {
 }
 
 /// A cache with a pool configured, in which `web` has an endpoint.
-fn pooled(objects: &[Object]) -> Services {
+fn pooled(objects: &[ServiceObject]) -> ServiceCache {
     let mut services = services(Election::None, &[], &[("web", &["n1"])]);
     services.config.pool = Some(PoolName { namespace: "kube-system".to_owned(), name: "kubevip".to_owned() });
     services.replace(objects.iter().cloned());
@@ -18,12 +18,12 @@ fn pooled(objects: &[Object]) -> Services {
 }
 
 /// The Service with its `loadBalancerIP` in the status.
-fn assigned(object: Object) -> Object {
+fn assigned(object: ServiceObject) -> ServiceObject {
     let status = serde_json::json!({
         "loadBalancer": {"ingress": [{"ip": object.spec.load_balancer_ip}]},
         "conditions": [{"type": "vipcast.io/Assigned"}],
     });
-    Object { status: serde_json::from_value(status).unwrap(), ..object }
+    ServiceObject { status: serde_json::from_value(status).unwrap(), ..object }
 }
 
 /// What the allocator grants to the oldest Service, if that needs an allocation.
@@ -40,7 +40,7 @@ fn replaced_service_is_announced_until_its_allocation_is_restored() {
     for (before, after) in [(5, 5), (50, 1)] {
         let mut web = assigned(object("web", 1, before, 80, "Cluster"));
         web.spec.load_balancer_ip = None;
-        let asked = pooled(&[web]).asked(&host());
+        let asked = pooled(&[web]).desired_for(&host());
         assert_eq!(asked.verdicts[0].served, [ip(before)]);
         assert!(!asked.verdicts[0].is_status_wrong);
         assert_eq!(granted(&asked), Some(vec![ip(after)]));
@@ -54,7 +54,7 @@ fn service_that_changes_into_a_conflict_is_refused() {
     for edited in [older(80, "Cluster"), older(81, "Local")] {
         let mut services = pooled(&[older(81, "Cluster"), web.clone()]);
         services.replace([edited, web.clone()].into_iter());
-        let verdicts = services.asked(&host()).verdicts;
+        let verdicts = services.desired_for(&host()).verdicts;
         let outcome: Vec<_> = verdicts.iter().map(|one| (one.addresses.len(), one.is_status_wrong)).collect();
         assert_eq!(outcome, [(0, true), (1, false)]);
     }
@@ -65,11 +65,11 @@ fn unusable_and_foreign_addresses_are_neither_accepted_nor_allocated() {
     let mut foreign = assigned(object("foreign", 1, 1, 443, "Cluster"));
     foreign.spec.load_balancer_class = Some("metallb".to_owned());
     foreign.spec.cluster_ips = vec![ip(2).to_string()];
-    let reconcile = |web: Object| {
+    let reconcile = |web: ServiceObject| {
         let mut services = pooled(&[foreign.clone(), web]);
         services.admission.subnets =
             ["10.0.0.1/30", "10.0.0.6/30", "10.0.0.8/31"].map(|text| text.parse::<IpNetwork>().unwrap()).into();
-        services.asked(&host())
+        services.desired_for(&host())
     };
     let web = |last| object("web", 2, last, 80, "Cluster");
     for (last, reason) in [(1, "assigned to a/foreign"), (3, "broadcast address"), (4, "network address")] {
@@ -85,7 +85,7 @@ fn unusable_and_foreign_addresses_are_neither_accepted_nor_allocated() {
 }
 
 /// `web` with an allocation, a `loadBalancerIP` and IP families.
-fn allocated(addresses: &str, requested: u8, families: &[&str]) -> Object {
+fn allocated(addresses: &str, requested: u8, families: &[&str]) -> ServiceObject {
     let mut web = object("web", 1, requested, 80, "Cluster");
     web.annotations = [ADDRESSES, ALLOCATED].map(|key| (key.to_owned(), addresses.to_owned())).into();
     web.spec.ip_families = families.iter().map(ToString::to_string).collect();
@@ -105,35 +105,35 @@ fn allocation_follows_edits_of_the_spec() {
         (allocated("10.0.0.5,fd00::1", 5, &["IPv4"]), Some(vec![ip(5)])),
     ];
     for (web, expected) in cases {
-        assert_eq!(granted(&pooled(std::slice::from_ref(&web)).asked(&host())), expected, "{web:?}");
+        assert_eq!(granted(&pooled(std::slice::from_ref(&web)).desired_for(&host())), expected, "{web:?}");
     }
 }
 
 #[test]
 fn annotation_of_the_owner_or_an_earlier_release_keeps_precedence() {
-    let asked = pooled(&[with(&object("web", 1, 6, 80, "Cluster"), ADDRESSES, "10.0.0.5")]).asked(&host());
+    let asked = pooled(&[with(&object("web", 1, 6, 80, "Cluster"), ADDRESSES, "10.0.0.5")]).desired_for(&host());
     assert_eq!((&asked.verdicts[0].served, granted(&asked)), (&vec![ip(5)], None));
     assert!(asked.verdicts[0].refusals[0].contains("is overridden by"));
 }
 
 #[test]
 fn occupied_address_is_replaced_unless_it_was_announced_or_pinned() {
-    let host = Host { answered_elsewhere: [(ip(1), "in use".to_owned())].into(), ..host() };
+    let host = HostState { answered_elsewhere: [(ip(1), "in use".to_owned())].into(), ..host() };
     let web = allocated("10.0.0.1", 1, &["IPv4"]);
     for (key, value) in [("kube-vip.io/vipHost", "n1"), (PINNED, "10.0.0.1")] {
         let mut web = web.clone();
         web.annotations.insert(key.to_owned(), value.to_owned());
-        assert_eq!(granted(&pooled(&[web]).asked(&host)), None, "{key}");
+        assert_eq!(granted(&pooled(&[web]).desired_for(&host)), None, "{key}");
     }
-    assert_eq!(granted(&pooled(&[web]).asked(&host)), Some(vec![ip(2)]));
+    assert_eq!(granted(&pooled(&[web]).desired_for(&host)), Some(vec![ip(2)]));
 }
 
 /// The number of addresses and the warnings of the newest Service in strict mode.
-fn strict(objects: &[Object]) -> (usize, String) {
+fn strict(objects: &[ServiceObject]) -> (usize, String) {
     let mut services = pooled(objects);
     services.admission.pool =
         pool(&[("strict", "true"), ("range-global", "10.0.0.1-10.0.0.9"), ("range-c", "10.0.0.20-10.0.0.29")]);
-    let verdict = services.asked(&host()).verdicts.pop().unwrap();
+    let verdict = services.desired_for(&host()).verdicts.pop().unwrap();
     (verdict.addresses.len(), verdict.refusals.concat())
 }
 
@@ -151,7 +151,7 @@ fn strict_mode_confines_new_requests_to_the_pool_of_the_namespace() {
 fn strict_mode_requires_consent_to_share_across_namespaces() {
     for (namespace, consent, expected) in [("a", "", 1), ("b", "", 0), ("b", "c", 0), ("b", "c, b", 1), ("b", "*", 1)] {
         let web = with(&assigned(object("web", 1, 1, 80, "Cluster")), "vipcast.io/share-with", consent);
-        let guest = Object { namespace: namespace.to_owned(), ..object("guest", 2, 1, 81, "Cluster") };
+        let guest = ServiceObject { namespace: namespace.to_owned(), ..object("guest", 2, 1, 81, "Cluster") };
         assert_eq!(strict(&[web, with(&guest, "vipcast.io/share-with", "*")]).0, expected, "{namespace} {consent}");
     }
 }

@@ -1,0 +1,229 @@
+//! Decides which of its requested addresses each Service gets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::{HostState, Reconciliation, ReservedBy, ServiceCache};
+use crate::base::vip::{Nodes, ObjectName};
+use crate::controller::limits::{MAX_ADDRESSES, MAX_ELECTED_ADDRESSES};
+use crate::controller::request::{Port, Wanted};
+use crate::settings::Election;
+
+/// A Service with the addresses that it may use.
+pub(super) struct Admitted<'a> {
+    pub(super) name: &'a ObjectName,
+    pub(super) wanted: &'a Arc<Wanted>,
+    pub(super) nodes: Nodes,
+    pub(super) addresses: Vec<IpAddr>,
+    pub(super) refusals: Vec<String>,
+}
+
+/// The Services that already use an address.
+struct Usage<'a> {
+    first: &'a ObjectName,
+    users: Vec<&'a ObjectName>,
+    /// The request of the first Service.
+    wanted: &'a Wanted,
+    nodes: Nodes,
+    ports: BTreeMap<&'a Port, &'a ObjectName>,
+}
+
+type Usages<'a> = BTreeMap<IpAddr, Usage<'a>>;
+
+impl<'a> Usage<'a> {
+    /// Records that a Service uses an address.
+    fn add(all: &mut Usages<'a>, address: IpAddr, name: &'a ObjectName, wanted: &'a Wanted, nodes: &Nodes) {
+        let new = || Usage { first: name, users: Vec::new(), wanted, nodes: nodes.clone(), ports: BTreeMap::new() };
+        let usage = all.entry(address).or_insert_with(new);
+        usage.users.push(name);
+        usage.ports.extend(wanted.ports.iter().map(|port| (port, name)));
+    }
+
+    /// Why a Service cannot share the address, as a phrase that follows the address.
+    fn refusal(&self, wanted: &Wanted) -> Option<String> {
+        for port in &wanted.ports {
+            if let Some(other) = self.ports.get(port) {
+                return Some(format!("is already used by {other} on port {}/{}", port.port, port.protocol));
+            }
+        }
+
+        let first = self.first;
+        if self.wanted.is_local != wanted.is_local {
+            return Some(format!("cannot be shared with {first}, which has a different externalTrafficPolicy"));
+        }
+        // Services that already share the address keep it, as with kube-vip.
+        let is_shared_already = wanted.ingress.iter().any(|address| self.wanted.ingress.contains(address));
+        if self.wanted.selector != wanted.selector && !is_shared_already {
+            return Some(format!(
+                "cannot be shared with {first}, which has externalTrafficPolicy Local and a different selector"
+            ));
+        }
+        None
+    }
+}
+
+/// The use of addresses during one reconciliation.
+struct AddressUse<'a> {
+    /// By the Services that have them in their status. These take precedence over older Services.
+    kept: Usages<'a>,
+    /// By the Services that have been admitted so far.
+    admitted: Usages<'a>,
+}
+
+impl<'a> AddressUse<'a> {
+    fn users(&self, address: IpAddr) -> &[&'a ObjectName] {
+        let usage = self.kept.get(&address).or(self.admitted.get(&address));
+        usage.map_or(&[], |usage| &usage.users)
+    }
+
+    /// The nodes of the Services that this one can share an address with.
+    fn shared_nodes(&self, wanted: &Wanted) -> Option<Nodes> {
+        let mut usages = wanted.addresses.iter().filter_map(|address| self.admitted.get(address));
+        usages.find(|usage| usage.refusal(wanted).is_none()).map(|usage| usage.nodes.clone())
+    }
+
+    /// Why other Services keep this one from an address, as a phrase that follows the address.
+    fn refusal(&self, service: &Admitted<'_>, address: IpAddr) -> Option<String> {
+        if let Some(kept) = self.kept.get(&address)
+            && !kept.users.contains(&service.name)
+            && let Some(refusal) = kept.refusal(service.wanted)
+        {
+            return Some(refusal);
+        }
+
+        let usage = self.admitted.get(&address)?;
+        if let Some(refusal) = usage.refusal(service.wanted) {
+            return Some(refusal);
+        }
+        (usage.nodes != service.nodes)
+            .then(|| format!("cannot be shared with {}, which is announced from different nodes", usage.first))
+    }
+}
+
+impl ServiceCache {
+    /// Resolves address conflicts between Services, and adds each Service with the addresses that it keeps.
+    pub(super) fn add_services(&self, outcome: &mut Reconciliation, host: &HostState) {
+        let mut by_age: Vec<(&ObjectName, &Arc<Wanted>)> = self.all.iter().collect();
+        by_age.sort_by_key(|(name, wanted)| (wanted.created, *name));
+        let mut used = AddressUse { kept: self.holders(&by_age), admitted: Usages::new() };
+        let limit = if self.config.election == Election::None { MAX_ADDRESSES } else { MAX_ELECTED_ADDRESSES };
+        let mut room = limit.saturating_sub(used.kept.len());
+
+        for (name, wanted) in by_age {
+            // Services that share an address are served by the same nodes.
+            let nodes = used.shared_nodes(wanted).unwrap_or_else(|| self.nodes(name, wanted));
+            let mut service =
+                Admitted { name, wanted, nodes, addresses: Vec::new(), refusals: wanted.refusals.clone() };
+            for &address in &wanted.addresses {
+                let is_unused = used.users(address).is_empty();
+                if let Some(refusal) = self.refusal(&service, address, &used, &outcome.asked.reserved) {
+                    service.refusals.push(format!("{address} {refusal}; choose a different address"));
+                } else if is_unused && room == 0 {
+                    service.refusals.push(format!(
+                        "{address} would exceed the limit of {limit} Service addresses; delete a Service, or share an \
+                         address"
+                    ));
+                } else {
+                    room -= usize::from(is_unused);
+                    service.addresses.push(address);
+                }
+            }
+
+            for &address in &service.addresses {
+                Usage::add(&mut used.admitted, address, name, wanted, &service.nodes);
+            }
+            service.refusals.extend(self.admission.warnings(name, wanted, &service.addresses));
+            self.add_service(outcome, host, service);
+        }
+    }
+
+    /// The first reason why a Service cannot use an address, as a phrase that follows the address.
+    fn refusal(
+        &self,
+        service: &Admitted<'_>,
+        address: IpAddr,
+        used: &AddressUse<'_>,
+        reserved: &BTreeMap<IpAddr, ReservedBy>,
+    ) -> Option<String> {
+        self.admission
+            .refusal(service.wanted, address)
+            .or_else(|| self.reservation(*reserved.get(&address)?, service.wanted))
+            .or_else(|| self.admission.strict_refusal(service.name, service.wanted, address, used.users(address)))
+            .or_else(|| used.refusal(service, address))
+    }
+
+    /// Why a Service cannot use a reserved address, as a phrase that follows the address.
+    fn reservation(&self, reserved_by: ReservedBy, wanted: &Wanted) -> Option<String> {
+        let reason = match reserved_by {
+            ReservedBy::ApiServer => "belongs to an API server",
+            ReservedBy::ClusterIp => "is a Service's ClusterIP",
+            ReservedBy::Router => "belongs to a router",
+            ReservedBy::ControlPlane => return self.admission.control_plane_refusal(wanted),
+            ReservedBy::Node => "belongs to a node",
+        };
+        Some(reason.to_owned())
+    }
+
+    /// The Services that keep the addresses in their status. If two of them conflict, the one edited last loses.
+    fn holders<'a>(&self, by_age: &[(&'a ObjectName, &'a Arc<Wanted>)]) -> Usages<'a> {
+        let mut order = by_age.to_vec();
+        order.sort_by_key(|(name, _)| self.edits.get(*name).copied());
+
+        let mut holders = Usages::new();
+        for (name, wanted) in order {
+            for address in wanted.addresses.iter().filter(|address| wanted.ingress.contains(address)) {
+                if holders.get(address).is_none_or(|usage| usage.refusal(wanted).is_none()) {
+                    Usage::add(&mut holders, *address, name, wanted, &Nodes::All);
+                }
+            }
+        }
+        holders
+    }
+
+    /// The addresses that no Service can have. A later source overrides an earlier one.
+    pub(super) fn reserved(&self, host: &HostState) -> BTreeMap<IpAddr, ReservedBy> {
+        let mut reserved = BTreeMap::new();
+        for address in self.node_addresses(host).into_iter().chain(self.admission.broadcasts()) {
+            reserved.insert(address, ReservedBy::Node);
+        }
+
+        // Without a pool, only the ClusterIPs that a Service requests matter.
+        let requested: BTreeSet<&IpAddr> = self.all.values().flat_map(|wanted| &wanted.addresses).collect();
+        for address in self.cluster_ips.values().flatten() {
+            if self.config.pool.is_some() || requested.contains(address) {
+                reserved.insert(*address, ReservedBy::ClusterIp);
+            }
+        }
+
+        reserved.extend(self.config.reserved.iter().map(|address| (*address, ReservedBy::ControlPlane)));
+        reserved.extend(&host.reserved);
+        let api = ObjectName::new("default", "kubernetes");
+        let servers = self.slices(&api).flat_map(|slice| &slice.servers);
+        reserved.extend(servers.map(|address| (*address, ReservedBy::ApiServer)));
+        reserved
+    }
+
+    /// The addresses of this host and of the Nodes, apart from those that belong to Services.
+    fn node_addresses(&self, host: &HostState) -> Vec<IpAddr> {
+        let mut addresses = Vec::new();
+        for address in &host.addresses {
+            // Addresses left by kube-vip carry no mark. Only a Service's status shows that they are not the host's own.
+            let is_in_node = host.nodes.as_ref().is_some_and(|nodes| nodes.contains(address));
+            let is_leftover = host.floating.contains(address) && !self.host_addresses.contains(address) && !is_in_node;
+            if !is_leftover {
+                addresses.push(*address);
+            }
+        }
+
+        // An assigned address stays with its Service even if a kubelet reports it as a node address.
+        let mut assigned = BTreeSet::<&IpAddr>::new();
+        for wanted in self.all.values().filter(|wanted| wanted.is_assigned || wanted.vip_host.is_some()) {
+            assigned.extend(wanted.addresses.iter().filter(|address| wanted.ingress.contains(address)));
+        }
+        addresses.extend(host.nodes.iter().flatten().filter(|address| !assigned.contains(address)));
+
+        addresses.retain(|address| !host.bound.contains(address) && !self.previous_addresses.contains(address));
+        addresses
+    }
+}
