@@ -94,7 +94,7 @@ mod daemon {
 
     use super::{Asked, Host, Services, Writer};
     use crate::base::publish;
-    use crate::controller::demand::Reconciled;
+    use crate::controller::reconciled::Reconciled;
     use crate::controller::{Reporting, run_reconciler};
     use crate::host::net::Links;
     use crate::integrations::kube::Endpoints;

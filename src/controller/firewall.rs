@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use crate::announcer::State;
 use crate::base::clock::{now, sleep_until};
 use crate::base::vip::Vip;
-use crate::controller::demand::Reconciled;
+use crate::controller::reconciled::Reconciled;
 use crate::controller::{Asked, Port};
 use crate::host::net::{Allowed, Firewall};
 

@@ -12,13 +12,13 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::demand::Reconciled;
 use super::egress::Pods;
 use super::ipam::pool::Pool;
 use super::metrics::Metrics;
 use super::names::Lookup;
 use super::needs::PodCache;
-use super::rest::Rest;
+use super::pacer::Rest;
+use super::reconciled::Reconciled;
 use super::{HostState, Readiness, Service, ServiceCache, Slice, object, objects, ready_of_endpoints, ready_of_slice};
 use crate::base::clock::{Timer, now};
 use crate::base::memory;

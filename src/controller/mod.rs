@@ -7,7 +7,6 @@
 
 mod admission;
 mod annotations;
-pub(crate) mod demand;
 #[cfg(feature = "daemon")]
 pub(crate) mod effects;
 mod egress;
@@ -18,10 +17,8 @@ mod firewall;
 mod flush;
 #[cfg(feature = "daemon")]
 mod follow;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
-pub(crate) mod hints;
+mod hints;
 pub(crate) mod ipam;
-pub(crate) mod limits;
 #[cfg(feature = "daemon")]
 mod metrics;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon resolves names"))]
@@ -34,11 +31,14 @@ mod objects;
 mod owners;
 #[cfg(feature = "daemon")]
 mod ownership;
+#[cfg(feature = "daemon")]
+mod pacer;
+#[cfg(feature = "daemon")]
+mod placement;
 mod readiness;
 mod reconcile;
-pub(crate) mod request;
-#[cfg(feature = "daemon")]
-pub(crate) mod rest;
+pub(crate) mod reconciled;
+mod request;
 #[cfg(feature = "daemon")]
 mod status;
 #[cfg(feature = "daemon")]

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use futures::future::OptionFuture;
 use tokio::sync::watch;
 
-use super::demand::Reconciled;
 use super::needs::{Holder, Needs, Target};
+use super::reconciled::Reconciled;
 use crate::announcer::State;
 use crate::base::clock::sleep_until;
 use crate::base::time::Instant;

@@ -13,9 +13,10 @@ use ipnetwork::IpNetwork;
 
 use super::Readiness;
 use super::admission::Admission;
-use super::demand::{Demand, Reconciled};
-use super::hints::Hints;
 use super::ipam::record::Record;
+use crate::controller::reconciled::Reconciled;
+use crate::ownership::placement::demand::Demand;
+use crate::ownership::placement::hints::Hints;
 
 use super::names::Names;
 use super::needs::{Needs, PodCache, Requests};
@@ -236,7 +237,7 @@ impl ServiceCache {
                 self.requests.insert(name.clone(), requests);
             }
         }
-        let hints = Hints::read(object, &previous, &mut wanted.refusals);
+        let hints = super::hints::read(object, &previous, &mut wanted.refusals);
         if hints != Hints::default() {
             self.hints.insert(name.clone(), Arc::new(hints));
         }

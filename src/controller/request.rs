@@ -7,14 +7,13 @@ use serde::{Deserialize, Deserializer};
 
 use super::ipam::record::{ALLOCATED, Record};
 use crate::base::vip::{Attributes, Interface, ObjectName};
+use crate::ownership::placement::hints::INTERFACE;
 use crate::settings::{ServicesConfig, attributes, listed, shortened, virtual_ip};
 
 /// Comma-separated addresses and DNS names. Takes precedence over all other sources.
 pub(super) const ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
 /// Excludes the Service from vipcast.
 const IGNORE: &str = "kube-vip.io/ignore";
-/// The interface to bind the addresses to.
-pub(crate) const INTERFACE: &str = "kube-vip.io/serviceInterface";
 /// A lease that Services share.
 const LEASE: &str = "kube-vip.io/leaseName";
 /// Gives the Service a dedicated lease.

@@ -13,11 +13,12 @@ use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts, Fitness, Nodes, ObjectName};
-use crate::controller::demand::Reconciled;
 use crate::controller::effects::{Effects, Reporter};
 use crate::controller::follow::run_reconciler;
 use crate::controller::ipam::pool::Pool;
 use crate::controller::ownership::Ownership;
+use crate::controller::placement::{Channels, PlacementSetup};
+use crate::controller::reconciled::Reconciled;
 use crate::controller::writer::Reporting;
 use crate::controller::{
     Allocator, Asked, DhcpLeaser, HostState, ReservedBy, ServiceWriter, egress, firewall, flush, owners, vlan,
@@ -33,7 +34,7 @@ use crate::ownership::election::store::SharedStore;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 use crate::ownership::election::store::owned::{OwnedStore, Owners};
 use crate::ownership::node_state::{NodeState, page_at};
-use crate::ownership::placement::{Channels, Placements, Setup};
+use crate::ownership::placement::Placements;
 use crate::protocols::bgp::PeerHost;
 use crate::settings::options::SERVICES_LEASE;
 use crate::settings::{Config, Features, LeaseConfig, Register, ServicesConfig};
@@ -53,7 +54,7 @@ pub(crate) struct ControllerOutputs {
     /// The other nodes, if no election reports them.
     pub(crate) neighbours: Option<watch::Receiver<Vec<Neighbour>>>,
     /// Placement, which starts after the elections. It adds the claims of Services to the facts.
-    pub(crate) placement: Option<Setup>,
+    pub(crate) placement: Option<PlacementSetup>,
     /// The owners of this node's Leases and of per-Service leases.
     owners: watch::Receiver<Owners>,
 }
@@ -128,7 +129,8 @@ pub(crate) fn start(
     let lease = services.lease.clone().or_else(|| features.services_lease.clone()).unwrap_or_else(default_lease);
     let channels =
         Channels { reconciled, inventory: inventory.clone(), asked, placements, leases, facts: facts.clone() };
-    let setup = Setup::new((config, features, services), &lease, interface, (store, channels, node_state.clone()));
+    let setup =
+        PlacementSetup::new((config, features, services), &lease, interface, (store, channels, node_state.clone()));
     tasks.spawn("Lease owners", owners::follow(config, setup.member_lease(), inventory, outputs.asked.clone(), owners));
     outputs.placement = Some(setup);
 

@@ -11,7 +11,7 @@ pub(crate) mod liveness;
 #[cfg(feature = "daemon")]
 pub(crate) mod node_state;
 pub(crate) mod paxos;
-#[cfg(feature = "daemon")]
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
 pub(crate) mod placement;
 #[expect(dead_code, reason = "placement does not use it yet")]
 pub(crate) mod session;

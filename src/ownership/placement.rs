@@ -10,34 +10,50 @@
 //! An address changes owner only after the owner has acknowledged the change, or after its epoch was revoked by
 //! compare-and-swap. Safety therefore does not depend on there being a single coordinator.
 //!
-//! [`agent::Agent`] makes all decisions without I/O; `driver` connects it to the API and to the other components.
+//! [`agent::Agent`] makes all decisions without I/O; the Services controller connects it to the API and the announcer.
 
-mod absence;
-mod agent;
-mod choice;
-mod driver;
-mod duties;
-mod eligibility;
-mod fencing;
-mod grace;
-mod heartbeats;
-mod log;
-mod membership;
-mod output;
-mod plan;
-mod planner;
-mod profile;
-mod proxy;
-mod records;
-mod recovery;
-mod report;
-mod roster;
-mod shutdown;
-mod succession;
-#[cfg(test)]
+#[cfg(feature = "daemon")]
+pub(crate) mod absence;
+#[cfg(feature = "daemon")]
+pub(crate) mod agent;
+#[cfg(feature = "daemon")]
+pub(crate) mod choice;
+pub(crate) mod demand;
+#[cfg(feature = "daemon")]
+pub(crate) mod duties;
+#[cfg(feature = "daemon")]
+pub(crate) mod eligibility;
+#[cfg(feature = "daemon")]
+pub(crate) mod fencing;
+#[cfg(feature = "daemon")]
+pub(crate) mod grace;
+#[cfg(feature = "daemon")]
+pub(crate) mod heartbeats;
+pub(crate) mod hints;
+#[cfg(feature = "daemon")]
+pub(crate) mod membership;
+#[cfg(feature = "daemon")]
+pub(crate) mod plan;
+#[cfg(feature = "daemon")]
+pub(crate) mod planner;
+#[cfg(feature = "daemon")]
+pub(crate) mod records;
+#[cfg(feature = "daemon")]
+pub(crate) mod recovery;
+#[cfg(feature = "daemon")]
+pub(crate) mod report;
+#[cfg(feature = "daemon")]
+pub(crate) mod role;
+#[cfg(feature = "daemon")]
+pub(crate) mod roster;
+#[cfg(feature = "daemon")]
+pub(crate) mod shutdown;
+#[cfg(feature = "daemon")]
+pub(crate) mod succession;
+#[cfg(feature = "daemon")]
+pub(crate) mod summary;
+#[cfg(all(test, feature = "daemon"))]
 mod tests;
 
-pub(crate) use driver::Channels;
-pub(crate) use driver::Setup;
-pub(crate) use output::Placements;
-pub(crate) use shutdown::Handle;
+#[cfg(feature = "daemon")]
+pub(crate) use {shutdown::Handle, summary::Placements};

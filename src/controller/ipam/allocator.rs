@@ -16,7 +16,7 @@ use super::record::{ALLOCATED, PINNED, Record};
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::time::{Instant, Said, Until};
 use crate::base::vip::{Facts, Mandate, Nodes, ObjectName, Tenure};
-use crate::controller::request::{ADDRESSES, INTERFACE};
+use crate::controller::request::ADDRESSES;
 use crate::controller::status::{REQUEST_TIMEOUT, revise};
 use crate::controller::writer::ServiceWriter;
 use crate::controller::{Asked, Origin, Service, Verdict, Wanted, object, read};
@@ -24,6 +24,7 @@ use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::follow::list_all;
 use crate::integrations::kube::{CallError, Refusal, Route};
 use crate::ownership::election::record::RESUMED;
+use crate::ownership::placement::hints::INTERFACE;
 use crate::settings::ServicesConfig;
 
 /// The label of a Service that has its address from a pool, as kube-vip-cloud-provider writes it.

@@ -6,9 +6,12 @@ use std::sync::Arc;
 
 use super::{HostState, Reconciliation, ReservedBy, ServiceCache};
 use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::limits::{MAX_ADDRESSES, MAX_ELECTED_ADDRESSES};
 use crate::controller::request::{Port, Wanted};
+use crate::ownership::placement::demand::MAX_ELECTED_ADDRESSES;
 use crate::settings::Election;
+
+/// The supported number of addresses if every node advertises all of them.
+const MAX_ADDRESSES: usize = 10_000;
 
 /// A Service with the addresses that it may use.
 pub(super) struct Admitted<'a> {

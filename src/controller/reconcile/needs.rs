@@ -6,9 +6,9 @@ use std::sync::Arc;
 use super::{EndpointSync, ServiceCache};
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::egress::{EGRESS, Pods};
-use crate::controller::hints::Hints;
 use crate::controller::needs::{Holder, Needs};
 use crate::controller::{Readiness, Wanted};
+use crate::ownership::placement::hints::Hints;
 
 impl ServiceCache {
     /// Keeps the addresses of endpoints only while a Service has egress. Returns whether they have to be listed again.
@@ -66,8 +66,8 @@ impl ServiceCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::demand::Reconciled;
     use crate::controller::reconcile::tests::{host, name, object, services};
+    use crate::controller::reconciled::Reconciled;
     use crate::settings::Election;
 
     /// An egress Service with an unready pod on each of these nodes.

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use super::addresses::Admitted;
 use super::{EndpointSync, HostState, Reconciliation, ReservedBy, ServiceCache, Verdict};
 use crate::base::vip::{Attributes, Claim, Interface, Nodes, ObjectName, Owner, Vip};
-use crate::controller::demand::{Demand, History};
 use crate::controller::request::{ADDRESSES, OPTIONS, family_name};
 use crate::controller::{Origin, Readiness, Wanted};
+use crate::ownership::placement::demand::{Demand, History};
 
 /// Why this node cannot serve an address.
 enum Absence {

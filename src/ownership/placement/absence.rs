@@ -16,17 +16,17 @@ const OUTAGE_PERIODS: u32 = 2;
 const PLAN_PERIODS: u32 = 6;
 
 /// What the owner observes while it is absent.
-pub(super) struct Observation<'a> {
-    pub(super) evidence: &'a Evidence,
-    pub(super) is_fenced: bool,
-    pub(super) is_store_failing: bool,
+pub(crate) struct Observation<'a> {
+    pub(crate) evidence: &'a Evidence,
+    pub(crate) is_fenced: bool,
+    pub(crate) is_store_failing: bool,
     /// Whether a live member's Lease says that it serves this node's addresses.
-    pub(super) is_reported_replaced: bool,
+    pub(crate) is_reported_replaced: bool,
 }
 
 /// A period in which an owner does not serve, and may have been replaced.
 #[derive(Clone, Debug)]
-pub(super) struct Absence {
+pub(crate) struct Absence {
     /// The processes that may have taken over.
     successors: Vec<Key>,
     retry_period: Duration,
@@ -38,12 +38,12 @@ pub(super) struct Absence {
 }
 
 impl Absence {
-    pub(super) const fn new(successors: Vec<Key>, retry_period: Duration) -> Self {
+    pub(crate) const fn new(successors: Vec<Key>, retry_period: Duration) -> Self {
         Self { successors, retry_period, has_seen_outage: false, answer_deadline: None, plan_deadline: None }
     }
 
     /// Applies an observation, and returns whether the owner may serve again.
-    pub(super) fn is_over(&mut self, now: Instant, observation: &Observation<'_>) -> bool {
+    pub(crate) fn is_over(&mut self, now: Instant, observation: &Observation<'_>) -> bool {
         let evidence = observation.evidence;
         self.has_seen_outage |= observation.is_store_failing;
         let has_store = !observation.is_fenced && !observation.is_store_failing;
@@ -76,7 +76,7 @@ impl Absence {
     }
 
     /// When to call [`Self::is_over`] again.
-    pub(super) const fn deadlines(&self) -> [Option<Instant>; 2] {
+    pub(crate) const fn deadlines(&self) -> [Option<Instant>; 2] {
         [self.answer_deadline, self.plan_deadline]
     }
 }

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::choice::Strategy;
+use super::demand::{Demand, History};
 use super::duties::{Duties, Duty, Local};
 use super::grace::Grace;
 use super::membership::{Content, Failure, Membership, Request, Response};
@@ -22,7 +23,6 @@ use super::roster::{Member, Roster, Sighting};
 use super::succession::Succession;
 use crate::base::time::{Instant, Until, lifetime};
 use crate::base::vip::ObjectName;
-use crate::controller::demand::{Demand, History};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::Version;
@@ -36,22 +36,22 @@ const FALLBACK_OVERLAP: Duration = Duration::from_millis(1500);
 
 /// The fixed settings of an agent.
 #[derive(Clone, Debug)]
-pub(super) struct Settings {
-    pub(super) lease: LeaseConfig,
-    pub(super) node: String,
-    pub(super) instance: String,
+pub(crate) struct Settings {
+    pub(crate) lease: LeaseConfig,
+    pub(crate) node: String,
+    pub(crate) instance: String,
     /// `None` if there is no election, so that every eligible node advertises every address.
-    pub(super) strategy: Option<Strategy>,
+    pub(crate) strategy: Option<Strategy>,
     /// The configured step of the AS path fence. Zero turns it off, and `None` leaves it to the coordinator.
-    pub(super) fence: Option<u8>,
-    pub(super) medium: Medium,
+    pub(crate) fence: Option<u8>,
+    pub(crate) medium: Medium,
     /// Whether owners keep serving while the API is down.
-    pub(super) has_holdover: bool,
+    pub(crate) has_holdover: bool,
 }
 
 /// What decides which addresses this node serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(crate) enum Mode {
     /// Nothing yet.
     Pending,
     /// The plan.
@@ -62,7 +62,7 @@ pub(super) enum Mode {
 
 /// The records that this node needs to watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scope {
+pub(crate) enum Scope {
     /// The plan and all members.
     All,
     /// The plan and the coordinator.
@@ -75,7 +75,7 @@ pub(super) enum Scope {
 
 /// A watch event.
 #[derive(Clone, Debug)]
-pub(super) enum Event {
+pub(crate) enum Event {
     /// A complete list.
     List {
         scope: Scope,
@@ -90,40 +90,40 @@ pub(super) enum Event {
 
 /// A write by the coordinator, or a revocation by a successor. Each replaces `version`, or creates the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Command {
+pub(crate) enum Command {
     Plan { version: Option<Version>, plan: Plan },
     Revoke { version: Version, report: Box<Report> },
 }
 
 /// The state of the other components.
-pub(super) struct Inputs<'a> {
+pub(crate) struct Inputs<'a> {
     /// `None` until the Services and this node's health are known.
-    pub(super) profile: Option<&'a Profile>,
-    pub(super) demands: &'a [Demand],
-    pub(super) inventory: &'a Inventory,
-    pub(super) holder: Holder,
+    pub(crate) profile: Option<&'a Profile>,
+    pub(crate) demands: &'a [Demand],
+    pub(crate) inventory: &'a Inventory,
+    pub(crate) holder: Holder,
     /// The term of the Services lease, if this node holds it.
-    pub(super) term: Option<u64>,
-    pub(super) census: Census,
-    pub(super) local: &'a dyn Fn(IpAddr) -> Local,
+    pub(crate) term: Option<u64>,
+    pub(crate) census: Census,
+    pub(crate) local: &'a dyn Fn(IpAddr) -> Local,
     /// The holder of the per-Service lease that covers an address.
-    pub(super) lease_holder: &'a dyn Fn(&Demand) -> Option<String>,
+    pub(crate) lease_holder: &'a dyn Fn(&Demand) -> Option<String>,
 }
 
 /// What to do next.
 #[derive(Debug, Default)]
-pub(super) struct Actions {
-    pub(super) request: Option<Request>,
-    pub(super) command: Option<Command>,
-    pub(super) deadline: Option<Instant>,
+pub(crate) struct Actions {
+    pub(crate) request: Option<Request>,
+    pub(crate) command: Option<Command>,
+    pub(crate) deadline: Option<Instant>,
     /// Whether the mode, the plan, the duties or the members have changed since the last call.
-    pub(super) is_changed: bool,
+    pub(crate) is_changed: bool,
     /// Whether the watch is to be replaced, because it has missed a change.
-    pub(super) is_watch_stale: bool,
+    pub(crate) is_watch_stale: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Agent {
+pub(crate) struct Agent {
     settings: Settings,
     membership: Membership,
     roster: Roster,
@@ -169,7 +169,7 @@ pub(super) struct Agent {
 }
 
 impl Agent {
-    pub(super) fn new(settings: Settings) -> Self {
+    pub(crate) fn new(settings: Settings) -> Self {
         let Settings { lease, node, instance, strategy, fence, medium, .. } = &settings;
         let start = Instant::from_boot(Duration::ZERO);
         Self {
@@ -205,43 +205,43 @@ impl Agent {
         }
     }
 
-    pub(super) const fn settings(&self) -> &Settings {
+    pub(crate) const fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    pub(super) const fn mode(&self) -> Mode {
+    pub(crate) const fn mode(&self) -> Mode {
         self.mode
     }
 
-    pub(super) const fn membership(&self) -> &Membership {
+    pub(crate) const fn membership(&self) -> &Membership {
         &self.membership
     }
 
-    pub(super) const fn roster(&self) -> &Roster {
+    pub(crate) const fn roster(&self) -> &Roster {
         &self.roster
     }
 
     /// The plan, if it is in force.
-    pub(super) fn plan(&self) -> Option<&Plan> {
+    pub(crate) fn plan(&self) -> Option<&Plan> {
         self.plan.as_ref().filter(|_| self.mode == Mode::Placed)
     }
 
-    pub(super) const fn duties(&self) -> &BTreeMap<IpAddr, Duty> {
+    pub(crate) const fn duties(&self) -> &BTreeMap<IpAddr, Duty> {
         self.duties.all()
     }
 
     /// Why Services are not served. Only the coordinator knows.
-    pub(super) const fn unserved(&self) -> &BTreeMap<ObjectName, String> {
+    pub(crate) const fn unserved(&self) -> &BTreeMap<ObjectName, String> {
         &self.decision.unserved
     }
 
     /// The failure of the last request, if any.
-    pub(super) fn failure(&self) -> Option<&Failure> {
+    pub(crate) fn failure(&self) -> Option<&Failure> {
         self.member_failure.as_ref().or(self.command_failure.as_ref())
     }
 
     /// The records to watch, if any.
-    pub(super) fn scope(&self, profile: Option<&Profile>, is_holder: bool) -> Option<Scope> {
+    pub(crate) fn scope(&self, profile: Option<&Profile>, is_holder: bool) -> Option<Scope> {
         if self.planner.is_some() {
             let is_large = self.plan.as_ref().is_some_and(|plan| plan.is_large);
             return Some(if is_large && !is_holder { Scope::Broadcast } else { Scope::All });
@@ -255,7 +255,7 @@ impl Agent {
     }
 
     /// Notes that the watch now has another scope. Timers continue for the members that the next list includes.
-    pub(super) fn restart_watch(&mut self, scope: Option<Scope>) {
+    pub(crate) fn restart_watch(&mut self, scope: Option<Scope>) {
         self.listed = None;
         if scope.is_none() {
             self.roster = Roster::default();
@@ -263,16 +263,16 @@ impl Agent {
     }
 
     /// Marks the [`Inputs`] as changed.
-    pub(super) const fn invalidate(&mut self) {
+    pub(crate) const fn invalidate(&mut self) {
         self.is_dirty = true;
     }
 
     /// Ends this node's epoch, so that its addresses can move at once. They must be withdrawn already.
-    pub(super) const fn release(&mut self) {
+    pub(crate) const fn release(&mut self) {
         self.is_released = true;
     }
 
-    pub(super) fn see(&mut self, at: Moment, event: Event) {
+    pub(crate) fn see(&mut self, at: Moment, event: Event) {
         match event {
             Event::List { scope, plan, members } => {
                 self.listed = Some(scope);
@@ -293,7 +293,7 @@ impl Agent {
     }
 
     /// Applies the response to a [`Request`].
-    pub(super) fn handle_response(&mut self, at: Moment, response: Response) {
+    pub(crate) fn handle_response(&mut self, at: Moment, response: Response) {
         let failure = match &response {
             Response::Failed(Failure::Conflict) | Response::Read(_) => self.member_failure.clone(),
             Response::Failed(failure) => Some(failure.clone()),
@@ -336,7 +336,7 @@ impl Agent {
     }
 
     /// Applies the result of a [`Command`].
-    pub(super) fn handle_result(&mut self, now: Instant, result: Result<(), Failure>) {
+    pub(crate) fn handle_result(&mut self, now: Instant, result: Result<(), Failure>) {
         self.sent = self.sent.take().map(|(_, version, _)| (now, version, false));
         if matches!(result, Err(Failure::Unavailable(_))) {
             self.grace.note_outage(now);
@@ -349,7 +349,7 @@ impl Agent {
         self.command_failure = failure;
     }
 
-    pub(super) fn poll(&mut self, at: Moment, inputs: &Inputs<'_>) -> Actions {
+    pub(crate) fn poll(&mut self, at: Moment, inputs: &Inputs<'_>) -> Actions {
         let Some(profile) = inputs.profile else { return Actions::default() };
         self.tend_failover(at.now);
         let is_changed = self.is_dirty || self.next_evaluation().is_some_and(|due| at.now >= due);

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::demand::Demand;
 use super::eligibility::{Candidate, Obstacle, explain};
 use super::plan::{Node, Plan};
 use super::planner::World;
@@ -14,15 +15,14 @@ use super::report::{Impairment, Penalty};
 use super::roster::{Member, Roster};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
-use crate::controller::demand::Demand;
 use crate::integrations::kube::inventory::Inventory;
 
 /// How long a preferred node must have been healthy before an address fails back to it.
-pub(super) const FAIL_BACK_DELAY: Duration = Duration::from_secs(10);
+pub(crate) const FAIL_BACK_DELAY: Duration = Duration::from_secs(10);
 
 /// How addresses without a preference are distributed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Strategy {
+pub(crate) enum Strategy {
     /// On as few nodes as possible.
     Pack,
     /// Evenly over all nodes.
@@ -30,12 +30,12 @@ pub(super) enum Strategy {
 }
 
 /// Demands that must be served by one node, oldest Service first.
-pub(super) type Unit<'a> = Vec<&'a Demand>;
+pub(crate) type Unit<'a> = Vec<&'a Demand>;
 
 type Members<'a> = Vec<(&'a Node, &'a Member)>;
 
 /// Groups the demands that are connected by a Service, an address or a lease name.
-pub(super) fn units(demands: &[Demand]) -> Vec<Unit<'_>> {
+pub(crate) fn units(demands: &[Demand]) -> Vec<Unit<'_>> {
     #[derive(PartialEq, Eq, PartialOrd, Ord)]
     enum Key<'a> {
         Service(&'a ObjectName),
@@ -64,10 +64,10 @@ pub(super) fn units(demands: &[Demand]) -> Vec<Unit<'_>> {
 
 /// The outcome for one unit.
 #[derive(Debug, Default)]
-pub(super) struct Choice<'a> {
-    pub(super) node: Option<Node>,
+pub(crate) struct Choice<'a> {
+    pub(crate) node: Option<Node>,
     /// The demands that the node cannot serve, each with the reason.
-    pub(super) unserved: Vec<(&'a Demand, String)>,
+    pub(crate) unserved: Vec<(&'a Demand, String)>,
 }
 
 /// An owner that other nodes outrank.
@@ -77,7 +77,7 @@ struct Displaced<'a> {
 }
 
 /// One round of choices, which tracks the load as it goes.
-pub(super) struct Chooser<'a> {
+pub(crate) struct Chooser<'a> {
     now: Instant,
     strategy: Strategy,
     coordinator: &'a str,
@@ -91,11 +91,11 @@ pub(super) struct Chooser<'a> {
     load: BTreeMap<Node, usize>,
     average: usize,
     /// When a fail-back becomes due.
-    pub(super) deadline: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
 }
 
 impl<'a> Chooser<'a> {
-    pub(super) fn new(strategy: Strategy, coordinator: &'a str, plan: &Plan, world: World<'a>) -> Self {
+    pub(crate) fn new(strategy: Strategy, coordinator: &'a str, plan: &Plan, world: World<'a>) -> Self {
         let World { roster, inventory, .. } = world;
         let now = world.at.now;
         let alive: Vec<_> = roster.alive(now).collect();
@@ -122,7 +122,7 @@ impl<'a> Chooser<'a> {
 
     /// Chooses the node for `unit`. It stays on `current` unless another node is healthier, it fails back, or one of
     /// the `newcomers` has fewer addresses.
-    pub(super) fn choose<'d>(
+    pub(crate) fn choose<'d>(
         &mut self,
         unit: &[&'d Demand],
         current: Option<&Node>,
@@ -175,7 +175,7 @@ impl<'a> Chooser<'a> {
     }
 
     /// Whether a lost carrier is all that keeps `node` from serving `demand`.
-    pub(super) fn lacks_carrier(&self, node: &Node, demand: &Demand) -> bool {
+    pub(crate) fn lacks_carrier(&self, node: &Node, demand: &Demand) -> bool {
         let obstacle = self.roster.get(node).and_then(|member| self.obstacle(node, member, demand));
         matches!(obstacle, Some(Obstacle::NoCarrier(_)))
     }

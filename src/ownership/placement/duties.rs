@@ -25,14 +25,14 @@ const MAX_CONFLICTS: usize = 64;
 
 /// How this node serves one address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Duty {
-    pub(super) term: u64,
-    pub(super) prepend: u8,
-    pub(super) tenure: Tenure,
+pub(crate) struct Duty {
+    pub(crate) term: u64,
+    pub(crate) prepend: u8,
+    pub(crate) tenure: Tenure,
     /// When the duty ends even if the node keeps renewing its Lease.
-    pub(super) limit: Option<Instant>,
+    pub(crate) limit: Option<Instant>,
     /// When this node began to serve the address in this term.
-    pub(super) since: Instant,
+    pub(crate) since: Instant,
 }
 
 impl Duty {
@@ -48,7 +48,7 @@ impl Duty {
 
 /// The state of an address on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Local {
+pub(crate) enum Local {
     /// Neither bound nor advertised.
     Absent,
     /// Bound or advertised, but not yet or no longer completely.
@@ -72,7 +72,7 @@ struct Failure {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Duties {
+pub(crate) struct Duties {
     all: BTreeMap<IpAddr, Duty>,
     failures: BTreeMap<IpAddr, Failure>,
     /// The next time at which a duty or a failure changes by itself.
@@ -80,31 +80,31 @@ pub(super) struct Duties {
 }
 
 impl Duties {
-    pub(super) const fn all(&self) -> &BTreeMap<IpAddr, Duty> {
+    pub(crate) const fn all(&self) -> &BTreeMap<IpAddr, Duty> {
         &self.all
     }
 
-    pub(super) const fn deadline(&self) -> Option<Instant> {
+    pub(crate) const fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
 
     /// Ends all duties by `limit`, because their epoch is over.
-    pub(super) fn retire(&mut self, limit: Instant) {
+    pub(crate) fn retire(&mut self, limit: Instant) {
         self.all.values_mut().for_each(|duty| *duty = duty.limited(limit));
     }
 
     /// Like [`Self::retire`], but yields each address to the first node that announces it.
-    pub(super) fn hand_over(&mut self, limit: Instant) {
+    pub(crate) fn hand_over(&mut self, limit: Instant) {
         self.all = self.all.iter().filter_map(|(address, duty)| Some((*address, duty.ending(limit)?))).collect();
     }
 
     /// Drops the addresses that are being handed over. A node that does not serve them has nothing to overlap with.
-    pub(super) fn end_handovers(&mut self) {
+    pub(crate) fn end_handovers(&mut self) {
         self.all.retain(|_, duty| duty.tenure != Tenure::Ending);
     }
 
     /// Follows `plan`. Without a plan, only the duties that are already ending remain.
-    pub(super) fn update(
+    pub(crate) fn update(
         &mut self,
         now: Instant,
         plan: Option<&Plan>,
@@ -145,7 +145,7 @@ impl Duties {
     }
 
     /// Reports how far this node has carried out `plan`. `applied` is the previously acknowledged revision.
-    pub(super) fn progress(
+    pub(crate) fn progress(
         &mut self,
         now: Instant,
         (plan, applied): (Option<&Plan>, u64),

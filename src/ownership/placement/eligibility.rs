@@ -2,14 +2,13 @@
 
 use std::net::IpAddr;
 
+use super::demand::Demand;
+use super::hints::{INTERFACE, Labels, NODE_SELECTOR};
 use super::report::Profile;
-use crate::controller::demand::Demand;
-use crate::controller::hints::{Labels, NODE_SELECTOR};
-use crate::controller::request::INTERFACE;
 
 /// Why a node cannot serve an address, in the order of the checks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Obstacle {
+pub(crate) enum Obstacle {
     NoEndpoint,
     NotSelected,
     NoInterface(String),
@@ -20,17 +19,17 @@ pub(super) enum Obstacle {
 
 /// A node as eligibility sees it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Candidate<'a> {
-    pub(super) name: &'a str,
-    pub(super) profile: &'a Profile,
+pub(crate) struct Candidate<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) profile: &'a Profile,
     /// `None` if the Node object is unknown.
-    pub(super) labels: Option<&'a Labels>,
+    pub(crate) labels: Option<&'a Labels>,
 }
 
 impl Candidate<'_> {
     /// The first reason why the node cannot serve `demand`. `is_on_a_lan` tells whether any node is attached to the
     /// address's subnet; if none is, a router delivers it and any node will do.
-    pub(super) fn obstacle(&self, demand: &Demand, is_on_a_lan: impl FnOnce() -> bool) -> Option<Obstacle> {
+    pub(crate) fn obstacle(&self, demand: &Demand, is_on_a_lan: impl FnOnce() -> bool) -> Option<Obstacle> {
         if demand.endpoints.as_ref().is_some_and(|nodes| !nodes.contains(self.name)) {
             return Some(Obstacle::NoEndpoint);
         }
@@ -61,7 +60,7 @@ impl Candidate<'_> {
 }
 
 /// Explains why no node can serve `demand`. `obstacle` is that of the node that passed the most checks.
-pub(super) fn explain(demand: &Demand, obstacle: Option<&Obstacle>) -> String {
+pub(crate) fn explain(demand: &Demand, obstacle: Option<&Obstacle>) -> String {
     let address: IpAddr = demand.address;
     let nodes = if demand.endpoints.is_some() { "node with a ready endpoint" } else { "node" };
     let reason = match obstacle {

@@ -7,16 +7,16 @@ use crate::ownership::election::fence::{DEFAULT_STEP, MARGIN};
 
 /// The fence of one planning round.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Fence {
+pub(crate) struct Fence {
     /// How much shorter the path of each new owner is.
-    pub(super) step: u8,
+    pub(crate) step: u8,
     /// The prepend count while routers have no stale route. Zero if the fence is off.
-    pub(super) full: u8,
+    pub(crate) full: u8,
 }
 
 impl Fence {
     /// `configured` is the step that the operator has set; zero turns the fence off.
-    pub(super) fn new(configured: Option<u8>, roster: &Roster) -> Self {
+    pub(crate) fn new(configured: Option<u8>, roster: &Roster) -> Self {
         // The step applies even if the fence is not needed now, because the failed owner may have been the reason for it.
         let step = configured.unwrap_or(DEFAULT_STEP);
         let is_on = configured.is_some() || is_needed(roster);

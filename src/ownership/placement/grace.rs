@@ -10,7 +10,7 @@ use crate::base::time::Instant;
 const RENEWALS: usize = 5;
 
 #[derive(Clone, Debug)]
-pub(super) struct Grace {
+pub(crate) struct Grace {
     retry_period: Duration,
     until: Instant,
     /// This node's last renewals, oldest first, and at least a retry period apart.
@@ -18,17 +18,17 @@ pub(super) struct Grace {
 }
 
 impl Grace {
-    pub(super) const fn new(retry_period: Duration) -> Self {
+    pub(crate) const fn new(retry_period: Duration) -> Self {
         Self { retry_period, until: Instant::from_boot(Duration::ZERO), renewals: VecDeque::new() }
     }
 
     /// Notes that an API request has failed or was slow.
-    pub(super) fn note_outage(&mut self, now: Instant) {
+    pub(crate) fn note_outage(&mut self, now: Instant) {
         self.until = now + self.retry_period * 2;
     }
 
     /// Notes a successful write of this node's member Lease that was sent at `sent`.
-    pub(super) fn note_renewal(&mut self, sent: Instant) {
+    pub(crate) fn note_renewal(&mut self, sent: Instant) {
         if self.renewals.back().is_none_or(|last| sent >= *last + self.retry_period) {
             self.renewals.push_back(sent);
         }
@@ -38,12 +38,12 @@ impl Grace {
     }
 
     /// When all nodes have had time to write after the last outage.
-    pub(super) const fn until(&self) -> Instant {
+    pub(crate) const fn until(&self) -> Instant {
         self.until
     }
 
     /// When the grace period ends for a member that has not changed since `silent_since`.
-    pub(super) fn end_for(&self, silent_since: Instant) -> Instant {
+    pub(crate) fn end_for(&self, silent_since: Instant) -> Instant {
         match self.renewals.front() {
             Some(oldest) if self.renewals.len() == RENEWALS && silent_since < *oldest => *oldest,
             Some(_) | None => self.until,

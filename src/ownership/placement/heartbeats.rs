@@ -11,12 +11,12 @@ use super::records::Records;
 use crate::base::clock::now;
 use crate::ownership::liveness::{Client, Evidence, Incident, Liveness};
 
-pub(super) struct Heartbeats {
+pub(crate) struct Heartbeats {
     /// This node's heartbeats and their state.
     own: Client,
     /// The other members, which change less often.
     directory: Client,
-    pub(super) evidence: watch::Receiver<Arc<Evidence>>,
+    pub(crate) evidence: watch::Receiver<Arc<Evidence>>,
     records: Records,
     /// The owners whose addresses this node serves, as last reported.
     replaced: BTreeSet<Node>,
@@ -25,21 +25,21 @@ pub(super) struct Heartbeats {
 }
 
 impl Heartbeats {
-    pub(super) fn new(liveness: &Liveness, records: Records, node: &str) -> Self {
+    pub(crate) fn new(liveness: &Liveness, records: Records, node: &str) -> Self {
         let evidence = liveness.evidence.clone();
         let (own, directory) = (liveness.client(records.member(node).to_string()), liveness.client(String::new()));
         Self { own, directory, evidence, records, replaced: BTreeSet::new(), revoking: None }
     }
 
     /// Applies the result of a command.
-    pub(super) fn handle_result(&mut self, has_succeeded: bool) {
+    pub(crate) fn handle_result(&mut self, has_succeeded: bool) {
         if let Some(node) = self.revoking.take().filter(|_| has_succeeded) {
             self.own.record(Incident::EarlyTakeover, Some(&self.records.member(&node).to_string()));
         }
     }
 
     /// Publishes the agent's state after a poll. `is_changed` is the poll's result, and `command` is about to be sent.
-    pub(super) fn follow(&mut self, agent: &Agent, is_changed: bool, command: Option<&Command>) {
+    pub(crate) fn follow(&mut self, agent: &Agent, is_changed: bool, command: Option<&Command>) {
         self.own.report(agent.protection(now()));
         self.own.set_interest(agent.interest(now()));
         if let Some(Command::Revoke { report, .. }) = command {

@@ -23,7 +23,7 @@ const SUSPICION_TIME: Duration = Duration::from_millis(500);
 
 /// A request for this node's member Lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Request {
+pub(crate) enum Request {
     Read,
     /// Replaces `version`, or creates the Lease.
     Write {
@@ -33,7 +33,7 @@ pub(super) enum Request {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Response {
+pub(crate) enum Response {
     /// The Lease, if it exists. Its report is `None` if it cannot be parsed.
     Read(Option<Stored<Option<Box<Report>>>>),
     Wrote(Version),
@@ -42,7 +42,7 @@ pub(super) enum Response {
 
 /// Why a request for a placement record failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// The record has changed or was deleted.
     Conflict,
     /// The API rejects the request, for this reason.
@@ -53,12 +53,12 @@ pub(super) enum Failure {
 
 /// What this node wants to publish.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Content<'a> {
-    pub(super) state: State,
-    pub(super) profile: &'a Profile,
-    pub(super) progress: &'a Progress,
+pub(crate) struct Content<'a> {
+    pub(crate) state: State,
+    pub(crate) profile: &'a Profile,
+    pub(crate) progress: &'a Progress,
     /// Whether the node has addresses, and so needs successors.
-    pub(super) is_owner: bool,
+    pub(crate) is_owner: bool,
 }
 
 /// What is known about the stored Lease.
@@ -79,7 +79,7 @@ enum Known {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Membership {
+pub(crate) struct Membership {
     config: LeaseConfig,
     node: String,
     instance: String,
@@ -96,8 +96,8 @@ pub(super) struct Membership {
     denied_since: Option<Instant>,
     not_before: Instant,
     renew_at: Instant,
-    pub(super) guard: Guard,
-    pub(super) store: StoreHealth,
+    pub(crate) guard: Guard,
+    pub(crate) store: StoreHealth,
     holdover: Holdover,
     /// Whether a successor may serve this node's addresses during an API outage.
     is_replaceable: bool,
@@ -107,7 +107,7 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    pub(super) fn new(config: LeaseConfig, node: &str, instance: &str, medium: Medium, has_holdover: bool) -> Self {
+    pub(crate) fn new(config: LeaseConfig, node: &str, instance: &str, medium: Medium, has_holdover: bool) -> Self {
         let start = Instant::from_boot(Duration::ZERO);
         Self {
             config,
@@ -130,22 +130,22 @@ impl Membership {
         }
     }
 
-    pub(super) const fn epoch(&self) -> Option<Epoch> {
+    pub(crate) const fn epoch(&self) -> Option<Epoch> {
         self.epoch
     }
 
     /// When the entitlement to serve ends, unless it is renewed.
-    pub(super) fn until(&self) -> Option<Instant> {
+    pub(crate) fn until(&self) -> Option<Instant> {
         self.until.filter(|_| !self.guard.is_fenced() && !self.is_absent())
     }
 
     /// Extends the ownership if the Lease cannot be renewed.
-    pub(super) fn hold_over(&mut self, now: Instant) {
+    pub(crate) fn hold_over(&mut self, now: Instant) {
         self.holdover.extend(now, &self.store);
     }
 
     /// The ownership in holdover.
-    pub(super) fn extension(&self, now: Instant) -> Option<Extension> {
+    pub(crate) fn extension(&self, now: Instant) -> Option<Extension> {
         if self.is_absent() {
             return None;
         }
@@ -153,12 +153,12 @@ impl Membership {
     }
 
     /// Whether this node serves nothing, because a successor may have taken its addresses.
-    pub(super) const fn is_absent(&self) -> bool {
+    pub(crate) const fn is_absent(&self) -> bool {
         self.absence.is_some()
     }
 
     /// Begins an absence if the node has had to stop serving, and ends it once no successor can have taken over.
-    pub(super) fn update_absence(&mut self, now: Instant, is_reported_replaced: bool) {
+    pub(crate) fn update_absence(&mut self, now: Instant, is_reported_replaced: bool) {
         let is_fenced = self.guard.is_fenced();
         let has_stopped = is_fenced && self.holdover.extension(now, &self.guard).is_none();
         if has_stopped {
@@ -185,33 +185,33 @@ impl Membership {
         self.absence = Some(Absence::new(successors, self.config.retry_period));
     }
 
-    pub(super) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
         let of_absence = self.absence.iter().flat_map(Absence::deadlines);
         let deadlines = [self.store.fails_at(), self.holdover.deadline(now)].into_iter().chain(of_absence);
         deadlines.flatten().filter(|at| now < *at).min()
     }
 
     /// Whether another process on this host holds the Lease, so that bound addresses are not this process's to remove.
-    pub(super) const fn has_local_twin(&self) -> bool {
+    pub(crate) const fn has_local_twin(&self) -> bool {
         matches!(self.known, Known::Taken { is_same_host: true, .. })
     }
 
-    pub(super) const fn is_taken(&self) -> bool {
+    pub(crate) const fn is_taken(&self) -> bool {
         matches!(self.known, Known::Taken { .. })
     }
 
     /// When the request in flight was sent.
-    pub(super) fn sent_at(&self) -> Option<Instant> {
+    pub(crate) fn sent_at(&self) -> Option<Instant> {
         self.in_flight.as_ref().map(|(sent, _)| *sent)
     }
 
     /// Whether the API has only just begun to deny an active member, as a server does for a moment after it starts.
-    pub(super) fn is_denied_briefly(&self, now: Instant) -> bool {
+    pub(crate) fn is_denied_briefly(&self, now: Instant) -> bool {
         self.until.is_some() && self.denied_since.is_some_and(|since| now < since + self.config.duration)
     }
 
     /// The state in the last confirmed write.
-    pub(super) fn stored_state(&self) -> Option<State> {
+    pub(crate) fn stored_state(&self) -> Option<State> {
         match &self.known {
             Known::Writable { report, .. } => report.as_ref().map(|report| report.state),
             Known::Nothing | Known::Taken { .. } => None,
@@ -219,13 +219,13 @@ impl Membership {
     }
 
     /// Starts a new epoch, which invalidates all assignments to this node.
-    pub(super) fn renew_epoch(&mut self, at: Moment) {
+    pub(crate) fn renew_epoch(&mut self, at: Moment) {
         let next = self.epoch.map_or(0, |Epoch(last)| last.saturating_add(1));
         self.epoch = Some(Epoch(next.max(u64::try_from(at.wall.0 / 1000).unwrap_or_default())));
     }
 
     /// The request to send now, if any, and otherwise when to ask again.
-    pub(super) fn poll(&mut self, now: Instant, content: Content<'_>) -> Result<Request, Option<Instant>> {
+    pub(crate) fn poll(&mut self, now: Instant, content: Content<'_>) -> Result<Request, Option<Instant>> {
         if self.in_flight.is_some() {
             return Err(None);
         }
@@ -284,7 +284,7 @@ impl Membership {
         Ok(Request::Write { version: version.clone(), report })
     }
 
-    pub(super) fn handle(&mut self, at: Moment, response: Response) {
+    pub(crate) fn handle(&mut self, at: Moment, response: Response) {
         let Some((sent, report)) = self.in_flight.take() else { return };
         self.denied_since = match response {
             Response::Failed(Failure::Denied(_)) => self.denied_since.or(Some(at.now)),

@@ -6,55 +6,55 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::demand::MAX_ELECTED_ADDRESSES;
 use super::report::Epoch;
-use crate::controller::limits::MAX_ELECTED_ADDRESSES;
 
 /// The room for entries in the plan's annotation: enough for the maximum number of IPv6 addresses.
-pub(super) const ENTRY_BUDGET: usize = MAX_ELECTED_ADDRESSES * entry_size(&IpAddr::V6(Ipv6Addr::UNSPECIFIED));
+pub(crate) const ENTRY_BUDGET: usize = MAX_ELECTED_ADDRESSES * entry_size(&IpAddr::V6(Ipv6Addr::UNSPECIFIED));
 
 /// The longest stored form of the entry for `address`, in bytes.
-pub(super) const fn entry_size(address: &IpAddr) -> usize {
+pub(crate) const fn entry_size(address: &IpAddr) -> usize {
     const FIELDS: usize = 39;
     FIELDS + if address.is_ipv6() { 39 } else { 15 }
 }
 
 /// A node name.
-pub(super) type Node = Arc<str>;
+pub(crate) type Node = Arc<str>;
 
 /// The assignment of addresses to nodes. The coordinator replaces it as a whole, by compare-and-swap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Plan {
+pub(crate) struct Plan {
     /// Increases with every write.
-    pub(super) revision: u64,
+    pub(crate) revision: u64,
     /// No address is placed until all active nodes have applied this revision. They may still follow a lost plan.
-    pub(super) barrier: u64,
+    pub(crate) barrier: u64,
     /// Whether an older vipcast is present, so that the nodes use its per-Service leases instead.
-    pub(super) is_suspended: bool,
+    pub(crate) is_suspended: bool,
     /// Whether the cluster is too large for every node to watch every other one.
-    pub(super) is_large: bool,
+    pub(crate) is_large: bool,
     /// The epoch of each node that an entry names.
-    pub(super) epochs: BTreeMap<Node, Epoch>,
+    pub(crate) epochs: BTreeMap<Node, Epoch>,
     /// Nodes that are shutting down and have no successor for their remaining addresses.
-    pub(super) stranded: BTreeSet<Node>,
-    pub(super) entries: BTreeMap<IpAddr, Entry>,
+    pub(crate) stranded: BTreeSet<Node>,
+    pub(crate) entries: BTreeMap<IpAddr, Entry>,
 }
 
 /// The ownership of one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
-    pub(super) owner: Node,
+pub(crate) struct Entry {
+    pub(crate) owner: Node,
     /// Increases with each owner, so that routers prefer the newest route.
-    pub(super) term: u64,
+    pub(crate) term: u64,
     /// The AS prepend count of the AS path fence.
-    pub(super) prepend: u8,
+    pub(crate) prepend: u8,
     /// Whether the owner must probe for an address conflict, because no node has announced the address yet.
-    pub(super) needs_probe: bool,
-    pub(super) phase: Phase,
+    pub(crate) needs_probe: bool,
+    pub(crate) phase: Phase,
 }
 
 /// The progress of a change. `since` is the revision that the owner has to acknowledge.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     /// The owner is about to announce the address.
     Starting { since: u64 },
     /// The owner announces the address.
@@ -69,7 +69,7 @@ pub(super) enum Phase {
 
 impl Phase {
     /// The revision that the owner has to acknowledge, if any.
-    pub(super) const fn since(&self) -> Option<u64> {
+    pub(crate) const fn since(&self) -> Option<u64> {
         match self {
             Self::Starting { since }
             | Self::Offered { since, .. }
@@ -82,7 +82,7 @@ impl Phase {
 
 impl Entry {
     /// The node that owns the address once the current change completes.
-    pub(super) const fn destination(&self) -> Option<&Node> {
+    pub(crate) const fn destination(&self) -> Option<&Node> {
         match &self.phase {
             Phase::Offered { to, .. } => Some(to),
             Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } => Some(&self.owner),
@@ -91,7 +91,7 @@ impl Entry {
     }
 
     /// The owner, and the other node of a handover.
-    pub(super) fn nodes(&self) -> impl Iterator<Item = &Node> {
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
         let other = match &self.phase {
             Phase::Offered { to: other, .. } | Phase::Moving { from: other, .. } => Some(other),
             Phase::Starting { .. } | Phase::Settled | Phase::Releasing { .. } => None,
@@ -114,7 +114,7 @@ struct Document {
 }
 
 impl Plan {
-    pub(super) fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         let indexes: BTreeMap<&Node, usize> = self.epochs.keys().zip(0..).collect();
         let index = |node: &Node| indexes.get(node).copied().unwrap_or(usize::MAX);
         let line = |(address, Entry { owner, term, prepend, needs_probe, phase }): (&IpAddr, &Entry)| {
@@ -141,7 +141,7 @@ impl Plan {
     }
 
     /// `None` if any part is invalid, because a partial plan would leave addresses without a known owner.
-    pub(super) fn decode(text: &str) -> Option<Self> {
+    pub(crate) fn decode(text: &str) -> Option<Self> {
         let document: Document = serde_json::from_str(text).ok()?;
         let nodes: Vec<(Node, Epoch)> = document.nodes.into_iter().map(|(node, epoch)| (node.into(), epoch)).collect();
         let node = |index: &str| Some(nodes.get(index.parse::<usize>().ok()?)?.0.clone());

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::choice::{Choice, Chooser, Strategy, units};
+use super::demand::{Demand, History};
 use super::fencing::Fence;
 use super::grace::Grace;
 use super::plan::{ENTRY_BUDGET, Entry, Node, Phase, Plan, entry_size};
@@ -12,51 +13,50 @@ use super::report::{Impairment, State};
 use super::roster::{Member, Roster};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
-use crate::controller::demand::{Demand, History};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::LAST_TERM;
 use crate::settings::LeaseConfig;
 
 /// With more members than this, only the coordinator watches all of them.
-pub(super) const SMALL_CLUSTER: usize = 16;
+pub(crate) const SMALL_CLUSTER: usize = 16;
 /// How long after its first placement an address may move to a node that has just joined. Pods of a new DaemonSet start
 /// one after another, and the first would otherwise keep every address.
-pub(super) const SPREAD_WINDOW: Duration = Duration::from_secs(30);
+pub(crate) const SPREAD_WINDOW: Duration = Duration::from_secs(30);
 /// How long an address stays on a node that is no longer eligible if there is no other. Reports may be under way.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// The coordinator's inputs.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct World<'a> {
-    pub(super) at: Moment,
-    pub(super) demands: &'a [Demand],
-    pub(super) roster: &'a Roster,
-    pub(super) inventory: &'a Inventory,
+pub(crate) struct World<'a> {
+    pub(crate) at: Moment,
+    pub(crate) demands: &'a [Demand],
+    pub(crate) roster: &'a Roster,
+    pub(crate) inventory: &'a Inventory,
     /// The term of the Services lease, which exceeds the terms of all earlier holders.
-    pub(super) term: u64,
+    pub(crate) term: u64,
     /// Postpones revocations, so that all nodes can renew after an API outage.
-    pub(super) grace: &'a Grace,
+    pub(crate) grace: &'a Grace,
 }
 
 /// The result of one round.
 #[derive(Debug, Default)]
-pub(super) struct Decision {
+pub(crate) struct Decision {
     /// Whether this node decided anything. If not, the other fields are empty.
-    pub(super) is_made: bool,
+    pub(crate) is_made: bool,
     /// The plan, with an unchanged revision.
-    pub(super) plan: Plan,
+    pub(crate) plan: Plan,
     /// The members whose epochs are to be revoked.
-    pub(super) revoke: Vec<Node>,
+    pub(crate) revoke: Vec<Node>,
     /// Why Services are not served.
-    pub(super) unserved: BTreeMap<ObjectName, String>,
+    pub(crate) unserved: BTreeMap<ObjectName, String>,
     /// When to plan again if no input changes.
-    pub(super) deadline: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
 }
 
 /// What the coordinator remembers between rounds. Losing it delays decisions, but never makes one unsafe.
 #[derive(Clone, Debug)]
-pub(super) struct Planner {
+pub(crate) struct Planner {
     config: LeaseConfig,
     node: String,
     strategy: Strategy,
@@ -139,13 +139,13 @@ impl<'a> Round<'a> {
 }
 
 /// The revision of the plan that follows `plan`. It exceeds every acknowledgement, even after an etcd restore.
-pub(super) fn next_revision(plan: Option<&Plan>, roster: &Roster) -> u64 {
+pub(crate) fn next_revision(plan: Option<&Plan>, roster: &Roster) -> u64 {
     let applied = roster.iter().map(|(_, member)| member.report.progress.applied);
     applied.chain(plan.map(|plan| plan.revision)).max().unwrap_or_default().saturating_add(1)
 }
 
 impl Planner {
-    pub(super) fn new(config: LeaseConfig, node: &str, strategy: Strategy, fence: Option<u8>, probes: bool) -> Self {
+    pub(crate) fn new(config: LeaseConfig, node: &str, strategy: Strategy, fence: Option<u8>, probes: bool) -> Self {
         Self {
             config,
             node: node.to_owned(),
@@ -165,12 +165,12 @@ impl Planner {
     }
 
     /// Notes that another program was serving the addresses until `now`.
-    pub(super) fn inherit(&mut self, now: Instant) {
+    pub(crate) fn inherit(&mut self, now: Instant) {
         self.inherits_until = Some(now + self.config.duration * 2);
     }
 
     /// Computes the successor of `current`.
-    pub(super) fn plan(&mut self, current: Option<&Plan>, world: World<'_>) -> Decision {
+    pub(crate) fn plan(&mut self, current: Option<&Plan>, world: World<'_>) -> Decision {
         let revision = next_revision(current, world.roster);
         // If no node has ever applied a plan, none can be following a lost one.
         let new = || Plan { barrier: if revision > 1 { revision } else { 0 }, ..Plan::default() };

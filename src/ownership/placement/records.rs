@@ -78,7 +78,7 @@ impl PlanVersion {
 
 /// Names and converts the records of one set of Services.
 #[derive(Clone, Debug)]
-pub(super) struct Records {
+pub(crate) struct Records {
     namespace: String,
     /// The name of the Services lease, with a suffix if only some Services are selected.
     base: String,
@@ -86,7 +86,7 @@ pub(super) struct Records {
 }
 
 impl Records {
-    pub(super) fn new(lease: &LeaseConfig, services: &ServicesConfig) -> Self {
+    pub(crate) fn new(lease: &LeaseConfig, services: &ServicesConfig) -> Self {
         let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
         let base = match services.namespace.is_none() && services.class.name == DEFAULT_CLASS {
             true => lease.name.clone(),
@@ -95,7 +95,7 @@ impl Records {
         Self { namespace: lease.namespace.clone(), base, timeout: lease.renew_deadline }
     }
 
-    pub(super) fn member(&self, node: &str) -> ObjectName {
+    pub(crate) fn member(&self, node: &str) -> ObjectName {
         ObjectName::new(&self.namespace, &candidate_lease(&format!("{}-member", self.base), node))
     }
 
@@ -104,7 +104,7 @@ impl Records {
     }
 
     /// Lists and watches the records in `scope`. The stream lists again after `idle` without an event.
-    pub(super) fn watch(
+    pub(crate) fn watch(
         &self,
         store: Box<dyn LeaseStore>,
         scope: Scope,
@@ -147,7 +147,7 @@ impl Records {
     }
 
     /// Sends a request for this node's member Lease. `last` is the stored Lease, whose foreign metadata is preserved.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         store: &mut dyn LeaseStore,
         last: &mut Option<Lease>,
@@ -168,7 +168,7 @@ impl Records {
     }
 
     /// Executes a command of the coordinator.
-    pub(super) async fn execute(&self, store: &mut dyn LeaseStore, command: Command) -> Result<(), Failure> {
+    pub(crate) async fn execute(&self, store: &mut dyn LeaseStore, command: Command) -> Result<(), Failure> {
         let lease = match command {
             Command::Plan { version, plan } => self.plan_lease(version.as_ref().map(PlanVersion::decode), &plan),
             Command::Revoke { version, report } => {

@@ -17,7 +17,7 @@ const RECOVERY_TIME: Duration = backoff::LONGEST.saturating_add(Duration::from_s
 
 /// Something that can fail on all nodes at once, and that ends without an operator.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// An impairment, whether it counts already or is only suspected.
     Impaired(Impairment),
     /// The interface with these names has no carrier.
@@ -26,7 +26,7 @@ pub(super) enum Fault {
 
 impl Fault {
     /// The faults of a node.
-    pub(super) fn all(profile: &Profile) -> BTreeSet<Self> {
+    pub(crate) fn all(profile: &Profile) -> BTreeSet<Self> {
         let is_fault = |one: &&Impairment| match one {
             Impairment::NoProxy | Impairment::NotReady | Impairment::Disconnected => true,
             Impairment::Excluded | Impairment::Failed | Impairment::Drained | Impairment::Leaving => false,
@@ -49,7 +49,7 @@ impl Fault {
 
 /// This node's recent recoveries.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Recoveries {
+pub(crate) struct Recoveries {
     /// The faults that have lasted since startup. A node that starts shares nothing with a running owner.
     initial: Option<BTreeSet<Fault>>,
     /// The other current faults.
@@ -60,7 +60,7 @@ pub(super) struct Recoveries {
 
 impl Recoveries {
     /// Applies this node's profile, and returns the impairments that have ended recently.
-    pub(super) fn update(&mut self, now: Instant, profile: &Profile) -> BTreeSet<Impairment> {
+    pub(crate) fn update(&mut self, now: Instant, profile: &Profile) -> BTreeSet<Impairment> {
         let faults = Fault::all(profile);
         for ended in self.current.difference(&faults) {
             self.until.insert(ended.impairment(), now + RECOVERY_TIME);
@@ -73,14 +73,14 @@ impl Recoveries {
     }
 
     /// When the result of [`Self::update`] changes by itself.
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.until.values().copied().min()
     }
 }
 
 /// The impairments of `owner` that are no reason to move an address to `other`. Reports that arrived until
 /// `unordered_until` may have been delayed by an API outage, so their order means nothing.
-pub(super) fn shared(owner: &Member, other: &Member, unordered_until: Instant) -> BTreeSet<Impairment> {
+pub(crate) fn shared(owner: &Member, other: &Member, unordered_until: Instant) -> BTreeSet<Impairment> {
     let profile = &other.report.profile;
     let mut shared = profile.suspected.clone();
     // A fault that began after the other node had recovered is the owner's alone.

@@ -13,46 +13,46 @@ use crate::ownership::liveness::{Contact, Group};
 
 /// A record with its `resourceVersion`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Stored<T> {
-    pub(super) version: Version,
-    pub(super) value: T,
+pub(crate) struct Stored<T> {
+    pub(crate) version: Version,
+    pub(crate) value: T,
 }
 
 /// What a node publishes about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Report {
-    pub(super) node: String,
+pub(crate) struct Report {
+    pub(crate) node: String,
     /// The process that writes the Lease.
-    pub(super) instance: String,
-    pub(super) epoch: Epoch,
-    pub(super) state: State,
+    pub(crate) instance: String,
+    pub(crate) epoch: Epoch,
+    pub(crate) state: State,
     /// How long an active epoch must go without renewal before it may be revoked.
-    pub(super) duration_seconds: u64,
-    pub(super) profile: Profile,
+    pub(crate) duration_seconds: u64,
+    pub(crate) profile: Profile,
     #[serde(default)]
-    pub(super) progress: Progress,
+    pub(crate) progress: Progress,
     /// Where the process receives heartbeats.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) contact: Option<Contact>,
+    pub(crate) contact: Option<Contact>,
     /// The nodes that may revoke the epoch before it expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) group: Option<Group>,
+    pub(crate) group: Option<Group>,
 }
 
 impl Report {
-    pub(super) const fn duration(&self) -> Duration {
+    pub(crate) const fn duration(&self) -> Duration {
         Duration::from_secs(self.duration_seconds)
     }
 }
 
 /// One uninterrupted membership of a node. Assignments are valid only for the epoch that they name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Epoch(pub(super) u64);
+pub(crate) struct Epoch(pub(crate) u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) enum State {
+pub(crate) enum State {
     /// The node serves nothing and renews rarely. Its epoch may be revoked at any time.
     Idle,
     /// The node may serve addresses, and renews every retry period.
@@ -64,46 +64,46 @@ pub(super) enum State {
 /// The properties that decide which addresses a node can serve.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Profile {
+pub(crate) struct Profile {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) impairments: BTreeSet<Impairment>,
+    pub(crate) impairments: BTreeSet<Impairment>,
     /// Impairments that the node observes, but that have not lasted long enough to count.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) suspected: BTreeSet<Impairment>,
+    pub(crate) suspected: BTreeSet<Impairment>,
     /// Impairments and suspicions that have ended in the last seconds.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) recovered: BTreeSet<Impairment>,
+    pub(crate) recovered: BTreeSet<Impairment>,
     /// The default interface for Service addresses. Empty without ARP.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(super) interface: String,
+    pub(crate) interface: String,
     /// The interfaces that have a subnet or that a Service names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) links: Vec<Attachment>,
+    pub(crate) links: Vec<Attachment>,
     /// The local AS, with BGP.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) asn: Option<u32>,
+    pub(crate) asn: Option<u32>,
     /// The ASes on both sides of the BGP sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) peering: Option<Peering>,
+    pub(crate) peering: Option<Peering>,
     /// How long routers may keep the node's routes after it fails.
-    pub(super) stale_seconds: u64,
+    pub(crate) stale_seconds: u64,
 }
 
 impl Profile {
-    pub(super) fn penalty(&self) -> Penalty {
+    pub(crate) fn penalty(&self) -> Penalty {
         self.impairments.iter().fold(Penalty::NONE, |penalty, one| penalty.with(*one))
     }
 
-    pub(super) fn is_leaving(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         self.impairments.contains(&Impairment::Leaving)
     }
 
     /// Whether the node is connected and neither drained nor shutting down.
-    pub(super) fn is_available(&self) -> bool {
+    pub(crate) fn is_available(&self) -> bool {
         self.impairments.iter().all(|one| *one < Impairment::Disconnected)
     }
 
-    pub(super) fn link(&self, name: &str) -> Option<&Attachment> {
+    pub(crate) fn link(&self, name: &str) -> Option<&Attachment> {
         self.links.iter().find(|link| link.names.iter().any(|known| known == name))
     }
 }
@@ -111,7 +111,7 @@ impl Profile {
 /// A reason to prefer other nodes, from least to most severe. None of them stops the last node from serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) enum Impairment {
+pub(crate) enum Impairment {
     /// The Node has the label `exclude-from-external-load-balancers`.
     Excluded,
     /// kube-proxy is unhealthy or absent.
@@ -129,16 +129,16 @@ pub(super) enum Impairment {
 
 /// Ranks nodes by their impairments; lower is better. A more severe impairment outweighs all lesser ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Penalty(u8);
+pub(crate) struct Penalty(u8);
 
 impl Penalty {
-    pub(super) const NONE: Self = Self(0);
+    pub(crate) const NONE: Self = Self(0);
 
-    pub(super) const fn with(self, impairment: Impairment) -> Self {
+    pub(crate) const fn with(self, impairment: Impairment) -> Self {
         Self(self.0 | 1 << impairment as u8)
     }
 
-    pub(super) const fn without(self, impairment: Impairment) -> Self {
+    pub(crate) const fn without(self, impairment: Impairment) -> Self {
         Self(self.0 & !(1 << impairment as u8))
     }
 }
@@ -146,16 +146,16 @@ impl Penalty {
 /// An interface of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Attachment {
+pub(crate) struct Attachment {
     /// The name and the altnames.
-    pub(super) names: Vec<String>,
-    pub(super) has_carrier: bool,
+    pub(crate) names: Vec<String>,
+    pub(crate) has_carrier: bool,
     /// Network addresses with their prefix lengths.
-    pub(super) subnets: BTreeSet<(IpAddr, u8)>,
+    pub(crate) subnets: BTreeSet<(IpAddr, u8)>,
 }
 
 impl Attachment {
-    pub(super) fn contains(&self, address: IpAddr) -> bool {
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
         self.subnets.iter().any(|(ip, length)| IpNetwork::new(*ip, *length).is_ok_and(|net| net.contains(address)))
     }
 }
@@ -163,28 +163,28 @@ impl Attachment {
 /// How far a node has carried out the plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     /// The last revision of the plan that the node had to acknowledge.
-    pub(super) applied: u64,
+    pub(crate) applied: u64,
     /// Set while the node follows per-Service leases, to the revision of the plan that it ignores.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) follows_leases: Option<u64>,
+    pub(crate) follows_leases: Option<u64>,
     /// The failed owners whose addresses the node has taken during an API outage.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) replaces: BTreeSet<String>,
+    pub(crate) replaces: BTreeSet<String>,
     /// Whether the node has stopped serving, and waits to learn if a successor has taken its addresses.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_absent: bool,
+    pub(crate) is_absent: bool,
     /// Addresses that, as of `applied`, are not yet announced or not yet withdrawn.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) pending: BTreeSet<IpAddr>,
+    pub(crate) pending: BTreeSet<IpAddr>,
     /// Addresses that the node has recently failed to announce.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) failed: BTreeSet<IpAddr>,
+    pub(crate) failed: BTreeSet<IpAddr>,
     /// The reason for the first of those failures.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(super) failure: String,
+    pub(crate) failure: String,
     /// Addresses that another host on the LAN uses, each with its error message.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) conflicts: BTreeMap<IpAddr, String>,
+    pub(crate) conflicts: BTreeMap<IpAddr, String>,
 }

@@ -16,30 +16,30 @@ use crate::ownership::election::record::{MicroTime, Version};
 
 /// A member Lease as read.
 #[derive(Clone, Debug)]
-pub(super) struct Sighting {
-    pub(super) report: Stored<Report>,
+pub(crate) struct Sighting {
+    pub(crate) report: Stored<Report>,
     /// The write time on the member's wall clock.
-    pub(super) renewed: Option<MicroTime>,
+    pub(crate) renewed: Option<MicroTime>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Member {
-    pub(super) report: Report,
-    pub(super) version: Version,
+pub(crate) struct Member {
+    pub(crate) report: Report,
+    pub(crate) version: Version,
     /// When the version was first observed.
-    pub(super) changed: Instant,
+    pub(crate) changed: Instant,
     /// Whether the member was seen to change, or its timestamp is recent.
-    pub(super) is_plausible: bool,
+    pub(crate) is_plausible: bool,
     /// Since when the member has been alive with the same impairments.
-    pub(super) steady_since: Instant,
+    pub(crate) steady_since: Instant,
     /// When the member last reported a new fault, or was first observed.
-    pub(super) failed_at: Instant,
+    pub(crate) failed_at: Instant,
     /// When it last reported the end of a fault, or was first observed.
-    pub(super) recovered_at: Instant,
+    pub(crate) recovered_at: Instant,
 }
 
 impl Member {
-    pub(super) fn expires_at(&self) -> Instant {
+    pub(crate) fn expires_at(&self) -> Instant {
         match self.report.state {
             State::Active => self.changed + self.report.duration().min(Duration::from_secs(u32::MAX.into())),
             State::Idle => self.changed + GONE_AFTER,
@@ -48,7 +48,7 @@ impl Member {
     }
 
     /// Whether the member can be given an address.
-    pub(super) fn is_alive(&self, now: Instant) -> bool {
+    pub(crate) fn is_alive(&self, now: Instant) -> bool {
         self.is_plausible && now < self.expires_at()
     }
 
@@ -67,13 +67,13 @@ impl Member {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Roster {
+pub(crate) struct Roster {
     members: BTreeMap<Node, Member>,
 }
 
 impl Roster {
     /// Applies a complete list. Members whose Lease is unchanged keep their timers.
-    pub(super) fn replace(&mut self, at: Moment, all: Vec<Sighting>) {
+    pub(crate) fn replace(&mut self, at: Moment, all: Vec<Sighting>) {
         let mut before = std::mem::take(&mut self.members);
         for sighting in all {
             self.members.extend(before.remove_entry(sighting.report.value.node.as_str()));
@@ -82,7 +82,7 @@ impl Roster {
     }
 
     /// Applies one Lease; `is_event` if it was just written. Returns whether more than the heartbeat changed.
-    pub(super) fn see(&mut self, at: Moment, Sighting { report, renewed }: Sighting, is_event: bool) -> bool {
+    pub(crate) fn see(&mut self, at: Moment, Sighting { report, renewed }: Sighting, is_event: bool) -> bool {
         let (now, Stored { version, value: report }) = (at.now, report);
         let before = self.members.get(report.node.as_str());
         if before.is_some_and(|before| before.version == version) {
@@ -107,24 +107,24 @@ impl Roster {
         is_changed
     }
 
-    pub(super) fn remove(&mut self, node: &str) {
+    pub(crate) fn remove(&mut self, node: &str) {
         self.members.remove(node);
     }
 
-    pub(super) fn get(&self, node: &str) -> Option<&Member> {
+    pub(crate) fn get(&self, node: &str) -> Option<&Member> {
         self.members.get(node)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&Node, &Member)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Node, &Member)> {
         self.members.iter()
     }
 
-    pub(super) fn alive(&self, now: Instant) -> impl Iterator<Item = (&Node, &Member)> {
+    pub(crate) fn alive(&self, now: Instant) -> impl Iterator<Item = (&Node, &Member)> {
         self.iter().filter(move |(_, member)| member.is_alive(now))
     }
 
     /// The first expiry after `time`.
-    pub(super) fn next_expiry(&self, time: Instant) -> Option<Instant> {
+    pub(crate) fn next_expiry(&self, time: Instant) -> Option<Instant> {
         self.members.values().map(Member::expires_at).filter(|at| time < *at).min()
     }
 }

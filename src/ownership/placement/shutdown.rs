@@ -11,7 +11,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the daemon asks of placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     Run,
     HandOver,
     Stop,
@@ -20,7 +20,7 @@ pub(super) enum Stage {
 
 /// How far placement has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Running,
     HandedOver,
     Stopped { lingers: bool },
@@ -36,7 +36,7 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    pub(super) fn new(handover_timeout: Duration) -> (Self, watch::Receiver<Stage>, watch::Sender<Reply>) {
+    pub(crate) fn new(handover_timeout: Duration) -> (Self, watch::Receiver<Stage>, watch::Sender<Reply>) {
         let ((stage, stage_rx), (reply_tx, reply)) = (watch::channel(Stage::Run), watch::channel(Reply::Running));
         (Self { stage, reply, handover_timeout }, stage_rx, reply_tx)
     }

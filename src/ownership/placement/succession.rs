@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::demand::Demand;
 use super::eligibility::Candidate;
 use super::plan::{Entry, Node, Phase, Plan};
 use super::report::{Profile, State};
 use super::roster::{Member, Roster};
 use crate::base::time::Instant;
-use crate::controller::demand::Demand;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::Version;
 use crate::ownership::liveness::{Contact, Evidence, Extension, Guard, Holdover, Key, Opinion, Path, StoreHealth};
@@ -27,12 +27,12 @@ struct Vacancy {
 
 /// An address that this node serves in place of its owner. It keeps the owner's term, so any later one outranks it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Interim {
-    pub(super) owner: Node,
-    pub(super) term: u64,
+pub(crate) struct Interim {
+    pub(crate) owner: Node,
+    pub(crate) term: u64,
     /// Whether the owner's host is silent. If it answers, the owner may be alive and may only have named other
     /// successors, so the address is not defended against it.
-    pub(super) is_defended: bool,
+    pub(crate) is_defended: bool,
     version: Version,
     /// Whether `version` is a renewal that appeared after the takeover.
     is_late_renewal: bool,
@@ -51,19 +51,19 @@ impl Interim {
 }
 
 /// The inputs of [`Succession::update`].
-pub(super) struct Estate<'a> {
-    pub(super) node: &'a str,
-    pub(super) profile: &'a Profile,
-    pub(super) plan: Option<&'a Plan>,
-    pub(super) roster: &'a Roster,
-    pub(super) demands: &'a [Demand],
-    pub(super) inventory: &'a Inventory,
+pub(crate) struct Estate<'a> {
+    pub(crate) node: &'a str,
+    pub(crate) profile: &'a Profile,
+    pub(crate) plan: Option<&'a Plan>,
+    pub(crate) roster: &'a Roster,
+    pub(crate) demands: &'a [Demand],
+    pub(crate) inventory: &'a Inventory,
     /// Whether the plan entitles this node to serve an address.
-    pub(super) is_entitled: &'a dyn Fn(IpAddr) -> bool,
+    pub(crate) is_entitled: &'a dyn Fn(IpAddr) -> bool,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Succession {
+pub(crate) struct Succession {
     /// The owners that have fenced themselves, each with the version of its member Lease that may be revoked.
     failed: BTreeMap<Node, Version>,
     vacancies: BTreeMap<Node, Vacancy>,
@@ -72,7 +72,7 @@ pub(super) struct Succession {
 }
 
 /// The candidates for this node's successors, best first. In ARP mode they must be able to probe its host.
-pub(super) fn candidates(
+pub(crate) fn candidates(
     (node, profile): (&str, &Profile),
     roster: &Roster,
     can_serve: impl Fn(&str, &Profile) -> usize,
@@ -96,7 +96,7 @@ pub(super) fn candidates(
 impl Succession {
     /// Applies the evidence. `lifetime` is set if this node may replace owners, to the time for which a dead process's
     /// kernel may answer. Returns whether [`Self::update`] must be called.
-    pub(super) fn assess(
+    pub(crate) fn assess(
         &mut self,
         now: Instant,
         (evidence, store): (&Evidence, &StoreHealth),
@@ -125,7 +125,7 @@ impl Succession {
     }
 
     /// Takes the addresses of vacant owners, and gives up those that the plan has settled.
-    pub(super) fn update(&mut self, now: Instant, estate: &Estate<'_>) {
+    pub(crate) fn update(&mut self, now: Instant, estate: &Estate<'_>) {
         let was_idle = self.interim.is_empty();
         self.interim.retain(|address, interim| {
             !self.vacancies.contains_key(&interim.owner) && estate.awaits(*address, interim)
@@ -151,35 +151,35 @@ impl Succession {
     }
 
     /// The owners whose epochs this node may revoke.
-    pub(super) fn failed(&self) -> impl Iterator<Item = &Node> {
+    pub(crate) fn failed(&self) -> impl Iterator<Item = &Node> {
         self.failed.keys()
     }
 
     /// Whether an owner has failed while none of its successors reaches the API.
-    pub(super) fn has_vacancy(&self) -> bool {
+    pub(crate) fn has_vacancy(&self) -> bool {
         !self.vacancies.is_empty()
     }
 
-    pub(super) const fn interim(&self) -> &BTreeMap<IpAddr, Interim> {
+    pub(crate) const fn interim(&self) -> &BTreeMap<IpAddr, Interim> {
         &self.interim
     }
 
     /// The owners whose addresses this node serves.
-    pub(super) fn replaced(&self) -> BTreeSet<&Node> {
+    pub(crate) fn replaced(&self) -> BTreeSet<&Node> {
         self.interim.values().map(|interim| &interim.owner).collect()
     }
 
-    pub(super) fn replaced_keys(&self, roster: &Roster) -> BTreeSet<Key> {
+    pub(crate) fn replaced_keys(&self, roster: &Roster) -> BTreeSet<Key> {
         let contacts = self.replaced().into_iter().filter_map(|node| roster.get(node)?.report.contact.as_ref());
         contacts.map(|contact| contact.key).collect()
     }
 
     /// Until when this node may serve the interim addresses.
-    pub(super) fn extension(&self, now: Instant) -> Option<Extension> {
+    pub(crate) fn extension(&self, now: Instant) -> Option<Extension> {
         self.holdover.extension(now, &Guard::default())
     }
 
-    pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         self.holdover.deadline(now)
     }
 }

@@ -13,12 +13,12 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::agent::Mode;
 use super::choice::{FAIL_BACK_DELAY, Strategy};
+use super::demand::MAX_ELECTED_ADDRESSES;
+use super::demand::{Demand, History};
+use super::hints::{Hints, Selector};
 use super::planner::SPREAD_WINDOW;
 use super::report::Impairment;
 use crate::base::vip::{Interface, ObjectName, Peering};
-use crate::controller::demand::{Demand, History};
-use crate::controller::hints::{Hints, Selector};
-use crate::controller::limits::MAX_ELECTED_ADDRESSES;
 use crate::integrations::kube::inventory::NodeInfo;
 use cluster::{Cluster, subnet};
 

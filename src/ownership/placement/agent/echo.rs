@@ -11,7 +11,7 @@ const DELAY: Duration = Duration::from_millis(200);
 
 /// The change to a member Lease that the watch must report after a revocation.
 #[derive(Debug, Default)]
-pub(super) struct Echo {
+pub(crate) struct Echo {
     /// The member, and the version that the revocation replaces.
     revoked: Option<(String, Version)>,
     due: Option<Instant>,
@@ -19,21 +19,21 @@ pub(super) struct Echo {
 
 impl Echo {
     /// Notes the command that is being sent: a revocation of this version, or something else.
-    pub(super) fn sending(&mut self, revoked: Option<(String, Version)>) {
+    pub(crate) fn sending(&mut self, revoked: Option<(String, Version)>) {
         *self = Self { revoked, due: None };
     }
 
     /// Notes that the command succeeded or conflicted. Either way, the version is outdated.
-    pub(super) fn confirm(&mut self, now: Instant) {
+    pub(crate) fn confirm(&mut self, now: Instant) {
         self.due = self.revoked.as_ref().map(|_| now + DELAY);
     }
 
-    pub(super) const fn deadline(&self) -> Option<Instant> {
+    pub(crate) const fn deadline(&self) -> Option<Instant> {
         self.due
     }
 
     /// Whether the watch has missed the change. Returns `true` at most once per revocation.
-    pub(super) fn is_missed(&mut self, now: Instant, roster: &Roster) -> bool {
+    pub(crate) fn is_missed(&mut self, now: Instant, roster: &Roster) -> bool {
         let is_unchanged =
             |(node, version): (String, Version)| roster.get(&node).is_some_and(|it| it.version == version);
         self.due.take_if(|due| now >= *due).and_then(|_| self.revoked.take()).is_some_and(is_unchanged)

@@ -23,7 +23,7 @@ use crate::ownership::liveness::{Evidence, Extension, Interest, Medium, Protecti
 const SAMPLE: usize = 32;
 
 impl Agent {
-    pub(in super::super) fn set_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) {
+    pub(crate) fn set_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) {
         let before = self.membership.until();
         self.membership.guard.set_evidence(now, evidence);
         self.update_absence(now);
@@ -31,7 +31,7 @@ impl Agent {
     }
 
     /// Decides whether this node must stay silent, because a successor may serve its addresses.
-    pub(super) fn update_absence(&mut self, now: Instant) {
+    pub(crate) fn update_absence(&mut self, now: Instant) {
         let reports_this_node =
             |(_, member): (_, &Member)| member.report.progress.replaces.contains(&self.settings.node);
         let is_reported_replaced = self.membership.is_absent() && self.roster.alive(now).any(reports_this_node);
@@ -42,7 +42,7 @@ impl Agent {
     }
 
     /// Whether an owner that this node monitors needs it to know if the API works.
-    pub(super) fn is_needed_by_owner(&self) -> bool {
+    pub(crate) fn is_needed_by_owner(&self) -> bool {
         let evidence = self.membership.guard.evidence();
         evidence.is_store_doubted || !evidence.silent.is_empty() || !self.succession.interim().is_empty()
     }
@@ -54,7 +54,7 @@ impl Agent {
     }
 
     /// Extends this node's ownership and checks on the owners that it monitors.
-    pub(super) fn tend_failover(&mut self, now: Instant) {
+    pub(crate) fn tend_failover(&mut self, now: Instant) {
         let Some(medium) = self.settings.strategy.map(|_| self.settings.medium) else { return };
         // Routers may prefer a stale route, and no node would notice.
         let is_safe = medium == Medium::Arp || self.is_alone() || self.membership.guard.is_outage_shared();
@@ -72,7 +72,7 @@ impl Agent {
     }
 
     /// Ranks the candidates for this node's successors, and updates the addresses that it serves for failed owners.
-    pub(super) fn evaluate_failover(&mut self, now: Instant, inputs: &Inputs<'_>, profile: &Profile) {
+    pub(crate) fn evaluate_failover(&mut self, now: Instant, inputs: &Inputs<'_>, profile: &Profile) {
         let (node, plan) =
             (self.settings.node.as_str(), self.plan.as_ref().filter(|_| self.mode == super::Mode::Placed));
         let own = inputs.demands.iter().filter(|demand| self.duties.all().contains_key(&demand.address));
@@ -97,7 +97,7 @@ impl Agent {
     }
 
     /// The other members, and the groups that they have named.
-    pub(in super::super) fn directory(&self) -> Interest {
+    pub(crate) fn directory(&self) -> Interest {
         let others = || self.roster.iter().map(|(_, one)| &one.report).filter(|one| one.node != self.settings.node);
         Interest {
             peers: others().filter_map(|one| one.contact.clone()).collect(),
@@ -108,14 +108,14 @@ impl Agent {
     }
 
     /// This node's own heartbeats.
-    pub(in super::super) fn interest(&self, now: Instant) -> Interest {
+    pub(crate) fn interest(&self, now: Instant) -> Interest {
         // A store that rejects requests is reachable.
         let is_store_failing = self.membership.store.is_failing(now) && !self.is_denied();
         Interest { targets: self.membership.guard.targets(), is_store_failing, ..Interest::default() }
     }
 
     /// `None` if this node serves nothing.
-    pub(in super::super) fn protection(&self, now: Instant) -> Option<Protection> {
+    pub(crate) fn protection(&self, now: Instant) -> Option<Protection> {
         let is_unleased = !self.duties().is_empty() && self.extension(now).is_some_and(|it| it.is_unleased);
         let mut protection = self.membership.guard.protection(is_unleased || !self.interim().is_empty());
         if let Some(reason) = protection.reason.as_mut().filter(|_| self.is_unmonitored) {
@@ -126,22 +126,22 @@ impl Agent {
         (!self.duties().is_empty() || !self.interim().is_empty()).then_some(protection)
     }
 
-    pub(super) fn extension(&self, now: Instant) -> Option<Extension> {
+    pub(crate) fn extension(&self, now: Instant) -> Option<Extension> {
         self.membership.extension(now).filter(|_| self.settings.has_holdover)
     }
 
     /// The addresses that this node serves in place of a failed owner.
-    pub(in super::super) const fn interim(&self) -> &BTreeMap<IpAddr, Interim> {
+    pub(crate) const fn interim(&self) -> &BTreeMap<IpAddr, Interim> {
         self.succession.interim()
     }
 
     /// The failed owners whose addresses this node serves.
-    pub(in super::super) fn replaced(&self) -> impl Iterator<Item = &Node> {
+    pub(crate) fn replaced(&self) -> impl Iterator<Item = &Node> {
         self.succession.replaced().into_iter()
     }
 
     /// Whether this node has evidence that allows it to revoke the member's epoch before it expires.
-    pub(in super::super) fn has_failed(&self, node: &str) -> bool {
+    pub(crate) fn has_failed(&self, node: &str) -> bool {
         self.succession.failed().any(|failed| **failed == *node)
     }
 
@@ -153,7 +153,7 @@ impl Agent {
     }
 
     /// The mandate for an address that the plan gives to this node.
-    pub(in super::super) fn mandate(&self, now: Instant, duty: Duty) -> Mandate {
+    pub(crate) fn mandate(&self, now: Instant, duty: Duty) -> Mandate {
         let Duty { term, prepend, tenure, limit, .. } = duty;
         let speak = |until: Instant, tenure, preference| {
             let until = Until::At(limit.map_or(until, |limit| limit.min(until)));
@@ -182,7 +182,7 @@ impl Agent {
 
     /// The mandate for an address that this node serves in place of a failed owner. Once the API works, the address is
     /// yielded to whichever node announces it.
-    pub(in super::super) fn interim_mandate(&self, now: Instant, term: u64, is_defended: bool) -> Mandate {
+    pub(crate) fn interim_mandate(&self, now: Instant, term: u64, is_defended: bool) -> Mandate {
         let Some(Extension { until, .. }) = self.succession.extension(now) else {
             return Mandate::Silent(Leftovers::Remove);
         };
@@ -192,7 +192,7 @@ impl Agent {
         Mandate::Speak { until: Until::At(until), term: Some(term), tenure, preference: last_choice(0) }
     }
 
-    pub(super) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
         self.membership.failover_deadline(now).into_iter().chain(self.succession.deadline(now)).min()
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::super::agent::{Agent, Command, Event, Inputs, Mode, Scope, Settings};
 use super::super::choice::Strategy;
+use super::super::demand::Demand;
 use super::super::duties::Local;
 use super::super::membership::{Failure, Request, Response};
 use super::super::plan::Plan;
@@ -13,7 +14,6 @@ use super::super::report::{Attachment, Profile, Report, Stored};
 use super::super::roster::Sighting;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Mandate, Tenure};
-use crate::controller::demand::Demand;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use super::super::demand::Demand;
 use super::super::plan::Phase;
 use super::super::report::Impairment;
 use super::cluster::{Cluster, STEP};
 use super::{SECOND, SETTLE, Strategy, address, demand, on, owners, running};
-use crate::controller::demand::Demand;
 use crate::ownership::liveness::Medium;
 use crate::ownership::liveness::tests::network::Network;
 

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::duties::Local;
 use super::proxy::Proxy;
-use super::report::{Attachment, Impairment, Profile};
 use crate::announcer::State;
 use crate::base::vip::{Fitness, Peering, Vip};
-use crate::controller::demand::Demand;
 use crate::host::net::{Links, without_carrier};
 use crate::integrations::kube::inventory::{Inventory, NodeInfo};
+use crate::ownership::placement::demand::Demand;
+use crate::ownership::placement::duties::Local;
+use crate::ownership::placement::report::{Attachment, Impairment, Profile};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";

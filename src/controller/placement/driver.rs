@@ -12,17 +12,9 @@ use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 use tokio::sync::watch;
 
-use super::agent::{Actions, Agent, Event, Inputs, Mode, Scope, Settings};
-use super::choice::Strategy;
-use super::duties::Local;
-use super::heartbeats::Heartbeats;
-use super::membership::{Failure, Response};
-use super::output::{Output, Placements, View};
+use super::output::{Output, View};
 use super::profile::{self, Observed};
 use super::proxy::{self, Proxy};
-use super::records::Records;
-use super::report::{Profile, State};
-use super::shutdown::{Handle, Reply, Stage};
 use crate::announcer::speaker::stale_bound;
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::publish;
@@ -31,8 +23,8 @@ use crate::base::time::Instant;
 use crate::base::vip::{
     Condition, Facts, Fitness, Interface, Leftovers, Mandate, Nodes, ObjectName, Owner, Peering, Tenure,
 };
-use crate::controller::demand::{Demand, Reconciled};
-use crate::controller::rest::Rest;
+use crate::controller::pacer::Rest;
+use crate::controller::reconciled::Reconciled;
 use crate::controller::{Asked, Verdict};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::candidates::GONE_AFTER;
@@ -42,6 +34,17 @@ use crate::ownership::election::store::{LeaseStore, RENEWALS, SharedStore};
 use crate::ownership::election::{Census, Holder, Leadership, last_choice, moment};
 use crate::ownership::liveness::Medium;
 use crate::ownership::node_state::NodeState;
+use crate::ownership::placement::Placements;
+use crate::ownership::placement::agent::{Actions, Agent, Event, Inputs, Mode, Scope, Settings};
+use crate::ownership::placement::choice::Strategy;
+use crate::ownership::placement::demand::Demand;
+use crate::ownership::placement::duties::Local;
+use crate::ownership::placement::heartbeats::Heartbeats;
+use crate::ownership::placement::membership::{Failure, Response};
+use crate::ownership::placement::records::Records;
+use crate::ownership::placement::report::{Profile, State};
+use crate::ownership::placement::role::Role;
+use crate::ownership::placement::shutdown::{Handle, Reply, Stage};
 use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
 
 /// The channels between placement and the rest of the Service controller.
@@ -55,7 +58,7 @@ pub(crate) struct Channels {
 }
 
 /// Placement before the elections and the health monitor have started.
-pub(crate) struct Setup {
+pub(crate) struct PlacementSetup {
     settings: Settings,
     services: ServicesConfig,
     /// The parts of the profile that never change.
@@ -73,7 +76,7 @@ pub(crate) struct Setup {
     node_state: NodeState,
 }
 
-impl Setup {
+impl PlacementSetup {
     /// `lease` names the records and gives their timers. `interface` is the default interface.
     pub(crate) fn new(
         (config, features, services): (&Config, &Features, &ServicesConfig),
@@ -228,7 +231,7 @@ fn holders(elections: &Elections) -> impl PartialEq + use<> {
 }
 
 struct Driver {
-    setup: Setup,
+    setup: PlacementSetup,
     agent: Agent,
     heartbeats: Heartbeats,
     /// The session for this node's member Lease, with the Lease as last stored.
@@ -476,7 +479,7 @@ impl Driver {
 
     fn mandates(&self, output: &Output) -> Vec<(Nodes, Mandate)> {
         let (membership, standby, at) = (self.agent.membership(), self.standby(), now());
-        let mandate = |role: &super::output::Role| match role.mandate(at, &self.agent, standby) {
+        let mandate = |role: &Role| match role.mandate(at, &self.agent, standby) {
             _ if membership.has_local_twin() => Mandate::Silent(Leftovers::Foreign),
             _ if membership.is_taken() => Mandate::Silent(Leftovers::Remove),
             Mandate::Speak { term: Some(_), .. } if self.lingers => Mandate::Silent(Leftovers::Foreign),

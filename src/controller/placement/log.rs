@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::agent::{Agent, Command, Mode};
-use super::membership::Failure;
-use super::plan::{Phase, Plan};
+use crate::ownership::placement::agent::{Agent, Command, Mode};
+use crate::ownership::placement::membership::Failure;
+use crate::ownership::placement::plan::{Phase, Plan};
 
 /// Logs a revocation, or the addresses that a new plan gives to other nodes than `current` does.
 pub(super) fn command(command: &Command, current: Option<&Plan>) {

@@ -4,72 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::agent::{Agent, Mode};
-use super::duties::Duty;
-use super::eligibility::{Candidate, Obstacle, explain};
-use super::plan::{Entry, Node, Phase};
-use super::report::{Impairment, Penalty, Profile};
 use crate::base::time::Instant;
-use crate::base::vip::{Claim, Leftovers, Mandate, Nodes, ObjectName, Owner, Tenure, Vip};
-use crate::controller::demand::{Demand, Reconciled};
-use crate::controller::hints::NODE_SELECTOR;
+use crate::base::vip::{Claim, Nodes, ObjectName, Owner, Tenure, Vip};
+use crate::controller::reconciled::Reconciled;
 use crate::controller::{Asked, Verdict};
 use crate::integrations::kube::inventory::Inventory;
-
-/// Where Services are served, for the status and for the tasks that write to Services.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Placements {
-    /// The placed Services, each with its owner and term while that node announces it.
-    pub(crate) services: BTreeMap<ObjectName, Option<(Node, u64)>>,
-    /// The owner of each placed address.
-    pub(crate) owners: BTreeMap<IpAddr, Node>,
-    /// The address conflicts that other nodes have detected.
-    pub(crate) conflicts: BTreeMap<IpAddr, String>,
-    /// Without an election, this node's position in the order in which nodes write. `None` if the Nodes are unknown.
-    pub(crate) turn: Option<usize>,
-    /// Whether this node has no BGP session or carrier.
-    pub(crate) is_disconnected: bool,
-    /// Why placement does not work on this node.
-    pub(crate) problem: Option<String>,
-}
-
-/// What this node does with a group of addresses. Each role is one key in the mandates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    Serve(Duty),
-    /// The owner has failed during an API outage, and this node serves the address in the owner's term.
-    Interim {
-        term: u64,
-        is_defended: bool,
-    },
-    /// The address may be assigned to this node, so a binding from a previous process stays.
-    Await,
-    /// Another node owns the address; this node could serve it.
-    Standby,
-    Idle,
-}
-
-impl Role {
-    fn key(self) -> Nodes {
-        Nodes::placed(&match self {
-            Self::Serve(Duty { term, prepend, tenure, limit, since: _ }) => {
-                format!("{term} {prepend} {tenure:?} {:?}", limit.map(|at| at.since_boot().as_millis()))
-            }
-            Self::Interim { .. } | Self::Await | Self::Standby | Self::Idle => format!("{self:?}"),
-        })
-    }
-
-    /// `standby` is the mandate for standby routes, if they apply.
-    pub(super) fn mandate(self, now: Instant, agent: &Agent, standby: Option<Mandate>) -> Mandate {
-        match self {
-            Self::Serve(duty) => agent.mandate(now, duty),
-            Self::Interim { term, is_defended } => agent.interim_mandate(now, term, is_defended),
-            Self::Await => Mandate::Silent(Leftovers::Keep),
-            Self::Standby => standby.unwrap_or(Mandate::Silent(Leftovers::Remove)),
-            Self::Idle => Mandate::Silent(Leftovers::Remove),
-        }
-    }
-}
+use crate::ownership::placement::Placements;
+use crate::ownership::placement::agent::{Agent, Mode};
+use crate::ownership::placement::demand::Demand;
+use crate::ownership::placement::duties::Duty;
+use crate::ownership::placement::eligibility::{Candidate, Obstacle, explain};
+use crate::ownership::placement::hints::NODE_SELECTOR;
+use crate::ownership::placement::plan::{Entry, Node, Phase};
+use crate::ownership::placement::report::{Impairment, Penalty, Profile};
+use crate::ownership::placement::role::Role;
 
 /// The inputs of one rendering.
 pub(super) struct View<'a> {

@@ -1,13 +1,14 @@
-//! The output of reconciliation that placement needs: each address with its requirements on a node.
+//! The input of placement: each address with its requirements on a node.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::Asked;
 use super::hints::Hints;
-use super::needs::Needs;
 use crate::base::vip::{Interface, ObjectName};
+
+/// The supported number of addresses. The plan of their owners has to fit in the 256 KiB of a Lease's annotations.
+pub(crate) const MAX_ELECTED_ADDRESSES: usize = 2500;
 
 /// An address of a Service that has endpoints. Services that share an address have one demand each.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,16 +36,4 @@ pub(crate) enum History {
     Served,
     /// Status updates are disabled.
     Unknown,
-}
-
-/// The complete result of one reconciliation.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Reconciled {
-    /// The result if addresses follow leases, and no node yields.
-    pub(crate) asked: Arc<Asked>,
-    /// Ordered by the age of the Service, oldest first.
-    pub(crate) demands: Vec<Demand>,
-    /// The Services whose status needs an update, possibly after an address conflict probe.
-    pub(crate) outdated: BTreeSet<ObjectName>,
-    pub(super) needs: Arc<Needs>,
 }

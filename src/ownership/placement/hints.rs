@@ -1,0 +1,120 @@
+//! The preferences that steer a Service to particular nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A label selector for the nodes that may serve the Service.
+pub(crate) const NODE_SELECTOR: &str = "vipcast.io/node-selector";
+/// The interface to bind the addresses to.
+pub(crate) const INTERFACE: &str = "kube-vip.io/serviceInterface";
+
+/// The maximum number of preferred nodes, and of requirements in a selector.
+pub(crate) const MAX_ITEMS: usize = 32;
+
+/// The labels of a Node.
+pub(crate) type Labels = BTreeMap<String, String>;
+
+/// The placement annotations of one Service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Hints {
+    pub(crate) selector: Selector,
+    pub(crate) preferred: Vec<String>,
+    pub(crate) fails_back: bool,
+    /// The nodes with pods that need the address for egress. They rank before all others.
+    pub(crate) near: BTreeSet<String>,
+    /// Whether the interface is chosen by subnet.
+    pub(crate) selects_interface: bool,
+}
+
+impl Hints {
+    /// Makes the address follow the pods on these nodes.
+    pub(crate) fn following(&self, near: BTreeSet<String>) -> Self {
+        Self { fails_back: true, near, ..self.clone() }
+    }
+
+    pub(crate) fn has_preference(&self) -> bool {
+        !(self.preferred.is_empty() && self.near.is_empty())
+    }
+
+    /// The position of a node among the preferred ones. All other nodes share the last position.
+    pub(crate) fn preference(&self, node: &str) -> usize {
+        let distance = if self.near.is_empty() || self.near.contains(node) { 0 } else { MAX_ITEMS + 1 };
+        distance + self.preferred.iter().position(|preferred| preferred == node).unwrap_or(MAX_ITEMS)
+    }
+}
+
+/// A label selector in the syntax of `kubectl --selector`. The empty selector matches every node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Selector(Vec<Requirement>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Requirement {
+    key: String,
+    /// `None` tests only whether the key exists.
+    values: Option<BTreeSet<String>>,
+    is_negated: bool,
+}
+
+impl Selector {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut in_set = false;
+        let parts = text.split(|c| {
+            in_set = (in_set || c == '(') && c != ')';
+            c == ',' && !in_set
+        });
+        let parts = parts.filter(|_| !text.is_empty()).take(MAX_ITEMS + 1);
+        let all: Vec<Requirement> = parts.map(Requirement::parse).collect::<Option<_>>()?;
+        (all.len() <= MAX_ITEMS).then_some(Self(all))
+    }
+
+    /// Whether a node matches. A node with unknown labels matches only the empty selector.
+    pub(crate) fn matches(&self, labels: Option<&Labels>) -> bool {
+        self.0.iter().all(|Requirement { key, values, is_negated }| {
+            let is_listed = |value: &String| values.as_ref().is_none_or(|values| values.contains(value));
+            labels.is_some_and(|labels| labels.get(key).is_some_and(is_listed) != *is_negated)
+        })
+    }
+}
+
+impl Requirement {
+    fn parse(text: &str) -> Option<Self> {
+        let text = text.trim();
+        let (key, values, is_negated) = if let Some((head, set)) = text.split_once('(') {
+            let (key, operator) = head.trim().rsplit_once(char::is_whitespace)?;
+            let is_negated = ["in", "notin"].iter().position(|known| *known == operator)? == 1;
+            (key, Some(set.strip_suffix(')')?), is_negated)
+        } else if let Some((key, value)) = text.split_once("!=") {
+            (key, Some(value), true)
+        } else if let Some((key, value)) = text.split_once("==").or_else(|| text.split_once('=')) {
+            (key, Some(value), false)
+        } else {
+            text.strip_prefix('!').map_or((text, None, false), |key| (key, None, true))
+        };
+        let key = key.trim().to_owned();
+        let values: Option<BTreeSet<String>> = values.map(|all| all.split(',').map(|one| one.trim().into()).collect());
+        let is_name = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+        let is_key = key.splitn(2, '/').all(|part| !part.is_empty() && is_name(part));
+        (is_key && values.iter().flatten().all(|value| is_name(value))).then_some(Self { key, values, is_negated })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn selectors_match_as_in_kubectl() {
+        let labels = Labels::from([("rack".into(), "a".into()), ("example.com/edge".into(), String::new())]);
+        let matches = |text| Selector::parse(text).map(|selector| selector.matches(Some(&labels)));
+        for text in ["", "rack=a", " rack == a , example.com/edge", "rack in (b, a),!gpu", "zone!=x", "zone notin (x)"]
+        {
+            assert_eq!(matches(text), Some(true), "{text}");
+        }
+        for text in ["rack=b", "rack!=a", "!rack", "gpu", "rack notin (a,b)", "rack=a,zone in (x)"] {
+            assert_eq!(matches(text), Some(false), "{text}");
+        }
+        for text in ["rack: a", "=a", "rack=a,", "rack in (a", "rack of (a)", "{\"rack\":\"a\"}", "a/b/c", "a=b=c"] {
+            assert_eq!(matches(text), None, "{text}");
+        }
+        assert!(Selector::default().matches(None) && !Selector::parse("!gpu").unwrap().matches(None));
+    }
+}

@@ -1,0 +1,24 @@
+//! The result of placement, as the rest of the daemon sees it.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::plan::Node;
+use crate::base::vip::ObjectName;
+
+/// Where Services are served, for the status and for the tasks that write to Services.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Placements {
+    /// The placed Services, each with its owner and term while that node announces it.
+    pub(crate) services: BTreeMap<ObjectName, Option<(Node, u64)>>,
+    /// The owner of each placed address.
+    pub(crate) owners: BTreeMap<IpAddr, Node>,
+    /// The address conflicts that other nodes have detected.
+    pub(crate) conflicts: BTreeMap<IpAddr, String>,
+    /// Without an election, this node's position in the order in which nodes write. `None` if the Nodes are unknown.
+    pub(crate) turn: Option<usize>,
+    /// Whether this node has no BGP session or carrier.
+    pub(crate) is_disconnected: bool,
+    /// Why placement does not work on this node.
+    pub(crate) problem: Option<String>,
+}
