@@ -17,7 +17,7 @@ use super::ipam::pool::Pool;
 use super::metrics::Metrics;
 use super::names::Lookup;
 use super::needs::PodCache;
-use super::pacer::Rest;
+use super::pacer::Pacer;
 use super::reconciled::Reconciled;
 use super::{HostState, Readiness, Service, ServiceCache, Slice, object, objects, ready_of_endpoints, ready_of_slice};
 use crate::base::clock::{Timer, now};
@@ -82,7 +82,7 @@ pub(crate) async fn run_reconciler(
     let mut release_timer = Timer::new()?;
     let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
     let mut last = now();
-    let mut rest = Rest::new();
+    let mut pacer = Pacer::new();
     let mut due = None;
     let mut release_at = None;
     services.admission.awaits_pool = pool.is_some();
@@ -118,7 +118,7 @@ pub(crate) async fn run_reconciler(
                 release_at = None;
                 memory::release();
             }
-            () = timer.until(due.map(|due| rest.end().max(due))) => {
+            () = timer.until(due.map(|due| pacer.end().max(due))) => {
                 last = now();
                 due = None;
                 if services.update_pod_cache() {
@@ -130,7 +130,7 @@ pub(crate) async fn run_reconciler(
                 let before = reconciled.borrow().asked.clone();
                 metrics.reconciled(&before, &all.asked);
                 publish::set(&reconciled, Arc::new(all));
-                rest.record(last, now());
+                pacer.record(last, now());
                 // A task whose inputs are always ready keeps its worker, and with it the task that it woke last.
                 tokio::task::yield_now().await;
             }

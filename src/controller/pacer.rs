@@ -7,25 +7,25 @@ use crate::base::time::Instant;
 /// In a long series of changes, passes start this many times their duration apart. Each also causes work in the tasks
 /// that read its result.
 const FACTOR: u32 = 10;
-/// The number of passes that may follow each other without a rest.
+/// The number of passes that may follow each other without a pause.
 const BURST: u32 = 4;
-/// The longest rest. A pass also appears long if the process was paused during it.
-const MAX_REST: Duration = Duration::from_secs(1);
+/// The longest pause. A pass also appears long if the process was paused during it.
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The earliest time of the next pass. It follows the measured duration of passes, so it adapts to the number of
 /// Services and to a node that is short of CPU.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rest(Instant);
+pub(crate) struct Pacer(Instant);
 
-impl Rest {
+impl Pacer {
     pub(crate) const fn new() -> Self {
         Self(Instant::from_boot(Duration::ZERO))
     }
 
     /// Records a pass.
     pub(crate) fn record(&mut self, start: Instant, end: Instant) {
-        let rest = (end.saturating_since(start) * FACTOR).min(MAX_REST);
-        self.0 = (self.0.max(start.saturating_sub(rest * BURST)) + rest).min(end + MAX_REST);
+        let pause = (end.saturating_since(start) * FACTOR).min(MAX_PAUSE);
+        self.0 = (self.0.max(start.saturating_sub(pause * BURST)) + pause).min(end + MAX_PAUSE);
     }
 
     pub(crate) const fn end(self) -> Instant {
@@ -39,13 +39,13 @@ mod tests {
 
     /// The start times in milliseconds of passes that take this long and run as early as they may.
     fn starts(millis: u64) -> Vec<u128> {
-        let mut rest = Rest::new();
+        let mut pause = Pacer::new();
         let first = Instant::from_boot(Duration::from_secs(100));
         let mut now = first;
         let pass = |_| {
-            let start = now.max(rest.end());
+            let start = now.max(pacer.end());
             now = start + Duration::from_millis(millis);
-            rest.record(start, now);
+            pacer.record(start, now);
             start.saturating_since(first).as_millis()
         };
         (0..8).map(pass).collect()
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rest_lasts_at_most_a_second() {
+    fn a_pause_lasts_at_most_a_second() {
         assert_eq!(starts(500), [0, 500, 1000, 1500, 2000, 2500, 3000, 3500]);
         assert_eq!(starts(200), [0, 200, 400, 600, 800, 1000, 2000, 3000]);
     }

@@ -12,8 +12,8 @@ use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 use tokio::sync::watch;
 
-use super::output::{Output, View};
-use super::profile::{self, Observed};
+use super::output::{Output, Renderer};
+use super::profile::{self, ProfileInputs};
 use super::proxy::{self, Proxy};
 use crate::announcer::speaker::stale_bound;
 use crate::base::clock::{Timer, now, sleep_until};
@@ -23,7 +23,7 @@ use crate::base::time::Instant;
 use crate::base::vip::{
     Condition, Facts, Fitness, Interface, Leftovers, Mandate, Nodes, ObjectName, Owner, Peering, Tenure,
 };
-use crate::controller::pacer::Rest;
+use crate::controller::pacer::Pacer;
 use crate::controller::reconciled::Reconciled;
 use crate::controller::{Asked, Verdict};
 use crate::integrations::kube::inventory::Inventory;
@@ -35,14 +35,16 @@ use crate::ownership::election::{Census, Holder, Leadership, last_choice, moment
 use crate::ownership::liveness::Medium;
 use crate::ownership::node_state::NodeState;
 use crate::ownership::placement::Placements;
-use crate::ownership::placement::agent::{Actions, Agent, Event, Inputs, Mode, Scope, Settings};
+use crate::ownership::placement::agent::{
+    Actions, Agent, AgentInputs, AgentSettings, PlacementMode, WatchEvent, WatchScope,
+};
 use crate::ownership::placement::choice::Strategy;
 use crate::ownership::placement::demand::Demand;
-use crate::ownership::placement::duties::Local;
+use crate::ownership::placement::duties::LocalState;
 use crate::ownership::placement::heartbeats::Heartbeats;
-use crate::ownership::placement::membership::{Failure, Response};
+use crate::ownership::placement::membership::{RequestFailure, Response};
 use crate::ownership::placement::records::Records;
-use crate::ownership::placement::report::{Profile, State};
+use crate::ownership::placement::report::{MemberState, Profile};
 use crate::ownership::placement::role::Role;
 use crate::ownership::placement::shutdown::{Handle, Reply, Stage};
 use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
@@ -59,7 +61,7 @@ pub(crate) struct Channels {
 
 /// Placement before the elections and the health monitor have started.
 pub(crate) struct PlacementSetup {
-    settings: Settings,
+    settings: AgentSettings,
     services: ServicesConfig,
     /// The parts of the profile that never change.
     fixed: Profile,
@@ -104,7 +106,7 @@ impl PlacementSetup {
         };
         let (instance, has_holdover) = (String::new(), features.services_holdover);
         Self {
-            settings: Settings { lease: lease.clone(), node, instance, strategy, fence, medium, has_holdover },
+            settings: AgentSettings { lease: lease.clone(), node, instance, strategy, fence, medium, has_holdover },
             services: services.clone(),
             fixed: Profile {
                 interface: interface.to_owned(),
@@ -159,7 +161,7 @@ impl PlacementSetup {
             profile: None,
             output: Output::default(),
             lingers: false,
-            logged: (Mode::Pending, None),
+            logged: (PlacementMode::Pending, None),
             setup: self,
         };
         tasks.spawn("Service placement", driver.run());
@@ -208,10 +210,10 @@ async fn churn<A, B>(
     reconciled: &mut watch::Receiver<Arc<Reconciled>>,
     (served, peers): (&mut watch::Receiver<A>, &mut watch::Receiver<B>),
     is_elected: bool,
-    rested: Instant,
+    resume_at: Instant,
 ) {
-    if now() < rested {
-        sleep_until(rested).await;
+    if now() < resume_at {
+        sleep_until(resume_at).await;
     }
     tokio::select! {
         Ok(()) = reconciled.changed() => {}
@@ -236,8 +238,8 @@ struct Driver {
     heartbeats: Heartbeats,
     /// The session for this node's member Lease, with the Lease as last stored.
     member: Slot<(Box<dyn LeaseStore>, Option<Lease>), Response>,
-    coordinator: Slot<Box<dyn LeaseStore>, Result<(), Failure>>,
-    watch: Option<(Scope, BoxStream<'static, Event>)>,
+    coordinator: Slot<Box<dyn LeaseStore>, Result<(), RequestFailure>>,
+    watch: Option<(WatchScope, BoxStream<'static, WatchEvent>)>,
     /// How long the watch may be silent before it lists again.
     idle: watch::Sender<Duration>,
     condition: watch::Receiver<Condition>,
@@ -252,19 +254,19 @@ struct Driver {
     output: Output,
     /// Whether this node's addresses stay bound after the process exits.
     lingers: bool,
-    logged: (Mode, Option<Failure>),
+    logged: (PlacementMode, Option<RequestFailure>),
 }
 
 impl Driver {
     async fn run(mut self) -> io::Result<()> {
         let (mut timer, mut is_changed) = (Timer::new()?, true);
         let is_elected = self.agent.settings().strategy.is_some();
-        let (mut rest, mut known) = (Rest::new(), holders(&self.elections.borrow()));
+        let (mut pacer, mut known) = (Pacer::new(), holders(&self.elections.borrow()));
         loop {
             let start = now();
             let deadline = self.step(is_changed);
             if is_changed {
-                rest.record(start, now());
+                pacer.record(start, now());
             }
             // A task whose inputs are always ready keeps its worker. Renewals need it for I/O and for the announcer.
             tokio::task::yield_now().await;
@@ -282,13 +284,13 @@ impl Driver {
                     false
                 }
                 Some(Some(event)) = OptionFuture::from(self.watch.as_mut().map(|(_, events)| events.next())) => {
-                    self.agent.see(moment(), event);
+                    self.agent.handle_event(moment(), event);
                     false
                 }
                 Ok(()) = self.heartbeats.evidence.changed(), if is_elected => false,
                 Ok(()) = inventory.changed() => true,
                 Ok(()) = state.links.changed() => true,
-                () = churn(reconciled, (&mut state.served, &mut state.peers), is_elected, rest.end()) => true,
+                () = churn(reconciled, (&mut state.served, &mut state.peers), is_elected, pacer.end()) => true,
                 Ok(()) = self.condition.changed() => true,
                 Ok(()) = self.proxy.changed() => true,
                 Ok(()) = self.setup.silent_sessions.changed() => true,
@@ -327,7 +329,7 @@ impl Driver {
         if is_changed {
             let (setup, profile) = (&self.setup, self.profile.as_ref());
             let is_placed = &|nodes: &Nodes| setup.is_placed(nodes);
-            let view = View {
+            let view = Renderer {
                 now: now(),
                 agent: &self.agent,
                 reconciled: &reconciled,
@@ -350,7 +352,7 @@ impl Driver {
 
     fn observe(&self, reconciled: &Reconciled, inventory: &Inventory, stage: Stage) -> Option<Profile> {
         let Condition { fitness, heard_by, .. } = publish::get(&self.condition);
-        let observed = Observed {
+        let observed = ProfileInputs {
             fitness,
             sessions: heard_by.saturating_sub(publish::get(&self.setup.silent_sessions)),
             peering: publish::get(&self.setup.peering),
@@ -387,9 +389,9 @@ impl Driver {
             let all = || reconciled.demands.iter().map(|one| (one.address, one.local_problem.as_ref()));
             let problem = problems.get_or_init(|| all().collect::<BTreeMap<_, _>>()).get(&address);
             match (problem, profile::local(address, &served, &peers)) {
-                (Some(Some(text)), _) => Local::Failed((*text).clone()),
-                (None, Local::Absent) => {
-                    Local::Failed("the node reserves the address, or has not seen its Service".into())
+                (Some(Some(text)), _) => LocalState::Failed((*text).clone()),
+                (None, LocalState::Absent) => {
+                    LocalState::Failed("the node reserves the address, or has not seen its Service".into())
                 }
                 (_, state) => state,
             }
@@ -398,7 +400,7 @@ impl Driver {
         let is_placed = |demand: &&Demand| nodes(demand).is_some_and(|nodes| setup.is_placed(nodes));
         let placed: Option<Vec<Demand>> =
             has_dedicated.then(|| reconciled.demands.iter().filter(is_placed).cloned().collect());
-        let inputs = Inputs {
+        let inputs = AgentInputs {
             profile: self.profile.as_ref(),
             demands: placed.as_deref().unwrap_or(&reconciled.demands),
             inventory,
@@ -436,11 +438,11 @@ impl Driver {
     fn update_watch(&mut self, is_holder: bool) {
         let scope = self.agent.scope(self.profile.as_ref(), is_holder);
         // The coordinator's heartbeat, or this node's own, shows that the watch works.
-        let has_heartbeat =
-            self.agent.mode() == Mode::Placed || self.agent.membership().stored_state() == Some(State::Active);
+        let has_heartbeat = self.agent.mode() == PlacementMode::Placed
+            || self.agent.membership().stored_state() == Some(MemberState::Active);
         let idle = if has_heartbeat { self.agent.settings().lease.duration } else { GONE_AFTER };
         publish::set(&self.idle, idle);
-        publish::set(&self.observes, scope != Some(Scope::Broadcast));
+        publish::set(&self.observes, scope != Some(WatchScope::Broadcast));
         if scope != self.watch.as_ref().map(|(scope, _)| *scope) {
             let store = || self.setup.store.session("placement watch");
             self.watch = scope.map(|scope| (scope, self.setup.records.watch(store(), scope, self.idle.subscribe())));
@@ -512,7 +514,7 @@ impl Driver {
         let node = agent.settings().node.as_str();
         let is_stranded = agent.plan().is_some_and(|plan| plan.stranded.contains(node));
         let is_handed_over = !is_entitled || agent.duties().values().all(|duty| is_stranded && duty.limit.is_none());
-        let is_released = agent.membership().stored_state() == Some(State::Revoked) || agent.failure().is_some();
+        let is_released = agent.membership().stored_state() == Some(MemberState::Revoked) || agent.failure().is_some();
         let reply = match stage {
             Stage::HandOver if is_handed_over => Reply::HandedOver,
             Stage::Release if is_released || self.profile.is_none() || agent.membership().is_taken() => Reply::Released,

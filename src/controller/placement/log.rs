@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::ownership::placement::agent::{Agent, Command, Mode};
-use crate::ownership::placement::membership::Failure;
+use crate::ownership::placement::agent::{Agent, Command, PlacementMode};
+use crate::ownership::placement::membership::RequestFailure;
 use crate::ownership::placement::plan::{Phase, Plan};
 
 /// Logs a revocation, or the addresses that a new plan gives to other nodes than `current` does.
@@ -29,26 +29,28 @@ pub(super) fn command(command: &Command, current: Option<&Plan>) {
 }
 
 /// Logs a change of mode, and a new denial. The store logs connection errors.
-pub(super) fn state(agent: &Agent, (mode, denial): &mut (Mode, Option<Failure>)) {
+pub(super) fn state(agent: &Agent, (mode, denial): &mut (PlacementMode, Option<RequestFailure>)) {
     match (std::mem::replace(mode, agent.mode()), agent.mode()) {
-        (Mode::Pending | Mode::Placed, Mode::Leases) => tracing::info!(
+        (PlacementMode::Pending | PlacementMode::Placed, PlacementMode::Leases) => tracing::info!(
             event = "placement_suspended",
             "Service addresses follow leases, for compatibility with kube-vip or an older vipcast"
         ),
-        (Mode::Pending | Mode::Leases, Mode::Placed) => {
+        (PlacementMode::Pending | PlacementMode::Leases, PlacementMode::Placed) => {
             tracing::info!(event = "placement_active", "Service addresses follow the placement plan");
         }
         _ => {}
     }
-    let current = agent.failure().filter(|failure| matches!(failure, Failure::Denied(_))).cloned();
+    let current = agent.failure().filter(|failure| matches!(failure, RequestFailure::Denied(_))).cloned();
     match &current {
-        Some(Failure::Denied(reason)) if denial.is_none() && agent.settings().strategy.is_some() => tracing::warn!(
-            reason,
-            event = "placement_denied",
-            "cannot write the Leases for Service placement; this node serves no placed address. If no node can, \
+        Some(RequestFailure::Denied(reason)) if denial.is_none() && agent.settings().strategy.is_some() => {
+            tracing::warn!(
+                reason,
+                event = "placement_denied",
+                "cannot write the Leases for Service placement; this node serves no placed address. If no node can, \
              addresses follow the Services lease. Check that the account may get, create and update leases"
-        ),
-        Some(Failure::Denied(reason)) if denial.is_none() => tracing::info!(
+            )
+        }
+        Some(RequestFailure::Denied(reason)) if denial.is_none() => tracing::info!(
             reason,
             event = "placement_denied",
             "cannot write this node's member Lease; unhealthy nodes keep advertising Services"
@@ -65,7 +67,9 @@ pub(super) fn problem(agent: &Agent) -> Option<String> {
         _ if agent.membership().is_taken() => {
             Some("another process with this node's name holds its member Lease; set a unique --nodeName".to_owned())
         }
-        Some(Failure::Denied(reason) | Failure::Unavailable(reason)) => Some(format!("Service placement: {reason}")),
-        Some(Failure::Conflict) | None => None,
+        Some(RequestFailure::Denied(reason) | RequestFailure::Unavailable(reason)) => {
+            Some(format!("Service placement: {reason}"))
+        }
+        Some(RequestFailure::Conflict) | None => None,
     }
 }

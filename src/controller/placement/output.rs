@@ -10,7 +10,7 @@ use crate::controller::reconciled::Reconciled;
 use crate::controller::{Asked, Verdict};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::Placements;
-use crate::ownership::placement::agent::{Agent, Mode};
+use crate::ownership::placement::agent::{Agent, PlacementMode};
 use crate::ownership::placement::demand::Demand;
 use crate::ownership::placement::duties::Duty;
 use crate::ownership::placement::eligibility::{Candidate, Obstacle, explain};
@@ -20,7 +20,7 @@ use crate::ownership::placement::report::{Impairment, Penalty, Profile};
 use crate::ownership::placement::role::Role;
 
 /// The inputs of one rendering.
-pub(super) struct View<'a> {
+pub(super) struct Renderer<'a> {
     pub(super) now: Instant,
     pub(super) agent: &'a Agent,
     pub(super) reconciled: &'a Reconciled,
@@ -37,14 +37,14 @@ pub(super) struct Output {
     pub(super) placements: Placements,
 }
 
-impl View<'_> {
+impl Renderer<'_> {
     pub(super) fn render(&self) -> Output {
         let asked = &self.reconciled.asked;
         let mut output = match (self.agent.settings().strategy, self.agent.mode()) {
             _ if asked.is_incomplete => Output { asked: asked.clone(), ..Output::default() },
             (None, _) => self.without_election(),
-            (Some(_), Mode::Leases) => self.with_leases(),
-            (Some(_), Mode::Pending | Mode::Placed) => self.with_plan(),
+            (Some(_), PlacementMode::Leases) => self.with_leases(),
+            (Some(_), PlacementMode::Pending | PlacementMode::Placed) => self.with_plan(),
         };
         let impairments = self.profile.map(|profile| &profile.impairments);
         output.placements.is_disconnected = impairments.is_none_or(|all| all.contains(&Impairment::Disconnected));

@@ -9,7 +9,7 @@ use crate::base::vip::{Fitness, Peering, Vip};
 use crate::host::net::{Links, without_carrier};
 use crate::integrations::kube::inventory::{Inventory, NodeInfo};
 use crate::ownership::placement::demand::Demand;
-use crate::ownership::placement::duties::Local;
+use crate::ownership::placement::duties::LocalState;
 use crate::ownership::placement::report::{Attachment, Impairment, Profile};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
@@ -20,7 +20,7 @@ const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 const MAX_LINKS: usize = 64;
 
 /// The inputs of a profile that change at run time.
-pub(super) struct Observed<'a> {
+pub(super) struct ProfileInputs<'a> {
     pub(super) fitness: Fitness,
     /// The number of established BGP sessions whose router is not silent.
     pub(super) sessions: usize,
@@ -35,7 +35,7 @@ pub(super) struct Observed<'a> {
     pub(super) demands: &'a [Demand],
 }
 
-impl Observed<'_> {
+impl ProfileInputs<'_> {
     /// Completes `fixed`. `None` until the node's health is known.
     pub(super) fn profile(&self, fixed: &Profile) -> Option<Profile> {
         let fitness = match self.fitness {
@@ -100,21 +100,21 @@ fn is_ready(name: &str, inventory: &Inventory) -> bool {
 }
 
 /// The state of an address that the plan gives to this node.
-pub(super) fn local(address: IpAddr, state: &State, peers: &BTreeMap<PeerKey, PeerStatus>) -> Local {
+pub(super) fn local(address: IpAddr, state: &State, peers: &BTreeMap<PeerKey, PeerStatus>) -> LocalState {
     let vip = Vip::new(address);
     let is_bound = state.bound.contains(&vip);
     let mut sessions = peers.values().filter(|peer| peer.established()).peekable();
     let unsendable = sessions.peek().and_then(|peer| peer.unsendable.get(&vip.network()));
     let unsendable = unsendable.filter(|_| sessions.all(|peer| peer.unsendable.contains_key(&vip.network())));
     match (state.failures.get(&vip).filter(|_| !is_bound), state.told.untold.get(&vip), unsendable) {
-        (Some(failure), ..) if failure.is_everywhere => Local::Conflict(format!("failed to {failure}")),
-        (Some(failure), ..) => Local::Failed(format!("failed to {failure}")),
-        (None, Some(reason), _) => Local::Failed(format!("failed to announce by ARP or NDP: {reason}")),
-        (None, None, Some(reason)) => Local::Failed(format!("failed to advertise to any peer: {reason}")),
+        (Some(failure), ..) if failure.is_everywhere => LocalState::Conflict(format!("failed to {failure}")),
+        (Some(failure), ..) => LocalState::Failed(format!("failed to {failure}")),
+        (None, Some(reason), _) => LocalState::Failed(format!("failed to announce by ARP or NDP: {reason}")),
+        (None, None, Some(reason)) => LocalState::Failed(format!("failed to advertise to any peer: {reason}")),
         (None, None, None) => match state.told.out.get(&vip) {
-            Some(term) => Local::Announced(*term),
-            None if is_bound || state.told.outstanding.contains(&vip) => Local::Partial,
-            None => Local::Absent,
+            Some(term) => LocalState::Announced(*term),
+            None if is_bound || state.told.outstanding.contains(&vip) => LocalState::Partial,
+            None => LocalState::Absent,
         },
     }
 }

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use super::choice::Strategy;
 use super::demand::{Demand, History};
-use super::duties::{Duties, Duty, Local};
+use super::duties::{Duties, Duty, LocalState};
 use super::grace::Grace;
-use super::membership::{Content, Failure, Membership, Request, Response};
+use super::membership::{Membership, ReportContent, Request, RequestFailure, Response};
 use super::plan::{Entry, Node, Phase, Plan};
-use super::planner::{Decision, Planner, World, next_revision};
+use super::planner::{Decision, Planner, PlannerInputs, next_revision};
 use super::recovery::Recoveries;
-use super::report::{Impairment, Profile, Progress, Report, State, Stored};
-use super::roster::{Member, Roster, Sighting};
+use super::report::{Impairment, MemberState, Profile, Progress, Report, Stored};
+use super::roster::{Member, ObservedLease, Roster};
 use super::succession::Succession;
 use crate::base::time::{Instant, Until, lifetime};
 use crate::base::vip::ObjectName;
@@ -36,7 +36,7 @@ const FALLBACK_OVERLAP: Duration = Duration::from_millis(1500);
 
 /// The fixed settings of an agent.
 #[derive(Clone, Debug)]
-pub(crate) struct Settings {
+pub(crate) struct AgentSettings {
     pub(crate) lease: LeaseConfig,
     pub(crate) node: String,
     pub(crate) instance: String,
@@ -51,7 +51,7 @@ pub(crate) struct Settings {
 
 /// What decides which addresses this node serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(crate) enum PlacementMode {
     /// Nothing yet.
     Pending,
     /// The plan.
@@ -62,7 +62,7 @@ pub(crate) enum Mode {
 
 /// The records that this node needs to watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub(crate) enum WatchScope {
     /// The plan and all members.
     All,
     /// The plan and the coordinator.
@@ -75,16 +75,16 @@ pub(crate) enum Scope {
 
 /// A watch event.
 #[derive(Clone, Debug)]
-pub(crate) enum Event {
+pub(crate) enum WatchEvent {
     /// A complete list.
     List {
-        scope: Scope,
+        scope: WatchScope,
         plan: Option<Stored<Option<Plan>>>,
-        members: Vec<Sighting>,
+        members: Vec<ObservedLease>,
     },
     /// The plan's Lease, if it exists. The plan is `None` if it cannot be parsed.
     Plan(Option<Stored<Option<Plan>>>),
-    Member(Box<Sighting>),
+    Member(Box<ObservedLease>),
     MemberGone(String),
 }
 
@@ -96,7 +96,7 @@ pub(crate) enum Command {
 }
 
 /// The state of the other components.
-pub(crate) struct Inputs<'a> {
+pub(crate) struct AgentInputs<'a> {
     /// `None` until the Services and this node's health are known.
     pub(crate) profile: Option<&'a Profile>,
     pub(crate) demands: &'a [Demand],
@@ -105,7 +105,7 @@ pub(crate) struct Inputs<'a> {
     /// The term of the Services lease, if this node holds it.
     pub(crate) term: Option<u64>,
     pub(crate) census: Census,
-    pub(crate) local: &'a dyn Fn(IpAddr) -> Local,
+    pub(crate) local: &'a dyn Fn(IpAddr) -> LocalState,
     /// The holder of the per-Service lease that covers an address.
     pub(crate) lease_holder: &'a dyn Fn(&Demand) -> Option<String>,
 }
@@ -124,16 +124,16 @@ pub(crate) struct Actions {
 
 #[derive(Debug)]
 pub(crate) struct Agent {
-    settings: Settings,
+    settings: AgentSettings,
     membership: Membership,
     roster: Roster,
     /// The scope of the last list.
-    listed: Option<Scope>,
+    listed: Option<WatchScope>,
     /// The last valid plan. It stays in force if its Lease is deleted or damaged.
     plan: Option<Plan>,
     /// The version of the plan's Lease, and whether it holds `plan`.
     stored_plan: Option<(Version, bool)>,
-    mode: Mode,
+    mode: PlacementMode,
     /// The revision of the plan when this node fell back to leases.
     fell_back_at: Option<u64>,
     duties: Duties,
@@ -145,8 +145,8 @@ pub(crate) struct Agent {
     is_dirty: bool,
     evaluated_at: Instant,
     /// The last failure of a request, until one of its kind succeeds.
-    member_failure: Option<Failure>,
-    command_failure: Option<Failure>,
+    member_failure: Option<RequestFailure>,
+    command_failure: Option<RequestFailure>,
     /// How often the member Lease was denied since the last successful write.
     denials: u32,
     grace: Grace,
@@ -169,8 +169,8 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    pub(crate) fn new(settings: Settings) -> Self {
-        let Settings { lease, node, instance, strategy, fence, medium, .. } = &settings;
+    pub(crate) fn new(settings: AgentSettings) -> Self {
+        let AgentSettings { lease, node, instance, strategy, fence, medium, .. } = &settings;
         let start = Instant::from_boot(Duration::ZERO);
         Self {
             membership: Membership::new(lease.clone(), node, instance, *medium, settings.has_holdover),
@@ -181,7 +181,7 @@ impl Agent {
             listed: None,
             plan: None,
             stored_plan: None,
-            mode: Mode::Pending,
+            mode: PlacementMode::Pending,
             fell_back_at: None,
             duties: Duties::default(),
             progress: Progress::default(),
@@ -205,11 +205,11 @@ impl Agent {
         }
     }
 
-    pub(crate) const fn settings(&self) -> &Settings {
+    pub(crate) const fn settings(&self) -> &AgentSettings {
         &self.settings
     }
 
-    pub(crate) const fn mode(&self) -> Mode {
+    pub(crate) const fn mode(&self) -> PlacementMode {
         self.mode
     }
 
@@ -223,7 +223,7 @@ impl Agent {
 
     /// The plan, if it is in force.
     pub(crate) fn plan(&self) -> Option<&Plan> {
-        self.plan.as_ref().filter(|_| self.mode == Mode::Placed)
+        self.plan.as_ref().filter(|_| self.mode == PlacementMode::Placed)
     }
 
     pub(crate) const fn duties(&self) -> &BTreeMap<IpAddr, Duty> {
@@ -236,33 +236,33 @@ impl Agent {
     }
 
     /// The failure of the last request, if any.
-    pub(crate) fn failure(&self) -> Option<&Failure> {
+    pub(crate) fn failure(&self) -> Option<&RequestFailure> {
         self.member_failure.as_ref().or(self.command_failure.as_ref())
     }
 
     /// The records to watch, if any.
-    pub(crate) fn scope(&self, profile: Option<&Profile>, is_holder: bool) -> Option<Scope> {
+    pub(crate) fn scope(&self, profile: Option<&Profile>, is_holder: bool) -> Option<WatchScope> {
         if self.planner.is_some() {
             let is_large = self.plan.as_ref().is_some_and(|plan| plan.is_large);
-            return Some(if is_large && !is_holder { Scope::Broadcast } else { Scope::All });
+            return Some(if is_large && !is_holder { WatchScope::Broadcast } else { WatchScope::All });
         }
         // Without an election, a node needs to know the others only to decide whether it may yield.
         let impairments = &profile.filter(|_| !self.is_denied())?.impairments;
         match impairments.contains(&Impairment::NotReady) || impairments.contains(&Impairment::Excluded) {
-            true => Some(Scope::Healthy),
-            false => impairments.contains(&Impairment::NoProxy).then_some(Scope::Proxied),
+            true => Some(WatchScope::Healthy),
+            false => impairments.contains(&Impairment::NoProxy).then_some(WatchScope::Proxied),
         }
     }
 
     /// Notes that the watch now has another scope. Timers continue for the members that the next list includes.
-    pub(crate) fn restart_watch(&mut self, scope: Option<Scope>) {
+    pub(crate) fn restart_watch(&mut self, scope: Option<WatchScope>) {
         self.listed = None;
         if scope.is_none() {
             self.roster = Roster::default();
         }
     }
 
-    /// Marks the [`Inputs`] as changed.
+    /// Marks the [`AgentInputs`] as changed.
     pub(crate) const fn invalidate(&mut self) {
         self.is_dirty = true;
     }
@@ -272,20 +272,20 @@ impl Agent {
         self.is_released = true;
     }
 
-    pub(crate) fn see(&mut self, at: Moment, event: Event) {
+    pub(crate) fn handle_event(&mut self, at: Moment, event: WatchEvent) {
         match event {
-            Event::List { scope, plan, members } => {
+            WatchEvent::List { scope, plan, members } => {
                 self.listed = Some(scope);
                 self.roster.replace(at, members);
-                self.see(at, Event::Plan(plan));
+                self.handle_event(at, WatchEvent::Plan(plan));
             }
-            Event::Plan(stored) => {
+            WatchEvent::Plan(stored) => {
                 self.stored_plan = stored.as_ref().map(|stored| (stored.version.clone(), stored.value.is_some()));
                 self.plan = stored.and_then(|stored| stored.value).or(self.plan.take());
                 self.is_dirty = true;
             }
-            Event::Member(sighting) => self.is_dirty |= self.roster.see(at, *sighting, true),
-            Event::MemberGone(node) => {
+            WatchEvent::Member(lease) => self.is_dirty |= self.roster.observe(at, *lease, true),
+            WatchEvent::MemberGone(node) => {
                 self.roster.remove(&node);
                 self.is_dirty = true;
             }
@@ -295,13 +295,13 @@ impl Agent {
     /// Applies the response to a [`Request`].
     pub(crate) fn handle_response(&mut self, at: Moment, response: Response) {
         let failure = match &response {
-            Response::Failed(Failure::Conflict) | Response::Read(_) => self.member_failure.clone(),
+            Response::Failed(RequestFailure::Conflict) | Response::Read(_) => self.member_failure.clone(),
             Response::Failed(failure) => Some(failure.clone()),
             Response::Wrote(_) => None,
         };
         match response {
-            Response::Failed(Failure::Unavailable(_)) => self.grace.note_outage(at.now),
-            Response::Failed(Failure::Denied(_)) => self.denials = self.denials.saturating_add(1),
+            Response::Failed(RequestFailure::Unavailable(_)) => self.grace.note_outage(at.now),
+            Response::Failed(RequestFailure::Denied(_)) => self.denials = self.denials.saturating_add(1),
             Response::Wrote(_) => {
                 if self.membership.store.waited(at.now) > self.settings.lease.retry_period {
                     self.grace.note_outage(at.now);
@@ -311,10 +311,10 @@ impl Agent {
                 }
                 // Each renewal may end the grace period of a silent member.
                 self.is_dirty |= self.is_coordinator && at.now < self.grace.until();
-                self.knows_members = self.listed == Some(Scope::All);
+                self.knows_members = self.listed == Some(WatchScope::All);
                 self.denials = 0;
             }
-            Response::Failed(Failure::Conflict) | Response::Read(_) => {}
+            Response::Failed(RequestFailure::Conflict) | Response::Read(_) => {}
         }
         let before = (self.membership.epoch(), self.membership.until(), self.membership.is_taken());
         let (was_late, extension) = (self.is_late(at.now), self.extension(at.now));
@@ -336,12 +336,12 @@ impl Agent {
     }
 
     /// Applies the result of a [`Command`].
-    pub(crate) fn handle_result(&mut self, now: Instant, result: Result<(), Failure>) {
+    pub(crate) fn handle_result(&mut self, now: Instant, result: Result<(), RequestFailure>) {
         self.sent = self.sent.take().map(|(_, version, _)| (now, version, false));
-        if matches!(result, Err(Failure::Unavailable(_))) {
+        if matches!(result, Err(RequestFailure::Unavailable(_))) {
             self.grace.note_outage(now);
         }
-        let failure = result.err().filter(|failure| *failure != Failure::Conflict);
+        let failure = result.err().filter(|failure| *failure != RequestFailure::Conflict);
         if failure.is_none() {
             self.echo.confirm(now);
         }
@@ -349,9 +349,9 @@ impl Agent {
         self.command_failure = failure;
     }
 
-    pub(crate) fn poll(&mut self, at: Moment, inputs: &Inputs<'_>) -> Actions {
+    pub(crate) fn poll(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Actions {
         let Some(profile) = inputs.profile else { return Actions::default() };
-        self.tend_failover(at.now);
+        self.update_failover(at.now);
         let is_changed = self.is_dirty || self.next_evaluation().is_some_and(|due| at.now >= due);
         if is_changed {
             self.evaluate(at, inputs, profile);
@@ -360,13 +360,13 @@ impl Agent {
         let is_busy =
             inputs.term.is_some() || is_owner || !self.progress.pending.is_empty() || self.is_needed_by_owner();
         let state = match self.settings.strategy {
-            _ if self.is_released => State::Revoked,
+            _ if self.is_released => MemberState::Revoked,
             // Addresses that follow leases are adopted without a gap only if the node is already entitled.
-            Some(Strategy::Spread) if self.mode == Mode::Leases => State::Active,
-            Some(_) if is_busy => State::Active,
-            Some(_) | None => State::Idle,
+            Some(Strategy::Spread) if self.mode == PlacementMode::Leases => MemberState::Active,
+            Some(_) if is_busy => MemberState::Active,
+            Some(_) | None => MemberState::Idle,
         };
-        let content = Content { state, profile: &self.profile, progress: &self.progress, is_owner };
+        let content = ReportContent { state, profile: &self.profile, progress: &self.progress, is_owner };
         let request = self.membership.poll(at.now, content);
         let is_watch_stale = self.echo.is_missed(at.now, &self.roster);
         let command = self.command(at.now);
@@ -387,10 +387,10 @@ impl Agent {
     }
 
     fn is_denied(&self) -> bool {
-        [&self.member_failure, &self.command_failure].iter().any(|one| matches!(one, Some(Failure::Denied(_))))
+        [&self.member_failure, &self.command_failure].iter().any(|one| matches!(one, Some(RequestFailure::Denied(_))))
     }
 
-    fn evaluate(&mut self, at: Moment, inputs: &Inputs<'_>, profile: &Profile) {
+    fn evaluate(&mut self, at: Moment, inputs: &AgentInputs<'_>, profile: &Profile) {
         (self.is_dirty, self.evaluated_at) = (false, at.now);
         self.profile.clone_from(profile);
         if self.planner.is_none() {
@@ -405,7 +405,7 @@ impl Agent {
         if self.is_coordinator && !was_coordinator && self.has_long_expired_owner(at.now) {
             self.grace.note_outage(at.now);
         }
-        let plan = self.plan.as_ref().filter(|_| self.mode == Mode::Placed && !self.membership.is_taken());
+        let plan = self.plan.as_ref().filter(|_| self.mode == PlacementMode::Placed && !self.membership.is_taken());
         self.duties.update(at.now, plan, &self.settings.node, self.membership.epoch(), &self.membership.store);
         if self.membership.is_absent() {
             self.duties.end_handovers();
@@ -413,14 +413,14 @@ impl Agent {
         // Binding also fails if renewals are late, which is no fault of the address.
         let is_late = self.is_late(at.now);
         let local = |address| match (inputs.local)(address) {
-            Local::Failed(_) if is_late => Local::Absent,
+            LocalState::Failed(_) if is_late => LocalState::Absent,
             state => state,
         };
         self.progress = self.duties.progress(at.now, (plan, self.progress.applied), &self.settings.node, &local);
         self.evaluate_failover(at.now, inputs, profile);
         self.progress.replaces = self.replaced().map(ToString::to_string).collect();
         self.progress.is_absent = self.membership.is_absent();
-        let follows_leases = self.mode == Mode::Leases && self.settings.strategy == Some(Strategy::Spread);
+        let follows_leases = self.mode == PlacementMode::Leases && self.settings.strategy == Some(Strategy::Spread);
         self.progress.follows_leases = follows_leases.then(|| self.fell_back_at.unwrap_or_default());
         self.decision = self.decide(at, inputs).unwrap_or_default();
         if inputs.term.is_none() {
@@ -428,31 +428,33 @@ impl Agent {
         }
     }
 
-    fn update_mode(&mut self, at: Moment, inputs: &Inputs<'_>) {
+    fn update_mode(&mut self, at: Moment, inputs: &AgentInputs<'_>) {
         // If a plan exists, other nodes follow it, so a node that cannot join serves nothing. If the watch has not shown
         // whether one exists, one denial is not enough: an API server that has just started also denies requests.
         let is_refused = self.plan.is_none() && self.is_denied() && (self.listed.is_some() || self.denials > 1);
         let revision = self.plan.as_ref().map(|plan| plan.revision);
         // A lease stays in force until a coordinator has adopted its holder.
         let uses_leases = self.settings.strategy == Some(Strategy::Spread) || inputs.term.is_some();
-        let is_latched = self.mode == Mode::Leases && uses_leases && revision == self.fell_back_at;
+        let is_latched = self.mode == PlacementMode::Leases && uses_leases && revision == self.fell_back_at;
         let mode = match (inputs.holder, &self.plan) {
-            _ if is_refused || is_latched => Mode::Leases,
-            (Holder::Foreign, _) => Mode::Leases,
-            (Holder::Unknown, _) | (Holder::Placing, None) => Mode::Pending,
+            _ if is_refused || is_latched => PlacementMode::Leases,
+            (Holder::Foreign, _) => PlacementMode::Leases,
+            (Holder::Unknown, _) | (Holder::Placing, None) => PlacementMode::Pending,
             (Holder::Placing, Some(plan)) if plan.is_suspended && self.settings.strategy == Some(Strategy::Spread) => {
-                Mode::Leases
+                PlacementMode::Leases
             }
-            (Holder::Placing, Some(_)) => Mode::Placed,
+            (Holder::Placing, Some(_)) => PlacementMode::Placed,
         };
-        if mode == Mode::Leases && self.mode != Mode::Leases {
+        if mode == PlacementMode::Leases && self.mode != PlacementMode::Leases {
             let limit = self.membership.until().unwrap_or(at.now).min(at.now + FALLBACK_OVERLAP);
             self.duties.hand_over(limit);
             if self.membership.epoch().is_some() {
                 self.membership.renew_epoch(at);
             }
         }
-        if let Some(planner) = self.planner.as_mut().filter(|_| mode == Mode::Leases || self.mode == Mode::Leases) {
+        if let Some(planner) =
+            self.planner.as_mut().filter(|_| mode == PlacementMode::Leases || self.mode == PlacementMode::Leases)
+        {
             planner.inherit(at.now);
             self.fell_back_at = revision;
         }
@@ -463,12 +465,12 @@ impl Agent {
     fn has_long_expired_owner(&self, now: Instant) -> bool {
         let mut owners = self.plan.iter().flat_map(|plan| plan.epochs.keys()).filter_map(|node| self.roster.get(node));
         let limit = self.settings.lease.retry_period * 2;
-        owners.any(|owner| owner.report.state == State::Active && owner.expires_at() + limit < now)
+        owners.any(|owner| owner.report.state == MemberState::Active && owner.expires_at() + limit < now)
     }
 
     /// The coordinator's decision; `None` if this node is not the coordinator or lacks information.
-    fn decide(&mut self, at: Moment, inputs: &Inputs<'_>) -> Option<Decision> {
-        let term = inputs.term.filter(|_| self.listed == Some(Scope::All) && !self.is_released)?;
+    fn decide(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Option<Decision> {
+        let term = inputs.term.filter(|_| self.listed == Some(WatchScope::All) && !self.is_released)?;
         // The first plan must not be made before this node is among the members, unless it cannot become one.
         let is_member =
             self.roster.get(&self.settings.node).is_some_and(|own| own.report.instance == self.settings.instance);
@@ -483,12 +485,13 @@ impl Agent {
                 Census::Unknown => return None,
                 Census::Older => true,
                 // The Lease of a node that was removed long ago is no reason to move addresses.
-                Census::PerhapsOlder => self.mode != Mode::Placed,
+                Census::PerhapsOlder => self.mode != PlacementMode::Placed,
                 Census::Current => false,
             };
             let follows_leases = |member: &Member| member.report.progress.follows_leases == Some(revision);
-            let is_split = self.mode != Mode::Leases && self.roster.alive(at.now).any(|(_, one)| follows_leases(one));
-            let is_upgraded = !is_mixed && self.mode == Mode::Leases;
+            let is_split =
+                self.mode != PlacementMode::Leases && self.roster.alive(at.now).any(|(_, one)| follows_leases(one));
+            let is_upgraded = !is_mixed && self.mode == PlacementMode::Leases;
             self.upgraded_since = is_upgraded.then(|| self.upgraded_since.unwrap_or(at.now));
             // Wait until this node has seen the holder of every lease.
             let due = self.upgraded_since.map(|since| since + self.settings.lease.duration).filter(|due| at.now < *due);
@@ -498,31 +501,31 @@ impl Agent {
             }
             term_of_leases = term.max(at.wall.seconds());
         }
-        if self.mode == Mode::Leases {
+        if self.mode == PlacementMode::Leases {
             let plan = self.adopt(inputs, term_of_leases)?;
             return Some(Decision { is_made: true, plan, ..Decision::default() });
         }
         let roster = &self.roster;
         let grace = &self.grace;
-        let world = World { at, demands: inputs.demands, roster, inventory: inputs.inventory, term, grace };
-        let mut decision = self.planner.as_mut()?.plan(self.plan.as_ref(), world);
+        let inputs = PlannerInputs { at, demands: inputs.demands, roster, inventory: inputs.inventory, term, grace };
+        let mut decision = self.planner.as_mut()?.plan(self.plan.as_ref(), inputs);
         decision.plan.is_suspended = false;
         Some(decision)
     }
 
     /// A plan that leaves every address with the holder of its lease. `None` while a holder is not yet entitled to
     /// serve under a plan.
-    fn adopt(&self, inputs: &Inputs<'_>, term: u64) -> Option<Plan> {
+    fn adopt(&self, inputs: &AgentInputs<'_>, term: u64) -> Option<Plan> {
         let since = next_revision(self.plan.as_ref(), &self.roster);
         // The new revision makes even an empty plan differ from the stored one.
         let mut plan = Plan { revision: since, ..Plan::default() };
         for demand in inputs.demands {
             let has_endpoint = |node: &String| demand.endpoints.as_ref().is_none_or(|nodes| nodes.contains(node));
             let Some(owner) = (inputs.lease_holder)(demand).filter(has_endpoint).map(Node::from) else { continue };
-            let Some(member) = self.roster.get(&owner).filter(|one| one.report.state != State::Revoked) else {
+            let Some(member) = self.roster.get(&owner).filter(|one| one.report.state != MemberState::Revoked) else {
                 continue;
             };
-            if member.report.state == State::Idle {
+            if member.report.state == MemberState::Idle {
                 return None;
             }
             let needs_probe = self.settings.medium.uses_arp() && demand.history == History::New;
@@ -560,7 +563,8 @@ impl Agent {
         self.echo.sending(revoke.map(|member| (member.report.node.clone(), member.version.clone())));
         Ok(match revoke {
             Some(member) => {
-                let report = Report { state: State::Revoked, progress: Progress::default(), ..member.report.clone() };
+                let report =
+                    Report { state: MemberState::Revoked, progress: Progress::default(), ..member.report.clone() };
                 Command::Revoke { version: member.version.clone(), report: Box::new(report) }
             }
             None => {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::demand::Demand;
 use super::eligibility::{Candidate, Obstacle, explain};
 use super::plan::{Node, Plan};
-use super::planner::World;
+use super::planner::PlannerInputs;
 use super::recovery;
 use super::report::{Impairment, Penalty};
 use super::roster::{Member, Roster};
@@ -95,9 +95,9 @@ pub(crate) struct Chooser<'a> {
 }
 
 impl<'a> Chooser<'a> {
-    pub(crate) fn new(strategy: Strategy, coordinator: &'a str, plan: &Plan, world: World<'a>) -> Self {
-        let World { roster, inventory, .. } = world;
-        let now = world.at.now;
+    pub(crate) fn new(strategy: Strategy, coordinator: &'a str, plan: &Plan, inputs: PlannerInputs<'a>) -> Self {
+        let PlannerInputs { roster, inventory, .. } = inputs;
+        let now = inputs.at.now;
         let alive: Vec<_> = roster.alive(now).collect();
         let lowest_penalty = alive.iter().map(|(_, member)| member.report.profile.penalty()).min();
         let mut load = BTreeMap::new();
@@ -111,7 +111,7 @@ impl<'a> Chooser<'a> {
             coordinator,
             roster,
             inventory,
-            unordered_until: world.grace.until(),
+            unordered_until: inputs.grace.until(),
             alive,
             lowest_penalty,
             load,

@@ -48,7 +48,7 @@ impl Duty {
 
 /// The state of an address on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Local {
+pub(crate) enum LocalState {
     /// Neither bound nor advertised.
     Absent,
     /// Bound or advertised, but not yet or no longer completely.
@@ -62,7 +62,7 @@ pub(crate) enum Local {
 }
 
 #[derive(Clone, Debug)]
-struct Failure {
+struct AnnounceFailure {
     /// When the failure starts to count.
     from: Instant,
     is_reported: bool,
@@ -74,7 +74,7 @@ struct Failure {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Duties {
     all: BTreeMap<IpAddr, Duty>,
-    failures: BTreeMap<IpAddr, Failure>,
+    failures: BTreeMap<IpAddr, AnnounceFailure>,
     /// The next time at which a duty or a failure changes by itself.
     deadline: Option<Instant>,
 }
@@ -150,7 +150,7 @@ impl Duties {
         now: Instant,
         (plan, applied): (Option<&Plan>, u64),
         node: &str,
-        local: &dyn Fn(IpAddr) -> Local,
+        local: &dyn Fn(IpAddr) -> LocalState,
     ) -> Progress {
         let mut progress = Progress { applied, ..Progress::default() };
         let mut is_awaited = plan.is_some_and(|plan| applied < plan.barrier || applied > plan.revision);
@@ -159,22 +159,23 @@ impl Duties {
             let state = local(*address);
             is_awaited |= entry.phase.since().is_some_and(|since| applied < since);
             let is_pending = match entry.phase {
-                Phase::Starting { .. } | Phase::Moving { .. } => state != Local::Announced(entry.term),
-                Phase::Releasing { .. } => matches!(state, Local::Partial | Local::Announced(_)),
+                Phase::Starting { .. } | Phase::Moving { .. } => state != LocalState::Announced(entry.term),
+                Phase::Releasing { .. } => matches!(state, LocalState::Partial | LocalState::Announced(_)),
                 Phase::Settled | Phase::Offered { .. } => false,
             };
             progress.pending.extend(is_pending.then_some(*address));
             match state {
-                Local::Failed(reason) => {
+                LocalState::Failed(reason) => {
                     let from = self.failures.get(address).map_or(now + FAILURE_DELAY, |known| known.from);
-                    self.failures.insert(*address, Failure { from, is_reported: from <= now, reason, until: None });
+                    self.failures
+                        .insert(*address, AnnounceFailure { from, is_reported: from <= now, reason, until: None });
                 }
-                Local::Conflict(text) if progress.conflicts.len() < MAX_CONFLICTS => {
+                LocalState::Conflict(text) if progress.conflicts.len() < MAX_CONFLICTS => {
                     progress.conflicts.insert(*address, text);
                 }
-                Local::Announced(_) => drop(self.failures.remove(address)),
+                LocalState::Announced(_) => drop(self.failures.remove(address)),
                 // A failure counts only if it lasts.
-                Local::Absent | Local::Partial | Local::Conflict(_) => {
+                LocalState::Absent | LocalState::Partial | LocalState::Conflict(_) => {
                     if self.failures.get(address).is_some_and(|failure| !failure.is_reported) {
                         self.failures.remove(address);
                     }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::absence::{Absence, Observation};
-use super::report::{Epoch, Impairment, Profile, Progress, Report, State, Stored};
+use super::report::{Epoch, Impairment, MemberState, Profile, Progress, Report, Stored};
 use crate::base::time::Instant;
 use crate::ownership::election::candidates::{GONE_AFTER, PERIOD};
 use crate::ownership::election::elector::Moment;
@@ -37,12 +37,12 @@ pub(crate) enum Response {
     /// The Lease, if it exists. Its report is `None` if it cannot be parsed.
     Read(Option<Stored<Option<Box<Report>>>>),
     Wrote(Version),
-    Failed(Failure),
+    Failed(RequestFailure),
 }
 
 /// Why a request for a placement record failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub(crate) enum RequestFailure {
     /// The record has changed or was deleted.
     Conflict,
     /// The API rejects the request, for this reason.
@@ -53,8 +53,8 @@ pub(crate) enum Failure {
 
 /// What this node wants to publish.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Content<'a> {
-    pub(crate) state: State,
+pub(crate) struct ReportContent<'a> {
+    pub(crate) state: MemberState,
     pub(crate) profile: &'a Profile,
     pub(crate) progress: &'a Progress,
     /// Whether the node has addresses, and so needs successors.
@@ -63,7 +63,7 @@ pub(crate) struct Content<'a> {
 
 /// What is known about the stored Lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Known {
+enum StoredLease {
     Nothing,
     /// It can be written at this version, or created. `report` is the last write of this process.
     Writable {
@@ -83,7 +83,7 @@ pub(crate) struct Membership {
     config: LeaseConfig,
     node: String,
     instance: String,
-    known: Known,
+    known: StoredLease,
     /// `None` until the first read.
     epoch: Option<Epoch>,
     /// The end of the entitlement in the current epoch.
@@ -113,7 +113,7 @@ impl Membership {
             config,
             node: node.to_owned(),
             instance: instance.to_owned(),
-            known: Known::Nothing,
+            known: StoredLease::Nothing,
             epoch: None,
             until: None,
             inherited_until: None,
@@ -193,11 +193,11 @@ impl Membership {
 
     /// Whether another process on this host holds the Lease, so that bound addresses are not this process's to remove.
     pub(crate) const fn has_local_twin(&self) -> bool {
-        matches!(self.known, Known::Taken { is_same_host: true, .. })
+        matches!(self.known, StoredLease::Taken { is_same_host: true, .. })
     }
 
     pub(crate) const fn is_taken(&self) -> bool {
-        matches!(self.known, Known::Taken { .. })
+        matches!(self.known, StoredLease::Taken { .. })
     }
 
     /// When the request in flight was sent.
@@ -211,10 +211,10 @@ impl Membership {
     }
 
     /// The state in the last confirmed write.
-    pub(crate) fn stored_state(&self) -> Option<State> {
+    pub(crate) fn stored_state(&self) -> Option<MemberState> {
         match &self.known {
-            Known::Writable { report, .. } => report.as_ref().map(|report| report.state),
-            Known::Nothing | Known::Taken { .. } => None,
+            StoredLease::Writable { report, .. } => report.as_ref().map(|report| report.state),
+            StoredLease::Nothing | StoredLease::Taken { .. } => None,
         }
     }
 
@@ -225,20 +225,20 @@ impl Membership {
     }
 
     /// The request to send now, if any, and otherwise when to ask again.
-    pub(crate) fn poll(&mut self, now: Instant, content: Content<'_>) -> Result<Request, Option<Instant>> {
+    pub(crate) fn poll(&mut self, now: Instant, content: ReportContent<'_>) -> Result<Request, Option<Instant>> {
         if self.in_flight.is_some() {
             return Err(None);
         }
         if now < self.not_before {
             return Err(Some(self.not_before));
         }
-        let (Known::Writable { version, report: stored }, Some(epoch)) = (&self.known, self.epoch) else {
+        let (StoredLease::Writable { version, report: stored }, Some(epoch)) = (&self.known, self.epoch) else {
             self.in_flight = Some((now, None));
             self.store.sending(now);
             return Ok(Request::Read);
         };
         let is_inheriting = self.inherited_until.is_some_and(|until| now < until);
-        let state = if is_inheriting { State::Active } else { content.state };
+        let state = if is_inheriting { MemberState::Active } else { content.state };
         let contact = self.guard.evidence().own.clone();
         let is_current = stored.as_ref().is_some_and(|stored| {
             (stored.epoch, stored.state, &stored.profile, &stored.progress, &stored.contact)
@@ -258,7 +258,7 @@ impl Membership {
             profile.suspected.insert(Impairment::Disconnected);
             self.not_before = now + SUSPICION_TIME;
         }
-        let group = self.guard.group(now).filter(|_| state == State::Active && content.is_owner);
+        let group = self.guard.group(now).filter(|_| state == MemberState::Active && content.is_owner);
         self.guard.sending(now, group.clone());
         if group.is_some() {
             self.last_group.clone_from(&group);
@@ -276,8 +276,8 @@ impl Membership {
             group,
         });
         // An idle epoch can be revoked as soon as the write is stored.
-        self.until = self.until.filter(|_| state == State::Active);
-        if state != State::Active {
+        self.until = self.until.filter(|_| state == MemberState::Active);
+        if state != MemberState::Active {
             self.holdover = Holdover::default();
         }
         self.in_flight = Some((now, Some(report.clone())));
@@ -287,15 +287,15 @@ impl Membership {
     pub(crate) fn handle(&mut self, at: Moment, response: Response) {
         let Some((sent, report)) = self.in_flight.take() else { return };
         self.denied_since = match response {
-            Response::Failed(Failure::Denied(_)) => self.denied_since.or(Some(at.now)),
+            Response::Failed(RequestFailure::Denied(_)) => self.denied_since.or(Some(at.now)),
             // An account may be allowed to read the Lease but not to write it.
-            Response::Read(_) | Response::Failed(Failure::Conflict) => self.denied_since,
-            Response::Wrote(_) | Response::Failed(Failure::Unavailable(_)) => None,
+            Response::Read(_) | Response::Failed(RequestFailure::Conflict) => self.denied_since,
+            Response::Wrote(_) | Response::Failed(RequestFailure::Unavailable(_)) => None,
         };
         match (response, report) {
             (Response::Read(stored), _) => self.learn(at, stored),
             (Response::Wrote(version), Some(report)) => {
-                let is_active = report.state == State::Active;
+                let is_active = report.state == MemberState::Active;
                 if is_active && Some(report.epoch) == self.epoch {
                     let until = sent + self.config.entitlement(at.now.saturating_since(sent));
                     self.until = Some(until);
@@ -305,18 +305,18 @@ impl Membership {
                 self.store.succeeded(at.now);
                 self.renew_at = sent + if is_active { self.config.retry_period } else { PERIOD };
                 self.not_before = self.not_before.max(sent + MIN_INTERVAL);
-                self.known = Known::Writable { version: Some(version), report: Some(report) };
+                self.known = StoredLease::Writable { version: Some(version), report: Some(report) };
             }
-            (Response::Wrote(_), None) => self.known = Known::Nothing,
+            (Response::Wrote(_), None) => self.known = StoredLease::Nothing,
             (Response::Failed(failure), _) => {
                 self.not_before = match failure {
-                    Failure::Conflict => sent + MIN_INTERVAL,
-                    Failure::Unavailable(_) => sent + self.config.retry_period / 4,
-                    Failure::Denied(_) if self.is_denied_briefly(at.now) => sent + self.config.retry_period / 4,
-                    Failure::Denied(_) => sent + self.config.duration,
+                    RequestFailure::Conflict => sent + MIN_INTERVAL,
+                    RequestFailure::Unavailable(_) => sent + self.config.retry_period / 4,
+                    RequestFailure::Denied(_) if self.is_denied_briefly(at.now) => sent + self.config.retry_period / 4,
+                    RequestFailure::Denied(_) => sent + self.config.duration,
                 };
                 if !self.is_taken() {
-                    self.known = Known::Nothing;
+                    self.known = StoredLease::Nothing;
                 }
             }
         }
@@ -331,22 +331,24 @@ impl Membership {
             self.last_group = report.as_ref().and_then(|report| report.group.clone());
             self.begin_absence();
         }
-        match (report.filter(|report| report.state != State::Revoked), &version) {
+        match (report.filter(|report| report.state != MemberState::Revoked), &version) {
             (Some(report), _) if report.instance == self.instance => {}
             // A restarted process continues its predecessor's epoch, whose addresses may still be bound on this host.
             (Some(report), _) if is_first && is_same_host(&report.instance, &self.instance) => {
                 self.epoch = Some(report.epoch);
-                self.inherited_until = (report.state == State::Active).then(|| at.now + self.config.duration);
+                self.inherited_until = (report.state == MemberState::Active).then(|| at.now + self.config.duration);
             }
-            (Some(report), Some(version)) if !is_first || report.state == State::Active => {
+            (Some(report), Some(version)) if !is_first || report.state == MemberState::Active => {
                 let free_at = match &self.known {
-                    Known::Taken { version: known, free_at, .. } if known == version => *free_at,
-                    _ if report.state == State::Active => at.now + report.duration().min(Duration::from_secs(3600)),
+                    StoredLease::Taken { version: known, free_at, .. } if known == version => *free_at,
+                    _ if report.state == MemberState::Active => {
+                        at.now + report.duration().min(Duration::from_secs(3600))
+                    }
                     _ => at.now + GONE_AFTER,
                 };
                 if at.now < free_at {
                     let is_same_host = is_same_host(&report.instance, &self.instance);
-                    self.known = Known::Taken { version: version.clone(), free_at, is_same_host };
+                    self.known = StoredLease::Taken { version: version.clone(), free_at, is_same_host };
                     self.holdover = Holdover::default();
                     self.store.succeeded(at.now);
                     (self.until, self.not_before) = (None, free_at.min(at.now + self.config.retry_period));
@@ -356,6 +358,6 @@ impl Membership {
             }
             _ => self.renew_epoch(at),
         }
-        self.known = Known::Writable { version, report: None };
+        self.known = StoredLease::Writable { version, report: None };
     }
 }

@@ -9,7 +9,7 @@ use super::demand::{Demand, History};
 use super::fencing::Fence;
 use super::grace::Grace;
 use super::plan::{ENTRY_BUDGET, Entry, Node, Phase, Plan, entry_size};
-use super::report::{Impairment, State};
+use super::report::{Impairment, MemberState};
 use super::roster::{Member, Roster};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
@@ -28,7 +28,7 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// The coordinator's inputs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct World<'a> {
+pub(crate) struct PlannerInputs<'a> {
     pub(crate) at: Moment,
     pub(crate) demands: &'a [Demand],
     pub(crate) roster: &'a Roster,
@@ -86,7 +86,7 @@ pub(crate) struct Planner {
 
 /// The state of one round.
 struct Round<'a> {
-    world: World<'a>,
+    inputs: PlannerInputs<'a>,
     revision: u64,
     decision: Decision,
     /// Owners that may have failed. Their entries stay unchanged until the epoch is renewed or revoked.
@@ -99,7 +99,7 @@ struct Round<'a> {
 impl<'a> Round<'a> {
     /// The successor that took the demand's address during an API outage, while its owner still does not serve it.
     fn substitute(&self, demand: &Demand) -> Option<&'a Node> {
-        let roster = self.world.roster;
+        let roster = self.inputs.roster;
         let owner = match self.decision.plan.entries.get(&demand.address) {
             Some(entry) => {
                 let owner = roster.get(&entry.owner)?;
@@ -109,7 +109,7 @@ impl<'a> Round<'a> {
             None => roster.get(&self.orphans.get(&demand.address)?.owner)?,
         };
         let has_endpoint = |node: &str| demand.endpoints.as_ref().is_none_or(|nodes| nodes.contains(node));
-        let substitutes = roster.alive(self.world.at.now).filter(|(node, member)| {
+        let substitutes = roster.alive(self.inputs.at.now).filter(|(node, member)| {
             member.report.progress.replaces.contains(&owner.report.node) && has_endpoint(node)
         });
         // The first successor takes every address that it can serve.
@@ -120,14 +120,14 @@ impl<'a> Round<'a> {
 
     /// Whether `at` has passed. If not, schedules a round for it.
     fn is_due(&mut self, at: Instant) -> bool {
-        let is_due = self.world.at.now >= at;
+        let is_due = self.inputs.at.now >= at;
         self.decision.deadline = self.decision.deadline.into_iter().chain((!is_due).then_some(at)).min();
         is_due
     }
 
     /// A term that follows `previous`. Terms are roughly Unix seconds, like those of leases.
     fn term(&self, previous: u64) -> u64 {
-        self.world.at.wall.seconds().max(self.world.term).max(previous + 1).min(LAST_TERM)
+        self.inputs.at.wall.seconds().max(self.inputs.term).max(previous + 1).min(LAST_TERM)
     }
 
     /// The entry that gives `previous`'s address to `owner`.
@@ -170,17 +170,17 @@ impl Planner {
     }
 
     /// Computes the successor of `current`.
-    pub(crate) fn plan(&mut self, current: Option<&Plan>, world: World<'_>) -> Decision {
-        let revision = next_revision(current, world.roster);
+    pub(crate) fn plan(&mut self, current: Option<&Plan>, inputs: PlannerInputs<'_>) -> Decision {
+        let revision = next_revision(current, inputs.roster);
         // If no node has ever applied a plan, none can be following a lost one.
         let new = || Plan { barrier: if revision > 1 { revision } else { 0 }, ..Plan::default() };
         let mut round = Round {
-            world,
+            inputs,
             revision,
             decision: Decision { is_made: true, plan: current.cloned().unwrap_or_else(new), ..Decision::default() },
             suspects: BTreeSet::new(),
             orphans: BTreeMap::new(),
-            fence: Fence::new(self.fence, world.roster),
+            fence: Fence::new(self.fence, inputs.roster),
         };
         self.check_owners(&mut round);
         self.adjust_fence(&mut round);
@@ -191,12 +191,13 @@ impl Planner {
         self.keep_fences(&mut round);
         self.restore_fence(&mut round, current);
         let plan = &mut round.decision.plan;
-        let members = world.roster.iter().filter(|(_, member)| member.report.state != State::Revoked).count();
+        let members = inputs.roster.iter().filter(|(_, member)| member.report.state != MemberState::Revoked).count();
         plan.is_large = members > SMALL_CLUSTER;
         let named: BTreeSet<&Node> = plan.entries.values().flat_map(Entry::nodes).collect();
-        let epoch = |node: &Node| world.roster.get(node).map(|one| one.report.epoch).or(plan.epochs.get(node).copied());
+        let epoch =
+            |node: &Node| inputs.roster.get(node).map(|one| one.report.epoch).or(plan.epochs.get(node).copied());
         plan.epochs = named.into_iter().filter_map(|node| Some((node.clone(), epoch(node)?))).collect();
-        let is_leaving = |node: &&Node| world.roster.get(node).is_some_and(|one| one.report.profile.is_leaving());
+        let is_leaving = |node: &&Node| inputs.roster.get(node).is_some_and(|one| one.report.profile.is_leaving());
         plan.stranded = plan.epochs.keys().filter(is_leaving).cloned().collect();
         let is_changing = |(address, entry): &(&IpAddr, &Entry)| {
             !matches!(entry.phase, Phase::Settled | Phase::Starting { .. }) && !self.vacant_since.contains_key(address)
@@ -209,7 +210,7 @@ impl Planner {
 
     /// Finds the owners that have failed, and takes the addresses from those whose epoch has ended.
     fn check_owners(&mut self, round: &mut Round<'_>) {
-        let World { at: Moment { now, .. }, roster, grace, .. } = round.world;
+        let PlannerInputs { at: Moment { now, .. }, roster, grace, .. } = round.inputs;
         let mut awaited: BTreeMap<Node, u64> = BTreeMap::new();
         for entry in round.decision.plan.entries.values() {
             let since = awaited.entry(entry.owner.clone()).or_default();
@@ -219,7 +220,7 @@ impl Planner {
         for (node, since) in awaited {
             let silent_since = silent_before.get(&node).copied().unwrap_or(now);
             let has_failed = match roster.get(&node) {
-                Some(member) if member.report.state == State::Revoked => {
+                Some(member) if member.report.state == MemberState::Revoked => {
                     // After an API outage, its successors need time to report that they serve its ARP addresses. That
                     // they have renewed proves nothing, because the write may date from before their takeover.
                     let may_be_replaced = self.probes && member.report.group.is_some();
@@ -245,7 +246,7 @@ impl Planner {
                     }
                     continue;
                 }
-                Some(member) if member.report.state == State::Idle && member.report.progress.applied < since => {
+                Some(member) if member.report.state == MemberState::Idle && member.report.progress.applied < since => {
                     self.silent_since.insert(node.clone(), silent_since);
                     round.is_due(silent_since + self.config.retry_period)
                 }
@@ -264,9 +265,9 @@ impl Planner {
 
     /// Completes the changes that their owners have acknowledged.
     fn advance(&mut self, round: &mut Round<'_>) {
-        let (world, since) = (round.world, round.revision);
+        let (inputs, since) = (round.inputs, round.revision);
         for (address, entry) in std::mem::take(&mut round.decision.plan.entries) {
-            let Some(Member { report, .. }) = world.roster.get(&entry.owner) else {
+            let Some(Member { report, .. }) = inputs.roster.get(&entry.owner) else {
                 round.decision.plan.entries.insert(address, entry);
                 continue;
             };
@@ -281,8 +282,8 @@ impl Planner {
                     }
                     continue;
                 }
-                Phase::Offered { to, .. } if is_applied => match world.roster.get(to) {
-                    Some(member) if member.is_alive(world.at.now) => {
+                Phase::Offered { to, .. } if is_applied => match inputs.roster.get(to) {
+                    Some(member) if member.is_alive(inputs.at.now) => {
                         round.succeed(&entry, to.clone(), Phase::Moving { since, from: entry.owner.clone() })
                     }
                     Some(_) | None => restart(&entry),
@@ -299,12 +300,12 @@ impl Planner {
 
     /// Whether every node that may be serving addresses follows this plan.
     fn has_passed_barrier(&self, round: &mut Round<'_>) -> bool {
-        let (world, barrier) = (round.world, round.decision.plan.barrier);
+        let (inputs, barrier) = (round.inputs, round.decision.plan.barrier);
         let is_behind =
-            |member: &Member| member.report.state == State::Active && member.report.progress.applied < barrier;
-        let behind: Vec<_> = world.roster.iter().filter(|(_, member)| is_behind(member)).collect();
+            |member: &Member| member.report.state == MemberState::Active && member.report.progress.applied < barrier;
+        let behind: Vec<_> = inputs.roster.iter().filter(|(_, member)| is_behind(member)).collect();
         for (node, member) in &behind {
-            if world.at.now >= member.expires_at() && round.is_due(world.grace.end_for(member.changed)) {
+            if inputs.at.now >= member.expires_at() && round.is_due(inputs.grace.end_for(member.changed)) {
                 round.decision.revoke.push((*node).clone());
             }
         }
@@ -316,10 +317,10 @@ impl Planner {
 
     /// Chooses a node for every demand, and starts the changes that lead there.
     fn place(&mut self, round: &mut Round<'_>) {
-        let World { at: Moment { now, .. }, demands, roster, .. } = round.world;
+        let PlannerInputs { at: Moment { now, .. }, demands, roster, .. } = round.inputs;
         self.young_until.retain(|_, until| now < *until);
         let plan = &round.decision.plan;
-        let mut chooser = Chooser::new(self.strategy, &self.node, plan, round.world);
+        let mut chooser = Chooser::new(self.strategy, &self.node, plan, round.inputs);
         let is_moving = |entry: &Entry| entry.phase != Phase::Settled && !entry.needs_probe;
         let is_calm = !plan.entries.values().any(is_moving);
         let newcomers =
@@ -385,7 +386,7 @@ impl Planner {
         targets: &BTreeMap<IpAddr, (Node, &Demand)>,
         kept: &BTreeMap<IpAddr, bool>,
     ) {
-        let (now, before) = (round.world.at.now, std::mem::take(&mut self.ineligible_since));
+        let (now, before) = (round.inputs.at.now, std::mem::take(&mut self.ineligible_since));
         let mut entries = std::mem::take(&mut round.decision.plan.entries);
         for (address, entry) in entries.iter_mut().filter(|(address, _)| !targets.contains_key(address)) {
             let is_due = match kept.get(address) {
@@ -405,7 +406,7 @@ impl Planner {
 
     /// Starts or redirects the change that gives `address` to `node`.
     fn steer(&mut self, round: &mut Round<'_>, address: IpAddr, node: Node, demand: &Demand) {
-        let (now, since) = (round.world.at.now, round.revision);
+        let (now, since) = (round.inputs.at.now, round.revision);
         let entry = match (round.decision.plan.entries.get(&address), round.orphans.get(&address)) {
             (Some(entry), _) if entry.destination().is_none_or(|destination| *destination == node) => return,
             (Some(entry), _) if entry.owner == node => round.succeed(entry, node, Phase::Starting { since }),
@@ -437,10 +438,10 @@ impl Planner {
     fn adjust_fence(&mut self, round: &mut Round<'_>) {
         let full = round.fence.full;
         let entries = &mut round.decision.plan.entries;
-        if self.term != round.world.term {
+        if self.term != round.inputs.term {
             // Owners may have failed under another coordinator.
             self.unfenced.clear();
-            self.term = round.world.term;
+            self.term = round.inputs.term;
         }
         self.unfenced.retain(|address| entries.get(address).is_some_and(|entry| entry.prepend == 0));
         for (address, entry) in entries {
@@ -455,13 +456,13 @@ impl Planner {
     /// next owner can then advertise a shorter path.
     fn keep_fences(&mut self, round: &mut Round<'_>) {
         let before = std::mem::take(&mut self.vacant_since);
-        let lifetime = self.stale_route_lifetime(round.world.roster);
+        let lifetime = self.stale_route_lifetime(round.inputs.roster);
         for (address, mut entry) in std::mem::take(&mut round.orphans) {
             let is_fenced = round.fence.full > 0 || entry.prepend > 0;
             if !is_fenced || round.decision.plan.entries.contains_key(&address) {
                 continue;
             }
-            let since = before.get(&address).copied().unwrap_or(round.world.at.now);
+            let since = before.get(&address).copied().unwrap_or(round.inputs.at.now);
             self.vacant_since.insert(address, since);
             if round.is_due(since + lifetime) {
                 continue;
@@ -492,9 +493,9 @@ impl Planner {
         let is_new = |(address, entry): (&IpAddr, &Entry)| {
             current.and_then(|plan| plan.entries.get(address)).is_none_or(|before| before.owner != entry.owner)
         };
-        let lifetime = self.stale_route_lifetime(round.world.roster);
+        let lifetime = self.stale_route_lifetime(round.inputs.roster);
         let until = self.stale_until.filter(|_| !short().any(is_new));
-        let until = *self.stale_until.insert(until.unwrap_or(round.world.at.now + lifetime));
+        let until = *self.stale_until.insert(until.unwrap_or(round.inputs.at.now + lifetime));
         if round.is_due(until) {
             round
                 .decision

@@ -10,11 +10,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 use tokio::sync::watch;
 
-use super::agent::{Command, Event, Scope};
-use super::membership::{Failure, Request, Response};
+use super::agent::{Command, WatchEvent, WatchScope};
+use super::membership::{Request, RequestFailure, Response};
 use super::plan::Plan;
-use super::report::{Impairment, Report, State, Stored};
-use super::roster::Sighting;
+use super::report::{Impairment, MemberState, Report, Stored};
+use super::roster::ObservedLease;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{self, CallError, Refusal, Seen, Select};
 use crate::ownership::election::names::{candidate_lease, label_value};
@@ -29,7 +29,7 @@ const PLAN: &str = "vipcast.io/plan";
 /// The class that kube-vip and vipcast serve by default.
 const DEFAULT_CLASS: &str = "kube-vip.io/kube-vip-class";
 
-impl Scope {
+impl WatchScope {
     const ALL: [Self; 4] = [Self::All, Self::Broadcast, Self::Healthy, Self::Proxied];
 
     /// The label that selects the records in this scope.
@@ -46,7 +46,7 @@ impl Scope {
         let mut impairments = report.profile.impairments.iter();
         match self {
             Self::All => true,
-            _ if report.state == State::Revoked => false,
+            _ if report.state == MemberState::Revoked => false,
             Self::Broadcast => is_coordinator,
             Self::Healthy => impairments.all(|one| *one == Impairment::NoProxy),
             Self::Proxied => impairments.next().is_none(),
@@ -107,16 +107,16 @@ impl Records {
     pub(crate) fn watch(
         &self,
         store: Box<dyn LeaseStore>,
-        scope: Scope,
+        scope: WatchScope,
         idle: watch::Receiver<Duration>,
-    ) -> BoxStream<'static, Event> {
+    ) -> BoxStream<'static, WatchEvent> {
         let select = Select::Labels(format!("{}={}", scope.label(), label_value(&self.base)));
         let seen = store.watch(kube::Scope { namespace: self.namespace.clone(), select }, self.timeout, idle);
         let records = self.clone();
         seen.filter_map(move |seen| std::future::ready(records.event(scope, seen))).boxed()
     }
 
-    fn event(&self, scope: Scope, seen: Seen<Lease>) -> Option<Event> {
+    fn event(&self, scope: WatchScope, seen: Seen<Lease>) -> Option<WatchEvent> {
         let name = self.plan();
         let is_plan = |lease: &Lease| lease.metadata.name.as_deref() == Some(name.parts().1);
         let plan = |lease: &Lease| Stored {
@@ -125,22 +125,22 @@ impl Records {
         };
         Some(match seen {
             Seen::All { items, .. } => {
-                let members = items.iter().filter_map(|lease| self.sighting(lease)).collect();
-                Event::List { scope, plan: items.iter().find(|lease| is_plan(lease)).map(plan), members }
+                let members = items.iter().filter_map(|lease| self.observed_lease(lease)).collect();
+                WatchEvent::List { scope, plan: items.iter().find(|lease| is_plan(lease)).map(plan), members }
             }
-            Seen::New(lease) | Seen::Changed(lease) if is_plan(&lease) => Event::Plan(Some(plan(&lease))),
-            Seen::New(lease) | Seen::Changed(lease) => Event::Member(Box::new(self.sighting(&lease)?)),
-            Seen::Gone(lease) if is_plan(&lease) => Event::Plan(None),
-            Seen::Gone(lease) => Event::MemberGone(self.sighting(&lease)?.report.value.node),
+            Seen::New(lease) | Seen::Changed(lease) if is_plan(&lease) => WatchEvent::Plan(Some(plan(&lease))),
+            Seen::New(lease) | Seen::Changed(lease) => WatchEvent::Member(Box::new(self.observed_lease(&lease)?)),
+            Seen::Gone(lease) if is_plan(&lease) => WatchEvent::Plan(None),
+            Seen::Gone(lease) => WatchEvent::MemberGone(self.observed_lease(&lease)?.report.value.node),
         })
     }
 
     /// `None` for a Lease that is not the member Lease of the node that it names.
-    fn sighting(&self, lease: &Lease) -> Option<Sighting> {
+    fn observed_lease(&self, lease: &Lease) -> Option<ObservedLease> {
         let report =
             report(lease).filter(|one| lease.metadata.name.as_deref() == Some(self.member(&one.node).parts().1))?;
         let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
-        Some(Sighting {
+        Some(ObservedLease {
             report: stored(lease, report),
             renewed: renewed.map(|time| MicroTime(time.0.as_microsecond())),
         })
@@ -168,18 +168,18 @@ impl Records {
     }
 
     /// Executes a command of the coordinator.
-    pub(crate) async fn execute(&self, store: &mut dyn LeaseStore, command: Command) -> Result<(), Failure> {
+    pub(crate) async fn execute(&self, store: &mut dyn LeaseStore, command: Command) -> Result<(), RequestFailure> {
         let lease = match command {
             Command::Plan { version, plan } => self.plan_lease(version.as_ref().map(PlanVersion::decode), &plan),
             Command::Revoke { version, report } => {
                 // The Lease is read for its owner reference; the write still requires the version that expired.
                 let lease = store.get(self.member(&report.node), self.timeout).await.map_err(failure)?;
-                self.member_lease(lease.ok_or(Failure::Conflict)?, Some(version), &report, false)
+                self.member_lease(lease.ok_or(RequestFailure::Conflict)?, Some(version), &report, false)
             }
         };
         match self.put(store, lease).await.map_err(failure) {
             // The plan's Lease exists but the watch does not show it, so it has lost its labels.
-            Err(Failure::Conflict) => self.relabel(store).await.and(Err(Failure::Conflict)),
+            Err(RequestFailure::Conflict) => self.relabel(store).await.and(Err(RequestFailure::Conflict)),
             result => result.map(drop),
         }
     }
@@ -193,11 +193,13 @@ impl Records {
         })
     }
 
-    async fn relabel(&self, store: &mut dyn LeaseStore) -> Result<(), Failure> {
+    async fn relabel(&self, store: &mut dyn LeaseStore) -> Result<(), RequestFailure> {
         let Some(mut lease) = store.get(self.plan(), self.timeout).await.map_err(failure)? else { return Ok(()) };
         let labels = lease.metadata.labels.get_or_insert_default();
         let before = labels.clone();
-        labels.extend([Scope::All, Scope::Broadcast].map(|scope| (scope.label().to_owned(), label_value(&self.base))));
+        labels.extend(
+            [WatchScope::All, WatchScope::Broadcast].map(|scope| (scope.label().to_owned(), label_value(&self.base))),
+        );
         if *labels != before {
             store.put(lease, self.timeout).await.map_err(failure)?;
         }
@@ -208,7 +210,7 @@ impl Records {
         let mut lease = Lease::default();
         let (version, uid) = replaced.map(|PlanVersion { version, uid }| (version, uid)).unzip();
         lease.metadata.uid = uid;
-        let is_in = |scope| matches!(scope, Scope::All | Scope::Broadcast);
+        let is_in = |scope| matches!(scope, WatchScope::All | WatchScope::Broadcast);
         self.lease(lease, (self.plan(), version), (PLAN, plan.encode()), is_in)
     }
 
@@ -225,14 +227,14 @@ impl Records {
         mut lease: Lease,
         (name, version): (ObjectName, Option<Version>),
         (key, text): (&str, String),
-        is_in: impl Fn(Scope) -> bool,
+        is_in: impl Fn(WatchScope) -> bool,
     ) -> Lease {
         let metadata = &mut lease.metadata;
         (metadata.namespace, metadata.name) = (Some(self.namespace.clone()), Some(name.parts().1.to_owned()));
         (metadata.resource_version, metadata.managed_fields) = (version.map(|version| version.0), None);
         metadata.annotations.get_or_insert_default().insert(key.to_owned(), text);
         let labels: &mut BTreeMap<String, String> = metadata.labels.get_or_insert_default();
-        for scope in Scope::ALL {
+        for scope in WatchScope::ALL {
             match is_in(scope) {
                 true => labels.insert(scope.label().to_owned(), label_value(&self.base)),
                 false => labels.remove(scope.label()),
@@ -256,13 +258,13 @@ fn stored<T>(lease: &Lease, value: T) -> Stored<T> {
     Stored { version: Version(lease.metadata.resource_version.clone().unwrap_or_default()), value }
 }
 
-fn failure(error: CallError) -> Failure {
+fn failure(error: CallError) -> RequestFailure {
     match error {
         CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists | Refusal::Doubled | Refusal::NotFound(_)) => {
-            Failure::Conflict
+            RequestFailure::Conflict
         }
-        CallError::Answer(_) | CallError::Denied(_) => Failure::Denied(error.to_string()),
-        CallError::Failed(text) => Failure::Unavailable(text),
+        CallError::Answer(_) | CallError::Denied(_) => RequestFailure::Denied(error.to_string()),
+        CallError::Failed(text) => RequestFailure::Unavailable(text),
     }
 }
 
@@ -279,7 +281,7 @@ mod tests {
 
         lease.metadata.uid = Some("0b7c-41".to_owned());
         lease.metadata.resource_version = Some("17".to_owned());
-        let Some(Event::Plan(Some(seen))) = records.event(Scope::All, Seen::New(lease.clone())) else {
+        let Some(WatchEvent::Plan(Some(seen))) = records.event(WatchScope::All, Seen::New(lease.clone())) else {
             panic!("the Lease is not the plan");
         };
         let update = records.plan_lease(Some(PlanVersion::decode(&seen.version)), &Plan::default());

@@ -26,7 +26,7 @@ pub(crate) struct Report {
     /// The process that writes the Lease.
     pub(crate) instance: String,
     pub(crate) epoch: Epoch,
-    pub(crate) state: State,
+    pub(crate) state: MemberState,
     /// How long an active epoch must go without renewal before it may be revoked.
     pub(crate) duration_seconds: u64,
     pub(crate) profile: Profile,
@@ -52,7 +52,7 @@ pub(crate) struct Epoch(pub(crate) u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum State {
+pub(crate) enum MemberState {
     /// The node serves nothing and renews rarely. Its epoch may be revoked at any time.
     Idle,
     /// The node may serve addresses, and renews every retry period.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::plan::Node;
 use super::recovery::Fault;
-use super::report::{Profile, Report, State, Stored};
+use super::report::{MemberState, Profile, Report, Stored};
 use crate::base::time::Instant;
 use crate::ownership::election::candidates::GONE_AFTER;
 use crate::ownership::election::elector::Moment;
@@ -16,7 +16,7 @@ use crate::ownership::election::record::{MicroTime, Version};
 
 /// A member Lease as read.
 #[derive(Clone, Debug)]
-pub(crate) struct Sighting {
+pub(crate) struct ObservedLease {
     pub(crate) report: Stored<Report>,
     /// The write time on the member's wall clock.
     pub(crate) renewed: Option<MicroTime>,
@@ -41,9 +41,9 @@ pub(crate) struct Member {
 impl Member {
     pub(crate) fn expires_at(&self) -> Instant {
         match self.report.state {
-            State::Active => self.changed + self.report.duration().min(Duration::from_secs(u32::MAX.into())),
-            State::Idle => self.changed + GONE_AFTER,
-            State::Revoked => self.changed,
+            MemberState::Active => self.changed + self.report.duration().min(Duration::from_secs(u32::MAX.into())),
+            MemberState::Idle => self.changed + GONE_AFTER,
+            MemberState::Revoked => self.changed,
         }
     }
 
@@ -73,16 +73,21 @@ pub(crate) struct Roster {
 
 impl Roster {
     /// Applies a complete list. Members whose Lease is unchanged keep their timers.
-    pub(crate) fn replace(&mut self, at: Moment, all: Vec<Sighting>) {
+    pub(crate) fn replace(&mut self, at: Moment, all: Vec<ObservedLease>) {
         let mut before = std::mem::take(&mut self.members);
-        for sighting in all {
-            self.members.extend(before.remove_entry(sighting.report.value.node.as_str()));
-            self.see(at, sighting, false);
+        for lease in all {
+            self.members.extend(before.remove_entry(lease.report.value.node.as_str()));
+            self.observe(at, lease, false);
         }
     }
 
     /// Applies one Lease; `is_event` if it was just written. Returns whether more than the heartbeat changed.
-    pub(crate) fn see(&mut self, at: Moment, Sighting { report, renewed }: Sighting, is_event: bool) -> bool {
+    pub(crate) fn observe(
+        &mut self,
+        at: Moment,
+        ObservedLease { report, renewed }: ObservedLease,
+        is_event: bool,
+    ) -> bool {
         let (now, Stored { version, value: report }) = (at.now, report);
         let before = self.members.get(report.node.as_str());
         if before.is_some_and(|before| before.version == version) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::demand::Demand;
 use super::eligibility::Candidate;
 use super::plan::{Entry, Node, Phase, Plan};
-use super::report::{Profile, State};
+use super::report::{MemberState, Profile};
 use super::roster::{Member, Roster};
 use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
@@ -51,7 +51,7 @@ impl Interim {
 }
 
 /// The inputs of [`Succession::update`].
-pub(crate) struct Estate<'a> {
+pub(crate) struct TakeoverInputs<'a> {
     pub(crate) node: &'a str,
     pub(crate) profile: &'a Profile,
     pub(crate) plan: Option<&'a Plan>,
@@ -81,7 +81,7 @@ pub(crate) fn candidates(
         profile.interface.is_empty()
             || profile.link(&profile.interface).is_some_and(|it| it.contains(contact.address.ip()))
     };
-    let others = roster.iter().filter(|(name, one)| &***name != node && one.report.state != State::Revoked);
+    let others = roster.iter().filter(|(name, one)| &***name != node && one.report.state != MemberState::Revoked);
     let willing = others.filter(|(_, one)| one.report.profile.is_available());
     let mut all: Vec<_> = willing.filter_map(|(name, one)| Some((name, one, one.report.contact.as_ref()?))).collect();
     all.retain(|(.., contact)| is_near(contact));
@@ -105,7 +105,7 @@ impl Succession {
     ) -> bool {
         self.failed.retain(|node, version| roster.get(node).is_some_and(|member| member.version == *version));
         let mut vacancies = BTreeMap::new();
-        let owners = roster.iter().filter(|(_, member)| member.report.state == State::Active);
+        let owners = roster.iter().filter(|(_, member)| member.report.state == MemberState::Active);
         for (node, member) in owners.take_while(|_| !evidence.silent.is_empty()) {
             if member.report.group.as_ref().is_some_and(|group| evidence.has_failed(group, member.changed)) {
                 self.failed.insert(node.clone(), member.version.clone());
@@ -125,18 +125,18 @@ impl Succession {
     }
 
     /// Takes the addresses of vacant owners, and gives up those that the plan has settled.
-    pub(crate) fn update(&mut self, now: Instant, estate: &Estate<'_>) {
+    pub(crate) fn update(&mut self, now: Instant, inputs: &TakeoverInputs<'_>) {
         let was_idle = self.interim.is_empty();
         self.interim.retain(|address, interim| {
-            !self.vacancies.contains_key(&interim.owner) && estate.awaits(*address, interim)
+            !self.vacancies.contains_key(&interim.owner) && inputs.awaits(*address, interim)
         });
         self.interim.values_mut().for_each(|interim| interim.is_defended = false);
-        for demand in estate.demands.iter().take_while(|_| !self.vacancies.is_empty()) {
-            let entry = estate.plan.and_then(|plan| plan.entries.get(&demand.address));
+        for demand in inputs.demands.iter().take_while(|_| !self.vacancies.is_empty()) {
+            let entry = inputs.plan.and_then(|plan| plan.entries.get(&demand.address));
             let Some(entry) = entry.filter(|entry| !entry.needs_probe && entry.destination().is_some()) else {
                 continue;
             };
-            if let Some(vacancy) = self.vacancies.get(&entry.owner).filter(|it| estate.inherits(demand, entry, it)) {
+            if let Some(vacancy) = self.vacancies.get(&entry.owner).filter(|it| inputs.inherits(demand, entry, it)) {
                 let (version, is_defended) = (vacancy.version.clone(), vacancy.is_host_silent);
                 let (owner, term) = (entry.owner.clone(), entry.term);
                 let interim = Interim { owner, term, is_defended, version, is_late_renewal: false };
@@ -200,11 +200,11 @@ fn vacancy(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Duration
     (is_gone && evidence.path == Path::Works).then_some(Vacancy { version, senior, is_host_silent })
 }
 
-impl Estate<'_> {
+impl TakeoverInputs<'_> {
     /// Whether no node serves the address under the plan yet.
     fn awaits(&self, address: IpAddr, interim: &Interim) -> bool {
         let has_resumed = |owner: &Member| {
-            let has_renewed = owner.version != interim.version && owner.report.state != State::Revoked;
+            let has_renewed = owner.version != interim.version && owner.report.state != MemberState::Revoked;
             has_renewed && !owner.report.progress.is_absent
         };
         match self.plan.and_then(|plan| plan.entries.get(&address)).filter(|entry| entry.destination().is_some()) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::agent::Mode;
+use super::agent::PlacementMode;
 use super::choice::{FAIL_BACK_DELAY, Strategy};
 use super::demand::MAX_ELECTED_ADDRESSES;
 use super::demand::{Demand, History};
@@ -233,7 +233,7 @@ fn a_node_that_may_not_join_does_not_fall_back_to_leases_beside_a_plan() {
     cluster.run(SETTLE);
     cluster.start(0, false);
     cluster.run(FAILOVER * 2);
-    assert_eq!((cluster.mode(0), counts(&cluster)), (Mode::Placed, vec![0, 2, 2]));
+    assert_eq!((cluster.mode(0), counts(&cluster)), (PlacementMode::Placed, vec![0, 2, 2]));
     cluster.kill(1);
     cluster.run(FAILOVER);
     assert_eq!((cluster.coordinator(), counts(&cluster)), (0, vec![0, 0, 4]));
@@ -242,7 +242,7 @@ fn a_node_that_may_not_join_does_not_fall_back_to_leases_beside_a_plan() {
     alone.nodes[0].is_denied = true;
     alone.start_all();
     alone.run(SETTLE);
-    assert_eq!(alone.mode(0), Mode::Leases);
+    assert_eq!(alone.mode(0), PlacementMode::Leases);
 }
 
 #[test]

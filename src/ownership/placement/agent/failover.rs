@@ -9,10 +9,10 @@ use super::super::duties::Duty;
 use super::super::eligibility::Candidate;
 use super::super::plan::Node;
 use super::super::planner::SMALL_CLUSTER;
-use super::super::report::{Profile, State};
+use super::super::report::{MemberState, Profile};
 use super::super::roster::Member;
-use super::super::succession::{Estate, Interim, candidates};
-use super::{Agent, Inputs};
+use super::super::succession::{Interim, TakeoverInputs, candidates};
+use super::{Agent, AgentInputs};
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Leftovers, Mandate, Tenure};
 use crate::ownership::election::fence::{DEFAULT_STEP, standby_prepend};
@@ -50,11 +50,11 @@ impl Agent {
     /// Whether no other node is known that could take over.
     fn is_alone(&self) -> bool {
         let mut others = self.roster.iter().filter(|(node, _)| ***node != *self.settings.node);
-        self.knows_members && others.all(|(_, member)| member.report.state == State::Revoked)
+        self.knows_members && others.all(|(_, member)| member.report.state == MemberState::Revoked)
     }
 
     /// Extends this node's ownership and checks on the owners that it monitors.
-    pub(crate) fn tend_failover(&mut self, now: Instant) {
+    pub(crate) fn update_failover(&mut self, now: Instant) {
         let Some(medium) = self.settings.strategy.map(|_| self.settings.medium) else { return };
         // Routers may prefer a stale route, and no node would notice.
         let is_safe = medium == Medium::Arp || self.is_alone() || self.membership.guard.is_outage_shared();
@@ -72,9 +72,9 @@ impl Agent {
     }
 
     /// Ranks the candidates for this node's successors, and updates the addresses that it serves for failed owners.
-    pub(crate) fn evaluate_failover(&mut self, now: Instant, inputs: &Inputs<'_>, profile: &Profile) {
+    pub(crate) fn evaluate_failover(&mut self, now: Instant, inputs: &AgentInputs<'_>, profile: &Profile) {
         let (node, plan) =
-            (self.settings.node.as_str(), self.plan.as_ref().filter(|_| self.mode == super::Mode::Placed));
+            (self.settings.node.as_str(), self.plan.as_ref().filter(|_| self.mode == super::PlacementMode::Placed));
         let own = inputs.demands.iter().filter(|demand| self.duties.all().contains_key(&demand.address));
         let sample: Vec<_> = own.take(SAMPLE).collect();
         let can_serve = |name: &str, profile: &Profile| {
@@ -92,7 +92,7 @@ impl Agent {
         let has_time = !self.is_late(now);
         let is_entitled = &|address| has_time && self.duties.all().contains_key(&address);
         let (roster, demands, inventory) = (&self.roster, inputs.demands, inputs.inventory);
-        self.succession.update(now, &Estate { node, profile, plan, roster, demands, inventory, is_entitled });
+        self.succession.update(now, &TakeoverInputs { node, profile, plan, roster, demands, inventory, is_entitled });
         self.membership.guard.set_candidates(ranked);
     }
 
@@ -101,7 +101,10 @@ impl Agent {
         let others = || self.roster.iter().map(|(_, one)| &one.report).filter(|one| one.node != self.settings.node);
         Interest {
             peers: others().filter_map(|one| one.contact.clone()).collect(),
-            groups: others().filter(|one| one.state == State::Active).filter_map(|one| one.group.clone()).collect(),
+            groups: others()
+                .filter(|one| one.state == MemberState::Active)
+                .filter_map(|one| one.group.clone())
+                .collect(),
             replaced: self.succession.replaced_keys(&self.roster),
             ..Interest::default()
         }

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::super::agent::{Agent, Command, Event, Inputs, Mode, Scope, Settings};
+use super::super::agent::{Agent, AgentInputs, AgentSettings, Command, PlacementMode, WatchEvent, WatchScope};
 use super::super::choice::Strategy;
 use super::super::demand::Demand;
-use super::super::duties::Local;
-use super::super::membership::{Failure, Request, Response};
+use super::super::duties::LocalState;
+use super::super::membership::{Request, RequestFailure, Response};
 use super::super::plan::Plan;
 use super::super::report::{Attachment, Profile, Report, Stored};
-use super::super::roster::Sighting;
+use super::super::roster::ObservedLease;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Mandate, Tenure};
 use crate::integrations::kube::inventory::Inventory;
@@ -32,7 +32,7 @@ enum Message {
     Request(Request, bool),
     Command(Command),
     Response(Response),
-    Result(Result<(), Failure>),
+    Result(Result<(), RequestFailure>),
 }
 
 pub(super) struct Node {
@@ -55,9 +55,9 @@ pub(super) struct Node {
     /// Addresses that the node fails to bind.
     pub(super) broken: BTreeSet<IpAddr>,
     boots: u32,
-    scope: Option<Scope>,
+    scope: Option<WatchScope>,
     needs_list: bool,
-    events: VecDeque<Event>,
+    events: VecDeque<WatchEvent>,
     /// The messages under way, each with its time of arrival.
     messages: Vec<(Instant, Message)>,
     deadline: Option<Instant>,
@@ -150,7 +150,7 @@ impl Cluster {
         if let Some((network, _)) = &mut self.network {
             network.start(self.now, index);
         }
-        let settings = Settings { lease, node: name, instance, strategy, fence, medium, has_holdover };
+        let settings = AgentSettings { lease, node: name, instance, strategy, fence, medium, has_holdover };
         node.agent = Some(Agent::new(settings));
         (node.scope, node.deadline, node.is_frozen) = (None, Some(self.now), false);
         node.messages.clear();
@@ -180,7 +180,7 @@ impl Cluster {
         self.nodes[index].agent.is_some()
     }
 
-    pub(super) fn mode(&self, index: usize) -> Mode {
+    pub(super) fn mode(&self, index: usize) -> PlacementMode {
         self.nodes[index].agent.as_ref().unwrap().mode()
     }
 
@@ -190,13 +190,13 @@ impl Cluster {
 
     pub(super) fn delete_plan(&mut self) {
         self.plan = None;
-        self.notify(&Event::Plan(None), true);
+        self.notify(&WatchEvent::Plan(None), true);
     }
 
     pub(super) fn delete_member(&mut self, index: usize) {
         let name = self.nodes[index].name.clone();
         self.members.remove(&name);
-        self.notify(&Event::MemberGone(name), true);
+        self.notify(&WatchEvent::MemberGone(name), true);
     }
 
     /// Stores a renewal that a node sent earlier.
@@ -300,14 +300,15 @@ impl Cluster {
         let is_silent = node.is_cut_off || node.is_lagging || node.has_dead_watch;
         let Some(scope) = node.scope.filter(|_| !is_silent) else { return false };
         if std::mem::take(&mut node.needs_list) {
-            let members = self.members.values().filter(|(.., is_broadcast)| scope == Scope::All || *is_broadcast);
-            let members = members.map(|(report, time, _)| Sighting { report: report.clone(), renewed: Some(*time) });
+            let members = self.members.values().filter(|(.., is_broadcast)| scope == WatchScope::All || *is_broadcast);
+            let members =
+                members.map(|(report, time, _)| ObservedLease { report: report.clone(), renewed: Some(*time) });
             let plan = self.plan.clone().map(|Stored { version, value }| Stored { version, value: Some(value) });
-            node.events = [Event::List { scope, plan, members: members.collect() }].into();
+            node.events = [WatchEvent::List { scope, plan, members: members.collect() }].into();
         }
         let count = node.events.len();
         self.load.1 += count;
-        node.events.drain(..).for_each(|event| agent.see(at, event));
+        node.events.drain(..).for_each(|event| agent.handle_event(at, event));
         count > 0
     }
 
@@ -315,11 +316,11 @@ impl Cluster {
         let (at, node) = (self.moment(), &self.nodes[index]);
         let is_holder = node.usurps || self.holder.is_some_and(|(holder, _)| holder == index);
         let local = &|address| match node.serving.get(&address).filter(|(until, ..)| at.now < *until) {
-            _ if node.broken.contains(&address) => Local::Failed("failed to bind".to_owned()),
-            Some((_, term, _)) => Local::Announced(*term),
-            None => Local::Absent,
+            _ if node.broken.contains(&address) => LocalState::Failed("failed to bind".to_owned()),
+            Some((_, term, _)) => LocalState::Announced(*term),
+            None => LocalState::Absent,
         };
-        let inputs = Inputs {
+        let inputs = AgentInputs {
             profile: Some(&node.profile),
             demands: &self.demands,
             inventory: &self.inventory,
@@ -391,11 +392,11 @@ impl Cluster {
     fn serve(&mut self, message: Message, index: usize) -> Message {
         let is_cut_off = self.nodes[index].is_cut_off;
         self.load.0 += 1;
-        let unavailable = || Failure::Unavailable("timed out".to_owned());
+        let unavailable = || RequestFailure::Unavailable("timed out".to_owned());
         match message {
             Message::Request(..) if is_cut_off => Message::Response(Response::Failed(unavailable())),
             Message::Request(..) if self.nodes[index].is_denied => {
-                Message::Response(Response::Failed(Failure::Denied("forbidden".to_owned())))
+                Message::Response(Response::Failed(RequestFailure::Denied("forbidden".to_owned())))
             }
             Message::Command(_) if is_cut_off => Message::Result(Err(unavailable())),
             Message::Request(Request::Read, _) => {
@@ -413,28 +414,33 @@ impl Cluster {
             Message::Command(Command::Plan { version, .. })
                 if version != self.plan.as_ref().map(|plan| plan.version.clone()) =>
             {
-                Message::Result(Err(Failure::Conflict))
+                Message::Result(Err(RequestFailure::Conflict))
             }
             Message::Command(Command::Plan { plan, .. }) if plan.encode().len() > MAX_ANNOTATIONS => {
-                Message::Result(Err(Failure::Denied("annotations: too long".to_owned())))
+                Message::Result(Err(RequestFailure::Denied("annotations: too long".to_owned())))
             }
             Message::Command(Command::Plan { plan, .. }) => {
                 let (version, value) = (self.next_version(), Plan::decode(&plan.encode()).unwrap());
                 self.plan = Some(Stored { version: version.clone(), value: value.clone() });
-                self.notify(&Event::Plan(Some(Stored { version, value: Some(value) })), true);
+                self.notify(&WatchEvent::Plan(Some(Stored { version, value: Some(value) })), true);
                 Message::Result(Ok(()))
             }
             response @ (Message::Response(_) | Message::Result(_)) => response,
         }
     }
 
-    fn write(&mut self, version: Option<&Version>, value: Report, is_broadcast: bool) -> Result<Version, Failure> {
+    fn write(
+        &mut self,
+        version: Option<&Version>,
+        value: Report,
+        is_broadcast: bool,
+    ) -> Result<Version, RequestFailure> {
         if version != self.members.get(&value.node).map(|(stored, ..)| &stored.version) {
-            return Err(Failure::Conflict);
+            return Err(RequestFailure::Conflict);
         }
         let (report, renewed) = (Stored { version: self.next_version(), value }, self.moment().wall);
         self.notify(
-            &Event::Member(Box::new(Sighting { report: report.clone(), renewed: Some(renewed) })),
+            &WatchEvent::Member(Box::new(ObservedLease { report: report.clone(), renewed: Some(renewed) })),
             is_broadcast,
         );
         self.members.insert(report.value.node.clone(), (report.clone(), renewed, is_broadcast));
@@ -446,8 +452,8 @@ impl Cluster {
         Version(self.version.to_string())
     }
 
-    fn notify(&mut self, event: &Event, is_broadcast: bool) {
-        for node in self.nodes.iter_mut().filter(|node| is_broadcast || node.scope == Some(Scope::All)) {
+    fn notify(&mut self, event: &WatchEvent, is_broadcast: bool) {
+        for node in self.nodes.iter_mut().filter(|node| is_broadcast || node.scope == Some(WatchScope::All)) {
             node.events.push_back(event.clone());
         }
     }
