@@ -31,7 +31,6 @@ pub use lease::{ElectionInputs, LeaseElection, Releaser, ShutdownCommand};
 pub use mandate::{Rule, without_election};
 #[cfg(feature = "daemon")]
 pub(crate) use {
-    super::session::{is_same_host, term_preference as fenced, worst_preference as last_choice},
     lease::moment,
 };
 

@@ -13,5 +13,5 @@ pub(crate) mod node_state;
 pub(crate) mod paxos;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
 pub(crate) mod placement;
-#[expect(dead_code, reason = "placement does not use it yet")]
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
 pub(crate) mod session;

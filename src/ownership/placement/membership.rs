@@ -1,8 +1,7 @@
 //! Maintains this node's member Lease, and derives how long the node may serve addresses.
 //!
-//! A successful write of an active record entitles the node to serve for less than the lease duration, measured from
-//! before the write was sent. The coordinator revokes an epoch only after observing no change for the whole duration.
-//! If the record names successors, the entitlement also ends with their promises: see [`crate::ownership::liveness`].
+//! A successful write of an active record entitles the node to serve, by the rules of [`Session`]. The coordinator revokes
+//! an epoch only after observing no change for the whole lease duration.
 
 use std::time::Duration;
 
@@ -11,15 +10,20 @@ use super::report::{Epoch, Impairment, MemberState, Profile, Progress, Report, S
 use crate::base::time::Instant;
 use crate::ownership::election::candidates::{GONE_AFTER, PERIOD};
 use crate::ownership::election::elector::Moment;
-use crate::ownership::election::is_same_host;
+
+use crate::base::vip::Mandate;
 use crate::ownership::election::record::Version;
-use crate::ownership::liveness::{Extension, Group, Guard, Holdover, Medium, StoreHealth};
+use crate::ownership::liveness::{Extension, Group, Medium};
+use crate::ownership::session::{Announcement, HoldoverPolicy, Session, is_same_host};
 use crate::settings::LeaseConfig;
 
 /// The minimum interval between writes, which batches progress reports.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a fenced node only suspects that it is disconnected. The other fenced nodes report within this time.
 const SUSPICION_TIME: Duration = Duration::from_millis(500);
+
+/// Limits the lease duration that another process's report can make this one wait for.
+const MAX_FOREIGN_DURATION: Duration = Duration::from_secs(3600);
 
 /// A request for this node's member Lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,6 +82,14 @@ enum StoredLease {
     },
 }
 
+/// A request that awaits its response.
+#[derive(Clone, Debug)]
+struct InFlight {
+    sent: Instant,
+    /// `None` for a read.
+    report: Option<Box<Report>>,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Membership {
     config: LeaseConfig,
@@ -86,19 +98,15 @@ pub(crate) struct Membership {
     known: StoredLease,
     /// `None` until the first read.
     epoch: Option<Epoch>,
-    /// The end of the entitlement in the current epoch.
-    until: Option<Instant>,
+    session: Session,
     /// A previous process on this host may have left addresses that expire at this time.
     inherited_until: Option<Instant>,
-    /// The request in flight: when it was sent, and the report if it is a write.
-    in_flight: Option<(Instant, Option<Box<Report>>)>,
+    in_flight: Option<InFlight>,
     /// Since when the API has denied the requests.
     denied_since: Option<Instant>,
     not_before: Instant,
     renew_at: Instant,
-    pub(crate) guard: Guard,
-    pub(crate) store: StoreHealth,
-    holdover: Holdover,
+
     /// Whether a successor may serve this node's addresses during an API outage.
     is_replaceable: bool,
     /// The last group that this node has named.
@@ -109,21 +117,20 @@ pub(crate) struct Membership {
 impl Membership {
     pub(crate) fn new(config: LeaseConfig, node: &str, instance: &str, medium: Medium, has_holdover: bool) -> Self {
         let start = Instant::from_boot(Duration::ZERO);
+        let policy = if has_holdover { HoldoverPolicy::AnyMode } else { HoldoverPolicy::Off };
         Self {
+            session: Session::new(config.clone(), medium, policy),
             config,
             node: node.to_owned(),
             instance: instance.to_owned(),
             known: StoredLease::Nothing,
             epoch: None,
-            until: None,
             inherited_until: None,
             in_flight: None,
             denied_since: None,
             not_before: start,
             renew_at: start,
-            guard: Guard::new(medium),
-            store: StoreHealth::default(),
-            holdover: Holdover::default(),
+
             is_replaceable: has_holdover && medium == Medium::Arp,
             last_group: None,
             absence: None,
@@ -136,12 +143,21 @@ impl Membership {
 
     /// When the entitlement to serve ends, unless it is renewed.
     pub(crate) fn until(&self) -> Option<Instant> {
-        self.until.filter(|_| !self.guard.is_fenced() && !self.is_absent())
+        if self.is_absent() { None } else { self.session.until() }
     }
 
-    /// Extends the ownership if the Lease cannot be renewed.
-    pub(crate) fn hold_over(&mut self, now: Instant) {
-        self.holdover.extend(now, &self.store);
+    /// What the node may announce for one address. `None` without an entitlement.
+    pub(crate) fn mandate(&self, now: Instant, announcement: &Announcement) -> Option<Mandate> {
+        if self.is_absent() { None } else { self.session.mandate(now, announcement) }
+    }
+
+    /// The session of the member Lease. Its entitlement does not account for an absence; [`Self::until`] does.
+    pub(crate) const fn session(&self) -> &Session {
+        &self.session
+    }
+
+    pub(crate) const fn session_mut(&mut self) -> &mut Session {
+        &mut self.session
     }
 
     /// The ownership in holdover.
@@ -149,7 +165,7 @@ impl Membership {
         if self.is_absent() {
             return None;
         }
-        self.holdover.extension(now, &self.guard)
+        self.session.extension(now)
     }
 
     /// Whether this node serves nothing, because a successor may have taken its addresses.
@@ -159,16 +175,16 @@ impl Membership {
 
     /// Begins an absence if the node has had to stop serving, and ends it once no successor can have taken over.
     pub(crate) fn update_absence(&mut self, now: Instant, is_reported_replaced: bool) {
-        let is_fenced = self.guard.is_fenced();
-        let has_stopped = is_fenced && self.holdover.extension(now, &self.guard).is_none();
+        let is_fenced = self.session.is_fenced();
+        let has_stopped = is_fenced && self.session.extension(now).is_none();
         if has_stopped {
             self.begin_absence();
         }
         let Some(absence) = &mut self.absence else { return };
         let observation = Observation {
-            evidence: self.guard.evidence(),
+            evidence: self.session.evidence(),
             is_fenced,
-            is_store_failing: self.store.is_failing(now),
+            is_store_failing: self.session.store().is_failing(now),
             is_reported_replaced,
         };
         if absence.is_over(now, &observation) && !has_stopped {
@@ -187,7 +203,7 @@ impl Membership {
 
     pub(crate) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
         let of_absence = self.absence.iter().flat_map(Absence::deadlines);
-        let deadlines = [self.store.fails_at(), self.holdover.deadline(now)].into_iter().chain(of_absence);
+        let deadlines = std::iter::once(self.session.deadline(now)).chain(of_absence);
         deadlines.flatten().filter(|at| now < *at).min()
     }
 
@@ -202,12 +218,12 @@ impl Membership {
 
     /// When the request in flight was sent.
     pub(crate) fn sent_at(&self) -> Option<Instant> {
-        self.in_flight.as_ref().map(|(sent, _)| *sent)
+        self.in_flight.as_ref().map(|request| request.sent)
     }
 
     /// Whether the API has only just begun to deny an active member, as a server does for a moment after it starts.
     pub(crate) fn is_denied_briefly(&self, now: Instant) -> bool {
-        self.until.is_some() && self.denied_since.is_some_and(|since| now < since + self.config.duration)
+        self.session.was_renewed() && self.denied_since.is_some_and(|since| now < since + self.config.duration)
     }
 
     /// The state in the last confirmed write.
@@ -233,37 +249,44 @@ impl Membership {
             return Err(Some(self.not_before));
         }
         let (StoredLease::Writable { version, report: stored }, Some(epoch)) = (&self.known, self.epoch) else {
-            self.in_flight = Some((now, None));
-            self.store.sending(now);
+            self.in_flight = Some(InFlight { sent: now, report: None });
+            self.session.sending_read(now);
             return Ok(Request::Read);
         };
+
+        // The epoch must not be revoked while a previous process's addresses may still be bound.
         let is_inheriting = self.inherited_until.is_some_and(|until| now < until);
         let state = if is_inheriting { MemberState::Active } else { content.state };
-        let contact = self.guard.evidence().own.clone();
+        let contact = self.session.evidence().own.clone();
         let is_current = stored.as_ref().is_some_and(|stored| {
-            (stored.epoch, stored.state, &stored.profile, &stored.progress, &stored.contact)
-                == (epoch, state, content.profile, content.progress, &contact)
+            stored.epoch == epoch
+                && stored.state == state
+                && stored.profile == *content.profile
+                && stored.progress == *content.progress
+                && stored.contact == contact
         });
-        let write_at = self.guard.write_at(self.renew_at);
+        let write_at = self.session.write_at(self.renew_at);
         // A fenced node whose path is dead stays silent, so that its epoch is revoked and its addresses move at once.
-        if (is_current || self.guard.is_fenced()) && now < write_at {
+        if (is_current || self.session.is_fenced()) && now < write_at {
             return Err(Some(write_at));
         }
+
         let was_connected =
             stored.as_ref().is_none_or(|it| !it.profile.impairments.contains(&Impairment::Disconnected));
         let mut profile = content.profile.clone();
         // Nobody has revoked the epoch, so the other nodes may have lost their path too. Fenced nodes are silent and
         // look healthy, and the first one to report must not lose its addresses to them.
-        if self.guard.is_fenced() && was_connected && profile.impairments.remove(&Impairment::Disconnected) {
+        if self.session.is_fenced() && was_connected && profile.impairments.remove(&Impairment::Disconnected) {
             profile.suspected.insert(Impairment::Disconnected);
             self.not_before = now + SUSPICION_TIME;
         }
-        let group = self.guard.group(now).filter(|_| state == MemberState::Active && content.is_owner);
-        self.guard.sending(now, group.clone());
+
+        let needs_successors = state == MemberState::Active && content.is_owner;
+        let group = if needs_successors { self.session.group(now) } else { None };
+        self.session.sending_write(now, group.clone());
         if group.is_some() {
             self.last_group.clone_from(&group);
         }
-        self.store.sending(now);
         let report = Box::new(Report {
             node: self.node.clone(),
             instance: self.instance.clone(),
@@ -275,50 +298,55 @@ impl Membership {
             contact,
             group,
         });
+
         // An idle epoch can be revoked as soon as the write is stored.
-        self.until = self.until.filter(|_| state == MemberState::Active);
         if state != MemberState::Active {
-            self.holdover = Holdover::default();
+            self.session.relinquish();
         }
-        self.in_flight = Some((now, Some(report.clone())));
+        self.in_flight = Some(InFlight { sent: now, report: Some(report.clone()) });
         Ok(Request::Write { version: version.clone(), report })
     }
 
     pub(crate) fn handle(&mut self, at: Moment, response: Response) {
-        let Some((sent, report)) = self.in_flight.take() else { return };
+        let Some(InFlight { sent, report }) = self.in_flight.take() else { return };
         self.denied_since = match response {
             Response::Failed(RequestFailure::Denied(_)) => self.denied_since.or(Some(at.now)),
             // An account may be allowed to read the Lease but not to write it.
             Response::Read(_) | Response::Failed(RequestFailure::Conflict) => self.denied_since,
             Response::Wrote(_) | Response::Failed(RequestFailure::Unavailable(_)) => None,
         };
+
         match (response, report) {
             (Response::Read(stored), _) => self.learn(at, stored),
-            (Response::Wrote(version), Some(report)) => {
-                let is_active = report.state == MemberState::Active;
-                if is_active && Some(report.epoch) == self.epoch {
-                    let until = sent + self.config.entitlement(at.now.saturating_since(sent));
-                    self.until = Some(until);
-                    self.holdover.renew(until);
-                }
-                self.guard.confirmed(at.now, sent, report.group.clone());
-                self.store.succeeded(at.now);
-                self.renew_at = sent + if is_active { self.config.retry_period } else { PERIOD };
-                self.not_before = self.not_before.max(sent + MIN_INTERVAL);
-                self.known = StoredLease::Writable { version: Some(version), report: Some(report) };
-            }
+            (Response::Wrote(version), Some(report)) => self.handle_write(at.now, sent, version, report),
             (Response::Wrote(_), None) => self.known = StoredLease::Nothing,
-            (Response::Failed(failure), _) => {
-                self.not_before = match failure {
-                    RequestFailure::Conflict => sent + MIN_INTERVAL,
-                    RequestFailure::Unavailable(_) => sent + self.config.retry_period / 4,
-                    RequestFailure::Denied(_) if self.is_denied_briefly(at.now) => sent + self.config.retry_period / 4,
-                    RequestFailure::Denied(_) => sent + self.config.duration,
-                };
-                if !self.is_taken() {
-                    self.known = StoredLease::Nothing;
-                }
-            }
+            (Response::Failed(failure), _) => self.handle_failure(at.now, sent, &failure),
+        }
+    }
+
+    fn handle_write(&mut self, now: Instant, sent: Instant, version: Version, report: Box<Report>) {
+        self.session.confirm(now, sent, report.group.clone());
+        // The epoch may have been renewed while the write was in flight.
+        let is_active = report.state == MemberState::Active;
+        if is_active && Some(report.epoch) == self.epoch {
+            self.session.renew(now, sent);
+        }
+
+        self.renew_at = sent + if is_active { self.config.retry_period } else { PERIOD };
+        self.not_before = self.not_before.max(sent + MIN_INTERVAL);
+        self.known = StoredLease::Writable { version: Some(version), report: Some(report) };
+    }
+
+    fn handle_failure(&mut self, now: Instant, sent: Instant, failure: &RequestFailure) {
+        self.not_before = match failure {
+            RequestFailure::Conflict => sent + MIN_INTERVAL,
+            RequestFailure::Unavailable(_) => self.session.retry_at(sent),
+            RequestFailure::Denied(_) if self.is_denied_briefly(now) => self.session.retry_at(sent),
+            RequestFailure::Denied(_) => sent + self.config.duration,
+        };
+        // The stored version is unknown now, so the next request is a read.
+        if !self.is_taken() {
+            self.known = StoredLease::Nothing;
         }
     }
 
@@ -327,10 +355,11 @@ impl Membership {
         let (version, report) = stored.map_or((None, None), |stored| (Some(stored.version), stored.value));
         let is_first = self.epoch.is_none() && !self.is_taken();
         // The previous process may have been replaced while this one waited for the API.
-        if is_first && self.store.is_failing(at.now) {
+        if is_first && self.session.store().is_failing(at.now) {
             self.last_group = report.as_ref().and_then(|report| report.group.clone());
             self.begin_absence();
         }
+
         match (report.filter(|report| report.state != MemberState::Revoked), &version) {
             (Some(report), _) if report.instance == self.instance => {}
             // A restarted process continues its predecessor's epoch, whose addresses may still be bound on this host.
@@ -338,24 +367,24 @@ impl Membership {
                 self.epoch = Some(report.epoch);
                 self.inherited_until = (report.state == MemberState::Active).then(|| at.now + self.config.duration);
             }
+            // Another process has this node's name. The Lease is free once it has stayed unchanged until it expires.
             (Some(report), Some(version)) if !is_first || report.state == MemberState::Active => {
                 let free_at = match &self.known {
                     StoredLease::Taken { version: known, free_at, .. } if known == version => *free_at,
-                    _ if report.state == MemberState::Active => {
-                        at.now + report.duration().min(Duration::from_secs(3600))
-                    }
+                    _ if report.state == MemberState::Active => at.now + report.duration().min(MAX_FOREIGN_DURATION),
                     _ => at.now + GONE_AFTER,
                 };
                 if at.now < free_at {
                     let is_same_host = is_same_host(&report.instance, &self.instance);
                     self.known = StoredLease::Taken { version: version.clone(), free_at, is_same_host };
-                    self.holdover = Holdover::default();
-                    self.store.succeeded(at.now);
-                    (self.until, self.not_before) = (None, free_at.min(at.now + self.config.retry_period));
+                    self.session.relinquish();
+                    self.session.store_answered(at.now);
+                    self.not_before = free_at.min(at.now + self.config.retry_period);
                     return;
                 }
                 self.renew_epoch(at);
             }
+            // The Lease is missing, revoked, or left idle by another host.
             _ => self.renew_epoch(at),
         }
         self.known = StoredLease::Writable { version, report: None };
