@@ -5,21 +5,23 @@
 
 mod echo;
 mod failover;
+mod legacy;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use super::choice::Strategy;
-use super::demand::{Demand, History};
+use super::demand::Demand;
 use super::duties::{Duties, Duty, LocalState};
 use super::grace::Grace;
 use super::membership::{Membership, ReportContent, Request, RequestFailure, Response};
-use super::plan::{Entry, Node, Phase, Plan};
+use super::plan::Plan;
 use super::planner::{Decision, Planner, PlannerInputs, next_revision};
 use super::recovery::Recoveries;
 use super::report::{Impairment, MemberState, Profile, Progress, Report, Stored};
-use super::roster::{Member, ObservedLease, Roster};
+use super::roster::{Member, ObservedLease, Roster, Source};
 use super::succession::Succession;
 use crate::base::time::{Instant, Until, lifetime};
 use crate::base::vip::ObjectName;
@@ -30,9 +32,6 @@ use crate::ownership::election::{Census, Holder};
 use crate::ownership::liveness::Medium;
 use crate::settings::LeaseConfig;
 use echo::Echo;
-
-/// How long addresses stay after kube-vip or an older vipcast has taken over, so that it can announce them first.
-const FALLBACK_OVERLAP: Duration = Duration::from_millis(1500);
 
 /// The fixed settings of an agent.
 #[derive(Clone, Debug)]
@@ -122,6 +121,22 @@ pub(crate) struct Actions {
     pub(crate) is_watch_stale: bool,
 }
 
+/// The plan's Lease as last observed.
+#[derive(Clone, Debug)]
+struct PlanLease {
+    version: Version,
+    /// Whether it holds a plan that can be parsed.
+    is_valid: bool,
+}
+
+#[derive(Clone, Debug)]
+struct SentCommand {
+    /// The version that the command replaces.
+    version: Option<Version>,
+    /// When its result arrived; `None` while it is in flight.
+    completed_at: Option<Instant>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Agent {
     settings: AgentSettings,
@@ -131,8 +146,8 @@ pub(crate) struct Agent {
     listed: Option<WatchScope>,
     /// The last valid plan. It stays in force if its Lease is deleted or damaged.
     plan: Option<Plan>,
-    /// The version of the plan's Lease, and whether it holds `plan`.
-    stored_plan: Option<(Version, bool)>,
+    /// The plan's Lease, if it exists.
+    stored_plan: Option<PlanLease>,
     mode: PlacementMode,
     /// The revision of the plan when this node fell back to leases.
     fell_back_at: Option<u64>,
@@ -154,8 +169,8 @@ pub(crate) struct Agent {
     is_coordinator: bool,
     planner: Option<Planner>,
     decision: Decision,
-    /// The last command and when it was sent, until the watch shows its effect. `true` while it is in flight.
-    sent: Option<(Instant, Option<Version>, bool)>,
+    /// The last command, until the watch shows its effect.
+    sent: Option<SentCommand>,
     echo: Echo,
     /// Since when no older vipcast has been present, while the plan is suspended.
     upgraded_since: Option<Instant>,
@@ -223,7 +238,7 @@ impl Agent {
 
     /// The plan, if it is in force.
     pub(crate) fn plan(&self) -> Option<&Plan> {
-        self.plan.as_ref().filter(|_| self.mode == PlacementMode::Placed)
+        if self.mode == PlacementMode::Placed { self.plan.as_ref() } else { None }
     }
 
     pub(crate) const fn duties(&self) -> &BTreeMap<IpAddr, Duty> {
@@ -246,12 +261,16 @@ impl Agent {
             let is_large = self.plan.as_ref().is_some_and(|plan| plan.is_large);
             return Some(if is_large && !is_holder { WatchScope::Broadcast } else { WatchScope::All });
         }
+
         // Without an election, a node needs to know the others only to decide whether it may yield.
-        let impairments = &profile.filter(|_| !self.is_denied())?.impairments;
-        match impairments.contains(&Impairment::NotReady) || impairments.contains(&Impairment::Excluded) {
-            true => Some(WatchScope::Healthy),
-            false => impairments.contains(&Impairment::NoProxy).then_some(WatchScope::Proxied),
+        if self.is_denied() {
+            return None;
         }
+        let impairments = &profile?.impairments;
+        if impairments.contains(&Impairment::NotReady) || impairments.contains(&Impairment::Excluded) {
+            return Some(WatchScope::Healthy);
+        }
+        impairments.contains(&Impairment::NoProxy).then_some(WatchScope::Proxied)
     }
 
     /// Notes that the watch now has another scope. Timers continue for the members that the next list includes.
@@ -280,11 +299,15 @@ impl Agent {
                 self.handle_event(at, WatchEvent::Plan(plan));
             }
             WatchEvent::Plan(stored) => {
-                self.stored_plan = stored.as_ref().map(|stored| (stored.version.clone(), stored.value.is_some()));
-                self.plan = stored.and_then(|stored| stored.value).or(self.plan.take());
+                self.stored_plan = stored
+                    .as_ref()
+                    .map(|stored| PlanLease { version: stored.version.clone(), is_valid: stored.value.is_some() });
+                if let Some(plan) = stored.and_then(|stored| stored.value) {
+                    self.plan = Some(plan);
+                }
                 self.is_dirty = true;
             }
-            WatchEvent::Member(lease) => self.is_dirty |= self.roster.observe(at, *lease, true),
+            WatchEvent::Member(lease) => self.is_dirty |= self.roster.observe(at, *lease, Source::Event),
             WatchEvent::MemberGone(node) => {
                 self.roster.remove(&node);
                 self.is_dirty = true;
@@ -302,51 +325,81 @@ impl Agent {
         match response {
             Response::Failed(RequestFailure::Unavailable(_)) => self.grace.note_outage(at.now),
             Response::Failed(RequestFailure::Denied(_)) => self.denials = self.denials.saturating_add(1),
-            Response::Wrote(_) => {
-                if self.membership.store.waited(at.now) > self.settings.lease.retry_period {
-                    self.grace.note_outage(at.now);
-                }
-                if let Some(sent) = self.membership.sent_at() {
-                    self.grace.note_renewal(sent);
-                }
-                // Each renewal may end the grace period of a silent member.
-                self.is_dirty |= self.is_coordinator && at.now < self.grace.until();
-                self.knows_members = self.listed == Some(WatchScope::All);
-                self.denials = 0;
-            }
+            Response::Wrote(_) => self.note_renewal(at.now),
             Response::Failed(RequestFailure::Conflict) | Response::Read(_) => {}
         }
-        let before = (self.membership.epoch(), self.membership.until(), self.membership.is_taken());
-        let (was_late, extension) = (self.is_late(at.now), self.extension(at.now));
+        self.update_membership(at, response);
+
+        // The status shows the failure, and a denial can change the mode.
+        if failure.is_some() || self.member_failure.is_some() {
+            self.is_dirty = true;
+        }
+        self.member_failure = failure;
+    }
+
+    /// Notes a successful write of the member Lease.
+    fn note_renewal(&mut self, now: Instant) {
+        // If this write was slow, those of the other members may have been too.
+        if self.membership.session().store().waited(now) > self.settings.lease.retry_period {
+            self.grace.note_outage(now);
+        }
+        if let Some(sent) = self.membership.sent_at() {
+            self.grace.note_renewal(sent);
+        }
+        // Each renewal may end the grace period of a silent member.
+        if self.is_coordinator && now < self.grace.until() {
+            self.is_dirty = true;
+        }
+        self.knows_members = self.listed == Some(WatchScope::All);
+        self.denials = 0;
+    }
+
+    /// Applies a response to the membership, and ends the duties if their epoch is over.
+    fn update_membership(&mut self, at: Moment, response: Response) {
+        let previous_epoch = self.membership.epoch();
+        let previous_until = self.membership.until();
+        let previous_extension = self.membership.extension(at.now);
+        let was_taken = self.membership.is_taken();
+        let was_late = self.is_late(at.now);
+
         self.membership.handle(at, response);
         self.update_absence(at.now);
         if self.membership.is_denied_briefly(at.now) {
             self.grace.note_outage(at.now);
         }
-        self.is_dirty |= was_late && !self.is_late(at.now);
-        if before.0 != self.membership.epoch() || before.2 != self.membership.is_taken() {
-            match extension.filter(|_| self.settings.medium.uses_arp()) {
-                Some(extension) => self.duties.hand_over(extension.until),
-                None => self.duties.retire(before.1.unwrap_or(at.now)),
+        // Failures to bind count again once renewals are on time.
+        if was_late && !self.is_late(at.now) {
+            self.is_dirty = true;
+        }
+
+        if previous_epoch != self.membership.epoch() || was_taken != self.membership.is_taken() {
+            match previous_extension {
+                // An ARP owner in holdover yields each address when it receives the next owner's announcement.
+                Some(extension) if self.settings.medium.uses_arp() => self.duties.hand_over(extension.until),
+                Some(_) | None => self.duties.retire(previous_until.unwrap_or(at.now)),
             }
             self.is_dirty = true;
         }
-        self.is_dirty |= failure.is_some() || self.member_failure.is_some();
-        self.member_failure = failure;
     }
 
     /// Applies the result of a [`Command`].
     pub(crate) fn handle_result(&mut self, now: Instant, result: Result<(), RequestFailure>) {
-        self.sent = self.sent.take().map(|(_, version, _)| (now, version, false));
+        if let Some(sent) = &mut self.sent {
+            sent.completed_at = Some(now);
+        }
         if matches!(result, Err(RequestFailure::Unavailable(_))) {
             self.grace.note_outage(now);
         }
+
+        // A conflict is no failure: the watch will show the newer version.
         let failure = result.err().filter(|failure| *failure != RequestFailure::Conflict);
         if failure.is_none() {
             self.echo.confirm(now);
         }
-        self.is_dirty |= failure != self.command_failure;
-        self.command_failure = failure;
+        if failure != self.command_failure {
+            self.command_failure = failure;
+            self.is_dirty = true;
+        }
     }
 
     pub(crate) fn poll(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Actions {
@@ -356,24 +409,38 @@ impl Agent {
         if is_changed {
             self.evaluate(at, inputs, profile);
         }
+
+        let state = self.member_state(inputs.term.is_some());
         let is_owner = !self.duties().is_empty();
-        let is_busy =
-            inputs.term.is_some() || is_owner || !self.progress.pending.is_empty() || self.is_needed_by_owner();
-        let state = match self.settings.strategy {
-            _ if self.is_released => MemberState::Revoked,
-            // Addresses that follow leases are adopted without a gap only if the node is already entitled.
-            Some(Strategy::Spread) if self.mode == PlacementMode::Leases => MemberState::Active,
-            Some(_) if is_busy => MemberState::Active,
-            Some(_) | None => MemberState::Idle,
-        };
         let content = ReportContent { state, profile: &self.profile, progress: &self.progress, is_owner };
         let request = self.membership.poll(at.now, content);
         let is_watch_stale = self.echo.is_missed(at.now, &self.roster);
         let command = self.command(at.now);
-        let waits = [request.as_ref().err().copied(), command.as_ref().err().copied()];
-        let timers = [self.next_evaluation(), self.failover_deadline(at.now), self.echo.deadline()];
-        let deadline = waits.into_iter().flatten().chain(timers).flatten().min();
+
+        let deadlines = [
+            request.as_ref().err().copied().flatten(),
+            command.as_ref().err().copied().flatten(),
+            self.next_evaluation(),
+            self.failover_deadline(at.now),
+            self.echo.deadline(),
+        ];
+        let deadline = deadlines.into_iter().flatten().min();
         Actions { request: request.ok(), command: command.ok(), deadline, is_changed, is_watch_stale }
+    }
+
+    /// The state to publish. Only an active member is entitled to serve, and an idle one spares the API its renewals.
+    fn member_state(&self, is_holder: bool) -> MemberState {
+        if self.is_released {
+            return MemberState::Revoked;
+        }
+        if self.settings.strategy.is_none() {
+            return MemberState::Idle;
+        }
+
+        let has_addresses = !self.duties().is_empty() || !self.progress.pending.is_empty();
+        // Addresses that follow leases are adopted without a gap only if the node is already entitled.
+        let is_needed = is_holder || self.is_needed_by_owner() || self.follows_service_leases();
+        if has_addresses || is_needed { MemberState::Active } else { MemberState::Idle }
     }
 
     fn next_evaluation(&self) -> Option<Instant> {
@@ -391,7 +458,8 @@ impl Agent {
     }
 
     fn evaluate(&mut self, at: Moment, inputs: &AgentInputs<'_>, profile: &Profile) {
-        (self.is_dirty, self.evaluated_at) = (false, at.now);
+        self.is_dirty = false;
+        self.evaluated_at = at.now;
         self.profile.clone_from(profile);
         if self.planner.is_none() {
             // Only a coordinator reads these.
@@ -401,64 +469,44 @@ impl Agent {
         }
         self.profile.recovered = self.recoveries.update(at.now, profile);
         self.update_mode(at, inputs);
-        let was_coordinator = std::mem::replace(&mut self.is_coordinator, inputs.term.is_some());
+
+        let was_coordinator = self.is_coordinator;
+        self.is_coordinator = inputs.term.is_some();
         if self.is_coordinator && !was_coordinator && self.has_long_expired_owner(at.now) {
             self.grace.note_outage(at.now);
         }
-        let plan = self.plan.as_ref().filter(|_| self.mode == PlacementMode::Placed && !self.membership.is_taken());
-        self.duties.update(at.now, plan, &self.settings.node, self.membership.epoch(), &self.membership.store);
+
+        self.update_duties(at.now, inputs);
+        self.evaluate_failover(at.now, inputs, profile);
+        self.progress.replaces = self.replaced().map(ToString::to_string).collect();
+        self.progress.is_absent = self.membership.is_absent();
+        self.progress.follows_leases = self.follows_service_leases().then(|| self.fell_back_at.unwrap_or_default());
+
+        self.decision = self.decide(at, inputs).unwrap_or_default();
+        if !self.is_coordinator {
+            self.command_failure = None;
+            self.upgraded_since = None;
+        }
+    }
+
+    /// Derives this node's duties and its progress from the plan.
+    fn update_duties(&mut self, now: Instant, inputs: &AgentInputs<'_>) {
+        // If another process holds the member Lease, the plan's assignments to this node are that process's.
+        let follows_plan = self.mode == PlacementMode::Placed && !self.membership.is_taken();
+        let plan = if follows_plan { self.plan.as_ref() } else { None };
+        let node = &self.settings.node;
+        self.duties.update(now, plan, node, self.membership.epoch(), self.membership.session().store());
         if self.membership.is_absent() {
             self.duties.end_handovers();
         }
+
         // Binding also fails if renewals are late, which is no fault of the address.
-        let is_late = self.is_late(at.now);
+        let is_late = self.is_late(now);
         let local = |address| match (inputs.local)(address) {
             LocalState::Failed(_) if is_late => LocalState::Absent,
             state => state,
         };
-        self.progress = self.duties.progress(at.now, (plan, self.progress.applied), &self.settings.node, &local);
-        self.evaluate_failover(at.now, inputs, profile);
-        self.progress.replaces = self.replaced().map(ToString::to_string).collect();
-        self.progress.is_absent = self.membership.is_absent();
-        let follows_leases = self.mode == PlacementMode::Leases && self.settings.strategy == Some(Strategy::Spread);
-        self.progress.follows_leases = follows_leases.then(|| self.fell_back_at.unwrap_or_default());
-        self.decision = self.decide(at, inputs).unwrap_or_default();
-        if inputs.term.is_none() {
-            (self.command_failure, self.upgraded_since) = (None, None);
-        }
-    }
-
-    fn update_mode(&mut self, at: Moment, inputs: &AgentInputs<'_>) {
-        // If a plan exists, other nodes follow it, so a node that cannot join serves nothing. If the watch has not shown
-        // whether one exists, one denial is not enough: an API server that has just started also denies requests.
-        let is_refused = self.plan.is_none() && self.is_denied() && (self.listed.is_some() || self.denials > 1);
-        let revision = self.plan.as_ref().map(|plan| plan.revision);
-        // A lease stays in force until a coordinator has adopted its holder.
-        let uses_leases = self.settings.strategy == Some(Strategy::Spread) || inputs.term.is_some();
-        let is_latched = self.mode == PlacementMode::Leases && uses_leases && revision == self.fell_back_at;
-        let mode = match (inputs.holder, &self.plan) {
-            _ if is_refused || is_latched => PlacementMode::Leases,
-            (Holder::Foreign, _) => PlacementMode::Leases,
-            (Holder::Unknown, _) | (Holder::Placing, None) => PlacementMode::Pending,
-            (Holder::Placing, Some(plan)) if plan.is_suspended && self.settings.strategy == Some(Strategy::Spread) => {
-                PlacementMode::Leases
-            }
-            (Holder::Placing, Some(_)) => PlacementMode::Placed,
-        };
-        if mode == PlacementMode::Leases && self.mode != PlacementMode::Leases {
-            let limit = self.membership.until().unwrap_or(at.now).min(at.now + FALLBACK_OVERLAP);
-            self.duties.hand_over(limit);
-            if self.membership.epoch().is_some() {
-                self.membership.renew_epoch(at);
-            }
-        }
-        if let Some(planner) =
-            self.planner.as_mut().filter(|_| mode == PlacementMode::Leases || self.mode == PlacementMode::Leases)
-        {
-            planner.inherit(at.now);
-            self.fell_back_at = revision;
-        }
-        self.mode = mode;
+        self.progress = self.duties.progress(now, plan, self.progress.applied, node, &local);
     }
 
     /// Whether an owner expired well before this node could acquire the Services lease, which suggests an API outage.
@@ -470,107 +518,78 @@ impl Agent {
 
     /// The coordinator's decision; `None` if this node is not the coordinator or lacks information.
     fn decide(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Option<Decision> {
-        let term = inputs.term.filter(|_| self.listed == Some(WatchScope::All) && !self.is_released)?;
+        let term = inputs.term?;
+        if self.listed != Some(WatchScope::All) || self.is_released {
+            return None;
+        }
+
         // The first plan must not be made before this node is among the members, unless it cannot become one.
-        let is_member =
-            self.roster.get(&self.settings.node).is_some_and(|own| own.report.instance == self.settings.instance);
+        let own = self.roster.get(&self.settings.node);
+        let is_member = own.is_some_and(|own| own.report.instance == self.settings.instance);
         let is_barred = self.membership.is_taken() || (self.plan.is_some() && self.denials > 0);
         if !is_member && !is_barred {
             return None;
         }
-        let revision = self.plan.as_ref().map_or(0, |plan| plan.revision);
-        let mut term_of_leases = term;
-        if self.settings.strategy == Some(Strategy::Spread) {
-            let is_mixed = match inputs.census {
-                Census::Unknown => return None,
-                Census::Older => true,
-                // The Lease of a node that was removed long ago is no reason to move addresses.
-                Census::PerhapsOlder => self.mode != PlacementMode::Placed,
-                Census::Current => false,
-            };
-            let follows_leases = |member: &Member| member.report.progress.follows_leases == Some(revision);
-            let is_split =
-                self.mode != PlacementMode::Leases && self.roster.alive(at.now).any(|(_, one)| follows_leases(one));
-            let is_upgraded = !is_mixed && self.mode == PlacementMode::Leases;
-            self.upgraded_since = is_upgraded.then(|| self.upgraded_since.unwrap_or(at.now));
-            // Wait until this node has seen the holder of every lease.
-            let due = self.upgraded_since.map(|since| since + self.settings.lease.duration).filter(|due| at.now < *due);
-            if is_mixed || is_split || due.is_some() {
-                let plan = Plan { revision, is_suspended: true, ..Plan::default() };
-                return Some(Decision { is_made: true, plan, deadline: due, ..Decision::default() });
-            }
-            term_of_leases = term.max(at.wall.seconds());
+
+        if let ControlFlow::Break(decision) = self.decide_for_leases(at, inputs, term) {
+            return decision;
         }
-        if self.mode == PlacementMode::Leases {
-            let plan = self.adopt(inputs, term_of_leases)?;
-            return Some(Decision { is_made: true, plan, ..Decision::default() });
-        }
-        let roster = &self.roster;
-        let grace = &self.grace;
-        let inputs = PlannerInputs { at, demands: inputs.demands, roster, inventory: inputs.inventory, term, grace };
+
+        let inputs = PlannerInputs {
+            at,
+            demands: inputs.demands,
+            roster: &self.roster,
+            inventory: inputs.inventory,
+            term,
+            grace: &self.grace,
+        };
         let mut decision = self.planner.as_mut()?.plan(self.plan.as_ref(), inputs);
         decision.plan.is_suspended = false;
         Some(decision)
     }
 
-    /// A plan that leaves every address with the holder of its lease. `None` while a holder is not yet entitled to
-    /// serve under a plan.
-    fn adopt(&self, inputs: &AgentInputs<'_>, term: u64) -> Option<Plan> {
-        let since = next_revision(self.plan.as_ref(), &self.roster);
-        // The new revision makes even an empty plan differ from the stored one.
-        let mut plan = Plan { revision: since, ..Plan::default() };
-        for demand in inputs.demands {
-            let has_endpoint = |node: &String| demand.endpoints.as_ref().is_none_or(|nodes| nodes.contains(node));
-            let Some(owner) = (inputs.lease_holder)(demand).filter(has_endpoint).map(Node::from) else { continue };
-            let Some(member) = self.roster.get(&owner).filter(|one| one.report.state != MemberState::Revoked) else {
-                continue;
-            };
-            if member.report.state == MemberState::Idle {
-                return None;
-            }
-            let needs_probe = self.settings.medium.uses_arp() && demand.history == History::New;
-            plan.epochs.insert(owner.clone(), member.report.epoch);
-            let entry = Entry { owner, term, prepend: 0, needs_probe, phase: Phase::Starting { since } };
-            plan.entries.entry(demand.address).or_insert(entry);
-        }
-        Some(plan)
-    }
-
     /// The command to send now, if any, and otherwise when to ask again.
     fn command(&mut self, now: Instant) -> Result<Command, Option<Instant>> {
-        // If this node's own renewals are late, a revocation would only make it announce everything again.
-        let is_other = |member: &&Member| member.report.instance != self.settings.instance || self.denials > 0;
-        let revoke = self
-            .succession
-            .failed()
-            .chain(&self.decision.revoke)
-            .filter_map(|node| self.roster.get(node))
-            .find(is_other);
-        let is_stored = self.stored_plan.as_ref().is_some_and(|(_, is_valid)| *is_valid);
-        let has_plan = self.decision.is_made && (!is_stored || self.plan.as_ref() != Some(&self.decision.plan));
-        let version = match revoke {
+        // A revocation comes first, because the plan cannot reassign the member's addresses without it.
+        let revoked = self.member_to_revoke();
+        let version = match revoked {
             Some(member) => Some(member.version.clone()),
-            None if has_plan => self.stored_plan.clone().map(|(version, _)| version),
+            None if self.has_unstored_plan() => self.stored_plan.as_ref().map(|lease| lease.version.clone()),
             None => return Err(None),
         };
-        match &self.sent {
-            Some((_, _, true)) => return Err(None),
-            Some((at, sent, false)) if *sent == version && now < *at + self.settings.lease.retry_period => {
-                return Err(Some(*at + self.settings.lease.retry_period));
+
+        if let Some(sent) = &self.sent {
+            let Some(completed_at) = sent.completed_at else { return Err(None) };
+            // The watch gets time to show the effect of the last command before it is repeated.
+            let retry_at = completed_at + self.settings.lease.retry_period;
+            if sent.version == version && now < retry_at {
+                return Err(Some(retry_at));
             }
-            Some(_) | None => self.sent = Some((now, version.clone(), true)),
         }
-        self.echo.sending(revoke.map(|member| (member.report.node.clone(), member.version.clone())));
-        Ok(match revoke {
-            Some(member) => {
-                let report =
-                    Report { state: MemberState::Revoked, progress: Progress::default(), ..member.report.clone() };
-                Command::Revoke { version: member.version.clone(), report: Box::new(report) }
-            }
-            None => {
-                let revision = next_revision(self.plan.as_ref(), &self.roster);
-                Command::Plan { version, plan: Plan { revision, ..self.decision.plan.clone() } }
-            }
-        })
+
+        let awaited = revoked.map(|member| (member.report.node.clone(), member.version.clone()));
+        let command = if let Some(member) = revoked {
+            let report = Report { state: MemberState::Revoked, progress: Progress::default(), ..member.report.clone() };
+            Command::Revoke { version: member.version.clone(), report: Box::new(report) }
+        } else {
+            let revision = next_revision(self.plan.as_ref(), &self.roster);
+            Command::Plan { version: version.clone(), plan: Plan { revision, ..self.decision.plan.clone() } }
+        };
+        self.sent = Some(SentCommand { version, completed_at: None });
+        self.echo.sending(awaited);
+        Ok(command)
+    }
+
+    /// The next member whose epoch this node revokes, as its successor or as the coordinator.
+    fn member_to_revoke(&self) -> Option<&Member> {
+        let nodes = self.succession.failed().chain(&self.decision.revoke);
+        let mut members = nodes.filter_map(|node| self.roster.get(node));
+        // If this node's own renewals are late, a revocation would only make it announce everything again.
+        members.find(|member| member.report.instance != self.settings.instance || self.denials > 0)
+    }
+
+    fn has_unstored_plan(&self) -> bool {
+        let is_stored = self.stored_plan.as_ref().is_some_and(|lease| lease.is_valid);
+        self.decision.is_made && (!is_stored || self.plan.as_ref() != Some(&self.decision.plan))
     }
 }

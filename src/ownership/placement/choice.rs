@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::demand::Demand;
 use super::eligibility::{Candidate, Obstacle, explain};
+use super::hints::Hints;
 use super::plan::{Node, Plan};
 use super::planner::PlannerInputs;
 use super::recovery;
@@ -47,14 +48,19 @@ pub(crate) fn units(demands: &[Demand]) -> Vec<Unit<'_>> {
     let root = |parents: &BTreeMap<usize, usize>, index| {
         std::iter::successors(Some(index), |index| parents.get(index).copied()).last().unwrap_or(index)
     };
+
     let mut first = BTreeMap::new();
     for (index, demand) in demands.iter().enumerate() {
         let keys = [Key::Service(&demand.service), Key::Address(demand.address)];
         for key in keys.into_iter().chain(demand.group.as_ref().map(Key::Group)) {
-            let (one, other) = (root(&parents, *first.entry(key).or_insert(index)), root(&parents, index));
-            parents.extend((one != other).then(|| (one.max(other), one.min(other))));
+            let one = root(&parents, *first.entry(key).or_insert(index));
+            let other = root(&parents, index);
+            if one != other {
+                parents.insert(one.max(other), one.min(other));
+            }
         }
     }
+
     let mut units: BTreeMap<usize, Unit<'_>> = BTreeMap::new();
     for (index, demand) in demands.iter().enumerate() {
         units.entry(root(&parents, index)).or_default().push(demand);
@@ -68,6 +74,49 @@ pub(crate) struct Choice<'a> {
     pub(crate) node: Option<Node>,
     /// The demands that the node cannot serve, each with the reason.
     pub(crate) unserved: Vec<(&'a Demand, String)>,
+}
+
+impl Choice<'_> {
+    pub(crate) fn serves(&self, demand: &Demand) -> bool {
+        !is_listed(&self.unserved, demand)
+    }
+}
+
+/// Compares by identity, because the demands of a unit may share their address or their Service.
+fn is_listed(unserved: &[(&Demand, String)], demand: &Demand) -> bool {
+    unserved.iter().any(|(other, _)| std::ptr::eq(demand, *other))
+}
+
+/// The placement annotations that apply to a unit: those of its oldest Service that has a preference.
+#[derive(Clone, Copy)]
+struct UnitHints<'a>(Option<&'a Hints>);
+
+impl<'a> UnitHints<'a> {
+    fn of(unit: &[&'a Demand]) -> Self {
+        Self(unit.iter().map(|demand| &*demand.hints).find(|hints| hints.has_preference()))
+    }
+
+    /// Lower is better.
+    fn preference(self, node: &str) -> usize {
+        self.0.map_or(0, |hints| hints.preference(node))
+    }
+
+    fn fails_back(self) -> bool {
+        self.0.is_some_and(|hints| hints.fails_back)
+    }
+}
+
+/// Orders equally healthy nodes; lower is better.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_suspect: bool,
+    preference: usize,
+    /// With [`Strategy::Spread`], the node's load.
+    spread: usize,
+    /// With [`Strategy::Pack`], the node's load.
+    pack: Reverse<usize>,
+    /// With [`Strategy::Pack`], the coordinator wins a tie.
+    is_not_coordinator: bool,
 }
 
 /// An owner that other nodes outrank.
@@ -128,12 +177,16 @@ impl<'a> Chooser<'a> {
         current: Option<&Node>,
         newcomers: Option<&BTreeSet<Node>>,
     ) -> Choice<'d> {
-        let hints = unit.iter().map(|demand| &demand.hints).find(|hints| hints.has_preference());
-        let preference = |node: &str| hints.map_or(0, |hints| hints.preference(node));
-        let fails_back = hints.is_some_and(|hints| hints.fails_back);
-        if let Some(node) = current.filter(|node| !fails_back && newcomers.is_none() && self.is_ideal(node, unit)) {
+        let hints = UnitHints::of(unit);
+        let has_reason_to_move = hints.fails_back() || newcomers.is_some();
+        if !has_reason_to_move
+            && let Some(node) = current
+            && self.is_ideal(node, unit)
+        {
             return Choice { node: Some(node.clone()), unserved: Vec::new() };
         }
+
+        // A fault that the other nodes share is no reason to move.
         let (mut eligible, unserved) = self.eligible(unit, current);
         if let Some(owner) = current.and_then(|node| self.displaced(node, unit, &eligible, &unserved)) {
             eligible.retain(|(_, other)| self.is_better(other, &owner, unit));
@@ -141,37 +194,68 @@ impl<'a> Chooser<'a> {
                 return Choice { node: current.cloned(), unserved };
             }
         }
+
         let lowest = eligible.iter().map(|(_, member)| self.penalty(member, unit)).min();
         eligible.retain(|(_, member)| Some(self.penalty(member, unit)) == lowest);
-        if let Some(current) = current.filter(|current| eligible.iter().any(|(node, _)| node == current)) {
-            let remaining = self.load(current).saturating_sub(unit.len());
-            let can_spare = self.strategy == Strategy::Spread && remaining >= self.average;
-            let mut due = Vec::new();
-            eligible.retain(|(_, member)| member.report.profile.suspected.is_empty());
-            eligible.retain(|(node, member)| {
-                let is_preferred = preference(node) < preference(current);
-                if newcomers.is_some_and(|all| all.contains(*node)) {
-                    let is_emptier = can_spare && self.load(node) < remaining;
-                    return is_preferred || (is_emptier && preference(node) == preference(current));
-                }
-                let at = member.steady_since + FAIL_BACK_DELAY;
-                due.extend((fails_back && is_preferred && self.now < at).then_some(at));
-                fails_back && is_preferred && self.now >= at
-            });
-            self.deadline = due.into_iter().chain(self.deadline).min();
+        if let Some(current) = current
+            && eligible.iter().any(|(node, _)| *node == current)
+        {
+            self.retain_improvements(&mut eligible, unit, current, newcomers);
             if eligible.is_empty() {
                 return Choice { node: Some(current.clone()), unserved };
             }
         }
-        let rank = |node: &Node| match self.strategy {
-            Strategy::Pack => (preference(node), 0, Reverse((self.load(node), **node == *self.coordinator))),
-            Strategy::Spread => (preference(node), self.load(node), Reverse((0, false))),
-        };
-        let is_suspect = |member: &Member| !member.report.profile.suspected.is_empty();
-        let best = eligible.into_iter().min_by_key(|(node, member)| (is_suspect(member), rank(node)));
+
+        let best = eligible.into_iter().min_by_key(|(node, member)| self.rank(node, member, hints));
         let node = best.map(|(node, _)| node.clone());
         self.shift(current, node.as_ref(), unit.len() - unserved.len());
         Choice { node, unserved }
+    }
+
+    /// Keeps the nodes that justify moving a unit from `current`, which is as healthy as they are.
+    fn retain_improvements(
+        &mut self,
+        nodes: &mut Members<'a>,
+        unit: &[&Demand],
+        current: &Node,
+        newcomers: Option<&BTreeSet<Node>>,
+    ) {
+        let hints = UnitHints::of(unit);
+        let remaining = self.load(current).saturating_sub(unit.len());
+        let can_spare = self.strategy == Strategy::Spread && remaining >= self.average;
+        nodes.retain(|(node, member)| {
+            if !member.report.profile.suspected.is_empty() {
+                return false;
+            }
+
+            let is_preferred = hints.preference(node) < hints.preference(current);
+            if newcomers.is_some_and(|all| all.contains(*node)) {
+                let is_emptier = can_spare && self.load(node) < remaining;
+                return is_preferred || (is_emptier && hints.preference(node) == hints.preference(current));
+            }
+            if !is_preferred || !hints.fails_back() {
+                return false;
+            }
+
+            // The delay keeps a flapping node from attracting the address each time.
+            let due = member.steady_since + FAIL_BACK_DELAY;
+            if self.now < due {
+                self.deadline = Some(self.deadline.map_or(due, |deadline| deadline.min(due)));
+            }
+            self.now >= due
+        });
+    }
+
+    fn rank(&self, node: &Node, member: &Member, hints: UnitHints<'_>) -> Rank {
+        let packs = self.strategy == Strategy::Pack;
+        let load = self.load(node);
+        Rank {
+            is_suspect: !member.report.profile.suspected.is_empty(),
+            preference: hints.preference(node),
+            spread: if packs { 0 } else { load },
+            pack: Reverse(if packs { load } else { 0 }),
+            is_not_coordinator: packs && **node != *self.coordinator,
+        }
     }
 
     /// Whether a lost carrier is all that keeps `node` from serving `demand`.
@@ -190,9 +274,9 @@ impl<'a> Chooser<'a> {
     ) -> Option<Displaced<'a>> {
         let member = self.roster.get(node).filter(|member| member.is_alive(self.now))?;
         let lowest = eligible.iter().map(|(_, other)| self.penalty(other, unit)).min()?;
-        let is_served = |demand: &&&Demand| !unserved.iter().any(|(other, _)| std::ptr::eq(**demand, *other));
+
         let mut lacks_carrier = false;
-        for demand in unit.iter().filter(is_served) {
+        for demand in unit.iter().filter(|demand| !is_listed(unserved, demand)) {
             match self.obstacle(node, member, demand) {
                 None => {}
                 Some(Obstacle::NoCarrier(_)) => lacks_carrier = true,
@@ -212,6 +296,7 @@ impl<'a> Chooser<'a> {
         if owner.lacks_carrier && !shared.contains(&Impairment::Disconnected) {
             return true;
         }
+
         let suspected = other.report.profile.suspected.iter().copied();
         let of_other = suspected.fold(self.penalty(other, unit), Penalty::with);
         let of_owner = shared.into_iter().fold(self.penalty(owner.member, unit), Penalty::without);
@@ -235,6 +320,7 @@ impl<'a> Chooser<'a> {
     fn eligible<'d>(&self, unit: &[&'d Demand], current: Option<&Node>) -> (Members<'a>, Vec<(&'d Demand, String)>) {
         let mut nodes = self.alive.clone();
         nodes.retain(|(node, member)| !member.report.profile.is_leaving() || Some(*node) == current);
+
         let mut unserved = Vec::new();
         for demand in unit {
             let is_on_a_lan = OnceCell::new();
@@ -280,11 +366,11 @@ impl<'a> Chooser<'a> {
         let fails = |member: &Member, demand: &Demand| member.report.progress.failed.contains(&demand.address);
         let is_common = |demand: &Demand| self.alive.iter().filter(|(_, other)| fails(other, demand)).nth(1).is_some();
         let mut oldest = unit.iter().filter(|demand| unit.first().is_some_and(|first| first.service == demand.service));
-        match unit.iter().all(|demand| fails(member, demand)) || oldest.any(|one| fails(member, one) && !is_common(one))
-        {
-            true => member.report.profile.penalty().with(Impairment::Failed),
-            false => member.report.profile.penalty(),
-        }
+        let has_failed = unit.iter().all(|demand| fails(member, demand))
+            || oldest.any(|demand| fails(member, demand) && !is_common(demand));
+
+        let penalty = member.report.profile.penalty();
+        if has_failed { penalty.with(Impairment::Failed) } else { penalty }
     }
 
     fn load(&self, node: &Node) -> usize {

@@ -29,6 +29,13 @@ pub(crate) struct Demand {
     pub(crate) local_problem: Option<String>,
 }
 
+impl Demand {
+    /// Whether the traffic policy lets `node` serve the address.
+    pub(crate) fn allows(&self, node: &str) -> bool {
+        self.endpoints.as_ref().is_none_or(|nodes| nodes.contains(node))
+    }
+}
+
 /// Whether a node has served the address before, according to the Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum History {

@@ -40,6 +40,31 @@ impl Duty {
         Self { limit: Some(self.limit.map_or(limit, |known| known.min(limit))), ..self }
     }
 
+    /// What remains of the duty under `entry`, unless the entry renews it. `is_stalled` if the API is down.
+    fn remainder(self, now: Instant, entry: Option<&Entry>, node: &str, is_stalled: bool) -> Option<Self> {
+        // A duty that is already ending runs until its limit.
+        let if_limited = self.limit.map(|_| self);
+        let Some(entry) = entry else { return if_limited };
+        let is_owner = *entry.owner == *node;
+        match &entry.phase {
+            Phase::Offered { .. } if is_owner => self.yielding(now, is_stalled),
+            Phase::Releasing { .. } if is_owner => None,
+            _ if is_owner => if_limited,
+            Phase::Moving { from, .. } if **from == *node => self.yielding(now, is_stalled),
+            // The successor has confirmed its announcement.
+            _ if self.tenure == Tenure::Ending => Some(self.limited(now + OVERLAP)),
+            _ => None,
+        }
+    }
+
+    /// The duty while the successor starts.
+    fn yielding(self, now: Instant, is_stalled: bool) -> Option<Self> {
+        let duty = self.ending(now + HANDOVER_LIMIT)?;
+        // While the API is down, nobody knows whether the successor has started. The entitlement and holdover still
+        // limit the duty, and a successor's announcement wins.
+        Some(if is_stalled { Self { limit: None, ..duty } } else { duty })
+    }
+
     /// The duty during a handover. An address that still needs a conflict probe is not served at all.
     fn ending(self, limit: Instant) -> Option<Self> {
         (self.tenure != Tenure::First).then(|| Self { tenure: Tenure::Ending, ..self }.limited(limit))
@@ -90,7 +115,9 @@ impl Duties {
 
     /// Ends all duties by `limit`, because their epoch is over.
     pub(crate) fn retire(&mut self, limit: Instant) {
-        self.all.values_mut().for_each(|duty| *duty = duty.limited(limit));
+        for duty in self.all.values_mut() {
+            *duty = duty.limited(limit);
+        }
     }
 
     /// Like [`Self::retire`], but yields each address to the first node that announces it.
@@ -113,29 +140,21 @@ impl Duties {
         store: &StoreHealth,
     ) {
         let before = std::mem::take(&mut self.all);
-        let is_current = plan.is_some_and(|plan| epoch.is_some() && plan.epochs.get(node).copied() == epoch);
-        let entry = |address: &IpAddr| plan?.entries.get(address);
-        // While the API is down, nobody knows whether the successor has started. The entitlement and holdover still
-        // limit the duty, and a successor's announcement wins.
-        let is_stalled = is_current && store.is_failing(now);
-        let handed_over = |duty: Duty| {
-            let duty = duty.ending(now + HANDOVER_LIMIT)?;
-            Some(if is_stalled { Duty { limit: None, ..duty } } else { duty })
-        };
+        // Assignments are valid only for the epoch that the plan names.
+        let current_plan = plan.filter(|plan| epoch.is_some() && plan.epochs.get(node).copied() == epoch);
+        let is_stalled = current_plan.is_some() && store.is_failing(now);
         for (&address, &duty) in &before {
-            let remaining = match entry(&address).map(|entry| (*entry.owner == *node, &entry.phase)) {
-                Some((true, Phase::Offered { .. })) => handed_over(duty),
-                Some((false, Phase::Moving { from, .. })) if **from == *node => handed_over(duty),
-                Some((true, Phase::Releasing { .. })) => None,
-                Some((false, _)) if duty.tenure == Tenure::Ending => Some(duty.limited(now + OVERLAP)),
-                Some((false, _)) => None,
-                Some((true, _)) | None => Some(duty).filter(|duty| duty.limit.is_some()),
-            };
-            self.all.extend(remaining.filter(|duty| duty.limit.is_none_or(|at| now < at)).map(|duty| (address, duty)));
+            let entry = plan.and_then(|plan| plan.entries.get(&address));
+            if let Some(duty) = duty.remainder(now, entry, node, is_stalled)
+                && duty.limit.is_none_or(|limit| now < limit)
+            {
+                self.all.insert(address, duty);
+            }
         }
-        let own = plan.filter(|_| is_current).into_iter().flat_map(|plan| &plan.entries);
-        for (address, Entry { term, prepend, needs_probe, phase, .. }) in own.filter(|(_, one)| *one.owner == *node) {
-            if matches!(phase, Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. }) {
+
+        let Some(plan) = current_plan else { return };
+        for (address, Entry { owner, term, prepend, needs_probe, phase }) in &plan.entries {
+            if **owner == *node && matches!(phase, Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. }) {
                 let tenure = if *needs_probe { Tenure::First } else { Tenure::Settled };
                 let continued = before.get(address).filter(|duty| duty.term == *term);
                 let since = continued.map_or(now, |duty| duty.since);
@@ -148,11 +167,13 @@ impl Duties {
     pub(crate) fn progress(
         &mut self,
         now: Instant,
-        (plan, applied): (Option<&Plan>, u64),
+        plan: Option<&Plan>,
+        applied: u64,
         node: &str,
         local: &dyn Fn(IpAddr) -> LocalState,
     ) -> Progress {
         let mut progress = Progress { applied, ..Progress::default() };
+        // A write is spent on an acknowledgement only if the coordinator waits for it, or the revision has gone back.
         let mut is_awaited = plan.is_some_and(|plan| applied < plan.barrier || applied > plan.revision);
         let own = plan.into_iter().flat_map(|plan| &plan.entries).filter(|(_, entry)| *entry.owner == *node);
         for (address, entry) in own {
@@ -163,7 +184,9 @@ impl Duties {
                 Phase::Releasing { .. } => matches!(state, LocalState::Partial | LocalState::Announced(_)),
                 Phase::Settled | Phase::Offered { .. } => false,
             };
-            progress.pending.extend(is_pending.then_some(*address));
+            if is_pending {
+                progress.pending.insert(*address);
+            }
             match state {
                 LocalState::Failed(reason) => {
                     let from = self.failures.get(address).map_or(now + FAILURE_DELAY, |known| known.from);
@@ -182,7 +205,10 @@ impl Duties {
                 }
             }
         }
-        progress.applied = plan.filter(|_| is_awaited).map_or(applied, |plan| plan.revision);
+
+        if is_awaited && let Some(plan) = plan {
+            progress.applied = plan.revision;
+        }
         self.report_failures(now, plan, &mut progress);
         progress
     }
@@ -195,12 +221,16 @@ impl Duties {
             // Trying again is pointless while no other node has succeeded either.
             let is_unserved =
                 plan.and_then(|plan| plan.entries.get(address)).is_some_and(|one| one.phase != Phase::Settled);
-            failure.until = failure.until.filter(|_| !is_unserved);
+            if is_unserved {
+                failure.until = None;
+            }
             failure.is_reported && now < *failure.until.get_or_insert(now + FAILURE_MEMORY)
         });
+
         let failed = || self.failures.iter().filter(|(_, failure)| failure.is_reported);
         progress.failed = failed().take(MAX_FAILURES).map(|(address, _)| *address).collect();
         progress.failure = failed().next().map(|(_, failure)| failure.reason.clone()).unwrap_or_default();
+
         let failures = self.failures.values().flat_map(|failure| [Some(failure.from), failure.until]);
         self.deadline = failures.chain(self.all.values().map(|duty| duty.limit)).flatten().filter(|at| now < *at).min();
     }

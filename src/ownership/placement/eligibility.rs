@@ -30,22 +30,26 @@ impl Candidate<'_> {
     /// The first reason why the node cannot serve `demand`. `is_on_a_lan` tells whether any node is attached to the
     /// address's subnet; if none is, a router delivers it and any node will do.
     pub(crate) fn obstacle(&self, demand: &Demand, is_on_a_lan: impl FnOnce() -> bool) -> Option<Obstacle> {
-        if demand.endpoints.as_ref().is_some_and(|nodes| !nodes.contains(self.name)) {
+        if !demand.allows(self.name) {
             return Some(Obstacle::NoEndpoint);
         }
         if !demand.hints.selector.matches(self.labels) {
             return Some(Obstacle::NotSelected);
         }
-        let (profile, address) = (self.profile, demand.address);
-        let named = match demand.interface.as_deref().map(|name| (name, profile.link(name))) {
-            Some((name, None)) => return Some(Obstacle::NoInterface(name.to_owned())),
-            Some((_, link)) => link,
-            None => None,
-        };
+
+        let profile = self.profile;
+        let address = demand.address;
+        let named = demand.interface.as_deref().and_then(|name| profile.link(name));
+        if named.is_none()
+            && let Some(name) = &demand.interface
+        {
+            return Some(Obstacle::NoInterface(name.to_string()));
+        }
         if profile.interface.is_empty() {
             // BGP delivers the address over any network.
             return None;
         }
+
         let attached = || profile.links.iter().filter(|link| link.contains(address));
         let used = named.or_else(|| profile.link(&profile.interface));
         // An interface without an address of the family may be on any network.
@@ -54,6 +58,7 @@ impl Candidate<'_> {
         if attached().next().is_none() && !is_bare && is_on_a_lan() {
             return Some(Obstacle::OtherNetwork);
         }
+
         let link = named.or_else(|| attached().max_by_key(|link| link.has_carrier)).or(used)?;
         (!link.has_carrier).then(|| Obstacle::NoCarrier(link.names.first().cloned().unwrap_or_default()))
     }

@@ -27,13 +27,16 @@ pub(crate) struct Heartbeats {
 impl Heartbeats {
     pub(crate) fn new(liveness: &Liveness, records: Records, node: &str) -> Self {
         let evidence = liveness.evidence.clone();
-        let (own, directory) = (liveness.client(records.member(node).to_string()), liveness.client(String::new()));
+        let own = liveness.client(records.member(node).to_string());
+        let directory = liveness.client(String::new());
         Self { own, directory, evidence, records, replaced: BTreeSet::new(), revoking: None }
     }
 
     /// Applies the result of a command.
     pub(crate) fn handle_result(&mut self, has_succeeded: bool) {
-        if let Some(node) = self.revoking.take().filter(|_| has_succeeded) {
+        if let Some(node) = self.revoking.take()
+            && has_succeeded
+        {
             self.own.record(Incident::EarlyTakeover, Some(&self.records.member(&node).to_string()));
         }
     }

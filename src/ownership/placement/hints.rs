@@ -56,12 +56,17 @@ struct Requirement {
 
 impl Selector {
     pub(crate) fn parse(text: &str) -> Option<Self> {
+        if text.is_empty() {
+            return Some(Self::default());
+        }
+
+        // A comma in parentheses separates values, not requirements.
         let mut in_set = false;
         let parts = text.split(|c| {
             in_set = (in_set || c == '(') && c != ')';
             c == ',' && !in_set
         });
-        let parts = parts.filter(|_| !text.is_empty()).take(MAX_ITEMS + 1);
+        let parts = parts.take(MAX_ITEMS + 1);
         let all: Vec<Requirement> = parts.map(Requirement::parse).collect::<Option<_>>()?;
         (all.len() <= MAX_ITEMS).then_some(Self(all))
     }
@@ -78,22 +83,39 @@ impl Selector {
 impl Requirement {
     fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
-        let (key, values, is_negated) = if let Some((head, set)) = text.split_once('(') {
+        let requirement = if let Some((head, set)) = text.split_once('(') {
             let (key, operator) = head.trim().rsplit_once(char::is_whitespace)?;
-            let is_negated = ["in", "notin"].iter().position(|known| *known == operator)? == 1;
-            (key, Some(set.strip_suffix(')')?), is_negated)
+            let requirement = Self::new(key, Some(set.strip_suffix(')')?));
+            match operator {
+                "in" => requirement,
+                "notin" => requirement.negated(),
+                _ => return None,
+            }
         } else if let Some((key, value)) = text.split_once("!=") {
-            (key, Some(value), true)
+            Self::new(key, Some(value)).negated()
         } else if let Some((key, value)) = text.split_once("==").or_else(|| text.split_once('=')) {
-            (key, Some(value), false)
+            Self::new(key, Some(value))
+        } else if let Some(key) = text.strip_prefix('!') {
+            Self::new(key, None).negated()
         } else {
-            text.strip_prefix('!').map_or((text, None, false), |key| (key, None, true))
+            Self::new(text, None)
         };
-        let key = key.trim().to_owned();
-        let values: Option<BTreeSet<String>> = values.map(|all| all.split(',').map(|one| one.trim().into()).collect());
+        requirement.is_valid().then_some(requirement)
+    }
+
+    fn new(key: &str, values: Option<&str>) -> Self {
+        let values = values.map(|all| all.split(',').map(|value| value.trim().into()).collect());
+        Self { key: key.trim().to_owned(), values, is_negated: false }
+    }
+
+    fn negated(self) -> Self {
+        Self { is_negated: true, ..self }
+    }
+
+    fn is_valid(&self) -> bool {
         let is_name = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-        let is_key = key.splitn(2, '/').all(|part| !part.is_empty() && is_name(part));
-        (is_key && values.iter().flatten().all(|value| is_name(value))).then_some(Self { key, values, is_negated })
+        let is_key = self.key.splitn(2, '/').all(|part| !part.is_empty() && is_name(part));
+        is_key && self.values.iter().flatten().all(|value| is_name(value))
     }
 }
 

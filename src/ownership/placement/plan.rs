@@ -90,6 +90,45 @@ impl Entry {
         }
     }
 
+    /// The line in the stored form. `index` gives the position of a node.
+    fn encode(&self, address: IpAddr, index: impl Fn(&Node) -> usize) -> String {
+        let Self { owner, term, prepend, needs_probe, phase } = self;
+        let phase = match phase {
+            Phase::Starting { since } => format!(" starting {since}"),
+            Phase::Settled => String::new(),
+            Phase::Offered { since, to } => format!(" offered {since} {}", index(to)),
+            Phase::Moving { since, from } => format!(" moving {since} {}", index(from)),
+            Phase::Releasing { since } => format!(" releasing {since}"),
+        };
+        let probe = if *needs_probe { " probe" } else { "" };
+        format!("{address} {} {term} {prepend}{probe}{phase}", index(owner))
+    }
+
+    /// Parses a line of the stored form. `node` looks up a node by its position.
+    fn decode(line: &str, node: impl Fn(&str) -> Option<Node>) -> Option<(IpAddr, Self)> {
+        let fields: Vec<&str> = line.split(' ').collect();
+        let [address, owner, term, prepend, rest @ ..] = fields.as_slice() else { return None };
+        let after_probe = rest.strip_prefix(&["probe"]);
+        let phase = match after_probe.unwrap_or(rest) {
+            [] => Phase::Settled,
+            ["starting", since] => Phase::Starting { since: since.parse().ok()? },
+            ["offered", since, to] => Phase::Offered { since: since.parse().ok()?, to: node(to)? },
+            ["moving", since, from] => Phase::Moving { since: since.parse().ok()?, from: node(from)? },
+            ["releasing", since] => Phase::Releasing { since: since.parse().ok()? },
+            _ => return None,
+        };
+
+        let entry = Self {
+            owner: node(owner)?,
+            // A term has to fit in the MED.
+            term: term.parse::<u32>().ok()?.into(),
+            prepend: prepend.parse().ok()?,
+            needs_probe: after_probe.is_some(),
+            phase,
+        };
+        Some((address.parse().ok()?, entry))
+    }
+
     /// The owner, and the other node of a handover.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
         let other = match &self.phase {
@@ -117,17 +156,7 @@ impl Plan {
     pub(crate) fn encode(&self) -> String {
         let indexes: BTreeMap<&Node, usize> = self.epochs.keys().zip(0..).collect();
         let index = |node: &Node| indexes.get(node).copied().unwrap_or(usize::MAX);
-        let line = |(address, Entry { owner, term, prepend, needs_probe, phase }): (&IpAddr, &Entry)| {
-            let phase = match phase {
-                Phase::Starting { since } => format!(" starting {since}"),
-                Phase::Settled => String::new(),
-                Phase::Offered { since, to } => format!(" offered {since} {}", index(to)),
-                Phase::Moving { since, from } => format!(" moving {since} {}", index(from)),
-                Phase::Releasing { since } => format!(" releasing {since}"),
-            };
-            let probe = if *needs_probe { " probe" } else { "" };
-            format!("{address} {} {term} {prepend}{probe}{phase}", index(owner))
-        };
+
         let document = Document {
             revision: self.revision,
             barrier: self.barrier,
@@ -135,7 +164,7 @@ impl Plan {
             large: self.is_large,
             nodes: self.epochs.iter().map(|(node, epoch)| (node.to_string(), *epoch)).collect(),
             stranded: self.stranded.iter().map(ToString::to_string).collect(),
-            addresses: self.entries.iter().map(line).collect(),
+            addresses: self.entries.iter().map(|(address, entry)| entry.encode(*address, index)).collect(),
         };
         serde_json::to_string(&document).unwrap_or_default()
     }
@@ -145,28 +174,14 @@ impl Plan {
         let document: Document = serde_json::from_str(text).ok()?;
         let nodes: Vec<(Node, Epoch)> = document.nodes.into_iter().map(|(node, epoch)| (node.into(), epoch)).collect();
         let node = |index: &str| Some(nodes.get(index.parse::<usize>().ok()?)?.0.clone());
-        let entry = |line: &String| {
-            let words: Vec<&str> = line.split(' ').collect();
-            let [address, owner, term, prepend, rest @ ..] = words.as_slice() else { return None };
-            let (needs_probe, rest) = rest.strip_prefix(&["probe"]).map_or((false, rest), |rest| (true, rest));
-            let phase = match rest {
-                [] => Phase::Settled,
-                ["starting", since] => Phase::Starting { since: since.parse().ok()? },
-                ["offered", since, to] => Phase::Offered { since: since.parse().ok()?, to: node(to)? },
-                ["moving", since, from] => Phase::Moving { since: since.parse().ok()?, from: node(from)? },
-                ["releasing", since] => Phase::Releasing { since: since.parse().ok()? },
-                _ => return None,
-            };
-            let (term, prepend) = (term.parse::<u32>().ok()?.into(), prepend.parse().ok()?);
-            Some((address.parse().ok()?, Entry { owner: node(owner)?, term, prepend, needs_probe, phase }))
-        };
+        let entries = document.addresses.iter().map(|line| Entry::decode(line, node)).collect::<Option<_>>()?;
         Some(Self {
             revision: document.revision,
             barrier: document.barrier,
             is_suspended: document.suspended,
             is_large: document.large,
             stranded: document.stranded.into_iter().map(Node::from).collect(),
-            entries: document.addresses.iter().map(entry).collect::<Option<_>>()?,
+            entries,
             epochs: nodes.into_iter().collect(),
         })
     }

@@ -84,6 +84,39 @@ pub(crate) struct Planner {
     inherits_until: Option<Instant>,
 }
 
+/// What the coordinator concludes about an owner.
+enum OwnerStatus {
+    Alive,
+    /// It may have failed, and may still serve its addresses.
+    Suspect,
+    /// Its epoch has ended, so its addresses can be reassigned.
+    Gone,
+}
+
+/// Why an address that is requested has no target node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Untargeted {
+    /// Its owner is suspect or has no carrier, and keeps it.
+    Pinned,
+    /// No node is eligible, so it is released after [`GRACE`].
+    Ineligible,
+}
+
+/// Where the requested addresses should go.
+#[derive(Default)]
+struct Targets<'a> {
+    nodes: BTreeMap<IpAddr, (Node, &'a Demand)>,
+    untargeted: BTreeMap<IpAddr, Untargeted>,
+}
+
+impl Targets<'_> {
+    /// If the demands for an address differ, ineligibility takes precedence.
+    fn leave(&mut self, address: IpAddr, reason: Untargeted) {
+        let known = self.untargeted.entry(address).or_insert(reason);
+        *known = reason.max(*known);
+    }
+}
+
 /// The state of one round.
 struct Round<'a> {
     inputs: PlannerInputs<'a>,
@@ -108,9 +141,9 @@ impl<'a> Round<'a> {
             }
             None => roster.get(&self.orphans.get(&demand.address)?.owner)?,
         };
-        let has_endpoint = |node: &str| demand.endpoints.as_ref().is_none_or(|nodes| nodes.contains(node));
+
         let substitutes = roster.alive(self.inputs.at.now).filter(|(node, member)| {
-            member.report.progress.replaces.contains(&owner.report.node) && has_endpoint(node)
+            member.report.progress.replaces.contains(&owner.report.node) && demand.allows(node)
         });
         // The first successor takes every address that it can serve.
         let successors = owner.report.group.iter().flat_map(|group| &group.successors);
@@ -118,11 +151,54 @@ impl<'a> Round<'a> {
         substitutes.map(|(node, _)| node).min_by_key(|node| rank(node))
     }
 
+    /// Chooses the node for one unit, and records why any of its Services is not served.
+    fn choose(
+        &mut self,
+        chooser: &mut Chooser<'_>,
+        unit: &[&'a Demand],
+        newcomers: Option<&BTreeSet<Node>>,
+        targets: &mut Targets<'a>,
+    ) {
+        let plan = &self.decision.plan;
+        let mut entries = unit.iter().filter_map(|demand| plan.entries.get(&demand.address));
+        // A suspect cannot acknowledge a move, and the unit must stay together.
+        if entries.clone().any(|entry| self.suspects.contains(&entry.owner)) {
+            for demand in unit {
+                targets.leave(demand.address, Untargeted::Pinned);
+            }
+            return;
+        }
+
+        // Clients already use a substitute, so leaving the unit there avoids a second move.
+        let substitute = unit.iter().find_map(|demand| self.substitute(demand));
+        let current = substitute.or_else(|| entries.find_map(Entry::destination));
+        let choice = chooser.choose(unit, current, newcomers);
+        if let Some(node) = &choice.node {
+            for demand in unit.iter().filter(|demand| choice.serves(demand)) {
+                targets.nodes.entry(demand.address).or_insert_with(|| (node.clone(), *demand));
+                let member = self.inputs.roster.get(node);
+                if let Some(problem) = member.and_then(|member| problem(node, member, demand.address)) {
+                    self.decision.unserved.insert(demand.service.clone(), problem);
+                }
+            }
+        }
+
+        for (demand, reason) in choice.unserved {
+            // If no node has carrier, the owner is as likely as any other to get it back.
+            let served = plan.entries.get(&demand.address).filter(|entry| !entry.needs_probe);
+            let awaits_carrier = served.is_some_and(|entry| chooser.lacks_carrier(&entry.owner, demand));
+            targets.leave(demand.address, if awaits_carrier { Untargeted::Pinned } else { Untargeted::Ineligible });
+            self.decision.unserved.entry(demand.service.clone()).or_insert(reason);
+        }
+    }
+
     /// Whether `at` has passed. If not, schedules a round for it.
     fn is_due(&mut self, at: Instant) -> bool {
-        let is_due = self.inputs.at.now >= at;
-        self.decision.deadline = self.decision.deadline.into_iter().chain((!is_due).then_some(at)).min();
-        is_due
+        if self.inputs.at.now >= at {
+            return true;
+        }
+        self.decision.deadline = Some(self.decision.deadline.map_or(at, |deadline| deadline.min(at)));
+        false
     }
 
     /// A term that follows `previous`. Terms are roughly Unix seconds, like those of leases.
@@ -182,6 +258,7 @@ impl Planner {
             orphans: BTreeMap::new(),
             fence: Fence::new(self.fence, inputs.roster),
         };
+
         self.check_owners(&mut round);
         self.adjust_fence(&mut round);
         self.advance(&mut round);
@@ -190,92 +267,113 @@ impl Planner {
         }
         self.keep_fences(&mut round);
         self.restore_fence(&mut round, current);
-        let plan = &mut round.decision.plan;
-        let members = inputs.roster.iter().filter(|(_, member)| member.report.state != MemberState::Revoked).count();
-        plan.is_large = members > SMALL_CLUSTER;
-        let named: BTreeSet<&Node> = plan.entries.values().flat_map(Entry::nodes).collect();
-        let epoch =
-            |node: &Node| inputs.roster.get(node).map(|one| one.report.epoch).or(plan.epochs.get(node).copied());
-        plan.epochs = named.into_iter().filter_map(|node| Some((node.clone(), epoch(node)?))).collect();
-        let is_leaving = |node: &&Node| inputs.roster.get(node).is_some_and(|one| one.report.profile.is_leaving());
-        plan.stranded = plan.epochs.keys().filter(is_leaving).cloned().collect();
-        let is_changing = |(address, entry): &(&IpAddr, &Entry)| {
-            !matches!(entry.phase, Phase::Settled | Phase::Starting { .. }) && !self.vacant_since.contains_key(address)
-        };
-        for (_, entry) in plan.entries.iter().filter(is_changing) {
-            plan.stranded.retain(|node| entry.nodes().all(|named| named != node));
-        }
+        self.describe_members(&mut round.decision.plan, inputs.roster);
         round.decision
+    }
+
+    /// Sets the parts of the plan that follow from its entries and the members.
+    fn describe_members(&self, plan: &mut Plan, roster: &Roster) {
+        let members = roster.iter().filter(|(_, member)| member.report.state != MemberState::Revoked).count();
+        plan.is_large = members > SMALL_CLUSTER;
+
+        // A node whose Lease is missing keeps the epoch that the plan has for it.
+        let named: BTreeSet<&Node> = plan.entries.values().flat_map(Entry::nodes).collect();
+        let epoch = |node: &Node| roster.get(node).map(|member| member.report.epoch).or(plan.epochs.get(node).copied());
+        plan.epochs = named.into_iter().filter_map(|node| Some((node.clone(), epoch(node)?))).collect();
+
+        // A node that is shutting down need not wait any longer once none of its addresses is changing.
+        let is_leaving = |node: &&Node| roster.get(node).is_some_and(|member| member.report.profile.is_leaving());
+        plan.stranded = plan.epochs.keys().filter(is_leaving).cloned().collect();
+        for (address, entry) in &plan.entries {
+            let is_staying = matches!(entry.phase, Phase::Settled | Phase::Starting { .. });
+            if !is_staying && !self.vacant_since.contains_key(address) {
+                for node in entry.nodes() {
+                    plan.stranded.remove(node);
+                }
+            }
+        }
     }
 
     /// Finds the owners that have failed, and takes the addresses from those whose epoch has ended.
     fn check_owners(&mut self, round: &mut Round<'_>) {
-        let PlannerInputs { at: Moment { now, .. }, roster, grace, .. } = round.inputs;
+        // The last revision that each owner has to acknowledge.
         let mut awaited: BTreeMap<Node, u64> = BTreeMap::new();
         for entry in round.decision.plan.entries.values() {
-            let since = awaited.entry(entry.owner.clone()).or_default();
-            *since = entry.phase.since().unwrap_or_default().max(*since);
+            let revision = awaited.entry(entry.owner.clone()).or_default();
+            *revision = entry.phase.since().unwrap_or_default().max(*revision);
         }
-        let (silent_before, mut gone) = (std::mem::take(&mut self.silent_since), BTreeSet::new());
-        for (node, since) in awaited {
-            let silent_since = silent_before.get(&node).copied().unwrap_or(now);
-            let has_failed = match roster.get(&node) {
-                Some(member) if member.report.state == MemberState::Revoked => {
-                    // After an API outage, its successors need time to report that they serve its ARP addresses. That
-                    // they have renewed proves nothing, because the write may date from before their takeover.
-                    let may_be_replaced = self.probes && member.report.group.is_some();
-                    match !may_be_replaced || round.is_due(grace.end_for(member.changed)) {
-                        true => gone.insert(node),
-                        false => round.suspects.insert(node),
-                    };
-                    continue;
+
+        let silent_before = std::mem::take(&mut self.silent_since);
+        let mut gone = BTreeSet::new();
+        for (node, revision) in awaited {
+            let silent_since = silent_before.get(&node).copied().unwrap_or(round.inputs.at.now);
+            match self.check_owner(round, &node, revision, silent_since) {
+                OwnerStatus::Alive => {}
+                OwnerStatus::Suspect => {
+                    round.suspects.insert(node);
                 }
-                None => {
-                    self.silent_since.insert(node.clone(), silent_since);
-                    match round.is_due((silent_since + self.config.duration).max(grace.end_for(silent_since))) {
-                        true => gone.insert(node),
-                        false => round.suspects.insert(node),
-                    };
-                    continue;
+                OwnerStatus::Gone => {
+                    gone.insert(node);
                 }
-                Some(member) if member.report.progress.is_absent && member.is_alive(now) => {
-                    // It has returned from a failure. After an API outage, its successors need time to report.
-                    self.silent_since.insert(node.clone(), silent_since);
-                    if !round.is_due(grace.end_for(silent_since)) {
-                        round.suspects.insert(node);
-                    }
-                    continue;
-                }
-                Some(member) if member.report.state == MemberState::Idle && member.report.progress.applied < since => {
-                    self.silent_since.insert(node.clone(), silent_since);
-                    round.is_due(silent_since + self.config.retry_period)
-                }
-                Some(member) => now >= member.expires_at(),
-            };
-            let renewed_at = roster.get(&node).map_or(now, |member| member.changed);
-            if has_failed && round.is_due(grace.end_for(renewed_at)) {
-                round.decision.revoke.push(node.clone());
-            }
-            if has_failed || roster.get(&node).is_some_and(|member| !member.is_alive(now)) {
-                round.suspects.insert(node);
             }
         }
         round.orphans = round.decision.plan.entries.extract_if(.., |_, entry| gone.contains(&entry.owner)).collect();
     }
 
+    /// Assesses an owner that has to acknowledge the revision `awaited`, and revokes its epoch if it has failed.
+    fn check_owner(&mut self, round: &mut Round<'_>, node: &Node, awaited: u64, silent_since: Instant) -> OwnerStatus {
+        let PlannerInputs { at: Moment { now, .. }, roster, grace, .. } = round.inputs;
+        let Some(member) = roster.get(node) else {
+            // Its Lease was deleted, but its last renewal still entitles it for up to a lease duration.
+            self.silent_since.insert(node.clone(), silent_since);
+            let gone_at = (silent_since + self.config.duration).max(grace.end_for(silent_since));
+            return if round.is_due(gone_at) { OwnerStatus::Gone } else { OwnerStatus::Suspect };
+        };
+        let report = &member.report;
+
+        if report.state == MemberState::Revoked {
+            // After an API outage, its successors need time to report that they serve its ARP addresses. That they have
+            // renewed proves nothing, because the write may date from before their takeover.
+            let may_be_replaced = self.probes && report.group.is_some();
+            let is_gone = !may_be_replaced || round.is_due(grace.end_for(member.changed));
+            return if is_gone { OwnerStatus::Gone } else { OwnerStatus::Suspect };
+        }
+
+        if report.progress.is_absent && member.is_alive(now) {
+            // It has returned from a failure. After an API outage, its successors need time to report.
+            self.silent_since.insert(node.clone(), silent_since);
+            return if round.is_due(grace.end_for(silent_since)) { OwnerStatus::Alive } else { OwnerStatus::Suspect };
+        }
+
+        let has_failed = if report.state == MemberState::Idle && report.progress.applied < awaited {
+            // An idle member renews rarely, so its failure shows first in a missing acknowledgement.
+            self.silent_since.insert(node.clone(), silent_since);
+            round.is_due(silent_since + self.config.retry_period)
+        } else {
+            now >= member.expires_at()
+        };
+        if has_failed && round.is_due(grace.end_for(member.changed)) {
+            round.decision.revoke.push(node.clone());
+        }
+        if has_failed || !member.is_alive(now) { OwnerStatus::Suspect } else { OwnerStatus::Alive }
+    }
+
     /// Completes the changes that their owners have acknowledged.
     fn advance(&mut self, round: &mut Round<'_>) {
-        let (inputs, since) = (round.inputs, round.revision);
+        let inputs = round.inputs;
+        let since = round.revision;
         for (address, entry) in std::mem::take(&mut round.decision.plan.entries) {
             let Some(Member { report, .. }) = inputs.roster.get(&entry.owner) else {
                 round.decision.plan.entries.insert(address, entry);
                 continue;
             };
+
             let is_restarted = round.decision.plan.epochs.get(&entry.owner) != Some(&report.epoch);
             let is_applied = entry.phase.since().is_some_and(|since| report.progress.applied >= since);
             let is_done = is_applied && !report.progress.pending.contains(&address);
             let restart = |entry: &Entry| round.succeed(entry, entry.owner.clone(), Phase::Starting { since });
             let entry = match &entry.phase {
+                // If routers may have a stale route, the next owner must know the prepend count.
                 Phase::Releasing { .. } if is_done => {
                     if entry.prepend < round.fence.full {
                         round.orphans.insert(address, entry);
@@ -288,6 +386,7 @@ impl Planner {
                     }
                     Some(_) | None => restart(&entry),
                 },
+                // A new epoch starts without addresses, so the owner has to announce this one again.
                 Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } if is_restarted => restart(&entry),
                 Phase::Starting { .. } | Phase::Moving { .. } if is_done => {
                     Entry { needs_probe: false, phase: Phase::Settled, ..entry }
@@ -300,7 +399,8 @@ impl Planner {
 
     /// Whether every node that may be serving addresses follows this plan.
     fn has_passed_barrier(&self, round: &mut Round<'_>) -> bool {
-        let (inputs, barrier) = (round.inputs, round.decision.plan.barrier);
+        let inputs = round.inputs;
+        let barrier = round.decision.plan.barrier;
         let is_behind =
             |member: &Member| member.report.state == MemberState::Active && member.report.progress.applied < barrier;
         let behind: Vec<_> = inputs.roster.iter().filter(|(_, member)| is_behind(member)).collect();
@@ -309,6 +409,7 @@ impl Planner {
                 round.decision.revoke.push((*node).clone());
             }
         }
+
         if behind.is_empty() && barrier < round.revision {
             round.decision.plan.barrier = 0;
         }
@@ -319,46 +420,32 @@ impl Planner {
     fn place(&mut self, round: &mut Round<'_>) {
         let PlannerInputs { at: Moment { now, .. }, demands, roster, .. } = round.inputs;
         self.young_until.retain(|_, until| now < *until);
-        let plan = &round.decision.plan;
-        let mut chooser = Chooser::new(self.strategy, &self.node, plan, round.inputs);
-        let is_moving = |entry: &Entry| entry.phase != Phase::Settled && !entry.needs_probe;
-        let is_calm = !plan.entries.values().any(is_moving);
-        let newcomers =
-            roster.alive(now).map(|(node, _)| node).filter(|node| is_calm && !self.veterans.contains(*node));
-        let newcomers: BTreeSet<Node> = newcomers.cloned().collect();
-        let (mut targets, mut ineligible) = (BTreeMap::new(), BTreeSet::new());
-        for unit in units(demands) {
-            let mut entries = unit.iter().filter_map(|demand| plan.entries.get(&demand.address));
-            if entries.clone().any(|entry| round.suspects.contains(&entry.owner)) {
-                ineligible.extend(unit.iter().map(|demand| (demand.address, false)));
-                continue;
-            }
-            let is_young = !newcomers.is_empty() && unit.iter().all(|one| self.young_until.contains_key(&one.address));
-            let substitute = unit.iter().find_map(|demand| round.substitute(demand));
-            let current = substitute.or_else(|| entries.find_map(Entry::destination));
-            let Choice { node, unserved } = chooser.choose(&unit, current, is_young.then_some(&newcomers));
-            for demand in unit.iter().filter(|one| !unserved.iter().any(|(other, _)| std::ptr::eq(**one, *other))) {
-                let Some(node) = &node else { break };
-                targets.entry(demand.address).or_insert_with(|| (node.clone(), *demand));
-                let problem = roster.get(node).and_then(|member| problem(node, member, demand.address));
-                round.decision.unserved.extend(problem.map(|problem| (demand.service.clone(), problem)));
-            }
-            for (demand, reason) in unserved {
-                // If no node has carrier, the owner is as likely as any other to get it back.
-                let served = plan.entries.get(&demand.address).filter(|entry| !entry.needs_probe);
-                let awaits_carrier = served.is_some_and(|entry| chooser.lacks_carrier(&entry.owner, demand));
-                ineligible.insert((demand.address, !awaits_carrier));
-                round.decision.unserved.entry(demand.service.clone()).or_insert(reason);
-            }
-        }
+
         // A node that gets its first address while others are moving must still receive its share afterwards.
-        let settled = plan.entries.values().filter(|entry| is_calm && entry.phase == Phase::Settled);
-        self.veterans.extend(settled.filter(|entry| newcomers.contains(&entry.owner)).map(|entry| entry.owner.clone()));
+        let is_moving = |entry: &Entry| entry.phase != Phase::Settled && !entry.needs_probe;
+        let mut newcomers = BTreeSet::new();
+        if !round.decision.plan.entries.values().any(is_moving) {
+            let alive = roster.alive(now).map(|(node, _)| node);
+            newcomers.extend(alive.filter(|node| !self.veterans.contains(*node)).cloned());
+        }
+
+        let mut chooser = Chooser::new(self.strategy, &self.node, &round.decision.plan, round.inputs);
+        let mut targets = Targets::default();
+        for unit in units(demands) {
+            let is_young = !newcomers.is_empty() && unit.iter().all(|one| self.young_until.contains_key(&one.address));
+            round.choose(&mut chooser, &unit, is_young.then_some(&newcomers), &mut targets);
+        }
         if let Some(deadline) = chooser.deadline {
             round.is_due(deadline);
         }
-        self.release(round, &targets, &ineligible.into_iter().collect());
-        self.steer_all(round, targets);
+
+        for entry in round.decision.plan.entries.values() {
+            if entry.phase == Phase::Settled && newcomers.contains(&entry.owner) {
+                self.veterans.insert(entry.owner.clone());
+            }
+        }
+        self.release(round, &targets);
+        self.steer_all(round, targets.nodes);
     }
 
     /// Steers the addresses that the plan has room for. One that outgrew its annotation could never be stored, and so
@@ -378,23 +465,19 @@ impl Planner {
         }
     }
 
-    /// Releases the addresses that have no target. `kept` holds those that are still requested, and tells whether that
-    /// is for lack of an eligible node rather than because their owner is suspect or has no carrier.
-    fn release(
-        &mut self,
-        round: &mut Round<'_>,
-        targets: &BTreeMap<IpAddr, (Node, &Demand)>,
-        kept: &BTreeMap<IpAddr, bool>,
-    ) {
-        let (now, before) = (round.inputs.at.now, std::mem::take(&mut self.ineligible_since));
+    /// Releases the addresses that have no target.
+    fn release(&mut self, round: &mut Round<'_>, targets: &Targets<'_>) {
+        let before = std::mem::take(&mut self.ineligible_since);
         let mut entries = std::mem::take(&mut round.decision.plan.entries);
-        for (address, entry) in entries.iter_mut().filter(|(address, _)| !targets.contains_key(address)) {
-            let is_due = match kept.get(address) {
-                Some(false) => false,
-                Some(true) => {
-                    let since = *self.ineligible_since.entry(*address).or_insert(*before.get(address).unwrap_or(&now));
+        for (address, entry) in entries.iter_mut().filter(|(address, _)| !targets.nodes.contains_key(address)) {
+            let is_due = match targets.untargeted.get(address) {
+                Some(Untargeted::Pinned) => false,
+                Some(Untargeted::Ineligible) => {
+                    let since = before.get(address).copied().unwrap_or(round.inputs.at.now);
+                    self.ineligible_since.insert(*address, since);
                     round.is_due(since + GRACE)
                 }
+                // No Service requests it any more.
                 None => true,
             };
             if is_due && entry.destination().is_some() {
@@ -406,9 +489,11 @@ impl Planner {
 
     /// Starts or redirects the change that gives `address` to `node`.
     fn steer(&mut self, round: &mut Round<'_>, address: IpAddr, node: Node, demand: &Demand) {
-        let (now, since) = (round.inputs.at.now, round.revision);
+        let now = round.inputs.at.now;
+        let since = round.revision;
         let entry = match (round.decision.plan.entries.get(&address), round.orphans.get(&address)) {
             (Some(entry), _) if entry.destination().is_none_or(|destination| *destination == node) => return,
+            // The offer is withdrawn.
             (Some(entry), _) if entry.owner == node => round.succeed(entry, node, Phase::Starting { since }),
             (Some(entry), _) => Entry { phase: Phase::Offered { since, to: node }, ..entry.clone() },
             (None, Some(orphan)) => {
@@ -419,6 +504,7 @@ impl Planner {
                 entry
             }
             (None, None) => {
+                // Another program's routes are not prepended, and a longer path would lose to them.
                 let inherits = self.inherits_until.is_some_and(|until| now < until);
                 let is_new = demand.history == History::New || (demand.history == History::Unknown && !inherits);
                 self.young_until.insert(address, now + SPREAD_WINDOW);
@@ -443,6 +529,7 @@ impl Planner {
             self.unfenced.clear();
             self.term = round.inputs.term;
         }
+
         self.unfenced.retain(|address| entries.get(address).is_some_and(|entry| entry.prepend == 0));
         for (address, entry) in entries {
             let is_too_long = self.fence.is_some() && entry.prepend > full;
@@ -462,6 +549,7 @@ impl Planner {
             if !is_fenced || round.decision.plan.entries.contains_key(&address) {
                 continue;
             }
+
             let since = before.get(&address).copied().unwrap_or(round.inputs.at.now);
             self.vacant_since.insert(address, since);
             if round.is_due(since + lifetime) {
@@ -490,20 +578,22 @@ impl Planner {
             self.stale_until = None;
             return;
         }
+
         let is_new = |(address, entry): (&IpAddr, &Entry)| {
             current.and_then(|plan| plan.entries.get(address)).is_none_or(|before| before.owner != entry.owner)
         };
         let lifetime = self.stale_route_lifetime(round.inputs.roster);
-        let until = self.stale_until.filter(|_| !short().any(is_new));
-        let until = *self.stale_until.insert(until.unwrap_or(round.inputs.at.now + lifetime));
+        let until = match self.stale_until {
+            Some(until) if !short().any(is_new) => until,
+            // Each new owner may leave another stale route.
+            Some(_) | None => round.inputs.at.now + lifetime,
+        };
+        self.stale_until = Some(until);
+
         if round.is_due(until) {
-            round
-                .decision
-                .plan
-                .entries
-                .values_mut()
-                .filter(|entry| is_short(entry))
-                .for_each(|entry| entry.prepend = full);
+            for entry in round.decision.plan.entries.values_mut().filter(|entry| is_short(entry)) {
+                entry.prepend = full;
+            }
         }
     }
 }

@@ -88,9 +88,11 @@ pub(crate) struct Records {
 impl Records {
     pub(crate) fn new(lease: &LeaseConfig, services: &ServicesConfig) -> Self {
         let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
-        let base = match services.namespace.is_none() && services.class.name == DEFAULT_CLASS {
-            true => lease.name.clone(),
-            false => format!("{}-{:08x}", lease.name, selection.hash_with("") & 0xffff_ffff),
+        let selects_all = services.namespace.is_none() && services.class.name == DEFAULT_CLASS;
+        let base = if selects_all {
+            lease.name.clone()
+        } else {
+            format!("{}-{:08x}", lease.name, selection.hash_with("") & 0xffff_ffff)
         };
         Self { namespace: lease.namespace.clone(), base, timeout: lease.renew_deadline }
     }
@@ -137,8 +139,10 @@ impl Records {
 
     /// `None` for a Lease that is not the member Lease of the node that it names.
     fn observed_lease(&self, lease: &Lease) -> Option<ObservedLease> {
-        let report =
-            report(lease).filter(|one| lease.metadata.name.as_deref() == Some(self.member(&one.node).parts().1))?;
+        let report = report(lease)?;
+        if lease.metadata.name.as_deref() != Some(self.member(&report.node).parts().1) {
+            return None;
+        }
         let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
         Some(ObservedLease {
             report: stored(lease, report),
@@ -151,7 +155,8 @@ impl Records {
         &self,
         store: &mut dyn LeaseStore,
         last: &mut Option<Lease>,
-        (node, is_coordinator): (&str, bool),
+        node: &str,
+        is_coordinator: bool,
         request: Request,
     ) -> Response {
         let result = match request {
@@ -208,38 +213,45 @@ impl Records {
 
     fn plan_lease(&self, replaced: Option<PlanVersion>, plan: &Plan) -> Lease {
         let mut lease = Lease::default();
-        let (version, uid) = replaced.map(|PlanVersion { version, uid }| (version, uid)).unzip();
-        lease.metadata.uid = uid;
+        if let Some(PlanVersion { version, uid }) = replaced {
+            lease.metadata.resource_version = Some(version.0);
+            lease.metadata.uid = Some(uid);
+        }
         let is_in = |scope| matches!(scope, WatchScope::All | WatchScope::Broadcast);
-        self.lease(lease, (self.plan(), version), (PLAN, plan.encode()), is_in)
+        self.lease(lease, &self.plan(), PLAN, plan.encode(), is_in)
     }
 
-    fn member_lease(&self, lease: Lease, version: Option<Version>, report: &Report, is_coordinator: bool) -> Lease {
+    fn member_lease(&self, mut lease: Lease, version: Option<Version>, report: &Report, is_coordinator: bool) -> Lease {
+        lease.metadata.resource_version = version.map(|version| version.0);
         let text = serde_json::to_string(report).unwrap_or_default();
-        self.lease(lease, (self.member(&report.node), version), (REPORT, text), |scope| {
-            scope.includes(report, is_coordinator)
-        })
+        let is_in = |scope: WatchScope| scope.includes(report, is_coordinator);
+        self.lease(lease, &self.member(&report.node), REPORT, text, is_in)
     }
 
-    /// Sets the name, version, content and labels of `lease`.
+    /// Sets the name, content and labels of `lease`.
     fn lease(
         &self,
         mut lease: Lease,
-        (name, version): (ObjectName, Option<Version>),
-        (key, text): (&str, String),
+        name: &ObjectName,
+        key: &str,
+        text: String,
         is_in: impl Fn(WatchScope) -> bool,
     ) -> Lease {
         let metadata = &mut lease.metadata;
-        (metadata.namespace, metadata.name) = (Some(self.namespace.clone()), Some(name.parts().1.to_owned()));
-        (metadata.resource_version, metadata.managed_fields) = (version.map(|version| version.0), None);
+        metadata.namespace = Some(self.namespace.clone());
+        metadata.name = Some(name.parts().1.to_owned());
+        metadata.managed_fields = None;
         metadata.annotations.get_or_insert_default().insert(key.to_owned(), text);
+
         let labels: &mut BTreeMap<String, String> = metadata.labels.get_or_insert_default();
         for scope in WatchScope::ALL {
-            match is_in(scope) {
-                true => labels.insert(scope.label().to_owned(), label_value(&self.base)),
-                false => labels.remove(scope.label()),
-            };
+            if is_in(scope) {
+                labels.insert(scope.label().to_owned(), label_value(&self.base));
+            } else {
+                labels.remove(scope.label());
+            }
         }
+
         // A holder would look like a leader in `kubectl get leases`.
         lease.spec = Some(LeaseSpec { renew_time: Some(meta::MicroTime(Timestamp::now())), ..LeaseSpec::default() });
         lease

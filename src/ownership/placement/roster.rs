@@ -22,6 +22,15 @@ pub(crate) struct ObservedLease {
     pub(crate) renewed: Option<MicroTime>,
 }
 
+/// How a member Lease was observed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// In a list, so it may have been written long ago.
+    List,
+    /// In a watch event, so it was just written.
+    Event,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(crate) report: Report,
@@ -77,24 +86,21 @@ impl Roster {
         let mut before = std::mem::take(&mut self.members);
         for lease in all {
             self.members.extend(before.remove_entry(lease.report.value.node.as_str()));
-            self.observe(at, lease, false);
+            self.observe(at, lease, Source::List);
         }
     }
 
-    /// Applies one Lease; `is_event` if it was just written. Returns whether more than the heartbeat changed.
-    pub(crate) fn observe(
-        &mut self,
-        at: Moment,
-        ObservedLease { report, renewed }: ObservedLease,
-        is_event: bool,
-    ) -> bool {
-        let (now, Stored { version, value: report }) = (at.now, report);
+    /// Applies one Lease. Returns whether more than the heartbeat changed.
+    pub(crate) fn observe(&mut self, at: Moment, lease: ObservedLease, source: Source) -> bool {
+        let now = at.now;
+        let ObservedLease { report: Stored { version, value: report }, renewed } = lease;
         let before = self.members.get(report.node.as_str());
         if before.is_some_and(|before| before.version == version) {
             return false;
         }
+
         let is_recent = renewed.is_some_and(|time| time.seconds().abs_diff(at.wall.seconds()) <= GONE_AFTER.as_secs());
-        let is_plausible = is_event || is_recent;
+        let is_plausible = source == Source::Event || is_recent;
         let failed_at = match before {
             Some(before) if !before.fails_in(&report.profile) => before.failed_at,
             Some(_) | None => now,
@@ -103,10 +109,13 @@ impl Roster {
             Some(before) if !before.recovers_in(&report.profile) => before.recovered_at,
             Some(_) | None => now,
         };
+
+        // A member that was not alive counts as new.
         let before = before.filter(|before| before.is_alive(now) && is_plausible);
         let is_changed = before.is_none_or(|before| before.report != report);
         let steady = before.filter(|before| before.report.profile.impairments == report.profile.impairments);
         let steady_since = steady.map_or(now, |before| before.steady_since);
+
         let member = Member { report, version, changed: now, is_plausible, steady_since, failed_at, recovered_at };
         self.members.insert(member.report.node.as_str().into(), member);
         is_changed

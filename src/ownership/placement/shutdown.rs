@@ -37,28 +37,29 @@ pub(crate) struct Handle {
 
 impl Handle {
     pub(crate) fn new(handover_timeout: Duration) -> (Self, watch::Receiver<Stage>, watch::Sender<Reply>) {
-        let ((stage, stage_rx), (reply_tx, reply)) = (watch::channel(Stage::Run), watch::channel(Reply::Running));
+        let (stage, stage_rx) = watch::channel(Stage::Run);
+        let (reply_tx, reply) = watch::channel(Reply::Running);
         (Self { stage, reply, handover_timeout }, stage_rx, reply_tx)
     }
 
     /// Waits until every address that has a successor has moved.
     pub(crate) async fn hand_over(&mut self) {
-        self.ask(Stage::HandOver, self.handover_timeout, |reply| *reply == Reply::HandedOver).await;
+        self.enter(Stage::HandOver, self.handover_timeout, |reply| *reply == Reply::HandedOver).await;
     }
 
     /// Returns whether addresses without a successor stay bound for their remaining lifetime, so that a restart causes
     /// no outage. If so, no lease that covers them may be released.
     pub(crate) async fn stop(&mut self) -> bool {
-        self.ask(Stage::Stop, STEP_TIMEOUT, |reply| matches!(reply, Reply::Stopped { .. })).await;
+        self.enter(Stage::Stop, STEP_TIMEOUT, |reply| matches!(reply, Reply::Stopped { .. })).await;
         *self.reply.borrow() == Reply::Stopped { lingers: true }
     }
 
     /// Ends this node's epoch. Call it after unbinding.
     pub(crate) async fn release(&mut self) {
-        self.ask(Stage::Release, STEP_TIMEOUT, |reply| *reply == Reply::Released).await;
+        self.enter(Stage::Release, STEP_TIMEOUT, |reply| *reply == Reply::Released).await;
     }
 
-    async fn ask(&mut self, stage: Stage, timeout: Duration, is_done: fn(&Reply) -> bool) {
+    async fn enter(&mut self, stage: Stage, timeout: Duration, is_done: fn(&Reply) -> bool) {
         self.stage.send_replace(stage);
         tokio::select! {
             _ = self.reply.wait_for(is_done) => {}

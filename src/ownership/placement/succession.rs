@@ -1,6 +1,7 @@
 //! A successor's part in the failure of an owner: it revokes the owner's epoch early and, while the API is down, serves
 //! the owner's ARP addresses itself. That is the one case in which ownership changes without the lease store.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use super::demand::Demand;
 use super::eligibility::Candidate;
 use super::plan::{Entry, Node, Phase, Plan};
-use super::report::{MemberState, Profile};
+use super::report::{MemberState, Penalty, Profile};
 use super::roster::{Member, Roster};
 use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
@@ -71,9 +72,21 @@ pub(crate) struct Succession {
     holdover: Holdover,
 }
 
+/// Orders the candidates for successors; lower is better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_doubtful: bool,
+    /// How many of the owner's addresses the candidate can serve.
+    servable: Reverse<usize>,
+    penalty: Penalty,
+    /// Starting with the names after the owner's spreads the heartbeats over the cluster.
+    precedes_owner: bool,
+}
+
 /// The candidates for this node's successors, best first. In ARP mode they must be able to probe its host.
 pub(crate) fn candidates(
-    (node, profile): (&str, &Profile),
+    node: &str,
+    profile: &Profile,
     roster: &Roster,
     can_serve: impl Fn(&str, &Profile) -> usize,
 ) -> Vec<Contact> {
@@ -81,16 +94,28 @@ pub(crate) fn candidates(
         profile.interface.is_empty()
             || profile.link(&profile.interface).is_some_and(|it| it.contains(contact.address.ip()))
     };
-    let others = roster.iter().filter(|(name, one)| &***name != node && one.report.state != MemberState::Revoked);
-    let willing = others.filter(|(_, one)| one.report.profile.is_available());
-    let mut all: Vec<_> = willing.filter_map(|(name, one)| Some((name, one, one.report.contact.as_ref()?))).collect();
-    all.retain(|(.., contact)| is_near(contact));
-    // Starting after this node spreads the heartbeats over the cluster.
-    all.sort_by_cached_key(|(name, one, _)| {
-        let profile = &one.report.profile;
-        (!one.is_plausible, std::cmp::Reverse(can_serve(name, profile)), profile.penalty(), &***name < node)
-    });
-    all.into_iter().map(|(.., contact)| contact.clone()).collect()
+    let mut ranked = Vec::new();
+    for (name, member) in roster.iter() {
+        let report = &member.report;
+        let Some(contact) = &report.contact else { continue };
+        if **name == *node
+            || report.state == MemberState::Revoked
+            || !report.profile.is_available()
+            || !is_near(contact)
+        {
+            continue;
+        }
+        let rank = Rank {
+            is_doubtful: !member.is_plausible,
+            servable: Reverse(can_serve(name, &report.profile)),
+            penalty: report.profile.penalty(),
+            precedes_owner: **name < *node,
+        };
+        ranked.push((rank, contact));
+    }
+
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, contact)| contact.clone()).collect()
 }
 
 impl Succession {
@@ -99,54 +124,84 @@ impl Succession {
     pub(crate) fn assess(
         &mut self,
         now: Instant,
-        (evidence, store): (&Evidence, &StoreHealth),
+        evidence: &Evidence,
+        store: &StoreHealth,
         roster: &Roster,
         lifetime: Option<Duration>,
     ) -> bool {
+        // A member that has written again has not failed.
         self.failed.retain(|node, version| roster.get(node).is_some_and(|member| member.version == *version));
+
         let mut vacancies = BTreeMap::new();
-        let owners = roster.iter().filter(|(_, member)| member.report.state == MemberState::Active);
-        for (node, member) in owners.take_while(|_| !evidence.silent.is_empty()) {
-            if member.report.group.as_ref().is_some_and(|group| evidence.has_failed(group, member.changed)) {
-                self.failed.insert(node.clone(), member.version.clone());
+        if !evidence.silent.is_empty() {
+            for (node, member) in roster.iter().filter(|(_, member)| member.report.state == MemberState::Active) {
+                if member.report.group.as_ref().is_some_and(|group| evidence.has_failed(group, member.changed)) {
+                    self.failed.insert(node.clone(), member.version.clone());
+                }
+                // While the store works, it alone changes ownership.
+                if store.is_failing(now)
+                    && let Some(lifetime) = lifetime
+                    && let Some(vacancy) = vacancy(now, evidence, member, lifetime)
+                {
+                    vacancies.insert(node.clone(), vacancy);
+                }
             }
-            let lifetime = lifetime.filter(|_| store.is_failing(now));
-            vacancies
-                .extend(lifetime.and_then(|time| vacancy(now, evidence, member, time)).map(|it| (node.clone(), it)));
         }
-        self.interim.values_mut().for_each(|interim| interim.discount_late_renewal(roster));
+        let has_other_vacancies = vacancies != self.vacancies;
+        self.vacancies = vacancies;
+
+        for interim in self.interim.values_mut() {
+            interim.discount_late_renewal(roster);
+        }
         self.holdover.extend(now, store);
-        let is_cut_off = evidence.path.is_down();
-        let is_over = !self.interim.is_empty() && (is_cut_off || self.extension(now).is_none());
+        // A node without a path would not notice the owner's return.
+        let is_over = !self.interim.is_empty() && (evidence.path.is_down() || self.extension(now).is_none());
         if is_over {
             self.interim.clear();
         }
-        (std::mem::replace(&mut self.vacancies, vacancies) != self.vacancies) || is_over
+        has_other_vacancies || is_over
     }
 
     /// Takes the addresses of vacant owners, and gives up those that the plan has settled.
     pub(crate) fn update(&mut self, now: Instant, inputs: &TakeoverInputs<'_>) {
         let was_idle = self.interim.is_empty();
+        // The addresses of vacant owners are taken again below. The other owners are no longer silent, and may be alive.
         self.interim.retain(|address, interim| {
             !self.vacancies.contains_key(&interim.owner) && inputs.awaits(*address, interim)
         });
-        self.interim.values_mut().for_each(|interim| interim.is_defended = false);
-        for demand in inputs.demands.iter().take_while(|_| !self.vacancies.is_empty()) {
-            let entry = inputs.plan.and_then(|plan| plan.entries.get(&demand.address));
-            let Some(entry) = entry.filter(|entry| !entry.needs_probe && entry.destination().is_some()) else {
-                continue;
-            };
-            if let Some(vacancy) = self.vacancies.get(&entry.owner).filter(|it| inputs.inherits(demand, entry, it)) {
-                let (version, is_defended) = (vacancy.version.clone(), vacancy.is_host_silent);
-                let (owner, term) = (entry.owner.clone(), entry.term);
-                let interim = Interim { owner, term, is_defended, version, is_late_renewal: false };
-                self.interim.insert(demand.address, interim);
-            }
+        for interim in self.interim.values_mut() {
+            interim.is_defended = false;
         }
+        if self.has_vacancy()
+            && let Some(plan) = inputs.plan
+        {
+            self.take_vacant_addresses(plan, inputs);
+        }
+
         if self.interim.is_empty() {
             self.holdover = Holdover::default();
         } else if was_idle {
             self.holdover = Holdover::unleased(now);
+        }
+    }
+
+    fn take_vacant_addresses(&mut self, plan: &Plan, inputs: &TakeoverInputs<'_>) {
+        for demand in inputs.demands {
+            let Some(entry) = plan.entries.get(&demand.address) else { continue };
+            let Some(vacancy) = self.vacancies.get(&entry.owner) else { continue };
+            // An address that no node has served yet may belong to another host.
+            if entry.needs_probe || entry.destination().is_none() || !inputs.inherits(demand, entry, vacancy) {
+                continue;
+            }
+
+            let interim = Interim {
+                owner: entry.owner.clone(),
+                term: entry.term,
+                is_defended: vacancy.is_host_silent,
+                version: vacancy.version.clone(),
+                is_late_renewal: false,
+            };
+            self.interim.insert(demand.address, interim);
         }
     }
 
@@ -186,18 +241,28 @@ impl Succession {
 
 /// Whether the owner has stopped answering, and no successor that could revoke its epoch has the API.
 fn vacancy(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Duration) -> Option<Vacancy> {
-    let (group, own) = (owner.report.group.as_ref()?, evidence.own.as_ref()?);
-    let (rank, silence) = (group.rank(own.key)?, evidence.silent.get(&group.leader.key)?);
+    let group = owner.report.group.as_ref()?;
+    let own = evidence.own.as_ref()?;
+    let rank = group.rank(own.key)?;
+    let silence = evidence.silent.get(&group.leader.key)?;
+
     let senior = match group.other(own.key).map(|other| (other, silence.opinions.get(&other.key))) {
         Some((other, Some(Opinion::Agrees { is_store_failing: true, .. }))) => {
             (rank > 0).then(|| other.node.as_str().into())
         }
+        // The other successor can revoke the epoch, still reaches the owner, or has not answered yet.
         Some((_, Some(Opinion::Agrees { .. } | Opinion::Disagrees) | None)) => return None,
         Some((_, Some(Opinion::Absent))) | None => None,
     };
-    let (is_host_silent, version) = (silence.is_host_silent, owner.version.clone());
+
+    // The kernel of a dead process keeps answering until its addresses expire.
+    let is_host_silent = silence.is_host_silent;
     let is_gone = is_host_silent || now >= silence.since + lifetime;
-    (is_gone && evidence.path == Path::Works).then_some(Vacancy { version, senior, is_host_silent })
+    (is_gone && evidence.path == Path::Works).then_some(Vacancy {
+        version: owner.version.clone(),
+        senior,
+        is_host_silent,
+    })
 }
 
 impl TakeoverInputs<'_> {

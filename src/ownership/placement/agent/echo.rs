@@ -34,8 +34,10 @@ impl Echo {
 
     /// Whether the watch has missed the change. Returns `true` at most once per revocation.
     pub(crate) fn is_missed(&mut self, now: Instant, roster: &Roster) -> bool {
-        let is_unchanged =
-            |(node, version): (String, Version)| roster.get(&node).is_some_and(|it| it.version == version);
-        self.due.take_if(|due| now >= *due).and_then(|_| self.revoked.take()).is_some_and(is_unchanged)
+        if self.due.take_if(|due| now >= *due).is_none() {
+            return false;
+        }
+        let Some((node, version)) = self.revoked.take() else { return false };
+        roster.get(&node).is_some_and(|member| member.version == version)
     }
 }
