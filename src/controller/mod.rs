@@ -34,7 +34,7 @@ mod ownership;
 #[cfg(feature = "daemon")]
 mod pacer;
 #[cfg(feature = "daemon")]
-mod placement;
+pub(crate) mod placement;
 mod readiness;
 mod reconcile;
 pub(crate) mod reconciled;

@@ -2,9 +2,9 @@
 
 mod driver;
 mod log;
-mod output;
-mod profile;
-mod proxy;
+pub(crate) mod output;
+pub(crate) mod profile;
+pub(crate) mod proxy;
 
 pub(super) use driver::Channels;
 pub(crate) use driver::PlacementSetup;

@@ -21,10 +21,10 @@ use crate::controller::placement::{Channels, PlacementSetup};
 use crate::controller::reconciled::Reconciled;
 use crate::controller::writer::Reporting;
 use crate::controller::{
-    Allocator, Asked, DhcpLeaser, HostState, ReservedBy, ServiceWriter, egress, firewall, flush, owners, vlan,
-    watch_pool,
+    Allocator, Asked, DhcpLeaser, HostState, ReservedBy, ServiceCache, ServiceWriter, egress, firewall, flush, owners,
+    vlan, watch_pool,
 };
-use crate::host::net::{Link, gateways};
+use crate::host::net::{Link, Links, gateways};
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::nodes::{NodeAddresses, NodeWatch};
@@ -62,10 +62,10 @@ pub(crate) struct ControllerOutputs {
 impl ControllerOutputs {
     /// Makes `store` set owner references if it is the Kubernetes API.
     pub(crate) fn with_owners(&self, config: &Config, store: SharedStore) -> SharedStore {
-        match config.register == Register::Kubernetes && self.placement.is_some() {
-            true => Arc::new(OwnedStore::new(store.session("lease"), self.owners.clone())),
-            false => store,
+        if config.register != Register::Kubernetes || self.placement.is_none() {
+            return store;
         }
+        Arc::new(OwnedStore::new(store.session("lease"), self.owners.clone()))
     }
 }
 
@@ -98,23 +98,12 @@ pub(crate) fn start(
     let (Some(services), Some(Kubernetes { api, notices })) = (&config.services, kubernetes.cloned()) else {
         return outputs;
     };
-    let (host, host_rx) = watch::channel(HostState::default());
+
     let is_elected = config.election.is_some() || services.lease.is_some();
     outputs.neighbours = (!is_elected).then(|| neighbours(config, nodes.addresses(&api)));
-    let sources = (nodes.addresses(&api), outputs.placements.clone());
-    tasks.spawn(
-        "host address watch",
-        watch_host(config.node_name.clone(), api.clone(), sources, node_state.clone(), host),
-    );
-    let pool = services.pool.as_ref().map(|name| {
-        let (pool, pool_rx) = watch::channel(Pool::default());
-        tasks.spawn("address pool watch", watch_pool(name.clone(), api.clone(), pool));
-        pool_rx
-    });
-    let (reconciled_tx, reconciled) = watch::channel(Arc::new(Reconciled { asked: initial, ..Reconciled::default() }));
-    let cache = cache(config, features, services);
-    let links = node_state.links.clone();
-    tasks.spawn("Service watch", run_reconciler(cache, api.clone(), host_rx, links, pool.clone(), reconciled_tx));
+    let controller = Controller { config, features, services, api: &api, nodes, node_state, interface };
+    let pool = controller.watch_pool(tasks);
+    let reconciled = controller.reconcile(tasks, initial, pool.clone(), &outputs.placements);
 
     if services.closes_ports {
         let filter = firewall::guard(outputs.asked.clone(), reconciled.clone(), node_state.served.clone());
@@ -122,90 +111,148 @@ pub(crate) fn start(
     }
     let ownership = Ownership::new(&config.node_name, &reconciled, &outputs.placements, node_state);
     let reporter = Reporter::new(config.node_name.clone(), effects, notices.clone());
-    fulfil_needs(tasks, (features, services), (nodes, &api), node_state, (ownership, reporter));
+    controller.fulfil_needs(tasks, ownership, reporter);
 
     let inventory = nodes.inventory(&api);
     let store = Arc::new(OwnedStore::new(Box::new(KubernetesStore::new(api.clone())), outputs.owners.clone()));
     let lease = services.lease.clone().or_else(|| features.services_lease.clone()).unwrap_or_else(default_lease);
-    let channels =
-        Channels { reconciled, inventory: inventory.clone(), asked, placements, leases, facts: facts.clone() };
-    let setup =
-        PlacementSetup::new((config, features, services), &lease, interface, (store, channels, node_state.clone()));
+    let channels = Channels {
+        reconciled,
+        inventory: inventory.clone(),
+        asked,
+        placements,
+        leases,
+        facts: facts.clone(),
+        node_state: node_state.clone(),
+    };
+    let setup = PlacementSetup::new(config, features, services, &lease, interface, store, channels);
     tasks.spawn("Lease owners", owners::follow(config, setup.member_lease(), inventory, outputs.asked.clone(), owners));
     outputs.placement = Some(setup);
 
     let writer = ServiceWriter {
-        api,
+        api: api.clone(),
         node: config.node_name.clone(),
         asked: outputs.asked.clone(),
         facts: facts.subscribe(),
         notices,
     };
-    write(tasks, services, (pool, interface), writer, &outputs.placements);
+    controller.write(tasks, pool, writer, &outputs.placements);
     outputs
 }
 
-/// Starts the tasks for egress, conntrack flushes and VLANs. They sleep until a Service requests one.
-fn fulfil_needs(
-    tasks: &mut Tasks,
-    (features, services): (&Features, &ServicesConfig),
-    (nodes, api): (&NodeWatch, &Endpoints),
-    NodeState { links, .. }: &NodeState,
-    (ownership, reporter): (Ownership, Reporter),
-) {
-    let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
-    tasks.spawn("VLANs", vlan::task::run(selection.hash_with(""), ownership.clone(), links.clone(), reporter.clone()));
-    tasks.spawn("conntrack flush", flush::task::run(ownership.clone(), reporter.clone()));
-    let config = features.egress.clone();
-    let inventory = nodes.inventory(api);
-    let nodes = nodes.addresses(api);
-    tasks.spawn(
-        "egress",
-        egress::task::EgressTask { config, ownership, nodes, inventory, links: links.clone(), reporter }.run(),
-    );
+/// What the controller's tasks are built from.
+struct Controller<'a> {
+    config: &'a Config,
+    features: &'a Features,
+    services: &'a ServicesConfig,
+    api: &'a Endpoints,
+    nodes: &'a NodeWatch,
+    node_state: &'a NodeState,
+    /// The default interface.
+    interface: &'a str,
 }
 
-/// An empty cache with the optional features applied.
-fn cache(config: &Config, features: &Features, services: &ServicesConfig) -> super::ServiceCache {
-    let mut cache = super::ServiceCache::new(services.clone());
-    cache.selects_interface = features.selects_interface;
-    let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
-    cache.admission.control_plane_ports = features.shares_control_plane_vip.then(|| ports.collect());
-    cache
+impl Controller<'_> {
+    /// Starts the watch of the address pool, if there is one.
+    fn watch_pool(&self, tasks: &mut Tasks) -> Option<watch::Receiver<Pool>> {
+        let name = self.services.pool.clone()?;
+        let (pool_tx, pool) = watch::channel(Pool::default());
+        tasks.spawn("address pool watch", watch_pool(name, self.api.clone(), pool_tx));
+        Some(pool)
+    }
+
+    /// Starts reconciliation and the watch of this host's state.
+    fn reconcile(
+        &self,
+        tasks: &mut Tasks,
+        initial: Arc<Asked>,
+        pool: Option<watch::Receiver<Pool>>,
+        placements: &watch::Receiver<Arc<Placements>>,
+    ) -> watch::Receiver<Arc<Reconciled>> {
+        let (host_tx, host) = watch::channel(HostState::default());
+        let node = self.config.node_name.clone();
+        let nodes = self.nodes.addresses(self.api);
+        let host_watch =
+            watch_host(node, self.api.clone(), nodes, placements.clone(), self.node_state.clone(), host_tx);
+        tasks.spawn("host address watch", host_watch);
+
+        let (reconciled_tx, reconciled) =
+            watch::channel(Arc::new(Reconciled { asked: initial, ..Reconciled::default() }));
+        let links = self.node_state.links.clone();
+        tasks.spawn("Service watch", run_reconciler(self.cache(), self.api.clone(), host, links, pool, reconciled_tx));
+        reconciled
+    }
+
+    /// An empty cache with the optional features applied.
+    fn cache(&self) -> ServiceCache {
+        let Self { config, features, services, .. } = *self;
+        let mut cache = ServiceCache::new(services.clone());
+        cache.selects_interface = features.selects_interface;
+        let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
+        cache.admission.control_plane_ports = features.shares_control_plane_vip.then(|| ports.collect());
+        cache
+    }
+
+    /// Starts the tasks for egress, conntrack flushes and VLANs. They sleep until a Service requests one.
+    fn fulfil_needs(&self, tasks: &mut Tasks, ownership: Ownership, reporter: Reporter) {
+        let Self { features, services, api, nodes, node_state, .. } = *self;
+        let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
+        let vlans =
+            vlan::task::run(selection.hash_with(""), ownership.clone(), node_state.links.clone(), reporter.clone());
+        tasks.spawn("VLANs", vlans);
+        tasks.spawn("conntrack flush", flush::task::run(ownership.clone(), reporter.clone()));
+
+        let egress = egress::task::EgressTask {
+            config: features.egress.clone(),
+            ownership,
+            inventory: nodes.inventory(api),
+            nodes: nodes.addresses(api),
+            links: node_state.links.clone(),
+            reporter,
+        };
+        tasks.spawn("egress", egress.run());
+    }
+
+    /// Starts the tasks that write addresses, statuses and Events.
+    fn write(
+        &self,
+        tasks: &mut Tasks,
+        pool: Option<watch::Receiver<Pool>>,
+        writer: ServiceWriter,
+        placements: &watch::Receiver<Arc<Placements>>,
+    ) {
+        let services = self.services;
+        let nodes = services.for_all().map_or(Nodes::All, |lease| Nodes::Holder(lease.lease()));
+        let leaser = DhcpLeaser { nodes, interface: self.interface.into(), writer: writer.clone() };
+        tasks.spawn("Service DHCP client", leaser.run());
+
+        if let (Some(pool), Some(lease)) = (pool, &services.lease) {
+            let allocator = Allocator {
+                lease: lease.lease(),
+                config: services.clone(),
+                pool,
+                writer: writer.clone(),
+                refused: BTreeMap::new(),
+            };
+            tasks.spawn("IP allocator", allocator.run());
+        }
+
+        let reporting = Reporting::new(placements.clone());
+        tasks.spawn("Service Event recorder", writer.clone().record_events(reporting.clone()));
+        if services.writes_status {
+            tasks.spawn("Service status writer", writer.write_statuses(reporting));
+        }
+    }
 }
 
 /// Names the member Leases if the lease settings are unused and invalid.
 fn default_lease() -> LeaseConfig {
-    let [duration, renew_deadline, retry_period] = [5, 3, 1].map(Duration::from_secs);
-    let name = SERVICES_LEASE.default.to_owned();
-    let namespace = "kube-system".to_owned();
-    LeaseConfig { name, namespace, duration, renew_deadline, retry_period }
-}
-
-/// Starts the tasks that write addresses, statuses and Events.
-fn write(
-    tasks: &mut Tasks,
-    services: &ServicesConfig,
-    (pool, interface): (Option<watch::Receiver<Pool>>, &str),
-    writer: ServiceWriter,
-    placements: &watch::Receiver<Arc<Placements>>,
-) {
-    let nodes = services.for_all().map_or(Nodes::All, |lease| Nodes::Holder(lease.lease()));
-    tasks.spawn("Service DHCP client", DhcpLeaser { nodes, interface: interface.into(), writer: writer.clone() }.run());
-    let duty = Reporting::new(placements.clone());
-    tasks.spawn("Service Event recorder", writer.clone().record_events(duty.clone()));
-    if let (Some(pool), Some(lease)) = (pool, &services.lease) {
-        let allocator = Allocator {
-            lease: lease.lease(),
-            config: services.clone(),
-            pool,
-            writer: writer.clone(),
-            refused: BTreeMap::new(),
-        };
-        tasks.spawn("IP allocator", allocator.run());
-    }
-    if services.writes_status {
-        tasks.spawn("Service status writer", writer.write_statuses(duty));
+    LeaseConfig {
+        name: SERVICES_LEASE.default.to_owned(),
+        namespace: "kube-system".to_owned(),
+        duration: Duration::from_secs(5),
+        renew_deadline: Duration::from_secs(3),
+        retry_period: Duration::from_secs(1),
     }
 }
 
@@ -214,7 +261,7 @@ fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> wat
     let (neighbours, neighbours_rx) = watch::channel(Vec::new());
     let own = config.node_name.clone();
     let port = config.http.filter(|http| !http.ip().is_loopback()).map(|http| http.port());
-    let of = move |(node, addresses): (String, Vec<IpAddr>)| {
+    let neighbour = move |(node, addresses): (String, Vec<IpAddr>)| {
         let reason = "leader election is disabled; see the node's status page".to_owned();
         let page = addresses.first().zip(port).map(|(ip, port)| page_at(SocketAddr::new(*ip, port)));
         Neighbour { node, condition: Condition { fitness: Fitness::Unknown, reason, ..Condition::default() }, page }
@@ -222,7 +269,7 @@ fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> wat
     tokio::spawn(async move {
         while nodes.changed().await.is_ok() {
             let others = nodes.borrow_and_update().clone().unwrap_or_default();
-            publish::set(&neighbours, others.into_iter().filter(|(node, _)| *node != own).map(&of).collect());
+            publish::set(&neighbours, others.into_iter().filter(|(node, _)| *node != own).map(&neighbour).collect());
         }
     });
     neighbours_rx
@@ -232,7 +279,8 @@ fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> wat
 async fn watch_host(
     node: String,
     mut api: Endpoints,
-    (mut nodes, mut placements): (watch::Receiver<NodeAddresses>, watch::Receiver<Arc<Placements>>),
+    mut nodes: watch::Receiver<NodeAddresses>,
+    mut placements: watch::Receiver<Arc<Placements>>,
     NodeState { mut links, mut served, vips: mut own, mut peers, .. }: NodeState,
     host: watch::Sender<HostState>,
 ) {
@@ -245,34 +293,24 @@ async fn watch_host(
             routes = gateways().await.unwrap_or_default();
             poll_at = now() + GATEWAY_POLL_INTERVAL;
         }
-        let (addresses, floating, interfaces) = {
-            let links = links.borrow_and_update();
-            let names = links.values().flat_map(Link::names).cloned().collect();
-            (links.values().flat_map(Link::own).collect(), links.values().flat_map(Link::floating).collect(), names)
-        };
+
+        let mut state = link_state(&links.borrow_and_update());
+        state.node.clone_from(&node);
+        state.nodes = nodes.borrow_and_update().as_ref().map(|nodes| nodes.values().flatten().copied().collect());
+        state.peers = peers.borrow_and_update().keys().map(|key| key.host.clone()).collect();
         let remote = placements.borrow_and_update().conflicts.clone();
-        let (bound, answered_elsewhere) = bindings_and_conflicts(&served.borrow_and_update(), remote, &mut since);
-        let next = since.values().map(|since| *since + CONFLICT_GRACE).filter(|at| *at > now()).min();
-        let peers_now: BTreeSet<PeerHost> = peers.borrow_and_update().keys().map(|key| key.host.clone()).collect();
-        let routers = peers_now.iter().filter_map(PeerHost::address);
-        let vips = own.borrow_and_update().clone().into_iter().map(|vip| (vip, ReservedBy::ControlPlane));
-        let routers = routers.chain(routes.iter().copied()).map(|router| (router, ReservedBy::Router));
+        (state.bound, state.answered_elsewhere) =
+            bindings_and_conflicts(&served.borrow_and_update(), remote, &mut since);
+
         // A namespaced endpoint watch does not include the API servers.
-        let servers = api.servers().into_iter().filter_map(|server| server.parse().ok());
-        let servers = servers.map(|server: SocketAddr| (server.ip(), ReservedBy::ApiServer));
-        let reserved = servers.chain(routers).chain(vips).collect();
-        let all = HostState {
-            node: node.clone(),
-            addresses,
-            floating,
-            bound,
-            peers: peers_now,
-            interfaces,
-            reserved,
-            nodes: nodes.borrow_and_update().as_ref().map(|nodes| nodes.values().flatten().copied().collect()),
-            answered_elsewhere,
-        };
-        publish::set(&host, all);
+        let servers = api.servers().into_iter().filter_map(|server| server.parse::<SocketAddr>().ok());
+        state.reserved.extend(servers.map(|server| (server.ip(), ReservedBy::ApiServer)));
+        let routers = state.peers.iter().filter_map(PeerHost::address).chain(routes.iter().copied());
+        state.reserved.extend(routers.map(|router| (router, ReservedBy::Router)));
+        state.reserved.extend(own.borrow_and_update().iter().map(|vip| (*vip, ReservedBy::ControlPlane)));
+        publish::set(&host, state);
+
+        let next = since.values().map(|since| *since + CONFLICT_GRACE).filter(|at| *at > now()).min();
         let more = tokio::select! {
             more = links.changed() => {
                 poll_at = now();
@@ -292,6 +330,16 @@ async fn watch_host(
     }
 }
 
+/// The part of the host state that comes from the interfaces.
+fn link_state(links: &Links) -> HostState {
+    HostState {
+        addresses: links.values().flat_map(Link::own).collect(),
+        floating: links.values().flat_map(Link::floating).collect(),
+        interfaces: links.values().flat_map(Link::names).cloned().collect(),
+        ..HostState::default()
+    }
+}
+
 /// Returns the bound addresses and the lasting address conflicts. `all` holds the conflicts that other nodes have
 /// detected, and `since` tracks when each conflict began.
 fn bindings_and_conflicts(
@@ -305,7 +353,7 @@ fn bindings_and_conflicts(
     for address in all.keys() {
         since.entry(*address).or_insert_with(now);
     }
-    let is_so = |address: &IpAddr| since.get(address).is_some_and(|since| now() >= *since + CONFLICT_GRACE);
-    let elsewhere = all.into_iter().filter(|(address, _)| is_so(address)).collect();
+    let is_lasting = |address: &IpAddr| since.get(address).is_some_and(|since| now() >= *since + CONFLICT_GRACE);
+    let elsewhere = all.into_iter().filter(|(address, _)| is_lasting(address)).collect();
     (served.bound.iter().map(|vip| vip.address()).collect(), elsewhere)
 }

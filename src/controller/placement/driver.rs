@@ -1,8 +1,9 @@
 //! Runs the placement agent: sends its requests, feeds it the node's state, and publishes the resulting claims.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 use tokio::sync::watch;
 
+use super::log::{self, StateLogger};
 use super::output::{Output, Renderer};
 use super::profile::{self, ProfileInputs};
 use super::proxy::{self, Proxy};
@@ -23,15 +25,15 @@ use crate::base::time::Instant;
 use crate::base::vip::{
     Condition, Facts, Fitness, Interface, Leftovers, Mandate, Nodes, ObjectName, Owner, Peering, Tenure,
 };
+use crate::controller::Asked;
 use crate::controller::pacer::Pacer;
 use crate::controller::reconciled::Reconciled;
-use crate::controller::{Asked, Verdict};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::candidates::GONE_AFTER;
 use crate::ownership::election::fence::standby_prepend;
 use crate::ownership::election::groups::{ElectionState, Elections, Leases, Standing};
 use crate::ownership::election::store::{LeaseStore, RENEWALS, SharedStore};
-use crate::ownership::election::{Census, Holder, Leadership, last_choice, moment};
+use crate::ownership::election::{Census, Holder, Leadership, moment};
 use crate::ownership::liveness::Medium;
 use crate::ownership::node_state::NodeState;
 use crate::ownership::placement::Placements;
@@ -40,13 +42,13 @@ use crate::ownership::placement::agent::{
 };
 use crate::ownership::placement::choice::Strategy;
 use crate::ownership::placement::demand::Demand;
-use crate::ownership::placement::duties::LocalState;
 use crate::ownership::placement::heartbeats::Heartbeats;
 use crate::ownership::placement::membership::{RequestFailure, Response};
 use crate::ownership::placement::records::Records;
 use crate::ownership::placement::report::{MemberState, Profile};
 use crate::ownership::placement::role::Role;
 use crate::ownership::placement::shutdown::{Handle, Reply, Stage};
+use crate::ownership::session::worst_preference;
 use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
 
 /// The channels between placement and the rest of the Service controller.
@@ -57,6 +59,7 @@ pub(crate) struct Channels {
     pub(crate) placements: watch::Sender<Arc<Placements>>,
     pub(crate) leases: watch::Sender<Leases>,
     pub(crate) facts: watch::Sender<Facts>,
+    pub(crate) node_state: NodeState,
 }
 
 /// Placement before the elections and the health monitor have started.
@@ -75,18 +78,21 @@ pub(crate) struct PlacementSetup {
     records: Records,
     store: SharedStore,
     channels: Channels,
-    node_state: NodeState,
 }
 
 impl PlacementSetup {
     /// `lease` names the records and gives their timers. `interface` is the default interface.
     pub(crate) fn new(
-        (config, features, services): (&Config, &Features, &ServicesConfig),
+        config: &Config,
+        features: &Features,
+        services: &ServicesConfig,
         lease: &LeaseConfig,
         interface: &str,
-        (store, channels, node_state): (SharedStore, Channels, NodeState),
+        store: SharedStore,
+        channels: Channels,
     ) -> Self {
-        let (bgp, medium) = (config.bgp.is_on.then_some(&config.bgp), Medium::of(config));
+        let bgp = config.bgp.is_on.then_some(&config.bgp);
+        let medium = Medium::of(config);
         let strategy = match services.election {
             _ if !config.places_services() => None,
             Election::None => None,
@@ -98,15 +104,26 @@ impl PlacementSetup {
             Interface::Named(name) => name,
             Interface::Usual | Interface::None => interface,
         };
+
         let stale_seconds = bgp.map_or(0, |bgp| stale_bound(Some(bgp.hold_time)).as_secs());
-        let node = config.node_name.clone();
+
         let fence = match bgp.and_then(|bgp| bgp.as_path_fence) {
             None if !features.detects_path_fence => Some(0),
             step => step,
         };
-        let (instance, has_holdover) = (String::new(), features.services_holdover);
+        let settings = AgentSettings {
+            lease: lease.clone(),
+            node: config.node_name.clone(),
+            // Known once the elections have started.
+            instance: String::new(),
+            strategy,
+            fence,
+            medium,
+            has_holdover: features.services_holdover,
+        };
+
         Self {
-            settings: AgentSettings { lease: lease.clone(), node, instance, strategy, fence, medium, has_holdover },
+            settings,
             services: services.clone(),
             fixed: Profile {
                 interface: interface.to_owned(),
@@ -114,15 +131,14 @@ impl PlacementSetup {
                 stale_seconds,
                 ..Profile::default()
             },
-            peering: node_state.watch_peering(config),
-            silent_sessions: node_state.watch_silent_sessions(),
+            peering: channels.node_state.watch_peering(config),
+            silent_sessions: channels.node_state.watch_silent_sessions(),
             honors_exclude_label: features.honors_exclude_label,
             proxy: features.kube_proxy_health,
             standby: bgp.filter(|bgp| bgp.standby).map(|bgp| standby_prepend(bgp.as_path_fence)),
             records: Records::new(lease, services),
             store,
             channels,
-            node_state,
         }
     }
 
@@ -142,11 +158,12 @@ impl PlacementSetup {
         if let Some(address) = self.proxy {
             tasks.spawn("kube-proxy health check", proxy::monitor(address, proxy_tx));
         }
+
         self.settings.instance.clone_from(&standing.services.instance);
         let (handle, stage, reply) = Handle::new(self.settings.lease.duration);
         let driver = Driver {
             agent: Agent::new(self.settings.clone()),
-            heartbeats: Heartbeats::new(&self.node_state.liveness, self.records.clone(), &self.settings.node),
+            heartbeats: Heartbeats::new(&self.channels.node_state.liveness, self.records.clone(), &self.settings.node),
             member: Slot::Idle((self.store.session(RENEWALS), None)),
             coordinator: Slot::Idle(self.store.session("placement")),
             watch: None,
@@ -161,7 +178,7 @@ impl PlacementSetup {
             profile: None,
             output: Output::default(),
             lingers: false,
-            logged: (PlacementMode::Pending, None),
+            logger: StateLogger::new(),
             setup: self,
         };
         tasks.spawn("Service placement", driver.run());
@@ -173,8 +190,8 @@ impl PlacementSetup {
         match self.settings.strategy {
             None => false,
             Some(Strategy::Pack) => {
-                nodes.lease().map(ObjectName::parts)
-                    == Some((&self.settings.lease.namespace, &self.settings.lease.name))
+                let lease = &self.settings.lease;
+                nodes.lease().is_some_and(|name| name.parts() == (&lease.namespace, &lease.name))
             }
             Some(Strategy::Spread) => nodes.lease().is_some(),
         }
@@ -205,10 +222,11 @@ impl<S: Send + 'static, R: 'static> Slot<S, R> {
     }
 }
 
-/// Waits until `rested`, and then for one of the changes that are continuous while many Services change. Cancel-safe.
-async fn churn<A, B>(
+/// Waits until `resume_at`, and then for one of the changes that are continuous while many Services change. Cancel-safe.
+async fn churn(
     reconciled: &mut watch::Receiver<Arc<Reconciled>>,
-    (served, peers): (&mut watch::Receiver<A>, &mut watch::Receiver<B>),
+    served: &mut watch::Receiver<impl Sized>,
+    peers: &mut watch::Receiver<impl Sized>,
     is_elected: bool,
     resume_at: Instant,
 ) {
@@ -230,6 +248,26 @@ fn holders(elections: &Elections) -> impl PartialEq + use<> {
         Leadership::Follower { holder, .. } => (lease.clone(), state.holder, None, holder.clone()),
     };
     elections.all.iter().map(holder).collect::<Vec<_>>()
+}
+
+/// The election for the Services lease, whose holder is the coordinator.
+#[derive(Clone, Copy, Debug)]
+struct ServicesLease {
+    holder: Holder,
+    /// The term, if this node holds the lease and is not handing it over.
+    term: Option<u64>,
+}
+
+impl ServicesLease {
+    const UNKNOWN: Self = Self { holder: Holder::Unknown, term: None };
+
+    const fn of(election: &ElectionState) -> Self {
+        let term = match &election.leadership {
+            Leadership::Held { term, successor: None, .. } => Some(*term),
+            Leadership::Held { .. } | Leadership::Follower { .. } => None,
+        };
+        Self { holder: election.holder, term }
+    }
 }
 
 struct Driver {
@@ -254,14 +292,16 @@ struct Driver {
     output: Output,
     /// Whether this node's addresses stay bound after the process exits.
     lingers: bool,
-    logged: (PlacementMode, Option<RequestFailure>),
+    logger: StateLogger,
 }
 
 impl Driver {
     async fn run(mut self) -> io::Result<()> {
-        let (mut timer, mut is_changed) = (Timer::new()?, true);
+        let mut timer = Timer::new()?;
+        let mut is_changed = true;
         let is_elected = self.agent.settings().strategy.is_some();
-        let (mut pacer, mut known) = (Pacer::new(), holders(&self.elections.borrow()));
+        let mut pacer = Pacer::new();
+        let mut known = holders(&self.elections.borrow());
         loop {
             let start = now();
             let deadline = self.step(is_changed);
@@ -270,8 +310,8 @@ impl Driver {
             }
             // A task whose inputs are always ready keeps its worker. Renewals need it for I/O and for the announcer.
             tokio::task::yield_now().await;
-            let (Channels { reconciled, inventory, .. }, state) =
-                (&mut self.setup.channels, &mut self.setup.node_state);
+
+            let Channels { reconciled, inventory, node_state: state, .. } = &mut self.setup.channels;
             is_changed = tokio::select! {
                 response = self.member.result() => {
                     self.update_evidence();
@@ -290,12 +330,15 @@ impl Driver {
                 Ok(()) = self.heartbeats.evidence.changed(), if is_elected => false,
                 Ok(()) = inventory.changed() => true,
                 Ok(()) = state.links.changed() => true,
-                () = churn(reconciled, (&mut state.served, &mut state.peers), is_elected, pacer.end()) => true,
+                () = churn(reconciled, &mut state.served, &mut state.peers, is_elected, pacer.end()) => true,
                 Ok(()) = self.condition.changed() => true,
                 Ok(()) = self.proxy.changed() => true,
                 Ok(()) = self.setup.silent_sessions.changed() => true,
                 Ok(()) = self.setup.peering.changed() => true,
-                Ok(()) = self.elections.changed() => std::mem::replace(&mut known, holders(&self.elections.borrow())) != known,
+                Ok(()) = self.elections.changed() => {
+                    let previous = std::mem::replace(&mut known, holders(&self.elections.borrow()));
+                    known != previous
+                }
                 Ok(()) = self.census.changed() => true,
                 Ok(()) = self.stage.changed() => true,
                 () = timer.until(deadline) => false,
@@ -304,43 +347,50 @@ impl Driver {
     }
 
     /// Runs the agent and publishes its results. Returns its deadline.
-    fn step(&mut self, is_changed: bool) -> Option<Instant> {
-        let reconciled = self.setup.channels.reconciled.borrow().clone();
-        let inventory = self.setup.channels.inventory.borrow().clone();
-        let stage = *self.stage.borrow();
+    fn step(&mut self, are_inputs_changed: bool) -> Option<Instant> {
+        let reconciled = publish::get(&self.setup.channels.reconciled);
+        let inventory = publish::get(&self.setup.channels.inventory);
+        let stage = publish::get(&self.stage);
         self.update_evidence();
-        if is_changed {
+        if are_inputs_changed {
             self.profile = inventory.as_ref().and_then(|inventory| self.observe(&reconciled, inventory, stage));
             self.agent.invalidate();
         }
         if stage == Stage::Release {
             self.agent.release();
         }
+
         let inventory = inventory.unwrap_or_default();
-        let (actions, is_holder) = self.poll(&reconciled, &inventory);
+        let lease = self.services_lease();
+        let actions = self.poll(&reconciled, &inventory, lease);
         let deadline = actions.deadline;
-        let is_changed = is_changed || actions.is_changed;
+        let is_changed = are_inputs_changed || actions.is_changed;
+        let is_holder = lease.term.is_some();
+
         if self.agent.settings().strategy.is_some() {
             self.heartbeats.follow(&self.agent, is_changed, actions.command.as_ref());
         }
-        self.watch.take_if(|_| actions.is_watch_stale);
+        if actions.is_watch_stale {
+            self.watch = None;
+        }
         self.send(actions, is_holder);
         self.update_watch(is_holder);
+
         if is_changed {
-            let (setup, profile) = (&self.setup, self.profile.as_ref());
-            let is_placed = &|nodes: &Nodes| setup.is_placed(nodes);
-            let view = Renderer {
+            let renderer = Renderer {
                 now: now(),
                 agent: &self.agent,
                 reconciled: &reconciled,
                 inventory: &inventory,
-                profile,
-                is_placed,
+                profile: self.profile.as_ref(),
+                is_placed: &|nodes| self.setup.is_placed(nodes),
             };
-            let output = view.render();
+            let output = renderer.render();
             self.publish(output);
         }
-        self.follow(stage);
+        self.decide_lingering(stage);
+        self.renew_mandates();
+        self.report_shutdown(stage);
         deadline
     }
 
@@ -351,81 +401,86 @@ impl Driver {
     }
 
     fn observe(&self, reconciled: &Reconciled, inventory: &Inventory, stage: Stage) -> Option<Profile> {
+        if reconciled.asked.is_incomplete {
+            return None;
+        }
+
         let Condition { fitness, heard_by, .. } = publish::get(&self.condition);
         let observed = ProfileInputs {
             fitness,
             sessions: heard_by.saturating_sub(publish::get(&self.setup.silent_sessions)),
             peering: publish::get(&self.setup.peering),
-            proxy: *self.proxy.borrow(),
+            proxy: publish::get(&self.proxy),
             node: &self.agent.settings().node,
             inventory,
             honors_exclude_label: self.setup.honors_exclude_label,
             is_leaving: stage != Stage::Run,
-            links: &self.setup.node_state.links.borrow(),
+            links: &publish::get(&self.setup.channels.node_state.links),
             demands: &reconciled.demands,
         };
-        observed.profile(&self.setup.fixed).filter(|_| !reconciled.asked.is_incomplete)
+        observed.profile(&self.setup.fixed)
     }
 
-    /// Polls the agent. Also returns whether this node holds the Services lease.
-    fn poll(&mut self, reconciled: &Reconciled, inventory: &Inventory) -> (Actions, bool) {
-        let (setup, elections) = (&self.setup, self.elections.borrow());
-        let main = elections.all.get(&setup.settings.lease.lease()).filter(|_| setup.settings.strategy.is_some());
-        let term = match main.map(|main| &main.leadership) {
-            Some(Leadership::Held { term, successor: None, .. }) => Some(*term),
-            Some(Leadership::Held { .. } | Leadership::Follower { .. }) | None => None,
-        };
-        let (verdicts, problems) = (std::cell::OnceCell::new(), std::cell::OnceCell::new());
-        let nodes = |demand: &Demand| {
-            let all = || reconciled.asked.verdicts.iter().map(|Verdict { name, nodes, .. }| (name, nodes));
-            verdicts.get_or_init(|| all().collect::<BTreeMap<_, _>>()).get(&demand.service).copied()
-        };
-        let lease_holder = &|demand: &Demand| match &elections.all.get(nodes(demand)?.lease()?)?.leadership {
-            Leadership::Held { .. } => Some(setup.settings.node.clone()),
-            Leadership::Follower { holder, .. } => holder.clone(),
-        };
-        let (served, peers) = (setup.node_state.served.borrow(), setup.node_state.peers.borrow());
-        let local = &|address: IpAddr| {
-            let all = || reconciled.demands.iter().map(|one| (one.address, one.local_problem.as_ref()));
-            let problem = problems.get_or_init(|| all().collect::<BTreeMap<_, _>>()).get(&address);
-            match (problem, profile::local(address, &served, &peers)) {
-                (Some(Some(text)), _) => LocalState::Failed((*text).clone()),
-                (None, LocalState::Absent) => {
-                    LocalState::Failed("the node reserves the address, or has not seen its Service".into())
-                }
-                (_, state) => state,
-            }
-        };
+    /// The current state of the Services lease.
+    fn services_lease(&self) -> ServicesLease {
+        if self.setup.settings.strategy.is_none() {
+            return ServicesLease::UNKNOWN;
+        }
+        let name = self.setup.settings.lease.lease();
+        self.elections.borrow().all.get(&name).map_or(ServicesLease::UNKNOWN, ServicesLease::of)
+    }
+
+    fn poll(&mut self, reconciled: &Reconciled, inventory: &Inventory, lease: ServicesLease) -> Actions {
+        let setup = &self.setup;
+
+        // A planning pass can be long, so it works on copies and blocks no publisher. Most polls need none of them.
+        let elections = LazyCell::new(|| publish::get(&self.elections));
+        let served = LazyCell::new(|| publish::get(&setup.channels.node_state.served));
+        let peers = LazyCell::new(|| publish::get(&setup.channels.node_state.peers));
+        let nodes: LazyCell<BTreeMap<_, _>, _> =
+            LazyCell::new(|| reconciled.asked.verdicts.iter().map(|verdict| (&verdict.name, &verdict.nodes)).collect());
+        let demands: LazyCell<BTreeMap<_, _>, _> =
+            LazyCell::new(|| reconciled.demands.iter().map(|demand| (demand.address, demand)).collect());
+
+        // With a single Services lease, a Service may still have a dedicated one, and is then not placed.
         let has_dedicated = setup.services.leases_on_demand && setup.services.election == Election::One;
-        let is_placed = |demand: &&Demand| nodes(demand).is_some_and(|nodes| setup.is_placed(nodes));
+        let is_placed = |demand: &&Demand| nodes.get(&demand.service).is_some_and(|nodes| setup.is_placed(nodes));
         let placed: Option<Vec<Demand>> =
             has_dedicated.then(|| reconciled.demands.iter().filter(is_placed).cloned().collect());
+
         let inputs = AgentInputs {
             profile: self.profile.as_ref(),
             demands: placed.as_deref().unwrap_or(&reconciled.demands),
             inventory,
-            holder: main.map_or(Holder::Unknown, |main| main.holder),
-            term,
-            census: *self.census.borrow(),
-            local,
-            lease_holder,
+            holder: lease.holder,
+            term: lease.term,
+            census: publish::get(&self.census),
+            local: &|address| profile::local_state(address, demands.get(&address).copied(), &served, &peers),
+            lease_holder: &|demand| {
+                let lease = nodes.get(&demand.service)?.lease()?;
+                match &elections.all.get(lease)?.leadership {
+                    Leadership::Held { .. } => Some(setup.settings.node.clone()),
+                    Leadership::Follower { holder, .. } => holder.clone(),
+                }
+            },
         };
-        (self.agent.poll(moment(), &inputs), term.is_some())
+        self.agent.poll(moment(), &inputs)
     }
 
     fn send(&mut self, Actions { request, command, .. }: Actions, is_holder: bool) {
         if let Some(request) = request {
-            let (records, node) = (self.setup.records.clone(), self.agent.settings().node.clone());
+            let records = self.setup.records.clone();
+            let node = self.agent.settings().node.clone();
             self.member.start(|(mut store, mut last)| {
                 Box::pin(async move {
-                    let response = records.send(store.as_mut(), &mut last, (&node, is_holder), request).await;
+                    let response = records.send(store.as_mut(), &mut last, &node, is_holder, request).await;
                     ((store, last), response)
                 })
             });
         }
         if let Some(command) = command {
             let records = self.setup.records.clone();
-            super::log::command(&command, self.agent.plan());
+            log::command(&command, self.agent.plan());
             self.coordinator.start(|mut store| {
                 Box::pin(async move {
                     let result = records.execute(store.as_mut(), command).await;
@@ -443,6 +498,7 @@ impl Driver {
         let idle = if has_heartbeat { self.agent.settings().lease.duration } else { GONE_AFTER };
         publish::set(&self.idle, idle);
         publish::set(&self.observes, scope != Some(WatchScope::Broadcast));
+
         if scope != self.watch.as_ref().map(|(scope, _)| *scope) {
             let store = || self.setup.store.session("placement watch");
             self.watch = scope.map(|scope| (scope, self.setup.records.watch(store(), scope, self.idle.subscribe())));
@@ -451,15 +507,16 @@ impl Driver {
     }
 
     fn publish(&mut self, mut output: Output) {
-        super::log::state(&self.agent, &mut self.logged);
-        output.placements.problem = super::log::problem(&self.agent);
-        let is_changed = !Arc::ptr_eq(&self.output.asked, &output.asked) && self.output.asked != output.asked;
+        self.logger.log_changes(&self.agent);
+        output.placements.problem = log::problem(&self.agent);
         let Channels { asked, placements, leases, facts, .. } = &self.setup.channels;
-        let main = self.setup.services.lease.iter().filter(|_| self.agent.settings().strategy.is_some());
-        let global = main.chain(self.setup.services.for_all()).map(|lease| (lease.lease(), None));
-        publish::set(leases, global.chain(output.asked.leases.clone()).collect());
+        publish::set(leases, self.leases(&output));
+
+        // The outputs are large, so each channel is updated only if its part has changed.
+        let is_changed = !Arc::ptr_eq(&self.output.asked, &output.asked) && self.output.asked != output.asked;
         let has_other_claims = is_changed && self.output.asked.claims != output.asked.claims;
         if has_other_claims || facts.borrow().is_incomplete != output.asked.is_incomplete {
+            // Claims and their mandates change in one step, so that the announcer never sees one without the other.
             let mandates = self.mandates(&output);
             facts.send_modify(|facts| {
                 facts.is_incomplete = output.asked.is_incomplete;
@@ -468,6 +525,7 @@ impl Driver {
                 facts.mandates.extend(mandates);
             });
         }
+
         let is_moved = **placements.borrow() != output.placements;
         if is_moved {
             placements.send_replace(Arc::new(output.placements.clone()));
@@ -479,48 +537,101 @@ impl Driver {
         self.output = output;
     }
 
+    /// The leases whose elections this node takes part in.
+    fn leases(&self, output: &Output) -> Leases {
+        let services = &self.setup.services;
+        let mut leases = Leases::new();
+        if self.agent.settings().strategy.is_some()
+            && let Some(lease) = &services.lease
+        {
+            leases.insert(lease.lease(), None);
+        }
+        if let Some(lease) = services.for_all() {
+            leases.insert(lease.lease(), None);
+        }
+        leases.extend(output.asked.leases.clone());
+        leases
+    }
+
     fn mandates(&self, output: &Output) -> Vec<(Nodes, Mandate)> {
-        let (membership, standby, at) = (self.agent.membership(), self.standby(), now());
-        let mandate = |role: &Role| match role.mandate(at, &self.agent, standby) {
-            _ if membership.has_local_twin() => Mandate::Silent(Leftovers::Foreign),
-            _ if membership.is_taken() => Mandate::Silent(Leftovers::Remove),
+        let standby = self.standby();
+        let now = now();
+        output.roles.iter().map(|(nodes, role)| (nodes.clone(), self.mandate(now, *role, standby))).collect()
+    }
+
+    fn mandate(&self, now: Instant, role: Role, standby: Option<Mandate>) -> Mandate {
+        // Another process has this node's name. If it runs on this host, the bound addresses belong to it.
+        let membership = self.agent.membership();
+        if membership.has_local_twin() {
+            return Mandate::Silent(Leftovers::Foreign);
+        }
+        if membership.is_taken() {
+            return Mandate::Silent(Leftovers::Remove);
+        }
+
+        match role.mandate(now, &self.agent, standby) {
+            // The addresses stay bound for the next process.
             Mandate::Speak { term: Some(_), .. } if self.lingers => Mandate::Silent(Leftovers::Foreign),
             mandate => mandate,
-        };
-        output.roles.iter().map(|(nodes, role)| (nodes.clone(), mandate(role))).collect()
+        }
     }
 
     /// The mandate for standby routes. They last as long as those of the Services lease would.
     fn standby(&self) -> Option<Mandate> {
-        let prepend = self.setup.standby.filter(|_| self.condition.borrow().fitness == Fitness::Fit)?;
+        let prepend = self.setup.standby?;
+        if self.condition.borrow().fitness != Fitness::Fit {
+            return None;
+        }
         let main = self.setup.channels.facts.borrow().mandate(&Nodes::Holder(self.agent.settings().lease.lease()));
         let Mandate::Speak { until, .. } = main else { return None };
-        Some(Mandate::Speak { until, term: None, tenure: Tenure::Settled, preference: last_choice(prepend) })
+        Some(Mandate::Speak { until, term: None, tenure: Tenure::Settled, preference: worst_preference(prepend) })
     }
 
-    /// Renews the mandates, and carries out the shutdown.
-    fn follow(&mut self, stage: Stage) {
-        let (agent, previous) = (&self.agent, *self.reply.borrow());
-        let is_entitled = agent.membership().until().is_some_and(|until| now() < until);
-        if stage == Stage::Stop && matches!(previous, Reply::Running | Reply::HandedOver) {
-            self.lingers = agent.settings().medium.uses_arp() && is_entitled && self.output.is_serving();
+    /// Decides, once, whether the addresses without a successor stay bound after the process exits.
+    fn decide_lingering(&mut self, stage: Stage) {
+        let is_undecided = matches!(*self.reply.borrow(), Reply::Running | Reply::HandedOver);
+        if stage == Stage::Stop && is_undecided {
+            self.lingers = self.agent.settings().medium.uses_arp() && self.is_entitled() && self.output.is_serving();
         }
+    }
+
+    fn is_entitled(&self) -> bool {
+        self.agent.membership().until().is_some_and(|until| now() < until)
+    }
+
+    fn renew_mandates(&self) {
         let mandates = self.mandates(&self.output);
         self.setup.channels.facts.send_if_modified(|facts| {
-            mandates
-                .into_iter()
-                .fold(false, |changed, (nodes, one)| changed | (facts.mandates.insert(nodes, one) != Some(one)))
+            let mut is_changed = false;
+            for (nodes, mandate) in mandates {
+                is_changed |= facts.mandates.insert(nodes, mandate) != Some(mandate);
+            }
+            is_changed
         });
-        let node = agent.settings().node.as_str();
-        let is_stranded = agent.plan().is_some_and(|plan| plan.stranded.contains(node));
-        let is_handed_over = !is_entitled || agent.duties().values().all(|duty| is_stranded && duty.limit.is_none());
-        let is_released = agent.membership().stored_state() == Some(MemberState::Revoked) || agent.failure().is_some();
+    }
+
+    /// Reports how far the shutdown has come.
+    fn report_shutdown(&self, stage: Stage) {
         let reply = match stage {
-            Stage::HandOver if is_handed_over => Reply::HandedOver,
-            Stage::Release if is_released || self.profile.is_none() || agent.membership().is_taken() => Reply::Released,
+            Stage::HandOver if self.is_handed_over() => Reply::HandedOver,
+            Stage::Release if self.is_released() => Reply::Released,
             Stage::Stop | Stage::Release => Reply::Stopped { lingers: self.lingers },
-            Stage::Run | Stage::HandOver => previous,
+            Stage::Run | Stage::HandOver => return,
         };
         publish::set(&self.reply, reply);
+    }
+
+    /// Whether every address that has a successor has moved.
+    fn is_handed_over(&self) -> bool {
+        let node = self.agent.settings().node.as_str();
+        let is_stranded = self.agent.plan().is_some_and(|plan| plan.stranded.contains(node));
+        !self.is_entitled() || self.agent.duties().values().all(|duty| is_stranded && duty.limit.is_none())
+    }
+
+    /// Whether this node's epoch has ended, or waiting for that is pointless.
+    fn is_released(&self) -> bool {
+        let membership = self.agent.membership();
+        let cannot_write = self.agent.failure().is_some() || self.profile.is_none() || membership.is_taken();
+        membership.stored_state() == Some(MemberState::Revoked) || cannot_write
     }
 }

@@ -29,35 +29,61 @@ pub(super) fn command(command: &Command, current: Option<&Plan>) {
 }
 
 /// Logs a change of mode, and a new denial. The store logs connection errors.
-pub(super) fn state(agent: &Agent, (mode, denial): &mut (PlacementMode, Option<RequestFailure>)) {
-    match (std::mem::replace(mode, agent.mode()), agent.mode()) {
-        (PlacementMode::Pending | PlacementMode::Placed, PlacementMode::Leases) => tracing::info!(
+pub(super) struct StateLogger {
+    mode: PlacementMode,
+    is_denied: bool,
+}
+
+impl StateLogger {
+    pub(super) const fn new() -> Self {
+        Self { mode: PlacementMode::Pending, is_denied: false }
+    }
+
+    pub(super) fn log_changes(&mut self, agent: &Agent) {
+        if self.mode != agent.mode() {
+            self.mode = agent.mode();
+            log_mode(self.mode);
+        }
+
+        let Some(RequestFailure::Denied(reason)) = agent.failure() else {
+            self.is_denied = false;
+            return;
+        };
+        if !self.is_denied {
+            self.is_denied = true;
+            log_denial(agent, reason);
+        }
+    }
+}
+
+fn log_mode(mode: PlacementMode) {
+    match mode {
+        PlacementMode::Leases => tracing::info!(
             event = "placement_suspended",
             "Service addresses follow leases, for compatibility with kube-vip or an older vipcast"
         ),
-        (PlacementMode::Pending | PlacementMode::Leases, PlacementMode::Placed) => {
-            tracing::info!(event = "placement_active", "Service addresses follow the placement plan");
+        PlacementMode::Placed => {
+            tracing::info!(event = "placement_active", "Service addresses follow the placement plan")
         }
-        _ => {}
+        PlacementMode::Pending => {}
     }
-    let current = agent.failure().filter(|failure| matches!(failure, RequestFailure::Denied(_))).cloned();
-    match &current {
-        Some(RequestFailure::Denied(reason)) if denial.is_none() && agent.settings().strategy.is_some() => {
-            tracing::warn!(
-                reason,
-                event = "placement_denied",
-                "cannot write the Leases for Service placement; this node serves no placed address. If no node can, \
+}
+
+fn log_denial(agent: &Agent, reason: &str) {
+    if agent.settings().strategy.is_some() {
+        tracing::warn!(
+            reason,
+            event = "placement_denied",
+            "cannot write the Leases for Service placement; this node serves no placed address. If no node can, \
              addresses follow the Services lease. Check that the account may get, create and update leases"
-            )
-        }
-        Some(RequestFailure::Denied(reason)) if denial.is_none() => tracing::info!(
+        );
+    } else {
+        tracing::info!(
             reason,
             event = "placement_denied",
             "cannot write this node's member Lease; unhealthy nodes keep advertising Services"
-        ),
-        _ => {}
+        );
     }
-    *denial = current;
 }
 
 /// Why placement does not work on this node, for the status.

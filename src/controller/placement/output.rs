@@ -20,25 +20,32 @@ use crate::ownership::placement::report::{Impairment, Penalty, Profile};
 use crate::ownership::placement::role::Role;
 
 /// The inputs of one rendering.
-pub(super) struct Renderer<'a> {
-    pub(super) now: Instant,
-    pub(super) agent: &'a Agent,
-    pub(super) reconciled: &'a Reconciled,
-    pub(super) inventory: &'a Inventory,
-    pub(super) profile: Option<&'a Profile>,
+pub(crate) struct Renderer<'a> {
+    pub(crate) now: Instant,
+    pub(crate) agent: &'a Agent,
+    pub(crate) reconciled: &'a Reconciled,
+    pub(crate) inventory: &'a Inventory,
+    pub(crate) profile: Option<&'a Profile>,
     /// Whether the claims with these nodes are placed. The others keep a dedicated lease.
-    pub(super) is_placed: &'a dyn Fn(&Nodes) -> bool,
+    pub(crate) is_placed: &'a dyn Fn(&Nodes) -> bool,
+}
+
+/// Why this node does not advertise an address that needs no election.
+struct Withheld {
+    reason: String,
+    /// Whether the reason applies to all nodes.
+    is_general: bool,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Output {
-    pub(super) asked: Arc<Asked>,
-    pub(super) roles: BTreeMap<Nodes, Role>,
-    pub(super) placements: Placements,
+pub(crate) struct Output {
+    pub(crate) asked: Arc<Asked>,
+    pub(crate) roles: BTreeMap<Nodes, Role>,
+    pub(crate) placements: Placements,
 }
 
 impl Renderer<'_> {
-    pub(super) fn render(&self) -> Output {
+    pub(crate) fn render(&self) -> Output {
         let asked = &self.reconciled.asked;
         let mut output = match (self.agent.settings().strategy, self.agent.mode()) {
             _ if asked.is_incomplete => Output { asked: asked.clone(), ..Output::default() },
@@ -46,6 +53,7 @@ impl Renderer<'_> {
             (Some(_), PlacementMode::Leases) => self.with_leases(),
             (Some(_), PlacementMode::Pending | PlacementMode::Placed) => self.with_plan(),
         };
+
         let impairments = self.profile.map(|profile| &profile.impairments);
         output.placements.is_disconnected = impairments.is_none_or(|all| all.contains(&Impairment::Disconnected));
         output.placements.turn = self.turn();
@@ -62,51 +70,65 @@ impl Renderer<'_> {
 
     /// Nodes write in the order of their names, ready ones first.
     fn turn(&self) -> Option<usize> {
-        let own = (!self.inventory.get(self.node())?.is_ready, self.node());
-        Some(self.inventory.iter().filter(|(name, node)| (!node.is_ready, name.as_str()) < own).count())
+        let is_ready = self.inventory.get(self.node())?.is_ready;
+        let precedes = |name: &str, other_is_ready: bool| {
+            if other_is_ready == is_ready { name < self.node() } else { other_is_ready }
+        };
+        Some(self.inventory.iter().filter(|(name, node)| precedes(name, node.is_ready)).count())
     }
 
     /// Every node advertises, unless the Service does not select it or a healthier node can serve instead.
     fn without_election(&self) -> Output {
         let asked = &self.reconciled.asked;
-        let mut absent: BTreeMap<(&ObjectName, IpAddr), (String, bool)> = BTreeMap::new();
-        let own = self.inventory.get(self.node()).map(|node| &node.labels);
         // Another node may not have the peers that such a Service selects.
         let selects_peers = |one: &&Verdict| one.wanted.attributes.as_ref().is_some_and(|all| all.peers.is_some());
         let kept: BTreeSet<&ObjectName> = asked.verdicts.iter().filter(selects_peers).map(|one| &one.name).collect();
+        let mut withheld = BTreeMap::new();
         for demand in &self.reconciled.demands {
-            let selector = &demand.hints.selector;
-            let reason = match selector.matches(own) {
-                true if kept.contains(&demand.service) => None,
-                true => {
-                    self.substitute(demand).map(|node| (format!("this node is unhealthy and {node} is not"), false))
-                }
-                false if self.inventory.values().any(|node| selector.matches(Some(&node.labels))) => {
-                    Some((format!("this node does not match {NODE_SELECTOR}"), false))
-                }
-                false => Some((explain(demand, Some(&Obstacle::NotSelected)), true)),
-            };
-            absent.extend(reason.map(|reason| ((&demand.service, demand.address), reason)));
+            if let Some(reason) = self.withhold(demand, !kept.contains(&demand.service)) {
+                withheld.insert((&demand.service, demand.address), reason);
+            }
         }
-        if absent.is_empty() {
+        if withheld.is_empty() {
             return Output { asked: asked.clone(), ..Output::default() };
         }
+
         let mut asked = Asked::clone(asked);
         asked.claims.retain(|claim| match &claim.owner {
-            Owner::Service(name) if claim.nodes == Nodes::All => !absent.contains_key(&(name, claim.vip.address())),
+            Owner::Service(name) if claim.nodes == Nodes::All => !withheld.contains_key(&(name, claim.vip.address())),
             Owner::Service(_) | Owner::ControlPlane => true,
         });
         for verdict in asked.verdicts.iter_mut().filter(|verdict| verdict.nodes == Nodes::All) {
-            let name = verdict.name.clone();
-            let reason = |address: &IpAddr| absent.get(&(&name, *address)).cloned();
-            if let Some((reason, is_general)) = verdict.addresses.iter().find_map(reason) {
-                verdict.served.retain(|address| !absent.contains_key(&(&name, *address)));
-                (verdict.why_not, verdict.is_general) = (Some(reason), is_general);
-                verdict.is_here &= !verdict.served.is_empty();
-                verdict.is_status_wrong = self.reconciled.outdated.contains(&name);
-            }
+            let name = &verdict.name;
+            let Some(first) = verdict.addresses.iter().find_map(|address| withheld.get(&(name, *address))) else {
+                continue;
+            };
+            verdict.why_not = Some(first.reason.clone());
+            verdict.is_general = first.is_general;
+            verdict.served.retain(|address| !withheld.contains_key(&(name, *address)));
+            verdict.is_here &= !verdict.served.is_empty();
+            verdict.is_status_wrong = self.reconciled.outdated.contains(name);
         }
         Output { asked: Arc::new(asked), ..Output::default() }
+    }
+
+    fn withhold(&self, demand: &Demand, may_yield: bool) -> Option<Withheld> {
+        let selector = &demand.hints.selector;
+        if !selector.matches(self.inventory.get(self.node()).map(|node| &node.labels)) {
+            if self.inventory.values().any(|node| selector.matches(Some(&node.labels))) {
+                return Some(Withheld {
+                    reason: format!("this node does not match {NODE_SELECTOR}"),
+                    is_general: false,
+                });
+            }
+            return Some(Withheld { reason: explain(demand, Some(&Obstacle::NotSelected)), is_general: true });
+        }
+
+        if !may_yield {
+            return None;
+        }
+        let node = self.substitute(demand)?;
+        Some(Withheld { reason: format!("this node is unhealthy and {node} is not"), is_general: false })
     }
 
     /// A healthier node that advertises the address, so that this node can yield.
@@ -126,7 +148,9 @@ impl Renderer<'_> {
         if self.agent.duties().is_empty() {
             return Output { asked: asked.clone(), ..Output::default() };
         }
-        let (mut output, mut asked) = (Output::default(), Asked::clone(asked));
+
+        let mut output = Output::default();
+        let mut asked = Asked::clone(asked);
         let verdicts = self.placed_verdicts();
         for demand in &self.reconciled.demands {
             if let (Some(verdict), Some(duty)) =
@@ -144,44 +168,61 @@ impl Renderer<'_> {
     }
 
     fn with_plan(&self) -> Output {
-        let Reconciled { asked, demands, .. } = self.reconciled;
-        let (mut output, verdicts) = (Output::default(), self.placed_verdicts());
+        let asked = &self.reconciled.asked;
+        let placed = self.placed_verdicts();
+        let mut output = Output::default();
         let mut claims: Vec<Claim> =
             asked.claims.iter().filter(|claim| !(self.is_placed)(&claim.nodes)).cloned().collect();
         let mut addresses: BTreeMap<&ObjectName, Vec<IpAddr>> = BTreeMap::new();
+        // Consecutive addresses mostly have the same role, and formatting its key is costly.
         let mut last: Option<(Role, Nodes)> = None;
-        for (demand, verdict) in demands.iter().filter_map(|demand| Some((demand, verdicts.get(&demand.service)?))) {
+        for demand in &self.reconciled.demands {
+            let Some(verdict) = placed.get(&demand.service) else { continue };
             let role = self.role(demand);
-            let key = last.take().filter(|(known, _)| *known == role).map_or_else(|| output.key(role), |(_, key)| key);
+            let key = match last {
+                Some((last_role, key)) if last_role == role => key,
+                Some(_) | None => output.key(role),
+            };
             claims.push(claim(demand, verdict, key.clone()));
             addresses.entry(&demand.service).or_default().push(demand.address);
             last = Some((role, key));
         }
-        let main = Nodes::Holder(self.agent.settings().lease.lease());
-        let mut verdict = |verdict: &Verdict| match verdicts.contains_key(&verdict.name) {
-            true => {
-                let served = addresses.remove(&verdict.name).unwrap_or_default();
-                let (verdict, owner) = self.verdict(Verdict { nodes: main.clone(), served, ..verdict.clone() });
+
+        // The coordinator alone reports on placed Services, and on those without an address.
+        let coordinator = Nodes::Holder(self.agent.settings().lease.lease());
+        let mut verdicts = asked.verdicts.clone();
+        for verdict in &mut verdicts {
+            if placed.contains_key(&verdict.name) {
+                verdict.nodes = coordinator.clone();
+                verdict.served = addresses.remove(&verdict.name).unwrap_or_default();
+                let owner = self.apply_plan(verdict);
                 output.placements.services.insert(verdict.name.clone(), owner);
-                verdict
+            } else if verdict.nodes == Nodes::All {
+                verdict.nodes = coordinator.clone();
             }
-            // The coordinator alone reports on a Service without an address.
-            false if verdict.nodes == Nodes::All => Verdict { nodes: main.clone(), ..verdict.clone() },
-            false => verdict.clone(),
-        };
-        let verdicts = asked.verdicts.iter().map(&mut verdict).collect();
-        let mut leases = asked.leases.clone();
-        // A node that has not seen the plan yet would acquire a released lease, and serve its addresses.
-        let is_lagging =
-            self.agent.roster().alive(self.now).any(|(_, one)| one.report.progress.follows_leases.is_some());
-        leases.retain(|lease, _| is_lagging || !(self.is_placed)(&Nodes::Holder(lease.clone())));
+        }
+
         let entries = self.agent.plan().into_iter().flat_map(|plan| &plan.entries);
         let entries = entries.filter(|(_, entry)| entry.destination().is_some());
         output.placements.owners = entries.map(|(address, entry)| (*address, entry.owner.clone())).collect();
         let members = self.agent.roster().alive(self.now);
         output.placements.conflicts = members.flat_map(|(_, one)| one.report.progress.conflicts.clone()).collect();
+
+        let leases = self.remaining_leases();
         let asked = Asked { claims, leases, verdicts, reserved: asked.reserved.clone(), is_incomplete: false };
         Output { asked: Arc::new(asked), ..output }
+    }
+
+    /// The per-Service leases that this node keeps while the plan is in force.
+    fn remaining_leases(&self) -> BTreeMap<ObjectName, Option<BTreeSet<String>>> {
+        let mut leases = self.reconciled.asked.leases.clone();
+        // A node that has not seen the plan yet would acquire a released lease, and serve its addresses.
+        let is_lagging =
+            self.agent.roster().alive(self.now).any(|(_, one)| one.report.progress.follows_leases.is_some());
+        if !is_lagging {
+            leases.retain(|lease, _| !(self.is_placed)(&Nodes::Holder(lease.clone())));
+        }
+        leases
     }
 
     fn entry(&self, address: IpAddr) -> Option<&Entry> {
@@ -204,31 +245,40 @@ impl Renderer<'_> {
         }
     }
 
-    /// Replaces what this node alone concluded about a Service with what the plan says. Also returns its owner.
-    fn verdict(&self, mut verdict: Verdict) -> (Verdict, Option<(Node, u64)>) {
+    /// Replaces what this node alone concluded about a Service with what the plan says. Returns its owner and term.
+    fn apply_plan(&self, verdict: &mut Verdict) -> Option<(Node, u64)> {
         let unserved = self.agent.unserved().get(&verdict.name);
-        let entries: Vec<Option<&Entry>> = verdict.served.iter().map(|address| self.entry(*address)).collect();
-        // Until the LAN is probed, the status must not make kube-proxy capture the address's traffic.
-        let is_unprobed =
-            |entry: &Option<&Entry>| entry.map_or(self.agent.settings().medium.uses_arp(), |one| one.needs_probe);
         let is_conflicting = verdict.served.iter().any(|address| !verdict.addresses.contains(address));
-        let is_awaited = unserved.is_none() && !is_conflicting && entries.iter().any(is_unprobed);
-        verdict.is_status_wrong = self.reconciled.outdated.contains(&verdict.name) && !is_awaited;
+
+        // Until the LAN is probed, the status must not make kube-proxy capture the address's traffic.
+        let uses_arp = self.agent.settings().medium.uses_arp();
+        let is_unprobed = |address: &IpAddr| self.entry(*address).map_or(uses_arp, |entry| entry.needs_probe);
+        let awaits_probe = unserved.is_none() && !is_conflicting && verdict.served.iter().any(is_unprobed);
+        verdict.is_status_wrong = self.reconciled.outdated.contains(&verdict.name) && !awaits_probe;
+
         if let Some(reason) = unserved {
-            (verdict.why_not, verdict.is_general) = (Some(reason.clone()), true);
+            verdict.why_not = Some(reason.clone());
+            verdict.is_general = true;
         } else if !verdict.is_general && !verdict.served.is_empty() && !is_conflicting {
-            let is_unplaced = self.agent.plan().is_some() && entries.iter().any(Option::is_none);
+            let lacks_entry = verdict.served.iter().any(|address| self.entry(*address).is_none());
+            let is_unplaced = self.agent.plan().is_some() && lacks_entry;
             verdict.why_not = is_unplaced.then(|| "not assigned to any node; see the Service's Events".to_owned());
         }
-        let settled = |entry: &&Entry| entry.phase == Phase::Settled && unserved.is_none();
-        let announced: BTreeSet<IpAddr> =
-            verdict.served.iter().copied().filter(|address| self.entry(*address).filter(settled).is_some()).collect();
-        let is_complete = verdict.served.iter().all(|one| announced.contains(one) || !verdict.addresses.contains(one));
-        let first = announced.first().and_then(|address| self.entry(*address)).filter(|_| is_complete);
-        let owner = first.map(|entry| (entry.owner.clone(), entry.term));
+
+        let owner = if unserved.is_some() { None } else { self.owner(verdict) };
         verdict.served.retain(|address| verdict.addresses.contains(address));
         verdict.is_here = owner.as_ref().is_some_and(|(node, _)| **node == *self.node());
-        (verdict, owner)
+        owner
+    }
+
+    /// The owner of a Service and its term, once it announces all addresses that have no conflict.
+    fn owner(&self, verdict: &Verdict) -> Option<(Node, u64)> {
+        let is_announced = |address: &&IpAddr| self.entry(**address).is_some_and(|entry| entry.phase == Phase::Settled);
+        if verdict.served.iter().any(|address| !is_announced(&address) && verdict.addresses.contains(address)) {
+            return None;
+        }
+        let entry = self.entry(*verdict.served.iter().filter(is_announced).min()?)?;
+        Some((entry.owner.clone(), entry.term))
     }
 }
 
@@ -240,7 +290,7 @@ impl Output {
     }
 
     /// Whether this node has an address that it is not handing over.
-    pub(super) fn is_serving(&self) -> bool {
+    pub(crate) fn is_serving(&self) -> bool {
         self.roles.values().any(|role| matches!(role, Role::Serve(Duty { tenure: Tenure::Settled, limit: None, .. })))
     }
 }

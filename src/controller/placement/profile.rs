@@ -20,40 +20,48 @@ const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 const MAX_LINKS: usize = 64;
 
 /// The inputs of a profile that change at run time.
-pub(super) struct ProfileInputs<'a> {
-    pub(super) fitness: Fitness,
+pub(crate) struct ProfileInputs<'a> {
+    pub(crate) fitness: Fitness,
     /// The number of established BGP sessions whose router is not silent.
-    pub(super) sessions: usize,
-    pub(super) peering: Option<Peering>,
-    pub(super) proxy: Proxy,
+    pub(crate) sessions: usize,
+    pub(crate) peering: Option<Peering>,
+    pub(crate) proxy: Proxy,
     /// This node's name.
-    pub(super) node: &'a str,
-    pub(super) inventory: &'a Inventory,
-    pub(super) honors_exclude_label: bool,
-    pub(super) is_leaving: bool,
-    pub(super) links: &'a Links,
-    pub(super) demands: &'a [Demand],
+    pub(crate) node: &'a str,
+    pub(crate) inventory: &'a Inventory,
+    pub(crate) honors_exclude_label: bool,
+    pub(crate) is_leaving: bool,
+    pub(crate) links: &'a Links,
+    pub(crate) demands: &'a [Demand],
 }
 
 impl ProfileInputs<'_> {
     /// Completes `fixed`. `None` until the node's health is known.
-    pub(super) fn profile(&self, fixed: &Profile) -> Option<Profile> {
-        let fitness = match self.fitness {
-            _ if self.proxy == Proxy::Unknown => return None,
+    pub(crate) fn profile(&self, fixed: &Profile) -> Option<Profile> {
+        if self.proxy == Proxy::Unknown {
+            return None;
+        }
+
+        let mut impairments = match self.fitness {
             Fitness::Unknown => return None,
-            Fitness::Fit => None,
-            Fitness::Starting | Fitness::Unheard | Fitness::Unfit => Some(Impairment::Disconnected),
-            Fitness::Drained => Some(Impairment::Drained),
+            Fitness::Fit => BTreeSet::new(),
+            Fitness::Starting | Fitness::Unheard | Fitness::Unfit => BTreeSet::from([Impairment::Disconnected]),
+            Fitness::Drained => BTreeSet::from([Impairment::Drained]),
         };
         let is_labelled = self.inventory.get(self.node).is_some_and(|node| node.labels.contains_key(EXCLUDE_LABEL));
-        let others = [
-            (self.honors_exclude_label && is_labelled, Impairment::Excluded),
-            (self.proxy == Proxy::Down, Impairment::NoProxy),
-            (!is_ready(self.node, self.inventory), Impairment::NotReady),
-            (self.is_leaving, Impairment::Leaving),
-        ];
-        let impairments =
-            others.into_iter().filter_map(|(applies, one)| applies.then_some(one)).chain(fitness).collect();
+        if self.honors_exclude_label && is_labelled {
+            impairments.insert(Impairment::Excluded);
+        }
+        if self.proxy == Proxy::Down {
+            impairments.insert(Impairment::NoProxy);
+        }
+        if !is_ready(self.node, self.inventory) {
+            impairments.insert(Impairment::NotReady);
+        }
+        if self.is_leaving {
+            impairments.insert(Impairment::Leaving);
+        }
+
         let mut suspected = BTreeSet::new();
         if self.proxy == Proxy::Suspect {
             suspected.insert(Impairment::NoProxy);
@@ -61,6 +69,7 @@ impl ProfileInputs<'_> {
         if self.fitness == Fitness::Fit && fixed.asn.is_some() && self.sessions == 0 {
             suspected.insert(Impairment::Disconnected);
         }
+
         Some(Profile {
             impairments,
             suspected,
@@ -73,18 +82,32 @@ impl ProfileInputs<'_> {
     /// The interfaces that matter for placement. Those of pods come and go, and are left out.
     fn attachments(&self, default: &str) -> Vec<Attachment> {
         let named: BTreeSet<&str> = self.demands.iter().filter_map(|demand| demand.interface.as_deref()).collect();
-        let attachment = |(index, link): (&u32, &crate::host::net::Link)| {
-            let subnets = link.subnet_addresses().filter(|_| !default.is_empty());
-            let subnets: BTreeSet<_> = subnets.map(|net| (net.network(), net.prefix())).collect();
+        let mut attachments = Vec::new();
+        let mut unnamed = Vec::new();
+        for (index, link) in self.links {
+            // Without ARP there is no default interface, and subnets do not matter.
+            let mut subnets = BTreeSet::new();
+            if !default.is_empty() {
+                subnets.extend(link.subnet_addresses().map(|subnet| (subnet.network(), subnet.prefix())));
+            }
             let is_named = link.names().any(|name| name == default || named.contains(name.as_str()));
-            (is_named || !subnets.is_empty()).then(|| {
-                let has_carrier = without_carrier(self.links, *index).is_none();
-                (!is_named, Attachment { names: link.names().cloned().collect(), has_carrier, subnets })
-            })
-        };
-        let mut all: Vec<(bool, Attachment)> = self.links.iter().filter_map(attachment).collect();
-        all.sort_by_key(|(is_unnamed, _)| *is_unnamed);
-        all.into_iter().take(MAX_LINKS).map(|(_, attachment)| attachment).collect()
+            if !is_named && subnets.is_empty() {
+                continue;
+            }
+
+            let has_carrier = without_carrier(self.links, *index).is_none();
+            let attachment = Attachment { names: link.names().cloned().collect(), has_carrier, subnets };
+            if is_named {
+                attachments.push(attachment);
+            } else {
+                unnamed.push(attachment);
+            }
+        }
+
+        // The limit drops the interfaces that nothing names first.
+        attachments.append(&mut unnamed);
+        attachments.truncate(MAX_LINKS);
+        attachments
     }
 }
 
@@ -100,23 +123,43 @@ fn is_ready(name: &str, inventory: &Inventory) -> bool {
 }
 
 /// The state of an address that the plan gives to this node.
-pub(super) fn local(address: IpAddr, state: &State, peers: &BTreeMap<PeerKey, PeerStatus>) -> LocalState {
+pub(crate) fn local_state(
+    address: IpAddr,
+    demand: Option<&Demand>,
+    state: &State,
+    peers: &BTreeMap<PeerKey, PeerStatus>,
+) -> LocalState {
+    if let Some(problem) = demand.and_then(|demand| demand.local_problem.as_ref()) {
+        return LocalState::Failed(problem.clone());
+    }
+
     let vip = Vip::new(address);
     let is_bound = state.bound.contains(&vip);
-    let mut sessions = peers.values().filter(|peer| peer.established()).peekable();
-    let unsendable = sessions.peek().and_then(|peer| peer.unsendable.get(&vip.network()));
-    let unsendable = unsendable.filter(|_| sessions.all(|peer| peer.unsendable.contains_key(&vip.network())));
-    match (state.failures.get(&vip).filter(|_| !is_bound), state.told.untold.get(&vip), unsendable) {
-        (Some(failure), ..) if failure.is_everywhere => LocalState::Conflict(format!("failed to {failure}")),
-        (Some(failure), ..) => LocalState::Failed(format!("failed to {failure}")),
-        (None, Some(reason), _) => LocalState::Failed(format!("failed to announce by ARP or NDP: {reason}")),
-        (None, None, Some(reason)) => LocalState::Failed(format!("failed to advertise to any peer: {reason}")),
-        (None, None, None) => match state.told.out.get(&vip) {
-            Some(term) => LocalState::Announced(*term),
-            None if is_bound || state.told.outstanding.contains(&vip) => LocalState::Partial,
-            None => LocalState::Absent,
-        },
+    if !is_bound && let Some(failure) = state.failures.get(&vip) {
+        let reason = format!("failed to {failure}");
+        return if failure.is_everywhere { LocalState::Conflict(reason) } else { LocalState::Failed(reason) };
     }
+    if let Some(reason) = state.told.untold.get(&vip) {
+        return LocalState::Failed(format!("failed to announce by ARP or NDP: {reason}"));
+    }
+    if let Some(reason) = advertisement_failure(vip, peers) {
+        return LocalState::Failed(reason);
+    }
+
+    match state.told.out.get(&vip) {
+        Some(term) => LocalState::Announced(*term),
+        None if is_bound || state.told.outstanding.contains(&vip) => LocalState::Partial,
+        None if demand.is_some() => LocalState::Absent,
+        None => LocalState::Failed("the node reserves the address, or has not seen its Service".into()),
+    }
+}
+
+/// Why the route cannot be sent, if that is so for every established session.
+fn advertisement_failure(vip: Vip, peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<String> {
+    let mut sessions = peers.values().filter(|peer| peer.established());
+    let reason = sessions.next()?.unsendable.get(&vip.network())?;
+    let fails_everywhere = sessions.all(|peer| peer.unsendable.contains_key(&vip.network()));
+    fails_everywhere.then(|| format!("failed to advertise to any peer: {reason}"))
 }
 
 #[cfg(test)]

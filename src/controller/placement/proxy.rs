@@ -20,7 +20,7 @@ const MAX_ERRORS: u32 = 2;
 
 /// The state of kube-proxy on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Proxy {
+pub(crate) enum Proxy {
     Unknown,
     Healthy,
     /// It was healthy a short time ago, so its rules probably still work.
@@ -72,7 +72,7 @@ impl History {
 }
 
 /// Checks kube-proxy's health endpoint until the process exits.
-pub(super) async fn monitor(address: SocketAddr, state: watch::Sender<Proxy>) {
+pub(crate) async fn monitor(address: SocketAddr, state: watch::Sender<Proxy>) {
     let url = format!("http://{address}/healthz");
     let vips = watch::channel(Vec::new()).1;
     let mut asker = Asker::new(Question { url, server_name: None, ca: None, kubeconfig: None, vips });
