@@ -113,6 +113,7 @@ const PURE: &[&str] = &[
     "src/ownership/placement/hints.rs",
     "src/ownership/placement/membership.rs",
     "src/ownership/placement/plan.rs",
+    "src/ownership/placement/planner",
     "src/ownership/placement/planner.rs",
     "src/ownership/placement/recovery.rs",
     "src/ownership/placement/role.rs",

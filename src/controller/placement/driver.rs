@@ -1,5 +1,8 @@
 //! Runs the placement agent: sends its requests, feeds it the node's state, and publishes the resulting claims.
 
+mod publishing;
+mod slot;
+
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::io;
@@ -8,11 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use futures::future::{BoxFuture, OptionFuture};
+use futures::future::OptionFuture;
 use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 use tokio::sync::watch;
 
+use self::slot::Slot;
 use super::log::{self, StateLogger};
 use super::output::{Output, Renderer};
 use super::profile::{self, ProfileInputs};
@@ -22,9 +26,7 @@ use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
-use crate::base::vip::{
-    Condition, Facts, Fitness, Interface, Leftovers, Mandate, Nodes, ObjectName, Owner, Peering, Tenure,
-};
+use crate::base::vip::{Condition, Facts, Interface, Nodes, ObjectName, Peering};
 use crate::controller::Asked;
 use crate::controller::pacer::Pacer;
 use crate::controller::reconciled::Reconciled;
@@ -46,9 +48,7 @@ use crate::ownership::placement::heartbeats::Heartbeats;
 use crate::ownership::placement::membership::{RequestFailure, Response};
 use crate::ownership::placement::records::Records;
 use crate::ownership::placement::report::{MemberState, Profile};
-use crate::ownership::placement::role::Role;
 use crate::ownership::placement::shutdown::{Handle, Reply, Stage};
-use crate::ownership::session::worst_preference;
 use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
 
 /// The channels between placement and the rest of the Service controller.
@@ -195,30 +195,6 @@ impl PlacementSetup {
             }
             Some(Strategy::Spread) => nodes.lease().is_some(),
         }
-    }
-}
-
-/// A store session that is either idle or busy with one request.
-enum Slot<S, R> {
-    Idle(S),
-    Busy(BoxFuture<'static, (S, R)>),
-}
-
-impl<S: Send + 'static, R: 'static> Slot<S, R> {
-    /// Starts a request. The agent never issues one while another is in flight.
-    fn start(&mut self, request: impl FnOnce(S) -> BoxFuture<'static, (S, R)>) {
-        *self = match std::mem::replace(self, Self::Busy(Box::pin(std::future::pending()))) {
-            Self::Idle(session) => Self::Busy(request(session)),
-            busy @ Self::Busy(_) => busy,
-        };
-    }
-
-    /// Waits for the result, or forever if there is no request. Cancel-safe.
-    async fn result(&mut self) -> R {
-        let Self::Busy(request) = self else { return std::future::pending().await };
-        let (session, result) = request.await;
-        *self = Self::Idle(session);
-        result
     }
 }
 
@@ -504,134 +480,5 @@ impl Driver {
             self.watch = scope.map(|scope| (scope, self.setup.records.watch(store(), scope, self.idle.subscribe())));
             self.agent.restart_watch(scope);
         }
-    }
-
-    fn publish(&mut self, mut output: Output) {
-        self.logger.log_changes(&self.agent);
-        output.placements.problem = log::problem(&self.agent);
-        let Channels { asked, placements, leases, facts, .. } = &self.setup.channels;
-        publish::set(leases, self.leases(&output));
-
-        // The outputs are large, so each channel is updated only if its part has changed.
-        let is_changed = !Arc::ptr_eq(&self.output.asked, &output.asked) && self.output.asked != output.asked;
-        let has_other_claims = is_changed && self.output.asked.claims != output.asked.claims;
-        if has_other_claims || facts.borrow().is_incomplete != output.asked.is_incomplete {
-            // Claims and their mandates change in one step, so that the announcer never sees one without the other.
-            let mandates = self.mandates(&output);
-            facts.send_modify(|facts| {
-                facts.is_incomplete = output.asked.is_incomplete;
-                facts.replace(Owner::is_service, output.asked.claims.clone());
-                facts.mandates.retain(|nodes, _| !nodes.is_placed());
-                facts.mandates.extend(mandates);
-            });
-        }
-
-        let is_moved = **placements.borrow() != output.placements;
-        if is_moved {
-            placements.send_replace(Arc::new(output.placements.clone()));
-        }
-        // The writers read the placements whenever the verdicts change.
-        if is_changed || is_moved || asked.borrow().is_incomplete != output.asked.is_incomplete {
-            asked.send_replace(output.asked.clone());
-        }
-        self.output = output;
-    }
-
-    /// The leases whose elections this node takes part in.
-    fn leases(&self, output: &Output) -> Leases {
-        let services = &self.setup.services;
-        let mut leases = Leases::new();
-        if self.agent.settings().strategy.is_some()
-            && let Some(lease) = &services.lease
-        {
-            leases.insert(lease.lease(), None);
-        }
-        if let Some(lease) = services.for_all() {
-            leases.insert(lease.lease(), None);
-        }
-        leases.extend(output.asked.leases.clone());
-        leases
-    }
-
-    fn mandates(&self, output: &Output) -> Vec<(Nodes, Mandate)> {
-        let standby = self.standby();
-        let now = now();
-        output.roles.iter().map(|(nodes, role)| (nodes.clone(), self.mandate(now, *role, standby))).collect()
-    }
-
-    fn mandate(&self, now: Instant, role: Role, standby: Option<Mandate>) -> Mandate {
-        // Another process has this node's name. If it runs on this host, the bound addresses belong to it.
-        let membership = self.agent.membership();
-        if membership.has_local_twin() {
-            return Mandate::Silent(Leftovers::Foreign);
-        }
-        if membership.is_taken() {
-            return Mandate::Silent(Leftovers::Remove);
-        }
-
-        match role.mandate(now, &self.agent, standby) {
-            // The addresses stay bound for the next process.
-            Mandate::Speak { term: Some(_), .. } if self.lingers => Mandate::Silent(Leftovers::Foreign),
-            mandate => mandate,
-        }
-    }
-
-    /// The mandate for standby routes. They last as long as those of the Services lease would.
-    fn standby(&self) -> Option<Mandate> {
-        let prepend = self.setup.standby?;
-        if self.condition.borrow().fitness != Fitness::Fit {
-            return None;
-        }
-        let main = self.setup.channels.facts.borrow().mandate(&Nodes::Holder(self.agent.settings().lease.lease()));
-        let Mandate::Speak { until, .. } = main else { return None };
-        Some(Mandate::Speak { until, term: None, tenure: Tenure::Settled, preference: worst_preference(prepend) })
-    }
-
-    /// Decides, once, whether the addresses without a successor stay bound after the process exits.
-    fn decide_lingering(&mut self, stage: Stage) {
-        let is_undecided = matches!(*self.reply.borrow(), Reply::Running | Reply::HandedOver);
-        if stage == Stage::Stop && is_undecided {
-            self.lingers = self.agent.settings().medium.uses_arp() && self.is_entitled() && self.output.is_serving();
-        }
-    }
-
-    fn is_entitled(&self) -> bool {
-        self.agent.membership().until().is_some_and(|until| now() < until)
-    }
-
-    fn renew_mandates(&self) {
-        let mandates = self.mandates(&self.output);
-        self.setup.channels.facts.send_if_modified(|facts| {
-            let mut is_changed = false;
-            for (nodes, mandate) in mandates {
-                is_changed |= facts.mandates.insert(nodes, mandate) != Some(mandate);
-            }
-            is_changed
-        });
-    }
-
-    /// Reports how far the shutdown has come.
-    fn report_shutdown(&self, stage: Stage) {
-        let reply = match stage {
-            Stage::HandOver if self.is_handed_over() => Reply::HandedOver,
-            Stage::Release if self.is_released() => Reply::Released,
-            Stage::Stop | Stage::Release => Reply::Stopped { lingers: self.lingers },
-            Stage::Run | Stage::HandOver => return,
-        };
-        publish::set(&self.reply, reply);
-    }
-
-    /// Whether every address that has a successor has moved.
-    fn is_handed_over(&self) -> bool {
-        let node = self.agent.settings().node.as_str();
-        let is_stranded = self.agent.plan().is_some_and(|plan| plan.stranded.contains(node));
-        !self.is_entitled() || self.agent.duties().values().all(|duty| is_stranded && duty.limit.is_none())
-    }
-
-    /// Whether this node's epoch has ended, or waiting for that is pointless.
-    fn is_released(&self) -> bool {
-        let membership = self.agent.membership();
-        let cannot_write = self.agent.failure().is_some() || self.profile.is_none() || membership.is_taken();
-        membership.stored_state() == Some(MemberState::Revoked) || cannot_write
     }
 }

@@ -1,15 +1,18 @@
 //! The coordinator's protocol: revokes the epochs of failed nodes, and moves each address towards its chosen node.
 
+mod fence;
+mod owners;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::choice::{Choice, Chooser, Strategy, units};
+use super::choice::{Chooser, Strategy, units};
 use super::demand::{Demand, History};
 use super::fencing::Fence;
 use super::grace::Grace;
 use super::plan::{ENTRY_BUDGET, Entry, Node, Phase, Plan, entry_size};
-use super::report::{Impairment, MemberState};
+use super::report::MemberState;
 use super::roster::{Member, Roster};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
@@ -82,15 +85,6 @@ pub(crate) struct Planner {
     stale_until: Option<Instant>,
     /// Until when new entries may be served by kube-vip or an older vipcast.
     inherits_until: Option<Instant>,
-}
-
-/// What the coordinator concludes about an owner.
-enum OwnerStatus {
-    Alive,
-    /// It may have failed, and may still serve its addresses.
-    Suspect,
-    /// Its epoch has ended, so its addresses can be reassigned.
-    Gone,
 }
 
 /// Why an address that is requested has no target node.
@@ -294,70 +288,6 @@ impl Planner {
         }
     }
 
-    /// Finds the owners that have failed, and takes the addresses from those whose epoch has ended.
-    fn check_owners(&mut self, round: &mut Round<'_>) {
-        // The last revision that each owner has to acknowledge.
-        let mut awaited: BTreeMap<Node, u64> = BTreeMap::new();
-        for entry in round.decision.plan.entries.values() {
-            let revision = awaited.entry(entry.owner.clone()).or_default();
-            *revision = entry.phase.since().unwrap_or_default().max(*revision);
-        }
-
-        let silent_before = std::mem::take(&mut self.silent_since);
-        let mut gone = BTreeSet::new();
-        for (node, revision) in awaited {
-            let silent_since = silent_before.get(&node).copied().unwrap_or(round.inputs.at.now);
-            match self.check_owner(round, &node, revision, silent_since) {
-                OwnerStatus::Alive => {}
-                OwnerStatus::Suspect => {
-                    round.suspects.insert(node);
-                }
-                OwnerStatus::Gone => {
-                    gone.insert(node);
-                }
-            }
-        }
-        round.orphans = round.decision.plan.entries.extract_if(.., |_, entry| gone.contains(&entry.owner)).collect();
-    }
-
-    /// Assesses an owner that has to acknowledge the revision `awaited`, and revokes its epoch if it has failed.
-    fn check_owner(&mut self, round: &mut Round<'_>, node: &Node, awaited: u64, silent_since: Instant) -> OwnerStatus {
-        let PlannerInputs { at: Moment { now, .. }, roster, grace, .. } = round.inputs;
-        let Some(member) = roster.get(node) else {
-            // Its Lease was deleted, but its last renewal still entitles it for up to a lease duration.
-            self.silent_since.insert(node.clone(), silent_since);
-            let gone_at = (silent_since + self.config.duration).max(grace.end_for(silent_since));
-            return if round.is_due(gone_at) { OwnerStatus::Gone } else { OwnerStatus::Suspect };
-        };
-        let report = &member.report;
-
-        if report.state == MemberState::Revoked {
-            // After an API outage, its successors need time to report that they serve its ARP addresses. That they have
-            // renewed proves nothing, because the write may date from before their takeover.
-            let may_be_replaced = self.probes && report.group.is_some();
-            let is_gone = !may_be_replaced || round.is_due(grace.end_for(member.changed));
-            return if is_gone { OwnerStatus::Gone } else { OwnerStatus::Suspect };
-        }
-
-        if report.progress.is_absent && member.is_alive(now) {
-            // It has returned from a failure. After an API outage, its successors need time to report.
-            self.silent_since.insert(node.clone(), silent_since);
-            return if round.is_due(grace.end_for(silent_since)) { OwnerStatus::Alive } else { OwnerStatus::Suspect };
-        }
-
-        let has_failed = if report.state == MemberState::Idle && report.progress.applied < awaited {
-            // An idle member renews rarely, so its failure shows first in a missing acknowledgement.
-            self.silent_since.insert(node.clone(), silent_since);
-            round.is_due(silent_since + self.config.retry_period)
-        } else {
-            now >= member.expires_at()
-        };
-        if has_failed && round.is_due(grace.end_for(member.changed)) {
-            round.decision.revoke.push(node.clone());
-        }
-        if has_failed || !member.is_alive(now) { OwnerStatus::Suspect } else { OwnerStatus::Alive }
-    }
-
     /// Completes the changes that their owners have acknowledged.
     fn advance(&mut self, round: &mut Round<'_>) {
         let inputs = round.inputs;
@@ -395,25 +325,6 @@ impl Planner {
             };
             round.decision.plan.entries.insert(address, entry);
         }
-    }
-
-    /// Whether every node that may be serving addresses follows this plan.
-    fn has_passed_barrier(&self, round: &mut Round<'_>) -> bool {
-        let inputs = round.inputs;
-        let barrier = round.decision.plan.barrier;
-        let is_behind =
-            |member: &Member| member.report.state == MemberState::Active && member.report.progress.applied < barrier;
-        let behind: Vec<_> = inputs.roster.iter().filter(|(_, member)| is_behind(member)).collect();
-        for (node, member) in &behind {
-            if inputs.at.now >= member.expires_at() && round.is_due(inputs.grace.end_for(member.changed)) {
-                round.decision.revoke.push((*node).clone());
-            }
-        }
-
-        if behind.is_empty() && barrier < round.revision {
-            round.decision.plan.barrier = 0;
-        }
-        behind.is_empty()
     }
 
     /// Chooses a node for every demand, and starts the changes that lead there.
@@ -517,84 +428,6 @@ impl Planner {
             }
         };
         round.decision.plan.entries.insert(address, entry);
-    }
-
-    /// Applies a change of the fence at once if no stale route can profit from it. The fence often turns on just after the
-    /// first placement, when a node in another rack joins.
-    fn adjust_fence(&mut self, round: &mut Round<'_>) {
-        let full = round.fence.full;
-        let entries = &mut round.decision.plan.entries;
-        if self.term != round.inputs.term {
-            // Owners may have failed under another coordinator.
-            self.unfenced.clear();
-            self.term = round.inputs.term;
-        }
-
-        self.unfenced.retain(|address| entries.get(address).is_some_and(|entry| entry.prepend == 0));
-        for (address, entry) in entries {
-            let is_too_long = self.fence.is_some() && entry.prepend > full;
-            if is_too_long || self.unfenced.contains(address) {
-                entry.prepend = full;
-            }
-        }
-    }
-
-    /// Keeps an address without a new owner in the plan, as released, while routers may have a stale route to it. Its
-    /// next owner can then advertise a shorter path.
-    fn keep_fences(&mut self, round: &mut Round<'_>) {
-        let before = std::mem::take(&mut self.vacant_since);
-        let lifetime = self.stale_route_lifetime(round.inputs.roster);
-        for (address, mut entry) in std::mem::take(&mut round.orphans) {
-            let is_fenced = round.fence.full > 0 || entry.prepend > 0;
-            if !is_fenced || round.decision.plan.entries.contains_key(&address) {
-                continue;
-            }
-
-            let since = before.get(&address).copied().unwrap_or(round.inputs.at.now);
-            self.vacant_since.insert(address, since);
-            if round.is_due(since + lifetime) {
-                continue;
-            }
-            if entry.destination().is_some() {
-                entry.phase = Phase::Releasing { since: round.revision };
-            }
-            round.decision.plan.entries.insert(address, entry);
-        }
-    }
-
-    /// How long routers may keep the route of a failed owner.
-    fn stale_route_lifetime(&self, roster: &Roster) -> Duration {
-        let longest = roster.iter().map(|(_, member)| member.report.profile.stale_seconds).max();
-        self.config.duration + Duration::from_secs(longest.unwrap_or_default().min(u32::MAX.into()))
-    }
-
-    /// Returns all routes to the full prepend count once routers have dropped those of previous owners.
-    fn restore_fence(&mut self, round: &mut Round<'_>, current: Option<&Plan>) {
-        let full = round.fence.full;
-        let plan = &round.decision.plan;
-        let is_short = |entry: &Entry| entry.prepend < full && entry.destination().is_some();
-        let short = || plan.entries.iter().filter(|(_, entry)| is_short(entry));
-        if short().next().is_none() {
-            self.stale_until = None;
-            return;
-        }
-
-        let is_new = |(address, entry): (&IpAddr, &Entry)| {
-            current.and_then(|plan| plan.entries.get(address)).is_none_or(|before| before.owner != entry.owner)
-        };
-        let lifetime = self.stale_route_lifetime(round.inputs.roster);
-        let until = match self.stale_until {
-            Some(until) if !short().any(is_new) => until,
-            // Each new owner may leave another stale route.
-            Some(_) | None => round.inputs.at.now + lifetime,
-        };
-        self.stale_until = Some(until);
-
-        if round.is_due(until) {
-            for entry in round.decision.plan.entries.values_mut().filter(|entry| is_short(entry)) {
-                entry.prepend = full;
-            }
-        }
     }
 }
 
