@@ -47,7 +47,7 @@ impl Services {
 
     /// Computes the desired state for this host.
     pub fn asked(&mut self, host: &Host) -> Asked {
-        Arc::unwrap_or_clone(self.reconcile(host).asked)
+        Arc::unwrap_or_clone(self.reconcile(host).desired)
     }
 }
 
@@ -129,7 +129,7 @@ mod daemon {
         let (reconciled, mut results) = watch::channel(Arc::<Reconciled>::default());
         let forward = async {
             while results.changed().await.is_ok() {
-                let desired = results.borrow_and_update().asked.clone();
+                let desired = results.borrow_and_update().desired.clone();
                 publish::set(&asked, desired);
             }
         };

@@ -45,14 +45,14 @@ impl ServiceWriter {
         let mut was_announcing = false;
         let mut paced_until = now();
         loop {
-            let asked = self.asked.borrow_and_update().clone();
+            let desired = self.asked.borrow_and_update().clone();
             let terms = terms(&self.facts.borrow());
             let before = std::mem::take(&mut schedule);
             let now = now();
             let placements = reporting.placements();
             let records_shared = reporting.records_shared_events();
 
-            for verdict in asked.verdicts.iter().filter(|verdict| records_shared || verdict.nodes != Nodes::All) {
+            for verdict in desired.verdicts.iter().filter(|verdict| records_shared || verdict.nodes != Nodes::All) {
                 // The term of a placed address identifies its Event, so a new coordinator does not repeat it.
                 let saw_change = was_announcing && !placements.services.get(&verdict.name).is_some_and(Option::is_some);
                 for notice in notices_of(verdict, &terms, &self.node, &placements) {
@@ -61,7 +61,7 @@ impl ServiceWriter {
                     schedule.insert(id, due.and_then(|due| self.record_if_due(now, notice, due, &mut paced_until)));
                 }
             }
-            was_announcing = !asked.is_incomplete && terms.contains_key(&Nodes::All);
+            was_announcing = !desired.is_incomplete && terms.contains_key(&Nodes::All);
 
             let next = schedule.values().flatten().map(|due| due.at).min();
             tokio::select! {

@@ -20,7 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps the nftables port filter in sync with the Services.
 pub(super) async fn guard(
-    mut asked: watch::Receiver<Arc<Asked>>,
+    mut desired: watch::Receiver<Arc<Asked>>,
     mut reconciled: watch::Receiver<Arc<Reconciled>>,
     mut served: watch::Receiver<State>,
 ) {
@@ -29,8 +29,8 @@ pub(super) async fn guard(
     let mut accepts_replies = false;
     let mut is_reported = false;
     loop {
-        let desired = asked.borrow_and_update().clone();
-        let wanted = allowed_ports(&desired, &served.borrow_and_update().bound, &allowed);
+        let current = desired.borrow_and_update().clone();
+        let wanted = allowed_ports(&current, &served.borrow_and_update().bound, &allowed);
         let lacks_egress = reconciled.borrow().needs.egress.is_empty();
         let has_egress = !wanted.is_empty() && !lacks_egress;
 
@@ -59,7 +59,7 @@ pub(super) async fn guard(
             }
         }
         tokio::select! {
-            more = asked.changed() => if more.is_err() { return },
+            more = desired.changed() => if more.is_err() { return },
             Ok(()) = reconciled.wait_for(|all| all.needs.egress.is_empty() != lacks_egress).map_ok(drop) => {}
             more = served.changed() => if more.is_err() { return },
             () = sleep_until(now() + RETRY_INTERVAL), if needs_retry => {}
@@ -69,12 +69,12 @@ pub(super) async fn guard(
 
 /// The ports of the Services on this node. An address that is being removed keeps its previous ports until it is
 /// unbound.
-fn allowed_ports(asked: &Asked, bound: &BTreeSet<Vip>, before: &BTreeSet<Allowed>) -> BTreeSet<Allowed> {
+fn allowed_ports(desired: &Asked, bound: &BTreeSet<Vip>, before: &BTreeSet<Allowed>) -> BTreeSet<Allowed> {
     let mut wanted = BTreeSet::new();
     // A Service that opts out disables the filter for every Service that shares its address.
-    let open = asked.verdicts.iter().filter(|verdict| verdict.wanted.is_open).flat_map(|verdict| &verdict.served);
+    let open = desired.verdicts.iter().filter(|verdict| verdict.wanted.is_open).flat_map(|verdict| &verdict.served);
     let open: BTreeSet<IpAddr> = open.copied().collect();
-    for verdict in &asked.verdicts {
+    for verdict in &desired.verdicts {
         for address in verdict.served.iter().copied().filter(|address| !open.contains(address)) {
             let port = |port: &Port| Allowed { address, protocol: port.number(), port: port.port };
             wanted.extend(verdict.wanted.ports.iter().map(port));

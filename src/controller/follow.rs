@@ -127,8 +127,8 @@ pub(crate) async fn run_reconciler(
                 publish::set(&names, services.names.all());
                 let host = host.borrow_and_update().clone();
                 let all = services.reconcile(&host);
-                let before = reconciled.borrow().asked.clone();
-                metrics.reconciled(&before, &all.asked);
+                let before = reconciled.borrow().desired.clone();
+                metrics.reconciled(&before, &all.desired);
                 publish::set(&reconciled, Arc::new(all));
                 pacer.record(last, now());
                 // A task whose inputs are always ready keeps its worker, and with it the task that it woke last.

@@ -61,27 +61,27 @@ impl Metrics {
     }
 
     /// Records a reconciliation that changed the desired state from `before` to `asked`.
-    pub(super) fn reconciled(&mut self, before: &Asked, asked: &Asked) {
+    pub(super) fn reconciled(&mut self, before: &Asked, desired: &Asked) {
         let is_same = |(one, other): (&Verdict, &Verdict)| {
             one.name == other.name && one.nodes == other.nodes && one.refusals == other.refusals
         };
-        let has_same_count = before.verdicts.len() == asked.verdicts.len();
-        if self.waiting.is_empty() && has_same_count && before.verdicts.iter().zip(&asked.verdicts).all(is_same) {
+        let has_same_count = before.verdicts.len() == desired.verdicts.len();
+        if self.waiting.is_empty() && has_same_count && before.verdicts.iter().zip(&desired.verdicts).all(is_same) {
             return;
         }
 
         let now = now();
         let mut former = by_name(before);
-        let namespaces: BTreeSet<&str> = asked.verdicts.iter().map(|verdict| verdict.name.parts().0).collect();
+        let namespaces: BTreeSet<&str> = desired.verdicts.iter().map(|verdict| verdict.name.parts().0).collect();
         // Skip namespaces without load balancers to bound the cardinality.
         for (namespace, at) in self.waiting.drain(..).filter(|(namespace, _)| namespaces.contains(&**namespace)) {
             self.durations.with_label_values(&[namespace]).observe((now - at).as_secs_f64());
         }
-        for verdict in asked.verdicts.iter().take(MAX_SERIES) {
+        for verdict in desired.verdicts.iter().take(MAX_SERIES) {
             self.compare(former.get(&verdict.name).copied(), verdict);
         }
 
-        let current = by_name(asked);
+        let current = by_name(desired);
         former.retain(|name, _| !current.contains_key(name));
         for (namespace, name) in former.into_keys().map(ObjectName::parts) {
             if !namespaces.contains(namespace) {
@@ -110,8 +110,8 @@ impl Metrics {
 /// kube-vip's `reason` label for a misconfigured Service.
 const INVALID: &str = "invalid_config";
 
-fn by_name(asked: &Asked) -> BTreeMap<&ObjectName, &Verdict> {
-    asked.verdicts.iter().map(|verdict| (&verdict.name, verdict)).collect()
+fn by_name(desired: &Asked) -> BTreeMap<&ObjectName, &Verdict> {
+    desired.verdicts.iter().map(|verdict| (&verdict.name, verdict)).collect()
 }
 
 #[cfg(test)]
@@ -126,15 +126,15 @@ mod tests {
     fn each_error_and_each_election_counts_once() {
         let registry = Registry::new();
         let mut metrics = Metrics::new(&registry).unwrap();
-        let mut asked = Asked::default();
+        let mut desired = Asked::default();
         metrics.count_event(&Seen::Gone(serde_json::from_str(r#"{"metadata": {"namespace": "a"}}"#).unwrap()));
         // The address of the second is a router's.
         let objects = [object("good", 1, 1, 80, "Cluster"), object("wrong", 2, 99, 80, "Cluster")];
         let mut services = services(Election::One, &objects, &[("good", &["n1"]), ("wrong", &["n1"])]);
         for _ in 0..2 {
             let now = services.desired_for(&host());
-            metrics.reconciled(&asked, &now);
-            asked = now;
+            metrics.reconciled(&desired, &now);
+            desired = now;
         }
         let samples = || {
             let text = TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
@@ -154,7 +154,7 @@ mod tests {
         ];
         assert_eq!(samples(), expected);
         services.remove(&name("good"));
-        metrics.reconciled(&asked, &services.desired_for(&host()));
+        metrics.reconciled(&desired, &services.desired_for(&host()));
         assert_eq!(samples(), expected.into_iter().filter(|line| !line.contains(good)).collect::<Vec<_>>());
         let documents = include_str!("../../docs/monitoring.md");
         for family in registry.gather() {

@@ -18,7 +18,7 @@ pub(super) fn follow(
     config: &Config,
     member: ObjectName,
     mut inventory: watch::Receiver<Option<Arc<Inventory>>>,
-    mut asked: watch::Receiver<Arc<Asked>>,
+    mut desired: watch::Receiver<Arc<Asked>>,
     owners: watch::Sender<Owners>,
 ) -> impl Future<Output = ()> + use<> {
     let node = config.node_name.clone();
@@ -28,16 +28,16 @@ pub(super) fn follow(
     async move {
         loop {
             let uid = inventory.borrow_and_update().as_ref().and_then(|all| Some(all.get(&node)?.uid.clone()));
-            let desired = asked.borrow_and_update().clone();
+            let current = desired.borrow_and_update().clone();
             let mut all = Owners::new();
             if let Some(uid) = uid {
                 all.extend(own.iter().map(|lease| (lease.clone(), reference("Node", &node, &uid))));
             }
-            all.extend(desired.verdicts.iter().filter_map(dedicated_lease));
+            all.extend(current.verdicts.iter().filter_map(dedicated_lease));
             publish::set(&owners, all);
             tokio::select! {
                 Ok(()) = inventory.changed() => {}
-                Ok(()) = asked.changed() => {}
+                Ok(()) = desired.changed() => {}
                 else => return,
             }
         }

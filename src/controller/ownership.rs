@@ -52,7 +52,7 @@ impl Ownership {
 
     /// Waits for the first complete lists, before which nothing may be removed.
     pub(super) async fn needs(&mut self) -> Arc<Needs> {
-        let needs = self.reconciled.wait_for(|all| !all.asked.is_incomplete).await.map(|all| all.needs.clone());
+        let needs = self.reconciled.wait_for(|all| !all.desired.is_incomplete).await.map(|all| all.needs.clone());
         match needs {
             Ok(needs) => needs,
             Err(_) => std::future::pending().await,

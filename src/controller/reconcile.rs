@@ -146,7 +146,7 @@ pub struct ServiceCache {
 
 /// A reconciliation in progress.
 struct Reconciliation {
-    asked: Asked,
+    desired: Asked,
     demands: Vec<Demand>,
     outdated: BTreeSet<ObjectName>,
     needs: Needs,
@@ -327,24 +327,24 @@ impl ServiceCache {
             self.host_addresses.extend(host.addresses.iter().filter(|address| !served.contains(address)));
         }
 
-        let asked = Asked { is_incomplete, reserved: self.reserved(host), ..Asked::default() };
+        let desired = Asked { is_incomplete, reserved: self.reserved(host), ..Asked::default() };
         let mut outcome =
-            Reconciliation { asked, demands: Vec::new(), outdated: BTreeSet::new(), needs: Needs::default() };
+            Reconciliation { desired, demands: Vec::new(), outdated: BTreeSet::new(), needs: Needs::default() };
         if !is_incomplete {
-            outcome.asked.verdicts.reserve_exact(self.all.len());
+            outcome.desired.verdicts.reserve_exact(self.all.len());
             self.add_services(&mut outcome, host);
-            let asked = &mut outcome.asked;
+            let desired = &mut outcome.desired;
             // The pool must not allocate an address that has a conflict.
             let unavailable = host.answered_elsewhere.keys().copied().chain(self.admission.unavailable());
-            asked.reserved.extend(unavailable.map(|address| (address, ReservedBy::Node)));
+            desired.reserved.extend(unavailable.map(|address| (address, ReservedBy::Node)));
             // Hold no election for a lease without eligible nodes.
-            asked.leases.retain(|_, able| able.as_ref().is_none_or(|able| !able.is_empty()));
+            desired.leases.retain(|_, able| able.as_ref().is_none_or(|able| !able.is_empty()));
             self.previous_addresses =
-                asked.verdicts.iter().flat_map(|verdict| verdict.addresses.iter().copied()).collect();
+                desired.verdicts.iter().flat_map(|verdict| verdict.addresses.iter().copied()).collect();
         }
 
-        let Reconciliation { asked, demands, outdated, needs } = outcome;
-        Reconciled { asked: Arc::new(asked), demands, outdated, needs: Arc::new(needs) }
+        let Reconciliation { desired, demands, outdated, needs } = outcome;
+        Reconciled { desired: Arc::new(desired), demands, outdated, needs: Arc::new(needs) }
     }
 
     fn slices(&self, service: &ObjectName) -> impl Iterator<Item = &Readiness> + use<'_> {
@@ -382,7 +382,7 @@ impl ServiceCache {
     /// Joins the election for a per-Service or shared lease.
     fn join_election(
         &self,
-        asked: &mut Asked,
+        desired: &mut Asked,
         name: &ObjectName,
         wanted: &Wanted,
         nodes: &Nodes,
@@ -392,7 +392,7 @@ impl ServiceCache {
         if self.config.for_all().is_none_or(|for_all| for_all.lease() != *lease) {
             let able = wanted.is_local.then(|| self.readiness(name, addresses).nodes().clone());
             // A node is eligible for a shared lease if it can serve any of its Services.
-            let known = asked.leases.entry(lease.clone()).or_insert_with(|| able.clone().map(|_| BTreeSet::new()));
+            let known = desired.leases.entry(lease.clone()).or_insert_with(|| able.clone().map(|_| BTreeSet::new()));
             *known = known.take().zip(able).map(|(known, able)| known.union(&able).cloned().collect());
         }
     }

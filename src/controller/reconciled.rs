@@ -12,7 +12,7 @@ use crate::ownership::placement::demand::Demand;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reconciled {
     /// The result if addresses follow leases, and no node yields.
-    pub(crate) asked: Arc<Asked>,
+    pub(crate) desired: Arc<Asked>,
     /// Ordered by the age of the Service, oldest first.
     pub(crate) demands: Vec<Demand>,
     /// The Services whose status needs an update, possibly after an address conflict probe.

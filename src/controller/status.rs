@@ -122,11 +122,11 @@ impl ServiceWriter {
     ) -> Vec<PendingWrite> {
         let before: BTreeMap<&str, Instant> =
             before.iter().map(|task| (task.verdict.wanted.uid.as_str(), task.at)).collect();
-        let asked = self.asked.borrow_and_update().clone();
+        let desired = self.asked.borrow_and_update().clone();
         let placements = reporting.placements();
 
         let mut tasks = Vec::new();
-        for verdict in &asked.verdicts {
+        for verdict in &desired.verdicts {
             let Some(delay) = self.delay(verdict, terms, placements.turn) else { continue };
             let host = match placements.services.get(&verdict.name) {
                 Some(owner) => owner.as_ref().map(|(node, _)| node.to_string()),

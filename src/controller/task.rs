@@ -81,14 +81,14 @@ pub(crate) fn start(
 ) -> ControllerOutputs {
     let initial =
         Arc::new(Asked { is_incomplete: config.services.is_some() && kubernetes.is_some(), ..Asked::default() });
-    let asked = watch::Sender::new(initial.clone());
+    let desired = watch::Sender::new(initial.clone());
     let placements = watch::Sender::default();
     let leases = watch::Sender::default();
     let (owners, owners_rx) = watch::channel(Owners::new());
     let effects = watch::Sender::new(Effects::default());
     let mut outputs = ControllerOutputs {
         effects: effects.subscribe(),
-        asked: asked.subscribe(),
+        asked: desired.subscribe(),
         placements: placements.subscribe(),
         leases: leases.subscribe(),
         neighbours: None,
@@ -119,7 +119,7 @@ pub(crate) fn start(
     let channels = Channels {
         reconciled,
         inventory: inventory.clone(),
-        asked,
+        desired,
         placements,
         leases,
         facts: facts.clone(),
@@ -177,7 +177,7 @@ impl Controller<'_> {
         tasks.spawn("host address watch", host_watch);
 
         let (reconciled_tx, reconciled) =
-            watch::channel(Arc::new(Reconciled { asked: initial, ..Reconciled::default() }));
+            watch::channel(Arc::new(Reconciled { desired: initial, ..Reconciled::default() }));
         let links = self.node_state.links.clone();
         tasks.spawn("Service watch", run_reconciler(self.cache(), self.api.clone(), host, links, pool, reconciled_tx));
         reconciled

@@ -35,7 +35,7 @@ impl Usage {
         services.replace_endpoints(std::iter::empty());
         let all = services.reconcile(&HostState { nodes: Some(BTreeSet::new()), ..HostState::default() });
         let is_relevant = |text: &&String| [EGRESS, ALL_NODES, FLUSH, VLAN].iter().any(|key| text.starts_with(key));
-        let warnings = all.asked.verdicts.iter().flat_map(|verdict| {
+        let warnings = all.desired.verdicts.iter().flat_map(|verdict| {
             verdict.refusals.iter().filter(is_relevant).map(|text| format!("{}: {text}", verdict.name))
         });
         Ok(Self {

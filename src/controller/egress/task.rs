@@ -106,8 +106,8 @@ impl EgressTask {
             return EgressOutcome::default();
         }
         let locations = self.ownership.locate(needs.egress.iter().map(|one| &one.target));
-        let asked = self.ownership.reconciled.borrow().asked.clone();
-        let reserved = asked
+        let desired = self.ownership.reconciled.borrow().desired.clone();
+        let reserved = desired
             .reserved
             .iter()
             .filter(|(_, reserved_by)| matches!(reserved_by, ReservedBy::ApiServer | ReservedBy::ControlPlane));

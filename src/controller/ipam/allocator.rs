@@ -82,12 +82,12 @@ struct Ledger {
 
 impl Ledger {
     /// Drops the entries that have expired or appeared in the watch, and notes occupied addresses.
-    fn update(&mut self, asked: &Asked) {
+    fn update(&mut self, desired: &Asked) {
         let now = now();
         self.allocations.retain(|_, allocation| now < allocation.at + RESERVATION_TTL);
         self.occupied.retain(|_, until| now < *until);
         let mut stored = std::mem::take(&mut self.stored);
-        for Verdict { wanted, addresses, needs_address, .. } in &asked.verdicts {
+        for Verdict { wanted, addresses, needs_address, .. } in &desired.verdicts {
             let is_shown = |address: &IpAddr| {
                 wanted.addresses.contains(address) || (address.is_unspecified() && !wanted.by_dhcp.is_empty())
             };
@@ -153,13 +153,13 @@ impl Allocator {
                 has_led = true;
             }
 
-            let asked = self.writer.asked.borrow_and_update().clone();
+            let desired = self.writer.asked.borrow_and_update().clone();
             let pool = self.pool.borrow_and_update().clone();
-            ledger.update(&asked);
+            ledger.update(&desired);
             let mut retry_at = None;
-            if asked.verdicts.iter().any(|verdict| verdict.needs_address)
+            if desired.verdicts.iter().any(|verdict| verdict.needs_address)
                 && let Some(term) = term
-                && let Err(error) = self.assign(&mut route, &pool, &asked, term, ready_at, &mut ledger).await
+                && let Err(error) = self.assign(&mut route, &pool, &desired, term, ready_at, &mut ledger).await
             {
                 if error != CallError::Answer(Refusal::Conflict) && logged.is_news(now(), &error.to_string()) {
                     tracing::warn!(reason = %error, event = "ip_allocation_failed", "failed to allocate Service addresses; retrying");
@@ -202,7 +202,7 @@ impl Allocator {
         &mut self,
         route: &mut Route,
         pool: &Pool,
-        asked: &Asked,
+        desired: &Asked,
         term: u64,
         ready_at: Instant,
         ledger: &mut Ledger,
@@ -211,15 +211,15 @@ impl Allocator {
             sleep_until(ready_at).await;
             self.list_allocations(route, ledger).await?;
             ledger.listed_in = Some(term);
-            ledger.update(asked);
+            ledger.update(desired);
         }
 
-        let mut taken = taken(asked, ledger);
+        let mut taken = taken(desired, ledger);
         let mut outcome = Ok(());
         let namespaces: BTreeMap<&str, &str> =
-            asked.verdicts.iter().map(|one| (one.wanted.uid.as_str(), one.name.parts().0)).collect();
+            desired.verdicts.iter().map(|one| (one.wanted.uid.as_str(), one.name.parts().0)).collect();
 
-        for verdict in asked.verdicts.iter().filter(|verdict| verdict.needs_address) {
+        for verdict in desired.verdicts.iter().filter(|verdict| verdict.needs_address) {
             let wanted = &verdict.wanted;
             let (namespace, _) = verdict.name.parts();
             let is_in_namespace = |other: &Wanted| namespaces.get(other.uid.as_str()) == Some(&namespace);
@@ -258,7 +258,7 @@ impl Allocator {
             }
         }
 
-        let waiting = asked.verdicts.iter().filter(|one| one.needs_address).map(|one| &one.name);
+        let waiting = desired.verdicts.iter().filter(|one| one.needs_address).map(|one| &one.name);
         let waiting: BTreeSet<&ObjectName> = waiting.collect();
         self.refused.retain(|name, _| waiting.contains(name));
         outcome
@@ -331,16 +331,16 @@ fn is_same_request(a: &Wanted, b: &Wanted) -> bool {
 }
 
 /// The addresses that are in use or reserved.
-fn taken(asked: &Asked, ledger: &Ledger) -> Taken {
+fn taken(desired: &Asked, ledger: &Ledger) -> Taken {
     let mut taken = Taken::new();
-    for Verdict { addresses, wanted, .. } in &asked.verdicts {
+    for Verdict { addresses, wanted, .. } in &desired.verdicts {
         for address in addresses {
             taken.entry(*address).or_default().push(wanted.clone());
         }
     }
     // The users of these addresses are unknown, so they cannot be shared.
     let pending = ledger.allocations.values().flat_map(|allocation| &allocation.grant.addresses);
-    let reserved = pending.chain(ledger.occupied.keys()).chain(asked.reserved.keys());
+    let reserved = pending.chain(ledger.occupied.keys()).chain(desired.reserved.keys());
     taken.extend(reserved.map(|address| (*address, Vec::new())));
     taken
 }

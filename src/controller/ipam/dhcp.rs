@@ -61,14 +61,14 @@ impl DhcpLeaser {
         let mut tasks: BTreeMap<LeaseSpec, LeaseTask> = BTreeMap::new();
         loop {
             let terms = terms(&self.writer.facts.borrow());
-            let asked = self.writer.asked.borrow_and_update().clone();
+            let desired = self.writer.asked.borrow_and_update().clone();
             if !terms.contains_key(&self.nodes) {
                 // Another node takes over, so the leases are not released.
                 for (_, task) in tasks.extract_if(.., |_, task| task.keep.is_some()) {
                     task.handle.abort();
                 }
-            } else if !asked.is_incomplete {
-                self.update_tasks(&mut tasks, &asked.verdicts);
+            } else if !desired.is_incomplete {
+                self.update_tasks(&mut tasks, &desired.verdicts);
             }
 
             tokio::select! {
@@ -174,8 +174,8 @@ async fn maintain_lease(
 
 /// The address in the Service's annotations, which another node may have written.
 fn recorded(writer: &ServiceWriter, spec: &LeaseSpec) -> Option<IpAddr> {
-    let asked = writer.asked.borrow().clone();
-    let verdict = asked.verdicts.iter().find(|verdict| verdict.wanted.uid == spec.uid)?;
+    let desired = writer.asked.borrow().clone();
+    let verdict = desired.verdicts.iter().find(|verdict| verdict.wanted.uid == spec.uid)?;
     verdict.wanted.by_dhcp.iter().find(|family| family.is_v6 == spec.is_v6)?.known
 }
 

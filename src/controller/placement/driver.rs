@@ -55,7 +55,7 @@ use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
 pub(crate) struct Channels {
     pub(crate) reconciled: watch::Receiver<Arc<Reconciled>>,
     pub(crate) inventory: watch::Receiver<Option<Arc<Inventory>>>,
-    pub(crate) asked: watch::Sender<Arc<Asked>>,
+    pub(crate) desired: watch::Sender<Arc<Asked>>,
     pub(crate) placements: watch::Sender<Arc<Placements>>,
     pub(crate) leases: watch::Sender<Leases>,
     pub(crate) facts: watch::Sender<Facts>,
@@ -377,7 +377,7 @@ impl Driver {
     }
 
     fn observe(&self, reconciled: &Reconciled, inventory: &Inventory, stage: Stage) -> Option<Profile> {
-        if reconciled.asked.is_incomplete {
+        if reconciled.desired.is_incomplete {
             return None;
         }
 
@@ -413,8 +413,9 @@ impl Driver {
         let elections = LazyCell::new(|| publish::get(&self.elections));
         let served = LazyCell::new(|| publish::get(&setup.channels.node_state.served));
         let peers = LazyCell::new(|| publish::get(&setup.channels.node_state.peers));
-        let nodes: LazyCell<BTreeMap<_, _>, _> =
-            LazyCell::new(|| reconciled.asked.verdicts.iter().map(|verdict| (&verdict.name, &verdict.nodes)).collect());
+        let nodes: LazyCell<BTreeMap<_, _>, _> = LazyCell::new(|| {
+            reconciled.desired.verdicts.iter().map(|verdict| (&verdict.name, &verdict.nodes)).collect()
+        });
         let demands: LazyCell<BTreeMap<_, _>, _> =
             LazyCell::new(|| reconciled.demands.iter().map(|demand| (demand.address, demand)).collect());
 

@@ -39,16 +39,16 @@ struct Withheld {
 
 #[derive(Debug, Default)]
 pub(crate) struct Output {
-    pub(crate) asked: Arc<Asked>,
+    pub(crate) desired: Arc<Asked>,
     pub(crate) roles: BTreeMap<Nodes, Role>,
     pub(crate) placements: Placements,
 }
 
 impl Renderer<'_> {
     pub(crate) fn render(&self) -> Output {
-        let asked = &self.reconciled.asked;
+        let desired = &self.reconciled.desired;
         let mut output = match (self.agent.settings().strategy, self.agent.mode()) {
-            _ if asked.is_incomplete => Output { asked: asked.clone(), ..Output::default() },
+            _ if desired.is_incomplete => Output { desired: desired.clone(), ..Output::default() },
             (None, _) => self.without_election(),
             (Some(_), PlacementMode::Leases) => self.with_leases(),
             (Some(_), PlacementMode::Pending | PlacementMode::Placed) => self.with_plan(),
@@ -79,10 +79,10 @@ impl Renderer<'_> {
 
     /// Every node advertises, unless the Service does not select it or a healthier node can serve instead.
     fn without_election(&self) -> Output {
-        let asked = &self.reconciled.asked;
+        let desired = &self.reconciled.desired;
         // Another node may not have the peers that such a Service selects.
         let selects_peers = |one: &&Verdict| one.wanted.attributes.as_ref().is_some_and(|all| all.peers.is_some());
-        let kept: BTreeSet<&ObjectName> = asked.verdicts.iter().filter(selects_peers).map(|one| &one.name).collect();
+        let kept: BTreeSet<&ObjectName> = desired.verdicts.iter().filter(selects_peers).map(|one| &one.name).collect();
         let mut withheld = BTreeMap::new();
         for demand in &self.reconciled.demands {
             if let Some(reason) = self.withhold(demand, !kept.contains(&demand.service)) {
@@ -90,15 +90,15 @@ impl Renderer<'_> {
             }
         }
         if withheld.is_empty() {
-            return Output { asked: asked.clone(), ..Output::default() };
+            return Output { desired: desired.clone(), ..Output::default() };
         }
 
-        let mut asked = Asked::clone(asked);
-        asked.claims.retain(|claim| match &claim.owner {
+        let mut desired = Asked::clone(desired);
+        desired.claims.retain(|claim| match &claim.owner {
             Owner::Service(name) if claim.nodes == Nodes::All => !withheld.contains_key(&(name, claim.vip.address())),
             Owner::Service(_) | Owner::ControlPlane => true,
         });
-        for verdict in asked.verdicts.iter_mut().filter(|verdict| verdict.nodes == Nodes::All) {
+        for verdict in desired.verdicts.iter_mut().filter(|verdict| verdict.nodes == Nodes::All) {
             let name = &verdict.name;
             let Some(first) = verdict.addresses.iter().find_map(|address| withheld.get(&(name, *address))) else {
                 continue;
@@ -109,7 +109,7 @@ impl Renderer<'_> {
             verdict.is_here &= !verdict.served.is_empty();
             verdict.is_status_wrong = self.reconciled.outdated.contains(name);
         }
-        Output { asked: Arc::new(asked), ..Output::default() }
+        Output { desired: Arc::new(desired), ..Output::default() }
     }
 
     fn withhold(&self, demand: &Demand, may_yield: bool) -> Option<Withheld> {
@@ -144,35 +144,35 @@ impl Renderer<'_> {
 
     /// Leases decide. Addresses that this node had by the plan stay for the overlap.
     fn with_leases(&self) -> Output {
-        let asked = &self.reconciled.asked;
+        let desired = &self.reconciled.desired;
         if self.agent.duties().is_empty() {
-            return Output { asked: asked.clone(), ..Output::default() };
+            return Output { desired: desired.clone(), ..Output::default() };
         }
 
         let mut output = Output::default();
-        let mut asked = Asked::clone(asked);
+        let mut desired = Asked::clone(desired);
         let verdicts = self.placed_verdicts();
         for demand in &self.reconciled.demands {
             if let (Some(verdict), Some(duty)) =
                 (verdicts.get(&demand.service), self.agent.duties().get(&demand.address))
             {
-                asked.claims.push(claim(demand, verdict, output.key(Role::Serve(*duty))));
+                desired.claims.push(claim(demand, verdict, output.key(Role::Serve(*duty))));
             }
         }
-        Output { asked: Arc::new(asked), ..output }
+        Output { desired: Arc::new(desired), ..output }
     }
 
     fn placed_verdicts(&self) -> BTreeMap<&ObjectName, &Verdict> {
-        let placed = self.reconciled.asked.verdicts.iter().filter(|verdict| (self.is_placed)(&verdict.nodes));
+        let placed = self.reconciled.desired.verdicts.iter().filter(|verdict| (self.is_placed)(&verdict.nodes));
         placed.map(|verdict| (&verdict.name, verdict)).collect()
     }
 
     fn with_plan(&self) -> Output {
-        let asked = &self.reconciled.asked;
+        let desired = &self.reconciled.desired;
         let placed = self.placed_verdicts();
         let mut output = Output::default();
         let mut claims: Vec<Claim> =
-            asked.claims.iter().filter(|claim| !(self.is_placed)(&claim.nodes)).cloned().collect();
+            desired.claims.iter().filter(|claim| !(self.is_placed)(&claim.nodes)).cloned().collect();
         let mut addresses: BTreeMap<&ObjectName, Vec<IpAddr>> = BTreeMap::new();
         // Consecutive addresses mostly have the same role, and formatting its key is costly.
         let mut last: Option<(Role, Nodes)> = None;
@@ -190,7 +190,7 @@ impl Renderer<'_> {
 
         // The coordinator alone reports on placed Services, and on those without an address.
         let coordinator = Nodes::Holder(self.agent.settings().lease.lease());
-        let mut verdicts = asked.verdicts.clone();
+        let mut verdicts = desired.verdicts.clone();
         for verdict in &mut verdicts {
             if placed.contains_key(&verdict.name) {
                 verdict.nodes = coordinator.clone();
@@ -209,13 +209,13 @@ impl Renderer<'_> {
         output.placements.conflicts = members.flat_map(|(_, one)| one.report.progress.conflicts.clone()).collect();
 
         let leases = self.remaining_leases();
-        let asked = Asked { claims, leases, verdicts, reserved: asked.reserved.clone(), is_incomplete: false };
-        Output { asked: Arc::new(asked), ..output }
+        let desired = Asked { claims, leases, verdicts, reserved: desired.reserved.clone(), is_incomplete: false };
+        Output { desired: Arc::new(desired), ..output }
     }
 
     /// The per-Service leases that this node keeps while the plan is in force.
     fn remaining_leases(&self) -> BTreeMap<ObjectName, Option<BTreeSet<String>>> {
-        let mut leases = self.reconciled.asked.leases.clone();
+        let mut leases = self.reconciled.desired.leases.clone();
         // A node that has not seen the plan yet would acquire a released lease, and serve its addresses.
         let is_lagging =
             self.agent.roster().alive(self.now).any(|(_, one)| one.report.progress.follows_leases.is_some());

@@ -120,7 +120,7 @@ impl ServiceCache {
                 Admitted { name, wanted, nodes, addresses: Vec::new(), refusals: wanted.refusals.clone() };
             for &address in &wanted.addresses {
                 let is_unused = used.users(address).is_empty();
-                if let Some(refusal) = self.refusal(&service, address, &used, &outcome.asked.reserved) {
+                if let Some(refusal) = self.refusal(&service, address, &used, &outcome.desired.reserved) {
                     service.refusals.push(format!("{address} {refusal}; choose a different address"));
                 } else if is_unused && room == 0 {
                     service.refusals.push(format!(

@@ -94,7 +94,7 @@ mod tests {
     fn with_ecmp_only_a_single_announcing_node_translates() {
         let of = |policy, nodes| {
             let all = reconcile(Election::None, policy, nodes);
-            (all.needs.egress[0].target.holder.clone(), all.asked.verdicts[0].refusals.clone())
+            (all.needs.egress[0].target.holder.clone(), all.desired.verdicts[0].refusals.clone())
         };
         let refusal =
             "kube-vip.io/egress needs a single announcing node; set --servicesElection or --perServiceElectionOnDemand";

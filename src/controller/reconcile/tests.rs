@@ -8,7 +8,7 @@ use crate::settings::{Class, LeaseConfig};
 
 impl ServiceCache {
     pub(in crate::controller) fn desired_for(&mut self, host: &HostState) -> Asked {
-        Arc::unwrap_or_clone(self.reconcile(host).asked)
+        Arc::unwrap_or_clone(self.reconcile(host).desired)
     }
 }
 
@@ -90,9 +90,9 @@ pub(in super::super) fn services(
 }
 
 /// What this node serves, and why it does not serve each.
-fn outcome(asked: &Asked) -> (Vec<String>, Vec<Option<&str>>) {
-    let served = asked.claims.iter().map(|claim| claim.vip.to_string()).collect();
-    (served, asked.verdicts.iter().map(|verdict| verdict.why_not.as_deref()).collect())
+fn outcome(desired: &Asked) -> (Vec<String>, Vec<Option<&str>>) {
+    let served = desired.claims.iter().map(|claim| claim.vip.to_string()).collect();
+    (served, desired.verdicts.iter().map(|verdict| verdict.why_not.as_deref()).collect())
 }
 
 #[test]
@@ -105,17 +105,17 @@ fn a_service_is_served_only_with_endpoints() {
     ];
     let endpoints: [(&str, &[&str]); 3] = [("far", &["n2"]), ("far-local", &["n2", "n3"]), ("here", &["n1"])];
     let mut services = services(Election::None, &objects, &endpoints);
-    let asked = services.desired_for(&host());
+    let desired = services.desired_for(&host());
     let elsewhere = "externalTrafficPolicy is Local and the endpoints are on n2, n3";
     let expected = [None, Some(elsewhere), None, Some("no ready IPv4 endpoints")];
-    assert_eq!(outcome(&asked), (vec!["10.0.0.1/32".to_owned(), "10.0.0.3/32".to_owned()], expected.to_vec()));
+    assert_eq!(outcome(&desired), (vec!["10.0.0.1/32".to_owned(), "10.0.0.3/32".to_owned()], expected.to_vec()));
     let claim = Claim {
         owner: Owner::Service(name("far")),
         interface: Interface::None,
         is_new: true,
         ..Claim::new(Vip::new(ip(1)), Nodes::All)
     };
-    assert_eq!(asked.claims.first(), Some(&claim));
+    assert_eq!(desired.claims.first(), Some(&claim));
     services.apply_endpoints(name("far"), "slice".to_owned(), None);
     services.remove(&name("here"));
     assert_eq!(services.desired_for(&host()).claims, []);
@@ -145,9 +145,9 @@ fn an_address_is_new_until_a_node_has_served_it() {
 fn an_identical_list_changes_nothing() {
     let objects = [object("web", 1, 1, 80, "Cluster")];
     let mut services = services(Election::None, &objects, &[("web", &["n2"])]);
-    let asked = services.desired_for(&host());
+    let desired = services.desired_for(&host());
     services.replace(objects.into_iter());
-    assert_eq!(services.desired_for(&host()), asked);
+    assert_eq!(services.desired_for(&host()), desired);
 }
 
 #[test]
@@ -158,8 +158,8 @@ fn each_family_depends_on_its_own_endpoints() {
         let mut readiness = Readiness { is_v6, ..Readiness::default() };
         readiness.add_endpoint(Some("n2"), true, true);
         services.apply_endpoints(name("web"), slice.to_owned(), Some(readiness));
-        let asked = services.desired_for(&host());
-        let (served, why_not) = outcome(&asked);
+        let desired = services.desired_for(&host());
+        let (served, why_not) = outcome(&desired);
         (served.join(","), why_not.first().copied().flatten().map(str::to_owned))
     };
     let no_six = Some("no ready IPv6 endpoints".to_owned());
@@ -181,10 +181,10 @@ fn local_services_that_share_an_address_have_the_same_pods() {
         object
     };
     let objects = [local("one", 1, 80, "web"), local("same", 2, 443, "web"), local("other", 3, 22, "git")];
-    let asked = services(Election::None, &objects, &[]).desired_for(&host());
-    let refusals: Vec<usize> = asked.verdicts.iter().map(|verdict| verdict.refusals.len()).collect();
+    let desired = services(Election::None, &objects, &[]).desired_for(&host());
+    let refusals: Vec<usize> = desired.verdicts.iter().map(|verdict| verdict.refusals.len()).collect();
     let refused = "10.0.0.1 cannot be shared with a/one, which has externalTrafficPolicy Local and a different selector; choose a different address";
-    assert_eq!((&refusals[..], &asked.verdicts[2].refusals[..]), (&[0, 0, 1][..], &[refused.to_owned()][..]));
+    assert_eq!((&refusals[..], &desired.verdicts[2].refusals[..]), (&[0, 0, 1][..], &[refused.to_owned()][..]));
 }
 
 #[cfg(feature = "daemon")]
@@ -198,9 +198,9 @@ fn events_name_the_owner_or_the_reason_for_none() {
     ];
     let said = |election, nodes, term: Option<u64>| -> Vec<String> {
         let endpoints: [(&str, &[&str]); 3] = [("all", &["n2"]), ("here", &["n1"]), ("far", &["n2"])];
-        let asked = services(election, &objects, &endpoints).desired_for(&host());
+        let desired = services(election, &objects, &endpoints).desired_for(&host());
         let terms: BTreeMap<Nodes, Option<u64>> = [(nodes, term)].into();
-        let notices = asked
+        let notices = desired
             .verdicts
             .iter()
             .flat_map(|one| super::super::events::notices_of(one, &terms, "n1", &Default::default()));
@@ -245,15 +245,16 @@ fn the_older_service_wins_a_port_conflict() {
     let all: Vec<(&str, &[&str])> = objects.iter().map(|one| (one.name.as_str(), &["n1"][..])).collect();
     let mut services = services(Election::None, &objects, &all);
     let own = HostState { addresses: [ip(50)].into(), ..host() };
-    let refusals =
-        |asked: &Asked| -> Vec<String> { asked.verdicts.iter().flat_map(|verdict| verdict.refusals.clone()).collect() };
-    let asked = services.desired_for(&own);
+    let refusals = |desired: &Asked| -> Vec<String> {
+        desired.verdicts.iter().flat_map(|verdict| verdict.refusals.clone()).collect()
+    };
+    let desired = services.desired_for(&own);
     assert_eq!(
-        asked.claims.iter().map(|claim| &claim.owner).collect::<Vec<_>>(),
+        desired.claims.iter().map(|claim| &claim.owner).collect::<Vec<_>>(),
         [&Owner::Service(name("older")), &Owner::Service(name("other"))]
     );
     assert_eq!(
-        refusals(&asked),
+        refusals(&desired),
         [
             "10.0.0.1 is already used by a/older on port 80/TCP",
             "10.0.0.99 belongs to a router",
@@ -263,7 +264,7 @@ fn the_older_service_wins_a_port_conflict() {
     );
     // What this process bound for a Service is no address of the node, whatever the kernel lists first.
     let bound = HostState { addresses: [ip(1), ip(50)].into(), ..host() };
-    assert_eq!(services.desired_for(&bound).claims, asked.claims);
+    assert_eq!(services.desired_for(&bound).claims, desired.claims);
 }
 
 #[test]
@@ -276,15 +277,15 @@ fn services_that_share_an_address_have_the_same_nodes() {
         .collect();
     objects.push(object("local", 9, 1, 90, "Local"));
     let all: Vec<(&str, &[&str])> = objects.iter().map(|one| (one.name.as_str(), &["n1"][..])).collect();
-    let asked = services(Election::Each, &objects, &all).desired_for(&host());
-    let leases: BTreeSet<&Nodes> = asked.claims.iter().map(|claim| &claim.nodes).collect();
-    assert_eq!((asked.claims.len(), leases.len()), (5, 1));
+    let desired = services(Election::Each, &objects, &all).desired_for(&host());
+    let leases: BTreeSet<&Nodes> = desired.claims.iter().map(|claim| &claim.nodes).collect();
+    assert_eq!((desired.claims.len(), leases.len()), (5, 1));
     // Nothing moves when the first of them goes.
     let others = services(Election::Each, &objects[1..], &all[1..]).desired_for(&host());
     assert_eq!(leases, others.claims.iter().map(|claim| &claim.nodes).collect());
     let refused =
         "10.0.0.1 cannot be shared with a/a, which has a different externalTrafficPolicy; choose a different address";
-    assert_eq!(asked.verdicts.last().unwrap().refusals, [refused]);
+    assert_eq!(desired.verdicts.last().unwrap().refusals, [refused]);
 }
 
 #[test]
@@ -292,8 +293,8 @@ fn a_service_keeps_the_address_in_its_status() {
     let mut younger = object("younger", 2, 1, 80, "Cluster");
     younger.status = serde_json::from_str(r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}"#).unwrap();
     let objects = [object("older", 1, 1, 80, "Cluster"), younger];
-    let asked = services(Election::None, &objects, &[("older", &["n1"]), ("younger", &["n1"])]).desired_for(&host());
-    let owners: Vec<&Owner> = asked.claims.iter().map(|claim| &claim.owner).collect();
+    let desired = services(Election::None, &objects, &[("older", &["n1"]), ("younger", &["n1"])]).desired_for(&host());
+    let owners: Vec<&Owner> = desired.claims.iter().map(|claim| &claim.owner).collect();
     assert_eq!(owners, [&Owner::Service(name("younger"))]);
 }
 
@@ -305,8 +306,8 @@ fn an_assigned_service_cannot_take_the_address_of_another() {
     };
     let both = with(&has(object("older", 1, 1, 80, "Cluster"), 1), ADDRESSES, "10.0.0.1,10.0.0.2");
     let objects = [both, has(object("younger", 2, 2, 80, "Cluster"), 2)];
-    let asked = services(Election::None, &objects, &[("older", &["n1"]), ("younger", &["n1"])]).desired_for(&host());
-    let owners: Vec<(&Owner, Vip)> = asked.claims.iter().map(|claim| (&claim.owner, claim.vip)).collect();
+    let desired = services(Election::None, &objects, &[("older", &["n1"]), ("younger", &["n1"])]).desired_for(&host());
+    let owners: Vec<(&Owner, Vip)> = desired.claims.iter().map(|claim| (&claim.owner, claim.vip)).collect();
     let [older, younger] = ["older", "younger"].map(|one| Owner::Service(name(one)));
     assert_eq!(owners, [(&older, Vip::new(ip(1))), (&younger, Vip::new(ip(2)))]);
 }
@@ -317,11 +318,11 @@ fn a_local_refusal_does_not_clear_the_status() {
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.50"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
     let web = ServiceObject { status: serde_json::from_str(status).unwrap(), ..object("web", 1, 50, 80, "Cluster") };
     let own = HostState { addresses: [ip(50)].into(), ..host() };
-    let mut asked = services(Election::None, std::slice::from_ref(&web), &[("web", &["n1"])]).desired_for(&own);
-    let verdict = asked.verdicts.remove(0);
+    let mut desired = services(Election::None, std::slice::from_ref(&web), &[("web", &["n1"])]).desired_for(&own);
+    let verdict = desired.verdicts.remove(0);
     assert_eq!((verdict.addresses, verdict.is_status_wrong), (Vec::new(), false));
     // The pool does not give it away either.
-    assert_eq!(asked.reserved, [(ip(50), ReservedBy::Node), (ip(99), ReservedBy::Router)].into());
+    assert_eq!(desired.reserved, [(ip(50), ReservedBy::Node), (ip(99), ReservedBy::Router)].into());
     // What the Service does not ask for any more goes, and what no node leaves to it.
     let other = object("web", 1, 51, 80, "Cluster");
     let other = ServiceObject { status: web.status.clone(), ..other };
@@ -335,9 +336,9 @@ fn api_server_addresses_are_reserved() {
     let mut services = services(Election::None, &[object("web", 1, 7, 6443, "Cluster")], &[("web", &["n1"])]);
     let servers = Readiness { servers: [ip(7)].into(), ..Readiness::default() };
     services.apply_endpoints(ObjectName::new("default", "kubernetes"), "kubernetes".to_owned(), Some(servers));
-    let asked = services.desired_for(&host());
+    let desired = services.desired_for(&host());
     assert_eq!(
-        (&asked.claims[..], &asked.verdicts[0].refusals[..]),
+        (&desired.claims[..], &desired.verdicts[0].refusals[..]),
         (&[][..], &["10.0.0.7 belongs to an API server; choose a different address".to_owned()][..])
     );
 }
@@ -348,8 +349,8 @@ fn node_addresses_are_reserved_unless_already_assigned() {
     let outcome = |web: &ServiceObject, host: &HostState, reserved: &[IpAddr]| {
         let mut services = services(Election::None, std::slice::from_ref(web), &endpoints);
         services.config.reserved = reserved.to_vec();
-        let asked = services.desired_for(host);
-        (asked.claims.len(), asked.verdicts[0].refusals.join(", "), asked.verdicts[0].is_status_wrong)
+        let desired = services.desired_for(host);
+        (desired.claims.len(), desired.verdicts[0].refusals.join(", "), desired.verdicts[0].is_status_wrong)
     };
     let refused = |whose: &str| (0, format!("10.0.0.7 {whose}; choose a different address"), false);
     let elsewhere = HostState { nodes: Some([ip(7)].into()), ..host() };
@@ -368,11 +369,11 @@ fn a_conflicting_address_is_withheld_until_the_conflict_ends() {
     let web = ServiceObject { status: serde_json::from_str(status).unwrap(), ..object("web", 1, 1, 80, "Cluster") };
     let mut services = services(Election::One, &[web], &[("web", &["n1"])]);
     let said = "failed to bind 10.0.0.1: another machine answers for it".to_owned();
-    let mut asked = services.desired_for(&HostState { answered_elsewhere: [(ip(1), said.clone())].into(), ..host() });
-    let verdict = asked.verdicts.remove(0);
+    let mut desired = services.desired_for(&HostState { answered_elsewhere: [(ip(1), said.clone())].into(), ..host() });
+    let verdict = desired.verdicts.remove(0);
     assert_eq!((verdict.addresses, verdict.refusals, verdict.is_status_wrong), (vec![], vec![said], true));
     // It is bound as soon as that can be, and the pool does not give it away.
-    assert_eq!((asked.claims.len(), asked.reserved.get(&ip(1))), (1, Some(&ReservedBy::Node)));
+    assert_eq!((desired.claims.len(), desired.reserved.get(&ip(1))), (1, Some(&ReservedBy::Node)));
     let verdict = services.desired_for(&host()).verdicts.remove(0);
     assert_eq!((verdict.addresses, verdict.refusals, verdict.is_status_wrong), (vec![ip(1)], vec![], false));
 }
@@ -457,11 +458,11 @@ fn bgp_options_select_peers_and_survive_an_invalid_edit() {
     let wrong = with_options(&plain, "peers=10.0.0.980");
     services.apply(&wrong);
     services.replace([wrong].into_iter());
-    let asked = services.desired_for(&host);
-    assert_eq!(asked.claims[0].attributes, chosen(98));
+    let desired = services.desired_for(&host);
+    assert_eq!(desired.claims[0].attributes, chosen(98));
     let why = "vipcast.io/options: peers \"10.0.0.980\" has \"10.0.0.980\", which is not a peer; expected addresses, or \
          unnumbered:eth0";
-    assert_eq!(asked.verdicts[0].refusals, [why]);
+    assert_eq!(desired.verdicts[0].refusals, [why]);
     services.apply(&with_options(&plain, "peers=10.0.0.97"));
     let elsewhere = (vec![], vec![Some("annotation vipcast.io/options selects none of this node's peers")]);
     assert_eq!(outcome(&services.desired_for(&host)), elsewhere);

@@ -44,13 +44,13 @@ impl ServiceCache {
         let Admitted { name, wanted, nodes, mut addresses, mut refusals } = service;
         // Any node may report on a Service that has no address.
         let nodes = if addresses.is_empty() { Nodes::All } else { nodes };
-        self.join_election(&mut outcome.asked, name, wanted, &nodes, &addresses);
+        self.join_election(&mut outcome.desired, name, wanted, &nodes, &addresses);
 
         let mut served = Vec::new();
         let mut why_not = None;
         for address in &addresses {
             // The control plane's leader announces a VIP that it shares.
-            if outcome.asked.reserved.contains_key(address) {
+            if outcome.desired.reserved.contains_key(address) {
                 continue;
             }
             match self.add_address(outcome, name, wanted, host, &nodes, *address) {
@@ -85,7 +85,7 @@ impl ServiceCache {
         // Conflicts are detected while binding. Until then, the status must not make kube-proxy capture the traffic.
         let is_awaited = !is_bound && served.iter().any(|address| !wanted.was_served_at(*address));
 
-        outcome.asked.verdicts.push(Verdict {
+        outcome.desired.verdicts.push(Verdict {
             name: name.clone(),
             wanted: wanted.clone(),
             nodes,
@@ -128,7 +128,7 @@ impl ServiceCache {
         };
         let binding = self.interface(name, wanted, Some(address));
         if absence.is_none() {
-            outcome.asked.claims.push(Claim {
+            outcome.desired.claims.push(Claim {
                 owner: Owner::Service(name.clone()),
                 interface: binding.clone(),
                 attributes: attributes.clone(),
@@ -228,7 +228,7 @@ fn is_status_wrong(wanted: &Wanted, addresses: &[IpAddr], outcome: &Reconciliati
         Origin::None if wanted.addresses.is_empty() => wanted.is_assigned,
         Origin::Words | Origin::None => {
             let is_disputed = |address: &&IpAddr| {
-                let reserved_by = outcome.asked.reserved.get(address);
+                let reserved_by = outcome.desired.reserved.get(address);
                 let is_local_knowledge =
                     matches!(reserved_by, Some(ReservedBy::Router | ReservedBy::ControlPlane | ReservedBy::Node));
                 is_local_knowledge && !addresses.contains(address)

@@ -45,13 +45,13 @@ fn addresses(texts: &[&str], origin: Origin) -> (Vec<String>, Origin) {
 
 #[test]
 fn the_annotation_takes_precedence_over_status_and_spec() {
-    let (asked, has) = (r#"{"type": "LoadBalancer", "loadBalancerIP": "10.0.0.1"}"#, r#"{"type": "LoadBalancer"}"#);
+    let (desired, has) = (r#"{"type": "LoadBalancer", "loadBalancerIP": "10.0.0.1"}"#, r#"{"type": "LoadBalancer"}"#);
     let status = |ip: &str| format!(r#"{{"loadBalancer": {{"ingress": [{{"ip": "{ip}"}}]}}}}"#);
     let annotation = [(ADDRESSES, "10.0.0.3, fd00::3")];
     let all = |spec, status: &str, annotations| of(service(spec, status, annotations).unwrap());
-    assert_eq!(all(asked, &status("10.0.0.2"), &annotation), addresses(&["10.0.0.3", "fd00::3"], Origin::Words));
-    assert_eq!(all(asked, &status("10.0.0.2"), &[]), addresses(&["10.0.0.1"], Origin::Words));
-    assert_eq!(all(asked, &status("fd00::2"), &[]), addresses(&["10.0.0.1", "fd00::2"], Origin::Status));
+    assert_eq!(all(desired, &status("10.0.0.2"), &annotation), addresses(&["10.0.0.3", "fd00::3"], Origin::Words));
+    assert_eq!(all(desired, &status("10.0.0.2"), &[]), addresses(&["10.0.0.1"], Origin::Words));
+    assert_eq!(all(desired, &status("fd00::2"), &[]), addresses(&["10.0.0.1", "fd00::2"], Origin::Status));
     assert_eq!(all(has, &status("10.0.0.2"), &[]), addresses(&["10.0.0.2"], Origin::Status));
     assert_eq!(all(has, "{}", &[]), addresses(&[], Origin::None));
     // What we wrote there goes with the words it was written for.

@@ -19,18 +19,18 @@ impl Driver {
     pub(super) fn publish(&mut self, mut output: Output) {
         self.logger.log_changes(&self.agent);
         output.placements.problem = log::problem(&self.agent);
-        let Channels { asked, placements, leases, facts, .. } = &self.setup.channels;
+        let Channels { desired, placements, leases, facts, .. } = &self.setup.channels;
         publish::set(leases, self.leases(&output));
 
         // The outputs are large, so each channel is updated only if its part has changed.
-        let is_changed = !Arc::ptr_eq(&self.output.asked, &output.asked) && self.output.asked != output.asked;
-        let has_other_claims = is_changed && self.output.asked.claims != output.asked.claims;
-        if has_other_claims || facts.borrow().is_incomplete != output.asked.is_incomplete {
+        let is_changed = !Arc::ptr_eq(&self.output.desired, &output.desired) && self.output.desired != output.desired;
+        let has_other_claims = is_changed && self.output.desired.claims != output.desired.claims;
+        if has_other_claims || facts.borrow().is_incomplete != output.desired.is_incomplete {
             // Claims and their mandates change in one step, so that the announcer never sees one without the other.
             let mandates = self.mandates(&output);
             facts.send_modify(|facts| {
-                facts.is_incomplete = output.asked.is_incomplete;
-                facts.replace(Owner::is_service, output.asked.claims.clone());
+                facts.is_incomplete = output.desired.is_incomplete;
+                facts.replace(Owner::is_service, output.desired.claims.clone());
                 facts.mandates.retain(|nodes, _| !nodes.is_placed());
                 facts.mandates.extend(mandates);
             });
@@ -41,8 +41,8 @@ impl Driver {
             placements.send_replace(Arc::new(output.placements.clone()));
         }
         // The writers read the placements whenever the verdicts change.
-        if is_changed || is_moved || asked.borrow().is_incomplete != output.asked.is_incomplete {
-            asked.send_replace(output.asked.clone());
+        if is_changed || is_moved || desired.borrow().is_incomplete != output.desired.is_incomplete {
+            desired.send_replace(output.desired.clone());
         }
         self.output = output;
     }
@@ -59,7 +59,7 @@ impl Driver {
         if let Some(lease) = services.for_all() {
             leases.insert(lease.lease(), None);
         }
-        leases.extend(output.asked.leases.clone());
+        leases.extend(output.desired.leases.clone());
         leases
     }
 

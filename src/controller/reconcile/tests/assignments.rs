@@ -27,9 +27,9 @@ fn assigned(object: ServiceObject) -> ServiceObject {
 }
 
 /// What the allocator grants to the oldest Service, if that needs an allocation.
-fn granted(asked: &Asked) -> Option<Vec<IpAddr>> {
-    let Verdict { wanted, addresses, needs_address, .. } = &asked.verdicts[0];
-    let taken: Taken = addresses.iter().chain(asked.reserved.keys()).map(|address| (*address, Vec::new())).collect();
+fn granted(desired: &Asked) -> Option<Vec<IpAddr>> {
+    let Verdict { wanted, addresses, needs_address, .. } = &desired.verdicts[0];
+    let taken: Taken = addresses.iter().chain(desired.reserved.keys()).map(|address| (*address, Vec::new())).collect();
     let pool = pool(&[("range-global", "10.0.0.1-10.0.0.9,fd00::1-fd00::9")]);
     needs_address.then(|| pool.allocate("a", wanted, addresses, &taken, |_| true).unwrap().addresses)
 }
@@ -40,10 +40,10 @@ fn replaced_service_is_announced_until_its_allocation_is_restored() {
     for (before, after) in [(5, 5), (50, 1)] {
         let mut web = assigned(object("web", 1, before, 80, "Cluster"));
         web.spec.load_balancer_ip = None;
-        let asked = pooled(&[web]).desired_for(&host());
-        assert_eq!(asked.verdicts[0].served, [ip(before)]);
-        assert!(!asked.verdicts[0].is_status_wrong);
-        assert_eq!(granted(&asked), Some(vec![ip(after)]));
+        let desired = pooled(&[web]).desired_for(&host());
+        assert_eq!(desired.verdicts[0].served, [ip(before)]);
+        assert!(!desired.verdicts[0].is_status_wrong);
+        assert_eq!(granted(&desired), Some(vec![ip(after)]));
     }
 }
 
@@ -111,9 +111,9 @@ fn allocation_follows_edits_of_the_spec() {
 
 #[test]
 fn annotation_of_the_owner_or_an_earlier_release_keeps_precedence() {
-    let asked = pooled(&[with(&object("web", 1, 6, 80, "Cluster"), ADDRESSES, "10.0.0.5")]).desired_for(&host());
-    assert_eq!((&asked.verdicts[0].served, granted(&asked)), (&vec![ip(5)], None));
-    assert!(asked.verdicts[0].refusals[0].contains("is overridden by"));
+    let desired = pooled(&[with(&object("web", 1, 6, 80, "Cluster"), ADDRESSES, "10.0.0.5")]).desired_for(&host());
+    assert_eq!((&desired.verdicts[0].served, granted(&desired)), (&vec![ip(5)], None));
+    assert!(desired.verdicts[0].refusals[0].contains("is overridden by"));
 }
 
 #[test]
