@@ -56,6 +56,7 @@ const PURE: &[&str] = &[
     "src/controller/readiness.rs",
     "src/controller/reconcile",
     "src/controller/reconcile.rs",
+    "src/controller/request",
     "src/controller/request.rs",
     "src/daemon/control/protocol.rs",
     "src/daemon/hooks/schedule.rs",

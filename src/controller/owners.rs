@@ -53,7 +53,11 @@ fn dedicated_lease(verdict: &Verdict) -> Option<(ObjectName, OwnerReference)> {
 }
 
 fn reference(kind: &str, name: &str, uid: &str) -> OwnerReference {
-    let api_version = "v1".to_owned();
-    let kind = kind.to_owned();
-    OwnerReference { api_version, kind, name: name.to_owned(), uid: uid.to_owned(), ..OwnerReference::default() }
+    OwnerReference {
+        api_version: "v1".to_owned(),
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        uid: uid.to_owned(),
+        ..OwnerReference::default()
+    }
 }

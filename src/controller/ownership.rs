@@ -104,8 +104,11 @@ impl Ownership {
 /// The selected addresses that this node may announce. A standby route does not count.
 fn entitled(facts: &Facts, is_selected: impl Fn(IpAddr) -> bool) -> BTreeSet<Vip> {
     let claims = facts.claims.iter().filter(|claim| is_selected(claim.vip.address()));
-    let speaks = |nodes: &Nodes| matches!(facts.mandate(nodes), Mandate::Speak { term, .. } if term.is_some() || *nodes == Nodes::All);
-    claims.filter(|claim| speaks(&claim.nodes)).map(|claim| claim.vip).collect()
+    let may_announce = |nodes: &Nodes| match facts.mandate(nodes) {
+        Mandate::Speak { term, .. } => term.is_some() || *nodes == Nodes::All,
+        Mandate::Bind { .. } | Mandate::Silent(_) => false,
+    };
+    claims.filter(|claim| may_announce(&claim.nodes)).map(|claim| claim.vip).collect()
 }
 
 /// Keeps the addresses that are bound, or that may still attract traffic.

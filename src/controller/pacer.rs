@@ -25,7 +25,9 @@ impl Pacer {
     /// Records a pass.
     pub(crate) fn record(&mut self, start: Instant, end: Instant) {
         let pause = (end.saturating_since(start) * FACTOR).min(MAX_PAUSE);
-        self.0 = (self.0.max(start.saturating_sub(pause * BURST)) + pause).min(end + MAX_PAUSE);
+        // Idle time earns credit for at most one burst.
+        let base = self.0.max(start.saturating_sub(pause * BURST));
+        self.0 = (base + pause).min(end + MAX_PAUSE);
     }
 
     pub(crate) const fn end(self) -> Instant {

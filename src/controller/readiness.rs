@@ -68,7 +68,9 @@ mod tests {
     fn terminating_endpoints_count_if_none_is_ready() {
         let of = |all: &[(&str, bool, bool)]| {
             let mut readiness = Readiness::default();
-            all.iter().for_each(|(node, ready, serves)| readiness.add_endpoint(Some(node), *ready, *serves));
+            for (node, ready, serves) in all {
+                readiness.add_endpoint(Some(node), *ready, *serves);
+            }
             (readiness.has_endpoints(), readiness.nodes().iter().cloned().collect::<Vec<_>>())
         };
         let nodes = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();

@@ -1,4 +1,4 @@
-//! Reconciles all Services: resolves address conflicts and decides which addresses this node serves.
+//! Caches Services and their endpoints, and derives from them which addresses this node serves.
 
 mod addresses;
 mod needs;
@@ -123,7 +123,7 @@ pub struct ServiceCache {
     hints: BTreeMap<ObjectName, Arc<Hints>>,
     /// Shared by the Services without placement annotations.
     no_hints: Arc<Hints>,
-    /// Only the Services that have any.
+    /// The egress, flush and VLAN annotations of the Services that have any.
     requests: BTreeMap<ObjectName, Requests>,
     pub(super) pods: PodCache,
     pub(super) names: Names,
@@ -131,7 +131,7 @@ pub struct ServiceCache {
     pub(super) attachments: BTreeMap<IpNetwork, Arc<str>>,
     /// Whether Services that name no interface use the one that is attached to their subnet.
     pub(super) selects_interface: bool,
-    /// Of Services of every type.
+    /// The ClusterIPs of all Services, of every type.
     cluster_ips: BTreeMap<ObjectName, Vec<IpAddr>>,
     /// By Service, then by EndpointSlice or Endpoints name.
     endpoints: BTreeMap<ObjectName, Vec<(String, Readiness)>>,
@@ -150,6 +150,15 @@ struct Reconciliation {
     demands: Vec<Demand>,
     outdated: BTreeSet<ObjectName>,
     needs: Needs,
+}
+
+/// What reconciliation reads from the endpoints of one IP family.
+#[cfg(feature = "daemon")]
+#[derive(PartialEq)]
+struct FamilySummary {
+    has_endpoints: bool,
+    /// `None` if it does not matter where the endpoints are.
+    nodes: Option<BTreeSet<String>>,
 }
 
 /// The state of the endpoint cache.
@@ -306,12 +315,16 @@ impl ServiceCache {
     #[cfg(feature = "daemon")]
     pub(super) fn endpoint_summary(&self, service: &ObjectName) -> impl PartialEq + use<> {
         let pods = self.egress_pods(service);
-        let family = |wanted: &Arc<Wanted>, address: &IpAddr| {
-            let readiness = self.readiness(service, &[*address]);
-            (readiness.has_endpoints(), (wanted.is_local || pods.is_some()).then(|| readiness.nodes().clone()))
-        };
-        let wanted = self.all.get(service);
-        let families = wanted.map(|wanted| wanted.addresses.iter().map(|one| family(wanted, one)).collect::<Vec<_>>());
+        let mut families = Vec::new();
+        if let Some(wanted) = self.all.get(service) {
+            let depends_on_nodes = wanted.is_local || pods.is_some();
+            for address in &wanted.addresses {
+                let readiness = self.readiness(service, &[*address]);
+                let nodes = depends_on_nodes.then(|| readiness.nodes().clone());
+                families.push(FamilySummary { has_endpoints: readiness.has_endpoints(), nodes });
+            }
+        }
+
         let servers: BTreeSet<IpAddr> = self.slices(service).flat_map(|slice| slice.servers.clone()).collect();
         (families, servers, pods)
     }
@@ -338,7 +351,7 @@ impl ServiceCache {
             let unavailable = host.answered_elsewhere.keys().copied().chain(self.admission.unavailable());
             desired.reserved.extend(unavailable.map(|address| (address, ReservedBy::Node)));
             // Hold no election for a lease without eligible nodes.
-            desired.leases.retain(|_, able| able.as_ref().is_none_or(|able| !able.is_empty()));
+            desired.leases.retain(|_, eligible| eligible.as_ref().is_none_or(|nodes| !nodes.is_empty()));
             self.previous_addresses =
                 desired.verdicts.iter().flat_map(|verdict| verdict.addresses.iter().copied()).collect();
         }
@@ -390,10 +403,13 @@ impl ServiceCache {
     ) {
         let Nodes::Holder(lease) = nodes else { return };
         if self.config.for_all().is_none_or(|for_all| for_all.lease() != *lease) {
-            let able = wanted.is_local.then(|| self.readiness(name, addresses).nodes().clone());
             // A node is eligible for a shared lease if it can serve any of its Services.
-            let known = desired.leases.entry(lease.clone()).or_insert_with(|| able.clone().map(|_| BTreeSet::new()));
-            *known = known.take().zip(able).map(|(known, able)| known.union(&able).cloned().collect());
+            let eligible = desired.leases.entry(lease.clone()).or_insert_with(|| Some(BTreeSet::new()));
+            if !wanted.is_local {
+                *eligible = None;
+            } else if let Some(nodes) = eligible {
+                nodes.extend(self.readiness(name, addresses).nodes().iter().cloned());
+            }
         }
     }
 

@@ -30,10 +30,12 @@ impl Usage {
             Some(namespace) => Api::namespaced(client, namespace),
             None => Api::all(client),
         };
+
         let mut services = ServiceCache::new(config.clone());
         services.replace(api.list(&ListParams::default()).await?.into_iter().map(object));
         services.replace_endpoints(std::iter::empty());
         let all = services.reconcile(&HostState { nodes: Some(BTreeSet::new()), ..HostState::default() });
+
         let is_relevant = |text: &&String| [EGRESS, ALL_NODES, FLUSH, VLAN].iter().any(|key| text.starts_with(key));
         let warnings = all.desired.verdicts.iter().flat_map(|verdict| {
             verdict.refusals.iter().filter(is_relevant).map(|text| format!("{}: {text}", verdict.name))

@@ -62,7 +62,11 @@ fn shared_delay(turn: Option<usize>, hash: u64) -> Duration {
     match turn {
         None => Duration::from_millis(hash % SPREAD_MILLIS),
         Some(0) => Duration::ZERO,
-        Some(position) => TURN * (position.ilog(4) + 1) + TURN * u32::try_from(hash % 256).unwrap_or_default() / 256,
+        Some(position) => {
+            let group = position.ilog(4) + 1;
+            let offset = TURN * u32::try_from(hash % 256).unwrap_or_default() / 256;
+            TURN * group + offset
+        }
     }
 }
 
@@ -85,19 +89,23 @@ pub struct ServiceWriter {
 pub(super) type Terms = BTreeMap<Nodes, Option<u64>>;
 
 pub(super) fn terms(facts: &Facts) -> Terms {
-    let term = |(nodes, mandate): (&Nodes, &Mandate)| match mandate {
-        _ if nodes.is_placed() => None,
-        Mandate::Speak { term, .. } if term.is_some() || *nodes == Nodes::All => Some((nodes.clone(), *term)),
-        Mandate::Speak { .. } | Mandate::Bind { .. } | Mandate::Silent(_) => None,
-    };
-    facts.mandates.iter().filter_map(term).collect()
+    let mut terms = Terms::new();
+    for (nodes, mandate) in facts.mandates.iter().filter(|(nodes, _)| !nodes.is_placed()) {
+        // Under a lease, a route without a term is a standby route.
+        if let Mandate::Speak { term, .. } = mandate
+            && (term.is_some() || *nodes == Nodes::All)
+        {
+            terms.insert(nodes.clone(), *term);
+        }
+    }
+    terms
 }
 
 impl ServiceWriter {
     /// The delay before this node writes to a Service; `None` if it is drained or another node is the leader.
     pub(super) fn delay(&self, verdict: &Verdict, terms: &Terms, turn: Option<usize>) -> Option<Duration> {
-        let shared = || shared_delay(turn, verdict.name.hash_with(&self.node));
-        terms.get(&verdict.nodes).map(|term| if term.is_some() { Duration::ZERO } else { shared() })
+        let is_leader = terms.get(&verdict.nodes)?.is_some();
+        Some(if is_leader { Duration::ZERO } else { shared_delay(turn, verdict.name.hash_with(&self.node)) })
     }
 
     /// Queues an Event, and logs it if it is a warning.

@@ -55,13 +55,13 @@ pub struct Allocator {
     pub refused: BTreeMap<ObjectName, String>,
 }
 
-/// Allocations that the watch may not show yet, by Service UID.
+/// By Service UID.
 type Reservations = BTreeMap<String, Reservation>;
 
-/// The allocation of one Service.
+/// An allocation that the watch may not show yet.
 struct Reservation {
     at: Instant,
-    grant: Allocation,
+    allocation: Allocation,
     /// Whether the API confirmed the write.
     is_written: bool,
     /// The request that it was made for; `None` if it was listed.
@@ -73,7 +73,7 @@ struct Reservation {
 struct Ledger {
     /// The term in which the existing allocations were last listed.
     listed_in: Option<u64>,
-    allocations: Reservations,
+    reservations: Reservations,
     /// The stored addresses by Service UID. They spare a request for each Service that still lacks its second family.
     stored: BTreeMap<String, Vec<IpAddr>>,
     /// Addresses that other hosts use, each with the time when it may be tried again.
@@ -84,15 +84,15 @@ impl Ledger {
     /// Drops the entries that have expired or appeared in the watch, and notes occupied addresses.
     fn update(&mut self, desired: &Asked) {
         let now = now();
-        self.allocations.retain(|_, allocation| now < allocation.at + RESERVATION_TTL);
+        self.reservations.retain(|_, reservation| now < reservation.at + RESERVATION_TTL);
         self.occupied.retain(|_, until| now < *until);
         let mut stored = std::mem::take(&mut self.stored);
         for Verdict { wanted, addresses, needs_address, .. } in &desired.verdicts {
             let is_shown = |address: &IpAddr| {
                 wanted.addresses.contains(address) || (address.is_unspecified() && !wanted.by_dhcp.is_empty())
             };
-            if self.allocations.get(&wanted.uid).is_some_and(|one| one.grant.addresses.iter().all(is_shown)) {
-                self.allocations.remove(&wanted.uid);
+            if self.reservations.get(&wanted.uid).is_some_and(|one| one.allocation.addresses.iter().all(is_shown)) {
+                self.reservations.remove(&wanted.uid);
             }
             if *needs_address {
                 self.stored.extend(stored.remove_entry(&wanted.uid));
@@ -106,11 +106,11 @@ impl Ledger {
 
     /// When an address may next become free.
     fn next_expiry(&self) -> Option<Instant> {
-        let reservations = self.allocations.values().map(|allocation| allocation.at + RESERVATION_TTL);
+        let reservations = self.reservations.values().map(|reservation| reservation.at + RESERVATION_TTL);
         reservations.chain(self.occupied.values().copied()).min()
     }
 
-    /// The grant to write to a Service, if any. `allocate` chooses a new one.
+    /// The allocation to write to a Service, if any. `allocate` chooses a new one.
     fn next_write(
         &self,
         wanted: &Wanted,
@@ -118,13 +118,13 @@ impl Ledger {
     ) -> Result<Option<Allocation>, PoolError> {
         let is_current =
             |one: &&Reservation| one.request.as_ref().is_none_or(|request| is_same_request(request, wanted));
-        if let Some(allocation) = self.allocations.get(&wanted.uid).filter(is_current) {
+        if let Some(reservation) = self.reservations.get(&wanted.uid).filter(is_current) {
             // Repeat an unconfirmed write with the same addresses.
-            return Ok((!allocation.is_written).then(|| allocation.grant.clone()));
+            return Ok((!reservation.is_written).then(|| reservation.allocation.clone()));
         }
-        let grant = allocate()?;
-        let is_stored = wanted.origin == Origin::Words && self.stored.get(&wanted.uid) == Some(&grant.addresses);
-        Ok((!is_stored).then_some(grant))
+        let allocation = allocate()?;
+        let is_stored = wanted.origin == Origin::Words && self.stored.get(&wanted.uid) == Some(&allocation.addresses);
+        Ok((!is_stored).then_some(allocation))
     }
 }
 
@@ -209,7 +209,7 @@ impl Allocator {
     ) -> Result<(), CallError> {
         if ledger.listed_in != Some(term) {
             sleep_until(ready_at).await;
-            self.list_allocations(route, ledger).await?;
+            self.list_reservations(route, ledger).await?;
             ledger.listed_in = Some(term);
             ledger.update(desired);
         }
@@ -224,8 +224,8 @@ impl Allocator {
             let (namespace, _) = verdict.name.parts();
             let is_in_namespace = |other: &Wanted| namespaces.get(other.uid.as_str()) == Some(&namespace);
             let allocate = || pool.allocate(namespace, wanted, &verdict.addresses, &taken, is_in_namespace);
-            let grant = match ledger.next_write(wanted, allocate) {
-                Ok(Some(grant)) => grant,
+            let allocation = match ledger.next_write(wanted, allocate) {
+                Ok(Some(allocation)) => allocation,
                 Ok(None) => continue,
                 Err(error) => {
                     self.refuse(verdict, error.to_string());
@@ -234,20 +234,20 @@ impl Allocator {
             };
 
             let Some(timeout) = self.write_timeout(term) else { break };
-            let written = write_allocation(route, timeout, &self.config, verdict, &grant).await;
+            let written = write_allocation(route, timeout, &self.config, verdict, &allocation).await;
             let is_written = matches!(written, Ok(true));
             if is_written {
-                ledger.stored.insert(wanted.uid.clone(), grant.addresses.clone());
-                self.report(verdict, &grant);
+                ledger.stored.insert(wanted.uid.clone(), allocation.addresses.clone());
+                self.report(verdict, &allocation);
             }
 
             // A write that was not rejected may have been applied.
             if !matches!(written, Err(CallError::Answer(_) | CallError::Denied(_))) {
-                for address in &grant.addresses {
+                for address in &allocation.addresses {
                     taken.entry(*address).or_default().push(wanted.clone());
                 }
-                let allocation = Reservation { at: now(), grant, is_written, request: Some(wanted.clone()) };
-                ledger.allocations.insert(wanted.uid.clone(), allocation);
+                let reservation = Reservation { at: now(), allocation, is_written, request: Some(wanted.clone()) };
+                ledger.reservations.insert(wanted.uid.clone(), reservation);
             }
             match written {
                 Ok(true) => {}
@@ -276,8 +276,8 @@ impl Allocator {
     }
 
     /// Reports the addresses that are new to the Service.
-    fn report(&self, verdict: &Verdict, grant: &Allocation) {
-        let new = grant.addresses.iter().filter(|address| !verdict.addresses.contains(address));
+    fn report(&self, verdict: &Verdict, allocation: &Allocation) {
+        let new = allocation.addresses.iter().filter(|address| !verdict.addresses.contains(address));
         let names = new.map(ToString::to_string).collect::<Vec<_>>().join(",");
         if !names.is_empty() {
             tracing::info!(service = %verdict.name, addresses = names, event = "ip_allocated", "allocated addresses from the pool");
@@ -295,19 +295,19 @@ impl Allocator {
     }
 
     /// Lists the existing allocations from the API, because the watch may lag.
-    async fn list_allocations(&self, route: &mut Route, ledger: &mut Ledger) -> Result<(), CallError> {
+    async fn list_reservations(&self, route: &mut Route, ledger: &mut Ledger) -> Result<(), CallError> {
         let listed = list_all::<Service>(route, REQUEST_TIMEOUT, |client| match &self.config.namespace {
             Some(namespace) => Api::namespaced(client, namespace),
             None => Api::all(client),
         });
         let objects = listed.await?.into_iter().map(object);
-        ledger.allocations.clear();
+        ledger.reservations.clear();
         ledger.stored.clear();
         for one in objects {
             let Some(wanted) = read(&one, &self.config).filter(|wanted| !wanted.addresses.is_empty()) else { continue };
             ledger.stored.extend(Record::of(&one).map(|record| (one.uid.clone(), record.addresses)));
-            let grant = Allocation { addresses: wanted.addresses, interface: None };
-            ledger.allocations.insert(one.uid, Reservation { at: now(), grant, is_written: true, request: None });
+            let allocation = Allocation { addresses: wanted.addresses, interface: None };
+            ledger.reservations.insert(one.uid, Reservation { at: now(), allocation, is_written: true, request: None });
         }
         Ok(())
     }
@@ -325,7 +325,7 @@ fn entitled_term(facts: &Facts, nodes: &Nodes) -> Option<u64> {
     entitlement(facts, nodes).map(|(_, term)| term)
 }
 
-/// Whether a grant for one version of a Service also suits the other.
+/// Whether an allocation for one version of a Service also suits the other.
 fn is_same_request(a: &Wanted, b: &Wanted) -> bool {
     a.origin == b.origin && a.addresses == b.addresses && a.families == b.families && a.ports == b.ports
 }
@@ -339,7 +339,7 @@ fn taken(desired: &Asked, ledger: &Ledger) -> Taken {
         }
     }
     // The users of these addresses are unknown, so they cannot be shared.
-    let pending = ledger.allocations.values().flat_map(|allocation| &allocation.grant.addresses);
+    let pending = ledger.reservations.values().flat_map(|reservation| &reservation.allocation.addresses);
     let reserved = pending.chain(ledger.occupied.keys()).chain(desired.reserved.keys());
     taken.extend(reserved.map(|address| (*address, Vec::new())));
     taken
@@ -351,11 +351,11 @@ async fn write_allocation(
     limit: Duration,
     config: &ServicesConfig,
     verdict: &Verdict,
-    grant: &Allocation,
+    allocation: &Allocation,
 ) -> Result<bool, CallError> {
     let config = config.clone();
     let wanted = verdict.wanted.clone();
-    let grant = grant.clone();
+    let allocation = allocation.clone();
     let written = revise(route, limit, &verdict.name, &verdict.wanted.uid, move |service| {
         let Ok(current) = serde_json::to_value(&*service).and_then(serde_json::from_value::<Service>).map(object)
         else {
@@ -365,7 +365,7 @@ async fn write_allocation(
         let is_unchanged = read(&current, &config).is_some_and(|current| is_same_request(&current, &wanted))
             && (wanted.origin == Origin::None || record.is_some());
         if is_unchanged {
-            set_allocation(service, &grant, record.and_then(|record| record.pinned));
+            set_allocation(service, &allocation, record.and_then(|record| record.pinned));
         }
         is_unchanged
     });
@@ -375,14 +375,14 @@ async fn write_allocation(
     }
 }
 
-/// Stores a grant in the annotations and the spec. `pinned` is the owner's `loadBalancerIP`, which is left as it is.
-fn set_allocation(service: &mut DynamicObject, grant: &Allocation, pinned: Option<IpAddr>) {
-    let names: Vec<String> = grant.addresses.iter().map(ToString::to_string).collect();
+/// Stores an allocation in the annotations and the spec. `pinned` is the owner's `loadBalancerIP`, which is left as it is.
+fn set_allocation(service: &mut DynamicObject, allocation: &Allocation, pinned: Option<IpAddr>) {
+    let names: Vec<String> = allocation.addresses.iter().map(ToString::to_string).collect();
     let (label, value) = IMPLEMENTATION;
     service.metadata.labels.get_or_insert_default().insert(label.to_owned(), value.to_owned());
     let annotations = service.metadata.annotations.get_or_insert_default();
     annotations.extend([ADDRESSES, ALLOCATED].map(|key| (key.to_owned(), names.join(","))));
-    annotations.extend(grant.interface.clone().map(|name| (INTERFACE.to_owned(), name)));
+    annotations.extend(allocation.interface.clone().map(|name| (INTERFACE.to_owned(), name)));
     annotations.remove(PINNED);
     if let Some(pinned) = pinned {
         annotations.insert(PINNED.to_owned(), pinned.to_string());

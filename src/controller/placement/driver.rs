@@ -48,7 +48,7 @@ use crate::ownership::placement::heartbeats::Heartbeats;
 use crate::ownership::placement::membership::{RequestFailure, Response};
 use crate::ownership::placement::records::Records;
 use crate::ownership::placement::report::{MemberState, Profile};
-use crate::ownership::placement::shutdown::{Handle, Reply, Stage};
+use crate::ownership::placement::shutdown::{Handle, ShutdownProgress, ShutdownStage};
 use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
 
 /// The channels between placement and the rest of the Service controller.
@@ -262,8 +262,8 @@ struct Driver {
     census: watch::Receiver<Census>,
     /// Whether this node watches the other candidates for the Services lease.
     observes: watch::Sender<bool>,
-    stage: watch::Receiver<Stage>,
-    reply: watch::Sender<Reply>,
+    stage: watch::Receiver<ShutdownStage>,
+    reply: watch::Sender<ShutdownProgress>,
     profile: Option<Profile>,
     output: Output,
     /// Whether this node's addresses stay bound after the process exits.
@@ -332,7 +332,7 @@ impl Driver {
             self.profile = inventory.as_ref().and_then(|inventory| self.observe(&reconciled, inventory, stage));
             self.agent.invalidate();
         }
-        if stage == Stage::Release {
+        if stage == ShutdownStage::Release {
             self.agent.release();
         }
 
@@ -376,7 +376,7 @@ impl Driver {
         self.agent.set_evidence(now(), evidence);
     }
 
-    fn observe(&self, reconciled: &Reconciled, inventory: &Inventory, stage: Stage) -> Option<Profile> {
+    fn observe(&self, reconciled: &Reconciled, inventory: &Inventory, stage: ShutdownStage) -> Option<Profile> {
         if reconciled.desired.is_incomplete {
             return None;
         }
@@ -390,7 +390,7 @@ impl Driver {
             node: &self.agent.settings().node,
             inventory,
             honors_exclude_label: self.setup.honors_exclude_label,
-            is_leaving: stage != Stage::Run,
+            is_leaving: stage != ShutdownStage::Run,
             links: &publish::get(&self.setup.channels.node_state.links),
             demands: &reconciled.demands,
         };

@@ -40,13 +40,13 @@ enum Check {
 
 /// Derives the state from a series of checks.
 #[derive(Clone, Copy, Debug)]
-enum History {
+enum CheckHistory {
     Healthy,
     Failing { since: Instant, errors: u32 },
     Down,
 }
 
-impl History {
+impl CheckHistory {
     fn after(self, now: Instant, check: &Check) -> Self {
         let (since, errors) = match self {
             Self::Healthy => (now, 0),
@@ -76,7 +76,7 @@ pub(crate) async fn monitor(address: SocketAddr, state: watch::Sender<Proxy>) {
     let url = format!("http://{address}/healthz");
     let vips = watch::channel(Vec::new()).1;
     let mut asker = Asker::new(Question { url, server_name: None, ca: None, kubeconfig: None, vips });
-    let mut history = History::Down;
+    let mut history = CheckHistory::Down;
     loop {
         let check = match tokio::time::timeout(INTERVAL, asker.ask()).await {
             Ok(Ok(())) => Check::Passed,
@@ -106,7 +106,7 @@ mod tests {
 
     /// The states after checks at the regular interval: `+` passes, `-` finds nothing, and `!` gets an error.
     fn states(checks: &str) -> String {
-        let mut history = History::Down;
+        let mut history = CheckHistory::Down;
         let state = |(symbol, number): (char, u32)| {
             let check = match symbol {
                 '+' => Check::Passed,

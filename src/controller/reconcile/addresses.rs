@@ -23,7 +23,7 @@ pub(super) struct Admitted<'a> {
 }
 
 /// The Services that already use an address.
-struct Usage<'a> {
+struct AddressUsage<'a> {
     first: &'a ObjectName,
     users: Vec<&'a ObjectName>,
     /// The request of the first Service.
@@ -32,12 +32,13 @@ struct Usage<'a> {
     ports: BTreeMap<&'a Port, &'a ObjectName>,
 }
 
-type Usages<'a> = BTreeMap<IpAddr, Usage<'a>>;
+type AddressUsages<'a> = BTreeMap<IpAddr, AddressUsage<'a>>;
 
-impl<'a> Usage<'a> {
+impl<'a> AddressUsage<'a> {
     /// Records that a Service uses an address.
-    fn add(all: &mut Usages<'a>, address: IpAddr, name: &'a ObjectName, wanted: &'a Wanted, nodes: &Nodes) {
-        let new = || Usage { first: name, users: Vec::new(), wanted, nodes: nodes.clone(), ports: BTreeMap::new() };
+    fn add(all: &mut AddressUsages<'a>, address: IpAddr, name: &'a ObjectName, wanted: &'a Wanted, nodes: &Nodes) {
+        let new =
+            || AddressUsage { first: name, users: Vec::new(), wanted, nodes: nodes.clone(), ports: BTreeMap::new() };
         let usage = all.entry(address).or_insert_with(new);
         usage.users.push(name);
         usage.ports.extend(wanted.ports.iter().map(|port| (port, name)));
@@ -69,9 +70,9 @@ impl<'a> Usage<'a> {
 /// The use of addresses during one reconciliation.
 struct AddressUse<'a> {
     /// By the Services that have them in their status. These take precedence over older Services.
-    kept: Usages<'a>,
+    kept: AddressUsages<'a>,
     /// By the Services that have been admitted so far.
-    admitted: Usages<'a>,
+    admitted: AddressUsages<'a>,
 }
 
 impl<'a> AddressUse<'a> {
@@ -109,7 +110,7 @@ impl ServiceCache {
     pub(super) fn add_services(&self, outcome: &mut Reconciliation, host: &HostState) {
         let mut by_age: Vec<(&ObjectName, &Arc<Wanted>)> = self.all.iter().collect();
         by_age.sort_by_key(|(name, wanted)| (wanted.created, *name));
-        let mut used = AddressUse { kept: self.holders(&by_age), admitted: Usages::new() };
+        let mut used = AddressUse { kept: self.holders(&by_age), admitted: AddressUsages::new() };
         let limit = if self.config.election == Election::None { MAX_ADDRESSES } else { MAX_ELECTED_ADDRESSES };
         let mut room = limit.saturating_sub(used.kept.len());
 
@@ -134,7 +135,7 @@ impl ServiceCache {
             }
 
             for &address in &service.addresses {
-                Usage::add(&mut used.admitted, address, name, wanted, &service.nodes);
+                AddressUsage::add(&mut used.admitted, address, name, wanted, &service.nodes);
             }
             service.refusals.extend(self.admission.warnings(name, wanted, &service.addresses));
             self.add_service(outcome, host, service);
@@ -169,15 +170,15 @@ impl ServiceCache {
     }
 
     /// The Services that keep the addresses in their status. If two of them conflict, the one edited last loses.
-    fn holders<'a>(&self, by_age: &[(&'a ObjectName, &'a Arc<Wanted>)]) -> Usages<'a> {
+    fn holders<'a>(&self, by_age: &[(&'a ObjectName, &'a Arc<Wanted>)]) -> AddressUsages<'a> {
         let mut order = by_age.to_vec();
         order.sort_by_key(|(name, _)| self.edits.get(*name).copied());
 
-        let mut holders = Usages::new();
+        let mut holders = AddressUsages::new();
         for (name, wanted) in order {
             for address in wanted.addresses.iter().filter(|address| wanted.ingress.contains(address)) {
                 if holders.get(address).is_none_or(|usage| usage.refusal(wanted).is_none()) {
-                    Usage::add(&mut holders, *address, name, wanted, &Nodes::All);
+                    AddressUsage::add(&mut holders, *address, name, wanted, &Nodes::All);
                 }
             }
         }

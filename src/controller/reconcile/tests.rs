@@ -36,7 +36,7 @@ fn config(election: Election) -> ServicesConfig {
     }
 }
 
-/// The lease of the node that serves all.
+/// The Services lease.
 fn lock() -> ObjectName {
     ObjectName::new("kube-system", "lock")
 }
@@ -46,11 +46,12 @@ fn ip(last: u8) -> IpAddr {
 }
 
 pub(in super::super) fn host() -> HostState {
-    let (node, nodes) = ("n1".to_owned(), Some(BTreeSet::new()));
+    let node = "n1".to_owned();
+    let nodes = Some(BTreeSet::new());
     HostState { node, nodes, reserved: [(ip(99), ReservedBy::Router)].into(), ..HostState::default() }
 }
 
-/// The Service `a/NAME` with this address and port, which was made at this second.
+/// The Service `a/NAME` with this address and port, created at this second.
 pub(in super::super) fn object(name: &str, created: i64, last: u8, port: u16, policy: &str) -> ServiceObject {
     let spec = format!(
         r#"{{"type": "LoadBalancer", "loadBalancerIP": "{}", "externalTrafficPolicy": "{policy}",
@@ -71,7 +72,7 @@ pub(in super::super) fn name(name: &str) -> ObjectName {
     ObjectName::new("a", name)
 }
 
-/// Those, with endpoints of each on these nodes.
+/// A cache with these Services, and endpoints for each on the given nodes.
 pub(in super::super) fn services(
     election: Election,
     objects: &[ServiceObject],
@@ -89,7 +90,7 @@ pub(in super::super) fn services(
     services
 }
 
-/// What this node serves, and why it does not serve each.
+/// The claims of this node, and for each Service the reason why it is not served.
 fn outcome(desired: &Asked) -> (Vec<String>, Vec<Option<&str>>) {
     let served = desired.claims.iter().map(|claim| claim.vip.to_string()).collect();
     (served, desired.verdicts.iter().map(|verdict| verdict.why_not.as_deref()).collect())
@@ -262,7 +263,7 @@ fn the_older_service_wins_a_port_conflict() {
         ]
         .map(|why| format!("{why}; choose a different address"))
     );
-    // What this process bound for a Service is no address of the node, whatever the kernel lists first.
+    // An address bound for a Service is not reserved for the node, even if the kernel lists it first.
     let bound = HostState { addresses: [ip(1), ip(50)].into(), ..host() };
     assert_eq!(services.desired_for(&bound).claims, desired.claims);
 }
@@ -280,7 +281,7 @@ fn services_that_share_an_address_have_the_same_nodes() {
     let desired = services(Election::Each, &objects, &all).desired_for(&host());
     let leases: BTreeSet<&Nodes> = desired.claims.iter().map(|claim| &claim.nodes).collect();
     assert_eq!((desired.claims.len(), leases.len()), (5, 1));
-    // Nothing moves when the first of them goes.
+    // Nothing moves when the first Service is deleted.
     let others = services(Election::Each, &objects[1..], &all[1..]).desired_for(&host());
     assert_eq!(leases, others.claims.iter().map(|claim| &claim.nodes).collect());
     let refused =
@@ -321,9 +322,9 @@ fn a_local_refusal_does_not_clear_the_status() {
     let mut desired = services(Election::None, std::slice::from_ref(&web), &[("web", &["n1"])]).desired_for(&own);
     let verdict = desired.verdicts.remove(0);
     assert_eq!((verdict.addresses, verdict.is_status_wrong), (Vec::new(), false));
-    // The pool does not give it away either.
+    // The pool does not allocate it either.
     assert_eq!(desired.reserved, [(ip(50), ReservedBy::Node), (ip(99), ReservedBy::Router)].into());
-    // What the Service does not ask for any more goes, and what no node leaves to it.
+    // An address is removed if the Service no longer requests it, or if every node refuses it.
     let other = object("web", 1, 51, 80, "Cluster");
     let other = ServiceObject { status: web.status.clone(), ..other };
     assert!(services(Election::None, &[other], &[]).desired_for(&own).verdicts.remove(0).is_status_wrong);
@@ -372,7 +373,7 @@ fn a_conflicting_address_is_withheld_until_the_conflict_ends() {
     let mut desired = services.desired_for(&HostState { answered_elsewhere: [(ip(1), said.clone())].into(), ..host() });
     let verdict = desired.verdicts.remove(0);
     assert_eq!((verdict.addresses, verdict.refusals, verdict.is_status_wrong), (vec![], vec![said], true));
-    // It is bound as soon as that can be, and the pool does not give it away.
+    // It stays claimed so that binding is retried, and the pool does not allocate it.
     assert_eq!((desired.claims.len(), desired.reserved.get(&ip(1))), (1, Some(&ReservedBy::Node)));
     let verdict = services.desired_for(&host()).verdicts.remove(0);
     assert_eq!((verdict.addresses, verdict.refusals, verdict.is_status_wrong), (vec![ip(1)], vec![], false));
@@ -408,7 +409,7 @@ fn a_status_is_written_if_it_differs_from_the_request() {
     assert!(wrong(&has("10.0.0.1", ""), true));
     assert!(!wrong(&has("10.0.0.1", &format!(", {ours}")), true));
     assert!(wrong(&has("10.0.0.7", &format!(", {ours}")), true));
-    // Another program's word is its own; ours goes with the Service's.
+    // Another controller's status is left alone; vipcast's own follows the request.
     assert!(!wrong(&has("10.0.0.1", ""), false));
     assert!(wrong(&has("10.0.0.1", &format!(", {ours}")), false));
     assert!(!wrong("{}", false));
@@ -466,7 +467,7 @@ fn bgp_options_select_peers_and_survive_an_invalid_edit() {
     services.apply(&with_options(&plain, "peers=10.0.0.97"));
     let elsewhere = (vec![], vec![Some("annotation vipcast.io/options selects none of this node's peers")]);
     assert_eq!(outcome(&services.desired_for(&host)), elsewhere);
-    // In a LAN there are none to choose from.
+    // In ARP mode there are no peers to select.
     assert_eq!(services.desired_for(&HostState { peers: BTreeSet::new(), ..host }).claims[0].attributes, chosen(97));
 }
 

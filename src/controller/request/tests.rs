@@ -17,7 +17,7 @@ fn config() -> ServicesConfig {
     }
 }
 
-/// A Service by its JSON, as the API has it, with these annotations.
+/// Parses a Service from its JSON, with these annotations.
 fn service(spec: &str, status: &str, annotations: &[(&str, &str)]) -> Option<Wanted> {
     let annotations = annotations.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
     let object = ServiceObject {
@@ -45,7 +45,8 @@ fn addresses(texts: &[&str], origin: Origin) -> (Vec<String>, Origin) {
 
 #[test]
 fn the_annotation_takes_precedence_over_status_and_spec() {
-    let (desired, has) = (r#"{"type": "LoadBalancer", "loadBalancerIP": "10.0.0.1"}"#, r#"{"type": "LoadBalancer"}"#);
+    let desired = r#"{"type": "LoadBalancer", "loadBalancerIP": "10.0.0.1"}"#;
+    let has = r#"{"type": "LoadBalancer"}"#;
     let status = |ip: &str| format!(r#"{{"loadBalancer": {{"ingress": [{{"ip": "{ip}"}}]}}}}"#);
     let annotation = [(ADDRESSES, "10.0.0.3, fd00::3")];
     let all = |spec, status: &str, annotations| of(service(spec, status, annotations).unwrap());
@@ -54,7 +55,7 @@ fn the_annotation_takes_precedence_over_status_and_spec() {
     assert_eq!(all(desired, &status("fd00::2"), &[]), addresses(&["10.0.0.1", "fd00::2"], Origin::Status));
     assert_eq!(all(has, &status("10.0.0.2"), &[]), addresses(&["10.0.0.2"], Origin::Status));
     assert_eq!(all(has, "{}", &[]), addresses(&[], Origin::None));
-    // What we wrote there goes with the words it was written for.
+    // A status that vipcast wrote is removed together with the request.
     let ours =
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.2"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
     assert_eq!(all(has, ours, &[]), addresses(&[], Origin::None));

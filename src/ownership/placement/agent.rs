@@ -4,122 +4,30 @@
 //! calls are harmless.
 
 mod coordinator;
-mod echo;
 mod failover;
 mod legacy;
+mod types;
+mod watch_check;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::choice::Strategy;
-use super::demand::Demand;
 use super::duties::{Duties, Duty, LocalState};
 use super::grace::Grace;
-use super::membership::{Membership, ReportContent, Request, RequestFailure, Response};
+use super::membership::{Membership, ReportContent, RequestFailure, Response};
 use super::plan::Plan;
 use super::planner::{Decision, Planner};
 use super::recovery::Recoveries;
-use super::report::{Impairment, MemberState, Profile, Progress, Report, Stored};
-use super::roster::{Member, ObservedLease, Roster, Source};
+use super::report::{Impairment, MemberState, Profile, Progress};
+use super::roster::{Roster, Source};
 use super::succession::Succession;
 use crate::base::time::{Instant, Until, lifetime};
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::Version;
-use crate::ownership::election::{Census, Holder};
-use crate::ownership::liveness::Medium;
-use crate::settings::LeaseConfig;
-use echo::Echo;
-
-/// The fixed settings of an agent.
-#[derive(Clone, Debug)]
-pub(crate) struct AgentSettings {
-    pub(crate) lease: LeaseConfig,
-    pub(crate) node: String,
-    pub(crate) instance: String,
-    /// `None` if there is no election, so that every eligible node advertises every address.
-    pub(crate) strategy: Option<Strategy>,
-    /// The configured step of the AS path fence. Zero turns it off, and `None` leaves it to the coordinator.
-    pub(crate) fence: Option<u8>,
-    pub(crate) medium: Medium,
-    /// Whether owners keep serving while the API is down.
-    pub(crate) has_holdover: bool,
-}
-
-/// What decides which addresses this node serves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PlacementMode {
-    /// Nothing yet.
-    Pending,
-    /// The plan.
-    Placed,
-    /// The leases that kube-vip and older releases use.
-    Leases,
-}
-
-/// The records that this node needs to watch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WatchScope {
-    /// The plan and all members.
-    All,
-    /// The plan and the coordinator.
-    Broadcast,
-    /// The members that are healthy, apart from kube-proxy.
-    Healthy,
-    /// The healthy members that also run kube-proxy.
-    Proxied,
-}
-
-/// A watch event.
-#[derive(Clone, Debug)]
-pub(crate) enum WatchEvent {
-    /// A complete list.
-    List {
-        scope: WatchScope,
-        plan: Option<Stored<Option<Plan>>>,
-        members: Vec<ObservedLease>,
-    },
-    /// The plan's Lease, if it exists. The plan is `None` if it cannot be parsed.
-    Plan(Option<Stored<Option<Plan>>>),
-    Member(Box<ObservedLease>),
-    MemberGone(String),
-}
-
-/// A write by the coordinator, or a revocation by a successor. Each replaces `version`, or creates the record.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Command {
-    Plan { version: Option<Version>, plan: Plan },
-    Revoke { version: Version, report: Box<Report> },
-}
-
-/// The state of the other components.
-pub(crate) struct AgentInputs<'a> {
-    /// `None` until the Services and this node's health are known.
-    pub(crate) profile: Option<&'a Profile>,
-    pub(crate) demands: &'a [Demand],
-    pub(crate) inventory: &'a Inventory,
-    pub(crate) holder: Holder,
-    /// The term of the Services lease, if this node holds it.
-    pub(crate) term: Option<u64>,
-    pub(crate) census: Census,
-    pub(crate) local: &'a dyn Fn(IpAddr) -> LocalState,
-    /// The holder of the per-Service lease that covers an address.
-    pub(crate) lease_holder: &'a dyn Fn(&Demand) -> Option<String>,
-}
-
-/// What to do next.
-#[derive(Debug, Default)]
-pub(crate) struct Actions {
-    pub(crate) request: Option<Request>,
-    pub(crate) command: Option<Command>,
-    pub(crate) deadline: Option<Instant>,
-    /// Whether the mode, the plan, the duties or the members have changed since the last call.
-    pub(crate) is_changed: bool,
-    /// Whether the watch is to be replaced, because it has missed a change.
-    pub(crate) is_watch_stale: bool,
-}
+pub(crate) use types::{Actions, AgentInputs, AgentSettings, Command, PlacementMode, WatchEvent, WatchScope};
+use watch_check::WatchCheck;
 
 /// The plan's Lease as last observed.
 #[derive(Clone, Debug)]
@@ -171,7 +79,7 @@ pub(crate) struct Agent {
     decision: Decision,
     /// The last command, until the watch shows its effect.
     sent: Option<SentCommand>,
-    echo: Echo,
+    watch_check: WatchCheck,
     /// Since when no older vipcast has been present, while the plan is suspended.
     upgraded_since: Option<Instant>,
     succession: Succession,
@@ -211,7 +119,7 @@ impl Agent {
             is_coordinator: false,
             decision: Decision::default(),
             sent: None,
-            echo: Echo::default(),
+            watch_check: WatchCheck::default(),
             upgraded_since: None,
             succession: Succession::default(),
             knows_members: false,
@@ -394,7 +302,7 @@ impl Agent {
         // A conflict is no failure: the watch will show the newer version.
         let failure = result.err().filter(|failure| *failure != RequestFailure::Conflict);
         if failure.is_none() {
-            self.echo.confirm(now);
+            self.watch_check.confirm(now);
         }
         if failure != self.command_failure {
             self.command_failure = failure;
@@ -414,7 +322,7 @@ impl Agent {
         let is_owner = !self.duties().is_empty();
         let content = ReportContent { state, profile: &self.profile, progress: &self.progress, is_owner };
         let request = self.membership.poll(at.now, content);
-        let is_watch_stale = self.echo.is_missed(at.now, &self.roster);
+        let is_watch_stale = self.watch_check.is_missed(at.now, &self.roster);
         let command = self.command(at.now);
 
         let deadlines = [
@@ -422,7 +330,7 @@ impl Agent {
             command.as_ref().err().copied().flatten(),
             self.next_evaluation(),
             self.failover_deadline(at.now),
-            self.echo.deadline(),
+            self.watch_check.deadline(),
         ];
         let deadline = deadlines.into_iter().flatten().min();
         Actions { request: request.ok(), command: command.ok(), deadline, is_changed, is_watch_stale }

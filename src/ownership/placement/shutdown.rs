@@ -9,9 +9,9 @@ use crate::base::clock::{now, sleep_until};
 /// The timeout of the steps that need no other node.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the daemon asks of placement.
+/// The step of the shutdown that the daemon requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum ShutdownStage {
     Run,
     HandOver,
     Stop,
@@ -20,7 +20,7 @@ pub(crate) enum Stage {
 
 /// How far placement has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reply {
+pub(crate) enum ShutdownProgress {
     Running,
     HandedOver,
     Stopped { lingers: bool },
@@ -30,36 +30,39 @@ pub(crate) enum Reply {
 /// The daemon's handle on placement.
 #[derive(Debug)]
 pub(crate) struct Handle {
-    stage: watch::Sender<Stage>,
-    reply: watch::Receiver<Reply>,
+    stage: watch::Sender<ShutdownStage>,
+    reply: watch::Receiver<ShutdownProgress>,
     handover_timeout: Duration,
 }
 
 impl Handle {
-    pub(crate) fn new(handover_timeout: Duration) -> (Self, watch::Receiver<Stage>, watch::Sender<Reply>) {
-        let (stage, stage_rx) = watch::channel(Stage::Run);
-        let (reply_tx, reply) = watch::channel(Reply::Running);
+    pub(crate) fn new(
+        handover_timeout: Duration,
+    ) -> (Self, watch::Receiver<ShutdownStage>, watch::Sender<ShutdownProgress>) {
+        let (stage, stage_rx) = watch::channel(ShutdownStage::Run);
+        let (reply_tx, reply) = watch::channel(ShutdownProgress::Running);
         (Self { stage, reply, handover_timeout }, stage_rx, reply_tx)
     }
 
     /// Waits until every address that has a successor has moved.
     pub(crate) async fn hand_over(&mut self) {
-        self.enter(Stage::HandOver, self.handover_timeout, |reply| *reply == Reply::HandedOver).await;
+        self.enter(ShutdownStage::HandOver, self.handover_timeout, |reply| *reply == ShutdownProgress::HandedOver)
+            .await;
     }
 
     /// Returns whether addresses without a successor stay bound for their remaining lifetime, so that a restart causes
     /// no outage. If so, no lease that covers them may be released.
     pub(crate) async fn stop(&mut self) -> bool {
-        self.enter(Stage::Stop, STEP_TIMEOUT, |reply| matches!(reply, Reply::Stopped { .. })).await;
-        *self.reply.borrow() == Reply::Stopped { lingers: true }
+        self.enter(ShutdownStage::Stop, STEP_TIMEOUT, |reply| matches!(reply, ShutdownProgress::Stopped { .. })).await;
+        *self.reply.borrow() == ShutdownProgress::Stopped { lingers: true }
     }
 
     /// Ends this node's epoch. Call it after unbinding.
     pub(crate) async fn release(&mut self) {
-        self.enter(Stage::Release, STEP_TIMEOUT, |reply| *reply == Reply::Released).await;
+        self.enter(ShutdownStage::Release, STEP_TIMEOUT, |reply| *reply == ShutdownProgress::Released).await;
     }
 
-    async fn enter(&mut self, stage: Stage, timeout: Duration, is_done: fn(&Reply) -> bool) {
+    async fn enter(&mut self, stage: ShutdownStage, timeout: Duration, is_done: fn(&ShutdownProgress) -> bool) {
         self.stage.send_replace(stage);
         tokio::select! {
             _ = self.reply.wait_for(is_done) => {}

@@ -414,7 +414,8 @@ fn api_load_is_linear_in_nodes() {
 }
 
 fn inject_fault(cluster: &mut Cluster, random: &mut StdRng) {
-    let (node, number) = (random.random_range(0..cluster.nodes.len()), random.random_range(0..6));
+    let node = random.random_range(0..cluster.nodes.len());
+    let number = random.random_range(0..6);
     match random.random_range(0..12) {
         0 => cluster.kill(node),
         1 | 2 => cluster.start(node, random.random()),
@@ -450,7 +451,10 @@ fn random_faults_never_cause_dual_ownership_and_the_cluster_recovers() {
         }
         for index in 0..cluster.nodes.len() {
             let node = &mut cluster.nodes[index];
-            (node.is_cut_off, node.is_lagging, node.is_frozen, node.usurps) = (false, false, false, false);
+            node.is_cut_off = false;
+            node.is_lagging = false;
+            node.is_frozen = false;
+            node.usurps = false;
             if !cluster.is_running(index) {
                 cluster.start(index, false);
             }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::super::log::{self};
+use super::super::log;
 use super::super::output::Output;
 use super::{Channels, Driver};
 use crate::base::clock::now;
@@ -12,7 +12,7 @@ use crate::base::vip::{Fitness, Leftovers, Mandate, Nodes, Owner, Tenure};
 use crate::ownership::election::groups::Leases;
 use crate::ownership::placement::report::MemberState;
 use crate::ownership::placement::role::Role;
-use crate::ownership::placement::shutdown::{Reply, Stage};
+use crate::ownership::placement::shutdown::{ShutdownProgress, ShutdownStage};
 use crate::ownership::session::worst_preference;
 
 impl Driver {
@@ -98,9 +98,9 @@ impl Driver {
     }
 
     /// Decides, once, whether the addresses without a successor stay bound after the process exits.
-    pub(super) fn decide_lingering(&mut self, stage: Stage) {
-        let is_undecided = matches!(*self.reply.borrow(), Reply::Running | Reply::HandedOver);
-        if stage == Stage::Stop && is_undecided {
+    pub(super) fn decide_lingering(&mut self, stage: ShutdownStage) {
+        let is_undecided = matches!(*self.reply.borrow(), ShutdownProgress::Running | ShutdownProgress::HandedOver);
+        if stage == ShutdownStage::Stop && is_undecided {
             self.lingers = self.agent.settings().medium.uses_arp() && self.is_entitled() && self.output.is_serving();
         }
     }
@@ -121,12 +121,12 @@ impl Driver {
     }
 
     /// Reports how far the shutdown has come.
-    pub(super) fn report_shutdown(&self, stage: Stage) {
+    pub(super) fn report_shutdown(&self, stage: ShutdownStage) {
         let reply = match stage {
-            Stage::HandOver if self.is_handed_over() => Reply::HandedOver,
-            Stage::Release if self.is_released() => Reply::Released,
-            Stage::Stop | Stage::Release => Reply::Stopped { lingers: self.lingers },
-            Stage::Run | Stage::HandOver => return,
+            ShutdownStage::HandOver if self.is_handed_over() => ShutdownProgress::HandedOver,
+            ShutdownStage::Release if self.is_released() => ShutdownProgress::Released,
+            ShutdownStage::Stop | ShutdownStage::Release => ShutdownProgress::Stopped { lingers: self.lingers },
+            ShutdownStage::Run | ShutdownStage::HandOver => return,
         };
         publish::set(&self.reply, reply);
     }

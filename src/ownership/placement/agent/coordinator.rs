@@ -78,7 +78,7 @@ impl Agent {
             Command::Plan { version: version.clone(), plan: Plan { revision, ..self.decision.plan.clone() } }
         };
         self.sent = Some(SentCommand { version, completed_at: None });
-        self.echo.sending(awaited);
+        self.watch_check.sending(awaited);
         Ok(command)
     }
 

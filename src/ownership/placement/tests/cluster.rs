@@ -143,7 +143,8 @@ impl Cluster {
         let [duration, renew_deadline, retry_period] = [LEASE_DURATION, Duration::from_secs(4), Duration::from_secs(1)];
         let lease = LeaseConfig { name: "lock".into(), namespace: "ns".into(), duration, renew_deadline, retry_period };
         let instance = format!("{}/p{}.{}.w", node.name, self.version, node.boots);
-        let (name, strategy) = (node.name.clone(), Some(self.strategy));
+        let name = node.name.clone();
+        let strategy = Some(self.strategy);
         let fence = self.fence;
         let has_holdover = self.network.is_some();
         let medium = self.network.as_ref().map_or(Medium::Arp, |(_, medium)| *medium);
@@ -152,13 +153,17 @@ impl Cluster {
         }
         let settings = AgentSettings { lease, node: name, instance, strategy, fence, medium, has_holdover };
         node.agent = Some(Agent::new(settings));
-        (node.scope, node.deadline, node.is_frozen) = (None, Some(self.now), false);
+        node.scope = None;
+        node.deadline = Some(self.now);
+        node.is_frozen = false;
         node.messages.clear();
         node.serving.retain(|_, _| !is_rebooted);
     }
 
     pub(super) fn start_all(&mut self) {
-        (0..self.nodes.len()).for_each(|index| self.start(index, false));
+        for index in 0..self.nodes.len() {
+            self.start(index, false);
+        }
     }
 
     /// Kills a process. Its addresses stay until they expire.
@@ -236,7 +241,9 @@ impl Cluster {
         while self.now < end {
             self.now = self.now + STEP;
             self.elect();
-            (0..self.nodes.len()).for_each(|index| self.step(index));
+            for index in 0..self.nodes.len() {
+                self.step(index);
+            }
             self.is_changed = false;
             self.check();
         }
@@ -295,7 +302,8 @@ impl Cluster {
     }
 
     fn deliver(&mut self, index: usize, agent: &mut Agent) -> bool {
-        let (at, node) = (self.moment(), &mut self.nodes[index]);
+        let at = self.moment();
+        let node = &mut self.nodes[index];
         node.needs_list |= node.is_cut_off;
         let is_silent = node.is_cut_off || node.is_lagging || node.has_dead_watch;
         let Some(scope) = node.scope.filter(|_| !is_silent) else { return false };
@@ -308,12 +316,15 @@ impl Cluster {
         }
         let count = node.events.len();
         self.load.1 += count;
-        node.events.drain(..).for_each(|event| agent.handle_event(at, event));
+        for event in node.events.drain(..) {
+            agent.handle_event(at, event);
+        }
         count > 0
     }
 
     fn poll(&mut self, index: usize, agent: &mut Agent) {
-        let (at, node) = (self.moment(), &self.nodes[index]);
+        let at = self.moment();
+        let node = &self.nodes[index];
         let is_holder = node.usurps || self.holder.is_some_and(|(holder, _)| holder == index);
         let local = &|address| match node.serving.get(&address).filter(|(until, ..)| at.now < *until) {
             _ if node.broken.contains(&address) => LocalState::Failed("failed to bind".to_owned()),
@@ -338,7 +349,8 @@ impl Cluster {
         node.messages.extend(actions.command.map(|command| (due, Message::Command(command))));
         let scope = agent.scope(Some(&node.profile), is_holder);
         if std::mem::replace(&mut node.scope, scope) != scope || actions.is_watch_stale {
-            (node.needs_list, node.has_dead_watch) = (true, false);
+            node.needs_list = true;
+            node.has_dead_watch = false;
             agent.restart_watch(scope);
         }
         if let Some((network, _)) = &mut self.network {
@@ -349,7 +361,8 @@ impl Cluster {
 
     /// Makes the host answer for the addresses that its agent serves.
     fn announce(&mut self, index: usize, agent: &mut Agent) {
-        let (at, node) = (self.moment(), &mut self.nodes[index]);
+        let at = self.moment();
+        let node = &mut self.nodes[index];
         // Addresses of a previous process stay until the plan gives them to another node.
         if agent.membership().until().is_none() && self.network.is_none() {
             let is_own = |address: &IpAddr| {
@@ -420,7 +433,8 @@ impl Cluster {
                 Message::Result(Err(RequestFailure::Denied("annotations: too long".to_owned())))
             }
             Message::Command(Command::Plan { plan, .. }) => {
-                let (version, value) = (self.next_version(), Plan::decode(&plan.encode()).unwrap());
+                let version = self.next_version();
+                let value = Plan::decode(&plan.encode()).unwrap();
                 self.plan = Some(Stored { version: version.clone(), value: value.clone() });
                 self.notify(&WatchEvent::Plan(Some(Stored { version, value: Some(value) })), true);
                 Message::Result(Ok(()))
@@ -438,7 +452,8 @@ impl Cluster {
         if version != self.members.get(&value.node).map(|(stored, ..)| &stored.version) {
             return Err(RequestFailure::Conflict);
         }
-        let (report, renewed) = (Stored { version: self.next_version(), value }, self.moment().wall);
+        let report = Stored { version: self.next_version(), value };
+        let renewed = self.moment().wall;
         self.notify(
             &WatchEvent::Member(Box::new(ObservedLease { report: report.clone(), renewed: Some(renewed) })),
             is_broadcast,

@@ -9,15 +9,15 @@ use crate::ownership::election::record::Version;
 /// How long a working watch may take to report a change that the API has confirmed.
 const DELAY: Duration = Duration::from_millis(200);
 
-/// The change to a member Lease that the watch must report after a revocation.
+/// Checks that the watch reports the change to a member Lease that a revocation has made.
 #[derive(Debug, Default)]
-pub(crate) struct Echo {
+pub(crate) struct WatchCheck {
     /// The member, and the version that the revocation replaces.
     revoked: Option<(String, Version)>,
     due: Option<Instant>,
 }
 
-impl Echo {
+impl WatchCheck {
     /// Notes the command that is being sent: a revocation of this version, or something else.
     pub(crate) fn sending(&mut self, revoked: Option<(String, Version)>) {
         *self = Self { revoked, due: None };

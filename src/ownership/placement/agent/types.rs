@@ -1,0 +1,105 @@
+//! The agent's settings, inputs and outputs.
+
+use std::net::IpAddr;
+
+use super::super::choice::Strategy;
+use super::super::demand::Demand;
+use super::super::duties::LocalState;
+use super::super::membership::Request;
+use super::super::plan::Plan;
+use super::super::report::{Profile, Report, Stored};
+use super::super::roster::{Member, ObservedLease};
+use crate::base::time::Instant;
+use crate::integrations::kube::inventory::Inventory;
+use crate::ownership::election::record::Version;
+use crate::ownership::election::{Census, Holder};
+use crate::ownership::liveness::Medium;
+use crate::settings::LeaseConfig;
+
+/// The fixed settings of an agent.
+#[derive(Clone, Debug)]
+pub(crate) struct AgentSettings {
+    pub(crate) lease: LeaseConfig,
+    pub(crate) node: String,
+    pub(crate) instance: String,
+    /// `None` if there is no election, so that every eligible node advertises every address.
+    pub(crate) strategy: Option<Strategy>,
+    /// The configured step of the AS path fence. Zero turns it off, and `None` leaves it to the coordinator.
+    pub(crate) fence: Option<u8>,
+    pub(crate) medium: Medium,
+    /// Whether owners keep serving while the API is down.
+    pub(crate) has_holdover: bool,
+}
+
+/// What decides which addresses this node serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PlacementMode {
+    /// Nothing yet.
+    Pending,
+    /// The plan.
+    Placed,
+    /// The leases that kube-vip and older releases use.
+    Leases,
+}
+
+/// The records that this node needs to watch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WatchScope {
+    /// The plan and all members.
+    All,
+    /// The plan and the coordinator.
+    Broadcast,
+    /// The members that are healthy, apart from kube-proxy.
+    Healthy,
+    /// The healthy members that also run kube-proxy.
+    Proxied,
+}
+
+/// A watch event.
+#[derive(Clone, Debug)]
+pub(crate) enum WatchEvent {
+    /// A complete list.
+    List {
+        scope: WatchScope,
+        plan: Option<Stored<Option<Plan>>>,
+        members: Vec<ObservedLease>,
+    },
+    /// The plan's Lease, if it exists. The plan is `None` if it cannot be parsed.
+    Plan(Option<Stored<Option<Plan>>>),
+    Member(Box<ObservedLease>),
+    MemberGone(String),
+}
+
+/// A write by the coordinator, or a revocation by a successor. Each replaces `version`, or creates the record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Command {
+    Plan { version: Option<Version>, plan: Plan },
+    Revoke { version: Version, report: Box<Report> },
+}
+
+/// The state of the other components.
+pub(crate) struct AgentInputs<'a> {
+    /// `None` until the Services and this node's health are known.
+    pub(crate) profile: Option<&'a Profile>,
+    pub(crate) demands: &'a [Demand],
+    pub(crate) inventory: &'a Inventory,
+    pub(crate) holder: Holder,
+    /// The term of the Services lease, if this node holds it.
+    pub(crate) term: Option<u64>,
+    pub(crate) census: Census,
+    pub(crate) local: &'a dyn Fn(IpAddr) -> LocalState,
+    /// The holder of the per-Service lease that covers an address.
+    pub(crate) lease_holder: &'a dyn Fn(&Demand) -> Option<String>,
+}
+
+/// What to do next.
+#[derive(Debug, Default)]
+pub(crate) struct Actions {
+    pub(crate) request: Option<Request>,
+    pub(crate) command: Option<Command>,
+    pub(crate) deadline: Option<Instant>,
+    /// Whether the mode, the plan, the duties or the members have changed since the last call.
+    pub(crate) is_changed: bool,
+    /// Whether the watch is to be replaced, because it has missed a change.
+    pub(crate) is_watch_stale: bool,
+}
