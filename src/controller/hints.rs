@@ -37,15 +37,15 @@ mod tests {
 
     #[test]
     fn an_invalid_annotation_keeps_its_previous_value() {
-        let read = |values: [&str; 3], previous: &Hints| {
+        let parse = |values: [&str; 3], previous: &Hints| {
             let keys = [NODE_SELECTOR, PREFERRED_NODES, FAIL_BACK].map(str::to_owned);
             let annotations = keys.into_iter().zip(values.map(str::to_owned)).collect();
             let mut errors = Vec::new();
-            (super::read(&ServiceObject { annotations, ..ServiceObject::default() }, previous, &mut errors), errors)
+            (read(&ServiceObject { annotations, ..ServiceObject::default() }, previous, &mut errors), errors)
         };
-        let (valid, errors) = read(["rack=a", "N2, n1", "true"], &Hints::default());
+        let (valid, errors) = parse(["rack=a", "N2, n1", "true"], &Hints::default());
         assert_eq!((["n2", "n1", "n3"].map(|node| valid.preference(node)), errors), ([0, 1, MAX_ITEMS], Vec::new()));
-        let (kept, errors) = read(["rack: a", "n1 n2", "yes"], &valid);
+        let (kept, errors) = parse(["rack: a", "n1 n2", "yes"], &valid);
         assert_eq!((&kept, errors.len()), (&valid, 3));
         assert_eq!(errors[2], "vipcast.io/fail-back: \"yes\" is invalid and has no effect; expected true or false");
     }

@@ -41,7 +41,7 @@ mod tests {
 
     /// The start times in milliseconds of passes that take this long and run as early as they may.
     fn starts(millis: u64) -> Vec<u128> {
-        let mut pause = Pacer::new();
+        let mut pacer = Pacer::new();
         let first = Instant::from_boot(Duration::from_secs(100));
         let mut now = first;
         let pass = |_| {

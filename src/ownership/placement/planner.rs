@@ -12,7 +12,7 @@ use super::demand::{Demand, History};
 use super::fencing::Fence;
 use super::grace::Grace;
 use super::plan::{ENTRY_BUDGET, Entry, Node, Phase, Plan, entry_size};
-use super::report::MemberState;
+use super::report::{Impairment, MemberState};
 use super::roster::{Member, Roster};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;

@@ -8,7 +8,7 @@ use super::super::duties::LocalState;
 use super::super::membership::Request;
 use super::super::plan::Plan;
 use super::super::report::{Profile, Report, Stored};
-use super::super::roster::{Member, ObservedLease};
+use super::super::roster::ObservedLease;
 use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::Version;
