@@ -337,8 +337,9 @@ impl Driver {
         }
 
         let inventory = inventory.unwrap_or_default();
-        let lease = self.services_lease();
-        let actions = self.poll(&reconciled, &inventory, lease);
+        let elections = publish::get(&self.elections);
+        let lease = self.services_lease(&elections);
+        let actions = self.poll(&reconciled, &inventory, &elections, lease);
         let deadline = actions.deadline;
         let is_changed = are_inputs_changed || actions.is_changed;
         let is_holder = lease.term.is_some();
@@ -398,19 +399,24 @@ impl Driver {
     }
 
     /// The current state of the Services lease.
-    fn services_lease(&self) -> ServicesLease {
+    fn services_lease(&self, elections: &Elections) -> ServicesLease {
         if self.setup.settings.strategy.is_none() {
             return ServicesLease::UNKNOWN;
         }
         let name = self.setup.settings.lease.lease();
-        self.elections.borrow().all.get(&name).map_or(ServicesLease::UNKNOWN, ServicesLease::of)
+        elections.all.get(&name).map_or(ServicesLease::UNKNOWN, ServicesLease::of)
     }
 
-    fn poll(&mut self, reconciled: &Reconciled, inventory: &Inventory, lease: ServicesLease) -> Actions {
+    fn poll(
+        &mut self,
+        reconciled: &Reconciled,
+        inventory: &Inventory,
+        elections: &Elections,
+        lease: ServicesLease,
+    ) -> Actions {
         let setup = &self.setup;
 
         // A planning pass can be long, so it works on copies and blocks no publisher. Most polls need none of them.
-        let elections = LazyCell::new(|| publish::get(&self.elections));
         let served = LazyCell::new(|| publish::get(&setup.channels.node_state.served));
         let peers = LazyCell::new(|| publish::get(&setup.channels.node_state.peers));
         let nodes: LazyCell<BTreeMap<_, _>, _> = LazyCell::new(|| {
