@@ -126,16 +126,19 @@ pub(crate) async fn run_reconciler(
                 }
                 publish::set(&names, services.names.all());
                 let host = host.borrow_and_update().clone();
-                let all = services.reconcile(&host);
-                let before = reconciled.borrow().desired.clone();
-                metrics.reconciled(&before, &all.desired);
-                publish::set(&reconciled, Arc::new(all));
+                publish_result(services.reconcile(&host), &mut metrics, &reconciled);
                 pacer.record(last, now());
                 // A task whose inputs are always ready keeps its worker, and with it the task that it woke last.
                 tokio::task::yield_now().await;
             }
         }
     }
+}
+
+fn publish_result(result: Reconciled, metrics: &mut Metrics, reconciled: &watch::Sender<Arc<Reconciled>>) {
+    let before = reconciled.borrow().desired.clone();
+    metrics.reconciled(&before, &result.desired);
+    publish::set(reconciled, Arc::new(result));
 }
 
 /// Records the subnets that this host is attached to, and returns whether they changed. Host addresses and prefixes on

@@ -52,7 +52,8 @@ pub(crate) mod shutdown;
 pub(crate) mod succession;
 #[cfg(feature = "daemon")]
 pub(crate) mod summary;
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
+#[cfg(feature = "daemon")]
 mod tests;
 
 #[cfg(feature = "daemon")]
