@@ -27,12 +27,10 @@ pub(crate) mod store;
 #[cfg(feature = "daemon")]
 pub use candidacy::{Candidacy, CandidateOutputs};
 #[cfg(feature = "daemon")]
+pub(crate) use lease::moment;
+#[cfg(feature = "daemon")]
 pub use lease::{ElectionInputs, LeaseElection, Releaser, ShutdownCommand};
 pub use mandate::{Rule, without_election};
-#[cfg(feature = "daemon")]
-pub(crate) use {
-    lease::moment,
-};
 
 #[cfg(feature = "daemon")]
 pub(crate) use super::legacy::{Census, Holder};
