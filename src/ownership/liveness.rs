@@ -5,7 +5,7 @@
 //! successor claims the Lease by compare-and-swap once the promises of all successors have expired at the same time.
 //!
 //! ```text
-//! elections, placement ─ Interest ─► Detector ─ Evidence ─► Guard (fence, choice of successors), Holdover
+//! elections, placement ─ Interest ─► Detector ─ Evidence ─► Session (Guard, Holdover)
 //!                                     ▲    │
 //!                      UDP, neighbor probes ▼
 //! ```

@@ -96,7 +96,9 @@ impl Cluster {
             violation: None,
             downtime: Duration::ZERO,
         };
-        (0..count).for_each(|index| cluster.start(index));
+        for index in 0..count {
+            cluster.start(index);
+        }
         cluster.run(Duration::from_millis(2000 + seed * 70 % 1000));
         cluster.downtime = Duration::ZERO;
         cluster
@@ -139,7 +141,9 @@ impl Cluster {
         let end = self.now + time;
         while self.now < end {
             self.now = self.now + STEP;
-            (0..self.nodes.len()).for_each(|index| self.step(index));
+            for index in 0..self.nodes.len() {
+                self.step(index);
+            }
             self.check();
         }
     }
@@ -151,30 +155,35 @@ impl Cluster {
 
     fn step(&mut self, index: usize) {
         let at = self.moment();
-        let has_news = self.network.step(self.now, index);
+        let has_new_evidence = self.network.step(self.now, index);
         self.serve(index);
         let is_frozen = self.network.hosts[index].is_frozen;
         let node = &mut self.nodes[index];
-        let is_awake = has_news || !node.inputs.is_empty() || node.deadline.is_none_or(|due| at.now >= due);
+        let is_awake = has_new_evidence || !node.inputs.is_empty() || node.deadline.is_none_or(|due| at.now >= due);
         let Some(mut elector) = node.elector.take_if(|_| is_awake && !is_frozen) else { return };
+
         let others = (0..self.nodes.len()).filter(|other| *other != index);
         let peers: Vec<_> = others.filter_map(|other| self.network.published(other)).collect();
         let node = &mut self.nodes[index];
-        if has_news {
+        if has_new_evidence {
             let mut evidence = Evidence::clone(&self.network.hosts[index].evidence);
             if self.defect == Some(Defect::NoSelfFence) {
                 evidence.promises.extend(&node.evidence.promises);
             }
             node.evidence = Arc::new(evidence);
         }
+
         elector.set_evidence(at, node.evidence.clone(), peers.clone());
-        node.inputs.drain(..).for_each(|input| elector.handle(at, input));
+        for input in node.inputs.drain(..) {
+            elector.handle(at, input);
+        }
         while let Some(action) = elector.poll_action() {
             if !matches!(action, Action::Report(_)) {
                 node.request = Some((at.now, action));
             }
         }
         self.network.set_interest(at.now, index, Interest { peers, ..elector.interest(at.now) });
+
         let tenure = match (elector.holdover(at.now), elector.leadership(at.now)) {
             (Some(Mandate::Speak { tenure, .. }), _) => Some(tenure),
             (_, Leadership::Held { .. }) => Some(Tenure::Settled),
@@ -186,17 +195,26 @@ impl Cluster {
         self.announce(index, tenure);
     }
 
-    /// Stands in for the announcer: a node whose tenure is ending yields to the first announcement that it hears.
+    /// Stands in for the announcer: a node whose tenure is ending yields to the first announcement that it receives.
     fn announce(&mut self, index: usize, tenure: Option<Tenure>) {
         let node = &mut self.nodes[index];
-        node.has_yielded &= tenure == Some(Tenure::Ending);
+        if tenure != Some(Tenure::Ending) {
+            node.has_yielded = false;
+        }
+
         let due = node.serving.map_or(self.now, |(_, due)| due);
         let announces = tenure == Some(Tenure::Settled) && self.now >= due;
         let due = if announces { self.now + ANNOUNCE_INTERVAL } else { due };
-        node.serving = tenure.filter(|_| !node.has_yielded).map(|tenure| (tenure, due));
-        for (other, node) in self.nodes.iter_mut().enumerate().filter(|_| announces) {
+        node.serving = if node.has_yielded { None } else { tenure.map(|tenure| (tenure, due)) };
+        if !announces || self.defect == Some(Defect::NoYield) {
+            return;
+        }
+
+        for (other, node) in self.nodes.iter_mut().enumerate() {
             let is_ending = node.serving.is_some_and(|(tenure, _)| tenure == Tenure::Ending);
-            node.has_yielded |= is_ending && self.network.passes(index, other) && self.defect != Some(Defect::NoYield);
+            if is_ending && self.network.passes(index, other) {
+                node.has_yielded = true;
+            }
         }
     }
 
@@ -216,6 +234,7 @@ impl Cluster {
         else {
             return;
         };
+
         let input = match action {
             Action::Get { attempt } => {
                 Input::Got { attempt, result: is_up.then(|| self.record.clone()).ok_or_else(String::new) }
@@ -241,7 +260,7 @@ impl Cluster {
     }
 
     /// A running node has the settled tenure only while the Lease names it. Two that can reach each other do not both
-    /// answer for longer than it takes to hear an announcement.
+    /// answer for longer than it takes to receive an announcement.
     fn check(&mut self) {
         let owners = self.owners();
         let network = &self.network;
@@ -251,13 +270,16 @@ impl Cluster {
             |index: &usize| self.nodes[*index].serving.is_some_and(|(tenure, _)| tenure == Tenure::Settled);
         let usurper = running().filter(is_settled).find(|index| holder != Some(&format!("n{index}")));
         let usurper = usurper.map(|index| format!("n{index} serves while {holder:?} holds the Lease"));
+
         let are_connected = |one, other| one < other && network.passes(one, other) && network.passes(other, one);
         let is_dual = running().any(|one| running().any(|other| are_connected(one, other)));
         let is_arbitrated = running().any(|index| is_settled(&index));
         self.dual_since = (is_dual && is_arbitrated).then(|| self.dual_since.unwrap_or(self.now));
         let dual = self.dual_since.filter(|since| self.now > *since + ANNOUNCE_INTERVAL + POLL_INTERVAL * 2);
+
         let violation = usurper.or_else(|| dual.map(|_| format!("{owners:?} keep answering")));
         self.violation = self.violation.take().or(violation.map(|text| format!("{text} at {:?}", self.now)));
+
         let has_gateway = |index: usize| network.passes(GATEWAY, index) && network.passes(index, GATEWAY);
         if !owners.iter().any(|index| has_gateway(*index) && network.has_uplink(*index)) {
             self.downtime += STEP;
