@@ -44,6 +44,7 @@ fn leader_keeps_the_lease_with_two_seconds_of_api_latency() {
     handle(&mut e, 0, got(1, None));
     // The API is slow from the first renewal on.
     let mut written = ours(10, EPOCH, 0, 0, 0);
+    written.spec.duration_seconds = Some(5);
     handle(&mut e, 10, wrote(2, written.clone()));
     assert_eq!(e.leadership(ms(10)), held(4000, EPOCH));
     let mut out = timeout(&mut e, 1000);
