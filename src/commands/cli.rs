@@ -16,16 +16,16 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use crate::base::text::escape;
-use crate::commands::preflight::Inspection;
-use crate::daemon::reload::Remake;
+use crate::commands::preflight::PreflightReport;
+use crate::daemon::reload::ConfigLoader;
 use crate::daemon::status::document::BUILD;
 use crate::settings::options::{KUBERNETES_ADDRESS, OPTIONS, Spec, named};
 use crate::settings::{
     Checked, Command, Facts, Features, Finding, Learned, Mistakes, RawConfig, check, describe_outages, meant_by, schema,
 };
 
-pub use args::{CheckForm, Request, parse};
-pub use control::{Ask, What};
+pub use args::{CheckFlags, Request, parse};
+pub use control::{ControlRequest, Operation};
 pub use manifest::Wanted;
 
 /// The program's entry point. Exits with 1 for invalid options and with 0 for help.
@@ -42,7 +42,7 @@ pub fn main() -> ExitCode {
         Ok(Request::Run(command, flags)) => run(words(command, flags, warning)),
         Ok(Request::Manifest(wanted, flags)) => manifest(&wanted, flags),
         Ok(Request::Check(flags, form)) => inspect(words(Command::Manager, flags, warning), form),
-        Ok(Request::Ask(ask)) => match control::ask(&ask, socket_variable().as_deref()) {
+        Ok(Request::ControlRequest(send)) => match control::send(&send, socket_variable().as_deref()) {
             Ok(text) => print(&text),
             Err(text) => {
                 report(text);
@@ -91,9 +91,9 @@ fn manifest(wanted: &Wanted, flags: Vec<(&'static Spec, String)>) -> ExitCode {
             }
             print(&yaml)
         }
-        Err(Mistakes(mistakes)) => {
-            for mistake in mistakes {
-                report(mistake);
+        Err(Mistakes(errors)) => {
+            for error in errors {
+                report(error);
             }
             ExitCode::FAILURE
         }
@@ -120,12 +120,12 @@ fn run(words: Result<Invocation, Mistakes>) -> ExitCode {
                 tracing::debug!(option = subject, event = "config_note", "{text}");
             }
             let file = words.raw.file_path().map(Path::to_path_buf);
-            let remake = Remake::with_features(features, move |learned| words.read(learned)).with_file(file);
+            let remake = ConfigLoader::with_features(features, move |learned| words.read(learned)).with_file(file);
             let code = crate::daemon::app::run(config, remake);
             crate::daemon::telemetry::flush();
             code
         }
-        Err(mistakes) => report_errors(&mistakes),
+        Err(errors) => report_errors(&errors),
     }
 }
 
@@ -153,7 +153,7 @@ fn words(
 impl Invocation {
     /// Builds the configuration from the current file and host state, with the options that it came from.
     fn read(&self, learned: &Learned) -> Result<(Checked, RawConfig), Mistakes> {
-        let raw = file::lay_under(&self.raw, learned)?;
+        let raw = file::merge(&self.raw, learned)?;
         Ok((self.check(&raw, &facts::read(&raw, learned))?, raw))
     }
 
@@ -161,7 +161,7 @@ impl Invocation {
     /// and only the configuration file must exist locally.
     fn read_for_check(&self, offline: bool) -> Result<(Checked, RawConfig), Mistakes> {
         let learned = Learned::default();
-        let raw = file::lay_under(&self.raw, &learned)?;
+        let raw = file::merge(&self.raw, &learned)?;
         let facts = if offline { Facts::elsewhere(&raw) } else { facts::read(&raw, &learned) };
         Ok((self.check(&raw, &facts)?, raw))
     }
@@ -180,34 +180,34 @@ fn apply_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
 }
 
 /// Runs `check`: prints the findings and, for a valid configuration, the outage estimates.
-fn inspect(words: Result<Invocation, Mistakes>, form: CheckForm) -> ExitCode {
+fn inspect(words: Result<Invocation, Mistakes>, form: CheckFlags) -> ExitCode {
     let checked = words.and_then(|words| words.read_for_check(form.offline));
     let (inspection, more) = match checked {
         Ok((Checked { config, warnings, notes }, raw)) => {
             let features = Features::read(&raw, &config);
-            let words = Inspection::of_words(&warnings, &notes).with_features(&features, form.offline);
+            let words = PreflightReport::from_findings(&warnings, &notes).with_features(&features, form.offline);
             let inspection = if form.offline { words } else { words.look(&config) };
             (inspection, format!("\n{}", describe_outages(&config, &features)))
         }
-        Err(mistakes) if !form.json => return report_errors(&mistakes),
-        Err(mistakes) => (Inspection::of_mistakes(&mistakes), String::new()),
+        Err(errors) if !form.json => return report_errors(&errors),
+        Err(errors) => (PreflightReport::from_errors(&errors), String::new()),
     };
     let text = match form {
-        CheckForm { json: true, .. } => inspection.json(),
-        CheckForm { fix_hints: true, .. } => inspection.table() + &more + &inspection.hints(),
-        CheckForm { .. } => inspection.table() + &more,
+        CheckFlags { json: true, .. } => inspection.json(),
+        CheckFlags { fix_hints: true, .. } => inspection.table() + &more + &inspection.hints(),
+        CheckFlags { .. } => inspection.table() + &more,
     };
     if print(&text) == ExitCode::SUCCESS { ExitCode::from(inspection.code()) } else { ExitCode::FAILURE }
 }
 
-fn report_errors(mistakes: &Mistakes) -> ExitCode {
-    let _ = stderr().write_all(error_report(mistakes).as_bytes());
+fn report_errors(errors: &Mistakes) -> ExitCode {
+    let _ = stderr().write_all(error_report(errors).as_bytes());
     ExitCode::FAILURE
 }
 
 /// Selects the known variables and likely misspellings of them.
 fn variables(all: impl Iterator<Item = (OsString, OsString)>) -> Result<Vec<(String, String)>, Mistakes> {
-    let (mut variables, mut mistakes) = (Vec::new(), Vec::new());
+    let (mut variables, mut errors) = (Vec::new(), Vec::new());
     for (name, value) in all {
         let Some(name) = name.to_str() else { continue };
         if !OPTIONS.iter().any(|spec| spec.variables.contains(&name)) && meant_by(name).is_none() {
@@ -218,15 +218,15 @@ fn variables(all: impl Iterator<Item = (OsString, OsString)>) -> Result<Vec<(Str
             Err(value) if !named(name).is_some_and(Spec::is_shown) => {
                 variables.push((name.to_owned(), value.to_string_lossy().into_owned()));
             }
-            Err(_) => mistakes.push(Finding { subject: name.to_owned(), text: "the value is not UTF-8".to_owned() }),
+            Err(_) => errors.push(Finding { subject: name.to_owned(), text: "the value is not UTF-8".to_owned() }),
         }
     }
-    if mistakes.is_empty() { Ok(variables) } else { Err(Mistakes(mistakes)) }
+    if errors.is_empty() { Ok(variables) } else { Err(Mistakes(errors)) }
 }
 
-fn error_report(Mistakes(mistakes): &Mistakes) -> String {
-    let mut text: String = mistakes.iter().map(|mistake| format!("vipcast: {mistake}\n")).collect();
-    let count = if mistakes.len() == 1 { "1 error".to_owned() } else { format!("{} errors", mistakes.len()) };
+fn error_report(Mistakes(errors): &Mistakes) -> String {
+    let mut text: String = errors.iter().map(|error| format!("vipcast: {error}\n")).collect();
+    let count = if errors.len() == 1 { "1 error".to_owned() } else { format!("{} errors", errors.len()) };
     text.push_str(&format!("vipcast: {count} in the configuration, nothing was changed; see vipcast help manager\n"));
     text
 }

@@ -29,7 +29,7 @@ use crate::integrations::kube::workstation::Selection;
 use api::{Api, Error, get};
 pub(crate) use discovery::Address;
 use discovery::{Instance, Pod};
-use overview::{Answer, Findings, Overview, Service};
+use overview::{ClusterData, NodeResponse, Overview, Service};
 pub(crate) use table::render;
 
 /// The number of nodes that are queried at a time.
@@ -59,24 +59,25 @@ pub(crate) enum Source {
 pub(crate) fn gather(query: &Query) -> Result<Overview, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("failed to start: {error}"))?;
-    let findings = runtime.block_on(async {
+    let cluster = runtime.block_on(async {
         match &query.source {
             Source::Api { selection, namespace } => {
                 let (web, server) = selection.connect().await?;
                 through_api(&Api { web, server, timeout: query.timeout }, namespace).await
             }
             Source::Nodes(addresses) => {
-                let answers = ask_all(addresses.iter().cloned().map(Instance::at).collect(), None, query.timeout).await;
-                Ok(Findings { answers, ..Findings::default() })
+                let responses =
+                    query_all(addresses.iter().cloned().map(Instance::at).collect(), None, query.timeout).await;
+                Ok(ClusterData { responses, ..ClusterData::default() })
             }
         }
     });
     // A hung DNS query must not block exit.
     runtime.shutdown_background();
-    findings.map(|findings| Overview::new(&findings, wall()))
+    cluster.map(|cluster| Overview::new(&cluster, wall()))
 }
 
-async fn through_api(api: &Api, namespace: &str) -> Result<Findings, String> {
+async fn through_api(api: &Api, namespace: &str) -> Result<ClusterData, String> {
     let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
     let pods = format!("/api/v1/namespaces/{namespace}/pods");
     let (leases, pods, services) =
@@ -99,14 +100,14 @@ async fn through_api(api: &Api, namespace: &str) -> Result<Findings, String> {
         );
         return Err(warnings.into_iter().fold(none, |text, warning| format!("{text}; {warning}")));
     }
-    let answers = ask_all(instances, Some(api), api.timeout).await;
+    let responses = query_all(instances, Some(api), api.timeout).await;
     let services = services.map(|all| all.into_iter().filter(Service::is_load_balancer).collect::<Vec<_>>());
     let pools = match &services {
-        Some(services) => read_pools(api, &answers, !services.is_empty(), &mut warnings).await,
+        Some(services) => read_pools(api, &responses, !services.is_empty(), &mut warnings).await,
         // The usage would be wrong.
         None => BTreeMap::new(),
     };
-    Ok(Findings { answers, leases, services: services.unwrap_or_default(), pools, warnings })
+    Ok(ClusterData { responses, leases, services: services.unwrap_or_default(), pools, warnings })
 }
 
 fn or_warn<T>(list: Result<Vec<T>, Error>, what: &str, warnings: &mut Vec<String>) -> Option<Vec<T>> {
@@ -116,12 +117,12 @@ fn or_warn<T>(list: Result<Vec<T>, Error>, what: &str, warnings: &mut Vec<String
 /// The data of the pool ConfigMaps, by `NAMESPACE/NAME`.
 async fn read_pools(
     api: &Api,
-    answers: &[Answer],
+    responses: &[NodeResponse],
     has_services: bool,
     warnings: &mut Vec<String>,
 ) -> BTreeMap<String, BTreeMap<String, String>> {
     let named: BTreeSet<&str> =
-        answers.iter().filter_map(|it| it.status.as_ref().ok()?.extras.pool.as_deref()).collect();
+        responses.iter().filter_map(|it| it.status.as_ref().ok()?.extras.pool.as_deref()).collect();
     let mut pools = BTreeMap::new();
     for pool in named.iter().copied().chain((named.is_empty() && has_services).then_some(DEFAULT_POOL)) {
         let (namespace, name) = pool.split_once('/').unwrap_or_default();
@@ -136,25 +137,28 @@ async fn read_pools(
 }
 
 /// Queries the instances, and then the candidates that only they know, as with an election outside Kubernetes.
-async fn ask_all(mut instances: Vec<Instance>, api: Option<&Api>, timeout: Duration) -> Vec<Answer> {
-    let mut answers: Vec<Answer> = Vec::new();
+async fn query_all(mut instances: Vec<Instance>, api: Option<&Api>, timeout: Duration) -> Vec<NodeResponse> {
+    let mut responses: Vec<NodeResponse> = Vec::new();
     for _ in 0..ROUNDS {
-        let asked = stream::iter(instances).map(|instance| ask(instance, api, timeout));
-        answers.extend(asked.buffer_unordered(CONCURRENCY).collect::<Vec<_>>().await);
-        instances = discovery::referred(&answers);
+        let queries = stream::iter(instances).map(|instance| query_node(instance, api, timeout));
+        responses.extend(queries.buffer_unordered(CONCURRENCY).collect::<Vec<_>>().await);
+        instances = discovery::referred(&responses);
     }
     // Two addresses may lead to one process.
     let mut seen = BTreeSet::new();
-    answers.retain(|answer| answer.status.is_err() || seen.insert((answer.node().to_owned(), answer.instance.port())));
-    answers
+    responses.retain(|response| {
+        response.status.is_err() || seen.insert((response.node().to_owned(), response.instance.port()))
+    });
+    responses
 }
 
-async fn ask(instance: Instance, api: Option<&Api>, timeout: Duration) -> Answer {
+async fn query_node(instance: Instance, api: Option<&Api>, timeout: Duration) -> NodeResponse {
     let direct = async {
         let address = instance.address.as_ref().ok_or("no status address is known; see --prometheusHTTPServer")?;
         let web = Web::new(&format!("http://{address}"), None)?;
-        let found: Document =
-            get(&web, "/status", timeout).await.map_err(|error| format!("{address}: {}", error.of_node()))?;
+        let found: Document = get(&web, "/status", timeout)
+            .await
+            .map_err(|error| format!("{address}: {}", error.for_direct_request()))?;
         // The address may have passed to another host. A pod alone does not tell which name its vipcast uses.
         match instance.node.as_ref().filter(|_| instance.pod.is_none() || instance.note.is_some()) {
             Some(node) if *node != found.status.node => Err(format!("{address} belongs to {}", found.status.node)),
@@ -168,7 +172,7 @@ async fn ask(instance: Instance, api: Option<&Api>, timeout: Duration) -> Answer
             hedged(direct, proxied).await
         }
     };
-    Answer { instance, status }
+    NodeResponse { instance, status }
 }
 
 /// The first success. `second` starts when `first` has failed or is slow.

@@ -94,20 +94,20 @@ impl Check {
 
 /// The results of all checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Inspection {
+pub struct PreflightReport {
     checks: Vec<Check>,
 }
 
-impl Inspection {
+impl PreflightReport {
     /// The results for an invalid configuration, for which no other checks run.
     #[must_use]
-    pub fn of_mistakes(Mistakes(mistakes): &Mistakes) -> Self {
-        Self { checks: mistakes.iter().map(|mistake| finding(Verdict::Wrong, mistake)).collect() }
+    pub fn from_errors(Mistakes(errors): &Mistakes) -> Self {
+        Self { checks: errors.iter().map(|error| finding(Verdict::Wrong, error)).collect() }
     }
 
     /// The initial results for a valid configuration. `notes` describe options that have no effect.
     #[must_use]
-    pub fn of_words(warnings: &[Finding], notes: &[Finding]) -> Self {
+    pub fn from_findings(warnings: &[Finding], notes: &[Finding]) -> Self {
         let mut checks: Vec<Check> = warnings.iter().map(|warning| finding(Verdict::Warning, warning)).collect();
         if checks.is_empty() {
             checks.push(Check::good("configuration", "valid"));
@@ -118,12 +118,12 @@ impl Inspection {
 
     /// Runs all checks that apply to `config`.
     #[must_use]
-    pub fn look(self, config: &Config) -> Self {
+    pub fn run_checks(self, config: &Config) -> Self {
         let Self { mut checks } = self;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         match runtime {
             Ok(runtime) => {
-                checks.extend(runtime.block_on(look(config)));
+                checks.extend(runtime.block_on(run_checks(config)));
                 // A hung DNS query must not block exit.
                 runtime.shutdown_background();
             }
@@ -134,7 +134,7 @@ impl Inspection {
 
     /// The exit code: 0 if all checks passed, 1 for errors, 2 for warnings or unknown results.
     #[must_use]
-    pub fn code(&self) -> u8 {
+    pub fn exit_code(&self) -> u8 {
         match self.checks.iter().map(|check| check.verdict).max() {
             None | Some(Verdict::Good) => 0,
             Some(Verdict::Unknown | Verdict::Warning) => 2,
@@ -147,13 +147,13 @@ fn finding(verdict: Verdict, Finding { subject, text }: &Finding) -> Check {
     Check::new(subject.clone(), verdict, text.clone())
 }
 
-async fn look(config: &Config) -> Vec<Check> {
-    let mut checks = host::look(config);
-    checks.extend(vips::look(config).await);
-    let (of_api, is_held) = api::look(config).await;
-    checks.extend(lan::look(config, is_held).await);
-    checks.extend(peers::look(config).await);
-    checks.extend(of_api);
+async fn run_checks(config: &Config) -> Vec<Check> {
+    let mut checks = host::run_checks(config);
+    checks.extend(vips::run_checks(config).await);
+    let (api_checks, is_held) = api::run_checks(config).await;
+    checks.extend(lan::run_checks(config, is_held).await);
+    checks.extend(peers::run_checks(config).await);
+    checks.extend(api_checks);
     checks
 }
 
@@ -163,13 +163,13 @@ mod tests {
 
     #[test]
     fn the_worst_verdict_decides_the_exit_code() {
-        let code = |verdicts: &[Verdict]| {
+        let exit_code = |verdicts: &[Verdict]| {
             let check = |verdict: &Verdict| Check::new("it", *verdict, "so");
-            Inspection { checks: verdicts.iter().map(check).collect() }.code()
+            PreflightReport { checks: verdicts.iter().map(check).collect() }.exit_code()
         };
         use Verdict::{Good, Unknown, Warning, Wrong};
         assert_eq!(
-            [&[][..], &[Good], &[Good, Unknown], &[Warning, Good], &[Warning, Wrong, Unknown]].map(code),
+            [&[][..], &[Good], &[Good, Unknown], &[Warning, Good], &[Warning, Wrong, Unknown]].map(exit_code),
             [0, 0, 2, 2, 1]
         );
     }

@@ -23,13 +23,13 @@ use crate::base::time::Until;
 use crate::base::vip::{Facts, Mandate, Vip};
 use crate::controller;
 use crate::daemon::balance;
-use crate::daemon::control::endpoints::answer;
+use crate::daemon::control::endpoints::serve_endpoints;
 use crate::daemon::control::running::StatusSource;
 use crate::daemon::control::starting::WaitingNode;
 use crate::daemon::hooks;
 use crate::daemon::http::{self, Alive};
-use crate::daemon::reload::Remake;
-use crate::daemon::reload::{self, Loaded, Reloader, passwords, startup};
+use crate::daemon::reload::ConfigLoader;
+use crate::daemon::reload::{self, ReloadStatus, Reloader, passwords, startup};
 use crate::daemon::shutdown::{SignalStream, Signals};
 use crate::daemon::status::kube_events::EventRecorder;
 use crate::daemon::status::snapshot::Sources;
@@ -48,10 +48,10 @@ use crate::ownership::liveness;
 use crate::ownership::node_state::NodeState;
 use crate::protocols::bgp::{Speaker, SpeakerHandle};
 use crate::settings::{Config, Election, Features, PeerSettings, Register};
-use shutdown::{LastSteps, Node, SPEAKER};
+use shutdown::{Cleanup, RunningDaemon, SPEAKER};
 
 /// The time from readiness until the memory that startup needed is released.
-const STARTUP: Duration = Duration::from_secs(3);
+const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(3);
 
 /// Why the daemon could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -77,9 +77,9 @@ enum Error {
     Task(#[from] crate::base::tasks::Error),
 }
 
-/// Runs the daemon until a signal stops it. `remake` rebuilds the configuration on reload.
+/// Runs the daemon until a signal stops it. `loader` rebuilds the configuration on reload.
 #[must_use]
-pub fn run(config: Config, remake: Remake) -> ExitCode {
+pub fn run(config: Config, loader: ConfigLoader) -> ExitCode {
     // The image runs the binary as /kube-vip. Set the name by which `ps` and `vipcast check` identify the process.
     let _ = rustix::thread::set_name(c"vipcast");
     rlimit::raise();
@@ -87,7 +87,7 @@ pub fn run(config: Config, remake: Remake) -> ExitCode {
     // sessions.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let result = runtime.map_err(Error::Io).and_then(|runtime| {
-        let result = runtime.block_on(daemon(config, remake));
+        let result = runtime.block_on(daemon(config, loader));
         runtime.shutdown_background();
         result
     });
@@ -100,9 +100,9 @@ pub fn run(config: Config, remake: Remake) -> ExitCode {
     }
 }
 
-async fn daemon(config: Config, mut remake: Remake) -> Result<(), Error> {
+async fn daemon(config: Config, mut loader: ConfigLoader) -> Result<(), Error> {
     let mut signals = Signals::new()?;
-    let hang_ups = SignalStream::to_reload()?;
+    let reload_signal = SignalStream::to_reload()?;
     let mut tasks = Tasks::default();
     if let Some(port) = config.health_port {
         tasks.spawn("/healthz", http::serve(everywhere(port), "--healthCheckPort", Arc::new(Alive)));
@@ -111,11 +111,11 @@ async fn daemon(config: Config, mut remake: Remake) -> Result<(), Error> {
     let (nodes, node_watch) = NodeWatch::new(config.node_name.clone());
     tasks.spawn("Node watch", node_watch);
     let mut node = tokio::select! {
-        begun = async {
-            let (config, reported) = learn(config, &mut remake, vips.subscribe(), &nodes, &mut tasks).await;
-            let features = remake.features().clone();
-            build(config, &features, Source { remake, reported, hang_ups, vips }, &nodes, &mut tasks).await
-        } => begun?,
+        started = async {
+            let (config, reported) = wait_for_providers(config, &mut loader, vips.subscribe(), &nodes, &mut tasks).await;
+            let features = loader.features().clone();
+            build(config, &features, ReloadInputs { loader, reported, reload_signal, vips }, &nodes, &mut tasks).await
+        } => started?,
         signal = signals.next() => {
             tracing::info!(signal, event = "shutdown_before_start", "shutting down before startup completed");
             systemd::stopping();
@@ -125,7 +125,7 @@ async fn daemon(config: Config, mut remake: Remake) -> Result<(), Error> {
     };
     systemd::ready(&mut tasks);
     tokio::spawn(async {
-        tokio::time::sleep(STARTUP).await;
+        tokio::time::sleep(MEMORY_RELEASE_DELAY).await;
         memory::release();
     });
     let ended = tokio::select! {
@@ -138,7 +138,7 @@ async fn daemon(config: Config, mut remake: Remake) -> Result<(), Error> {
             Err(error.into())
         }
         () = crate::daemon::shutdown::hang_on_demand() => Ok(()),
-        () = die_as_holder(node.facts.subscribe()) => Ok(()),
+        () = exit_when_leading(node.facts.subscribe()) => Ok(()),
     };
     systemd::stopping();
     tokio::spawn(signals.exit_at_next());
@@ -154,9 +154,9 @@ async fn daemon(config: Config, mut remake: Remake) -> Result<(), Error> {
 
 /// Waits for providers to complete the initial configuration, and returns it with a channel of their updates. Meanwhile
 /// the control socket reports what is missing.
-async fn learn(
+async fn wait_for_providers(
     config: Config,
-    remake: &mut Remake,
+    loader: &mut ConfigLoader,
     vips: watch::Receiver<Vec<IpAddr>>,
     nodes: &NodeWatch,
     tasks: &mut Tasks,
@@ -166,17 +166,17 @@ async fn learn(
         return (config, reported);
     }
     tasks.spawn("configuration providers", providers);
-    let (lacks, lacks_rx) = watch::channel(String::new());
-    let answers = answer(&config, Arc::new(WaitingNode::new(&config, lacks_rx)));
+    let (missing, missing_rx) = watch::channel(String::new());
+    let endpoints = serve_endpoints(&config, Arc::new(WaitingNode::new(&config, missing_rx)));
     let config = tokio::select! {
-        config = startup::complete(remake, &mut reported, &lacks) => config,
-        never = answers => match never {},
+        config = startup::complete(loader, &mut reported, &missing) => config,
+        never = endpoints => match never {},
     };
     (config, reported)
 }
 
 /// Fault injection for test builds: once armed, exits as soon as this node is the leader.
-async fn die_as_holder(mut facts: watch::Receiver<Facts>) {
+async fn exit_when_leading(mut facts: watch::Receiver<Facts>) {
     crate::daemon::shutdown::death_on_demand().await;
     let leads = |mandate: &Mandate| matches!(mandate, Mandate::Speak { term: Some(_), .. });
     let _ = facts.wait_for(|facts| facts.mandates.values().any(leads)).await;
@@ -219,10 +219,10 @@ fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {
 }
 
 /// The inputs of a configuration reload.
-struct Source {
-    remake: Remake,
+struct ReloadInputs {
+    loader: ConfigLoader,
     reported: watch::Receiver<Reported>,
-    hang_ups: SignalStream,
+    reload_signal: SignalStream,
     /// Publishes the VIPs to clients that must not connect through them.
     vips: watch::Sender<Vec<IpAddr>>,
 }
@@ -234,7 +234,7 @@ async fn router_interface(addresses: &Addresses, name: &str, vips: &[IpAddr]) ->
 }
 
 /// Handles to the announcer and its backends.
-struct Outlet {
+struct AnnouncerHandles {
     /// Our BGP Identifier.
     id: Ipv4Addr,
     /// Where virtual IPs are bound.
@@ -256,7 +256,7 @@ async fn announce(
     features: &Features,
     vips: &[IpAddr],
     facts: watch::Receiver<Facts>,
-) -> Result<Outlet, Error> {
+) -> Result<AnnouncerHandles, Error> {
     let addresses = backends::addresses(config).await?;
     if config.arp.is_some() && config.interface.is_none() && addresses.interface() == "lo" {
         return Err(Error::NoLan);
@@ -264,7 +264,7 @@ async fn announce(
     let leftover: BTreeSet<Vip> =
         addresses.leftovers(&vips.iter().copied().collect()).await?.into_iter().map(Vip::new).collect();
     let (is_clean, fenced) = (leftover.is_empty(), addresses.fenced());
-    let id = identify(config, &addresses, vips).await?;
+    let id = choose_router_id(config, &addresses, vips).await?;
     let interface = addresses.interface().to_owned();
     log_start(config, &interface, id);
     let (speaker, handle) = Speaker::new(speaker::settings(config, id))?;
@@ -279,11 +279,11 @@ async fn announce(
     if let Some(lease) = config.election.clone() {
         tasks.spawn("hold time check", speaker::warn_of_long_holds(handle.status(), lease, config));
     }
-    Ok(Outlet { id, interface, speaker: handle, links, served, moves, is_clean, fenced })
+    Ok(AnnouncerHandles { id, interface, speaker: handle, links, served, moves, is_clean, fenced })
 }
 
 /// The initial facts, before any Service has been listed.
-fn first_facts(config: &Config) -> Facts {
+fn initial_facts(config: &Config) -> Facts {
     let is_incomplete = config.services.is_some();
     Facts { claims: claims::of_control_plane(config), is_incomplete, ..Facts::default() }
 }
@@ -292,13 +292,13 @@ fn first_facts(config: &Config) -> Facts {
 async fn build(
     config: Config,
     features: &Features,
-    Source { remake, reported, hang_ups, vips: vips_tx }: Source,
+    ReloadInputs { loader, reported, reload_signal, vips: vips_tx }: ReloadInputs,
     nodes: &NodeWatch,
     tasks: &mut Tasks,
-) -> Result<Node, Error> {
+) -> Result<RunningDaemon, Error> {
     vips_tx.send_replace(config.vip_addresses());
-    let (facts, facts_rx) = watch::channel(first_facts(&config));
-    let Outlet { id, interface, speaker: handle, links, served, moves, is_clean, fenced } =
+    let (facts, facts_rx) = watch::channel(initial_facts(&config));
+    let AnnouncerHandles { id, interface, speaker: handle, links, served, moves, is_clean, fenced } =
         announce(tasks, &config, features, &config.vip_addresses(), facts_rx).await?;
     let current = watch::Sender::new(config.clone());
     tasks.spawn("password file watcher", passwords::follow(current.subscribe(), handle.clone()));
@@ -323,11 +323,11 @@ async fn build(
     tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
     let (register, member) = store::open(tasks, &config, api, &node_state.vips, is_clean).map_err(Error::Register)?;
     cordon::watch(tasks, &config, api, nodes, switch.drains());
-    let unlabelled = node_labels::watch(tasks, &config, api, &node_state, services.asked.clone());
+    let labels_removed = node_labels::watch(tasks, &config, api, &node_state, services.asked.clone());
     let store = register.map(|store| services.with_owners(&config, store));
     let standing = Standing::begin(tasks, settings, &facts, store, services.leases, &conditions, &node_state);
     let placement = services.placement.map(|it| it.start(tasks, conditions.for_services.clone(), &standing));
-    let (loaded, liveness) = (watch::Sender::new(Loaded::first(now())), node_state.liveness.clone());
+    let (loaded, liveness) = (watch::Sender::new(ReloadStatus::first(now())), node_state.liveness.clone());
     let hooks = features.hooks.as_ref().map(|hooks| hooks::start(tasks, hooks, &config.node_name, &node_state));
     let sources = Sources {
         hooks: hooks.as_ref().map(|hooks| hooks.progress.clone()),
@@ -349,11 +349,24 @@ async fn build(
     };
     serve_status(tasks, settings, sources, kubernetes, (handle.clone(), switch));
     let (speaker, facts_tx) = (handle.clone(), facts.clone());
-    let ends = reload::Ends { speaker, facts: facts_tx, vips: vips_tx, served: served.clone(), current, loaded };
-    let reloader = Reloader::new(remake, reported, hang_ups, (config, id), ends);
-    let (live, last) = (tasks.spawn("configuration reloader", reloader.run()), LastSteps { moves, unlabelled, hooks });
-    let (speaker, restarts) = (handle, features.graceful_restart.is_some());
-    Ok(Node { facts, served, speaker, live, standing, liveness, placement, restarts, return_path, last })
+    let targets =
+        reload::ReloadTargets { speaker, facts: facts_tx, vips: vips_tx, served: served.clone(), current, loaded };
+    let reloader = Reloader::new(loader, reported, reload_signal, (config, id), targets);
+    let (reloader_task, cleanup) =
+        (tasks.spawn("configuration reloader", reloader.run()), Cleanup { moves, labels_removed, hooks });
+    let (speaker, graceful_restart) = (handle, features.graceful_restart.is_some());
+    Ok(RunningDaemon {
+        facts,
+        served,
+        speaker,
+        reloader_task,
+        standing,
+        liveness,
+        placement,
+        graceful_restart,
+        return_path,
+        cleanup,
+    })
 }
 
 /// Starts the event history and the status endpoints.
@@ -365,18 +378,18 @@ fn serve_status(
     (speaker, switch): (SpeakerHandle, Switch),
 ) {
     let recorder = kubernetes.map(|kubernetes| EventRecorder::new(config.node_name.clone(), kubernetes.notices));
-    let (write, log) = history::begin();
-    tasks.spawn("event history", history::keep(sources.clone(), write, recorder));
+    let (write, log) = history::channel();
+    tasks.spawn("event history", history::record_events(sources.clone(), write, recorder));
     let (node, features) = (config.node_name.clone(), features.clone());
     let pool = config.services.as_ref().and_then(|services| services.pool.as_ref());
     let pool = pool.map(|pool| format!("{}/{}", pool.namespace, pool.name));
     let source = Arc::new(StatusSource { node, started: now(), sources, log, speaker, switch, features, pool });
-    let answers = answer(config, source);
-    tasks.spawn("status endpoints", answers);
+    let endpoints = serve_endpoints(config, source);
+    tasks.spawn("status endpoints", endpoints);
 }
 
 /// Our BGP Identifier.
-async fn identify(config: &Config, addresses: &Addresses, vips: &[IpAddr]) -> Result<Ipv4Addr, Error> {
+async fn choose_router_id(config: &Config, addresses: &Addresses, vips: &[IpAddr]) -> Result<Ipv4Addr, Error> {
     let peers: Vec<IpAddr> = config.bgp.peers.iter().filter_map(|peer| peer.host.address()).collect();
     let identity = Identity::find(&peers, &addresses.all().await?, vips);
     // Without BGP the router ID is never sent, so a placeholder is enough.

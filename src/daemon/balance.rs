@@ -6,7 +6,7 @@ mod relay;
 mod servers;
 pub(crate) mod setup;
 
-pub use servers::{Dialect, Server, Servers, follow};
+pub use servers::{Backend, Backends, ProbeProtocol, follow};
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -75,7 +75,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 ///
 /// # Errors
 /// When a thread cannot be started.
-pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Servers>, redirected_only: bool) -> io::Result<()> {
+pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Backends>, redirected_only: bool) -> io::Result<()> {
     let (relays, queues): (Vec<_>, Vec<_>) =
         (0..cpus().max(listeners.len())).map(|_| mpsc::channel(RELAY_QUEUE)).unzip();
     let mut listeners = listeners.into_iter();
@@ -94,7 +94,7 @@ pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Servers>, redirected_onl
 }
 
 /// Accepts clients and distributes them over the relay threads in round-robin order.
-async fn accept(listener: TcpListener, redirected_only: bool, servers: Arc<Servers>, relays: Vec<mpsc::Sender<Pair>>) {
+async fn accept(listener: TcpListener, redirected_only: bool, servers: Arc<Backends>, relays: Vec<mpsc::Sender<Pair>>) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
@@ -122,7 +122,7 @@ fn was_redirected(client: &TcpStream) -> bool {
 }
 
 /// Connects a client to a backend and hands the pair to a relay thread.
-async fn dispatch(client: TcpStream, servers: Arc<Servers>, connected: mpsc::Sender<Pair>) {
+async fn dispatch(client: TcpStream, servers: Arc<Backends>, connected: mpsc::Sender<Pair>) {
     let Ok(Some((server, stream))) = timeout(TOTAL_CONNECT_TIMEOUT, connect(&servers)).await else {
         return reset(&client);
     };
@@ -132,7 +132,7 @@ async fn dispatch(client: TcpStream, servers: Arc<Servers>, connected: mpsc::Sen
 }
 
 /// Tries the backends in round-robin order until one accepts.
-async fn connect(servers: &Servers) -> Option<(Arc<Server>, TcpStream)> {
+async fn connect(servers: &Backends) -> Option<(Arc<Backend>, TcpStream)> {
     for server in servers.round_robin() {
         match timeout(CONNECT_TIMEOUT, dns::connect(&server.address)).await {
             Ok(Ok(stream)) => {
@@ -142,7 +142,7 @@ async fn connect(servers: &Servers) -> Option<(Arc<Server>, TcpStream)> {
             }
             // A local resource shortage does not count against the backend.
             Ok(Err(error)) if is_local_exhaustion(&error) => {}
-            Ok(Err(_)) | Err(_) => server.failed(),
+            Ok(Err(_)) | Err(_) => server.record_failure(),
         }
     }
     None

@@ -21,4 +21,4 @@ mod server;
 pub(crate) mod starting;
 
 #[cfg(feature = "daemon")]
-pub use server::{Node, Server};
+pub use server::{ControlServer, Controllable};

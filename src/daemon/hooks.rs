@@ -57,7 +57,7 @@ impl From<String> for Failure {
 }
 
 /// The parts of an argument, URL or header value that are long enough to be credentials.
-fn secret_words(text: &str) -> impl Iterator<Item = String> {
+fn secret_parts(text: &str) -> impl Iterator<Item = String> {
     text.split([' ', '/', '?', '&', '=', ':', '"']).filter(|word| word.len() >= MIN_SECRET).map(str::to_owned)
 }
 

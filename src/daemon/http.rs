@@ -99,14 +99,14 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
 async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::Result<()> {
     let mut server = http1::Builder::new();
     server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIMEOUT).max_buf_size(8 * 1024);
-    let answer = |request: Request<Incoming>| {
-        let answer = answer(&request, &*pages);
-        async move { Ok::<_, Infallible>(answer) }
+    let respond = |request: Request<Incoming>| {
+        let respond = respond(&request, &*pages);
+        async move { Ok::<_, Infallible>(respond) }
     };
-    server.serve_connection(TokioIo::new(stream), service_fn(answer)).await
+    server.serve_connection(TokioIo::new(stream), service_fn(respond)).await
 }
 
-fn answer<B>(request: &Request<B>, pages: &impl Pages) -> Response<Full<Bytes>> {
+fn respond<B>(request: &Request<B>, pages: &impl Pages) -> Response<Full<Bytes>> {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let page = match is_read.then(|| pages.page(request.uri().path())) {
         Some(Some(page)) => page,
@@ -144,11 +144,11 @@ mod tests {
     /// The status line of the response, or an empty string.
     async fn probe(listener: SocketAddr) -> String {
         let mut stream = TcpStream::connect(listener).await.unwrap();
-        let mut answer = String::new();
+        let mut respond = String::new();
         // A rejected client may receive a reset.
         let _ = stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n").await;
-        let _ = timeout(Duration::from_secs(2), stream.read_to_string(&mut answer)).await;
-        answer.lines().next().unwrap_or_default().to_owned()
+        let _ = timeout(Duration::from_secs(2), stream.read_to_string(&mut respond)).await;
+        respond.lines().next().unwrap_or_default().to_owned()
     }
 
     #[tokio::test]
@@ -167,7 +167,7 @@ mod tests {
     fn only_get_and_head_are_allowed() {
         let code = |method: Method, path: &str| {
             let request = Request::builder().method(method).uri(path).body(()).unwrap();
-            answer(&request, &Alive).status().as_u16()
+            respond(&request, &Alive).status().as_u16()
         };
         let requests =
             [(Method::GET, "/healthz"), (Method::HEAD, "/livez"), (Method::POST, "/healthz"), (Method::GET, "/")];

@@ -37,7 +37,7 @@ use crate::integrations::provider::Reported;
 use crate::ownership::claims;
 use crate::protocols::bgp::{Changes, PeerKey, SpeakerConfig, SpeakerHandle};
 use crate::settings::{Checked, Config, Features, Finding, Learned, Mistakes, RawConfig};
-use file::Watched;
+use file::WatchedFile;
 
 /// The interval between reads of the configuration file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Rebuilds the configuration from the original flags and environment, re-reading the files that they name.
-pub struct Remake {
+pub struct ConfigLoader {
     read: Box<Read>,
     /// The configuration file to watch, if any.
     file: Option<PathBuf>,
@@ -53,26 +53,26 @@ pub struct Remake {
     features: Features,
 }
 
-type Read = dyn Fn(&Learned) -> Result<Reading, Mistakes> + Send + Sync;
+type Read = dyn Fn(&Learned) -> Result<LoadedConfig, Mistakes> + Send + Sync;
 
 /// The result of one read of all inputs, so that the configuration and the features match.
-struct Reading {
+struct LoadedConfig {
     checked: Checked,
     /// The options from which the features derive. `None`: all features have their defaults.
     options: Option<RawConfig>,
 }
 
-impl Reading {
+impl LoadedConfig {
     fn features(&self) -> Features {
         self.options.as_ref().map(|options| Features::read(options, &self.checked.config)).unwrap_or_default()
     }
 }
 
-impl Remake {
+impl ConfigLoader {
     /// Wraps `make`, which reads files and may block.
     #[must_use]
     pub fn new(make: impl Fn(&Learned) -> Result<Checked, Mistakes> + Send + Sync + 'static) -> Self {
-        let read = move |learned: &Learned| Ok(Reading { checked: make(learned)?, options: None });
+        let read = move |learned: &Learned| Ok(LoadedConfig { checked: make(learned)?, options: None });
         Self { read: Box::new(read), file: None, features: Features::default() }
     }
 
@@ -84,7 +84,7 @@ impl Remake {
     ) -> Self {
         let read = move |learned: &Learned| {
             let (checked, options) = read(learned)?;
-            Ok(Reading { checked, options: Some(options) })
+            Ok(LoadedConfig { checked, options: Some(options) })
         };
         Self { read: Box::new(read), file: None, features }
     }
@@ -105,9 +105,9 @@ impl Remake {
     /// # Errors
     /// All validation errors.
     pub fn make(&self, learned: &Learned) -> Result<Checked, Mistakes> {
-        let reading = (self.read)(learned)?;
-        let changed = self.features.differences(&reading.features());
-        let Reading { mut checked, options } = reading;
+        let loaded_config = (self.read)(learned)?;
+        let changed = self.features.differences(&loaded_config.features());
+        let LoadedConfig { mut checked, options } = loaded_config;
         if let Some(options) = options {
             let text = "cannot change while vipcast runs; restart it to apply the new value";
             let warning = |spec| Finding { subject: options.name(spec), text: text.to_owned() };
@@ -117,7 +117,7 @@ impl Remake {
     }
 }
 
-impl fmt::Debug for Remake {
+impl fmt::Debug for ConfigLoader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Remake").field("file", &self.file).finish_non_exhaustive()
     }
@@ -125,21 +125,21 @@ impl fmt::Debug for Remake {
 
 /// The reload state, for status output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Loaded {
+pub(crate) struct ReloadStatus {
     /// When the running configuration last changed.
     pub(crate) since: Instant,
     /// The sequence number and message of the latest reload event.
     pub(crate) news: (u64, String),
     /// The time and errors of a rejected configuration.
-    pub(crate) refused: Option<(Instant, Vec<String>)>,
+    pub(crate) rejected: Option<(Instant, Vec<String>)>,
     /// The changed settings that require a restart.
-    pub(crate) waits: Vec<String>,
+    pub(crate) needs_restart: Vec<String>,
 }
 
-impl Loaded {
+impl ReloadStatus {
     /// The state at startup.
     pub(crate) const fn first(now: Instant) -> Self {
-        Self { since: now, news: (0, String::new()), refused: None, waits: Vec::new() }
+        Self { since: now, news: (0, String::new()), rejected: None, needs_restart: Vec::new() }
     }
 
     fn tell(&mut self, news: String) {
@@ -148,7 +148,7 @@ impl Loaded {
 }
 
 /// The channels through which other components receive changes.
-pub(crate) struct Ends {
+pub(crate) struct ReloadTargets {
     pub(crate) speaker: SpeakerHandle,
     pub(crate) facts: watch::Sender<Facts>,
     /// Publishes the VIPs to clients that must not connect through them.
@@ -156,41 +156,41 @@ pub(crate) struct Ends {
     pub(crate) served: watch::Receiver<State>,
     /// The configuration whose password files are watched.
     pub(crate) current: watch::Sender<Config>,
-    pub(crate) loaded: watch::Sender<Loaded>,
+    pub(crate) loaded: watch::Sender<ReloadStatus>,
 }
 
 /// Watches all configuration sources and applies their changes.
 pub(crate) struct Reloader {
-    remake: Arc<Remake>,
-    file: Option<Watched>,
+    loader: Arc<ConfigLoader>,
+    file: Option<WatchedFile>,
     reported: watch::Receiver<Reported>,
-    hang_ups: SignalStream,
+    reload_signal: SignalStream,
     running: Config,
     router_id: Ipv4Addr,
-    ends: Ends,
+    targets: ReloadTargets,
     /// The previous warnings, to log each only once.
-    odd: Vec<Finding>,
+    logged_warnings: Vec<Finding>,
     /// Removed VIPs that are still bound and must not become source addresses.
-    former: BTreeSet<Vip>,
+    removed_vips: BTreeSet<Vip>,
 }
 
 /// What triggered a reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cause {
+enum Trigger {
     /// Picks up changes made before the reloader started.
     Start,
     File,
-    HangUp,
+    Sighup,
     Provider,
     Refused,
 }
 
-impl fmt::Display for Cause {
+impl fmt::Display for Trigger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Start => "start",
             Self::File => "the configuration file changed",
-            Self::HangUp => "SIGHUP",
+            Self::Sighup => "SIGHUP",
             Self::Provider => "provider data changed",
             Self::Refused => "retry of a failed reload",
         })
@@ -200,49 +200,59 @@ impl fmt::Display for Cause {
 impl Reloader {
     /// `running` is the configuration that the process started with.
     pub(crate) fn new(
-        remake: Remake,
+        loader: ConfigLoader,
         reported: watch::Receiver<Reported>,
-        hang_ups: SignalStream,
+        reload_signal: SignalStream,
         (running, router_id): (Config, Ipv4Addr),
-        ends: Ends,
+        targets: ReloadTargets,
     ) -> Self {
-        let file = remake.file.clone().map(Watched::new);
-        let remake = Arc::new(remake);
-        Self { remake, file, reported, hang_ups, running, router_id, ends, odd: Vec::new(), former: BTreeSet::new() }
+        let file = loader.file.clone().map(WatchedFile::new);
+        let loader = Arc::new(loader);
+        Self {
+            loader,
+            file,
+            reported,
+            reload_signal,
+            running,
+            router_id,
+            targets,
+            logged_warnings: Vec::new(),
+            removed_vips: BTreeSet::new(),
+        }
     }
 
     /// Handles reload triggers until the process exits.
     pub(crate) async fn run(mut self) -> Result<(), Error> {
         let mut timer = Timer::new()?;
-        let mut is_gone = false;
-        let mut again_at = self.take_up(Cause::Start).await;
+        let mut providers_closed = false;
+        let mut retry_at = self.take_up(Trigger::Start).await;
         loop {
             let look = self.file.is_some().then(|| now() + POLL_INTERVAL);
             let cause = tokio::select! {
-                () = self.hang_ups.next() => Cause::HangUp,
-                more = self.reported.changed(), if !is_gone => match more {
-                    Ok(()) => Cause::Provider,
+                () = self.reload_signal.next() => Trigger::Sighup,
+                more = self.reported.changed(), if !providers_closed => match more {
+                    Ok(()) => Trigger::Provider,
                     Err(_) => {
-                        is_gone = true;
+                        providers_closed = true;
                         continue;
                     }
                 },
-                Ok(()) = self.ends.served.changed(), if !self.former.is_empty() => {
-                    self.let_go().await;
+                Ok(()) = self.targets.served.changed(), if !self.removed_vips.is_empty() => {
+                    self.release_removed_vips().await;
                     continue;
                 }
-                () = timer.until([look, again_at].into_iter().flatten().min()) => match self.has_file_changed().await {
-                    true => Cause::File,
-                    false if again_at.is_some_and(|at| at <= now()) && !self.is_being_written() => Cause::Refused,
+                () = timer.until([look, retry_at].into_iter().flatten().min()) => match self.has_file_changed().await {
+                    true => Trigger::File,
+                    false if retry_at.is_some_and(|at| at <= now()) && !self.is_being_written() => Trigger::Refused,
                     false => continue,
                 },
             };
-            again_at = self.take_up(cause).await;
+            retry_at = self.take_up(cause).await;
         }
     }
 
     fn is_being_written(&self) -> bool {
-        self.file.as_ref().is_some_and(Watched::is_being_written)
+        self.file.as_ref().is_some_and(WatchedFile::is_being_written)
     }
 
     async fn has_file_changed(&mut self) -> bool {
@@ -258,31 +268,31 @@ impl Reloader {
     }
 
     /// Reloads the configuration. Returns the retry time if it was rejected.
-    async fn take_up(&mut self, cause: Cause) -> Option<Instant> {
-        self.remake(cause).await;
-        self.ends.loaded.borrow().refused.is_some().then(|| now() + RETRY_INTERVAL)
+    async fn take_up(&mut self, cause: Trigger) -> Option<Instant> {
+        self.loader(cause).await;
+        self.targets.loaded.borrow().rejected.is_some().then(|| now() + RETRY_INTERVAL)
     }
 
-    async fn remake(&mut self, cause: Cause) {
+    async fn loader(&mut self, cause: Trigger) {
         let reported = self.reported.borrow_and_update().clone();
-        let (learned, troubles) = (reported.learned.clone(), reported.troubles());
-        let (remake, mut file) = (self.remake.clone(), self.file.take());
+        let (learned, provider_errors) = (reported.learned.clone(), reported.troubles());
+        let (loader, mut file) = (self.loader.clone(), self.file.take());
         let made = tokio::task::spawn_blocking(move || {
             // Record the content first, so that a concurrent write is detected as a change.
-            if let (Some(file), Cause::HangUp) = (&mut file, cause) {
+            if let (Some(file), Trigger::Sighup) = (&mut file, cause) {
                 file.take_up();
             }
-            let made = remake.make(&learned);
+            let made = loader.make(&learned);
             (file, made.map(|checked| (checked.config.is_complete(&learned), checked)))
         });
         let Ok((file, made)) = made.await else {
-            return self.refuse(cause, vec!["the configuration reader failed; please report this bug".to_owned()]);
+            return self.reject(cause, vec!["the configuration reader failed; please report this bug".to_owned()]);
         };
         self.file = file;
         match made {
-            Ok((true, checked)) => self.make_true(cause, checked, troubles).await,
+            Ok((true, checked)) => self.apply(cause, checked, provider_errors).await,
             Ok((false, checked)) if !checked.config.learns_as(&self.running) => {
-                self.refuse(
+                self.reject(
                     cause,
                     vec![
                         "a change to --annotations, --metal, VIP host names or node label overrides requires a \
@@ -293,19 +303,19 @@ impl Reloader {
             }
             // Provider data is incomplete, so keep the running configuration.
             Ok((false, _)) => {}
-            Err(Mistakes(mistakes)) => {
-                let mistakes = mistakes.iter().map(ToString::to_string);
-                self.refuse(cause, troubles.into_iter().chain(mistakes).collect());
+            Err(Mistakes(errors)) => {
+                let errors = errors.iter().map(ToString::to_string);
+                self.reject(cause, provider_errors.into_iter().chain(errors).collect());
             }
         }
     }
 
     /// Reports new errors and keeps the running configuration.
-    fn refuse(&self, cause: Cause, mistakes: Vec<String>) {
-        self.ends.loaded.send_if_modified(|loaded| {
-            if loaded.refused.as_ref().is_some_and(|(_, known)| *known == mistakes) {
-                if cause == Cause::HangUp {
-                    let mistake = mistakes.first();
+    fn reject(&self, cause: Trigger, errors: Vec<String>) {
+        self.targets.loaded.send_if_modified(|loaded| {
+            if loaded.rejected.as_ref().is_some_and(|(_, known)| *known == errors) {
+                if cause == Trigger::Sighup {
+                    let mistake = errors.first();
                     tracing::error!(
                         mistake,
                         event = "reload_still_invalid",
@@ -314,56 +324,56 @@ impl Reloader {
                 }
                 return false;
             }
-            for mistake in &mistakes {
+            for mistake in &errors {
                 tracing::error!(%cause, mistake, event = "reload_invalid", "cannot apply the configuration");
             }
             tracing::error!(
-                count = mistakes.len(),
+                count = errors.len(),
                 event = "reload_failed",
                 "reload failed; keeping the previous configuration"
             );
-            let more = match mistakes.len() {
+            let more = match errors.len() {
                 0 | 1 => String::new(),
                 count => format!(" (and {} more)", count - 1),
             };
-            let first = mistakes.first().cloned().unwrap_or_default();
+            let first = errors.first().cloned().unwrap_or_default();
             loaded.tell(format!("reload failed: {first}{more}"));
-            loaded.refused = Some((now(), mistakes));
+            loaded.rejected = Some((now(), errors));
             true
         });
     }
 
-    /// Applies a valid configuration. `troubles` are provider errors; `config` then has the last valid provider data.
-    async fn make_true(&mut self, cause: Cause, Checked { config, warnings, .. }: Checked, troubles: Vec<String>) {
-        let (next, waits) = self.running.taking_up(config);
-        if let Err(why) = self.look_at_new_vips(&next).await {
-            return self.refuse(cause, vec![why]);
+    /// Applies a valid configuration. `provider_errors` are provider errors; `config` then has the last valid provider data.
+    async fn apply(&mut self, cause: Trigger, Checked { config, warnings, .. }: Checked, provider_errors: Vec<String>) {
+        let (next, needs_restart) = self.running.taking_up(config);
+        if let Err(why) = self.check_new_vips(&next).await {
+            return self.reject(cause, vec![why]);
         }
-        let changes = match self.ends.speaker.set_peers(self.settings(&next)).await {
+        let changes = match self.targets.speaker.set_peers(self.settings(&next)).await {
             Ok(changes) => changes,
             Err(crate::protocols::bgp::Error::Ending) => return,
-            Err(error) => return self.refuse(cause, vec![error.to_string()]),
+            Err(error) => return self.reject(cause, vec![error.to_string()]),
         };
         self.warn(cause, warnings);
         let news = difference(&self.running, &next, &changes);
-        self.former.extend(without(&self.running.vips, &next.vips));
+        self.removed_vips.extend(without(&self.running.vips, &next.vips));
         let claims = claims::of_control_plane(&next);
-        self.ends.facts.send_if_modified(|facts| facts.replace(Owner::is_control_plane, claims));
-        publish::set(&self.ends.vips, next.vip_addresses());
+        self.targets.facts.send_if_modified(|facts| facts.replace(Owner::is_control_plane, claims));
+        publish::set(&self.targets.vips, next.vip_addresses());
         // Preserve a level set through the control socket unless the configured one changed.
         if next.log.level != self.running.log.level {
             telemetry::set_level(next.log.level);
         }
-        self.ends.current.send_replace(next.clone());
+        self.targets.current.send_replace(next.clone());
         self.running = next;
-        self.tell(cause, &news, waits, troubles.is_empty());
-        if !troubles.is_empty() {
-            self.refuse(cause, troubles);
+        self.tell(cause, &news, needs_restart, provider_errors.is_empty());
+        if !provider_errors.is_empty() {
+            self.reject(cause, provider_errors);
         }
     }
 
     /// Rejects a new VIP that is one of the node's own addresses, which vipcast would later remove.
-    async fn look_at_new_vips(&self, next: &Config) -> Result<(), String> {
+    async fn check_new_vips(&self, next: &Config) -> Result<(), String> {
         let new: BTreeSet<IpAddr> = without(&next.vips, &self.running.vips).map(Vip::address).collect();
         if new.is_empty() {
             return Ok(());
@@ -376,7 +386,7 @@ impl Reloader {
     /// The speaker configuration. Bound VIPs are also excluded as source addresses.
     fn settings(&self, next: &Config) -> SpeakerConfig {
         let mut settings = speaker::settings(next, next.bgp.router_id.unwrap_or(self.router_id));
-        let bound: Vec<Vip> = self.ends.served.borrow().bound.iter().copied().collect();
+        let bound: Vec<Vip> = self.targets.served.borrow().bound.iter().copied().collect();
         let more: Vec<IpAddr> = without(&bound, &next.vips).map(Vip::address).collect();
         for peer in &mut settings.peers {
             peer.avoid_source.extend(&more);
@@ -386,56 +396,56 @@ impl Reloader {
 
     /// Allows removed VIPs as source addresses once they are unbound. Keeps the current passwords, because password
     /// files may be newer than the configuration.
-    async fn let_go(&mut self) {
-        let served = self.ends.served.borrow_and_update().clone();
-        self.former.retain(|vip| served.bound.contains(vip));
-        if !self.former.is_empty() {
+    async fn release_removed_vips(&mut self) {
+        let served = self.targets.served.borrow_and_update().clone();
+        self.removed_vips.retain(|vip| served.bound.contains(vip));
+        if !self.removed_vips.is_empty() {
             return;
         }
-        let settings = self.ends.speaker.with_passwords_of_now(self.settings(&self.running));
-        if let Err(error) = self.ends.speaker.set_peers(settings).await {
+        let settings = self.targets.speaker.with_passwords_of_now(self.settings(&self.running));
+        if let Err(error) = self.targets.speaker.set_peers(settings).await {
             tracing::debug!(reason = %error, event = "reload_speaker_failed", "failed to notify the BGP speaker of removed VIPs");
         }
         // Make the password watcher reapply any change that raced with this update.
-        self.ends.current.send_replace(self.running.clone());
+        self.targets.current.send_replace(self.running.clone());
     }
 
     /// Logs new warnings.
-    fn warn(&mut self, cause: Cause, warnings: Vec<Finding>) {
-        if cause != Cause::Start {
-            for Finding { subject, text } in warnings.iter().filter(|warning| !self.odd.contains(warning)) {
+    fn warn(&mut self, cause: Trigger, warnings: Vec<Finding>) {
+        if cause != Trigger::Start {
+            for Finding { subject, text } in warnings.iter().filter(|warning| !self.logged_warnings.contains(warning)) {
                 tracing::warn!(option = subject, event = "reload_warning", "{text}");
             }
         }
-        self.odd = warnings;
+        self.logged_warnings = warnings;
     }
 
-    fn tell(&self, cause: Cause, news: &[String], waits: Vec<String>, is_good: bool) {
-        self.ends.loaded.send_if_modified(|loaded| {
+    fn tell(&self, cause: Trigger, news: &[String], needs_restart: Vec<String>, is_good: bool) {
+        self.targets.loaded.send_if_modified(|loaded| {
             let before = loaded.clone();
-            let was_refused = is_good && loaded.refused.take().is_some();
+            let was_rejected = is_good && loaded.rejected.take().is_some();
             let mut events = Vec::new();
             if !news.is_empty() {
                 let text = format!("configuration reloaded: {}", news.join("; "));
                 tracing::info!(%cause, event = "reload_applied", "{text}");
                 loaded.since = now();
                 events.push(text);
-            } else if was_refused {
+            } else if was_rejected {
                 let text = "the configuration is valid again and matches the running one";
                 tracing::info!(%cause, event = "reload_recovered", "{text}");
                 events.push(text.to_owned());
-            } else if cause == Cause::HangUp && waits.is_empty() {
+            } else if cause == Trigger::Sighup && needs_restart.is_empty() {
                 tracing::info!(%cause, event = "reload_unchanged", "configuration reloaded without changes");
             }
-            if !waits.is_empty() && waits != loaded.waits {
-                let text = format!("a restart is needed for {}", waits.join(", "));
+            if !needs_restart.is_empty() && needs_restart != loaded.needs_restart {
+                let text = format!("a restart is needed for {}", needs_restart.join(", "));
                 tracing::warn!(%cause, event = "reload_needs_restart", "configuration partly applied; {text}");
                 events.push(text);
             }
             if !events.is_empty() {
                 loaded.tell(events.join("; "));
             }
-            loaded.waits = waits;
+            loaded.needs_restart = needs_restart;
             *loaded != before
         });
     }

@@ -108,7 +108,7 @@ pub fn set_level(level: LogLevel) {
 ///
 /// # Errors
 /// If the name is not a level. The text follows "failed to ".
-pub fn log_from(name: &str) -> Result<(), String> {
+pub fn set_level_by_name(name: &str) -> Result<(), String> {
     set_level(match name {
         "debug" => LogLevel::Debug,
         "info" => LogLevel::Info,

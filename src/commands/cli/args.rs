@@ -5,8 +5,8 @@ use std::ffi::{OsStr, OsString};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
-use super::control::{self, Ask};
-use super::manifest::{self, Wanted, viewer};
+use super::control::{self, ControlRequest};
+use super::manifest::{self, ManifestRequest, viewer};
 use super::{cluster, completion};
 use crate::settings::options::{ARP_TAKE, Kind, OPTIONS, SINGLE_NODE, Spec};
 use crate::settings::{Command, Finding, compatibility, distance, reference};
@@ -32,7 +32,7 @@ Examples:
 
 /// The flags of `check`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CheckForm {
+pub struct CheckFlags {
     /// Print only JSON.
     pub json: bool,
     /// Also print commands that fix the problems.
@@ -53,18 +53,18 @@ pub enum Request {
     /// Run the daemon with these flags, in their order.
     Run(Command, Vec<(&'static Spec, String)>),
     /// Validate these flags and run the preflight checks.
-    Check(Vec<(&'static Spec, String)>, CheckForm),
+    Check(Vec<(&'static Spec, String)>, CheckFlags),
     /// Send a request to the running daemon.
-    Ask(Ask),
+    ControlRequest(ControlRequest),
     /// Generate a manifest from these flags.
-    Manifest(Wanted, Vec<(&'static Spec, String)>),
+    Manifest(ManifestRequest, Vec<(&'static Spec, String)>),
 }
 
 /// A [`Request`], or one that the public type has no variant for.
 pub(super) enum Parsed {
     /// With a warning if positional arguments were ignored.
     Request(Request, Option<Finding>),
-    Cluster(cluster::Wanted),
+    Cluster(cluster::ManifestRequest),
 }
 
 /// The argument of `reference`.
@@ -82,21 +82,21 @@ const PRECEDENCE: &str = "As in kube-vip, an environment variable takes preceden
 ///
 /// # Errors
 /// The usage error to print. It omits option values.
-pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request, String> {
-    match parse_all(words)? {
+pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Request, String> {
+    match parse_all(args)? {
         Parsed::Request(request, _) => Ok(request),
         Parsed::Cluster(_) => Err("error: `status --cluster` is available only in the vipcast program\n".to_owned()),
     }
 }
 
 /// Like [`parse`], for every command line.
-pub(super) fn parse_all(words: impl IntoIterator<Item = OsString>) -> Result<Parsed, String> {
-    let mut words: Vec<OsString> = words.into_iter().collect();
-    if words.get(1).is_some_and(|word| [OsStr::new("/kube-vip"), OsStr::new("/vipcast")].contains(&word.as_os_str())) {
-        words.remove(1);
+pub(super) fn parse_all(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, String> {
+    let mut args: Vec<OsString> = args.into_iter().collect();
+    if args.get(1).is_some_and(|arg| [OsStr::new("/kube-vip"), OsStr::new("/vipcast")].contains(&arg.as_os_str())) {
+        args.remove(1);
     }
-    cluster::adapt_plugin(&mut words);
-    match command().try_get_matches_from(words) {
+    cluster::adapt_plugin(&mut args);
+    match command().try_get_matches_from(args) {
         Ok(matches) if matches.subcommand().is_none() && flags(&matches).next().is_some() => {
             Err("error: flags without a command; did you mean `vipcast manager` with them?\n".to_owned())
         }
@@ -113,7 +113,8 @@ pub(super) fn parse_all(words: impl IntoIterator<Item = OsString>) -> Result<Par
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
             Ok(Parsed::Request(Request::Print(error.to_string()), None))
         }
-        Err(error) => Err(stray(&error).unwrap_or_else(|| error.to_string() + &slip(&error).unwrap_or_default())),
+        Err(error) => Err(stray_argument_error(&error)
+            .unwrap_or_else(|| error.to_string() + &suggest_flag(&error).unwrap_or_default())),
     }
 }
 
@@ -133,9 +134,9 @@ fn positional_warning(matches: &ArgMatches) -> Option<Finding> {
 }
 
 /// The error for an unexpected argument. The argument is omitted because it may be part of a password.
-fn stray(error: &clap::Error) -> Option<String> {
-    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg) else { return None };
-    (error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-')).then(|| {
+fn stray_argument_error(error: &clap::Error) -> Option<String> {
+    let Some(ContextValue::String(arg)) = error.get(ContextKind::InvalidArg) else { return None };
+    (error.kind() == ErrorKind::UnknownArgument && !arg.starts_with('-')).then(|| {
         "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: set booleans with \"=\": \
          --leaderElection=false\n  tip: write lists without spaces after the commas\n  tip: if a shell variable is \
          empty, the flag before it consumes the next argument\n"
@@ -144,11 +145,11 @@ fn stray(error: &clap::Error) -> Option<String> {
 }
 
 /// Suggests a flag if clap does not, for example for transposed letters.
-fn slip(error: &clap::Error) -> Option<String> {
+fn suggest_flag(error: &clap::Error) -> Option<String> {
     const NEAR: usize = 2;
-    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg) else { return None };
-    let is_told = error.get(ContextKind::SuggestedArg).is_some();
-    let name = word.strip_prefix("--").filter(|_| error.kind() == ErrorKind::UnknownArgument && !is_told)?;
+    let Some(ContextValue::String(arg)) = error.get(ContextKind::InvalidArg) else { return None };
+    let has_suggestion = error.get(ContextKind::SuggestedArg).is_some();
+    let name = arg.strip_prefix("--").filter(|_| error.kind() == ErrorKind::UnknownArgument && !has_suggestion)?;
     let name = name.split('=').next().unwrap_or_default();
     let flags = OPTIONS
         .iter()
@@ -172,13 +173,15 @@ fn request(matches: &ArgMatches) -> Request {
         Some(("service", own)) => run(Command::Service, own),
         Some(("check", own)) => {
             let flag = |name| own.get_flag(name);
-            let form = CheckForm { json: flag("json"), fix_hints: flag("fix-hints"), offline: flag("offline") };
+            let form = CheckFlags { json: flag("json"), fix_hints: flag("fix-hints"), offline: flag("offline") };
             Request::Check(flags(matches).chain(flags(own)).collect(), form)
         }
-        Some((name @ ("status" | "drain" | "undrain" | "log"), own)) => Request::Ask(control::wanted(name, own)),
+        Some((name @ ("status" | "drain" | "undrain" | "log"), own)) => {
+            Request::ControlRequest(control::wanted(name, own))
+        }
         Some((name @ ("manifest" | "kubeadm" | "sample"), own)) => match manifest::wanted(name, own) {
-            Some((wanted, words)) => {
-                let all = [matches].into_iter().chain(words);
+            Some((wanted, args)) => {
+                let all = [matches].into_iter().chain(args);
                 Request::Manifest(wanted, all.flat_map(flags).collect())
             }
             None => Request::Print(command().render_help().to_string()),

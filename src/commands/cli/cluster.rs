@@ -21,7 +21,7 @@ const DEFAULT_TIMEOUT: u64 = 5;
 
 /// A `status --cluster` command line.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct ClusterRequest {
     query: Query,
     json: bool,
     ready: bool,
@@ -56,20 +56,20 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
 }
 
 /// As a kubectl plugin, the default command is `status`, and it implies `--cluster`.
-pub(super) fn adapt_plugin(words: &mut Vec<OsString>) {
-    if words.first().and_then(|program| Path::new(program).file_name()).is_none_or(|name| name != PLUGIN) {
+pub(super) fn adapt_plugin(args: &mut Vec<OsString>) {
+    if args.first().and_then(|program| Path::new(program).file_name()).is_none_or(|name| name != PLUGIN) {
         return;
     }
-    let status = words.iter().position(|word| word == "status");
-    let is_flag = |word: &OsString| word.as_encoded_bytes().starts_with(b"-") && word != "--version" && word != "-V";
-    if status == Some(1) || words.get(1).is_none_or(is_flag) {
-        status.map(|at| words.remove(at));
-        words.splice(1..1, ["status".into(), format!("--{CLUSTER}").into()]);
+    let status = args.iter().position(|arg| arg == "status");
+    let is_flag = |arg: &OsString| arg.as_encoded_bytes().starts_with(b"-") && arg != "--version" && arg != "-V";
+    if status == Some(1) || args.get(1).is_none_or(is_flag) {
+        status.map(|at| args.remove(at));
+        args.splice(1..1, ["status".into(), format!("--{CLUSTER}").into()]);
     }
 }
 
 /// `None` for any other command line.
-pub(super) fn wanted(all: &ArgMatches) -> Option<Wanted> {
+pub(super) fn request(all: &ArgMatches) -> Option<ClusterRequest> {
     let own = all.subcommand_matches("status").filter(|own| own.get_flag(CLUSTER))?;
     let text = |name| own.get_one::<String>(name).cloned();
     let source = match own.get_many::<Address>("node") {
@@ -82,14 +82,14 @@ pub(super) fn wanted(all: &ArgMatches) -> Option<Wanted> {
         }
     };
     let timeout = Duration::from_secs(own.get_one("timeout").copied().unwrap_or(DEFAULT_TIMEOUT));
-    Some(Wanted {
+    Some(ClusterRequest {
         query: Query { source, timeout },
         json: super::control::wants_json(own),
         ready: own.get_flag("ready"),
     })
 }
 
-pub(super) fn run(Wanted { mut query, json, ready }: Wanted) -> ExitCode {
+pub(super) fn run(ClusterRequest { mut query, json, ready }: ClusterRequest) -> ExitCode {
     if let Source::Api { selection: Selection { files, .. }, .. } = &mut query.source
         && files.is_empty()
     {
@@ -116,9 +116,9 @@ mod tests {
     use super::*;
     use crate::commands::cli::args::{Parsed, parse_all};
 
-    fn parsed(line: &str) -> Result<Option<Wanted>, String> {
+    fn parsed(line: &str) -> Result<Option<ClusterRequest>, String> {
         parse_all(line.split(' ').map(OsString::from)).map(|parsed| match parsed {
-            Parsed::Cluster(wanted) => Some(wanted),
+            Parsed::Cluster(request) => Some(request),
             Parsed::Request(..) => None,
         })
     }
@@ -128,7 +128,7 @@ mod tests {
         let selection = Selection { context: Some("lab".to_owned()), ..Selection::default() };
         let query =
             Query { source: Source::Api { selection, namespace: "lb".to_owned() }, timeout: Duration::from_secs(5) };
-        let expected = Ok(Some(Wanted { query, json: true, ready: false }));
+        let expected = Ok(Some(ClusterRequest { query, json: true, ready: false }));
         for line in [
             "vipcast status --cluster --context lab -n lb --json",
             "vipcast -n lb status --cluster --context lab --json",

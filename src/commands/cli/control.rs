@@ -22,16 +22,16 @@ const OFF: &str = "off";
 
 /// A request to the running daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ask {
+pub struct ControlRequest {
     /// The socket path from the command line, if set.
     pub socket: Option<PathBuf>,
     /// The operation.
-    pub what: What,
+    pub what: Operation,
 }
 
 /// An operation on the running daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum Operation {
     /// Print the status.
     Status {
         /// Print JSON instead of a table.
@@ -87,17 +87,20 @@ pub(super) fn commands() -> [Clap; 4] {
 }
 
 /// Builds the request for the subcommand `name`.
-pub(super) fn wanted(name: &str, matches: &ArgMatches) -> Ask {
+pub(super) fn request(name: &str, matches: &ArgMatches) -> ControlRequest {
     let what = match name {
-        "status" => What::Status { json: wants_json(matches), ready: matches.get_flag("ready") },
+        "status" => Operation::Status { json: wants_json(matches), ready: matches.get_flag("ready") },
         "drain" => {
             let timeout = matches.get_one::<u32>("timeout").copied().unwrap_or_default();
-            What::Drain { persistent: matches.get_flag("persistent"), timeout: Duration::from_secs(timeout.into()) }
+            Operation::Drain {
+                persistent: matches.get_flag("persistent"),
+                timeout: Duration::from_secs(timeout.into()),
+            }
         }
-        "undrain" => What::Undrain,
-        _ => What::Log(matches.get_one::<String>(LEVEL).cloned().unwrap_or_default()),
+        "undrain" => Operation::Undrain,
+        _ => Operation::Log(matches.get_one::<String>(LEVEL).cloned().unwrap_or_default()),
     };
-    Ask { socket: matches.get_one::<String>(CONTROL_SOCKET.flag).map(PathBuf::from), what }
+    ControlRequest { socket: matches.get_one::<String>(CONTROL_SOCKET.flag).map(PathBuf::from), what }
 }
 
 /// Whether `status` is to print JSON.
@@ -109,36 +112,36 @@ pub(super) fn wants_json(matches: &ArgMatches) -> bool {
 ///
 /// # Errors
 /// The error message to print.
-pub(super) fn ask(ask: &Ask, variable: Option<&str>) -> Result<String, String> {
-    let path = socket(ask, variable)?;
-    let answer = match &ask.what {
-        What::Status { .. } => client::ask_for_document(&path, &Request::new(Command::Status)),
-        What::Drain { persistent, timeout } => client::drain(&path, *persistent, *timeout).map(Document::from),
-        What::Undrain => client::ask_for_document(&path, &Request::new(Command::Undrain)),
-        What::Log(level) => {
+pub(super) fn send(send: &ControlRequest, variable: Option<&str>) -> Result<String, String> {
+    let path = socket(send, variable)?;
+    let answer = match &send.what {
+        Operation::Status { .. } => client::ask_for_document(&path, &Request::new(Command::Status)),
+        Operation::Drain { persistent, timeout } => client::drain(&path, *persistent, *timeout).map(Document::from),
+        Operation::Undrain => client::ask_for_document(&path, &Request::new(Command::Undrain)),
+        Operation::Log(level) => {
             client::ask_for_document(&path, &Request { level: Some(level.clone()), ..Request::new(Command::Log) })
         }
     };
     let document = answer.map_err(|error: Error| error.to_string())?;
     let status = &document.status;
-    Ok(match &ask.what {
-        What::Status { ready: true, .. } if !status.is_ready() => return Err(status.unready()),
-        What::Status { json: true, .. } => {
+    Ok(match &send.what {
+        Operation::Status { ready: true, .. } if !status.is_ready() => return Err(status.unready()),
+        Operation::Status { json: true, .. } => {
             escape_json(
                 &serde_json::to_string_pretty(&document)
                     .map_err(|error| format!("failed to encode the status: {error}"))?,
             ) + "\n"
         }
-        What::Status { json: false, .. } => table::render_with(&document),
-        What::Drain { .. } => drained(status),
-        What::Undrain => undrained(status),
-        What::Log(level) => format!("{}: log level set to {level}\n", status.node),
+        Operation::Status { json: false, .. } => table::render_with(&document),
+        Operation::Drain { .. } => drained(status),
+        Operation::Undrain => undrained(status),
+        Operation::Log(level) => format!("{}: log level set to {level}\n", status.node),
     })
 }
 
 /// The socket path. Unlike in the daemon, the flag overrides the variable, because it was given for this one command.
-fn socket(ask: &Ask, variable: Option<&str>) -> Result<PathBuf, String> {
-    let path = ask.socket.clone().unwrap_or_else(|| variable.unwrap_or(CONTROL_SOCKET.default).into());
+fn socket(send: &ControlRequest, variable: Option<&str>) -> Result<PathBuf, String> {
+    let path = send.socket.clone().unwrap_or_else(|| variable.unwrap_or(CONTROL_SOCKET.default).into());
     if path.as_os_str() == OFF {
         return Err("the control socket is disabled (control_socket is off)".to_owned());
     }

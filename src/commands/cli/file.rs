@@ -11,7 +11,7 @@ use crate::settings::{File, Finding, Learned, Mistakes, RawConfig};
 const MAX_FILE_SIZE: u64 = 1 << 20;
 
 /// Adds the values of the configuration file, if one is set.
-pub(super) fn lay_under(raw: &RawConfig, learned: &Learned) -> Result<RawConfig, Mistakes> {
+pub(super) fn merge(raw: &RawConfig, learned: &Learned) -> Result<RawConfig, Mistakes> {
     let Some(path) = raw.file_path() else { return Ok(raw.clone()) };
     let text = read(path).map_err(|why| {
         let text = format!("{path:?} {why}");

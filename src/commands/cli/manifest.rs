@@ -15,7 +15,7 @@ mod secrets;
 pub(super) mod viewer;
 mod yaml;
 
-pub(super) use command::{commands, wanted};
+pub(super) use command::{commands, request};
 use config_file::ReadFile;
 use options::Options;
 
@@ -24,7 +24,7 @@ use crate::settings::{Finding, Mistakes};
 
 /// What to print.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum ManifestKind {
     /// `manifest pod`, `kubeadm init`, `kubeadm join`: a static pod.
     Pod,
     /// `manifest daemonset`.
@@ -44,9 +44,9 @@ pub enum What {
 
 /// The manifest-specific options.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct ManifestRequest {
     /// What to print.
-    pub what: What,
+    pub what: ManifestKind,
     /// `--inCluster`: a service account instead of a kubeconfig.
     pub in_cluster: bool,
     /// `--taint`: run only on control-plane nodes, and tolerate their taints.
@@ -61,7 +61,7 @@ pub struct Wanted {
 
 /// The generated output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Printed {
+pub struct Manifest {
     /// For the standard output.
     pub yaml: String,
     /// For the standard error, one sentence or set of commands each.
@@ -73,64 +73,64 @@ pub struct Printed {
 /// # Errors
 /// If the options are invalid. No YAML is printed then.
 pub fn generate(
-    wanted: &Wanted,
+    request: &ManifestRequest,
     flags: Vec<(&'static Spec, String)>,
     variables: Vec<(String, String)>,
     read: ReadFile<'_>,
-) -> Result<Printed, Mistakes> {
-    if wanted.what == What::SampleConfig {
-        return sample::config(&Options::unchecked(wanted, flags, variables));
+) -> Result<Manifest, Mistakes> {
+    if request.what == ManifestKind::SampleConfig {
+        return sample::config(&Options::unchecked(request, flags, variables));
     }
-    if wanted.what == What::SampleManifest {
-        return finish(yaml::document(&sample::manifest(wanted)), Vec::new());
+    if request.what == ManifestKind::SampleManifest {
+        return finish(yaml::document(&sample::manifest(request)), Vec::new());
     }
-    if let What::Rbac { role, rolebinding } = wanted.what {
-        let words = Options::unchecked(wanted, flags, variables).with_file(read);
-        let (documents, notes) = rbac::documents(&words, role, rolebinding);
-        return finish(documents.join("---\n"), [words.warnings, notes].concat());
+    if let ManifestKind::Rbac { role, rolebinding } = request.what {
+        let options = Options::unchecked(request, flags, variables).with_file(read);
+        let (documents, notes) = rbac::documents(&options, role, rolebinding);
+        return finish(documents.join("---\n"), [options.warnings, notes].concat());
     }
-    let words = Options::checked(wanted, flags, variables, read)?;
-    let (spec, mut notes) = container::pod(&words)?;
-    notes.extend(words.refusal());
-    notes.extend(advice(&words));
-    match wanted.what {
-        What::DaemonSet => finish(yaml::document(&objects::daemon_set(&words, spec)), notes),
-        _ => finish(yaml::document(&objects::pod(&words, spec)), notes),
+    let options = Options::checked(request, flags, variables, read)?;
+    let (spec, mut notes) = container::pod(&options)?;
+    notes.extend(options.unsupported_warning());
+    notes.extend(advice(&options));
+    match request.what {
+        ManifestKind::DaemonSet => finish(yaml::document(&objects::daemon_set(&options, spec)), notes),
+        _ => finish(yaml::document(&objects::pod(&options, spec)), notes),
     }
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the end of functions that may fail")]
-fn finish(yaml: String, notes: Vec<String>) -> Result<Printed, Mistakes> {
-    Ok(Printed { yaml, notes })
+fn finish(yaml: String, notes: Vec<String>) -> Result<Manifest, Mistakes> {
+    Ok(Manifest { yaml, notes })
 }
 
 /// Notes and warnings about the manifest-specific options.
-fn advice(words: &Options<'_>) -> Vec<String> {
-    let (wanted, mut notes) = (words.wanted, Vec::new());
-    if wanted.what == What::DaemonSet && !words.is_on(&CONTROL_PLANE) && words.is_on(&SERVICES) {
+fn advice(options: &Options<'_>) -> Vec<String> {
+    let (request, mut notes) = (options.request, Vec::new());
+    if request.what == ManifestKind::DaemonSet && !options.is_on(&CONTROL_PLANE) && options.is_on(&SERVICES) {
         notes.push(
             "note: if a DaemonSet already serves the control-plane VIP (k3s, RKE2, Talos), this one replaces it; \
              generate one for both with --controlplane --services"
                 .to_owned(),
         );
-        if words.values(&ADDRESS).is_empty() {
+        if options.values(&ADDRESS).is_empty() {
             notes.push("note: set --address to the control-plane VIP so that no Service can claim it".to_owned());
         }
-    } else if wanted.what == What::DaemonSet && !wanted.taint {
+    } else if request.what == ManifestKind::DaemonSet && !request.taint {
         notes.push(
             "note: pods do not run on tainted nodes, such as kubeadm's control-plane nodes; with --taint they run \
              only on control-plane nodes"
                 .to_owned(),
         );
     }
-    if wanted.what == What::Pod && wanted.in_cluster {
+    if request.what == ManifestKind::Pod && request.in_cluster {
         notes.push(
             "warning: --inCluster: a static pod may not use a service account, so the kubelet rejects this manifest \
              in /etc/kubernetes/manifests; apply it as a regular pod, or remove --inCluster"
                 .to_owned(),
         );
     }
-    if wanted.config {
+    if request.config {
         notes.push(
             "note: --config is ignored, because this command does not contact the cluster; set the pod's kubeconfig \
              with --k8sConfigPath"
@@ -141,7 +141,7 @@ fn advice(words: &Options<'_>) -> Vec<String> {
 }
 
 /// A single error about an option.
-fn mistake(spec: &'static Spec, text: impl Into<String>) -> Mistakes {
+fn option_error(spec: &'static Spec, text: impl Into<String>) -> Mistakes {
     Mistakes(vec![Finding { subject: crate::settings::Origin::Flag.name(spec), text: text.into() }])
 }
 

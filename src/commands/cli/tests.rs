@@ -5,14 +5,14 @@ use super::*;
 /// A request as plain values: the subcommand that runs, and flag and text of each option.
 type Invocation = Result<(Option<Command>, Vec<(&'static str, String)>), String>;
 
-fn words(line: &str) -> Invocation {
-    let words = std::iter::once("vipcast").chain(line.split_whitespace()).map(OsString::from);
-    parse(words).map(|request| match request {
+fn parsed(line: &str) -> Invocation {
+    let parsed = std::iter::once("vipcast").chain(line.split_whitespace()).map(OsString::from);
+    parse(parsed).map(|request| match request {
         Request::Run(command, flags) => {
             (Some(command), flags.into_iter().map(|(spec, text)| (spec.flag, text)).collect())
         }
         Request::Check(flags, _) => (None, flags.into_iter().map(|(spec, text)| (spec.flag, text)).collect()),
-        Request::Print(_) | Request::Version | Request::Schema | Request::Ask(_) | Request::Manifest(..) => {
+        Request::Print(_) | Request::Version | Request::Schema | Request::ControlRequest(_) | Request::Manifest(..) => {
             (None, vec![])
         }
     })
@@ -60,7 +60,7 @@ fn flags_are_written_as_in_go() {
         ),
     ];
     for (line, command, flags) in cases {
-        assert_eq!(words(line), run(*command, flags), "{line}");
+        assert_eq!(parsed(line), run(*command, flags), "{line}");
     }
 }
 
@@ -81,9 +81,9 @@ fn what_prints() {
         "help start",
     ];
     for line in lines {
-        assert_eq!(words(line), Ok((None, vec![])), "{line}");
+        assert_eq!(parsed(line), Ok((None, vec![])), "{line}");
     }
-    let checked = words("check --bgp --localAS 1");
+    let checked = parsed("check --bgp --localAS 1");
     assert_eq!(checked, Ok((None, vec![("bgp", "true".to_owned()), ("localAS", "1".to_owned())])));
     let version = version();
     let lines: Vec<_> = version.lines().map(|line| line.split("  ").next().unwrap_or_default()).collect();
@@ -127,31 +127,31 @@ fn completion_scripts_name_every_option() {
             assert_eq!(is_there, spec.is_shown() && spec.is_flag, "{shell}: {}", spec.flag);
         }
     }
-    assert!(words("completion tcsh").is_err());
-    assert!(words("completion").is_err());
+    assert!(parsed("completion tcsh").is_err());
+    assert!(parsed("completion").is_err());
 }
 
 #[test]
 fn wrong_words_are_named_and_values_are_not() {
     let unknown = "error: unexpected argument '--peerpass' found\n\n  tip: a similar argument exists: '--peerPass'\n\n\
                    Usage: vipcast manager --peerPass <PASSWORD>\n\nFor more information, try '--help'.\n";
-    let stray = "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: set booleans with \"=\": \
+    let stray_argument_error = "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: set booleans with \"=\": \
          --leaderElection=false\n  tip: write lists without spaces after the commas\n  tip: if a shell variable is \
          empty, the flag before it consumes the next argument\n";
-    assert_eq!(words("manager --peerpass=hunter2"), Err(unknown.to_owned()));
-    assert_eq!(words("manager --peerpass hunter2"), Err(unknown.to_owned()));
-    assert_eq!(words("manifest pod --peerPass hunter 2"), Err(stray.to_owned()));
-    assert_eq!(words("manifest pod --arp false"), Err(stray.to_owned()));
+    assert_eq!(parsed("manager --peerpass=hunter2"), Err(unknown.to_owned()));
+    assert_eq!(parsed("manager --peerpass hunter2"), Err(unknown.to_owned()));
+    assert_eq!(parsed("manifest pod --peerPass hunter 2"), Err(stray_argument_error.to_owned()));
+    assert_eq!(parsed("manifest pod --arp false"), Err(stray_argument_error.to_owned()));
     for line in
         ["manager -bgp", "manager -s", "manager -i eth0", "start -i eth0", "manager --inCluster", "manager --Bgp"]
     {
-        assert!(words(line).is_err(), "{line}");
+        assert!(parsed(line).is_err(), "{line}");
     }
 }
 
 #[test]
 fn the_daemon_ignores_positional_arguments_with_a_warning() {
-    assert_eq!(words("manager --arp false"), run(Command::Manager, &[("arp", "true")]));
+    assert_eq!(parsed("manager --arp false"), run(Command::Manager, &[("arp", "true")]));
     let warning = |line: &str| match args::parse_all(line.split(' ').map(OsString::from)).unwrap() {
         args::Parsed::Request(_, warning) => warning,
         args::Parsed::Cluster(_) => None,
@@ -164,10 +164,10 @@ fn the_daemon_ignores_positional_arguments_with_a_warning() {
 #[test]
 fn a_detached_false_never_disables_ownership_checks() {
     for flag in ["singleNode", "arpTakeAddress"] {
-        let error = words(&format!("manager --arp --{flag} false")).unwrap_err();
+        let error = parsed(&format!("manager --arp --{flag} false")).unwrap_err();
         assert!(error.contains(&format!("--{flag}=false")), "{error}");
-        assert!(words(&format!("manager --arp --{flag}")).is_ok());
-        assert!(words(&format!("manager --arp --{flag}=false extra")).is_ok());
+        assert!(parsed(&format!("manager --arp --{flag}")).is_ok());
+        assert!(parsed(&format!("manager --arp --{flag}=false extra")).is_ok());
     }
 }
 
@@ -208,14 +208,14 @@ fn facts_of_a_password_file() {
 
 #[test]
 fn a_flag_with_two_letters_changed_is_guessed() {
-    let tip = |line: &str| words(line).unwrap_err().contains("tip: a similar argument exists: '--bgp'");
+    let tip = |line: &str| parsed(line).unwrap_err().contains("tip: a similar argument exists: '--bgp'");
     assert_eq!(["manager --bpg", "manager --bpg=true", "manager --xyzw"].map(tip), [true, true, false]);
 }
 
 #[test]
 fn a_check_is_printed_in_four_forms() {
     let form = |line: &str| match parse(std::iter::once("vipcast").chain(line.split(' ')).map(OsString::from)) {
-        Ok(Request::Check(_, CheckForm { json, fix_hints, offline })) => Some((json, fix_hints, offline)),
+        Ok(Request::Check(_, CheckFlags { json, fix_hints, offline })) => Some((json, fix_hints, offline)),
         Ok(_) | Err(_) => None,
     };
     let lines = ["check --bgp", "check --json", "check --fix-hints", "check --offline --bgp", "manager --json"];
@@ -227,47 +227,47 @@ fn a_check_is_printed_in_four_forms() {
 fn offline_the_words_of_a_manifest_are_good_on_any_machine() {
     let line = "vipcast check --offline --interface no-such-link --vip 10.0.0.75 --bgp --leaderElection \
                 --peerAddress 10.0.0.1 --peerPassFile /no/such";
-    let Ok(Request::Check(flags, CheckForm { offline: true, .. })) = parse(line.split(' ').map(OsString::from)) else {
+    let Ok(Request::Check(flags, CheckFlags { offline: true, .. })) = parse(line.split(' ').map(OsString::from)) else {
         panic!("another request");
     };
-    let words = super::Invocation { command: Command::Manager, raw: RawConfig::new(flags, []) };
-    let said =
+    let parsed = super::Invocation { command: Command::Manager, raw: RawConfig::new(flags, []) };
+    let output =
         |checked: Result<Checked, Mistakes>| checked.map(|checked| checked.warnings).map_err(|found| found.0.len());
-    assert_eq!(said(words.read_for_check(true).map(|(checked, _)| checked)), Ok(vec![]));
+    assert_eq!(output(parsed.read_for_check(true).map(|(checked, _)| checked)), Ok(vec![]));
     // Here neither the interface nor the file is there.
-    assert_eq!(said(words.read(&Learned::default()).map(|(checked, _)| checked)), Err(2));
+    assert_eq!(output(parsed.read(&Learned::default()).map(|(checked, _)| checked)), Err(2));
 }
 
 #[test]
 fn what_is_asked_of_a_running_vipcast() {
-    let asked = |line: &str| match parse(std::iter::once("vipcast").chain(line.split(' ')).map(OsString::from)) {
-        Ok(Request::Ask(ask)) => Some(ask),
+    let requested = |line: &str| match parse(std::iter::once("vipcast").chain(line.split(' ')).map(OsString::from)) {
+        Ok(Request::ControlRequest(send)) => Some(send),
         Ok(_) | Err(_) => None,
     };
-    let ask = |socket: Option<&str>, what| Some(Ask { socket: socket.map(Into::into), what });
-    let drain = |persistent, secs| What::Drain { persistent, timeout: std::time::Duration::from_secs(secs) };
-    assert_eq!(asked("status"), ask(None, What::Status { json: false, ready: false }));
+    let send = |socket: Option<&str>, what| Some(ControlRequest { socket: socket.map(Into::into), what });
+    let drain = |persistent, secs| Operation::Drain { persistent, timeout: std::time::Duration::from_secs(secs) };
+    assert_eq!(requested("status"), send(None, Operation::Status { json: false, ready: false }));
     assert_eq!(
-        asked("status -o table --controlSocket /x"),
-        ask(Some("/x"), What::Status { json: false, ready: false })
+        requested("status -o table --controlSocket /x"),
+        send(Some("/x"), Operation::Status { json: false, ready: false })
     );
     for line in ["status --json", "status -o json", "status --output=json"] {
-        assert_eq!(asked(line), ask(None, What::Status { json: true, ready: false }));
+        assert_eq!(requested(line), send(None, Operation::Status { json: true, ready: false }));
     }
-    assert_eq!(asked("drain"), ask(None, drain(false, 60)));
-    assert_eq!(asked("drain --persistent --timeout 0"), ask(None, drain(true, 0)));
-    assert_eq!(asked("undrain"), ask(None, What::Undrain));
-    assert_eq!(asked("log debug"), ask(None, What::Log("debug".to_owned())));
+    assert_eq!(requested("drain"), send(None, drain(false, 60)));
+    assert_eq!(requested("drain --persistent --timeout 0"), send(None, drain(true, 0)));
+    assert_eq!(requested("undrain"), send(None, Operation::Undrain));
+    assert_eq!(requested("log debug"), send(None, Operation::Log("debug".to_owned())));
     for line in ["log", "log loud", "status -o yaml", "drain --timeout -1", "drain --bgp", "undrain --persistent"] {
-        assert_eq!(asked(line), None, "{line}");
+        assert_eq!(requested(line), None, "{line}");
     }
 }
 
 #[test]
 fn nobody_who_answers_is_said_with_the_socket_asked() {
-    let said = |socket: Option<&str>, variable: Option<&str>| {
-        control::ask(
-            &Ask { socket: socket.map(Into::into), what: What::Status { json: false, ready: false } },
+    let output = |socket: Option<&str>, variable: Option<&str>| {
+        control::send(
+            &ControlRequest { socket: socket.map(Into::into), what: Operation::Status { json: false, ready: false } },
             variable,
         )
     };
@@ -275,8 +275,8 @@ fn nobody_who_answers_is_said_with_the_socket_asked() {
         let why = "does not exist; check that vipcast is running on this node with the same --controlSocket";
         Err(format!("control socket {path} {why}"))
     };
-    assert_eq!(said(None, Some("/nonexistent/variable")), absent("/nonexistent/variable"));
-    assert_eq!(said(Some("/nonexistent/flag"), Some("/nonexistent/variable")), absent("/nonexistent/flag"));
+    assert_eq!(output(None, Some("/nonexistent/variable")), absent("/nonexistent/variable"));
+    assert_eq!(output(Some("/nonexistent/flag"), Some("/nonexistent/variable")), absent("/nonexistent/flag"));
     let off = "the control socket is disabled (control_socket is off)".to_owned();
-    assert_eq!(said(None, Some("off")), Err(off));
+    assert_eq!(output(None, Some("off")), Err(off));
 }

@@ -27,7 +27,7 @@ pub(super) enum Error {
 
 impl Error {
     /// Rewords an error of a direct request, to which RBAC does not apply.
-    pub(super) fn of_node(self) -> Self {
+    pub(super) fn for_direct_request(self) -> Self {
         match self {
             Self::Forbidden | Self::NotFound => Self::Failed("the server is not vipcast".to_owned()),
             Self::Failed(_) => self,
@@ -55,7 +55,7 @@ struct Continuation {
 }
 
 #[derive(Deserialize)]
-struct Refusal {
+struct ErrorBody {
     message: String,
 }
 
@@ -95,7 +95,7 @@ pub(super) async fn get<T: DeserializeOwned>(web: &Web, path: &str, timeout: Dur
         StatusCode::NOT_FOUND => Err(Error::NotFound),
         status => {
             let message =
-                serde_json::from_slice::<Refusal>(&reply.body).map(|refusal| format!(": {}", refusal.message));
+                serde_json::from_slice::<ErrorBody>(&reply.body).map(|refusal| format!(": {}", refusal.message));
             let message: String = message.unwrap_or_default().chars().take(MAX_MESSAGE).collect();
             Err(Error::Failed(format!("HTTP {status}{message}")))
         }

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::api::encoded;
-use super::overview::Answer;
+use super::overview::NodeResponse;
 use crate::ownership::election::candidates::{FITNESS, LEASE, PAGE, REASON};
 use crate::ownership::election::record::INSTANCE;
 use crate::settings::options::{CONFIG_FILE, HTTP, Spec};
@@ -64,7 +64,7 @@ pub(super) struct Instance {
     pub(super) node: Option<String>,
     pub(super) address: Option<Address>,
     pub(super) pod: Option<PodInfo>,
-    pub(super) note: Option<Note>,
+    pub(super) report: Option<LeaseReport>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub(super) struct PodInfo {
 
 /// What a process last wrote to its candidate Lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Note {
+pub(super) struct LeaseReport {
     pub(super) state: String,
     pub(super) reason: String,
     /// In Unix seconds on its own clock.
@@ -132,15 +132,15 @@ fn option<'a>(container: &'a Value, spec: &Spec) -> Option<&'a str> {
         |it: &&Value| it.get("name").and_then(Value::as_str).is_some_and(|name| spec.variables.contains(&name));
     let variable = items(container.get("env")).find(is_named).and_then(|it| it.get("value")?.as_str());
     let flag = format!("--{}", spec.flag);
-    let mut words = items(container.get("args")).filter_map(Value::as_str).skip_while(|word| !word.starts_with(&flag));
-    variable.or_else(|| words.next()?.split_once('=').map(|(_, value)| value).or_else(|| words.next()))
+    let mut args = items(container.get("args")).filter_map(Value::as_str).skip_while(|arg| !arg.starts_with(&flag));
+    variable.or_else(|| args.next()?.split_once('=').map(|(_, value)| value).or_else(|| args.next()))
 }
 
 /// The processes that have a candidate Lease, a pod, or both.
 pub(super) fn instances(leases: &[Lease], pods: &[Pod], namespace: &str) -> Vec<Instance> {
     // One process has a Lease for the control plane and one for Services. The newer one counts.
     let mut candidates: Vec<Instance> = leases.iter().filter_map(candidate).collect();
-    candidates.sort_by_key(|instance| instance.note.as_ref().map(|note| note.written));
+    candidates.sort_by_key(|instance| instance.report.as_ref().map(|report| report.written));
     let mut all: BTreeMap<_, _> = candidates.into_iter().map(|it| ((it.node.clone(), it.port()), it)).collect();
     for (pod, container) in pods.iter().filter_map(|pod| Some((pod, pod.container()?))) {
         let (Some(node), Some(name)) = (pod.text("/spec/nodeName"), pod.text("/metadata/name")) else { continue };
@@ -182,7 +182,7 @@ fn is_local(host: &str) -> bool {
 fn candidate(lease: &Lease) -> Option<Instance> {
     lease.metadata.labels.as_ref()?.get(LEASE)?;
     let annotations = lease.metadata.annotations.as_ref()?;
-    let note = Note {
+    let report = LeaseReport {
         state: annotations.get(FITNESS)?.clone(),
         reason: annotations.get(REASON).cloned().unwrap_or_default(),
         written: lease.spec.as_ref()?.renew_time.as_ref()?.0.as_second(),
@@ -191,16 +191,16 @@ fn candidate(lease: &Lease) -> Option<Instance> {
         node: Some(annotations.get(INSTANCE)?.rsplit_once('/')?.0.to_owned()),
         address: annotations.get(PAGE).and_then(|url| Address::of_page(url)),
         pod: None,
-        note: Some(note),
+        report: Some(report),
     })
 }
 
 /// The candidates that the answers mention and that have not been queried.
-pub(super) fn referred(answers: &[Answer]) -> Vec<Instance> {
-    let mut known: BTreeSet<(&str, Option<u16>)> = answers.iter().map(|it| (it.node(), it.instance.port())).collect();
-    let addresses: BTreeSet<&Address> = answers.iter().filter_map(|it| it.instance.address.as_ref()).collect();
-    let nodes: BTreeSet<&str> = answers.iter().map(Answer::node).collect();
-    let others = answers.iter().filter_map(|it| it.status.as_ref().ok()).flat_map(|it| &it.status.other_nodes);
+pub(super) fn referred(responses: &[NodeResponse]) -> Vec<Instance> {
+    let mut known: BTreeSet<(&str, Option<u16>)> = responses.iter().map(|it| (it.node(), it.instance.port())).collect();
+    let addresses: BTreeSet<&Address> = responses.iter().filter_map(|it| it.instance.address.as_ref()).collect();
+    let nodes: BTreeSet<&str> = responses.iter().map(NodeResponse::node).collect();
+    let others = responses.iter().filter_map(|it| it.status.as_ref().ok()).flat_map(|it| &it.status.other_nodes);
     let mut new = Vec::new();
     for other in others {
         let address = other.page.as_deref().and_then(Address::of_page);

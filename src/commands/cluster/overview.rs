@@ -25,8 +25,8 @@ const HOLDS: &str = " holds the lease";
 
 /// Everything that was read.
 #[derive(Debug, Default)]
-pub(super) struct Findings {
-    pub(super) answers: Vec<Answer>,
+pub(super) struct ClusterData {
+    pub(super) responses: Vec<NodeResponse>,
     pub(super) leases: Vec<Lease>,
     /// The Services of type LoadBalancer.
     pub(super) services: Vec<Service>,
@@ -37,12 +37,12 @@ pub(super) struct Findings {
 
 /// A process and its status, or why it could not be reached.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct NodeResponse {
     pub(super) instance: Instance,
     pub(super) status: Result<Document, String>,
 }
 
-impl Answer {
+impl NodeResponse {
     /// The node's name. Empty if it is unknown.
     pub(super) fn node(&self) -> &str {
         self.status.as_ref().map_or(self.instance.node.as_deref().unwrap_or_default(), |it| &it.status.node)
@@ -110,7 +110,7 @@ pub(super) struct Election {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum State {
+pub(super) enum VipState {
     /// An owner announces it fully.
     Up,
     /// It is announced, but not to all peers, or its hook fails, or only by standby routes.
@@ -126,7 +126,7 @@ pub(super) struct Vip {
     pub(super) address: Option<IpAddr>,
     pub(super) control_plane: bool,
     pub(super) services: BTreeSet<String>,
-    pub(super) state: State,
+    pub(super) state: VipState,
     /// The nodes that announce it. If the state is unknown, the unreachable node that the others name as its owner.
     pub(super) owners: BTreeSet<String>,
     /// The nodes that advertise standby routes.
@@ -206,25 +206,25 @@ enum Key {
 
 impl Overview {
     /// `wall` is the time since the Unix epoch.
-    pub(super) fn new(findings: &Findings, wall: Duration) -> Self {
+    pub(super) fn new(cluster: &ClusterData, wall: Duration) -> Self {
         let now = i64::try_from(wall.as_secs()).unwrap_or(i64::MAX);
-        let mut nodes: Vec<Node> = findings.answers.iter().map(|answer| node(answer, now)).collect();
+        let mut nodes: Vec<Node> = cluster.responses.iter().map(|response| node(response, now)).collect();
         nodes.sort_by(|a, b| (&a.node, &a.address).cmp(&(&b.node, &b.address)));
         let may_run = |node: &&Node| node.last_report.as_ref().is_none_or(|it| it.seconds_ago < STOPPED_SECONDS);
         let unreachable =
             nodes.iter().filter(|node| !node.reachable).filter(may_run).map(|it| it.node.as_str()).collect();
         let mut vips: Vec<Vip> =
-            reports(findings).into_iter().map(|(key, all)| all.verdict(&key, &unreachable)).collect();
+            reports(cluster).into_iter().map(|(key, all)| all.verdict(&key, &unreachable)).collect();
         vips.sort_by_key(|vip| !vip.control_plane);
-        let taken = findings.services.iter().flat_map(Service::addresses).collect();
+        let taken = cluster.services.iter().flat_map(Service::addresses).collect();
         Self {
             version: VERSION,
             time: Utc(wall).to_string(),
-            leases: elections(&findings.leases, now),
+            leases: elections(&cluster.leases, now),
             vips,
             nodes,
-            pools: findings.pools.iter().flat_map(|(name, data)| pools::usage(name, data, &taken)).collect(),
-            warnings: findings.warnings.clone(),
+            pools: cluster.pools.iter().flat_map(|(name, data)| pools::usage(name, data, &taken)).collect(),
+            warnings: cluster.warnings.clone(),
         }
     }
 
@@ -233,7 +233,7 @@ impl Overview {
         if !self.nodes.iter().any(|node| node.reachable) {
             return Some("no node is reachable".to_owned());
         }
-        let count = self.vips.iter().filter(|vip| vip.state != State::Up).count();
+        let count = self.vips.iter().filter(|vip| vip.state != VipState::Up).count();
         (count > 0).then(|| format!("{count} of {} VIPs are not up", self.vips.len()))
     }
 }
@@ -251,11 +251,14 @@ fn elections(leases: &[Lease], now: i64) -> Vec<Election> {
     leases.iter().filter_map(election).collect()
 }
 
-fn node(answer: &Answer, now: i64) -> Node {
-    let Instance { address, pod, note, .. } = &answer.instance;
-    let known =
-        Node { node: answer.node().to_owned(), address: address.as_ref().map(ToString::to_string), ..Node::default() };
-    match &answer.status {
+fn node(response: &NodeResponse, now: i64) -> Node {
+    let Instance { address, pod, report, .. } = &response.instance;
+    let known = Node {
+        node: response.node().to_owned(),
+        address: address.as_ref().map(ToString::to_string),
+        ..Node::default()
+    };
+    match &response.status {
         Ok(all @ Document { status, extras, .. }) => {
             let peer = |it: &document::Peer| Peer {
                 peer: it.peer.clone(),
@@ -277,10 +280,10 @@ fn node(answer: &Answer, now: i64) -> Node {
         Err(error) => {
             let waiting =
                 pod.iter().find_map(|pod| Some(format!("pod {} is in {}; ", pod.name, pod.waiting.as_ref()?)));
-            let last_report = note.as_ref().map(|note| LastReport {
-                state: note.state.clone(),
-                reason: Some(note.reason.clone()).filter(|reason| !reason.is_empty()),
-                seconds_ago: (now - note.written).max(0),
+            let last_report = report.as_ref().map(|report| LastReport {
+                state: report.state.clone(),
+                reason: Some(report.reason.clone()).filter(|reason| !reason.is_empty()),
+                seconds_ago: (now - report.written).max(0),
             });
             Node {
                 state: "unreachable".to_owned(),
@@ -299,9 +302,9 @@ fn standby(Document { status, extras, .. }: &Document) -> impl Fn(&document::Vip
     move |vip| listed.contains(&vip.address) || (by_role && vip.services.is_empty())
 }
 
-fn reports(findings: &Findings) -> BTreeMap<Key, Reports<'_>> {
+fn reports(cluster: &ClusterData) -> BTreeMap<Key, Reports<'_>> {
     let mut all = BTreeMap::<Key, Reports<'_>>::new();
-    let documents = || findings.answers.iter().filter_map(|answer| answer.status.as_ref().ok());
+    let documents = || cluster.responses.iter().filter_map(|response| response.status.as_ref().ok());
     for document @ Document { status: Status { node, vips, leadership, .. }, extras, .. } in documents() {
         let (is_standby, hooks) = (standby(document), extras.hooks.iter().flat_map(|hooks| &hooks.failing));
         let failing: BTreeMap<_, _> = hooks.filter(|it| it.event == "gain").map(|it| (&it.address, it)).collect();
@@ -320,7 +323,7 @@ fn reports(findings: &Findings) -> BTreeMap<Key, Reports<'_>> {
             let rows = keys(&service.name, service.addresses.iter().filter_map(|text| text.parse().ok()));
             for text in service.why_not.iter().chain(&service.refused) {
                 // A rejected address gets a row without it, because it may be another Service's.
-                let first = text.split(' ').next().and_then(|word| word.parse().ok()).map(Key::Address);
+                let first = text.split(' ').next().and_then(|arg| arg.parse().ok()).map(Key::Address);
                 let own_row = [Key::Service(service.name.clone())];
                 for key in if first.is_some_and(|key| !rows.contains(&key)) { &own_row[..] } else { &rows } {
                     let reports = all.entry(key.clone()).or_default();
@@ -331,7 +334,7 @@ fn reports(findings: &Findings) -> BTreeMap<Key, Reports<'_>> {
         }
     }
     let known: BTreeSet<String> = all.values().flat_map(|reports| reports.services.iter().cloned()).collect();
-    for service in findings.services.iter().filter(|service| service.is_ours() && !known.contains(&service.name())) {
+    for service in cluster.services.iter().filter(|service| service.is_ours() && !known.contains(&service.name())) {
         for key in keys(&service.name(), service.addresses().into_iter()) {
             all.entry(key).or_default().services.insert(service.name());
         }
@@ -369,22 +372,22 @@ impl<'a> Reports<'a> {
         let address = if let Key::Address(address) = key { Some(*address) } else { None };
         let first = reasons.keys().next().map(|(origin, _)| *origin);
         let state = match () {
-            () if is_up => State::Up,
-            () if !owners.is_empty() => State::Degraded,
-            () if address.is_some() && first != Some(Origin::Owner) && !unreachable.is_empty() => State::Unknown,
-            () if !standby.is_empty() => State::Degraded,
-            () => State::Down,
+            () if is_up => VipState::Up,
+            () if !owners.is_empty() => VipState::Degraded,
+            () if address.is_some() && first != Some(Origin::Owner) && !unreachable.is_empty() => VipState::Unknown,
+            () if !standby.is_empty() => VipState::Degraded,
+            () => VipState::Down,
         };
-        if state == State::Unknown {
+        if state == VipState::Unknown {
             let named = reasons.keys().filter_map(|(_, text)| named_owner(text));
             owners.extend(named.filter(|node| unreachable.contains(node)).map(str::to_owned));
         }
-        let is_shown = |origin| state != State::Up && (Some(origin) == first || state == State::Unknown);
+        let is_shown = |origin| state != VipState::Up && (Some(origin) == first || state == VipState::Unknown);
         let reasons = reasons.into_iter().filter(|((origin, _), _)| is_shown(*origin));
         let mut reasons: Vec<Reason> = reasons
             .map(|((_, text), nodes)| Reason { nodes: nodes.into_iter().map(str::to_owned).collect(), text })
             .collect();
-        if reasons.is_empty() && state != State::Up {
+        if reasons.is_empty() && state != VipState::Up {
             let text = if standby.is_empty() { "no reachable node serves it" } else { "no reachable node owns it" };
             reasons.push(Reason { nodes: BTreeSet::new(), text: text.to_owned() });
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::overview::{Election, Node, Overview, State, Vip};
+use super::overview::{Election, Node, Overview, Vip, VipState};
 use super::pools::Usage;
 use crate::daemon::status::document::{Since, state_label};
 use crate::daemon::status::table::{Text, age};
@@ -14,7 +14,7 @@ const MAX_EXACT: u128 = 99_999_999;
 
 pub(crate) fn render(Overview { time, leases, vips, nodes, pools, warnings, .. }: &Overview) -> String {
     let mut text = Text::default();
-    let (up, reachable) = (vips.iter().filter(|it| it.state == State::Up), nodes.iter().filter(|it| it.reachable));
+    let (up, reachable) = (vips.iter().filter(|it| it.state == VipState::Up), nodes.iter().filter(|it| it.reachable));
     let (up, reachable) = (up.count(), reachable.count());
     text.line(
         "",
@@ -65,10 +65,10 @@ fn or_dash(value: Option<impl ToString>) -> String {
 
 fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }: &Vip) -> Vec<String> {
     let (state, note) = match state {
-        State::Up => ("up", ""),
-        State::Degraded => ("DEGRADED", ""),
-        State::Unknown => ("UNKNOWN", if owners.is_empty() { "" } else { " (unreachable)" }),
-        State::Down => ("DOWN", ""),
+        VipState::Up => ("up", ""),
+        VipState::Degraded => ("DEGRADED", ""),
+        VipState::Unknown => ("UNKNOWN", if owners.is_empty() { "" } else { " (unreachable)" }),
+        VipState::Down => ("DOWN", ""),
     };
     let standby = if standby.is_empty() { String::new() } else { format!("; standby: {}", names(standby, "")) };
     let users = match names(services, "") {

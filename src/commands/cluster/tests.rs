@@ -28,24 +28,25 @@ fn vip(address: &str, services: &[&str], wanted: bool, why_not: Option<&str>) ->
 }
 
 /// A healthy node whose status has these fields.
-fn reachable(node: &str, fields: Value) -> Answer {
+fn reachable(node: &str, fields: Value) -> NodeResponse {
     let mut status = Status { node: node.to_owned(), vipcast: "0.1.0".to_owned(), ..Status::default() };
     status.fitness.state = "fit".to_owned();
     let mut document = serde_json::to_value(status).unwrap();
     document.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
     let instance = Instance::at(Address::parse(node).unwrap());
-    Answer { instance, status: Ok(from_value(document).unwrap()) }
+    NodeResponse { instance, status: Ok(from_value(document).unwrap()) }
 }
 
 /// A node that wrote its Lease `age` seconds ago.
-fn unreachable(node: &str, age: i64) -> Answer {
+fn unreachable(node: &str, age: i64) -> NodeResponse {
     let instance = discovery::instances(&[candidate("lock", node, "http://10.0.0.3:2112/", age)], &[], "ns").remove(0);
-    Answer { instance, status: Err("10.0.0.3:2112: timed out after 5 s".to_owned()) }
+    NodeResponse { instance, status: Err("10.0.0.3:2112: timed out after 5 s".to_owned()) }
 }
 
 /// The state and the owners of the only VIP.
-fn verdict(answers: Vec<Answer>) -> Value {
-    let overview = serde_json::to_value(Overview::new(&Findings { answers, ..Findings::default() }, NOW)).unwrap();
+fn verdict(responses: Vec<NodeResponse>) -> Value {
+    let overview =
+        serde_json::to_value(Overview::new(&ClusterData { responses, ..ClusterData::default() }, NOW)).unwrap();
     let [vip] = &overview["vips"].as_array().unwrap()[..] else { panic!("{overview}") };
     json!([vip["state"], vip["owners"], vip["reasons"][0]["text"]])
 }
@@ -118,9 +119,10 @@ fn a_vip_is_up_only_if_an_owner_confirms_it() {
 fn a_rejected_second_address_has_its_own_row() {
     let refused = "10.0.0.2 is the address of a node; choose a different address";
     let services = json!([{"name": "a/web", "addresses": ["10.0.0.1"], "why_not": null, "refused": [refused]}]);
-    let answers =
+    let responses =
         vec![reachable("n1", json!({"vips": [vip("10.0.0.1", &["a/web"], true, None)], "services": services}))];
-    let overview = serde_json::to_value(Overview::new(&Findings { answers, ..Findings::default() }, NOW)).unwrap();
+    let overview =
+        serde_json::to_value(Overview::new(&ClusterData { responses, ..ClusterData::default() }, NOW)).unwrap();
     let rows = overview["vips"]
         .as_array()
         .unwrap()
@@ -139,8 +141,8 @@ fn the_table_explains_what_is_not_up_and_escapes_foreign_text() {
     let vips = [vip("10.0.0.9", &[], true, None), vip("10.0.0.1", &["a/web"], false, Some("not assigned to any node"))];
     let lease =
         json!({"metadata": {"name": "plndr-cp-lock"}, "spec": {"holderIdentity": "n1", "renewTime": before(1)}});
-    let findings = Findings {
-        answers: vec![unreachable("n3", 4000), reachable("n1", json!({"vips": vips, "services": pending}))],
+    let cluster = ClusterData {
+        responses: vec![unreachable("n3", 4000), reachable("n1", json!({"vips": vips, "services": pending}))],
         leases: vec![from_value(lease).unwrap()],
         services: vec![
             service("web", "10.0.0.1", None),
@@ -150,7 +152,7 @@ fn the_table_explains_what_is_not_up_and_escapes_foreign_text() {
         pools: [("a/pool".to_owned(), [("cidr-global".to_owned(), "10.0.0.0/29,fd00::/64".to_owned())].into())].into(),
         warnings: vec!["failed to list pods: not found".to_owned()],
     };
-    let overview = Overview::new(&findings, NOW);
+    let overview = Overview::new(&cluster, NOW);
     let expected = r"1 of 4 VIPs up, 1 of 2 instances reachable, 2027-01-15T08:00:00.000Z
 lease   plndr-cp-lock: held by n1, renewed 1 s ago
 warning failed to list pods: not found

@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Runs the checks. Also returns whether the control-plane lease has a holder, if known.
-pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
+pub(super) async fn run_checks(config: &Config) -> (Vec<Check>, Option<bool>) {
     let mut checks: Vec<Check> = health(config).await.into_iter().collect();
     match &config.register {
         Register::Kubernetes => {}
@@ -66,7 +66,7 @@ pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
         checks.push(permissions::pool(config, name, endpoint).await);
     }
     if let Some(services) = &config.services {
-        checks.extend(service_features::look(services, endpoint).await);
+        checks.extend(service_features::run_checks(services, endpoint).await);
     }
     (checks, is_held)
 }

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::{Check, Inspection, Verdict};
+use super::{Check, PreflightReport, Verdict};
 use crate::base::text::{escape, escape_json};
 
 /// The version of the JSON document.
@@ -16,7 +16,7 @@ struct Document<'a> {
     checks: &'a [Check],
 }
 
-impl Inspection {
+impl PreflightReport {
     /// Renders a table, with each remedy below its finding.
     #[must_use]
     pub fn table(&self) -> String {
@@ -30,7 +30,7 @@ impl Inspection {
                 text.push_str(&format!("{:<8} {:<check_width$}  → {remedy}\n", "", ""));
             }
         }
-        text.push_str(&format!("\n{}\n", self.sum()));
+        text.push_str(&format!("\n{}\n", self.summary()));
         text
     }
 
@@ -48,19 +48,19 @@ impl Inspection {
     /// Renders all results as JSON.
     #[must_use]
     pub fn json(&self) -> String {
-        let document = Document { version: VERSION, exit_code: self.code(), checks: &self.checks };
+        let document = Document { version: VERSION, exit_code: self.exit_code(), checks: &self.checks };
         serde_json::to_string_pretty(&document).map_or_else(|error| error.to_string(), |text| escape_json(&text) + "\n")
     }
 
-    fn sum(&self) -> String {
+    fn summary(&self) -> String {
         let count = |verdict: Verdict| self.checks.iter().filter(|check| check.verdict == verdict).count();
         let (wrong, warnings, unknown) = (count(Verdict::Wrong), count(Verdict::Warning), count(Verdict::Unknown));
-        let said = match self.code() {
+        let outcome = match self.exit_code() {
             0 => "preflight passed",
             1 => "preflight failed",
             _ => "preflight passed with warnings",
         };
-        format!("{said}: errors {wrong}, warnings {warnings}, unknown {unknown}; nothing was changed or started")
+        format!("{outcome}: errors {wrong}, warnings {warnings}, unknown {unknown}; nothing was changed or started")
     }
 }
 
@@ -68,8 +68,8 @@ impl Inspection {
 mod tests {
     use super::*;
 
-    fn inspection() -> Inspection {
-        Inspection {
+    fn inspection() -> PreflightReport {
+        PreflightReport {
             checks: vec![
                 Check::good("kernel", "6.1"),
                 Check::wrong("peer 10.0.0.1:179", "it refuses").remedy("configure it").command("vtysh"),
@@ -89,13 +89,14 @@ preflight failed: errors 1, warnings 0, unknown 0; nothing was changed or starte
 ";
         assert_eq!(inspection().table(), expected);
         assert_eq!(inspection().hints(), "\nvtysh\n");
-        assert_eq!(Inspection::default().hints(), "\nno commands to suggest\n");
+        assert_eq!(PreflightReport::default().hints(), "\nno commands to suggest\n");
     }
 
     #[test]
     fn foreign_text_is_escaped_in_every_form() {
         let foreign = "n1\x1b[2J\u{9b}\nforged";
-        let inspection = Inspection { checks: vec![Check::wrong(foreign, foreign).remedy(foreign).command(foreign)] };
+        let inspection =
+            PreflightReport { checks: vec![Check::wrong(foreign, foreign).remedy(foreign).command(foreign)] };
         for output in [inspection.table(), inspection.hints(), inspection.json()] {
             assert!(!output.contains(['\x1b', '\u{9b}']) && !output.contains("\nforged"), "{output:?}");
         }

@@ -1,10 +1,10 @@
 //! Preflight checks of the node priority and the hooks. No hook is run.
 
-use super::{Check, Inspection};
+use super::{Check, PreflightReport};
 use crate::daemon::hooks::{self, Event};
 use crate::settings::{Features, Priority};
 
-impl Inspection {
+impl PreflightReport {
     /// Adds the checks of the optional features that are on. If `offline`, local files are not examined.
     pub(crate) fn with_features(mut self, features: &Features, offline: bool) -> Self {
         let Priority { value, failback } = features.priority;

@@ -13,7 +13,7 @@ use crate::settings::{Capability, Config};
 /// The first kernel version that supports address marks (IFA_PROTO).
 const MARKS: (u32, u32) = (5, 18);
 
-pub(super) fn look(config: &Config) -> Vec<Check> {
+pub(super) fn run_checks(config: &Config) -> Vec<Check> {
     let status = status();
     let is_root = is_root();
     let mut checks = Vec::new();

@@ -16,7 +16,7 @@ use crate::settings::Config;
 const TIMEOUT: Duration = Duration::from_millis(200);
 
 /// `is_held` is whether the lease has a holder, if known. A holder is expected to answer for the VIPs.
-pub(super) async fn look(config: &Config, is_held: Option<bool>) -> Vec<Check> {
+pub(super) async fn run_checks(config: &Config, is_held: Option<bool>) -> Vec<Check> {
     if config.arp.is_none() {
         return Vec::new();
     }

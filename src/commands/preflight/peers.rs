@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// How long GoBGP rejects connections after an aborted one, such as that of a previous check.
 const IDLE: Duration = Duration::from_secs(5);
 
-pub(super) async fn look(config: &Config) -> Vec<Check> {
+pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
     if !config.bgp.is_on {
         return Vec::new();
     }
@@ -30,7 +30,7 @@ pub(super) async fn look(config: &Config) -> Vec<Check> {
     let id = config.bgp.router_id.unwrap_or(Ipv4Addr::LOCALHOST);
     let speaker = speaker::settings(config, id);
     let peers = speaker.peers.iter().map(|peer| probe(format!("peer {}", peer.name()), peer, &speaker));
-    checks.extend(judge(join_all(peers).await));
+    checks.extend(downgrade_unreachable(join_all(peers).await));
     checks
 }
 
@@ -51,7 +51,7 @@ enum Reachability {
 }
 
 /// Unreachable peers are only a warning if another peer is usable, because all racks may share one peer list.
-fn judge(peers: Vec<PeerCheck>) -> Vec<Check> {
+fn downgrade_unreachable(peers: Vec<PeerCheck>) -> Vec<Check> {
     let has_usable = peers.iter().any(|peer| peer.reachability == Reachability::Usable);
     let judged = |PeerCheck { mut check, reachability }| {
         if has_usable && reachability == Reachability::Unreachable {
@@ -81,7 +81,7 @@ async fn identity(config: &Config) -> Check {
     }
 }
 
-fn taken(check: String, owner: &str) -> PeerCheck {
+fn existing_session(check: String, owner: &str) -> PeerCheck {
     let check = match owner {
         "vipcast" => Check::good(check, "has a session with the running vipcast; not probed"),
         "kube-vip" => Check::warning(check, "has a session with the running kube-vip; not probed")
@@ -101,7 +101,9 @@ async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> P
     let end = now() + IDLE;
     let reached = loop {
         match connected_speaker(peer, speaker) {
-            Ok(Some(other)) => return taken(check, other.process_name().as_deref().unwrap_or("another process")),
+            Ok(Some(other)) => {
+                return existing_session(check, other.process_name().as_deref().unwrap_or("another process"));
+            }
             Ok(None) => {}
             Err(error) => return unknown(&format!("not probed, because listing this host's sessions failed: {error}")),
         }

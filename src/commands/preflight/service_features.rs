@@ -17,7 +17,7 @@ use crate::settings::ServicesConfig;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns no check for a feature that no Service uses.
-pub(super) async fn look(config: &ServicesConfig, endpoint: &Endpoint) -> Vec<Check> {
+pub(super) async fn run_checks(config: &ServicesConfig, endpoint: &Endpoint) -> Vec<Check> {
     let name = "Service annotations";
     let usage = match tokio::time::timeout(TIMEOUT, Usage::list(config, endpoint.client.clone())).await {
         Ok(Ok(usage)) => usage,

@@ -16,7 +16,7 @@ use crate::settings::Config;
 /// How long to wait for another host to respond at the VIP.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn look(config: &Config) -> Vec<Check> {
+pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
     let vips: BTreeSet<IpAddr> = config.vip_addresses().into_iter().collect();
     let addresses = match backends::addresses(config).await {
         Ok(addresses) => addresses,

@@ -26,7 +26,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The base timeout for unbinding the VIPs.
 const UNBIND_TIMEOUT: Duration = Duration::from_millis(500);
 /// The additional time per VIP, because the kernel scans all addresses on each removal.
-const UNBIND_EACH: Duration = Duration::from_millis(2);
+const UNBIND_TIMEOUT_PER_VIP: Duration = Duration::from_millis(2);
 /// The timeout for unassigning the Elastic IPs that no successor has taken, after the lease is released.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout for releasing the leases. An unreleased lease expires.
@@ -41,37 +41,37 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const SPEAKER: &str = "BGP speaker";
 
 /// The handles needed for shutdown.
-pub(super) struct Node {
+pub(super) struct RunningDaemon {
     pub(super) facts: watch::Sender<Facts>,
     pub(super) served: watch::Receiver<State>,
     pub(super) speaker: SpeakerHandle,
     /// Stops configuration reloads.
-    pub(super) live: AbortHandle,
+    pub(super) reloader_task: AbortHandle,
     pub(super) standing: Standing,
     pub(super) liveness: Liveness,
     pub(super) placement: Option<placement::Handle>,
     /// Whether BGP Graceful Restart is enabled.
-    pub(super) restarts: bool,
+    pub(super) graceful_restart: bool,
     /// Removed last, once nothing attracts traffic.
     pub(super) return_path: Option<crate::announcer::return_path::Handle>,
-    pub(super) last: LastSteps,
+    pub(super) cleanup: Cleanup,
 }
 
 /// What is awaited after the leases are released, because the next leader does not depend on it.
-pub(super) struct LastSteps {
+pub(super) struct Cleanup {
     /// The state of the Elastic IPs, if they replace BGP.
     pub(super) moves: Option<watch::Receiver<Moves>>,
     /// Whether all Node labels have been removed, if labelling is enabled.
-    pub(super) unlabelled: Option<watch::Receiver<bool>>,
+    pub(super) labels_removed: Option<watch::Receiver<bool>>,
     pub(super) hooks: Option<crate::daemon::hooks::Handle>,
 }
 
-impl Node {
+impl RunningDaemon {
     /// Shuts down in order: hands leases over to healthy nodes, signals BGP graceful shutdown if configured, delivers
     /// the withdrawals, sends Cease, unbinds, and releases the remaining leases. Leases are renewed until the sessions
     /// close, and losing one withdraws its routes immediately.
     pub(super) async fn drain(mut self, tasks: &mut Tasks) {
-        self.live.abort();
+        self.reloader_task.abort();
         let placed = OptionFuture::from(self.placement.as_mut().map(placement::Handle::hand_over));
         tokio::select! {
             () = self.standing.hand_over(placed) => {}
@@ -82,8 +82,8 @@ impl Node {
             () = sleep_until(now() + SUCCESSOR_TIMEOUT) => {}
         }
         let deadline = now() + CLOSE_TIMEOUT;
-        let restarts = self.restarts && !self.speaker.is_about_to_go();
-        if restarts {
+        let graceful_restart = self.graceful_restart && !self.speaker.is_about_to_go();
+        if graceful_restart {
             tracing::info!(event = "graceful_restart", "leaving routes and addresses in place for the next process");
             self.speaker.stop_for_restart(SHUTDOWN_MESSAGE, deadline);
         } else {
@@ -94,7 +94,7 @@ impl Node {
             // The speaker aborts the remaining sessions at its deadline. Failing that, process exit closes them.
             () = sleep_until(deadline + self.speaker.graceful_shutdown() + UNBIND_TIMEOUT) => tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions"),
         }
-        if restarts {
+        if graceful_restart {
             // The routers still send traffic here, so the addresses and Node labels stay.
             return self.standing.release(now() + RELEASE_TIMEOUT).await;
         }
@@ -103,14 +103,14 @@ impl Node {
             self.placement = None;
         }
         self.facts.send_modify(|facts| facts.is_leaving = true);
-        self.unbound().await;
+        self.wait_unbound().await;
         let placed = OptionFuture::from(self.placement.as_mut().map(placement::Handle::release));
         tokio::join!(self.standing.release(now() + RELEASE_TIMEOUT), placed);
-        self.last.wait().await;
+        self.cleanup.wait().await;
     }
 
     /// Waits until this process's VIPs are unbound.
-    async fn unbound(&mut self) {
+    async fn wait_unbound(&mut self) {
         let foreign: BTreeSet<Vip> = {
             let facts = self.facts.borrow();
             let claims = facts.claims.iter().filter(|claim| facts.leftovers(claim) == Leftovers::Foreign);
@@ -120,7 +120,7 @@ impl Node {
         let count = u32::try_from(served.borrow().bound.len()).unwrap_or(u32::MAX);
         tokio::select! {
             _ = self.served.wait_for(|served| served.bound.is_subset(&foreign)) => {}
-            () = sleep_until(now() + UNBIND_TIMEOUT + UNBIND_EACH * count) => {
+            () = sleep_until(now() + UNBIND_TIMEOUT + UNBIND_TIMEOUT_PER_VIP * count) => {
                 let left = served.borrow().bound.difference(&foreign).map(ToString::to_string).collect::<Vec<_>>();
                 tracing::warn!(addresses = left.join(","), event = "shutdown_unbind_timeout", "timed out removing VIPs; remove them with `ip address del`");
             }
@@ -128,7 +128,7 @@ impl Node {
     }
 }
 
-impl LastSteps {
+impl Cleanup {
     async fn wait(mut self) {
         // The next leader reassigns the address from any device.
         if let Some(moves) = &mut self.moves {
@@ -137,9 +137,9 @@ impl LastSteps {
                 () = sleep_until(now() + DETACH_TIMEOUT) => tracing::warn!(event = "shutdown_elastic_ip_timeout", "timed out releasing an Elastic IP; it stays assigned to this device"),
             }
         }
-        if let Some(unlabelled) = &mut self.unlabelled {
+        if let Some(labels_removed) = &mut self.labels_removed {
             tokio::select! {
-                _ = unlabelled.wait_for(|unlabelled| *unlabelled) => {}
+                _ = labels_removed.wait_for(|labels_removed| *labels_removed) => {}
                 () = sleep_until(now() + UNLABEL_TIMEOUT) => tracing::warn!(event = "shutdown_labels_timeout", "timed out removing Node labels"),
             }
         }

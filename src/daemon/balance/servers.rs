@@ -39,7 +39,7 @@ fn millis() -> u64 {
 
 /// The protocol used for health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dialect {
+pub enum ProbeProtocol {
     /// HTTPS requests for `/readyz`.
     ApiServer,
     /// HTTP without TLS.
@@ -50,7 +50,7 @@ pub enum Dialect {
 
 /// A backend.
 #[derive(Debug)]
-pub struct Server {
+pub struct Backend {
     /// `HOST:PORT`.
     pub address: String,
     health: watch::Receiver<Health>,
@@ -64,10 +64,10 @@ pub struct Server {
 }
 
 /// Counts as an open connection of its backend until dropped.
-pub(super) struct Connection(Arc<Server>);
+pub(super) struct Connection(Arc<Backend>);
 
 impl Connection {
-    pub(super) fn new(server: Arc<Server>) -> Self {
+    pub(super) fn new(server: Arc<Backend>) -> Self {
         server.open.fetch_add(1, Ordering::Relaxed);
         server.total.fetch_add(1, Ordering::Relaxed);
         Self(server)
@@ -85,20 +85,20 @@ impl Drop for Connection {
     }
 }
 
-impl Server {
+impl Backend {
     /// Records a failed connection attempt. Other backends are preferred until this one answers a probe.
-    pub(super) fn failed(&self) {
+    pub(super) fn record_failure(&self) {
         self.failures.fetch_add(1, Ordering::Relaxed);
         self.is_suspect.store(true, Ordering::Relaxed);
     }
 
     /// Marks a probe as pending, unless an earlier one still is.
-    fn unanswered(&self) {
+    fn mark_probe_pending(&self) {
         let _ =
             self.pending_since_ms.compare_exchange(NO_PENDING_PROBE, millis(), Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    fn answered(&self) {
+    fn mark_responsive(&self) {
         self.pending_since_ms.store(NO_PENDING_PROBE, Ordering::Relaxed);
     }
 
@@ -129,21 +129,21 @@ impl Server {
 
 /// The backends of one load balancer.
 #[derive(Debug, Default)]
-pub struct Servers {
-    all: RwLock<Arc<[Arc<Server>]>>,
+pub struct Backends {
+    all: RwLock<Arc<[Arc<Backend>]>>,
     turn: AtomicUsize,
 }
 
-impl Servers {
+impl Backends {
     /// The current backends.
     #[must_use]
-    pub fn all(&self) -> Arc<[Arc<Server>]> {
+    pub fn all(&self) -> Arc<[Arc<Backend>]> {
         self.all.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The ready backends in round-robin order, then the unready but responsive ones, which may only be waiting for
     /// etcd.
-    pub(super) fn round_robin(&self) -> Vec<Arc<Server>> {
+    pub(super) fn round_robin(&self) -> Vec<Arc<Backend>> {
         let responsive = self.all().iter().filter(|one| one.is_responsive()).cloned().collect::<Vec<_>>();
         let (mut ready, others): (Vec<_>, Vec<_>) = responsive.into_iter().partition(|one| one.is_ready());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % ready.len().max(1);
@@ -154,9 +154,14 @@ impl Servers {
 }
 
 /// Keeps `servers` in sync with the `wanted` addresses and runs a health check for each. Never returns.
-pub async fn follow(servers: Arc<Servers>, mut wanted: watch::Receiver<Vec<String>>, dialect: Dialect, vips: Vips) {
-    let mut known: BTreeMap<String, (Arc<Server>, AbortHandle)> = BTreeMap::new();
-    let speaks_http = Arc::new(AtomicBool::new(dialect != Dialect::Unknown));
+pub async fn follow(
+    servers: Arc<Backends>,
+    mut wanted: watch::Receiver<Vec<String>>,
+    protocol: ProbeProtocol,
+    vips: Vips,
+) {
+    let mut known: BTreeMap<String, (Arc<Backend>, AbortHandle)> = BTreeMap::new();
+    let speaks_http = Arc::new(AtomicBool::new(protocol != ProbeProtocol::Unknown));
     loop {
         let addresses = wanted.borrow_and_update().clone();
         known.retain(|address, (_, task)| {
@@ -167,7 +172,7 @@ pub async fn follow(servers: Arc<Servers>, mut wanted: watch::Receiver<Vec<Strin
             stays
         });
         for address in &addresses {
-            let start_checks = || start_checks(address.clone(), dialect, vips.clone(), speaks_http.clone());
+            let start_checks = || start_checks(address.clone(), protocol, vips.clone(), speaks_http.clone());
             known.entry(address.clone()).or_insert_with(start_checks);
         }
         let all = addresses.iter().filter_map(|address| known.get(address)).map(|(server, _)| server.clone()).collect();
@@ -180,13 +185,13 @@ pub async fn follow(servers: Arc<Servers>, mut wanted: watch::Receiver<Vec<Strin
 
 fn start_checks(
     address: String,
-    dialect: Dialect,
+    protocol: ProbeProtocol,
     vips: Vips,
     speaks_http: Arc<AtomicBool>,
-) -> (Arc<Server>, AbortHandle) {
+) -> (Arc<Backend>, AbortHandle) {
     let (health, health_rx) = watch::channel(Health::UNKNOWN);
     let (open, total, failures) = Default::default();
-    let server = Arc::new(Server {
+    let server = Arc::new(Backend {
         address,
         health: health_rx,
         pending_since_ms: AtomicU64::new(NO_PENDING_PROBE),
@@ -195,7 +200,7 @@ fn start_checks(
         total,
         failures,
     });
-    let checker = Checker { server: server.clone(), dialect, vips, pulse: None, speaks_http };
+    let checker = Checker { server: server.clone(), protocol, vips, pulse: None, speaks_http };
     let task = tokio::spawn(async move {
         let subject = format!("load balancer backend {}", checker.server.address);
         if let Err(error) = probe(RULES, CHECK_TIMEOUT, checker, health, Some(subject)).await {
@@ -207,8 +212,8 @@ fn start_checks(
 
 /// The health check of one backend.
 struct Checker {
-    server: Arc<Server>,
-    dialect: Dialect,
+    server: Arc<Backend>,
+    protocol: ProbeProtocol,
     vips: Vips,
     pulse: Option<Pulse>,
     /// Whether the backends are known to answer HTTP probes. A backend of another protocol may ignore them and still be
@@ -219,7 +224,7 @@ struct Checker {
 /// A removed backend must not become unresponsive, which would reset its remaining connections.
 impl Drop for Checker {
     fn drop(&mut self) {
-        self.server.answered();
+        self.server.mark_responsive();
     }
 }
 
@@ -227,12 +232,12 @@ impl Ask for Checker {
     async fn ask(&mut self) -> Outcome {
         // Backends of other protocols may never answer the probe.
         if self.speaks_http.load(Ordering::Relaxed) {
-            self.server.unanswered();
+            self.server.mark_probe_pending();
         }
         let outcome = self.check().await;
         if matches!(outcome, Outcome::Refused(_)) {
             // A backend that refuses new connections may be draining its existing ones.
-            self.server.answered();
+            self.server.mark_responsive();
         } else if self.server.pending_since_ms.load(Ordering::Relaxed) == NO_PENDING_PROBE {
             self.server.is_suspect.store(false, Ordering::Relaxed);
         }
@@ -242,24 +247,26 @@ impl Ask for Checker {
 
 impl Checker {
     async fn check(&mut self) -> Outcome {
-        let (ready, limit) = match self.dialect {
-            Dialect::ApiServer => ("/readyz", READYZ_TIMEOUT),
-            Dialect::Unknown => ("/readyz", GENERIC_TIMEOUT),
-            Dialect::Http => ("/", HTTP_TIMEOUT),
+        let (ready, limit) = match self.protocol {
+            ProbeProtocol::ApiServer => ("/readyz", READYZ_TIMEOUT),
+            ProbeProtocol::Unknown => ("/readyz", GENERIC_TIMEOUT),
+            ProbeProtocol::Http => ("/", HTTP_TIMEOUT),
         };
         match self.get(ready, limit).await {
             Ok(status) if status.is_server_error() => Outcome::Failed(status.to_string()),
             Ok(_) => Outcome::Good,
             Err(Trouble::Refused(why)) => Outcome::Refused(why),
-            Err(trouble) if self.dialect != Dialect::Http && self.get("/version", FALLBACK_TIMEOUT).await.is_ok() => {
+            Err(trouble)
+                if self.protocol != ProbeProtocol::Http && self.get("/version", FALLBACK_TIMEOUT).await.is_ok() =>
+            {
                 Outcome::Failed(trouble.to_string())
             }
             Err(_) if !self.speaks_http.load(Ordering::Relaxed) && self.accepts_connections().await => {
-                self.server.answered();
+                self.server.mark_responsive();
                 Outcome::Good
             }
             Err(trouble) => {
-                self.server.unanswered();
+                self.server.mark_probe_pending();
                 Outcome::Failed(trouble.to_string())
             }
         }
@@ -277,14 +284,14 @@ impl Checker {
         let pulse = match &self.pulse {
             Some(pulse) => pulse,
             None => {
-                let scheme = if self.dialect == Dialect::Http { "http" } else { "https" };
+                let scheme = if self.protocol == ProbeProtocol::Http { "http" } else { "https" };
                 let made = Pulse::new(&format!("{scheme}://{}", self.server.address), self.vips.clone()).await?;
                 self.pulse.insert(made)
             }
         };
         let late = || Trouble::Failed(format!("timed out after {limit:?}"));
         let status = timeout(limit, pulse.take(path)).await.map_err(|_| late())??;
-        self.server.answered();
+        self.server.mark_responsive();
         self.speaks_http.store(true, Ordering::Relaxed);
         Ok(status)
     }

@@ -14,7 +14,7 @@ use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Said;
-use crate::daemon::balance::{self, Dialect, Servers, follow, serve};
+use crate::daemon::balance::{self, Backends, ProbeProtocol, follow, serve};
 use crate::host::listen::{self, everywhere};
 use crate::host::net::Firewall;
 use crate::integrations::kube::context::Kubernetes;
@@ -32,7 +32,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(crate) struct Balancer {
     pub(crate) port: u16,
-    pub(crate) servers: Arc<Servers>,
+    pub(crate) servers: Arc<Backends>,
     listen_error: watch::Receiver<Option<String>>,
 }
 
@@ -54,15 +54,15 @@ pub(crate) fn start(
     NodeState { vips, served, .. }: &NodeState,
 ) -> Arc<[Balancer]> {
     let start = |balancer: &BalancerConfig| {
-        let servers = Arc::new(Servers::default());
-        let (wanted, dialect) = match kubernetes.filter(|_| balancer.servers.is_empty()) {
-            Some(kubernetes) => (api_servers(kubernetes.api.clone()), Dialect::ApiServer),
+        let servers = Arc::new(Backends::default());
+        let (wanted, protocol) = match kubernetes.filter(|_| balancer.servers.is_empty()) {
+            Some(kubernetes) => (api_servers(kubernetes.api.clone()), ProbeProtocol::ApiServer),
             None => {
-                let dialect = if balancer.is_http { Dialect::Http } else { Dialect::Unknown };
-                (static_backends(balancer.servers.clone()), dialect)
+                let protocol = if balancer.is_http { ProbeProtocol::Http } else { ProbeProtocol::Unknown };
+                (static_backends(balancer.servers.clone()), protocol)
             }
         };
-        let following = follow(servers.clone(), wanted, dialect, vips.clone());
+        let following = follow(servers.clone(), wanted, protocol, vips.clone());
         tasks.spawn("load balancer health checks", following);
         let (port, vips) = (balancer.port, balancer.at_vips.then(|| vips.clone()));
         let (errors, listen_error) = watch::channel(None);
@@ -116,7 +116,7 @@ fn api_servers(mut api: Endpoints) -> watch::Receiver<Vec<String>> {
 /// server may have bound `port` on all addresses.
 async fn open(
     port: u16,
-    servers: Arc<Servers>,
+    servers: Arc<Backends>,
     vips: Option<Vips>,
     served: watch::Receiver<State>,
     errors: watch::Sender<Option<String>>,

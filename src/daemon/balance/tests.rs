@@ -13,10 +13,10 @@ const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCA
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts a load balancer with one backend, and returns its address and backend list.
-async fn balancer(server: &TcpListener, dialect: Dialect) -> (SocketAddr, Arc<Servers>) {
-    let servers = Arc::new(Servers::default());
+async fn balancer(server: &TcpListener, protocol: ProbeProtocol) -> (SocketAddr, Arc<Backends>) {
+    let servers = Arc::new(Backends::default());
     let wanted = watch::channel(vec![server.local_addr().unwrap().to_string()]).1;
-    tokio::spawn(follow(servers.clone(), wanted, dialect, watch::channel(Vec::new()).1));
+    tokio::spawn(follow(servers.clone(), wanted, protocol, watch::channel(Vec::new()).1));
     wait_until("the server is known", || !servers.all().is_empty()).await;
     let (port, listeners) = listen(LOOPBACK).unwrap();
     serve(listeners, &servers, false).unwrap();
@@ -55,21 +55,21 @@ async fn is_served(client: &mut TcpStream, server: &mut TcpStream) -> bool {
 #[tokio::test]
 async fn a_draining_backend_keeps_its_connections() {
     let server = TcpListener::bind(LOOPBACK).await.unwrap();
-    let (address, servers) = balancer(&server, Dialect::Unknown).await;
-    let (mut client, mut asked, _) = client(address, &server).await;
+    let (address, servers) = balancer(&server, ProbeProtocol::Unknown).await;
+    let (mut client, mut accepted, _) = client(address, &server).await;
     drop(server);
     wait_until("the server is not ready", || servers.all()[0].health().state == State::Bad).await;
-    assert!(is_served(&mut client, &mut asked).await);
+    assert!(is_served(&mut client, &mut accepted).await);
 }
 
 #[tokio::test]
 async fn an_unresponsive_backend_keeps_only_active_connections() {
     let server = TcpListener::bind(LOOPBACK).await.unwrap();
-    let (address, servers) = balancer(&server, Dialect::Http).await;
-    let (mut client, mut asked, _others) = client(address, &server).await;
+    let (address, servers) = balancer(&server, ProbeProtocol::Http).await;
+    let (mut client, mut accepted, _others) = client(address, &server).await;
     let (began, mut died) = (now(), None);
     while died.is_none_or(|died| now() < died + Duration::from_millis(1500)) {
-        assert!(now() < began + TIMEOUT && is_served(&mut client, &mut asked).await);
+        assert!(now() < began + TIMEOUT && is_served(&mut client, &mut accepted).await);
         died = died.or((!servers.all()[0].is_ready()).then(now));
         sleep(Duration::from_millis(20)).await;
     }
@@ -81,18 +81,18 @@ async fn an_unresponsive_backend_keeps_only_active_connections() {
 #[tokio::test]
 async fn a_web_server_may_be_slow() {
     let server = TcpListener::bind(LOOPBACK).await.unwrap();
-    let (_, servers) = balancer(&server, Dialect::Http).await;
-    let questions = watch::Sender::new(0);
-    let mut asked = questions.subscribe();
+    let (_, servers) = balancer(&server, ProbeProtocol::Http).await;
+    let requests = watch::Sender::new(0);
+    let mut accepted = requests.subscribe();
     tokio::spawn(async move {
         let (mut stream, _) = server.accept().await.unwrap();
         while stream.read(&mut [0; 1000]).await.unwrap() > 0 {
             sleep(Duration::from_secs(1)).await;
             stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
-            questions.send_modify(|questions| *questions += 1);
+            requests.send_modify(|requests| *requests += 1);
         }
     });
-    assert!(timeout(TIMEOUT, asked.wait_for(|questions| *questions == 3)).await.is_ok());
+    assert!(timeout(TIMEOUT, accepted.wait_for(|requests| *requests == 3)).await.is_ok());
     assert!(servers.all()[0].is_ready());
 }
 
@@ -108,8 +108,8 @@ async fn read_all(stream: &mut TcpStream) -> Vec<u8> {
 #[tokio::test]
 async fn bulk_data_arrives_complete_and_in_order() {
     let server = TcpListener::bind(LOOPBACK).await.unwrap();
-    let (address, servers) = balancer(&server, Dialect::Unknown).await;
-    let (mut client, mut asked, _others) = client(address, &server).await;
+    let (address, servers) = balancer(&server, ProbeProtocol::Unknown).await;
+    let (mut client, mut accepted, _others) = client(address, &server).await;
     let payload: Vec<u8> = (0..10_000_000_u32).flat_map(u32::to_le_bytes).collect();
     let (result, received) = tokio::join!(
         async {
@@ -118,9 +118,9 @@ async fn bulk_data_arrives_complete_and_in_order() {
             read_all(&mut client).await
         },
         async {
-            let received = read_all(&mut asked).await;
-            asked.write_all(&payload).await.unwrap();
-            asked.shutdown().await.unwrap();
+            let received = read_all(&mut accepted).await;
+            accepted.write_all(&payload).await.unwrap();
+            accepted.shutdown().await.unwrap();
             received
         }
     );
@@ -139,16 +139,16 @@ async fn bulk_data_arrives_complete_and_in_order() {
 #[tokio::test]
 async fn an_early_response_is_delivered() {
     let server = TcpListener::bind(LOOPBACK).await.unwrap();
-    let (address, _servers) = balancer(&server, Dialect::Unknown).await;
+    let (address, _servers) = balancer(&server, ProbeProtocol::Unknown).await;
     let mut answers = Vec::new();
     for _ in 0..30 {
-        let (mut client, mut asked, _others) = client(address, &server).await;
+        let (mut client, mut accepted, _others) = client(address, &server).await;
         let asking = async {
             let _ = client.write_all(&vec![0; 3_000_000]).await;
             let mut answer = [0; 6];
             client.read_exact(&mut answer).await.map(|_| answer).map_err(|error| error.kind())
         };
-        let answering = async move { asked.write_all(b"answer").await.unwrap() };
+        let answering = async move { accepted.write_all(b"answer").await.unwrap() };
         answers.push(tokio::join!(asking, answering).0);
     }
     assert_eq!(answers, vec![Ok(*b"answer"); 30]);
@@ -157,21 +157,21 @@ async fn an_early_response_is_delivered() {
 #[tokio::test]
 async fn a_reset_after_a_half_close_reaches_the_backend() {
     let server = TcpListener::bind(LOOPBACK).await.unwrap();
-    let (address, _servers) = balancer(&server, Dialect::Unknown).await;
-    let (mut client, mut asked, _others) = client(address, &server).await;
+    let (address, _servers) = balancer(&server, ProbeProtocol::Unknown).await;
+    let (mut client, mut accepted, _others) = client(address, &server).await;
     client.shutdown().await.unwrap();
-    assert_eq!(asked.read(&mut [0]).await.unwrap(), 0);
-    reset_and_expect_backend_reset(client, &asked).await;
+    assert_eq!(accepted.read(&mut [0]).await.unwrap(), 0);
+    reset_and_expect_backend_reset(client, &accepted).await;
 }
 
 #[tokio::test]
 async fn a_reset_reaches_a_backend_that_does_not_read() {
     let server = TcpListener::bind(LOOPBACK).await.unwrap();
-    let (address, _servers) = balancer(&server, Dialect::Unknown).await;
-    let (mut client, asked, _others) = client(address, &server).await;
+    let (address, _servers) = balancer(&server, ProbeProtocol::Unknown).await;
+    let (mut client, accepted, _others) = client(address, &server).await;
     // Fill all socket buffers.
     assert!(timeout(Duration::from_millis(500), client.write_all(&vec![0; 100_000_000])).await.is_err());
-    reset_and_expect_backend_reset(client, &asked).await;
+    reset_and_expect_backend_reset(client, &accepted).await;
 }
 
 /// Resets the client's connection and waits for the reset to reach the backend.
@@ -195,14 +195,14 @@ async fn the_redirect_port_rejects_direct_connections() {
 #[tokio::test]
 async fn data_after_an_urgent_byte_is_delivered() {
     let server = TcpListener::bind(LOOPBACK).await.unwrap();
-    let (address, _servers) = balancer(&server, Dialect::Unknown).await;
-    let (mut client, mut asked, _others) = client(address, &server).await;
+    let (address, _servers) = balancer(&server, ProbeProtocol::Unknown).await;
+    let (mut client, mut accepted, _others) = client(address, &server).await;
     client.write_all(&[1; 200_000]).await.unwrap();
     SockRef::from(&client).send_out_of_band(&[2]).unwrap();
     client.write_all(&[3; 200_000]).await.unwrap();
     client.shutdown().await.unwrap();
     let mut all = Vec::new();
-    assert!(timeout(TIMEOUT, asked.read_to_end(&mut all)).await.is_ok(), "it waits after {} bytes", all.len());
+    assert!(timeout(TIMEOUT, accepted.read_to_end(&mut all)).await.is_ok(), "it waits after {} bytes", all.len());
     assert!(all == [[1; 200_000], [3; 200_000]].concat(), "{} bytes arrived", all.len());
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::location;
-use super::protocol::{Command, LONGEST_ANSWER, Request, Response};
+use super::protocol::{Command, MAX_RESPONSE_BYTES, Request, Response};
 use crate::base::clock::now;
 use crate::daemon::status::document::{Role, Status, VERSION};
 use crate::daemon::status::failover::Document;
@@ -65,13 +65,13 @@ pub fn ask(path: &Path, request: &Request) -> Result<Status, Error> {
 
 /// Like [`ask`], for the whole document.
 pub(crate) fn ask_for_document(path: &Path, request: &Request) -> Result<Document, Error> {
-    let answer = exchange(path, request).map_err(|why| named(path, why))?;
+    let response = exchange(path, request).map_err(|why| classify(path, why))?;
     let wrong = |why: String| Error::Answer(path.to_owned(), why);
-    match serde_json::from_slice(&answer) {
+    match serde_json::from_slice(&response) {
         Ok(Response::Status(all)) if all.status.version == VERSION => Ok(*all),
         Ok(Response::Status(all)) => Err(wrong(format!("protocol version {}, expected {VERSION}", all.status.version))),
         Ok(Response::Error(why)) => Err(Error::Refused(why)),
-        Err(_) if answer.is_empty() => Err(wrong("empty response".to_owned())),
+        Err(_) if response.is_empty() => Err(wrong("empty response".to_owned())),
         Err(error) => Err(wrong(error.to_string())),
     }
 }
@@ -85,7 +85,7 @@ pub fn drain(path: &Path, persistent: bool, timeout: Duration) -> Result<Status,
     let mut status = ask(path, &Request { persistent, ..Request::new(Command::Drain) })?;
     while !status.drain.done && !timeout.is_zero() {
         if now() >= deadline {
-            return Err(Error::NotDrained(timeout, left(&status)));
+            return Err(Error::NotDrained(timeout, drain_blocker(&status)));
         }
         thread::sleep(POLL_INTERVAL);
         status = ask(path, &Request::new(Command::Status))?;
@@ -94,10 +94,10 @@ pub fn drain(path: &Path, persistent: bool, timeout: Duration) -> Result<Status,
 }
 
 /// Why the drain has not finished.
-fn left(status: &Status) -> String {
+fn drain_blocker(status: &Status) -> String {
     let announced = status.vips.iter().find_map(|vip| {
-        let told = vip.announced_to.iter().map(|told| &told.peer).chain(&vip.withdrawing_from).next()?;
-        Some(format!("{} is still announced to {told}", vip.address))
+        let peer = vip.announced_to.iter().map(|peer| &peer.peer).chain(&vip.withdrawing_from).next()?;
+        Some(format!("{} is still announced to {peer}", vip.address))
     });
     let bound = || {
         let vip = status.vips.iter().find(|vip| vip.bound)?;
@@ -121,12 +121,12 @@ fn exchange(path: &Path, request: &Request) -> io::Result<Vec<u8>> {
     let mut line = serde_json::to_vec(request)?;
     line.push(b'\n');
     stream.write_all(&line)?;
-    let mut answer = Vec::new();
-    stream.take(LONGEST_ANSWER as u64).read_to_end(&mut answer)?;
-    Ok(answer)
+    let mut response = Vec::new();
+    stream.take(MAX_RESPONSE_BYTES as u64).read_to_end(&mut response)?;
+    Ok(response)
 }
 
-fn named(path: &Path, why: io::Error) -> Error {
+fn classify(path: &Path, why: io::Error) -> Error {
     let path = path.to_owned();
     match why.kind() {
         ErrorKind::NotFound => Error::Absent(path),

@@ -12,7 +12,7 @@ use crate::base::clock::now;
 use crate::base::text::{escape, escape_json};
 use crate::base::time::Instant;
 use crate::daemon::control::server::document;
-use crate::daemon::control::{Node, Server};
+use crate::daemon::control::{ControlServer, Controllable};
 use crate::daemon::http::{self as web, Alive, Page, Pages, TEXT};
 use crate::daemon::shutdown::SignalStream;
 use crate::daemon::status::document::Status;
@@ -24,10 +24,10 @@ use crate::settings::Config;
 const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// A page renderer.
-type Make = fn(&Document) -> Page;
+type Render = fn(&Document) -> Page;
 
 /// All pages, by path.
-const PAGES: [(&str, Make); 4] = [
+const PAGES: [(&str, Render); 4] = [
     ("/", |all| Page::new("text/html; charset=utf-8", page::render_with(all))),
     ("/metrics", |all| Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render_with(all))),
     ("/status", |status| {
@@ -37,9 +37,12 @@ const PAGES: [(&str, Make); 4] = [
 ];
 
 /// Serves the status over HTTP, on the control socket and on SIGUSR1. Never returns.
-pub(crate) fn answer<N: Node>(config: &Config, node: Arc<N>) -> impl Future<Output = Infallible> + Send + use<N> {
+pub(crate) fn serve_endpoints<N: Controllable>(
+    config: &Config,
+    node: Arc<N>,
+) -> impl Future<Output = Infallible> + Send + use<N> {
     let (address, path) = (config.http, config.control_socket.clone());
-    let (pages, dumped) = (Arc::new(Monitor::new(node.clone())), node.clone());
+    let (pages, dumped) = (Arc::new(PageCache::new(node.clone())), node.clone());
     async move {
         let pages = async {
             if let Some(address) = address {
@@ -48,7 +51,7 @@ pub(crate) fn answer<N: Node>(config: &Config, node: Arc<N>) -> impl Future<Outp
         };
         let socket = async {
             if let Some(path) = path {
-                Server::new(path, node).run().await;
+                ControlServer::new(path, node).run().await;
             }
         };
         tokio::join!(pages, socket, print_on_demand(dumped));
@@ -57,7 +60,7 @@ pub(crate) fn answer<N: Node>(config: &Config, node: Arc<N>) -> impl Future<Outp
 }
 
 /// Prints the output of `vipcast status` on each SIGUSR1.
-async fn print_on_demand<N: Node>(node: Arc<N>) {
+async fn print_on_demand<N: Controllable>(node: Arc<N>) {
     let mut signals = match SignalStream::to_print() {
         Ok(signals) => signals,
         Err(error) => {
@@ -74,28 +77,28 @@ async fn print_on_demand<N: Node>(node: Arc<N>) {
 
 /// The HTTP handler and its page cache.
 #[derive(Debug)]
-struct Monitor<N> {
+struct PageCache<N> {
     node: Arc<N>,
-    made: Mutex<BTreeMap<&'static str, (Instant, Page)>>,
+    rendered: Mutex<BTreeMap<&'static str, (Instant, Page)>>,
 }
 
-impl<N> Monitor<N> {
+impl<N> PageCache<N> {
     fn new(node: Arc<N>) -> Self {
-        Self { node, made: Mutex::default() }
+        Self { node, rendered: Mutex::default() }
     }
 }
 
-impl<N: Node> Pages for Monitor<N> {
+impl<N: Controllable> Pages for PageCache<N> {
     fn page(&self, path: &str) -> Option<Page> {
-        let Some((path, make)) = PAGES.iter().find(|(known, _)| *known == path) else { return Alive.page(path) };
+        let Some((path, render)) = PAGES.iter().find(|(known, _)| *known == path) else { return Alive.page(path) };
         // Rendering thousands of addresses is slow and must not stall other tasks.
         Some(tokio::task::block_in_place(|| {
-            let (now, mut made) = (now(), self.made.lock().unwrap_or_else(PoisonError::into_inner));
-            if let Some((_, page)) = made.get(path).filter(|(at, _)| now < *at + CACHE_TTL) {
+            let (now, mut rendered) = (now(), self.rendered.lock().unwrap_or_else(PoisonError::into_inner));
+            if let Some((_, page)) = rendered.get(path).filter(|(at, _)| now < *at + CACHE_TTL) {
                 return page.clone();
             }
-            let page = make(&document(self.node.as_ref()));
-            made.insert(path, (now, page.clone()));
+            let page = render(&document(self.node.as_ref()));
+            rendered.insert(path, (now, page.clone()));
             page
         }))
     }

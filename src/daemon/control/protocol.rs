@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::daemon::status::document::{Status, VERSION};
 
 /// The maximum request size in bytes, including the newline.
-pub const LONGEST_REQUEST: usize = 1024;
+pub const MAX_REQUEST_BYTES: usize = 1024;
 /// The maximum response size in bytes: enough for thousands of addresses with dozens of peers each.
-pub const LONGEST_ANSWER: usize = 64 << 20;
+pub const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// A request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

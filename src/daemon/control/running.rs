@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-use super::Node;
+use super::Controllable;
 use crate::base::clock::now;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Facts, Mandate};
@@ -35,7 +35,7 @@ pub(crate) struct StatusSource {
     pub(crate) pool: Option<String>,
 }
 
-impl Node for StatusSource {
+impl Controllable for StatusSource {
     fn status(&self) -> Status {
         let report = Report {
             node: &self.node,
@@ -78,7 +78,7 @@ impl Node for StatusSource {
     }
 
     fn log(&self, level: &str) -> Result<(), String> {
-        telemetry::log_from(level)
+        telemetry::set_level_by_name(level)
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use super::location;
-use super::protocol::{Command, LONGEST_REQUEST, Request, Response};
+use super::protocol::{Command, MAX_REQUEST_BYTES, Request, Response};
 use crate::daemon::status::document::{Status, VERSION};
 use crate::daemon::status::extras::Extras;
 use crate::daemon::status::failover::{Document, Failover};
@@ -34,7 +34,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The operations that the control socket exposes.
-pub trait Node: Send + Sync + 'static {
+pub trait Controllable: Send + Sync + 'static {
     /// The node's current status.
     fn status(&self) -> Status;
     /// The state of early takeover and holdover, if the node takes part in an election.
@@ -62,13 +62,13 @@ pub trait Node: Send + Sync + 'static {
     fn log(&self, level: &str) -> Result<(), String>;
 }
 
-pub(super) fn document(node: &impl Node) -> Document {
+pub(super) fn document(node: &impl Controllable) -> Document {
     Document { status: node.status(), failover: node.failover(), extras: node.extras() }
 }
 
 /// The control socket server.
 #[derive(Debug)]
-pub struct Server<N> {
+pub struct ControlServer<N> {
     path: PathBuf,
     node: Arc<N>,
     /// Serializes changes, which may block on disk I/O.
@@ -81,16 +81,16 @@ type Changes = Arc<Mutex<()>>;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Error {
     #[error("another vipcast is listening on {}; give each instance its own --controlSocket (control_socket)", .0.display())]
-    Taken(PathBuf),
+    InUse(PathBuf),
     #[error("{} exists and is not a socket; remove it, or change --controlSocket (control_socket)", .0.display())]
-    NoSocket(PathBuf),
+    NotASocket(PathBuf),
     #[error("{} is on a read-only file system; mount a writable volume there", .0.display())]
     ReadOnly(PathBuf),
     #[error("{what} {}: {why}", .path.display())]
     Io { what: &'static str, path: PathBuf, why: String },
 }
 
-impl<N: Node> Server<N> {
+impl<N: Controllable> ControlServer<N> {
     /// Creates a server for `node` that will listen at `path`.
     pub fn new(path: PathBuf, node: Arc<N>) -> Self {
         Self { path, node, changes: Changes::default() }
@@ -98,21 +98,23 @@ impl<N: Node> Server<N> {
 
     /// Serves forever. Failures are logged once and retried, because no VIP depends on the socket.
     pub async fn run(self) {
-        let mut said = None;
+        let mut last_error = None;
         loop {
-            match Bound::with_fallback(&self.path).and_then(|bound| bound.listen().map(|listener| (bound, listener))) {
+            match BoundSocket::with_fallback(&self.path)
+                .and_then(|bound| bound.listen().map(|listener| (bound, listener)))
+            {
                 Ok((bound, listener)) => {
-                    said = None;
+                    last_error = None;
                     tracing::info!(path = %bound.path.display(), event = "control_socket_open", "listening on the control socket");
                     self.serve(&bound, &listener).await;
                     tracing::warn!(path = %bound.path.display(), event = "control_socket_removed", "the control socket was removed; recreating it");
                 }
                 Err(error) => {
-                    if said.as_ref() != Some(&error) {
+                    if last_error.as_ref() != Some(&error) {
                         tracing::warn!(reason = %error, event = "control_socket_failed", "failed to open the control socket, so `vipcast status` and `drain` are unavailable; \
                              retrying");
                     }
-                    said = Some(error);
+                    last_error = Some(error);
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
             }
@@ -120,14 +122,14 @@ impl<N: Node> Server<N> {
     }
 
     /// Serves until the socket file is removed or replaced.
-    async fn serve(&self, bound: &Bound, listener: &UnixListener) {
+    async fn serve(&self, bound: &BoundSocket, listener: &UnixListener) {
         let mut connections = JoinSet::new();
         loop {
             tokio::select! {
                 accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
                     Ok((stream, _)) => {
-                        let answer = answer(stream, self.node.clone(), self.changes.clone());
-                        connections.spawn(tokio::time::timeout(DEADLINE, answer));
+                        let handle_connection = handle_connection(stream, self.node.clone(), self.changes.clone());
+                        connections.spawn(tokio::time::timeout(DEADLINE, handle_connection));
                     }
                     // Avoid a busy loop, for example when out of file descriptors.
                     Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
@@ -140,11 +142,11 @@ impl<N: Node> Server<N> {
 }
 
 /// Handles one connection.
-async fn answer<N: Node>(mut stream: UnixStream, node: Arc<N>, changes: Changes) -> io::Result<()> {
+async fn handle_connection<N: Controllable>(mut stream: UnixStream, node: Arc<N>, changes: Changes) -> io::Result<()> {
     let Ok(line) = tokio::time::timeout(READ_TIMEOUT, read_line(&mut stream)).await else { return Ok(()) };
     let Some(line) = line? else { return Ok(()) };
-    let answer = execute(&line, node, changes).await;
-    let mut bytes = serde_json::to_vec(&answer).unwrap_or_default();
+    let handle_connection = execute(&line, node, changes).await;
+    let mut bytes = serde_json::to_vec(&handle_connection).unwrap_or_default();
     bytes.push(b'\n');
     stream.write_all(&bytes).await?;
     stream.shutdown().await
@@ -153,7 +155,7 @@ async fn answer<N: Node>(mut stream: UnixStream, node: Arc<N>, changes: Changes)
 /// Reads the first line, without its newline. `None` if the client sent nothing.
 async fn read_line(stream: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
-    let mut limited = stream.take(LONGEST_REQUEST as u64);
+    let mut limited = stream.take(MAX_REQUEST_BYTES as u64);
     loop {
         if limited.read_buf(&mut line).await? == 0 {
             // The line is too long or unterminated. The parser reports an incomplete request.
@@ -166,7 +168,7 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-async fn execute<N: Node>(line: &[u8], node: Arc<N>, changes: Changes) -> Response {
+async fn execute<N: Controllable>(line: &[u8], node: Arc<N>, changes: Changes) -> Response {
     let request: Request = match serde_json::from_slice(line) {
         Ok(request) => request,
         Err(error) => return Response::Error(format!("read the request: {error}")),
@@ -190,10 +192,10 @@ async fn execute<N: Node>(line: &[u8], node: Arc<N>, changes: Changes) -> Respon
 
 /// Applies changes one at a time on a blocking thread, so that a hung disk neither stalls the BGP sessions nor exhausts
 /// the thread pool. A started change completes even if the client disconnects.
-async fn change<N: Node>(request: Request, node: Arc<N>, changes: Changes) -> Result<(), String> {
-    let turn = changes.lock_owned().await;
+async fn change<N: Controllable>(request: Request, node: Arc<N>, changes: Changes) -> Result<(), String> {
+    let guard = changes.lock_owned().await;
     let changing = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+        let _guard = guard;
         match request.command {
             Command::Status => Ok(()),
             Command::Drain => node.drain(request.persistent),
@@ -206,14 +208,14 @@ async fn change<N: Node>(request: Request, node: Arc<N>, changes: Changes) -> Re
 
 /// A bound socket whose file is removed on drop.
 #[derive(Debug)]
-struct Bound {
+struct BoundSocket {
     path: PathBuf,
     socket: Socket,
     /// Its device and inode.
     identity: (u64, u64),
 }
 
-impl Bound {
+impl BoundSocket {
     /// Binds at `path`, or at its fallback location if the file system is read-only.
     fn with_fallback(path: &Path) -> Result<Self, Error> {
         match Self::new(path) {
@@ -238,24 +240,24 @@ impl Bound {
             }
         };
         if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
-            let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-            made.map_err(error("failed to create the directory of"))?;
+            let rendered = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+            rendered.map_err(error("failed to create the directory of"))?;
         }
-        check_place(path)?;
-        let beside = path.with_extension(format!("{}.new", std::process::id()));
+        check_path(path)?;
+        let temporary = path.with_extension(format!("{}.new", std::process::id()));
         // An earlier process with the same PID may have left this file.
-        let _ = fs::remove_file(&beside);
+        let _ = fs::remove_file(&temporary);
         let bind = || {
             let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)?;
-            socket.bind(&SockAddr::unix(&beside)?)?;
-            fs::set_permissions(&beside, Permissions::from_mode(0o600))?;
-            let file = fs::metadata(&beside)?;
+            socket.bind(&SockAddr::unix(&temporary)?)?;
+            fs::set_permissions(&temporary, Permissions::from_mode(0o600))?;
+            let file = fs::metadata(&temporary)?;
             socket.listen(BACKLOG)?;
-            fs::rename(&beside, path)?;
+            fs::rename(&temporary, path)?;
             Ok(Self { path: path.to_owned(), socket, identity: (file.dev(), file.ino()) })
         };
         bind().map_err(|why| {
-            let _ = fs::remove_file(&beside);
+            let _ = fs::remove_file(&temporary);
             error("failed to bind")(why)
         })
     }
@@ -270,7 +272,7 @@ impl Bound {
     }
 }
 
-impl Drop for Bound {
+impl Drop for BoundSocket {
     fn drop(&mut self) {
         if self.is_in_place() {
             // If this fails, the next process replaces the stale file.
@@ -280,7 +282,7 @@ impl Drop for Bound {
 }
 
 /// Checks that `path` is unused or is a socket without a listener.
-fn check_place(path: &Path) -> Result<(), Error> {
+fn check_path(path: &Path) -> Result<(), Error> {
     let file = match fs::symlink_metadata(path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -289,7 +291,7 @@ fn check_place(path: &Path) -> Result<(), Error> {
         }
     };
     if !file.file_type().is_socket() {
-        return Err(Error::NoSocket(path.to_owned()));
+        return Err(Error::NotASocket(path.to_owned()));
     }
     let connect = || {
         let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)?;
@@ -297,9 +299,9 @@ fn check_place(path: &Path) -> Result<(), Error> {
     };
     match connect() {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
-        Ok(()) => Err(Error::Taken(path.to_owned())),
+        Ok(()) => Err(Error::InUse(path.to_owned())),
         // A full backlog means that a process is listening.
-        Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::Taken(path.to_owned())),
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::InUse(path.to_owned())),
         Err(error) => Err(Error::Io { what: "failed to probe", path: path.to_owned(), why: error.to_string() }),
     }
 }

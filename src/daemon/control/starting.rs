@@ -4,8 +4,8 @@ use tokio::sync::watch;
 
 use crate::base::clock::now;
 use crate::base::time::Instant;
-use crate::daemon::control::Node;
-use crate::daemon::status::document::{Configuration, Fitness, Mode, Since, Status, VERSION, Vip};
+use crate::daemon::control::Controllable;
+use crate::daemon::status::document::{Configuration, HealthReport, Mode, Since, Status, VERSION, Vip};
 use crate::daemon::status::report::moment;
 use crate::daemon::status::timestamps::Utc;
 use crate::daemon::telemetry;
@@ -19,22 +19,22 @@ pub(crate) struct WaitingNode {
     mode: Mode,
     vips: Vec<String>,
     /// What it waits for.
-    lacks: watch::Receiver<String>,
+    missing: watch::Receiver<String>,
 }
 
 impl WaitingNode {
-    pub(crate) fn new(config: &Config, lacks: watch::Receiver<String>) -> Self {
+    pub(crate) fn new(config: &Config, missing: watch::Receiver<String>) -> Self {
         Self {
             node: config.node_name.clone(),
             started: now(),
             mode: if config.election.is_some() { Mode::Lease } else { Mode::Anycast },
             vips: config.vips.iter().map(|vip| vip.address().to_string()).collect(),
-            lacks,
+            missing,
         }
     }
 }
 
-impl Node for WaitingNode {
+impl Controllable for WaitingNode {
     fn status(&self) -> Status {
         let moment = moment();
         let since = Since::new(self.started, &moment);
@@ -43,7 +43,7 @@ impl Node for WaitingNode {
             why_not: Some("this node is waiting to start".to_owned()),
             ..Vip::default()
         };
-        let reason = Some(self.lacks.borrow().clone());
+        let reason = Some(self.missing.borrow().clone());
         Status {
             version: VERSION,
             vipcast: env!("CARGO_PKG_VERSION").to_owned(),
@@ -53,7 +53,7 @@ impl Node for WaitingNode {
             mode: self.mode,
             configuration: Configuration { since: since.clone(), ..Configuration::default() },
             vips: self.vips.iter().map(vip).collect(),
-            fitness: Fitness { state: "waiting".to_owned(), since, reason, last_error: None },
+            fitness: HealthReport { state: "waiting".to_owned(), since, reason, last_error: None },
             ..Status::default()
         }
     }
@@ -67,12 +67,12 @@ impl Node for WaitingNode {
     }
 
     fn log(&self, level: &str) -> Result<(), String> {
-        telemetry::log_from(level)
+        telemetry::set_level_by_name(level)
     }
 }
 
 impl WaitingNode {
     fn not_started(&self, what: &str) -> String {
-        format!("{what} a node that is still waiting to start: {}", self.lacks.borrow().as_str())
+        format!("{what} a node that is still waiting to start: {}", self.missing.borrow().as_str())
     }
 }

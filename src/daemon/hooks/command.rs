@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, waitpgid};
 
 use super::schedule::Call;
-use super::{Failure, MAX_OUTPUT, secret_words};
+use super::{Failure, MAX_OUTPUT, secret_parts};
 use crate::settings::hooks::{Placeholder, Program};
 use crate::settings::options::OPTIONS;
 
@@ -47,7 +47,7 @@ pub(super) async fn run(program: &Program, call: &Call, node: &str) -> Result<()
         match status {
             Some(status) if status.success() => return Ok(()),
             Some(status) => {
-                let secrets: Vec<String> = program.arguments.iter().flat_map(|it| secret_words(it.expose())).collect();
+                let secrets: Vec<String> = program.arguments.iter().flat_map(|it| secret_parts(it.expose())).collect();
                 return Err(Failure::with_output(status.to_string(), &output, &secrets));
             }
             None => tokio::time::sleep(POLL_INTERVAL).await,

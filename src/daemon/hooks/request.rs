@@ -10,7 +10,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use serde_json::{Value, json};
 
 use super::schedule::Call;
-use super::{Failure, MAX_OUTPUT, secret_words};
+use super::{Failure, MAX_OUTPUT, secret_parts};
 use crate::base::files;
 use crate::integrations::kube::web::Web;
 use crate::settings::hooks::{Hooks, HttpCall};
@@ -104,7 +104,7 @@ fn login(http: &HttpCall) -> Option<(String, String)> {
 fn secrets(http: &HttpCall, headers: &HeaderMap) -> Vec<String> {
     let values = headers.iter().filter(|(name, _)| **name != CONTENT_TYPE).filter_map(|(_, it)| it.to_str().ok());
     let templates = [Some(&http.url.target), http.body.as_ref()].into_iter().flatten().map(|it| it.expose());
-    let words = values.chain(templates).flat_map(secret_words);
+    let words = values.chain(templates).flat_map(secret_parts);
     words.chain(login(http).into_iter().flat_map(|(user, password)| [user, password])).collect()
 }
 

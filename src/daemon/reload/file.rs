@@ -10,20 +10,20 @@ const MAX_FILE_SIZE: u64 = 4 << 20;
 /// A file with its last read and last loaded content. Content is compared because the kubelet updates a ConfigMap by
 /// swapping an intermediate symlink. A change must be read twice because editors write in several steps.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct WatchedFile {
     path: PathBuf,
     last: Content,
-    taken_up: Content,
+    loaded: Content,
 }
 
 /// A file's content, which may contain passwords. `None` if it is unreadable.
 type Content = Option<SecretSlice<u8>>;
 
-impl Watched {
+impl WatchedFile {
     /// Reads the file and treats its content as loaded.
     pub(super) fn new(path: PathBuf) -> Self {
         let content = read(&path);
-        Self { path, last: content.clone(), taken_up: content }
+        Self { path, last: content.clone(), loaded: content }
     }
 
     /// Returns `true` if this read and the previous one found the same new content, and marks that content as loaded.
@@ -31,22 +31,22 @@ impl Watched {
         let now = read(&self.path);
         let is_settled = is_same(&now, &self.last);
         self.last = now;
-        let is_news = is_settled && !is_same(&self.last, &self.taken_up);
-        if is_news {
-            self.taken_up.clone_from(&self.last);
+        let is_changed = is_settled && !is_same(&self.last, &self.loaded);
+        if is_changed {
+            self.loaded.clone_from(&self.last);
         }
-        is_news
+        is_changed
     }
 
     /// Whether new content has been read only once so far.
     pub(super) fn is_being_written(&self) -> bool {
-        !is_same(&self.last, &self.taken_up)
+        !is_same(&self.last, &self.loaded)
     }
 
     /// Marks the current content as loaded.
-    pub(super) fn take_up(&mut self) {
+    pub(super) fn mark_loaded(&mut self) {
         self.last = read(&self.path);
-        self.taken_up.clone_from(&self.last);
+        self.loaded.clone_from(&self.last);
     }
 }
 
@@ -78,7 +78,7 @@ mod tests {
         };
         mount("..1", "a");
         symlink("..data/vipcast.yaml", dir.join("vipcast.yaml")).unwrap();
-        let mut file = Watched::new(dir.join("vipcast.yaml"));
+        let mut file = WatchedFile::new(dir.join("vipcast.yaml"));
         assert_eq!([file.has_changed(), file.has_changed()], [false, false]);
         mount("..2", "b");
         assert_eq!([file.has_changed(), file.has_changed(), file.has_changed()], [false, true, false]);
@@ -92,7 +92,7 @@ mod tests {
         fs::remove_file(dir.join("..data")).unwrap();
         assert_eq!([file.has_changed(), file.has_changed(), file.has_changed()], [false, true, false]);
         mount("..6", "c");
-        file.take_up();
+        file.mark_loaded();
         assert_eq!([file.has_changed(), file.has_changed()], [false, false]);
         fs::remove_dir_all(&dir).unwrap();
     }

@@ -38,7 +38,7 @@ pub fn read_password_file(path: &Path) -> Result<SecretSlice<u8>, String> {
 }
 
 /// A password file, the peers that use it, and the result of the last read.
-struct Watched {
+struct PasswordFile {
     path: PathBuf,
     peers: Vec<PeerKey>,
     seen: Result<SecretString, String>,
@@ -48,18 +48,18 @@ struct Watched {
 /// and ignored.
 pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: SpeakerHandle) -> Result<(), Error> {
     let mut timer = Timer::new()?;
-    let mut files = Files::of(&current.borrow_and_update());
+    let mut files = PasswordFiles::of(&current.borrow_and_update());
     loop {
-        let look = (!files.is_empty()).then(|| now() + POLL_INTERVAL);
+        let next_poll = (!files.is_empty()).then(|| now() + POLL_INTERVAL);
         tokio::select! {
             changed = current.changed() => {
                 if changed.is_err() {
                     return Ok(());
                 }
-                files = Files::of(&current.borrow_and_update());
+                files = PasswordFiles::of(&current.borrow_and_update());
                 continue;
             }
-            () = timer.until(look) => {}
+            () = timer.until(next_poll) => {}
         }
         // A hung network file system must not block a runtime worker.
         let read = tokio::task::spawn_blocking(move || {
@@ -75,15 +75,15 @@ pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: Speake
 }
 
 /// All password files.
-struct Files(Vec<Watched>);
+struct PasswordFiles(Vec<PasswordFile>);
 
-impl Files {
+impl PasswordFiles {
     /// The files of `config`, with the passwords read when it was built.
     fn of(config: &Config) -> Self {
-        let mut files: BTreeMap<&Path, Watched> = BTreeMap::new();
+        let mut files: BTreeMap<&Path, PasswordFile> = BTreeMap::new();
         for peer in &config.bgp.peers {
             let (Some(path), Some(password)) = (&peer.password_file, &peer.password) else { continue };
-            let new = || Watched { path: path.clone(), peers: Vec::new(), seen: Ok(password.clone()) };
+            let new = || PasswordFile { path: path.clone(), peers: Vec::new(), seen: Ok(password.clone()) };
             let key = PeerKey { host: peer.host.clone(), port: peer.port };
             files.entry(path).or_insert_with(new).peers.push(key);
         }
@@ -105,7 +105,7 @@ impl Files {
     }
 }
 
-impl Watched {
+impl PasswordFile {
     /// The new password, if the file changed and is valid.
     fn change(&mut self) -> Option<SecretString> {
         let content = read_password_file(&self.path).map_err(|why| format!("it cannot be read: {why}"));
@@ -176,11 +176,11 @@ mod tests {
         }
     }
 
-    fn watched(path: PathBuf, password: &str) -> Watched {
-        Watched { path, peers: Vec::new(), seen: Ok(password.into()) }
+    fn watched(path: PathBuf, password: &str) -> PasswordFile {
+        PasswordFile { path, peers: Vec::new(), seen: Ok(password.into()) }
     }
 
-    fn change(file: &mut Watched) -> Option<String> {
+    fn change(file: &mut PasswordFile) -> Option<String> {
         file.change().map(|password| password.expose_secret().to_owned())
     }
 
@@ -201,18 +201,18 @@ mod tests {
     fn what_is_no_password_changes_nothing_until_there_is_one() {
         let dir = Dir::new("none");
         let mut file = watched(dir.file("password"), "old");
-        let said = |file: &Watched| file.seen.as_ref().err().cloned().unwrap();
+        let logged = |file: &PasswordFile| file.seen.as_ref().err().cloned().unwrap();
         let absent = "it cannot be read: file not found; a hostPath must exist and be mounted";
-        assert_eq!((change(&mut file), said(&file)), (None, absent.to_owned()));
+        assert_eq!((change(&mut file), logged(&file)), (None, absent.to_owned()));
         let cases: [(&[u8], &str); 4] = [
             (b"\n", "the password is empty; expected 1 to 80 bytes"),
             (b"GG\0", "the password contains a NUL byte"),
             (&[b'G'; 81], "the password has 81 bytes; the TCP-MD5 limit is 80"),
             (b"G\xff", "the password is not UTF-8"),
         ];
-        for (content, wrong) in cases {
+        for (content, expected) in cases {
             std::fs::write(&file.path, content).unwrap();
-            assert_eq!((change(&mut file), said(&file)), (None, wrong.to_owned()));
+            assert_eq!((change(&mut file), logged(&file)), (None, expected.to_owned()));
         }
         // The former one again: there is nothing for the session to do, and the speaker sees that.
         std::fs::write(&file.path, b"old").unwrap();

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use crate::base::clock::{now, sleep_until};
 use crate::base::time::Instant;
-use crate::daemon::reload::{Reading, Remake};
+use crate::daemon::reload::{ConfigLoader, LoadedConfig};
 use crate::integrations::provider::Reported;
 use crate::settings::{Checked, Config, Finding, Mistakes};
 
@@ -19,32 +19,32 @@ const MIN_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// How long providers may take for their first response before the wait is worth a warning.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Waits until provider data completes the configuration. Publishes what is missing or invalid to `lacks`.
-/// `remake` gets the features of the completed configuration.
+/// Waits until provider data completes the configuration. Publishes what is missing or invalid to `missing`.
+/// `loader` gets the features of the completed configuration.
 pub(crate) async fn complete(
-    remake: &mut Remake,
+    loader: &mut ConfigLoader,
     reported: &mut watch::Receiver<Reported>,
-    lacks: &watch::Sender<String>,
+    missing: &watch::Sender<String>,
 ) -> Config {
-    let mut said = Line::default();
+    let mut logged = WaitLog::default();
     let warn_from = now() + GRACE;
     loop {
-        let now_told = reported.borrow_and_update().clone();
+        let provided = reported.borrow_and_update().clone();
         // This reads files and may block.
-        match tokio::task::block_in_place(|| attempt(remake, &now_told)) {
-            Ok(reading) => {
-                remake.features = reading.features();
-                let Checked { config, warnings, .. } = reading.checked;
+        match tokio::task::block_in_place(|| attempt(loader, &provided)) {
+            Ok(loaded_config) => {
+                loader.features = loaded_config.features();
+                let Checked { config, warnings, .. } = loaded_config.checked;
                 for Finding { subject, text } in warnings {
                     tracing::warn!(option = subject, event = "config_warning", "{text}");
                 }
                 return config;
             }
-            Err(lacking) => {
-                if now() >= warn_from && said.is_due(now(), &lacking) {
-                    tracing::warn!(event = "startup_waiting", "waiting to start: {lacking}");
+            Err(reason) => {
+                if now() >= warn_from && logged.is_due(now(), &reason) {
+                    tracing::warn!(event = "startup_waiting", "waiting to start: {reason}");
                 }
-                lacks.send_replace(lacking);
+                missing.send_replace(reason);
             }
         }
         tokio::select! {
@@ -55,14 +55,15 @@ pub(crate) async fn complete(
 }
 
 /// Builds the configuration, or describes what is missing.
-fn attempt(remake: &Remake, reported: &Reported) -> Result<Reading, String> {
+fn attempt(loader: &ConfigLoader, reported: &Reported) -> Result<LoadedConfig, String> {
     let mut wrong = reported.troubles();
-    match (remake.read)(&reported.learned) {
+    match (loader.read)(&reported.learned) {
         // A host name may resolve to no usable VIP.
-        Ok(Reading { checked: Checked { config, .. }, .. }) if config.names.is_some() && config.vips.is_empty() => {}
-        Ok(reading) if reading.checked.config.is_complete(&reported.learned) => return Ok(reading),
+        Ok(LoadedConfig { checked: Checked { config, .. }, .. })
+            if config.names.is_some() && config.vips.is_empty() => {}
+        Ok(loaded_config) if loaded_config.checked.config.is_complete(&reported.learned) => return Ok(loaded_config),
         Ok(_) => {}
-        Err(Mistakes(mistakes)) => wrong.extend(mistakes.iter().map(ToString::to_string)),
+        Err(Mistakes(errors)) => wrong.extend(errors.iter().map(ToString::to_string)),
     }
     if wrong.is_empty() {
         wrong.push("no response from the configuration provider yet".to_owned());
@@ -72,15 +73,15 @@ fn attempt(remake: &Remake, reported: &Reported) -> Result<Reading, String> {
 
 /// Rate-limits a repeated log message.
 #[derive(Debug, Default)]
-struct Line {
+struct WaitLog {
     last: Option<(Instant, String)>,
 }
 
-impl Line {
+impl WaitLog {
     /// Returns whether to log `text` at `now`, and records it if so.
     fn is_due(&mut self, now: Instant, text: &str) -> bool {
-        let pause = |said: &String| if said == text { LOG_INTERVAL } else { MIN_LOG_INTERVAL };
-        let is_due = self.last.as_ref().is_none_or(|(at, said)| *at + pause(said) <= now);
+        let pause = |logged: &String| if logged == text { LOG_INTERVAL } else { MIN_LOG_INTERVAL };
+        let is_due = self.last.as_ref().is_none_or(|(at, logged)| *at + pause(logged) <= now);
         if is_due {
             self.last = Some((now, text.to_owned()));
         }
@@ -97,7 +98,7 @@ mod tests {
     use crate::settings::{Command, Facts, Features, Learned, RawConfig, check};
 
     /// A source with this node priority, which is unreadable after its first read.
-    fn readable_once(priority: &str) -> Remake {
+    fn readable_once(priority: &str) -> ConfigLoader {
         let variables = [
             ("address", "192.0.2.40"),
             ("cp_enable", "true"),
@@ -111,7 +112,7 @@ mod tests {
         let options = RawConfig::new(flags, Vec::new());
         let checked = check(&options, Command::Manager, &Facts::elsewhere(&options)).unwrap();
         let was_read = AtomicBool::new(false);
-        Remake::with_features(Features::default(), move |_| {
+        ConfigLoader::with_features(Features::default(), move |_| {
             if was_read.swap(true, Ordering::Relaxed) {
                 return Err(Mistakes(vec![Finding { subject: "file".to_owned(), text: "unreadable".to_owned() }]));
             }
@@ -121,9 +122,9 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_features_come_from_the_same_read_as_the_configuration() {
-        let mut remake = readable_once("200");
-        complete(&mut remake, &mut watch::channel(Reported::default()).1, &watch::Sender::default()).await;
-        assert_eq!(remake.features().priority.value, 200);
+        let mut loader = readable_once("200");
+        complete(&mut loader, &mut watch::channel(Reported::default()).1, &watch::Sender::default()).await;
+        assert_eq!(loader.features().priority.value, 200);
     }
 
     #[test]
@@ -136,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_line_is_written_at_once_each_minute_and_soon_when_it_is_another() {
-        let mut line = Line::default();
+        let mut line = WaitLog::default();
         let mut is_due = |seconds, text| line.is_due(Instant::from_boot(Duration::from_secs(seconds)), text);
         assert!(is_due(100, "a"));
         assert!(!is_due(101, "a"));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::events::Kind;
+use super::events::EventKind;
 use super::timestamps::{Moment, Utc};
 use crate::base::time::Instant;
 
@@ -51,7 +51,7 @@ pub struct Status {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub balancers: Vec<Balancer>,
     /// The node's health.
-    pub fitness: Fitness,
+    pub fitness: HealthReport,
     /// The drain state.
     pub drain: Drain,
     /// The BGP peers.
@@ -60,7 +60,7 @@ pub struct Status {
     pub events: Vec<Event>,
     /// The number of events since startup, by kind.
     #[serde(default)]
-    pub event_counts: BTreeMap<Kind, u64>,
+    pub event_counts: BTreeMap<EventKind, u64>,
     /// The number of failed netlink requests.
     #[serde(default)]
     pub netlink_failures: u64,
@@ -81,7 +81,7 @@ impl Status {
     }
 }
 
-/// The term that text output uses for a value of [`Fitness::state`].
+/// The term that text output uses for a value of [`HealthReport::state`].
 pub(crate) fn state_label(state: &str) -> &str {
     match state {
         "fit" => "healthy",
@@ -96,7 +96,7 @@ pub(crate) fn state_label(state: &str) -> &str {
 pub struct OtherNode {
     /// Its name.
     pub node: String,
-    /// As in [`Fitness::state`].
+    /// As in [`HealthReport::state`].
     pub state: String,
     /// Why the node is unhealthy, if it is.
     pub reason: Option<String>,
@@ -170,14 +170,14 @@ pub struct Configuration {
     /// When the running configuration last changed.
     pub since: Since,
     /// The latest configuration from flags, file and providers, if it was rejected.
-    pub refused: Option<Refused>,
+    pub refused: Option<RejectedConfig>,
     /// The changed settings that require a restart.
     pub needs_restart: Vec<String>,
 }
 
 /// A rejected configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Refused {
+pub struct RejectedConfig {
     /// When it was rejected.
     pub since: Since,
     /// All validation errors.
@@ -298,7 +298,7 @@ pub struct LastHolder {
 
 /// The node's health, which decides whether it should announce.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Fitness {
+pub struct HealthReport {
     /// One of:
     ///
     /// - `waiting`: not started (see `reason`), or not yet voting in the member election
@@ -316,7 +316,7 @@ pub struct Fitness {
     /// Why the node is unhealthy, followed by any problem with its leases.
     pub reason: Option<String>,
     /// The last failed check, if there was one.
-    pub last_error: Option<Said>,
+    pub last_error: Option<TimedMessage>,
 }
 
 /// The node's drain state.
@@ -360,11 +360,11 @@ pub struct Peer {
     /// Why the last attempt or session failed.
     pub last_error: Option<String>,
     /// Why the last established session ended.
-    pub last_down: Option<Said>,
+    pub last_down: Option<TimedMessage>,
     /// The last NOTIFICATION sent.
-    pub last_sent: Option<Said>,
+    pub last_sent: Option<TimedMessage>,
     /// The last NOTIFICATION received.
-    pub last_received: Option<Said>,
+    pub last_received: Option<TimedMessage>,
     /// The routes advertised to the peer.
     pub announced: Vec<String>,
     /// The desired routes that cannot be advertised to the peer.
@@ -408,7 +408,7 @@ pub struct Bfd {
 
 /// A timestamped message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Said {
+pub struct TimedMessage {
     /// The timestamp.
     pub at: Since,
     /// The message.
@@ -430,7 +430,7 @@ pub struct Event {
     /// When the event occurred.
     pub at: Since,
     /// The category.
-    pub kind: Kind,
+    pub kind: EventKind,
     /// The message.
     pub text: String,
 }

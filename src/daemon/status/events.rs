@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::base::time::Instant;
 
 /// The buffer's capacity. The oldest event is dropped first.
-pub const KEPT: usize = 50;
+pub const CAPACITY: usize = 50;
 
 /// An entry in the event history.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub struct Event {
     /// When the event occurred.
     pub at: Instant,
     /// The category.
-    pub kind: Kind,
+    pub kind: EventKind,
     /// The message, without a final period.
     pub text: String,
 }
@@ -21,7 +21,7 @@ pub struct Event {
 /// An event category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum EventKind {
     /// A leadership change.
     Lease,
     /// A session with a peer.
@@ -38,7 +38,7 @@ pub enum Kind {
     Configuration,
 }
 
-impl Kind {
+impl EventKind {
     /// All categories.
     pub const ALL: [Self; 7] =
         [Self::Lease, Self::Peer, Self::Address, Self::Route, Self::Fitness, Self::Drain, Self::Configuration];
@@ -58,18 +58,18 @@ impl Kind {
     }
 }
 
-/// The last [`KEPT`] events, oldest first, and how many there were of each kind.
+/// The last [`CAPACITY`] events, oldest first, and how many there were of each kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Events {
     last: VecDeque<Event>,
-    counts: BTreeMap<Kind, u64>,
+    counts: BTreeMap<EventKind, u64>,
 }
 
 impl Events {
     /// Appends an event.
     pub fn push(&mut self, event: Event) {
         *self.counts.entry(event.kind).or_default() += 1;
-        if self.last.len() == KEPT {
+        if self.last.len() == CAPACITY {
             self.last.pop_front();
         }
         self.last.push_back(event);
@@ -82,7 +82,7 @@ impl Events {
 
     /// The number of events of each kind, including dropped ones.
     #[must_use]
-    pub const fn counts(&self) -> &BTreeMap<Kind, u64> {
+    pub const fn counts(&self) -> &BTreeMap<EventKind, u64> {
         &self.counts
     }
 }
@@ -96,10 +96,11 @@ mod tests {
     #[test]
     fn the_oldest_goes_first() {
         let mut events = Events::default();
-        let event = |n: usize| Event { at: Instant::from_boot(Duration::ZERO), kind: Kind::Peer, text: n.to_string() };
-        (0..KEPT + 3).for_each(|n| events.push(event(n)));
-        let expected: Vec<Event> = (3..KEPT + 3).map(event).collect();
+        let event =
+            |n: usize| Event { at: Instant::from_boot(Duration::ZERO), kind: EventKind::Peer, text: n.to_string() };
+        (0..CAPACITY + 3).for_each(|n| events.push(event(n)));
+        let expected: Vec<Event> = (3..CAPACITY + 3).map(event).collect();
         assert_eq!(events.iter().cloned().collect::<Vec<_>>(), expected);
-        assert_eq!(events.counts(), &[(Kind::Peer, 53)].into());
+        assert_eq!(events.counts(), &[(EventKind::Peer, 53)].into());
     }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::service_features::ServiceFeatures;
 
 /// The number of failing hooks that the text and the web page list.
-const SHOWN: usize = 5;
+const MAX_SHOWN: usize = 5;
 
 /// The status of optional features.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -88,8 +88,8 @@ impl Extras {
                 format!("{} succeeded, {} failed, {pending} pending", count("success"), count("failure")),
             ));
             lines.extend(targets.iter().map(|(event, target)| ("", format!("on {event}: {target}"))));
-            lines.extend(failing.iter().take(SHOWN).map(|hook| ("", hook.describe())));
-            let more = failing.len().saturating_sub(SHOWN);
+            lines.extend(failing.iter().take(MAX_SHOWN).map(|hook| ("", hook.describe())));
+            let more = failing.len().saturating_sub(MAX_SHOWN);
             lines.extend((more > 0).then(|| ("", format!("{more} more are failing; use --json for all"))));
         }
         lines.extend(self.service_features.iter().flat_map(ServiceFeatures::describe));

@@ -9,7 +9,7 @@ use crate::base::clock::{Timer, now};
 use crate::base::tasks::Error;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Fitness, ObjectName, Vip};
-use crate::daemon::status::events::{Event, Events, Kind};
+use crate::daemon::status::events::{Event, EventKind, Events};
 use crate::daemon::status::kube_events::EventRecorder;
 use crate::daemon::status::snapshot::{Snapshot, Sources};
 use crate::ownership::drain::Drains;
@@ -19,7 +19,7 @@ use crate::ownership::election::history::History;
 use crate::protocols::bgp::{PeerKey, PeerStatus, Said};
 
 /// The maximum number of items listed in an event. Longer lists are summarized.
-const LISTED: usize = 3;
+const MAX_LISTED: usize = 3;
 
 /// The event history and the times of the last state changes.
 #[derive(Clone, Debug)]
@@ -28,16 +28,16 @@ pub(crate) struct EventLog {
     /// When the role or holder of each lease last changed. A missing entry means at startup.
     pub(crate) leadership_since: BTreeMap<ObjectName, Instant>,
     /// When the node's health last changed.
-    pub(crate) fitness_since: Instant,
+    pub(crate) health_since: Instant,
 }
 
 /// Creates an empty log.
-pub(crate) fn begin() -> (watch::Sender<EventLog>, watch::Receiver<EventLog>) {
-    watch::channel(EventLog { events: Events::default(), leadership_since: BTreeMap::new(), fitness_since: now() })
+pub(crate) fn channel() -> (watch::Sender<EventLog>, watch::Receiver<EventLog>) {
+    watch::channel(EventLog { events: Events::default(), leadership_since: BTreeMap::new(), health_since: now() })
 }
 
 /// Records events until all sources close. `recorder` also publishes them as Kubernetes Events.
-pub(crate) async fn keep(
+pub(crate) async fn record_events(
     mut sources: Sources,
     log: watch::Sender<EventLog>,
     mut recorder: Option<EventRecorder>,
@@ -55,7 +55,7 @@ pub(crate) async fn keep(
             }
             log.leadership_since.retain(|lease, _| after.elections.all.contains_key(lease));
             if before.condition.fitness != after.condition.fitness {
-                log.fitness_since = at;
+                log.health_since = at;
             }
             let is_other = !news.is_empty();
             for (kind, text) in news {
@@ -64,11 +64,11 @@ pub(crate) async fn keep(
             is_other
         });
         if let Some(recorder) = &mut recorder {
-            recorder.see(&before, &after);
+            recorder.record(&before, &after);
         }
         before = after;
         tokio::select! {
-            is_more = sources.changed() => if !is_more { return Ok(()) },
+            is_open = sources.changed() => if !is_open { return Ok(()) },
             () = timer.until(recorder.as_ref().and_then(EventRecorder::next)) => {}
         }
     }
@@ -83,30 +83,30 @@ fn holder(election: &ElectionState) -> Result<(), Option<&str>> {
 }
 
 /// The events between two snapshots, in their typical order.
-fn news(before: &Snapshot, after: &Snapshot) -> Vec<(Kind, String)> {
+fn news(before: &Snapshot, after: &Snapshot) -> Vec<(EventKind, String)> {
     let mut news = Vec::new();
     let configuration = &after.loaded.news;
-    news.extend((before.loaded.news != *configuration).then(|| (Kind::Configuration, configuration.1.clone())));
-    news.extend(drains(&before.drains, &after.drains).map(|text| (Kind::Drain, text)));
-    news.extend(fitness(&before.condition, &after.condition).map(|text| (Kind::Fitness, text)));
+    news.extend((before.loaded.news != *configuration).then(|| (EventKind::Configuration, configuration.1.clone())));
+    news.extend(drains(&before.drains, &after.drains).map(|text| (EventKind::Drain, text)));
+    news.extend(fitness(&before.condition, &after.condition).map(|text| (EventKind::Fitness, text)));
     let unknown = ElectionState::default();
     for (lease, election) in &after.elections.all {
         let before = before.elections.all.get(lease).unwrap_or(&unknown);
         // Events of the main lease omit its name.
         let name = |text| if after.elections.main.as_ref() == Some(lease) { text } else { format!("{lease}: {text}") };
-        let texts = handover(before, election).into_iter().chain(lead(before, election));
-        news.extend(texts.map(|text| (Kind::Lease, name(text))));
+        let texts = handover(before, election).into_iter().chain(leadership_message(before, election));
+        news.extend(texts.map(|text| (EventKind::Lease, name(text))));
     }
     addresses(&mut news, "bound", after.served.bound.difference(&before.served.bound));
     for (key, peer) in &after.peers {
-        of_peer(&mut news, key, before.peers.get(key), peer);
+        peer_events(&mut news, key, before.peers.get(key), peer);
     }
     for (key, _) in before.peers.iter().filter(|(key, _)| !after.peers.contains_key(key)) {
-        news.push((Kind::Peer, format!("peer {key} removed")));
+        news.push((EventKind::Peer, format!("peer {key} removed")));
     }
     let remarks = &after.served.told.remarks;
     let new = remarks.iter().filter(|(vip, remark)| before.served.told.remarks.get(vip) != Some(remark));
-    news.extend(new.map(|(vip, remark)| (Kind::Address, format!("{}: {remark}", vip.address()))));
+    news.extend(new.map(|(vip, remark)| (EventKind::Address, format!("{}: {remark}", vip.address()))));
     addresses(&mut news, "unbound", before.served.bound.difference(&after.served.bound));
     news
 }
@@ -145,7 +145,7 @@ fn handover(before: &ElectionState, after: &ElectionState) -> Option<String> {
     to.map(|to| format!("offered the lease to {to}"))
 }
 
-pub(crate) fn lead(before: &ElectionState, after: &ElectionState) -> Option<String> {
+pub(crate) fn leadership_message(before: &ElectionState, after: &ElectionState) -> Option<String> {
     let History { taken_from, lost, .. } = &after.history;
     match (&before.leadership, &after.leadership) {
         (Leadership::Held { term: former, .. }, Leadership::Held { term, .. }) if former == term => None,
@@ -170,9 +170,9 @@ pub(crate) fn lead(before: &ElectionState, after: &ElectionState) -> Option<Stri
     }
 }
 
-fn addresses<'a>(news: &mut Vec<(Kind, String)>, what: &str, vips: impl Iterator<Item = &'a Vip>) {
+fn addresses<'a>(news: &mut Vec<(EventKind, String)>, what: &str, vips: impl Iterator<Item = &'a Vip>) {
     let vips: Vec<String> = vips.map(|vip| vip.address().to_string()).collect();
-    news.extend(listed(&vips).map(|vips| (Kind::Address, format!("{what} {vips}"))));
+    news.extend(summarize(&vips).map(|vips| (EventKind::Address, format!("{what} {vips}"))));
 }
 
 /// The session-down and session-up messages. Both can occur between two snapshots.
@@ -188,27 +188,30 @@ pub(crate) fn session(
     (down, is_up.then(|| format!("the session with {key} {what}")))
 }
 
-fn of_peer(news: &mut Vec<(Kind, String)>, key: &PeerKey, before: Option<&PeerStatus>, after: &PeerStatus) {
+fn peer_events(news: &mut Vec<(EventKind, String)>, key: &PeerKey, before: Option<&PeerStatus>, after: &PeerStatus) {
     let (down, up) = session(key, before, after);
     let is_down = down.is_some();
-    news.extend(down.into_iter().chain(up).map(|text| (Kind::Peer, text)));
+    news.extend(down.into_iter().chain(up).map(|text| (EventKind::Peer, text)));
     // The routes in `of` that are missing from `not`.
     let routes = |of: Option<&PeerStatus>, not: Option<&PeerStatus>| -> Vec<String> {
         let has = |peer: Option<&PeerStatus>, route| peer.is_some_and(|peer| peer.announced.contains_key(route));
         let all = of.into_iter().flat_map(|peer| peer.announced.keys());
         all.filter(|route| !has(not, *route)).map(IpNetwork::to_string).collect()
     };
-    news.extend(listed(&routes(Some(after), before)).map(|told| (Kind::Route, format!("announced {told} to {key}"))));
+    news.extend(
+        summarize(&routes(Some(after), before))
+            .map(|messages| (EventKind::Route, format!("announced {messages} to {key}"))),
+    );
     // A session-down event already implies the withdrawals.
     let withdrawn = if is_down { Vec::new() } else { routes(before, Some(after)) };
-    news.extend(listed(&withdrawn).map(|routes| (Kind::Route, format!("withdrew {routes} from {key}"))));
+    news.extend(summarize(&withdrawn).map(|routes| (EventKind::Route, format!("withdrew {routes} from {key}"))));
 }
 
 /// Lists a few items, or summarizes many. `None` if there are none.
-fn listed(items: &[String]) -> Option<String> {
+fn summarize(items: &[String]) -> Option<String> {
     match items {
         [] => None,
-        few if few.len() <= LISTED => Some(few.join(", ")),
+        few if few.len() <= MAX_LISTED => Some(few.join(", ")),
         [first, more @ ..] => Some(format!("{first} and {} more", more.len())),
     }
 }
@@ -270,7 +273,7 @@ mod tests {
         Snapshot { peers: [(key(), session)].into(), ..Snapshot::empty(at(0)) }
     }
 
-    fn told(before: &Snapshot, after: &Snapshot) -> Vec<String> {
+    fn messages(before: &Snapshot, after: &Snapshot) -> Vec<String> {
         news(before, after).into_iter().map(|(_, text)| text).collect()
     }
 
@@ -282,10 +285,10 @@ mod tests {
         assert_eq!(
             news(&follower(Some("n2")), &after),
             [
-                (Kind::Lease, "became the leader, term 7".to_owned()),
-                (Kind::Address, "bound 192.0.2.1".to_owned()),
-                (Kind::Peer, "the session with 10.77.0.1:179 came up".to_owned()),
-                (Kind::Route, "announced 192.0.2.1/32 to 10.77.0.1:179".to_owned()),
+                (EventKind::Lease, "became the leader, term 7".to_owned()),
+                (EventKind::Address, "bound 192.0.2.1".to_owned()),
+                (EventKind::Peer, "the session with 10.77.0.1:179 came up".to_owned()),
+                (EventKind::Route, "announced 192.0.2.1/32 to 10.77.0.1:179".to_owned()),
             ]
         );
         assert_eq!(news(&after, &after), []);
@@ -294,12 +297,12 @@ mod tests {
     #[test]
     fn who_holds_the_lease_is_told_when_it_changes() {
         let held = |term| elected(holds(term, None), History::default());
-        assert_eq!(told(&held(7), &held(9)), ["became the leader, term 9"]);
-        assert_eq!(told(&held(7), &follower(Some("n2"))), ["lost the lease: n2 holds it"]);
-        assert_eq!(told(&held(7), &follower(None)), ["lost the lease: no known leader"]);
-        assert_eq!(told(&follower(None), &follower(Some("n2"))), ["n2 holds the lease"]);
-        assert_eq!(told(&follower(Some("n2")), &follower(None)), ["the lease has no known holder"]);
-        assert_eq!(told(&follower(None), &follower(None)), Vec::<String>::new());
+        assert_eq!(messages(&held(7), &held(9)), ["became the leader, term 9"]);
+        assert_eq!(messages(&held(7), &follower(Some("n2"))), ["lost the lease: n2 holds it"]);
+        assert_eq!(messages(&held(7), &follower(None)), ["lost the lease: no known leader"]);
+        assert_eq!(messages(&follower(None), &follower(Some("n2"))), ["n2 holds the lease"]);
+        assert_eq!(messages(&follower(Some("n2")), &follower(None)), ["the lease has no known holder"]);
+        assert_eq!(messages(&follower(None), &follower(None)), Vec::<String>::new());
     }
 
     #[test]
@@ -308,20 +311,20 @@ mod tests {
         before.elections.all.insert(ObjectName::new("kube-system", "other"), ElectionState::default());
         let election = ElectionState { leadership: holds(8, None), ..ElectionState::default() };
         after.elections.all.insert(ObjectName::new("kube-system", "other"), election);
-        assert_eq!(told(&before, &after), ["kube-system/other: became the leader, term 8"]);
+        assert_eq!(messages(&before, &after), ["kube-system/other: became the leader, term 8"]);
     }
 
     #[test]
     fn a_handover_is_told_step_by_step() {
         let n2 = || Some("n2".to_owned());
-        let scenes = [
+        let snapshots = [
             elected(follows(Some("n3")), History::default()),
             elected(holds(7, None), History { taken_from: Some("n3".to_owned()), ..History::default() }),
             elected(holds(7, None), History { offered_to: n2(), ..History::default() }),
             elected(holds(7, Some("n2")), History::default()),
             elected(follows(Some("n2")), History { lost: Some("n2 speaks now".to_owned()), ..History::default() }),
         ];
-        let news: Vec<String> = scenes.windows(2).flat_map(|pair| told(&pair[0], &pair[1])).collect();
+        let news: Vec<String> = snapshots.windows(2).flat_map(|pair| messages(&pair[0], &pair[1])).collect();
         let expected = [
             "became the leader, term 7: handover from n3",
             "offered the lease to n2",
@@ -334,14 +337,14 @@ mod tests {
     #[test]
     fn a_session_takes_its_routes_with_it() {
         let (up, down) = (session(1, None, &[1]), session(1, Some("reset"), &[]));
-        assert_eq!(told(&with(up.clone()), &with(down)), ["the session with 10.77.0.1:179 went down: reset"]);
+        assert_eq!(messages(&with(up.clone()), &with(down)), ["the session with 10.77.0.1:179 went down: reset"]);
         // Down and up again before anybody looked.
         assert_eq!(
-            told(&with(up.clone()), &with(session(2, Some("reset"), &[1]))),
+            messages(&with(up.clone()), &with(session(2, Some("reset"), &[1]))),
             ["the session with 10.77.0.1:179 went down: reset", "the session with 10.77.0.1:179 came up"]
         );
         let withdrawn = session(1, None, &[]);
-        assert_eq!(told(&with(up), &with(withdrawn)), ["withdrew 192.0.2.1/32 from 10.77.0.1:179"]);
+        assert_eq!(messages(&with(up), &with(withdrawn)), ["withdrew 192.0.2.1/32 from 10.77.0.1:179"]);
     }
 
     #[test]
@@ -351,8 +354,8 @@ mod tests {
             snapshot.served.bound = (1..=count).map(vip).collect();
             snapshot
         };
-        assert_eq!(told(&bound(0), &bound(3)), ["bound 192.0.2.1, 192.0.2.2, 192.0.2.3"]);
-        assert_eq!(told(&bound(4), &bound(0)), ["unbound 192.0.2.1 and 3 more"]);
+        assert_eq!(messages(&bound(0), &bound(3)), ["bound 192.0.2.1, 192.0.2.2, 192.0.2.3"]);
+        assert_eq!(messages(&bound(4), &bound(0)), ["unbound 192.0.2.1 and 3 more"]);
     }
 
     #[test]
@@ -362,11 +365,14 @@ mod tests {
             ..Snapshot::empty(at(0))
         };
         let unknown = Snapshot::empty(at(0));
-        assert_eq!(told(&unknown, &snapshot(Fitness::Fit, "")), ["this node is healthy"]);
-        assert_eq!(told(&unknown, &snapshot(Fitness::Unfit, "503")), ["this node is unhealthy: 503"]);
-        assert_eq!(told(&snapshot(Fitness::Unfit, "503"), &snapshot(Fitness::Unfit, "timeout")), Vec::<String>::new());
+        assert_eq!(messages(&unknown, &snapshot(Fitness::Fit, "")), ["this node is healthy"]);
+        assert_eq!(messages(&unknown, &snapshot(Fitness::Unfit, "503")), ["this node is unhealthy: 503"]);
         assert_eq!(
-            told(&snapshot(Fitness::Fit, ""), &snapshot(Fitness::Unheard, "no session is up")),
+            messages(&snapshot(Fitness::Unfit, "503"), &snapshot(Fitness::Unfit, "timeout")),
+            Vec::<String>::new()
+        );
+        assert_eq!(
+            messages(&snapshot(Fitness::Fit, ""), &snapshot(Fitness::Unheard, "no session is up")),
             ["this node is degraded and yields to any healthy node: no session is up"]
         );
     }
@@ -377,10 +383,10 @@ mod tests {
             drains: Drains { by_hand, cordoned, since: Some(at(0)), is_carried_out: false },
             ..Snapshot::empty(at(0))
         };
-        let (none, hand) = (snapshot(None, false), snapshot(Some(Hand { persistent: false }), false));
-        assert_eq!(told(&none, &hand), ["drained manually"]);
-        assert_eq!(told(&hand, &snapshot(Some(Hand { persistent: true }), true)), Vec::<String>::new());
-        assert_eq!(told(&none, &snapshot(None, true)), ["drained because the node is cordoned"]);
-        assert_eq!(told(&hand, &none), ["undrained"]);
+        let (none, manual) = (snapshot(None, false), snapshot(Some(Hand { persistent: false }), false));
+        assert_eq!(messages(&none, &manual), ["drained manually"]);
+        assert_eq!(messages(&manual, &snapshot(Some(Hand { persistent: true }), true)), Vec::<String>::new());
+        assert_eq!(messages(&none, &snapshot(None, true)), ["drained because the node is cordoned"]);
+        assert_eq!(messages(&manual, &none), ["undrained"]);
     }
 }

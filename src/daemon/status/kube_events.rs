@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::base::vip::{Fitness, ObjectName, Vip};
-use crate::daemon::status::history::{fitness, lead, session};
+use crate::daemon::status::history::{fitness, leadership_message, session};
 use crate::daemon::status::snapshot::Snapshot;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::ownership::election::Leadership;
@@ -38,20 +38,20 @@ enum Topic {
 pub(crate) struct EventRecorder {
     node: String,
     out: mpsc::Sender<Notice>,
-    windows: Windows,
+    limiter: RateLimiter,
 }
 
 impl EventRecorder {
     pub(crate) fn new(node: String, out: mpsc::Sender<Notice>) -> Self {
-        Self { node, out, windows: Windows::default() }
+        Self { node, out, limiter: RateLimiter::default() }
     }
 
     /// Sends new Events, and deferred ones that are due.
-    pub(crate) fn see(&mut self, before: &Snapshot, after: &Snapshot) {
+    pub(crate) fn record(&mut self, before: &Snapshot, after: &Snapshot) {
         let at = now();
-        let mut due = self.windows.over(at);
+        let mut due = self.limiter.take_due(at);
         let news = notices(before, after, &self.node);
-        due.extend(news.into_iter().filter_map(|(topic, notice)| self.windows.hear(at, topic, notice)));
+        due.extend(news.into_iter().filter_map(|(topic, notice)| self.limiter.admit(at, topic, notice)));
         let occasion = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default();
         for notice in due {
             // Drop the Event if the queue is full. The change is also logged.
@@ -61,7 +61,7 @@ impl EventRecorder {
 
     /// When the next deferred Event is due.
     pub(crate) fn next(&self) -> Option<Instant> {
-        self.windows.0.values().filter_map(|window| Some(window.last.as_ref()?.0)).min()
+        self.limiter.0.values().filter_map(|window| Some(window.last.as_ref()?.0)).min()
     }
 }
 
@@ -80,7 +80,7 @@ fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notic
         let (namespace, name) = lease.parts();
         let about = Subject::lease(namespace, name, &election.history.uid);
         let notice = |text| Notice { is_warning: is_lost, ..Notice::normal(about, "LeaderElection", text) };
-        let text = lead(before, election).map(|text| format!("{node}: {text}"));
+        let text = leadership_message(before, election).map(|text| format!("{node}: {text}"));
         notices.extend(text.map(|text| (Topic::Lease(lease.clone()), notice(text))));
     }
     let about = || Subject::node(node);
@@ -117,7 +117,7 @@ fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notic
 
 /// The rate limit state of each topic.
 #[derive(Debug, Default)]
-struct Windows(BTreeMap<Topic, Window>);
+struct RateLimiter(BTreeMap<Topic, Window>);
 
 #[derive(Debug)]
 struct Window {
@@ -127,9 +127,9 @@ struct Window {
     last: Option<(Instant, Notice)>,
 }
 
-impl Windows {
+impl RateLimiter {
     /// Returns the notice if the rate limit allows it, and defers it otherwise.
-    fn hear(&mut self, at: Instant, topic: Topic, notice: Notice) -> Option<Notice> {
+    fn admit(&mut self, at: Instant, topic: Topic, notice: Notice) -> Option<Notice> {
         let window = self.0.entry(topic).or_insert(Window { end: at + WINDOW, count: 0, last: None });
         window.count += 1;
         if window.count <= BURST {
@@ -140,16 +140,16 @@ impl Windows {
     }
 
     /// Returns the deferred notices that are due, and removes expired windows.
-    fn over(&mut self, at: Instant) -> Vec<Notice> {
-        let mut told = Vec::new();
+    fn take_due(&mut self, at: Instant) -> Vec<Notice> {
+        let mut sent = Vec::new();
         self.0.retain(|_, Window { end, count, last }| {
             if let Some((_, notice)) = last.take_if(|(due, _)| at >= *due) {
                 let text = format!("{} ({count} similar events in ten minutes)", notice.text);
-                told.push(Notice { text, ..notice });
+                sent.push(Notice { text, ..notice });
             }
             at < *end
         });
-        told
+        sent
     }
 }
 
@@ -174,16 +174,16 @@ mod tests {
         };
         let follows = |holder: &str| Leadership::Follower { holder: Some(holder.to_owned()), standby_until: None };
         let held = |successor| Leadership::Held { until: at(9), term: 7, prepend: 0, successor };
-        let told = |before, after| -> Vec<Notice> {
+        let sent = |before, after| -> Vec<Notice> {
             notices(&snapshot(before), &snapshot(after), "n1").into_iter().map(|(_, notice)| notice).collect()
         };
-        assert_eq!(told(follows("n2"), follows("n3")), []);
+        assert_eq!(sent(follows("n2"), follows("n3")), []);
         let about = || Subject::lease("kube-system", "lock", "u");
         let became = Notice::normal(about(), "LeaderElection", "n1: became the leader, term 7".to_owned());
-        assert_eq!(told(follows("n2"), held(None)), [became]);
+        assert_eq!(sent(follows("n2"), held(None)), [became]);
         let lost = Notice::warning(about(), "LeaderElection", "n1: lost the lease: n2 holds it".to_owned());
-        assert_eq!(told(held(None), follows("n2")), [lost]);
-        assert_eq!(told(held(Some("n2".to_owned())), follows("n2")), []);
+        assert_eq!(sent(held(None), follows("n2")), [lost]);
+        assert_eq!(sent(held(Some("n2".to_owned())), follows("n2")), []);
     }
 
     #[test]
@@ -200,16 +200,16 @@ mod tests {
     #[test]
     fn what_flaps_is_no_flood() {
         let notice = |n: u64| Notice::normal(Subject::node("n1"), "Fit", n.to_string());
-        let mut windows = Windows::default();
-        let told = (0..9).filter_map(|n| windows.hear(at(n), Topic::Fitness, notice(n))).collect::<Vec<_>>();
-        assert_eq!(told, (0..5).map(notice).collect::<Vec<_>>());
-        assert_eq!(windows.over(at(37)), []);
+        let mut limiter = RateLimiter::default();
+        let sent = (0..9).filter_map(|n| limiter.admit(at(n), Topic::Fitness, notice(n))).collect::<Vec<_>>();
+        assert_eq!(sent, (0..5).map(notice).collect::<Vec<_>>());
+        assert_eq!(limiter.take_due(at(37)), []);
         let last = |n, count| Notice { text: format!("{n} ({count} similar events in ten minutes)"), ..notice(n) };
-        assert_eq!(windows.over(at(38)), [last(8, 9)]);
-        assert_eq!(windows.hear(at(590), Topic::Fitness, notice(9)), None);
-        assert_eq!(windows.over(at(599)), []);
-        assert_eq!(windows.over(at(600)), [last(9, 10)]);
-        assert_eq!(windows.hear(at(601), Topic::Fitness, notice(10)), Some(notice(10)));
-        assert_eq!(windows.over(at(1201)), []);
+        assert_eq!(limiter.take_due(at(38)), [last(8, 9)]);
+        assert_eq!(limiter.admit(at(590), Topic::Fitness, notice(9)), None);
+        assert_eq!(limiter.take_due(at(599)), []);
+        assert_eq!(limiter.take_due(at(600)), [last(9, 10)]);
+        assert_eq!(limiter.admit(at(601), Topic::Fitness, notice(10)), Some(notice(10)));
+        assert_eq!(limiter.take_due(at(1201)), []);
     }
 }

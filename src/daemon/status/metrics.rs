@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, Result, TextEncoder};
 
 use super::document::{BUILD, Balancer, BalancerServer, Counts, Leadership, Peer, Role, Status, Vip};
-use super::events::Kind;
+use super::events::EventKind;
 use super::extras::Extras;
 use super::failover::{Detection, Document, Failover};
 use super::process;
@@ -25,23 +25,28 @@ pub fn render(status: &Status) -> String {
 
 /// Like [`render`], with the state of failover and of optional features.
 pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> String {
-    let page = Page(Registry::new());
-    failover.iter().for_each(|failover| of_failover(&page, failover));
-    of_extras(&page, extras);
-    process::add(&page);
+    let scrape = Scrape(Registry::new());
+    failover.iter().for_each(|failover| add_failover(&scrape, failover));
+    add_features(&scrape, extras);
+    process::add(&scrape);
     let dropped = [(vec![], total(crate::daemon::telemetry::dropped_lines()))];
-    page.counter("vipcast_log_lines_dropped_total", "Log lines dropped because stderr was not writable.", &[], dropped);
-    of_node(&page, status);
+    scrape.counter(
+        "vipcast_log_lines_dropped_total",
+        "Log lines dropped because stderr was not writable.",
+        &[],
+        dropped,
+    );
+    add_node(&scrape, status);
     let mut leases: Vec<&Leadership> = status.leadership.iter().chain(&status.other_leases).collect();
     // Held leases come first, because only the leader reports the term.
     leases.sort_by_key(|lease| lease.role != Role::Holder);
     leases.truncate(MAX_SERIES);
-    of_leases(&page, &leases, &status.node);
-    of_vips(&page, &status.vips);
-    of_balancers(&page, &status.balancers);
-    of_peers(&page, &status.peers);
+    add_leases(&scrape, &leases, &status.node);
+    add_vips(&scrape, &status.vips);
+    add_balancers(&scrape, &status.balancers);
+    add_peers(&scrape, &status.peers);
     // Include the metrics that are recorded directly in the global registry.
-    let all = [page.0.gather(), prometheus::gather()].concat();
+    let all = [scrape.0.gather(), prometheus::gather()].concat();
     TextEncoder::new().encode_to_string(&all).unwrap_or_default()
 }
 
@@ -49,9 +54,9 @@ pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> S
 type Sample = (Vec<String>, f64);
 
 /// The metrics of one scrape.
-pub(super) struct Page(Registry);
+pub(super) struct Scrape(Registry);
 
-impl Page {
+impl Scrape {
     pub(super) fn gauge(&self, name: &str, help: &str, labels: &[&str], samples: impl IntoIterator<Item = Sample>) {
         let gauge = GaugeVec::new(Opts::new(name, help), labels).and_then(|gauge| {
             for (labels, value) in samples {
@@ -61,7 +66,7 @@ impl Page {
             }
             self.0.register(Box::new(gauge))
         });
-        complain(name, gauge);
+        log_failure(name, gauge);
     }
 
     pub(super) fn counter(&self, name: &str, help: &str, labels: &[&str], samples: impl IntoIterator<Item = Sample>) {
@@ -69,7 +74,7 @@ impl Page {
             samples.into_iter().for_each(|(labels, value)| counter.with_label_values(&labels).inc_by(value));
             self.0.register(Box::new(counter))
         });
-        complain(name, counter);
+        log_failure(name, counter);
     }
 
     /// Adds a gauge without labels.
@@ -79,57 +84,66 @@ impl Page {
 }
 
 /// Logs a registration error. Metric names are static, so it indicates a bug.
-fn complain(name: &str, made: Result<()>) {
-    if let Err(error) = made {
+fn log_failure(name: &str, result: Result<()>) {
+    if let Err(error) = result {
         tracing::error!(purpose = name, reason = %error, event = "metric_failed", "failed to register a metric; please report this bug");
     }
 }
 
-fn of_node(page: &Page, status: &Status) {
+fn add_node(scrape: &Scrape, status: &Status) {
     let Status { vipcast, node, fitness, drain, configuration, services, event_counts, netlink_failures, .. } = status;
     let build = [vipcast.as_str(), BUILD, node].map(str::to_owned).to_vec();
-    page.gauge("kube_vip_build_info", "Version and build information.", &["version", "build", "node"], [(build, 1.0)]);
+    scrape.gauge(
+        "kube_vip_build_info",
+        "Version and build information.",
+        &["version", "build", "node"],
+        [(build, 1.0)],
+    );
     let state = (vec![fitness.state.clone()], 1.0);
-    page.gauge("vipcast_node_state", "1 for the node's current health state.", &["state"], [state]);
-    page.one("vipcast_node_drained", "Whether this node is drained or draining.", yes(drain.drained));
-    let refused = yes(configuration.refused.is_some());
-    page.one("vipcast_configuration_refused", "Whether the last configuration reload failed.", refused);
+    scrape.gauge("vipcast_node_state", "1 for the node's current health state.", &["state"], [state]);
+    scrape.one("vipcast_node_drained", "Whether this node is drained or draining.", flag(drain.drained));
+    let refused = flag(configuration.refused.is_some());
+    scrape.one("vipcast_configuration_refused", "Whether the last configuration reload failed.", refused);
     let refused = services.iter().filter(|service| !service.refused.is_empty()).count();
-    page.one("vipcast_services_refused", "Number of Services with a rejected address or setting.", count(refused));
+    scrape.one("vipcast_services_refused", "Number of Services with a rejected address or setting.", count(refused));
     // Export zeros from the start, so that the first event of each kind shows as an increase.
-    let number = |kind: Kind| total(event_counts.get(&kind).copied().unwrap_or_default());
-    let events = Kind::ALL.map(|kind| (vec![kind.name().to_owned()], number(kind)));
+    let number = |kind: EventKind| total(event_counts.get(&kind).copied().unwrap_or_default());
+    let events = EventKind::ALL.map(|kind| (vec![kind.name().to_owned()], number(kind)));
     let failures = [(vec![], total(*netlink_failures))];
-    page.counter("vipcast_netlink_failures_total", "Number of failed netlink requests.", &[], failures);
-    page.counter("vipcast_events_total", "Number of status events, by kind.", &["kind"], events);
+    scrape.counter("vipcast_netlink_failures_total", "Number of failed netlink requests.", &[], failures);
+    scrape.counter("vipcast_events_total", "Number of status events, by kind.", &["kind"], events);
 }
 
-fn of_failover(page: &Page, failover: &Failover) {
+fn add_failover(scrape: &Scrape, failover: &Failover) {
     let is_slow = failover.leases > 0 && failover.mode == Detection::LeaseTimer && failover.heartbeats;
     let help = "Whether this node holds a lease that no successor monitors, although heartbeats are on.";
-    page.one("vipcast_failover_degraded", help, yes(is_slow));
+    scrape.one("vipcast_failover_degraded", help, flag(is_slow));
     let help = "Number of nodes that monitor this node by heartbeats.";
-    page.one("vipcast_failover_successors", help, count(failover.successors.len()));
-    page.one("vipcast_holdover", "Whether this node serves addresses without a valid lease.", yes(failover.holdover));
+    scrape.one("vipcast_failover_successors", help, count(failover.successors.len()));
+    scrape.one(
+        "vipcast_holdover",
+        "Whether this node serves addresses without a valid lease.",
+        flag(failover.holdover),
+    );
     let counts = failover.counts.iter().map(|(kind, number)| (vec![kind.clone()], total(*number)));
-    page.counter("vipcast_failover_events_total", "Number of failover events, by kind.", &["kind"], counts);
+    scrape.counter("vipcast_failover_events_total", "Number of failover events, by kind.", &["kind"], counts);
 }
 
-fn of_extras(page: &Page, Extras { priority, hooks, service_features, .. }: &Extras) {
-    service_features.iter().for_each(|features| of_service_features(page, features));
+fn add_features(scrape: &Scrape, Extras { priority, hooks, service_features, .. }: &Extras) {
+    service_features.iter().for_each(|features| add_service_features(scrape, features));
     if let Some(priority) = priority {
-        page.one("vipcast_node_priority", "This node's priority for the control-plane VIP.", priority.value.into());
+        scrape.one("vipcast_node_priority", "This node's priority for the control-plane VIP.", priority.value.into());
         let help = "Whether this leader is waiting to hand over to a node with a higher priority.";
-        page.one("vipcast_failback_pending", help, yes(priority.failback.is_some()));
+        scrape.one("vipcast_failback_pending", help, flag(priority.failback.is_some()));
     }
     if let Some(hooks) = hooks {
         let attempts = hooks.attempts.iter().flat_map(|(event, counts)| {
             counts.iter().map(move |(result, number)| (vec![event.clone(), result.clone()], total(*number)))
         });
         let help = "Number of attempts to run a hook, by event and result.";
-        page.counter("vipcast_hook_attempts_total", help, &["event", "result"], attempts);
-        page.one("vipcast_hooks_pending", "Number of hooks that are running or waiting.", count(hooks.pending));
-        page.one(
+        scrape.counter("vipcast_hook_attempts_total", help, &["event", "result"], attempts);
+        scrape.one("vipcast_hooks_pending", "Number of hooks that are running or waiting.", count(hooks.pending));
+        scrape.one(
             "vipcast_hooks_failing",
             "Number of VIPs whose hook failed at its last attempt.",
             count(hooks.failing.len()),
@@ -137,24 +151,24 @@ fn of_extras(page: &Page, Extras { priority, hooks, service_features, .. }: &Ext
     }
 }
 
-fn of_service_features(page: &Page, features: &ServiceFeatures) {
+fn add_service_features(scrape: &Scrape, features: &ServiceFeatures) {
     let pods = features.egress.iter().take(MAX_SERIES).map(|one| {
         (vec![one.service.clone(), one.address.clone().unwrap_or_default(), one.state.clone()], count(one.pods))
     });
     let help = "Number of pods whose egress this node handles, by Service, address and state.";
-    page.gauge("vipcast_egress_pods", help, &["service", "address", "state"], pods);
-    page.one(
+    scrape.gauge("vipcast_egress_pods", help, &["service", "address", "state"], pods);
+    scrape.one(
         "vipcast_service_vlans",
         "Number of requested VLAN interfaces that this node has.",
         count(features.vlans.len()),
     );
     let help = "Number of problems with egress, VLANs and conntrack flushes on this node.";
-    page.one("vipcast_service_feature_problems", help, count(features.problems.len()));
+    scrape.one("vipcast_service_feature_problems", help, count(features.problems.len()));
     let (help, deleted) = ("Number of stale conntrack entries deleted.", total(features.conntrack_entries_deleted));
-    page.counter("vipcast_conntrack_entries_deleted_total", help, &[], [(vec![], deleted)]);
+    scrape.counter("vipcast_conntrack_entries_deleted_total", help, &[], [(vec![], deleted)]);
 }
 
-fn of_balancers(page: &Page, balancers: &[Balancer]) {
+fn add_balancers(scrape: &Scrape, balancers: &[Balancer]) {
     let labels = ["port", "server"];
     let all = |value: fn(&BalancerServer) -> f64| {
         let of = move |balancer: &Balancer| {
@@ -164,32 +178,37 @@ fn of_balancers(page: &Page, balancers: &[Balancer]) {
         };
         balancers.iter().flat_map(of).collect::<Vec<_>>()
     };
-    page.gauge(
+    scrape.gauge(
         "vipcast_balancer_server_ready",
         "Whether the backend is ready for connections.",
         &labels,
-        all(|one| yes(one.ready)),
+        all(|one| flag(one.ready)),
     );
-    page.gauge("vipcast_balancer_connections", "Open connections to the backend.", &labels, all(|one| total(one.open)));
+    scrape.gauge(
+        "vipcast_balancer_connections",
+        "Open connections to the backend.",
+        &labels,
+        all(|one| total(one.open)),
+    );
     let help = "Total connections forwarded to the backend.";
-    page.counter("vipcast_balancer_connections_total", help, &labels, all(|one| total(one.total)));
+    scrape.counter("vipcast_balancer_connections_total", help, &labels, all(|one| total(one.total)));
     let help = "Failed connection attempts to the backend.";
-    page.counter("vipcast_balancer_failures_total", help, &labels, all(|one| total(one.failures)));
+    scrape.counter("vipcast_balancer_failures_total", help, &labels, all(|one| total(one.failures)));
 }
 
-fn of_leases(page: &Page, leases: &[&Leadership], node: &str) {
+fn add_leases(scrape: &Scrape, leases: &[&Leadership], node: &str) {
     // kube-vip leaves the namespace out.
     let name = |lease: &Leadership| lease.lease.rsplit('/').next().unwrap_or_default().to_owned();
-    let held = leases.iter().map(|lease| (vec![node.to_owned(), name(lease)], yes(lease.role == Role::Holder)));
-    page.gauge("kube_vip_is_leader", "Whether this node holds the lease.", &["node", "lease_name"], held);
+    let held = leases.iter().map(|lease| (vec![node.to_owned(), name(lease)], flag(lease.role == Role::Holder)));
+    scrape.gauge("kube_vip_is_leader", "Whether this node holds the lease.", &["node", "lease_name"], held);
     let changes = leases.iter().map(|lease| (vec![name(lease)], total(lease.changes)));
     let help = "Number of leader changes observed.";
-    page.counter("kube_vip_leader_election_transitions_total", help, &["lease_name"], changes);
+    scrape.counter("kube_vip_leader_election_transitions_total", help, &["lease_name"], changes);
     let handovers = leases.iter().map(|lease| (vec![lease.lease.clone()], total(lease.handovers)));
     let help = "Number of times this node acquired the lease by handover.";
-    page.counter("vipcast_lease_handovers_total", help, &["lease"], handovers);
+    scrape.counter("vipcast_lease_handovers_total", help, &["lease"], handovers);
     let holders = leases.iter().filter_map(|lease| Some((vec![lease.lease.clone(), lease.holder.clone()?], 1.0)));
-    page.gauge(
+    scrape.gauge(
         "vipcast_lease_holder",
         "The current lease holder, as seen by this node.",
         &["lease", "holder"],
@@ -197,7 +216,7 @@ fn of_leases(page: &Page, leases: &[&Leadership], node: &str) {
     );
     let gauge = |name: &str, help: &str, value: fn(&Leadership) -> Option<f64>| {
         let samples = leases.iter().filter_map(|lease| Some((vec![lease.lease.clone()], value(lease)?)));
-        page.gauge(name, help, &["lease"], samples);
+        scrape.gauge(name, help, &["lease"], samples);
     };
     gauge("vipcast_lease_term", "The current term, reported by the leader.", |lease| lease.term.map(total));
     gauge("vipcast_lease_fit_others", "Number of other healthy candidates for the lease.", |lease| {
@@ -211,7 +230,7 @@ fn of_leases(page: &Page, leases: &[&Leadership], node: &str) {
     });
 }
 
-fn of_vips(page: &Page, vips: &[Vip]) {
+fn add_vips(scrape: &Scrape, vips: &[Vip]) {
     let state =
         |state: &str, is: fn(&Vip) -> bool| (vec![state.to_owned()], count(vips.iter().filter(|vip| is(vip)).count()));
     let states = [
@@ -221,72 +240,72 @@ fn of_vips(page: &Page, vips: &[Vip]) {
         state("incomplete", Vip::is_incomplete),
     ];
     let help = "Number of VIPs on this node, by state.";
-    page.gauge("vipcast_virtual_ips", help, &["state"], states);
+    scrape.gauge("vipcast_virtual_ips", help, &["state"], states);
     let shown = || vips.iter().take(MAX_SERIES);
-    let told = shown().flat_map(|vip| {
+    let announced = shown().flat_map(|vip| {
         let to = |to: &super::document::Announced| (vec![vip.address.clone(), to.peer.clone()], to.since.seconds_ago);
         vip.announced_to.iter().map(to).collect::<Vec<_>>()
     });
     let help = "Seconds for which this node has announced the VIP to a peer or LAN.";
-    page.gauge("vipcast_virtual_ip_announced_seconds", help, &["address", "to"], told);
-    let incomplete = shown().filter(|vip| vip.wanted).map(|vip| (vec![vip.address.clone()], yes(vip.is_incomplete())));
+    scrape.gauge("vipcast_virtual_ip_announced_seconds", help, &["address", "to"], announced);
+    let incomplete = shown().filter(|vip| vip.wanted).map(|vip| (vec![vip.address.clone()], flag(vip.is_incomplete())));
     let help = "Whether a VIP that this node should announce is missing from a peer or LAN.";
-    page.gauge("vipcast_virtual_ip_incomplete", help, &["address"], incomplete);
+    scrape.gauge("vipcast_virtual_ip_incomplete", help, &["address"], incomplete);
     // Not all nodes know a Service's VIP, so only those that should announce it report it.
     let known = shown().filter(|vip| vip.wanted || vip.services.is_empty());
-    let served = known.map(|vip| (vec![vip.address.clone()], yes(vip.is_served())));
+    let served = known.map(|vip| (vec![vip.address.clone()], flag(vip.is_served())));
     let help = "Whether this node announces the VIP. 0 on all nodes is an outage.";
-    page.gauge("vipcast_virtual_ip_served", help, &["address"], served);
+    scrape.gauge("vipcast_virtual_ip_served", help, &["address"], served);
     // Control-plane VIPs are few, so a frequently changing label is affordable.
     let of_control_plane = vips.iter().filter(|vip| vip.services.is_empty());
     let why_not = of_control_plane.filter_map(|vip| Some((vec![vip.address.clone(), vip.why_not.clone()?], 1.0)));
     let help = "The reason why this node does not fully announce a control-plane VIP.";
-    page.gauge("vipcast_virtual_ip_why_not", help, &["address", "reason"], why_not);
+    scrape.gauge("vipcast_virtual_ip_why_not", help, &["address", "reason"], why_not);
     let services: BTreeSet<&String> = vips.iter().filter(|vip| vip.wanted).flat_map(|vip| &vip.services).collect();
     let mut served = BTreeMap::<String, f64>::new();
     for service in services {
         *served.entry(service.split('/').next().unwrap_or_default().to_owned()).or_default() += 1.0;
     }
     let served = served.into_iter().map(|(namespace, count)| (vec![namespace], count));
-    page.gauge("kube_vip_active_services", "Number of Services that this node serves.", &["namespace"], served);
+    scrape.gauge("kube_vip_active_services", "Number of Services that this node serves.", &["namespace"], served);
 }
 
-fn of_peers(page: &Page, peers: &[Peer]) {
+fn add_peers(scrape: &Scrape, peers: &[Peer]) {
     let states = peers.iter().flat_map(|peer| {
         let all = PREFIXES.into_iter().flat_map(|prefix| STATES.map(|state| (prefix, state)));
         all.map(|(prefix, state)| {
-            (vec![format!("{prefix}{state}"), peer.peer.clone()], yes(peer.state.eq_ignore_ascii_case(state)))
+            (vec![format!("{prefix}{state}"), peer.peer.clone()], flag(peer.state.eq_ignore_ascii_case(state)))
         })
     });
     let help = "1 for the current state of the BGP session.";
-    page.gauge("kube_vip_manager_bgp_session_info", help, &["state", "peer"], states);
+    scrape.gauge("kube_vip_manager_bgp_session_info", help, &["state", "peer"], states);
     let names = peers.iter().filter_map(|peer| Some((vec![peer.peer.clone(), peer.description.clone()?], 1.0)));
-    page.gauge("vipcast_bgp_peer_info", "The configured description of the peer.", &["peer", "description"], names);
+    scrape.gauge("vipcast_bgp_peer_info", "The configured description of the peer.", &["peer", "description"], names);
     let each = |value: fn(&Peer) -> Option<f64>| {
         peers.iter().filter_map(move |peer| Some((vec![peer.peer.clone()], value(peer)?)))
     };
     let up = each(|peer| Some(total(peer.times_up)));
-    page.counter("vipcast_bgp_sessions_total", "Number of times the BGP session was established.", &["peer"], up);
+    scrape.counter("vipcast_bgp_sessions_total", "Number of times the BGP session was established.", &["peer"], up);
     let routes = each(|peer| Some(count(peer.announced.len())));
-    page.gauge("vipcast_bgp_routes", "Number of routes advertised to the peer.", &["peer"], routes);
+    scrape.gauge("vipcast_bgp_routes", "Number of routes advertised to the peer.", &["peer"], routes);
     let left = each(|peer| {
         let hold = peer.hold_time_seconds.filter(|seconds| *seconds > 0)?;
         Some((total(hold) - peer.heard.as_ref()?.seconds_ago).max(0.0))
     });
-    page.gauge("vipcast_bgp_hold_left_seconds", "Seconds until the hold timer expires.", &["peer"], left);
-    let is_up = each(|peer| Some(yes(peer.bfd.as_ref()?.state == "Up")));
-    page.gauge("vipcast_bfd_up", "Whether the BFD session is up.", &["peer"], is_up);
+    scrape.gauge("vipcast_bgp_hold_left_seconds", "Seconds until the hold timer expires.", &["peer"], left);
+    let is_up = each(|peer| Some(flag(peer.bfd.as_ref()?.state == "Up")));
+    scrape.gauge("vipcast_bfd_up", "Whether the BFD session is up.", &["peer"], is_up);
     let failures = each(|peer| Some(total(peer.bfd.as_ref()?.failures)));
-    page.counter("vipcast_bfd_failures_total", "Number of path failures detected by BFD.", &["peer"], failures);
-    let messages = peers.iter().flat_map(|peer| said(peer, &peer.messages));
+    scrape.counter("vipcast_bfd_failures_total", "Number of path failures detected by BFD.", &["peer"], failures);
+    let messages = peers.iter().flat_map(|peer| message_samples(peer, &peer.messages));
     let labels = ["peer", "direction", "type"];
-    page.counter("vipcast_bgp_messages_total", "Messages sent to the peer and received from it.", &labels, messages);
-    let notifications = peers.iter().flat_map(|peer| said(peer, &peer.notifications));
+    scrape.counter("vipcast_bgp_messages_total", "Messages sent to the peer and received from it.", &labels, messages);
+    let notifications = peers.iter().flat_map(|peer| message_samples(peer, &peer.notifications));
     let labels = ["peer", "direction", "code"];
-    page.counter("vipcast_bgp_notifications_total", "NOTIFICATIONs by code and subcode.", &labels, notifications);
+    scrape.counter("vipcast_bgp_notifications_total", "NOTIFICATIONs by code and subcode.", &labels, notifications);
 }
 
-fn said(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sample> {
+fn message_samples(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sample> {
     let all = [("sent", sent), ("received", received)];
     let of = |(direction, counts): (&str, &BTreeMap<String, u64>)| {
         let sample = |(what, number): (&String, &u64)| {
@@ -297,7 +316,7 @@ fn said(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sample> {
     all.into_iter().flat_map(of).collect()
 }
 
-fn yes(is: bool) -> f64 {
+fn flag(is: bool) -> f64 {
     f64::from(u8::from(is))
 }
 
@@ -340,9 +359,9 @@ mod tests {
     #[test]
     fn a_leader_without_a_heartbeat_address_is_degraded_unless_heartbeats_are_off() {
         let degraded = |(leases, heartbeats)| {
-            let page = Page(Registry::new());
-            of_failover(&page, &Failover { leases, heartbeats, address: None, ..Failover::default() });
-            let text = TextEncoder::new().encode_to_string(&page.0.gather()).unwrap();
+            let scrape = Scrape(Registry::new());
+            add_failover(&scrape, &Failover { leases, heartbeats, address: None, ..Failover::default() });
+            let text = TextEncoder::new().encode_to_string(&scrape.0.gather()).unwrap();
             text.lines().find_map(|line| line.strip_prefix("vipcast_failover_degraded ")).unwrap().to_owned()
         };
         assert_eq!([(1, true), (1, false), (0, true)].map(degraded), ["1", "0", "0"]);

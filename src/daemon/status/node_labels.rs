@@ -63,18 +63,18 @@ async fn reconcile(
     clean: watch::Sender<bool>,
 ) -> Result<(), Error> {
     let (mut timer, mut logged, mut written) = (Timer::new()?, Said::default(), None);
-    let mut nameless = BTreeSet::new();
+    let mut too_long = BTreeSet::new();
     loop {
         let asked = services.borrow_and_update().clone();
-        warn_of_long_names(&asked.verdicts, &mut nameless);
+        warn_of_long_names(&asked.verdicts, &mut too_long);
         let wanted = wanted(&served.borrow_and_update().bound, &vips.borrow_and_update(), &asked.verdicts);
-        let there = match written.take() {
+        let current = match written.take() {
             Some(written) => Ok(written),
             // An earlier process may have left some.
             None => read(&mut route, &node, &is_ours).await,
         };
-        let outcome = match there {
-            Ok(there) => write(&mut route, &node, &there, &wanted).await,
+        let outcome = match current {
+            Ok(current) => write(&mut route, &node, &current, &wanted).await,
             Err(error) => Err(error),
         };
         if let Err(error) = &outcome
@@ -83,14 +83,14 @@ async fn reconcile(
             tracing::warn!(node, reason = %error, event = "node_label_failed", "failed to update the Node labels; retrying");
         }
         publish::set(&clean, outcome.is_ok() && wanted.is_empty());
-        let again = now() + if outcome.is_ok() { RESYNC_INTERVAL } else { RETRY_INTERVAL };
+        let next_attempt = now() + if outcome.is_ok() { RESYNC_INTERVAL } else { RETRY_INTERVAL };
         written = outcome.ok().map(|()| wanted);
         tokio::select! {
             Ok(()) = served.changed() => {}
             Ok(()) = vips.changed() => {}
             Ok(()) = services.changed() => {}
             // The labels may have been removed, or the Node recreated.
-            () = timer.until(Some(again)) => written = None,
+            () = timer.until(Some(next_attempt)) => written = None,
         }
     }
 }
@@ -137,10 +137,10 @@ fn value<'a>(addresses: impl Iterator<Item = &'a IpAddr>) -> String {
     value
 }
 
-/// Patches the labels from `there` to `wanted`.
-async fn write(route: &mut Route, node: &str, there: &Labels, wanted: &Labels) -> Result<(), CallError> {
-    let gone = there.keys().filter(|name| !wanted.contains_key(*name)).map(|name| (name, None));
-    let new = wanted.iter().filter(|(name, value)| there.get(*name) != Some(value));
+/// Patches the labels from `current` to `wanted`.
+async fn write(route: &mut Route, node: &str, current: &Labels, wanted: &Labels) -> Result<(), CallError> {
+    let gone = current.keys().filter(|name| !wanted.contains_key(*name)).map(|name| (name, None));
+    let new = wanted.iter().filter(|(name, value)| current.get(*name) != Some(value));
     let changes: BTreeMap<&String, Option<&String>> =
         gone.chain(new.map(|(name, value)| (name, Some(value)))).collect();
     if changes.is_empty() {

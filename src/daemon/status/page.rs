@@ -4,7 +4,7 @@ use std::fmt::{Display, Write as _};
 
 use super::document::{Balancer, BalancerServer, Leadership, OtherNode, Peer, Service, Status, Vip, state_label};
 use super::failover::{Document, Failover};
-use super::table::{age, drain, held};
+use super::table::{age, describe_lease, drain};
 use crate::base::text::escape;
 
 const STYLE: &str = include_str!("page.css");
@@ -33,39 +33,39 @@ pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> S
         events,
         ..
     } = status;
-    let (mark, verdict) = verdict(status);
+    let (class, headline) = headline(status);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" content=\"width=device-width\">\n\
          <meta http-equiv=\"refresh\" content=\"{REFRESH_SECONDS}\">\n<title>{0}: {1}</title>\n<style>\n{STYLE}</style>\n\
-         <header class=\"{mark}\"><h1>{0}</h1><p>{1}</p></header>\n",
-        safe(node),
-        safe(&verdict)
+         <header class=\"{class}\"><h1>{0}</h1><p>{1}</p></header>\n",
+        escape_html(node),
+        escape_html(&headline)
     );
-    section(&mut page, "Virtual IPs", vips.iter().map(of_vip));
+    section(&mut page, "Virtual IPs", vips.iter().map(vip_item));
     let leases = leadership.iter().chain(other_leases);
-    section(&mut page, "Leases", leases.map(|lease| of_lease(lease, node)));
+    section(&mut page, "Leases", leases.map(|lease| lease_item(lease, node)));
     section(&mut page, "Failover", failover.iter().filter_map(Failover::describe).map(|line| item("", line, [""; 0])));
     section(&mut page, "Optional features", extras.describe().iter().map(|(name, line)| item("", name, [line])));
-    section(&mut page, "Other nodes", other_nodes.iter().map(of_neighbour));
-    section(&mut page, "Routers", peers.iter().map(of_peer));
+    section(&mut page, "Other nodes", other_nodes.iter().map(other_node_item));
+    section(&mut page, "Routers", peers.iter().map(peer_item));
     let servers =
-        balancers.iter().flat_map(|balancer| balancer.servers.iter().map(|server| of_server(balancer, server)));
+        balancers.iter().flat_map(|balancer| balancer.servers.iter().map(|server| backend_item(balancer, server)));
     section(&mut page, "Load balancer", servers);
-    section(&mut page, "Services not served by this node, or with errors", services.iter().map(of_service));
-    section(&mut page, "This node", [of_node(status)]);
+    section(&mut page, "Services not served by this node, or with errors", services.iter().map(service_item));
+    section(&mut page, "This node", [node_item(status)]);
     let last = events.iter().rev().map(|event| item("", age(&event.at) + " ago", [&event.text]));
     section(&mut page, "Events", last);
     let _ = writeln!(
         page,
         "<p><small>vipcast {} at {}; <a href=\"metrics\">metrics</a>, <a href=\"status\">JSON</a></small>",
-        safe(vipcast),
-        safe(time)
+        escape_html(vipcast),
+        escape_html(time)
     );
     page
 }
 
 /// The CSS class and text of the headline.
-fn verdict(status: &Status) -> (&'static str, String) {
+fn headline(status: &Status) -> (&'static str, String) {
     let Status { vips, fitness, .. } = status;
     if let Some(vip) = vips.iter().find(|vip| vip.is_incomplete()) {
         let why = vip.why_not.as_deref().unwrap_or_default();
@@ -90,38 +90,45 @@ fn verdict(status: &Status) -> (&'static str, String) {
     ("good", text)
 }
 
-fn of_vip(vip: &Vip) -> String {
-    let mark = match (vip.wanted, vip.is_incomplete()) {
+fn vip_item(vip: &Vip) -> String {
+    let class = match (vip.wanted, vip.is_incomplete()) {
         (false, _) => "",
         (true, false) => "good",
         (true, true) => "bad",
     };
-    let told = vip.announced_to.iter().map(|told| format!("announced to {} for {}", told.peer, age(&told.since)));
-    let going = vip.withdrawing_from.iter().map(|peer| format!("being withdrawn from {peer}"));
-    item(mark, &vip.address, vip.services.iter().cloned().chain(told).chain(going).chain(vip.why_not.clone()))
+    let announced = vip
+        .announced_to
+        .iter()
+        .map(|announced| format!("announced to {} for {}", announced.peer, age(&announced.since)));
+    let withdrawing = vip.withdrawing_from.iter().map(|peer| format!("being withdrawn from {peer}"));
+    item(
+        class,
+        &vip.address,
+        vip.services.iter().cloned().chain(announced).chain(withdrawing).chain(vip.why_not.clone()),
+    )
 }
 
-fn of_lease(lease: &Leadership, node: &str) -> String {
+fn lease_item(lease: &Leadership, node: &str) -> String {
     let others = (!lease.fit_others.is_empty()).then(|| format!("healthy candidates: {}", lease.fit_others.join(", ")));
-    let (name, held) = held(lease, node);
-    item("", name, std::iter::once(held).chain(others).chain(lease.handover.clone()))
+    let (name, describe_lease) = describe_lease(lease, node);
+    item("", name, std::iter::once(describe_lease).chain(others).chain(lease.handover.clone()))
 }
 
-fn of_neighbour(other: &OtherNode) -> String {
+fn other_node_item(other: &OtherNode) -> String {
     let OtherNode { node, state, reason, page } = other;
-    let mark = if state == "fit" { "good" } else { "" };
-    let text = item(mark, node, std::iter::once(state_label(state)).chain(reason.as_deref()));
+    let class = if state == "fit" { "good" } else { "" };
+    let text = item(class, node, std::iter::once(state_label(state)).chain(reason.as_deref()));
     // Anyone with write access to Leases controls this URL, so allow only plain HTTP links.
     match page.as_ref().filter(|page| page.starts_with("http://")) {
         Some(page) => {
-            let (name, link) = (safe(node), safe(page));
+            let (name, link) = (escape_html(node), escape_html(page));
             text.replacen(&format!(">{name}<"), &format!("><a href=\"{link}\">{name}</a><"), 1)
         }
         None => text,
     }
 }
 
-fn of_peer(peer: &Peer) -> String {
+fn peer_item(peer: &Peer) -> String {
     let is_up = peer.state == "Established";
     let routes = match peer.announced.len() {
         1 => "1 route".to_owned(),
@@ -135,21 +142,21 @@ fn of_peer(peer: &Peer) -> String {
     item(if is_up { "good" } else { "bad" }, name, std::iter::once(state).chain(bfd).chain(error).chain(down))
 }
 
-fn of_server(balancer: &Balancer, server: &BalancerServer) -> String {
+fn backend_item(balancer: &Balancer, server: &BalancerServer) -> String {
     let BalancerServer { address, ready, reason, open, total, failures } = server;
     let connections = format!("port {}: {open} open connections, {total} total, {failures} failed", balancer.port);
     item(if *ready { "good" } else { "bad" }, address, std::iter::once(&connections).chain(reason))
 }
 
-fn of_service(service: &Service) -> String {
+fn service_item(service: &Service) -> String {
     item("", &service.name, service.why_not.iter().chain(&service.refused))
 }
 
-fn of_node(status: &Status) -> String {
+fn node_item(status: &Status) -> String {
     let Status { fitness, configuration, started, .. } = status;
     let error = fitness.last_error.as_ref().map(|error| format!("last failure {} ago: {}", age(&error.at), error.text));
     let refused = configuration.refused.iter().flat_map(|refused| &refused.mistakes);
-    let refused = refused.map(|mistake| format!("reload failed: {mistake}"));
+    let refused = refused.map(|error| format!("reload failed: {error}"));
     let restart = configuration.needs_restart.iter().map(|what| format!("a restart is needed for {what}"));
     let state = format!("{} for {}, up {}", state_label(&fitness.state), age(&fitness.since), age(started));
     let drained = format!("drained: {}", drain(&status.drain));
@@ -166,13 +173,14 @@ fn section(page: &mut String, name: &str, items: impl IntoIterator<Item = String
 }
 
 /// Renders a list item with a name and detail lines.
-fn item(mark: &str, name: impl Display, lines: impl IntoIterator<Item = impl Display>) -> String {
-    let lines: String = lines.into_iter().map(|line| format!("<small>{}</small>", safe(&line.to_string()))).collect();
-    format!("<li><b class=\"{mark}\">{}</b>{lines}\n", safe(&name.to_string()))
+fn item(class: &str, name: impl Display, lines: impl IntoIterator<Item = impl Display>) -> String {
+    let lines: String =
+        lines.into_iter().map(|line| format!("<small>{}</small>", escape_html(&line.to_string()))).collect();
+    format!("<li><b class=\"{class}\">{}</b>{lines}\n", escape_html(&name.to_string()))
 }
 
 /// Escapes text for HTML. Much of it comes from routers, API servers and other nodes.
-fn safe(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     escape(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 

@@ -6,28 +6,28 @@ use std::sync::LazyLock;
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 
-use super::metrics::{Page, count, total};
+use super::metrics::{Scrape, count, total};
 use crate::base::clock::{now, wall};
 
 /// Adds the process metrics, if `/proc` is available.
-pub(super) fn add(page: &Page) {
+pub(super) fn add(scrape: &Scrape) {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let Some([user, system, threads, started, size, pages]) = read(&stat) else { return };
     let (second, page_size) = (total(clock_ticks_per_second()), count(page_size()));
     let spent = [(vec![], (user + system) / second)];
-    page.counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.", &[], spent);
+    scrape.counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.", &[], spent);
     let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-    let most = getrlimit(Resource::Nofile).current.map_or(f64::INFINITY, total);
+    let max_fds = getrlimit(Resource::Nofile).current.map_or(f64::INFINITY, total);
     // The start time is relative to boot. Compute the boot time once, so that a clock step does not look like a
     // restart.
     static BOOTED: LazyLock<f64> = LazyLock::new(|| wall().as_secs_f64() - now().since_boot().as_secs_f64());
-    page.one("process_open_fds", "Number of open file descriptors.", count(open));
-    page.one("process_max_fds", "Maximum number of open file descriptors.", most);
-    page.one("process_virtual_memory_bytes", "Virtual memory size in bytes.", size);
-    page.one("process_resident_memory_bytes", "Resident memory size in bytes.", pages * page_size);
-    page.one("process_threads", "Number of OS threads in the process.", threads);
+    scrape.one("process_open_fds", "Number of open file descriptors.", count(open));
+    scrape.one("process_max_fds", "Maximum number of open file descriptors.", max_fds);
+    scrape.one("process_virtual_memory_bytes", "Virtual memory size in bytes.", size);
+    scrape.one("process_resident_memory_bytes", "Resident memory size in bytes.", pages * page_size);
+    scrape.one("process_threads", "Number of OS threads in the process.", threads);
     let help = "Start time of the process since unix epoch in seconds.";
-    page.one("process_start_time_seconds", help, *BOOTED + started / second);
+    scrape.one("process_start_time_seconds", help, *BOOTED + started / second);
 }
 
 /// Parses fields 14, 15, 20, 22, 23 and 24 of proc_pid_stat(5). Field 2, the name, may contain any character.

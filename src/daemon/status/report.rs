@@ -9,9 +9,9 @@ use crate::base::vip::{
     Announcement, Claim, Condition, Fitness, Leftovers, Mandate, Nodes, ObjectName, Owner, Vip, VipSet, Wish, desired,
 };
 use crate::controller::Verdict;
-use crate::daemon::balance::Server;
+use crate::daemon::balance::Backend;
 use crate::daemon::balance::setup::Balancer;
-use crate::daemon::reload::Loaded;
+use crate::daemon::reload::ReloadStatus;
 use crate::daemon::status::document::{self, Announced, LastHolder, Mode, Role, Since, Status, VERSION, seconds};
 use crate::daemon::status::history::EventLog;
 use crate::daemon::status::snapshot::Snapshot;
@@ -38,7 +38,7 @@ fn counts<K>(all: &BTreeMap<(Direction, K), u64>, name: fn(&K) -> String) -> doc
 }
 
 fn balancer(balancer: &Balancer) -> document::Balancer {
-    let server = |server: &Arc<Server>| {
+    let server = |server: &Arc<Backend>| {
         let ([open, total, failures], ready) = (server.counts(), server.is_ready());
         let reason = server.health().last_error.map(|error| error.text).filter(|_| !ready);
         document::BalancerServer { address: server.address.clone(), ready, reason, open, total, failures }
@@ -83,13 +83,13 @@ impl Report<'_> {
             configuration: configuration(&snapshot.loaded, moment),
             vips: self.vips(),
             services: self.services(),
-            leadership: main.map(|(lease, election)| self.lead(lease, election)),
-            other_leases: others.map(|(lease, election)| self.lead(lease, election)).collect(),
+            leadership: main.map(|(lease, election)| self.leadership(lease, election)),
+            other_leases: others.map(|(lease, election)| self.leadership(lease, election)).collect(),
             other_nodes: snapshot.neighbours.iter().map(neighbour).collect(),
             balancers: snapshot.balancers.iter().map(balancer).collect(),
             fitness: self.fitness(),
             drain: self.drain(),
-            peers: snapshot.peers.iter().map(|(key, peer)| self.of_peer(key, peer)).collect(),
+            peers: snapshot.peers.iter().map(|(key, peer)| self.peer(key, peer)).collect(),
             events: self.events(),
             event_counts: self.log.events.counts().clone(),
             netlink_failures: self.netlink_failures,
@@ -133,38 +133,39 @@ impl Report<'_> {
     fn vip(&self, vip: Vip, claim: Option<&Claim>, wanted: &VipSet) -> document::Vip {
         let (peers, route, wish) = (&self.snapshot.peers, vip.network(), wanted.get(&vip));
         let bound = self.snapshot.served.bound.contains(&vip);
-        let told = peers.iter().filter_map(|(key, peer)| {
+        let advertised = peers.iter().filter_map(|(key, peer)| {
             let since = Since::new(peer.announced.get(&route)?.since, &self.moment);
             Some(Announced { peer: key.to_string(), since })
         });
         let others = self.snapshot.served.told.audience.get(&vip).into_iter().flatten();
         let others = others
             .map(|audience| Announced { peer: audience.whom.clone(), since: Since::new(audience.since, &self.moment) });
-        let is_going = |peer: &PeerStatus| peer.outstanding.contains(&route) && !peer.announced.contains_key(&route);
-        let withdrawing = peers.iter().filter(|(_, peer)| is_going(peer) && wish.is_none());
+        let is_withdrawing =
+            |peer: &PeerStatus| peer.outstanding.contains(&route) && !peer.announced.contains_key(&route);
+        let withdrawing = peers.iter().filter(|(_, peer)| is_withdrawing(peer) && wish.is_none());
         document::Vip {
             address: vip.address().to_string(),
             services: Vec::new(),
             wanted: wish.is_some(),
             bound,
-            announced_to: told.chain(others).collect(),
+            announced_to: advertised.chain(others).collect(),
             withdrawing_from: withdrawing.map(|(key, _)| key.to_string()).collect(),
             why_not: match (wish, claim) {
                 (Some(Wish::Bind { .. }), _) => Some(BOOTSTRAP.to_owned()),
                 (Some(wish @ Wish::Announce(announcement)), _) => {
-                    self.missing(vip, announcement, bound || !wish.is_bound())
+                    self.why_incomplete(vip, announcement, bound || !wish.is_bound())
                 }
                 (None, None) if self.snapshot.facts.is_incomplete => {
                     Some("left by a previous vipcast process; waiting for the Service list".to_owned())
                 }
                 (None, None) => Some("no longer requested".to_owned()),
-                (None, Some(claim)) => Some(self.unwanted(claim)),
+                (None, Some(claim)) => Some(self.why_unwanted(claim)),
             },
         }
     }
 
     /// Why this node should not announce the VIP.
-    fn unwanted(&self, claim: &Claim) -> String {
+    fn why_unwanted(&self, claim: &Claim) -> String {
         let snapshot = self.snapshot;
         if claim.nodes.is_placed() {
             return match snapshot.placements.owners.get(&claim.vip.address()) {
@@ -203,7 +204,12 @@ impl Report<'_> {
     }
 
     /// Why the VIP is not fully announced. `None` if it is.
-    fn missing(&self, vip: Vip, Announcement { term, attributes, .. }: &Announcement, bound: bool) -> Option<String> {
+    fn why_incomplete(
+        &self,
+        vip: Vip,
+        Announcement { term, attributes, .. }: &Announcement,
+        bound: bool,
+    ) -> Option<String> {
         if !bound {
             return Some(match self.snapshot.served.failures.get(&vip) {
                 Some(error) => format!("failed to bind the VIP: {error}"),
@@ -236,11 +242,11 @@ impl Report<'_> {
             })
         };
         let remark = self.snapshot.served.told.remarks.get(&vip).cloned();
-        let whys: Vec<String> = peers().filter_map(|(key, peer)| why(key, peer)).chain(remark).collect();
-        (!whys.is_empty()).then(|| whys.join("; "))
+        let reasons: Vec<String> = peers().filter_map(|(key, peer)| why(key, peer)).chain(remark).collect();
+        (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 
-    fn lead(&self, lease: &ObjectName, election: &ElectionState) -> document::Leadership {
+    fn leadership(&self, lease: &ObjectName, election: &ElectionState) -> document::Leadership {
         let ElectionState { leadership, history, candidates, .. } = election;
         let now = self.moment.now;
         let is_old = election.is_old(now);
@@ -282,22 +288,22 @@ impl Report<'_> {
         }
     }
 
-    fn fitness(&self) -> document::Fitness {
+    fn fitness(&self) -> document::HealthReport {
         let (Condition { fitness, reason, .. }, health) = (&self.snapshot.condition, &self.snapshot.health);
         // A node on which no API server has run since startup is a worker.
         let is_worker = !health.was_good && health.last_error.as_ref().is_some_and(|error| error.is_refused);
         let serves_services = self.snapshot.for_services.fitness == Fitness::Fit;
-        let is_mute = self.snapshot.is_mute;
+        let is_not_voting = self.snapshot.is_not_voting;
         let state = match (fitness, health.state) {
             // Not ready, because restarting another member now could break the quorum.
-            _ if is_mute => "waiting",
+            _ if is_not_voting => "waiting",
             (Fitness::Fit, State::Off) => "unchecked",
             (Fitness::Unfit, _) if is_worker && serves_services => "services-only",
             (fitness, _) => candidates::word(*fitness),
         };
-        let reason = match &self.snapshot.lacks {
-            _ if is_mute => NOT_VOTING,
-            Some(lacks) if reason.is_empty() => lacks.as_str(),
+        let reason = match &self.snapshot.quorum_problem {
+            _ if is_not_voting => NOT_VOTING,
+            Some(quorum_problem) if reason.is_empty() => quorum_problem.as_str(),
             Some(_) | None => reason.as_str(),
         };
         // Lease failures do not change the state: they usually affect all nodes, and must not fail readiness probes.
@@ -306,12 +312,14 @@ impl Report<'_> {
         let reasons = reasons.chain(self.snapshot.placements.problem.clone());
         let reasons = reasons.chain(self.snapshot.balancers.iter().filter_map(Balancer::problem));
         let error = health.last_error.as_ref();
-        document::Fitness {
+        document::HealthReport {
             state: state.to_owned(),
-            since: Since::new(self.log.fitness_since, &self.moment),
+            since: Since::new(self.log.health_since, &self.moment),
             reason: reasons.reduce(|all, next| format!("{all}; {next}")),
-            last_error: error
-                .map(|error| document::Said { at: Since::new(error.at, &self.moment), text: error.text.clone() }),
+            last_error: error.map(|error| document::TimedMessage {
+                at: Since::new(error.at, &self.moment),
+                text: error.text.clone(),
+            }),
         }
     }
 
@@ -328,9 +336,9 @@ impl Report<'_> {
         }
     }
 
-    fn of_peer(&self, key: &PeerKey, peer: &PeerStatus) -> document::Peer {
+    fn peer(&self, key: &PeerKey, peer: &PeerStatus) -> document::Peer {
         let negotiated = peer.negotiated.as_ref().filter(|_| peer.established());
-        let said = |said: &Option<Said>| said.as_ref().map(|said| of_said(said, &self.moment));
+        let message = |message: &Option<Said>| message.as_ref().map(|message| timed_message(message, &self.moment));
         let traffic = peer.traffic.counts();
         let unsendable = peer.unsendable.iter().filter(|(_, why)| **why != Unsendable::OtherPeers);
         document::Peer {
@@ -342,11 +350,11 @@ impl Report<'_> {
             local: peer.local.map(|local| local.to_string()),
             times_up: peer.established_count,
             hold_time_seconds: negotiated.map(|negotiated| negotiated.hold_time.map_or(0, |hold| hold.as_secs())),
-            bfd: peer.bfd.as_ref().map(|bfd| of_bfd(bfd, &self.moment)),
+            bfd: peer.bfd.as_ref().map(|bfd| bfd_session(bfd, &self.moment)),
             last_error: peer.last_error.clone(),
-            last_down: said(&peer.last_down),
-            last_sent: said(&peer.last_sent),
-            last_received: said(&peer.last_received),
+            last_down: message(&peer.last_down),
+            last_sent: message(&peer.last_sent),
+            last_received: message(&peer.last_received),
             announced: peer.announced.keys().map(ToString::to_string).collect(),
             unsendable: unsendable
                 .map(|(route, why)| document::Unsendable { route: route.to_string(), why: why.to_string() })
@@ -367,15 +375,15 @@ impl Report<'_> {
     }
 }
 
-fn configuration(loaded: &Loaded, moment: &Moment) -> document::Configuration {
-    let refused = loaded.refused.as_ref();
+fn configuration(loaded: &ReloadStatus, moment: &Moment) -> document::Configuration {
+    let refused = loaded.rejected.as_ref();
     document::Configuration {
         since: Since::new(loaded.since, moment),
-        refused: refused.map(|(since, mistakes)| document::Refused {
+        refused: refused.map(|(since, mistakes)| document::RejectedConfig {
             since: Since::new(*since, moment),
             mistakes: mistakes.clone(),
         }),
-        needs_restart: loaded.waits.clone(),
+        needs_restart: loaded.needs_restart.clone(),
     }
 }
 
@@ -395,11 +403,11 @@ fn handover(leadership: &Leadership, history: &History) -> Option<String> {
     }
 }
 
-fn of_said(said: &Said, moment: &Moment) -> document::Said {
-    document::Said { at: Since::new(said.at, moment), text: said.text.clone() }
+fn timed_message(message: &Said, moment: &Moment) -> document::TimedMessage {
+    document::TimedMessage { at: Since::new(message.at, moment), text: message.text.clone() }
 }
 
-fn of_bfd(bfd: &bfd::Status, moment: &Moment) -> document::Bfd {
+fn bfd_session(bfd: &bfd::Status, moment: &Moment) -> document::Bfd {
     document::Bfd {
         state: bfd.view.state.to_string(),
         since: Since::new(bfd.since, moment),

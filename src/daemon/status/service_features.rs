@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The number of egress addresses, and of problems, that the text and the web page list.
-const SHOWN: usize = 10;
+const MAX_SHOWN: usize = 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -49,8 +49,8 @@ impl ServiceFeatures {
 
 /// The first lines, of which only the very first has the label.
 fn shortened(label: &'static str, lines: impl ExactSizeIterator<Item = String>) -> Vec<(&'static str, String)> {
-    let more = lines.len().checked_sub(SHOWN).filter(|more| *more > 0);
-    let lines = lines.take(SHOWN).chain(more.map(|more| format!("{more} more; use --json for all")));
+    let more = lines.len().checked_sub(MAX_SHOWN).filter(|more| *more > 0);
+    let lines = lines.take(MAX_SHOWN).chain(more.map(|more| format!("{more} more; use --json for all")));
     std::iter::once(label).chain(std::iter::repeat("")).zip(lines).collect()
 }
 

@@ -13,7 +13,7 @@ use crate::controller::Asked;
 use crate::controller::effects::Effects;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::hooks::Progress;
-use crate::daemon::reload::Loaded;
+use crate::daemon::reload::ReloadStatus;
 use crate::ownership::drain::Drains;
 use crate::ownership::election::Neighbour;
 use crate::ownership::election::groups::Elections;
@@ -34,9 +34,9 @@ pub(crate) struct Snapshot {
     /// The other nodes.
     pub(crate) neighbours: Vec<Neighbour>,
     /// Whether this node is an election member that is not voting yet.
-    pub(crate) is_mute: bool,
+    pub(crate) is_not_voting: bool,
     /// Why the member election cannot elect a leader, if it cannot.
-    pub(crate) lacks: Option<String>,
+    pub(crate) quorum_problem: Option<String>,
     pub(crate) balancers: Arc<[Balancer]>,
     /// The desired state of the Services.
     pub(crate) services: Arc<Asked>,
@@ -49,7 +49,7 @@ pub(crate) struct Snapshot {
     /// The state of the Elastic IPs, if they replace BGP.
     pub(crate) moves: Option<Moves>,
     pub(crate) drains: Drains,
-    pub(crate) loaded: Loaded,
+    pub(crate) loaded: ReloadStatus,
     pub(crate) failover: Summary,
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct Sources {
     pub(crate) health: watch::Receiver<Health>,
     pub(crate) moves: Option<watch::Receiver<Moves>>,
     pub(crate) drains: watch::Receiver<Drains>,
-    pub(crate) loaded: watch::Receiver<Loaded>,
+    pub(crate) loaded: watch::Receiver<ReloadStatus>,
     pub(crate) failover: watch::Receiver<Summary>,
     pub(crate) effects: watch::Receiver<Effects>,
     /// `None` without a hook.
@@ -89,8 +89,8 @@ impl Sources {
             served: get(&self.node_state.served),
             elections: get(&self.elections),
             neighbours: get(&self.neighbours),
-            is_mute: self.member.as_ref().is_some_and(|member| !member.votes()),
-            lacks: self.member.as_ref().and_then(Member::lacks),
+            is_not_voting: self.member.as_ref().is_some_and(|member| !member.votes()),
+            quorum_problem: self.member.as_ref().and_then(Member::lacks),
             balancers: self.balancers.clone(),
             services: get(&self.services),
             placements: get(&self.placements),
@@ -129,8 +129,8 @@ impl Snapshot {
             served: State::default(),
             elections: Elections::default(),
             neighbours: Vec::new(),
-            is_mute: false,
-            lacks: None,
+            is_not_voting: false,
+            quorum_problem: None,
             balancers: Arc::default(),
             services: Arc::default(),
             placements: Arc::default(),
@@ -140,7 +140,7 @@ impl Snapshot {
             peers: BTreeMap::new(),
             moves: None,
             drains: Drains::default(),
-            loaded: Loaded::first(at),
+            loaded: ReloadStatus::first(at),
             failover: Summary::default(),
         }
     }
@@ -185,7 +185,7 @@ mod tests {
             health: watch::channel(Health::OFF).1,
             moves: None,
             drains: closed(),
-            loaded: watch::channel(Loaded::first(now())).1,
+            loaded: watch::channel(ReloadStatus::first(now())).1,
             failover: closed(),
             effects: closed(),
             hooks: None,

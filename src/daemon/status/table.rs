@@ -1,8 +1,8 @@
 //! Renders the status as text, wrapped at 100 columns. Pure.
 
 use super::document::{
-    BalancerServer, Configuration, Drain, Event, Leadership, Mode, Peer, Role, Said, Service, Since, Status, Vip,
-    state_label,
+    BalancerServer, Configuration, Drain, Event, Leadership, Mode, Peer, Role, Service, Since, Status, TimedMessage,
+    Vip, state_label,
 };
 use super::extras::Extras;
 use super::failover::{Document, Failover};
@@ -11,7 +11,7 @@ use crate::base::text::escape;
 /// The column at which lines wrap.
 const WIDTH: usize = 100;
 /// The number of events shown. The JSON document has all of them.
-const EVENTS: usize = 12;
+const MAX_EVENTS: usize = 12;
 
 /// Renders the output of `vipcast status`.
 #[must_use]
@@ -35,7 +35,7 @@ pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> S
     if !status.services.is_empty() {
         text.blank();
         text.line("", "SERVICES not served by this node, or with errors");
-        status.services.iter().for_each(|service| remarks_of(&mut text, service));
+        status.services.iter().for_each(|service| service_remarks(&mut text, service));
     }
     if !status.balancers.is_empty() {
         text.blank();
@@ -61,12 +61,12 @@ fn head(text: &mut Text, status: &Status, failover: Option<&Failover>, extras: &
     let up = age(&status.started);
     text.line("", &format!("vipcast {} on {}, up {up}, {}", status.vipcast, status.node, status.time));
     match (&status.leadership, status.mode) {
-        (Some(leadership), _) => leads(text, leadership, status),
+        (Some(leadership), _) => main_lease(text, leadership, status),
         (None, Mode::Anycast) => text.field("lease", "none: every node announces (anycast)"),
         (None, Mode::Lease) if status.other_leases.is_empty() => text.field("lease", "election not started"),
         (None, Mode::Lease) => text.field("lease", "several, spread over the nodes"),
     }
-    status.other_leases.iter().for_each(|leadership| text.field("", &joined(held(leadership, &status.node))));
+    status.other_leases.iter().for_each(|leadership| text.field("", &joined(describe_lease(leadership, &status.node))));
     if let Some(line) = failover.and_then(Failover::describe) {
         text.field("", &format!("failover {line}"));
     }
@@ -77,7 +77,7 @@ fn head(text: &mut Text, status: &Status, failover: Option<&Failover>, extras: &
         format!("{} for {}", state_label(&fitness.state), age(&fitness.since))
     };
     text.field("health", &fitness.reason.clone().map_or(state.clone(), |reason| joined((state, reason))));
-    if let Some(Said { at, text: error }) = &fitness.last_error {
+    if let Some(TimedMessage { at, text: error }) = &fitness.last_error {
         text.field("", &format!("last failure {} ago: {error}", age(at)));
     }
     text.field("drain", &drain(&status.drain));
@@ -93,7 +93,7 @@ fn configuration(text: &mut Text, configuration: &Configuration) {
     if let Some(refused) = refused {
         let (of, ago) = (age(since), age(&refused.since));
         text.field(name, &format!("reload failed {ago} ago; keeping the configuration loaded {of} ago"));
-        refused.mistakes.iter().for_each(|mistake| text.field("", mistake));
+        refused.mistakes.iter().for_each(|error| text.field("", error));
         name = "";
     }
     if !needs_restart.is_empty() {
@@ -101,13 +101,13 @@ fn configuration(text: &mut Text, configuration: &Configuration) {
     }
 }
 
-fn joined((what, said): (String, String)) -> String {
-    format!("{what}: {said}")
+fn joined((what, message): (String, String)) -> String {
+    format!("{what}: {message}")
 }
 
-fn leads(text: &mut Text, leadership: &Leadership, Status { node, peers, .. }: &Status) {
+fn main_lease(text: &mut Text, leadership: &Leadership, Status { node, peers, .. }: &Status) {
     let Leadership { role, last_holder, fit_others, handover, .. } = leadership;
-    text.field("lease", &joined(held(leadership, node)));
+    text.field("lease", &joined(describe_lease(leadership, node)));
     if let Some(last) = last_holder {
         let fence = match last.fenced {
             _ if peers.is_empty() => "",
@@ -127,36 +127,36 @@ fn leads(text: &mut Text, leadership: &Leadership, Status { node, peers, .. }: &
 }
 
 /// The name of a lease and a description of its holder.
-pub(super) fn held(leadership: &Leadership, node: &str) -> (String, String) {
+pub(super) fn describe_lease(leadership: &Leadership, node: &str) -> (String, String) {
     let Leadership { lease, role, holder, term, seconds_left, since, .. } = leadership;
     let left = seconds_left.map(|left| format!(", {left:.1} s left")).unwrap_or_default();
     let term = term.map(|term| format!(", term {term}")).unwrap_or_default();
     let holder = holder.as_deref().unwrap_or("no known node");
-    let said = match role {
+    let message = match role {
         Role::Holder => format!("held by this node, {node}{term}{left}"),
         Role::Follower => format!("held by {holder}"),
         Role::Standby => format!("held by {holder}; this node is its standby{left}"),
         Role::Twin => format!("held by another process with this node's name, {node}: stop one of them"),
     };
-    (lease.clone(), format!("{said}, for {}", age(since)))
+    (lease.clone(), format!("{message}, for {}", age(since)))
 }
 
 pub(super) fn drain(drain: &Drain) -> String {
     if !drain.drained {
         return "no".to_owned();
     }
-    let whose = match (drain.by_hand, drain.cordoned) {
+    let cause = match (drain.by_hand, drain.cordoned) {
         (true, true) => "manual and cordoned",
         (false, true) => "cordoned",
         (_, false) => "manual",
     };
-    let lasts = if drain.persistent { ", persistent" } else { "" };
+    let persistence = if drain.persistent { ", persistent" } else { "" };
     let since = drain.since.as_ref().map(|since| format!(" for {}", age(since))).unwrap_or_default();
     let done = if drain.done { "complete" } else { "in progress" };
-    format!("{whose}{since}{lasts}; {done}")
+    format!("{cause}{since}{persistence}; {done}")
 }
 
-fn remarks_of(text: &mut Text, Service { name, why_not, refused, .. }: &Service) {
+fn service_remarks(text: &mut Text, Service { name, why_not, refused, .. }: &Service) {
     for remark in why_not.iter().chain(refused) {
         text.line("  ", &format!("{name}: {remark}"));
     }
@@ -169,7 +169,7 @@ fn vip_rows(vip: &Vip, peers: &[Peer]) -> Vec<Vec<String>> {
         _ => peer.clone(),
     };
     let mut rows: Vec<Vec<String>> =
-        vip.announced_to.iter().map(|told| vec![to(&told.peer), age(&told.since)]).collect();
+        vip.announced_to.iter().map(|announced| vec![to(&announced.peer), age(&announced.since)]).collect();
     rows.extend(vip.withdrawing_from.iter().map(|peer| vec![to(peer), "being withdrawn".to_owned()]));
     if rows.is_empty() {
         rows.push(vec![if vip.wanted { "none" } else { "none (inactive)" }.to_owned(), "-".to_owned()]);
@@ -211,13 +211,13 @@ fn remarks(text: &mut Text, peer: &Peer) {
     let mut remarks: Vec<String> = Vec::new();
     let error = peer.last_error.as_ref().filter(|_| !is_up);
     remarks.extend(error.map(|error| format!("last failure: {error}")));
-    let said = |what: &str, said: &Option<Said>| {
-        said.as_ref().map(|said| format!("{what} {} ago: {}", age(&said.at), said.text))
+    let message = |what: &str, message: &Option<TimedMessage>| {
+        message.as_ref().map(|message| format!("{what} {} ago: {}", age(&message.at), message.text))
     };
-    let down = said("last down", &peer.last_down);
+    let down = message("last down", &peer.last_down);
     remarks.extend(down.filter(|down| error.is_none_or(|error| !down.ends_with(error.as_str()))));
-    remarks.extend(said("sent", &peer.last_sent));
-    remarks.extend(said("received", &peer.last_received));
+    remarks.extend(message("sent", &peer.last_sent));
+    remarks.extend(message("received", &peer.last_received));
     if let Some(bfd) = &peer.bfd {
         let failed = bfd.last_failure.as_ref();
         remarks.extend(failed.map(|why| format!("BFD failed {}, last: {why}", times(bfd.failures))));
@@ -230,8 +230,9 @@ fn remarks(text: &mut Text, peer: &Peer) {
 }
 
 fn events(text: &mut Text, events: &[Event]) {
-    let shown = events.get(events.len().saturating_sub(EVENTS)..).unwrap_or_default();
-    let more = if shown.len() < events.len() { format!(" (last {EVENTS}; use --json for all)") } else { String::new() };
+    let shown = events.get(events.len().saturating_sub(MAX_EVENTS)..).unwrap_or_default();
+    let more =
+        if shown.len() < events.len() { format!(" (last {MAX_EVENTS}; use --json for all)") } else { String::new() };
     text.line("", &format!("EVENTS{more}"));
     for event in shown {
         // Omit the date to save space. The header shows the current one.
@@ -290,29 +291,29 @@ impl Text {
 
     /// Adds wrapped text, indenting continuation lines by two more spaces.
     pub(crate) fn line(&mut self, indent: &str, sentence: &str) {
-        self.broken(indent, &format!("{indent}  "), sentence);
+        self.wrap(indent, &format!("{indent}  "), sentence);
     }
 
     /// Adds wrapped text after `head`, with a hanging indent.
     fn hanging(&mut self, head: &str, sentence: &str) {
-        self.broken(head, &" ".repeat(head.chars().count()), sentence);
+        self.wrap(head, &" ".repeat(head.chars().count()), sentence);
     }
 
-    fn broken(&mut self, first: &str, further: &str, sentence: &str) {
+    fn wrap(&mut self, first: &str, continuation: &str, sentence: &str) {
         let mut line = first.to_owned();
-        let mut is_begun = false;
-        for word in unbroken(&escape(sentence)) {
-            if is_begun && line.chars().count() + 1 + word.chars().count() > WIDTH {
+        let mut has_text = false;
+        for word in wrap_units(&escape(sentence)) {
+            if has_text && line.chars().count() + 1 + word.chars().count() > WIDTH {
                 self.0.push_str(line.trim_end());
                 self.0.push('\n');
-                further.clone_into(&mut line);
-                is_begun = false;
+                continuation.clone_into(&mut line);
+                has_text = false;
             }
-            if is_begun {
+            if has_text {
                 line.push(' ');
             }
             line.push_str(&word);
-            is_begun = true;
+            has_text = true;
         }
         self.0.push_str(line.trim_end());
         self.0.push('\n');
@@ -320,7 +321,7 @@ impl Text {
 }
 
 /// Splits text into words, keeping each number with its unit.
-fn unbroken(sentence: &str) -> Vec<String> {
+fn wrap_units(sentence: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for word in sentence.split(' ') {
         let is_unit = matches!(word.trim_end_matches(|c: char| !c.is_alphanumeric()), "ms" | "s" | "min" | "h" | "d");

@@ -15,12 +15,12 @@ pub(super) struct Queue {
     /// The most bytes that may wait, besides the batch that is being written.
     capacity: usize,
     /// Never held during a write.
-    state: Mutex<State>,
+    buffer: Mutex<Buffer>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Buffer {
     pending: String,
     is_writing: bool,
     dropped: u64,
@@ -41,20 +41,20 @@ impl Queue {
 
     /// Queues a line and a line feed, or drops them if the queue is full.
     pub(super) fn push(&self, line: &str) {
-        let mut state = self.lock();
-        if state.pending.len() + line.len() >= self.capacity {
-            state.dropped += 1;
+        let mut buffer = self.lock();
+        if buffer.pending.len() + line.len() >= self.capacity {
+            buffer.dropped += 1;
             return;
         }
-        state.pending.push_str(line);
-        state.pending.push('\n');
-        drop(state);
+        buffer.pending.push_str(line);
+        buffer.pending.push('\n');
+        drop(buffer);
         self.changed.notify_all();
     }
 
     /// Waits until everything is written, or for `timeout`.
     pub(super) fn flush(&self, timeout: Duration) {
-        let is_busy = |state: &mut State| state.is_writing || !state.pending.is_empty();
+        let is_busy = |buffer: &mut Buffer| buffer.is_writing || !buffer.pending.is_empty();
         drop(self.changed.wait_timeout_while(self.lock(), timeout, is_busy));
     }
 
@@ -83,17 +83,17 @@ impl Queue {
     }
 
     fn next_batch(&self) -> String {
-        let mut state = self.lock();
-        state.is_writing = false;
+        let mut buffer = self.lock();
+        buffer.is_writing = false;
         self.changed.notify_all();
-        let woken = self.changed.wait_while(state, |state| state.pending.is_empty());
-        let mut state = woken.unwrap_or_else(PoisonError::into_inner);
-        state.is_writing = true;
-        mem::take(&mut state.pending)
+        let woken = self.changed.wait_while(buffer, |buffer| buffer.pending.is_empty());
+        let mut buffer = woken.unwrap_or_else(PoisonError::into_inner);
+        buffer.is_writing = true;
+        mem::take(&mut buffer.pending)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Buffer> {
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,7 +3,7 @@
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
 use super::super::args;
-use super::{Wanted, What};
+use super::{ManifestKind, ManifestRequest};
 
 const IN_CLUSTER: &str = "inCluster";
 const IMAGE: &str = "image";
@@ -97,18 +97,21 @@ fn password() -> Arg {
 }
 
 /// The requested output, and the matches that may contain daemon options, in command-line order.
-pub(in super::super) fn wanted<'a>(name: &str, group: &'a ArgMatches) -> Option<(Wanted, [&'a ArgMatches; 2])> {
+pub(in super::super) fn request<'a>(
+    name: &str,
+    group: &'a ArgMatches,
+) -> Option<(ManifestRequest, [&'a ArgMatches; 2])> {
     let (leaf, own) = group.subcommand()?;
     let is = |flag: &str| own.try_get_one::<bool>(flag).ok().flatten().copied().unwrap_or(false);
     let text = |flag: &str| own.try_get_one::<String>(flag).ok().flatten().cloned();
     let what = match (name, leaf) {
-        ("manifest", "daemonset") => What::DaemonSet,
-        ("manifest", "rbac") => What::Rbac { role: is(ROLE), rolebinding: is(ROLE_BINDING) },
-        ("sample", "config") => What::SampleConfig,
-        ("sample", "manifest") => What::SampleManifest,
-        _ => What::Pod,
+        ("manifest", "daemonset") => ManifestKind::DaemonSet,
+        ("manifest", "rbac") => ManifestKind::Rbac { role: is(ROLE), rolebinding: is(ROLE_BINDING) },
+        ("sample", "config") => ManifestKind::SampleConfig,
+        ("sample", "manifest") => ManifestKind::SampleManifest,
+        _ => ManifestKind::Pod,
     };
-    let wanted = Wanted {
+    let request = ManifestRequest {
         what,
         in_cluster: is(IN_CLUSTER),
         taint: is(TAINT),
@@ -116,5 +119,5 @@ pub(in super::super) fn wanted<'a>(name: &str, group: &'a ArgMatches) -> Option<
         image: text(IMAGE),
         config: text(CONFIG).is_some(),
     };
-    Some((wanted, [group, own]))
+    Some((request, [group, own]))
 }

@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::options::Options;
 use super::secrets::{DIRECTORY, NAME, Secrets, own_directory};
-use super::{What, environment, mistake};
+use super::{ManifestKind, environment, option_error};
 use crate::settings::Mistakes;
 use crate::settings::hooks::Program;
 use crate::settings::options::{CONTROL_SOCKET, GAIN_COMMAND, KUBECONFIG, LOSS_COMMAND, NODE_NAME};
@@ -30,46 +30,48 @@ const PRIORITY: &str = "system-node-critical";
 ///
 /// # Errors
 /// If secrets cannot be extracted, or a path cannot be mounted.
-pub(super) fn pod(words: &Options<'_>) -> Result<(PodSpec, Vec<String>), Mistakes> {
-    let mut secrets = Secrets::take(words)?;
-    secrets.of_operator(words)?;
-    let told = environment::told(words, &secrets);
+pub(super) fn pod(options: &Options<'_>) -> Result<(PodSpec, Vec<String>), Mistakes> {
+    let mut secrets = Secrets::take(options)?;
+    secrets.add_operator_files(options)?;
+    let environment = environment::build(options, &secrets);
     let mut mounts = Mounts::default();
-    let mut notes = words.warnings.clone();
-    notes.extend(secrets.notes(words));
-    mount(words, &secrets, &mut mounts, &mut notes)?;
+    let mut notes = options.warnings.clone();
+    notes.extend(secrets.notes(options));
+    mount(options, &secrets, &mut mounts, &mut notes)?;
     let (volumes, volume_mounts): (Vec<_>, Vec<_>) = mounts.0.into_iter().unzip();
     let mut arguments = vec!["manager".to_owned()];
-    arguments.extend(told.arguments);
-    if words.is_ours() && words.is_given(&KUBECONFIG) && words.raw.file_path().is_some() {
+    arguments.extend(environment.arguments);
+    if options.is_vipcast() && options.is_given(&KUBECONFIG) && options.raw.file_path().is_some() {
         // The flag's file is mounted here, and must take precedence over a path in the configuration file.
         arguments.push(format!("--{}={ADMIN_CONF}", KUBECONFIG.flag));
     }
-    let probe = status_command(words);
+    let probe = status_command(options);
     let container = Container {
         name: CONTAINER.to_owned(),
-        image: Some(words.image.clone()),
+        image: Some(options.image.clone()),
         image_pull_policy: Some("IfNotPresent".to_owned()),
         args: Some(arguments),
-        env: Some(told.variables),
-        liveness_probe: probe.as_deref().filter(|_| !words.may_wait()).map(liveness),
+        env: Some(environment.variables),
+        liveness_probe: probe.as_deref().filter(|_| !options.may_wait()).map(liveness),
         readiness_probe: probe.as_deref().map(readiness),
-        resources: words.is_ours().then(resources),
-        security_context: Some(security(words)),
+        resources: options.is_vipcast().then(resources),
+        security_context: Some(security(options)),
         volume_mounts: some(volume_mounts),
         ..Container::default()
     };
-    let in_cluster = words.wanted.in_cluster;
+    let in_cluster = options.request.in_cluster;
     let spec = PodSpec {
-        affinity: words.wanted.taint.then(control_planes),
+        affinity: options.request.taint.then(control_planes),
         containers: vec![container],
         host_aliases: (!in_cluster)
             .then(|| vec![HostAlias { hostnames: Some(vec!["kubernetes".to_owned()]), ip: "127.0.0.1".to_owned() }]),
         host_network: Some(true),
-        priority_class_name: words.is_ours().then(|| PRIORITY.to_owned()),
+        priority_class_name: options.is_vipcast().then(|| PRIORITY.to_owned()),
         service_account_name: in_cluster.then(|| "kube-vip".to_owned()),
-        termination_grace_period_seconds: words.is_ours().then(|| i64::try_from(words.needs.grace).unwrap_or(i64::MAX)),
-        tolerations: words.wanted.taint.then(|| ["NoSchedule", "NoExecute"].map(tolerate).to_vec()),
+        termination_grace_period_seconds: options
+            .is_vipcast()
+            .then(|| i64::try_from(options.requirements.grace).unwrap_or(i64::MAX)),
+        tolerations: options.request.taint.then(|| ["NoSchedule", "NoExecute"].map(tolerate).to_vec()),
         volumes: some(volumes),
         ..PodSpec::default()
     };
@@ -77,12 +79,12 @@ pub(super) fn pod(words: &Options<'_>) -> Result<(PodSpec, Vec<String>), Mistake
 }
 
 /// The command that probes run; `None` unless all nodes have the same control socket.
-fn status_command<'a>(words: &'a Options<'_>) -> Option<Vec<&'a str>> {
-    let sockets = words.values_or_default(&CONTROL_SOCKET);
-    let socket = *sockets.first().filter(|socket| words.is_ours() && sockets.len() == 1 && **socket != "off")?;
+fn status_command<'a>(options: &'a Options<'_>) -> Option<Vec<&'a str>> {
+    let sockets = options.values_or_default(&CONTROL_SOCKET);
+    let socket = *sockets.first().filter(|socket| options.is_vipcast() && sockets.len() == 1 && **socket != "off")?;
     let mut command = vec!["/vipcast", "status"];
     // `status` reads the environment but not the configuration file.
-    if socket != words.raw.get(&CONTROL_SOCKET).text {
+    if socket != options.raw.get(&CONTROL_SOCKET).text {
         command.extend(["--controlSocket", socket]);
     }
     Some(command)
@@ -149,18 +151,24 @@ impl Mounts {
 }
 
 /// Adds all volumes that the configuration needs.
-fn mount(words: &Options<'_>, secrets: &Secrets, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), Mistakes> {
-    if !words.wanted.in_cluster && words.needs.kubeconfig {
-        for path in words.values_or_default(&KUBECONFIG) {
-            mounts.host("kubeconfig", path, "File", if words.is_given(&KUBECONFIG) { ADMIN_CONF } else { path });
+fn mount(
+    options: &Options<'_>,
+    secrets: &Secrets,
+    mounts: &mut Mounts,
+    notes: &mut Vec<String>,
+) -> Result<(), Mistakes> {
+    if !options.request.in_cluster && options.requirements.kubeconfig {
+        for path in options.values_or_default(&KUBECONFIG) {
+            mounts.host("kubeconfig", path, "File", if options.is_given(&KUBECONFIG) { ADMIN_CONF } else { path });
         }
     }
-    for socket in words.values_or_default(&CONTROL_SOCKET).into_iter().filter(|path| words.is_ours() && *path != "off")
+    for socket in
+        options.values_or_default(&CONTROL_SOCKET).into_iter().filter(|path| options.is_vipcast() && *path != "off")
     {
         let directory =
             std::path::Path::new(socket).parent().and_then(|parent| parent.to_str()).filter(|dir| *dir != "/");
         let Some(directory) = directory else {
-            return Err(mistake(
+            return Err(option_error(
                 &CONTROL_SOCKET,
                 "is in the root directory; expected a path in a directory of its own",
             ));
@@ -168,39 +176,39 @@ fn mount(words: &Options<'_>, secrets: &Secrets, mounts: &mut Mounts, notes: &mu
         mounts.host("control", directory, "DirectoryOrCreate", directory);
     }
     if !secrets.files.is_empty() {
-        secret_directory(words, mounts, NAME, DIRECTORY);
+        secret_directory(options, mounts, NAME, DIRECTORY);
     }
-    let secret_files = words.secret_files();
+    let secret_files = options.secret_files();
     for (n, file) in secret_files.iter().enumerate() {
         match own_directory(file) {
-            Some(directory) => secret_directory(words, mounts, &format!("passwords-{n}"), directory),
+            Some(directory) => secret_directory(options, mounts, &format!("passwords-{n}"), directory),
             None => mounts.host(&format!("password-{n}"), file, "File", file),
         }
     }
-    for (flag, path) in words.referenced_files() {
+    for (flag, path) in options.referenced_files() {
         if !path.starts_with("/var/run/secrets/") && !secret_files.iter().any(|file| file == path) {
             mounts.host(&format!("file-{}", flag.to_lowercase()), path, "File", path);
         }
     }
-    configuration(words, mounts, notes);
-    hook_programs(words, mounts, notes)?;
-    if words.is_given(&NODE_NAME) {
+    configuration(options, mounts, notes);
+    hook_programs(options, mounts, notes)?;
+    if options.is_given(&NODE_NAME) {
         notes.push("note: --nodeName is omitted, because each pod uses the name of its node".to_owned());
     }
     Ok(())
 }
 
 /// Mounts the programs of the hooks from the node.
-fn hook_programs(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), Mistakes> {
+fn hook_programs(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), Mistakes> {
     for spec in [&GAIN_COMMAND, &LOSS_COMMAND] {
-        let programs = words.values(spec).into_iter().filter_map(|text| Program::parse(text).ok());
+        let programs = options.values(spec).into_iter().filter_map(|text| Program::parse(text).ok());
         for Program { path, .. } in programs.filter(|program| !program.path.starts_with(IMAGE_HOOKS)) {
             let is_above = |(_, mount): &&(Volume, VolumeMount)| path.starts_with(&mount.mount_path);
             match mounts.0.iter().find(is_above) {
                 Some((Volume { host_path: Some(_), .. }, _)) => continue,
                 Some((_, VolumeMount { mount_path, .. })) => {
                     let text = format!("{path:?} is hidden by the volume at {mount_path}; move the program elsewhere");
-                    return Err(mistake(spec, text));
+                    return Err(option_error(spec, text));
                 }
                 None => {}
             }
@@ -216,8 +224,8 @@ fn hook_programs(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Strin
 }
 
 /// Mounts a directory of password files: a hostPath for a static pod, otherwise a Secret.
-fn secret_directory(words: &Options<'_>, mounts: &mut Mounts, volume: &str, directory: &str) {
-    if words.wanted.what == What::Pod {
+fn secret_directory(options: &Options<'_>, mounts: &mut Mounts, volume: &str, directory: &str) {
+    if options.request.what == ManifestKind::Pod {
         mounts.host(volume, directory, "Directory", directory);
     } else {
         mounts.secret(volume, NAME, directory);
@@ -225,13 +233,13 @@ fn secret_directory(words: &Options<'_>, mounts: &mut Mounts, volume: &str, dire
 }
 
 /// The files of `--config-file` and `--provider-config`.
-fn configuration(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) {
-    let is_static = words.wanted.what == What::Pod;
-    if let Some(path) = words.text("provider_config") {
+fn configuration(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) {
+    let is_static = options.request.what == ManifestKind::Pod;
+    if let Some(path) = options.text("provider_config") {
         match own_directory(path).filter(|_| !is_static) {
             Some(directory) => {
                 mounts.secret("cloud-sa-volume", CLOUD_SECRET, directory);
-                let namespace = words.namespace();
+                let namespace = options.namespace();
                 notes.push(format!(
                     "note: --provider-config is mounted from the Secret that the cloud controller manager also uses: \
                      kubectl -n {namespace} create secret generic {CLOUD_SECRET} --from-file={path}"
@@ -240,13 +248,13 @@ fn configuration(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Strin
             None => mounts.host("cloud-config", path, "File", path),
         }
     }
-    let Some(path) = words.text("config_file") else { return };
+    let Some(path) = options.text("config_file") else { return };
     notes.push(
         "note: capabilities, mounts and probes depend on --config-file; regenerate the manifest after enabling a feature or \
          changing a path there. Files that an override refers to must exist on every node"
             .to_owned(),
     );
-    if status_command(words).is_some() {
+    if status_command(options).is_some() {
         notes.push(
             "note: there is no liveness probe, because --config-file may enable a provider that delays startup, or \
              disable the control socket"
@@ -257,7 +265,7 @@ fn configuration(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Strin
         Some(directory) if is_static => mounts.host("configuration", directory, "Directory", directory),
         Some(directory) => {
             mounts.config_map(directory);
-            let namespace = words.namespace();
+            let namespace = options.namespace();
             notes.push(format!(
                 "note: the configuration file is mounted from a ConfigMap: kubectl -n {namespace} create configmap \
                  {NAME} --from-file={path}"
@@ -269,27 +277,27 @@ fn configuration(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Strin
 }
 
 /// The security context, with only the required capabilities.
-fn security(words: &Options<'_>) -> SecurityContext {
-    if words.needs.privileged {
+fn security(options: &Options<'_>) -> SecurityContext {
+    if options.requirements.privileged {
         return SecurityContext { privileged: Some(true), ..SecurityContext::default() };
     }
-    let add = words.needs.capabilities.iter().map(|&name| name.to_owned()).collect();
+    let add = options.requirements.capabilities.iter().map(|&name| name.to_owned()).collect();
     SecurityContext {
-        allow_privilege_escalation: words.is_ours().then_some(false),
+        allow_privilege_escalation: options.is_vipcast().then_some(false),
         capabilities: Some(Capabilities { add: Some(add), drop: Some(vec!["ALL".to_owned()]) }),
-        read_only_root_filesystem: words.is_ours().then_some(true),
+        read_only_root_filesystem: options.is_vipcast().then_some(true),
         ..SecurityContext::default()
     }
 }
 
-fn ask(words: &[&str]) -> Option<ExecAction> {
-    Some(ExecAction { command: Some(words.iter().map(|word| (*word).to_owned()).collect()) })
+fn exec_action(options: &[&str]) -> Option<ExecAction> {
+    Some(ExecAction { command: Some(options.iter().map(|word| (*word).to_owned()).collect()) })
 }
 
 /// Fails if the control socket is unresponsive for a minute. Independent of the API and the routers.
 fn liveness(status: &[&str]) -> Probe {
     Probe {
-        exec: ask(status),
+        exec: exec_action(status),
         initial_delay_seconds: Some(10),
         period_seconds: Some(10),
         timeout_seconds: Some(6),
@@ -301,7 +309,7 @@ fn liveness(status: &[&str]) -> Probe {
 /// Makes a rolling update wait until this node can hold the VIP before it moves on.
 fn readiness(status: &[&str]) -> Probe {
     Probe {
-        exec: ask(&[status, &["--ready"]].concat()),
+        exec: exec_action(&[status, &["--ready"]].concat()),
         period_seconds: Some(5),
         timeout_seconds: Some(6),
         ..Probe::default()

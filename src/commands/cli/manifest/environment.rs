@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector};
 
 use super::options::Options;
-use super::secrets::{Kept, Secrets};
+use super::secrets::{Secrets, Substitution};
 use crate::settings::go_bool;
 use crate::settings::options::{CONFIG_FILE, ELECTION_TYPE, Kind, OPTIONS, Spec, named};
 
@@ -116,50 +116,56 @@ const ALWAYS: &[(&str, &str)] = &[("vip_arp", "false"), ("port", "6443")];
 const ELSEWHERE: &[&str] = &["k8s_config_file", "vip_nodename"];
 
 /// The container's environment and arguments.
-pub(super) struct Told {
+pub(super) struct Environment {
     pub variables: Vec<EnvVar>,
     /// Options without a variable.
     pub arguments: Vec<String>,
 }
 
 /// The explicit options and their related defaults, with the substitutions of [`Secrets`].
-pub(super) fn told(words: &Options<'_>, secrets: &Secrets) -> Told {
-    let mut told = Told { variables: Vec::new(), arguments: Vec::new() };
-    let on = |name: &&str| words.text(name).is_some_and(|text| go_bool(text) != Some(false));
+pub(super) fn build(options: &Options<'_>, secrets: &Secrets) -> Environment {
+    let mut environment = Environment { variables: Vec::new(), arguments: Vec::new() };
+    let on = |name: &&str| options.text(name).is_some_and(|text| go_bool(text) != Some(false));
     let with = WITH.iter().filter(|(option, _)| on(option)).flat_map(|(_, companions)| *companions);
     let mut companions: BTreeMap<&str, &str> = with.chain(ALWAYS).copied().collect();
-    if words.is_given(&CONFIG_FILE) && words.is_ours() {
+    if options.is_given(&CONFIG_FILE) && options.is_vipcast() {
         // Explicit defaults would override the file.
         companions.clear();
     }
-    if words.has_provider() {
+    if options.has_provider() {
         // The provider supplies the local AS.
         companions.remove("bgp_as");
     }
-    if words.raw.get(&ELECTION_TYPE).text == "members" {
+    if options.raw.get(&ELECTION_TYPE).text == "members" {
         // The member election has its own default timers.
         companions.retain(|name, _| !["vip_leaseduration", "vip_renewdeadline", "vip_retryperiod"].contains(name));
     }
     for name in ORDER {
         if *name == "vip_nodename" {
-            told.variables.push(node_name());
+            environment.variables.push(node_name());
         } else if let Some(spec) = named(name).filter(|spec| spec.variables.first() == Some(name)) {
-            tell(&mut told, words, secrets, spec, companions.get(name).copied());
+            add_option(&mut environment, options, secrets, spec, companions.get(name).copied());
         }
     }
     for &spec in OPTIONS.iter().filter(|spec| spec.variables.first().is_none_or(|name| !ORDER.contains(name))) {
-        tell(&mut told, words, secrets, spec, None);
+        add_option(&mut environment, options, secrets, spec, None);
     }
-    told
+    environment
 }
 
 /// Adds an option if it is set or its default must be written.
-fn tell(told: &mut Told, words: &Options<'_>, secrets: &Secrets, spec: &'static Spec, companion: Option<&str>) {
+fn add_option(
+    environment: &mut Environment,
+    options: &Options<'_>,
+    secrets: &Secrets,
+    spec: &'static Spec,
+    companion: Option<&str>,
+) {
     let name = spec.variables.first().copied();
     let text = match secrets.of(spec) {
-        Some(Kept::Instead(text)) => text.as_str(),
-        Some(Kept::Out) => return,
-        None if words.is_given(spec) => words.raw.get(spec).text,
+        Some(Substitution::Replace(text)) => text.as_str(),
+        Some(Substitution::Omit) => return,
+        None if options.is_given(spec) => options.raw.get(spec).text,
         None => match companion {
             Some(otherwise) if spec.default.is_empty() => otherwise,
             Some(_) => spec.default,
@@ -174,10 +180,10 @@ fn tell(told: &mut Told, words: &Options<'_>, secrets: &Secrets, spec: &'static 
         _ => text.to_owned(),
     };
     // kube-vip reads this variable too late, so pass a flag.
-    let early = name == Some("config_file") && !words.is_ours();
+    let early = name == Some("config_file") && !options.is_vipcast();
     match name.filter(|_| !early) {
-        Some(name) => told.variables.push(EnvVar { name: name.to_owned(), value: Some(text), value_from: None }),
-        None => told.arguments.push(format!("--{}={text}", spec.flag)),
+        Some(name) => environment.variables.push(EnvVar { name: name.to_owned(), value: Some(text), value_from: None }),
+        None => environment.arguments.push(format!("--{}={text}", spec.flag)),
     }
 }
 

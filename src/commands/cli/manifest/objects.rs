@@ -14,23 +14,23 @@ const DAEMON_SET: &str = "kube-vip-ds";
 const SELECTED: &str = "app.kubernetes.io/name";
 
 /// Builds the Pod.
-pub(super) fn pod(words: &Options<'_>, spec: PodSpec) -> Pod {
+pub(super) fn pod(options: &Options<'_>, spec: PodSpec) -> Pod {
     let metadata = ObjectMeta {
         name: Some("kube-vip".to_owned()),
-        namespace: Some(words.namespace().to_owned()),
+        namespace: Some(options.namespace().to_owned()),
         ..ObjectMeta::default()
     };
     Pod { metadata, spec: Some(spec), status: None }
 }
 
 /// Builds the DaemonSet.
-pub(super) fn daemon_set(words: &Options<'_>, spec: PodSpec) -> DaemonSet {
+pub(super) fn daemon_set(options: &Options<'_>, spec: PodSpec) -> DaemonSet {
     let name = BTreeMap::from([(SELECTED.to_owned(), DAEMON_SET.to_owned())]);
     let mut labels = name.clone();
-    labels.insert("app.kubernetes.io/version".to_owned(), version(&words.image));
+    labels.insert("app.kubernetes.io/version".to_owned(), version(&options.image));
     let metadata = ObjectMeta {
         name: Some(DAEMON_SET.to_owned()),
-        namespace: Some(words.namespace().to_owned()),
+        namespace: Some(options.namespace().to_owned()),
         labels: Some(labels.clone()),
         ..ObjectMeta::default()
     };

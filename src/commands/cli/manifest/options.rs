@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::config_file::{self, ReadFile};
 use super::secrets::own_directory;
-use super::{Wanted, mistake};
+use super::{ManifestRequest, option_error};
 use crate::settings::options::{
     ADDRESS, ARP, BGP, CONTROL_PLANE, CONTROL_SOCKET, Class, ETCD_CA, ETCD_CERT, ETCD_KEY, HEALTH_CA, HOOK_CA,
     HOOK_HEADERS, HTTP, Kind, LB_METHOD, MEMBER_KEY, METAL_CA, OPTIONS, SERVICES, SERVICES_NAMESPACE, Spec, TABLE, VIP,
@@ -26,21 +26,21 @@ const MAX_GRACEFUL_SHUTDOWN: Duration = Duration::from_secs(60);
 
 /// All options of one manifest.
 pub(super) struct Options<'a> {
-    pub wanted: &'a Wanted,
+    pub request: &'a ManifestRequest,
     /// Flags and variables, which the manifest passes on.
     pub raw: RawConfig,
     /// `raw` combined with the configuration file, once per override; empty if no file was read.
     variants: Vec<RawConfig>,
     /// The image with its tag.
     pub image: String,
-    pub needs: Needs,
+    pub requirements: Requirements,
     /// Warnings about the options.
     pub warnings: Vec<String>,
 }
 
 /// The pod's requirements, derived from the options.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Needs {
+pub(super) struct Requirements {
     /// The Linux capabilities to add.
     pub capabilities: BTreeSet<&'static str>,
     /// Whether to mount a kubeconfig. A pod that does not use Kubernetes must not wait for that file.
@@ -54,23 +54,30 @@ pub(super) struct Needs {
 impl<'a> Options<'a> {
     /// Collects the options without validating them.
     pub fn unchecked(
-        wanted: &'a Wanted,
+        request: &'a ManifestRequest,
         flags: Vec<(&'static Spec, String)>,
         variables: Vec<(String, String)>,
     ) -> Self {
         let raw = RawConfig::new(flags, variables);
-        let needs = Needs {
+        let requirements = Requirements {
             capabilities: ["NET_ADMIN"].into(),
             kubeconfig: true,
             privileged: false,
             grace: GRACE_PERIOD.as_secs(),
         };
-        Self { wanted, raw, variants: Vec::new(), image: image(wanted.image.as_deref()), needs, warnings: Vec::new() }
+        Self {
+            request,
+            raw,
+            variants: Vec::new(),
+            image: image(request.image.as_deref()),
+            requirements,
+            warnings: Vec::new(),
+        }
     }
 
     /// Adds the settings of the configuration file. kube-vip interprets files differently, so its image gets none.
     pub fn with_file(mut self, read: ReadFile<'_>) -> Self {
-        if let Some(path) = self.raw.file_path().filter(|_| self.is_ours()) {
+        if let Some(path) = self.raw.file_path().filter(|_| self.is_vipcast()) {
             match config_file::variants(&self.raw, path, read) {
                 Ok(variants) => self.variants = variants,
                 Err(warning) => self.warnings.push(warning),
@@ -85,7 +92,7 @@ impl<'a> Options<'a> {
     }
 
     fn has_unread_file(&self) -> bool {
-        self.is_ours() && self.raw.file_path().is_some() && self.variants.is_empty()
+        self.is_vipcast() && self.raw.file_path().is_some() && self.variants.is_empty()
     }
 
     /// The explicit values of an option on all nodes, including those from the file.
@@ -106,45 +113,45 @@ impl<'a> Options<'a> {
     /// If the image is known to reject the options. For vipcast in a supported mode, this covers all errors that do not
     /// depend on the node.
     pub fn checked(
-        wanted: &'a Wanted,
+        request: &'a ManifestRequest,
         mut flags: Vec<(&'static Spec, String)>,
         variables: Vec<(String, String)>,
         read: ReadFile<'_>,
     ) -> Result<Self, Mistakes> {
-        let given = Self::unchecked(wanted, flags.clone(), variables.clone()).with_file(read);
-        given.well_formed()?;
-        let mut words = given;
-        let is_for_services = !words.is_on(&CONTROL_PLANE) && words.is_on(&SERVICES);
+        let given = Self::unchecked(request, flags.clone(), variables.clone()).with_file(read);
+        given.check_booleans()?;
+        let mut options = given;
+        let is_for_services = !options.is_on(&CONTROL_PLANE) && options.is_on(&SERVICES);
         // A Services-only instance must not collide with a control-plane instance on the same node.
         let more = match is_for_services {
             // A variable would override the file, which may enable only Services on some or all nodes.
-            false if words.is_on(&CONTROL_PLANE) => Vec::new(),
-            false if words.has_unread_file() && !words.raw.implies_control_plane() => Vec::new(),
+            false if options.is_on(&CONTROL_PLANE) => Vec::new(),
+            false if options.has_unread_file() && !options.raw.implies_control_plane() => Vec::new(),
             false => vec![(&CONTROL_PLANE, "true")],
-            true if words.is_ours() => {
+            true if options.is_vipcast() => {
                 let defaults = [(&CONTROL_SOCKET, SERVICES_SOCKET), (&HTTP, SERVICES_HTTP)];
-                defaults.into_iter().filter(|(spec, _)| words.values(spec).is_empty()).collect()
+                defaults.into_iter().filter(|(spec, _)| options.values(spec).is_empty()).collect()
             }
             true => Vec::new(),
         };
-        let more: Vec<_> = more.into_iter().filter(|(spec, _)| !words.is_given(spec)).collect();
+        let more: Vec<_> = more.into_iter().filter(|(spec, _)| !options.is_given(spec)).collect();
         if !more.is_empty() {
             flags.extend(more.into_iter().map(|(spec, text)| (spec, text.to_owned())));
-            words = Self::unchecked(wanted, flags, variables).with_file(read);
+            options = Self::unchecked(request, flags, variables).with_file(read);
         }
-        if words.is_on(&CONTROL_PLANE) && !words.has_address() {
-            return Err(mistake(&ADDRESS, "no VIP is set; expected a value such as 10.0.0.40 or 2001:db8::40"));
+        if options.is_on(&CONTROL_PLANE) && !options.has_address() {
+            return Err(option_error(&ADDRESS, "no VIP is set; expected a value such as 10.0.0.40 or 2001:db8::40"));
         }
-        if words.is_on_by("vip_arp") || words.is_on_by("vip_ddns") || !words.is_ours() {
-            words.needs.capabilities.insert("NET_RAW");
+        if options.is_on_by("vip_arp") || options.is_on_by("vip_ddns") || !options.is_vipcast() {
+            options.requirements.capabilities.insert("NET_RAW");
         }
-        words.needs.privileged = words.raw.get(&LB_METHOD).text == "masquerade";
-        if words.has_unread_file() {
-            words.needs.assume_everything();
-        } else if words.is_ours() && !words.is_unbuilt() {
-            words.evaluate()?;
+        options.requirements.privileged = options.raw.get(&LB_METHOD).text == "masquerade";
+        if options.has_unread_file() {
+            options.requirements.assume_everything();
+        } else if options.is_vipcast() && !options.is_unsupported() {
+            options.evaluate()?;
         }
-        Ok(words)
+        Ok(options)
     }
 
     /// Validates every configuration and collects what any of them needs.
@@ -152,11 +159,11 @@ impl<'a> Options<'a> {
         let validate = |raw| check(raw, Command::Manager, &Facts::elsewhere(raw));
         let results: Vec<_> = self.effective().iter().map(validate).collect();
         let has_overrides = results.len() > 1;
-        self.needs.kubeconfig = results.iter().any(Result::is_err);
+        self.requirements.kubeconfig = results.iter().any(Result::is_err);
         for result in results {
             let (prefix, findings) = match result {
                 Ok(Checked { config, mut warnings, .. }) => {
-                    self.needs.learn(&config);
+                    self.requirements.add_config(&config);
                     // The manifest sets that period.
                     warnings.retain(|warning| !warning.text.contains("terminationGracePeriodSeconds"));
                     ("", warnings)
@@ -164,7 +171,7 @@ impl<'a> Options<'a> {
                 Err(errors) if self.is_complete() => return Err(errors),
                 Err(Mistakes(errors)) => {
                     if !self.variants.is_empty() {
-                        self.needs.assume_everything();
+                        self.requirements.assume_everything();
                     }
                     match has_overrides {
                         true => ("the pod would exit on a node whose overrides do not fix this: ", errors),
@@ -182,11 +189,11 @@ impl<'a> Options<'a> {
     }
 
     /// Validates all boolean options.
-    fn well_formed(&self) -> Result<(), Mistakes> {
+    fn check_booleans(&self) -> Result<(), Mistakes> {
         for &spec in OPTIONS.iter().filter(|spec| spec.kind == Kind::Switch) {
             let text = self.raw.get(spec).text;
             if !text.is_empty() && go_bool(text).is_none() {
-                return Err(mistake(spec, format!("{text:?} is not a boolean; expected true or false")));
+                return Err(option_error(spec, format!("{text:?} is not a boolean; expected true or false")));
             }
         }
         Ok(())
@@ -194,7 +201,7 @@ impl<'a> Options<'a> {
 
     /// Whether validation is conclusive: the mode is supported, and no file on the node can change the result.
     fn is_complete(&self) -> bool {
-        [&BGP, &ARP, &TABLE].into_iter().any(|way| self.is_on(way)) && !self.is_unbuilt() && !self.has_files()
+        [&BGP, &ARP, &TABLE].into_iter().any(|way| self.is_on(way)) && !self.is_unsupported() && !self.has_files()
     }
 
     /// Whether the configuration depends on files on the node.
@@ -222,17 +229,17 @@ impl<'a> Options<'a> {
     }
 
     /// Whether an unsupported mode is enabled.
-    pub fn is_unbuilt(&self) -> bool {
-        self.unbuilt().is_some()
+    pub fn is_unsupported(&self) -> bool {
+        self.unsupported_mode().is_some()
     }
 
-    fn unbuilt(&self) -> Option<&'static Spec> {
+    fn unsupported_mode(&self) -> Option<&'static Spec> {
         OPTIONS.iter().copied().find(|&spec| matches!(spec.class, Class::Turns(_)) && self.is_on(spec))
     }
 
     /// A warning if the image would refuse to start with this manifest.
-    pub fn refusal(&self) -> Option<String> {
-        let spec = self.unbuilt().filter(|_| self.is_ours())?;
+    pub fn unsupported_warning(&self) -> Option<String> {
+        let spec = self.unsupported_mode().filter(|_| self.is_vipcast())?;
         Some(format!("warning: {}: not supported; vipcast will refuse to start with it", Origin::Flag.name(spec)))
     }
 
@@ -241,7 +248,7 @@ impl<'a> Options<'a> {
     }
 
     /// Whether the image is vipcast, which is assumed unless it is named `kube-vip`.
-    pub fn is_ours(&self) -> bool {
+    pub fn is_vipcast(&self) -> bool {
         let path = self.image.split('@').next().unwrap_or_default();
         let name = path.rsplit('/').next().unwrap_or_default();
         name.split(':').next() != Some("kube-vip")
@@ -295,13 +302,13 @@ impl<'a> Options<'a> {
     }
 }
 
-impl Needs {
+impl Requirements {
     fn assume_everything(&mut self) {
         self.capabilities.extend(ALL_CAPABILITIES);
         self.grace = (MAX_GRACEFUL_SHUTDOWN + LEAVING).as_secs();
     }
 
-    fn learn(&mut self, config: &Config) {
+    fn add_config(&mut self, config: &Config) {
         let peers = &config.bgp.peers;
         self.capabilities.extend(config.capabilities().iter().map(|capability| capability.name));
         self.kubeconfig |= config.depends_on_labels

@@ -49,7 +49,7 @@ const ENDPOINTS: Rule = (CORE, &["endpoints"], &["list", "watch"]);
 const POOL: Rule = (CORE, &["configmaps"], &["list", "watch"]);
 
 /// The rules of kube-vip's manifest, used for its image and for unsupported modes.
-const OF_KUBE_VIP: [Rule; 7] = [
+const KUBE_VIP_RULES: [Rule; 7] = [
     (CORE, &["services/status"], &["update"]),
     (CORE, &["services", "endpoints"], &["list", "get", "watch", "update"]),
     (CORE, &["nodes"], &["list", "get", "watch", "update", "patch"]),
@@ -60,39 +60,43 @@ const OF_KUBE_VIP: [Rule; 7] = [
 ];
 
 /// The YAML documents and notes for the operator.
-pub(super) fn documents(words: &Options<'_>, role: bool, rolebinding: bool) -> (Vec<String>, Vec<String>) {
-    let namespace = words.namespace();
-    let rules: Vec<Rule> = if is_vipcasts(words) {
-        let more = of_services(words).into_iter().map(|(_, rule)| rule).filter(|rule| ![LEASES, EVENTS].contains(rule));
-        let nodes = if words.is_on_by("enable_node_labeling") { LABELS } else { NODES };
+pub(super) fn documents(options: &Options<'_>, role: bool, rolebinding: bool) -> (Vec<String>, Vec<String>) {
+    let namespace = options.namespace();
+    let rules: Vec<Rule> = if is_supported(options) {
+        let more =
+            service_rules(options).into_iter().map(|(_, rule)| rule).filter(|rule| ![LEASES, EVENTS].contains(rule));
+        let nodes = if options.is_on_by("enable_node_labeling") { LABELS } else { NODES };
         [LEASES, SERVERS, nodes, EVENTS].into_iter().chain(more).collect()
     } else {
-        OF_KUBE_VIP.to_vec()
+        KUBE_VIP_RULES.to_vec()
     };
     let account = ServiceAccount { metadata: meta(NAME, Some(namespace)), ..ServiceAccount::default() };
     let mut documents = vec![yaml::document(&account)];
     let mut notes = Vec::new();
     if role {
-        documents.extend(in_namespaces(words));
+        documents.extend(in_namespaces(options));
         notes.push(
             "note: a Role cannot grant access to nodes; --drainOnCordon, --enableNodeLabeling, node annotations and \
              the protection of node addresses from Services need the ClusterRole"
                 .to_owned(),
         );
-        if words.is_on_by("svc_enable") && words.text("svc_namespace").is_none() {
+        if options.is_on_by("svc_enable") && options.text("svc_namespace").is_none() {
             let note = "note: watching Services in all namespaces needs the ClusterRole; with svc_namespace, a Role in that \
                  namespace is enough";
             notes.push(note.to_owned());
         }
         return (documents, notes);
     }
-    let cluster_role =
-        ClusterRole { metadata: meta(CLUSTER_ROLE, None), rules: Some(policies(words, rules)), aggregation_rule: None };
+    let cluster_role = ClusterRole {
+        metadata: meta(CLUSTER_ROLE, None),
+        rules: Some(policies(options, rules)),
+        aggregation_rule: None,
+    };
     documents.push(yaml::document(&cluster_role));
     if rolebinding {
-        let places = by_namespace(words);
-        let bound = |place| yaml::document(&binding(NAME, place, namespace, "ClusterRole", CLUSTER_ROLE));
-        documents.extend(places.into_iter().map(|(place, _)| bound(place)));
+        let namespaces = by_namespace(options);
+        let bound = |scope| yaml::document(&binding(NAME, scope, namespace, "ClusterRole", CLUSTER_ROLE));
+        documents.extend(namespaces.into_iter().map(|(scope, _)| bound(scope)));
     } else {
         let role_ref = reference("ClusterRole", CLUSTER_ROLE);
         let subjects = Some(vec![account_in(namespace)]);
@@ -106,61 +110,61 @@ pub(super) fn documents(words: &Options<'_>, role: bool, rolebinding: bool) -> (
 }
 
 /// Whether the manifest runs vipcast in a supported mode.
-fn is_vipcasts(words: &Options<'_>) -> bool {
-    words.is_ours() && !words.is_unbuilt()
+fn is_supported(options: &Options<'_>) -> bool {
+    options.is_vipcast() && !options.is_unsupported()
 }
 
 /// The rules for Services and their namespaces, if Services are enabled.
-fn of_services<'a>(words: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
-    if !words.is_on_by("svc_enable") {
+fn service_rules<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
+    if !options.is_on_by("svc_enable") {
         return Vec::new();
     }
-    let endpoints = words.is_on_by("enable_endpoints").then_some(ENDPOINTS);
+    let endpoints = options.is_on_by("enable_endpoints").then_some(ENDPOINTS);
     let rules = [LEASES, EVENTS].into_iter().chain(SERVICES).chain(endpoints);
     let pool =
-        words.text("svc_pool").map(|name| (name.split_once('/').map_or("kube-system", |(place, _)| place), POOL));
-    let namespace = words.text("svc_namespace").unwrap_or(words.namespace());
+        options.text("svc_pool").map(|name| (name.split_once('/').map_or("kube-system", |(scope, _)| scope), POOL));
+    let namespace = options.text("svc_namespace").unwrap_or(options.namespace());
     rules.map(|rule| (namespace, rule)).chain(pool).collect()
 }
 
 /// Groups the rules by the namespaces of the lease, the `kubernetes` Service, the Services and the pool. kube-vip's
 /// rules go into the pod's namespace.
-fn by_namespace<'a>(words: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
-    let lease = words.lease_namespace();
-    if is_vipcasts(words) {
-        let mut places: Vec<(&str, Vec<Rule>)> = Vec::new();
-        for (place, rule) in [(lease, LEASES), (lease, EVENTS), (DEFAULT, SERVERS), (DEFAULT, EVENTS)]
+fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
+    let lease = options.lease_namespace();
+    if is_supported(options) {
+        let mut namespaces: Vec<(&str, Vec<Rule>)> = Vec::new();
+        for (scope, rule) in [(lease, LEASES), (lease, EVENTS), (DEFAULT, SERVERS), (DEFAULT, EVENTS)]
             .into_iter()
-            .chain(of_services(words))
+            .chain(service_rules(options))
         {
-            match places.iter_mut().find(|(known, _)| *known == place) {
+            match namespaces.iter_mut().find(|(known, _)| *known == scope) {
                 Some((_, rules)) if rules.contains(&rule) => {}
                 Some((_, rules)) => rules.push(rule),
-                None => places.push((place, vec![rule])),
+                None => namespaces.push((scope, vec![rule])),
             }
         }
-        return places;
+        return namespaces;
     }
     let all =
-        OF_KUBE_VIP.into_iter().filter(|(_, resources, _)| *resources != NODES.1 && *resources != ["servicecidrs"]);
-    let mut places = vec![(words.namespace(), all.collect())];
-    for (place, rules) in [(lease, vec![LEASES]), (DEFAULT, vec![SERVERS])] {
-        if places.iter().all(|(other, _)| *other != place) {
-            places.push((place, rules));
-        } else if place == DEFAULT && words.namespace() != DEFAULT {
-            places.iter_mut().filter(|(other, _)| *other == place).for_each(|(_, mine)| mine.extend(&rules));
+        KUBE_VIP_RULES.into_iter().filter(|(_, resources, _)| *resources != NODES.1 && *resources != ["servicecidrs"]);
+    let mut namespaces = vec![(options.namespace(), all.collect())];
+    for (scope, rules) in [(lease, vec![LEASES]), (DEFAULT, vec![SERVERS])] {
+        if namespaces.iter().all(|(other, _)| *other != scope) {
+            namespaces.push((scope, rules));
+        } else if scope == DEFAULT && options.namespace() != DEFAULT {
+            namespaces.iter_mut().filter(|(other, _)| *other == scope).for_each(|(_, mine)| mine.extend(&rules));
         }
     }
-    places
+    namespaces
 }
 
 /// A Role and a RoleBinding for each namespace.
-fn in_namespaces(words: &Options<'_>) -> Vec<String> {
-    let of = |(place, rules): (&str, Vec<Rule>)| {
-        let role = Role { metadata: meta(NAME, Some(place)), rules: Some(policies(words, rules)) };
-        [yaml::document(&role), yaml::document(&binding(NAME, place, words.namespace(), "Role", NAME))]
+fn in_namespaces(options: &Options<'_>) -> Vec<String> {
+    let of = |(scope, rules): (&str, Vec<Rule>)| {
+        let role = Role { metadata: meta(NAME, Some(scope)), rules: Some(policies(options, rules)) };
+        [yaml::document(&role), yaml::document(&binding(NAME, scope, options.namespace(), "Role", NAME))]
     };
-    by_namespace(words).into_iter().flat_map(of).collect()
+    by_namespace(options).into_iter().flat_map(of).collect()
 }
 
 fn meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
@@ -168,9 +172,9 @@ fn meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
 }
 
 /// Builds the policy rules, restricting ConfigMap access to the pool.
-fn policies(words: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
-    let list = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-    let pool = words.text("svc_pool").and_then(|name| name.rsplit('/').next());
+fn policies(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
+    let list = |options: &[&str]| options.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
+    let pool = options.text("svc_pool").and_then(|name| name.rsplit('/').next());
     let policy = |rule| {
         let (group, resources, verbs) = rule;
         PolicyRule {
@@ -184,8 +188,8 @@ fn policies(words: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
     rules.into_iter().map(policy).collect()
 }
 
-fn binding(name: &str, place: &str, account: &str, kind: &str, role: &str) -> RoleBinding {
-    let metadata = meta(name, Some(place));
+fn binding(name: &str, scope: &str, account: &str, kind: &str, role: &str) -> RoleBinding {
+    let metadata = meta(name, Some(scope));
     RoleBinding { metadata, role_ref: reference(kind, role), subjects: Some(vec![account_in(account)]) }
 }
 

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Serialize;
 
 use super::options::{Options, image};
-use super::{Printed, Wanted, mistake, yaml};
+use super::{Manifest, ManifestRequest, option_error, yaml};
 use crate::settings::options::named;
 use crate::settings::{Mistakes, go_bool, listed};
 
@@ -63,53 +63,53 @@ struct Backend {
 ///
 /// # Errors
 /// If a value is malformed.
-pub(super) fn config(words: &Options<'_>) -> Result<Printed, Mistakes> {
-    let port = text(words, "lbPort", "8443");
+pub(super) fn config(options: &Options<'_>) -> Result<Manifest, Mistakes> {
+    let port = text(options, "lbPort", "8443");
     let wrong = |flag: &'static str, what: &str| {
         named(flag).map_or_else(
             || Mistakes(Vec::new()),
-            |spec| mistake(spec, format!("{:?} is not {what}", spec_text(words, flag))),
+            |spec| option_error(spec, format!("{:?} is not {what}", spec_text(options, flag))),
         )
     };
     let peer = |flag: &'static str, item: &str| peer(item).ok_or_else(|| wrong(flag, "id:address:port"));
     let backend = |item: &str| backend(item).ok_or_else(|| wrong("lbBackends", "a list of address:port"));
-    let remote = text(words, "remotePeers", "server2:192.168.0.2:10000,server3:192.168.0.3:10000");
-    let are_peers = on(words, "addPeersToLB");
+    let remote = text(options, "remotePeers", "server2:192.168.0.2:10000,server3:192.168.0.3:10000");
+    let are_peers = on(options, "addPeersToLB");
     let examples = if are_peers { "" } else { "192.168.0.1:6443,192.168.0.2:6443,192.168.0.3:6443" };
-    let backends = text(words, "lbBackends", examples);
+    let backends = text(options, "lbBackends", examples);
     let balancer = LoadBalancer {
-        name: text(words, "lbName", "Example Load Balancer"),
-        kind: text(words, "lbType", "tcp"),
+        name: text(options, "lbName", "Example Load Balancer"),
+        kind: text(options, "lbType", "tcp"),
         port: port.parse().map_err(|_| wrong("lbPort", "a port"))?,
-        bind_to_vip: on(words, "lbBindToVip"),
+        bind_to_vip: on(options, "lbBindToVip"),
         backends: listed(&backends).map(backend).collect::<Result<_, _>>()?,
     };
     let config = Config {
-        local_peer: peer("localPeer", &text(words, "localPeer", "server1:192.168.0.1:10000"))?,
+        local_peer: peer("localPeer", &text(options, "localPeer", "server1:192.168.0.1:10000"))?,
         remote_peers: listed(&remote).map(|item| peer("remotePeers", item)).collect::<Result<_, _>>()?,
         add_peers_as_backends: are_peers,
-        vip: text(words, "vip", "192.168.0.75"),
-        gratuitous_arp: on(words, "arp"),
-        single_node: on(words, "singleNode"),
-        start_as_leader: on(words, "startAsLeader"),
-        interface: text(words, "interface", "eth0"),
-        member_key_file: text(words, "memberKeyFile", ""),
+        vip: text(options, "vip", "192.168.0.75"),
+        gratuitous_arp: on(options, "arp"),
+        single_node: on(options, "singleNode"),
+        start_as_leader: on(options, "startAsLeader"),
+        interface: text(options, "interface", "eth0"),
+        member_key_file: text(options, "memberKeyFile", ""),
         load_balancers: vec![balancer],
     };
-    Ok(Printed { yaml: yaml::document(&config), notes: Vec::new() })
+    Ok(Manifest { yaml: yaml::document(&config), notes: Vec::new() })
 }
 
-fn spec_text<'a>(words: &'a Options<'_>, flag: &str) -> &'a str {
-    named(flag).filter(|spec| words.is_given(spec)).map_or("", |spec| words.raw.get(spec).text)
+fn spec_text<'a>(options: &'a Options<'_>, flag: &str) -> &'a str {
+    named(flag).filter(|spec| options.is_given(spec)).map_or("", |spec| options.raw.get(spec).text)
 }
 
-fn text(words: &Options<'_>, flag: &str, otherwise: &str) -> String {
-    let given = spec_text(words, flag);
+fn text(options: &Options<'_>, flag: &str, otherwise: &str) -> String {
+    let given = spec_text(options, flag);
     if given.is_empty() { otherwise.to_owned() } else { given.to_owned() }
 }
 
-fn on(words: &Options<'_>, flag: &str) -> bool {
-    go_bool(spec_text(words, flag)) == Some(true)
+fn on(options: &Options<'_>, flag: &str) -> bool {
+    go_bool(spec_text(options, flag)) == Some(true)
 }
 
 fn peer(item: &str) -> Option<Peer> {
@@ -124,14 +124,14 @@ fn backend(item: &str) -> Option<Backend> {
 }
 
 /// The pod that reads the sample file.
-pub(super) fn manifest(wanted: &Wanted) -> Pod {
-    let list = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
+pub(super) fn manifest(request: &ManifestRequest) -> Pod {
+    let list = |options: &[&str]| options.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
     // A load balancer may have a port below 1024.
     let added = list(&["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW"]);
     let capabilities = Capabilities { add: Some(added), drop: Some(list(&["ALL"])) };
     let container = Container {
         name: "kube-vip".to_owned(),
-        image: Some(image(wanted.image.as_deref())),
+        image: Some(image(request.image.as_deref())),
         image_pull_policy: Some("IfNotPresent".to_owned()),
         command: Some(list(&["/kube-vip", "start", "-c", CONFIG])),
         security_context: Some(SecurityContext { capabilities: Some(capabilities), ..SecurityContext::default() }),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::options::Options;
-use super::{What, mistake};
+use super::{ManifestKind, option_error};
 use crate::settings::hooks::Url;
 use crate::settings::options::{
     BGP_PEER_OPTIONS, BGP_PEERS, GAIN_BODY, GAIN_COMMAND, GAIN_URL, Kind, LOSS_BODY, LOSS_COMMAND, LOSS_URL,
@@ -26,17 +26,17 @@ const CLOUD_FILE: &str = "metal.json";
 
 /// How an option is changed in the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Kept {
+pub(super) enum Substitution {
     /// The option is omitted.
-    Out,
+    Omit,
     /// The value is replaced.
-    Instead(String),
+    Replace(String),
 }
 
 /// The options that were changed, and the files that replace their secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Secrets {
-    options: BTreeMap<&'static str, Kept>,
+    options: BTreeMap<&'static str, Substitution>,
     /// The files to create, each with a description of its content.
     pub files: BTreeMap<String, String>,
     /// The operator's files that a DaemonSet mounts from the same Secret, by key.
@@ -48,37 +48,37 @@ impl Secrets {
     ///
     /// # Errors
     /// If the peer list is invalid, or the image cannot read password files.
-    pub fn take(words: &Options<'_>) -> Result<Self, Mistakes> {
+    pub fn take(options: &Options<'_>) -> Result<Self, Mistakes> {
         let mut secrets = Self::default();
-        if words.wanted.password_in_manifest {
+        if options.request.password_in_manifest {
             return Ok(secrets);
         }
         let has_credentials =
-            |spec: &&'static Spec| Url::parse(words.raw.get(spec).text).is_ok_and(|url| url.has_credentials());
+            |spec: &&'static Spec| Url::parse(options.raw.get(spec).text).is_ok_and(|url| url.has_credentials());
         if let Some(spec) = [&GAIN_URL, &LOSS_URL].into_iter().find(has_credentials) {
             let text = "the URL contains credentials, which the manifest would expose; move them to --hookHeadersFile, or \
                  set --passwordInManifest";
-            return Err(mistake(spec, text));
+            return Err(option_error(spec, text));
         }
-        if words.has(&PEER_PASS) {
-            secrets.of_single(words);
+        if options.has(&PEER_PASS) {
+            secrets.extract_peer_password(options);
         }
-        if words.is_given(&BGP_PEERS) {
-            secrets.of_listed(words)?;
+        if options.is_given(&BGP_PEERS) {
+            secrets.extract_listed_passwords(options)?;
         }
-        if !words.is_ours() && !secrets.files.is_empty() {
-            let spec = if words.is_given(&PEER_PASS) { &PEER_PASS } else { &BGP_PEERS };
+        if !options.is_vipcast() && !secrets.files.is_empty() {
+            let spec = if options.is_given(&PEER_PASS) { &PEER_PASS } else { &BGP_PEERS };
             let text = "kube-vip reads passwords only from its environment, which would expose them in the manifest; remove \
                  them and add them manually, or set --passwordInManifest";
-            return Err(mistake(spec, text));
+            return Err(option_error(spec, text));
         }
         // The pod needs its hooks. They are secret only because they may hold credentials.
         let handled =
             [&PEER_PASS, &GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY].map(|it| it.flag);
         let is_other =
-            |spec: &&&'static Spec| spec.kind == Kind::Secret && !handled.contains(&spec.flag) && words.has(spec);
-        secrets.options.extend(OPTIONS.iter().filter(is_other).map(|spec| (spec.flag, Kept::Out)));
-        secrets.of_cloud(words);
+            |spec: &&&'static Spec| spec.kind == Kind::Secret && !handled.contains(&spec.flag) && options.has(spec);
+        secrets.options.extend(OPTIONS.iter().filter(is_other).map(|spec| (spec.flag, Substitution::Omit)));
+        secrets.extract_metal_token(options);
         Ok(secrets)
     }
 
@@ -86,28 +86,28 @@ impl Secrets {
     ///
     /// # Errors
     /// If two files would have the same key.
-    pub fn of_operator(&mut self, words: &Options<'_>) -> Result<(), Mistakes> {
-        if words.wanted.what == What::Pod {
+    pub fn add_operator_files(&mut self, options: &Options<'_>) -> Result<(), Mistakes> {
+        if options.request.what == ManifestKind::Pod {
             return Ok(());
         }
-        for file in words.secret_files().into_iter().filter(|file| own_directory(file).is_some()) {
+        for file in options.secret_files().into_iter().filter(|file| own_directory(file).is_some()) {
             let Some(key) = Path::new(&file).file_name().and_then(|name| name.to_str()).map(str::to_owned) else {
                 continue;
             };
-            let is_ours = self.files.contains_key(&key);
+            let is_vipcast = self.files.contains_key(&key);
             let other = self.own.insert(key.clone(), file.clone()).filter(|other| *other != file);
-            if is_ours || other.is_some() {
+            if is_vipcast || other.is_some() {
                 let text = format!(
                     "{file:?}: the Secret {NAME} stores password files by name, and two files are named {key:?}; \
                      rename one"
                 );
-                return Err(mistake(&BGP_PEER_OPTIONS, text));
+                return Err(option_error(&BGP_PEER_OPTIONS, text));
             }
         }
         Ok(())
     }
 
-    pub fn of(&self, spec: &Spec) -> Option<&Kept> {
+    pub fn of(&self, spec: &Spec) -> Option<&Substitution> {
         self.options.get(spec.flag)
     }
 
@@ -118,51 +118,52 @@ impl Secrets {
         path
     }
 
-    fn of_single(&mut self, words: &Options<'_>) {
-        let path = self.keep(words.raw.get(&PEER_ADDRESS).text);
-        self.options.insert(PEER_PASS.flag, Kept::Out);
-        self.options.insert(PEER_PASS_FILE.flag, Kept::Instead(path));
+    fn extract_peer_password(&mut self, options: &Options<'_>) {
+        let path = self.keep(options.raw.get(&PEER_ADDRESS).text);
+        self.options.insert(PEER_PASS.flag, Substitution::Omit);
+        self.options.insert(PEER_PASS_FILE.flag, Substitution::Replace(path));
     }
 
-    fn of_listed(&mut self, words: &Options<'_>) -> Result<(), Mistakes> {
-        let text = words.raw.get(&BGP_PEERS).text;
-        let redacted = without_passwords(text).map_err(|wrong| mistake(&BGP_PEERS, wrong.join("; ")))?;
+    fn extract_listed_passwords(&mut self, options: &Options<'_>) -> Result<(), Mistakes> {
+        let text = options.raw.get(&BGP_PEERS).text;
+        let redacted = without_passwords(text).map_err(|wrong| option_error(&BGP_PEERS, wrong.join("; ")))?;
         if redacted.owners.is_empty() {
             return Ok(());
         }
-        let mut options = words.raw.get(&BGP_PEER_OPTIONS).text.to_owned();
+        let mut options = options.raw.get(&BGP_PEER_OPTIONS).text.to_owned();
         for owner in &redacted.owners {
             let path = self.keep(owner);
             options = with_password_file(&options, owner, &path);
         }
-        self.options.insert(BGP_PEERS.flag, Kept::Instead(redacted.peers));
-        self.options.insert(BGP_PEER_OPTIONS.flag, Kept::Instead(options));
+        self.options.insert(BGP_PEERS.flag, Substitution::Replace(redacted.peers));
+        self.options.insert(BGP_PEER_OPTIONS.flag, Substitution::Replace(options));
         Ok(())
     }
 
     /// Moves the Equinix Metal token to a token file or, for kube-vip, a `--provider-config` file, unless that option
     /// is already set. `PACKET_AUTH_TOKEN` may be meant for other programs and has the lowest precedence, so it must
     /// not produce a file that overrides the operator's.
-    fn of_cloud(&mut self, words: &Options<'_>) {
-        let is_meant = words.has(&METAL_KEY) && words.text("config_file").is_some();
-        let counts = words.has(&METAL_KEY) || words.has(&METAL_AUTH_TOKEN) && words.text("provider_config").is_none();
-        if !counts || !(words.is_on_by("vip_packet") || is_meant) {
+    fn extract_metal_token(&mut self, options: &Options<'_>) {
+        let is_intended = options.has(&METAL_KEY) && options.text("config_file").is_some();
+        let counts =
+            options.has(&METAL_KEY) || options.has(&METAL_AUTH_TOKEN) && options.text("provider_config").is_none();
+        if !counts || !(options.is_on_by("vip_packet") || is_intended) {
             return;
         }
-        let project = words.text("vip_packetprojectid").unwrap_or("PROJECT");
-        let (variable, file, content) = if words.is_ours() {
+        let project = options.text("vip_packetprojectid").unwrap_or("PROJECT");
+        let (variable, file, content) = if options.is_vipcast() {
             ("metal_key_file", TOKEN_FILE, "the token".to_owned())
         } else {
             ("provider_config", CLOUD_FILE, format!(r#"{{"apiKey": "TOKEN", "projectId": "{project}"}}"#))
         };
-        let Some(spec) = named(variable).filter(|spec| !words.is_given(spec)) else { return };
-        self.options.insert(spec.flag, Kept::Instead(format!("{DIRECTORY}/{file}")));
+        let Some(spec) = named(variable).filter(|spec| !options.is_given(spec)) else { return };
+        self.options.insert(spec.flag, Substitution::Replace(format!("{DIRECTORY}/{file}")));
         self.files.insert(file.to_owned(), content);
     }
 
     /// Instructions for creating the files or the Secret. They contain no secrets.
-    pub fn notes(&self, words: &Options<'_>) -> Vec<String> {
-        let namespace = words.namespace();
+    pub fn notes(&self, options: &Options<'_>) -> Vec<String> {
+        let namespace = options.namespace();
         let own: String = self.own.values().map(|path| format!(" --from-file={path}")).collect();
         if self.files.is_empty() {
             let create = format!("kubectl -n {namespace} create secret generic {NAME}{own}");
@@ -171,7 +172,7 @@ impl Secrets {
             );
             return if own.is_empty() { Vec::new() } else { vec![note] };
         }
-        let is_static = words.wanted.what == What::Pod;
+        let is_static = options.request.what == ManifestKind::Pod;
         let (sudo, dir) = if is_static { ("sudo ", DIRECTORY) } else { ("", "vipcast-secrets") };
         let head = if is_static {
             "note: secrets are not in the manifest; write each to its file on every node before the pod starts:"

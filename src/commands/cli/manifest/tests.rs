@@ -2,17 +2,17 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::{Printed, generate};
+use super::{Manifest, generate};
 use crate::commands::cli::{Request, parse};
 use crate::settings::Mistakes;
 use crate::settings::options::{Kind, OPTIONS};
 
 /// What is printed for a command line, or what is wrong with it.
-fn generated(line: &[&str], variables: &[(&str, &str)]) -> Result<Printed, Mistakes> {
-    let words = ["vipcast"].iter().chain(line).map(Into::into);
-    let Ok(Request::Manifest(wanted, flags)) = parse(words) else { panic!("{line:?} is no manifest") };
+fn generated(line: &[&str], variables: &[(&str, &str)]) -> Result<Manifest, Mistakes> {
+    let options = ["vipcast"].iter().chain(line).map(Into::into);
+    let Ok(Request::Manifest(request, flags)) = parse(options) else { panic!("{line:?} is no manifest") };
     generate(
-        &wanted,
+        &request,
         flags,
         variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
         &read,
@@ -30,13 +30,13 @@ fn read(path: &Path) -> Result<String, String> {
     Ok(format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\n{body}\n"))
 }
 
-fn printed(line: &str) -> Printed {
+fn printed(line: &str) -> Manifest {
     generated(&line.split(' ').collect::<Vec<_>>(), &[]).unwrap()
 }
 
 fn refused(line: &str, variables: &[(&str, &str)]) -> Vec<String> {
-    let Mistakes(mistakes) = generated(&line.split(' ').collect::<Vec<_>>(), variables).unwrap_err();
-    mistakes.iter().map(ToString::to_string).collect()
+    let Mistakes(errors) = generated(&line.split(' ').collect::<Vec<_>>(), variables).unwrap_err();
+    errors.iter().map(ToString::to_string).collect()
 }
 
 const MAIN_JOB: &str = "--interface lo --address 10.88.0.40 --controlplane --bgp --leaderElection --localAS 65000";
@@ -129,7 +129,7 @@ fn every_golden_file_has_its_command_line() {
 #[test]
 fn no_secret_is_printed_unless_that_is_asked_for() {
     for (name, line) in GOLDEN {
-        let Printed { yaml, notes } = printed(&line.replace("MAIN", MAIN_JOB));
+        let Manifest { yaml, notes } = printed(&line.replace("MAIN", MAIN_JOB));
         assert_eq!(yaml.contains("Sesame"), *name == "pod-secrets-printed", "{name}: {yaml}");
         assert!(!notes.concat().contains("Sesame"), "{notes:?}");
     }
@@ -160,7 +160,7 @@ fn where_secrets_go_is_said_in_commands() {
 #[test]
 fn variables_of_the_shell_count_before_flags() {
     let line: Vec<&str> = "manifest pod --address 10.88.0.41 --bgp --bgppeers 10.77.0.1:65001".split(' ').collect();
-    let Printed { yaml, notes } = generated(&line, &[("address", "10.88.0.40"), ("HOME", "/")]).unwrap();
+    let Manifest { yaml, notes } = generated(&line, &[("address", "10.88.0.40"), ("HOME", "/")]).unwrap();
     assert!(yaml.contains("- name: address\n      value: \"10.88.0.40\"\n"), "{yaml}");
     let warning = "warning: address (--address): address is \"10.88.0.40\" and --address is \"10.88.0.41\", which is ignored: \
          a variable takes precedence over a flag, as in kube-vip";
@@ -215,7 +215,7 @@ fn flags_may_stand_before_each_word() {
 
 #[test]
 fn a_service_account_in_a_static_pod_is_warned_of() {
-    let Printed { yaml, notes } = printed(&format!("manifest pod --inCluster {MAIN_JOB} --bgppeers 10.77.0.1:65001"));
+    let Manifest { yaml, notes } = printed(&format!("manifest pod --inCluster {MAIN_JOB} --bgppeers 10.77.0.1:65001"));
     assert!(yaml.contains("serviceAccountName: kube-vip\n") && !yaml.contains("admin.conf"), "{yaml}");
     assert!(notes.iter().any(|note| note.starts_with("warning: --inCluster: a static pod may not")), "{notes:?}");
 }
@@ -230,7 +230,7 @@ fn a_token_in_the_shell_does_not_change_a_manifest_that_needs_none() {
         assert_eq!(generated(&line, &token).unwrap().yaml, generated(&line, &[]).unwrap().yaml);
     }
     let line = format!("manifest pod {MAIN_JOB} --metal --metalProject mine");
-    let Printed { yaml, notes } = generated(&line.split(' ').collect::<Vec<_>>(), &token).unwrap();
+    let Manifest { yaml, notes } = generated(&line.split(' ').collect::<Vec<_>>(), &token).unwrap();
     assert!(yaml.contains("- name: metal_key_file\n      value: /etc/kubernetes/vipcast/metal-token\n"), "{yaml}");
     assert!(notes.concat().contains("/metal-token    # type the token"), "{notes:?}");
 }
@@ -261,9 +261,9 @@ fn the_lease_is_granted_where_it_is() {
 
 #[test]
 fn where_a_daemonset_does_not_run_and_what_it_replaces_is_said() {
-    let begins = |line: &str, words: &str| {
+    let begins = |line: &str, options: &str| {
         let notes = printed(line).notes;
-        assert!(notes.len() == 1 && notes.concat().starts_with(words), "{notes:?}");
+        assert!(notes.len() == 1 && notes.concat().starts_with(options), "{notes:?}");
     };
     begins(
         &format!("manifest daemonset {MAIN_JOB} --bgppeers 10.77.0.1:65001"),
@@ -287,7 +287,7 @@ fn how_own_files_come_into_the_secret_is_said() {
     let create = "create secret generic vipcast --from-file=vipcast-secrets --from-file=/etc/vipcast/bgp && rm -r";
     assert!(both.contains(create), "{both}");
     let twins = format!("{line} --bgppeers 10.77.0.1:65001 --bgpPeerOptions 10.77.0.1;password-file=/etc/kube-vip/bgp");
-    let Printed { yaml, .. } = printed(&twins.replace("kube-vip/bgp", "kube-vip/leaf-1"));
+    let Manifest { yaml, .. } = printed(&twins.replace("kube-vip/bgp", "kube-vip/leaf-1"));
     assert_eq!(yaml.matches("secretName: vipcast\n").count(), 2, "{yaml}");
     assert_eq!(refused(&twins, &[]).len(), 1);
     let cloud = format!("manifest daemonset --taint {MAIN_JOB} --metal --provider-config /etc/cloud-sa/cloud-sa.json");
@@ -311,7 +311,7 @@ fn what_nobody_said_is_left_to_the_file() {
 fn with_a_file_nobody_kills_a_pod_for_its_silence() {
     let line = format!("manifest pod {MAIN_JOB} --bgppeers 10.77.0.1:65001");
     assert!(printed(&line).yaml.contains("livenessProbe"));
-    let Printed { yaml, notes } = printed(&format!("{line} --config-file /etc/vipcast/config.yaml"));
+    let Manifest { yaml, notes } = printed(&format!("{line} --config-file /etc/vipcast/config.yaml"));
     assert!(!yaml.contains("livenessProbe") && yaml.contains("readinessProbe"), "{yaml}");
     let about = "note: there is no liveness probe, because --config-file may enable a provider";
     assert_eq!(notes.iter().filter(|note| note.starts_with(about)).count(), 1, "{notes:?}");
@@ -356,7 +356,7 @@ fn a_services_only_file_decides_features_probes_and_permissions() {
 
 #[test]
 fn arp_on_loopback_prints_a_manifest_with_a_warning() {
-    let Printed { yaml, notes } = printed("manifest pod --arp --interface lo --address 10.0.0.40");
+    let Manifest { yaml, notes } = printed("manifest pod --arp --interface lo --address 10.0.0.40");
     assert!(yaml.contains("value: lo\n"), "{yaml}");
     assert!(matches!(&notes[..], [note] if note.starts_with("warning: --interface")), "{notes:?}");
 }

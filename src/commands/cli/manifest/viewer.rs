@@ -45,12 +45,12 @@ pub(in crate::commands::cli) fn generate(matches: &ArgMatches) -> String {
     let rule = |group: &str, resource: &str, verb: &str| json!({"apiGroups": [group], "resources": [resource], "verbs": [verb]});
     let mut own = vec![rule("coordination.k8s.io", "leases", "list"), rule("", "pods", "list")];
     own.extend(matches.get_flag("proxy").then(|| rule("", "pods/proxy", "get")));
-    let (place, pool) = text("servicesPool").split_once('/').unwrap_or((NAMESPACE, text("servicesPool")));
+    let (pool_namespace, pool) = text("servicesPool").split_once('/').unwrap_or((NAMESPACE, text("servicesPool")));
     let pool = json!({"apiGroups": [""], "resourceNames": [pool], "resources": ["configmaps"], "verbs": ["get"]});
     let roles = [
         ("ClusterRole", json!({"name": OBJECT}), vec![rule("", "services", "list")]),
         ("Role", json!({"name": OBJECT, "namespace": text("namespace")}), own),
-        ("Role", json!({"name": format!("{OBJECT}-pool"), "namespace": place}), vec![pool]),
+        ("Role", json!({"name": format!("{OBJECT}-pool"), "namespace": pool_namespace}), vec![pool]),
     ];
     let documents = roles.into_iter().flat_map(|(kind, metadata, rules)| {
         let (version, role) = (format!("{RBAC}/v1"), json!({"apiGroup": RBAC, "kind": kind, "name": metadata.get("name")}));
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn the_proxy_is_granted_only_on_request() {
-        let of = |words: &[&str]| generate(&command().get_matches_from([NAME].iter().chain(words)));
+        let of = |options: &[&str]| generate(&command().get_matches_from([NAME].iter().chain(options)));
         let (plain, full) = (of(&[]), of(&["--proxy", "--user", "ann", "-n", "lb", "--servicesPool", "net/pool"]));
         let parts = ["pods/proxy", "kind: User\n  name: ann", "namespace: lb", "namespace: net", "- pool"];
         assert_eq!(parts.map(|part| (plain.contains(part), full.contains(part))), [(false, true); 5], "{full}");

@@ -23,7 +23,7 @@ mod tests {
 
     #[test]
     fn what_a_reader_may_take_for_something_else_is_quoted() {
-        let words = [
+        let options = [
             "true",
             "Yes",
             "off",
@@ -64,7 +64,7 @@ mod tests {
             "?",
             "10.0.0.1;med=1,10.0.0.2;med=2",
         ];
-        for word in words {
+        for word in options {
             let text = document(&BTreeMap::from([("value", word)]));
             let plain = format!("value: {word}\n");
             let bare = ["10.0.0.1;med=1,10.0.0.2;med=2"].contains(&word);

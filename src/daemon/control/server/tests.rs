@@ -8,9 +8,9 @@ use crate::daemon::status::document::tests::example;
 
 /// A node that takes notes, and its disk.
 #[derive(Debug, Default)]
-struct Notes(Mutex<Vec<String>>, Mutex<()>);
+struct FakeNode(Mutex<Vec<String>>, Mutex<()>);
 
-impl Node for Notes {
+impl Controllable for FakeNode {
     fn status(&self) -> Status {
         example()
     }
@@ -55,16 +55,16 @@ impl Drop for Dir {
 /// A server on a runtime of its own, ended when dropped.
 struct Running {
     runtime: Option<tokio::runtime::Runtime>,
-    notes: Arc<Notes>,
+    node: Arc<FakeNode>,
     path: PathBuf,
 }
 
 impl Running {
     fn start(path: PathBuf) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let notes = Arc::new(Notes::default());
-        runtime.spawn(Server::new(path.clone(), notes.clone()).run());
-        Self { runtime: Some(runtime), notes, path }
+        let node = Arc::new(FakeNode::default());
+        runtime.spawn(ControlServer::new(path.clone(), node.clone()).run());
+        Self { runtime: Some(runtime), node, path }
     }
 
     /// Waits until it answers.
@@ -78,7 +78,7 @@ impl Running {
     }
 
     /// Everything that comes back for these bytes.
-    fn say(&self, bytes: &[u8]) -> String {
+    fn send(&self, bytes: &[u8]) -> String {
         let mut stream = StdStream::connect(&self.path).unwrap();
         // It may have heard enough before all is said.
         let _ = stream.write_all(bytes);
@@ -109,7 +109,7 @@ fn it_answers_and_obeys() {
     assert_eq!(ask(&Request::new(Command::Undrain)), Ok(example()));
     let log = Request { level: Some("debug".to_owned()), ..Request::new(Command::Log) };
     assert_eq!(ask(&log), Ok(example()));
-    assert_eq!(*running.notes.0.lock().unwrap(), ["drain false", "drain true", "undrain", "log debug"]);
+    assert_eq!(*running.node.0.lock().unwrap(), ["drain false", "drain true", "undrain", "log debug"]);
 }
 
 #[test]
@@ -118,16 +118,16 @@ fn a_disk_that_hangs_keeps_nobody_but_who_waits_for_it() {
     let running = Running::start(dir.socket()).wait();
     let ask = |command| client::ask(&running.path, &Request::new(command)).map_err(|error| error.to_string());
     std::thread::scope(|scope| {
-        let disk = running.notes.1.lock().unwrap();
+        let disk = running.node.1.lock().unwrap();
         let waiting = [scope.spawn(|| ask(Command::Drain)), scope.spawn(|| ask(Command::Drain))];
         for _ in 0..3 {
             assert_eq!(ask(Command::Status), Ok(example()));
         }
-        assert_eq!(*running.notes.0.lock().unwrap(), [""; 0]);
+        assert_eq!(*running.node.0.lock().unwrap(), [""; 0]);
         drop(disk);
         assert_eq!(waiting.map(|thread| thread.join().unwrap()), [Ok(example()), Ok(example())]);
     });
-    assert_eq!(*running.notes.0.lock().unwrap(), ["drain false", "drain false"]);
+    assert_eq!(*running.node.0.lock().unwrap(), ["drain false", "drain false"]);
 }
 
 #[test]
@@ -149,12 +149,12 @@ fn what_a_former_process_left_is_replaced_and_what_lives_or_is_no_socket_is_not(
     let path = dir.socket();
     drop(StdListener::bind(&path).unwrap());
     let running = Running::start(path.clone()).wait();
-    assert_eq!(Bound::new(&path).map(|_| ()), Err(Error::Taken(path.clone())));
+    assert_eq!(BoundSocket::new(&path).map(|_| ()), Err(Error::InUse(path.clone())));
     // Neither did that one do any harm.
     assert_eq!(client::ask(&path, &Request::new(Command::Status)).unwrap(), example());
     drop(running);
     fs::write(&path, "a file").unwrap();
-    assert_eq!(Bound::new(&path).map(|_| ()), Err(Error::NoSocket(path.clone())));
+    assert_eq!(BoundSocket::new(&path).map(|_| ()), Err(Error::NotASocket(path.clone())));
     assert_eq!(fs::read_to_string(&path).unwrap(), "a file");
 }
 
@@ -162,8 +162,8 @@ fn what_a_former_process_left_is_replaced_and_what_lives_or_is_no_socket_is_not(
 fn garbage_changes_nothing_and_is_answered_as_such() {
     let dir = Dir::new("garbage");
     let running = Running::start(dir.socket()).wait();
-    let long = vec![b'x'; LONGEST_REQUEST * 100];
-    let deep = [b"[".repeat(LONGEST_REQUEST - 1), b"\n".to_vec()].concat();
+    let long = vec![b'x'; MAX_REQUEST_BYTES * 100];
+    let deep = [b"[".repeat(MAX_REQUEST_BYTES - 1), b"\n".to_vec()].concat();
     let cases: [&[u8]; 9] = [
         b"\n",
         b"drain\n",
@@ -176,15 +176,15 @@ fn garbage_changes_nothing_and_is_answered_as_such() {
         &deep,
     ];
     for case in cases {
-        let answer = running.say(case);
+        let answer = running.send(case);
         // Of what is too long the kernel may tell before the answer is read.
         assert!(answer.starts_with("{\"error\":\"read the request: ") || answer.is_empty(), "{answer:?}");
     }
     let future = "{\"version\":2,\"command\":\"drain\"}\n";
-    let said = "{\"error\":\"handle protocol version 2: the daemon supports version 1; use the daemon's own binary as the \
+    let last_error = "{\"error\":\"handle protocol version 2: the daemon supports version 1; use the daemon's own binary as the \
          client\"}\n";
-    assert_eq!((running.say(future.as_bytes()).as_str(), running.say(b"").as_str()), (said, ""));
-    assert_eq!(*running.notes.0.lock().unwrap(), [""; 0]);
+    assert_eq!((running.send(future.as_bytes()).as_str(), running.send(b"").as_str()), (last_error, ""));
+    assert_eq!(*running.node.0.lock().unwrap(), [""; 0]);
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn who_says_nothing_keeps_nobody_waiting_for_long() {
     let running = Running::start(dir.socket()).wait();
     let mut silent: Vec<StdStream> = (0..MAX_CONNECTIONS).map(|_| StdStream::connect(&running.path).unwrap()).collect();
     // Beside them there is no room: the next one waits until they are given up.
-    let asked = crate::base::clock::now();
+    let started = crate::base::clock::now();
     let waits = std::thread::spawn({
         let path = running.path.clone();
         move || {
@@ -205,7 +205,7 @@ fn who_says_nothing_keeps_nobody_waiting_for_long() {
         }
     });
     assert!(waits.join().unwrap().starts_with("{\"status\":{\"version\":1,"));
-    let took = crate::base::clock::now() - asked;
+    let took = crate::base::clock::now() - started;
     assert!(took >= READ_TIMEOUT / 2 && took < DEADLINE, "{took:?}");
     for stream in &mut silent {
         let mut answer = String::new();

@@ -5,7 +5,7 @@ use super::*;
 use crate::announcer::Failure;
 use crate::announcer::State as Served;
 use crate::base::vip::{Facts, Preference, Tenure};
-use crate::daemon::status::events::{Event, Events, Kind};
+use crate::daemon::status::events::{Event, EventKind, Events};
 use crate::ownership::drain::{Drains, Hand};
 use crate::ownership::election::Candidate;
 use crate::ownership::election::groups::Elections;
@@ -33,9 +33,9 @@ fn peer(state: StateName) -> PeerStatus {
 }
 
 /// A session that has the route.
-fn told() -> PeerStatus {
-    let (route, told) = (vip().network(), Advertised { since: at(450), term: Some(7) });
-    PeerStatus { announced: [(route, told)].into(), outstanding: [route].into(), ..peer(StateName::Established) }
+fn advertised() -> PeerStatus {
+    let (route, advertised) = (vip().network(), Advertised { since: at(450), term: Some(7) });
+    PeerStatus { announced: [(route, advertised)].into(), outstanding: [route].into(), ..peer(StateName::Established) }
 }
 
 fn lease() -> ObjectName {
@@ -58,7 +58,7 @@ fn node(mandate: Mandate, leadership: Option<Leadership>) -> Snapshot {
         served: Served { bound: [vip()].into(), ..Served::default() },
         elections: Elections { are_on: lease.is_some(), main: lease, all },
         condition: Condition { fitness: Fitness::Fit, reason: String::new(), ..Condition::default() },
-        peers: [(key(1), told())].into(),
+        peers: [(key(1), advertised())].into(),
         ..Snapshot::empty(at(100))
     }
 }
@@ -66,13 +66,13 @@ fn node(mandate: Mandate, leadership: Option<Leadership>) -> Snapshot {
 impl Snapshot {
     fn report(&self) -> Status {
         let mut events = Events::default();
-        events.push(Event { at: at(490), kind: Kind::Peer, text: "something".to_owned() });
+        events.push(Event { at: at(490), kind: EventKind::Peer, text: "something".to_owned() });
         let leadership_since = [(lease(), at(480))].into();
         let report = Report {
             node: "n1",
             started: at(100),
             snapshot: self,
-            log: &EventLog { events, leadership_since, fitness_since: at(470) },
+            log: &EventLog { events, leadership_since, health_since: at(470) },
             descriptions: &[(key(1), "leaf 1".to_owned())].into(),
             netlink_failures: 0,
             moment: MOMENT,
@@ -106,7 +106,7 @@ fn follower(holder: Option<&str>, leftovers: Leftovers) -> Snapshot {
 }
 
 /// Who has the route since then.
-fn of_peer() -> document::Peer {
+fn expected_peer() -> document::Peer {
     document::Peer {
         peer: "10.77.0.1:179".to_owned(),
         description: Some("leaf 1".to_owned()),
@@ -166,7 +166,12 @@ fn a_holder_whose_peer_has_the_route() {
         other_leases: vec![],
         other_nodes: vec![],
         balancers: vec![],
-        fitness: document::Fitness { state: "unchecked".to_owned(), since: since(470), reason: None, last_error: None },
+        fitness: document::HealthReport {
+            state: "unchecked".to_owned(),
+            since: since(470),
+            reason: None,
+            last_error: None,
+        },
         drain: document::Drain {
             drained: false,
             by_hand: false,
@@ -175,9 +180,9 @@ fn a_holder_whose_peer_has_the_route() {
             since: None,
             done: false,
         },
-        peers: vec![of_peer()],
-        events: vec![document::Event { at: since(490), kind: Kind::Peer, text: "something".to_owned() }],
-        event_counts: [(Kind::Peer, 1)].into(),
+        peers: vec![expected_peer()],
+        events: vec![document::Event { at: since(490), kind: EventKind::Peer, text: "something".to_owned() }],
+        event_counts: [(EventKind::Peer, 1)].into(),
         netlink_failures: 0,
     };
     assert_eq!(holder().report(), expected);
@@ -187,7 +192,7 @@ fn a_holder_whose_peer_has_the_route() {
 fn how_the_lease_came_here_and_where_it_goes() {
     let former = Some(Former { node: "n2".to_owned(), fenced: false });
     let history = History { former, offered_to: Some("n3".to_owned()), ..History::default() };
-    let said = |leadership: Leadership, history: History| {
+    let reported = |leadership: Leadership, history: History| {
         let mut node = holder();
         node.elections.all.insert(lease(), ElectionState { leadership, history, ..ElectionState::default() });
         node.report().leadership.map(|leadership| (leadership.last_holder, leadership.handover)).unwrap()
@@ -198,12 +203,12 @@ fn how_the_lease_came_here_and_where_it_goes() {
         prepend: 0,
         successor: successor.map(str::to_owned),
     };
-    let stranger = || Some(LastHolder { node: "n2".to_owned(), fenced: false });
-    assert_eq!(said(held(None), history.clone()), (stranger(), Some("handover to n3 in progress".to_owned())));
+    let unfenced = || Some(LastHolder { node: "n2".to_owned(), fenced: false });
+    assert_eq!(reported(held(None), history.clone()), (unfenced(), Some("handover to n3 in progress".to_owned())));
     let taken = "n3 has acquired the lease; this node announces until it takes over".to_owned();
-    assert_eq!(said(held(Some("n3")), history.clone()), (stranger(), Some(taken)));
-    assert_eq!(said(Leadership::UNKNOWN, history), (stranger(), None));
-    assert_eq!(said(held(None), History::default()), (None, None));
+    assert_eq!(reported(held(Some("n3")), history.clone()), (unfenced(), Some(taken)));
+    assert_eq!(reported(Leadership::UNKNOWN, history), (unfenced(), None));
+    assert_eq!(reported(held(None), History::default()), (None, None));
 }
 
 #[test]
@@ -245,12 +250,13 @@ fn a_vip_with_a_lease_of_its_own_goes_by_that() {
 
 #[test]
 fn why_a_peer_does_not_have_what_it_should() {
-    let with = |peer: PeerStatus| Snapshot { peers: [(key(1), told()), (key(2), peer)].into(), ..holder() }.why_not();
+    let with =
+        |peer: PeerStatus| Snapshot { peers: [(key(1), advertised()), (key(2), peer)].into(), ..holder() }.why_not();
     let lost = |state| PeerStatus { established_count: 1, ..peer(state) };
     let idle = PeerStatus { last_error: Some("connect: refused".to_owned()), ..lost(StateName::Idle) };
     let unsendable = [(vip().network(), Why::NoNextHop)].into();
     let cases = [
-        (told(), None),
+        (advertised(), None),
         (idle, Some("10.77.0.2:179 is Idle: connect: refused")),
         (lost(StateName::Connect), Some("10.77.0.2:179 is Connect")),
         (peer(StateName::Established), Some("advertising to 10.77.0.2:179")),
@@ -271,7 +277,7 @@ fn why_a_peer_does_not_have_what_it_should() {
 #[test]
 fn a_peer_that_was_never_established_counts_only_while_no_peer_has_the_route() {
     let with = |first| Snapshot { peers: [(key(1), first), (key(2), peer(StateName::Connect))].into(), ..holder() };
-    let status = with(told()).report();
+    let status = with(advertised()).report();
     let states: Vec<&str> = status.peers.iter().map(|peer| peer.state.as_str()).collect();
     assert_eq!((&status.vips[0].why_not, states), (&None, vec!["Established", "Connect"]));
     let why_not = with(peer(StateName::Idle)).why_not();
@@ -280,9 +286,9 @@ fn a_peer_that_was_never_established_counts_only_while_no_peer_has_the_route() {
 
 #[test]
 fn a_member_that_does_not_vote_yet_is_not_ready() {
-    let status = Snapshot { is_mute: true, ..holder() }.report();
-    let said = "n1 is not ready (state: waiting): this election member is not voting yet";
-    assert_eq!((status.is_ready(), status.unready().as_str()), (false, said));
+    let status = Snapshot { is_not_voting: true, ..holder() }.report();
+    let reported = "n1 is not ready (state: waiting): this election member is not voting yet";
+    assert_eq!((status.is_ready(), status.unready().as_str()), (false, reported));
 }
 
 #[test]

@@ -18,18 +18,18 @@ fn everything_there_can_be_said() {
 
 #[test]
 fn who_holds_the_lease() {
-    let said = |change: fn(&mut Leadership)| {
+    let message = |change: fn(&mut Leadership)| {
         let mut status = example();
         let leadership = status.leadership.as_mut().unwrap();
         leadership.fit_others.clear();
         change(leadership);
         let text = render(&status);
         let (_, rest) = text.split_once("plndr-cp-lock: ").unwrap();
-        let (said, _) = rest.split_once("\nhealth").unwrap();
-        said.split_whitespace().collect::<Vec<_>>().join(" ")
+        let (message, _) = rest.split_once("\nhealth").unwrap();
+        message.split_whitespace().collect::<Vec<_>>().join(" ")
     };
     assert_eq!(
-        said(|leadership| {
+        message(|leadership| {
             leadership.role = Role::Follower;
             (leadership.term, leadership.seconds_left, leadership.last_holder) = (None, None, None);
             leadership.holder = Some("n2".to_owned());
@@ -37,7 +37,7 @@ fn who_holds_the_lease() {
         "held by n2, for 6 min 39 s"
     );
     assert_eq!(
-        said(|leadership| {
+        message(|leadership| {
             leadership.role = Role::Follower;
             (leadership.term, leadership.seconds_left, leadership.last_holder) = (None, None, None);
             leadership.holder = None;
@@ -45,7 +45,7 @@ fn who_holds_the_lease() {
         "held by no known node, for 6 min 39 s"
     );
     assert_eq!(
-        said(|leadership| {
+        message(|leadership| {
             leadership.role = Role::Standby;
             (leadership.term, leadership.seconds_left) = (None, Some(4.96));
             leadership.holder = Some("n2".to_owned());
@@ -56,14 +56,14 @@ fn who_holds_the_lease() {
          routes are not fenced) offered to n3"
     );
     assert_eq!(
-        said(|leadership| {
+        message(|leadership| {
             leadership.role = Role::Twin;
             (leadership.term, leadership.seconds_left, leadership.last_holder) = (None, None, None);
         }),
         "held by another process with this node's name, n1: stop one of them, for 6 min 39 s"
     );
     assert_eq!(
-        said(|leadership| (leadership.term, leadership.seconds_left, leadership.last_holder) =
+        message(|leadership| (leadership.term, leadership.seconds_left, leadership.last_holder) =
             (Some(7), Some(1.0), None)),
         "held by this node, n1, term 7, 1.0 s left, for 6 min 39 s no other healthy candidate"
     );
@@ -88,20 +88,20 @@ fn other_leases_follow_with_their_names() {
 #[test]
 fn how_far_a_drain_is() {
     let since = || Some(Since { time: "2026-11-21T16:10:52.500Z".to_owned(), seconds_ago: 1.5 });
-    let said = |by_hand, cordoned, persistent, done| {
+    let message = |by_hand, cordoned, persistent, done| {
         let drain = Drain { drained: true, by_hand, persistent, cordoned, since: since(), done };
         field(&Status { drain, ..example() }, "drain")
     };
-    assert_eq!(said(true, false, false, false), "manual for 1.5 s; in progress");
-    assert_eq!(said(true, false, true, true), "manual for 1.5 s, persistent; complete");
-    assert_eq!(said(false, true, false, false), "cordoned for 1.5 s; in progress");
-    assert_eq!(said(true, true, false, false), "manual and cordoned for 1.5 s; in progress");
+    assert_eq!(message(true, false, false, false), "manual for 1.5 s; in progress");
+    assert_eq!(message(true, false, true, true), "manual for 1.5 s, persistent; complete");
+    assert_eq!(message(false, true, false, false), "cordoned for 1.5 s; in progress");
+    assert_eq!(message(true, true, false, false), "manual and cordoned for 1.5 s; in progress");
 }
 
 #[test]
 fn ages_have_two_units_at_most() {
     let ages = [0.04, 9.94, 10.0, 59.9, 60.0, 3599.0, 3600.0, 86_399.0, 86_400.0, 900_000.0];
-    let said = ages.map(|seconds_ago| age(&Since { time: String::new(), seconds_ago }));
+    let message = ages.map(|seconds_ago| age(&Since { time: String::new(), seconds_ago }));
     let expected = [
         "0.0 s",
         "9.9 s",
@@ -114,17 +114,17 @@ fn ages_have_two_units_at_most() {
         "1 d 0 h",
         "10 d 10 h",
     ];
-    assert_eq!(said, expected);
+    assert_eq!(message, expected);
 }
 
 #[test]
 fn what_others_say_moves_no_cursor() {
     let mut status = example();
-    let foul = "n\u{1b}[2J\n9\u{202e}";
-    status.leadership.as_mut().unwrap().fit_others = vec![foul.to_owned()];
-    status.fitness.last_error.as_mut().unwrap().text = foul.to_owned();
-    status.peers[0].description = Some(foul.to_owned());
-    status.events.last_mut().unwrap().text = foul.to_owned();
+    let untrusted = "n\u{1b}[2J\n9\u{202e}";
+    status.leadership.as_mut().unwrap().fit_others = vec![untrusted.to_owned()];
+    status.fitness.last_error.as_mut().unwrap().text = untrusted.to_owned();
+    status.peers[0].description = Some(untrusted.to_owned());
+    status.events.last_mut().unwrap().text = untrusted.to_owned();
     let text = render(&status);
     assert_eq!(text.lines().count(), render(&example()).lines().count());
     assert_eq!(text.chars().find(|c| *c != '\n' && (c.is_control() || *c == '\u{202e}')), None);
