@@ -62,7 +62,7 @@ const PURE: &[&str] = &[
     "src/daemon/hooks/schedule.rs",
     "src/daemon/status/document.rs",
     "src/daemon/status/events.rs",
-    "src/daemon/status/extras.rs",
+    "src/daemon/status/features.rs",
     "src/daemon/status/service_features.rs",
     "src/daemon/status/table.rs",
     "src/daemon/status/timestamps.rs",

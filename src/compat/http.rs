@@ -2,5 +2,8 @@
 
 pub use crate::daemon::http::{Alive, Page, Pages, TEXT, serve};
 
-#[expect(deprecated, reason = "a released path")]
-pub use crate::daemon::http::healthz;
+#[doc(hidden)]
+#[deprecated(note = "use `serve`")]
+pub async fn healthz(port: u16) {
+    serve(crate::host::listen::everywhere(port), "--healthCheckPort", std::sync::Arc::new(Alive)).await;
+}

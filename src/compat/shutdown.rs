@@ -2,6 +2,14 @@
 
 pub use crate::daemon::shutdown::{SignalStream, Signals, death_on_demand, die, hang_on_demand};
 
+impl SignalStream {
+    #[doc(hidden)]
+    #[deprecated(note = "use `to_reload`")]
+    pub fn new() -> std::io::Result<Self> {
+        Self::to_reload()
+    }
+}
+
 #[doc(hidden)]
 #[deprecated(note = "renamed to `SignalStream`")]
 pub type Wishes = SignalStream;

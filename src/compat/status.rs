@@ -1,22 +1,40 @@
 //! One snapshot of the node and its renderings.
 
-/// The JSON document of `vipcast status`.
-pub mod document {
-    pub use crate::daemon::status::document::{
-        Announced, BUILD, Balancer, BalancerServer, Bfd, Configuration, Counts, Drain, Event, Fitness, LastHolder,
-        Leadership, Mode, OtherNode, Peer, Refused, Role, Said, Service, Since, Status, Unsendable, VERSION, Vip,
-        seconds,
-    };
-}
+pub mod document;
 
 /// A ring buffer of recent events.
 pub mod events {
-    pub use crate::daemon::status::events::{Event, Events, KEPT, Kind};
+    pub use crate::daemon::status::events::{CAPACITY as KEPT, Event, EventKind as Kind, Events};
 }
 
 /// The status of optional features.
 pub mod extras {
-    pub use crate::daemon::status::extras::Extras;
+    use crate::daemon::status::document::NodeStatus;
+    use crate::daemon::status::features::{Hooks, Priority};
+    use crate::daemon::status::service_features::ServiceFeatures;
+
+    /// The status of optional features.
+    #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+    pub struct Extras {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        priority: Option<Priority>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        hooks: Option<Hooks>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pool: Option<String>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        standby: Vec<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        service_features: Option<ServiceFeatures>,
+    }
+
+    impl Extras {
+        #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the control server needs it"))]
+        pub(crate) fn add_to(self, status: NodeStatus) -> NodeStatus {
+            let Self { priority, hooks, pool, standby, service_features } = self;
+            NodeStatus { priority, hooks, pool, standby, service_features, ..status }
+        }
+    }
 }
 
 /// The `failover` object of the status.
@@ -27,18 +45,30 @@ pub mod failover {
 /// Renders the status as Prometheus metrics.
 #[cfg(feature = "daemon")]
 pub mod metrics {
-    pub use crate::daemon::status::metrics::render;
+    /// Renders the Prometheus text format.
+#[must_use]
+pub fn render(status: &super::document::Status) -> String {
+    crate::daemon::status::metrics::render(&status.to_document())
+}
 }
 
 /// Renders the status as a self-contained web page that refreshes without JavaScript.
 #[cfg(feature = "daemon")]
 pub mod page {
-    pub use crate::daemon::status::page::render;
+    /// Renders the HTML page.
+#[must_use]
+pub fn render(status: &super::document::Status) -> String {
+    crate::daemon::status::page::render(&status.to_document())
+}
 }
 
 /// Renders the status as text, wrapped at 100 columns.
 pub mod table {
-    pub use crate::daemon::status::table::render;
+    /// Renders the output of `vipcast status`.
+#[must_use]
+pub fn render(status: &super::document::Status) -> String {
+    crate::daemon::status::table::render(&status.to_document())
+}
 }
 
 /// Wall-clock timestamps, for display only.

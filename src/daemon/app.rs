@@ -24,7 +24,7 @@ use crate::base::vip::{Facts, Mandate, Vip};
 use crate::controller;
 use crate::daemon::balance;
 use crate::daemon::control::endpoints::serve_endpoints;
-use crate::daemon::control::running::StatusSource;
+use crate::daemon::control::running::RunningNode;
 use crate::daemon::control::starting::WaitingNode;
 use crate::daemon::hooks;
 use crate::daemon::http::{self, Alive};
@@ -383,7 +383,7 @@ fn serve_status(
     let (node, features) = (config.node_name.clone(), features.clone());
     let pool = config.services.as_ref().and_then(|services| services.pool.as_ref());
     let pool = pool.map(|pool| format!("{}/{}", pool.namespace, pool.name));
-    let source = Arc::new(StatusSource { node, started: now(), sources, log, speaker, switch, features, pool });
+    let source = Arc::new(RunningNode { node, started: now(), sources, log, speaker, switch, features, pool });
     let endpoints = serve_endpoints(config, source);
     tasks.spawn("status endpoints", endpoints);
 }

@@ -1,7 +1,7 @@
 //! The control socket and HTTP endpoints: status queries, draining and the log level.
 //!
 //! ```text
-//! vipcast status ─► one JSON line ─► /run/vipcast/vipcast.sock ─► Server ─► Node (app) ─► one JSON line ─► table
+//! vipcast status ─► one JSON line ─► /run/vipcast/vipcast.sock ─► server ─► Controllable ─► one JSON line ─► table
 //! ```
 //!
 //! This module makes no decisions. `status` builds the document, and the other components execute the requests.
@@ -21,4 +21,4 @@ mod server;
 pub(crate) mod starting;
 
 #[cfg(feature = "daemon")]
-pub use server::{ControlServer, Controllable};
+pub(crate) use server::{CommandError, ControlServer, Controllable};

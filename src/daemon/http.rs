@@ -77,16 +77,12 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
         match listener.accept().await {
             Ok((stream, _)) => {
                 open.retain(|task| !task.is_finished());
-                if open.len() >= MAX_CONNECTIONS {
-                    open.pop_front().iter().for_each(AbortHandle::abort);
-                }
-                let pages = pages.clone();
-                // Client errors and timeouts are not logged.
-                let task =
-                    tokio::spawn(
-                        async move { drop(timeout(CONNECTION_TIMEOUT, serve_connection(stream, pages)).await) },
-                    );
-                open.push_back(task.abort_handle());
+                if open.len() >= MAX_CONNECTIONS && let Some(oldest) = open.pop_front() {
+    oldest.abort();
+}
+// Client errors and timeouts are not logged.
+let task = tokio::spawn(timeout(CONNECTION_TIMEOUT, serve_connection(stream, pages.clone())));
+open.push_back(task.abort_handle());
                 // Under load, answer pending requests before accepting more connections.
                 yield_now().await;
             }
@@ -99,23 +95,21 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
 async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::Result<()> {
     let mut server = http1::Builder::new();
     server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIMEOUT).max_buf_size(8 * 1024);
-    let respond = |request: Request<Incoming>| {
-        let respond = respond(&request, &*pages);
-        async move { Ok::<_, Infallible>(respond) }
-    };
-    server.serve_connection(TokioIo::new(stream), service_fn(respond)).await
+    let service = service_fn(|request: Request<Incoming>| {
+    let response = respond(&request, &*pages);
+    async move { Ok::<_, Infallible>(response) }
+});
+server.serve_connection(TokioIo::new(stream), service).await
 }
 
 fn respond<B>(request: &Request<B>, pages: &impl Pages) -> Response<Full<Bytes>> {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let page = match is_read.then(|| pages.page(request.uri().path())) {
-        Some(Some(page)) => page,
-        Some(None) => Page { status: StatusCode::NOT_FOUND, ..Page::new(TEXT, "404 page not found\n") },
-        None => Page {
-            status: StatusCode::METHOD_NOT_ALLOWED,
-            ..Page::new(TEXT, "405 method not allowed; use GET or HEAD\n")
-        },
-    };
+    let page = if is_read {
+    let not_found = || Page { status: StatusCode::NOT_FOUND, ..Page::new(TEXT, "404 page not found\n") };
+    pages.page(request.uri().path()).unwrap_or_else(not_found)
+} else {
+    Page { status: StatusCode::METHOD_NOT_ALLOWED, ..Page::new(TEXT, "405 method not allowed; use GET or HEAD\n") }
+};
     let mut response = Response::new(Full::new(page.body));
     *response.status_mut() = page.status;
     let headers = response.headers_mut();
@@ -125,12 +119,6 @@ fn respond<B>(request: &Request<B>, pages: &impl Pages) -> Response<Full<Bytes>>
         headers.insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
     }
     response
-}
-
-#[doc(hidden)]
-#[deprecated(note = "use `serve`")]
-pub async fn healthz(port: u16) {
-    serve(listen::everywhere(port), "--healthCheckPort", Arc::new(Alive)).await;
 }
 
 #[cfg(test)]
@@ -144,11 +132,11 @@ mod tests {
     /// The status line of the response, or an empty string.
     async fn probe(listener: SocketAddr) -> String {
         let mut stream = TcpStream::connect(listener).await.unwrap();
-        let mut respond = String::new();
+        let mut response = String::new();
         // A rejected client may receive a reset.
         let _ = stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n").await;
-        let _ = timeout(Duration::from_secs(2), stream.read_to_string(&mut respond)).await;
-        respond.lines().next().unwrap_or_default().to_owned()
+        let _ = timeout(Duration::from_secs(2), stream.read_to_string(&mut response)).await;
+        response.lines().next().unwrap_or_default().to_owned()
     }
 
     #[tokio::test]

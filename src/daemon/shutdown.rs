@@ -50,12 +50,6 @@ impl Signals {
 pub struct SignalStream(Signal);
 
 impl SignalStream {
-    #[doc(hidden)]
-    #[deprecated(note = "use `to_reload`")]
-    pub fn new() -> io::Result<Self> {
-        Self::to_reload()
-    }
-
     /// SIGHUP, which reloads the configuration. Must be called inside a tokio runtime.
     ///
     /// # Errors
@@ -81,7 +75,7 @@ impl SignalStream {
 }
 
 /// Waits for the signal in test builds (feature `test-faults`). Never returns in other builds.
-async fn demand(kind: SignalKind) {
+async fn wait_for_fault_signal(kind: SignalKind) {
     if cfg!(feature = "test-faults")
         && let Ok(mut signal) = signal(kind)
     {
@@ -93,7 +87,7 @@ async fn demand(kind: SignalKind) {
 
 /// Fault injection for test builds: blocks every runtime thread on SIGUSR2. Never returns.
 pub async fn hang_on_demand() {
-    demand(SignalKind::user_defined2()).await;
+    wait_for_fault_signal(SignalKind::user_defined2()).await;
     tracing::warn!(event = "fault_hang", "fault injection: hanging the runtime");
     let hang = || loop {
         std::thread::park();
@@ -107,7 +101,7 @@ pub async fn hang_on_demand() {
 /// Fault injection for test builds: returns on SIGALRM, which requests an exit when this node next leads. Never returns
 /// in other builds.
 pub async fn death_on_demand() {
-    demand(SignalKind::alarm()).await;
+    wait_for_fault_signal(SignalKind::alarm()).await;
     tracing::warn!(event = "fault_exit", "fault injection: exiting at the next term");
 }
 

@@ -2,8 +2,8 @@
 
 pub(crate) mod document;
 pub(crate) mod events;
-pub(crate) mod extras;
 pub(crate) mod failover;
+pub(crate) mod features;
 #[cfg(feature = "daemon")]
 pub(crate) mod history;
 #[cfg(feature = "daemon")]

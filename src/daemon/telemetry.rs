@@ -104,18 +104,21 @@ pub fn set_level(level: LogLevel) {
     }
 }
 
+/// A name that is not a log level. The text follows "failed to ".
+#[derive(Debug, thiserror::Error)]
+#[error("set the log level to {0:?}: expected debug, info, warn or error")]
+pub(crate) struct UnknownLevel(String);
+
 /// Changes the log level by name, for `vipcast log`.
-///
-/// # Errors
-/// If the name is not a level. The text follows "failed to ".
-pub fn set_level_by_name(name: &str) -> Result<(), String> {
-    set_level(match name {
+pub(crate) fn set_level_by_name(name: &str) -> Result<(), UnknownLevel> {
+    let level = match name {
         "debug" => LogLevel::Debug,
         "info" => LogLevel::Info,
         "warn" => LogLevel::Warn,
         "error" => LogLevel::Error,
-        _ => return Err(format!("set the log level to {name:?}: expected debug, info, warn or error")),
-    });
+        _ => return Err(UnknownLevel(name.to_owned())),
+    };
+    set_level(level);
     tracing::info!(event = "log_level_changed", "log level set to {name}");
     Ok(())
 }

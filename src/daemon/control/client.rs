@@ -11,8 +11,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use super::location;
 use super::protocol::{Command, MAX_RESPONSE_BYTES, Request, Response};
 use crate::base::clock::now;
-use crate::daemon::status::document::{Role, Status, VERSION};
-use crate::daemon::status::failover::Document;
+use crate::daemon::status::document::{NodeStatus, Role, VERSION};
 
 /// The timeout of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,59 +55,50 @@ pub enum Error {
 }
 
 /// Sends a request and reads the response.
-///
-/// # Errors
-/// If the connection fails, the response is invalid, or the daemon rejects the request.
-pub fn ask(path: &Path, request: &Request) -> Result<Status, Error> {
-    ask_for_document(path, request).map(|document| document.status)
-}
-
-/// Like [`ask`], for the whole document.
-pub(crate) fn ask_for_document(path: &Path, request: &Request) -> Result<Document, Error> {
-    let response = exchange(path, request).map_err(|why| classify(path, why))?;
-    let wrong = |why: String| Error::Answer(path.to_owned(), why);
+pub(crate) fn send(path: &Path, request: &Request) -> Result<NodeStatus, Error> {
+    let response = exchange(path, request).map_err(|error| classify(path, error))?;
+    let invalid = |reason: String| Error::Answer(path.to_owned(), reason);
     match serde_json::from_slice(&response) {
-        Ok(Response::Status(all)) if all.status.version == VERSION => Ok(*all),
-        Ok(Response::Status(all)) => Err(wrong(format!("protocol version {}, expected {VERSION}", all.status.version))),
-        Ok(Response::Error(why)) => Err(Error::Refused(why)),
-        Err(_) if response.is_empty() => Err(wrong("empty response".to_owned())),
-        Err(error) => Err(wrong(error.to_string())),
+        Ok(Response::Status(status)) if status.version == VERSION => Ok(*status),
+        Ok(Response::Status(status)) => Err(invalid(format!("protocol version {}, expected {VERSION}", status.version))),
+        Ok(Response::Error(reason)) => Err(Error::Refused(reason)),
+        Err(_) if response.is_empty() => Err(invalid("empty response".to_owned())),
+        Err(error) => Err(invalid(error.to_string())),
     }
 }
 
 /// Requests a drain and waits until nothing is announced or bound. A zero `timeout` skips the wait.
-///
-/// # Errors
-/// As for [`ask`], or if the drain times out.
-pub fn drain(path: &Path, persistent: bool, timeout: Duration) -> Result<Status, Error> {
+pub(crate) fn drain(path: &Path, persistent: bool, timeout: Duration) -> Result<NodeStatus, Error> {
     let deadline = now() + timeout;
-    let mut status = ask(path, &Request { persistent, ..Request::new(Command::Drain) })?;
+    let mut status = send(path, &Request { persistent, ..Request::new(Command::Drain) })?;
     while !status.drain.done && !timeout.is_zero() {
         if now() >= deadline {
             return Err(Error::NotDrained(timeout, drain_blocker(&status)));
         }
         thread::sleep(POLL_INTERVAL);
-        status = ask(path, &Request::new(Command::Status))?;
+        status = send(path, &Request::new(Command::Status))?;
     }
     Ok(status)
 }
 
-/// Why the drain has not finished.
-fn drain_blocker(status: &Status) -> String {
-    let announced = status.vips.iter().find_map(|vip| {
-        let peer = vip.announced_to.iter().map(|peer| &peer.peer).chain(&vip.withdrawing_from).next()?;
-        Some(format!("{} is still announced to {peer}", vip.address))
-    });
-    let bound = || {
-        let vip = status.vips.iter().find(|vip| vip.bound)?;
-        Some(format!("{} is still bound", vip.address))
-    };
-    let alone = || {
-        let leadership = status.leadership.as_ref()?;
-        let keeps = leadership.role == Role::Holder && leadership.fit_others.is_empty();
-        keeps.then(|| "this node holds the lease and no other node is healthy".to_owned())
-    };
-    alone().or(announced).or_else(bound).unwrap_or_else(|| "the drain was cancelled".to_owned())
+/// Why the drain has not finished. A missing successor comes first, because it causes the other conditions.
+fn drain_blocker(status: &NodeStatus) -> String {
+    if let Some(leadership) = &status.leadership
+        && leadership.role == Role::Holder
+        && leadership.fit_others.is_empty()
+    {
+        return "this node holds the lease and no other node is healthy".to_owned();
+    }
+    for vip in &status.vips {
+        let mut peers = vip.announced_to.iter().map(|announced| &announced.peer).chain(&vip.withdrawing_from);
+        if let Some(peer) = peers.next() {
+            return format!("{} is still announced to {peer}", vip.address);
+        }
+    }
+    match status.vips.iter().find(|vip| vip.bound) {
+        Some(vip) => format!("{} is still bound", vip.address),
+        None => "the drain was cancelled".to_owned(),
+    }
 }
 
 fn exchange(path: &Path, request: &Request) -> io::Result<Vec<u8>> {
@@ -126,13 +116,13 @@ fn exchange(path: &Path, request: &Request) -> io::Result<Vec<u8>> {
     Ok(response)
 }
 
-fn classify(path: &Path, why: io::Error) -> Error {
+fn classify(path: &Path, error: io::Error) -> Error {
     let path = path.to_owned();
-    match why.kind() {
+    match error.kind() {
         ErrorKind::NotFound => Error::Absent(path),
         ErrorKind::ConnectionRefused => Error::Deserted(path),
         ErrorKind::PermissionDenied => Error::Forbidden(path),
         ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::Silent(path),
-        _ => Error::Io(path, why),
+        _ => Error::Io(path, error),
     }
 }

@@ -11,12 +11,10 @@ use http::StatusCode;
 use crate::base::clock::now;
 use crate::base::text::{escape, escape_json};
 use crate::base::time::Instant;
-use crate::daemon::control::server::document;
 use crate::daemon::control::{ControlServer, Controllable};
 use crate::daemon::http::{self as web, Alive, Page, Pages, TEXT};
 use crate::daemon::shutdown::SignalStream;
-use crate::daemon::status::document::Status;
-use crate::daemon::status::failover::Document;
+use crate::daemon::status::document::NodeStatus;
 use crate::daemon::status::{metrics, page, table};
 use crate::settings::Config;
 
@@ -24,16 +22,16 @@ use crate::settings::Config;
 const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// A page renderer.
-type Render = fn(&Document) -> Page;
+type Render = fn(&NodeStatus) -> Page;
 
 /// All pages, by path.
 const PAGES: [(&str, Render); 4] = [
-    ("/", |all| Page::new("text/html; charset=utf-8", page::render_with(all))),
-    ("/metrics", |all| Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render_with(all))),
+    ("/", |status| Page::new("text/html; charset=utf-8", page::render(status))),
+    ("/metrics", |status| Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render(status))),
     ("/status", |status| {
         Page::new("application/json", escape_json(&serde_json::to_string_pretty(status).unwrap_or_default()))
     }),
-    ("/readyz", |all| ready(&all.status)),
+    ("/readyz", ready),
 ];
 
 /// Serves the status over HTTP, on the control socket and on SIGUSR1. Never returns.
@@ -41,8 +39,9 @@ pub(crate) fn serve_endpoints<N: Controllable>(
     config: &Config,
     node: Arc<N>,
 ) -> impl Future<Output = Infallible> + Send + use<N> {
-    let (address, path) = (config.http, config.control_socket.clone());
-    let (pages, dumped) = (Arc::new(PageCache::new(node.clone())), node.clone());
+    let address = config.http;
+let path = config.control_socket.clone();
+let pages = Arc::new(PageCache::new(node.clone()));
     async move {
         let pages = async {
             if let Some(address) = address {
@@ -51,10 +50,10 @@ pub(crate) fn serve_endpoints<N: Controllable>(
         };
         let socket = async {
             if let Some(path) = path {
-                ControlServer::new(path, node).run().await;
+                ControlServer::new(path, node.clone()).run().await;
             }
         };
-        tokio::join!(pages, socket, print_on_demand(dumped));
+        tokio::join!(pages, socket, print_on_demand(node.clone()));
         std::future::pending().await
     }
 }
@@ -69,7 +68,7 @@ async fn print_on_demand<N: Controllable>(node: Arc<N>) {
     };
     loop {
         signals.next().await;
-        let text = table::render_with(&document(node.as_ref()));
+        let text = table::render(&node.status());
         // A full pipe must not block the runtime. Signals that arrive meanwhile are merged into one.
         let _ = tokio::task::spawn_blocking(move || std::io::stdout().write_all(text.as_bytes())).await;
     }
@@ -93,11 +92,12 @@ impl<N: Controllable> Pages for PageCache<N> {
         let Some((path, render)) = PAGES.iter().find(|(known, _)| *known == path) else { return Alive.page(path) };
         // Rendering thousands of addresses is slow and must not stall other tasks.
         Some(tokio::task::block_in_place(|| {
-            let (now, mut rendered) = (now(), self.rendered.lock().unwrap_or_else(PoisonError::into_inner));
+            let now = now();
+let mut rendered = self.rendered.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some((_, page)) = rendered.get(path).filter(|(at, _)| now < *at + CACHE_TTL) {
                 return page.clone();
             }
-            let page = render(&document(self.node.as_ref()));
+            let page = render(&self.node.status());
             rendered.insert(path, (now, page.clone()));
             page
         }))
@@ -105,9 +105,9 @@ impl<N: Controllable> Pages for PageCache<N> {
 }
 
 /// As `vipcast status --ready`.
-fn ready(status: &Status) -> Page {
+fn ready(status: &NodeStatus) -> Page {
     if status.is_ready() {
         return Page::new(TEXT, "OK\n");
     }
-    Page { status: StatusCode::SERVICE_UNAVAILABLE, ..Page::new(TEXT, escape(&status.unready()) + "\n") }
+    Page { status: StatusCode::SERVICE_UNAVAILABLE, ..Page::new(TEXT, escape(&status.unready_message()) + "\n") }
 }

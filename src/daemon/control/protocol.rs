@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::daemon::status::document::{Status, VERSION};
+#[cfg(feature = "daemon")]
+use crate::daemon::status::document::NodeStatus;
+use crate::daemon::status::document::VERSION;
 
 /// The maximum request size in bytes, including the newline.
 pub const MAX_REQUEST_BYTES: usize = 1024;
@@ -48,20 +50,12 @@ impl Request {
 }
 
 /// A response.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Answer {
-    /// The status immediately after the command.
-    Status(Box<Status>),
-    /// Why the request failed. The text completes "failed to ".
-    Error(String),
-}
-
-/// [`Answer`] with the whole document. Both have the same encoding.
 #[cfg(feature = "daemon")]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Response {
-    Status(Box<crate::daemon::status::failover::Document>),
+    /// The status immediately after the command.
+    Status(Box<NodeStatus>),
+    /// Why the request failed. The text completes "failed to ".
     Error(String),
 }

@@ -4,18 +4,17 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-use super::Controllable;
-use crate::base::clock::now;
+use super::{CommandError, Controllable};
+use crate::base::publish::get;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Facts, Mandate};
-use crate::daemon::status::document::Status;
-use crate::daemon::status::extras::{Extras, Hooks, Priority};
+use crate::daemon::status::document::NodeStatus;
+use crate::daemon::status::features::{Hooks, Priority};
 use crate::daemon::status::failover::Failover;
 use crate::daemon::status::history::EventLog;
 use crate::daemon::status::report::{Report, moment};
 use crate::daemon::status::service_features::ServiceFeatures;
-use crate::daemon::status::snapshot::Sources;
-use crate::daemon::telemetry;
+use crate::daemon::status::snapshot::{Snapshot, Sources};
 use crate::host::net;
 use crate::ownership::drain::Switch;
 use crate::protocols::bgp::{PeerKey, SpeakerConfig, SpeakerHandle};
@@ -23,7 +22,7 @@ use crate::settings::Features;
 
 /// Implements the control requests of a running node.
 #[derive(Debug)]
-pub(crate) struct StatusSource {
+pub(crate) struct RunningNode {
     pub(crate) node: String,
     pub(crate) started: Instant,
     pub(crate) sources: Sources,
@@ -35,50 +34,57 @@ pub(crate) struct StatusSource {
     pub(crate) pool: Option<String>,
 }
 
-impl Controllable for StatusSource {
-    fn status(&self) -> Status {
+impl Controllable for RunningNode {
+    fn status(&self) -> NodeStatus {
+        let snapshot = self.sources.snapshot();
+        let log = get(&self.log);
+        let descriptions = descriptions(&get(&self.speaker.config()));
+        let moment = moment();
         let report = Report {
             node: &self.node,
             started: self.started,
-            snapshot: &self.sources.snapshot(),
-            log: &self.log.borrow().clone(),
-            descriptions: &descriptions(&self.speaker.config().borrow()),
+            snapshot: &snapshot,
+            log: &log,
+            descriptions: &descriptions,
             netlink_failures: net::failures(),
-            moment: moment(),
+            moment,
         };
-        report.document()
-    }
-
-    fn failover(&self) -> Option<Failover> {
-        let evidence = self.sources.node_state.liveness.evidence.borrow().clone();
-        let heartbeats = self.features.heartbeat_interval.is_some();
-        let are_on = self.sources.elections.borrow().are_on;
-        are_on.then(|| Failover::new(&self.sources.failover.borrow(), &evidence, heartbeats))
-    }
-
-    fn extras(&self) -> Extras {
-        let hooks = self.features.hooks.as_ref().zip(self.sources.hooks.as_ref());
-        Extras {
-            priority: Priority::new(self.features.priority, &self.sources.elections.borrow(), now()),
-            hooks: hooks.map(|(hooks, progress)| Hooks::new(hooks, &progress.borrow())),
+        NodeStatus {
+            failover: self.failover(&snapshot),
+            priority: Priority::new(self.features.priority, &snapshot.elections, moment.now),
+            hooks: self.hooks(),
             pool: self.pool.clone(),
-            service_features: ServiceFeatures::new(&self.sources.effects.borrow()),
-            standby: standby(&self.sources.node_state.facts.borrow()),
+            standby: standby(&snapshot.facts),
+            service_features: ServiceFeatures::new(&get(&self.sources.effects)),
+            ..report.document()
         }
     }
 
-    fn drain(&self, persistent: bool) -> Result<(), String> {
+    fn drain(&self, persistent: bool) -> Result<(), CommandError> {
         tracing::info!(persistent, event = "drained", "drain requested");
-        self.switch.drain(persistent)
+        self.switch.drain(persistent).map_err(CommandError::failed)
     }
 
-    fn undrain(&self) -> Result<(), String> {
+    fn undrain(&self) -> Result<(), CommandError> {
         tracing::info!(event = "undrained", "undrain requested");
-        self.switch.undrain()
+        self.switch.undrain().map_err(CommandError::failed)
+    }
+}
+
+impl RunningNode {
+    fn failover(&self, snapshot: &Snapshot) -> Option<Failover> {
+        if !snapshot.elections.are_on {
+            return None;
+        }
+        let evidence = get(&self.sources.node_state.liveness.evidence);
+        let heartbeats = self.features.heartbeat_interval.is_some();
+        Some(Failover::new(&snapshot.failover, &evidence, heartbeats))
     }
 
-    fn log(&self, level: &str) -> Result<(), String> {
-        telemetry::set_level_by_name(level)
+    fn hooks(&self) -> Option<Hooks> {
+        let settings = self.features.hooks.as_ref()?;
+        let progress = get(self.sources.hooks.as_ref()?);
+        Some(Hooks::new(settings, &progress))
     }
 }
 

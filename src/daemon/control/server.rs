@@ -16,10 +16,11 @@ use tokio::task::JoinSet;
 
 use super::location;
 use super::protocol::{Command, MAX_REQUEST_BYTES, Request, Response};
-use crate::daemon::status::document::{Status, VERSION};
-use crate::daemon::status::extras::Extras;
-use crate::daemon::status::failover::{Document, Failover};
+use crate::daemon::status::document::{NodeStatus, VERSION};
+use crate::daemon::telemetry::{self, UnknownLevel};
 
+/// The delay after a failed `accept`.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum number of concurrent connections. Others wait in the backlog; a slot is freed within [`DEADLINE`].
 const MAX_CONNECTIONS: usize = 8;
 /// The listen backlog.
@@ -34,41 +35,51 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The operations that the control socket exposes.
-pub trait Controllable: Send + Sync + 'static {
+pub(crate) trait Controllable: Send + Sync + 'static {
     /// The node's current status.
-    fn status(&self) -> Status;
-    /// The state of early takeover and holdover, if the node takes part in an election.
-    fn failover(&self) -> Option<Failover> {
-        None
-    }
-    /// The state of the optional features that are on.
-    fn extras(&self) -> Extras {
-        Extras::default()
-    }
+    fn status(&self) -> NodeStatus;
+
     /// Drains the node. A persistent drain survives a restart. May block.
-    ///
-    /// # Errors
-    /// A message that completes "failed to ".
-    fn drain(&self, persistent: bool) -> Result<(), String>;
+    fn drain(&self, persistent: bool) -> Result<(), CommandError>;
+
     /// Cancels the drain, even a persistent one. May block.
-    ///
-    /// # Errors
-    /// A message that completes "failed to ".
-    fn undrain(&self) -> Result<(), String>;
+    fn undrain(&self) -> Result<(), CommandError>;
+
     /// Sets the log level.
-    ///
-    /// # Errors
-    /// A message that completes "failed to ".
-    fn log(&self, level: &str) -> Result<(), String>;
+    fn set_log_level(&self, level: &str) -> Result<(), CommandError> {
+        Ok(telemetry::set_level_by_name(level)?)
+    }
 }
 
-pub(super) fn document(node: &impl Controllable) -> Document {
-    Document { status: node.status(), failover: node.failover(), extras: node.extras() }
+/// Why a request was rejected. The client prints the text after "failed to ".
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CommandError {
+    #[error("read the request: {0}")]
+    Malformed(#[from] serde_json::Error),
+    #[error(
+        "handle protocol version {0}: the daemon supports version {VERSION}; use the daemon's own binary as the client"
+    )]
+    UnsupportedVersion(u32),
+    #[error("{command} a node that is still waiting to start: {reason}")]
+    NotStarted { command: &'static str, reason: String },
+    #[error(transparent)]
+    LogLevel(#[from] UnknownLevel),
+    #[error("apply the request: {0}")]
+    Aborted(#[from] tokio::task::JoinError),
+    /// The component that executes the command failed.
+    #[error(transparent)]
+    Failed(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl CommandError {
+    pub(crate) fn failed(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Failed(error.into())
+    }
 }
 
 /// The control socket server.
 #[derive(Debug)]
-pub struct ControlServer<N> {
+pub(crate) struct ControlServer<N> {
     path: PathBuf,
     node: Arc<N>,
     /// Serializes changes, which may block on disk I/O.
@@ -92,12 +103,12 @@ enum Error {
 
 impl<N: Controllable> ControlServer<N> {
     /// Creates a server for `node` that will listen at `path`.
-    pub fn new(path: PathBuf, node: Arc<N>) -> Self {
+    pub(crate) fn new(path: PathBuf, node: Arc<N>) -> Self {
         Self { path, node, changes: Changes::default() }
     }
 
     /// Serves forever. Failures are logged once and retried, because no VIP depends on the socket.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut last_error = None;
         loop {
             match BoundSocket::with_fallback(&self.path)
@@ -128,11 +139,11 @@ impl<N: Controllable> ControlServer<N> {
             tokio::select! {
                 accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
                     Ok((stream, _)) => {
-                        let handle_connection = handle_connection(stream, self.node.clone(), self.changes.clone());
-                        connections.spawn(tokio::time::timeout(DEADLINE, handle_connection));
+                        let connection = handle_connection(stream, self.node.clone(), self.changes.clone());
+                        connections.spawn(tokio::time::timeout(DEADLINE, connection));
                     }
                     // Avoid a busy loop, for example when out of file descriptors.
-                    Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+                    Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
                 },
                 Some(_) = connections.join_next() => {}
                 () = tokio::time::sleep(CHECK_INTERVAL) => if !bound.is_in_place() { return },
@@ -145,8 +156,12 @@ impl<N: Controllable> ControlServer<N> {
 async fn handle_connection<N: Controllable>(mut stream: UnixStream, node: Arc<N>, changes: Changes) -> io::Result<()> {
     let Ok(line) = tokio::time::timeout(READ_TIMEOUT, read_line(&mut stream)).await else { return Ok(()) };
     let Some(line) = line? else { return Ok(()) };
-    let handle_connection = execute(&line, node, changes).await;
-    let mut bytes = serde_json::to_vec(&handle_connection).unwrap_or_default();
+    let response = match execute(&line, node, changes).await {
+    Ok(status) => Response::Status(Box::new(status)),
+    Err(error) => Response::Error(error.to_string()),
+};
+
+let mut bytes = serde_json::to_vec(&response).unwrap_or_default();
     bytes.push(b'\n');
     stream.write_all(&bytes).await?;
     stream.shutdown().await
@@ -168,31 +183,22 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-async fn execute<N: Controllable>(line: &[u8], node: Arc<N>, changes: Changes) -> Response {
-    let request: Request = match serde_json::from_slice(line) {
-        Ok(request) => request,
-        Err(error) => return Response::Error(format!("read the request: {error}")),
-    };
+async fn execute<N: Controllable>(line: &[u8], node: Arc<N>, changes: Changes) -> Result<NodeStatus, CommandError> {
+    let request: Request = serde_json::from_slice(line)?;
     if request.version != VERSION {
-        return Response::Error(format!(
-            "handle protocol version {}: the daemon supports version {VERSION}; use the daemon's own binary as the \
-             client",
-            request.version
-        ));
+        return Err(CommandError::UnsupportedVersion(request.version));
     }
-    let done = match request.command {
-        Command::Status => Ok(()),
-        Command::Drain | Command::Undrain | Command::Log => change(request, node.clone(), changes).await,
-    };
-    match done {
-        Ok(()) => Response::Status(Box::new(document(node.as_ref()))),
-        Err(why) => Response::Error(why),
+    match request.command {
+        // A status request must not queue behind a change that blocks.
+        Command::Status => {}
+        Command::Drain | Command::Undrain | Command::Log => change(request, node.clone(), changes).await?,
     }
+    Ok(node.status())
 }
 
 /// Applies changes one at a time on a blocking thread, so that a hung disk neither stalls the BGP sessions nor exhausts
 /// the thread pool. A started change completes even if the client disconnects.
-async fn change<N: Controllable>(request: Request, node: Arc<N>, changes: Changes) -> Result<(), String> {
+async fn change<N: Controllable>(request: Request, node: Arc<N>, changes: Changes) -> Result<(), CommandError> {
     let guard = changes.lock_owned().await;
     let changing = tokio::task::spawn_blocking(move || {
         let _guard = guard;
@@ -200,10 +206,10 @@ async fn change<N: Controllable>(request: Request, node: Arc<N>, changes: Change
             Command::Status => Ok(()),
             Command::Drain => node.drain(request.persistent),
             Command::Undrain => node.undrain(),
-            Command::Log => node.log(request.level.as_deref().unwrap_or_default()),
+            Command::Log => node.set_log_level(request.level.as_deref().unwrap_or_default()),
         }
     });
-    changing.await.unwrap_or_else(|error| Err(format!("apply the request: {error}")))
+    changing.await?
 }
 
 /// A bound socket whose file is removed on drop.

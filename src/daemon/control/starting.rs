@@ -3,12 +3,12 @@
 use tokio::sync::watch;
 
 use crate::base::clock::now;
+use crate::base::publish::get;
 use crate::base::time::Instant;
-use crate::daemon::control::Controllable;
-use crate::daemon::status::document::{Configuration, HealthReport, Mode, Since, Status, VERSION, Vip};
+use crate::daemon::control::{CommandError, Controllable};
+use crate::daemon::status::document::{Configuration, HealthReport, Mode, Since, NodeStatus, VERSION, Vip};
 use crate::daemon::status::report::moment;
 use crate::daemon::status::timestamps::Utc;
-use crate::daemon::telemetry;
 use crate::settings::Config;
 
 /// A node whose configuration is not complete yet.
@@ -30,12 +30,16 @@ impl WaitingNode {
             mode: if config.election.is_some() { Mode::Lease } else { Mode::Anycast },
             vips: config.vips.iter().map(|vip| vip.address().to_string()).collect(),
             missing,
-        }
-    }
+}
+}
+
+fn not_started(&self, command: &'static str) -> CommandError {
+    CommandError::NotStarted { command, reason: get(&self.missing) }
+}
 }
 
 impl Controllable for WaitingNode {
-    fn status(&self) -> Status {
+    fn status(&self) -> NodeStatus {
         let moment = moment();
         let since = Since::new(self.started, &moment);
         let vip = |address: &String| Vip {
@@ -43,8 +47,8 @@ impl Controllable for WaitingNode {
             why_not: Some("this node is waiting to start".to_owned()),
             ..Vip::default()
         };
-        let reason = Some(self.missing.borrow().clone());
-        Status {
+        let reason = Some(get(&self.missing));
+        NodeStatus {
             version: VERSION,
             vipcast: env!("CARGO_PKG_VERSION").to_owned(),
             node: self.node.clone(),
@@ -53,26 +57,16 @@ impl Controllable for WaitingNode {
             mode: self.mode,
             configuration: Configuration { since: since.clone(), ..Configuration::default() },
             vips: self.vips.iter().map(vip).collect(),
-            fitness: HealthReport { state: "waiting".to_owned(), since, reason, last_error: None },
-            ..Status::default()
+            health: HealthReport { state: "waiting".to_owned(), since, reason, last_error: None },
+            ..NodeStatus::default()
         }
     }
 
-    fn drain(&self, _persistent: bool) -> Result<(), String> {
+    fn drain(&self, _persistent: bool) -> Result<(), CommandError> {
         Err(self.not_started("drain"))
     }
 
-    fn undrain(&self) -> Result<(), String> {
+    fn undrain(&self) -> Result<(), CommandError> {
         Err(self.not_started("undrain"))
-    }
-
-    fn log(&self, level: &str) -> Result<(), String> {
-        telemetry::set_level_by_name(level)
-    }
-}
-
-impl WaitingNode {
-    fn not_started(&self, what: &str) -> String {
-        format!("{what} a node that is still waiting to start: {}", self.missing.borrow().as_str())
     }
 }

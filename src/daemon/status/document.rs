@@ -6,6 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::events::EventKind;
+use super::failover::Failover;
+use super::features::{Hooks, Priority};
+use super::service_features::ServiceFeatures;
 use super::timestamps::{Moment, Utc};
 use crate::base::time::Instant;
 
@@ -18,66 +21,86 @@ pub const BUILD: &str = match option_env!("VIPCAST_COMMIT") {
 };
 
 /// The status of one node.
+///
+/// A field that a later release added has a default, so that the documents of older daemons can be read. The status of
+/// an optional feature is omitted while the feature is off.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Status {
+pub(crate) struct NodeStatus {
     /// [`VERSION`].
-    pub version: u32,
+    pub(crate) version: u32,
     /// The program's version.
-    pub vipcast: String,
+    pub(crate) vipcast: String,
     /// This node's name.
-    pub node: String,
+    pub(crate) node: String,
     /// When the status was taken: RFC 3339, UTC.
-    pub time: String,
+    pub(crate) time: String,
     /// When the program started.
-    pub started: Since,
+    pub(crate) started: Since,
     /// Which nodes announce the VIPs.
-    pub mode: Mode,
+    pub(crate) mode: Mode,
     /// The state of the configuration.
-    pub configuration: Configuration,
+    pub(crate) configuration: Configuration,
     /// The configured VIPs, and the Service VIPs that this node should serve.
-    pub vips: Vec<Vip>,
+    pub(crate) vips: Vec<Vip>,
     /// LoadBalancer Services that this node does not serve, or serves only in part. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub services: Vec<Service>,
+    pub(crate) services: Vec<Service>,
     /// The election; `null` without one.
-    pub leadership: Option<Leadership>,
+    pub(crate) leadership: Option<Leadership>,
     /// The elections for other leases, such as per-Service leases. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub other_leases: Vec<Leadership>,
+    pub(crate) other_leases: Vec<Leadership>,
     /// The self-reported state of the other candidates. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub other_nodes: Vec<OtherNode>,
+    pub(crate) other_nodes: Vec<OtherNode>,
     /// The load balancers. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub balancers: Vec<Balancer>,
+    pub(crate) balancers: Vec<Balancer>,
     /// The node's health.
-    pub fitness: HealthReport,
+    #[serde(rename = "fitness")]
+pub(crate) health: HealthReport,
     /// The drain state.
-    pub drain: Drain,
+    pub(crate) drain: Drain,
     /// The BGP peers.
-    pub peers: Vec<Peer>,
+    pub(crate) peers: Vec<Peer>,
     /// The last events, oldest first.
-    pub events: Vec<Event>,
+    pub(crate) events: Vec<Event>,
     /// The number of events since startup, by kind.
     #[serde(default)]
-    pub event_counts: BTreeMap<EventKind, u64>,
+    pub(crate) event_counts: BTreeMap<EventKind, u64>,
     /// The number of failed netlink requests.
     #[serde(default)]
-    pub netlink_failures: u64,
+    pub(crate) netlink_failures: u64,
+    /// Early takeover and holdover. Omitted without an election.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failover: Option<Failover>,
+    /// This node's priority for the control-plane VIP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) priority: Option<Priority>,
+    /// The gain and loss hooks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) hooks: Option<Hooks>,
+    /// The ConfigMap with the address pools, as `NAMESPACE/NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pool: Option<String>,
+    /// The VIPs for which this node advertises standby routes, without owning them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) standby: Vec<String>,
+    /// Egress, VLANs and conntrack flushes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) service_features: Option<ServiceFeatures>,
 }
 
-impl Status {
+impl NodeStatus {
     /// Whether the node is ready. A drained node counts as ready, because waiting for it would never end.
-    #[must_use]
-    pub fn is_ready(&self) -> bool {
-        matches!(self.fitness.state.as_str(), "fit" | "unchecked" | "services-only" | "drained")
+    pub(crate) fn is_ready(&self) -> bool {
+        matches!(self.health.state.as_str(), "fit" | "unchecked" | "services-only" | "drained")
     }
 
     /// A message that explains why the node is not ready.
-    #[must_use]
-    pub fn unready(&self) -> String {
-        let why = self.fitness.reason.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
-        format!("{} is not ready (state: {}){why}", self.node, state_label(&self.fitness.state))
+    pub(crate) fn unready_message(&self) -> String {
+        let reason = self.health.reason.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        format!("{} is not ready (state: {}){reason}", self.node, state_label(&self.health.state))
     }
 }
 
@@ -439,13 +462,13 @@ pub struct Event {
 pub(crate) mod tests {
     use super::*;
 
-    /// A document with something in each field.
+    /// A document as the first release wrote it, with a value in each field.
     #[cfg(feature = "daemon")]
-    pub(crate) fn example() -> Status {
+    pub(crate) fn example() -> NodeStatus {
         serde_json::from_str(include_str!("example.json")).unwrap()
     }
 
-    /// Names and shapes are what other programs read: a change of this file is one for them.
+    /// Other programs read this format, so a change to example.json can break them.
     #[cfg(feature = "daemon")]
     #[test]
     fn the_document_is_written_as_the_example_has_it() {

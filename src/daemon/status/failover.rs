@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::document::Status;
-use super::extras::Extras;
 
 /// How other nodes detect that this one has failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,23 +58,6 @@ impl Failover {
     }
 }
 
-/// The whole JSON document. [`Status`] is a public type, so later fields are kept beside it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Document {
-    #[serde(flatten)]
-    pub(crate) status: Status,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) failover: Option<Failover>,
-    #[serde(flatten)]
-    pub(crate) extras: Extras,
-}
-
-impl From<Status> for Document {
-    fn from(status: Status) -> Self {
-        Self { status, failover: None, extras: Extras::default() }
-    }
-}
-
 #[cfg(feature = "daemon")]
 mod summary {
     use std::collections::BTreeSet;
@@ -109,10 +90,12 @@ mod summary {
 #[cfg(all(test, feature = "daemon"))]
 mod tests {
     use super::*;
+use crate::daemon::status::document::NodeStatus;
+use crate::daemon::status::features::tests::example;
     use crate::ownership::liveness::{Evidence, Protection, Summary};
 
     #[test]
-    fn one_unmonitored_lease_is_reported_and_older_readers_ignore_the_object() {
+    fn one_unmonitored_lease_is_reported() {
         let monitored = Protection { successors: vec!["n2".to_owned()], ..Protection::default() };
         let blocked = Protection { reason: Some("blocked".to_owned()), is_holding_over: true, ..Protection::default() };
         let of = |all: &[&Protection]| {
@@ -123,14 +106,9 @@ mod tests {
         assert_eq!(of(&[&monitored]).describe().unwrap(), "by heartbeats; successors: n2");
         let text = "in holdover, because a lease cannot be renewed; by the lease timer: blocked";
         assert_eq!(of(&[&monitored, &blocked]).describe().unwrap(), text);
-        let document = Document {
-            status: serde_json::from_str(include_str!("example.json")).unwrap(),
-            failover: Some(of(&[&monitored])),
-            extras: crate::daemon::status::extras::tests::example(),
-        };
+        let document = NodeStatus { failover: Some(of(&[&monitored])), ..example() };
         let json = serde_json::to_string(&document).unwrap();
         assert!(json.contains(r#""failover":{"mode":"heartbeat","#), "{json}");
-        assert_eq!(serde_json::from_str::<Document>(&json).unwrap(), document);
-        assert_eq!(serde_json::from_str::<Status>(&json).unwrap(), document.status);
+        assert_eq!(serde_json::from_str::<NodeStatus>(&json).unwrap(), document);
     }
 }

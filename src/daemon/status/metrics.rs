@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, Result, TextEncoder};
 
-use super::document::{BUILD, Balancer, BalancerServer, Counts, Leadership, Peer, Role, Status, Vip};
+use super::document::{BUILD, Balancer, BalancerServer, Counts, Leadership, Peer, Role, NodeStatus, Vip};
 use super::events::EventKind;
-use super::extras::Extras;
-use super::failover::{Detection, Document, Failover};
+use super::failover::{Detection, Failover};
 use super::process;
 use super::service_features::ServiceFeatures;
 
@@ -18,17 +17,13 @@ const PREFIXES: [&str; 2] = ["", "SESSION_STATE_"];
 const STATES: [&str; 6] = ["IDLE", "CONNECT", "ACTIVE", "OPENSENT", "OPENCONFIRM", "ESTABLISHED"];
 
 /// Renders the Prometheus text format.
-#[must_use]
-pub fn render(status: &Status) -> String {
-    render_with(&status.clone().into())
+pub(crate) fn render(status: &NodeStatus) -> String {
+let scrape = Scrape(Registry::new());
+if let Some(failover) = &status.failover {
+    add_failover(&scrape, failover);
 }
-
-/// Like [`render`], with the state of failover and of optional features.
-pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> String {
-    let scrape = Scrape(Registry::new());
-    failover.iter().for_each(|failover| add_failover(&scrape, failover));
-    add_features(&scrape, extras);
-    process::add(&scrape);
+add_features(&scrape, status);
+process::add(&scrape);
     let dropped = [(vec![], total(crate::daemon::telemetry::dropped_lines()))];
     scrape.counter(
         "vipcast_log_lines_dropped_total",
@@ -90,8 +85,8 @@ fn log_failure(name: &str, result: Result<()>) {
     }
 }
 
-fn add_node(scrape: &Scrape, status: &Status) {
-    let Status { vipcast, node, fitness, drain, configuration, services, event_counts, netlink_failures, .. } = status;
+fn add_node(scrape: &Scrape, status: &NodeStatus) {
+    let NodeStatus { vipcast, node, health, drain, configuration, services, event_counts, netlink_failures, .. } = status;
     let build = [vipcast.as_str(), BUILD, node].map(str::to_owned).to_vec();
     scrape.gauge(
         "kube_vip_build_info",
@@ -99,7 +94,7 @@ fn add_node(scrape: &Scrape, status: &Status) {
         &["version", "build", "node"],
         [(build, 1.0)],
     );
-    let state = (vec![fitness.state.clone()], 1.0);
+    let state = (vec![health.state.clone()], 1.0);
     scrape.gauge("vipcast_node_state", "1 for the node's current health state.", &["state"], [state]);
     scrape.one("vipcast_node_drained", "Whether this node is drained or draining.", flag(drain.drained));
     let refused = flag(configuration.refused.is_some());
@@ -129,14 +124,16 @@ fn add_failover(scrape: &Scrape, failover: &Failover) {
     scrape.counter("vipcast_failover_events_total", "Number of failover events, by kind.", &["kind"], counts);
 }
 
-fn add_features(scrape: &Scrape, Extras { priority, hooks, service_features, .. }: &Extras) {
-    service_features.iter().for_each(|features| add_service_features(scrape, features));
-    if let Some(priority) = priority {
+fn add_features(scrape: &Scrape, status: &NodeStatus) {
+if let Some(features) = &status.service_features {
+    add_service_features(scrape, features);
+}
+if let Some(priority) = &status.priority {
         scrape.one("vipcast_node_priority", "This node's priority for the control-plane VIP.", priority.value.into());
         let help = "Whether this leader is waiting to hand over to a node with a higher priority.";
         scrape.one("vipcast_failback_pending", help, flag(priority.failback.is_some()));
     }
-    if let Some(hooks) = hooks {
+    if let Some(hooks) = &status.hooks {
         let attempts = hooks.attempts.iter().flat_map(|(event, counts)| {
             counts.iter().map(move |(result, number)| (vec![event.clone(), result.clone()], total(*number)))
         });
@@ -338,8 +335,8 @@ mod tests {
     fn the_failover_and_feature_metrics_are_documented_and_show_the_state() {
         let (address, counts) = (Some("10.0.0.1:7470".to_owned()), [("self_fenced".to_owned(), 2)].into());
         let failover = Failover { leases: 1, holdover: true, heartbeats: true, address, counts, ..Failover::default() };
-        let extras = crate::daemon::status::extras::tests::example();
-        let text = render_with(&Document { status: example(), failover: Some(failover), extras });
+        let status = crate::daemon::status::features::tests::example();
+let text = render(&NodeStatus { failover: Some(failover), ..status });
         let samples = [
             "vipcast_failover_degraded 1",
             "vipcast_holdover 1",

@@ -2,8 +2,9 @@
 
 use std::fmt::{Display, Write as _};
 
-use super::document::{Balancer, BalancerServer, Leadership, OtherNode, Peer, Service, Status, Vip, state_label};
-use super::failover::{Document, Failover};
+use super::document::{Balancer, BalancerServer, Leadership, OtherNode, Peer, Service, NodeStatus, Vip, state_label};
+use super::failover::Failover;
+use super::features;
 use super::table::{age, describe_lease, drain};
 use crate::base::text::escape;
 
@@ -12,14 +13,8 @@ const STYLE: &str = include_str!("page.css");
 const REFRESH_SECONDS: u8 = 5;
 
 /// Renders the HTML page.
-#[must_use]
-pub fn render(status: &Status) -> String {
-    render_with(&status.clone().into())
-}
-
-/// Like [`render`], with the state of failover and of optional features.
-pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> String {
-    let Status {
+pub(crate) fn render(status: &NodeStatus) -> String {
+    let NodeStatus {
         node,
         vipcast,
         time,
@@ -30,9 +25,7 @@ pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> S
         other_nodes,
         balancers,
         peers,
-        events,
-        ..
-    } = status;
+        events, failover, .. } = status;
     let (class, headline) = headline(status);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" content=\"width=device-width\">\n\
@@ -45,7 +38,7 @@ pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> S
     let leases = leadership.iter().chain(other_leases);
     section(&mut page, "Leases", leases.map(|lease| lease_item(lease, node)));
     section(&mut page, "Failover", failover.iter().filter_map(Failover::describe).map(|line| item("", line, [""; 0])));
-    section(&mut page, "Optional features", extras.describe().iter().map(|(name, line)| item("", name, [line])));
+    section(&mut page, "Optional features", features::describe(status).iter().map(|(name, line)| item("", name, [line])));
     section(&mut page, "Other nodes", other_nodes.iter().map(other_node_item));
     section(&mut page, "Routers", peers.iter().map(peer_item));
     let servers =
@@ -65,14 +58,14 @@ pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> S
 }
 
 /// The CSS class and text of the headline.
-fn headline(status: &Status) -> (&'static str, String) {
-    let Status { vips, fitness, .. } = status;
+fn headline(status: &NodeStatus) -> (&'static str, String) {
+    let NodeStatus { vips, health, .. } = status;
     if let Some(vip) = vips.iter().find(|vip| vip.is_incomplete()) {
         let why = vip.why_not.as_deref().unwrap_or_default();
         return ("bad", format!("{}: {why}", vip.address));
     }
     if !status.is_ready() {
-        return ("bad", status.unready());
+        return ("bad", status.unready_message());
     }
     if let Some(lease) = status.leadership.as_ref().filter(|lease| lease.holder.is_none() && !status.drain.drained) {
         return ("bad", format!("lease {} has no known holder", lease.lease));
@@ -83,7 +76,7 @@ fn headline(status: &Status) -> (&'static str, String) {
     let text = match (served, others) {
         (0, _) if status.drain.drained => "drained".to_owned(),
         (0, Some(holder)) => format!("follower; {holder} holds the lease"),
-        (0, None) => format!("serving no VIPs (state: {})", state_label(&fitness.state)),
+        (0, None) => format!("serving no VIPs (state: {})", state_label(&health.state)),
         (1, _) => "serving 1 VIP".to_owned(),
         (more, _) => format!("serving {more} VIPs"),
     };
@@ -152,15 +145,15 @@ fn service_item(service: &Service) -> String {
     item("", &service.name, service.why_not.iter().chain(&service.refused))
 }
 
-fn node_item(status: &Status) -> String {
-    let Status { fitness, configuration, started, .. } = status;
-    let error = fitness.last_error.as_ref().map(|error| format!("last failure {} ago: {}", age(&error.at), error.text));
+fn node_item(status: &NodeStatus) -> String {
+    let NodeStatus { health, configuration, started, .. } = status;
+    let error = health.last_error.as_ref().map(|error| format!("last failure {} ago: {}", age(&error.at), error.text));
     let refused = configuration.refused.iter().flat_map(|refused| &refused.mistakes);
     let refused = refused.map(|error| format!("reload failed: {error}"));
     let restart = configuration.needs_restart.iter().map(|what| format!("a restart is needed for {what}"));
-    let state = format!("{} for {}, up {}", state_label(&fitness.state), age(&fitness.since), age(started));
+    let state = format!("{} for {}, up {}", state_label(&health.state), age(&health.since), age(started));
     let drained = format!("drained: {}", drain(&status.drain));
-    let reason = fitness.reason.clone();
+    let reason = health.reason.clone();
     item("", state, reason.into_iter().chain(error).chain([drained]).chain(refused).chain(restart))
 }
 

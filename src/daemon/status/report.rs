@@ -12,7 +12,7 @@ use crate::controller::Verdict;
 use crate::daemon::balance::Backend;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::reload::ReloadStatus;
-use crate::daemon::status::document::{self, Announced, LastHolder, Mode, Role, Since, Status, VERSION, seconds};
+use crate::daemon::status::document::{self, Announced, LastHolder, Mode, Role, Since, NodeStatus, VERSION, seconds};
 use crate::daemon::status::history::EventLog;
 use crate::daemon::status::snapshot::Snapshot;
 use crate::daemon::status::timestamps::{Moment, Utc};
@@ -56,7 +56,7 @@ pub(crate) fn moment() -> Moment {
     Moment { now: now(), wall: wall() }
 }
 
-/// The inputs of the status document.
+/// The inputs of the status document, apart from failover and the optional features.
 pub(crate) struct Report<'a> {
     pub(crate) node: &'a str,
     pub(crate) started: Instant,
@@ -69,11 +69,11 @@ pub(crate) struct Report<'a> {
 }
 
 impl Report<'_> {
-    pub(crate) fn document(&self) -> Status {
+    pub(crate) fn document(&self) -> NodeStatus {
         let Self { snapshot, moment, .. } = self;
         let main = snapshot.elections.main();
         let others = snapshot.elections.all.iter().filter(|(lease, _)| snapshot.elections.main.as_ref() != Some(lease));
-        Status {
+        NodeStatus {
             version: VERSION,
             vipcast: env!("CARGO_PKG_VERSION").to_owned(),
             node: self.node.to_owned(),
@@ -87,12 +87,13 @@ impl Report<'_> {
             other_leases: others.map(|(lease, election)| self.leadership(lease, election)).collect(),
             other_nodes: snapshot.neighbours.iter().map(neighbour).collect(),
             balancers: snapshot.balancers.iter().map(balancer).collect(),
-            fitness: self.fitness(),
+            health: self.health(),
             drain: self.drain(),
             peers: snapshot.peers.iter().map(|(key, peer)| self.peer(key, peer)).collect(),
             events: self.events(),
             event_counts: self.log.events.counts().clone(),
             netlink_failures: self.netlink_failures,
+..NodeStatus::default()
         }
     }
 
@@ -288,7 +289,7 @@ impl Report<'_> {
         }
     }
 
-    fn fitness(&self) -> document::HealthReport {
+    fn health(&self) -> document::HealthReport {
         let (Condition { fitness, reason, .. }, health) = (&self.snapshot.condition, &self.snapshot.health);
         // A node on which no API server has run since startup is a worker.
         let is_worker = !health.was_good && health.last_error.as_ref().is_some_and(|error| error.is_refused);
@@ -407,7 +408,7 @@ fn timed_message(message: &Said, moment: &Moment) -> document::TimedMessage {
     document::TimedMessage { at: Since::new(message.at, moment), text: message.text.clone() }
 }
 
-fn bfd_session(bfd: &bfd::Status, moment: &Moment) -> document::Bfd {
+fn bfd_session(bfd: &bfd::NodeStatus, moment: &Moment) -> document::Bfd {
     document::Bfd {
         state: bfd.view.state.to_string(),
         since: Since::new(bfd.since, moment),

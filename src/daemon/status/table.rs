@@ -1,11 +1,11 @@
 //! Renders the status as text, wrapped at 100 columns. Pure.
 
 use super::document::{
-    BalancerServer, Configuration, Drain, Event, Leadership, Mode, Peer, Role, Service, Since, Status, TimedMessage,
+    BalancerServer, Configuration, Drain, Event, Leadership, Mode, Peer, Role, Service, Since, NodeStatus, TimedMessage,
     Vip, state_label,
 };
-use super::extras::Extras;
-use super::failover::{Document, Failover};
+use super::failover::Failover;
+use super::features;
 use crate::base::text::escape;
 
 /// The column at which lines wrap.
@@ -14,15 +14,9 @@ const WIDTH: usize = 100;
 const MAX_EVENTS: usize = 12;
 
 /// Renders the output of `vipcast status`.
-#[must_use]
-pub fn render(status: &Status) -> String {
-    render_with(&status.clone().into())
-}
-
-/// Like [`render`], with the state of failover and of optional features.
-pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> String {
+pub(crate) fn render(status: &NodeStatus) -> String {
     let mut text = Text::default();
-    head(&mut text, status, failover.as_ref(), extras);
+    head(&mut text, status);
     text.rows(
         &["VIP", "BOUND", "ANNOUNCED TO", "SINCE"],
         status.vips.iter().flat_map(|vip| vip_rows(vip, &status.peers)),
@@ -57,7 +51,7 @@ pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> S
     text.0
 }
 
-fn head(text: &mut Text, status: &Status, failover: Option<&Failover>, extras: &Extras) {
+fn head(text: &mut Text, status: &NodeStatus) {
     let up = age(&status.started);
     text.line("", &format!("vipcast {} on {}, up {up}, {}", status.vipcast, status.node, status.time));
     match (&status.leadership, status.mode) {
@@ -67,21 +61,23 @@ fn head(text: &mut Text, status: &Status, failover: Option<&Failover>, extras: &
         (None, Mode::Lease) => text.field("lease", "several, spread over the nodes"),
     }
     status.other_leases.iter().for_each(|leadership| text.field("", &joined(describe_lease(leadership, &status.node))));
-    if let Some(line) = failover.and_then(Failover::describe) {
+    if let Some(line) = status.failover.as_ref().and_then(Failover::describe) {
         text.field("", &format!("failover {line}"));
     }
-    let fitness = &status.fitness;
-    let state = if fitness.state == "unchecked" {
+    let health = &status.health;
+    let state = if health.state == "unchecked" {
         "not checked".to_owned()
     } else {
-        format!("{} for {}", state_label(&fitness.state), age(&fitness.since))
+        format!("{} for {}", state_label(&health.state), age(&health.since))
     };
-    text.field("health", &fitness.reason.clone().map_or(state.clone(), |reason| joined((state, reason))));
-    if let Some(TimedMessage { at, text: error }) = &fitness.last_error {
+    text.field("health", &health.reason.clone().map_or(state.clone(), |reason| joined((state, reason))));
+    if let Some(TimedMessage { at, text: error }) = &health.last_error {
         text.field("", &format!("last failure {} ago: {error}", age(at)));
     }
     text.field("drain", &drain(&status.drain));
-    extras.describe().iter().for_each(|(name, line)| text.field(name, line));
+    for (label, line) in features::describe(status) {
+text.field(label, &line);
+}
     configuration(text, &status.configuration);
     text.blank();
 }
@@ -105,7 +101,7 @@ fn joined((what, message): (String, String)) -> String {
     format!("{what}: {message}")
 }
 
-fn main_lease(text: &mut Text, leadership: &Leadership, Status { node, peers, .. }: &Status) {
+fn main_lease(text: &mut Text, leadership: &Leadership, NodeStatus { node, peers, .. }: &NodeStatus) {
     let Leadership { role, last_holder, fit_others, handover, .. } = leadership;
     text.field("lease", &joined(describe_lease(leadership, node)));
     if let Some(last) = last_holder {

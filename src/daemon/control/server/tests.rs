@@ -6,28 +6,32 @@ use super::*;
 use crate::daemon::control::client;
 use crate::daemon::status::document::tests::example;
 
-/// A node that takes notes, and its disk.
+/// Records the commands that it receives.
 #[derive(Debug, Default)]
-struct FakeNode(Mutex<Vec<String>>, Mutex<()>);
+struct FakeNode {
+    commands: Mutex<Vec<String>>,
+    /// Blocks `drain` while it is locked.
+    disk: Mutex<()>,
+}
 
 impl Controllable for FakeNode {
-    fn status(&self) -> Status {
+    fn status(&self) -> NodeStatus {
         example()
     }
 
-    fn drain(&self, persistent: bool) -> Result<(), String> {
-        drop(self.1.lock().unwrap());
-        self.0.lock().unwrap().push(format!("drain {persistent}"));
-        if persistent { Err("keep the drain: disk full".to_owned()) } else { Ok(()) }
+    fn drain(&self, persistent: bool) -> Result<(), CommandError> {
+        drop(self.disk.lock().unwrap());
+        self.commands.lock().unwrap().push(format!("drain {persistent}"));
+        if persistent { Err(CommandError::failed("keep the drain: disk full")) } else { Ok(()) }
     }
 
-    fn undrain(&self) -> Result<(), String> {
-        self.0.lock().unwrap().push("undrain".to_owned());
+    fn undrain(&self) -> Result<(), CommandError> {
+        self.commands.lock().unwrap().push("undrain".to_owned());
         Ok(())
     }
 
-    fn log(&self, level: &str) -> Result<(), String> {
-        self.0.lock().unwrap().push(format!("log {level}"));
+    fn set_log_level(&self, level: &str) -> Result<(), CommandError> {
+        self.commands.lock().unwrap().push(format!("log {level}"));
         Ok(())
     }
 }
@@ -70,7 +74,7 @@ impl Running {
     /// Waits until it answers.
     fn wait(self) -> Self {
         let deadline = crate::base::clock::now() + Duration::from_secs(10);
-        while client::ask(&self.path, &Request::new(Command::Status)).is_err() {
+        while client::send(&self.path, &Request::new(Command::Status)).is_err() {
             assert!(crate::base::clock::now() < deadline);
             std::thread::yield_now();
         }
@@ -101,33 +105,33 @@ impl Drop for Running {
 fn it_answers_and_obeys() {
     let dir = Dir::new("answers");
     let running = Running::start(dir.socket()).wait();
-    let ask = |request: &Request| client::ask(&running.path, request).map_err(|error| error.to_string());
-    assert_eq!(ask(&Request::new(Command::Status)), Ok(example()));
-    assert_eq!(ask(&Request::new(Command::Drain)), Ok(example()));
+    let send_request = |request: &Request| client::send(&running.path, request).map_err(|error| error.to_string());
+    assert_eq!(send_request(&Request::new(Command::Status)), Ok(example()));
+    assert_eq!(send_request(&Request::new(Command::Drain)), Ok(example()));
     let persistent = Request { persistent: true, ..Request::new(Command::Drain) };
-    assert_eq!(ask(&persistent), Err("failed to keep the drain: disk full".to_owned()));
-    assert_eq!(ask(&Request::new(Command::Undrain)), Ok(example()));
+    assert_eq!(send_request(&persistent), Err("failed to keep the drain: disk full".to_owned()));
+    assert_eq!(send_request(&Request::new(Command::Undrain)), Ok(example()));
     let log = Request { level: Some("debug".to_owned()), ..Request::new(Command::Log) };
-    assert_eq!(ask(&log), Ok(example()));
-    assert_eq!(*running.node.0.lock().unwrap(), ["drain false", "drain true", "undrain", "log debug"]);
+    assert_eq!(send_request(&log), Ok(example()));
+    assert_eq!(*running.node.commands.lock().unwrap(), ["drain false", "drain true", "undrain", "log debug"]);
 }
 
 #[test]
 fn a_disk_that_hangs_keeps_nobody_but_who_waits_for_it() {
     let dir = Dir::new("hangs");
     let running = Running::start(dir.socket()).wait();
-    let ask = |command| client::ask(&running.path, &Request::new(command)).map_err(|error| error.to_string());
+    let send_request = |command| client::send(&running.path, &Request::new(command)).map_err(|error| error.to_string());
     std::thread::scope(|scope| {
-        let disk = running.node.1.lock().unwrap();
-        let waiting = [scope.spawn(|| ask(Command::Drain)), scope.spawn(|| ask(Command::Drain))];
+        let disk = running.node.disk.lock().unwrap();
+        let waiting = [scope.spawn(|| send_request(Command::Drain)), scope.spawn(|| send_request(Command::Drain))];
         for _ in 0..3 {
-            assert_eq!(ask(Command::Status), Ok(example()));
+            assert_eq!(send_request(Command::Status), Ok(example()));
         }
-        assert_eq!(*running.node.0.lock().unwrap(), [""; 0]);
+        assert_eq!(*running.node.commands.lock().unwrap(), [""; 0]);
         drop(disk);
         assert_eq!(waiting.map(|thread| thread.join().unwrap()), [Ok(example()), Ok(example())]);
     });
-    assert_eq!(*running.node.0.lock().unwrap(), ["drain false", "drain false"]);
+    assert_eq!(*running.node.commands.lock().unwrap(), ["drain false", "drain false"]);
 }
 
 #[test]
@@ -151,7 +155,7 @@ fn what_a_former_process_left_is_replaced_and_what_lives_or_is_no_socket_is_not(
     let running = Running::start(path.clone()).wait();
     assert_eq!(BoundSocket::new(&path).map(|_| ()), Err(Error::InUse(path.clone())));
     // Neither did that one do any harm.
-    assert_eq!(client::ask(&path, &Request::new(Command::Status)).unwrap(), example());
+    assert_eq!(client::send(&path, &Request::new(Command::Status)).unwrap(), example());
     drop(running);
     fs::write(&path, "a file").unwrap();
     assert_eq!(BoundSocket::new(&path).map(|_| ()), Err(Error::NotASocket(path.clone())));
@@ -184,7 +188,7 @@ fn garbage_changes_nothing_and_is_answered_as_such() {
     let last_error = "{\"error\":\"handle protocol version 2: the daemon supports version 1; use the daemon's own binary as the \
          client\"}\n";
     assert_eq!((running.send(future.as_bytes()).as_str(), running.send(b"").as_str()), (last_error, ""));
-    assert_eq!(*running.node.0.lock().unwrap(), [""; 0]);
+    assert_eq!(*running.node.commands.lock().unwrap(), [""; 0]);
 }
 
 #[test]

@@ -64,7 +64,7 @@ fn node(mandate: Mandate, leadership: Option<Leadership>) -> Snapshot {
 }
 
 impl Snapshot {
-    fn report(&self) -> Status {
+    fn report(&self) -> NodeStatus {
         let mut events = Events::default();
         events.push(Event { at: at(490), kind: EventKind::Peer, text: "something".to_owned() });
         let leadership_since = [(lease(), at(480))].into();
@@ -131,7 +131,7 @@ fn expected_peer() -> document::Peer {
 
 #[test]
 fn a_holder_whose_peer_has_the_route() {
-    let expected = Status {
+    let expected = NodeStatus {
         version: 1,
         vipcast: env!("CARGO_PKG_VERSION").to_owned(),
         node: "n1".to_owned(),
@@ -166,7 +166,7 @@ fn a_holder_whose_peer_has_the_route() {
         other_leases: vec![],
         other_nodes: vec![],
         balancers: vec![],
-        fitness: document::HealthReport {
+        health: document::HealthReport {
             state: "unchecked".to_owned(),
             since: since(470),
             reason: None,
@@ -183,8 +183,9 @@ fn a_holder_whose_peer_has_the_route() {
         peers: vec![expected_peer()],
         events: vec![document::Event { at: since(490), kind: EventKind::Peer, text: "something".to_owned() }],
         event_counts: [(EventKind::Peer, 1)].into(),
-        netlink_failures: 0,
-    };
+netlink_failures: 0,
+..NodeStatus::default()
+};
     assert_eq!(holder().report(), expected);
 }
 
@@ -288,7 +289,7 @@ fn a_peer_that_was_never_established_counts_only_while_no_peer_has_the_route() {
 fn a_member_that_does_not_vote_yet_is_not_ready() {
     let status = Snapshot { is_not_voting: true, ..holder() }.report();
     let reported = "n1 is not ready (state: waiting): this election member is not voting yet";
-    assert_eq!((status.is_ready(), status.unready().as_str()), (false, reported));
+    assert_eq!((status.is_ready(), status.unready_message().as_str()), (false, reported));
 }
 
 #[test]
@@ -309,7 +310,7 @@ fn a_drain_is_done_when_no_peer_holds_anything_and_nothing_is_bound() {
     let gone = || peer(StateName::Established);
     let going = PeerStatus { outstanding: [vip().network()].into(), ..gone() };
     let status = node(going, [vip()].into()).report();
-    assert_eq!((status.drain.done, status.fitness.state.as_str()), (false, "drained"));
+    assert_eq!((status.drain.done, status.health.state.as_str()), (false, "drained"));
     let expected = document::Vip {
         address: "10.88.0.40".to_owned(),
         services: vec![],

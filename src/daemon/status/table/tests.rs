@@ -3,7 +3,7 @@ use crate::daemon::status::document::LastHolder;
 use crate::daemon::status::document::tests::example;
 
 /// The line of this name.
-fn field(status: &Status, name: &str) -> String {
+fn field(status: &NodeStatus, name: &str) -> String {
     let text = render(status);
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     line.unwrap_or_default().trim().to_owned()
@@ -90,7 +90,7 @@ fn how_far_a_drain_is() {
     let since = || Some(Since { time: "2026-11-21T16:10:52.500Z".to_owned(), seconds_ago: 1.5 });
     let message = |by_hand, cordoned, persistent, done| {
         let drain = Drain { drained: true, by_hand, persistent, cordoned, since: since(), done };
-        field(&Status { drain, ..example() }, "drain")
+        field(&NodeStatus { drain, ..example() }, "drain")
     };
     assert_eq!(message(true, false, false, false), "manual for 1.5 s; in progress");
     assert_eq!(message(true, false, true, true), "manual for 1.5 s, persistent; complete");
@@ -122,7 +122,7 @@ fn what_others_say_moves_no_cursor() {
     let mut status = example();
     let untrusted = "n\u{1b}[2J\n9\u{202e}";
     status.leadership.as_mut().unwrap().fit_others = vec![untrusted.to_owned()];
-    status.fitness.last_error.as_mut().unwrap().text = untrusted.to_owned();
+    status.health.last_error.as_mut().unwrap().text = untrusted.to_owned();
     status.peers[0].description = Some(untrusted.to_owned());
     status.events.last_mut().unwrap().text = untrusted.to_owned();
     let text = render(&status);

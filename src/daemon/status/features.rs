@@ -1,30 +1,13 @@
-//! The status of optional features. Each is omitted from the JSON document while it is off. Pure.
+//! The status of the node priority and the hooks, and the description of all optional features. Pure.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::service_features::ServiceFeatures;
+use super::document::NodeStatus;
 
 /// The number of failing hooks that the text and the web page list.
 const MAX_SHOWN: usize = 5;
-
-/// The status of optional features.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Extras {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) priority: Option<Priority>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) hooks: Option<Hooks>,
-    /// The ConfigMap with the address pools, as `NAMESPACE/NAME`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) pool: Option<String>,
-    /// The VIPs for which this node advertises standby routes, without owning them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) standby: Vec<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) service_features: Option<ServiceFeatures>,
-}
 
 /// This node's priority for the control-plane VIP.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -71,29 +54,55 @@ impl FailingHook {
     }
 }
 
-impl Extras {
-    /// The lines for the text and the web page, each with its label.
-    pub(crate) fn describe(&self) -> Vec<(&'static str, String)> {
-        let mut lines = Vec::new();
-        if let Some(Priority { value, failback_delay_seconds: delay, failback }) = &self.priority {
-            let delay = delay.map_or("no fail-back".to_owned(), |seconds| format!("fail-back after {seconds} s"));
-            lines.push(("rank", format!("priority {value}, {delay}")));
-            let pending = |it: &Failback| format!("failing back to {} in {:.0} s", it.to, it.seconds_left);
-            lines.extend(failback.as_ref().map(|failback| ("", pending(failback))));
+/// A label, which is empty on a continuation line, and its text.
+pub(crate) type LabelledLine = (&'static str, String);
+
+/// Describes the optional features that are on, for the text and the web page.
+pub(super) fn describe(status: &NodeStatus) -> Vec<LabelledLine> {
+    let mut lines = Vec::new();
+    if let Some(priority) = &status.priority {
+        lines.extend(priority.describe());
+    }
+    if let Some(hooks) = &status.hooks {
+        lines.extend(hooks.describe());
+    }
+    if let Some(features) = &status.service_features {
+        lines.extend(features.describe());
+    }
+    lines
+}
+
+impl Priority {
+    fn describe(&self) -> Vec<LabelledLine> {
+        let delay = match self.failback_delay_seconds {
+            Some(seconds) => format!("fail-back after {seconds} s"),
+            None => "no fail-back".to_owned(),
+        };
+        let mut lines = vec![("rank", format!("priority {}, {delay}", self.value))];
+        if let Some(Failback { to, seconds_left }) = &self.failback {
+            lines.push(("", format!("failing back to {to} in {seconds_left:.0} s")));
         }
-        if let Some(Hooks { targets, attempts, pending, failing }) = &self.hooks {
-            let count = |result| attempts.values().filter_map(|counts| counts.get(result)).sum::<u64>();
-            lines.push((
-                "hooks",
-                format!("{} succeeded, {} failed, {pending} pending", count("success"), count("failure")),
-            ));
-            lines.extend(targets.iter().map(|(event, target)| ("", format!("on {event}: {target}"))));
-            lines.extend(failing.iter().take(MAX_SHOWN).map(|hook| ("", hook.describe())));
-            let more = failing.len().saturating_sub(MAX_SHOWN);
-            lines.extend((more > 0).then(|| ("", format!("{more} more are failing; use --json for all"))));
-        }
-        lines.extend(self.service_features.iter().flat_map(ServiceFeatures::describe));
         lines
+    }
+}
+
+impl Hooks {
+    fn describe(&self) -> Vec<LabelledLine> {
+        let succeeded = self.attempts_with("success");
+        let failed = self.attempts_with("failure");
+        let mut lines = vec![("hooks", format!("{succeeded} succeeded, {failed} failed, {} pending", self.pending))];
+        lines.extend(self.targets.iter().map(|(event, target)| ("", format!("on {event}: {target}"))));
+        lines.extend(self.failing.iter().take(MAX_SHOWN).map(|hook| ("", hook.describe())));
+
+        let hidden = self.failing.len().saturating_sub(MAX_SHOWN);
+        if hidden > 0 {
+            lines.push(("", format!("{hidden} more are failing; use --json for all")));
+        }
+        lines
+    }
+
+    fn attempts_with(&self, result: &str) -> u64 {
+        self.attempts.values().filter_map(|counts| counts.get(result)).sum()
     }
 }
 
@@ -121,10 +130,14 @@ mod summary {
     impl Hooks {
         pub(crate) fn new(hooks: &settings::hooks::Hooks, progress: &Progress) -> Self {
             let mut status = Self { pending: progress.pending, ..Self::default() };
-            for (event, hook) in Event::ALL.into_iter().filter_map(|event| Some((event, event.hook(hooks)?))) {
-                let count = |it: Outcome| (it.name().to_owned(), progress.attempts.get(&(event, it)).map_or(0, |n| *n));
-                status.targets.insert(event.name().to_owned(), hook.to_string());
-                status.attempts.insert(event.name().to_owned(), Outcome::ALL.map(count).into());
+            for event in Event::ALL {
+    let Some(hook) = event.hook(hooks) else { continue };
+    let attempts = Outcome::ALL.map(|outcome| {
+        let count = progress.attempts.get(&(event, outcome)).copied().unwrap_or_default();
+        (outcome.name().to_owned(), count)
+    });
+    status.targets.insert(event.name().to_owned(), hook.to_string());
+                status.attempts.insert(event.name().to_owned(), attempts.into());
             }
             status.failing.extend(progress.failing.iter().map(|it| FailingHook {
                 address: it.vip.address().to_string(),
@@ -138,26 +151,33 @@ mod summary {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "daemon"))]
 pub(crate) mod tests {
-    use super::*;
+    use serde_json::{Map, Value};
 
-    pub(crate) fn example() -> Extras {
+    use super::*;
+    use crate::daemon::status::document;
+
+    /// The example document with the optional features on.
+    pub(crate) fn example() -> NodeStatus {
         let failing =
             r#"{"address":"10.0.0.9","event":"gain","attempts":2,"reason":"HTTP 423 Locked","will_retry":true}"#;
-        serde_json::from_str(&format!(
+        let features: Map<String, Value> = serde_json::from_str(&format!(
             r#"{{"priority":{{"value":150,"failback_delay_seconds":30,"failback":{{"to":"n1","seconds_left":11.9}}}},
                 "hooks":{{"targets":{{"gain":"POST https://api.example"}},"attempts":{{"gain":{{"failure":2}}}},
                 "pending":1,"failing":[{failing}]}},
                 "service_features":{{"vlans":["eth0.100"],"conntrack_entries_deleted":3,"problems":["a/web: no module"],
                 "egress":[{{"service":"a/web","address":"10.0.0.80","owner":"n2","state":"forwarded","pods":1}}]}}}}"#
         ))
-        .unwrap()
+.unwrap();
+let mut status = serde_json::to_value(document::tests::example()).unwrap();
+status.as_object_mut().unwrap().extend(features);
+serde_json::from_value(status).unwrap()
     }
 
     #[test]
     fn features_are_described_only_while_they_are_on() {
-        let lines: Vec<String> = example().describe().iter().map(|(name, text)| format!("{name}|{text}")).collect();
+        let lines: Vec<String> = describe(&example()).iter().map(|(name, text)| format!("{name}|{text}")).collect();
         let expected = [
             "rank|priority 150, fail-back after 30 s",
             "|failing back to n1 in 12 s",
@@ -170,7 +190,8 @@ pub(crate) mod tests {
             "issues|a/web: no module",
         ];
         assert_eq!(lines, expected);
-        assert_eq!(Extras::default().describe(), []);
-        assert_eq!(serde_json::to_string(&Extras::default()).unwrap(), "{}");
+        assert_eq!(describe(&document::tests::example()), []);
+let json = serde_json::to_string(&NodeStatus::default()).unwrap();
+assert!(json.ends_with(r#""netlink_failures":0}"#), "{json}");
     }
 }
