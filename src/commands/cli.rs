@@ -2,13 +2,13 @@
 //!
 //! The only place that reads arguments and environment.
 
-mod args;
+pub(crate) mod args;
 mod cluster;
 mod completion;
-mod control;
+pub(crate) mod control;
 mod facts;
 mod file;
-mod manifest;
+pub(crate) mod manifest;
 
 use std::ffi::OsString;
 use std::io::{Write as _, stderr, stdout};
@@ -17,42 +17,38 @@ use std::process::ExitCode;
 
 use crate::base::text::escape;
 use crate::commands::preflight::PreflightReport;
-use crate::daemon::reload::ConfigLoader;
+use crate::daemon::reload::{ConfigLoader, LoadedConfig};
 use crate::daemon::status::document::BUILD;
+use crate::daemon::{app, telemetry};
 use crate::settings::options::{KUBERNETES_ADDRESS, OPTIONS, Spec, named};
 use crate::settings::{
     Checked, Command, Facts, Features, Finding, Learned, Mistakes, RawConfig, check, describe_outages, meant_by, schema,
 };
 
-pub use args::{CheckFlags, Request, parse};
-pub use control::{ControlRequest, Operation};
-pub use manifest::Wanted;
+use args::{Action, CheckFlags, DaemonArgs, Flags};
+use manifest::{Manifest, ManifestRequest};
 
 /// The program's entry point. Exits with 1 for invalid options and with 0 for help.
 pub fn main() -> ExitCode {
-    let (request, warning) = match args::parse_all(std::env::args_os()) {
-        Ok(args::Parsed::Cluster(wanted)) => return cluster::run(wanted),
-        Ok(args::Parsed::Request(request, warning)) => (Ok(request), warning),
-        Err(text) => (Err(text), None),
-    };
-    match request {
-        Ok(Request::Print(text)) => print(&text),
-        Ok(Request::Version) => print(&version()),
-        Ok(Request::Schema) => print(&schema()),
-        Ok(Request::Run(command, flags)) => run(words(command, flags, warning)),
-        Ok(Request::Manifest(wanted, flags)) => manifest(&wanted, flags),
-        Ok(Request::Check(flags, form)) => inspect(words(Command::Manager, flags, warning), form),
-        Ok(Request::ControlRequest(send)) => match control::send(&send, socket_variable().as_deref()) {
-            Ok(text) => print(&text),
-            Err(text) => {
-                report(text);
-                ExitCode::FAILURE
-            }
-        },
-        Err(text) => {
-            let _ = stderr().write_all(text.as_bytes());
-            ExitCode::FAILURE
+    let action = match args::parse(std::env::args_os()) {
+        Ok(action) => action,
+        Err(error) => {
+            let _ = stderr().write_all(error.to_string().as_bytes());
+            return ExitCode::FAILURE;
         }
+    };
+    match action {
+        Action::Print(text) => print(&text),
+        Action::Version => print(&version()),
+        Action::Schema => print(&schema()),
+        Action::Run(args) => run_daemon(args).unwrap_or_else(|errors| report_errors(&errors)),
+        Action::Check(args, flags) => run_preflight(args, flags),
+        Action::Manifest(request, flags) => print_manifest(&request, flags),
+        Action::Cluster(request) => cluster::run(request),
+        Action::Control(request) => match control::send(&request, socket_variable().as_deref()) {
+            Ok(text) => print(&text),
+            Err(error) => fail(error),
+        },
     }
 }
 
@@ -68,6 +64,11 @@ fn report(message: impl std::fmt::Display) {
     let _ = writeln!(stderr(), "vipcast: {}", escape(&message.to_string()));
 }
 
+fn fail(error: impl std::fmt::Display) -> ExitCode {
+    report(error);
+    ExitCode::FAILURE
+}
+
 fn print(text: &str) -> ExitCode {
     match stdout().write_all(text.as_bytes()).and_then(|()| stdout().flush()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -81,11 +82,9 @@ fn version() -> String {
 }
 
 /// Generates a manifest. Only YAML goes to stdout; messages go to stderr.
-fn manifest(wanted: &Wanted, flags: Vec<(&'static Spec, String)>) -> ExitCode {
-    #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
-    let environment = std::env::vars_os();
-    match variables(environment).and_then(|variables| manifest::generate(wanted, flags, variables, &file::read)) {
-        Ok(manifest::Printed { yaml, notes }) => {
+fn print_manifest(request: &ManifestRequest, flags: Flags) -> ExitCode {
+    match environment().and_then(|variables| manifest::generate(request, flags, variables, &file::read)) {
+        Ok(Manifest { yaml, notes }) => {
             for note in notes {
                 let _ = writeln!(stderr(), "vipcast: {note}");
             }
@@ -100,33 +99,31 @@ fn manifest(wanted: &Wanted, flags: Vec<(&'static Spec, String)>) -> ExitCode {
     }
 }
 
-fn run(words: Result<Invocation, Mistakes>) -> ExitCode {
-    let read = words.and_then(|words| {
-        let (checked, raw) = words.read(&Learned::default())?;
-        let features = Features::read(&raw, &checked.config);
-        Ok((words, checked, features))
-    });
-    match read {
-        Ok((words, Checked { config, warnings, notes }, features)) => {
-            crate::daemon::telemetry::init(config.log);
-            if let Err(error) = crate::daemon::telemetry::write_in_background() {
-                report(format_args!("failed to start the log writer: {error}"));
-                return ExitCode::FAILURE;
-            }
-            for Finding { subject, text } in warnings {
-                tracing::warn!(option = subject, event = "config_warning", "{text}");
-            }
-            for Finding { subject, text } in notes {
-                tracing::debug!(option = subject, event = "config_note", "{text}");
-            }
-            let file = words.raw.file_path().map(Path::to_path_buf);
-            let remake = ConfigLoader::with_features(features, move |learned| words.read(learned)).with_file(file);
-            let code = crate::daemon::app::run(config, remake);
-            crate::daemon::telemetry::flush();
-            code
-        }
-        Err(errors) => report_errors(&errors),
+fn run_daemon(args: DaemonArgs) -> Result<ExitCode, Mistakes> {
+    let invocation = Invocation::new(args)?;
+    let (checked, raw) = invocation.read(&Learned::default())?;
+    let Checked { config, warnings, notes } = checked;
+    let features = Features::read(&raw, &config);
+
+    telemetry::init(config.log);
+    if let Err(error) = telemetry::write_in_background() {
+        return Ok(fail(format_args!("failed to start the log writer: {error}")));
     }
+    for Finding { subject, text } in warnings {
+        tracing::warn!(option = subject, event = "config_warning", "{text}");
+    }
+    for Finding { subject, text } in notes {
+        tracing::debug!(option = subject, event = "config_note", "{text}");
+    }
+
+    let file = invocation.raw.file_path().map(Path::to_path_buf);
+    let loader = ConfigLoader::from_source(features, move |learned| {
+        let (checked, options) = invocation.read(learned)?;
+        Ok(LoadedConfig { checked, options: Some(options) })
+    });
+    let code = app::run(config, loader.with_file(file));
+    telemetry::flush();
+    Ok(code)
 }
 
 /// The flags and variables that the process started with.
@@ -135,26 +132,25 @@ struct Invocation {
     raw: RawConfig,
 }
 
-/// Combines the flags with the environment.
-fn words(
-    command: Command,
-    flags: Vec<(&'static Spec, String)>,
-    warning: Option<Finding>,
-) -> Result<Invocation, Mistakes> {
-    #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
-    let environment = std::env::vars_os();
-    let mut raw = RawConfig::new(flags, variables(environment)?);
-    if let Some(warning) = warning {
-        raw.warn(warning);
-    }
-    Ok(Invocation { command, raw: if command == Command::Start { raw.with_file_first() } else { raw } })
-}
-
 impl Invocation {
+    /// Combines the flags with the environment.
+    fn new(DaemonArgs { command, flags, warning }: DaemonArgs) -> Result<Self, Mistakes> {
+        let mut raw = RawConfig::new(flags, environment()?);
+        if let Some(warning) = warning {
+            raw.warn(warning);
+        }
+        if command == Command::Start {
+            raw = raw.with_file_first();
+        }
+        Ok(Self { command, raw })
+    }
+
     /// Builds the configuration from the current file and host state, with the options that it came from.
     fn read(&self, learned: &Learned) -> Result<(Checked, RawConfig), Mistakes> {
         let raw = file::merge(&self.raw, learned)?;
-        Ok((self.check(&raw, &facts::read(&raw, learned))?, raw))
+        let facts = facts::read(&raw, learned);
+        let checked = self.check(&raw, &facts)?;
+        Ok((checked, raw))
     }
 
     /// Builds the configuration for `check`, with the options that it came from. If `offline`, it is for another host,
@@ -163,7 +159,8 @@ impl Invocation {
         let learned = Learned::default();
         let raw = file::merge(&self.raw, &learned)?;
         let facts = if offline { Facts::elsewhere(&raw) } else { facts::read(&raw, &learned) };
-        Ok((self.check(&raw, &facts)?, raw))
+        let checked = self.check(&raw, &facts)?;
+        Ok((checked, raw))
     }
 
     fn check(&self, raw: &RawConfig, facts: &Facts) -> Result<Checked, Mistakes> {
@@ -180,24 +177,29 @@ fn apply_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
 }
 
 /// Runs `check`: prints the findings and, for a valid configuration, the outage estimates.
-fn inspect(words: Result<Invocation, Mistakes>, form: CheckFlags) -> ExitCode {
-    let checked = words.and_then(|words| words.read_for_check(form.offline));
-    let (inspection, more) = match checked {
+fn run_preflight(args: DaemonArgs, flags: CheckFlags) -> ExitCode {
+    let checked = Invocation::new(args).and_then(|invocation| invocation.read_for_check(flags.offline));
+    let (report, outages) = match checked {
         Ok((Checked { config, warnings, notes }, raw)) => {
             let features = Features::read(&raw, &config);
-            let words = PreflightReport::from_findings(&warnings, &notes).with_features(&features, form.offline);
-            let inspection = if form.offline { words } else { words.look(&config) };
-            (inspection, format!("\n{}", describe_outages(&config, &features)))
+            let mut report = PreflightReport::from_findings(&warnings, &notes).with_features(&features, flags.offline);
+            if !flags.offline {
+                report = report.run_checks(&config);
+            }
+            (report, format!("\n{}", describe_outages(&config, &features)))
         }
-        Err(errors) if !form.json => return report_errors(&errors),
-        Err(errors) => (PreflightReport::from_errors(&errors), String::new()),
+        Err(errors) if flags.json => (PreflightReport::from_errors(&errors), String::new()),
+        Err(errors) => return report_errors(&errors),
     };
-    let text = match form {
-        CheckFlags { json: true, .. } => inspection.json(),
-        CheckFlags { fix_hints: true, .. } => inspection.table() + &more + &inspection.hints(),
-        CheckFlags { .. } => inspection.table() + &more,
+
+    let text = if flags.json {
+        report.json()
+    } else if flags.fix_hints {
+        report.table() + &outages + &report.hints()
+    } else {
+        report.table() + &outages
     };
-    if print(&text) == ExitCode::SUCCESS { ExitCode::from(inspection.code()) } else { ExitCode::FAILURE }
+    if print(&text) == ExitCode::SUCCESS { ExitCode::from(report.exit_code()) } else { ExitCode::FAILURE }
 }
 
 fn report_errors(errors: &Mistakes) -> ExitCode {
@@ -205,9 +207,16 @@ fn report_errors(errors: &Mistakes) -> ExitCode {
     ExitCode::FAILURE
 }
 
+fn environment() -> Result<Vec<(String, String)>, Mistakes> {
+    #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
+    let all = std::env::vars_os();
+    variables(all)
+}
+
 /// Selects the known variables and likely misspellings of them.
 fn variables(all: impl Iterator<Item = (OsString, OsString)>) -> Result<Vec<(String, String)>, Mistakes> {
-    let (mut variables, mut errors) = (Vec::new(), Vec::new());
+    let mut variables = Vec::new();
+    let mut errors = Vec::new();
     for (name, value) in all {
         let Some(name) = name.to_str() else { continue };
         if !OPTIONS.iter().any(|spec| spec.variables.contains(&name)) && meant_by(name).is_none() {

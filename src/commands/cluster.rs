@@ -23,10 +23,10 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
 
 use crate::base::clock::wall;
-use crate::daemon::status::failover::Document;
+use crate::daemon::status::document::NodeStatus;
 use crate::integrations::kube::web::Web;
 use crate::integrations::kube::workstation::Selection;
-use api::{Api, Error, get};
+use api::{Api, get};
 pub(crate) use discovery::Address;
 use discovery::{Instance, Pod};
 use overview::{ClusterData, NodeResponse, Overview, Service};
@@ -55,51 +55,91 @@ pub(crate) enum Source {
     Nodes(Vec<Address>),
 }
 
-/// Queries the cluster. Anything that cannot be read becomes a warning in the result, unless no node can be found.
-pub(crate) fn gather(query: &Query) -> Result<Overview, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("failed to start: {error}"))?;
-    let cluster = runtime.block_on(async {
-        match &query.source {
-            Source::Api { selection, namespace } => {
-                let (web, server) = selection.connect().await?;
-                through_api(&Api { web, server, timeout: query.timeout }, namespace).await
-            }
-            Source::Nodes(addresses) => {
-                let responses =
-                    query_all(addresses.iter().cloned().map(Instance::at).collect(), None, query.timeout).await;
-                Ok(ClusterData { responses, ..ClusterData::default() })
-            }
-        }
-    });
-    // A hung DNS query must not block exit.
-    runtime.shutdown_background();
-    cluster.map(|cluster| Overview::new(&cluster, wall()))
+/// Why no node could be found.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("failed to start: {0}")]
+    Runtime(#[from] std::io::Error),
+    #[error(transparent)]
+    Connect(api::Error),
+    #[error("failed to list leases and pods in {namespace} at {server}: {source}{}", list_remedy(.source))]
+    List { namespace: String, server: String, source: api::Error },
+    #[error(
+        "found no vipcast Lease or pod in namespace {namespace} at {server}; set --namespace or --node{}",
+        .warnings.iter().map(|warning| format!("; {warning}")).collect::<String>()
+    )]
+    NoInstances { namespace: String, server: String, warnings: Vec<String> },
 }
 
-async fn through_api(api: &Api, namespace: &str) -> Result<ClusterData, String> {
+fn list_remedy(error: &api::Error) -> &'static str {
+    if error.is_rejection() {
+        return "";
+    }
+    "; if the VIP is down, use --server https://NODE:6443, or --node NODE without the API"
+}
+
+/// Why the status of one process could not be read.
+#[derive(Debug, thiserror::Error)]
+enum NodeError {
+    #[error("no status address is known; see --prometheusHTTPServer")]
+    NoAddress,
+    #[error(transparent)]
+    Client(api::Error),
+    #[error("{address}: {source}")]
+    Direct { address: Address, source: api::Error },
+    #[error("{address} belongs to {node}")]
+    OtherNode { address: Address, node: String },
+    #[error("through the API server: {0}")]
+    Proxy(api::Error),
+    #[error("{direct}; {proxied}")]
+    Both { direct: Box<Self>, proxied: Box<Self> },
+}
+
+/// Queries the cluster. Anything that cannot be read becomes a warning in the result, unless no node can be found.
+pub(crate) fn gather(query: &Query) -> Result<Overview, Error> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let cluster = runtime.block_on(read(query));
+    // A hung DNS query must not block exit.
+    runtime.shutdown_background();
+    Ok(Overview::new(&cluster?, wall()))
+}
+
+async fn read(query: &Query) -> Result<ClusterData, Error> {
+    match &query.source {
+        Source::Api { selection, namespace } => {
+            let (web, server) = selection.connect().await.map_err(api::Error::transport).map_err(Error::Connect)?;
+            through_api(&Api { web, server, timeout: query.timeout }, namespace).await
+        }
+        Source::Nodes(addresses) => {
+            let instances = addresses.iter().cloned().map(Instance::at).collect();
+            let responses = query_all(instances, None, query.timeout).await;
+            Ok(ClusterData { responses, ..ClusterData::default() })
+        }
+    }
+}
+
+async fn through_api(api: &Api, namespace: &str) -> Result<ClusterData, Error> {
     let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
     let pods = format!("/api/v1/namespaces/{namespace}/pods");
     let (leases, pods, services) =
         tokio::join!(api.list::<Lease>(&leases), api.list::<Pod>(&pods), api.list::<Service>("/api/v1/services"));
-    if let (Err(error), Err(_)) = (&leases, &pods) {
-        let remedy = match error {
-            Error::Failed(_) => "; if the VIP is down, use --server https://NODE:6443, or --node NODE without the API",
-            Error::Forbidden | Error::NotFound => "",
-        };
-        return Err(format!("failed to list leases and pods in {namespace} at {}: {error}{remedy}", api.server));
-    }
+    // Either list is enough to find the nodes.
+    let leases = match leases {
+        Err(source) if pods.is_err() => {
+            return Err(Error::List { namespace: namespace.to_owned(), server: api.server.clone(), source });
+        }
+        leases => leases,
+    };
+
     let mut warnings = Vec::new();
-    let (leases, pods) = (or_warn(leases, "leases", &mut warnings), or_warn(pods, "pods", &mut warnings));
-    let (leases, services) = (leases.unwrap_or_default(), or_warn(services, "Services", &mut warnings));
-    let instances = discovery::instances(&leases, &pods.unwrap_or_default(), namespace);
+    let leases = or_warn(leases, "leases", &mut warnings).unwrap_or_default();
+    let pods = or_warn(pods, "pods", &mut warnings).unwrap_or_default();
+    let services = or_warn(services, "Services", &mut warnings);
+    let instances = discovery::instances(&leases, &pods, namespace);
     if instances.is_empty() {
-        let none = format!(
-            "found no vipcast Lease or pod in namespace {namespace} at {}; set --namespace or --node",
-            api.server
-        );
-        return Err(warnings.into_iter().fold(none, |text, warning| format!("{text}; {warning}")));
+        return Err(Error::NoInstances { namespace: namespace.to_owned(), server: api.server.clone(), warnings });
     }
+
     let responses = query_all(instances, Some(api), api.timeout).await;
     let services = services.map(|all| all.into_iter().filter(Service::is_load_balancer).collect::<Vec<_>>());
     let pools = match &services {
@@ -110,7 +150,7 @@ async fn through_api(api: &Api, namespace: &str) -> Result<ClusterData, String> 
     Ok(ClusterData { responses, leases, services: services.unwrap_or_default(), pools, warnings })
 }
 
-fn or_warn<T>(list: Result<Vec<T>, Error>, what: &str, warnings: &mut Vec<String>) -> Option<Vec<T>> {
+fn or_warn<T>(list: Result<Vec<T>, api::Error>, what: &str, warnings: &mut Vec<String>) -> Option<Vec<T>> {
     list.map_err(|error| warnings.push(format!("failed to list {what}: {error}"))).ok()
 }
 
@@ -121,15 +161,19 @@ async fn read_pools(
     has_services: bool,
     warnings: &mut Vec<String>,
 ) -> BTreeMap<String, BTreeMap<String, String>> {
-    let named: BTreeSet<&str> =
-        responses.iter().filter_map(|it| it.status.as_ref().ok()?.extras.pool.as_deref()).collect();
+    let named: BTreeSet<&str> = responses.iter().filter_map(|it| it.status.as_ref().ok()?.pool.as_deref()).collect();
     let mut pools = BTreeMap::new();
-    for pool in named.iter().copied().chain((named.is_empty() && has_services).then_some(DEFAULT_POOL)) {
+    let uses_default = named.is_empty() && has_services;
+    let names = if uses_default { BTreeSet::from([DEFAULT_POOL]) } else { named };
+    for pool in names {
         let (namespace, name) = pool.split_once('/').unwrap_or_default();
         let path = format!("/api/v1/namespaces/{}/configmaps/{}", api::encoded(namespace), api::encoded(name));
         match api.get::<ConfigMap>(&path).await {
-            Ok(map) => drop(pools.insert(pool.to_owned(), map.data.unwrap_or_default())),
-            Err(Error::NotFound) if named.is_empty() => {}
+            Ok(map) => {
+                pools.insert(pool.to_owned(), map.data.unwrap_or_default());
+            }
+            // The cluster may not use the cloud provider.
+            Err(api::Error::NotFound) if uses_default => {}
             Err(error) => warnings.push(format!("failed to read the pool ConfigMap {pool}: {error}")),
         }
     }
@@ -153,46 +197,53 @@ async fn query_all(mut instances: Vec<Instance>, api: Option<&Api>, timeout: Dur
 }
 
 async fn query_node(instance: Instance, api: Option<&Api>, timeout: Duration) -> NodeResponse {
-    let direct = async {
-        let address = instance.address.as_ref().ok_or("no status address is known; see --prometheusHTTPServer")?;
-        let web = Web::new(&format!("http://{address}"), None)?;
-        let found: Document = get(&web, "/status", timeout)
-            .await
-            .map_err(|error| format!("{address}: {}", error.for_direct_request()))?;
-        // The address may have passed to another host. A pod alone does not tell which name its vipcast uses.
-        match instance.node.as_ref().filter(|_| instance.pod.is_none() || instance.note.is_some()) {
-            Some(node) if *node != found.status.node => Err(format!("{address} belongs to {}", found.status.node)),
-            Some(_) | None => Ok(found),
-        }
-    };
+    let direct = query_directly(&instance, timeout);
     let status = match api.zip(instance.proxy_path()) {
         None => direct.await,
         Some((api, path)) => {
-            let proxied = async { api.get(&path).await.map_err(|error| format!("through the API server: {error}")) };
-            hedged(direct, proxied).await
+            let proxied = async { api.get(&path).await.map_err(NodeError::Proxy) };
+            let status = hedged(direct, proxied).await;
+            status.map_err(|(direct, proxied)| NodeError::Both { direct: Box::new(direct), proxied: Box::new(proxied) })
         }
     };
     NodeResponse { instance, status }
 }
 
-/// The first success. `second` starts when `first` has failed or is slow.
-async fn hedged<T>(
-    first: impl Future<Output = Result<T, String>>,
-    second: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
-    let (mut first, mut second) = (std::pin::pin!(first), std::pin::pin!(second));
+async fn query_directly(instance: &Instance, timeout: Duration) -> Result<NodeStatus, NodeError> {
+    let address = instance.address.clone().ok_or(NodeError::NoAddress)?;
+    let web = Web::new(&format!("http://{address}"), None).map_err(api::Error::transport).map_err(NodeError::Client)?;
+    let status: NodeStatus = match get(&web, "/status", timeout).await {
+        Ok(status) => status,
+        Err(error) => return Err(NodeError::Direct { address, source: error.for_direct_request() }),
+    };
+
+    // The address may have passed to another host. A pod alone does not show which name its vipcast uses.
+    let is_name_reliable = instance.pod.is_none() || instance.report.is_some();
+    if is_name_reliable && instance.node.as_ref().is_some_and(|node| *node != status.node) {
+        return Err(NodeError::OtherNode { address, node: status.node });
+    }
+    Ok(status)
+}
+
+/// The first success, or both errors. `second` starts when `first` has failed or is slow.
+async fn hedged<T, E>(
+    first: impl Future<Output = Result<T, E>>,
+    second: impl Future<Output = Result<T, E>>,
+) -> Result<T, (E, E)> {
+    let mut first = std::pin::pin!(first);
+    let mut second = std::pin::pin!(second);
     let early = match tokio::time::timeout(PROXY_DELAY, &mut first).await {
         Ok(result) => result,
         Err(_) => tokio::select! {
             result = &mut first => result,
             result = &mut second => return match result {
                 Ok(value) => Ok(value),
-                Err(other) => first.await.map_err(|error| format!("{error}; {other}")),
+                Err(other) => first.await.map_err(|error| (error, other)),
             },
         },
     };
     match early {
         Ok(value) => Ok(value),
-        Err(error) => second.await.map_err(|other| format!("{error}; {other}")),
+        Err(error) => second.await.map_err(|other| (error, other)),
     }
 }

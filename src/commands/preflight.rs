@@ -100,14 +100,12 @@ pub struct PreflightReport {
 
 impl PreflightReport {
     /// The results for an invalid configuration, for which no other checks run.
-    #[must_use]
-    pub fn from_errors(Mistakes(errors): &Mistakes) -> Self {
+    pub(crate) fn from_errors(Mistakes(errors): &Mistakes) -> Self {
         Self { checks: errors.iter().map(|error| finding(Verdict::Wrong, error)).collect() }
     }
 
     /// The initial results for a valid configuration. `notes` describe options that have no effect.
-    #[must_use]
-    pub fn from_findings(warnings: &[Finding], notes: &[Finding]) -> Self {
+    pub(crate) fn from_findings(warnings: &[Finding], notes: &[Finding]) -> Self {
         let mut checks: Vec<Check> = warnings.iter().map(|warning| finding(Verdict::Warning, warning)).collect();
         if checks.is_empty() {
             checks.push(Check::good("configuration", "valid"));
@@ -117,8 +115,7 @@ impl PreflightReport {
     }
 
     /// Runs all checks that apply to `config`.
-    #[must_use]
-    pub fn run_checks(self, config: &Config) -> Self {
+    pub(crate) fn run_checks(self, config: &Config) -> Self {
         let Self { mut checks } = self;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         match runtime {
@@ -133,14 +130,22 @@ impl PreflightReport {
     }
 
     /// The exit code: 0 if all checks passed, 1 for errors, 2 for warnings or unknown results.
-    #[must_use]
-    pub fn exit_code(&self) -> u8 {
+    pub(crate) fn exit_code(&self) -> u8 {
         match self.checks.iter().map(|check| check.verdict).max() {
             None | Some(Verdict::Good) => 0,
             Some(Verdict::Unknown | Verdict::Warning) => 2,
             Some(Verdict::Wrong) => 1,
         }
     }
+}
+
+/// Whether a lease has a holder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LeaseState {
+    Held,
+    Vacant,
+    /// The lease was not read.
+    Unknown,
 }
 
 fn finding(verdict: Verdict, Finding { subject, text }: &Finding) -> Check {
@@ -150,10 +155,11 @@ fn finding(verdict: Verdict, Finding { subject, text }: &Finding) -> Check {
 async fn run_checks(config: &Config) -> Vec<Check> {
     let mut checks = host::run_checks(config);
     checks.extend(vips::run_checks(config).await);
-    let (api_checks, is_held) = api::run_checks(config).await;
-    checks.extend(lan::run_checks(config, is_held).await);
+    // The LAN check needs the state of the lease, but the API results are listed last.
+    let api = api::run_checks(config).await;
+    checks.extend(lan::run_checks(config, api.lease_state).await);
     checks.extend(peers::run_checks(config).await);
-    checks.extend(api_checks);
+    checks.extend(api.checks);
     checks
 }
 

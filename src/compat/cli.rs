@@ -2,8 +2,8 @@
 
 use std::ffi::OsString;
 
-use crate::commands::cli::args::{self, Action};
 pub use crate::commands::cli::args::CheckFlags as CheckForm;
+use crate::commands::cli::args::{self, Action};
 pub use crate::commands::cli::control::{ControlRequest as Ask, Operation as What};
 pub use crate::commands::cli::main;
 pub use crate::commands::cli::manifest::ManifestRequest as Wanted;

@@ -46,29 +46,29 @@ pub mod failover {
 #[cfg(feature = "daemon")]
 pub mod metrics {
     /// Renders the Prometheus text format.
-#[must_use]
-pub fn render(status: &super::document::Status) -> String {
-    crate::daemon::status::metrics::render(&status.to_document())
-}
+    #[must_use]
+    pub fn render(status: &super::document::Status) -> String {
+        crate::daemon::status::metrics::render(&status.to_document())
+    }
 }
 
 /// Renders the status as a self-contained web page that refreshes without JavaScript.
 #[cfg(feature = "daemon")]
 pub mod page {
     /// Renders the HTML page.
-#[must_use]
-pub fn render(status: &super::document::Status) -> String {
-    crate::daemon::status::page::render(&status.to_document())
-}
+    #[must_use]
+    pub fn render(status: &super::document::Status) -> String {
+        crate::daemon::status::page::render(&status.to_document())
+    }
 }
 
 /// Renders the status as text, wrapped at 100 columns.
 pub mod table {
     /// Renders the output of `vipcast status`.
-#[must_use]
-pub fn render(status: &super::document::Status) -> String {
-    crate::daemon::status::table::render(&status.to_document())
-}
+    #[must_use]
+    pub fn render(status: &super::document::Status) -> String {
+        crate::daemon::status::table::render(&status.to_document())
+    }
 }
 
 /// Wall-clock timestamps, for display only.

@@ -77,12 +77,14 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
         match listener.accept().await {
             Ok((stream, _)) => {
                 open.retain(|task| !task.is_finished());
-                if open.len() >= MAX_CONNECTIONS && let Some(oldest) = open.pop_front() {
-    oldest.abort();
-}
-// Client errors and timeouts are not logged.
-let task = tokio::spawn(timeout(CONNECTION_TIMEOUT, serve_connection(stream, pages.clone())));
-open.push_back(task.abort_handle());
+                if open.len() >= MAX_CONNECTIONS
+                    && let Some(oldest) = open.pop_front()
+                {
+                    oldest.abort();
+                }
+                // Client errors and timeouts are not logged.
+                let task = tokio::spawn(timeout(CONNECTION_TIMEOUT, serve_connection(stream, pages.clone())));
+                open.push_back(task.abort_handle());
                 // Under load, answer pending requests before accepting more connections.
                 yield_now().await;
             }
@@ -96,20 +98,20 @@ async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::R
     let mut server = http1::Builder::new();
     server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIMEOUT).max_buf_size(8 * 1024);
     let service = service_fn(|request: Request<Incoming>| {
-    let response = respond(&request, &*pages);
-    async move { Ok::<_, Infallible>(response) }
-});
-server.serve_connection(TokioIo::new(stream), service).await
+        let response = respond(&request, &*pages);
+        async move { Ok::<_, Infallible>(response) }
+    });
+    server.serve_connection(TokioIo::new(stream), service).await
 }
 
 fn respond<B>(request: &Request<B>, pages: &impl Pages) -> Response<Full<Bytes>> {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let page = if is_read {
-    let not_found = || Page { status: StatusCode::NOT_FOUND, ..Page::new(TEXT, "404 page not found\n") };
-    pages.page(request.uri().path()).unwrap_or_else(not_found)
-} else {
-    Page { status: StatusCode::METHOD_NOT_ALLOWED, ..Page::new(TEXT, "405 method not allowed; use GET or HEAD\n") }
-};
+        let not_found = || Page { status: StatusCode::NOT_FOUND, ..Page::new(TEXT, "404 page not found\n") };
+        pages.page(request.uri().path()).unwrap_or_else(not_found)
+    } else {
+        Page { status: StatusCode::METHOD_NOT_ALLOWED, ..Page::new(TEXT, "405 method not allowed; use GET or HEAD\n") }
+    };
     let mut response = Response::new(Full::new(page.body));
     *response.status_mut() = page.status;
     let headers = response.headers_mut();

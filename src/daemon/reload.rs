@@ -14,8 +14,6 @@ mod file;
 pub(crate) mod passwords;
 pub(crate) mod startup;
 
-pub use passwords::read_password_file;
-
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -56,10 +54,10 @@ pub struct ConfigLoader {
 type Read = dyn Fn(&Learned) -> Result<LoadedConfig, Mistakes> + Send + Sync;
 
 /// The result of one read of all inputs, so that the configuration and the features match.
-struct LoadedConfig {
-    checked: Checked,
+pub(crate) struct LoadedConfig {
+    pub(crate) checked: Checked,
     /// The options from which the features derive. `None`: all features have their defaults.
-    options: Option<RawConfig>,
+    pub(crate) options: Option<RawConfig>,
 }
 
 impl LoadedConfig {
@@ -69,23 +67,12 @@ impl LoadedConfig {
 }
 
 impl ConfigLoader {
-    /// Wraps `make`, which reads files and may block.
-    #[must_use]
-    pub fn new(make: impl Fn(&Learned) -> Result<Checked, Mistakes> + Send + Sync + 'static) -> Self {
-        let read = move |learned: &Learned| Ok(LoadedConfig { checked: make(learned)?, options: None });
-        Self { read: Box::new(read), file: None, features: Features::default() }
-    }
-
-    /// Like [`Self::new`], for a source that also returns its options. `features` come from the same read as the
-    /// configuration that the daemon starts with.
-    pub(crate) fn with_features(
+    /// Wraps `read`, which reads files and may block. `features` come from the same read as the configuration that the
+    /// daemon starts with.
+    pub(crate) fn from_source(
         features: Features,
-        read: impl Fn(&Learned) -> Result<(Checked, RawConfig), Mistakes> + Send + Sync + 'static,
+        read: impl Fn(&Learned) -> Result<LoadedConfig, Mistakes> + Send + Sync + 'static,
     ) -> Self {
-        let read = move |learned: &Learned| {
-            let (checked, options) = read(learned)?;
-            Ok(LoadedConfig { checked, options: Some(options) })
-        };
         Self { read: Box::new(read), file: None, features }
     }
 
@@ -101,10 +88,7 @@ impl ConfigLoader {
     }
 
     /// Builds the configuration from the current inputs.
-    ///
-    /// # Errors
-    /// All validation errors.
-    pub fn make(&self, learned: &Learned) -> Result<Checked, Mistakes> {
+    pub(crate) fn load(&self, learned: &Learned) -> Result<Checked, Mistakes> {
         let loaded_config = (self.read)(learned)?;
         let changed = self.features.differences(&loaded_config.features());
         let LoadedConfig { mut checked, options } = loaded_config;

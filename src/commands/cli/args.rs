@@ -1,13 +1,14 @@
 //! Command-line parsing: the clap definition, generated from the option table.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
+use super::cluster::{self, ClusterRequest};
+use super::completion;
 use super::control::{self, ControlRequest};
 use super::manifest::{self, ManifestRequest, viewer};
-use super::{cluster, completion};
 use crate::settings::options::{ARP_TAKE, Kind, OPTIONS, SINGLE_NODE, Spec};
 use crate::settings::{Command, Finding, compatibility, distance, reference};
 
@@ -41,30 +42,75 @@ pub struct CheckFlags {
     pub offline: bool,
 }
 
-/// What the command line asks for.
-#[derive(Clone)]
-pub enum Request {
+/// Daemon options with their values, in command-line order.
+pub(crate) type Flags = Vec<(&'static Spec, String)>;
+
+/// What the command line requests.
+pub(crate) enum Action {
     /// Print this text.
     Print(String),
-    /// Print the version.
     Version,
     /// Print the JSON schema of configuration files.
     Schema,
-    /// Run the daemon with these flags, in their order.
-    Run(Command, Vec<(&'static Spec, String)>),
-    /// Validate these flags and run the preflight checks.
-    Check(Vec<(&'static Spec, String)>, CheckFlags),
+    /// Run the daemon.
+    Run(DaemonArgs),
+    /// Validate the configuration and run the preflight checks.
+    Check(DaemonArgs, CheckFlags),
     /// Send a request to the running daemon.
-    ControlRequest(ControlRequest),
-    /// Generate a manifest from these flags.
-    Manifest(ManifestRequest, Vec<(&'static Spec, String)>),
+    Control(ControlRequest),
+    /// Query all nodes.
+    Cluster(ClusterRequest),
+    Manifest(ManifestRequest, Flags),
 }
 
-/// A [`Request`], or one that the public type has no variant for.
-pub(super) enum Parsed {
-    /// With a warning if positional arguments were ignored.
-    Request(Request, Option<Finding>),
-    Cluster(cluster::ManifestRequest),
+/// The command line of the daemon, which `check` also accepts.
+pub(crate) struct DaemonArgs {
+    pub(crate) command: Command,
+    pub(crate) flags: Flags,
+    /// Set if positional arguments were ignored.
+    pub(crate) warning: Option<Finding>,
+}
+
+/// An invalid command line. The text ends with a newline and omits option values, which may be passwords.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UsageError {
+    #[error("error: flags without a command; did you mean `vipcast manager` with them?\n")]
+    NoCommand,
+    #[error(
+        "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: \"--{flag} false\" would \
+         enable the flag; write --{flag}=false or --{flag}=true\n"
+    )]
+    DetachedValue { flag: &'static str },
+    #[error(
+        "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: set booleans with \"=\": \
+         --leaderElection=false\n  tip: write lists without spaces after the commas\n  tip: if a shell variable is \
+         empty, the flag before it consumes the next argument\n"
+    )]
+    UnexpectedArgument,
+    #[error("{error}\n  tip: a similar argument exists: '--{flag}'\n")]
+    Misspelled { error: clap::Error, flag: &'static str },
+    #[error(transparent)]
+    Other(clap::Error),
+}
+
+impl From<clap::Error> for UsageError {
+    fn from(error: clap::Error) -> Self {
+        let argument = match error.get(ContextKind::InvalidArg) {
+            Some(ContextValue::String(argument)) if error.kind() == ErrorKind::UnknownArgument => argument,
+            Some(_) | None => return Self::Other(error),
+        };
+        // clap would quote the argument, which may be the rest of a password that contains a space.
+        if !argument.starts_with('-') {
+            return Self::UnexpectedArgument;
+        }
+        if error.get(ContextKind::SuggestedArg).is_some() {
+            return Self::Other(error);
+        }
+        match similar_flag(argument) {
+            Some(flag) => Self::Misspelled { error, flag },
+            None => Self::Other(error),
+        }
+    }
 }
 
 /// The argument of `reference`.
@@ -79,43 +125,29 @@ const PRECEDENCE: &str = "As in kube-vip, an environment variable takes preceden
 
 /// Parses a command line that starts with the program name. A second program path is skipped, because old kube-vip
 /// manifests pass `/kube-vip` twice.
-///
-/// # Errors
-/// The usage error to print. It omits option values.
-pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Request, String> {
-    match parse_all(args)? {
-        Parsed::Request(request, _) => Ok(request),
-        Parsed::Cluster(_) => Err("error: `status --cluster` is available only in the vipcast program\n".to_owned()),
-    }
-}
-
-/// Like [`parse`], for every command line.
-pub(super) fn parse_all(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, String> {
+pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, UsageError> {
     let mut args: Vec<OsString> = args.into_iter().collect();
-    if args.get(1).is_some_and(|arg| [OsStr::new("/kube-vip"), OsStr::new("/vipcast")].contains(&arg.as_os_str())) {
+    if args.get(1).is_some_and(|arg| arg == "/kube-vip" || arg == "/vipcast") {
         args.remove(1);
     }
     cluster::adapt_plugin(&mut args);
-    match command().try_get_matches_from(args) {
-        Ok(matches) if matches.subcommand().is_none() && flags(&matches).next().is_some() => {
-            Err("error: flags without a command; did you mean `vipcast manager` with them?\n".to_owned())
-        }
-        Ok(matches) => {
-            match (positional_warning(&matches), unsafe_switch(&matches)) {
-                (Some(_), Some(flag)) => Err(format!(
-                    "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: \"--{flag} false\" \
-                 would enable the flag; write --{flag}=false or --{flag}=true\n"
-                )),
-                (warning, _) => Ok(cluster::wanted(&matches)
-                    .map_or_else(|| Parsed::Request(request(&matches), warning), Parsed::Cluster)),
-            }
-        }
+
+    let matches = match command().try_get_matches_from(args) {
+        Ok(matches) => matches,
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
-            Ok(Parsed::Request(Request::Print(error.to_string()), None))
+            return Ok(Action::Print(error.to_string()));
         }
-        Err(error) => Err(stray_argument_error(&error)
-            .unwrap_or_else(|| error.to_string() + &suggest_flag(&error).unwrap_or_default())),
+        Err(error) => return Err(error.into()),
+    };
+    if matches.subcommand().is_none() && flags(&matches).next().is_some() {
+        return Err(UsageError::NoCommand);
     }
+    if positional_warning(&matches).is_some()
+        && let Some(flag) = unsafe_switch(&matches)
+    {
+        return Err(UsageError::DetachedValue { flag });
+    }
+    Ok(action(&matches))
 }
 
 /// An enabled switch that can give an address two owners, and so must not be enabled by a mistaken `--flag false`.
@@ -133,69 +165,64 @@ fn positional_warning(matches: &ArgMatches) -> Option<Finding> {
     Some(Finding { subject: "positional arguments".to_owned(), text })
 }
 
-/// The error for an unexpected argument. The argument is omitted because it may be part of a password.
-fn stray_argument_error(error: &clap::Error) -> Option<String> {
-    let Some(ContextValue::String(arg)) = error.get(ContextKind::InvalidArg) else { return None };
-    (error.kind() == ErrorKind::UnknownArgument && !arg.starts_with('-')).then(|| {
-        "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: set booleans with \"=\": \
-         --leaderElection=false\n  tip: write lists without spaces after the commas\n  tip: if a shell variable is \
-         empty, the flag before it consumes the next argument\n"
-            .to_owned()
-    })
-}
-
-/// Suggests a flag if clap does not, for example for transposed letters.
-fn suggest_flag(error: &clap::Error) -> Option<String> {
-    const NEAR: usize = 2;
-    let Some(ContextValue::String(arg)) = error.get(ContextKind::InvalidArg) else { return None };
-    let has_suggestion = error.get(ContextKind::SuggestedArg).is_some();
-    let name = arg.strip_prefix("--").filter(|_| error.kind() == ErrorKind::UnknownArgument && !has_suggestion)?;
-    let name = name.split('=').next().unwrap_or_default();
+/// Finds the intended flag if clap does not, for example for transposed letters.
+fn similar_flag(argument: &str) -> Option<&'static str> {
+    const MAX_DISTANCE: usize = 2;
+    let name = argument.strip_prefix("--")?.split('=').next().unwrap_or_default();
     let flags = OPTIONS
         .iter()
         .filter(|spec| spec.is_flag)
         .flat_map(|spec| [spec.flag].into_iter().chain(spec.aliases.iter().copied()));
-    let (far, flag) = flags.map(|flag| (distance(name, flag), flag)).min()?;
-    (far <= NEAR.min(name.len() / 2 + 1)).then(|| format!("\n  tip: a similar argument exists: '--{flag}'\n"))
+    let (edits, flag) = flags.map(|flag| (distance(name, flag), flag)).min()?;
+    // Two edits can turn a very short name into an unrelated flag.
+    (edits <= MAX_DISTANCE.min(name.len() / 2 + 1)).then_some(flag)
 }
 
-fn request(matches: &ArgMatches) -> Request {
+fn daemon_args(command: Command, global: &ArgMatches, own: &ArgMatches) -> DaemonArgs {
     // As in kube-vip, flags may also precede the subcommand.
-    let run = |command, own: &ArgMatches| Request::Run(command, flags(matches).chain(flags(own)).collect());
+    let flags = flags(global).chain(flags(own)).collect();
+    DaemonArgs { command, flags, warning: positional_warning(global) }
+}
+
+fn action(matches: &ArgMatches) -> Action {
+    if let Some(request) = cluster::request(matches) {
+        return Action::Cluster(request);
+    }
     if let Some(("manifest", group)) = matches.subcommand()
         && let Some((viewer::NAME, own)) = group.subcommand()
     {
-        return Request::Print(viewer::generate(own));
+        return Action::Print(viewer::generate(own));
     }
     match matches.subcommand() {
-        Some(("manager", own)) => run(Command::Manager, own),
-        Some(("start", own)) => run(Command::Start, own),
-        Some(("service", own)) => run(Command::Service, own),
+        Some(("manager", own)) => Action::Run(daemon_args(Command::Manager, matches, own)),
+        Some(("start", own)) => Action::Run(daemon_args(Command::Start, matches, own)),
+        Some(("service", own)) => Action::Run(daemon_args(Command::Service, matches, own)),
         Some(("check", own)) => {
-            let flag = |name| own.get_flag(name);
-            let form = CheckFlags { json: flag("json"), fix_hints: flag("fix-hints"), offline: flag("offline") };
-            Request::Check(flags(matches).chain(flags(own)).collect(), form)
+            let check = CheckFlags {
+                json: own.get_flag("json"),
+                fix_hints: own.get_flag("fix-hints"),
+                offline: own.get_flag("offline"),
+            };
+            Action::Check(daemon_args(Command::Manager, matches, own), check)
         }
-        Some((name @ ("status" | "drain" | "undrain" | "log"), own)) => {
-            Request::ControlRequest(control::wanted(name, own))
-        }
-        Some((name @ ("manifest" | "kubeadm" | "sample"), own)) => match manifest::wanted(name, own) {
-            Some((wanted, args)) => {
-                let all = [matches].into_iter().chain(args);
-                Request::Manifest(wanted, all.flat_map(flags).collect())
+        Some((name @ ("status" | "drain" | "undrain" | "log"), own)) => Action::Control(control::request(name, own)),
+        Some((name @ ("manifest" | "kubeadm" | "sample"), own)) => match manifest::request(name, own) {
+            Some((request, levels)) => {
+                let levels = [matches].into_iter().chain(levels);
+                Action::Manifest(request, levels.flat_map(flags).collect())
             }
-            None => Request::Print(command().render_help().to_string()),
+            None => Action::Print(command().render_help().to_string()),
         },
-        Some(("version", _)) => Request::Version,
-        Some(("schema", _)) => Request::Schema,
-        Some(("reference", own)) => Request::Print(match own.get_one::<String>(PAGE).map(String::as_str) {
+        Some(("version", _)) => Action::Version,
+        Some(("schema", _)) => Action::Schema,
+        Some(("reference", own)) => Action::Print(match own.get_one::<String>(PAGE).map(String::as_str) {
             Some("compatibility") => compatibility(),
             _ => reference(),
         }),
         Some(("completion", own)) => {
-            Request::Print(completion::script(own.get_one::<String>(SHELL).map_or("", String::as_str), &command()))
+            Action::Print(completion::script(own.get_one::<String>(SHELL).map_or("", String::as_str), &command()))
         }
-        _ => Request::Print(command().render_help().to_string()),
+        _ => Action::Print(command().render_help().to_string()),
     }
 }
 
@@ -241,15 +268,24 @@ fn command() -> Clap {
 
 /// The flags of a subcommand, or the global flags if `command` is empty.
 pub(super) fn options(command: &str) -> Vec<Arg> {
-    let local = |spec: &Spec| spec.local.iter().filter(|(of, _)| *of == command).map(|(_, spelling)| *spelling);
-    let arg = |spec: &Spec| {
-        local(spec).fold(arg(spec), |arg, spelling| match (spelling.len(), spelling.chars().next()) {
-            (1, Some(letter)) => arg.short(letter),
+    let is_accepted = |spec: &Spec| spec.is_flag || spec.local.iter().any(|(owner, _)| *owner == command);
+    OPTIONS.iter().filter(|spec| is_accepted(spec)).map(|spec| arg_of_command(spec, command)).collect()
+}
+
+/// The flag with the additional spellings that kube-vip accepts only in `command`.
+fn arg_of_command(spec: &Spec, command: &str) -> Arg {
+    let mut arg = arg(spec);
+    for &(owner, spelling) in spec.local {
+        if owner != command {
+            continue;
+        }
+        arg = match spelling.as_bytes() {
+            &[letter] => arg.short(char::from(letter)),
             _ if spelling == spec.flag => arg,
             _ => arg.alias(spelling),
-        })
-    };
-    OPTIONS.iter().filter(|spec| spec.is_flag || local(spec).next().is_some()).map(|spec| arg(spec)).collect()
+        };
+    }
+    arg
 }
 
 fn check(command: Clap) -> Clap {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches};
 
-use super::{print, report};
+use super::{fail, print};
 use crate::base::text::escape_json;
 use crate::commands::cluster::{self, Address, Query, Source};
 use crate::integrations::kube::workstation::Selection;
@@ -21,7 +21,7 @@ const DEFAULT_TIMEOUT: u64 = 5;
 
 /// A `status --cluster` command line.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct ClusterRequest {
+pub(crate) struct ClusterRequest {
     query: Query,
     json: bool,
     ready: bool,
@@ -63,7 +63,9 @@ pub(super) fn adapt_plugin(args: &mut Vec<OsString>) {
     let status = args.iter().position(|arg| arg == "status");
     let is_flag = |arg: &OsString| arg.as_encoded_bytes().starts_with(b"-") && arg != "--version" && arg != "-V";
     if status == Some(1) || args.get(1).is_none_or(is_flag) {
-        status.map(|at| args.remove(at));
+        if let Some(index) = status {
+            args.remove(index);
+        }
         args.splice(1..1, ["status".into(), format!("--{CLUSTER}").into()]);
     }
 }
@@ -97,30 +99,38 @@ pub(super) fn run(ClusterRequest { mut query, json, ready }: ClusterRequest) -> 
         let variable = std::env::var_os("KUBECONFIG").unwrap_or_default();
         files.extend(std::env::split_paths(&variable).filter(|path| !path.as_os_str().is_empty()));
     }
-    let printed = cluster::gather(&query).and_then(|overview| {
-        let text = match json {
-            true => escape_json(&serde_json::to_string_pretty(&overview).map_err(|error| error.to_string())?) + "\n",
-            false => cluster::render(&overview),
-        };
-        let code = print(&text);
-        overview.unready().filter(|_| ready).map_or(Ok(code), Err)
-    });
-    printed.unwrap_or_else(|error| {
-        report(error);
-        ExitCode::FAILURE
-    })
+    let overview = match cluster::gather(&query) {
+        Ok(overview) => overview,
+        Err(error) => return fail(error),
+    };
+    let text = if json {
+        match serde_json::to_string_pretty(&overview) {
+            Ok(text) => escape_json(&text) + "\n",
+            Err(error) => return fail(error),
+        }
+    } else {
+        cluster::render(&overview)
+    };
+
+    // The overview is printed even if `--ready` fails, because it shows the cause.
+    let code = print(&text);
+    if ready && let Some(reason) = overview.unready() {
+        return fail(reason);
+    }
+    code
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::cli::args::{Parsed, parse_all};
+    use crate::commands::cli::args::{Action, parse};
 
     fn parsed(line: &str) -> Result<Option<ClusterRequest>, String> {
-        parse_all(line.split(' ').map(OsString::from)).map(|parsed| match parsed {
-            Parsed::Cluster(request) => Some(request),
-            Parsed::Request(..) => None,
-        })
+        match parse(line.split(' ').map(OsString::from)) {
+            Ok(Action::Cluster(request)) => Ok(Some(request)),
+            Ok(_) => Ok(None),
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     #[test]

@@ -6,17 +6,16 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
 use crate::base::text::escape_json;
-use crate::daemon::control::client::{self, Error};
+use crate::daemon::control::client;
 use crate::daemon::control::protocol::{Command, Request};
-use crate::daemon::status::document::Status;
-use crate::daemon::status::failover::Document;
+use crate::daemon::status::document::NodeStatus;
 use crate::daemon::status::table;
 use crate::settings::options::CONTROL_SOCKET;
 
 /// The argument of `log`.
 const LEVEL: &str = "level";
 /// The footer of each help text.
-const EXIT: &str = "Exit status: 0 on success, 1 if the daemon is unreachable or the request fails.";
+const EXIT_STATUS_HELP: &str = "Exit status: 0 on success, 1 if the daemon is unreachable or the request fails.";
 /// The value that disables the control socket.
 const OFF: &str = "off";
 
@@ -52,6 +51,18 @@ pub enum Operation {
     Log(String),
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("the control socket is disabled (control_socket is off)")]
+    Disabled,
+    #[error(transparent)]
+    Client(#[from] client::Error),
+    #[error("{}", .0.unready_message())]
+    NotReady(Box<NodeStatus>),
+    #[error("failed to encode the status: {0}")]
+    Encode(#[from] serde_json::Error),
+}
+
 /// The subcommands.
 pub(super) fn commands() -> [Clap; 4] {
     let socket = || {
@@ -83,7 +94,7 @@ pub(super) fn commands() -> [Clap; 4] {
             .about("Change the log level of the running daemon")
             .args([socket(), Arg::new(LEVEL).value_parser(["debug", "info", "warn", "error"]).required(true)]),
     ]
-    .map(|command| command.after_help(EXIT))
+    .map(|command| command.after_help(EXIT_STATUS_HELP))
 }
 
 /// Builds the request for the subcommand `name`.
@@ -109,54 +120,52 @@ pub(super) fn wants_json(matches: &ArgMatches) -> bool {
 }
 
 /// Sends the request and returns the output. `variable` is the value of `control_socket`.
-///
-/// # Errors
-/// The error message to print.
-pub(super) fn send(send: &ControlRequest, variable: Option<&str>) -> Result<String, String> {
-    let path = socket(send, variable)?;
-    let answer = match &send.what {
-        Operation::Status { .. } => client::ask_for_document(&path, &Request::new(Command::Status)),
-        Operation::Drain { persistent, timeout } => client::drain(&path, *persistent, *timeout).map(Document::from),
-        Operation::Undrain => client::ask_for_document(&path, &Request::new(Command::Undrain)),
+pub(super) fn send(request: &ControlRequest, variable: Option<&str>) -> Result<String, Error> {
+    let path = socket(request, variable)?;
+    match &request.what {
+        Operation::Status { json, ready } => {
+            let status = client::send(&path, &Request::new(Command::Status))?;
+            if *ready && !status.is_ready() {
+                return Err(Error::NotReady(Box::new(status)));
+            }
+            if *json {
+                return Ok(escape_json(&serde_json::to_string_pretty(&status)?) + "\n");
+            }
+            Ok(table::render(&status))
+        }
+        Operation::Drain { persistent, timeout } => {
+            let status = client::drain(&path, *persistent, *timeout)?;
+            Ok(drained(&status))
+        }
+        Operation::Undrain => {
+            let status = client::send(&path, &Request::new(Command::Undrain))?;
+            Ok(undrained(&status))
+        }
         Operation::Log(level) => {
-            client::ask_for_document(&path, &Request { level: Some(level.clone()), ..Request::new(Command::Log) })
+            let status = client::send(&path, &Request { level: Some(level.clone()), ..Request::new(Command::Log) })?;
+            Ok(format!("{}: log level set to {level}\n", status.node))
         }
-    };
-    let document = answer.map_err(|error: Error| error.to_string())?;
-    let status = &document.status;
-    Ok(match &send.what {
-        Operation::Status { ready: true, .. } if !status.is_ready() => return Err(status.unready()),
-        Operation::Status { json: true, .. } => {
-            escape_json(
-                &serde_json::to_string_pretty(&document)
-                    .map_err(|error| format!("failed to encode the status: {error}"))?,
-            ) + "\n"
-        }
-        Operation::Status { json: false, .. } => table::render_with(&document),
-        Operation::Drain { .. } => drained(status),
-        Operation::Undrain => undrained(status),
-        Operation::Log(level) => format!("{}: log level set to {level}\n", status.node),
-    })
+    }
 }
 
 /// The socket path. Unlike in the daemon, the flag overrides the variable, because it was given for this one command.
-fn socket(send: &ControlRequest, variable: Option<&str>) -> Result<PathBuf, String> {
-    let path = send.socket.clone().unwrap_or_else(|| variable.unwrap_or(CONTROL_SOCKET.default).into());
+fn socket(request: &ControlRequest, variable: Option<&str>) -> Result<PathBuf, Error> {
+    let path = request.socket.clone().unwrap_or_else(|| variable.unwrap_or(CONTROL_SOCKET.default).into());
     if path.as_os_str() == OFF {
-        return Err("the control socket is disabled (control_socket is off)".to_owned());
+        return Err(Error::Disabled);
     }
     Ok(path)
 }
 
-fn drained(status: &Status) -> String {
-    let lasts = if status.drain.persistent { ", persistently" } else { "" };
+fn drained(status: &NodeStatus) -> String {
+    let persistently = if status.drain.persistent { ", persistently" } else { "" };
     if status.drain.done {
-        return format!("{} is drained{lasts}: nothing is announced or bound here\n", status.node);
+        return format!("{} is drained{persistently}: nothing is announced or bound here\n", status.node);
     }
-    format!("{} is draining{lasts}; see vipcast status for progress\n", status.node)
+    format!("{} is draining{persistently}; see vipcast status for progress\n", status.node)
 }
 
-fn undrained(status: &Status) -> String {
+fn undrained(status: &NodeStatus) -> String {
     if status.drain.drained {
         return format!("{} stays drained, because the node is cordoned\n", status.node);
     }

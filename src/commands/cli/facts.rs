@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::daemon::reload::read_password_file;
+use crate::daemon::reload::passwords;
 use crate::host::net::altnames;
 use crate::host::sockopt::local_addresses;
 use crate::settings::{Facts, Learned, RawConfig, password_files};
@@ -14,7 +14,7 @@ const MAX_FILE_SIZE: u64 = 16 << 20;
 /// Reads the host facts and adds `learned`. Unavailable facts are `None`; only a password file can cause an error.
 pub(super) fn read(raw: &RawConfig, learned: &Learned) -> Facts {
     let passwords = password_files(raw).into_iter().map(|path| {
-        let content = read_password_file(&path);
+        let content = passwords::read_file(&path).map_err(|error| error.to_string());
         (path, content)
     });
     Facts {

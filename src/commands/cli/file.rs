@@ -1,6 +1,6 @@
 //! Reads the configuration file and merges it with flags and environment variables.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use super::facts::host_name;
@@ -10,43 +10,59 @@ use crate::settings::{File, Finding, Learned, Mistakes, RawConfig};
 /// The size limit of a configuration file, which is also that of a ConfigMap.
 const MAX_FILE_SIZE: u64 = 1 << 20;
 
+/// Why a configuration file cannot be read. The text follows the file name.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error("cannot be read: file not found; a hostPath must exist and be mounted")]
+    NotFound,
+    #[error("is a directory; the kubelet creates one if a hostPath without a type does not exist")]
+    IsDirectory,
+    #[error("cannot be read: {0}")]
+    Io(io::Error),
+    #[error("is not valid UTF-16; save it as UTF-8")]
+    InvalidUtf16,
+    #[error("is not UTF-8 in line {line}")]
+    InvalidUtf8 { line: usize },
+}
+
 /// Adds the values of the configuration file, if one is set.
 pub(super) fn merge(raw: &RawConfig, learned: &Learned) -> Result<RawConfig, Mistakes> {
     let Some(path) = raw.file_path() else { return Ok(raw.clone()) };
-    let text = read(path).map_err(|why| {
-        let text = format!("{path:?} {why}");
+    let text = read(path).map_err(|error| {
+        let text = format!("{path:?} {error}");
         Mistakes(vec![Finding { subject: raw.name(&CONFIG_FILE), text }])
     })?;
     let file = File::parse(&path.to_string_lossy(), &text)?;
-    let given = raw.get(&NODE_NAME).text;
-    let given = Some(given).filter(|name| !name.is_empty()).or(file.node_name()).map(str::to_owned);
-    let node = given.or_else(host_name).unwrap_or_default().to_lowercase();
+    // The node name selects the file's per-node overrides.
+    let name = match raw.get(&NODE_NAME).text {
+        "" => file.node_name(),
+        name => Some(name),
+    };
+    let node = name.map(str::to_owned).or_else(host_name).unwrap_or_default().to_lowercase();
     Ok(raw.clone().with_file(file.words(&node, learned.node_labels.as_ref())))
 }
 
-/// Reads a text file. The error text follows the file name.
-pub(super) fn read(path: &Path) -> Result<String, String> {
+/// Reads a text file.
+pub(super) fn read(path: &Path) -> Result<String, ReadError> {
     let bytes = crate::base::files::read(path, MAX_FILE_SIZE).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => "cannot be read: file not found; a hostPath must exist and be mounted".to_owned(),
-        ErrorKind::IsADirectory => {
-            "is a directory; the kubelet creates one if a hostPath without a type does not exist".to_owned()
-        }
-        _ => format!("cannot be read: {error}"),
+        ErrorKind::NotFound => ReadError::NotFound,
+        ErrorKind::IsADirectory => ReadError::IsDirectory,
+        _ => ReadError::Io(error),
     })?;
     decode(bytes)
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell writes and kube-vip reads.
-fn decode(bytes: Vec<u8>) -> Result<String, String> {
+fn decode(bytes: Vec<u8>) -> Result<String, ReadError> {
     if let ([mark @ ([0xff, 0xfe] | [0xfe, 0xff]), units @ ..], []) = bytes.as_chunks::<2>() {
         let unit = if *mark == [0xff, 0xfe] { u16::from_le_bytes } else { u16::from_be_bytes };
         let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
-        return text.map_err(|_| "is not valid UTF-16; save it as UTF-8".to_owned());
+        return text.map_err(|_| ReadError::InvalidUtf16);
     }
     String::from_utf8(bytes).map_err(|error| {
-        let good = error.utf8_error().valid_up_to();
-        let line = 1 + error.as_bytes().iter().take(good).filter(|byte| **byte == b'\n').count();
-        format!("is not UTF-8 in line {line}")
+        let valid = error.utf8_error().valid_up_to();
+        let line = 1 + error.as_bytes().iter().take(valid).filter(|byte| **byte == b'\n').count();
+        ReadError::InvalidUtf8 { line }
     })
 }
 
@@ -65,6 +81,6 @@ mod tests {
 
     #[test]
     fn an_oversized_file_is_rejected_with_the_limit() {
-        assert!(read(Path::new("/dev/zero")).unwrap_err().contains("size limit of 1048576 bytes"));
+        assert!(read(Path::new("/dev/zero")).unwrap_err().to_string().contains("size limit of 1048576 bytes"));
     }
 }

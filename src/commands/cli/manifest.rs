@@ -61,52 +61,54 @@ pub struct ManifestRequest {
 
 /// The generated output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Manifest {
+pub(super) struct Manifest {
     /// For the standard output.
-    pub yaml: String,
+    pub(super) yaml: String,
     /// For the standard error, one sentence or set of commands each.
-    pub notes: Vec<String>,
+    pub(super) notes: Vec<String>,
 }
 
 /// Generates the requested YAML.
 ///
 /// # Errors
 /// If the options are invalid. No YAML is printed then.
-pub fn generate(
+pub(super) fn generate(
     request: &ManifestRequest,
     flags: Vec<(&'static Spec, String)>,
     variables: Vec<(String, String)>,
     read: ReadFile<'_>,
 ) -> Result<Manifest, Mistakes> {
-    if request.what == ManifestKind::SampleConfig {
-        return sample::config(&Options::unchecked(request, flags, variables));
-    }
-    if request.what == ManifestKind::SampleManifest {
-        return finish(yaml::document(&sample::manifest(request)), Vec::new());
-    }
-    if let ManifestKind::Rbac { role, rolebinding } = request.what {
-        let options = Options::unchecked(request, flags, variables).with_file(read);
-        let (documents, notes) = rbac::documents(&options, role, rolebinding);
-        return finish(documents.join("---\n"), [options.warnings, notes].concat());
-    }
-    let options = Options::checked(request, flags, variables, read)?;
-    let (spec, mut notes) = container::pod(&options)?;
-    notes.extend(options.unsupported_warning());
-    notes.extend(advice(&options));
     match request.what {
-        ManifestKind::DaemonSet => finish(yaml::document(&objects::daemon_set(&options, spec)), notes),
-        _ => finish(yaml::document(&objects::pod(&options, spec)), notes),
+        ManifestKind::SampleConfig => sample::config(&Options::unchecked(request, flags, variables)),
+        ManifestKind::SampleManifest => {
+            Ok(Manifest { yaml: yaml::document(&sample::manifest(request)), notes: Vec::new() })
+        }
+        ManifestKind::Rbac { role, rolebinding } => {
+            let options = Options::unchecked(request, flags, variables).with_file(read);
+            let (documents, notes) = rbac::documents(&options, role, rolebinding);
+            Ok(Manifest { yaml: documents.join("---\n"), notes: [options.warnings, notes].concat() })
+        }
+        ManifestKind::Pod | ManifestKind::DaemonSet => workload(&Options::checked(request, flags, variables, read)?),
     }
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "the end of functions that may fail")]
-fn finish(yaml: String, notes: Vec<String>) -> Result<Manifest, Mistakes> {
+/// Generates the Pod or the DaemonSet.
+fn workload(options: &Options<'_>) -> Result<Manifest, Mistakes> {
+    let (spec, mut notes) = container::pod(options)?;
+    notes.extend(options.unsupported_warning());
+    notes.extend(advice(options));
+    let yaml = if options.request.what == ManifestKind::DaemonSet {
+        yaml::document(&objects::daemon_set(options, spec))
+    } else {
+        yaml::document(&objects::pod(options, spec))
+    };
     Ok(Manifest { yaml, notes })
 }
 
 /// Notes and warnings about the manifest-specific options.
 fn advice(options: &Options<'_>) -> Vec<String> {
-    let (request, mut notes) = (options.request, Vec::new());
+    let request = options.request;
+    let mut notes = Vec::new();
     if request.what == ManifestKind::DaemonSet && !options.is_on(&CONTROL_PLANE) && options.is_on(&SERVICES) {
         notes.push(
             "note: if a DaemonSet already serves the control-plane VIP (k3s, RKE2, Talos), this one replaces it; \

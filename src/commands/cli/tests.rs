@@ -1,24 +1,23 @@
 use std::os::unix::ffi::OsStringExt as _;
 
+use super::args::parse;
+use super::control::{ControlRequest, Operation};
 use super::*;
 
-/// A request as plain values: the subcommand that runs, and flag and text of each option.
-type Invocation = Result<(Option<Command>, Vec<(&'static str, String)>), String>;
+/// A parsed command line as plain values: the daemon's subcommand and the flags, or the error text.
+type Parsed = Result<(Option<Command>, Vec<(&'static str, String)>), String>;
 
-fn parsed(line: &str) -> Invocation {
-    let parsed = std::iter::once("vipcast").chain(line.split_whitespace()).map(OsString::from);
-    parse(parsed).map(|request| match request {
-        Request::Run(command, flags) => {
-            (Some(command), flags.into_iter().map(|(spec, text)| (spec.flag, text)).collect())
-        }
-        Request::Check(flags, _) => (None, flags.into_iter().map(|(spec, text)| (spec.flag, text)).collect()),
-        Request::Print(_) | Request::Version | Request::Schema | Request::ControlRequest(_) | Request::Manifest(..) => {
-            (None, vec![])
-        }
+fn parsed(line: &str) -> Parsed {
+    let args = std::iter::once("vipcast").chain(line.split_whitespace()).map(OsString::from);
+    let plain = |flags: Flags| flags.into_iter().map(|(spec, text)| (spec.flag, text)).collect();
+    Ok(match parse(args).map_err(|error| error.to_string())? {
+        Action::Run(daemon) => (Some(daemon.command), plain(daemon.flags)),
+        Action::Check(daemon, _) => (None, plain(daemon.flags)),
+        _ => (None, vec![]),
     })
 }
 
-fn run(command: Command, flags: &[(&'static str, &str)]) -> Invocation {
+fn run(command: Command, flags: &[(&'static str, &str)]) -> Parsed {
     Ok((Some(command), flags.iter().map(|(flag, text)| (*flag, (*text).to_owned())).collect()))
 }
 
@@ -92,7 +91,7 @@ fn what_prints() {
 
 #[test]
 fn short_help_fits_one_screen() {
-    let Ok(Request::Print(help)) = parse(["vipcast", "manager", "-h"].map(OsString::from)) else {
+    let Ok(Action::Print(help)) = parse(["vipcast", "manager", "-h"].map(OsString::from)) else {
         panic!("no help");
     };
     assert!(help.lines().count() <= 36, "{help}");
@@ -102,7 +101,7 @@ fn short_help_fits_one_screen() {
 
 #[test]
 fn help_shows_every_option_with_its_default_and_variables() {
-    let Ok(Request::Print(help)) = parse(["vipcast", "manager", "--help"].map(OsString::from)) else {
+    let Ok(Action::Print(help)) = parse(["vipcast", "manager", "--help"].map(OsString::from)) else {
         panic!("no help");
     };
     let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -118,7 +117,7 @@ fn help_shows_every_option_with_its_default_and_variables() {
 #[test]
 fn completion_scripts_name_every_option() {
     for (shell, before, after) in [("bash", "--", " "), ("zsh", "'*--", "="), ("fish", " -l ", " ")] {
-        let Ok(Request::Print(script)) = parse(["vipcast", "completion", shell].map(OsString::from)) else {
+        let Ok(Action::Print(script)) = parse(["vipcast", "completion", shell].map(OsString::from)) else {
             panic!("no script for {shell}");
         };
         // What is local to one subcommand may be another one's own.
@@ -152,9 +151,9 @@ fn wrong_words_are_named_and_values_are_not() {
 #[test]
 fn the_daemon_ignores_positional_arguments_with_a_warning() {
     assert_eq!(parsed("manager --arp false"), run(Command::Manager, &[("arp", "true")]));
-    let warning = |line: &str| match args::parse_all(line.split(' ').map(OsString::from)).unwrap() {
-        args::Parsed::Request(_, warning) => warning,
-        args::Parsed::Cluster(_) => None,
+    let warning = |line: &str| match parse(line.split(' ').map(OsString::from)).unwrap() {
+        Action::Run(daemon) | Action::Check(daemon, _) => daemon.warning,
+        _ => None,
     };
     assert_eq!(warning("vipcast manager --arp"), None);
     let text = warning("vipcast check --peerPass open sesame").unwrap().text;
@@ -215,7 +214,7 @@ fn a_flag_with_two_letters_changed_is_guessed() {
 #[test]
 fn a_check_is_printed_in_four_forms() {
     let form = |line: &str| match parse(std::iter::once("vipcast").chain(line.split(' ')).map(OsString::from)) {
-        Ok(Request::Check(_, CheckFlags { json, fix_hints, offline })) => Some((json, fix_hints, offline)),
+        Ok(Action::Check(_, CheckFlags { json, fix_hints, offline })) => Some((json, fix_hints, offline)),
         Ok(_) | Err(_) => None,
     };
     let lines = ["check --bgp", "check --json", "check --fix-hints", "check --offline --bgp", "manager --json"];
@@ -227,21 +226,23 @@ fn a_check_is_printed_in_four_forms() {
 fn offline_the_words_of_a_manifest_are_good_on_any_machine() {
     let line = "vipcast check --offline --interface no-such-link --vip 10.0.0.75 --bgp --leaderElection \
                 --peerAddress 10.0.0.1 --peerPassFile /no/such";
-    let Ok(Request::Check(flags, CheckFlags { offline: true, .. })) = parse(line.split(' ').map(OsString::from)) else {
+    let Ok(Action::Check(DaemonArgs { flags, .. }, CheckFlags { offline: true, .. })) =
+        parse(line.split(' ').map(OsString::from))
+    else {
         panic!("another request");
     };
-    let parsed = super::Invocation { command: Command::Manager, raw: RawConfig::new(flags, []) };
+    let invocation = Invocation { command: Command::Manager, raw: RawConfig::new(flags, []) };
     let output =
         |checked: Result<Checked, Mistakes>| checked.map(|checked| checked.warnings).map_err(|found| found.0.len());
-    assert_eq!(output(parsed.read_for_check(true).map(|(checked, _)| checked)), Ok(vec![]));
+    assert_eq!(output(invocation.read_for_check(true).map(|(checked, _)| checked)), Ok(vec![]));
     // Here neither the interface nor the file is there.
-    assert_eq!(output(parsed.read(&Learned::default()).map(|(checked, _)| checked)), Err(2));
+    assert_eq!(output(invocation.read(&Learned::default()).map(|(checked, _)| checked)), Err(2));
 }
 
 #[test]
 fn what_is_asked_of_a_running_vipcast() {
     let requested = |line: &str| match parse(std::iter::once("vipcast").chain(line.split(' ')).map(OsString::from)) {
-        Ok(Request::ControlRequest(send)) => Some(send),
+        Ok(Action::Control(request)) => Some(request),
         Ok(_) | Err(_) => None,
     };
     let send = |socket: Option<&str>, what| Some(ControlRequest { socket: socket.map(Into::into), what });
@@ -266,10 +267,9 @@ fn what_is_asked_of_a_running_vipcast() {
 #[test]
 fn nobody_who_answers_is_said_with_the_socket_asked() {
     let output = |socket: Option<&str>, variable: Option<&str>| {
-        control::send(
-            &ControlRequest { socket: socket.map(Into::into), what: Operation::Status { json: false, ready: false } },
-            variable,
-        )
+        let what = Operation::Status { json: false, ready: false };
+        let request = ControlRequest { socket: socket.map(Into::into), what };
+        control::send(&request, variable).map_err(|error| error.to_string())
     };
     let absent = |path: &str| {
         let why = "does not exist; check that vipcast is running on this node with the same --controlSocket";

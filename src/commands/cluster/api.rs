@@ -16,22 +16,40 @@ const PAGE_SIZE: usize = 500;
 const MAX_MESSAGE: usize = 200;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     #[error("forbidden; `vipcast manifest viewer --proxy` prints the permissions")]
     Forbidden,
     #[error("not found")]
     NotFound,
-    #[error("{0}")]
-    Failed(String),
+    /// A direct request reached another program.
+    #[error("the server is not vipcast")]
+    NotVipcast,
+    #[error(transparent)]
+    Transport(Box<dyn std::error::Error + Send + Sync>),
+    #[error("timed out after {} s", .0.as_secs())]
+    Timeout(Duration),
+    #[error("the response exceeds {MAX_BYTES} bytes")]
+    TooLarge,
+    /// The parser's message is omitted, because it can quote the response.
+    #[error("unexpected response (line {line}, column {column}); it may be another program, such as kube-vip")]
+    InvalidJson { line: usize, column: usize },
+    #[error("HTTP {status}{detail}")]
+    Status { status: StatusCode, detail: String },
 }
 
 impl Error {
-    /// Rewords an error of a direct request, to which RBAC does not apply.
+    pub(super) fn transport(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Transport(error.into())
+    }
+
+    /// Whether a working server rejected the request.
+    pub(super) const fn is_rejection(&self) -> bool {
+        matches!(self, Self::Forbidden | Self::NotFound)
+    }
+
+    /// RBAC does not apply to a direct request, and vipcast always has a status.
     pub(super) fn for_direct_request(self) -> Self {
-        match self {
-            Self::Forbidden | Self::NotFound => Self::Failed("the server is not vipcast".to_owned()),
-            Self::Failed(_) => self,
-        }
+        if self.is_rejection() { Self::NotVipcast } else { self }
     }
 }
 
@@ -66,7 +84,8 @@ impl Api {
 
     /// All pages of a list.
     pub(super) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, Error> {
-        let (mut items, mut token) = (Vec::new(), String::new());
+        let mut items = Vec::new();
+        let mut token = String::new();
         loop {
             let page: Page<T> = self.get(&format!("{path}?limit={PAGE_SIZE}&continue={}", encoded(&token))).await?;
             items.extend(page.items.unwrap_or_default());
@@ -79,25 +98,19 @@ impl Api {
 }
 
 pub(super) async fn get<T: DeserializeOwned>(web: &Web, path: &str, timeout: Duration) -> Result<T, Error> {
-    let request = Request::get(path).body(Vec::new()).map_err(|error| Error::Failed(error.to_string()))?;
+    let request = Request::get(path).body(Vec::new()).map_err(Error::transport)?;
     let reply = tokio::time::timeout(timeout, web.send(request, MAX_BYTES)).await;
-    let reply =
-        reply.unwrap_or_else(|_| Err(format!("timed out after {} s", timeout.as_secs()))).map_err(Error::Failed)?;
+    let reply = reply.map_err(|_| Error::Timeout(timeout))?.map_err(Error::transport)?;
     match reply.status {
-        StatusCode::OK if reply.is_truncated => Err(Error::Failed(format!("the response exceeds {MAX_BYTES} bytes"))),
-        StatusCode::OK => serde_json::from_slice(&reply.body).map_err(|error| {
-            let (line, column) = (error.line(), error.column());
-            Error::Failed(format!(
-                "unexpected response (line {line}, column {column}); it may be another program, such as kube-vip"
-            ))
-        }),
+        StatusCode::OK if reply.is_truncated => Err(Error::TooLarge),
+        StatusCode::OK => serde_json::from_slice(&reply.body)
+            .map_err(|error| Error::InvalidJson { line: error.line(), column: error.column() }),
         StatusCode::FORBIDDEN => Err(Error::Forbidden),
         StatusCode::NOT_FOUND => Err(Error::NotFound),
         status => {
-            let message =
-                serde_json::from_slice::<ErrorBody>(&reply.body).map(|refusal| format!(": {}", refusal.message));
-            let message: String = message.unwrap_or_default().chars().take(MAX_MESSAGE).collect();
-            Err(Error::Failed(format!("HTTP {status}{message}")))
+            let message = serde_json::from_slice::<ErrorBody>(&reply.body).map(|body| format!(": {}", body.message));
+            let detail = message.unwrap_or_default().chars().take(MAX_MESSAGE).collect();
+            Err(Error::Status { status, detail })
         }
     }
 }

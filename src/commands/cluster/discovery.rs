@@ -40,7 +40,7 @@ impl Address {
     }
 
     /// The address in a published status page URL. Only an IP address is accepted, as vipcast publishes it.
-    fn of_page(url: &str) -> Option<Self> {
+    fn from_page_url(url: &str) -> Option<Self> {
         let address: SocketAddr = url.strip_prefix("http://")?.strip_suffix('/')?.parse().ok()?;
         Some(Self { host: address.ip().to_string(), port: address.port() })
     }
@@ -91,7 +91,8 @@ impl Instance {
 
     /// The path of its status through the API server's proxy.
     pub(super) fn proxy_path(&self) -> Option<String> {
-        let (PodInfo { namespace, name, .. }, port) = (self.pod.as_ref()?, self.port()?);
+        let PodInfo { namespace, name, .. } = self.pod.as_ref()?;
+        let port = self.port()?;
         Some(format!("/api/v1/namespaces/{namespace}/pods/{}:{port}/proxy/status", encoded(name)))
     }
 
@@ -118,7 +119,10 @@ impl Pod {
         };
         let is_active = self.0.pointer("/spec/hostNetwork") == Some(&Value::Bool(true))
             && !matches!(self.text("/status/phase"), Some("Succeeded" | "Failed"));
-        items(self.0.pointer("/spec/containers")).find(is_daemon).filter(|_| is_active)
+        if !is_active {
+            return None;
+        }
+        items(self.0.pointer("/spec/containers")).find(is_daemon)
     }
 }
 
@@ -133,7 +137,14 @@ fn option<'a>(container: &'a Value, spec: &Spec) -> Option<&'a str> {
     let variable = items(container.get("env")).find(is_named).and_then(|it| it.get("value")?.as_str());
     let flag = format!("--{}", spec.flag);
     let mut args = items(container.get("args")).filter_map(Value::as_str).skip_while(|arg| !arg.starts_with(&flag));
-    variable.or_else(|| args.next()?.split_once('=').map(|(_, value)| value).or_else(|| args.next()))
+    if variable.is_some() {
+        // As in the daemon, a variable takes precedence over a flag.
+        return variable;
+    }
+    match args.next()?.split_once('=') {
+        Some((_, value)) => Some(value),
+        None => args.next(),
+    }
 }
 
 /// The processes that have a candidate Lease, a pod, or both.
@@ -141,38 +152,48 @@ pub(super) fn instances(leases: &[Lease], pods: &[Pod], namespace: &str) -> Vec<
     // One process has a Lease for the control plane and one for Services. The newer one counts.
     let mut candidates: Vec<Instance> = leases.iter().filter_map(candidate).collect();
     candidates.sort_by_key(|instance| instance.report.as_ref().map(|report| report.written));
-    let mut all: BTreeMap<_, _> = candidates.into_iter().map(|it| ((it.node.clone(), it.port()), it)).collect();
-    for (pod, container) in pods.iter().filter_map(|pod| Some((pod, pod.container()?))) {
-        let (Some(node), Some(name)) = (pod.text("/spec/nodeName"), pod.text("/metadata/name")) else { continue };
-        let node = Some(node.to_owned());
-        let (host, port) = match option(container, &HTTP) {
-            Some(text) => split_host_port(text).filter(|(host, _)| !is_local(host)).unzip(),
-            None if option(container, &CONFIG_FILE).is_some()
-                && !all.contains_key(&(node.clone(), Some(DEFAULT_PORT))) =>
-            {
-                // The file may set another port, which only the Lease reveals.
-                let mut unmatched = all.values().filter(|it| it.node == node && it.pod.is_none());
-                (None, unmatched.next().map_or(Some(DEFAULT_PORT), Instance::port))
-            }
-            None => (None, Some(DEFAULT_PORT)),
-        };
-        let host = host.filter(|host| host.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified()));
-        let address =
-            host.or(pod.text("/status/podIP")).zip(port).map(|(host, port)| Address { host: host.to_owned(), port });
-        let statuses = items(pod.0.pointer("/status/containerStatuses"));
-        let waiting = statuses.filter_map(|status| status.pointer("/state/waiting/reason")?.as_str()).next();
-        // With --nodeName, the Lease may name the node differently.
-        let same = all.iter().find(|(_, it)| address.is_some() && it.address == address).map(|(key, _)| key.clone());
-        let key =
-            Some((node.clone(), port)).filter(|key| all.contains_key(key)).or(same).unwrap_or((node.clone(), port));
-        let instance = all.entry(key).or_insert(Instance { node, address, ..Instance::default() });
-        instance.pod = Some(PodInfo {
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-            waiting: waiting.map(str::to_owned),
-        });
+    let mut all: Instances = candidates.into_iter().map(|it| ((it.node.clone(), it.port()), it)).collect();
+    for pod in pods {
+        add_pod(&mut all, pod, namespace);
     }
     all.into_values().collect()
+}
+
+/// Processes by node name and status port.
+type Instances = BTreeMap<(Option<String>, Option<u16>), Instance>;
+
+/// Attaches a daemon's pod to the instance that its Lease describes, or adds an instance. Ignores other pods.
+fn add_pod(all: &mut Instances, pod: &Pod, namespace: &str) {
+    let Some(container) = pod.container() else { return };
+    let Some(node) = pod.text("/spec/nodeName") else { return };
+    let Some(name) = pod.text("/metadata/name") else { return };
+    let node = Some(node.to_owned());
+
+    let (host, port) = match option(container, &HTTP) {
+        Some(text) => split_host_port(text).filter(|(host, _)| !is_local(host)).unzip(),
+        None if option(container, &CONFIG_FILE).is_some() && !all.contains_key(&(node.clone(), Some(DEFAULT_PORT))) => {
+            // The file may set another port, which only the Lease reveals.
+            let mut unmatched = all.values().filter(|it| it.node == node && it.pod.is_none());
+            (None, unmatched.next().map_or(Some(DEFAULT_PORT), Instance::port))
+        }
+        None => (None, Some(DEFAULT_PORT)),
+    };
+    let host = host.filter(|host| host.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified()));
+    let address =
+        host.or(pod.text("/status/podIP")).zip(port).map(|(host, port)| Address { host: host.to_owned(), port });
+    let statuses = items(pod.0.pointer("/status/containerStatuses"));
+    let waiting = statuses.filter_map(|status| status.pointer("/state/waiting/reason")?.as_str()).next();
+    let mut key = (node.clone(), port);
+    // With --nodeName, the Lease may name the node differently.
+    if !all.contains_key(&key)
+        && address.is_some()
+        && let Some((other, _)) = all.iter().find(|(_, instance)| instance.address == address)
+    {
+        key = other.clone();
+    }
+    let instance = all.entry(key).or_insert(Instance { node, address, ..Instance::default() });
+    instance.pod =
+        Some(PodInfo { namespace: namespace.to_owned(), name: name.to_owned(), waiting: waiting.map(str::to_owned) });
 }
 
 fn is_local(host: &str) -> bool {
@@ -189,7 +210,7 @@ fn candidate(lease: &Lease) -> Option<Instance> {
     };
     Some(Instance {
         node: Some(annotations.get(INSTANCE)?.rsplit_once('/')?.0.to_owned()),
-        address: annotations.get(PAGE).and_then(|url| Address::of_page(url)),
+        address: annotations.get(PAGE).and_then(|url| Address::from_page_url(url)),
         pod: None,
         report: Some(report),
     })
@@ -200,10 +221,10 @@ pub(super) fn referred(responses: &[NodeResponse]) -> Vec<Instance> {
     let mut known: BTreeSet<(&str, Option<u16>)> = responses.iter().map(|it| (it.node(), it.instance.port())).collect();
     let addresses: BTreeSet<&Address> = responses.iter().filter_map(|it| it.instance.address.as_ref()).collect();
     let nodes: BTreeSet<&str> = responses.iter().map(NodeResponse::node).collect();
-    let others = responses.iter().filter_map(|it| it.status.as_ref().ok()).flat_map(|it| &it.status.other_nodes);
+    let others = responses.iter().filter_map(|it| it.status.as_ref().ok()).flat_map(|it| &it.other_nodes);
     let mut new = Vec::new();
     for other in others {
-        let address = other.page.as_deref().and_then(Address::of_page);
+        let address = other.page.as_deref().and_then(Address::from_page_url);
         let is_queried = address.as_ref().map_or(nodes.contains(other.node.as_str()), |it| addresses.contains(it));
         if !is_queried && known.insert((&other.node, address.as_ref().map(Address::port))) {
             new.push(Instance { node: Some(other.node.clone()), address, ..Instance::default() });

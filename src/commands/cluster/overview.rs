@@ -8,11 +8,11 @@ use k8s_openapi::api::coordination::v1::Lease;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::NodeError;
 use super::discovery::Instance;
 use super::pools::{self, Usage};
-use crate::daemon::status::document::{self, Role, Status, VERSION};
-use crate::daemon::status::extras::FailingHook;
-use crate::daemon::status::failover::Document;
+use crate::daemon::status::document::{self, NodeStatus, Role, VERSION};
+use crate::daemon::status::features::FailingHook;
 use crate::daemon::status::timestamps::Utc;
 use crate::ownership::election::candidates::LEASE;
 use crate::settings::listed;
@@ -21,7 +21,7 @@ use crate::settings::options::LEASE_NAME;
 /// A process whose Lease is this old has stopped, so it owns nothing. It allows for the workstation's clock skew.
 const STOPPED_SECONDS: i64 = 300;
 /// How a follower's `why_not` ends after the leader's name.
-const HOLDS: &str = " holds the lease";
+const HOLDS_SUFFIX: &str = " holds the lease";
 
 /// Everything that was read.
 #[derive(Debug, Default)]
@@ -39,13 +39,13 @@ pub(super) struct ClusterData {
 #[derive(Debug)]
 pub(super) struct NodeResponse {
     pub(super) instance: Instance,
-    pub(super) status: Result<Document, String>,
+    pub(super) status: Result<NodeStatus, NodeError>,
 }
 
 impl NodeResponse {
     /// The node's name. Empty if it is unknown.
     pub(super) fn node(&self) -> &str {
-        self.status.as_ref().map_or(self.instance.node.as_deref().unwrap_or_default(), |it| &it.status.node)
+        self.status.as_ref().map_or(self.instance.node.as_deref().unwrap_or_default(), |it| &it.node)
     }
 }
 
@@ -177,7 +177,7 @@ pub(super) struct LastReport {
     pub(super) seconds_ago: i64,
 }
 
-/// What the nodes say about one address, or about one Service without an address.
+/// What the nodes report about one address, or about one Service without an address.
 #[derive(Default)]
 struct Reports<'a> {
     is_control_plane: bool,
@@ -199,7 +199,7 @@ enum Origin {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Key {
+enum RowKey {
     Address(IpAddr),
     Service(String),
 }
@@ -214,7 +214,7 @@ impl Overview {
         let unreachable =
             nodes.iter().filter(|node| !node.reachable).filter(may_run).map(|it| it.node.as_str()).collect();
         let mut vips: Vec<Vip> =
-            reports(cluster).into_iter().map(|(key, all)| all.verdict(&key, &unreachable)).collect();
+            reports(cluster).into_iter().map(|(key, all)| all.into_row(&key, &unreachable)).collect();
         vips.sort_by_key(|vip| !vip.control_plane);
         let taken = cluster.services.iter().flat_map(Service::addresses).collect();
         Self {
@@ -242,13 +242,19 @@ impl Overview {
 fn elections(leases: &[Lease], now: i64) -> Vec<Election> {
     let labels = leases.iter().filter_map(|lease| lease.metadata.labels.as_ref()?.get(LEASE));
     let names: BTreeSet<&str> = labels.map(String::as_str).chain([LEASE_NAME.default]).collect();
-    let election = |lease: &Lease| {
-        let (name, spec) =
-            (lease.metadata.name.clone().filter(|name| names.contains(name.as_str()))?, lease.spec.as_ref()?);
-        let renewed_seconds_ago = spec.renew_time.as_ref().map(|time| (now - time.0.as_second()).max(0));
-        Some(Election { name, holder: spec.holder_identity.clone().filter(|it| !it.is_empty()), renewed_seconds_ago })
-    };
-    leases.iter().filter_map(election).collect()
+    let mut elections = Vec::new();
+    for lease in leases {
+        let Some(name) = &lease.metadata.name else { continue };
+        let Some(spec) = &lease.spec else { continue };
+        if names.contains(name.as_str()) {
+            elections.push(Election {
+                name: name.clone(),
+                holder: spec.holder_identity.clone().filter(|holder| !holder.is_empty()),
+                renewed_seconds_ago: spec.renew_time.as_ref().map(|time| (now - time.0.as_second()).max(0)),
+            });
+        }
+    }
+    elections
 }
 
 fn node(response: &NodeResponse, now: i64) -> Node {
@@ -259,19 +265,19 @@ fn node(response: &NodeResponse, now: i64) -> Node {
         ..Node::default()
     };
     match &response.status {
-        Ok(all @ Document { status, extras, .. }) => {
+        Ok(status) => {
             let peer = |it: &document::Peer| Peer {
                 peer: it.peer.clone(),
                 state: it.state.clone(),
                 last_error: it.last_error.clone(),
             };
-            let is_standby = standby(all);
+            let is_standby = standby(status);
             Node {
                 reachable: true,
-                state: status.fitness.state.clone(),
-                reason: status.fitness.reason.clone(),
+                state: status.health.state.clone(),
+                reason: status.health.reason.clone(),
                 vipcast: Some(status.vipcast.clone()),
-                priority: extras.priority.as_ref().map(|priority| priority.value),
+                priority: status.priority.as_ref().map(|priority| priority.value),
                 vips: status.vips.iter().filter(|vip| vip.is_served() && !is_standby(vip)).count(),
                 peers: status.peers.iter().map(peer).collect(),
                 ..known
@@ -287,7 +293,7 @@ fn node(response: &NodeResponse, now: i64) -> Node {
             });
             Node {
                 state: "unreachable".to_owned(),
-                reason: Some(waiting.unwrap_or_default() + error),
+                reason: Some(waiting.unwrap_or_default() + &error.to_string()),
                 last_report,
                 ..known
             }
@@ -296,43 +302,20 @@ fn node(response: &NodeResponse, now: i64) -> Node {
 }
 
 /// Tests whether a process advertises only standby routes for a VIP. Older releases report that only as their role.
-fn standby(Document { status, extras, .. }: &Document) -> impl Fn(&document::Vip) -> bool {
-    let listed: BTreeSet<&String> = extras.standby.iter().collect();
+fn standby(status: &NodeStatus) -> impl Fn(&document::Vip) -> bool {
+    let listed: BTreeSet<&String> = status.standby.iter().collect();
     let by_role = listed.is_empty() && status.leadership.as_ref().is_some_and(|it| it.role == Role::Standby);
     move |vip| listed.contains(&vip.address) || (by_role && vip.services.is_empty())
 }
 
-fn reports(cluster: &ClusterData) -> BTreeMap<Key, Reports<'_>> {
-    let mut all = BTreeMap::<Key, Reports<'_>>::new();
-    let documents = || cluster.responses.iter().filter_map(|response| response.status.as_ref().ok());
-    for document @ Document { status: Status { node, vips, leadership, .. }, extras, .. } in documents() {
-        let (is_standby, hooks) = (standby(document), extras.hooks.iter().flat_map(|hooks| &hooks.failing));
-        let failing: BTreeMap<_, _> = hooks.filter(|it| it.event == "gain").map(|it| (&it.address, it)).collect();
-        for (vip, address) in vips.iter().filter_map(|vip| Some((vip, vip.address.parse().ok()?))) {
-            let reports = all.entry(Key::Address(address)).or_default();
-            reports.add(node, vip, is_standby(vip), failing.get(&vip.address).copied());
-            // A standby has no reason of its own that would name the leader.
-            let is_of_main = is_standby(vip) && vip.services.is_empty();
-            if let Some(holder) = leadership.as_ref().and_then(|it| it.holder.as_ref()).filter(|_| is_of_main) {
-                reports.reasons.entry((Origin::Bystander, format!("{holder}{HOLDS}"))).or_default().insert(node);
-            }
-        }
+fn reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
+    let mut all = BTreeMap::<RowKey, Reports<'_>>::new();
+    for status in cluster.responses.iter().filter_map(|response| response.status.as_ref().ok()) {
+        add_vip_reports(&mut all, status);
+        add_service_reports(&mut all, status);
     }
-    for Status { node, services, .. } in documents().map(|document| &document.status) {
-        for service in services {
-            let rows = keys(&service.name, service.addresses.iter().filter_map(|text| text.parse().ok()));
-            for text in service.why_not.iter().chain(&service.refused) {
-                // A rejected address gets a row without it, because it may be another Service's.
-                let first = text.split(' ').next().and_then(|arg| arg.parse().ok()).map(Key::Address);
-                let own_row = [Key::Service(service.name.clone())];
-                for key in if first.is_some_and(|key| !rows.contains(&key)) { &own_row[..] } else { &rows } {
-                    let reports = all.entry(key.clone()).or_default();
-                    reports.services.insert(service.name.clone());
-                    reports.reasons.entry((Origin::Service, text.clone())).or_default().insert(node);
-                }
-            }
-        }
-    }
+
+    // A Service that no node mentions still needs a row.
     let known: BTreeSet<String> = all.values().flat_map(|reports| reports.services.iter().cloned()).collect();
     for service in cluster.services.iter().filter(|service| service.is_ours() && !known.contains(&service.name())) {
         for key in keys(&service.name(), service.addresses().into_iter()) {
@@ -342,10 +325,48 @@ fn reports(cluster: &ClusterData) -> BTreeMap<Key, Reports<'_>> {
     all
 }
 
+fn add_vip_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
+    let is_standby = standby(status);
+    let leader = status.leadership.as_ref().and_then(|leadership| leadership.holder.as_ref());
+    let hooks = status.hooks.iter().flat_map(|hooks| &hooks.failing);
+    let failing: BTreeMap<_, _> = hooks.filter(|hook| hook.event == "gain").map(|hook| (&hook.address, hook)).collect();
+
+    for vip in &status.vips {
+        let Ok(address) = vip.address.parse() else { continue };
+        let reports = all.entry(RowKey::Address(address)).or_default();
+        reports.add(&status.node, vip, is_standby(vip), failing.get(&vip.address).copied());
+        // A standby has no reason of its own that would name the leader.
+        if is_standby(vip)
+            && vip.services.is_empty()
+            && let Some(leader) = leader
+        {
+            reports.add_reason(Origin::Bystander, format!("{leader}{HOLDS_SUFFIX}"), &status.node);
+        }
+    }
+}
+
+fn add_service_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
+    for service in &status.services {
+        let address_rows = keys(&service.name, service.addresses.iter().filter_map(|text| text.parse().ok()));
+        let own_row = [RowKey::Service(service.name.clone())];
+        for text in service.why_not.iter().chain(&service.refused) {
+            // A rejected address gets a row without it, because it may be another Service's.
+            let subject = text.split(' ').next().and_then(|first| first.parse().ok()).map(RowKey::Address);
+            let is_rejected = subject.is_some_and(|key| !address_rows.contains(&key));
+            let rows = if is_rejected { own_row.as_slice() } else { address_rows.as_slice() };
+            for key in rows {
+                let reports = all.entry(key.clone()).or_default();
+                reports.services.insert(service.name.clone());
+                reports.add_reason(Origin::Service, text.clone(), &status.node);
+            }
+        }
+    }
+}
+
 /// The rows in which a Service appears.
-fn keys(service: &str, addresses: impl Iterator<Item = IpAddr>) -> Vec<Key> {
-    let keys: Vec<Key> = addresses.map(Key::Address).collect();
-    if keys.is_empty() { vec![Key::Service(service.to_owned())] } else { keys }
+fn keys(service: &str, addresses: impl Iterator<Item = IpAddr>) -> Vec<RowKey> {
+    let keys: Vec<RowKey> = addresses.map(RowKey::Address).collect();
+    if keys.is_empty() { vec![RowKey::Service(service.to_owned())] } else { keys }
 }
 
 impl<'a> Reports<'a> {
@@ -353,7 +374,9 @@ impl<'a> Reports<'a> {
         self.services.extend(vip.services.iter().cloned());
         self.is_control_plane |= vip.services.is_empty() && !vip.why_not.as_deref().is_some_and(is_leftover);
         if is_standby && vip.wanted {
-            self.standby.extend(vip.is_served().then(|| node.to_owned()));
+            if vip.is_served() {
+                self.standby.insert(node.to_owned());
+            }
             return;
         }
         let problem = vip.why_not.clone().or(hook.map(FailingHook::describe));
@@ -363,20 +386,29 @@ impl<'a> Reports<'a> {
         }
         if let Some(text) = problem {
             let origin = if vip.wanted { Origin::Owner } else { Origin::Bystander };
-            self.reasons.entry((origin, text)).or_default().insert(node);
+            self.add_reason(origin, text, node);
         }
     }
 
-    fn verdict(self, key: &Key, unreachable: &BTreeSet<&str>) -> Vip {
+    fn add_reason(&mut self, origin: Origin, text: String, node: &'a str) {
+        self.reasons.entry((origin, text)).or_default().insert(node);
+    }
+
+    fn into_row(self, key: &RowKey, unreachable: &BTreeSet<&str>) -> Vip {
         let Self { is_control_plane: control_plane, services, mut owners, is_up, standby, reasons } = self;
-        let address = if let Key::Address(address) = key { Some(*address) } else { None };
+        let address = if let RowKey::Address(address) = key { Some(*address) } else { None };
         let first = reasons.keys().next().map(|(origin, _)| *origin);
-        let state = match () {
-            () if is_up => VipState::Up,
-            () if !owners.is_empty() => VipState::Degraded,
-            () if address.is_some() && first != Some(Origin::Owner) && !unreachable.is_empty() => VipState::Unknown,
-            () if !standby.is_empty() => VipState::Degraded,
-            () => VipState::Down,
+        let state = if is_up {
+            VipState::Up
+        } else if !owners.is_empty() {
+            VipState::Degraded
+        } else if address.is_some() && first != Some(Origin::Owner) && !unreachable.is_empty() {
+            // No reachable node claims the VIP, so an unreachable one may be serving it.
+            VipState::Unknown
+        } else if !standby.is_empty() {
+            VipState::Degraded
+        } else {
+            VipState::Down
         };
         if state == VipState::Unknown {
             let named = reasons.keys().filter_map(|(_, text)| named_owner(text));
@@ -397,7 +429,7 @@ impl<'a> Reports<'a> {
 
 /// The node that another node's `why_not` names as the owner.
 fn named_owner(text: &str) -> Option<&str> {
-    text.strip_suffix(HOLDS).or(text.strip_prefix("assigned to "))
+    text.strip_suffix(HOLDS_SUFFIX).or(text.strip_prefix("assigned to "))
 }
 
 /// Whether a `why_not` describes an address that is still bound although nothing requests it.

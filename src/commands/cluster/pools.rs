@@ -23,7 +23,8 @@ pub(super) struct Usage {
 
 /// The usage of each pool in a ConfigMap's `data`.
 pub(super) fn usage(config_map: &str, data: &BTreeMap<String, String>, taken: &BTreeSet<IpAddr>) -> Vec<Usage> {
-    let (pool, mut all) = (Pool::new(data.clone()), Vec::new());
+    let pool = Pool::new(data.clone());
+    let mut all = Vec::new();
     for (key, text) in data.iter().filter(|(key, _)| key.starts_with("cidr-") || key.starts_with("range-")) {
         let row = |family, size, used, error| Usage {
             config_map: config_map.to_owned(),
@@ -34,7 +35,7 @@ pub(super) fn usage(config_map: &str, data: &BTreeMap<String, String>, taken: &B
             error,
         };
         match pool.parse(text).map(merged) {
-            Err(word) => all.push(row(None, 0, 0, Some(format!("{word:?} is not a valid range")))),
+            Err(item) => all.push(row(None, 0, 0, Some(format!("{item:?} is not a valid range")))),
             Ok(ranges) if matches!(ranges[..], [(_, last)] if last.is_unspecified()) => {
                 all.push(row(Some("DHCP"), 0, 0, None))
             }
@@ -56,7 +57,9 @@ fn merged(mut all: Vec<Range>) -> Vec<Range> {
     all.sort_unstable();
     all.dedup_by(|(first, last), (_, end)| {
         let overlaps = first <= end;
-        *end = if overlaps { *last.max(end) } else { *end };
+        if overlaps {
+            *end = *last.max(end);
+        }
         overlaps
     });
     all

@@ -8,31 +8,35 @@ use crate::daemon::status::document::{Since, state_label};
 use crate::daemon::status::table::{Text, age};
 
 /// The number of names in a cell, and of reasons for a VIP. The JSON document has all of them.
-const SHOWN: usize = 3;
+const MAX_SHOWN: usize = 3;
 /// Larger numbers are rounded.
 const MAX_EXACT: u128 = 99_999_999;
 
 pub(crate) fn render(Overview { time, leases, vips, nodes, pools, warnings, .. }: &Overview) -> String {
     let mut text = Text::default();
-    let (up, reachable) = (vips.iter().filter(|it| it.state == VipState::Up), nodes.iter().filter(|it| it.reachable));
-    let (up, reachable) = (up.count(), reachable.count());
+    let up = vips.iter().filter(|vip| vip.state == VipState::Up).count();
+    let reachable = nodes.iter().filter(|node| node.reachable).count();
     text.line(
         "",
         &format!("{up} of {} VIPs up, {reachable} of {} instances reachable, {time}", vips.len(), nodes.len()),
     );
-    leases.iter().for_each(|lease| text.field("lease", &election(lease)));
-    warnings.iter().for_each(|warning| text.field("warning", warning));
+    for lease in leases {
+        text.field("lease", &election(lease));
+    }
+    for warning in warnings {
+        text.field("warning", warning);
+    }
     text.blank();
     text.rows(&["VIP", "FOR", "STATE", "OWNER"], vips.iter().map(vip_row));
-    vips.iter().flat_map(vip_remarks).for_each(|line| text.line("  ", &line));
+    text.remarks(vips.iter().flat_map(vip_remarks));
     text.blank();
     text.rows(&["NODE", "ADDRESS", "HEALTH", "VERSION", "PRIORITY", "VIPS", "BGP"], nodes.iter().map(node_row));
-    nodes.iter().flat_map(node_remarks).for_each(|line| text.line("  ", &line));
+    text.remarks(nodes.iter().flat_map(node_remarks));
     if !pools.is_empty() {
         text.blank();
         text.rows(&["POOL", "CONFIGMAP", "FAMILY", "USED", "FREE"], pools.iter().map(pool_row));
         let errors = pools.iter().filter_map(|pool| Some(format!("{}: {}", pool.key, pool.error.as_ref()?)));
-        errors.for_each(|line| text.line("  ", &line));
+        text.remarks(errors);
     }
     text.0
 }
@@ -51,11 +55,11 @@ fn election(Election { name, holder, renewed_seconds_ago }: &Election) -> String
 
 /// The first names, or `none`.
 fn names(all: &BTreeSet<String>, none: &str) -> String {
-    let first = all.iter().take(SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
+    let first = all.iter().take(MAX_SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
     match all.len() {
         0 => none.to_owned(),
-        1..=SHOWN => first,
-        count => format!("{first} and {} more", count - SHOWN),
+        1..=MAX_SHOWN => first,
+        count => format!("{first} and {} more", count - MAX_SHOWN),
     }
 }
 
@@ -80,11 +84,15 @@ fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }:
 
 fn vip_remarks(Vip { address, services, reasons, .. }: &Vip) -> Vec<String> {
     let name = address.map_or_else(|| names(services, ""), |address| address.to_string());
-    let shown = reasons.iter().take(SHOWN).map(|reason| match names(&reason.nodes, "") {
+    let shown = reasons.iter().take(MAX_SHOWN).map(|reason| match names(&reason.nodes, "") {
         nodes if nodes.is_empty() => format!("{name}: {}", reason.text),
         nodes => format!("{name}: {} (from {nodes})", reason.text),
     });
-    shown.chain((reasons.len() > SHOWN).then(|| format!("{name}: use --json for more reasons"))).collect()
+    let mut remarks: Vec<String> = shown.collect();
+    if reasons.len() > MAX_SHOWN {
+        remarks.push(format!("{name}: use --json for more reasons"));
+    }
+    remarks
 }
 
 fn node_row(node: &Node) -> Vec<String> {

@@ -1,7 +1,6 @@
 use serde_json::{Value, from_value, json};
 
 use super::*;
-use crate::daemon::status::document::Status;
 
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 
@@ -29,8 +28,8 @@ fn vip(address: &str, services: &[&str], wanted: bool, why_not: Option<&str>) ->
 
 /// A healthy node whose status has these fields.
 fn reachable(node: &str, fields: Value) -> NodeResponse {
-    let mut status = Status { node: node.to_owned(), vipcast: "0.1.0".to_owned(), ..Status::default() };
-    status.fitness.state = "fit".to_owned();
+    let mut status = NodeStatus { node: node.to_owned(), vipcast: "0.1.0".to_owned(), ..NodeStatus::default() };
+    status.health.state = "fit".to_owned();
     let mut document = serde_json::to_value(status).unwrap();
     document.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
     let instance = Instance::at(Address::parse(node).unwrap());
@@ -40,7 +39,13 @@ fn reachable(node: &str, fields: Value) -> NodeResponse {
 /// A node that wrote its Lease `age` seconds ago.
 fn unreachable(node: &str, age: i64) -> NodeResponse {
     let instance = discovery::instances(&[candidate("lock", node, "http://10.0.0.3:2112/", age)], &[], "ns").remove(0);
-    NodeResponse { instance, status: Err("10.0.0.3:2112: timed out after 5 s".to_owned()) }
+    NodeResponse {
+        instance,
+        status: Err(NodeError::Direct {
+            address: Address::parse("10.0.0.3").unwrap(),
+            source: api::Error::Timeout(Duration::from_secs(5)),
+        }),
+    }
 }
 
 /// The state and the owners of the only VIP.
@@ -109,7 +114,7 @@ fn a_vip_is_up_only_if_an_owner_confirms_it() {
     assert_eq!(verdict(vec![unreachable("n1", 1), follower()]), json!(["unknown", ["n1"], named]));
     assert_eq!(verdict(vec![unreachable("n1", 9000), follower()]), json!(["down", [], named]));
     assert_eq!(verdict(vec![standby()]), json!(["degraded", [], "no reachable node owns it"]));
-    let hooks = crate::daemon::status::extras::tests::example().hooks;
+    let hooks = crate::daemon::status::features::tests::example().hooks;
     let failing = reachable("n1", json!({"vips": [vip("10.0.0.9", &[], true, None)], "hooks": hooks}));
     let reason = "gain hook for 10.0.0.9 failed (attempt 2, retrying): HTTP 423 Locked";
     assert_eq!(verdict(vec![failing, follower()]), json!(["degraded", ["n1"], reason]));
@@ -184,9 +189,15 @@ cidr-global  a/pool     IPv6    0     1.8e19
 async fn the_proxy_is_used_only_if_the_direct_request_fails_or_is_slow() {
     use std::future::{pending, ready};
 
-    let failed = |text: &str| ready(Err::<u8, _>(text.to_owned()));
-    assert_eq!(hedged(ready(Ok(1)), async { panic!("the proxy was used") }).await, Ok(1));
+    let failed = |text: &'static str| ready(Err::<u8, _>(text));
+    assert_eq!(hedged(ready(Ok::<_, &str>(1)), async { panic!("the proxy was used") }).await, Ok(1));
     assert_eq!(hedged(failed("a"), ready(Ok(2))).await, Ok(2));
-    assert_eq!(hedged(pending(), ready(Ok(2))).await, Ok(2));
-    assert_eq!(hedged(failed("a"), failed("b")).await, Err("a; b".to_owned()));
+    assert_eq!(hedged(pending(), ready(Ok::<_, &str>(2))).await, Ok(2));
+    assert_eq!(hedged(failed("a"), failed("b")).await, Err(("a", "b")));
+    let both = NodeError::Both {
+        direct: Box::new(NodeError::NoAddress),
+        proxied: Box::new(NodeError::Proxy(api::Error::NotFound)),
+    };
+    let expected = "no status address is known; see --prometheusHTTPServer; through the API server: not found";
+    assert_eq!(both.to_string(), expected);
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::host::is_root;
-use super::{Check, Verdict, permissions, service_features, store};
+use super::{Check, LeaseState, Verdict, permissions, service_features, store};
 use crate::integrations::kube::{Asker, Endpoint, Settings, Trouble, Validity, Vips, endpoints_now, validity};
 use crate::ownership::health::monitor;
 use crate::ownership::health::vip_port::{Reachability, VipPort, loopback_only};
@@ -16,19 +16,30 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// A certificate that expires within this time causes a warning.
 const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Runs the checks. Also returns whether the control-plane lease has a holder, if known.
-pub(super) async fn run_checks(config: &Config) -> (Vec<Check>, Option<bool>) {
+pub(super) struct ApiChecks {
+    pub(super) checks: Vec<Check>,
+    /// The state of the control-plane lease.
+    pub(super) lease_state: LeaseState,
+}
+
+pub(super) async fn run_checks(config: &Config) -> ApiChecks {
     let mut checks: Vec<Check> = health(config).await.into_iter().collect();
     match &config.register {
         Register::Kubernetes => {}
         Register::Etcd(members) => checks.extend(store::etcd(config, members, &vips(config)).await),
         Register::Members(members) => checks.push(store::members(members).await),
     }
+    let mut lease_state = LeaseState::Unknown;
+    if config.needs_kubernetes() || config.provider.is_some() || config.depends_on_labels {
+        lease_state = check_kubernetes(config, &mut checks).await;
+    }
+    ApiChecks { checks, lease_state }
+}
+
+/// Adds the checks that use the Kubernetes API, and returns the state of the control-plane lease.
+async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseState {
     let election = config.lease_in_kubernetes();
     let namespace = election.map(|lease| lease.namespace.clone());
-    if !config.needs_kubernetes() && config.provider.is_none() && !config.depends_on_labels {
-        return (checks, None);
-    }
     let settings = Settings {
         kubeconfig: config.kubeconfig.clone(),
         api_port: config.api_port,
@@ -40,7 +51,7 @@ pub(super) async fn run_checks(config: &Config) -> (Vec<Check>, Option<bool>) {
     let endpoints = match endpoints_now(settings).await {
         Ok(endpoints) => endpoints,
         // The credentials check has already reported the error.
-        Err(_) => return (checks, None),
+        Err(_) => return LeaseState::Unknown,
     };
     let Some(endpoint) = ready(&endpoints).await else {
         let names: Vec<&str> = endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
@@ -49,18 +60,27 @@ pub(super) async fn run_checks(config: &Config) -> (Vec<Check>, Option<bool>) {
             Check::warning("API servers", text)
                 .remedy("vipcast will wait for an API server; permissions were not checked"),
         );
-        return (checks, None);
+        return LeaseState::Unknown;
     };
     checks.push(Check::good("API servers", format!("{} is reachable", endpoint.name)));
     checks.extend(permissions::account(config, endpoint).await);
-    let of_services = config.services.as_ref().filter(|services| services.election != Election::Each);
-    let of_services =
-        of_services.and_then(|services| services.lease.as_ref()).filter(|_| config.register == Register::Kubernetes);
-    let mut is_held = None;
-    for lease in election.into_iter().chain(of_services) {
-        let (check, is_this) = store::lease(lease, &config.node_name, endpoint).await;
+    let mut lease_state = LeaseState::Unknown;
+    if let Some(lease) = election {
+        let (check, state) = store::lease(lease, &config.node_name, endpoint).await;
         checks.push(check);
-        is_held = is_held.or(is_this.filter(|_| Some(lease) == election));
+        lease_state = state;
+    }
+    if let Some(services) = &config.services
+        && services.election != Election::Each
+        && config.register == Register::Kubernetes
+        && let Some(lease) = &services.lease
+    {
+        let (check, state) = store::lease(lease, &config.node_name, endpoint).await;
+        checks.push(check);
+        // Services may share the control-plane lease.
+        if lease_state == LeaseState::Unknown && Some(lease) == election {
+            lease_state = state;
+        }
     }
     if let Some(name) = config.services.as_ref().and_then(|services| services.pool.as_ref()) {
         checks.push(permissions::pool(config, name, endpoint).await);
@@ -68,7 +88,7 @@ pub(super) async fn run_checks(config: &Config) -> (Vec<Check>, Option<bool>) {
     if let Some(services) = &config.services {
         checks.extend(service_features::run_checks(services, endpoint).await);
     }
-    (checks, is_held)
+    lease_state
 }
 
 fn vips(config: &Config) -> Vips {
@@ -86,10 +106,12 @@ async fn health(config: &Config) -> Option<Check> {
         Ok(Err(Trouble::Fault(why))) => {
             // Missing credentials may still appear, but invalid ones must be fixed.
             let is_awaited = config.election.is_some() && validity(&config.kubeconfig).is_err();
-            let verdict = match is_root() {
-                false => Verdict::Unknown,
-                true if is_awaited => Verdict::Warning,
-                true => Verdict::Wrong,
+            let verdict = if !is_root() {
+                Verdict::Unknown
+            } else if is_awaited {
+                Verdict::Warning
+            } else {
+                Verdict::Wrong
             };
             Check::new(name, verdict, format!("{url}: {why}"))
         }
@@ -120,7 +142,8 @@ async fn vip_port(config: &Config, name: &'static str, url: &str) -> Check {
 
 /// Checks the kubeconfig and the validity period of its client certificate.
 fn credentials(config: &Config) -> Check {
-    let (name, subject) = ("credentials", format!("the client certificate of {}", config.kubeconfig.display()));
+    let name = "credentials";
+    let subject = format!("the client certificate of {}", config.kubeconfig.display());
     match validity(&config.kubeconfig) {
         Err(error) if !is_root() => Check::unknown(name, format!("failed to {error}")),
         Err(error) => Check::warning(name, format!("failed to {error}")).remedy(

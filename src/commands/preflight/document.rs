@@ -54,7 +54,9 @@ impl PreflightReport {
 
     fn summary(&self) -> String {
         let count = |verdict: Verdict| self.checks.iter().filter(|check| check.verdict == verdict).count();
-        let (wrong, warnings, unknown) = (count(Verdict::Wrong), count(Verdict::Warning), count(Verdict::Unknown));
+        let wrong = count(Verdict::Wrong);
+        let warnings = count(Verdict::Warning);
+        let unknown = count(Verdict::Unknown);
         let outcome = match self.exit_code() {
             0 => "preflight passed",
             1 => "preflight failed",

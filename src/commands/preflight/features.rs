@@ -18,12 +18,15 @@ impl PreflightReport {
         // The HTTP client needs a runtime, although it sends nothing.
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         let _context = runtime.as_ref().map(tokio::runtime::Runtime::enter);
-        for (event, hook) in Event::ALL.into_iter().filter_map(|event| Some((event, event.hook(all)?))) {
+        for event in Event::ALL {
+            let Some(hook) = event.hook(all) else { continue };
             let name = format!("{} hook", event.name());
-            self.checks.push(match if offline { Ok(()) } else { hooks::inspect(all, hook) } {
+            let result = if offline { Ok(()) } else { hooks::inspect(all, hook) };
+            let check = match result {
                 Ok(()) => Check::good(name, format!("{hook} (not run)")),
-                Err(reason) => Check::wrong(name, reason),
-            });
+                Err(error) => Check::wrong(name, error.to_string()),
+            };
+            self.checks.push(check);
         }
         self
     }

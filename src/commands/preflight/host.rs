@@ -5,13 +5,14 @@ use std::fs;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 
 use super::{Check, Verdict};
 use crate::daemon::control::location;
 use crate::settings::{Capability, Config};
 
 /// The first kernel version that supports address marks (IFA_PROTO).
-const MARKS: (u32, u32) = (5, 18);
+const ADDRESS_MARKS_SINCE: (u32, u32) = (5, 18);
 
 pub(super) fn run_checks(config: &Config) -> Vec<Check> {
     let status = status();
@@ -24,15 +25,22 @@ pub(super) fn run_checks(config: &Config) -> Vec<Check> {
     checks.extend([capabilities(config, &status, is_root), kernel()]);
     checks.extend(config.interface.as_deref().map(interface));
     // A load balancer on the VIPs listens on an ephemeral port.
-    checks.extend(config.balancers.iter().filter(|one| !one.at_vips).map(|one| balancer_port(one.port)));
-    checks.extend(config.control_socket.as_deref().map(|path| match UnixStream::connect(location::find(path)) {
-        Ok(_) => Check::warning(
-            "control socket",
-            format!("vipcast is already running on this node ({}), which affects these results", path.display()),
-        ),
-        Err(_) => Check::good("control socket", format!("{} is not in use", path.display())),
-    }));
+    checks.extend(
+        config.balancers.iter().filter(|balancer| !balancer.at_vips).map(|balancer| balancer_port(balancer.port)),
+    );
+    checks.extend(config.control_socket.as_deref().map(control_socket));
     checks
+}
+
+fn control_socket(path: &Path) -> Check {
+    let name = "control socket";
+    if UnixStream::connect(location::find(path)).is_err() {
+        return Check::good(name, format!("{} is not in use", path.display()));
+    }
+    Check::warning(
+        name,
+        format!("vipcast is already running on this node ({}), which affects these results", path.display()),
+    )
 }
 
 /// Whether the effective user is root.
@@ -49,15 +57,19 @@ fn capabilities(config: &Config, status: &str, is_root: bool) -> Check {
     let Some(held) = effective(status) else {
         return Check::unknown(name, "failed to read the capabilities from /proc/self/status");
     };
-    let (held, missing): (Vec<_>, Vec<_>) = config.capabilities().into_iter().partition(|one| held >> one.bit & 1 == 1);
+    let (held, missing): (Vec<_>, Vec<_>) =
+        config.capabilities().into_iter().partition(|capability| held >> capability.bit & 1 == 1);
     if missing.is_empty() {
         return Check::good(name, names(&held));
     }
-    let list: Vec<String> = missing.iter().map(|one| format!("{} ({})", one.name, one.purpose)).collect();
-    let verdict = match missing.iter().any(|one| one.is_vital) {
-        _ if !is_root => Verdict::Unknown,
-        true => Verdict::Wrong,
-        false => Verdict::Warning,
+    let list: Vec<String> =
+        missing.iter().map(|capability| format!("{} ({})", capability.name, capability.purpose)).collect();
+    let verdict = if !is_root {
+        Verdict::Unknown
+    } else if missing.iter().any(|capability| capability.is_vital) {
+        Verdict::Wrong
+    } else {
+        Verdict::Warning
     };
     Check::new(name, verdict, format!("this process lacks {}", list.join(", ")))
         .remedy(format!("set capabilities.add: [{}] in the container's securityContext", names(&missing)))
@@ -65,7 +77,7 @@ fn capabilities(config: &Config, status: &str, is_root: bool) -> Check {
 
 /// Joins the names without duplicates.
 fn names(capabilities: &[Capability]) -> String {
-    let names: BTreeSet<&str> = capabilities.iter().map(|one| one.name).collect();
+    let names: BTreeSet<&str> = capabilities.iter().map(|capability| capability.name).collect();
     names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
@@ -85,7 +97,7 @@ fn kernel() -> Check {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let release = release.trim();
     match version(release) {
-        Some(version) if version >= MARKS => Check::good("kernel", release),
+        Some(version) if version >= ADDRESS_MARKS_SINCE => Check::good("kernel", release),
         Some(_) => Check::warning("kernel", format!("Linux {release} cannot mark vipcast's addresses")).remedy(
             "upgrade to Linux 5.18 or later; older kernels keep a VIP that was removed from the configuration \
                  after a crash",

@@ -6,8 +6,9 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Check, Verdict};
+use super::{Check, LeaseState, Verdict};
 use crate::announcer::backends;
+use crate::base::publish;
 use crate::host::net::lan::name_of;
 use crate::host::net::{Lan, LinkWatch, Mac};
 use crate::settings::Config;
@@ -15,8 +16,23 @@ use crate::settings::Config;
 /// How long to wait for replies to address probes.
 const TIMEOUT: Duration = Duration::from_millis(200);
 
-/// `is_held` is whether the lease has a holder, if known. A holder is expected to answer for the VIPs.
-pub(super) async fn run_checks(config: &Config, is_held: Option<bool>) -> Vec<Check> {
+/// Why the VIPs could not be probed.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error("{0} is not an Ethernet interface")]
+    NotEthernet(String),
+    #[error(transparent)]
+    Host(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl ProbeError {
+    fn host(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Host(error.into())
+    }
+}
+
+/// The holder of the lease, if there is one, is expected to answer for the VIPs.
+pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check> {
     if config.arp.is_none() {
         return Vec::new();
     }
@@ -28,52 +44,58 @@ pub(super) async fn run_checks(config: &Config, is_held: Option<bool>) -> Vec<Ch
         return vec![Check::wrong("LAN", text).remedy("set --interface (vip_interface)")];
     }
     let mut checks = kernel(interface);
-    let here = addresses.all().await.unwrap_or_default();
-    checks.extend(holders(config, interface, &here, is_held).await);
+    let local = addresses.all().await.unwrap_or_default();
+    checks.extend(conflicts(config, interface, &local, lease).await);
     checks
 }
 
-/// Checks the interface's sysctls. The kernel uses the greater of the per-interface and `all` values.
+/// Checks the interface's sysctls.
 fn kernel(interface: &str) -> Vec<Check> {
-    let value = |name: &str| {
-        let of = |which: &str| {
-            let text = fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{which}/{name}")).unwrap_or_default();
-            text.trim().parse::<u32>().unwrap_or_default()
-        };
-        of("all").max(of(interface))
-    };
+    let value = |name| sysctl(interface, name);
     let mut checks = Vec::new();
-    let mut set = |verdict, finding: &str, to: &[(&str, u32)]| {
-        // sysctl keys use a slash for a dot in an interface name, such as a VLAN's.
-        let path = interface.replace('.', "/");
-        let both = |(name, to): &(&str, u32)| ["all", &path].map(|which| format!("net.ipv4.conf.{which}.{name}={to}"));
-        let all: Vec<String> = to.iter().flat_map(both).collect();
-        let names: Vec<&str> = to.iter().map(|(name, _)| *name).collect();
-        let check = Check::new(format!("{} of {interface}", names.join(" and ")), verdict, finding);
-        checks.push(
-            check
-                .remedy(format!("set {}, and persist it in /etc/sysctl.d", all.join(" and ")))
-                .command(format!("sysctl -w {}", all.join(" "))),
-        );
-    };
     if value("arp_ignore") > 1 {
-        set(Verdict::Wrong, "the kernel would not answer ARP for a virtual IP", &[("arp_ignore", 1)]);
+        let text = "the kernel would not answer ARP for a virtual IP";
+        checks.push(sysctl_check(interface, Verdict::Wrong, text, &[("arp_ignore", 1)]));
     }
     let is_strict = value("arp_ignore") > 0 && value("arp_announce") > 1;
     if !is_strict && Path::new("/sys/class/net/kube-ipvs0").exists() {
         let text = "kube-proxy binds all Service addresses to kube-ipvs0, so every node answers ARP for them: set \
              strictARP: true in kube-proxy's configuration, or";
-        set(Verdict::Wrong, text, &[("arp_ignore", 1), ("arp_announce", 2)]);
+        checks.push(sysctl_check(interface, Verdict::Wrong, text, &[("arp_ignore", 1), ("arp_announce", 2)]));
     }
     if value("rp_filter") == 1 && !is_default(interface) {
         let text = "reverse path filtering drops routed traffic from this LAN, because the return route uses another \
              interface (not with --symmetricReturnPath)";
-        set(Verdict::Warning, text, &[("rp_filter", 2)]);
+        checks.push(sysctl_check(interface, Verdict::Warning, text, &[("rp_filter", 2)]));
     }
     if checks.is_empty() {
         checks.push(Check::good(format!("ARP on {interface}"), "the kernel answers for VIPs on this interface"));
     }
     checks
+}
+
+/// The effective value of a sysctl. The kernel uses the greater of the per-interface and `all` values.
+fn sysctl(interface: &str, name: &str) -> u32 {
+    let read = |scope: &str| {
+        let text = fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{scope}/{name}")).unwrap_or_default();
+        text.trim().parse::<u32>().unwrap_or_default()
+    };
+    read("all").max(read(interface))
+}
+
+/// A finding whose remedy is to set these sysctls.
+fn sysctl_check(interface: &str, verdict: Verdict, finding: &str, values: &[(&str, u32)]) -> Check {
+    // sysctl keys use a slash for a dot in an interface name, such as a VLAN's.
+    let path = interface.replace('.', "/");
+    let mut assignments = Vec::new();
+    for (name, value) in values {
+        assignments.push(format!("net.ipv4.conf.all.{name}={value}"));
+        assignments.push(format!("net.ipv4.conf.{path}.{name}={value}"));
+    }
+    let names: Vec<&str> = values.iter().map(|(name, _)| *name).collect();
+    Check::new(format!("{} of {interface}", names.join(" and ")), verdict, finding)
+        .remedy(format!("set {}, and persist it in /etc/sysctl.d", assignments.join(" and ")))
+        .command(format!("sysctl -w {}", assignments.join(" ")))
 }
 
 /// Whether an IPv4 default route uses this interface, or none exists.
@@ -85,21 +107,21 @@ fn is_default(interface: &str) -> bool {
 }
 
 /// Probes each VIP for address conflicts.
-async fn holders(config: &Config, interface: &str, here: &BTreeSet<IpAddr>, is_held: Option<bool>) -> Vec<Check> {
+async fn conflicts(config: &Config, interface: &str, local: &BTreeSet<IpAddr>, lease: LeaseState) -> Vec<Check> {
     let name = |vip: &IpAddr| format!("{vip} in the LAN");
     let addresses = config.vip_addresses();
-    let found = match ask(interface, &addresses).await {
+    let found = match probe(interface, &addresses).await {
         Ok(found) => found,
-        Err(why) => return vec![Check::unknown("LAN", format!("failed to probe: {why}"))],
+        Err(error) => return vec![Check::unknown("LAN", format!("failed to probe: {error}"))],
     };
     let check = |vip: &IpAddr| match found.get(vip).map(Vec::as_slice) {
         None | Some([]) => Check::good(name(vip), "no address conflict"),
-        Some([mac]) if here.contains(vip) => Check::wrong(
+        Some([mac]) if local.contains(vip) => Check::wrong(
             name(vip),
             format!("address conflict: bound on this node, and {} also answers for it", name_of(*mac, *vip)),
         )
         .remedy("remove the address from that host, unless a handover is in progress"),
-        Some([mac]) if is_held == Some(false) => {
+        Some([mac]) if lease == LeaseState::Vacant => {
             Check::warning(name(vip), format!("{} answers for it, and no node holds the lease", name_of(*mac, *vip)))
                 .remedy("choose another address, remove it from that host, or set --arpTakeAddress")
         }
@@ -117,12 +139,17 @@ async fn holders(config: &Config, interface: &str, here: &BTreeSet<IpAddr>, is_h
     addresses.iter().map(check).collect()
 }
 
-async fn ask(interface: &str, addresses: &[IpAddr]) -> Result<BTreeMap<IpAddr, Vec<Mac>>, String> {
-    let (_watch, links) = LinkWatch::new().await.map_err(|error| error.to_string())?;
-    let link = links.borrow().iter().find(|(_, link)| link.name == interface).map(|(index, link)| (*index, link.mac));
-    let Some((index, Some(mac))) = link else { return Err(format!("{interface} is not an Ethernet interface")) };
-    let lan = Lan::open(interface, index, mac).map_err(|error| error.to_string())?;
-    lan.listen_for(addresses).map_err(|error| error.to_string())?;
-    addresses.iter().try_for_each(|address| lan.ask(*address)).map_err(|error| error.to_string())?;
+/// The hosts that answer for each address.
+async fn probe(interface: &str, addresses: &[IpAddr]) -> Result<BTreeMap<IpAddr, Vec<Mac>>, ProbeError> {
+    let (_watch, links) = LinkWatch::new().await.map_err(ProbeError::host)?;
+    let links = publish::get(&links);
+    let link = links.iter().find(|(_, link)| link.name == interface).map(|(index, link)| (*index, link.mac));
+    let Some((index, Some(mac))) = link else { return Err(ProbeError::NotEthernet(interface.to_owned())) };
+
+    let lan = Lan::open(interface, index, mac).map_err(ProbeError::host)?;
+    lan.listen_for(addresses).map_err(ProbeError::host)?;
+    for address in addresses {
+        lan.ask(*address).map_err(ProbeError::host)?;
+    }
     Ok(lan.heard_within(TIMEOUT).await)
 }

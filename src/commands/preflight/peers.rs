@@ -16,7 +16,7 @@ use crate::settings::{Config, Connect};
 /// How long a router may take to answer a SYN.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// How long GoBGP rejects connections after an aborted one, such as that of a previous check.
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_HOLD_TIME: Duration = Duration::from_secs(5);
 
 pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
     if !config.bgp.is_on {
@@ -53,15 +53,16 @@ enum Reachability {
 /// Unreachable peers are only a warning if another peer is usable, because all racks may share one peer list.
 fn downgrade_unreachable(peers: Vec<PeerCheck>) -> Vec<Check> {
     let has_usable = peers.iter().any(|peer| peer.reachability == Reachability::Usable);
-    let judged = |PeerCheck { mut check, reachability }| {
+    let mut checks = Vec::new();
+    for PeerCheck { mut check, reachability } in peers {
         if has_usable && reachability == Reachability::Unreachable {
             let remedy = check.remedy.map(|remedy| format!("; otherwise {remedy}")).unwrap_or_default();
             check.remedy = Some(format!("ignore this if the router serves another rack{remedy}"));
             check.verdict = Verdict::Warning;
         }
-        check
-    };
-    peers.into_iter().map(judged).collect()
+        checks.push(check);
+    }
+    checks
 }
 
 async fn identity(config: &Config) -> Check {
@@ -98,7 +99,7 @@ async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> P
     if peer.host.address().is_none() {
         return unknown("unnumbered peer, discovered at run time");
     }
-    let end = now() + IDLE;
+    let deadline = now() + IDLE_HOLD_TIME;
     let reached = loop {
         match connected_speaker(peer, speaker) {
             Ok(Some(other)) => {
@@ -111,7 +112,7 @@ async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> P
             return unknown("passive peer, which connects once vipcast is running");
         }
         match reach(peer, speaker, TIMEOUT).await {
-            Ok(Reach::Closes) if now() < end => sleep(Duration::from_secs(1)).await,
+            Ok(Reach::Closes) if now() < deadline => sleep(Duration::from_secs(1)).await,
             reached => break reached,
         }
     };

@@ -30,7 +30,7 @@ const ELECT: &[&str] = &["get", "list", "watch", "create", "update"];
 
 /// The permissions that one feature needs on one resource.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Need<'a> {
+struct Requirement<'a> {
     resource: Resource,
     /// The resource that vipcast falls back to.
     alternative: Option<Resource>,
@@ -42,8 +42,8 @@ struct Need<'a> {
     verdict: Verdict,
 }
 
-impl<'a> Need<'a> {
-    /// A need of a feature that the configuration enables.
+impl<'a> Requirement<'a> {
+    /// A requirement of a feature that the configuration enables.
     const fn new(resource: Resource, verbs: &'static [&str], namespace: Option<&'a str>, impact: &'static str) -> Self {
         Self { resource, alternative: None, verbs, namespace, impact, verdict: Verdict::Wrong }
     }
@@ -52,10 +52,13 @@ impl<'a> Need<'a> {
     async fn missing(&self, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
         let denied = self.denied(self.resource, endpoint).await?;
         // The daemon falls back only if the list is denied.
-        match self.alternative.filter(|_| denied.contains(&"list")) {
-            Some(alternative) if self.denied(alternative, endpoint).await?.is_empty() => Ok(Vec::new()),
-            Some(_) | None => Ok(denied),
+        if denied.contains(&"list")
+            && let Some(alternative) = self.alternative
+            && self.denied(alternative, endpoint).await?.is_empty()
+        {
+            return Ok(Vec::new());
         }
+        Ok(denied)
     }
 
     async fn denied(&self, (group, resource): Resource, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
@@ -70,51 +73,62 @@ impl<'a> Need<'a> {
     }
 }
 
-fn needs(config: &Config) -> Vec<Need<'_>> {
-    let mut needs = config.services.as_ref().map(service_needs).unwrap_or_default();
+fn requirements(config: &Config) -> Vec<Requirement<'_>> {
+    let mut requirements = config.services.as_ref().map(service_requirements).unwrap_or_default();
     let mut elections = BTreeSet::from_iter(config.lease_in_kubernetes().map(|lease| Some(lease.namespace.as_str())));
-    if let Some(services) = config.services.as_ref().filter(|_| config.register == Register::Kubernetes)
+    if let Some(services) = &config.services
+        && config.register == Register::Kubernetes
         && let Some(lease) = &services.lease
     {
         elections.insert(Some(lease.namespace.as_str()));
         // A per-Service Lease is in the namespace of its Service.
-        elections.extend(services.has_own_leases().then_some(services.namespace.as_deref()));
+        if services.has_own_leases() {
+            elections.insert(services.namespace.as_deref());
+        }
     }
-    needs.extend(elections.into_iter().map(|namespace| Need::new(LEASES, ELECT, namespace, "leader election fails")));
+    requirements.extend(
+        elections.into_iter().map(|namespace| Requirement::new(LEASES, ELECT, namespace, "leader election fails")),
+    );
     if config.lease_in_kubernetes().is_some() {
-        let need = Need::new(SLICES, &["list"], Some("default"), "other API servers are not discovered");
-        needs.push(Need { alternative: Some(ENDPOINTS), verdict: Verdict::Warning, ..need });
+        let requirement = Requirement::new(SLICES, &["list"], Some("default"), "other API servers are not discovered");
+        requirements.push(Requirement { alternative: Some(ENDPOINTS), verdict: Verdict::Warning, ..requirement });
     }
     if config.depends_on_labels || matches!(config.provider, Some(ProviderConfig::Annotations { .. })) {
-        needs.push(Need::new(NODES, READ, None, "node labels and annotations cannot be read"));
+        requirements.push(Requirement::new(NODES, READ, None, "node labels and annotations cannot be read"));
     } else if config.drain_on_cordon {
-        needs.push(Need::new(NODES, READ, None, "--drainOnCordon has no effect"));
+        requirements.push(Requirement::new(NODES, READ, None, "--drainOnCordon has no effect"));
     } else if config.services.is_some() {
         // Only a note, because a namespaced Role is a supported setup and cannot grant this.
-        needs.push(Need { verdict: Verdict::Good, ..Need::new(NODES, READ, None, WITHOUT_ADDRESSES) });
+        requirements
+            .push(Requirement { verdict: Verdict::Good, ..Requirement::new(NODES, READ, None, WITHOUT_ADDRESSES) });
     }
     if config.labels_node {
-        needs.push(Need::new(NODES, &["get", "patch"], None, "--enableNodeLabeling has no effect"));
+        requirements.push(Requirement::new(NODES, &["get", "patch"], None, "--enableNodeLabeling has no effect"));
     }
-    needs
+    requirements
 }
 
-/// The needs of Services, except for Leases and the [`pool`]. Events are optional: warnings are logged as well.
-fn service_needs(services: &ServicesConfig) -> Vec<Need<'_>> {
+/// The requirements of Services, except for Leases and the [`pool`]. Events are optional: warnings are logged as well.
+fn service_requirements(services: &ServicesConfig) -> Vec<Requirement<'_>> {
     let namespace = services.namespace.as_deref();
     let (preferred, alternative) = if services.reads_endpoints { (ENDPOINTS, SLICES) } else { (SLICES, ENDPOINTS) };
-    let endpoints = Need::new(preferred, READ, namespace, "only externalTrafficPolicy Cluster works");
+    let endpoints = Requirement::new(preferred, READ, namespace, "only externalTrafficPolicy Cluster works");
     let update =
-        Need::new(SERVICES, &["update"], namespace, "Services get no annotations and no pool or DHCP addresses");
-    let mut needs = vec![
-        Need::new(SERVICES, &["get", "list", "watch"], namespace, "Services are not reconciled"),
+        Requirement::new(SERVICES, &["update"], namespace, "Services get no annotations and no pool or DHCP addresses");
+    let mut requirements = vec![
+        Requirement::new(SERVICES, &["get", "list", "watch"], namespace, "Services are not reconciled"),
         update,
-        Need { alternative: Some(alternative), ..endpoints },
+        Requirement { alternative: Some(alternative), ..endpoints },
     ];
     if services.writes_status {
-        needs.push(Need::new(("", "services/status"), &["update"], namespace, "external IPs stay pending"));
+        requirements.push(Requirement::new(
+            ("", "services/status"),
+            &["update"],
+            namespace,
+            "external IPs stay pending",
+        ));
     }
-    needs
+    requirements
 }
 
 /// Checks that the pool ConfigMap exists and is readable.
@@ -134,7 +148,9 @@ pub(super) async fn pool(config: &Config, PoolName { namespace, name }: &PoolNam
             .remedy("create the ConfigMap; no addresses are allocated until it exists")
             .command(format!("kubectl -n {namespace} create configmap {name} --from-literal range-global=FIRST-LAST")),
         Ok(Err(kube::Error::Api(status))) if status.code == 403 => {
-            Check::wrong(check, "the account cannot read the ConfigMap").remedy(rule.to_string()).command(grant(config))
+            Check::wrong(check, "the account cannot read the ConfigMap")
+                .remedy(rule.to_string())
+                .command(grant_command(config))
         }
         Ok(Err(error)) => Check::unknown(check, format!("failed to read the ConfigMap: {}", CallError::from(error))),
         Err(_) => Check::unknown(check, "timed out reading the ConfigMap"),
@@ -144,17 +160,21 @@ pub(super) async fn pool(config: &Config, PoolName { namespace, name }: &PoolNam
 /// Reports each missing permission with its impact and the rule that grants it.
 pub(super) async fn account(config: &Config, endpoint: &Endpoint) -> Vec<Check> {
     let name = "permissions";
-    let (mut verdict, mut findings, mut rules) = (Verdict::Good, Vec::new(), Vec::new());
-    for need in needs(config) {
-        let verbs = match need.missing(endpoint).await {
+    let mut verdict = Verdict::Good;
+    let mut findings = Vec::new();
+    let mut rules = Vec::new();
+    for requirement in requirements(config) {
+        let verbs = match requirement.missing(endpoint).await {
             Ok(verbs) if verbs.is_empty() => continue,
             Ok(verbs) => verbs,
             Err(error) => return vec![Check::unknown(name, format!("access review failed: {error}"))],
         };
-        let Need { resource: (group, resource), namespace, impact, .. } = need;
+        let Requirement { resource: (group, resource), namespace, impact, .. } = requirement;
         let (severity, impact) = match verbs.as_slice() {
-            ["watch"] if need.resource != LEASES => (need.verdict.min(Verdict::Warning), "changes are detected late"),
-            _ => (need.verdict, impact),
+            ["watch"] if requirement.resource != LEASES => {
+                (requirement.verdict.min(Verdict::Warning), "changes are detected late")
+            }
+            _ => (requirement.verdict, impact),
         };
         verdict = verdict.max(severity);
         let scope = namespace.map(|namespace| format!(" in {namespace}")).unwrap_or_default();
@@ -164,11 +184,11 @@ pub(super) async fn account(config: &Config, endpoint: &Endpoint) -> Vec<Check> 
     if findings.is_empty() {
         return vec![Check::good(name, "the account has all required permissions")];
     }
-    vec![Check::new(name, verdict, findings.join("; ")).remedy(rules.join("; ")).command(grant(config))]
+    vec![Check::new(name, verdict, findings.join("; ")).remedy(rules.join("; ")).command(grant_command(config))]
 }
 
 /// The command that replaces the role with one that grants everything the configuration needs.
-fn grant(config: &Config) -> String {
+fn grant_command(config: &Config) -> String {
     let services = config.services.as_ref();
     let switch = services.map_or("", |_| " --services");
     let pool = services.and_then(|services| services.pool.as_ref());

@@ -6,6 +6,7 @@ use futures::future::join_all;
 
 use super::Check;
 use super::host::is_root;
+use crate::base::publish;
 use crate::controller::usage::Usage;
 use crate::host::net::egress::Egress;
 use crate::host::net::{Link, LinkWatch, StepError, conntrack};
@@ -34,15 +35,18 @@ pub(super) async fn run_checks(config: &ServicesConfig, endpoint: &Endpoint) -> 
             Egress::check().and_then(|()| flush())
         }));
     }
-    checks.extend(usage.has_flush.then(|| kernel("flush-conntrack", "the conntrack table is accessible", flush)));
+    if usage.has_flush {
+        checks.push(kernel("flush-conntrack", "the conntrack table is accessible", flush));
+    }
     checks.extend(vlans(&usage.vlans).await);
     let lookups = join_all(usage.names.iter().map(|name| dns::lookup(name))).await;
-    checks.extend(usage.names.iter().zip(lookups).map(|(name, lookup)| {
-        match (format!("Service name {name}"), lookup) {
-            (check, Ok(all)) => Check::good(check, all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
-            (check, Err(error)) => Check::warning(check, format!("does not resolve: {error}")).remedy("add it to DNS"),
-        }
-    }));
+    for (name, lookup) in usage.names.iter().zip(lookups) {
+        let subject = format!("Service name {name}");
+        checks.push(match lookup {
+            Ok(all) => Check::good(subject, all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
+            Err(error) => Check::warning(subject, format!("does not resolve: {error}")).remedy("add it to DNS"),
+        });
+    }
     checks
 }
 
@@ -60,15 +64,21 @@ async fn vlans(vlans: &[(String, String)]) -> Vec<Check> {
         return Vec::new();
     }
     let links: Vec<Link> = match LinkWatch::new().await {
-        Ok((_, links)) => links.borrow().values().cloned().collect(),
+        Ok((_, links)) => publish::get(&links).values().cloned().collect(),
         Err(error) => return vec![Check::unknown("VLANs", format!("failed to {error}"))],
     };
-    let has = |name: &str| links.iter().any(|link| link.is_named(name));
-    let check = |(name, parent): &(String, String)| match (format!("VLAN {name}"), has(name), has(parent)) {
-        (check, true, _) => Check::good(check, "the interface exists"),
-        (check, false, true) => Check::good(check, "vipcast will create the interface, which needs the 8021q module"),
-        (check, false, false) => Check::warning(check, format!("this node has no interface {parent}"))
-            .remedy("correct kube-vip.io/serviceVLAN, unless other nodes are to serve it"),
-    };
-    vlans.iter().map(check).collect()
+    vlans.iter().map(|(name, parent)| vlan(name, parent, &links)).collect()
+}
+
+fn vlan(name: &str, parent: &str, links: &[Link]) -> Check {
+    let subject = format!("VLAN {name}");
+    let exists = |name: &str| links.iter().any(|link| link.is_named(name));
+    if exists(name) {
+        return Check::good(subject, "the interface exists");
+    }
+    if exists(parent) {
+        return Check::good(subject, "vipcast will create the interface, which needs the 8021q module");
+    }
+    Check::warning(subject, format!("this node has no interface {parent}"))
+        .remedy("correct kube-vip.io/serviceVLAN, unless other nodes are to serve it")
 }

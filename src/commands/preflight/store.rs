@@ -7,7 +7,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::{Api, PostParams};
 use tokio::time::timeout;
 
-use super::Check;
+use super::{Check, LeaseState};
 use crate::integrations::kube::{CallError, Endpoint, Refusal, Vips};
 use crate::ownership::election::store::etcd::{EtcdStore, is_http_only};
 use crate::ownership::election::store::kubernetes;
@@ -21,7 +21,8 @@ const DRY_RUN_ATTEMPTS: usize = 3;
 
 /// Checks that the other members respond.
 pub(super) async fn members(config: &MembersConfig) -> Check {
-    let (name, count) = ("members", config.others.len() + 1);
+    let name = "members";
+    let count = config.others.len() + 1;
     let failed = match local_member(config, READ_TIMEOUT, false) {
         Ok((member, _)) => member.silent().await,
         Err(error) => return Check::wrong(name, format!("failed to {error}")),
@@ -52,11 +53,12 @@ pub(super) async fn etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) -> Vec
         Ok(store) => store,
         Err(error) => return vec![Check::wrong(name, format!("failed to {error}"))],
     };
-    let (results, mut errors) = (store.probe(READ_TIMEOUT).await, Vec::new());
+    let results = store.probe(READ_TIMEOUT).await;
     if let Some((url, Err(error))) = results.iter().find(|(_, result)| result.as_ref().is_err_and(is_http_only)) {
         let verdict = if results.iter().any(|(_, result)| result.is_ok()) { Check::warning } else { Check::wrong };
         return vec![verdict(name, format!("{url}: {error}"))];
     }
+    let mut errors = Vec::new();
     for (url, result) in results {
         match result {
             Ok(probe) => {
@@ -82,21 +84,25 @@ pub(super) async fn etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) -> Vec
 }
 
 /// Reads a Lease in Kubernetes and writes it as a dry run, which passes through admission control but stores nothing.
-/// Also returns whether the Lease has a holder, if it is readable.
-pub(super) async fn lease(config: &LeaseConfig, node: &str, endpoint: &Endpoint) -> (Check, Option<bool>) {
+/// Also returns whether the Lease has a holder.
+pub(super) async fn lease(config: &LeaseConfig, node: &str, endpoint: &Endpoint) -> (Check, LeaseState) {
     let api = Api::<Lease>::namespaced(endpoint.client.clone(), &config.namespace);
-    let mut is_held = None;
+    let mut state = LeaseState::Unknown;
     for _ in 0..DRY_RUN_ATTEMPTS {
-        let stored = match bounded(READ_TIMEOUT, api.get_opt(&config.name)).await {
+        let stored = match with_timeout(READ_TIMEOUT, api.get_opt(&config.name)).await {
             Ok(stored) => stored,
-            Err(error) => return (Check::unknown(title(config), format!("failed to read the lease: {error}")), None),
+            Err(error) => {
+                let check = Check::unknown(title(config), format!("failed to read the lease: {error}"));
+                return (check, LeaseState::Unknown);
+            }
         };
-        is_held = Some(!holder_of(stored.as_ref()).is_empty());
+        state = if holder_of(stored.as_ref()).is_empty() { LeaseState::Vacant } else { LeaseState::Held };
         let mut claim = stored.clone().unwrap_or_default();
-        (claim.metadata.namespace, claim.metadata.name) = (Some(config.namespace.clone()), Some(config.name.clone()));
+        claim.metadata.namespace = Some(config.namespace.clone());
+        claim.metadata.name = Some(config.name.clone());
         claim.spec.get_or_insert_default().holder_identity = Some(node.to_lowercase());
         let dry_run = PostParams { dry_run: true, ..PostParams::default() };
-        let check = match bounded(config.renew_deadline, kubernetes::write(endpoint.client.clone(), claim, dry_run)).await {
+        let check = match with_timeout(config.renew_deadline, kubernetes::write(endpoint.client.clone(), claim, dry_run)).await {
             Ok(_) => holder(config, stored.as_ref()),
             Err(CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists)) => continue,
             Err(error @ CallError::Answer(Refusal::NotFound(_))) => {
@@ -108,12 +114,12 @@ pub(super) async fn lease(config: &LeaseConfig, node: &str, endpoint: &Endpoint)
                  with `kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations`",
             ),
         };
-        return (check, is_held);
+        return (check, state);
     }
-    (Check::unknown(title(config), "every dry-run write conflicted with a renewal"), is_held)
+    (Check::unknown(title(config), "every dry-run write conflicted with a renewal"), state)
 }
 
-async fn bounded<T>(limit: Duration, request: impl Future<Output = kube::Result<T>>) -> Result<T, CallError> {
+async fn with_timeout<T>(limit: Duration, request: impl Future<Output = kube::Result<T>>) -> Result<T, CallError> {
     Ok(timeout(limit, request).await.map_err(|_| CallError::Failed(format!("timed out after {limit:?}")))??)
 }
 
@@ -127,7 +133,8 @@ fn holder_of(lease: Option<&Lease>) -> &str {
 
 fn holder(config: &LeaseConfig, lease: Option<&Lease>) -> Check {
     let theirs = lease.and_then(|lease| lease.spec.as_ref()?.lease_duration_seconds).unwrap_or_default();
-    let (name, ours) = (title(config), config.duration.as_secs());
+    let ours = config.duration.as_secs();
+    let name = title(config);
     match holder_of(lease) {
         "" => Check::good(name, "has no holder"),
         holder if u64::try_from(theirs) == Ok(ours) => Check::good(name, format!("is held by {holder}")),

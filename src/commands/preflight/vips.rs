@@ -30,14 +30,14 @@ pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
     };
     let mut checks = Vec::new();
     for vip in vips {
-        checks.push(one(config, &addresses, vip, all.contains(&vip) || leftovers.contains(&vip)).await);
+        checks.push(check_vip(config, &addresses, vip, all.contains(&vip) || leftovers.contains(&vip)).await);
     }
     checks
 }
 
-async fn one(config: &Config, addresses: &Addresses, vip: IpAddr, is_here: bool) -> Check {
+async fn check_vip(config: &Config, addresses: &Addresses, vip: IpAddr, is_local: bool) -> Check {
     let check = format!("VIP {vip}");
-    if is_here {
+    if is_local {
         return Check::warning(check, "is already bound on this host, by a running or previous vipcast or kube-vip")
             .remedy("vipcast adopts the address if it is on the configured interface");
     }
@@ -52,8 +52,8 @@ async fn one(config: &Config, addresses: &Addresses, vip: IpAddr, is_here: bool)
         return Check::warning(check, "is in a directly connected subnet, where hosts resolve it by ARP or NDP")
             .remedy("choose an address outside this host's subnets, because BGP routes do not reach on-link hosts");
     }
-    let at = SocketAddr::new(vip, config.api_port);
-    match timeout(TIMEOUT, TcpStream::connect(at)).await {
+    let target = SocketAddr::new(vip, config.api_port);
+    match timeout(TIMEOUT, TcpStream::connect(target)).await {
         Ok(Ok(_)) if config.election.is_some() => Check::good(
             check,
             format!("answers on port {}, presumably from the leader (see the lease below)", config.api_port),

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::events::Kind;
 use crate::daemon::status::document::NodeStatus;
 pub use crate::daemon::status::document::{
-    Announced, BUILD, Balancer, BalancerServer, Bfd, Configuration, Counts, Drain, Event, HealthReport as Fitness, LastHolder,
-    Leadership, Mode, OtherNode, Peer, RejectedConfig as Refused, Role, TimedMessage as Said, Service, Since, Unsendable, VERSION, Vip,
-    seconds,
+    Announced, BUILD, Balancer, BalancerServer, Bfd, Configuration, Counts, Drain, Event, HealthReport as Fitness,
+    LastHolder, Leadership, Mode, OtherNode, Peer, RejectedConfig as Refused, Role, Service, Since,
+    TimedMessage as Said, Unsendable, VERSION, Vip, seconds,
 };
 
 /// The status of one node.
@@ -76,13 +76,54 @@ impl Status {
 
     pub(crate) fn to_document(&self) -> NodeStatus {
         let status = self.clone();
-        NodeStatus { version: status.version,vipcast: status.vipcast,node: status.node,time: status.time,started: status.started,mode: status.mode,configuration: status.configuration,vips: status.vips,services: status.services,leadership: status.leadership,other_leases: status.other_leases,other_nodes: status.other_nodes,balancers: status.balancers,health: status.fitness,drain: status.drain,peers: status.peers,events: status.events,event_counts: status.event_counts,netlink_failures: status.netlink_failures, ..NodeStatus::default() }
+        NodeStatus {
+            version: status.version,
+            vipcast: status.vipcast,
+            node: status.node,
+            time: status.time,
+            started: status.started,
+            mode: status.mode,
+            configuration: status.configuration,
+            vips: status.vips,
+            services: status.services,
+            leadership: status.leadership,
+            other_leases: status.other_leases,
+            other_nodes: status.other_nodes,
+            balancers: status.balancers,
+            health: status.fitness,
+            drain: status.drain,
+            peers: status.peers,
+            events: status.events,
+            event_counts: status.event_counts,
+            netlink_failures: status.netlink_failures,
+            ..NodeStatus::default()
+        }
     }
 
     /// Drops the fields that this type does not have.
     #[cfg(feature = "daemon")]
     pub(crate) fn from_document(status: NodeStatus) -> Self {
-        Self { version: status.version,vipcast: status.vipcast,node: status.node,time: status.time,started: status.started,mode: status.mode,configuration: status.configuration,vips: status.vips,services: status.services,leadership: status.leadership,other_leases: status.other_leases,other_nodes: status.other_nodes,balancers: status.balancers,fitness: status.health,drain: status.drain,peers: status.peers,events: status.events,event_counts: status.event_counts,netlink_failures: status.netlink_failures }
+        Self {
+            version: status.version,
+            vipcast: status.vipcast,
+            node: status.node,
+            time: status.time,
+            started: status.started,
+            mode: status.mode,
+            configuration: status.configuration,
+            vips: status.vips,
+            services: status.services,
+            leadership: status.leadership,
+            other_leases: status.other_leases,
+            other_nodes: status.other_nodes,
+            balancers: status.balancers,
+            fitness: status.health,
+            drain: status.drain,
+            peers: status.peers,
+            events: status.events,
+            event_counts: status.event_counts,
+            netlink_failures: status.netlink_failures,
+        }
     }
 }
 

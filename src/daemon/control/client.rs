@@ -60,7 +60,9 @@ pub(crate) fn send(path: &Path, request: &Request) -> Result<NodeStatus, Error> 
     let invalid = |reason: String| Error::Answer(path.to_owned(), reason);
     match serde_json::from_slice(&response) {
         Ok(Response::Status(status)) if status.version == VERSION => Ok(*status),
-        Ok(Response::Status(status)) => Err(invalid(format!("protocol version {}, expected {VERSION}", status.version))),
+        Ok(Response::Status(status)) => {
+            Err(invalid(format!("protocol version {}, expected {VERSION}", status.version)))
+        }
         Ok(Response::Error(reason)) => Err(Error::Refused(reason)),
         Err(_) if response.is_empty() => Err(invalid("empty response".to_owned())),
         Err(error) => Err(invalid(error.to_string())),

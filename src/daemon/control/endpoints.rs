@@ -40,8 +40,8 @@ pub(crate) fn serve_endpoints<N: Controllable>(
     node: Arc<N>,
 ) -> impl Future<Output = Infallible> + Send + use<N> {
     let address = config.http;
-let path = config.control_socket.clone();
-let pages = Arc::new(PageCache::new(node.clone()));
+    let path = config.control_socket.clone();
+    let pages = Arc::new(PageCache::new(node.clone()));
     async move {
         let pages = async {
             if let Some(address) = address {
@@ -93,7 +93,7 @@ impl<N: Controllable> Pages for PageCache<N> {
         // Rendering thousands of addresses is slow and must not stall other tasks.
         Some(tokio::task::block_in_place(|| {
             let now = now();
-let mut rendered = self.rendered.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut rendered = self.rendered.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some((_, page)) = rendered.get(path).filter(|(at, _)| now < *at + CACHE_TTL) {
                 return page.clone();
             }

@@ -157,11 +157,11 @@ async fn handle_connection<N: Controllable>(mut stream: UnixStream, node: Arc<N>
     let Ok(line) = tokio::time::timeout(READ_TIMEOUT, read_line(&mut stream)).await else { return Ok(()) };
     let Some(line) = line? else { return Ok(()) };
     let response = match execute(&line, node, changes).await {
-    Ok(status) => Response::Status(Box::new(status)),
-    Err(error) => Response::Error(error.to_string()),
-};
+        Ok(status) => Response::Status(Box::new(status)),
+        Err(error) => Response::Error(error.to_string()),
+    };
 
-let mut bytes = serde_json::to_vec(&response).unwrap_or_default();
+    let mut bytes = serde_json::to_vec(&response).unwrap_or_default();
     bytes.push(b'\n');
     stream.write_all(&bytes).await?;
     stream.shutdown().await

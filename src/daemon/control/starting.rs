@@ -6,7 +6,7 @@ use crate::base::clock::now;
 use crate::base::publish::get;
 use crate::base::time::Instant;
 use crate::daemon::control::{CommandError, Controllable};
-use crate::daemon::status::document::{Configuration, HealthReport, Mode, Since, NodeStatus, VERSION, Vip};
+use crate::daemon::status::document::{Configuration, HealthReport, Mode, NodeStatus, Since, VERSION, Vip};
 use crate::daemon::status::report::moment;
 use crate::daemon::status::timestamps::Utc;
 use crate::settings::Config;
@@ -30,12 +30,12 @@ impl WaitingNode {
             mode: if config.election.is_some() { Mode::Lease } else { Mode::Anycast },
             vips: config.vips.iter().map(|vip| vip.address().to_string()).collect(),
             missing,
-}
-}
+        }
+    }
 
-fn not_started(&self, command: &'static str) -> CommandError {
-    CommandError::NotStarted { command, reason: get(&self.missing) }
-}
+    fn not_started(&self, command: &'static str) -> CommandError {
+        CommandError::NotStarted { command, reason: get(&self.missing) }
+    }
 }
 
 impl Controllable for WaitingNode {

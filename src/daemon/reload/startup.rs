@@ -112,11 +112,11 @@ mod tests {
         let options = RawConfig::new(flags, Vec::new());
         let checked = check(&options, Command::Manager, &Facts::elsewhere(&options)).unwrap();
         let was_read = AtomicBool::new(false);
-        ConfigLoader::with_features(Features::default(), move |_| {
+        ConfigLoader::from_source(Features::default(), move |_| {
             if was_read.swap(true, Ordering::Relaxed) {
                 return Err(Mistakes(vec![Finding { subject: "file".to_owned(), text: "unreadable".to_owned() }]));
             }
-            Ok((checked.clone(), options.clone()))
+            Ok(LoadedConfig { checked: checked.clone(), options: Some(options.clone()) })
         })
     }
 
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_reload_reads_once_and_warns_of_changed_features() {
-        let warnings = readable_once("200").make(&Learned::default()).unwrap().warnings;
+        let warnings = readable_once("200").load(&Learned::default()).unwrap().warnings;
         let changed = warnings.iter().filter(|warning| warning.text.starts_with("cannot change"));
         let subjects: Vec<&str> = changed.map(|warning| warning.subject.as_str()).collect();
         assert!(matches!(subjects[..], [subject] if subject.contains("--nodePriority")), "{warnings:?}");

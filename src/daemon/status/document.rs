@@ -58,7 +58,7 @@ pub(crate) struct NodeStatus {
     pub(crate) balancers: Vec<Balancer>,
     /// The node's health.
     #[serde(rename = "fitness")]
-pub(crate) health: HealthReport,
+    pub(crate) health: HealthReport,
     /// The drain state.
     pub(crate) drain: Drain,
     /// The BGP peers.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-
 /// How other nodes detect that this one has failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -90,8 +89,8 @@ mod summary {
 #[cfg(all(test, feature = "daemon"))]
 mod tests {
     use super::*;
-use crate::daemon::status::document::NodeStatus;
-use crate::daemon::status::features::tests::example;
+    use crate::daemon::status::document::NodeStatus;
+    use crate::daemon::status::features::tests::example;
     use crate::ownership::liveness::{Evidence, Protection, Summary};
 
     #[test]

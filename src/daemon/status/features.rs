@@ -131,12 +131,12 @@ mod summary {
         pub(crate) fn new(hooks: &settings::hooks::Hooks, progress: &Progress) -> Self {
             let mut status = Self { pending: progress.pending, ..Self::default() };
             for event in Event::ALL {
-    let Some(hook) = event.hook(hooks) else { continue };
-    let attempts = Outcome::ALL.map(|outcome| {
-        let count = progress.attempts.get(&(event, outcome)).copied().unwrap_or_default();
-        (outcome.name().to_owned(), count)
-    });
-    status.targets.insert(event.name().to_owned(), hook.to_string());
+                let Some(hook) = event.hook(hooks) else { continue };
+                let attempts = Outcome::ALL.map(|outcome| {
+                    let count = progress.attempts.get(&(event, outcome)).copied().unwrap_or_default();
+                    (outcome.name().to_owned(), count)
+                });
+                status.targets.insert(event.name().to_owned(), hook.to_string());
                 status.attempts.insert(event.name().to_owned(), attempts.into());
             }
             status.failing.extend(progress.failing.iter().map(|it| FailingHook {
@@ -169,10 +169,10 @@ pub(crate) mod tests {
                 "service_features":{{"vlans":["eth0.100"],"conntrack_entries_deleted":3,"problems":["a/web: no module"],
                 "egress":[{{"service":"a/web","address":"10.0.0.80","owner":"n2","state":"forwarded","pods":1}}]}}}}"#
         ))
-.unwrap();
-let mut status = serde_json::to_value(document::tests::example()).unwrap();
-status.as_object_mut().unwrap().extend(features);
-serde_json::from_value(status).unwrap()
+        .unwrap();
+        let mut status = serde_json::to_value(document::tests::example()).unwrap();
+        status.as_object_mut().unwrap().extend(features);
+        serde_json::from_value(status).unwrap()
     }
 
     #[test]
@@ -191,7 +191,7 @@ serde_json::from_value(status).unwrap()
         ];
         assert_eq!(lines, expected);
         assert_eq!(describe(&document::tests::example()), []);
-let json = serde_json::to_string(&NodeStatus::default()).unwrap();
-assert!(json.ends_with(r#""netlink_failures":0}"#), "{json}");
+        let json = serde_json::to_string(&NodeStatus::default()).unwrap();
+        assert!(json.ends_with(r#""netlink_failures":0}"#), "{json}");
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, Result, TextEncoder};
 
-use super::document::{BUILD, Balancer, BalancerServer, Counts, Leadership, Peer, Role, NodeStatus, Vip};
+use super::document::{BUILD, Balancer, BalancerServer, Counts, Leadership, NodeStatus, Peer, Role, Vip};
 use super::events::EventKind;
 use super::failover::{Detection, Failover};
 use super::process;
@@ -18,12 +18,12 @@ const STATES: [&str; 6] = ["IDLE", "CONNECT", "ACTIVE", "OPENSENT", "OPENCONFIRM
 
 /// Renders the Prometheus text format.
 pub(crate) fn render(status: &NodeStatus) -> String {
-let scrape = Scrape(Registry::new());
-if let Some(failover) = &status.failover {
-    add_failover(&scrape, failover);
-}
-add_features(&scrape, status);
-process::add(&scrape);
+    let scrape = Scrape(Registry::new());
+    if let Some(failover) = &status.failover {
+        add_failover(&scrape, failover);
+    }
+    add_features(&scrape, status);
+    process::add(&scrape);
     let dropped = [(vec![], total(crate::daemon::telemetry::dropped_lines()))];
     scrape.counter(
         "vipcast_log_lines_dropped_total",
@@ -86,7 +86,8 @@ fn log_failure(name: &str, result: Result<()>) {
 }
 
 fn add_node(scrape: &Scrape, status: &NodeStatus) {
-    let NodeStatus { vipcast, node, health, drain, configuration, services, event_counts, netlink_failures, .. } = status;
+    let NodeStatus { vipcast, node, health, drain, configuration, services, event_counts, netlink_failures, .. } =
+        status;
     let build = [vipcast.as_str(), BUILD, node].map(str::to_owned).to_vec();
     scrape.gauge(
         "kube_vip_build_info",
@@ -125,10 +126,10 @@ fn add_failover(scrape: &Scrape, failover: &Failover) {
 }
 
 fn add_features(scrape: &Scrape, status: &NodeStatus) {
-if let Some(features) = &status.service_features {
-    add_service_features(scrape, features);
-}
-if let Some(priority) = &status.priority {
+    if let Some(features) = &status.service_features {
+        add_service_features(scrape, features);
+    }
+    if let Some(priority) = &status.priority {
         scrape.one("vipcast_node_priority", "This node's priority for the control-plane VIP.", priority.value.into());
         let help = "Whether this leader is waiting to hand over to a node with a higher priority.";
         scrape.one("vipcast_failback_pending", help, flag(priority.failback.is_some()));
@@ -336,7 +337,7 @@ mod tests {
         let (address, counts) = (Some("10.0.0.1:7470".to_owned()), [("self_fenced".to_owned(), 2)].into());
         let failover = Failover { leases: 1, holdover: true, heartbeats: true, address, counts, ..Failover::default() };
         let status = crate::daemon::status::features::tests::example();
-let text = render(&NodeStatus { failover: Some(failover), ..status });
+        let text = render(&NodeStatus { failover: Some(failover), ..status });
         let samples = [
             "vipcast_failover_degraded 1",
             "vipcast_holdover 1",

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write as _};
 
-use super::document::{Balancer, BalancerServer, Leadership, OtherNode, Peer, Service, NodeStatus, Vip, state_label};
+use super::document::{Balancer, BalancerServer, Leadership, NodeStatus, OtherNode, Peer, Service, Vip, state_label};
 use super::failover::Failover;
 use super::features;
 use super::table::{age, describe_lease, drain};
@@ -25,7 +25,10 @@ pub(crate) fn render(status: &NodeStatus) -> String {
         other_nodes,
         balancers,
         peers,
-        events, failover, .. } = status;
+        events,
+        failover,
+        ..
+    } = status;
     let (class, headline) = headline(status);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" content=\"width=device-width\">\n\
@@ -38,7 +41,11 @@ pub(crate) fn render(status: &NodeStatus) -> String {
     let leases = leadership.iter().chain(other_leases);
     section(&mut page, "Leases", leases.map(|lease| lease_item(lease, node)));
     section(&mut page, "Failover", failover.iter().filter_map(Failover::describe).map(|line| item("", line, [""; 0])));
-    section(&mut page, "Optional features", features::describe(status).iter().map(|(name, line)| item("", name, [line])));
+    section(
+        &mut page,
+        "Optional features",
+        features::describe(status).iter().map(|(name, line)| item("", name, [line])),
+    );
     section(&mut page, "Other nodes", other_nodes.iter().map(other_node_item));
     section(&mut page, "Routers", peers.iter().map(peer_item));
     let servers =

@@ -12,7 +12,7 @@ use crate::controller::Verdict;
 use crate::daemon::balance::Backend;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::reload::ReloadStatus;
-use crate::daemon::status::document::{self, Announced, LastHolder, Mode, Role, Since, NodeStatus, VERSION, seconds};
+use crate::daemon::status::document::{self, Announced, LastHolder, Mode, NodeStatus, Role, Since, VERSION, seconds};
 use crate::daemon::status::history::EventLog;
 use crate::daemon::status::snapshot::Snapshot;
 use crate::daemon::status::timestamps::{Moment, Utc};
@@ -93,7 +93,7 @@ impl Report<'_> {
             events: self.events(),
             event_counts: self.log.events.counts().clone(),
             netlink_failures: self.netlink_failures,
-..NodeStatus::default()
+            ..NodeStatus::default()
         }
     }
 

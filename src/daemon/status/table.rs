@@ -1,8 +1,8 @@
 //! Renders the status as text, wrapped at 100 columns. Pure.
 
 use super::document::{
-    BalancerServer, Configuration, Drain, Event, Leadership, Mode, Peer, Role, Service, Since, NodeStatus, TimedMessage,
-    Vip, state_label,
+    BalancerServer, Configuration, Drain, Event, Leadership, Mode, NodeStatus, Peer, Role, Service, Since,
+    TimedMessage, Vip, state_label,
 };
 use super::failover::Failover;
 use super::features;
@@ -76,8 +76,8 @@ fn head(text: &mut Text, status: &NodeStatus) {
     }
     text.field("drain", &drain(&status.drain));
     for (label, line) in features::describe(status) {
-text.field(label, &line);
-}
+        text.field(label, &line);
+    }
     configuration(text, &status.configuration);
     text.blank();
 }

@@ -76,8 +76,8 @@ fn switch(name: &'static str, help: &'static str) -> Arg {
 }
 
 /// Parses a Go boolean.
-fn boolean(text: &str) -> Result<bool, String> {
-    crate::settings::go_bool(text).ok_or_else(|| "expected true or false".to_owned())
+fn boolean(text: &str) -> Result<bool, &'static str> {
+    crate::settings::go_bool(text).ok_or("expected true or false")
 }
 
 fn value(name: &'static str, value: &'static str, help: &'static str) -> Arg {

@@ -1,26 +1,29 @@
 //! Reads `--config-file` at generation time, because capabilities, mounts and permissions depend on it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use crate::commands::cli::file::ReadError;
 use crate::settings::{File, Mistakes, RawConfig};
 
-/// Returns the text of a file, or an error that reads well after its path.
-pub(super) type ReadFile<'a> = &'a dyn Fn(&Path) -> Result<String, String>;
+/// Returns the text of a file.
+pub(super) type ReadFile<'a> = &'a dyn Fn(&Path) -> Result<String, ReadError>;
+
+/// Why the file cannot be evaluated.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("{path:?} {source}")]
+    Unreadable { path: PathBuf, source: ReadError },
+    #[error("{}", join(.0))]
+    Invalid(Mistakes),
+}
+
+fn join(Mistakes(errors): &Mistakes) -> String {
+    errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+}
 
 /// The configurations that the file's overrides can produce, the one without overrides first.
-///
-/// # Errors
-/// A warning to print: the file may legitimately exist only on the nodes.
-pub(super) fn variants(raw: &RawConfig, path: &Path, read: ReadFile<'_>) -> Result<Vec<RawConfig>, String> {
-    let parse = |text: String| {
-        File::parse(&path.to_string_lossy(), &text)
-            .map_err(|Mistakes(errors)| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
-    };
-    let file = read(path).map_err(|why| format!("{path:?} {why}")).and_then(parse).map_err(|why| {
-        format!(
-            "warning: --config-file: {why}. Mounts and permissions that the file requires are omitted, and pods get every \
-             capability that vipcast can use; for an exact manifest, run this command where the file is readable"
-        )
-    })?;
+pub(super) fn variants(raw: &RawConfig, path: &Path, read: ReadFile<'_>) -> Result<Vec<RawConfig>, Error> {
+    let text = read(path).map_err(|source| Error::Unreadable { path: path.to_owned(), source })?;
+    let file = File::parse(&path.to_string_lossy(), &text).map_err(Error::Invalid)?;
     Ok(file.variants().into_iter().map(|settings| raw.clone().with_file(settings)).collect())
 }

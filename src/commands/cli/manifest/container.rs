@@ -52,11 +52,11 @@ pub(super) fn pod(options: &Options<'_>) -> Result<(PodSpec, Vec<String>), Mista
         image_pull_policy: Some("IfNotPresent".to_owned()),
         args: Some(arguments),
         env: Some(environment.variables),
-        liveness_probe: probe.as_deref().filter(|_| !options.may_wait()).map(liveness),
+        liveness_probe: if options.may_wait() { None } else { probe.as_deref().map(liveness) },
         readiness_probe: probe.as_deref().map(readiness),
         resources: options.is_vipcast().then(resources),
         security_context: Some(security(options)),
-        volume_mounts: some(volume_mounts),
+        volume_mounts: non_empty(volume_mounts),
         ..Container::default()
     };
     let in_cluster = options.request.in_cluster;
@@ -72,7 +72,7 @@ pub(super) fn pod(options: &Options<'_>) -> Result<(PodSpec, Vec<String>), Mista
             .is_vipcast()
             .then(|| i64::try_from(options.requirements.grace).unwrap_or(i64::MAX)),
         tolerations: options.request.taint.then(|| ["NoSchedule", "NoExecute"].map(tolerate).to_vec()),
-        volumes: some(volumes),
+        volumes: non_empty(volumes),
         ..PodSpec::default()
     };
     Ok((spec, notes))
@@ -81,7 +81,10 @@ pub(super) fn pod(options: &Options<'_>) -> Result<(PodSpec, Vec<String>), Mista
 /// The command that probes run; `None` unless all nodes have the same control socket.
 fn status_command<'a>(options: &'a Options<'_>) -> Option<Vec<&'a str>> {
     let sockets = options.values_or_default(&CONTROL_SOCKET);
-    let socket = *sockets.first().filter(|socket| options.is_vipcast() && sockets.len() == 1 && **socket != "off")?;
+    let socket = *sockets.first()?;
+    if !options.is_vipcast() || sockets.len() > 1 || socket == "off" {
+        return None;
+    }
     let mut command = vec!["/vipcast", "status"];
     // `status` reads the environment but not the configuration file.
     if socket != options.raw.get(&CONTROL_SOCKET).text {
@@ -90,7 +93,7 @@ fn status_command<'a>(options: &'a Options<'_>) -> Option<Vec<&'a str>> {
     Some(command)
 }
 
-fn some<T>(list: Vec<T>) -> Option<Vec<T>> {
+fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
     (!list.is_empty()).then_some(list)
 }
 
@@ -113,8 +116,8 @@ impl Mounts {
     }
 
     /// Adds a hostPath volume.
-    fn host(&mut self, name: &str, of_host: &str, kind: &str, path: &str) {
-        let host_path = Some(HostPathVolumeSource { path: of_host.to_owned(), type_: Some(kind.to_owned()) });
+    fn host(&mut self, name: &str, source_path: &str, kind: &str, path: &str) {
+        let host_path = Some(HostPathVolumeSource { path: source_path.to_owned(), type_: Some(kind.to_owned()) });
         let read_only = kind != "DirectoryOrCreate";
         self.add(Volume { name: name.to_owned(), host_path, ..Volume::default() }, path, read_only);
     }
@@ -162,9 +165,10 @@ fn mount(
             mounts.host("kubeconfig", path, "File", if options.is_given(&KUBECONFIG) { ADMIN_CONF } else { path });
         }
     }
-    for socket in
-        options.values_or_default(&CONTROL_SOCKET).into_iter().filter(|path| options.is_vipcast() && *path != "off")
-    {
+    for socket in options.values_or_default(&CONTROL_SOCKET) {
+        if !options.is_vipcast() || socket == "off" {
+            continue;
+        }
         let directory =
             std::path::Path::new(socket).parent().and_then(|parent| parent.to_str()).filter(|dir| *dir != "/");
         let Some(directory) = directory else {
@@ -236,8 +240,8 @@ fn secret_directory(options: &Options<'_>, mounts: &mut Mounts, volume: &str, di
 fn configuration(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) {
     let is_static = options.request.what == ManifestKind::Pod;
     if let Some(path) = options.text("provider_config") {
-        match own_directory(path).filter(|_| !is_static) {
-            Some(directory) => {
+        match own_directory(path) {
+            Some(directory) if !is_static => {
                 mounts.secret("cloud-sa-volume", CLOUD_SECRET, directory);
                 let namespace = options.namespace();
                 notes.push(format!(
@@ -245,7 +249,7 @@ fn configuration(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Str
                      kubectl -n {namespace} create secret generic {CLOUD_SECRET} --from-file={path}"
                 ));
             }
-            None => mounts.host("cloud-config", path, "File", path),
+            Some(_) | None => mounts.host("cloud-config", path, "File", path),
         }
     }
     let Some(path) = options.text("config_file") else { return };
@@ -290,8 +294,8 @@ fn security(options: &Options<'_>) -> SecurityContext {
     }
 }
 
-fn exec_action(options: &[&str]) -> Option<ExecAction> {
-    Some(ExecAction { command: Some(options.iter().map(|word| (*word).to_owned()).collect()) })
+fn exec_action(command: &[&str]) -> Option<ExecAction> {
+    Some(ExecAction { command: Some(command.iter().map(|arg| (*arg).to_owned()).collect()) })
 }
 
 /// Fails if the control socket is unresponsive for a minute. Independent of the API and the routers.

@@ -97,7 +97,7 @@ const ORDER: &[&str] = &[
 
 /// Defaults that are written explicitly if an option is enabled, for readability and because defaults can change. The
 /// listed value is kube-vip's default, used if the option table has none.
-const WITH: &[(&str, &[(&str, &str)])] = &[
+const COMPANION_DEFAULTS: &[(&str, &[(&str, &str)])] = &[
     ("cp_enable", &[("cp_namespace", "")]),
     ("svc_enable", &[("svc_leasename", "plndr-svcs-lock")]),
     (
@@ -113,7 +113,7 @@ const WITH: &[(&str, &[(&str, &str)])] = &[
 const ALWAYS: &[(&str, &str)] = &[("vip_arp", "false"), ("port", "6443")];
 
 /// Supplied by the kubeconfig mount and the downward API instead.
-const ELSEWHERE: &[&str] = &["k8s_config_file", "vip_nodename"];
+const SET_BY_POD_SPEC: &[&str] = &["k8s_config_file", "vip_nodename"];
 
 /// The container's environment and arguments.
 pub(super) struct Environment {
@@ -125,9 +125,10 @@ pub(super) struct Environment {
 /// The explicit options and their related defaults, with the substitutions of [`Secrets`].
 pub(super) fn build(options: &Options<'_>, secrets: &Secrets) -> Environment {
     let mut environment = Environment { variables: Vec::new(), arguments: Vec::new() };
-    let on = |name: &&str| options.text(name).is_some_and(|text| go_bool(text) != Some(false));
-    let with = WITH.iter().filter(|(option, _)| on(option)).flat_map(|(_, companions)| *companions);
-    let mut companions: BTreeMap<&str, &str> = with.chain(ALWAYS).copied().collect();
+    let is_on = |name: &&str| options.text(name).is_some_and(|text| go_bool(text) != Some(false));
+    let defaults =
+        COMPANION_DEFAULTS.iter().filter(|(option, _)| is_on(option)).flat_map(|(_, companions)| *companions);
+    let mut companions: BTreeMap<&str, &str> = defaults.chain(ALWAYS).copied().collect();
     if options.is_given(&CONFIG_FILE) && options.is_vipcast() {
         // Explicit defaults would override the file.
         companions.clear();
@@ -162,7 +163,7 @@ fn add_option(
     companion: Option<&str>,
 ) {
     let name = spec.variables.first().copied();
-    let text = match secrets.of(spec) {
+    let text = match secrets.substitution(spec) {
         Some(Substitution::Replace(text)) => text.as_str(),
         Some(Substitution::Omit) => return,
         None if options.is_given(spec) => options.raw.get(spec).text,
@@ -172,18 +173,20 @@ fn add_option(
             None => return,
         },
     };
-    if text.is_empty() || name.is_some_and(|name| ELSEWHERE.contains(&name)) {
+    if text.is_empty() || name.is_some_and(|name| SET_BY_POD_SPEC.contains(&name)) {
         return;
     }
     let text = match (spec.kind, go_bool(text)) {
-        (Kind::Switch, Some(on)) => on.to_string(),
+        (Kind::Switch, Some(is_on)) => is_on.to_string(),
         _ => text.to_owned(),
     };
     // kube-vip reads this variable too late, so pass a flag.
-    let early = name == Some("config_file") && !options.is_vipcast();
-    match name.filter(|_| !early) {
-        Some(name) => environment.variables.push(EnvVar { name: name.to_owned(), value: Some(text), value_from: None }),
-        None => environment.arguments.push(format!("--{}={text}", spec.flag)),
+    let needs_flag = name == Some("config_file") && !options.is_vipcast();
+    match name {
+        Some(name) if !needs_flag => {
+            environment.variables.push(EnvVar { name: name.to_owned(), value: Some(text), value_from: None })
+        }
+        Some(_) | None => environment.arguments.push(format!("--{}={text}", spec.flag)),
     }
 }
 

@@ -77,10 +77,17 @@ impl<'a> Options<'a> {
 
     /// Adds the settings of the configuration file. kube-vip interprets files differently, so its image gets none.
     pub fn with_file(mut self, read: ReadFile<'_>) -> Self {
-        if let Some(path) = self.raw.file_path().filter(|_| self.is_vipcast()) {
+        if let Some(path) = self.raw.file_path()
+            && self.is_vipcast()
+        {
             match config_file::variants(&self.raw, path, read) {
                 Ok(variants) => self.variants = variants,
-                Err(warning) => self.warnings.push(warning),
+                // The file may legitimately exist only on the nodes.
+                Err(error) => self.warnings.push(format!(
+                    "warning: --config-file: {error}. Mounts and permissions that the file requires are omitted, and \
+                     pods get every capability that vipcast can use; for an exact manifest, run this command where the \
+                     file is readable"
+                )),
             }
         }
         self
@@ -121,22 +128,11 @@ impl<'a> Options<'a> {
         let given = Self::unchecked(request, flags.clone(), variables.clone()).with_file(read);
         given.check_booleans()?;
         let mut options = given;
-        let is_for_services = !options.is_on(&CONTROL_PLANE) && options.is_on(&SERVICES);
-        // A Services-only instance must not collide with a control-plane instance on the same node.
-        let more = match is_for_services {
-            // A variable would override the file, which may enable only Services on some or all nodes.
-            false if options.is_on(&CONTROL_PLANE) => Vec::new(),
-            false if options.has_unread_file() && !options.raw.implies_control_plane() => Vec::new(),
-            false => vec![(&CONTROL_PLANE, "true")],
-            true if options.is_vipcast() => {
-                let defaults = [(&CONTROL_SOCKET, SERVICES_SOCKET), (&HTTP, SERVICES_HTTP)];
-                defaults.into_iter().filter(|(spec, _)| options.values(spec).is_empty()).collect()
-            }
-            true => Vec::new(),
-        };
-        let more: Vec<_> = more.into_iter().filter(|(spec, _)| !options.is_given(spec)).collect();
-        if !more.is_empty() {
-            flags.extend(more.into_iter().map(|(spec, text)| (spec, text.to_owned())));
+
+        let mut implied = options.implied_flags();
+        implied.retain(|(spec, _)| !options.is_given(spec));
+        if !implied.is_empty() {
+            flags.extend(implied.into_iter().map(|(spec, text)| (spec, text.to_owned())));
             options = Self::unchecked(request, flags, variables).with_file(read);
         }
         if options.is_on(&CONTROL_PLANE) && !options.has_address() {
@@ -152,6 +148,26 @@ impl<'a> Options<'a> {
             options.evaluate()?;
         }
         Ok(options)
+    }
+
+    /// The flags that the pod needs in addition to the given ones.
+    fn implied_flags(&self) -> Vec<(&'static Spec, &'static str)> {
+        if self.is_on(&CONTROL_PLANE) {
+            return Vec::new();
+        }
+        if !self.is_on(&SERVICES) {
+            // A variable would override the file, which may enable only Services on some or all nodes.
+            if self.has_unread_file() && !self.raw.implies_control_plane() {
+                return Vec::new();
+            }
+            return vec![(&CONTROL_PLANE, "true")];
+        }
+        if !self.is_vipcast() {
+            return Vec::new();
+        }
+        // A Services-only instance must not collide with a control-plane instance on the same node.
+        let defaults = [(&CONTROL_SOCKET, SERVICES_SOCKET), (&HTTP, SERVICES_HTTP)];
+        defaults.into_iter().filter(|(spec, _)| self.values(spec).is_empty()).collect()
     }
 
     /// Validates every configuration and collects what any of them needs.
@@ -173,9 +189,10 @@ impl<'a> Options<'a> {
                     if !self.variants.is_empty() {
                         self.requirements.assume_everything();
                     }
-                    match has_overrides {
-                        true => ("the pod would exit on a node whose overrides do not fix this: ", errors),
-                        false => ("the pod would fail to start: ", errors),
+                    if has_overrides {
+                        ("the pod would exit on a node whose overrides do not fix this: ", errors)
+                    } else {
+                        ("the pod would fail to start: ", errors)
                     }
                 }
             };
@@ -201,7 +218,7 @@ impl<'a> Options<'a> {
 
     /// Whether validation is conclusive: the mode is supported, and no file on the node can change the result.
     fn is_complete(&self) -> bool {
-        [&BGP, &ARP, &TABLE].into_iter().any(|way| self.is_on(way)) && !self.is_unsupported() && !self.has_files()
+        [&BGP, &ARP, &TABLE].into_iter().any(|mode| self.is_on(mode)) && !self.is_unsupported() && !self.has_files()
     }
 
     /// Whether the configuration depends on files on the node.
@@ -239,7 +256,10 @@ impl<'a> Options<'a> {
 
     /// A warning if the image would refuse to start with this manifest.
     pub fn unsupported_warning(&self) -> Option<String> {
-        let spec = self.unsupported_mode().filter(|_| self.is_vipcast())?;
+        if !self.is_vipcast() {
+            return None;
+        }
+        let spec = self.unsupported_mode()?;
         Some(format!("warning: {}: not supported; vipcast will refuse to start with it", Origin::Flag.name(spec)))
     }
 

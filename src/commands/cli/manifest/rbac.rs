@@ -127,32 +127,35 @@ fn service_rules<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
     rules.map(|rule| (namespace, rule)).chain(pool).collect()
 }
 
-/// Groups the rules by the namespaces of the lease, the `kubernetes` Service, the Services and the pool. kube-vip's
-/// rules go into the pod's namespace.
+/// Groups the rules by the namespaces of the lease, the `kubernetes` Service, the Services and the pool.
 fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
-    let lease = options.lease_namespace();
-    if is_supported(options) {
-        let mut namespaces: Vec<(&str, Vec<Rule>)> = Vec::new();
-        for (scope, rule) in [(lease, LEASES), (lease, EVENTS), (DEFAULT, SERVERS), (DEFAULT, EVENTS)]
-            .into_iter()
-            .chain(service_rules(options))
-        {
-            match namespaces.iter_mut().find(|(known, _)| *known == scope) {
-                Some((_, rules)) if rules.contains(&rule) => {}
-                Some((_, rules)) => rules.push(rule),
-                None => namespaces.push((scope, vec![rule])),
-            }
-        }
-        return namespaces;
+    if !is_supported(options) {
+        return kube_vip_by_namespace(options);
     }
-    let all =
+    let lease = options.lease_namespace();
+    let base = [(lease, LEASES), (lease, EVENTS), (DEFAULT, SERVERS), (DEFAULT, EVENTS)];
+    let mut namespaces: Vec<(&str, Vec<Rule>)> = Vec::new();
+    for (scope, rule) in base.into_iter().chain(service_rules(options)) {
+        match namespaces.iter_mut().find(|(known, _)| *known == scope) {
+            Some((_, rules)) if rules.contains(&rule) => {}
+            Some((_, rules)) => rules.push(rule),
+            None => namespaces.push((scope, vec![rule])),
+        }
+    }
+    namespaces
+}
+
+/// kube-vip's rules go into the pod's namespace, except those for cluster-scoped resources, which a Role cannot grant.
+fn kube_vip_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
+    let namespaced =
         KUBE_VIP_RULES.into_iter().filter(|(_, resources, _)| *resources != NODES.1 && *resources != ["servicecidrs"]);
-    let mut namespaces = vec![(options.namespace(), all.collect())];
-    for (scope, rules) in [(lease, vec![LEASES]), (DEFAULT, vec![SERVERS])] {
-        if namespaces.iter().all(|(other, _)| *other != scope) {
-            namespaces.push((scope, rules));
-        } else if scope == DEFAULT && options.namespace() != DEFAULT {
-            namespaces.iter_mut().filter(|(other, _)| *other == scope).for_each(|(_, mine)| mine.extend(&rules));
+    let mut namespaces: Vec<(&str, Vec<Rule>)> = vec![(options.namespace(), namespaced.collect())];
+    for (scope, rule) in [(options.lease_namespace(), LEASES), (DEFAULT, SERVERS)] {
+        match namespaces.iter_mut().find(|(known, _)| *known == scope) {
+            // The pod's namespace already has these rules.
+            Some(_) if scope == options.namespace() => {}
+            Some((_, rules)) => rules.push(rule),
+            None => namespaces.push((scope, vec![rule])),
         }
     }
     namespaces
@@ -160,11 +163,13 @@ fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
 
 /// A Role and a RoleBinding for each namespace.
 fn in_namespaces(options: &Options<'_>) -> Vec<String> {
-    let of = |(scope, rules): (&str, Vec<Rule>)| {
+    let mut documents = Vec::new();
+    for (scope, rules) in by_namespace(options) {
         let role = Role { metadata: meta(NAME, Some(scope)), rules: Some(policies(options, rules)) };
-        [yaml::document(&role), yaml::document(&binding(NAME, scope, options.namespace(), "Role", NAME))]
-    };
-    by_namespace(options).into_iter().flat_map(of).collect()
+        documents.push(yaml::document(&role));
+        documents.push(yaml::document(&binding(NAME, scope, options.namespace(), "Role", NAME)));
+    }
+    documents
 }
 
 fn meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
@@ -173,13 +178,13 @@ fn meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
 
 /// Builds the policy rules, restricting ConfigMap access to the pool.
 fn policies(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
-    let list = |options: &[&str]| options.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
+    let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>();
     let pool = options.text("svc_pool").and_then(|name| name.rsplit('/').next());
     let policy = |rule| {
         let (group, resources, verbs) = rule;
         PolicyRule {
             api_groups: Some(list(&[group])),
-            resource_names: pool.filter(|_| rule == POOL).map(|name| list(&[name])),
+            resource_names: if rule == POOL { pool.map(|name| list(&[name])) } else { None },
             resources: Some(list(resources)),
             verbs: list(verbs),
             ..PolicyRule::default()

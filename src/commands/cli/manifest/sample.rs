@@ -65,14 +65,14 @@ struct Backend {
 /// If a value is malformed.
 pub(super) fn config(options: &Options<'_>) -> Result<Manifest, Mistakes> {
     let port = text(options, "lbPort", "8443");
-    let wrong = |flag: &'static str, what: &str| {
+    let invalid = |flag: &'static str, expected: &str| {
         named(flag).map_or_else(
             || Mistakes(Vec::new()),
-            |spec| option_error(spec, format!("{:?} is not {what}", spec_text(options, flag))),
+            |spec| option_error(spec, format!("{:?} is not {expected}", spec_text(options, flag))),
         )
     };
-    let peer = |flag: &'static str, item: &str| peer(item).ok_or_else(|| wrong(flag, "id:address:port"));
-    let backend = |item: &str| backend(item).ok_or_else(|| wrong("lbBackends", "a list of address:port"));
+    let peer = |flag: &'static str, item: &str| peer(item).ok_or_else(|| invalid(flag, "id:address:port"));
+    let backend = |item: &str| backend(item).ok_or_else(|| invalid("lbBackends", "a list of address:port"));
     let remote = text(options, "remotePeers", "server2:192.168.0.2:10000,server3:192.168.0.3:10000");
     let are_peers = on(options, "addPeersToLB");
     let examples = if are_peers { "" } else { "192.168.0.1:6443,192.168.0.2:6443,192.168.0.3:6443" };
@@ -80,7 +80,7 @@ pub(super) fn config(options: &Options<'_>) -> Result<Manifest, Mistakes> {
     let balancer = LoadBalancer {
         name: text(options, "lbName", "Example Load Balancer"),
         kind: text(options, "lbType", "tcp"),
-        port: port.parse().map_err(|_| wrong("lbPort", "a port"))?,
+        port: port.parse().map_err(|_| invalid("lbPort", "a port"))?,
         bind_to_vip: on(options, "lbBindToVip"),
         backends: listed(&backends).map(backend).collect::<Result<_, _>>()?,
     };
@@ -125,7 +125,7 @@ fn backend(item: &str) -> Option<Backend> {
 
 /// The pod that reads the sample file.
 pub(super) fn manifest(request: &ManifestRequest) -> Pod {
-    let list = |options: &[&str]| options.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
+    let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>();
     // A load balancer may have a port below 1024.
     let added = list(&["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW"]);
     let capabilities = Capabilities { add: Some(added), drop: Some(list(&["ALL"])) };

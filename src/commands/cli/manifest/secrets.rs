@@ -75,9 +75,11 @@ impl Secrets {
         // The pod needs its hooks. They are secret only because they may hold credentials.
         let handled =
             [&PEER_PASS, &GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY].map(|it| it.flag);
-        let is_other =
-            |spec: &&&'static Spec| spec.kind == Kind::Secret && !handled.contains(&spec.flag) && options.has(spec);
-        secrets.options.extend(OPTIONS.iter().filter(is_other).map(|spec| (spec.flag, Substitution::Omit)));
+        for &spec in OPTIONS {
+            if spec.kind == Kind::Secret && !handled.contains(&spec.flag) && options.has(spec) {
+                secrets.options.insert(spec.flag, Substitution::Omit);
+            }
+        }
         secrets.extract_metal_token(options);
         Ok(secrets)
     }
@@ -94,9 +96,9 @@ impl Secrets {
             let Some(key) = Path::new(&file).file_name().and_then(|name| name.to_str()).map(str::to_owned) else {
                 continue;
             };
-            let is_vipcast = self.files.contains_key(&key);
+            let is_generated = self.files.contains_key(&key);
             let other = self.own.insert(key.clone(), file.clone()).filter(|other| *other != file);
-            if is_vipcast || other.is_some() {
+            if is_generated || other.is_some() {
                 let text = format!(
                     "{file:?}: the Secret {NAME} stores password files by name, and two files are named {key:?}; \
                      rename one"
@@ -107,11 +109,11 @@ impl Secrets {
         Ok(())
     }
 
-    pub fn of(&self, spec: &Spec) -> Option<&Substitution> {
+    pub fn substitution(&self, spec: &Spec) -> Option<&Substitution> {
         self.options.get(spec.flag)
     }
 
-    fn keep(&mut self, owner: &str) -> String {
+    fn add_password_file(&mut self, owner: &str) -> String {
         let file = format!("bgp-{}", file_name(owner));
         let path = format!("{DIRECTORY}/{file}");
         self.files.insert(file, format!("the password of {owner}"));
@@ -119,24 +121,24 @@ impl Secrets {
     }
 
     fn extract_peer_password(&mut self, options: &Options<'_>) {
-        let path = self.keep(options.raw.get(&PEER_ADDRESS).text);
+        let path = self.add_password_file(options.raw.get(&PEER_ADDRESS).text);
         self.options.insert(PEER_PASS.flag, Substitution::Omit);
         self.options.insert(PEER_PASS_FILE.flag, Substitution::Replace(path));
     }
 
     fn extract_listed_passwords(&mut self, options: &Options<'_>) -> Result<(), Mistakes> {
         let text = options.raw.get(&BGP_PEERS).text;
-        let redacted = without_passwords(text).map_err(|wrong| option_error(&BGP_PEERS, wrong.join("; ")))?;
+        let redacted = without_passwords(text).map_err(|errors| option_error(&BGP_PEERS, errors.join("; ")))?;
         if redacted.owners.is_empty() {
             return Ok(());
         }
-        let mut options = options.raw.get(&BGP_PEER_OPTIONS).text.to_owned();
+        let mut peer_options = options.raw.get(&BGP_PEER_OPTIONS).text.to_owned();
         for owner in &redacted.owners {
-            let path = self.keep(owner);
-            options = with_password_file(&options, owner, &path);
+            let path = self.add_password_file(owner);
+            peer_options = with_password_file(&peer_options, owner, &path);
         }
         self.options.insert(BGP_PEERS.flag, Substitution::Replace(redacted.peers));
-        self.options.insert(BGP_PEER_OPTIONS.flag, Substitution::Replace(options));
+        self.options.insert(BGP_PEER_OPTIONS.flag, Substitution::Replace(peer_options));
         Ok(())
     }
 
@@ -145,9 +147,9 @@ impl Secrets {
     /// not produce a file that overrides the operator's.
     fn extract_metal_token(&mut self, options: &Options<'_>) {
         let is_intended = options.has(&METAL_KEY) && options.text("config_file").is_some();
-        let counts =
+        let has_token =
             options.has(&METAL_KEY) || options.has(&METAL_AUTH_TOKEN) && options.text("provider_config").is_none();
-        if !counts || !(options.is_on_by("vip_packet") || is_intended) {
+        if !has_token || !(options.is_on_by("vip_packet") || is_intended) {
             return;
         }
         let project = options.text("vip_packetprojectid").unwrap_or("PROJECT");
@@ -173,7 +175,8 @@ impl Secrets {
             return if own.is_empty() { Vec::new() } else { vec![note] };
         }
         let is_static = options.request.what == ManifestKind::Pod;
-        let (sudo, dir) = if is_static { ("sudo ", DIRECTORY) } else { ("", "vipcast-secrets") };
+        let sudo = if is_static { "sudo " } else { "" };
+        let dir = if is_static { DIRECTORY } else { "vipcast-secrets" };
         let head = if is_static {
             "note: secrets are not in the manifest; write each to its file on every node before the pod starts:"
         } else {

@@ -3,14 +3,15 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::{Manifest, generate};
-use crate::commands::cli::{Request, parse};
+use crate::commands::cli::args::{Action, parse};
+use crate::commands::cli::file::ReadError;
 use crate::settings::Mistakes;
 use crate::settings::options::{Kind, OPTIONS};
 
 /// What is printed for a command line, or what is wrong with it.
 fn generated(line: &[&str], variables: &[(&str, &str)]) -> Result<Manifest, Mistakes> {
     let options = ["vipcast"].iter().chain(line).map(Into::into);
-    let Ok(Request::Manifest(request, flags)) = parse(options) else { panic!("{line:?} is no manifest") };
+    let Ok(Action::Manifest(request, flags)) = parse(options) else { panic!("{line:?} is no manifest") };
     generate(
         &request,
         flags,
@@ -20,12 +21,12 @@ fn generated(line: &[&str], variables: &[(&str, &str)]) -> Result<Manifest, Mist
 }
 
 /// The configuration files that exist in these tests.
-fn read(path: &Path) -> Result<String, String> {
+fn read(path: &Path) -> Result<String, ReadError> {
     let body = match path.to_str().unwrap() {
         "/etc/vipcast/example.yaml" => return Ok(include_str!("../../../../docs/examples/config.yaml").to_owned()),
         "/etc/vipcast/arp.yaml" => "vips: [10.0.0.40]\narp: {}\nnode: {kubeconfig: /k}\nhealth: {caFile: /ca}",
         "/etc/vipcast/services.yaml" => "services: {pool: kubevip}\narp: {}\ncontrol: {socket: /run/v/s}",
-        _ => return Err("does not exist".to_owned()),
+        _ => return Err(ReadError::NotFound),
     };
     Ok(format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\n{body}\n"))
 }

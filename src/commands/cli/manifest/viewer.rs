@@ -44,7 +44,9 @@ pub(in crate::commands::cli) fn generate(matches: &ArgMatches) -> String {
     }
     let rule = |group: &str, resource: &str, verb: &str| json!({"apiGroups": [group], "resources": [resource], "verbs": [verb]});
     let mut own = vec![rule("coordination.k8s.io", "leases", "list"), rule("", "pods", "list")];
-    own.extend(matches.get_flag("proxy").then(|| rule("", "pods/proxy", "get")));
+    if matches.get_flag("proxy") {
+        own.push(rule("", "pods/proxy", "get"));
+    }
     let (pool_namespace, pool) = text("servicesPool").split_once('/').unwrap_or((NAMESPACE, text("servicesPool")));
     let pool = json!({"apiGroups": [""], "resourceNames": [pool], "resources": ["configmaps"], "verbs": ["get"]});
     let roles = [
@@ -52,14 +54,20 @@ pub(in crate::commands::cli) fn generate(matches: &ArgMatches) -> String {
         ("Role", json!({"name": OBJECT, "namespace": text("namespace")}), own),
         ("Role", json!({"name": format!("{OBJECT}-pool"), "namespace": pool_namespace}), vec![pool]),
     ];
-    let documents = roles.into_iter().flat_map(|(kind, metadata, rules)| {
-        let (version, role) = (format!("{RBAC}/v1"), json!({"apiGroup": RBAC, "kind": kind, "name": metadata.get("name")}));
-        [
-            json!({"apiVersion": version, "kind": kind, "metadata": metadata, "rules": rules}),
-            json!({"apiVersion": version, "kind": format!("{kind}Binding"), "metadata": metadata, "roleRef": role, "subjects": subjects}),
-        ]
-    });
-    documents.map(|document| yaml::document(&document)).collect::<Vec<_>>().join("---\n")
+    let version = format!("{RBAC}/v1");
+    let mut documents = Vec::new();
+    for (kind, metadata, rules) in roles {
+        let role = json!({"apiVersion": version, "kind": kind, "metadata": metadata, "rules": rules});
+        let binding = json!({
+            "apiVersion": version,
+            "kind": format!("{kind}Binding"),
+            "metadata": metadata,
+            "roleRef": {"apiGroup": RBAC, "kind": kind, "name": metadata.get("name")},
+            "subjects": subjects,
+        });
+        documents.extend([yaml::document(&role), yaml::document(&binding)]);
+    }
+    documents.join("---\n")
 }
 
 #[cfg(test)]

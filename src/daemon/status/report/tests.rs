@@ -183,9 +183,9 @@ fn a_holder_whose_peer_has_the_route() {
         peers: vec![expected_peer()],
         events: vec![document::Event { at: since(490), kind: EventKind::Peer, text: "something".to_owned() }],
         event_counts: [(EventKind::Peer, 1)].into(),
-netlink_failures: 0,
-..NodeStatus::default()
-};
+        netlink_failures: 0,
+        ..NodeStatus::default()
+    };
     assert_eq!(holder().report(), expected);
 }
 
