@@ -18,6 +18,7 @@ use crate::announcer::return_path;
 use crate::announcer::{Announcer, Moves, State, restart, speaker};
 use crate::base::clock::now;
 use crate::base::memory;
+use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Until;
 use crate::base::vip::{Facts, Mandate, Vip};
@@ -29,7 +30,7 @@ use crate::daemon::control::starting::WaitingNode;
 use crate::daemon::hooks;
 use crate::daemon::http::{self, Alive};
 use crate::daemon::reload::ConfigLoader;
-use crate::daemon::reload::{self, ReloadStatus, Reloader, passwords, startup};
+use crate::daemon::reload::{ReloadInputs, ReloadTargets, Reloader, passwords, startup};
 use crate::daemon::shutdown::{SignalStream, Signals};
 use crate::daemon::status::kube_events::EventRecorder;
 use crate::daemon::status::snapshot::Sources;
@@ -48,7 +49,7 @@ use crate::ownership::liveness;
 use crate::ownership::node_state::NodeState;
 use crate::protocols::bgp::{Speaker, SpeakerHandle};
 use crate::settings::{Config, Election, Features, PeerSettings, Register};
-use shutdown::{Cleanup, RunningDaemon, SPEAKER};
+use shutdown::{Cleanup, Daemon, SPEAKER};
 
 /// The time from readiness until the memory that startup needed is released.
 const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(3);
@@ -110,11 +111,14 @@ async fn daemon(config: Config, mut loader: ConfigLoader) -> Result<(), Error> {
     let vips = watch::Sender::new(config.vip_addresses());
     let (nodes, node_watch) = NodeWatch::new(config.node_name.clone());
     tasks.spawn("Node watch", node_watch);
+
+    // Providers may never respond, so a signal must be able to interrupt startup.
     let mut node = tokio::select! {
         started = async {
             let (config, reported) = wait_for_providers(config, &mut loader, vips.subscribe(), &nodes, &mut tasks).await;
             let features = loader.features().clone();
-            build(config, &features, ReloadInputs { loader, reported, reload_signal, vips }, &nodes, &mut tasks).await
+            let inputs = ReloadInputs { loader, reported, reload_signal };
+            build(config, &features, inputs, vips, &nodes, &mut tasks).await
         } => started?,
         signal = signals.next() => {
             tracing::info!(signal, event = "shutdown_before_start", "shutting down before startup completed");
@@ -123,11 +127,13 @@ async fn daemon(config: Config, mut loader: ConfigLoader) -> Result<(), Error> {
             return Ok(());
         }
     };
+
     systemd::ready(&mut tasks);
     tokio::spawn(async {
         tokio::time::sleep(MEMORY_RELEASE_DELAY).await;
         memory::release();
     });
+
     let ended = tokio::select! {
         signal = signals.next() => {
             tracing::info!(signal, event = "shutdown_started", "shutting down gracefully; a second signal forces an immediate exit");
@@ -140,10 +146,12 @@ async fn daemon(config: Config, mut loader: ConfigLoader) -> Result<(), Error> {
         () = crate::daemon::shutdown::hang_on_demand() => Ok(()),
         () = exit_when_leading(node.facts.subscribe()) => Ok(()),
     };
+
     systemd::stopping();
     tokio::spawn(signals.exit_at_next());
     let return_path = node.return_path.take();
     node.drain(&mut tasks).await;
+    // Replies need the return path until nothing attracts traffic.
     if let Some(return_path) = return_path {
         return_path.remove().await;
     }
@@ -178,8 +186,8 @@ async fn wait_for_providers(
 /// Fault injection for test builds: once armed, exits as soon as this node is the leader.
 async fn exit_when_leading(mut facts: watch::Receiver<Facts>) {
     crate::daemon::shutdown::death_on_demand().await;
-    let leads = |mandate: &Mandate| matches!(mandate, Mandate::Speak { term: Some(_), .. });
-    let _ = facts.wait_for(|facts| facts.mandates.values().any(leads)).await;
+    let is_leading = |mandate: &Mandate| matches!(mandate, Mandate::Speak { term: Some(_), .. });
+    let _ = facts.wait_for(|facts| facts.mandates.values().any(is_leading)).await;
     crate::daemon::shutdown::die()
 }
 
@@ -218,15 +226,6 @@ fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {
     );
 }
 
-/// The inputs of a configuration reload.
-struct ReloadInputs {
-    loader: ConfigLoader,
-    reported: watch::Receiver<Reported>,
-    reload_signal: SignalStream,
-    /// Publishes the VIPs to clients that must not connect through them.
-    vips: watch::Sender<Vec<IpAddr>>,
-}
-
 /// The IPv4 address of an interface that the configuration names for our BGP Identifier.
 async fn router_interface(addresses: &Addresses, name: &str, vips: &[IpAddr]) -> Result<Ipv4Addr, Error> {
     let found = addresses.ipv4_of(name, vips).await?;
@@ -263,10 +262,12 @@ async fn announce(
     }
     let leftover: BTreeSet<Vip> =
         addresses.leftovers(&vips.iter().copied().collect()).await?.into_iter().map(Vip::new).collect();
-    let (is_clean, fenced) = (leftover.is_empty(), addresses.fenced());
+    let is_clean = leftover.is_empty();
+    let fenced = addresses.fenced();
     let id = choose_router_id(config, &addresses, vips).await?;
     let interface = addresses.interface().to_owned();
     log_start(config, &interface, id);
+
     let (speaker, handle) = Speaker::new(speaker::settings(config, id))?;
     let (links, own) = speaker::watch_links(tasks).await;
     let Media { medium, routes, moves } =
@@ -292,18 +293,20 @@ fn initial_facts(config: &Config) -> Facts {
 async fn build(
     config: Config,
     features: &Features,
-    ReloadInputs { loader, reported, reload_signal, vips: vips_tx }: ReloadInputs,
+    reload_inputs: ReloadInputs,
+    vips_tx: watch::Sender<Vec<IpAddr>>,
     nodes: &NodeWatch,
     tasks: &mut Tasks,
-) -> Result<RunningDaemon, Error> {
+) -> Result<Daemon, Error> {
     vips_tx.send_replace(config.vip_addresses());
     let (facts, facts_rx) = watch::channel(initial_facts(&config));
     let AnnouncerHandles { id, interface, speaker: handle, links, served, moves, is_clean, fenced } =
         announce(tasks, &config, features, &config.vip_addresses(), facts_rx).await?;
-    let current = watch::Sender::new(config.clone());
-    tasks.spawn("password file watcher", passwords::follow(current.subscribe(), handle.clone()));
+    let targets = ReloadTargets::new(&config, handle.clone(), facts.clone(), vips_tx.clone(), served.clone());
+    tasks.spawn("password file watcher", passwords::follow(targets.current.subscribe(), handle.clone()));
+
     let switch = Switch::new(config.control_socket.as_deref());
-    let drained = watch::Sender::new(switch.drains().borrow().is_carried_out);
+    let drained = watch::Sender::new(publish::get(&switch.drains().subscribe()).is_carried_out);
     let kubernetes = Kubernetes::connect(tasks, &config, vips_tx.subscribe());
     let node_state = NodeState {
         liveness: liveness::start(tasks, (&config, features), &interface, (links.clone(), handle.status()), fenced),
@@ -314,7 +317,9 @@ async fn build(
         vips: vips_tx.subscribe(),
         drained: drained.subscribe(),
     };
-    let (settings, api) = ((&config, features), kubernetes.as_ref());
+
+    let settings = (&config, features);
+    let api = kubernetes.as_ref();
     let services = controller::task::start(tasks, settings, api, nodes, &facts, &node_state, &interface);
     let return_path = features
         .symmetric_return_path
@@ -327,7 +332,8 @@ async fn build(
     let store = register.map(|store| services.with_owners(&config, store));
     let standing = Standing::begin(tasks, settings, &facts, store, services.leases, &conditions, &node_state);
     let placement = services.placement.map(|it| it.start(tasks, conditions.for_services.clone(), &standing));
-    let (loaded, liveness) = (watch::Sender::new(ReloadStatus::first(now())), node_state.liveness.clone());
+    let liveness = node_state.liveness.clone();
+
     let hooks = features.hooks.as_ref().map(|hooks| hooks::start(tasks, hooks, &config.node_name, &node_state));
     let sources = Sources {
         hooks: hooks.as_ref().map(|hooks| hooks.progress.clone()),
@@ -343,44 +349,35 @@ async fn build(
         health: conditions.health,
         moves: moves.clone(),
         drains: switch.drains().subscribe(),
-        loaded: loaded.subscribe(),
+        reload: targets.status.subscribe(),
         failover: liveness.summary(),
         node_state,
     };
-    serve_status(tasks, settings, sources, kubernetes, (handle.clone(), switch));
-    let (speaker, facts_tx) = (handle.clone(), facts.clone());
-    let targets =
-        reload::ReloadTargets { speaker, facts: facts_tx, vips: vips_tx, served: served.clone(), current, loaded };
-    let reloader = Reloader::new(loader, reported, reload_signal, (config, id), targets);
-    let (reloader_task, cleanup) =
-        (tasks.spawn("configuration reloader", reloader.run()), Cleanup { moves, labels_removed, hooks });
-    let (speaker, graceful_restart) = (handle, features.graceful_restart.is_some());
-    Ok(RunningDaemon {
-        facts,
-        served,
-        speaker,
-        reloader_task,
-        standing,
-        liveness,
-        placement,
-        graceful_restart,
-        return_path,
-        cleanup,
-    })
+    serve_status(tasks, &config, features, sources, kubernetes, handle.clone(), switch);
+
+    let reloader = tasks.spawn("configuration reloader", Reloader::new(reload_inputs, config, id, targets).run());
+    let cleanup = Cleanup { moves, labels_removed, hooks };
+    let speaker = handle;
+    let may_restart = features.graceful_restart.is_some();
+    Ok(Daemon { facts, served, speaker, reloader, standing, liveness, placement, may_restart, return_path, cleanup })
 }
 
 /// Starts the event history and the status endpoints.
 fn serve_status(
     tasks: &mut Tasks,
-    (config, features): (&Config, &Features),
+    config: &Config,
+    features: &Features,
     sources: Sources,
     kubernetes: Option<Kubernetes>,
-    (speaker, switch): (SpeakerHandle, Switch),
+    speaker: SpeakerHandle,
+    switch: Switch,
 ) {
     let recorder = kubernetes.map(|kubernetes| EventRecorder::new(config.node_name.clone(), kubernetes.notices));
-    let (write, log) = history::channel();
-    tasks.spawn("event history", history::record_events(sources.clone(), write, recorder));
-    let (node, features) = (config.node_name.clone(), features.clone());
+    let (log_tx, log) = history::channel();
+    tasks.spawn("event history", history::record_events(sources.clone(), log_tx, recorder));
+
+    let node = config.node_name.clone();
+    let features = features.clone();
     let pool = config.services.as_ref().and_then(|services| services.pool.as_ref());
     let pool = pool.map(|pool| format!("{}/{}", pool.namespace, pool.name));
     let source = Arc::new(RunningNode { node, started: now(), sources, log, speaker, switch, features, pool });
@@ -393,10 +390,10 @@ async fn choose_router_id(config: &Config, addresses: &Addresses, vips: &[IpAddr
     let peers: Vec<IpAddr> = config.bgp.peers.iter().filter_map(|peer| peer.host.address()).collect();
     let identity = Identity::find(&peers, &addresses.all().await?, vips);
     // Without BGP the router ID is never sent, so a placeholder is enough.
-    let unseen = (!config.bgp.is_on).then_some(Ipv4Addr::LOCALHOST);
-    let named = match &config.bgp.router_interface {
+    let placeholder = (!config.bgp.is_on).then_some(Ipv4Addr::LOCALHOST);
+    let configured = match &config.bgp.router_interface {
         Some(name) if config.bgp.router_id.is_none() => Some(router_interface(addresses, name, vips).await?),
         _ => config.bgp.router_id,
     };
-    named.or_else(|| router_id(identity)).or(unseen).ok_or(Error::NoRouterId)
+    configured.or_else(|| router_id(identity)).or(placeholder).ok_or(Error::NoRouterId)
 }

@@ -22,13 +22,13 @@ use crate::base::tasks::Tasks;
 use crate::base::vip::Vip;
 use crate::ownership::node_state::NodeState;
 use crate::settings::hooks::{Hook, Hooks};
-use schedule::{Action, Call, Schedule};
+use schedule::{Action, AttemptResult, Call, Schedule};
 pub(crate) use schedule::{Event, Outcome, Progress};
 
 /// The number of bytes of a command's output or of a response that are kept for the debug log.
 const MAX_OUTPUT: usize = 2048;
-/// Shorter words, such as `Bearer` or `assign`, are not treated as secrets.
-const MIN_SECRET: usize = 8;
+/// Shorter strings, such as `Bearer` or `assign`, are not treated as secrets.
+const MIN_SECRET_LENGTH: usize = 8;
 
 /// Why an attempt failed.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,6 +40,10 @@ struct Failure {
 }
 
 impl Failure {
+    fn new(reason: impl ToString) -> Self {
+        Self { reason: reason.to_string(), output: String::new() }
+    }
+
     fn with_output(reason: String, output: &[u8], secrets: &[String]) -> Self {
         let mut secrets: Vec<&String> = secrets.iter().filter(|secret| !secret.is_empty()).collect();
         // One secret may contain another.
@@ -50,15 +54,9 @@ impl Failure {
     }
 }
 
-impl From<String> for Failure {
-    fn from(reason: String) -> Self {
-        Self { reason, output: String::new() }
-    }
-}
-
 /// The parts of an argument, URL or header value that are long enough to be credentials.
 fn secret_parts(text: &str) -> impl Iterator<Item = String> {
-    text.split([' ', '/', '?', '&', '=', ':', '"']).filter(|word| word.len() >= MIN_SECRET).map(str::to_owned)
+    text.split([' ', '/', '?', '&', '=', ':', '"']).filter(|part| part.len() >= MIN_SECRET_LENGTH).map(str::to_owned)
 }
 
 /// The daemon's handle on the hooks.
@@ -77,19 +75,30 @@ impl Handle {
 }
 
 pub(crate) fn start(tasks: &mut Tasks, hooks: &Hooks, node: &str, state: &NodeState) -> Handle {
-    let (progress, (finish, finishing)) = (watch::Sender::default(), watch::channel(false));
+    let progress = watch::Sender::default();
+    let (finish, finishing) = watch::channel(false);
     let handle = Handle { progress: progress.subscribe(), finish };
     let runner = Arc::new(Runner { hooks: hooks.clone(), node: node.to_owned() });
     tasks.spawn("hooks", runner.run(state.clone(), progress, finishing));
     handle
 }
 
-/// Why a hook cannot run, as far as local files show. It runs nothing and sends nothing. Blocks.
-pub(crate) fn inspect(hooks: &Hooks, hook: &Hook) -> Result<(), String> {
+/// Why a hook cannot run.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SetupError {
+    #[error(transparent)]
+    Program(#[from] command::ProgramError),
+    #[error(transparent)]
+    Request(#[from] request::PrepareError),
+}
+
+/// Checks a hook as far as local files allow. It runs nothing and sends nothing. Blocks.
+pub(crate) fn inspect(hooks: &Hooks, hook: &Hook) -> Result<(), SetupError> {
     match hook {
-        Hook::Command(program) => command::inspect(program),
-        Hook::Http(call) => request::prepare(hooks, call).map(drop),
+        Hook::Command(program) => command::inspect(program)?,
+        Hook::Http(call) => drop(request::prepare(hooks, call)?),
     }
+    Ok(())
 }
 
 struct Runner {
@@ -108,39 +117,56 @@ impl Runner {
             let runner = self.clone();
             move || runner.warn_of_problems()
         });
-        let (mut schedule, mut due) = (Schedule::new(&self.hooks), Timer::new()?);
-        let (mut running, mut aborts) = (FuturesUnordered::new(), BTreeMap::<Vip, AbortHandle>::new());
+        let mut schedule = Schedule::new(&self.hooks);
+        let mut timer = Timer::new()?;
+        let mut running = FuturesUnordered::new();
+        let mut aborts = BTreeMap::<Vip, AbortHandle>::new();
         loop {
-            let (at, is_finishing) = (now(), *finishing.borrow_and_update());
+            let at = now();
+            // Read the flag first, so that the state below is at least as new as the request to finish.
+            let is_finishing = *finishing.borrow_and_update();
             let bound = served.borrow_and_update().bound.clone();
-            let (owned, expiry) = schedule::owned(&facts.borrow_and_update(), &bound, &self.hooks, at);
+            let current = facts.borrow_and_update().clone();
+            let (owned, expiry) = schedule::owned(&current, &bound, &self.hooks, at);
             for action in schedule.update(at, owned) {
                 match action {
                     Action::Start(call) => {
-                        let (vip, (attempt, abort)) = (call.vip, abortable(self.clone().attempt(call)));
+                        let vip = call.vip;
+                        let (attempt, abort) = abortable(self.clone().attempt(call));
                         aborts.insert(vip, abort);
                         running.push(async move { (vip, attempt.await) });
                     }
-                    Action::Cancel(vip) => aborts.remove(&vip).iter().for_each(AbortHandle::abort),
+                    Action::Cancel(vip) => {
+                        if let Some(abort) = aborts.remove(&vip) {
+                            abort.abort();
+                        }
+                    }
                 }
             }
             publish::set(&progress, schedule.progress());
             if is_finishing && schedule.is_idle() {
+                // Closing the channel releases `Handle::finish`. Returning would count as a task failure.
                 drop(finishing);
                 return std::future::pending().await;
             }
             tokio::select! {
                 Some((vip, result)) = running.next() => {
                     aborts.remove(&vip);
-                    if let Some(event) = schedule.finish(now(), vip, result.ok()) {
-                        let (hook, vip) = (event.name(), vip.address().to_string());
+                    let result = match result {
+                        Ok(Ok(())) => AttemptResult::Success,
+                        Ok(Err(failure)) => AttemptResult::Failure(failure.reason),
+                        Err(_) => AttemptResult::Cancelled,
+                    };
+                    if let Some(event) = schedule.finish(now(), vip, result) {
+                        let hook = event.name();
+                        let vip = vip.address().to_string();
                         tracing::error!(hook, vip, event = "hook_abandoned", "giving up on the hook; no retries are left");
                     }
                 }
                 Ok(()) = facts.changed() => {}
                 Ok(()) = served.changed() => {}
                 Ok(()) = finishing.changed() => {}
-                () = due.until(expiry.into_iter().chain(schedule.next_retry(at)).min()) => {}
+                () = timer.until(expiry.into_iter().chain(schedule.next_retry(at)).min()) => {}
             }
         }
     }
@@ -148,16 +174,19 @@ impl Runner {
     /// A missing file would otherwise go unnoticed until the first failover.
     fn warn_of_problems(&self) {
         for event in Event::ALL {
-            if let Some(Err(reason)) = event.hook(&self.hooks).map(|hook| inspect(&self.hooks, hook)) {
+            let Some(hook) = event.hook(&self.hooks) else { continue };
+            if let Err(error) = inspect(&self.hooks, hook) {
                 let hook = event.name();
+                let reason = error.to_string();
                 tracing::warn!(hook, reason, event = "hook_unusable", "the hook will fail");
             }
         }
     }
 
     /// Runs a hook once. Dropping the future kills the command or abandons the request.
-    async fn attempt(self: Arc<Self>, call: Call) -> Result<(), String> {
-        let (timeout, started) = (self.hooks.timeout, now());
+    async fn attempt(self: Arc<Self>, call: Call) -> Result<(), Failure> {
+        let timeout = self.hooks.timeout;
+        let started = now();
         let run = async {
             match call.event.hook(&self.hooks) {
                 Some(Hook::Command(program)) => command::run(program, &call, &self.node).await,
@@ -167,9 +196,12 @@ impl Runner {
         };
         let result = tokio::select! {
             result = run => result,
-            () = sleep_until(started + timeout) => Err(format!("timed out after {} s", timeout.as_secs()).into()),
+            () = sleep_until(started + timeout) => Err(Failure::new(format!("timed out after {} s", timeout.as_secs()))),
         };
-        let (hook, vip, seconds) = (call.event.name(), call.vip.address().to_string(), (now() - started).as_secs_f64());
+
+        let hook = call.event.name();
+        let vip = call.vip.address().to_string();
+        let seconds = (now() - started).as_secs_f64();
         match &result {
             Ok(()) => tracing::info!(hook, vip, seconds, event = "hook_succeeded", "hook succeeded"),
             Err(Failure { reason, output }) => {
@@ -177,6 +209,6 @@ impl Runner {
                 tracing::debug!(hook, vip, output, event = "hook_output", "output of the failed hook");
             }
         }
-        result.map_err(|failure| failure.reason)
+        result
     }
 }

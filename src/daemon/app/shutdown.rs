@@ -9,6 +9,7 @@ use tokio::task::AbortHandle;
 
 use crate::announcer::{Moves, State};
 use crate::base::clock::{now, sleep_until};
+use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Leftovers, Vip};
 use crate::ownership::election::groups::Standing;
@@ -41,17 +42,17 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const SPEAKER: &str = "BGP speaker";
 
 /// The handles needed for shutdown.
-pub(super) struct RunningDaemon {
+pub(super) struct Daemon {
     pub(super) facts: watch::Sender<Facts>,
     pub(super) served: watch::Receiver<State>,
     pub(super) speaker: SpeakerHandle,
     /// Stops configuration reloads.
-    pub(super) reloader_task: AbortHandle,
+    pub(super) reloader: AbortHandle,
     pub(super) standing: Standing,
     pub(super) liveness: Liveness,
     pub(super) placement: Option<placement::Handle>,
     /// Whether BGP Graceful Restart is enabled.
-    pub(super) graceful_restart: bool,
+    pub(super) may_restart: bool,
     /// Removed last, once nothing attracts traffic.
     pub(super) return_path: Option<crate::announcer::return_path::Handle>,
     pub(super) cleanup: Cleanup,
@@ -66,24 +67,53 @@ pub(super) struct Cleanup {
     pub(super) hooks: Option<crate::daemon::hooks::Handle>,
 }
 
-impl RunningDaemon {
+impl Daemon {
     /// Shuts down in order: hands leases over to healthy nodes, signals BGP graceful shutdown if configured, delivers
     /// the withdrawals, sends Cease, unbinds, and releases the remaining leases. Leases are renewed until the sessions
     /// close, and losing one withdraws its routes immediately.
     pub(super) async fn drain(mut self, tasks: &mut Tasks) {
-        self.reloader_task.abort();
+        // A reload must not add VIPs or peers from here on.
+        self.reloader.abort();
+        self.hand_over().await;
+
+        let is_restarting = self.may_restart && !self.speaker.is_about_to_go();
+        self.close_sessions(tasks, is_restarting).await;
+        if is_restarting {
+            // The routers still send traffic here, so the addresses and Node labels stay.
+            return self.standing.release(now() + RELEASE_TIMEOUT).await;
+        }
+
+        if OptionFuture::from(self.placement.as_mut().map(placement::Handle::stop)).await == Some(true) {
+            self.standing.keep_services();
+            self.placement = None;
+        }
+        // Unbind before releasing, so that the next owner never shares an address with this node.
+        self.facts.send_modify(|facts| facts.is_leaving = true);
+        self.wait_unbound().await;
+        let placed = OptionFuture::from(self.placement.as_mut().map(placement::Handle::release));
+        tokio::join!(self.standing.release(now() + RELEASE_TIMEOUT), placed);
+        self.cleanup.wait().await;
+    }
+
+    /// Offers the leases to healthy nodes, and waits until no leader depends on this node as its only successor.
+    async fn hand_over(&mut self) {
         let placed = OptionFuture::from(self.placement.as_mut().map(placement::Handle::hand_over));
         tokio::select! {
             () = self.standing.hand_over(placed) => {}
-            () = sleep_until(now() + HANDOVER_TIMEOUT) => tracing::warn!(event = "shutdown_handover_timeout", "handover timed out; shutting down without a successor"),
+            () = sleep_until(now() + HANDOVER_TIMEOUT) => {
+                tracing::warn!(event = "shutdown_handover_timeout", "handover timed out; shutting down without a successor");
+            }
         }
         tokio::select! {
             () = self.liveness.released() => {}
             () = sleep_until(now() + SUCCESSOR_TIMEOUT) => {}
         }
+    }
+
+    /// Stops the speaker. For a graceful restart, the routers keep the routes.
+    async fn close_sessions(&mut self, tasks: &mut Tasks, is_restarting: bool) {
         let deadline = now() + CLOSE_TIMEOUT;
-        let graceful_restart = self.graceful_restart && !self.speaker.is_about_to_go();
-        if graceful_restart {
+        if is_restarting {
             tracing::info!(event = "graceful_restart", "leaving routes and addresses in place for the next process");
             self.speaker.stop_for_restart(SHUTDOWN_MESSAGE, deadline);
         } else {
@@ -92,36 +122,25 @@ impl RunningDaemon {
         tokio::select! {
             () = tasks.end_of(SPEAKER) => {}
             // The speaker aborts the remaining sessions at its deadline. Failing that, process exit closes them.
-            () = sleep_until(deadline + self.speaker.graceful_shutdown() + UNBIND_TIMEOUT) => tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions"),
+            () = sleep_until(deadline + self.speaker.graceful_shutdown() + UNBIND_TIMEOUT) => {
+                tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions");
+            }
         }
-        if graceful_restart {
-            // The routers still send traffic here, so the addresses and Node labels stay.
-            return self.standing.release(now() + RELEASE_TIMEOUT).await;
-        }
-        if OptionFuture::from(self.placement.as_mut().map(placement::Handle::stop)).await == Some(true) {
-            self.standing.keep_services();
-            self.placement = None;
-        }
-        self.facts.send_modify(|facts| facts.is_leaving = true);
-        self.wait_unbound().await;
-        let placed = OptionFuture::from(self.placement.as_mut().map(placement::Handle::release));
-        tokio::join!(self.standing.release(now() + RELEASE_TIMEOUT), placed);
-        self.cleanup.wait().await;
     }
 
     /// Waits until this process's VIPs are unbound.
     async fn wait_unbound(&mut self) {
-        let foreign: BTreeSet<Vip> = {
-            let facts = self.facts.borrow();
-            let claims = facts.claims.iter().filter(|claim| facts.leftovers(claim) == Leftovers::Foreign);
-            claims.map(|claim| claim.vip).collect()
-        };
+        // Addresses of another process on this node stay bound.
+        let facts = publish::get(&self.facts.subscribe());
+        let claims = facts.claims.iter().filter(|claim| facts.leftovers(claim) == Leftovers::Foreign);
+        let foreign: BTreeSet<Vip> = claims.map(|claim| claim.vip).collect();
+
         let served = self.served.clone();
-        let count = u32::try_from(served.borrow().bound.len()).unwrap_or(u32::MAX);
+        let count = u32::try_from(publish::get(&served).bound.len()).unwrap_or(u32::MAX);
         tokio::select! {
             _ = self.served.wait_for(|served| served.bound.is_subset(&foreign)) => {}
             () = sleep_until(now() + UNBIND_TIMEOUT + UNBIND_TIMEOUT_PER_VIP * count) => {
-                let left = served.borrow().bound.difference(&foreign).map(ToString::to_string).collect::<Vec<_>>();
+                let left = publish::get(&served).bound.difference(&foreign).map(ToString::to_string).collect::<Vec<_>>();
                 tracing::warn!(addresses = left.join(","), event = "shutdown_unbind_timeout", "timed out removing VIPs; remove them with `ip address del`");
             }
         }

@@ -42,7 +42,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn run(mut connected: Receiver<Pair>) -> io::Result<()> {
     #[expect(deprecated, reason = "an OwnedFd is the sound case; the replacement is an unsafe function")]
     let epoll = AsyncFd::new(epoll::create(CreateFlags::CLOEXEC)?)?;
-    let (mut pairs, mut sweep) = (Pairs::new(), interval(SWEEP_INTERVAL));
+    let mut pairs = Pairs::new();
+    let mut sweep = interval(SWEEP_INTERVAL);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -97,7 +98,7 @@ enum ReadMode {
 }
 
 impl ReadMode {
-    const fn of(length: usize) -> Self {
+    const fn after_read(length: usize) -> Self {
         match length {
             0 => Self::Eof,
             BUFFER_SIZE.. => Self::Spliced,
@@ -133,11 +134,14 @@ impl Side {
     }
 
     /// Records the result of a write to the other socket.
-    fn hold(&mut self, unsent: io::Result<Unsent>, other: &mut Self, is_client: bool) -> io::Result<()> {
+    fn record_write(&mut self, unsent: io::Result<Unsent>, other: &mut Self, is_client: bool) -> io::Result<()> {
         match unsent {
             Ok(unsent) => self.pending = unsent,
             // The backend may have responded before it closed the connection.
-            Err(_) if is_client => (self.mode, other.write_failed) = (ReadMode::Eof, true),
+            Err(_) if is_client => {
+                self.mode = ReadMode::Eof;
+                other.write_failed = true;
+            }
             Err(error) => return Err(error),
         }
         Ok(())
@@ -174,30 +178,30 @@ impl Pair {
 
     /// Handles an epoll event on one of the two sockets.
     fn handle_event(&mut self, is_client: bool, flags: EventFlags, buffers: &mut Buffers) -> io::Result<()> {
-        let (one, other) =
+        let (this, other) =
             if is_client { (&mut self.client, &mut self.server) } else { (&mut self.server, &mut self.client) };
         if flags.contains(EventFlags::OUT)
             && let Some(pending) = other.pending.take()
         {
-            let unsent = buffers.write(*pending, &one.stream);
-            other.hold(unsent, one, !is_client)?;
+            let unsent = buffers.write(*pending, &this.stream);
+            other.record_write(unsent, this, !is_client)?;
         }
         if flags.contains(EventFlags::IN) {
-            match buffers.read(one, &other.stream) {
-                Ok((0, _)) if one.write_failed => return Err(ErrorKind::ConnectionReset.into()),
+            match buffers.read(this, &other.stream) {
+                Ok((0, _)) if this.write_failed => return Err(ErrorKind::ConnectionReset.into()),
                 Ok((length, unsent)) => {
-                    one.mode = ReadMode::of(length);
-                    one.hold(unsent, other, is_client)?;
+                    this.mode = ReadMode::after_read(length);
+                    this.record_write(unsent, other, is_client)?;
                 }
                 // splice stops at TCP urgent data.
-                Err(error) if error.kind() == ErrorKind::WouldBlock => one.mode = ReadMode::Buffered,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => this.mode = ReadMode::Buffered,
                 Err(error) => return Err(error),
             }
-            if one.mode == ReadMode::Eof {
+            if this.mode == ReadMode::Eof {
                 // This fails only if the connection is already closed.
                 let _ = other.stream.shutdown(Shutdown::Write);
             }
-        } else if flags.contains(EventFlags::ERR) && (is_client || one.mode == ReadMode::Eof) {
+        } else if flags.contains(EventFlags::ERR) && (is_client || this.mode == ReadMode::Eof) {
             // The backend's complete response is still delivered, but the client's data is no longer read.
             if is_client {
                 return Err(ErrorKind::ConnectionReset.into());
@@ -205,7 +209,7 @@ impl Pair {
             other.mode = ReadMode::Eof;
         }
         // While data remains to be read, epoll reports the error again.
-        one.is_broken = !flags.contains(EventFlags::IN) && flags.intersects(EventFlags::ERR | EventFlags::HUP);
+        this.is_broken = !flags.contains(EventFlags::IN) && flags.intersects(EventFlags::ERR | EventFlags::HUP);
         if flags.contains(if is_client { EventFlags::OUT } else { EventFlags::IN }) {
             self.last_response = now();
         }
@@ -224,9 +228,11 @@ impl Pair {
 
     /// Whether the client is waiting for an unresponsive backend, or is not reading the response of a closed one.
     fn is_stalled(&self) -> bool {
-        let waits = self.server.pending.is_none() && self.server.mode != ReadMode::Eof;
-        let waits = waits && !self.backend.is_responsive() && now() >= self.last_response + STALL_TIMEOUT;
-        waits || (self.server.write_failed && now() >= self.last_response + DRAIN_TIMEOUT)
+        let is_waiting = self.server.pending.is_none() && self.server.mode != ReadMode::Eof;
+        if is_waiting && !self.backend.is_responsive() && now() >= self.last_response + STALL_TIMEOUT {
+            return true;
+        }
+        self.server.write_failed && now() >= self.last_response + DRAIN_TIMEOUT
     }
 
     fn reset(&self) {
@@ -261,7 +267,9 @@ impl Pairs {
         let key = self.next;
         self.next += 2;
         match pair.watch(key, epoll) {
-            Ok(()) => drop(self.all.insert(key, pair)),
+            Ok(()) => {
+                self.all.insert(key, pair);
+            }
             Err(_) => pair.reset(),
         }
     }
@@ -273,14 +281,16 @@ impl Pairs {
             return Err(ErrorKind::WouldBlock.into());
         }
         for event in self.events.drain(..) {
-            let (key, is_client) = (event.data.u64() & !1, event.data.u64() & 1 == 0);
+            let token = event.data.u64();
+            let key = token & !1;
+            let is_client = token == key;
             let Some(pair) = self.all.get_mut(&key) else { continue };
-            let passed = pair.handle_event(is_client, event.flags, &mut self.buffers);
-            let passed = passed.and_then(|()| pair.watch(key, epoll));
-            if passed.is_err() {
+            let result = pair.handle_event(is_client, event.flags, &mut self.buffers);
+            let result = result.and_then(|()| pair.watch(key, epoll));
+            if result.is_err() {
                 pair.reset();
             }
-            if passed.is_err() || pair.has_ended() {
+            if result.is_err() || pair.has_ended() {
                 self.all.remove(&key);
             }
         }
@@ -289,7 +299,9 @@ impl Pairs {
 
     /// Resets stalled connections, so that their clients reconnect to another backend.
     fn reset_stalled(&mut self) {
-        self.all.extract_if(|_, pair| pair.is_stalled()).for_each(|(_, pair)| pair.reset());
+        for (_, pair) in self.all.extract_if(|_, pair| pair.is_stalled()) {
+            pair.reset();
+        }
     }
 }
 

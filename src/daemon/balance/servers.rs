@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::is_local_exhaustion;
 use crate::base::clock::now;
+use crate::base::publish;
 use crate::integrations::kube::{Pulse, Trouble, Vips};
 use crate::ownership::health::{Ask, Health, Outcome, Rules, State, probe};
 use crate::protocols::dns;
@@ -110,7 +111,7 @@ impl Backend {
     /// The result of the health checks.
     #[must_use]
     pub fn health(&self) -> Health {
-        self.health.borrow().clone()
+        publish::get(&self.health)
     }
 
     /// Whether the backend is in the rotation for new connections.
@@ -144,8 +145,8 @@ impl Backends {
     /// The ready backends in round-robin order, then the unready but responsive ones, which may only be waiting for
     /// etcd.
     pub(super) fn round_robin(&self) -> Vec<Arc<Backend>> {
-        let responsive = self.all().iter().filter(|one| one.is_responsive()).cloned().collect::<Vec<_>>();
-        let (mut ready, others): (Vec<_>, Vec<_>) = responsive.into_iter().partition(|one| one.is_ready());
+        let responsive = self.all().iter().filter(|backend| backend.is_responsive()).cloned().collect::<Vec<_>>();
+        let (mut ready, others): (Vec<_>, Vec<_>) = responsive.into_iter().partition(|backend| backend.is_ready());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % ready.len().max(1);
         ready.rotate_left(turn);
         ready.extend(others);
@@ -165,11 +166,11 @@ pub async fn follow(
     loop {
         let addresses = wanted.borrow_and_update().clone();
         known.retain(|address, (_, task)| {
-            let stays = addresses.contains(address);
-            if !stays {
+            let is_wanted = addresses.contains(address);
+            if !is_wanted {
                 task.abort();
             }
-            stays
+            is_wanted
         });
         for address in &addresses {
             let start_checks = || start_checks(address.clone(), protocol, vips.clone(), speaks_http.clone());
@@ -190,15 +191,14 @@ fn start_checks(
     speaks_http: Arc<AtomicBool>,
 ) -> (Arc<Backend>, AbortHandle) {
     let (health, health_rx) = watch::channel(Health::UNKNOWN);
-    let (open, total, failures) = Default::default();
     let server = Arc::new(Backend {
         address,
         health: health_rx,
         pending_since_ms: AtomicU64::new(NO_PENDING_PROBE),
         is_suspect: AtomicBool::new(false),
-        open,
-        total,
-        failures,
+        open: AtomicU64::new(0),
+        total: AtomicU64::new(0),
+        failures: AtomicU64::new(0),
     });
     let checker = Checker { server: server.clone(), protocol, vips, pulse: None, speaks_http };
     let task = tokio::spawn(async move {
@@ -285,12 +285,12 @@ impl Checker {
             Some(pulse) => pulse,
             None => {
                 let scheme = if self.protocol == ProbeProtocol::Http { "http" } else { "https" };
-                let made = Pulse::new(&format!("{scheme}://{}", self.server.address), self.vips.clone()).await?;
-                self.pulse.insert(made)
+                let client = Pulse::new(&format!("{scheme}://{}", self.server.address), self.vips.clone()).await?;
+                self.pulse.insert(client)
             }
         };
-        let late = || Trouble::Failed(format!("timed out after {limit:?}"));
-        let status = timeout(limit, pulse.take(path)).await.map_err(|_| late())??;
+        let timed_out = || Trouble::Failed(format!("timed out after {limit:?}"));
+        let status = timeout(limit, pulse.take(path)).await.map_err(|_| timed_out())??;
         self.server.mark_responsive();
         self.speaks_http.store(true, Ordering::Relaxed);
         Ok(status)

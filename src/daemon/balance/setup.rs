@@ -39,7 +39,8 @@ pub(crate) struct Balancer {
 impl Balancer {
     /// Why the load balancer is not listening, for `vipcast status`.
     pub(crate) fn problem(&self) -> Option<String> {
-        let (port, error) = (self.port, self.listen_error.borrow().clone()?);
+        let error = publish::get(&self.listen_error)?;
+        let port = self.port;
         Some(format!(
             "load balancer failed to listen on port {port}: {error}; free the port or configure a different one"
         ))
@@ -51,26 +52,34 @@ pub(crate) fn start(
     tasks: &mut Tasks,
     config: &Config,
     kubernetes: Option<&Kubernetes>,
-    NodeState { vips, served, .. }: &NodeState,
+    node_state: &NodeState,
 ) -> Arc<[Balancer]> {
-    let start = |balancer: &BalancerConfig| {
-        let servers = Arc::new(Backends::default());
-        let (wanted, protocol) = match kubernetes.filter(|_| balancer.servers.is_empty()) {
-            Some(kubernetes) => (api_servers(kubernetes.api.clone()), ProbeProtocol::ApiServer),
-            None => {
-                let protocol = if balancer.is_http { ProbeProtocol::Http } else { ProbeProtocol::Unknown };
-                (static_backends(balancer.servers.clone()), protocol)
-            }
-        };
-        let following = follow(servers.clone(), wanted, protocol, vips.clone());
-        tasks.spawn("load balancer health checks", following);
-        let (port, vips) = (balancer.port, balancer.at_vips.then(|| vips.clone()));
-        let (errors, listen_error) = watch::channel(None);
-        let opening = open(port, servers.clone(), vips, served.clone(), errors);
-        tasks.spawn("load balancer", opening);
-        Balancer { port: balancer.port, servers, listen_error }
+    config.balancers.iter().map(|balancer| start_one(tasks, balancer, kubernetes, node_state)).collect()
+}
+
+fn start_one(
+    tasks: &mut Tasks,
+    config: &BalancerConfig,
+    kubernetes: Option<&Kubernetes>,
+    node_state: &NodeState,
+) -> Balancer {
+    let NodeState { vips, served, .. } = node_state;
+    let servers = Arc::new(Backends::default());
+    let (wanted, protocol) = match kubernetes {
+        Some(kubernetes) if config.servers.is_empty() => {
+            (api_servers(kubernetes.api.clone()), ProbeProtocol::ApiServer)
+        }
+        Some(_) | None => {
+            let protocol = if config.is_http { ProbeProtocol::Http } else { ProbeProtocol::Unknown };
+            (static_backends(config.servers.clone()), protocol)
+        }
     };
-    config.balancers.iter().map(start).collect()
+    tasks.spawn("load balancer health checks", follow(servers.clone(), wanted, protocol, vips.clone()));
+
+    let redirected_vips = config.at_vips.then(|| vips.clone());
+    let (errors, listen_error) = watch::channel(None);
+    tasks.spawn("load balancer", open(config.port, servers.clone(), redirected_vips, served.clone(), errors));
+    Balancer { port: config.port, servers, listen_error }
 }
 
 /// Resolves the configured backends and tracks DNS changes.
@@ -79,22 +88,27 @@ fn static_backends(servers: Vec<String>) -> watch::Receiver<Vec<String>> {
     let directory = Directory::default();
     let (wanted, wanted_rx) = watch::channel(servers.clone());
     tokio::spawn(async move {
-        let resolve = |server: &String| {
-            let (host, port) = split_host_port(server).unwrap_or_default();
-            let mut found: BTreeSet<IpAddr> = directory.of(host).into_iter().collect();
-            // A dual-stack backend counts once.
-            if found.iter().any(IpAddr::is_ipv4) {
-                found.retain(IpAddr::is_ipv4);
-            }
-            // Keep an unresolved name, so that its health check reports the error.
-            let all = found.into_iter().map(|address| SocketAddr::new(address, port).to_string()).collect::<Vec<_>>();
-            if all.is_empty() { vec![server.clone()] } else { all }
-        };
+        let resolve = |server: &String| resolve(&directory, server);
         // Several names may resolve to the same address.
         let all = || servers.iter().flat_map(resolve).collect::<BTreeSet<_>>().into_iter().collect();
         directory.follow(hosts, || publish::set(&wanted, all())).await;
     });
     wanted_rx
+}
+
+/// The addresses of a `HOST:PORT` backend.
+fn resolve(directory: &Directory, server: &str) -> Vec<String> {
+    let (host, port) = split_host_port(server).unwrap_or_default();
+    let mut found: BTreeSet<IpAddr> = directory.of(host).into_iter().collect();
+    // Keep an unresolved name, so that its health check reports the error.
+    if found.is_empty() {
+        return vec![server.to_owned()];
+    }
+    // A dual-stack backend counts once.
+    if found.iter().any(IpAddr::is_ipv4) {
+        found.retain(IpAddr::is_ipv4);
+    }
+    found.into_iter().map(|address| SocketAddr::new(address, port).to_string()).collect()
 }
 
 /// Tracks the addresses of the cluster's API servers.
@@ -154,18 +168,21 @@ async fn filter_by_original_port(port: u16, internal: u16) -> Option<Firewall> {
 
 /// Keeps the redirect rules in sync with the VIPs that are bound on this node.
 async fn redirect(from: u16, to: u16, mut vips: Vips, mut served: watch::Receiver<State>) {
-    let (mut firewall, mut known, mut reported) = (None, BTreeSet::new(), Said::default());
+    let mut firewall = None;
+    let mut redirected = BTreeSet::new();
+    let mut reported = Said::default();
     loop {
         let own = vips.borrow_and_update().clone();
+        let all_bound = served.borrow_and_update().bound.clone();
         let bound: BTreeSet<IpAddr> =
-            served.borrow_and_update().bound.iter().map(|vip| vip.address()).filter(|vip| own.contains(vip)).collect();
+            all_bound.iter().map(|vip| vip.address()).filter(|vip| own.contains(vip)).collect();
         let mut succeeded = true;
-        if bound != known {
-            let done;
+        if bound != redirected {
             let addresses = bound.clone();
-            (firewall, done) = Firewall::change(firewall, move |table| table.redirect(&addresses, from, to)).await;
-            match done {
-                Ok(()) => known = bound,
+            let (table, result) = Firewall::change(firewall, move |table| table.redirect(&addresses, from, to)).await;
+            firewall = table;
+            match result {
+                Ok(()) => redirected = bound,
                 Err(error) => {
                     succeeded = false;
                     if reported.is_news(now(), &error.to_string()) {
@@ -179,8 +196,8 @@ async fn redirect(from: u16, to: u16, mut vips: Vips, mut served: watch::Receive
             }
         }
         tokio::select! {
-            more = served.changed() => if more.is_err() { return },
-            more = vips.changed() => if more.is_err() { return },
+            changed = served.changed() => if changed.is_err() { return },
+            changed = vips.changed() => if changed.is_err() { return },
             () = sleep(RETRY_INTERVAL), if !succeeded => {}
         }
     }

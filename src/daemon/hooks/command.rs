@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind, PipeReader, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -17,30 +18,55 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The capacity of a pipe. Reading no more per poll keeps a chatty command from occupying the runtime.
 const PIPE_BYTES: u64 = 1 << 16;
 
+/// Why a program cannot be started.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProgramError {
+    #[error("{} is not an executable file; run chmod +x on it", .0.display())]
+    NotExecutable(PathBuf),
+    #[error("{}: {source}; check the path and that it is mounted into the pod", .path.display())]
+    Inaccessible { path: PathBuf, source: io::Error },
+    #[error(
+        "the interpreter or dynamic linker of {} is missing; the vipcast image has no shell or C library, so use a \
+         static binary or your own image",
+        .0.display()
+    )]
+    NoInterpreter(PathBuf),
+    #[error("failed to run {}: {source}", .path.display())]
+    Spawn { path: PathBuf, source: io::Error },
+}
+
 /// Checks that the program exists and is executable. Blocks.
-pub(super) fn inspect(Program { path, .. }: &Program) -> Result<(), String> {
+pub(super) fn inspect(Program { path, .. }: &Program) -> Result<(), ProgramError> {
     match std::fs::metadata(path) {
         Ok(file) if file.is_file() && file.permissions().mode() & 0o111 != 0 => Ok(()),
-        Ok(_) => Err(format!("{} is not an executable file; run chmod +x on it", path.display())),
-        Err(error) => Err(format!("{}: {error}; check the path and that it is mounted into the pod", path.display())),
+        Ok(_) => Err(ProgramError::NotExecutable(path.clone())),
+        Err(source) => Err(ProgramError::Inaccessible { path: path.clone(), source }),
     }
 }
 
 /// Runs the command to its end. When the future completes or is dropped, its whole process group is killed.
 pub(super) async fn run(program: &Program, call: &Call, node: &str) -> Result<(), Failure> {
     let mut command = Command::new(&program.path);
-    command.args(program.arguments.iter().map(|argument| argument.expand(|one| call.value(one, node))));
+    command.args(program.arguments.iter().map(|argument| argument.expand(|placeholder| call.value(placeholder, node))));
     // The rest of the environment is inherited, because provider tools read their tokens from it.
     for name in OPTIONS.iter().filter(|spec| spec.kind.is_secret()).flat_map(|spec| spec.variables) {
         command.env_remove(name);
     }
-    command.envs(Placeholder::ALL.map(|one| (format!("VIPCAST_{}", one.name().to_uppercase()), call.value(one, node))));
+    command.envs(
+        Placeholder::ALL.map(|placeholder| {
+            (format!("VIPCAST_{}", placeholder.name().to_uppercase()), call.value(placeholder, node))
+        }),
+    );
+
     let copy = program.clone();
-    let spawn = move || Group::spawn(command).map_err(|error| spawn_error(&copy, &error));
-    let (mut group, pipe) = tokio::task::spawn_blocking(spawn).await.map_err(|error| error.to_string())??;
+    let spawn = move || Group::spawn(command).map_err(|error| spawn_error(&copy, error));
+    let spawned = tokio::task::spawn_blocking(spawn).await.map_err(Failure::new)?;
+    let (mut group, pipe) = spawned.map_err(Failure::new)?;
+
     let mut output = Vec::new();
     loop {
-        let status = group.0.try_wait().map_err(|error| format!("failed to wait for the command: {error}"))?;
+        let status =
+            group.0.try_wait().map_err(|error| Failure::new(format!("failed to wait for the command: {error}")))?;
         // The pipe does not block, and an error only shortens the output.
         let _ = (&pipe).take(PIPE_BYTES).read_to_end(&mut output);
         output.truncate(MAX_OUTPUT);
@@ -55,15 +81,13 @@ pub(super) async fn run(program: &Program, call: &Call, node: &str) -> Result<()
     }
 }
 
-fn spawn_error(program: &Program, error: &io::Error) -> String {
-    let path = program.path.display();
+fn spawn_error(program: &Program, source: io::Error) -> ProgramError {
+    let path = program.path.clone();
     match inspect(program) {
-        Err(reason) => reason,
-        Ok(()) if error.kind() == ErrorKind::NotFound => format!(
-            "the interpreter or dynamic linker of {path} is missing; the vipcast image has no shell or C library, so \
-             use a static binary or your own image"
-        ),
-        Ok(()) => format!("failed to run {path}: {error}"),
+        Err(error) => error,
+        // The program itself exists, so the missing file is one that the kernel needs to run it.
+        Ok(()) if source.kind() == ErrorKind::NotFound => ProgramError::NoInterpreter(path),
+        Ok(()) => ProgramError::Spawn { path, source },
     }
 }
 
@@ -100,8 +124,8 @@ mod tests {
     use crate::daemon::hooks::schedule::tests::call;
 
     async fn shell(script: &str, argument: &str) -> Result<(), Failure> {
-        let words = serde_json::json!(["/bin/sh", "-c", script, "hook", argument]).to_string();
-        run(&Program::parse(&words).unwrap(), &call(Event::Gain, 1, 7), "n $1").await
+        let args = serde_json::json!(["/bin/sh", "-c", script, "hook", argument]).to_string();
+        run(&Program::parse(&args).unwrap(), &call(Event::Gain, 1, 7), "n $1").await
     }
 
     #[tokio::test]

@@ -1,6 +1,6 @@
 //! Sends a hook's HTTP request. Each attempt reads the files again and uses a new connection.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -19,63 +19,100 @@ const MAX_HEADERS_BYTES: u64 = 64 << 10;
 /// What is percent-encoded in a placeholder's value. Addresses stay as they are.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b':').remove(b'-').remove(b'_');
 
-/// Reads the CA and the headers. Blocks.
-pub(super) fn prepare(hooks: &Hooks, http: &HttpCall) -> Result<(Web, HeaderMap), String> {
-    let web = Web::new(&http.url.origin, hooks.ca.as_deref()).map_err(|error| format!("--hookCA {error}"))?;
-    let read = |path: &Path| {
-        let text = files::read_to_string(path, MAX_HEADERS_BYTES).map_err(|error| error.to_string());
-        text.and_then(|text| headers(&text)).map_err(|error| format!("--hookHeadersFile {}: {error}", path.display()))
-    };
-    Ok((web, hooks.headers_file.as_deref().map(read).transpose()?.unwrap_or_default()))
+/// Why the files of an HTTP hook cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PrepareError {
+    #[error("--hookCA {0}")]
+    Ca(Box<dyn std::error::Error + Send + Sync>),
+    #[error("--hookHeadersFile {}: {source}", .path.display())]
+    Headers { path: PathBuf, source: HeadersError },
 }
 
-/// Parses `NAME: VALUE` lines, skipping blank lines and comments. The error never quotes a line.
-fn headers(text: &str) -> Result<HeaderMap, String> {
+/// Why a headers file is invalid. The text never quotes a line, which may hold a token.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HeadersError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("line {0} is not a header; expected ASCII such as \"Authorization: Bearer TOKEN\"")]
+    InvalidLine(usize),
+    #[error("the file has no header; expected a line such as \"Authorization: Bearer TOKEN\"")]
+    Empty,
+}
+
+/// Reads the CA and the headers. Blocks.
+pub(super) fn prepare(hooks: &Hooks, http: &HttpCall) -> Result<(Web, HeaderMap), PrepareError> {
+    let web = Web::new(&http.url.origin, hooks.ca.as_deref()).map_err(|error| PrepareError::Ca(error.into()))?;
+    let headers = match hooks.headers_file.as_deref() {
+        Some(path) => read_headers(path).map_err(|source| PrepareError::Headers { path: path.to_owned(), source })?,
+        None => HeaderMap::new(),
+    };
+    Ok((web, headers))
+}
+
+fn read_headers(path: &Path) -> Result<HeaderMap, HeadersError> {
+    headers(&files::read_to_string(path, MAX_HEADERS_BYTES)?)
+}
+
+/// Parses `NAME: VALUE` lines, skipping blank lines and comments.
+fn headers(text: &str) -> Result<HeaderMap, HeadersError> {
     let mut headers = HeaderMap::new();
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
     for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
-        let header = line.split_once(':').filter(|_| line.is_ascii()).and_then(|(name, value)| {
-            Some((name.trim().parse::<HeaderName>().ok()?, value.trim().parse::<HeaderValue>().ok()?))
-        });
-        let invalid =
-            || format!("line {number} is not a header; expected ASCII such as \"Authorization: Bearer TOKEN\"");
-        let (name, mut value) = header.ok_or_else(invalid)?;
+        let (name, mut value) = header(line).ok_or(HeadersError::InvalidLine(number))?;
         value.set_sensitive(true);
-        headers.try_append(name, value).map_err(|_| invalid())?;
+        headers.try_append(name, value).map_err(|_| HeadersError::InvalidLine(number))?;
     }
     if headers.is_empty() {
-        return Err("the file has no header; expected a line such as \"Authorization: Bearer TOKEN\"".to_owned());
+        return Err(HeadersError::Empty);
     }
     Ok(headers)
 }
 
+fn header(line: &str) -> Option<(HeaderName, HeaderValue)> {
+    // A pasted token may contain an invisible character, which `HeaderValue` would accept.
+    if !line.is_ascii() {
+        return None;
+    }
+    let (name, value) = line.split_once(':')?;
+    Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
+}
+
 /// Succeeds on a 2xx response.
 pub(super) async fn send(hooks: &Hooks, http: &HttpCall, call: &Call, node: &str) -> Result<(), Failure> {
-    let copies = (hooks.clone(), http.clone());
-    let prepared = tokio::task::spawn_blocking(move || prepare(&copies.0, &copies.1)).await;
-    let (web, headers) = prepared.map_err(|error| error.to_string())??;
-    let request =
-        request(http, headers, call, node).map_err(|error| format!("failed to build the request: {error}"))?;
+    let preparing = tokio::task::spawn_blocking({
+        let hooks = hooks.clone();
+        let http = http.clone();
+        move || prepare(&hooks, &http)
+    });
+    let (web, headers) = preparing.await.map_err(Failure::new)?.map_err(Failure::new)?;
+
+    let request = request(http, headers, call, node)
+        .map_err(|error| Failure::new(format!("failed to build the request: {error}")))?;
     let secrets = secrets(http, request.headers());
-    let reply = web.send(request, MAX_OUTPUT).await?;
+    let reply = web.send(request, MAX_OUTPUT).await.map_err(Failure::new)?;
     match reply.status {
         status if status.is_success() => Ok(()),
-        status if status.is_redirection() => Err(format!("HTTP {status}; use the URL that it redirects to").into()),
+        status if status.is_redirection() => {
+            Err(Failure::new(format!("HTTP {status}; use the URL that it redirects to")))
+        }
         status => Err(Failure::with_output(format!("HTTP {status}"), &reply.body, &secrets)),
     }
 }
 
 fn request(http: &HttpCall, mut headers: HeaderMap, call: &Call, node: &str) -> http::Result<Request<Vec<u8>>> {
-    let target = http.url.target.expand(|one| utf8_percent_encode(&call.value(one, node), ENCODED).to_string());
-    let in_json = |one| {
-        let quoted = Value::from(call.value(one, node)).to_string();
+    let target =
+        http.url.target.expand(|placeholder| utf8_percent_encode(&call.value(placeholder, node), ENCODED).to_string());
+    let in_json = |placeholder| {
+        let quoted = Value::from(call.value(placeholder, node)).to_string();
         quoted.get(1..quoted.len() - 1).unwrap_or_default().to_owned()
     };
     let body = match &http.body {
         Some(body) => body.expand(in_json),
         None if matches!(http.method, "GET" | "DELETE") => String::new(),
         None => {
-            let (event, vip, term) = (call.event.name(), call.vip.address(), call.ownership.term.unwrap_or_default());
+            let event = call.event.name();
+            let vip = call.vip.address();
+            let term = call.ownership.term.unwrap_or_default();
             json!({"event": event, "vip": vip, "node": node, "term": term, "services": call.ownership.services})
                 .to_string()
         }
@@ -104,8 +141,8 @@ fn login(http: &HttpCall) -> Option<(String, String)> {
 fn secrets(http: &HttpCall, headers: &HeaderMap) -> Vec<String> {
     let values = headers.iter().filter(|(name, _)| **name != CONTENT_TYPE).filter_map(|(_, it)| it.to_str().ok());
     let templates = [Some(&http.url.target), http.body.as_ref()].into_iter().flatten().map(|it| it.expose());
-    let words = values.chain(templates).flat_map(secret_parts);
-    words.chain(login(http).into_iter().flat_map(|(user, password)| [user, password])).collect()
+    let parts = values.chain(templates).flat_map(secret_parts);
+    parts.chain(login(http).into_iter().flat_map(|(user, password)| [user, password])).collect()
 }
 
 #[cfg(test)]
@@ -149,9 +186,9 @@ mod tests {
         let parsed = headers("\u{feff}# provider\r\n\r\n Authorization : Bearer a:b \r\n").unwrap();
         assert_eq!((parsed.len(), parsed[AUTHORIZATION].to_str().unwrap()), (1, "Bearer a:b"));
         let expected = "line 2 is not a header; expected ASCII such as \"Authorization: Bearer TOKEN\"";
-        assert_eq!(headers("\nhunter2").unwrap_err(), expected);
-        assert_eq!(headers("\nA: hunter2\u{a0}x").unwrap_err(), expected);
-        assert!(headers("\n").unwrap_err().starts_with("the file has no header"));
+        assert_eq!(headers("\nhunter2").unwrap_err().to_string(), expected);
+        assert_eq!(headers("\nA: hunter2\u{a0}x").unwrap_err().to_string(), expected);
+        assert!(headers("\n").unwrap_err().to_string().starts_with("the file has no header"));
     }
 
     #[tokio::test]
@@ -165,12 +202,13 @@ mod tests {
                 let response = format!("HTTP/1.1 {status}\r\ncontent-length: 18\r\n\r\nhunter2 0123456789");
                 stream.write_all(response.as_bytes()).await.unwrap();
             };
-            let (hooks, call) = (hooks(), call(Event::Gain, 1, 7));
+            let hooks = hooks();
+            let call = call(Event::Gain, 1, 7);
             tokio::join!(send(&hooks, &http, &call, "n1"), serve).0
         };
         assert_eq!(attempt("201 Created").await, Ok(()));
         let moved = "HTTP 302 Found; use the URL that it redirects to".to_owned();
-        assert_eq!(attempt("302 Found").await, Err(moved.into()));
+        assert_eq!(attempt("302 Found").await, Err(Failure::new(moved)));
         let denied = Failure { reason: "HTTP 403 Forbidden".to_owned(), output: "*** ***".to_owned() };
         assert_eq!(attempt("403 hunter2").await, Err(denied));
     }

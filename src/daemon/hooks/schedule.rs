@@ -59,6 +59,14 @@ impl Outcome {
     }
 }
 
+/// The [`Outcome`] of an attempt, with the reason for a failure.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum AttemptResult {
+    Success,
+    Failure(String),
+    Cancelled,
+}
+
 /// On what grounds this node has a VIP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ownership {
@@ -77,15 +85,20 @@ pub(super) fn owned(
     now: Instant,
 ) -> (BTreeMap<Vip, Ownership>, Option<Instant>) {
     let (wanted, next) = desired(facts, now);
-    let own = |(vip, wish): (Vip, Wish)| {
-        let Wish::Announce(announcement) = &wish else { return None };
+    let mut owned = BTreeMap::new();
+    for (vip, wish) in wanted {
+        let Wish::Announce(announcement) = &wish else { continue };
+        // A standby has a deadline but no term.
         let is_owner = announcement.term.is_some() || announcement.until == Until::Forever;
-        let is_owned = is_owner && hooks.covers(vip.address()) && (bound.contains(&vip) || !wish.is_bound());
-        is_owned.then(|| (vip, Ownership { term: announcement.term, services: Vec::new() }))
-    };
-    let mut owned: BTreeMap<Vip, Ownership> = wanted.into_iter().filter_map(own).collect();
+        let is_serving = bound.contains(&vip) || !wish.is_bound();
+        if is_owner && is_serving && hooks.covers(vip.address()) {
+            owned.insert(vip, Ownership { term: announcement.term, services: Vec::new() });
+        }
+    }
     for claim in &facts.claims {
-        if let (Owner::Service(name), Some(ownership)) = (&claim.owner, owned.get_mut(&claim.vip)) {
+        if let Owner::Service(name) = &claim.owner
+            && let Some(ownership) = owned.get_mut(&claim.vip)
+        {
             ownership.services.push(name.to_string());
         }
     }
@@ -115,7 +128,7 @@ impl Call {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Start(Call),
-    /// Stop the attempt, and report it to [`Schedule::finish`] without a result.
+    /// Stop the attempt, and report it to [`Schedule::finish`] as cancelled.
     Cancel(Vip),
 }
 
@@ -144,7 +157,7 @@ enum Phase {
     Waiting(Instant),
     Running,
     /// The hook has succeeded, has no retry left, or is not configured.
-    Over,
+    Finished,
 }
 
 /// The latest change of a VIP.
@@ -170,8 +183,13 @@ pub(super) struct Schedule {
 impl Schedule {
     pub(super) fn new(hooks: &Hooks) -> Self {
         let events = Event::ALL.into_iter().filter(|event| event.hook(hooks).is_some()).collect();
-        let (changes, running, attempts) = Default::default();
-        Self { events, retries: hooks.retries, changes, running, attempts }
+        Self {
+            events,
+            retries: hooks.retries,
+            changes: BTreeMap::new(),
+            running: BTreeMap::new(),
+            attempts: BTreeMap::new(),
+        }
     }
 
     /// Applies the currently owned VIPs. A new term is a new gain, because another node may have had the VIP meanwhile.
@@ -192,10 +210,11 @@ impl Schedule {
             if self.running.get(&call.vip) == Some(&Event::Gain) {
                 actions.push(Action::Cancel(call.vip));
             }
-            let phase = if self.events.contains(&call.event) { Phase::Waiting(now) } else { Phase::Over };
+            let phase = if self.events.contains(&call.event) { Phase::Waiting(now) } else { Phase::Finished };
             self.changes.insert(call.vip, Change { call, phase, failures: 0, reason: None });
         }
-        self.changes.retain(|_, change| (change.call.event, change.phase) != (Event::Loss, Phase::Over));
+        // A finished gain stays, because it is the record that this node owns the VIP.
+        self.changes.retain(|_, change| change.call.event == Event::Gain || change.phase != Phase::Finished);
         actions.extend(self.start_due(now));
         actions
     }
@@ -204,7 +223,7 @@ impl Schedule {
     fn start_due(&mut self, now: Instant) -> Vec<Action> {
         let due = self.changes.values_mut().filter_map(|change| match change.phase {
             Phase::Waiting(at) if at <= now => Some((at, change)),
-            Phase::Waiting(_) | Phase::Running | Phase::Over => None,
+            Phase::Waiting(_) | Phase::Running | Phase::Finished => None,
         });
         let mut due: Vec<_> = due.collect();
         due.sort_by_key(|(at, _)| *at);
@@ -220,23 +239,30 @@ impl Schedule {
         actions
     }
 
-    /// Records the result of an attempt, or `None` if it was cancelled. Returns the event if its last retry has failed.
-    pub(super) fn finish(&mut self, now: Instant, vip: Vip, result: Option<Result<(), String>>) -> Option<Event> {
+    /// Records the result of an attempt. Returns the event if its last retry has failed.
+    pub(super) fn finish(&mut self, now: Instant, vip: Vip, result: AttemptResult) -> Option<Event> {
         let event = self.running.remove(&vip)?;
-        let outcome = match &result {
-            Some(Ok(())) => Outcome::Success,
-            Some(Err(_)) => Outcome::Failure,
-            None => Outcome::Cancelled,
+        let (outcome, reason) = match result {
+            AttemptResult::Success => (Outcome::Success, None),
+            AttemptResult::Failure(reason) => (Outcome::Failure, Some(reason)),
+            AttemptResult::Cancelled => (Outcome::Cancelled, None),
         };
         *self.attempts.entry((event, outcome)).or_default() += 1;
+
+        // In any other phase, a newer change has replaced the one that the attempt was for.
         let change = self.changes.get_mut(&vip).filter(|change| change.phase == Phase::Running)?;
-        (change.phase, change.reason) = (Phase::Over, result.and_then(Result::err));
-        change.reason.as_ref()?;
+        change.phase = Phase::Finished;
+        change.reason = reason;
+        if outcome != Outcome::Failure {
+            return None;
+        }
+
         change.failures += 1;
         if change.failures > self.retries {
             return Some(event);
         }
-        change.phase = Phase::Waiting(now + (FIRST_DELAY * 2_u32.saturating_pow(change.failures - 1)).min(MAX_DELAY));
+        let delay = FIRST_DELAY * 2_u32.saturating_pow(change.failures - 1);
+        change.phase = Phase::Waiting(now + delay.min(MAX_DELAY));
         None
     }
 
@@ -247,17 +273,18 @@ impl Schedule {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.running.is_empty() && self.changes.values().all(|change| change.phase == Phase::Over)
+        self.running.is_empty() && self.changes.values().all(|change| change.phase == Phase::Finished)
     }
 
     pub(super) fn progress(&self) -> Progress {
         let failing = |Change { call, phase, failures, reason }: &Change| {
-            let (reason, will_retry) = (reason.clone()?, *phase != Phase::Over);
+            let reason = reason.clone()?;
+            let will_retry = *phase != Phase::Finished;
             Some(Failing { vip: call.vip, event: call.event, attempts: *failures, reason, will_retry })
         };
         Progress {
             attempts: self.attempts.clone(),
-            pending: self.changes.values().filter(|change| change.phase != Phase::Over).count(),
+            pending: self.changes.values().filter(|change| change.phase != Phase::Finished).count(),
             failing: self.changes.values().filter_map(failing).collect(),
         }
     }

@@ -1,7 +1,7 @@
 //! Reads TCP-MD5 password files and reloads them when they change, for example when a mounted Secret is edited.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,28 +20,46 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The size limit of password, token and provider files.
 const MAX_FILE_SIZE: u64 = 64 << 10;
 
+/// Why a password, token or provider file cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("file not found; a hostPath must exist and be mounted")]
+    NotFound,
+    #[error("it is a directory; the kubelet creates one if a hostPath without a type does not exist")]
+    IsDirectory,
+    #[error(transparent)]
+    Io(io::Error),
+}
+
+/// Why a file yields no password.
+#[derive(Debug, thiserror::Error)]
+enum PasswordError {
+    #[error("it cannot be read: {0}")]
+    Unreadable(#[from] ReadError),
+    #[error(transparent)]
+    Invalid(Box<dyn std::error::Error + Send + Sync>),
+}
+
 /// Reads a password, token or provider file of at most 64 KiB.
-///
-/// # Errors
-/// If the file is unreadable or too large.
-pub fn read_password_file(path: &Path) -> Result<SecretSlice<u8>, String> {
-    match crate::base::files::read(path, MAX_FILE_SIZE) {
-        Ok(content) => Ok(content.into()),
-        Err(error) => Err(match error.kind() {
-            ErrorKind::NotFound => "file not found; a hostPath must exist and be mounted".to_owned(),
-            ErrorKind::IsADirectory => {
-                "it is a directory; the kubelet creates one if a hostPath without a type does not exist".to_owned()
-            }
-            _ => error.to_string(),
-        }),
-    }
+pub(crate) fn read_file(path: &Path) -> Result<SecretSlice<u8>, ReadError> {
+    let content = crate::base::files::read(path, MAX_FILE_SIZE).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => ReadError::NotFound,
+        ErrorKind::IsADirectory => ReadError::IsDirectory,
+        _ => ReadError::Io(error),
+    })?;
+    Ok(content.into())
+}
+
+fn read_password(path: &Path) -> Result<FilePassword, PasswordError> {
+    let content = read_file(path)?;
+    FilePassword::read(content.expose_secret()).map_err(|error| PasswordError::Invalid(error.into()))
 }
 
 /// A password file, the peers that use it, and the result of the last read.
 struct PasswordFile {
     path: PathBuf,
     peers: Vec<PeerKey>,
-    seen: Result<SecretString, String>,
+    seen: Result<SecretString, PasswordError>,
 }
 
 /// Watches the running configuration's password files and passes changes to the speaker. Invalid content is logged once
@@ -66,8 +84,8 @@ pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: Speake
             let changes = files.changes();
             (files, changes)
         });
-        let Ok((again, changes)) = read.await else { return Ok(()) };
-        files = again;
+        let Ok((returned, changes)) = read.await else { return Ok(()) };
+        files = returned;
         for (peer, password) in changes {
             speaker.change_password(&peer, password);
         }
@@ -108,11 +126,9 @@ impl PasswordFiles {
 impl PasswordFile {
     /// The new password, if the file changed and is valid.
     fn change(&mut self) -> Option<SecretString> {
-        let content = read_password_file(&self.path).map_err(|why| format!("it cannot be read: {why}"));
-        let (trimmed, found) = match content.and_then(|content| FilePassword::read(content.expose_secret())) {
-            Ok(FilePassword { secret, trimmed }) => (trimmed, Ok(secret)),
-            Err(error) => (false, Err(error)),
-        };
+        let password = read_password(&self.path);
+        let trimmed = password.as_ref().is_ok_and(|password| password.trimmed);
+        let found = password.map(|password| password.secret);
         if is_same(&found, &self.seen) {
             return None;
         }
@@ -130,14 +146,14 @@ impl PasswordFile {
         if let Some(warning) = self.seen.as_ref().ok().and_then(FilePassword::invisible_characters) {
             tracing::warn!(%path, event = "password_file_suspicious", "{warning}");
         }
-        self.seen.clone().ok()
+        self.seen.as_ref().ok().cloned()
     }
 }
 
-fn is_same(one: &Result<SecretString, String>, other: &Result<SecretString, String>) -> bool {
+fn is_same(one: &Result<SecretString, PasswordError>, other: &Result<SecretString, PasswordError>) -> bool {
     match (one, other) {
         (Ok(one), Ok(other)) => one.expose_secret() == other.expose_secret(),
-        (Err(one), Err(other)) => one == other,
+        (Err(one), Err(other)) => one.to_string() == other.to_string(),
         (Ok(_), Err(_)) | (Err(_), Ok(_)) => false,
     }
 }
@@ -201,9 +217,9 @@ mod tests {
     fn what_is_no_password_changes_nothing_until_there_is_one() {
         let dir = Dir::new("none");
         let mut file = watched(dir.file("password"), "old");
-        let logged = |file: &PasswordFile| file.seen.as_ref().err().cloned().unwrap();
+        let error_text = |file: &PasswordFile| file.seen.as_ref().unwrap_err().to_string();
         let absent = "it cannot be read: file not found; a hostPath must exist and be mounted";
-        assert_eq!((change(&mut file), logged(&file)), (None, absent.to_owned()));
+        assert_eq!((change(&mut file), error_text(&file)), (None, absent.to_owned()));
         let cases: [(&[u8], &str); 4] = [
             (b"\n", "the password is empty; expected 1 to 80 bytes"),
             (b"GG\0", "the password contains a NUL byte"),
@@ -212,9 +228,9 @@ mod tests {
         ];
         for (content, expected) in cases {
             std::fs::write(&file.path, content).unwrap();
-            assert_eq!((change(&mut file), logged(&file)), (None, expected.to_owned()));
+            assert_eq!((change(&mut file), error_text(&file)), (None, expected.to_owned()));
         }
-        // The former one again: there is nothing for the session to do, and the speaker sees that.
+        // The previous password is reported again. The speaker finds it unchanged and keeps the session.
         std::fs::write(&file.path, b"old").unwrap();
         assert_eq!(change(&mut file).as_deref(), Some("old"));
     }

@@ -17,7 +17,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The minimum interval between different messages, in case a server returns a new error each time.
 const MIN_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// How long providers may take for their first response before the wait is worth a warning.
-const GRACE: Duration = Duration::from_secs(2);
+const WARN_AFTER: Duration = Duration::from_secs(2);
 
 /// Waits until provider data completes the configuration. Publishes what is missing or invalid to `missing`.
 /// `loader` gets the features of the completed configuration.
@@ -27,20 +27,21 @@ pub(crate) async fn complete(
     missing: &watch::Sender<String>,
 ) -> Config {
     let mut logged = WaitLog::default();
-    let warn_from = now() + GRACE;
+    let warn_from = now() + WARN_AFTER;
     loop {
         let provided = reported.borrow_and_update().clone();
         // This reads files and may block.
         match tokio::task::block_in_place(|| attempt(loader, &provided)) {
-            Ok(loaded_config) => {
-                loader.features = loaded_config.features();
-                let Checked { config, warnings, .. } = loaded_config.checked;
+            Ok(loaded) => {
+                loader.features = loaded.features();
+                let Checked { config, warnings, .. } = loaded.checked;
                 for Finding { subject, text } in warnings {
                     tracing::warn!(option = subject, event = "config_warning", "{text}");
                 }
                 return config;
             }
-            Err(reason) => {
+            Err(incomplete) => {
+                let reason = incomplete.to_string();
                 if now() >= warn_from && logged.is_due(now(), &reason) {
                     tracing::warn!(event = "startup_waiting", "waiting to start: {reason}");
                 }
@@ -54,21 +55,30 @@ pub(crate) async fn complete(
     }
 }
 
-/// Builds the configuration, or describes what is missing.
-fn attempt(loader: &ConfigLoader, reported: &Reported) -> Result<LoadedConfig, String> {
-    let mut wrong = reported.troubles();
+/// Why the configuration cannot be used yet.
+#[derive(Debug, thiserror::Error)]
+enum Incomplete {
+    #[error("no response from the configuration provider yet")]
+    NoResponse,
+    /// Provider errors and validation errors.
+    #[error("{}", .0.join("; "))]
+    Errors(Vec<String>),
+}
+
+fn attempt(loader: &ConfigLoader, reported: &Reported) -> Result<LoadedConfig, Incomplete> {
+    let mut errors = reported.troubles();
     match (loader.read)(&reported.learned) {
         // A host name may resolve to no usable VIP.
         Ok(LoadedConfig { checked: Checked { config, .. }, .. })
             if config.names.is_some() && config.vips.is_empty() => {}
-        Ok(loaded_config) if loaded_config.checked.config.is_complete(&reported.learned) => return Ok(loaded_config),
+        Ok(loaded) if loaded.checked.config.is_complete(&reported.learned) => return Ok(loaded),
         Ok(_) => {}
-        Err(Mistakes(errors)) => wrong.extend(errors.iter().map(ToString::to_string)),
+        Err(Mistakes(invalid)) => errors.extend(invalid.iter().map(ToString::to_string)),
     }
-    if wrong.is_empty() {
-        wrong.push("no response from the configuration provider yet".to_owned());
+    if errors.is_empty() {
+        return Err(Incomplete::NoResponse);
     }
-    Err(wrong.join("; "))
+    Err(Incomplete::Errors(errors))
 }
 
 /// Rate-limits a repeated log message.

@@ -98,7 +98,9 @@ mod tests {
         let mut events = Events::default();
         let event =
             |n: usize| Event { at: Instant::from_boot(Duration::ZERO), kind: EventKind::Peer, text: n.to_string() };
-        (0..CAPACITY + 3).for_each(|n| events.push(event(n)));
+        for n in 0..CAPACITY + 3 {
+            events.push(event(n));
+        }
         let expected: Vec<Event> = (3..CAPACITY + 3).map(event).collect();
         assert_eq!(events.iter().cloned().collect::<Vec<_>>(), expected);
         assert_eq!(events.counts(), &[(EventKind::Peer, 53)].into());

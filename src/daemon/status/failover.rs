@@ -42,18 +42,22 @@ pub struct Failover {
 impl Failover {
     /// One line for the text and the web page. `None` if the node holds no lease.
     pub(crate) fn describe(&self) -> Option<String> {
+        if self.leases == 0 {
+            return None;
+        }
         let detection = match (self.mode, &self.reason) {
-            _ if self.leases == 0 => return None,
             (Detection::LeaseTimer, Some(reason)) => format!("by the lease timer: {reason}"),
             (Detection::LeaseTimer | Detection::Heartbeat, _) => {
                 format!("by heartbeats; successors: {}", self.successors.join(", "))
             }
         };
-        Some(match (self.holdover, self.fenced) {
-            (true, _) => format!("in holdover, because a lease cannot be renewed; {detection}"),
-            (false, true) => format!("fenced until the next renewal; {detection}"),
-            (false, false) => detection,
-        })
+        if self.holdover {
+            return Some(format!("in holdover, because a lease cannot be renewed; {detection}"));
+        }
+        if self.fenced {
+            return Some(format!("fenced until the next renewal; {detection}"));
+        }
+        Some(detection)
     }
 }
 
@@ -67,8 +71,12 @@ mod summary {
     impl Failover {
         pub(crate) fn new(Summary { leases, incidents }: &Summary, evidence: &Evidence, heartbeats: bool) -> Self {
             let all = || leases.values();
-            let idle = || evidence.problem.clone().unwrap_or_else(|| "this node holds no lease".to_owned());
-            let reason = all().find_map(|lease| lease.reason.clone()).or_else(|| leases.is_empty().then(idle));
+            // One lease that no successor monitors is enough to make a failover slow.
+            let reason = if leases.is_empty() {
+                Some(evidence.problem.clone().unwrap_or_else(|| "this node holds no lease".to_owned()))
+            } else {
+                all().find_map(|lease| lease.reason.clone())
+            };
             let successors: BTreeSet<&String> = all().flat_map(|lease| &lease.successors).collect();
             let count = |one: Incident| (one.name().to_owned(), incidents.get(&one).map_or(0, |(count, _)| *count));
             Self {

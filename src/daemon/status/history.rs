@@ -16,7 +16,7 @@ use crate::ownership::drain::Drains;
 use crate::ownership::election::Leadership;
 use crate::ownership::election::groups::ElectionState;
 use crate::ownership::election::history::History;
-use crate::protocols::bgp::{PeerKey, PeerStatus, Said};
+use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 /// The maximum number of items listed in an event. Longer lists are summarized.
 const MAX_LISTED: usize = 3;
@@ -31,6 +31,27 @@ pub(crate) struct EventLog {
     pub(crate) health_since: Instant,
 }
 
+impl EventLog {
+    /// Records the changes between two snapshots. Returns whether they produced an event.
+    fn update(&mut self, at: Instant, before: &Snapshot, after: &Snapshot, events: Vec<(EventKind, String)>) -> bool {
+        for (lease, election) in &after.elections.all {
+            if before.elections.all.get(lease).is_none_or(|before| holder(before) != holder(election)) {
+                self.leadership_since.insert(lease.clone(), at);
+            }
+        }
+        self.leadership_since.retain(|lease, _| after.elections.all.contains_key(lease));
+        if before.condition.fitness != after.condition.fitness {
+            self.health_since = at;
+        }
+
+        let has_events = !events.is_empty();
+        for (kind, text) in events {
+            self.events.push(Event { at, kind, text });
+        }
+        has_events
+    }
+}
+
 /// Creates an empty log.
 pub(crate) fn channel() -> (watch::Sender<EventLog>, watch::Receiver<EventLog>) {
     watch::channel(EventLog { events: Events::default(), leadership_since: BTreeMap::new(), health_since: now() })
@@ -42,27 +63,13 @@ pub(crate) async fn record_events(
     log: watch::Sender<EventLog>,
     mut recorder: Option<EventRecorder>,
 ) -> Result<(), Error> {
-    let (mut before, mut timer) = (Snapshot::empty(now()), Timer::new()?);
+    let mut before = Snapshot::empty(now());
+    let mut timer = Timer::new()?;
     loop {
         let after = sources.without_facts();
         let at = now();
-        let news = news(&before, &after);
-        log.send_if_modified(|log| {
-            for (lease, election) in &after.elections.all {
-                if before.elections.all.get(lease).is_none_or(|before| holder(before) != holder(election)) {
-                    log.leadership_since.insert(lease.clone(), at);
-                }
-            }
-            log.leadership_since.retain(|lease, _| after.elections.all.contains_key(lease));
-            if before.condition.fitness != after.condition.fitness {
-                log.health_since = at;
-            }
-            let is_other = !news.is_empty();
-            for (kind, text) in news {
-                log.events.push(Event { at, kind, text });
-            }
-            is_other
-        });
+        let events = diff(&before, &after);
+        log.send_if_modified(|log| log.update(at, &before, &after, events));
         if let Some(recorder) = &mut recorder {
             recorder.record(&before, &after);
         }
@@ -74,41 +81,60 @@ pub(crate) async fn record_events(
     }
 }
 
-/// The holder, ignoring the term. `Ok` means this node.
-fn holder(election: &ElectionState) -> Result<(), Option<&str>> {
+/// Who holds a lease, regardless of the term.
+#[derive(PartialEq, Eq)]
+enum Holder<'a> {
+    ThisNode,
+    Other(Option<&'a str>),
+}
+
+fn holder(election: &ElectionState) -> Holder<'_> {
     match &election.leadership {
-        Leadership::Held { .. } => Ok(()),
-        Leadership::Follower { holder, .. } => Err(holder.as_deref()),
+        Leadership::Held { .. } => Holder::ThisNode,
+        Leadership::Follower { holder, .. } => Holder::Other(holder.as_deref()),
     }
 }
 
 /// The events between two snapshots, in their typical order.
-fn news(before: &Snapshot, after: &Snapshot) -> Vec<(EventKind, String)> {
-    let mut news = Vec::new();
-    let configuration = &after.loaded.news;
-    news.extend((before.loaded.news != *configuration).then(|| (EventKind::Configuration, configuration.1.clone())));
-    news.extend(drains(&before.drains, &after.drains).map(|text| (EventKind::Drain, text)));
-    news.extend(fitness(&before.condition, &after.condition).map(|text| (EventKind::Fitness, text)));
+fn diff(before: &Snapshot, after: &Snapshot) -> Vec<(EventKind, String)> {
+    let mut events = Vec::new();
+    if before.reload.last_event != after.reload.last_event {
+        events.push((EventKind::Configuration, after.reload.last_event.text.clone()));
+    }
+    if let Some(text) = drains(&before.drains, &after.drains) {
+        events.push((EventKind::Drain, text));
+    }
+    if let Some(text) = health_message(&before.condition, &after.condition) {
+        events.push((EventKind::Fitness, text));
+    }
+
     let unknown = ElectionState::default();
     for (lease, election) in &after.elections.all {
         let before = before.elections.all.get(lease).unwrap_or(&unknown);
         // Events of the main lease omit its name.
-        let name = |text| if after.elections.main.as_ref() == Some(lease) { text } else { format!("{lease}: {text}") };
-        let texts = handover(before, election).into_iter().chain(leadership_message(before, election));
-        news.extend(texts.map(|text| (EventKind::Lease, name(text))));
+        let is_main = after.elections.main.as_ref() == Some(lease);
+        for text in handover(before, election).into_iter().chain(leadership_message(before, election)) {
+            events.push((EventKind::Lease, if is_main { text } else { format!("{lease}: {text}") }));
+        }
     }
-    addresses(&mut news, "bound", after.served.bound.difference(&before.served.bound));
+
+    addresses(&mut events, "bound", after.served.bound.difference(&before.served.bound));
     for (key, peer) in &after.peers {
-        peer_events(&mut news, key, before.peers.get(key), peer);
+        peer_events(&mut events, key, before.peers.get(key), peer);
     }
-    for (key, _) in before.peers.iter().filter(|(key, _)| !after.peers.contains_key(key)) {
-        news.push((EventKind::Peer, format!("peer {key} removed")));
+    for key in before.peers.keys().filter(|key| !after.peers.contains_key(key)) {
+        events.push((EventKind::Peer, format!("peer {key} removed")));
     }
-    let remarks = &after.served.told.remarks;
-    let new = remarks.iter().filter(|(vip, remark)| before.served.told.remarks.get(vip) != Some(remark));
-    news.extend(new.map(|(vip, remark)| (EventKind::Address, format!("{}: {remark}", vip.address()))));
-    addresses(&mut news, "unbound", before.served.bound.difference(&after.served.bound));
-    news
+    events.extend(address_problems(before, after).into_iter().map(|(_, text)| (EventKind::Address, text)));
+    addresses(&mut events, "unbound", before.served.bound.difference(&after.served.bound));
+    events
+}
+
+/// A message for each VIP whose problem is new or has changed.
+pub(crate) fn address_problems(before: &Snapshot, after: &Snapshot) -> Vec<(Vip, String)> {
+    let remarks = after.served.told.remarks.iter();
+    let new = remarks.filter(|(vip, remark)| before.served.told.remarks.get(vip) != Some(remark));
+    new.map(|(vip, remark)| (*vip, format!("{}: {remark}", vip.address()))).collect()
 }
 
 fn drains(before: &Drains, after: &Drains) -> Option<String> {
@@ -121,10 +147,12 @@ fn drains(before: &Drains, after: &Drains) -> Option<String> {
     Some(text.to_owned())
 }
 
-pub(crate) fn fitness(before: &Condition, after: &Condition) -> Option<String> {
+pub(crate) fn health_message(before: &Condition, after: &Condition) -> Option<String> {
+    if before.fitness == after.fitness {
+        return None;
+    }
     let reason = &after.reason;
     match after.fitness {
-        _ if before.fitness == after.fitness => None,
         Fitness::Fit => Some("this node is healthy".to_owned()),
         Fitness::Unheard => Some(format!("this node is degraded and yields to any healthy node: {reason}")),
         Fitness::Unfit => Some(format!("this node is unhealthy: {reason}")),
@@ -141,8 +169,10 @@ fn handover(before: &ElectionState, after: &ElectionState) -> Option<String> {
     if let Some(to) = successor(after).filter(|to| successor(before).as_ref() != Some(to)) {
         return Some(format!("{to} acquired the lease; announcing until it takes over"));
     }
-    let to = after.history.offered_to.as_ref().filter(|_| after.history.offered_to != before.history.offered_to);
-    to.map(|to| format!("offered the lease to {to}"))
+    if after.history.offered_to == before.history.offered_to {
+        return None;
+    }
+    after.history.offered_to.as_ref().map(|to| format!("offered the lease to {to}"))
 }
 
 pub(crate) fn leadership_message(before: &ElectionState, after: &ElectionState) -> Option<String> {
@@ -170,41 +200,55 @@ pub(crate) fn leadership_message(before: &ElectionState, after: &ElectionState) 
     }
 }
 
-fn addresses<'a>(news: &mut Vec<(EventKind, String)>, what: &str, vips: impl Iterator<Item = &'a Vip>) {
+fn addresses<'a>(events: &mut Vec<(EventKind, String)>, what: &str, vips: impl Iterator<Item = &'a Vip>) {
     let vips: Vec<String> = vips.map(|vip| vip.address().to_string()).collect();
-    news.extend(summarize(&vips).map(|vips| (EventKind::Address, format!("{what} {vips}"))));
+    events.extend(summarize(&vips).map(|vips| (EventKind::Address, format!("{what} {vips}"))));
 }
 
-/// The session-down and session-up messages. Both can occur between two snapshots.
-pub(crate) fn session(
-    key: &PeerKey,
-    before: Option<&PeerStatus>,
-    after: &PeerStatus,
-) -> (Option<String>, Option<String>) {
-    let down = after.last_down.as_ref().filter(|down| before.and_then(|peer| peer.last_down.as_ref()) != Some(down));
-    let down = down.map(|Said { text, .. }| format!("the session with {key} went down: {text}"));
-    let what = if after.established() { "came up" } else { "flapped" };
-    let is_up = after.established_count != before.map_or(0, |peer| peer.established_count);
-    (down, is_up.then(|| format!("the session with {key} {what}")))
+/// The messages about one session. It can go down and come up between two snapshots.
+pub(crate) struct SessionMessages {
+    pub(crate) down: Option<String>,
+    pub(crate) up: Option<String>,
 }
 
-fn peer_events(news: &mut Vec<(EventKind, String)>, key: &PeerKey, before: Option<&PeerStatus>, after: &PeerStatus) {
-    let (down, up) = session(key, before, after);
-    let is_down = down.is_some();
-    news.extend(down.into_iter().chain(up).map(|text| (EventKind::Peer, text)));
-    // The routes in `of` that are missing from `not`.
-    let routes = |of: Option<&PeerStatus>, not: Option<&PeerStatus>| -> Vec<String> {
-        let has = |peer: Option<&PeerStatus>, route| peer.is_some_and(|peer| peer.announced.contains_key(route));
-        let all = of.into_iter().flat_map(|peer| peer.announced.keys());
-        all.filter(|route| !has(not, *route)).map(IpNetwork::to_string).collect()
-    };
-    news.extend(
-        summarize(&routes(Some(after), before))
-            .map(|messages| (EventKind::Route, format!("announced {messages} to {key}"))),
-    );
+impl SessionMessages {
+    pub(crate) fn new(key: &PeerKey, before: Option<&PeerStatus>, after: &PeerStatus) -> Self {
+        let mut messages = Self { down: None, up: None };
+        let previous_down = before.and_then(|peer| peer.last_down.as_ref());
+        if let Some(down) = &after.last_down
+            && previous_down != Some(down)
+        {
+            messages.down = Some(format!("the session with {key} went down: {}", down.text));
+        }
+        if after.established_count != before.map_or(0, |peer| peer.established_count) {
+            let change = if after.established() { "came up" } else { "flapped" };
+            messages.up = Some(format!("the session with {key} {change}"));
+        }
+        messages
+    }
+}
+
+fn peer_events(events: &mut Vec<(EventKind, String)>, key: &PeerKey, before: Option<&PeerStatus>, after: &PeerStatus) {
+    let SessionMessages { down, up } = SessionMessages::new(key, before, after);
+    let went_down = down.is_some();
+    events.extend(down.into_iter().chain(up).map(|text| (EventKind::Peer, text)));
+
+    if let Some(routes) = summarize(&routes_only_in(after, before)) {
+        events.push((EventKind::Route, format!("announced {routes} to {key}")));
+    }
     // A session-down event already implies the withdrawals.
-    let withdrawn = if is_down { Vec::new() } else { routes(before, Some(after)) };
-    news.extend(summarize(&withdrawn).map(|routes| (EventKind::Route, format!("withdrew {routes} from {key}"))));
+    if !went_down
+        && let Some(before) = before
+        && let Some(routes) = summarize(&routes_only_in(before, Some(after)))
+    {
+        events.push((EventKind::Route, format!("withdrew {routes} from {key}")));
+    }
+}
+
+/// The routes that `peer` has and `other` lacks.
+fn routes_only_in(peer: &PeerStatus, other: Option<&PeerStatus>) -> Vec<String> {
+    let routes = peer.announced.keys().filter(|route| other.is_none_or(|other| !other.announced.contains_key(*route)));
+    routes.map(IpNetwork::to_string).collect()
 }
 
 /// Lists a few items, or summarizes many. `None` if there are none.
@@ -223,8 +267,8 @@ mod tests {
     use super::*;
     use crate::ownership::drain::Hand;
     use crate::ownership::election::groups::Elections;
-    use crate::protocols::bgp::Advertised;
     use crate::protocols::bgp::fsm::StateName;
+    use crate::protocols::bgp::{Advertised, Said};
 
     fn at(seconds: u64) -> Instant {
         Instant::from_boot(Duration::from_secs(seconds))
@@ -274,7 +318,7 @@ mod tests {
     }
 
     fn messages(before: &Snapshot, after: &Snapshot) -> Vec<String> {
-        news(before, after).into_iter().map(|(_, text)| text).collect()
+        diff(before, after).into_iter().map(|(_, text)| text).collect()
     }
 
     #[test]
@@ -283,7 +327,7 @@ mod tests {
         after.served.bound = [vip(1)].into();
         after.peers = [(key(), session(1, None, &[1]))].into();
         assert_eq!(
-            news(&follower(Some("n2")), &after),
+            diff(&follower(Some("n2")), &after),
             [
                 (EventKind::Lease, "became the leader, term 7".to_owned()),
                 (EventKind::Address, "bound 192.0.2.1".to_owned()),
@@ -291,7 +335,7 @@ mod tests {
                 (EventKind::Route, "announced 192.0.2.1/32 to 10.77.0.1:179".to_owned()),
             ]
         );
-        assert_eq!(news(&after, &after), []);
+        assert_eq!(diff(&after, &after), []);
     }
 
     #[test]
@@ -307,7 +351,8 @@ mod tests {
 
     #[test]
     fn another_lease_is_told_by_its_name() {
-        let (mut before, mut after) = (follower(None), follower(None));
+        let mut before = follower(None);
+        let mut after = follower(None);
         before.elections.all.insert(ObjectName::new("kube-system", "other"), ElectionState::default());
         let election = ElectionState { leadership: holds(8, None), ..ElectionState::default() };
         after.elections.all.insert(ObjectName::new("kube-system", "other"), election);
@@ -324,21 +369,21 @@ mod tests {
             elected(holds(7, Some("n2")), History::default()),
             elected(follows(Some("n2")), History { lost: Some("n2 speaks now".to_owned()), ..History::default() }),
         ];
-        let news: Vec<String> = snapshots.windows(2).flat_map(|pair| messages(&pair[0], &pair[1])).collect();
+        let events: Vec<String> = snapshots.windows(2).flat_map(|pair| messages(&pair[0], &pair[1])).collect();
         let expected = [
             "became the leader, term 7: handover from n3",
             "offered the lease to n2",
             "n2 acquired the lease; announcing until it takes over",
             "lost the lease: n2 speaks now",
         ];
-        assert_eq!(news, expected);
+        assert_eq!(events, expected);
     }
 
     #[test]
     fn a_session_takes_its_routes_with_it() {
         let (up, down) = (session(1, None, &[1]), session(1, Some("reset"), &[]));
         assert_eq!(messages(&with(up.clone()), &with(down)), ["the session with 10.77.0.1:179 went down: reset"]);
-        // Down and up again before anybody looked.
+        // The session went down and came up between two snapshots.
         assert_eq!(
             messages(&with(up.clone()), &with(session(2, Some("reset"), &[1]))),
             ["the session with 10.77.0.1:179 went down: reset", "the session with 10.77.0.1:179 came up"]

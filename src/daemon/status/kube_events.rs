@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::base::vip::{Fitness, ObjectName, Vip};
-use crate::daemon::status::history::{fitness, leadership_message, session};
+use crate::daemon::status::history::{SessionMessages, address_problems, health_message, leadership_message};
 use crate::daemon::status::snapshot::Snapshot;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::ownership::election::Leadership;
@@ -27,7 +27,7 @@ const QUIET_PERIOD: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Topic {
     Lease(ObjectName),
-    Fitness,
+    Health,
     Session(PeerKey),
     Address(Vip),
     Failover(Incident),
@@ -50,8 +50,10 @@ impl EventRecorder {
     pub(crate) fn record(&mut self, before: &Snapshot, after: &Snapshot) {
         let at = now();
         let mut due = self.limiter.take_due(at);
-        let news = notices(before, after, &self.node);
-        due.extend(news.into_iter().filter_map(|(topic, notice)| self.limiter.admit(at, topic, notice)));
+        for (topic, notice) in notices(before, after, &self.node) {
+            due.extend(self.limiter.admit(at, topic, notice));
+        }
+
         let occasion = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default();
         for notice in due {
             // Drop the Event if the queue is full. The change is also logged.
@@ -61,40 +63,33 @@ impl EventRecorder {
 
     /// When the next deferred Event is due.
     pub(crate) fn next(&self) -> Option<Instant> {
-        self.limiter.0.values().filter_map(|window| Some(window.last.as_ref()?.0)).min()
+        self.limiter.0.values().filter_map(|window| Some(window.deferred.as_ref()?.0)).min()
     }
 }
 
 /// The changes between two snapshots that are relevant to the cluster.
 fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notice)> {
-    let mut notices = Vec::new();
-    let unknown = ElectionState::default();
-    for (lease, election) in &after.elections.all {
-        let before = before.elections.all.get(lease).unwrap_or(&unknown);
-        let is_lost = match (&before.leadership, &election.leadership) {
-            (_, Leadership::Held { .. }) => false,
-            (Leadership::Held { successor: None, .. }, Leadership::Follower { .. }) => !election.history.is_given_up,
-            // Other nodes, including a handover successor, report their own transitions.
-            (_, Leadership::Follower { .. }) => continue,
-        };
-        let (namespace, name) = lease.parts();
-        let about = Subject::lease(namespace, name, &election.history.uid);
-        let notice = |text| Notice { is_warning: is_lost, ..Notice::normal(about, "LeaderElection", text) };
-        let text = leadership_message(before, election).map(|text| format!("{node}: {text}"));
-        notices.extend(text.map(|text| (Topic::Lease(lease.clone()), notice(text))));
-    }
+    let mut notices = lease_notices(before, after, node);
     let about = || Subject::node(node);
-    let notice = |text| match after.condition.fitness {
-        Fitness::Fit => Notice::normal(about(), "Fit", text),
-        _ => Notice::warning(about(), "Unfit", text),
-    };
-    notices.extend(fitness(&before.condition, &after.condition).map(|text| (Topic::Fitness, notice(text))));
-    for (key, peer) in &after.peers {
-        let (down, up) = session(key, before.peers.get(key), peer);
-        let down = down.map(|text| Notice::warning(about(), "SessionDown", text));
-        let up = up.map(|text| Notice::normal(about(), "SessionUp", text));
-        notices.extend(down.into_iter().chain(up).map(|notice| (Topic::Session(key.clone()), notice)));
+    if let Some(text) = health_message(&before.condition, &after.condition) {
+        let notice = if after.condition.fitness == Fitness::Fit {
+            Notice::normal(about(), "Fit", text)
+        } else {
+            Notice::warning(about(), "Unfit", text)
+        };
+        notices.push((Topic::Health, notice));
     }
+
+    for (key, peer) in &after.peers {
+        let SessionMessages { down, up } = SessionMessages::new(key, before.peers.get(key), peer);
+        if let Some(text) = down {
+            notices.push((Topic::Session(key.clone()), Notice::warning(about(), "SessionDown", text)));
+        }
+        if let Some(text) = up {
+            notices.push((Topic::Session(key.clone()), Notice::normal(about(), "SessionUp", text)));
+        }
+    }
+
     let incidents = after.failover.incidents.iter();
     for (incident, (_, lease)) in incidents.filter(|(kind, seen)| before.failover.incidents.get(kind) != Some(seen)) {
         let reason = match incident {
@@ -106,12 +101,31 @@ fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notic
         let text = format!("lease {lease}: {}", incident.describe());
         notices.push((Topic::Failover(*incident), Notice::warning(about(), reason, text)));
     }
-    let remarks = after.served.told.remarks.iter();
-    let new = remarks.filter(|(vip, remark)| before.served.told.remarks.get(vip) != Some(remark));
-    notices.extend(new.map(|(vip, remark)| {
-        let text = format!("{}: {remark}", vip.address());
-        (Topic::Address(*vip), Notice::warning(about(), "AddressProblem", text))
-    }));
+
+    for (vip, text) in address_problems(before, after) {
+        notices.push((Topic::Address(vip), Notice::warning(about(), "AddressProblem", text)));
+    }
+    notices
+}
+
+/// The leases that this node has acquired or lost. An involuntary loss is a warning.
+fn lease_notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notice)> {
+    let mut notices = Vec::new();
+    let unknown = ElectionState::default();
+    for (lease, election) in &after.elections.all {
+        let before = before.elections.all.get(lease).unwrap_or(&unknown);
+        let is_lost = match (&before.leadership, &election.leadership) {
+            (_, Leadership::Held { .. }) => false,
+            (Leadership::Held { successor: None, .. }, Leadership::Follower { .. }) => !election.history.is_given_up,
+            // Other nodes, including a handover successor, report their own transitions.
+            (_, Leadership::Follower { .. }) => continue,
+        };
+        let Some(text) = leadership_message(before, election) else { continue };
+        let (namespace, name) = lease.parts();
+        let about = Subject::lease(namespace, name, &election.history.uid);
+        let notice = Notice::normal(about, "LeaderElection", format!("{node}: {text}"));
+        notices.push((Topic::Lease(lease.clone()), Notice { is_warning: is_lost, ..notice }));
+    }
     notices
 }
 
@@ -124,26 +138,26 @@ struct Window {
     end: Instant,
     count: u32,
     /// The latest deferred notice and its due time.
-    last: Option<(Instant, Notice)>,
+    deferred: Option<(Instant, Notice)>,
 }
 
 impl RateLimiter {
     /// Returns the notice if the rate limit allows it, and defers it otherwise.
     fn admit(&mut self, at: Instant, topic: Topic, notice: Notice) -> Option<Notice> {
-        let window = self.0.entry(topic).or_insert(Window { end: at + WINDOW, count: 0, last: None });
+        let window = self.0.entry(topic).or_insert(Window { end: at + WINDOW, count: 0, deferred: None });
         window.count += 1;
         if window.count <= BURST {
             return Some(notice);
         }
-        window.last = Some((window.end.min(at + QUIET_PERIOD), notice));
+        window.deferred = Some((window.end.min(at + QUIET_PERIOD), notice));
         None
     }
 
     /// Returns the deferred notices that are due, and removes expired windows.
     fn take_due(&mut self, at: Instant) -> Vec<Notice> {
         let mut sent = Vec::new();
-        self.0.retain(|_, Window { end, count, last }| {
-            if let Some((_, notice)) = last.take_if(|(due, _)| at >= *due) {
+        self.0.retain(|_, Window { end, count, deferred }| {
+            if let Some((_, notice)) = deferred.take_if(|(due, _)| at >= *due) {
                 let text = format!("{} ({count} similar events in ten minutes)", notice.text);
                 sent.push(Notice { text, ..notice });
             }
@@ -194,22 +208,22 @@ mod tests {
         };
         let notice = Notice::warning(Subject::node("n1"), "Unfit", "this node is unhealthy: 503".to_owned());
         let (fit, unfit) = (snapshot(Fitness::Fit, ""), snapshot(Fitness::Unfit, "503"));
-        assert_eq!(notices(&fit, &unfit, "n1"), [(Topic::Fitness, notice)]);
+        assert_eq!(notices(&fit, &unfit, "n1"), [(Topic::Health, notice)]);
     }
 
     #[test]
     fn what_flaps_is_no_flood() {
         let notice = |n: u64| Notice::normal(Subject::node("n1"), "Fit", n.to_string());
         let mut limiter = RateLimiter::default();
-        let sent = (0..9).filter_map(|n| limiter.admit(at(n), Topic::Fitness, notice(n))).collect::<Vec<_>>();
+        let sent = (0..9).filter_map(|n| limiter.admit(at(n), Topic::Health, notice(n))).collect::<Vec<_>>();
         assert_eq!(sent, (0..5).map(notice).collect::<Vec<_>>());
         assert_eq!(limiter.take_due(at(37)), []);
-        let last = |n, count| Notice { text: format!("{n} ({count} similar events in ten minutes)"), ..notice(n) };
-        assert_eq!(limiter.take_due(at(38)), [last(8, 9)]);
-        assert_eq!(limiter.admit(at(590), Topic::Fitness, notice(9)), None);
+        let deferred = |n, count| Notice { text: format!("{n} ({count} similar events in ten minutes)"), ..notice(n) };
+        assert_eq!(limiter.take_due(at(38)), [deferred(8, 9)]);
+        assert_eq!(limiter.admit(at(590), Topic::Health, notice(9)), None);
         assert_eq!(limiter.take_due(at(599)), []);
-        assert_eq!(limiter.take_due(at(600)), [last(9, 10)]);
-        assert_eq!(limiter.admit(at(601), Topic::Fitness, notice(10)), Some(notice(10)));
+        assert_eq!(limiter.take_due(at(600)), [deferred(9, 10)]);
+        assert_eq!(limiter.admit(at(601), Topic::Health, notice(10)), Some(notice(10)));
         assert_eq!(limiter.take_due(at(1201)), []);
     }
 }

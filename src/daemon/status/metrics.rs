@@ -38,6 +38,7 @@ pub(crate) fn render(status: &NodeStatus) -> String {
     leases.truncate(MAX_SERIES);
     add_leases(&scrape, &leases, &status.node);
     add_vips(&scrape, &status.vips);
+    add_active_services(&scrape, &status.vips);
     add_balancers(&scrape, &status.balancers);
     add_peers(&scrape, &status.peers);
     // Include the metrics that are recorded directly in the global registry.
@@ -66,7 +67,9 @@ impl Scrape {
 
     pub(super) fn counter(&self, name: &str, help: &str, labels: &[&str], samples: impl IntoIterator<Item = Sample>) {
         let counter = CounterVec::new(Opts::new(name, help), labels).and_then(|counter| {
-            samples.into_iter().for_each(|(labels, value)| counter.with_label_values(&labels).inc_by(value));
+            for (labels, value) in samples {
+                counter.with_label_values(&labels).inc_by(value);
+            }
             self.0.register(Box::new(counter))
         });
         log_failure(name, counter);
@@ -162,20 +165,14 @@ fn add_service_features(scrape: &Scrape, features: &ServiceFeatures) {
     );
     let help = "Number of problems with egress, VLANs and conntrack flushes on this node.";
     scrape.one("vipcast_service_feature_problems", help, count(features.problems.len()));
-    let (help, deleted) = ("Number of stale conntrack entries deleted.", total(features.conntrack_entries_deleted));
+    let help = "Number of stale conntrack entries deleted.";
+    let deleted = total(features.conntrack_entries_deleted);
     scrape.counter("vipcast_conntrack_entries_deleted_total", help, &[], [(vec![], deleted)]);
 }
 
 fn add_balancers(scrape: &Scrape, balancers: &[Balancer]) {
     let labels = ["port", "server"];
-    let all = |value: fn(&BalancerServer) -> f64| {
-        let of = move |balancer: &Balancer| {
-            let port = balancer.port.to_string();
-            let sample = |server: &BalancerServer| (vec![port.clone(), server.address.clone()], value(server));
-            balancer.servers.iter().map(sample).collect::<Vec<_>>()
-        };
-        balancers.iter().flat_map(of).collect::<Vec<_>>()
-    };
+    let all = |value: fn(&BalancerServer) -> f64| backend_samples(balancers, value);
     scrape.gauge(
         "vipcast_balancer_server_ready",
         "Whether the backend is ready for connections.",
@@ -192,6 +189,16 @@ fn add_balancers(scrape: &Scrape, balancers: &[Balancer]) {
     scrape.counter("vipcast_balancer_connections_total", help, &labels, all(|one| total(one.total)));
     let help = "Failed connection attempts to the backend.";
     scrape.counter("vipcast_balancer_failures_total", help, &labels, all(|one| total(one.failures)));
+}
+
+fn backend_samples(balancers: &[Balancer], value: fn(&BalancerServer) -> f64) -> Vec<Sample> {
+    let mut samples = Vec::new();
+    for balancer in balancers {
+        for server in &balancer.servers {
+            samples.push((vec![balancer.port.to_string(), server.address.clone()], value(server)));
+        }
+    }
+    samples
 }
 
 fn add_leases(scrape: &Scrape, leases: &[&Leadership], node: &str) {
@@ -259,6 +266,9 @@ fn add_vips(scrape: &Scrape, vips: &[Vip]) {
     let why_not = of_control_plane.filter_map(|vip| Some((vec![vip.address.clone(), vip.why_not.clone()?], 1.0)));
     let help = "The reason why this node does not fully announce a control-plane VIP.";
     scrape.gauge("vipcast_virtual_ip_why_not", help, &["address", "reason"], why_not);
+}
+
+fn add_active_services(scrape: &Scrape, vips: &[Vip]) {
     let services: BTreeSet<&String> = vips.iter().filter(|vip| vip.wanted).flat_map(|vip| &vip.services).collect();
     let mut served = BTreeMap::<String, f64>::new();
     for service in services {
@@ -304,14 +314,13 @@ fn add_peers(scrape: &Scrape, peers: &[Peer]) {
 }
 
 fn message_samples(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sample> {
-    let all = [("sent", sent), ("received", received)];
-    let of = |(direction, counts): (&str, &BTreeMap<String, u64>)| {
-        let sample = |(what, number): (&String, &u64)| {
-            (vec![peer.peer.clone(), direction.to_owned(), what.clone()], total(*number))
-        };
-        counts.iter().map(sample).collect::<Vec<_>>()
-    };
-    all.into_iter().flat_map(of).collect()
+    let mut samples = Vec::new();
+    for (direction, counts) in [("sent", sent), ("received", received)] {
+        for (kind, number) in counts {
+            samples.push((vec![peer.peer.clone(), direction.to_owned(), kind.clone()], total(*number)));
+        }
+    }
+    samples
 }
 
 fn flag(is: bool) -> f64 {
@@ -334,7 +343,8 @@ mod tests {
 
     #[test]
     fn the_failover_and_feature_metrics_are_documented_and_show_the_state() {
-        let (address, counts) = (Some("10.0.0.1:7470".to_owned()), [("self_fenced".to_owned(), 2)].into());
+        let address = Some("10.0.0.1:7470".to_owned());
+        let counts = [("self_fenced".to_owned(), 2)].into();
         let failover = Failover { leases: 1, holdover: true, heartbeats: true, address, counts, ..Failover::default() };
         let status = crate::daemon::status::features::tests::example();
         let text = render(&NodeStatus { failover: Some(failover), ..status });
@@ -382,7 +392,8 @@ mod tests {
     #[test]
     fn thousands_of_addresses_and_leases_are_no_flood_of_series() {
         let mut status = example();
-        let (vip, lease) = (status.vips[0].clone(), status.leadership.clone().unwrap());
+        let vip = status.vips[0].clone();
+        let lease = status.leadership.clone().unwrap();
         let many = 0..2 * MAX_SERIES;
         status.vips = many.clone().map(|number| Vip { address: number.to_string(), ..vip.clone() }).collect();
         status.other_leases = many.map(|number| Leadership { lease: number.to_string(), ..lease.clone() }).collect();

@@ -44,30 +44,40 @@ pub(crate) fn watch(
     node_state: &NodeState,
     services: watch::Receiver<Arc<Asked>>,
 ) -> Option<watch::Receiver<bool>> {
-    let route = kubernetes.filter(|_| config.labels_node)?.api.route("labels");
+    if !config.labels_node {
+        return None;
+    }
+    let route = kubernetes?.api.route("labels");
     let (clean, clean_rx) = watch::channel(true);
-    let (has_vips, has_services) = (!config.vips.is_empty(), config.services.is_some());
+    let has_vips = !config.vips.is_empty();
+    let has_services = config.services.is_some();
     // Another vipcast process on this node may manage the other labels.
     let is_ours = move |name: &str| (has_vips && name == HAS_IP) || (has_services && name.starts_with(SERVICE));
-    let node = (route, config.node_name.clone());
-    tasks.spawn("node labeller", reconcile(node, is_ours, node_state.clone(), services, clean));
+    let node = config.node_name.clone();
+    tasks.spawn("node labeller", reconcile(route, node, is_ours, node_state.clone(), services, clean));
     Some(clean_rx)
 }
 
 /// Reconciles the labels until the process exits. `clean` is true while there are none.
 async fn reconcile(
-    (mut route, node): (Route, String),
+    mut route: Route,
+    node: String,
     is_ours: impl Fn(&str) -> bool,
     NodeState { mut served, mut vips, .. }: NodeState,
     mut services: watch::Receiver<Arc<Asked>>,
     clean: watch::Sender<bool>,
 ) -> Result<(), Error> {
-    let (mut timer, mut logged, mut written) = (Timer::new()?, Said::default(), None);
+    let mut timer = Timer::new()?;
+    let mut logged = Said::default();
+    let mut written = None;
     let mut too_long = BTreeSet::new();
     loop {
         let asked = services.borrow_and_update().clone();
         warn_of_long_names(&asked.verdicts, &mut too_long);
-        let wanted = wanted(&served.borrow_and_update().bound, &vips.borrow_and_update(), &asked.verdicts);
+        let bound = served.borrow_and_update().bound.clone();
+        let control_plane = vips.borrow_and_update().clone();
+        let wanted = wanted(&bound, &control_plane, &asked.verdicts);
+
         let current = match written.take() {
             Some(written) => Ok(written),
             // An earlier process may have left some.
@@ -98,10 +108,10 @@ async fn reconcile(
 /// The labels for the bound addresses, omitting invalid ones.
 fn wanted(bound: &BTreeSet<Vip>, vips: &[IpAddr], services: &[Verdict]) -> Labels {
     let is_bound = |address: &&IpAddr| bound.contains(&Vip::new(**address));
-    let of_services = services
+    let service_labels = services
         .iter()
         .filter_map(|verdict| Some((label(&verdict.name)?, value(verdict.served.iter().filter(is_bound)))));
-    let all = of_services.chain([(HAS_IP.to_owned(), value(vips.iter().filter(is_bound)))]);
+    let all = service_labels.chain([(HAS_IP.to_owned(), value(vips.iter().filter(is_bound)))]);
     all.filter(|(_, value)| !value.is_empty()).collect()
 }
 
@@ -139,17 +149,18 @@ fn value<'a>(addresses: impl Iterator<Item = &'a IpAddr>) -> String {
 
 /// Patches the labels from `current` to `wanted`.
 async fn write(route: &mut Route, node: &str, current: &Labels, wanted: &Labels) -> Result<(), CallError> {
-    let gone = current.keys().filter(|name| !wanted.contains_key(*name)).map(|name| (name, None));
+    let removed = current.keys().filter(|name| !wanted.contains_key(*name)).map(|name| (name, None));
     let new = wanted.iter().filter(|(name, value)| current.get(*name) != Some(value));
     let changes: BTreeMap<&String, Option<&String>> =
-        gone.chain(new.map(|(name, value)| (name, Some(value)))).collect();
+        removed.chain(new.map(|(name, value)| (name, Some(value)))).collect();
     if changes.is_empty() {
         return Ok(());
     }
     let patch = json!({"metadata": {"labels": changes}});
     let patched =
         route.call(REQUEST_TIMEOUT, |client| {
-            let (node, patch) = (node.to_owned(), patch.clone());
+            let node = node.to_owned();
+            let patch = patch.clone();
             async move {
                 Api::<Node>::all(client).patch_metadata(&node, &PatchParams::default(), &Patch::Merge(patch)).await
             }

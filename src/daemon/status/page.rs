@@ -74,7 +74,10 @@ fn headline(status: &NodeStatus) -> (&'static str, String) {
     if !status.is_ready() {
         return ("bad", status.unready_message());
     }
-    if let Some(lease) = status.leadership.as_ref().filter(|lease| lease.holder.is_none() && !status.drain.drained) {
+    if let Some(lease) = &status.leadership
+        && lease.holder.is_none()
+        && !status.drain.drained
+    {
         return ("bad", format!("lease {} has no known holder", lease.lease));
     }
     let served = vips.iter().filter(|vip| vip.wanted).count();
@@ -91,10 +94,12 @@ fn headline(status: &NodeStatus) -> (&'static str, String) {
 }
 
 fn vip_item(vip: &Vip) -> String {
-    let class = match (vip.wanted, vip.is_incomplete()) {
-        (false, _) => "",
-        (true, false) => "good",
-        (true, true) => "bad",
+    let class = if vip.is_incomplete() {
+        "bad"
+    } else if vip.wanted {
+        "good"
+    } else {
+        ""
     };
     let announced = vip
         .announced_to
@@ -109,9 +114,12 @@ fn vip_item(vip: &Vip) -> String {
 }
 
 fn lease_item(lease: &Leadership, node: &str) -> String {
-    let others = (!lease.fit_others.is_empty()).then(|| format!("healthy candidates: {}", lease.fit_others.join(", ")));
-    let (name, describe_lease) = describe_lease(lease, node);
-    item("", name, std::iter::once(describe_lease).chain(others).chain(lease.handover.clone()))
+    let mut lines = vec![describe_lease(lease, node)];
+    if !lease.fit_others.is_empty() {
+        lines.push(format!("healthy candidates: {}", lease.fit_others.join(", ")));
+    }
+    lines.extend(lease.handover.clone());
+    item("", &lease.lease, lines)
 }
 
 fn other_node_item(other: &OtherNode) -> String {
@@ -121,7 +129,8 @@ fn other_node_item(other: &OtherNode) -> String {
     // Anyone with write access to Leases controls this URL, so allow only plain HTTP links.
     match page.as_ref().filter(|page| page.starts_with("http://")) {
         Some(page) => {
-            let (name, link) = (escape_html(node), escape_html(page));
+            let name = escape_html(node);
+            let link = escape_html(page);
             text.replacen(&format!(">{name}<"), &format!("><a href=\"{link}\">{name}</a><"), 1)
         }
         None => text,
@@ -136,7 +145,7 @@ fn peer_item(peer: &Peer) -> String {
     };
     let state = format!("{} for {}, {routes}", peer.state, age(&peer.since));
     let bfd = peer.bfd.as_ref().map(|bfd| format!("BFD {} for {}", bfd.state, age(&bfd.since)));
-    let error = peer.last_error.clone().filter(|_| !is_up);
+    let error = if is_up { None } else { peer.last_error.clone() };
     let down = peer.last_down.as_ref().map(|down| format!("last down {} ago: {}", age(&down.at), down.text));
     let name = peer.description.as_ref().map_or_else(|| peer.peer.clone(), |name| format!("{} {name}", peer.peer));
     item(if is_up { "good" } else { "bad" }, name, std::iter::once(state).chain(bfd).chain(error).chain(down))

@@ -12,10 +12,11 @@ use crate::base::clock::{now, wall};
 /// Adds the process metrics, if `/proc` is available.
 pub(super) fn add(scrape: &Scrape) {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let Some([user, system, threads, started, size, pages]) = read(&stat) else { return };
-    let (second, page_size) = (total(clock_ticks_per_second()), count(page_size()));
-    let spent = [(vec![], (user + system) / second)];
-    scrape.counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.", &[], spent);
+    let Some([user, system, threads, started, size, pages]) = parse_stat(&stat) else { return };
+    let ticks_per_second = total(clock_ticks_per_second());
+    let page_size = count(page_size());
+    let cpu_seconds = [(vec![], (user + system) / ticks_per_second)];
+    scrape.counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.", &[], cpu_seconds);
     let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let max_fds = getrlimit(Resource::Nofile).current.map_or(f64::INFINITY, total);
     // The start time is relative to boot. Compute the boot time once, so that a clock step does not look like a
@@ -27,11 +28,11 @@ pub(super) fn add(scrape: &Scrape) {
     scrape.one("process_resident_memory_bytes", "Resident memory size in bytes.", pages * page_size);
     scrape.one("process_threads", "Number of OS threads in the process.", threads);
     let help = "Start time of the process since unix epoch in seconds.";
-    scrape.one("process_start_time_seconds", help, *BOOTED + started / second);
+    scrape.one("process_start_time_seconds", help, *BOOTED + started / ticks_per_second);
 }
 
 /// Parses fields 14, 15, 20, 22, 23 and 24 of proc_pid_stat(5). Field 2, the name, may contain any character.
-fn read(stat: &str) -> Option<[f64; 6]> {
+fn parse_stat(stat: &str) -> Option<[f64; 6]> {
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split_whitespace().collect();
     let all: Option<Vec<f64>> =
         [14, 15, 20, 22, 23, 24].map(|field| fields.get(field - 3)?.parse().ok()).into_iter().collect();
@@ -45,7 +46,7 @@ mod tests {
     #[test]
     fn the_fields_after_a_name_with_blanks() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 831 0 0 0 14 15 0 0 20 0 20 0 22 23 24 18446744073709551615 1";
-        assert_eq!(read(stat), Some([14.0, 15.0, 20.0, 22.0, 23.0, 24.0]));
-        assert_eq!(read("7 (vipcast) S 1"), None);
+        assert_eq!(parse_stat(stat), Some([14.0, 15.0, 20.0, 22.0, 23.0, 24.0]));
+        assert_eq!(parse_stat("7 (vipcast) S 1"), None);
     }
 }

@@ -1,7 +1,6 @@
 //! Builds the status document from a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use crate::base::clock::{now, wall};
 use crate::base::time::{Instant, Until};
@@ -30,24 +29,27 @@ const BOOTSTRAP: &str = "access to the lease is forbidden, so the VIP is bound f
 const NOT_VOTING: &str = "this election member is not voting yet";
 
 fn counts<K>(all: &BTreeMap<(Direction, K), u64>, name: fn(&K) -> String) -> document::Counts {
-    let of = |wanted| {
-        let those = all.iter().filter(move |((direction, _), _)| *direction == wanted);
-        those.map(|((_, what), count)| (name(what), *count)).collect()
+    let in_direction = |wanted| {
+        let matching = all.iter().filter(move |((direction, _), _)| *direction == wanted);
+        matching.map(|((_, key), count)| (name(key), *count)).collect()
     };
-    document::Counts { sent: of(Direction::Sent), received: of(Direction::Received) }
+    document::Counts { sent: in_direction(Direction::Sent), received: in_direction(Direction::Received) }
 }
 
 fn balancer(balancer: &Balancer) -> document::Balancer {
-    let server = |server: &Arc<Backend>| {
-        let ([open, total, failures], ready) = (server.counts(), server.is_ready());
-        let reason = server.health().last_error.map(|error| error.text).filter(|_| !ready);
-        document::BalancerServer { address: server.address.clone(), ready, reason, open, total, failures }
-    };
-    document::Balancer { port: balancer.port, servers: balancer.servers.all().iter().map(server).collect() }
+    let servers = balancer.servers.all().iter().map(|server| backend(server)).collect();
+    document::Balancer { port: balancer.port, servers }
 }
 
-fn neighbour(of: &Neighbour) -> document::OtherNode {
-    let Neighbour { node, condition: Condition { fitness, reason, .. }, page } = of.clone();
+fn backend(server: &Backend) -> document::BalancerServer {
+    let [open, total, failures] = server.counts();
+    let ready = server.is_ready();
+    let reason = if ready { None } else { server.health().last_error.map(|error| error.text) };
+    document::BalancerServer { address: server.address.clone(), ready, reason, open, total, failures }
+}
+
+fn neighbour(neighbour: &Neighbour) -> document::OtherNode {
+    let Neighbour { node, condition: Condition { fitness, reason, .. }, page } = neighbour.clone();
     let reason = (!reason.is_empty()).then_some(reason);
     document::OtherNode { node, state: candidates::word(fitness).to_owned(), reason, page }
 }
@@ -80,7 +82,7 @@ impl Report<'_> {
             time: Utc(moment.wall).to_string(),
             started: Since::new(self.started, moment),
             mode: if snapshot.elections.are_on { Mode::Lease } else { Mode::Anycast },
-            configuration: configuration(&snapshot.loaded, moment),
+            configuration: configuration(&snapshot.reload, moment),
             vips: self.vips(),
             services: self.services(),
             leadership: main.map(|(lease, election)| self.leadership(lease, election)),
@@ -100,22 +102,27 @@ impl Report<'_> {
     fn vips(&self) -> Vec<document::Vip> {
         let (wanted, _) = desired(&self.snapshot.facts, self.moment.now);
         let claims = &self.snapshot.facts.claims;
-        // Several Services may share a VIP.
-        let mut seen = BTreeSet::new();
-        let first: Vec<&Claim> = claims.iter().filter(|claim| seen.insert(claim.vip)).collect();
-        let former = self.snapshot.served.bound.iter().filter(|vip| !seen.contains(vip)).map(|vip| (*vip, None));
-        let all = first.into_iter().map(|claim| (claim.vip, Some(claim))).chain(former);
         let mut services = BTreeMap::<Vip, Vec<String>>::new();
         for claim in claims {
             if let Owner::Service(name) = &claim.owner {
                 services.entry(claim.vip).or_default().push(name.to_string());
             }
         }
-        let of = |(vip, claim)| {
-            let services = services.get(&vip).cloned().unwrap_or_default();
-            document::Vip { services, ..self.vip(vip, claim, &wanted) }
-        };
-        all.map(of).collect()
+
+        // Several Services may share a VIP. It gets one entry, based on its first claim.
+        let mut seen = BTreeSet::new();
+        let mut vips = Vec::new();
+        for claim in claims {
+            if seen.insert(claim.vip) {
+                let services = services.remove(&claim.vip).unwrap_or_default();
+                vips.push(document::Vip { services, ..self.vip(claim.vip, Some(claim), &wanted) });
+            }
+        }
+        // An address that is still bound stays visible after its last claim has gone.
+        for vip in self.snapshot.served.bound.difference(&seen) {
+            vips.push(self.vip(*vip, None, &wanted));
+        }
+        vips
     }
 
     /// The Services that are not served or have rejected settings.
@@ -132,7 +139,9 @@ impl Report<'_> {
 
     /// A VIP's status, without its Services. `claim` is `None` if the VIP is no longer configured.
     fn vip(&self, vip: Vip, claim: Option<&Claim>, wanted: &VipSet) -> document::Vip {
-        let (peers, route, wish) = (&self.snapshot.peers, vip.network(), wanted.get(&vip));
+        let peers = &self.snapshot.peers;
+        let route = vip.network();
+        let wish = wanted.get(&vip);
         let bound = self.snapshot.served.bound.contains(&vip);
         let advertised = peers.iter().filter_map(|(key, peer)| {
             let since = Since::new(peer.announced.get(&route)?.since, &self.moment);
@@ -229,21 +238,16 @@ impl Report<'_> {
             return Some("the VIP's peers option matches none of this node's peers".to_owned());
         }
         let is_advertised = peers().any(|(_, peer)| peer.announced.contains_key(&route));
-        let why = |key: &PeerKey, peer: &PeerStatus| {
+        let mut reasons = Vec::new();
+        for (key, peer) in peers() {
             // A peer list that all racks share has routers that this node never reaches.
             let is_unused = is_advertised && !peer.established() && peer.established_count == 0;
             if is_unused || peer.announced.contains_key(&route) {
-                return None;
+                continue;
             }
-            Some(match (peer.unsendable.get(&route), peer.established(), &peer.last_error) {
-                (Some(why), true, _) => format!("not sent to {key}: {why}"),
-                (_, true, _) => format!("advertising to {key}"),
-                (_, false, Some(error)) => format!("{key} is {}: {error}", peer.state),
-                (_, false, None) => format!("{key} is {}", peer.state),
-            })
-        };
-        let remark = self.snapshot.served.told.remarks.get(&vip).cloned();
-        let reasons: Vec<String> = peers().filter_map(|(key, peer)| why(key, peer)).chain(remark).collect();
+            reasons.push(why_not_advertised(vip, key, peer));
+        }
+        reasons.extend(self.snapshot.served.told.remarks.get(&vip).cloned());
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 
@@ -258,7 +262,9 @@ impl Report<'_> {
         };
         let (holder, term, until) = match leadership {
             Leadership::Held { until, term, .. } => (Some(self.node.to_owned()), Some(*term), Some(*until)),
-            Leadership::Follower { holder, .. } => (holder.clone().filter(|_| !is_old), None, standby),
+            // A holder that has stopped renewing is reported as the last holder instead.
+            Leadership::Follower { .. } if is_old => (None, None, standby),
+            Leadership::Follower { holder, .. } => (holder.clone(), None, standby),
         };
         let role = match (leadership, &holder) {
             (Leadership::Held { .. }, _) => Role::Holder,
@@ -267,7 +273,15 @@ impl Report<'_> {
             (Leadership::Follower { .. }, _) => Role::Follower,
         };
         let since = self.log.leadership_since.get(lease).copied().unwrap_or(self.started);
-        let since = history.renewed.as_ref().filter(|_| is_old).map_or(since, |last| last.at);
+        let since = match &history.renewed {
+            Some(last) if is_old => last.at,
+            Some(_) | None => since,
+        };
+        let renewed = match &history.renewed {
+            Some(last) if role == Role::Holder => Some(Since::new(last.at, &self.moment)),
+            Some(_) | None => None,
+        };
+        let last_holder = if is_old { &history.holder } else { &history.former };
         let others = candidates.iter().map(|candidate| &candidate.node).filter(|node| Some(*node) != holder.as_ref());
         document::Leadership {
             fit_others: others.cloned().collect(),
@@ -277,20 +291,17 @@ impl Report<'_> {
             term,
             seconds_left: until.map(|until| seconds(until - now)),
             since: Since::new(since, &self.moment),
-            last_holder: if is_old { &history.holder } else { &history.former }.as_ref().map(former),
+            last_holder: last_holder.as_ref().map(former),
             handover: handover(leadership, history),
-            renewed: history
-                .renewed
-                .as_ref()
-                .filter(|_| role == Role::Holder)
-                .map(|it| Since::new(it.at, &self.moment)),
+            renewed,
             changes: history.changes,
             handovers: history.handovers,
         }
     }
 
     fn health(&self) -> document::HealthReport {
-        let (Condition { fitness, reason, .. }, health) = (&self.snapshot.condition, &self.snapshot.health);
+        let Condition { fitness, reason, .. } = &self.snapshot.condition;
+        let health = &self.snapshot.health;
         // A node on which no API server has run since startup is a worker.
         let is_worker = !health.was_good && health.last_error.as_ref().is_some_and(|error| error.is_refused);
         let serves_services = self.snapshot.for_services.fitness == Fitness::Fit;
@@ -302,21 +313,25 @@ impl Report<'_> {
             (Fitness::Unfit, _) if is_worker && serves_services => "services-only",
             (fitness, _) => candidates::word(*fitness),
         };
-        let reason = match &self.snapshot.quorum_problem {
-            _ if is_not_voting => NOT_VOTING,
-            Some(quorum_problem) if reason.is_empty() => quorum_problem.as_str(),
-            Some(_) | None => reason.as_str(),
-        };
+
+        let mut reasons = Vec::new();
+        if is_not_voting {
+            reasons.push(NOT_VOTING.to_owned());
+        } else if !reason.is_empty() {
+            reasons.push(reason.clone());
+        } else if let Some(problem) = &self.snapshot.quorum_problem {
+            reasons.push(problem.clone());
+        }
         // Lease failures do not change the state: they usually affect all nodes, and must not fail readiness probes.
-        let reasons = (!reason.is_empty()).then(|| reason.to_owned()).into_iter();
-        let reasons = reasons.chain(self.snapshot.elections.problem(self.moment.now));
-        let reasons = reasons.chain(self.snapshot.placements.problem.clone());
-        let reasons = reasons.chain(self.snapshot.balancers.iter().filter_map(Balancer::problem));
+        reasons.extend(self.snapshot.elections.problem(self.moment.now));
+        reasons.extend(self.snapshot.placements.problem.clone());
+        reasons.extend(self.snapshot.balancers.iter().filter_map(Balancer::problem));
+
         let error = health.last_error.as_ref();
         document::HealthReport {
             state: state.to_owned(),
             since: Since::new(self.log.health_since, &self.moment),
-            reason: reasons.reduce(|all, next| format!("{all}; {next}")),
+            reason: (!reasons.is_empty()).then(|| reasons.join("; ")),
             last_error: error.map(|error| document::TimedMessage {
                 at: Since::new(error.at, &self.moment),
                 text: error.text.clone(),
@@ -338,7 +353,7 @@ impl Report<'_> {
     }
 
     fn peer(&self, key: &PeerKey, peer: &PeerStatus) -> document::Peer {
-        let negotiated = peer.negotiated.as_ref().filter(|_| peer.established());
+        let negotiated = if peer.established() { peer.negotiated.as_ref() } else { None };
         let message = |message: &Option<Said>| message.as_ref().map(|message| timed_message(message, &self.moment));
         let traffic = peer.traffic.counts();
         let unsendable = peer.unsendable.iter().filter(|(_, why)| **why != Unsendable::OtherPeers);
@@ -376,15 +391,29 @@ impl Report<'_> {
     }
 }
 
-fn configuration(loaded: &ReloadStatus, moment: &Moment) -> document::Configuration {
-    let refused = loaded.rejected.as_ref();
+/// Why a peer does not have the route of a VIP.
+fn why_not_advertised(vip: Vip, key: &PeerKey, peer: &PeerStatus) -> String {
+    if !peer.established() {
+        return match &peer.last_error {
+            Some(error) => format!("{key} is {}: {error}", peer.state),
+            None => format!("{key} is {}", peer.state),
+        };
+    }
+    match peer.unsendable.get(&vip.network()) {
+        Some(reason) => format!("not sent to {key}: {reason}"),
+        None => format!("advertising to {key}"),
+    }
+}
+
+fn configuration(reload: &ReloadStatus, moment: &Moment) -> document::Configuration {
+    let refused = reload.rejected.as_ref();
     document::Configuration {
-        since: Since::new(loaded.since, moment),
-        refused: refused.map(|(since, mistakes)| document::RejectedConfig {
-            since: Since::new(*since, moment),
-            mistakes: mistakes.clone(),
+        since: Since::new(reload.since, moment),
+        refused: refused.map(|rejection| document::RejectedConfig {
+            since: Since::new(rejection.since, moment),
+            mistakes: rejection.errors.clone(),
         }),
-        needs_restart: loaded.needs_restart.clone(),
+        needs_restart: reload.needs_restart.clone(),
     }
 }
 

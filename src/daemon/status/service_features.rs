@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::features::LabelledLine;
+
 /// The number of egress addresses, and of problems, that the text and the web page list.
 const MAX_SHOWN: usize = 10;
 
@@ -27,31 +29,40 @@ pub(crate) struct Egress {
     pub(crate) pods: usize,
 }
 
+impl Egress {
+    fn describe(&self) -> String {
+        let Self { service, address, owner, state, pods } = self;
+        let address = address.as_deref().unwrap_or("(no address)");
+        let owner = owner.as_ref().map_or("no owner".to_owned(), |owner| format!("owner {owner}"));
+        let plural = if *pods == 1 { "" } else { "s" };
+        format!("{service} as {address}, {owner}: {pods} pod{plural} {state}")
+    }
+}
+
 impl ServiceFeatures {
-    /// The lines for the text and the web page, each with its label.
-    pub(crate) fn describe(&self) -> Vec<(&'static str, String)> {
-        let line = |Egress { service, address, owner, state, pods }: &Egress| {
-            let owner = owner.as_ref().map_or("no owner".to_owned(), |owner| format!("owner {owner}"));
-            let plural = if *pods == 1 { "" } else { "s" };
-            format!(
-                "{service} as {}, {owner}: {pods} pod{plural} {state}",
-                address.as_deref().unwrap_or("(no address)")
-            )
-        };
-        let mut lines = shortened("egress", self.egress.iter().map(line));
-        lines.extend((!self.vlans.is_empty()).then(|| ("VLANs", self.vlans.join(", "))));
-        let deleted = self.conntrack_entries_deleted;
-        lines.extend((deleted > 0).then(|| ("flush", format!("conntrack entries deleted: {deleted}"))));
+    /// The lines for the text and the web page.
+    pub(crate) fn describe(&self) -> Vec<LabelledLine> {
+        let mut lines = shortened("egress", self.egress.iter().map(Egress::describe));
+        if !self.vlans.is_empty() {
+            lines.push(("VLANs", self.vlans.join(", ")));
+        }
+        if self.conntrack_entries_deleted > 0 {
+            lines.push(("flush", format!("conntrack entries deleted: {}", self.conntrack_entries_deleted)));
+        }
         lines.extend(shortened("issues", self.problems.iter().cloned()));
         lines
     }
 }
 
 /// The first lines, of which only the very first has the label.
-fn shortened(label: &'static str, lines: impl ExactSizeIterator<Item = String>) -> Vec<(&'static str, String)> {
-    let more = lines.len().checked_sub(MAX_SHOWN).filter(|more| *more > 0);
-    let lines = lines.take(MAX_SHOWN).chain(more.map(|more| format!("{more} more; use --json for all")));
-    std::iter::once(label).chain(std::iter::repeat("")).zip(lines).collect()
+fn shortened(label: &'static str, lines: impl ExactSizeIterator<Item = String>) -> Vec<LabelledLine> {
+    let hidden = lines.len().saturating_sub(MAX_SHOWN);
+    let labels = std::iter::once(label).chain(std::iter::repeat(""));
+    let mut shown: Vec<LabelledLine> = labels.zip(lines.take(MAX_SHOWN)).collect();
+    if hidden > 0 {
+        shown.push(("", format!("{hidden} more; use --json for all")));
+    }
+    shown
 }
 
 #[cfg(feature = "daemon")]

@@ -49,7 +49,7 @@ pub(crate) struct Snapshot {
     /// The state of the Elastic IPs, if they replace BGP.
     pub(crate) moves: Option<Moves>,
     pub(crate) drains: Drains,
-    pub(crate) loaded: ReloadStatus,
+    pub(crate) reload: ReloadStatus,
     pub(crate) failover: Summary,
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct Sources {
     pub(crate) health: watch::Receiver<Health>,
     pub(crate) moves: Option<watch::Receiver<Moves>>,
     pub(crate) drains: watch::Receiver<Drains>,
-    pub(crate) loaded: watch::Receiver<ReloadStatus>,
+    pub(crate) reload: watch::Receiver<ReloadStatus>,
     pub(crate) failover: watch::Receiver<Summary>,
     pub(crate) effects: watch::Receiver<Effects>,
     /// `None` without a hook.
@@ -100,7 +100,7 @@ impl Sources {
             peers: get(&self.node_state.peers),
             moves: self.moves.as_ref().map(get),
             drains: get(&self.drains),
-            loaded: get(&self.loaded),
+            reload: get(&self.reload),
             failover: get(&self.failover),
         }
     }
@@ -114,7 +114,7 @@ impl Sources {
             Ok(()) = self.condition.changed() => true,
             Ok(()) = self.node_state.peers.changed() => true,
             Ok(()) = self.drains.changed() => true,
-            Ok(()) = self.loaded.changed() => true,
+            Ok(()) = self.reload.changed() => true,
             Ok(()) = self.failover.changed() => true,
             else => false,
         }
@@ -140,7 +140,7 @@ impl Snapshot {
             peers: BTreeMap::new(),
             moves: None,
             drains: Drains::default(),
-            loaded: ReloadStatus::first(at),
+            reload: ReloadStatus::initial(at),
             failover: Summary::default(),
         }
     }
@@ -185,7 +185,7 @@ mod tests {
             health: watch::channel(Health::OFF).1,
             moves: None,
             drains: closed(),
-            loaded: watch::channel(ReloadStatus::first(now())).1,
+            reload: watch::channel(ReloadStatus::initial(now())).1,
             failover: closed(),
             effects: closed(),
             hooks: None,
@@ -193,7 +193,9 @@ mod tests {
         thread::spawn(move || while publisher.send(Condition::default()).is_ok() {});
         let (done, result) = sync_channel(1);
         thread::spawn(move || {
-            (0..20_000).for_each(|_| drop(sources.snapshot()));
+            for _ in 0..20_000 {
+                drop(sources.snapshot());
+            }
             done.send(())
         });
         assert_eq!(result.recv_timeout(Duration::from_secs(60)), Ok(()));

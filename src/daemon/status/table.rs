@@ -1,7 +1,7 @@
 //! Renders the status as text, wrapped at 100 columns. Pure.
 
 use super::document::{
-    BalancerServer, Configuration, Drain, Event, Leadership, Mode, NodeStatus, Peer, Role, Service, Since,
+    Balancer, BalancerServer, Configuration, Drain, Event, Leadership, Mode, NodeStatus, Peer, Role, Service, Since,
     TimedMessage, Vip, state_label,
 };
 use super::failover::Failover;
@@ -21,34 +21,37 @@ pub(crate) fn render(status: &NodeStatus) -> String {
         &["VIP", "BOUND", "ANNOUNCED TO", "SINCE"],
         status.vips.iter().flat_map(|vip| vip_rows(vip, &status.peers)),
     );
-    for vip in &status.vips {
-        if let Some(why) = &vip.why_not {
-            text.line("  ", &format!("{}: {why}", vip.address));
-        }
-    }
+    text.remarks(status.vips.iter().filter_map(|vip| Some(format!("{}: {}", vip.address, vip.why_not.as_ref()?))));
+
     if !status.services.is_empty() {
         text.blank();
         text.line("", "SERVICES not served by this node, or with errors");
-        status.services.iter().for_each(|service| service_remarks(&mut text, service));
+        for service in &status.services {
+            service_remarks(&mut text, service);
+        }
     }
     if !status.balancers.is_empty() {
         text.blank();
-        let servers = || status.balancers.iter().flat_map(|of| of.servers.iter().map(move |server| (of.port, server)));
-        text.rows(&["PORT", "BACKEND", "READY", "OPEN", "TOTAL", "FAILED"], servers().map(server_row));
-        for (_, server) in servers() {
-            if let Some(why) = &server.reason {
-                text.line("  ", &format!("{}: {why}", server.address));
-            }
-        }
+        balancers(&mut text, &status.balancers);
     }
     if !status.peers.is_empty() {
         text.blank();
         text.rows(&["PEER", "STATE", "SINCE", "HOLD", "BFD", "ROUTES", "NAME"], status.peers.iter().map(peer_row));
-        status.peers.iter().for_each(|peer| remarks(&mut text, peer));
+        for peer in &status.peers {
+            peer_remarks(&mut text, peer);
+        }
     }
     text.blank();
     events(&mut text, &status.events);
     text.0
+}
+
+fn balancers(text: &mut Text, balancers: &[Balancer]) {
+    let rows =
+        balancers.iter().flat_map(|balancer| balancer.servers.iter().map(|server| server_row(balancer.port, server)));
+    text.rows(&["PORT", "BACKEND", "READY", "OPEN", "TOTAL", "FAILED"], rows);
+    let servers = balancers.iter().flat_map(|balancer| &balancer.servers);
+    text.remarks(servers.filter_map(|server| Some(format!("{}: {}", server.address, server.reason.as_ref()?))));
 }
 
 fn head(text: &mut Text, status: &NodeStatus) {
@@ -60,7 +63,9 @@ fn head(text: &mut Text, status: &NodeStatus) {
         (None, Mode::Lease) if status.other_leases.is_empty() => text.field("lease", "election not started"),
         (None, Mode::Lease) => text.field("lease", "several, spread over the nodes"),
     }
-    status.other_leases.iter().for_each(|leadership| text.field("", &joined(describe_lease(leadership, &status.node))));
+    for leadership in &status.other_leases {
+        text.field("", &lease_line(leadership, &status.node));
+    }
     if let Some(line) = status.failover.as_ref().and_then(Failover::describe) {
         text.field("", &format!("failover {line}"));
     }
@@ -70,7 +75,10 @@ fn head(text: &mut Text, status: &NodeStatus) {
     } else {
         format!("{} for {}", state_label(&health.state), age(&health.since))
     };
-    text.field("health", &health.reason.clone().map_or(state.clone(), |reason| joined((state, reason))));
+    match &health.reason {
+        Some(reason) => text.field("health", &format!("{state}: {reason}")),
+        None => text.field("health", &state),
+    }
     if let Some(TimedMessage { at, text: error }) = &health.last_error {
         text.field("", &format!("last failure {} ago: {error}", age(at)));
     }
@@ -87,9 +95,12 @@ fn configuration(text: &mut Text, configuration: &Configuration) {
     let Configuration { since, refused, needs_restart } = configuration;
     let mut name = "config";
     if let Some(refused) = refused {
-        let (of, ago) = (age(since), age(&refused.since));
-        text.field(name, &format!("reload failed {ago} ago; keeping the configuration loaded {of} ago"));
-        refused.mistakes.iter().for_each(|error| text.field("", error));
+        let loaded = age(since);
+        let failed = age(&refused.since);
+        text.field(name, &format!("reload failed {failed} ago; keeping the configuration loaded {loaded} ago"));
+        for error in &refused.mistakes {
+            text.field("", error);
+        }
         name = "";
     }
     if !needs_restart.is_empty() {
@@ -97,18 +108,21 @@ fn configuration(text: &mut Text, configuration: &Configuration) {
     }
 }
 
-fn joined((what, message): (String, String)) -> String {
-    format!("{what}: {message}")
+fn lease_line(leadership: &Leadership, node: &str) -> String {
+    format!("{}: {}", leadership.lease, describe_lease(leadership, node))
 }
 
 fn main_lease(text: &mut Text, leadership: &Leadership, NodeStatus { node, peers, .. }: &NodeStatus) {
     let Leadership { role, last_holder, fit_others, handover, .. } = leadership;
-    text.field("lease", &joined(describe_lease(leadership, node)));
+    text.field("lease", &lease_line(leadership, node));
     if let Some(last) = last_holder {
-        let fence = match last.fenced {
-            _ if peers.is_empty() => "",
-            true => " (its routes are fenced)",
-            false => " (not vipcast, so its routes are not fenced)",
+        // Fencing concerns only BGP.
+        let fence = if peers.is_empty() {
+            ""
+        } else if last.fenced {
+            " (its routes are fenced)"
+        } else {
+            " (not vipcast, so its routes are not fenced)"
         };
         text.field("", &format!("previous leader: {}{fence}", last.node));
     }
@@ -122,9 +136,9 @@ fn main_lease(text: &mut Text, leadership: &Leadership, NodeStatus { node, peers
     }
 }
 
-/// The name of a lease and a description of its holder.
-pub(super) fn describe_lease(leadership: &Leadership, node: &str) -> (String, String) {
-    let Leadership { lease, role, holder, term, seconds_left, since, .. } = leadership;
+/// Describes who holds a lease, and for how long.
+pub(super) fn describe_lease(leadership: &Leadership, node: &str) -> String {
+    let Leadership { role, holder, term, seconds_left, since, .. } = leadership;
     let left = seconds_left.map(|left| format!(", {left:.1} s left")).unwrap_or_default();
     let term = term.map(|term| format!(", term {term}")).unwrap_or_default();
     let holder = holder.as_deref().unwrap_or("no known node");
@@ -134,7 +148,7 @@ pub(super) fn describe_lease(leadership: &Leadership, node: &str) -> (String, St
         Role::Standby => format!("held by {holder}; this node is its standby{left}"),
         Role::Twin => format!("held by another process with this node's name, {node}: stop one of them"),
     };
-    (lease.clone(), format!("{message}, for {}", age(since)))
+    format!("{message}, for {}", age(since))
 }
 
 pub(super) fn drain(drain: &Drain) -> String {
@@ -180,7 +194,7 @@ fn vip_rows(vip: &Vip, peers: &[Peer]) -> Vec<Vec<String>> {
     heads.zip(rows).map(|(head, row)| head.into_iter().chain(row).collect()).collect()
 }
 
-fn server_row((port, server): (u16, &BalancerServer)) -> Vec<String> {
+fn server_row(port: u16, server: &BalancerServer) -> Vec<String> {
     let BalancerServer { address, ready, open, total, failures, .. } = server;
     let ready = if *ready { "yes" } else { "no" };
     vec![port.to_string(), address.clone(), ready.to_owned(), open.to_string(), total.to_string(), failures.to_string()]
@@ -202,15 +216,16 @@ fn peer_row(peer: &Peer) -> Vec<String> {
 }
 
 /// Adds the peer details that are not in its table row.
-fn remarks(text: &mut Text, peer: &Peer) {
+fn peer_remarks(text: &mut Text, peer: &Peer) {
     let is_up = peer.state == "Established";
     let mut remarks: Vec<String> = Vec::new();
-    let error = peer.last_error.as_ref().filter(|_| !is_up);
+    let error = if is_up { None } else { peer.last_error.as_ref() };
     remarks.extend(error.map(|error| format!("last failure: {error}")));
     let message = |what: &str, message: &Option<TimedMessage>| {
         message.as_ref().map(|message| format!("{what} {} ago: {}", age(&message.at), message.text))
     };
     let down = message("last down", &peer.last_down);
+    // Do not repeat the last failure.
     remarks.extend(down.filter(|down| error.is_none_or(|error| !down.ends_with(error.as_str()))));
     remarks.extend(message("sent", &peer.last_sent));
     remarks.extend(message("received", &peer.last_received));
@@ -290,6 +305,13 @@ impl Text {
         self.wrap(indent, &format!("{indent}  "), sentence);
     }
 
+    /// Adds indented lines below a table.
+    pub(crate) fn remarks(&mut self, remarks: impl IntoIterator<Item = String>) {
+        for remark in remarks {
+            self.line("  ", &remark);
+        }
+    }
+
     /// Adds wrapped text after `head`, with a hanging indent.
     fn hanging(&mut self, head: &str, sentence: &str) {
         self.wrap(head, &" ".repeat(head.chars().count()), sentence);
@@ -321,9 +343,9 @@ fn wrap_units(sentence: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for word in sentence.split(' ') {
         let is_unit = matches!(word.trim_end_matches(|c: char| !c.is_alphanumeric()), "ms" | "s" | "min" | "h" | "d");
-        match words.last_mut().filter(|_| is_unit) {
-            Some(number) => *number += &format!(" {word}"),
-            None => words.push(word.to_owned()),
+        match words.last_mut() {
+            Some(number) if is_unit => *number += &format!(" {word}"),
+            Some(_) | None => words.push(word.to_owned()),
         }
     }
     words

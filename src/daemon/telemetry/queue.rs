@@ -112,7 +112,9 @@ mod tests {
         let (reader, writer) = io::pipe().unwrap();
         let (report, reports) = sync_channel(LINES as usize);
         let queue = Queue::start(4096, writer, move |count| report.send(count).unwrap()).unwrap();
-        (0..LINES).for_each(|number| queue.push(&format!("{number:099}")));
+        for number in 0..LINES {
+            queue.push(&format!("{number:099}"));
+        }
         queue.flush(Duration::from_millis(1));
         let dropped = queue.dropped();
         assert!(dropped > 0);

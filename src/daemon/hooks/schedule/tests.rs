@@ -29,8 +29,8 @@ fn start(event: Event, term: u64) -> Action {
     Action::Start(call(event, 1, term))
 }
 
-fn failed() -> Option<Result<(), String>> {
-    Some(Err("exit status: 1".to_owned()))
+fn failed() -> AttemptResult {
+    AttemptResult::Failure("exit status: 1".to_owned())
 }
 
 #[test]
@@ -39,12 +39,12 @@ fn each_term_has_one_gain_and_one_loss() {
     assert_eq!(schedule.update(at(0), [].into()), []);
     for term in [7, 8] {
         assert_eq!(schedule.update(at(term), held(term)), [start(Event::Gain, term)]);
-        assert_eq!(schedule.finish(at(term), vip(1), Some(Ok(()))), None);
+        assert_eq!(schedule.finish(at(term), vip(1), AttemptResult::Success), None);
         assert_eq!(schedule.update(at(term), held(term)), []);
     }
     assert_eq!(schedule.update(at(9), [].into()), [start(Event::Loss, 8)]);
     assert!(!schedule.is_idle());
-    schedule.finish(at(9), vip(1), Some(Ok(())));
+    schedule.finish(at(9), vip(1), AttemptResult::Success);
     assert_eq!((schedule.update(at(9), [].into()), schedule.is_idle(), schedule.changes.len()), (vec![], true, 0));
     let attempts = [((Event::Gain, Outcome::Success), 2), ((Event::Loss, Outcome::Success), 1)].into();
     assert_eq!(schedule.progress(), Progress { attempts, pending: 0, failing: Vec::new() });
@@ -71,7 +71,7 @@ fn a_loss_cancels_the_gain_hook_and_its_retries() {
     let mut schedule = Schedule::new(&hooks());
     schedule.update(at(0), held(7));
     assert_eq!(schedule.update(at(1), [].into()), [Action::Cancel(vip(1))]);
-    schedule.finish(at(1), vip(1), None);
+    schedule.finish(at(1), vip(1), AttemptResult::Cancelled);
     assert_eq!(schedule.update(at(1), [].into()), [start(Event::Loss, 7)]);
 
     let mut schedule = Schedule::new(&Hooks { loss: None, ..hooks() });
@@ -85,7 +85,7 @@ fn a_loss_cancels_the_gain_hook_and_its_retries() {
 fn a_gain_waits_for_the_running_loss_hook_and_ends_its_retries() {
     let mut schedule = Schedule::new(&Hooks { retries: 0, ..hooks() });
     schedule.update(at(0), held(7));
-    schedule.finish(at(0), vip(1), Some(Ok(())));
+    schedule.finish(at(0), vip(1), AttemptResult::Success);
     schedule.update(at(1), [].into());
     assert_eq!(schedule.update(at(2), held(7)), []);
     assert_eq!(schedule.finish(at(3), vip(1), failed()), None);

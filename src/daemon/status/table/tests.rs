@@ -31,7 +31,9 @@ fn who_holds_the_lease() {
     assert_eq!(
         message(|leadership| {
             leadership.role = Role::Follower;
-            (leadership.term, leadership.seconds_left, leadership.last_holder) = (None, None, None);
+            leadership.term = None;
+            leadership.seconds_left = None;
+            leadership.last_holder = None;
             leadership.holder = Some("n2".to_owned());
         }),
         "held by n2, for 6 min 39 s"
@@ -39,7 +41,9 @@ fn who_holds_the_lease() {
     assert_eq!(
         message(|leadership| {
             leadership.role = Role::Follower;
-            (leadership.term, leadership.seconds_left, leadership.last_holder) = (None, None, None);
+            leadership.term = None;
+            leadership.seconds_left = None;
+            leadership.last_holder = None;
             leadership.holder = None;
         }),
         "held by no known node, for 6 min 39 s"
@@ -47,7 +51,8 @@ fn who_holds_the_lease() {
     assert_eq!(
         message(|leadership| {
             leadership.role = Role::Standby;
-            (leadership.term, leadership.seconds_left) = (None, Some(4.96));
+            leadership.term = None;
+            leadership.seconds_left = Some(4.96);
             leadership.holder = Some("n2".to_owned());
             leadership.last_holder = Some(LastHolder { node: "n3".to_owned(), fenced: false });
             leadership.handover = Some("offered to n3".to_owned());
@@ -58,13 +63,18 @@ fn who_holds_the_lease() {
     assert_eq!(
         message(|leadership| {
             leadership.role = Role::Twin;
-            (leadership.term, leadership.seconds_left, leadership.last_holder) = (None, None, None);
+            leadership.term = None;
+            leadership.seconds_left = None;
+            leadership.last_holder = None;
         }),
         "held by another process with this node's name, n1: stop one of them, for 6 min 39 s"
     );
     assert_eq!(
-        message(|leadership| (leadership.term, leadership.seconds_left, leadership.last_holder) =
-            (Some(7), Some(1.0), None)),
+        message(|leadership| {
+            leadership.term = Some(7);
+            leadership.seconds_left = Some(1.0);
+            leadership.last_holder = None;
+        }),
         "held by this node, n1, term 7, 1.0 s left, for 6 min 39 s no other healthy candidate"
     );
 }
@@ -134,13 +144,15 @@ fn what_others_say_moves_no_cursor() {
 #[test]
 fn an_empty_node_has_its_table_too() {
     let mut status = example();
-    (status.leadership, status.mode) = (None, Mode::Anycast);
+    status.leadership = None;
+    status.mode = Mode::Anycast;
     status.events.clear();
     status.peers.clear();
     status.balancers.clear();
     status.vips.truncate(1);
     let vip = &mut status.vips[0];
-    (vip.wanted, vip.bound) = (false, false);
+    vip.wanted = false;
+    vip.bound = false;
     vip.announced_to.clear();
     vip.withdrawing_from = vec!["10.77.0.1:179".to_owned()];
     vip.why_not = Some("this node is drained".to_owned());
