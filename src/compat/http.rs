@@ -5,5 +5,5 @@ pub use crate::daemon::http::{Alive, Page, Pages, TEXT, serve};
 #[doc(hidden)]
 #[deprecated(note = "use `serve`")]
 pub async fn healthz(port: u16) {
-    serve(crate::host::listen::everywhere(port), "--healthCheckPort", std::sync::Arc::new(Alive)).await;
+    serve(super::listen::everywhere(port), "--healthCheckPort", std::sync::Arc::new(Alive)).await;
 }

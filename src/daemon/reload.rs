@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_is_said_in_one_phrase_each() {
+    fn each_kind_of_change_has_one_description() {
         assert_eq!(describe("added the peer", std::iter::empty()), None);
         let keys = [key(1), key(2)].map(|key| key.to_string());
         let expected = "added the peer 10.0.0.1:179, 10.0.0.2:179";

@@ -21,11 +21,11 @@ fn run(command: Command, flags: &[(&'static str, &str)]) -> Parsed {
     Ok((Some(command), flags.iter().map(|(flag, text)| (*flag, (*text).to_owned())).collect()))
 }
 
-/// A command line and what it says.
+/// A command line with its expected subcommand and flags.
 type Case = (&'static str, Command, &'static [(&'static str, &'static str)]);
 
 #[test]
-fn flags_are_written_as_in_go() {
+fn flags_use_go_syntax() {
     use Command::{Manager, Service, Start};
     let cases: &[Case] = &[
         ("manager", Manager, &[]),
@@ -64,7 +64,7 @@ fn flags_are_written_as_in_go() {
 }
 
 #[test]
-fn what_prints() {
+fn informational_commands_are_accepted() {
     let lines = [
         "",
         "help",
@@ -120,7 +120,7 @@ fn completion_scripts_name_every_option() {
         let Ok(Action::Print(script)) = parse(["vipcast", "completion", shell].map(OsString::from)) else {
             panic!("no script for {shell}");
         };
-        // What is local to one subcommand may be another one's own.
+        // A subcommand-local option may share its name with another subcommand's flag.
         for spec in OPTIONS.iter().filter(|spec| spec.is_flag || spec.local.is_empty()) {
             let is_there = script.contains(&format!("{before}{}{after}", spec.flag));
             assert_eq!(is_there, spec.is_shown() && spec.is_flag, "{shell}: {}", spec.flag);
@@ -131,7 +131,7 @@ fn completion_scripts_name_every_option() {
 }
 
 #[test]
-fn wrong_words_are_named_and_values_are_not() {
+fn usage_errors_name_flags_but_not_values() {
     let unknown = "error: unexpected argument '--peerpass' found\n\n  tip: a similar argument exists: '--peerPass'\n\n\
                    Usage: vipcast manager --peerPass <PASSWORD>\n\nFor more information, try '--help'.\n";
     let stray_argument_error = "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: set booleans with \"=\": \
@@ -171,7 +171,7 @@ fn a_detached_false_never_disables_ownership_checks() {
 }
 
 #[test]
-fn variables_are_those_of_the_table() {
+fn only_known_variables_are_read() {
     let os = |text: &str| OsString::from(text);
     let bad = OsString::from_vec(vec![0xff]);
     let all =
@@ -182,7 +182,7 @@ fn variables_are_those_of_the_table() {
 }
 
 #[test]
-fn the_complaint_ends_with_the_count() {
+fn the_error_report_ends_with_the_count() {
     let finding = |text: &str| Finding { subject: "--x (y)".to_owned(), text: text.to_owned() };
     let end = "in the configuration, nothing was changed; see vipcast help manager\n";
     assert_eq!(error_report(&Mistakes(vec![finding("a")])), format!("vipcast: --x (y): a\nvipcast: 1 error {end}"));
@@ -191,7 +191,7 @@ fn the_complaint_ends_with_the_count() {
 }
 
 #[test]
-fn facts_of_a_password_file() {
+fn password_files_are_read_or_explained() {
     let read = |path: &str| {
         let raw = RawConfig::new([], [("bgp_peerpass_file".to_owned(), path.to_owned())]);
         facts::read(&raw, &Learned::default()).password_files.into_values().next().map(|read| read.map(|_| ()))
@@ -206,13 +206,13 @@ fn facts_of_a_password_file() {
 }
 
 #[test]
-fn a_flag_with_two_letters_changed_is_guessed() {
+fn a_flag_with_transposed_letters_gets_a_suggestion() {
     let tip = |line: &str| parsed(line).unwrap_err().contains("tip: a similar argument exists: '--bgp'");
     assert_eq!(["manager --bpg", "manager --bpg=true", "manager --xyzw"].map(tip), [true, true, false]);
 }
 
 #[test]
-fn a_check_is_printed_in_four_forms() {
+fn check_flags_are_parsed() {
     let form = |line: &str| match parse(std::iter::once("vipcast").chain(line.split(' ')).map(OsString::from)) {
         Ok(Action::Check(_, CheckFlags { json, fix_hints, offline })) => Some((json, fix_hints, offline)),
         Ok(_) | Err(_) => None,
@@ -223,7 +223,7 @@ fn a_check_is_printed_in_four_forms() {
 }
 
 #[test]
-fn offline_the_words_of_a_manifest_are_good_on_any_machine() {
+fn an_offline_check_ignores_the_local_host() {
     let line = "vipcast check --offline --interface no-such-link --vip 10.0.0.75 --bgp --leaderElection \
                 --peerAddress 10.0.0.1 --peerPassFile /no/such";
     let Ok(Action::Check(DaemonArgs { flags, .. }, CheckFlags { offline: true, .. })) =
@@ -235,12 +235,12 @@ fn offline_the_words_of_a_manifest_are_good_on_any_machine() {
     let output =
         |checked: Result<Checked, Mistakes>| checked.map(|checked| checked.warnings).map_err(|found| found.0.len());
     assert_eq!(output(invocation.read_for_check(true).map(|(checked, _)| checked)), Ok(vec![]));
-    // Here neither the interface nor the file is there.
+    // Neither the interface nor the file exists on this host.
     assert_eq!(output(invocation.read(&Learned::default()).map(|(checked, _)| checked)), Err(2));
 }
 
 #[test]
-fn what_is_asked_of_a_running_vipcast() {
+fn control_commands_are_parsed() {
     let requested = |line: &str| match parse(std::iter::once("vipcast").chain(line.split(' ')).map(OsString::from)) {
         Ok(Action::Control(request)) => Some(request),
         Ok(_) | Err(_) => None,
@@ -265,7 +265,7 @@ fn what_is_asked_of_a_running_vipcast() {
 }
 
 #[test]
-fn nobody_who_answers_is_said_with_the_socket_asked() {
+fn a_missing_socket_is_reported_with_its_path() {
     let output = |socket: Option<&str>, variable: Option<&str>| {
         let what = Operation::Status { json: false, ready: false };
         let request = ControlRequest { socket: socket.map(Into::into), what };

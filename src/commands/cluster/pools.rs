@@ -95,7 +95,8 @@ mod tests {
             "fd00::fe-fd00::101 fd00::100/127 10.0.0.7/32",
         ];
         for data in pools.into_iter().flat_map(|text| [data(text, false), data(text, true)]) {
-            let (pool, mut taken) = (Pool::new(data.clone()), Taken::new());
+            let pool = Pool::new(data.clone());
+            let mut taken = Taken::new();
             for wanted in [false, true].map(|is_v6| Wanted { families: vec![is_v6], ..Wanted::default() }) {
                 while let Ok(grant) = pool.grant("default", &wanted, &taken) {
                     taken.insert(grant.addresses[0], Vec::new());

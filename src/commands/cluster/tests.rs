@@ -105,7 +105,8 @@ fn a_vip_is_up_only_if_an_owner_confirms_it() {
     let node = |name, wanted, why_not| reachable(name, json!({"vips": [vip("10.0.0.9", &[], wanted, why_not)]}));
     let follower = || node("n2", false, Some("n1 holds the lease"));
     let standby = || reachable("n3", json!({"vips": [vip("10.0.0.9", &[], true, None)], "standby": ["10.0.0.9"]}));
-    let (failed, named) = ("failed to bind the VIP", "n1 holds the lease");
+    let failed = "failed to bind the VIP";
+    let named = "n1 holds the lease";
     assert_eq!(verdict(vec![node("n1", true, None), follower(), standby()]), json!(["up", ["n1"], null]));
     assert_eq!(
         verdict(vec![node("n1", true, Some(failed)), follower(), unreachable("n4", 1)]),

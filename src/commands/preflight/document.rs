@@ -24,7 +24,8 @@ impl PreflightReport {
         let check_width = width(|check| escape(&check.check).chars().count()).max("CHECK".len());
         let mut text = format!("{:<8} {:<check_width$}  FINDING\n", "VERDICT", "CHECK");
         for Check { check, verdict, finding, remedy, .. } in &self.checks {
-            let (check, finding) = (escape(check), escape(finding));
+            let check = escape(check);
+            let finding = escape(finding);
             text.push_str(&format!("{verdict:<8} {check:<check_width$}  {finding}\n"));
             if let Some(remedy) = remedy.as_deref().map(escape) {
                 text.push_str(&format!("{:<8} {:<check_width$}  → {remedy}\n", "", ""));
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn remedies_stand_below_what_they_mend() {
+    fn each_remedy_follows_its_finding() {
         let expected = "\
 VERDICT  CHECK              FINDING
 ok       kernel             6.1
@@ -105,7 +106,7 @@ preflight failed: errors 1, warnings 0, unknown 0; nothing was changed or starte
     }
 
     #[test]
-    fn the_json_has_all_of_it() {
+    fn the_json_has_every_field() {
         let document: serde_json::Value = serde_json::from_str(&inspection().json()).unwrap();
         let good = serde_json::json!(
             {"check": "kernel", "verdict": "good", "finding": "6.1", "remedy": null, "command": null}

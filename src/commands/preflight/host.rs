@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_proc_says() {
+    fn proc_files_are_parsed() {
         assert_eq!(effective("Name:\tx\nCapEff:\t0000000000001000\n"), Some(1 << 12));
         assert_eq!(effective("Name:\tx\n"), None);
         assert_eq!(user("Uid:\t0\t65534\t0\t0\n"), Some(65534));

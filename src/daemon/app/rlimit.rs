@@ -19,9 +19,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_as_high_as_it_may_be() {
+    fn the_soft_limit_is_raised_to_the_hard_limit() {
         let before = getrlimit(Resource::Nofile);
-        // Enough for all that is tested meanwhile.
+        // High enough for the tests that run concurrently.
         setrlimit(Resource::Nofile, Rlimit { current: Some(1000), ..before }).unwrap();
         raise();
         assert_eq!(getrlimit(Resource::Nofile), Rlimit { current: before.maximum, ..before });

@@ -118,7 +118,8 @@ impl Backend {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let is_suspect = self.is_suspect.load(Ordering::Relaxed);
-        !is_suspect && self.is_responsive() && self.health.borrow().state != State::Bad
+        let state = self.health.borrow().state;
+        !is_suspect && self.is_responsive() && state != State::Bad
     }
 
     /// The numbers of open, total and failed connections.

@@ -35,7 +35,8 @@ async fn wait_until(what: &str, condition: impl Fn() -> bool) {
 /// Sends a request. Returns the client's socket, the backend's socket, and the health check connections accepted
 /// meanwhile.
 async fn client(address: SocketAddr, server: &TcpListener) -> (TcpStream, TcpStream, Vec<TcpStream>) {
-    let (mut client, mut others) = (TcpStream::connect(address).await.unwrap(), Vec::new());
+    let mut client = TcpStream::connect(address).await.unwrap();
+    let mut others = Vec::new();
     client.write_all(b"question").await.unwrap();
     loop {
         let (mut stream, _) = server.accept().await.unwrap();
@@ -67,7 +68,8 @@ async fn an_unresponsive_backend_keeps_only_active_connections() {
     let server = TcpListener::bind(LOOPBACK).await.unwrap();
     let (address, servers) = balancer(&server, ProbeProtocol::Http).await;
     let (mut client, mut accepted, _others) = client(address, &server).await;
-    let (began, mut died) = (now(), None);
+    let began = now();
+    let mut died = None;
     while died.is_none_or(|died| now() < died + Duration::from_millis(1500)) {
         assert!(now() < began + TIMEOUT && is_served(&mut client, &mut accepted).await);
         died = died.or((!servers.all()[0].is_ready()).then(now));

@@ -66,10 +66,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn content_counts_when_it_is_found_twice_and_the_same_again_is_no_change() {
+    fn new_content_is_a_change_once_it_is_read_twice() {
         let dir = std::env::temp_dir().join(format!("vipcast-live-{}", std::process::id()));
         fs::create_dir(&dir).unwrap();
-        // What a kubelet does: new content in a directory of its own, a link to it that is swapped.
+        // Like the kubelet, write a new directory and swap a symlink to it.
         let mount = |generation: &str, content: &str| {
             fs::create_dir(dir.join(generation)).unwrap();
             fs::write(dir.join(generation).join("vipcast.yaml"), content).unwrap();

@@ -66,7 +66,7 @@ struct PasswordFile {
 /// and ignored.
 pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: SpeakerHandle) -> Result<(), Error> {
     let mut timer = Timer::new()?;
-    let mut files = PasswordFiles::of(&current.borrow_and_update());
+    let mut files = PasswordFiles::current(&mut current);
     loop {
         let next_poll = (!files.is_empty()).then(|| now() + POLL_INTERVAL);
         tokio::select! {
@@ -74,7 +74,7 @@ pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: Speake
                 if changed.is_err() {
                     return Ok(());
                 }
-                files = PasswordFiles::of(&current.borrow_and_update());
+                files = PasswordFiles::current(&mut current);
                 continue;
             }
             () = timer.until(next_poll) => {}
@@ -96,11 +96,13 @@ pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: Speake
 struct PasswordFiles(Vec<PasswordFile>);
 
 impl PasswordFiles {
-    /// The files of `config`, with the passwords read when it was built.
-    fn of(config: &Config) -> Self {
+    /// The files of the running configuration, with the passwords read when it was built.
+    fn current(config: &mut watch::Receiver<Config>) -> Self {
+        let config = config.borrow_and_update().clone();
         let mut files: BTreeMap<&Path, PasswordFile> = BTreeMap::new();
         for peer in &config.bgp.peers {
-            let (Some(path), Some(password)) = (&peer.password_file, &peer.password) else { continue };
+            let Some(path) = &peer.password_file else { continue };
+            let Some(password) = &peer.password else { continue };
             let new = || PasswordFile { path: path.clone(), peers: Vec::new(), seen: Ok(password.clone()) };
             let key = PeerKey { host: peer.host.clone(), port: peer.port };
             files.entry(path).or_insert_with(new).peers.push(key);
@@ -177,7 +179,7 @@ mod tests {
             self.0.join(name)
         }
 
-        /// What a kubelet does: new content in a directory of its own, a link to it that is swapped.
+        /// Like the kubelet, writes a new directory and swaps a symlink to it.
         fn mount(&self, generation: &str, content: &[u8]) {
             std::fs::create_dir(self.file(generation)).unwrap();
             std::fs::write(self.file(generation).join("password"), content).unwrap();
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swapped_secret_is_a_change_and_an_equal_one_is_none() {
+    fn a_swapped_secret_is_a_change_only_if_its_password_differs() {
         let dir = Dir::new("swapped");
         dir.mount("..1", b"old\n");
         symlink("..data/password", dir.file("password")).unwrap();
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_password_changes_nothing_until_there_is_one() {
+    fn invalid_content_keeps_the_previous_password() {
         let dir = Dir::new("none");
         let mut file = watched(dir.file("password"), "old");
         let error_text = |file: &PasswordFile| file.seen.as_ref().unwrap_err().to_string();

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_written_at_once_each_minute_and_soon_when_it_is_another() {
+    fn repeated_messages_are_throttled_more_than_new_ones() {
         let mut line = WaitLog::default();
         let mut is_due = |seconds, text| line.is_due(Instant::from_boot(Duration::from_secs(seconds)), text);
         assert!(is_due(100, "a"));

@@ -471,7 +471,7 @@ pub(crate) mod tests {
     /// Other programs read this format, so a change to example.json can break them.
     #[cfg(feature = "daemon")]
     #[test]
-    fn the_document_is_written_as_the_example_has_it() {
+    fn the_example_document_round_trips() {
         let written = serde_json::to_string_pretty(&example()).unwrap() + "\n";
         assert_eq!(written, include_str!("example.json"));
     }

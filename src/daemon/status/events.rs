@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_goes_first() {
+    fn the_oldest_event_is_dropped_first() {
         let mut events = Events::default();
         let event =
             |n: usize| Event { at: Instant::from_boot(Duration::ZERO), kind: EventKind::Peer, text: n.to_string() };

@@ -151,7 +151,8 @@ mod summary {
     }
 }
 
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
+#[cfg(feature = "daemon")]
 pub(crate) mod tests {
     use serde_json::{Map, Value};
 

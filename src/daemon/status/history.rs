@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_take_over_is_told_in_its_order() {
+    fn takeover_events_are_in_order() {
         let mut after = elected(holds(7, None), History::default());
         after.served.bound = [vip(1)].into();
         after.peers = [(key(), session(1, None, &[1]))].into();
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_the_lease_is_told_when_it_changes() {
+    fn a_change_of_holder_is_an_event() {
         let held = |term| elected(holds(term, None), History::default());
         assert_eq!(messages(&held(7), &held(9)), ["became the leader, term 9"]);
         assert_eq!(messages(&held(7), &follower(Some("n2"))), ["lost the lease: n2 holds it"]);
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn another_lease_is_told_by_its_name() {
+    fn events_of_other_leases_include_the_name() {
         let mut before = follower(None);
         let mut after = follower(None);
         before.elections.all.insert(ObjectName::new("kube-system", "other"), ElectionState::default());
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handover_is_told_step_by_step() {
+    fn each_handover_step_is_an_event() {
         let n2 = || Some("n2".to_owned());
         let snapshots = [
             elected(follows(Some("n3")), History::default()),
@@ -380,8 +380,9 @@ mod tests {
     }
 
     #[test]
-    fn a_session_takes_its_routes_with_it() {
-        let (up, down) = (session(1, None, &[1]), session(1, Some("reset"), &[]));
+    fn a_lost_session_implies_its_withdrawals() {
+        let up = session(1, None, &[1]);
+        let down = session(1, Some("reset"), &[]);
         assert_eq!(messages(&with(up.clone()), &with(down)), ["the session with 10.77.0.1:179 went down: reset"]);
         // The session went down and came up between two snapshots.
         assert_eq!(
@@ -393,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn many_are_counted() {
+    fn long_lists_are_summarized() {
         let bound = |count: u8| {
             let mut snapshot = Snapshot::empty(at(0));
             snapshot.served.bound = (1..=count).map(vip).collect();
@@ -404,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn fitness_is_told_with_its_reason() {
+    fn health_events_include_the_reason() {
         let snapshot = |fitness, reason: &str| Snapshot {
             condition: Condition { fitness, reason: reason.to_owned(), ..Condition::default() },
             ..Snapshot::empty(at(0))
@@ -423,12 +424,13 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_is_told_once() {
+    fn a_drain_is_reported_once() {
         let snapshot = |by_hand, cordoned| Snapshot {
             drains: Drains { by_hand, cordoned, since: Some(at(0)), is_carried_out: false },
             ..Snapshot::empty(at(0))
         };
-        let (none, manual) = (snapshot(None, false), snapshot(Some(Hand { persistent: false }), false));
+        let none = snapshot(None, false);
+        let manual = snapshot(Some(Hand { persistent: false }), false);
         assert_eq!(messages(&none, &manual), ["drained manually"]);
         assert_eq!(messages(&manual, &snapshot(Some(Hand { persistent: true }), true)), Vec::<String>::new());
         assert_eq!(messages(&none, &snapshot(None, true)), ["drained because the node is cordoned"]);

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_other_nodes_do_they_say_themselves() {
+    fn only_this_nodes_transitions_are_recorded() {
         let lease = ObjectName::new("kube-system", "lock");
         let snapshot = |leadership| {
             let history = History { uid: "u".to_owned(), ..History::default() };
@@ -201,18 +201,19 @@ mod tests {
     }
 
     #[test]
-    fn an_unfit_node_is_a_warning_on_it() {
+    fn an_unhealthy_node_gets_a_warning() {
         let snapshot = |fitness, reason: &str| Snapshot {
             condition: Condition { fitness, reason: reason.to_owned(), ..Condition::default() },
             ..Snapshot::empty(at(0))
         };
         let notice = Notice::warning(Subject::node("n1"), "Unfit", "this node is unhealthy: 503".to_owned());
-        let (fit, unfit) = (snapshot(Fitness::Fit, ""), snapshot(Fitness::Unfit, "503"));
+        let fit = snapshot(Fitness::Fit, "");
+        let unfit = snapshot(Fitness::Unfit, "503");
         assert_eq!(notices(&fit, &unfit, "n1"), [(Topic::Health, notice)]);
     }
 
     #[test]
-    fn what_flaps_is_no_flood() {
+    fn flapping_is_rate_limited() {
         let notice = |n: u64| Notice::normal(Subject::node("n1"), "Fit", n.to_string());
         let mut limiter = RateLimiter::default();
         let sent = (0..9).filter_map(|n| limiter.admit(at(n), Topic::Health, notice(n))).collect::<Vec<_>>();

@@ -375,7 +375,7 @@ mod tests {
         assert_eq!([(1, true), (1, false), (0, true)].map(degraded), ["1", "0", "0"]);
     }
 
-    /// Names and labels are what dashboards and alerts read.
+    /// Dashboards and alerts depend on the names and labels.
     #[test]
     fn the_example_as_metrics() {
         let text = render(&example());
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn thousands_of_addresses_and_leases_are_no_flood_of_series() {
+    fn the_number_of_series_is_bounded() {
         let mut status = example();
         let vip = status.vips[0].clone();
         let lease = status.leadership.clone().unwrap();

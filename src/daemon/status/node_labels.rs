@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_service_has_a_label_where_it_is_served_and_its_name_is_short_enough() {
-        // With ".default" it has 64 letters.
+        // With ".default" it has 64 characters.
         let long = "x".repeat(56);
         let services =
             [service("web", None), service("elsewhere", Some("it has no ready endpoint")), service(&long, None)];
@@ -222,7 +222,9 @@ mod tests {
         let one = |value: &str| vec![("kube-vip.io/has-ip".to_owned(), value.to_owned())];
         assert_eq!(labels(&["10.0.0.1"], &[]), []);
         assert_eq!(labels(&["10.0.0.1", "10.0.0.2"], &["10.0.0.2"]), one("10.0.0.2"));
-        let (v4, v6, more) = ("10.0.0.1", "fd00::1", "fd00::2");
+        let v4 = "10.0.0.1";
+        let v6 = "fd00::1";
+        let more = "fd00::2";
         let all = "10.0.0.1_fd000000000000000000000000000001";
         assert_eq!(labels(&[v4, v6], &[v4, v6]), one(all));
         // The third does not fit.

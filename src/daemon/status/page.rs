@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_say_is_text() {
+    fn untrusted_text_is_escaped() {
         let mut status = example();
         status.peers[0].description = Some("<script>alert(\"1\")</script>".to_owned());
         let page = render(&status);

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fields_after_a_name_with_blanks() {
+    fn the_process_name_may_contain_spaces() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 831 0 0 0 14 15 0 0 20 0 20 0 22 23 24 18446744073709551615 1";
         assert_eq!(parse_stat(stat), Some([14.0, 15.0, 20.0, 22.0, 23.0, 24.0]));
         assert_eq!(parse_stat("7 (vipcast) S 1"), None);

@@ -437,7 +437,7 @@ fn timed_message(message: &Said, moment: &Moment) -> document::TimedMessage {
     document::TimedMessage { at: Since::new(message.at, moment), text: message.text.clone() }
 }
 
-fn bfd_session(bfd: &bfd::NodeStatus, moment: &Moment) -> document::Bfd {
+fn bfd_session(bfd: &bfd::Status, moment: &Moment) -> document::Bfd {
     document::Bfd {
         state: bfd.view.state.to_string(),
         since: Since::new(bfd.since, moment),

@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_is_as_long_ago_on_either_clock() {
+    fn an_age_is_the_same_on_both_clocks() {
         let moment = Moment { now: Instant::from_boot(Duration::from_secs(50)), wall: Duration::from_secs(1000) };
         let wall_at = |secs| moment.wall_at(Instant::from_boot(Duration::from_secs(secs)));
         assert_eq!([wall_at(20), wall_at(50), wall_at(60)].map(|wall| wall.as_secs()), [970, 1000, 1000]);

@@ -8,10 +8,10 @@ use crate::commands::cli::file::ReadError;
 use crate::settings::Mistakes;
 use crate::settings::options::{Kind, OPTIONS};
 
-/// What is printed for a command line, or what is wrong with it.
+/// The output or the errors for a command line.
 fn generated(line: &[&str], variables: &[(&str, &str)]) -> Result<Manifest, Mistakes> {
-    let options = ["vipcast"].iter().chain(line).map(Into::into);
-    let Ok(Action::Manifest(request, flags)) = parse(options) else { panic!("{line:?} is no manifest") };
+    let args = ["vipcast"].iter().chain(line).map(Into::into);
+    let Ok(Action::Manifest(request, flags)) = parse(args) else { panic!("{line:?} is no manifest") };
     generate(
         &request,
         flags,
@@ -35,14 +35,15 @@ fn printed(line: &str) -> Manifest {
     generated(&line.split(' ').collect::<Vec<_>>(), &[]).unwrap()
 }
 
-fn refused(line: &str, variables: &[(&str, &str)]) -> Vec<String> {
+fn errors_of(line: &str, variables: &[(&str, &str)]) -> Vec<String> {
     let Mistakes(errors) = generated(&line.split(' ').collect::<Vec<_>>(), variables).unwrap_err();
     errors.iter().map(ToString::to_string).collect()
 }
 
-const MAIN_JOB: &str = "--interface lo --address 10.88.0.40 --controlplane --bgp --leaderElection --localAS 65000";
+const CONTROL_PLANE_FLAGS: &str =
+    "--interface lo --address 10.88.0.40 --controlplane --bgp --leaderElection --localAS 65000";
 
-/// The files of `tests/golden/manifests`, each with its command line; MAIN stands for [`MAIN_JOB`].
+/// The files of `tests/golden/manifests`, each with its command line; MAIN stands for [`CONTROL_PLANE_FLAGS`].
 const GOLDEN: &[(&str, &str)] = &[
     ("pod", "manifest pod MAIN --bgppeers 10.77.0.1:65001::false"),
     (
@@ -107,11 +108,11 @@ fn golden(name: &str) -> PathBuf {
 }
 
 #[test]
-fn manifests_are_those_of_the_golden_files() {
+fn manifests_match_the_golden_files() {
     let mut wrong = Vec::new();
     for (name, line) in GOLDEN {
-        let yaml = printed(&line.replace("MAIN", MAIN_JOB)).yaml;
-        let header = format!("# vipcast {}\n", line.replace("MAIN", MAIN_JOB));
+        let yaml = printed(&line.replace("MAIN", CONTROL_PLANE_FLAGS)).yaml;
+        let header = format!("# vipcast {}\n", line.replace("MAIN", CONTROL_PLANE_FLAGS));
         let expected = std::fs::read_to_string(golden(name)).unwrap_or_default();
         if expected != format!("{header}{yaml}") {
             wrong.push(format!("tests/golden/manifests/{name}.yaml is not\n{header}{yaml}"));
@@ -128,30 +129,32 @@ fn every_golden_file_has_its_command_line() {
 }
 
 #[test]
-fn no_secret_is_printed_unless_that_is_asked_for() {
+fn secrets_are_printed_only_on_request() {
     for (name, line) in GOLDEN {
-        let Manifest { yaml, notes } = printed(&line.replace("MAIN", MAIN_JOB));
+        let Manifest { yaml, notes } = printed(&line.replace("MAIN", CONTROL_PLANE_FLAGS));
         assert_eq!(yaml.contains("Sesame"), *name == "pod-secrets-printed", "{name}: {yaml}");
         assert!(!notes.concat().contains("Sesame"), "{notes:?}");
     }
 }
 
 #[test]
-fn where_secrets_go_is_said_in_commands() {
-    let line = "manifest pod MAIN --bgppeers 10.77.0.1:65001:a:b,10.77.0.2:65002:Sesame".replace("MAIN", MAIN_JOB);
+fn notes_give_the_commands_that_store_secrets() {
+    let line =
+        "manifest pod MAIN --bgppeers 10.77.0.1:65001:a:b,10.77.0.2:65002:Sesame".replace("MAIN", CONTROL_PLANE_FLAGS);
     assert_eq!(
-        refused(&line, &[]),
+        errors_of(&line, &[]),
         ["--bgppeers (bgp_peers): peer 1: multihop (not shown) is not true or false; for a password with a colon \
              or a comma, use --peerPassFile"],
     );
-    let line =
-        "manifest daemonset MAIN --bgppeers [fd77::1]:65001:Sesame --inCluster --taint".replace("MAIN", MAIN_JOB);
+    let line = "manifest daemonset MAIN --bgppeers [fd77::1]:65001:Sesame --inCluster --taint"
+        .replace("MAIN", CONTROL_PLANE_FLAGS);
     let expected = "note: secrets are not in the manifest; create a Secret before applying it:
   install -d -m 0700 vipcast-secrets
   install -m 0600 /dev/stdin vipcast-secrets/bgp-fd77--1    # type the password of fd77::1, Enter, Ctrl-D
   kubectl -n kube-system create secret generic vipcast --from-file=vipcast-secrets && rm -r vipcast-secrets";
     assert_eq!(printed(&line).notes, [expected]);
-    let line = "manifest pod MAIN --peerAddress 10.77.0.4 --peerAS 65004 --peerPass Sesame".replace("MAIN", MAIN_JOB);
+    let line = "manifest pod MAIN --peerAddress 10.77.0.4 --peerAS 65004 --peerPass Sesame"
+        .replace("MAIN", CONTROL_PLANE_FLAGS);
     let expected = "note: secrets are not in the manifest; write each to its file on every node before the pod starts:
   sudo install -d -m 0700 /etc/kubernetes/vipcast
   sudo install -m 0600 /dev/stdin /etc/kubernetes/vipcast/bgp-10.77.0.4    # type the password of 10.77.0.4, Enter, Ctrl-D";
@@ -159,7 +162,7 @@ fn where_secrets_go_is_said_in_commands() {
 }
 
 #[test]
-fn variables_of_the_shell_count_before_flags() {
+fn variables_take_precedence_over_flags() {
     let line: Vec<&str> = "manifest pod --address 10.88.0.41 --bgp --bgppeers 10.77.0.1:65001".split(' ').collect();
     let Manifest { yaml, notes } = generated(&line, &[("address", "10.88.0.40"), ("HOME", "/")]).unwrap();
     assert!(yaml.contains("- name: address\n      value: \"10.88.0.40\"\n"), "{yaml}");
@@ -169,17 +172,17 @@ fn variables_of_the_shell_count_before_flags() {
 }
 
 #[test]
-fn what_cannot_run_anywhere_is_refused() {
+fn options_that_fail_on_every_node_are_rejected() {
     assert_eq!(
-        refused("manifest pod --bgp", &[]),
+        errors_of("manifest pod --bgp", &[]),
         ["--address (address): no VIP is set; expected a value such as 10.0.0.40 or 2001:db8::40"],
     );
     assert_eq!(
-        refused("manifest daemonset --arp --address 10.88.0.40", &[("svc_enable", "yes")]),
+        errors_of("manifest daemonset --arp --address 10.88.0.40", &[("svc_enable", "yes")]),
         ["--services (svc_enable): \"yes\" is not a boolean; expected true or false"],
     );
     assert_eq!(
-        refused("manifest pod --address 10.88.0.400 --bgp --bgppeers 10.77.0.1:65001", &[]),
+        errors_of("manifest pod --address 10.88.0.400 --bgp --bgppeers 10.77.0.1:65001", &[]),
         ["--address (address): \"10.88.0.400\" is not an IP address; expected a value such as 10.0.0.40 or \
              2001:db8::40"],
     );
@@ -191,13 +194,13 @@ fn kube_vip_has_no_password_files() {
         ["--bgppeers (bgp_peers): kube-vip reads passwords only from its environment, which would expose them in \
              the manifest; remove them and add them manually, or set --passwordInManifest"];
     let line = "manifest daemonset --address 10.88.0.40 --bgp --bgppeers 10.77.0.1:65001:Sesame --image ghcr.io/kube-vip/kube-vip";
-    assert_eq!(refused(line, &[]), expected);
+    assert_eq!(errors_of(line, &[]), expected);
     assert!(printed(&format!("{line} --passwordInManifest")).yaml.contains("value: 10.77.0.1:65001:Sesame\n"));
 }
 
 #[test]
 fn kubeadm_prints_the_same_pod() {
-    let rest = format!("{MAIN_JOB} --bgppeers 10.77.0.1:65001");
+    let rest = format!("{CONTROL_PLANE_FLAGS} --bgppeers 10.77.0.1:65001");
     let pod = printed(&format!("manifest pod {rest}"));
     assert_eq!(printed(&format!("kubeadm init {rest}")), pod);
     let joined = printed(&format!("kubeadm join {rest} --config /x"));
@@ -208,37 +211,38 @@ fn kubeadm_prints_the_same_pod() {
 }
 
 #[test]
-fn flags_may_stand_before_each_word() {
-    let last = printed(&format!("manifest pod {MAIN_JOB} --bgppeers 10.77.0.1:65001"));
-    assert_eq!(printed(&format!("manifest {MAIN_JOB} --bgppeers 10.77.0.1:65001 pod")), last);
-    assert_eq!(printed(&format!("{MAIN_JOB} --bgppeers 10.77.0.1:65001 manifest pod")), last);
+fn flags_may_precede_each_subcommand() {
+    let last = printed(&format!("manifest pod {CONTROL_PLANE_FLAGS} --bgppeers 10.77.0.1:65001"));
+    assert_eq!(printed(&format!("manifest {CONTROL_PLANE_FLAGS} --bgppeers 10.77.0.1:65001 pod")), last);
+    assert_eq!(printed(&format!("{CONTROL_PLANE_FLAGS} --bgppeers 10.77.0.1:65001 manifest pod")), last);
 }
 
 #[test]
-fn a_service_account_in_a_static_pod_is_warned_of() {
-    let Manifest { yaml, notes } = printed(&format!("manifest pod --inCluster {MAIN_JOB} --bgppeers 10.77.0.1:65001"));
+fn a_service_account_in_a_static_pod_causes_a_warning() {
+    let Manifest { yaml, notes } =
+        printed(&format!("manifest pod --inCluster {CONTROL_PLANE_FLAGS} --bgppeers 10.77.0.1:65001"));
     assert!(yaml.contains("serviceAccountName: kube-vip\n") && !yaml.contains("admin.conf"), "{yaml}");
     assert!(notes.iter().any(|note| note.starts_with("warning: --inCluster: a static pod may not")), "{notes:?}");
 }
 
-/// The vendor's variable is in the shells of people who use their other programs.
+/// Users of the vendor's other tools have this variable in their shell.
 #[test]
 fn a_token_in_the_shell_does_not_change_a_manifest_that_needs_none() {
     let token = [("PACKET_AUTH_TOKEN", "Sesame")];
     for rest in ["--bgppeers 10.77.0.1:65001", "--metal --provider-config /etc/cloud-sa/cloud-sa.json"] {
-        let line = format!("manifest daemonset {MAIN_JOB} {rest}");
+        let line = format!("manifest daemonset {CONTROL_PLANE_FLAGS} {rest}");
         let line: Vec<&str> = line.split(' ').collect();
         assert_eq!(generated(&line, &token).unwrap().yaml, generated(&line, &[]).unwrap().yaml);
     }
-    let line = format!("manifest pod {MAIN_JOB} --metal --metalProject mine");
+    let line = format!("manifest pod {CONTROL_PLANE_FLAGS} --metal --metalProject mine");
     let Manifest { yaml, notes } = generated(&line.split(' ').collect::<Vec<_>>(), &token).unwrap();
     assert!(yaml.contains("- name: metal_key_file\n      value: /etc/kubernetes/vipcast/metal-token\n"), "{yaml}");
     assert!(notes.concat().contains("/metal-token    # type the token"), "{notes:?}");
 }
 
-/// The lease of a pod with a service account is in the pod's namespace, unless its name says another.
+/// The lease of a pod with a service account is in the pod's namespace, unless --leaseName names another.
 #[test]
-fn the_lease_is_granted_where_it_is() {
+fn permissions_are_bound_in_the_namespace_of_the_lease() {
     let bound = |rest: &str| {
         let yaml = printed(&format!("manifest rbac {rest}")).yaml;
         let roles = yaml.split("---\n").filter(|one| one.contains("kind: RoleBinding\n"));
@@ -261,13 +265,13 @@ fn the_lease_is_granted_where_it_is() {
 }
 
 #[test]
-fn where_a_daemonset_does_not_run_and_what_it_replaces_is_said() {
-    let begins = |line: &str, options: &str| {
+fn daemonset_notes_cover_taints_and_replacement() {
+    let begins = |line: &str, prefix: &str| {
         let notes = printed(line).notes;
-        assert!(notes.len() == 1 && notes.concat().starts_with(options), "{notes:?}");
+        assert!(notes.len() == 1 && notes.concat().starts_with(prefix), "{notes:?}");
     };
     begins(
-        &format!("manifest daemonset {MAIN_JOB} --bgppeers 10.77.0.1:65001"),
+        &format!("manifest daemonset {CONTROL_PLANE_FLAGS} --bgppeers 10.77.0.1:65001"),
         "note: pods do not run on tainted nodes",
     );
     let services = "manifest daemonset --services --arp --interface eth0";
@@ -275,11 +279,11 @@ fn where_a_daemonset_does_not_run_and_what_it_replaces_is_said() {
     assert!(printed(services).notes.concat().contains("set --address to the control-plane VIP"));
 }
 
-/// A DaemonSet has the operator's own files from a Secret as well.
+/// A DaemonSet also mounts the operator's own files from the Secret.
 #[test]
-fn how_own_files_come_into_the_secret_is_said() {
+fn notes_add_the_operators_files_to_the_secret() {
     let line = format!(
-        "manifest daemonset --taint {MAIN_JOB} --peerAddress 10.77.0.4 --peerAS 65004 --peerPassFile /etc/vipcast/bgp"
+        "manifest daemonset --taint {CONTROL_PLANE_FLAGS} --peerAddress 10.77.0.4 --peerAS 65004 --peerPassFile /etc/vipcast/bgp"
     );
     let expected = "note: password files are mounted from a Secret; create it before applying the manifest: kubectl -n \
          kube-system create secret generic vipcast --from-file=/etc/vipcast/bgp";
@@ -290,16 +294,18 @@ fn how_own_files_come_into_the_secret_is_said() {
     let twins = format!("{line} --bgppeers 10.77.0.1:65001 --bgpPeerOptions 10.77.0.1;password-file=/etc/kube-vip/bgp");
     let Manifest { yaml, .. } = printed(&twins.replace("kube-vip/bgp", "kube-vip/leaf-1"));
     assert_eq!(yaml.matches("secretName: vipcast\n").count(), 2, "{yaml}");
-    assert_eq!(refused(&twins, &[]).len(), 1);
-    let cloud = format!("manifest daemonset --taint {MAIN_JOB} --metal --provider-config /etc/cloud-sa/cloud-sa.json");
+    assert_eq!(errors_of(&twins, &[]).len(), 1);
+    let cloud = format!(
+        "manifest daemonset --taint {CONTROL_PLANE_FLAGS} --metal --provider-config /etc/cloud-sa/cloud-sa.json"
+    );
     let create =
         "kubectl -n kube-system create secret generic metal-cloud-config --from-file=/etc/cloud-sa/cloud-sa.json";
     assert!(printed(&cloud).notes.concat().ends_with(create), "{:?}", printed(&cloud).notes);
 }
 
-/// The file may name a provider, which is waited for, or have no control socket.
+/// A default in a variable would override the file.
 #[test]
-fn what_nobody_said_is_left_to_the_file() {
+fn defaults_do_not_override_the_file() {
     let yaml = printed("manifest pod --config-file /etc/vipcast.yaml --bgp --leaderElection --address 10.88.0.40").yaml;
     let names: Vec<&str> = yaml.lines().filter_map(|line| line.trim().strip_prefix("- name: ")).collect();
     for defaulted in ["port", "vip_arp", "bgp_as", "vip_leasename", "vip_leaseduration", "cp_namespace"] {
@@ -309,8 +315,8 @@ fn what_nobody_said_is_left_to_the_file() {
 }
 
 #[test]
-fn with_a_file_nobody_kills_a_pod_for_its_silence() {
-    let line = format!("manifest pod {MAIN_JOB} --bgppeers 10.77.0.1:65001");
+fn a_configuration_file_disables_the_liveness_probe() {
+    let line = format!("manifest pod {CONTROL_PLANE_FLAGS} --bgppeers 10.77.0.1:65001");
     assert!(printed(&line).yaml.contains("livenessProbe"));
     let Manifest { yaml, notes } = printed(&format!("{line} --config-file /etc/vipcast/config.yaml"));
     assert!(!yaml.contains("livenessProbe") && yaml.contains("readinessProbe"), "{yaml}");
@@ -366,7 +372,7 @@ fn arp_on_loopback_prints_a_manifest_with_a_warning() {
 fn hooks_are_passed_on_with_their_files_but_without_credentials() {
     let line = |url: &str| {
         format!(
-            "manifest pod {MAIN_JOB} --bgppeers 10.77.0.1:65001 --gainHookURL {url} --hookHeadersFile \
+            "manifest pod {CONTROL_PLANE_FLAGS} --bgppeers 10.77.0.1:65001 --gainHookURL {url} --hookHeadersFile \
              /etc/vipcast/headers --hookCA /ca.crt --lossHookCommand /opt/hook"
         )
     };
@@ -380,15 +386,15 @@ fn hooks_are_passed_on_with_their_files_but_without_credentials() {
     let expected = "--gainHookURL (gain_hook_url): the URL contains credentials, which the manifest would expose; move \
                     them to --hookHeadersFile, or set --passwordInManifest";
     for url in ["https://me:Sesame@api.example", "https://api.example/?token=Sesame"] {
-        assert_eq!(refused(&line(url), &[]), [expected]);
+        assert_eq!(errors_of(&line(url), &[]), [expected]);
         assert!(printed(&(line(url) + " --passwordInManifest")).yaml.contains(url));
     }
 }
 
-/// Every option that is given comes out again, by its variable, or as an argument where it has none.
+/// Every given option appears in the manifest, as a variable or, if it has none, as an argument.
 #[test]
 fn no_option_is_lost() {
-    // The mount and the node say these; secrets are where the notes say.
+    // A mount and the downward API supply these. Secrets are moved to files.
     const ELSEWHERE: [&str; 2] = ["k8sConfigPath", "nodeName"];
     for spec in OPTIONS.iter().filter(|spec| !spec.kind.is_secret() && !ELSEWHERE.contains(&spec.flag)) {
         let value = match spec.kind {
@@ -397,7 +403,7 @@ fn no_option_is_lost() {
             _ => "/a/7",
         };
         let flag = format!("--{}={value}", spec.flag);
-        // An image of kube-vip's is not checked for what vipcast would say.
+        // Options are not validated for a kube-vip image.
         let mut line = vec!["manifest", "daemonset", "--image", "kube-vip:1"];
         let mut variables = Vec::new();
         match spec.variables.first() {
@@ -418,8 +424,8 @@ fn no_option_is_lost() {
     }
 }
 
-/// What the kustomize base and the Helm chart are made of: the file of a ConfigMap says the rest, so what that may ask for is
-/// allowed.
+/// The command lines behind the kustomize base and the Helm chart. A ConfigMap supplies the configuration, so they
+/// grant everything that it can enable.
 const PACKAGED: &[(&str, &str)] = &[
     ("daemonset", "manifest daemonset --inCluster --config-file /etc/vipcast/config.yaml"),
     (
@@ -427,8 +433,8 @@ const PACKAGED: &[(&str, &str)] = &[
         "manifest rbac --services --servicesPool kubevip --enableNodeLabeling --drainOnCordon --annotations vipcast.io",
     ),
 ];
-const ALLOWED: &[(&str, &str)] = &[
-    // For passwords, which no ConfigMap should have.
+const PACKAGE_ADDITIONS: &[(&str, &str)] = &[
+    // Passwords belong in a Secret, not in the ConfigMap.
     (
         "          name: configuration\n          readOnly: true\n",
         "          name: configuration\n          readOnly: true\n        - mountPath: /etc/vipcast-secrets\n          name: \
@@ -439,14 +445,14 @@ const ALLOWED: &[(&str, &str)] = &[
         "          name: vipcast\n        name: configuration\n      - name: secrets\n        secret:\n          optional: \
          true\n          secretName: vipcast\n",
     ),
-    // The control plane's virtual IP is wanted on its nodes; and routers may be told for a minute that this one goes.
+    // The control-plane VIP needs pods on tainted nodes. Graceful shutdown can take a minute.
     (
         "      terminationGracePeriodSeconds: 80\n",
         "      terminationGracePeriodSeconds: 80\n      tolerations:\n      - effect: NoSchedule\n        operator: Exists\n      \
          - effect: NoExecute\n        operator: Exists\n",
     ),
 ];
-/// What the chart leaves to its values.
+/// The parts that the chart takes from its values.
 const TEMPLATED: &[(&str, &str)] = &[
     ("namespace: kube-system", "namespace: {{ .Release.Namespace }}"),
     ("  - kubevip\n", "  - {{ ((.Values.config).services).pool | default \"kubevip\" | base }}\n"),
@@ -469,12 +475,12 @@ const TEMPLATED: &[(&str, &str)] = &[
     ),
 ];
 
-/// Puts our own form's schema into that of the chart's values; the probes ask at the usual socket.
-const RENEW: &str = "jq -c --slurpfile ours docs/config.schema.json '.properties.config.properties = ($ours[0].properties | \
+/// Copies the configuration schema into the chart's. The socket is omitted, because the probes use the default path.
+const REGENERATE: &str = "jq -c --slurpfile ours docs/config.schema.json '.properties.config.properties = ($ours[0].properties | \
                      del(.apiVersion, .kind, .control.properties.socket))' docs/chart/values.schema.json >new && mv new docs/chart/values.schema.json";
 
 #[test]
-fn the_charts_values_are_checked_by_our_own_schema() {
+fn the_chart_schema_matches_the_configuration_schema() {
     let [mut config, values] = ["config.schema.json", "chart/values.schema.json"].map(|file| {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(file);
         serde_json::from_str::<Value>(&std::fs::read_to_string(path).unwrap()).unwrap()
@@ -485,15 +491,15 @@ fn the_charts_values_are_checked_by_our_own_schema() {
     }
     config["properties"]["control"]["properties"].as_object_mut().unwrap().remove("socket");
     let of_values = &values["properties"]["config"];
-    assert!(of_values["properties"] == config["properties"], "write it anew: {RENEW}");
+    assert!(of_values["properties"] == config["properties"], "regenerate it: {REGENERATE}");
 }
 
 #[test]
-fn packages_have_what_manifest_prints() {
+fn packages_match_the_generated_manifests() {
     let replaced =
         |text: String, all: &[(&str, &str)]| all.iter().fold(text, |text, (old, new)| text.replace(old, new));
     for (name, line) in PACKAGED {
-        let base = replaced(printed(line).yaml, ALLOWED);
+        let base = replaced(printed(line).yaml, PACKAGE_ADDITIONS);
         let chart = replaced(base.clone(), TEMPLATED);
         for (file, expected) in [("kustomize", base), ("chart/templates", chart)] {
             let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("docs/{file}/{name}.yaml"));

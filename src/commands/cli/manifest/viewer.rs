@@ -76,8 +76,9 @@ mod tests {
 
     #[test]
     fn the_proxy_is_granted_only_on_request() {
-        let of = |options: &[&str]| generate(&command().get_matches_from([NAME].iter().chain(options)));
-        let (plain, full) = (of(&[]), of(&["--proxy", "--user", "ann", "-n", "lb", "--servicesPool", "net/pool"]));
+        let of = |args: &[&str]| generate(&command().get_matches_from([NAME].iter().chain(args)));
+        let plain = of(&[]);
+        let full = of(&["--proxy", "--user", "ann", "-n", "lb", "--servicesPool", "net/pool"]);
         let parts = ["pods/proxy", "kind: User\n  name: ann", "namespace: lb", "namespace: net", "- pool"];
         assert_eq!(parts.map(|part| (plain.contains(part), full.contains(part))), [(false, true); 5], "{full}");
         assert!(plain.contains("kind: Group\n  name: vipcast-viewer") && !full.contains("kind: Group"), "{plain}");

@@ -22,8 +22,8 @@ mod tests {
     use super::document;
 
     #[test]
-    fn what_a_reader_may_take_for_something_else_is_quoted() {
-        let options = [
+    fn ambiguous_scalars_are_quoted() {
+        let values = [
             "true",
             "Yes",
             "off",
@@ -64,10 +64,10 @@ mod tests {
             "?",
             "10.0.0.1;med=1,10.0.0.2;med=2",
         ];
-        for word in options {
-            let text = document(&BTreeMap::from([("value", word)]));
-            let plain = format!("value: {word}\n");
-            let bare = ["10.0.0.1;med=1,10.0.0.2;med=2"].contains(&word);
+        for value in values {
+            let text = document(&BTreeMap::from([("value", value)]));
+            let plain = format!("value: {value}\n");
+            let bare = ["10.0.0.1;med=1,10.0.0.2;med=2"].contains(&value);
             assert_eq!(text == plain, bare, "{text}");
             assert_eq!(text.lines().count(), 1, "{text}");
         }

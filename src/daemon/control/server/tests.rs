@@ -56,14 +56,14 @@ impl Drop for Dir {
     }
 }
 
-/// A server on a runtime of its own, ended when dropped.
-struct Running {
+/// A server on its own runtime, which stops when it is dropped.
+struct TestServer {
     runtime: Option<tokio::runtime::Runtime>,
     node: Arc<FakeNode>,
     path: PathBuf,
 }
 
-impl Running {
+impl TestServer {
     fn start(path: PathBuf) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let node = Arc::new(FakeNode::default());
@@ -71,7 +71,7 @@ impl Running {
         Self { runtime: Some(runtime), node, path }
     }
 
-    /// Waits until it answers.
+    /// Waits until the server responds.
     fn wait(self) -> Self {
         let deadline = crate::base::clock::now() + Duration::from_secs(10);
         while client::send(&self.path, &Request::new(Command::Status)).is_err() {
@@ -81,10 +81,10 @@ impl Running {
         self
     }
 
-    /// Everything that comes back for these bytes.
+    /// Sends raw bytes and returns the whole response.
     fn send(&self, bytes: &[u8]) -> String {
         let mut stream = StdStream::connect(&self.path).unwrap();
-        // It may have heard enough before all is said.
+        // The server may close the connection before it has read everything.
         let _ = stream.write_all(bytes);
         let _ = stream.shutdown(std::net::Shutdown::Write);
         let mut answer = String::new();
@@ -93,7 +93,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for TestServer {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_timeout(Duration::from_secs(5));
@@ -102,9 +102,9 @@ impl Drop for Running {
 }
 
 #[test]
-fn it_answers_and_obeys() {
+fn commands_are_executed_and_answered() {
     let dir = Dir::new("answers");
-    let running = Running::start(dir.socket()).wait();
+    let running = TestServer::start(dir.socket()).wait();
     let send_request = |request: &Request| client::send(&running.path, request).map_err(|error| error.to_string());
     assert_eq!(send_request(&Request::new(Command::Status)), Ok(example()));
     assert_eq!(send_request(&Request::new(Command::Drain)), Ok(example()));
@@ -117,9 +117,9 @@ fn it_answers_and_obeys() {
 }
 
 #[test]
-fn a_disk_that_hangs_keeps_nobody_but_who_waits_for_it() {
+fn a_hung_disk_does_not_block_status_requests() {
     let dir = Dir::new("hangs");
-    let running = Running::start(dir.socket()).wait();
+    let running = TestServer::start(dir.socket()).wait();
     let send_request = |command| client::send(&running.path, &Request::new(command)).map_err(|error| error.to_string());
     std::thread::scope(|scope| {
         let disk = running.node.disk.lock().unwrap();
@@ -135,26 +135,26 @@ fn a_disk_that_hangs_keeps_nobody_but_who_waits_for_it() {
 }
 
 #[test]
-fn only_its_owner_may_open_it_and_it_goes_with_the_server() {
+fn the_socket_is_private_and_removed_on_exit() {
     let dir = Dir::new("owner");
-    let running = Running::start(dir.socket()).wait();
+    let running = TestServer::start(dir.socket()).wait();
     let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o777;
     assert_eq!((mode(&running.path), mode(running.path.parent().unwrap())), (0o600, 0o700));
-    let there = || fs::read_dir(dir.0.join("run")).unwrap().count();
-    assert_eq!(there(), 1);
+    let entries = || fs::read_dir(dir.0.join("run")).unwrap().count();
+    assert_eq!(entries(), 1);
     drop(running);
-    assert_eq!(there(), 0);
+    assert_eq!(entries(), 0);
 }
 
 #[test]
-fn what_a_former_process_left_is_replaced_and_what_lives_or_is_no_socket_is_not() {
+fn only_a_stale_socket_is_replaced() {
     let dir = Dir::new("places");
     fs::create_dir(dir.0.join("run")).unwrap();
     let path = dir.socket();
     drop(StdListener::bind(&path).unwrap());
-    let running = Running::start(path.clone()).wait();
+    let running = TestServer::start(path.clone()).wait();
     assert_eq!(BoundSocket::new(&path).map(|_| ()), Err(Error::InUse(path.clone())));
-    // Neither did that one do any harm.
+    // The failed bind has not disturbed the running server.
     assert_eq!(client::send(&path, &Request::new(Command::Status)).unwrap(), example());
     drop(running);
     fs::write(&path, "a file").unwrap();
@@ -163,9 +163,9 @@ fn what_a_former_process_left_is_replaced_and_what_lives_or_is_no_socket_is_not(
 }
 
 #[test]
-fn garbage_changes_nothing_and_is_answered_as_such() {
+fn malformed_requests_are_rejected_without_effect() {
     let dir = Dir::new("garbage");
-    let running = Running::start(dir.socket()).wait();
+    let running = TestServer::start(dir.socket()).wait();
     let long = vec![b'x'; MAX_REQUEST_BYTES * 100];
     let deep = [b"[".repeat(MAX_REQUEST_BYTES - 1), b"\n".to_vec()].concat();
     let cases: [&[u8]; 9] = [
@@ -181,24 +181,24 @@ fn garbage_changes_nothing_and_is_answered_as_such() {
     ];
     for case in cases {
         let answer = running.send(case);
-        // Of what is too long the kernel may tell before the answer is read.
+        // After an oversized request, a reset may arrive before the response.
         assert!(answer.starts_with("{\"error\":\"read the request: ") || answer.is_empty(), "{answer:?}");
     }
     let future = "{\"version\":2,\"command\":\"drain\"}\n";
-    let last_error = "{\"error\":\"handle protocol version 2: the daemon supports version 1; use the daemon's own binary as the \
+    let expected = "{\"error\":\"handle protocol version 2: the daemon supports version 1; use the daemon's own binary as the \
          client\"}\n";
-    assert_eq!((running.send(future.as_bytes()).as_str(), running.send(b"").as_str()), (last_error, ""));
+    assert_eq!((running.send(future.as_bytes()).as_str(), running.send(b"").as_str()), (expected, ""));
     assert_eq!(*running.node.commands.lock().unwrap(), [""; 0]);
 }
 
 #[test]
-fn who_says_nothing_keeps_nobody_waiting_for_long() {
+fn idle_clients_time_out() {
     let dir = Dir::new("silent");
-    let running = Running::start(dir.socket()).wait();
-    let mut silent: Vec<StdStream> = (0..MAX_CONNECTIONS).map(|_| StdStream::connect(&running.path).unwrap()).collect();
-    // Beside them there is no room: the next one waits until they are given up.
+    let running = TestServer::start(dir.socket()).wait();
+    let mut idle: Vec<StdStream> = (0..MAX_CONNECTIONS).map(|_| StdStream::connect(&running.path).unwrap()).collect();
+    // All slots are in use, so the next client waits until the idle ones time out.
     let started = crate::base::clock::now();
-    let waits = std::thread::spawn({
+    let waiting = std::thread::spawn({
         let path = running.path.clone();
         move || {
             let mut stream = StdStream::connect(path).unwrap();
@@ -208,10 +208,10 @@ fn who_says_nothing_keeps_nobody_waiting_for_long() {
             answer
         }
     });
-    assert!(waits.join().unwrap().starts_with("{\"status\":{\"version\":1,"));
-    let took = crate::base::clock::now() - started;
-    assert!(took >= READ_TIMEOUT / 2 && took < DEADLINE, "{took:?}");
-    for stream in &mut silent {
+    assert!(waiting.join().unwrap().starts_with("{\"status\":{\"version\":1,"));
+    let elapsed = crate::base::clock::now() - started;
+    assert!(elapsed >= READ_TIMEOUT / 2 && elapsed < DEADLINE, "{elapsed:?}");
+    for stream in &mut idle {
         let mut answer = String::new();
         assert_eq!((stream.read_to_string(&mut answer).ok(), answer.as_str()), (Some(0), ""));
     }

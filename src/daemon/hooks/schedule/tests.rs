@@ -4,7 +4,8 @@ use crate::settings::hooks::Program;
 
 pub(in crate::daemon::hooks) fn hooks() -> Hooks {
     let hook = Some(Hook::Command(Program::parse("/opt/hook").unwrap()));
-    let (addresses, timeout) = (Vec::new(), Duration::from_secs(10));
+    let addresses = Vec::new();
+    let timeout = Duration::from_secs(10);
     Hooks { gain: hook.clone(), loss: hook, addresses, timeout, retries: 7, headers_file: None, ca: None }
 }
 
@@ -52,7 +53,9 @@ fn each_term_has_one_gain_and_one_loss() {
 
 #[test]
 fn retries_back_off_and_end() {
-    let (mut schedule, mut next, mut attempts) = (Schedule::new(&hooks()), Some(at(0)), Vec::new());
+    let mut schedule = Schedule::new(&hooks());
+    let mut next = Some(at(0));
+    let mut attempts = Vec::new();
     while let Some(now) = next {
         assert_eq!(schedule.update(now, held(7)), [start(Event::Gain, 7)]);
         attempts.push((now.since_boot().as_secs(), schedule.finish(now, vip(1), failed())));
@@ -96,7 +99,8 @@ fn a_gain_waits_for_the_running_loss_hook_and_ends_its_retries() {
 #[test]
 fn services_take_turns_and_never_delay_the_control_plane() {
     let service = |last| (vip(last), Ownership { term: Some(7), services: vec!["a/b".to_owned()] });
-    let (mut schedule, mut owned) = (Schedule::new(&hooks()), (10..20).map(service).collect::<BTreeMap<_, _>>());
+    let mut schedule = Schedule::new(&hooks());
+    let mut owned = (10..20).map(service).collect::<BTreeMap<_, _>>();
     assert_eq!(schedule.update(at(0), owned.clone()).len(), MAX_RUNNING);
     assert_eq!(schedule.next_retry(at(0)), None);
     schedule.finish(at(0), vip(10), failed());
@@ -110,12 +114,15 @@ fn services_take_turns_and_never_delay_the_control_plane() {
 fn only_a_bound_vip_of_a_leader_or_an_anycast_node_is_owned() {
     let speak =
         |until, term| Mandate::Speak { until, term, tenure: Tenure::Settled, preference: Preference::default() };
-    let (claim, bound, leader) = (Claim::new(vip(1), Nodes::Fit), [vip(1)].into(), speak(Until::At(at(5)), Some(7)));
+    let claim = Claim::new(vip(1), Nodes::Fit);
+    let bound = [vip(1)].into();
+    let leader = speak(Until::At(at(5)), Some(7));
     let of = |claim: &Claim, mandate, bound: &BTreeSet<Vip>, hooks: &Hooks| {
         let facts = Facts { claims: vec![claim.clone()], mandates: [(Nodes::Fit, mandate)].into(), ..Facts::default() };
         owned(&facts, bound, hooks, at(1)).0.remove(&vip(1))
     };
-    let (anycast, standby) = (speak(Until::Forever, None), speak(Until::At(at(5)), None));
+    let anycast = speak(Until::Forever, None);
+    let standby = speak(Until::At(at(5)), None);
     let mandates = [leader, anycast, standby, Mandate::Bind { until: at(5) }, speak(Until::At(at(1)), Some(7))];
     let terms = mandates.map(|mandate| of(&claim, mandate, &bound, &hooks()).map(|ownership| ownership.term));
     assert_eq!(terms, [Some(Some(7)), Some(None), None, None, None]);

@@ -34,7 +34,8 @@ fn peer(state: StateName) -> PeerStatus {
 
 /// A session that has the route.
 fn advertised() -> PeerStatus {
-    let (route, advertised) = (vip().network(), Advertised { since: at(450), term: Some(7) });
+    let route = vip().network();
+    let advertised = Advertised { since: at(450), term: Some(7) };
     PeerStatus { announced: [(route, advertised)].into(), outstanding: [route].into(), ..peer(StateName::Established) }
 }
 
@@ -42,7 +43,7 @@ fn lease() -> ObjectName {
     ObjectName::new("kube-system", "lock")
 }
 
-/// A node with one VIP, bound and told to one peer.
+/// A node with one VIP, bound and advertised to one peer.
 fn node(mandate: Mandate, leadership: Option<Leadership>) -> Snapshot {
     let lease = leadership.as_ref().map(|_| lease());
     let nodes = lease.clone().map_or(Nodes::Fit, Nodes::Holder);
@@ -94,7 +95,8 @@ fn speak(until: Until, term: Option<u64>) -> Mandate {
 }
 
 fn holder() -> Snapshot {
-    let (until, term) = (Instant::from_boot(Duration::from_millis(502_300)), 7);
+    let until = Instant::from_boot(Duration::from_millis(502_300));
+    let term = 7;
     let leadership = Leadership::Held { until, term, prepend: 0, successor: None };
     node(speak(Until::At(until), Some(term)), Some(leadership))
 }
@@ -105,7 +107,7 @@ fn follower(holder: Option<&str>, leftovers: Leftovers) -> Snapshot {
     Snapshot { served: Served::default(), peers, ..node(Mandate::Silent(leftovers), Some(leadership)) }
 }
 
-/// Who has the route since then.
+/// The document's entry for [`advertised`].
 fn expected_peer() -> document::Peer {
     document::Peer {
         peer: "10.77.0.1:179".to_owned(),
@@ -190,7 +192,7 @@ fn a_holder_whose_peer_has_the_route() {
 }
 
 #[test]
-fn how_the_lease_came_here_and_where_it_goes() {
+fn the_last_holder_and_the_handover_are_reported() {
     let former = Some(Former { node: "n2".to_owned(), fenced: false });
     let history = History { former, offered_to: Some("n3".to_owned()), ..History::default() };
     let reported = |leadership: Leadership, history: History| {
@@ -213,7 +215,7 @@ fn how_the_lease_came_here_and_where_it_goes() {
 }
 
 #[test]
-fn why_a_node_is_to_announce_nothing() {
+fn an_unwanted_vip_has_a_reason() {
     assert_eq!(follower(Some("n2"), Leftovers::Remove).why_not().as_deref(), Some("n2 holds the lease"));
     assert_eq!(follower(None, Leftovers::Remove).why_not().as_deref(), Some("this node is shutting down"));
     let unknown = follower(None, Leftovers::Keep).why_not();
@@ -234,9 +236,10 @@ fn why_a_node_is_to_announce_nothing() {
 }
 
 #[test]
-fn a_vip_with_a_lease_of_its_own_goes_by_that() {
+fn each_vip_follows_its_own_lease() {
     let mut node = holder();
-    let (other, leadership) = (ObjectName::new("kube-system", "other"), follower(Some("n2"), Leftovers::Remove));
+    let other = ObjectName::new("kube-system", "other");
+    let leadership = follower(Some("n2"), Leftovers::Remove);
     let second = Vip::new("10.88.0.41".parse().unwrap());
     node.facts.claims.push(Claim::new(second, Nodes::Holder(other.clone())));
     node.facts.mandates.insert(Nodes::Holder(other.clone()), Mandate::Silent(Leftovers::Remove));
@@ -250,7 +253,7 @@ fn a_vip_with_a_lease_of_its_own_goes_by_that() {
 }
 
 #[test]
-fn why_a_peer_does_not_have_what_it_should() {
+fn a_missing_route_has_a_reason() {
     let with =
         |peer: PeerStatus| Snapshot { peers: [(key(1), advertised()), (key(2), peer)].into(), ..holder() }.why_not();
     let lost = |state| PeerStatus { established_count: 1, ..peer(state) };
@@ -332,7 +335,7 @@ fn a_drain_is_done_when_no_peer_holds_anything_and_nothing_is_bound() {
         done: true,
     };
     assert_eq!(done, expected);
-    // Its routes are still to be marked, say.
+    // For example, graceful shutdown has not been signalled yet.
     let waiting = Drains { is_carried_out: false, ..drains.clone() };
     assert!(!Snapshot { drains: waiting, ..node(gone(), BTreeSet::new()) }.report().drain.done);
 }

@@ -2,7 +2,7 @@ use super::*;
 use crate::daemon::status::document::LastHolder;
 use crate::daemon::status::document::tests::example;
 
-/// The line of this name.
+/// The value of the line with this label.
 fn field(status: &NodeStatus, name: &str) -> String {
     let text = render(status);
     let line = text.lines().find_map(|line| line.strip_prefix(name));
@@ -10,14 +10,14 @@ fn field(status: &NodeStatus, name: &str) -> String {
 }
 
 #[test]
-fn everything_there_can_be_said() {
+fn the_example_as_a_table() {
     let text = render(&example());
     assert_eq!(text, include_str!("example.txt"));
     assert_eq!(text.lines().find(|line| line.chars().count() > WIDTH), None);
 }
 
 #[test]
-fn who_holds_the_lease() {
+fn each_role_is_described() {
     let message = |change: fn(&mut Leadership)| {
         let mut status = example();
         let leadership = status.leadership.as_mut().unwrap();
@@ -96,7 +96,7 @@ fn other_leases_follow_with_their_names() {
 }
 
 #[test]
-fn how_far_a_drain_is() {
+fn drain_progress_is_described() {
     let since = || Some(Since { time: "2026-11-21T16:10:52.500Z".to_owned(), seconds_ago: 1.5 });
     let message = |by_hand, cordoned, persistent, done| {
         let drain = Drain { drained: true, by_hand, persistent, cordoned, since: since(), done };
@@ -128,7 +128,7 @@ fn ages_have_two_units_at_most() {
 }
 
 #[test]
-fn what_others_say_moves_no_cursor() {
+fn control_characters_are_escaped() {
     let mut status = example();
     let untrusted = "n\u{1b}[2J\n9\u{202e}";
     status.leadership.as_mut().unwrap().fit_others = vec![untrusted.to_owned()];
@@ -142,7 +142,7 @@ fn what_others_say_moves_no_cursor() {
 }
 
 #[test]
-fn an_empty_node_has_its_table_too() {
+fn a_node_without_peers_or_events_has_a_table() {
     let mut status = example();
     status.leadership = None;
     status.mode = Mode::Anycast;
