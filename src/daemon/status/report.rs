@@ -17,7 +17,7 @@ use crate::daemon::status::snapshot::Snapshot;
 use crate::daemon::status::timestamps::{Moment, Utc};
 use crate::ownership::election::groups::ElectionState;
 use crate::ownership::election::history::{Former, History};
-use crate::ownership::election::{Leadership, Neighbour, candidates};
+use crate::ownership::election::{self, Leadership, candidates};
 use crate::ownership::health::State;
 use crate::protocols::bfd;
 use crate::protocols::bgp::adj_out::Unsendable;
@@ -48,8 +48,8 @@ fn backend(server: &Backend) -> document::BalancerServer {
     document::BalancerServer { address: server.address.clone(), ready, reason, open, total, failures }
 }
 
-fn neighbour(neighbour: &Neighbour) -> document::OtherNode {
-    let Neighbour { node, condition: Condition { fitness, reason, .. }, page } = neighbour.clone();
+fn neighbour(neighbour: &election::Neighbour) -> document::OtherNode {
+    let election::Neighbour { node, condition: Condition { fitness, reason, .. }, page } = neighbour.clone();
     let reason = (!reason.is_empty()).then_some(reason);
     document::OtherNode { node, state: candidates::word(fitness).to_owned(), reason, page }
 }
