@@ -41,6 +41,7 @@ pub fn run(arguments: &[&str]) -> Result<()> {
         println!("{}process logs: {}", cluster.report(), cluster.site.lab.run.dir().display());
         cluster.site.lab.run.keep_logs();
     }
+
     result.with_context(|| format!("the soak test failed with {options}"))?;
     println!("passed with {options}");
     Ok(())
@@ -60,19 +61,22 @@ fn run_rounds(fixture: &mut SoakFixture<'_>, options: Options, summary: &mut Sum
         for (action, _) in &round.0 {
             *summary.faults.entry(action.kind()).or_default() += 1;
         }
+
         let injected = fixture.inject(&round)?;
         let healed = clock::now();
         let served = fixture.wait_served(healed);
         let samples = fixture.network.samples(from)?;
         from = clock::now();
+
         let result = dual_ownership::check_round(&round, &samples, healed, &addresses);
         let moves = cause::moves(&samples, &addresses, &owners);
         println!("    {}, {} moves", result.impact, moves.len());
-        let needless = moves.iter().filter(|moved| !moved.has_cause(&injected));
-        for finding in result.findings.into_iter().chain(needless.map(|moved| format!("{moved} without a cause"))) {
+        let unjustified = moves.iter().filter(|moved| !moved.has_cause(&injected));
+        for finding in result.findings.into_iter().chain(unjustified.map(|moved| format!("{moved} without a cause"))) {
             println!("    FINDING: {finding}");
             summary.findings.push(format!("{heading}: {finding}"));
         }
+
         // The findings are recorded even if the cluster did not recover.
         owners = served?;
         summary.impacts.push(result.impact);

@@ -1,7 +1,7 @@
 //! Finds the moves of a round, and decides whether its faults justify them.
 //!
-//! A move resets connections. It is justified if the operator asked for it, or if a fault singled out the owner for long
-//! enough to be detected. A fault of another node, or of all nodes alike, justifies none.
+//! A move resets connections. It is justified if the operator asked for it, or if a fault singled out the owner for
+//! long enough to be detected. A fault of another node, or of all nodes alike, justifies none.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -91,6 +91,7 @@ fn is_isolated(node: u8, faults: &[Injected]) -> bool {
             _ => false,
         };
     }
+
     lost.len() == 2
 }
 
@@ -107,6 +108,7 @@ pub(super) fn moves(samples: &[Sample], addresses: &[Ipv4Addr], owners: &[u8]) -
             }
         }
     }
+
     moves
 }
 
@@ -145,6 +147,7 @@ mod tests {
     fn only_a_detectable_fault_of_the_owner_justifies_a_move() {
         let silent = |node| Action::Node(node, Fault::SilentLink(Cut::Both));
         let partition = |node, other| Action::Node(node, Fault::PartitionedFrom(other));
+
         // The faults, their duration in milliseconds, and the verdicts for the control plane and for a Service.
         let cases: [(&[Action], u64, [bool; 2]); 14] = [
             (&[silent(1)], 500, [true, true]),

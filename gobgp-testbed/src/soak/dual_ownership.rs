@@ -11,10 +11,10 @@ use super::plan::{Action, Round};
 use crate::nodes::Fault;
 use crate::parts::responders::{Sample, longest};
 
-/// A handover overlaps by 30 ms. The rest is for a busy machine.
-const HANDOVER: Duration = Duration::from_millis(300);
+/// A handover overlaps by 30 ms. The rest is a margin for a loaded machine.
+const MAX_HANDOVER_OVERLAP: Duration = Duration::from_millis(300);
 /// Linux can keep an expired address for 1 s, and the nodes of a healed partition need as long to find each other.
-const LATE: Duration = Duration::from_millis(1300);
+const MAX_LATE_OVERLAP: Duration = Duration::from_millis(1300);
 
 /// The longest times of one round, over all addresses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -44,7 +44,8 @@ pub(super) struct RoundResult {
     pub(super) findings: Vec<String>,
 }
 
-/// Reports a finding if two nodes that could reach each other answered for one address for longer than the round permits.
+/// Reports a finding if two nodes that could reach each other answered for one address for longer than the round
+/// permits.
 ///
 /// A node that answers the observer has a working link, so only a partial partition separates two such nodes.
 pub(super) fn check_round(round: &Round, samples: &[Sample], healed: Duration, addresses: &[Ipv4Addr]) -> RoundResult {
@@ -65,22 +66,23 @@ pub(super) fn check_round(round: &Round, samples: &[Sample], healed: Duration, a
         let outage = longest(samples, address, |sample| sample.nodes.is_empty());
         result.impact = result.impact.worst(Impact { outage, dual });
     }
+
     result
 }
 
 /// Two faults can partition the LAN during an API outage, and a dead process leaves its address to the kernel.
 fn limit(round: &Round) -> Duration {
     match round.0[..] {
-        [(Action::Node(_, Fault::Killed | Fault::Frozen), _)] | [_, _, ..] => LATE,
-        [] | [_] => HANDOVER,
+        [(Action::Node(_, Fault::Killed | Fault::Frozen), _)] | [_, _, ..] => MAX_LATE_OVERLAP,
+        [] | [_] => MAX_HANDOVER_OVERLAP,
     }
 }
 
 /// The one node that answered for `address` in these samples, if no other did and it still does.
 pub(super) fn sole_owner(samples: &[Sample], address: Ipv4Addr) -> Result<u8> {
     let of_address = || samples.iter().filter(|sample| sample.address == address);
-    let nodes: Vec<u8> =
-        of_address().flat_map(|sample| &sample.nodes).copied().collect::<BTreeSet<_>>().into_iter().collect();
+    let responders: BTreeSet<u8> = of_address().flat_map(|sample| &sample.nodes).copied().collect();
+    let nodes: Vec<u8> = responders.into_iter().collect();
     let [owner] = nodes[..] else { bail!("{nodes:?} answer for {address}") };
     ensure!(
         of_address().all(|sample| !sample.nodes.is_empty()),

@@ -61,10 +61,11 @@ impl<'a> SoakFixture<'a> {
         let object =
             json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{node}")}, "status": status});
         self.cluster.api(1)?.create(NODES, &object)?;
+
         self.start_proxy(node)?;
         self.wait_proxy(node)?;
-        let [plane, ..] = self.addresses;
-        let spec = self.network.spec(self.cluster, node)?.flag("address", plane);
+        let [control_plane_vip, ..] = self.addresses;
+        let spec = self.network.spec(self.cluster, node)?.flag("address", control_plane_vip);
         let spec = spec.switch("services").switch("servicesElection");
         self.nodes.start(&mut self.cluster.site, node, spec.env("vip_preserve_on_leadership_loss", options.preserves()))
     }
@@ -98,21 +99,21 @@ impl<'a> SoakFixture<'a> {
 
     /// Injects the round's faults one after the other, then heals them all.
     pub(super) fn inject(&mut self, round: &Round) -> Result<Vec<Injected>> {
-        let mut begun = Vec::new();
+        let mut started = Vec::new();
         for &(action, duration) in &round.0 {
-            begun.push((action, clock::now()));
-            self.begin(action, duration)?;
+            started.push((action, clock::now()));
+            self.inject_action(action, duration)?;
             sleep(duration);
         }
         let mut injected = Vec::new();
-        for (action, start) in begun {
+        for (action, start) in started {
             self.heal(action)?;
             injected.push(Injected { action, lasted: clock::since(start) });
         }
         Ok(injected)
     }
 
-    fn begin(&mut self, action: Action, duration: Duration) -> Result<()> {
+    fn inject_action(&mut self, action: Action, duration: Duration) -> Result<()> {
         let site = &self.cluster.site;
         match action {
             Action::Node(node, fault) => self.nodes.inject(site, node, fault)?,
@@ -145,18 +146,22 @@ impl<'a> SoakFixture<'a> {
     }
 
     fn restart_all(&mut self, pause: Duration) -> Result<()> {
-        (1..=3).try_for_each(|number| {
+        for number in 1..=3 {
             self.nodes.vipcast(number)?.terminate(RECOVERY)?;
             self.nodes.restart(&mut self.cluster.site, number)?;
             sleep(pause);
-            Ok(())
-        })
+        }
+        Ok(())
     }
 
     /// Waits until all programs are back and the addresses have stopped moving. Returns the owners.
     pub(super) fn wait_served(&self, healed: Duration) -> Result<Vec<u8>> {
-        self.cluster.servers.iter().try_for_each(|server| server.wait_ready(RECOVERY * 2))?;
-        (1..=3).try_for_each(|node| self.wait_proxy(node))?;
+        for server in &self.cluster.servers {
+            server.wait_ready(RECOVERY * 2)?;
+        }
+        for node in 1..=3 {
+            self.wait_proxy(node)?;
+        }
         sleep(STABLE_FOR.saturating_sub(clock::since(healed)));
         let start = clock::now();
         loop {

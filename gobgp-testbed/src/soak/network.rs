@@ -18,7 +18,7 @@ use crate::parts::router::Kind;
 use crate::parts::vipcast::Spec;
 use crate::site::Site;
 
-const PING: Duration = Duration::from_millis(20);
+const PING_INTERVAL: Duration = Duration::from_millis(20);
 /// A longer gap between two replies is an outage.
 const GAP: Duration = Duration::from_millis(100);
 
@@ -67,7 +67,7 @@ impl Network {
         }
     }
 
-    /// Takes away the router that all clients use: the gateway, or the spine's BGP daemon.
+    /// Stops the router that all clients use: the gateway, or the spine's BGP daemon.
     pub(super) fn stop_router(&self, site: &Site) -> Result<()> {
         match self {
             Self::Lan { gateway, .. } => site.lab.carrier(gateway, Net::Data, false),
@@ -121,10 +121,12 @@ impl Network {
     /// Asserts that the network leads only to these owners: a neighbour's ARP cache, or the routes of all leaves.
     pub(super) fn expect_converged(&self, owners: &[u8]) -> Result<()> {
         match self {
-            Self::Lan { neighbor, .. } => Mode::Arp
-                .addresses()
-                .iter()
-                .try_for_each(|address| neighbor.exec("ping", &["-c", "1", "-W", "1", &address.to_string()]).map(drop)),
+            Self::Lan { neighbor, .. } => {
+                for address in Mode::Arp.addresses() {
+                    neighbor.exec("ping", &["-c", "1", "-W", "1", &address.to_string()])?;
+                }
+                Ok(())
+            }
             Self::Routed { fabric, .. } => {
                 fabric.layout.nodes().try_for_each(|node| expect_routes(fabric, node, owners))
             }
@@ -133,7 +135,11 @@ impl Network {
 }
 
 fn probes(site: &Site) -> Result<Vec<Probe>> {
-    Mode::Bgp.addresses().into_iter().map(|address| Probe::start(&site.lab.client, address.into(), PING)).collect()
+    Mode::Bgp
+        .addresses()
+        .into_iter()
+        .map(|address| Probe::start(&site.lab.client, address.into(), PING_INTERVAL))
+        .collect()
 }
 
 /// Asserts that a node's leaf has both of its sessions, and the node's routes for exactly the addresses that it owns.
@@ -150,16 +156,17 @@ fn expect_routes(fabric: &Fabric, node: u8, owners: &[u8]) -> Result<()> {
 }
 
 /// One sample for each reply, and one without a node at each end of an outage.
-fn to_samples(address: Ipv4Addr, answers: &[Reply], now: Duration) -> Vec<Sample> {
+fn to_samples(address: Ipv4Addr, replies: &[Reply], now: Duration) -> Vec<Sample> {
     let unanswered = |at| Sample { at, address, nodes: BTreeSet::new() };
     let mut samples = Vec::new();
-    let next_times = answers.iter().skip(1).map(|answer| answer.sent).chain([now]);
-    for (answer, next) in answers.iter().zip(next_times) {
-        samples.push(Sample { at: answer.sent, address, nodes: answer.node.into_iter().collect() });
-        if next > answer.sent + GAP {
-            samples.extend([unanswered(answer.sent + PING), unanswered(next)]);
+    let next_times = replies.iter().skip(1).map(|reply| reply.sent).chain([now]);
+    for (reply, next) in replies.iter().zip(next_times) {
+        samples.push(Sample { at: reply.sent, address, nodes: reply.node.into_iter().collect() });
+        if next > reply.sent + GAP {
+            samples.extend([unanswered(reply.sent + PING_INTERVAL), unanswered(next)]);
         }
     }
+
     samples
 }
 
@@ -172,8 +179,8 @@ mod tests {
     #[test]
     fn missing_replies_become_an_outage() {
         let millis = Duration::from_millis;
-        let answers = [0, 20, 540, 560].map(|at| Reply { sent: millis(at), received: millis(at), node: Some(1) });
-        let outage = |now| longest(&to_samples(VIP, &answers, millis(now)), VIP, |sample| sample.nodes.is_empty());
+        let replies = [0, 20, 540, 560].map(|at| Reply { sent: millis(at), received: millis(at), node: Some(1) });
+        let outage = |now| longest(&to_samples(VIP, &replies, millis(now)), VIP, |sample| sample.nodes.is_empty());
         assert_eq!([outage(580), outage(2580)], [millis(500), millis(2000)]);
     }
 }

@@ -94,8 +94,9 @@ impl Plan {
     /// The next round, given the owner of each address. A third of the rounds have two faults, on different targets.
     pub(super) fn next_round(&mut self, owners: &[u8]) -> Round {
         let owner = self.pick(owners).unwrap_or(1);
-        let node = if self.below(4) == 0 { after(owner) } else { owner };
-        let (first, second) = (self.fault(node), self.fault(after(node)));
+        let node = if self.below(4) == 0 { next_node(owner) } else { owner };
+        let first = self.fault(node);
+        let second = self.fault(next_node(node));
         let actions = match self.below(18) {
             0 => vec![Action::RollingRestart],
             1 => vec![Action::EtcdStall],
@@ -122,7 +123,7 @@ impl Plan {
             Fault::AddressLost,
             Fault::ApiLost,
             Fault::CutOff,
-            Fault::PartitionedFrom(after(after(node))),
+            Fault::PartitionedFrom(next_node(next_node(node))),
         ];
         Action::Node(node, self.pick(&faults).unwrap_or(Fault::Killed))
     }
@@ -142,9 +143,9 @@ impl Plan {
         Duration::from_millis(base + self.below(base / 2))
     }
 
-    fn pick<T: Copy>(&mut self, among: &[T]) -> Option<T> {
-        let index = self.below(u64::try_from(among.len()).ok()?);
-        among.get(usize::try_from(index).ok()?).copied()
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> Option<T> {
+        let index = self.below(u64::try_from(choices.len()).ok()?);
+        choices.get(usize::try_from(index).ok()?).copied()
     }
 
     fn below(&mut self, bound: u64) -> u64 {
@@ -155,7 +156,7 @@ impl Plan {
     }
 }
 
-const fn after(node: u8) -> u8 {
+const fn next_node(node: u8) -> u8 {
     node % 3 + 1
 }
 
