@@ -7,7 +7,7 @@ use crate::parts::service::SERVICES as DEFAULT_NAMESPACE;
 use crate::scenarios::expect::Undo;
 
 const OTHER_NAMESPACE: &str = "/api/v1/namespaces/kube-system/services";
-const SIX: &str = "fd90::1";
+const IPV6_ADDRESS: &str = "fd90::1";
 
 fn lan(host: u8) -> String {
     Net::Data.v4(host).to_string()
@@ -41,7 +41,7 @@ fn wait_refused(service: &Service, address: &str, reason: &str) -> Result<()> {
 pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     api.grant_events()?;
-    let data = json!({"range-global": format!("{}\n{} - {}\n{SIX}\n", lan(130), lan(131), lan(139))});
+    let data = json!({"range-global": format!("{}\n{} - {}\n{IPV6_ADDRESS}\n", lan(130), lan(131), lan(139))});
     api.create(POOL, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kubevip"}, "data": data}))?;
     let spec = lan_spec(cluster, 1)?.flag("servicesPool", "kubevip");
     let older = Service::create(&api, "older", &[], &json!({"ports": ports(81)}))?;
@@ -49,12 +49,14 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     wait::until("the Services lease", TIMEOUT, || {
         api.lease_at(&format!("{LEASES}/plndr-svcs-lock"))?.context("no Lease")
     })?;
-    let took = timed("lease creation to first allocation", || Ok(()), || wait_allocated(&older, &[&lan(130)]))?;
-    crate::outcome::timing!(took < Duration::from_secs(1), "the first allocation took {took:?}");
+    let elapsed = timed("lease creation to first allocation", || Ok(()), || wait_allocated(&older, &[&lan(130)]))?;
+    crate::outcome::timing!(elapsed < Duration::from_secs(1), "the first allocation took {elapsed:?}");
 
-    let (web, address) = (Service::create(&api, "web", &[], &json!({}))?, lan(131));
+    let web = Service::create(&api, "web", &[], &json!({}))?;
+    let address = lan(131);
     web.set_endpoints("a", &[("n1", true, true)])?;
     wait_allocated(&web, &[&address])?;
+
     // Sharing web's address frees a lower one, which a new allocation would choose.
     older.patch(&json!({"spec": {"loadBalancerIP": address}}))?;
     wait_allocated(&older, &[&address])?;
@@ -65,13 +67,13 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     vipcast.wait_log(&event("garp_sent"), TIMEOUT)?;
 
     let original = manifest(&json!({"name": "web"}), 80);
-    let (code, answer) = api.request("PUT", &format!("{DEFAULT_NAMESPACE}/web"), Some(&original))?;
-    ensure!(code == 200, "PUT web: {code} {answer}");
+    let (code, response) = api.request("PUT", &format!("{DEFAULT_NAMESPACE}/web"), Some(&original))?;
+    ensure!(code == 200, "PUT web: {code} {response}");
     wait_allocated(&web, &[&address])?;
     older.patch(&json!({"spec": {"ports": ports(80)}}))?;
     wait_refused(&older, &address, "is already used by default/web on port 80/TCP")?;
     web.patch(&json!({"spec": {"ipFamilyPolicy": "PreferDualStack"}}))?;
-    wait_allocated(&web, &[&address, SIX])?;
+    wait_allocated(&web, &[&address, IPV6_ADDRESS])?;
     web.patch(&json!({"spec": {"ipFamilyPolicy": "SingleStack"}}))?;
     wait_allocated(&web, &[&address])?;
 
@@ -93,6 +95,7 @@ fn unusable(cluster: &mut Cluster, api: &Api) -> Result<()> {
     ] {
         wait_refused(&Service::at(api, name, &address)?, &address, reason)?;
     }
+
     let neighbor = cluster.site.host("neighbour", 70)?;
     let change = |verb: &str| format!("address {verb} {}/24 dev {}", lan(132), Net::Data.device());
     let _occupied = Undo::ip(&neighbor, &change("add"), &change("del"))?;
@@ -103,7 +106,8 @@ fn unusable(cluster: &mut Cluster, api: &Api) -> Result<()> {
 }
 
 fn strict(api: &Api) -> Result<()> {
-    let (outside, shared) = (lan(140), lan(139));
+    let outside = lan(140);
+    let shared = lan(139);
     let existing = Service::at(api, "existing", &outside)?;
     existing.wait_status(&[&outside], TIMEOUT)?;
     api.merge(&format!("{POOL}/kubevip"), &json!({"data": {"strict": "true"}}))?;

@@ -19,7 +19,7 @@ const SELECTOR: &str = "vipcast.io/node-selector";
 const TUNNEL_PORT: u16 = 7480;
 
 /// The addresses that the CNI plugin masquerades with.
-fn of_node(number: u8) -> [IpAddr; 2] {
+fn node_addresses(number: u8) -> [IpAddr; 2] {
     [node_address(number), node_address6(number)]
 }
 
@@ -30,7 +30,7 @@ fn annotate(service: &Service, annotations: &Value) -> Result<()> {
 fn wait_flow(flow: &Flow, length: usize, expected: IpAddr) -> Result<()> {
     wait::until(&format!("the UDP flow to leave with {expected}"), TIMEOUT, || {
         let source = flow.source(length)?;
-        ensure!(source == expected, "it leaves with {source}");
+        ensure!(source == expected, "the source is {source}");
         Ok(())
     })
 }
@@ -38,33 +38,40 @@ fn wait_flow(flow: &Flow, length: usize, expected: IpAddr) -> Result<()> {
 /// Waits until a node has no table, interface or policy rule of vipcast, apart from the `expected` lines.
 fn wait_clean(node: &Host, expected: &[&str]) -> Result<()> {
     wait::until(&format!("{} to have no egress state", node.name()), TIMEOUT, || {
-        let all = [node.exec("nft", &["list", "tables"])?, node.ip("-br link")?, node.ip("rule")?, node.ip("-6 rule")?]
-            .concat();
-        let left: Vec<&str> = all.lines().filter(|line| line.contains("vipcast") || line.contains("fwmark")).collect();
-        ensure!(left == expected, "it has {left:?}");
+        let tables = node.exec("nft", &["list", "tables"])?;
+        let all = [tables, node.ip("-br link")?, node.ip("rule")?, node.ip("-6 rule")?].concat();
+        let leftovers: Vec<&str> =
+            all.lines().filter(|line| line.contains("vipcast") || line.contains("fwmark")).collect();
+        ensure!(leftovers == expected, "leftover state: {leftovers:?}");
         Ok(())
     })
 }
 
-/// kube-vip's annotations, in ARP mode and behind the port filter.
+/// Tests kube-vip's egress annotations in ARP mode, with the port filter enabled.
 pub(super) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
     let fixture = EgressFixture::start(cluster, AnnounceMode::Arp)?;
-    let pod = |node, last| fixture.network.pod(cluster, node, last);
-    let (first, second, bystander, remote) = (pod(2, 5)?, pod(2, 6)?, pod(2, 7)?, pod(3, 5)?);
+    let pod = |node, host_number| fixture.network.pod(cluster, node, host_number);
+    let first = pod(2, 5)?;
+    let second = pod(2, 6)?;
+    let bystander = pod(2, 7)?;
+    let remote = pod(3, 5)?;
     let n2 = cluster.site.node(2)?.clone();
     n2.nft("table ip kube_vip_v4 { chain kube_vip_snat_uid { type nat hook postrouting priority 100; }; }")?;
+
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         let spec = fixture.spec(cluster, number)?.switch("onlyAllowTrafficServicePorts").env("egress_clean", true);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
+
     let web = fixture.service(cluster, &[("vipcast.io/preferred-nodes", "n1")])?;
     set_endpoints(&web, PORT, &[&first, &second], true)?;
     web.wait_status(&fixture.vips.map(|vip| vip.to_string()).each_ref().map(String::as_str), TIMEOUT)?;
-    wait_sources(&first, of_node(2))?;
+    wait_sources(&first, node_addresses(2))?;
     let flows = [Flow::open(&first.host, server()[0])?, Flow::open(&first.host, server()[1])?];
-    let wait_flows = |all: [IpAddr; 2]| flows.iter().zip(all).try_for_each(|(flow, source)| wait_flow(flow, 1, source));
-    wait_flows(of_node(2))?;
+    let wait_flows =
+        |sources: [IpAddr; 2]| flows.iter().zip(sources).try_for_each(|(flow, source)| wait_flow(flow, 1, source));
+    wait_flows(node_addresses(2))?;
 
     // The address moves to the pods although they are not ready, and their open flows change their source.
     set_endpoints(&web, PORT, &[&first, &second], false)?;
@@ -72,28 +79,31 @@ pub(super) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
     wait_sources(&first, fixture.vips)?;
     wait_sources(&second, fixture.vips)?;
     wait_flows(fixture.vips)?;
-    wait_sources(&bystander, of_node(2))?;
+    wait_sources(&bystander, node_addresses(2))?;
     ensure!(!n2.exec("nft", &["list", "tables"])?.contains("kube_vip"), "kube-vip's table remains");
     expect_metrics(&n2, &[r#"vipcast_egress_pods{address="10.77.0.76",service="default/web",state="translated"} 2"#])?;
+
     let check = fixture.spec(cluster, 2)?.check().start_as("check", &n2)?;
     check.wait_exit(TIMEOUT)?;
     ensure!(check.output().contains("nftables NAT and conntrack work"), "vipcast check printed {}", check.output());
-    stays_in_the_cluster(cluster, &first, &remote, fixture.vips)?;
+    expect_internal_traffic_untranslated(cluster, &first, &remote, fixture.vips)?;
 
-    narrow(&web, &first, &flows[0], fixture.vips)?;
+    select_destinations(&web, &first, &flows[0], fixture.vips)?;
     wait_flows(fixture.vips)?;
     set_endpoints(&web, PORT, &[&second], true)?;
-    wait_flows(of_node(2))?;
+    wait_flows(node_addresses(2))?;
     set_endpoints(&web, PORT, &[&remote], true)?;
     wait_sources(&remote, fixture.vips)?;
-    wait_sources(&second, of_node(2))?;
+    wait_sources(&second, node_addresses(2))?;
+
     vipcasts.last().context("no vipcast")?.kill();
     wait_clean(cluster.site.node(3)?, &[])
 }
 
 /// Connections to pods, Services and nodes are not translated.
-fn stays_in_the_cluster(cluster: &Cluster, pod: &Pod, remote: &Pod, vips: [IpAddr; 2]) -> Result<()> {
-    let (on_pod, on_node) = (SourceServer::start(&remote.host)?, SourceServer::start(cluster.site.node(1)?)?);
+fn expect_internal_traffic_untranslated(cluster: &Cluster, pod: &Pod, remote: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+    let on_pod = SourceServer::start(&remote.host)?;
+    let on_node = SourceServer::start(cluster.site.node(1)?)?;
     let inner = Service::create(
         &cluster.api(1)?,
         "inner",
@@ -103,20 +113,23 @@ fn stays_in_the_cluster(cluster: &Cluster, pod: &Pod, remote: &Pod, vips: [IpAdd
     set_endpoints(&inner, PORT, &[remote], true)?;
     let cluster_ip =
         inner.object()?.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.parse()?;
-    let direct = [remote.addresses, of_node(1)].concat().into_iter().map(|address| SocketAddr::new(address, PORT));
+    let direct =
+        [remote.addresses, node_addresses(1)].concat().into_iter().map(|address| SocketAddr::new(address, PORT));
     for target in direct.chain([SocketAddr::new(cluster_ip, 80)]) {
         wait::until(&format!("{target} to answer"), TIMEOUT, || {
             source_server::connect(&pod.host, target, Duration::from_secs(1))
         })?;
     }
+
     let sources = &on_pod.take_sources() | &on_node.take_sources();
     ensure!(vips.iter().all(|vip| !sources.contains(vip)), "connections within the cluster came from {sources:?}");
     Ok(())
 }
 
-/// The annotations that select destinations, and a malformed one.
-fn narrow(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) -> Result<()> {
-    let ([v4, v6], [node4, node6]) = (vips, of_node(2));
+/// Tests the annotations that select destinations, including a malformed one.
+fn select_destinations(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) -> Result<()> {
+    let [v4, v6] = vips;
+    let [node4, node6] = node_addresses(2);
     for (key, value, expected) in [
         ("kube-vip.io/egress-denied-networks", "10.79.0.0/25, 10.79.0.10/32", [node4, v6]),
         ("kube-vip.io/egress-allowed-networks", "10.79.0.0/24,fd80::/64", [v4, node6]),
@@ -126,8 +139,9 @@ fn narrow(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) -> Result<()>
         wait_sources(pod, expected)?;
         annotate(web, &json!({key: null}))?;
     }
+
     annotate(web, &json!({PORTS: format!("udp:{PORT},tcp:443")}))?;
-    wait_sources(pod, of_node(2))?;
+    wait_sources(pod, node_addresses(2))?;
     wait_flow(udp, 1, v4)?;
     annotate(web, &json!({PORTS: PORT.to_string()}))?;
     let expected = "expected up to 256 ports such as tcp:443,udp:5060,sctp:2905";
@@ -139,64 +153,74 @@ fn narrow(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) -> Result<()>
 }
 
 /// Waits until the pod reaches the server in neither address family.
-fn wait_dropped(pod: &Pod, why: &str) -> Result<()> {
-    wait::until(&format!("connections to be dropped {why}"), TIMEOUT, || {
+fn wait_dropped(pod: &Pod, situation: &str) -> Result<()> {
+    wait::until(&format!("connections to be dropped {situation}"), TIMEOUT, || {
         let dropped = server().iter().all(|server| source_server::source(&pod.host, *server).is_err());
         ensure!(dropped, "the server answers");
         Ok(())
     })
 }
 
-/// Forwarding to the owner, in BGP mode.
+/// In BGP mode, other nodes forward their pods' egress traffic to the owner.
 pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
     let fixture = EgressFixture::start(cluster, AnnounceMode::Bgp)?;
-    let pod = |node, last| fixture.network.pod(cluster, node, last);
-    let (near, far, bystander) = (pod(2, 5)?, pod(3, 5)?, pod(3, 6)?);
-    let (n2, n3) = (cluster.site.node(2)?.clone(), cluster.site.node(3)?.clone());
+    let pod = |node, host_number| fixture.network.pod(cluster, node, host_number);
+    let local_pod = pod(2, 5)?;
+    let remote_pod = pod(3, 5)?;
+    let bystander = pod(3, 6)?;
+    let n2 = cluster.site.node(2)?.clone();
+    let n3 = cluster.site.node(3)?.clone();
     let preference = [("vipcast.io/preferred-nodes", "n2,n1"), ("vipcast.io/fail-back", "true")];
     let web = fixture.service(cluster, &[&[(EGRESS, "true"), (ALL_NODES, "true")], &preference[..]].concat())?;
-    set_endpoints(&web, PORT, &[&near, &far], true)?;
+    set_endpoints(&web, PORT, &[&local_pod, &remote_pod], true)?;
+
     let owner = fixture.vipcast(cluster, 2)?;
     wait_host(&web, 2)?;
-    let (standby, mut forwarder) = (fixture.vipcast(cluster, 1)?, fixture.vipcast(cluster, 3)?);
-    wait_sources(&near, fixture.vips)?;
-    wait_sources(&far, fixture.vips)?;
-    wait_sources(&bystander, of_node(3))?;
-    stays_in_the_cluster(cluster, &far, &near, fixture.vips)?;
+    let standby = fixture.vipcast(cluster, 1)?;
+    let mut forwarder = fixture.vipcast(cluster, 3)?;
+    wait_sources(&local_pod, fixture.vips)?;
+    wait_sources(&remote_pod, fixture.vips)?;
+    wait_sources(&bystander, node_addresses(3))?;
+    expect_internal_traffic_untranslated(cluster, &remote_pod, &local_pod, fixture.vips)?;
     expect_status(&n3, fixture.vips)?;
-    fits_the_tunnel(cluster, &far, fixture.vips)?;
-    only_nodes_may_forward(cluster, &fixture, &far, &bystander)?;
-    avoids_kubespan_marks([&n2, &n3], &far, fixture.vips)?;
-    restores_removed_state(&n3, &far, fixture.vips)?;
+    expect_large_packets_pass(cluster, &remote_pod, fixture.vips)?;
+    only_nodes_may_forward(cluster, &fixture, &remote_pod, &bystander)?;
+    avoids_kubespan_marks([&n2, &n3], &remote_pod, fixture.vips)?;
+    restores_removed_state(&n3, &remote_pod, fixture.vips)?;
 
     annotate(&web, &json!({SELECTOR: "missing"}))?;
-    wait_dropped(&far, "without an owner")?;
+    wait_dropped(&remote_pod, "without an owner")?;
     annotate(&web, &json!({SELECTOR: null}))?;
     wait_host(&web, 2)?;
-    wait_sources(&far, fixture.vips)?;
+    wait_sources(&remote_pod, fixture.vips)?;
+
     forwarder.kill();
-    wait_dropped(&far, "while vipcast is down")?;
+    wait_dropped(&remote_pod, "while vipcast is down")?;
     forwarder = fixture.vipcast(cluster, 3)?;
-    wait_sources(&far, fixture.vips)?;
+    wait_sources(&remote_pod, fixture.vips)?;
 
     wait_ready(&owner, Role::ServiceOwner, 2, TIMEOUT)?;
     let from = clock::now();
+
     // A running owner would notice that its first link is gone, and give up fast failover over the second.
     owner.freeze()?;
     cluster.site.lab.power_off(&n2)?;
     owner.kill();
+
     let target = SocketAddr::new(server()[0], PORT);
-    wait::until("a new connection", TIMEOUT, || source_server::connect(&far.host, target, Duration::from_millis(50)))?;
+    wait::until("a new connection", TIMEOUT, || {
+        source_server::connect(&remote_pod.host, target, Duration::from_millis(50))
+    })?;
     print_timing("new connections after the owner's power loss", clock::since(from));
     timing!(clock::since(from) < Duration::from_secs(4), "failover took {:?}", clock::since(from));
-    wait_sources(&far, fixture.vips)?;
+    wait_sources(&remote_pod, fixture.vips)?;
     let sources = fixture.source_server.take_sources();
     ensure!(sources == fixture.vips.into(), "the pod left with {sources:?}");
 
     // A stopped process leaves only the guard. The next one removes what a killed one left, if nothing needs it.
     standby.terminate(TIMEOUT)?;
     wait_clean(cluster.site.node(1)?, &["table inet vipcast-egress"])?;
-    wait_sources(&far, fixture.vips)?;
+    wait_sources(&remote_pod, fixture.vips)?;
     forwarder.kill();
     web.delete()?;
     cluster.site.lab.power_on_all()?;
@@ -204,7 +228,8 @@ pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
         fixture.vipcast(cluster, number)?;
         wait_clean(cluster.site.node(number)?, &[])?;
     }
-    wait_sources(&far, of_node(3))
+
+    wait_sources(&remote_pod, node_addresses(3))
 }
 
 fn expect_status(node: &Host, vips: [IpAddr; 2]) -> Result<()> {
@@ -246,47 +271,56 @@ fn restores_removed_state(node: &Host, pod: &Pod, vips: [IpAddr; 2]) -> Result<(
         node.exec(program, &arguments.split(' ').collect::<Vec<_>>())?;
         wait::promptly(&format!("the state to return after {program} {arguments}"), Duration::from_secs(2), || {
             let found = state()?;
-            ensure!(found == expected, "it was\n{expected}\nand is\n{found}");
+            ensure!(found == expected, "expected\n{expected}\nfound\n{found}");
             Ok(())
         })?;
     }
+
     wait_sources(pod, vips)
 }
 
 /// TCP works even if both ends ignore ICMP errors, and UDP datagrams are fragmented.
-fn fits_the_tunnel(cluster: &Cluster, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+fn expect_large_packets_pass(cluster: &Cluster, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
     let filter = "chain input { type filter hook input priority 0; icmp type destination-unreachable drop; \
                   icmpv6 type packet-too-big drop; }";
     let filters = [Undo::table(&pod.host, filter)?, Undo::table(&cluster.site.lab.client, filter)?];
-    server().into_iter().try_for_each(|server| source_server::transfer(&pod.host, server, 1))?;
+    for server in server() {
+        source_server::transfer(&pod.host, server, 1)?;
+    }
+
     drop(filters);
     server().into_iter().zip(vips).try_for_each(|(server, vip)| wait_flow(&Flow::open(&pod.host, server)?, 4000, vip))
 }
 
 /// The owner accepts a tunnelled packet from a node, but not from another host or a pod, nor for an unrelated pod.
 fn only_nodes_may_forward(cluster: &mut Cluster, fixture: &EgressFixture, member: &Pod, bystander: &Pod) -> Result<()> {
-    let (neighbor, node) = (cluster.site.host("neighbour", 70)?, cluster.site.node(3)?);
-    let (owner, vip) = (cluster.site.node(2)?, Net::Data.v4(99));
+    let neighbor = cluster.site.host("neighbour", 70)?;
+    let node = cluster.site.node(3)?;
+    let owner = cluster.site.node(2)?;
+    let vip = Net::Data.v4(99);
     owner.ip(&format!("address add {vip}/32 dev {}", Net::Data.device()))?;
+
     let send_to = |to: IpAddr, from: &Host, pod: &Pod| {
         let packet = tunnelled(pod.addresses[0], server()[0])?;
         from.in_namespace(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?.send_to(&packet, (to, TUNNEL_PORT))?))
     };
     let send = |from: &Host, pod: &Pod| send_to(node_address(2), from, pod);
+
     let _earlier = fixture.source_server.take_sources();
     wait::holds("the server to receive nothing", Duration::from_millis(500), || {
-        [(&neighbor, member), (&bystander.host, member), (node, bystander)]
-            .into_iter()
-            .try_for_each(|(from, pod)| send(from, pod).map(drop))?;
+        for (from, pod) in [(&neighbor, member), (&bystander.host, member), (node, bystander)] {
+            send(from, pod)?;
+        }
         send_to(vip.into(), &bystander.host, member)?;
         let sources = fixture.source_server.take_sources();
-        ensure!(sources.is_empty(), "it received packets from {sources:?}");
+        ensure!(sources.is_empty(), "the server received packets from {sources:?}");
         Ok(())
     })?;
+
     owner.ip(&format!("address del {vip}/32 dev {}", Net::Data.device()))?;
     wait::until("the same packet from a node to arrive", TIMEOUT, || {
         send(node, member)?;
-        ensure!(fixture.source_server.take_sources() == [fixture.vips[0]].into(), "it has not arrived");
+        ensure!(fixture.source_server.take_sources() == [fixture.vips[0]].into(), "the packet has not arrived");
         Ok(())
     })
 }

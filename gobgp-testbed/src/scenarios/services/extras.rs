@@ -11,48 +11,56 @@ use crate::scenarios::expect::Undo;
 
 /// A Service follows its name, and keeps its address through a resolver failure and a restart.
 pub(super) fn names(cluster: &mut Cluster) -> Result<()> {
-    let (api, nodes) = (cluster.api(1)?, cluster.site.lab.nodes.clone());
+    let api = cluster.api(1)?;
+    let nodes = cluster.site.lab.nodes.clone();
     api.grant_events()?;
-    let [old, new] = [76, 77].map(|last| IpAddr::V4(Net::Data.v4(last)));
-    let six = Net::Data.v6(76).to_string();
+    let [old, new] = [76, 77].map(|host_number| IpAddr::V4(Net::Data.v4(host_number)));
+    let ipv6 = Net::Data.v6(76).to_string();
     let resolve = |lines: String| nodes.iter().try_for_each(|node| node.names(&lines));
-    resolve(format!("{old} web.test\n{six} web.test\n"))?;
+    resolve(format!("{old} web.test\n{ipv6} web.test\n"))?;
+
     let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
     let web = Service::create(&api, "web", &[(ADDRESSES, "web.test")], &families)?;
     web.set_endpoints("a", &[("n3", true, true)])?;
     let start = |cluster: &mut Cluster, number| cluster.site.vipcast(number, &lan_spec(cluster, number)?);
     let vipcasts = [start(cluster, 1)?, start(cluster, 2)?];
-    web.wait_status(&[&old.to_string(), &six], TIMEOUT)?;
+    web.wait_status(&[&old.to_string(), &ipv6], TIMEOUT)?;
     wait_owner(cluster, old)?;
 
-    resolve(format!("{new} web.test\n{six} web.test\n"))?;
-    web.wait_status(&[&new.to_string(), &six], TIMEOUT)?;
+    resolve(format!("{new} web.test\n{ipv6} web.test\n"))?;
+    web.wait_status(&[&new.to_string(), &ipv6], TIMEOUT)?;
     wait_owner(cluster, new)?;
     wait::until("the old address to be unbound", TIMEOUT, || {
-        ensure!(owners(cluster, old)?.is_empty(), "a node has it");
+        ensure!(owners(cluster, old)?.is_empty(), "the address is still bound");
         Ok(())
     })?;
 
     resolve(String::new())?;
-    vipcasts.iter().try_for_each(|vipcast| vipcast.terminate(TIMEOUT))?;
+    for vipcast in &vipcasts {
+        vipcast.terminate(TIMEOUT)?;
+    }
+
     start(cluster, 3)?;
     wait_host(&web, 3)?;
+
     let warning = format!("Warning Refused: {ADDRESSES}: \"web.test\" cannot be resolved: ");
     wait::until("a warning about the name", TIMEOUT, || {
         let events = web.events()?;
         ensure!(events.iter().any(|event| event.starts_with(&warning)), "{events:#?}");
         Ok(())
     })?;
-    web.wait_status(&[&new.to_string(), &six], Duration::ZERO)?;
+    web.wait_status(&[&new.to_string(), &ipv6], Duration::ZERO)?;
     cluster.site.node(3)?.expect_address(Net::Data.device(), new, true)
 }
 
 /// The node that takes a Service over deletes the selected entries, in both families.
 pub(super) fn flush(cluster: &mut Cluster) -> Result<()> {
-    let (api, node) = (cluster.api(1)?, cluster.site.node(2)?.clone());
+    let api = cluster.api(1)?;
+    let node = cluster.site.node(2)?.clone();
     let vips = [IpAddr::V4(Net::Data.v4(76)), IpAddr::V6(Net::Data.v6(76))];
     let _tracking = Undo::table(&node, "chain output { type filter hook output priority 0; ct state new; }")?;
     let addresses = format!("{},{}", vips[0], vips[1]);
+
     let annotations = [
         (ADDRESSES, addresses.as_str()),
         ("kube-vip.io/flush-conntrack", "true"),
@@ -62,19 +70,23 @@ pub(super) fn flush(cluster: &mut Cluster) -> Result<()> {
     let web = Service::create(&api, "web", &annotations, &families)?;
     web.set_endpoints("a", &[("n3", true, true)])?;
     web.set_endpoints6("six", &[("n3", true, true)])?;
+
     let first = cluster.site.vipcast(1, &lan_spec(cluster, 1)?)?;
     wait_host(&web, 1)?;
     cluster.site.vipcast(2, &lan_spec(cluster, 2)?)?.wait_log(&event("placement_active"), TIMEOUT)?;
+
     let socket = node.in_namespace(|| Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?))?;
     for (vip, port) in vips.into_iter().flat_map(|vip| [(vip, 5060), (vip, 5061)]) {
         socket.send_to(b"x", (vip, port))?;
     }
+
     let source = format!("sport={} dport=", socket.local_addr()?.port());
     let expect_entries = |expected: [usize; 2]| {
         let table = node.exec("cat", &["/proc/thread-self/net/nf_conntrack"])?;
         ensure!([5060, 5061].map(|port| table.matches(&format!("{source}{port} ")).count()) == expected, "{table}");
         Ok(())
     };
+
     expect_entries([2, 2])?;
     first.term()?;
     wait::until("the entries for port 5060 to be deleted", TIMEOUT, || expect_entries([0, 2]))?;
@@ -126,12 +138,16 @@ pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let annotations = [(ADDRESSES, "192.168.50.75"), ("kube-vip.io/serviceVLAN", "lan0.100")];
     Service::create(&api, "web", &annotations, &json!({}))?.set_endpoints("a", &[("n3", true, true)])?;
+
     let args = lan_spec(cluster, 1)?.flag("interface", "eth0").flag("nodeName", "n1").args().join(" ");
-    let (ca, certificate, key) = (api.ca.display(), api.client.certificate.display(), api.client.key.display());
+    let ca = api.ca.display();
+    let certificate = api.client.certificate.display();
+    let key = api.client.key.display();
     let curl = format!("--cacert {ca} --cert {certificate} --key {key} {}{SERVICES}/web", api.server);
     let script = VLAN.replace("$WORDS", &args).replace("$PROGRAM", &paths::vipcast()?.display().to_string());
     let machine = machine::start(cluster.site.node(1)?, &script.replace("$CURL", &curl))?;
     machine.wait_exit(Duration::from_secs(180))?;
+
     let expected = [
         "lan0.100 192.168.50.75/32",
         "VLANs lan0.100",

@@ -27,35 +27,44 @@ struct Clients {
 }
 
 pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
-    let (api, host) = (cluster.api(1)?, cluster.site.host("neighbour", NEIGHBOR)?);
+    let api = cluster.api(1)?;
+    let host = cluster.site.host("neighbour", NEIGHBOR)?;
     host.ip(&format!("route replace {}/16 dev {}", Net::Data.v4(0), Net::Data.device()))?;
-    let (observer, all) = (Observer::start(&host, NEIGHBOR)?, (0..MANY).map(arp::address).collect());
+    let observer = Observer::start(&host, NEIGHBOR)?;
+    let all = (0..MANY).map(arp::address).collect();
     let clients = Clients { host, observer, all, pinged: [arp::address(0).into(), Net::Data.v6(76).into()] };
-    let [_, six] = clients.pinged;
-    let six = Service::create(&api, "six", &[(ADDRESSES, &six.to_string())], &json!({"ipFamilies": ["IPv6"]}))?;
-    six.set_endpoints6("a", &[("n3", true, true)])?;
+    let [_, ipv6] = clients.pinged;
+    let ipv6 = Service::create(&api, "six", &[(ADDRESSES, &ipv6.to_string())], &json!({"ipFamilies": ["IPv6"]}))?;
+    ipv6.set_endpoints6("a", &[("n3", true, true)])?;
     let create = |numbers: std::ops::Range<u32>| numbers.map(|n| arp::service(&api, n)).collect::<Result<Vec<_>>>();
     let few = u32::try_from(FEW)? - 1;
     create(0..few)?;
-    let (n1, n2) = (cluster.site.node(1)?.clone(), cluster.site.node(2)?.clone());
+
+    let n1 = cluster.site.node(1)?.clone();
+    let n2 = cluster.site.node(2)?.clone();
     let first = start(cluster, 1)?;
     wait_bound(&n1, FEW, 0)?;
 
     let more = clients.without_loss(|| {
         let more = create(few..MANY)?;
-        wait_bound(&n1, 0, clients.all.len() + 1).map(|()| more)
+        wait_bound(&n1, 0, clients.all.len() + 1)?;
+        Ok(more)
     })?;
     for address in clients.pinged {
         let family = if address.is_ipv4() { "-4" } else { "-6" };
         n1.ip(&format!("route del local {address} table local proto 118"))?;
         wait::promptly("the removed route to return", Duration::from_secs(3), || {
-            ensure!(!n1.ip(&format!("{family} route show table local to {address}"))?.is_empty(), "it is missing");
+            ensure!(
+                !n1.ip(&format!("{family} route show table local to {address}"))?.is_empty(),
+                "the route is missing"
+            );
             Ok(())
         })?;
     }
+
     clients.expect_served(1)?;
-    expect_no_source(&n1)?;
-    clients.expect_rest()?;
+    expect_vip_not_source(&n1)?;
+    clients.expect_idle_rate()?;
     clients.expect_served_with_arp_ignore(&n1)?;
 
     start(cluster, 2)?;
@@ -78,7 +87,8 @@ fn start(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
     cluster.site.vipcast(number, &spec)
 }
 
-/// Waits until a node has so many VIPs as addresses and as local routes, and an extra interface only for routes.
+/// Waits until a node has the given numbers of VIPs as addresses and as local routes. The extra interface must exist
+/// only if there are routes.
 fn wait_bound(node: &Host, addresses: usize, routes: usize) -> Result<()> {
     wait::until(&format!("{} to have {addresses} addresses and {routes} routes", node.name()), TIMEOUT, || {
         let count = |args: &str, text: &str| Ok::<_, anyhow::Error>(node.ip(args)?.matches(text).count());
@@ -90,11 +100,11 @@ fn wait_bound(node: &Host, addresses: usize, routes: usize) -> Result<()> {
     })
 }
 
-fn expect_no_source(node: &Host) -> Result<()> {
+fn expect_vip_not_source(node: &Host) -> Result<()> {
     let peers: [IpAddr; 2] = [Net::Data.v4(NEIGHBOR).into(), Net::Data.v6(NEIGHBOR).into()];
-    for (peer, own) in peers.into_iter().zip([node_address(1), node_address6(1)]) {
+    for (peer, node_ip) in peers.into_iter().zip([node_address(1), node_address6(1)]) {
         let route = node.ip(&format!("route get {peer}"))?;
-        ensure!(route.contains(&format!("src {own} ")), "unexpected source address: {route}");
+        ensure!(route.contains(&format!("src {node_ip} ")), "unexpected source address: {route}");
     }
     Ok(())
 }
@@ -106,12 +116,13 @@ impl Clients {
         let probes = self.pinged.iter().map(start).collect::<Result<Vec<_>>>()?;
         let wait_replies = |from: Duration| {
             wait::until("replies to both pings", TIMEOUT, || {
-                probes.iter().try_for_each(|probe| {
-                    ensure!(probe.replies()?.last().is_some_and(|answer| answer.sent >= from), "none yet");
-                    Ok(())
-                })
+                for probe in &probes {
+                    ensure!(probe.replies()?.last().is_some_and(|reply| reply.sent >= from), "no reply yet");
+                }
+                Ok(())
             })
         };
+
         wait_replies(clock::now())?;
         let from = clock::now();
         let result = change()?;
@@ -146,10 +157,10 @@ impl Clients {
     }
 
     /// Once the repeats have ended, announcements continue at no more than 10 packets per second.
-    fn expect_rest(&self) -> Result<()> {
+    fn expect_idle_rate(&self) -> Result<()> {
         let rate = wait::until("at most 10 ARP packets per second", TIMEOUT * 2, || {
             let rate = self.rate(Duration::from_secs(2))?;
-            ensure!(rate > 0.0 && rate <= 10.0, "there are {rate:.1}");
+            ensure!(rate > 0.0 && rate <= 10.0, "the rate is {rate:.1}");
             Ok(rate)
         })?;
         println!("    figure: ARP packets per second at rest: {rate:.1}");

@@ -11,7 +11,8 @@ const SLICE_RULE: &str = "{apiGroups: ['discovery.k8s.io'], resources: [endpoint
 
 /// `ONE` has policy Cluster and no endpoints. `TWO` has policy Local and a pod on n1, listed only in Endpoints.
 pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
-    let (bird, api) = (cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?, cluster.api(1)?);
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let api = cluster.api(1)?;
     let idle = Service::at(&api, "idle", ONE)?;
     let local = Service::create(&api, "local", &[(ADDRESSES, TWO)], &json!({"externalTrafficPolicy": "Local"}))?;
     let subsets = json!([{"addresses": [{"ip": "10.244.0.1", "nodeName": "n1"}], "ports": [{"port": 8080}]}]);
@@ -34,6 +35,7 @@ fn namespaced_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Ser
     grant(&api, Some("default"), "", &["services"], &["get", "list", "watch"])?;
     grant(&api, Some("default"), "", &["services/status"], &["update"])?;
     grant(&api, None, "coordination.k8s.io", &["leases"], &["get", "list", "watch", "create", "update"])?;
+
     // With an election the leader also tries to annotate the Service.
     let spec = spec.clone().env("svc_namespace", "default").switch("servicesElection");
     let started = clock::now();
@@ -47,6 +49,7 @@ fn namespaced_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Ser
         TIMEOUT,
     )?;
     print_timing("namespaced Role: start to reconciling Services", clock::since(started));
+
     // A denial that is retried until the grace period ends is logged as a failed call.
     vipcast.never_logged(&event("api_call_failed").field_has("reason", "[nodes]"))?;
     wait_nodes(bird, ONE, &[1])?;
@@ -62,7 +65,8 @@ fn namespaced_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Ser
 fn legacy_cluster_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Service) -> Result<()> {
     let api = cluster.api(1)?;
     grant(&api, None, "", &["nodes", "services", "services/status", "endpoints"], &["get", "list", "watch", "update"])?;
-    let (spec, other_watches) = (spec.clone().switch("drainOnCordon"), api.open_watches("nodes")?);
+    let spec = spec.clone().switch("drainOnCordon");
+    let other_watches = api.open_watches("nodes")?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
     wait_nodes(bird, TWO, &[1])?;
     wait_nodes(bird, ONE, &[])?;
@@ -75,6 +79,7 @@ fn legacy_cluster_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: 
         let metadata = json!({"name": format!("filler-{number}"), "labels": {"filler": "true"}});
         api.create(SLICES, &json!({"metadata": metadata, "addressType": "IPv4", "endpoints": []}))?;
     }
+
     idle.set_endpoints("a", &[("n1", true, true)])?;
     grant(&api, None, "discovery.k8s.io", &["endpointslices"], &["list", "watch"])?;
     wait_nodes(bird, ONE, &[1])?;
@@ -88,6 +93,7 @@ fn legacy_cluster_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: 
     {
         vipcast.never_logged(&warning)?;
     }
+
     vipcast.terminate(TIMEOUT)
 }
 

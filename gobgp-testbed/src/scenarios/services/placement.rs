@@ -11,22 +11,23 @@ const EXCLUDE: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 const SELECTOR: &str = "vipcast.io/node-selector";
 
 /// Waits until exactly these nodes have the address on their LAN interface.
-fn wait_on(cluster: &Cluster, address: IpAddr, nodes: &[u8]) -> Result<()> {
+fn wait_bound_on(cluster: &Cluster, address: IpAddr, nodes: &[u8]) -> Result<()> {
     wait::until(&format!("{address} to be on {nodes:?}"), TIMEOUT, || {
-        let there = owners(cluster, address)?;
-        ensure!(there == nodes, "it is on {there:?}");
+        let bound_on = owners(cluster, address)?;
+        ensure!(bound_on == nodes, "the address is bound on {bound_on:?}");
         Ok(())
     })
 }
 
 /// Creates the Nodes `n1` to `n3`, ready and labelled `rack=rN`.
 fn create_nodes(api: &Api) -> Result<()> {
-    (1..=3).try_for_each(|number| {
+    for number in 1..=3 {
         let meta = json!({"name": format!("n{number}"), "labels": {"rack": format!("r{number}")}});
         let addresses = json!([{"type": "InternalIP", "address": Net::Management.v4(10 + number)}]);
         let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
-        api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": meta, "status": status}))
-    })
+        api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": meta, "status": status}))?;
+    }
+    Ok(())
 }
 
 fn set_condition(api: &Api, number: u8, kind: &str, status: &str) -> Result<()> {
@@ -70,8 +71,10 @@ fn stop_forwarding(cluster: &Cluster) -> Result<()> {
 
 /// A rollout of a Service with policy Local, and a restart of the only node that can serve it.
 pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
-    let (api, neighbor) = (cluster.api(1)?, cluster.site.host("neighbour", 70)?);
-    let (address, monitor) = (IpAddr::V4(Net::Data.v4(76)), AddressMonitor::watch(&cluster.site.lab)?);
+    let api = cluster.api(1)?;
+    let neighbor = cluster.site.host("neighbour", 70)?;
+    let address = IpAddr::V4(Net::Data.v4(76));
+    let monitor = AddressMonitor::watch(&cluster.site.lab)?;
     let policy = json!({"externalTrafficPolicy": "Local"});
     let web = Service::create(&api, "web", &[(ADDRESSES, &address.to_string())], &policy)?;
     let start = |cluster: &mut Cluster, number| cluster.site.vipcast(number, &lan_spec(cluster, number)?);
@@ -88,7 +91,7 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     web.set_endpoints("a", &[("n2", true, true), ("n3", true, true)])?;
     web.set_endpoints("a", &[("n2", false, true), ("n3", true, true)])?;
     print_timing("move to the new pod's node", probe.wait_reply(3, from, TIMEOUT)?.saturating_sub(from));
-    wait_on(cluster, address, &[3])?;
+    wait_bound_on(cluster, address, &[3])?;
     web.set_endpoints("a", &[("n3", true, true)])?;
     wait_host(&web, 3)?;
     ensure!(probe.lost(from)? == 0, "{} pings were lost in the rollout", probe.lost(from)?);
@@ -99,7 +102,7 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     third.wait_exit(TIMEOUT)?;
     start(cluster, 3)?.wait_log(&event("garp_sent"), TIMEOUT)?;
     wait::holds("the address to outlive its old lifetime", Duration::from_secs(5), || {
-        ensure!(owners(cluster, address)? == [3], "n3 does not have it alone");
+        ensure!(owners(cluster, address)? == [3], "n3 is not the only owner");
         Ok(())
     })?;
     print_timing("outage in a restart of the only eligible node", probe.longest_gap(from, clock::now())?);
@@ -107,29 +110,37 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     web.delete()
 }
 
-/// Networks, interfaces, selectors and the control-plane VIP.
+/// Placement follows networks, interfaces and selectors, and can share the control-plane VIP.
 pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
-    let (api, data, plane) = (cluster.api(1)?, Net::Data.device(), IpAddr::V4(Net::Data.v4(75)));
+    let api = cluster.api(1)?;
+    let data = Net::Data.device();
+    let control_plane_vip = IpAddr::V4(Net::Data.v4(75));
     api.grant_events()?;
     create_nodes(&api)?;
-    let attach = |host, last: u8| {
-        let change = |verb: &str| format!("address {verb} 10.76.0.{last}/24 dev {data}");
+    let attach = |host, host_number: u8| {
+        let change = |verb: &str| format!("address {verb} 10.76.0.{host_number}/24 dev {data}");
         Undo::ip(host, &change("add"), &change("del"))
     };
-    let (nodes, metallb) = (cluster.site.lab.nodes.clone(), cluster.site.host("neighbour", 70)?);
-    let _attached = nodes.iter().zip(1..=2).map(|(node, last)| attach(node, last)).collect::<Result<Vec<_>>>()?;
+    let nodes = cluster.site.lab.nodes.clone();
+    let metallb = cluster.site.host("neighbour", 70)?;
+    let _attached =
+        nodes.iter().zip(1..=2).map(|(node, host_number)| attach(node, host_number)).collect::<Result<Vec<_>>>()?;
     for number in 1..=3 {
         let spec = lan_spec(cluster, number)?.switch("servicesElection").switch("servicesShareControlPlaneVIP");
-        let spec = spec.switch("controlplane").flag("address", plane);
+        let spec = spec.switch("controlplane").flag("address", control_plane_vip);
         cluster.site.vipcast(number, &spec)?.wait_log(&event("placement_active"), TIMEOUT)?;
     }
+
     let nowhere = service(&api, "nowhere", Net::Data.v4(80).into(), &[(SELECTOR, "rack=r9")])?;
-    let on_lan = |last: u8| IpAddr::from([10, 76, 0, 100 + last]);
-    (0..6).try_for_each(|last| service(&api, &format!("lan-{last}"), on_lan(last), &[]).map(drop))?;
+    let on_lan = |host_number: u8| IpAddr::from([10, 76, 0, 100 + host_number]);
+    for host_number in 0..6 {
+        service(&api, &format!("lan-{host_number}"), on_lan(host_number), &[])?;
+    }
+
     wait::until("the addresses to be spread over the attached nodes", TIMEOUT, || {
-        let mut all = (0..6).map(|last| owners(cluster, on_lan(last))).collect::<Result<Vec<_>>>()?;
+        let mut all = (0..6).map(|host_number| owners(cluster, on_lan(host_number))).collect::<Result<Vec<_>>>()?;
         all.sort();
-        ensure!(all.concat() == [1, 1, 1, 2, 2, 2], "they are on {all:?}");
+        ensure!(all.concat() == [1, 1, 1, 2, 2, 2], "the owners are {all:?}");
         Ok(())
     })?;
 
@@ -138,46 +149,56 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     cluster.site.node(3)?.expect_address(Net::Management.device(), managed, true)?;
     wait_host(&service(&api, "preferred", Net::Data.v4(81).into(), &[("vipcast.io/preferred-nodes", "n2,n3")])?, 2)?;
 
-    let shared = service(&api, "shared", plane, &[])?;
-    shared.wait_status(&[&plane.to_string()], TIMEOUT)?;
+    let shared = service(&api, "shared", control_plane_vip, &[])?;
+    shared.wait_status(&[&control_plane_vip.to_string()], TIMEOUT)?;
     let ports = json!({"ports": [{"name": "api", "protocol": "TCP", "port": 6443}]});
-    wait_warning(&Service::create(&api, "clash", &[(ADDRESSES, &plane.to_string())], &ports)?, "port 6443/TCP")?;
+    wait_warning(
+        &Service::create(&api, "clash", &[(ADDRESSES, &control_plane_vip.to_string())], &ports)?,
+        "port 6443/TCP",
+    )?;
 
     // Another load balancer wrote this status, and its speaker still answers.
     let speaker = attach(&metallb, 90)?;
-    let (inherited, theirs) = (Service::create(&api, "inherited", &[], &json!({}))?, IpAddr::from([10, 76, 0, 90]));
+    let inherited = Service::create(&api, "inherited", &[], &json!({}))?;
+    let inherited_ip = IpAddr::from([10, 76, 0, 90]);
     api.merge(
         &format!("{SERVICES}/inherited/status"),
-        &json!({"status": {"loadBalancer": {"ingress": [{"ip": theirs}]}}}),
+        &json!({"status": {"loadBalancer": {"ingress": [{"ip": inherited_ip}]}}}),
     )?;
     inherited.set_endpoints("a", &[("n3", true, true)])?;
     wait_warning(&inherited, "--arpTakeAddress")?;
-    wait_on(cluster, theirs, &[])?;
+    wait_bound_on(cluster, inherited_ip, &[])?;
     drop(speaker);
-    wait_owner(cluster, theirs)?;
+    wait_owner(cluster, inherited_ip)?;
 
     wait_warning(&nowhere, &format!("no node matches {SELECTOR}"))?;
     nowhere.wait_status(&[&Net::Data.v4(80).to_string()], TIMEOUT)?;
-    ensure!(!nowhere.events()?.iter().any(|event| event.starts_with("Normal Served")), "it is reported as served");
-    ensure!(owners(cluster, plane)?.len() == 1, "the control-plane VIP does not have one owner");
+    ensure!(
+        !nowhere.events()?.iter().any(|event| event.starts_with("Normal Served")),
+        "the Service is reported as served"
+    );
+    ensure!(owners(cluster, control_plane_vip)?.len() == 1, "the control-plane VIP does not have one owner");
     expect_owner_references(&api)
 }
 
 fn expect_owner_references(api: &Api) -> Result<()> {
     let (_, node) = api.request("GET", &format!("{NODES}/n2"), None)?;
-    ["plndr-svcs-lock-member.n2", "plndr-svcs-lock.n2", "plndr-cp-lock.n2"].iter().try_for_each(|name| {
+    for name in ["plndr-svcs-lock-member.n2", "plndr-svcs-lock.n2", "plndr-cp-lock.n2"] {
         wait::until(&format!("the Node to own the Lease {name}"), TIMEOUT, || {
             let lease = api.lease_at(&format!("{LEASES}/{name}"))?.context("there is no such Lease")?;
             let owner = lease.0.pointer("/metadata/ownerReferences/0/uid");
             ensure!(owner.is_some() && owner == node.pointer("/metadata/uid"), "its owner is {owner:?}");
             Ok(())
-        })
-    })
+        })?;
+    }
+    Ok(())
 }
 
 /// In ARP mode, an unhealthy node yields only while another node can serve.
 pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
-    let (api, address, plane) = (cluster.api(1)?, IpAddr::V4(Net::Data.v4(76)), IpAddr::V4(Net::Data.v4(75)));
+    let api = cluster.api(1)?;
+    let address = IpAddr::V4(Net::Data.v4(76));
+    let control_plane_vip = IpAddr::V4(Net::Data.v4(75));
     create_nodes(&api)?;
     let web = service(&api, "web", address, &[])?;
     let proxies = [start_proxy(cluster, 1)?, start_proxy(cluster, 2)?];
@@ -187,35 +208,40 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
             cluster.site.node(number)?.exec("curl", &["-fsS", "127.0.0.1:10256/healthz"])
         })?;
         let spec = lan_spec(cluster, number)?.switch("servicesHonorExcludeLabel");
-        vipcasts.push(cluster.site.vipcast(number, &spec.switch("controlplane").flag("address", plane))?);
-        wait_on(cluster, plane, &[1])?;
+        vipcasts.push(cluster.site.vipcast(number, &spec.switch("controlplane").flag("address", control_plane_vip))?);
+        wait_bound_on(cluster, control_plane_vip, &[1])?;
         wait_host(&web, 1)?;
     }
+
     set_excluded(&api, 1, true)?;
-    wait_on(cluster, address, &[2])?;
+    wait_bound_on(cluster, address, &[2])?;
     set_condition(&api, 2, "NetworkUnavailable", "True")?;
-    wait_on(cluster, address, &[1])?;
+    wait_bound_on(cluster, address, &[1])?;
     set_condition(&api, 2, "NetworkUnavailable", "False")?;
-    wait_on(cluster, address, &[2])?;
+    wait_bound_on(cluster, address, &[2])?;
+
     let from = clock::now();
     proxies[1].kill();
     wait::holds("the address to stay while kube-proxy may restart", Duration::from_secs(29), || {
-        ensure!(owners(cluster, address)? == [2], "it moved after {:?}", clock::since(from));
+        ensure!(owners(cluster, address)? == [2], "the address moved after {:?}", clock::since(from));
         Ok(())
     })?;
-    wait_on(cluster, address, &[1])?;
+    wait_bound_on(cluster, address, &[1])?;
     print_timing("move after kube-proxy was killed", clock::since(from));
     timing!(clock::since(from) < Duration::from_secs(36), "the move took {:?}", clock::since(from));
+
     let from = clock::now();
     fail_proxy(&api, 1)?;
     vipcasts.first().context("no vipcast")?.wait_log(&event("kube_proxy_unhealthy"), TIMEOUT)?;
-    wait_on(cluster, address, &[2])?;
+    wait_bound_on(cluster, address, &[2])?;
     timing!(clock::since(from) < Duration::from_secs(8), "the move took {:?}", clock::since(from));
+
     api.delete(&format!("{NODES}/n2"))?;
-    wait_on(cluster, address, &[1])?;
+    wait_bound_on(cluster, address, &[1])?;
     for vipcast in &vipcasts {
-        vipcast.never_logged(&event("address_unbound").vip(plane))?;
+        vipcast.never_logged(&event("address_unbound").vip(control_plane_vip))?;
     }
+
     stop_forwarding(cluster)
 }
 
@@ -226,28 +252,36 @@ pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
     create_nodes(&api)?;
     let web = service(&api, "web", ONE.parse()?, &[])?;
     service(&api, "selected", TWO.parse()?, &[(SELECTOR, "rack in (r1)")])?;
+
     // n3 is a healthy Node that does not run vipcast.
     let mut vipcasts = Vec::new();
     for number in 1..=2 {
         let spec = spec(cluster, number, &[&bird])?.switch("servicesHonorExcludeLabel");
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
+
     wait_nodes(&bird, ONE, &[1, 2])?;
     wait_nodes(&bird, TWO, &[1])?;
+
     set_condition(&api, 1, "Ready", "False")?;
     wait_nodes(&bird, ONE, &[2])?;
     set_condition(&api, 2, "Ready", "Unknown")?;
     wait_nodes(&bird, ONE, &[1, 2])?;
-    (1..=2).try_for_each(|number| set_condition(&api, number, "Ready", "True"))?;
+    for number in 1..=2 {
+        set_condition(&api, number, "Ready", "True")?;
+    }
+
     set_excluded(&api, 2, true)?;
     wait_nodes(&bird, ONE, &[1])?;
     set_excluded(&api, 2, false)?;
+
     let _proxy = start_proxy(cluster, 2)?;
     wait_nodes(&bird, ONE, &[2])?;
     fail_proxy(&api, 2)?;
     wait_nodes(&bird, ONE, &[1, 2])?;
     set_condition(&api, 2, "Ready", "False")?;
     wait_nodes(&bird, ONE, &[1])?;
+
     api.delete(&format!("{NODES}/n2"))?;
     wait::holds("a deleted Node to stay withdrawn", Duration::from_secs(2), || {
         let paths = bird.paths(&prefix(ONE))?;

@@ -2,10 +2,10 @@
 
 use super::*;
 
-/// Where the pool's ConfigMap is.
+/// The API path of the collection that holds the pool's ConfigMap.
 pub(in crate::scenarios) const POOL: &str = "/api/v1/namespaces/kube-system/configmaps";
 
-/// Makes it, with forty addresses.
+/// Creates a pool of forty addresses.
 pub(in crate::scenarios) fn make_pool(api: &Api) -> Result<()> {
     let map = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kubevip"},
@@ -15,28 +15,27 @@ pub(in crate::scenarios) fn make_pool(api: &Api) -> Result<()> {
 }
 
 /// The address in a Service's status.
-fn given(service: &Service) -> Result<String> {
+fn assigned_address(service: &Service) -> Result<String> {
     let object = service.object()?;
-    let given = object.pointer("/status/loadBalancer/ingress/0/ip").and_then(Value::as_str);
-    given.map(str::to_owned).with_context(|| format!("{} has none", service.name))
+    let address = object.pointer("/status/loadBalancer/ingress/0/ip").and_then(Value::as_str);
+    address.map(str::to_owned).with_context(|| format!("{} has no address", service.name))
 }
 
-/// Waits until each has an address of its own.
-fn wait_given(services: &[Service]) -> Result<()> {
-    wait::until("an address of its own for each Service", TIMEOUT * 2, || {
-        let all = services.iter().map(given).collect::<Result<std::collections::BTreeSet<_>>>()?;
+/// Waits until every Service has a distinct address.
+fn wait_unique_addresses(services: &[Service]) -> Result<()> {
+    wait::until("a distinct address for each Service", TIMEOUT * 2, || {
+        let all = services.iter().map(assigned_address).collect::<Result<std::collections::BTreeSet<_>>>()?;
         ensure!(all.len() == services.len(), "only {} different addresses: {all:?}", all.len());
         Ok(())
     })
 }
 
-/// An address of the pool that a Service got before vipcast had the pool.
-const GIVEN_BEFORE: &str = "10.90.1.7";
+/// A pool address that was assigned before vipcast managed the pool.
+const PREASSIGNED: &str = "10.90.1.7";
 
-/// That Service, as kube-vip-cloud-provider left it.
-fn of_cloud_provider(api: &Api) -> Result<Service> {
-    let service =
-        Service::create(api, "before", &[(ADDRESSES, GIVEN_BEFORE)], &json!({"loadBalancerIP": GIVEN_BEFORE}))?;
+/// Creates a Service as kube-vip-cloud-provider would have left it.
+fn cloud_provider_service(api: &Api) -> Result<Service> {
+    let service = Service::create(api, "before", &[(ADDRESSES, PREASSIGNED)], &json!({"loadBalancerIP": PREASSIGNED}))?;
     let finalizers = ["service.kubernetes.io/load-balancer-cleanup"];
     service.patch(&json!({"metadata": {"labels": {"implementation": "kube-vip"}, "finalizers": finalizers}}))?;
     Ok(service)
@@ -55,39 +54,43 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     let wait_holder = |node: &str| {
         wait::until(&format!("{node} to hold the Services' lease"), TIMEOUT, || {
             let lease = api.lease_at(&format!("{LEASES}/plndr-svcs-lock"))?.context("there is no Lease")?;
-            ensure!(lease.holder() == node, "{:?} holds it", lease.holder());
+            ensure!(lease.holder() == node, "the holder is {:?}", lease.holder());
             Ok(())
         })
     };
+
     let first = start(cluster, 1)?;
     wait_holder("n1")?;
     let second = start(cluster, 2)?;
     first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
-    let make = |number: u8| Service::create(&api, &format!("web-{number}"), &[], &json!({}));
-    // Whoever comes next knows what was given, and what was about to be.
-    let mut services = vec![of_cloud_provider(&api)?];
-    services.extend((1..10).map(make).collect::<Result<Vec<_>>>()?);
+    let create = |number: u8| Service::create(&api, &format!("web-{number}"), &[], &json!({}));
+
+    // Create Services during a handover and a crash. The next allocator must not reuse assigned or in-flight addresses.
+    let mut services = vec![cloud_provider_service(&api)?];
+    services.extend((1..10).map(create).collect::<Result<Vec<_>>>()?);
     first.term()?;
-    services.extend((10..20).map(make).collect::<Result<Vec<_>>>()?);
+    services.extend((10..20).map(create).collect::<Result<Vec<_>>>()?);
     first.wait_exit(TIMEOUT)?;
     wait_holder("n2")?;
     start(cluster, 1)?;
-    wait_given(&services)?;
-    services.extend((20..30).map(make).collect::<Result<Vec<_>>>()?);
+    wait_unique_addresses(&services)?;
+
+    services.extend((20..30).map(create).collect::<Result<Vec<_>>>()?);
     second.kill();
-    services.extend((30..40).map(make).collect::<Result<Vec<_>>>()?);
-    wait_given(&services)?;
-    let last = make(40)?;
+    services.extend((30..40).map(create).collect::<Result<Vec<_>>>()?);
+    wait_unique_addresses(&services)?;
+
+    let last = create(40)?;
     last.wait_event("Warning NoAddress: pool range-global has no free IPv4 address; extend it", TIMEOUT)?;
-    let gone = services.swap_remove(0);
-    let free = given(&gone)?;
-    ensure!(free == GIVEN_BEFORE, "it has {free}, no more {GIVEN_BEFORE}");
-    gone.delete()?;
+    let deleted = services.swap_remove(0);
+    let freed = assigned_address(&deleted)?;
+    ensure!(freed == PREASSIGNED, "the address changed from {PREASSIGNED} to {freed}");
+    deleted.delete()?;
     wait::until("the deleted Service to be gone", TIMEOUT, || {
-        ensure!(gone.object().is_err(), "it is there still");
+        ensure!(deleted.object().is_err(), "the Service still exists");
         Ok(())
     })?;
-    last.wait_status(&[&free], TIMEOUT * 6)?;
+    last.wait_status(&[&freed], TIMEOUT * 6)?;
     api.delete(&format!("{POOL}/kubevip"))?;
     last.delete()?;
     services.iter().try_for_each(Service::delete)

@@ -67,6 +67,7 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
     for (name, endpoint) in ENDPOINTS {
         script = script.replace(&format!("${}", name.to_uppercase()), &create_cluster_ip(&api, name, endpoint)?);
     }
+
     let vip = Net::Data.v4(76).to_string();
     let annotations = [(ADDRESSES, vip.as_str()), (EGRESS, "true"), (ALL_NODES, "true"), (SELECTOR, "name=n2")];
     let web = Service::create(&api, "web", &annotations, &json!({}))?;
@@ -74,6 +75,7 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
 
     let spec = |number| -> Result<_> {
         let spec = cluster.lan_spec(number, Net::Data.device())?.without("address").without("controlplane");
+
         // The emulated CPU starves the other processes.
         let spec =
             spec.flag("leaseDuration", 60).flag("leaseRenewDuration", 40).flag("leaseRetry", 5).lease_timer_only();
@@ -90,6 +92,7 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
     ] {
         script = script.replace(name, &path.display().to_string());
     }
+
     let machine = machine::start(cluster.site.node(1)?, &script.replace("$WORDS", &forwarder.args().join(" ")))?;
     machine.wait_exit(Duration::from_secs(420))?;
 
