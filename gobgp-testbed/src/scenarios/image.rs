@@ -16,7 +16,7 @@ use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::PREFIX;
 
-/// The theme's scenarios.
+/// Scenarios that run vipcast as the container image does.
 pub(super) const IMAGE: &[Scenario] = &[
     Scenario {
         name: "59-image-life",
@@ -31,32 +31,35 @@ pub(super) const IMAGE: &[Scenario] = &[
     Scenario {
         name: "59-image-name",
         description: "a health check whose host name resolves to the VIP is reported and never sent, even by the leader",
-        run: Run::Cluster(name_of_the_vip),
+        run: Run::Cluster(name_resolves_to_vip),
     },
 ];
 
-/// A name of the VIP's.
+/// A host name that resolves to the VIP.
 const ENDPOINT: &str = "cp.example";
 const KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
-const ADDRESS: &str = "controlPlaneHealthCheckAddress";
+const HEALTH_CHECK_FLAG: &str = "controlPlaneHealthCheckAddress";
 
 fn lifecycle(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = |cluster: &Cluster, number: u8| -> Result<(Healthz, Process)> {
         let check = Healthz::start(cluster.site.node(number)?, Response::Healthy)?;
-        // By name: nothing but the hosts file knows it.
+
+        // Use a host name that only the hosts file resolves.
         let url = Healthz::url().replace("127.0.0.1", "localhost");
-        let spec = cluster.spec(number, &[&bird])?.flag(ADDRESS, url);
+        let spec = cluster.spec(number, &[&bird])?.flag(HEALTH_CHECK_FLAG, url);
         let vipcast = start(cluster, number, spec, |text, ca| {
             text.replace(&format!("certificate-authority: {ca}"), "insecure-skip-tls-verify: true")
         })?;
         Ok((check, vipcast))
     };
+
     let (_first_check, first) = node(cluster, 1)?;
     cluster.wait_holder("n1", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let (_second_check, second) = node(cluster, 2)?;
     first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
+
     first.terminate(TIMEOUT)?;
     first.wait_log(&event("handover_complete"), TIMEOUT)?;
     ensure!(event("shutdown_complete").matches(&first.log().tail(1)), "{}", first.output());
@@ -67,19 +70,21 @@ fn lifecycle(cluster: &mut Cluster) -> Result<()> {
 
 fn https(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let own = format!("https://{}:6443/readyz", crate::lab::Net::Management.v4(11));
-    let vipcast = start(cluster, 1, cluster.spec(1, &[&bird])?.flag(ADDRESS, own), |text, _| text.to_owned())?;
+    let local_url = format!("https://{}:6443/readyz", crate::lab::Net::Management.v4(11));
+    let vipcast =
+        start(cluster, 1, cluster.spec(1, &[&bird])?.flag(HEALTH_CHECK_FLAG, local_url), |text, _| text.to_owned())?;
     let line = vipcast.wait_log(&event("health_check_invalid"), TIMEOUT)?;
     ensure!(line.contains("UnknownIssuer") && line.contains("--controlPlaneHealthCheckCAPath"), "{line}");
     Ok(())
 }
 
-fn name_of_the_vip(cluster: &mut Cluster) -> Result<()> {
+fn name_resolves_to_vip(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    // As an earlier holder left it: whoever asks there is answered.
+
+    // Simulate an address left by a former leader, so that a request to the VIP would succeed.
     cluster.site.node(1)?.ip(&format!("address add {VIP}/32 dev lo"))?;
     let url = format!("https://{ENDPOINT}:6443/readyz");
-    let spec = cluster.spec(1, &[&bird])?.flag(ADDRESS, url);
+    let spec = cluster.spec(1, &[&bird])?.flag(HEALTH_CHECK_FLAG, url);
     let spec = spec.flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display());
     let spec = spec.flag("controlPlaneHealthCheckServerName", "kubernetes");
     let vipcast = start(cluster, 1, spec, |text, _| text.to_owned())?;
@@ -87,8 +92,8 @@ fn name_of_the_vip(cluster: &mut Cluster) -> Result<()> {
     vipcast.never_logged(&event("healthy"))
 }
 
-/// Starts the container of a static pod with these words, and with the kubeconfig as `change` makes it of the text and the
-/// authority's path.
+/// Starts a static pod with the arguments of `spec`. `change` receives the kubeconfig and the CA path, and returns the
+/// kubeconfig to mount.
 fn start(cluster: &Cluster, number: u8, spec: Spec, change: fn(&str, &str) -> String) -> Result<Process> {
     let kubelet = Kubelet::new(cluster.site.node(number)?)?;
     let text = fs::read_to_string(cluster.kubeconfig(number)?)?;

@@ -17,7 +17,7 @@ use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
-/// Who may make the connection.
+/// Scenarios for passive and bidirectional connection modes.
 pub(super) const INCOMING: &[Scenario] = &[
     Scenario {
         name: "25-passive",
@@ -41,31 +41,34 @@ pub(super) const INCOMING: &[Scenario] = &[
     },
 ];
 
-const RIGHT: &str = "correct-horse";
-const WRONG: &str = "battery-staple";
+const PASSWORD: &str = "correct-horse";
+const WRONG_PASSWORD: &str = "battery-staple";
 
-/// Another port than 179, at which vipcast listens, and one at which a router does.
-const OUR_PORT: u16 = 1790;
-const THEIR_PORT: u16 = 1791;
+/// Non-default BGP ports.
+const VIPCAST_PORT: u16 = 1790;
+const ROUTER_PORT: u16 = 1791;
 
-/// How often two ends dial at once, half of them with the higher BGP Identifier on either side.
+/// Number of collisions. Each side has the higher BGP Identifier in half of them.
 const ROUNDS: u32 = 10;
 
-/// A router that dials node 1 until it has a session.
-fn dialling(kind: Kind) -> Conf {
+/// Configures a router that actively connects to node 1.
+fn active_conf(kind: Kind) -> Conf {
     let neighbors = vec![Neighbor { dial: true, ..Neighbor::new(node_address(1)) }];
     Conf { neighbors, ..Conf::new(kind) }
 }
 
 fn with_password(kind: Kind, password: Option<&str>) -> Conf {
-    let mut conf = dialling(kind);
-    conf.neighbors.iter_mut().for_each(|neighbor| neighbor.password = password.map(str::to_owned));
+    let mut conf = active_conf(kind);
+    for neighbor in &mut conf.neighbors {
+        neighbor.password = password.map(str::to_owned);
+    }
+
     conf
 }
 
-/// Node 1 with these routers as peers, under these options.
-fn spec(site: &Site, kinds: &[Kind], password: &str, options: &str) -> Spec {
-    let spec = site.spec(1, &[]).flag("bgpPeerOptions", options);
+/// Configures node 1 with the given routers as peers.
+fn spec(site: &Site, kinds: &[Kind], password: &str, peer_options: &str) -> Spec {
+    let spec = site.spec(1, &[]).flag("bgpPeerOptions", peer_options);
     kinds.iter().fold(spec, |spec, kind| spec.peer(kind.address(), kind.asn(), password, false))
 }
 
@@ -73,7 +76,7 @@ fn node_port(port: u16) -> SocketAddr {
     SocketAddr::new(node_address(1), port)
 }
 
-/// Four routers dial; vipcast waits for them and never dials; strangers are refused.
+/// vipcast accepts connections from four routers, never connects itself, and refuses unknown hosts.
 fn passive(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &spec(site, &Kind::ALL, "", "*;connect=passive"))?;
     let sessions: Vec<Watch<'_>> =
@@ -81,28 +84,32 @@ fn passive(site: &mut Site) -> Result<()> {
     for session in &sessions {
         session.wait_change(&["to=Active"])?;
     }
+
     let mut routers = Vec::new();
     for kind in Kind::ALL {
-        routers.push(site.router(kind, dialling(kind))?);
+        routers.push(site.router(kind, active_conf(kind))?);
     }
+
     for router in &routers {
         router.wait_established(node_address(1), TIMEOUT)?;
         wait_equal(router, &[1])?;
     }
-    an_unknown_peer_is_refused(site, &vipcast)?;
-    a_second_connection_is_refused(&routers, &sessions)?;
+
+    expect_unknown_peer_refused(site, &vipcast)?;
+    expect_second_connection_refused(&routers, &sessions)?;
     for (router, session) in routers.iter().zip(&sessions) {
         restart_router(router, session)?;
     }
+
     for session in &sessions {
-        let dialled = session.changes().into_iter().find(|line| line.contains("to=Connect"));
-        ensure!(dialled.is_none(), "vipcast connected to a passive peer: {dialled:?}");
+        let attempt = session.changes().into_iter().find(|line| line.contains("to=Connect"));
+        ensure!(attempt.is_none(), "vipcast connected to a passive peer: {attempt:?}");
     }
     Ok(())
 }
 
-/// Who is no peer hears Cease, Connection Rejected, and the log at debug says who it was.
-fn an_unknown_peer_is_refused(site: &mut Site, vipcast: &Process) -> Result<()> {
+/// An unknown host receives Cease / Connection Rejected.
+fn expect_unknown_peer_refused(site: &mut Site, vipcast: &Process) -> Result<()> {
     let unknown = site.host("stranger", 60)?;
     let mut session = Session::dial(&unknown, SocketAddr::new(IpAddr::V4(Net::Data.v4(60)), 0), node_port(179))?;
     session.expect(&wire::notification(6, 5, &[]))?;
@@ -111,74 +118,84 @@ fn an_unknown_peer_is_refused(site: &mut Site, vipcast: &Process) -> Result<()> 
     vipcast.alive()
 }
 
-/// From the router's own address, beside its session: Cease, Connection Collision Resolution, and the session stays.
-fn a_second_connection_is_refused(routers: &[Rc<Router>], sessions: &[Watch<'_>]) -> Result<()> {
+/// A second connection from an established peer receives Cease / Connection Collision Resolution, and the session stays
+/// up.
+fn expect_second_connection_refused(routers: &[Rc<Router>], sessions: &[Watch<'_>]) -> Result<()> {
     for (router, session) in routers.iter().zip(sessions) {
         let from = SocketAddr::new(router.kind().address(), 0);
         let mut second = Session::dial(router.host(), from, node_port(179))?;
         second.expect(&wire::notification(6, 7, &[]))?;
         let lost = session.changes().into_iter().find(|line| line.contains("from=Established"));
-        ensure!(lost.is_none(), "a second connection cost the session: {lost:?}");
+        ensure!(lost.is_none(), "a second connection reset the session: {lost:?}");
     }
     Ok(())
 }
 
-/// The router ends and starts again, and dials.
+/// Restarts the router and waits for it to reconnect.
 fn restart_router(router: &Router, session: &Watch<'_>) -> Result<()> {
     router.stop()?;
     session.wait_change(&["from=Established"])?;
     router.restart()?;
-    let what = format!("{} restarted and dialled: route back", router.kind());
+    let what = format!("{} restarted and reconnected: route restored", router.kind());
     timed(&what, || Ok(()), || wait_equal(router, &[1])).map(drop)
 }
 
-/// The right password, another one, and none: only who has ours finds us, and is let in once it does.
+/// Only routers with the correct password connect. The others connect once their password is fixed.
 fn passwords(site: &mut Site) -> Result<()> {
     let kinds = [Kind::Openbgpd, Kind::Frr, Kind::Bird, Kind::Gobgpd];
-    let vipcast = site.vipcast(1, &spec(site, &kinds, RIGHT, "*;connect=passive"))?;
+    let vipcast = site.vipcast(1, &spec(site, &kinds, PASSWORD, "*;connect=passive"))?;
     let node = site.node(1)?.clone();
     let session = |kind: Kind| Watch::from_start(&vipcast, kind.address());
-    let right = site.router(Kind::Openbgpd, with_password(Kind::Openbgpd, Some(RIGHT)))?;
-    let other = site.router(Kind::Frr, with_password(Kind::Frr, Some(WRONG)))?;
-    let none = site.router(Kind::Bird, with_password(Kind::Bird, None))?;
-    let also_right = site.router(Kind::Gobgpd, with_password(Kind::Gobgpd, Some(RIGHT)))?;
-    for router in [&right, &also_right] {
+    let openbgpd = site.router(Kind::Openbgpd, with_password(Kind::Openbgpd, Some(PASSWORD)))?;
+    let frr = site.router(Kind::Frr, with_password(Kind::Frr, Some(WRONG_PASSWORD)))?;
+    let bird = site.router(Kind::Bird, with_password(Kind::Bird, None))?;
+    let gobgpd = site.router(Kind::Gobgpd, with_password(Kind::Gobgpd, Some(PASSWORD)))?;
+    for router in [&openbgpd, &gobgpd] {
         wait_equal(router, &[1])?;
     }
-    wait::until("the kernel to drop SYNs with another signature and without", TIMEOUT, || {
+
+    wait::until("the kernel to drop SYNs with a wrong or missing signature", TIMEOUT, || {
         let [failure, not_found, _] = counters(&node)?;
-        ensure!(failure > 0 && not_found > 0, "{failure} with another, {not_found} without");
+        ensure!(failure > 0 && not_found > 0, "{failure} wrong signatures, {not_found} missing");
         Ok(())
     })?;
     for kind in [Kind::Frr, Kind::Bird] {
         session(kind).never_up()?;
     }
-    for router in [&other, &none] {
-        router.set_password(node_address(1), RIGHT)?;
+
+    for router in [&frr, &bird] {
+        router.set_password(node_address(1), PASSWORD)?;
         wait_equal(router, &[1])?;
     }
-    expect_not_logged(&vipcast, &[RIGHT, WRONG])
+
+    expect_not_logged(&vipcast, &[PASSWORD, WRONG_PASSWORD])
 }
 
-/// BIRD and FRR dial us at another port than 179; gobgpd and `OpenBGPD` are dialled at another.
+/// BIRD and FRR connect to vipcast, and vipcast connects to gobgpd and `OpenBGPD`, all on non-default ports.
 fn other_ports(site: &mut Site) -> Result<()> {
-    let (dialling_kinds, dialled) = ([Kind::Bird, Kind::Frr], [Kind::Gobgpd, Kind::Openbgpd]);
-    let mut spec = spec(site, &dialling_kinds, "", &options(&dialling_kinds)).flag("bgpListenPort", OUR_PORT);
+    let active_kinds = [Kind::Bird, Kind::Frr];
+    let passive_kinds = [Kind::Gobgpd, Kind::Openbgpd];
+    let mut spec = spec(site, &active_kinds, "", &passive_options(&active_kinds)).flag("bgpListenPort", VIPCAST_PORT);
     let mut routers = Vec::new();
-    for kind in dialling_kinds {
-        let mut conf = dialling(kind);
-        conf.neighbors.iter_mut().for_each(|neighbor| neighbor.port = OUR_PORT);
+    for kind in active_kinds {
+        let mut conf = active_conf(kind);
+        for neighbor in &mut conf.neighbors {
+            neighbor.port = VIPCAST_PORT;
+        }
         routers.push(site.router(kind, conf)?);
     }
-    for kind in dialled {
+
+    for kind in passive_kinds {
         let neighbors = vec![Neighbor::new(node_address(1))];
-        routers.push(site.router(kind, Conf { neighbors, port: THEIR_PORT, ..Conf::new(kind) })?);
-        spec = spec.peer_text(format!("{}:{}:::{THEIR_PORT}", kind.address(), kind.asn()));
+        routers.push(site.router(kind, Conf { neighbors, port: ROUTER_PORT, ..Conf::new(kind) })?);
+        spec = spec.peer_text(format!("{}:{}:::{ROUTER_PORT}", kind.address(), kind.asn()));
     }
+
     let vipcast = site.vipcast(1, &spec)?;
     for router in &routers {
         wait_equal(router, &[1])?;
     }
+
     let from = SocketAddr::new(Kind::Bird.address(), 0);
     let bird = site.router_host(Kind::Bird)?;
     let closed = Session::dial(&bird, from, node_port(179));
@@ -186,37 +203,40 @@ fn other_ports(site: &mut Site) -> Result<()> {
     vipcast.alive()
 }
 
-/// `connect=passive` for each of these.
-fn options(kinds: &[Kind]) -> String {
-    let each = kinds.iter().map(|kind| format!("{};connect=passive", kind.address()));
-    each.collect::<Vec<_>>().join(",")
+/// Returns the peer options that set `connect=passive` for each router.
+fn passive_options(kinds: &[Kind]) -> String {
+    let entries = kinds.iter().map(|kind| format!("{};connect=passive", kind.address()));
+    entries.collect::<Vec<_>>().join(",")
 }
 
-/// Both ends dial at once, again and again: one session comes of it each time, on the connection that the RFC says.
+/// Both ends connect simultaneously. Each round must leave one session, on the connection that RFC 4271 selects.
 fn collision(site: &mut Site) -> Result<()> {
     let mut routers = Vec::new();
     for kind in COLLIDING {
-        routers.push(site.router(kind, dialling(kind))?);
+        routers.push(site.router(kind, active_conf(kind))?);
     }
-    let (mut by_identifier, mut by_session) = (0, 0);
+
+    let mut by_identifier = 0;
+    let mut by_session = 0;
     for round in 0..ROUNDS {
         let preferred = if round % 2 == 0 { Side::Outgoing } else { Side::Incoming };
-        for won in collide(site, &routers, preferred).with_context(|| format!("in round {round}"))? {
-            match won {
+        for resolution in collide(site, &routers, preferred).with_context(|| format!("in round {round}"))? {
+            match resolution {
                 Resolution::ByIdentifier => by_identifier += 1,
-                Resolution::ByBeingUp => by_session += 1,
+                Resolution::ByEstablishedSession => by_session += 1,
             }
         }
     }
+
     println!("    {by_identifier} decided by Identifier, {by_session} by a session that was up already");
     ensure!(by_identifier > 0, "no collision was decided by Identifier");
     Ok(())
 }
 
-/// Both of them dial on while a connection of the other side is being made.
+/// Routers that keep connecting while an incoming connection is in progress.
 const COLLIDING: [Kind; 2] = [Kind::Bird, Kind::Frr];
 
-/// Who made a connection, in the words of vipcast's log.
+/// The direction of a connection, as vipcast logs it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Side {
     Outgoing,
@@ -225,8 +245,13 @@ enum Side {
 
 impl Side {
     fn of(line: &str) -> Option<Self> {
-        let outgoing = line.contains("connection=\"outgoing\"").then_some(Self::Outgoing);
-        outgoing.or_else(|| line.contains("connection=\"incoming\"").then_some(Self::Incoming))
+        if line.contains("connection=\"outgoing\"") {
+            Some(Self::Outgoing)
+        } else if line.contains("connection=\"incoming\"") {
+            Some(Self::Incoming)
+        } else {
+            None
+        }
     }
 }
 
@@ -234,21 +259,22 @@ impl Side {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Resolution {
     ByIdentifier,
-    ByBeingUp,
+    ByEstablishedSession,
 }
 
 fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<Vec<Resolution>> {
     // The routers have 10.77.0.2 and 10.77.0.3.
     let id = if preferred == Side::Outgoing { "10.77.0.11" } else { "10.1.0.11" };
     let node = site.node(1)?.clone();
-    // Connections are made, but nothing that is said on them arrives: so there are two.
+
+    // Let TCP handshakes complete but drop all payload, so that both connections reach OpenSent.
     let chain = |hook: &str| {
         format!(
             "chain {hook} {{ type filter hook {hook} priority 0; tcp dport 179 tcp flags & psh == psh drop; \
              tcp sport 179 tcp flags & psh == psh drop; }}"
         )
     };
-    let mute = Undo::table(&node, &format!("{}; {}", chain("input"), chain("output")))?;
+    let drop_payload = Undo::table(&node, &format!("{}; {}", chain("input"), chain("output")))?;
     let vipcast = site.vipcast(1, &spec(site, &COLLIDING, "", "*;connect=both").flag("bgpRouterID", id))?;
     let sessions: Vec<Watch<'_>> =
         routers.iter().map(|router| Watch::from_start(&vipcast, router.kind().address())).collect();
@@ -257,40 +283,45 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<V
             session.wait_change(&[&format!("connection=\"{connection}\""), "to=OpenSent"])?;
         }
     }
-    drop(mute);
-    let mut won = Vec::new();
+
+    drop(drop_payload);
+    let mut resolutions = Vec::new();
     for (router, session) in routers.iter().zip(&sessions) {
         router.wait_established(node_address(1), TIMEOUT)?;
         wait_equal(router, &[1])?;
-        one_connection(&node, router.kind())?;
-        won.push(check_collision(&session.changes(), preferred)?);
+        wait_single_connection(&node, router.kind())?;
+        resolutions.push(check_collision(&session.changes(), preferred)?);
     }
+
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT).map(drop)?;
     for router in routers {
         router.wait_gone(PREFIX, None, TIMEOUT)?;
     }
-    Ok(won)
+
+    Ok(resolutions)
 }
 
-/// Holds the changes of both connections to the RFC: the preferred one stays, unless the session of the other one was
-/// up when the OPEN came on it.
+/// Checks the state changes against RFC 4271: the preferred connection survives, unless the other was already
+/// established when the OPEN arrived.
 fn check_collision(changes: &[String], preferred: Side) -> Result<Resolution> {
     let last = |side| changes.iter().rfind(|line| Side::of(line) == Some(side)).map(String::as_str).unwrap_or_default();
     let up: Vec<Side> =
         [Side::Outgoing, Side::Incoming].into_iter().filter(|side| last(*side).contains("to=Established")).collect();
-    let &[kept] = up.as_slice() else { bail!("{up:?} are up: {changes:#?}") };
+    let &[kept] = up.as_slice() else { bail!("expected one established connection, got {up:?}: {changes:#?}") };
     if kept == preferred {
         return Ok(Resolution::ByIdentifier);
     }
-    let place = |side, word: &str| changes.iter().position(|line| Side::of(line) == Some(side) && line.contains(word));
-    let was_up = place(kept, "to=Established") < place(preferred, "from=OpenSent");
-    ensure!(was_up, "the connection that the Identifiers prefer was not kept: {changes:#?}");
-    Ok(Resolution::ByBeingUp)
+
+    let position =
+        |side, fragment: &str| changes.iter().position(|line| Side::of(line) == Some(side) && line.contains(fragment));
+    let was_up = position(kept, "to=Established") < position(preferred, "from=OpenSent");
+    ensure!(was_up, "the connection preferred by BGP Identifier was not kept: {changes:#?}");
+    Ok(Resolution::ByEstablishedSession)
 }
 
 /// Waits until exactly one TCP connection with the router is left on the node.
-fn one_connection(node: &Host, kind: Kind) -> Result<()> {
+fn wait_single_connection(node: &Host, kind: Kind) -> Result<()> {
     wait::until(&format!("one connection with {kind}"), TIMEOUT, || {
         let address = kind.address().to_string();
         let text = node.exec("ss", &["-Htn", "state", "established", "dst", &address])?;

@@ -12,7 +12,7 @@ use crate::lan::{self, Failure, Impact, Lan, Speaker};
 use crate::outcome::timing;
 use crate::{clock, paths, wait};
 
-/// Those of this theme.
+/// Failover scenarios on a LAN.
 pub(super) const LAN: &[Scenario] = &[
     Scenario {
         name: "70-lan-stopped",
@@ -61,17 +61,18 @@ pub(super) const LAN: &[Scenario] = &[
     },
 ];
 
-/// Longer than a kernel has an address of whose renewal it does not hear.
-const UNRENEWED: Duration = Duration::from_secs(5);
+/// Longer than the kernel keeps an address whose lifetime is not renewed.
+const ADDRESS_EXPIRY: Duration = Duration::from_secs(5);
 
-/// The failure so many times; silences beyond `most` and two owners are defects, but for the moment of a handover.
-fn run(cluster: &mut Cluster, failure: Failure, most: Duration, times: usize) -> Result<()> {
+/// Injects `failure` repeatedly and bounds the outage. Dual ownership is tolerated only briefly, during a handover.
+fn run(cluster: &mut Cluster, failure: Failure, max_outage: Duration, times: usize) -> Result<()> {
     let mut lan = Lan::start(cluster, Speaker::Vipcast(paths::vipcast()?), vec![("vip_loglevel", "-4".to_owned())])?;
     for _ in 0..times {
         let impact = lan.fail(failure)?;
         println!("    figure: {failure}: {impact}");
         let Impact { near, far, lost, dual_owned, stale_replies } = impact;
-        timing!(near < most && far < most, "the outage exceeded {most:?}");
+        timing!(near < max_outage && far < max_outage, "the outage exceeded {max_outage:?}");
+
         let is_lossless = matches!(failure, Failure::Stopped | Failure::ServerDead | Failure::ServerKilled);
         let is_handover = is_lossless || failure == Failure::NoCarrier;
         let overlap = if is_handover { Duration::from_millis(100) } else { Duration::ZERO };
@@ -82,29 +83,37 @@ fn run(cluster: &mut Cluster, failure: Failure, most: Duration, times: usize) ->
     Ok(())
 }
 
-/// What resumes within its lease goes on, the same process or the next one.
+/// A leader that resumes or restarts within its lease keeps serving the VIP.
 fn resumed(cluster: &mut Cluster) -> Result<()> {
     let mut lan = Lan::start(cluster, Speaker::Vipcast(paths::vipcast()?), Vec::new())?;
     let holder = lan.settle(Duration::ZERO)?;
     let probe = lan.start_probe(lan::vip())?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
     let from = clock::now();
-    let goes_on = |since: Duration| {
-        let rest = UNRENEWED.saturating_sub(clock::since(since));
-        wait::holds("the holder to answer", rest, || probe.wait_reply(holder, clock::now(), TIMEOUT).map(drop))
+    let expect_serving = |since: Duration| {
+        let remaining = ADDRESS_EXPIRY.saturating_sub(clock::since(since));
+        wait::holds("the holder to answer", remaining, || probe.wait_reply(holder, clock::now(), TIMEOUT).map(drop))
     };
+
     lan.speaker(holder)?.freeze()?;
     sleep(Duration::from_secs(2));
     lan.speaker(holder)?.thaw()?;
-    goes_on(from)?;
+    expect_serving(from)?;
+
     let killed = clock::now();
     lan.speaker(holder)?.kill();
     lan.start_speaker(holder)?;
-    goes_on(killed)?;
-    let (next, outage) = (lan.settle(Duration::ZERO)?, probe.longest_gap(from, clock::now())?);
+    expect_serving(killed)?;
+
+    let next = lan.settle(Duration::ZERO)?;
+    let outage = probe.longest_gap(from, clock::now())?;
     print_timing("longest LAN outage", outage);
-    let (answered, dual_owned) = (probe.replies_by_node(from)?, lan.monitor().dual_owned(from)?);
-    ensure!(next == holder && answered.keys().eq([&Some(holder)]), "n{next} has it; answers came from {answered:?}");
+    let replies = probe.replies_by_node(from)?;
+    let dual_owned = lan.monitor().dual_owned(from)?;
+    ensure!(
+        next == holder && replies.keys().eq([&Some(holder)]),
+        "n{next} is the leader; replies came from {replies:?}"
+    );
     ensure!(dual_owned.is_zero(), "dual ownership for {dual_owned:?}");
     timing!(outage < Duration::from_millis(200), "the outage lasted {outage:?}");
     Ok(())

@@ -10,7 +10,7 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Net, node_address};
-use crate::parts::apiserver::{ApiServer, PORT};
+use crate::parts::apiserver::PORT;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::SERVICE_ADDRESS;
 use crate::parts::router::{Conf, Kind};
@@ -18,7 +18,7 @@ use crate::parts::vipcast::socket;
 use crate::site::PREFIX;
 use crate::{clock, paths, wait};
 
-/// The theme's scenarios.
+/// Scenarios in which no healthy, undrained candidate exists.
 pub(super) const LAST_RESORT: &[Scenario] = &[
     Scenario {
         name: "60-cluster-of-one",
@@ -32,35 +32,40 @@ pub(super) const LAST_RESORT: &[Scenario] = &[
     },
 ];
 
-/// Who was not heard of for that long is gone; with what a busy machine adds.
+/// Time after which a node concludes that it is the only candidate, including a margin for a loaded machine.
 const ALONE_AFTER: Duration = Duration::from_secs(27);
-/// Longer than a node that is not fit keeps the lease where others may take it.
-const LONG: Duration = Duration::from_secs(15);
+/// Longer than an unhealthy leader keeps the lease when other candidates exist.
+const OBSERVATION: Duration = Duration::from_secs(15);
 
 fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    cluster.servers.iter_mut().skip(1).for_each(ApiServer::kill);
-    wait::until("the EndpointSlice to name the living API server alone", TIMEOUT * 3, || {
+    for server in cluster.servers.iter_mut().skip(1) {
+        server.kill();
+    }
+
+    wait::until("the EndpointSlice to list only the surviving API server", TIMEOUT * 3, || {
         let (_, slice) = cluster.api(1)?.request(
             "GET",
             "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes",
             None,
         )?;
         let addresses = |endpoint: &Value| endpoint.get("addresses").cloned();
-        let named: Vec<_> =
+        let endpoints: Vec<_> =
             slice.get("endpoints").and_then(Value::as_array).into_iter().flatten().filter_map(addresses).collect();
-        ensure!(named == [json!([Net::Management.v4(11).to_string()])], "{named:?}");
+        ensure!(endpoints == [json!([Net::Management.v4(11).to_string()])], "{endpoints:?}");
         Ok(())
     })?;
-    // What kube-proxy makes of the Service, and what a pod knows of the API.
-    let (node, own) = (cluster.site.node(1)?.clone(), format!("{}:{PORT}", Net::Management.v4(11)));
+
+    // Emulate kube-proxy's DNAT for the API Service, and connect through it as a pod would.
+    let node = cluster.site.node(1)?.clone();
+    let local_server = format!("{}:{PORT}", Net::Management.v4(11));
     node.nft(&format!(
         "table ip service {{ chain out {{ type nat hook output priority -100; \
-         ip daddr {SERVICE_ADDRESS} tcp dport 443 dnat to {own}; }}; }}"
+         ip daddr {SERVICE_ADDRESS} tcp dport 443 dnat to {local_server}; }}; }}"
     ))?;
     let check = Healthz::start(&node, Response::Healthy)?;
     let file = cluster.kubeconfig(1)?;
-    let service = fs::read_to_string(&file)?.replace(&own, &format!("{SERVICE_ADDRESS}:443"));
+    let service = fs::read_to_string(&file)?.replace(&local_server, &format!("{SERVICE_ADDRESS}:443"));
     let file = file.with_extension("service.conf");
     fs::write(&file, service)?;
     let spec = cluster.spec(1, &[&bird])?.flag("controlPlaneHealthCheckAddress", Healthz::url());
@@ -75,9 +80,10 @@ fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
         ensure!(clock::since(started) > ALONE_AFTER, "{:?}", clock::since(started));
         Ok(())
     })?;
+
     check.set(Response::Unhealthy)?;
     vipcast.wait_log(&event("unhealthy"), TIMEOUT * 2)?;
-    wait::holds("n1's hold on VIP and lease", LONG, || {
+    wait::holds("n1 to keep the VIP and the lease", OBSERVATION, || {
         let paths = bird.paths(PREFIX)?;
         ensure!(paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(1)), "{paths:?}");
         let lease = cluster.lease()?.context("there is no Lease")?;
@@ -90,13 +96,15 @@ fn all_drained(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        // As `vipcast drain --persistent` left it.
+        // Create the marker that `vipcast drain --persistent` leaves.
         fs::write(socket("vipcast", cluster.site.node(number)?).with_extension("drained"), "")?;
         let spec = cluster.spec(number, &[&bird])?;
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
+
     let first = cluster.wait_leader(TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(first), TIMEOUT)?;
+
     let next = first % 3 + 1;
     let node = cluster.site.node(next)?;
     let socket = socket("vipcast", node).display().to_string();

@@ -21,7 +21,7 @@ use crate::{clock, wait};
 const LO: &str = "lo";
 const VIP_ADDRESS: IpAddr = IpAddr::V4(VIP);
 
-/// gobgpd and BIRD, vipcast on these nodes in this order, the first of them leading.
+/// gobgpd, BIRD and one vipcast per requested node. The first vipcast is the leader.
 struct Fixture {
     gobgpd: Rc<Router>,
     bird: Rc<Router>,
@@ -46,15 +46,16 @@ fn fixture_with(cluster: &mut Cluster, nodes: &[u8], bird: Conf, configure: fn(S
         gobgpd.wait_established(node_address(*number), TIMEOUT)?;
         bird.wait_established(node_address(*number), TIMEOUT)?;
     }
+
     Ok(Fixture { gobgpd, bird, vipcasts })
 }
 
-/// The one path a router must have: by this node, and nothing else.
+/// Checks that the router has exactly one path, through `node`, and returns its MED.
 fn expect_only(router: &Router, node: u8, local_pref: Option<u32>) -> Result<u32> {
     let next_hop = node_address(node);
     router.wait_best(PREFIX, next_hop, TIMEOUT)?;
     let paths = router.paths(PREFIX)?;
-    let med = paths.first().and_then(|path| path.med).context("a route under a lease without MED")?;
+    let med = paths.first().and_then(|path| path.med).context("the leader's route has no MED")?;
     let expected = Path { local_pref, ..external(next_hop, Some(med)) };
     ensure!(paths == [expected], "{} has {paths:?}", router.kind());
     Ok(med)
@@ -67,44 +68,49 @@ pub(super) fn main_job(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, &[1, 2, 3], Conf::new(Kind::Bird))?;
     let med = expect_only(&fixture.gobgpd, 1, None)?;
     ensure!(expect_only(&fixture.bird, 1, BIRD_PREF)? == med, "BIRD and gobgpd got different MEDs");
+
     cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, true)?;
     cluster.site.node(2)?.expect_address(LO, VIP_ADDRESS, false)?;
     cluster.site.node(3)?.expect_address(LO, VIP_ADDRESS, false)?;
-    let by = wait::until("the client's HTTPS request through the VIP", TIMEOUT, || cluster.https(VIP_ADDRESS))?;
-    ensure!(by == 1, "the request was answered by n{by}");
+
+    let responder = wait::until("the client's HTTPS request through the VIP", TIMEOUT, || cluster.https(VIP_ADDRESS))?;
+    ensure!(responder == 1, "the request was answered by n{responder}");
     fixture.vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
 }
 
-/// SIGTERM to the vipcast on `node`, and all that must follow on it and in the routers.
+/// Sends SIGTERM to the vipcast on `node` and checks the cleanup on the node and on both routers.
 fn shut_down(cluster: &Cluster, fixture: &Fixture, vipcast: &Process, node: u8) -> Result<()> {
     let gobgpd = fixture.gobgpd.log()?;
     let mark = gobgpd.mark();
     vipcast.terminate(TIMEOUT)?;
     cluster.site.node(node)?.expect_address(LO, VIP_ADDRESS, false)?;
+
     let peer = node_address(node);
     fixture.gobgpd.wait_gone(PREFIX, Some(peer), TIMEOUT)?;
     fixture.bird.wait_gone(PREFIX, Some(peer), TIMEOUT)?;
+
     let address = peer.to_string();
     gobgpd.wait_line(mark, &[&address, "notification", "\"Code\":6", "\"Subcode\":2"], TIMEOUT)?;
-    let last = fixture.bird.session(peer)?.last_error;
-    ensure!(last == "Received: Administrative shutdown", "BIRD's last error with n{node} is {last:?}");
+    let last_error = fixture.bird.session(peer)?.last_error;
+    ensure!(last_error == "Received: Administrative shutdown", "BIRD's last error with n{node} is {last_error:?}");
     Ok(())
 }
 
 pub(super) fn sigterm(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, &[1, 2], Conf::new(Kind::Bird))?;
     let first = expect_only(&fixture.gobgpd, 1, None)?;
-    leave_one_by_one(cluster, &fixture, first)
+    shut_down_in_turn(cluster, &fixture, first)
 }
 
-fn leave_one_by_one(cluster: &Cluster, fixture: &Fixture, first: u32) -> Result<()> {
+fn shut_down_in_turn(cluster: &Cluster, fixture: &Fixture, first: u32) -> Result<()> {
     let [one, two] = fixture.vipcasts.as_slice() else { anyhow::bail!("two vipcasts are needed") };
     shut_down(cluster, fixture, one, 1)?;
     let second = expect_only(&fixture.gobgpd, 2, None)?;
     expect_only(&fixture.bird, 2, BIRD_PREF)?;
     ensure!(second < first, "the later term's MED {second} is not below {first}");
     cluster.site.node(2)?.expect_address(LO, VIP_ADDRESS, true)?;
-    // Nobody is left to take the Lease: it stays released.
+
+    // No candidate remains, so the Lease stays released.
     shut_down(cluster, fixture, two, 2)?;
     cluster.wait_holder("", Duration::ZERO)?;
     Ok(())
@@ -115,11 +121,13 @@ pub(super) fn sigterm_under_flood(cluster: &mut Cluster) -> Result<()> {
     conf.flood = 20_000;
     let fixture = fixture(cluster, &[1, 2], conf)?;
     let first = expect_only(&fixture.gobgpd, 1, None)?;
-    // The whole table is withdrawn and announced while the leader leaves: its socket is never without unread input.
+
+    // Flap the whole table so that the leader's socket has unread input throughout the shutdown.
     for announced in [false, true, false, true] {
         fixture.bird.flap(announced)?;
     }
-    leave_one_by_one(cluster, &fixture, first)
+
+    shut_down_in_turn(cluster, &fixture, first)
 }
 
 /// Waits for n1's route to disappear with its TCP connection, well before the hold timer expires.
@@ -132,19 +140,22 @@ fn wait_session_closed(router: &Router) -> Result<()> {
 pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, &[1, 2, 3], Conf::new(Kind::Bird))?;
     let first = expect_only(&fixture.gobgpd, 1, None)?;
+
     let one = fixture.vipcasts.first().context("no vipcast")?;
     one.kill();
     wait_session_closed(&fixture.gobgpd)?;
     cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, true)?;
+
     let next = wait::until("another node to hold the Lease", TIMEOUT, || {
         let leader = cluster.wait_leader(Duration::ZERO)?;
-        ensure!(leader != 1, "n1 holds it still");
+        ensure!(leader != 1, "n1 still holds the Lease");
         Ok(leader)
     })?;
     let second = expect_only(&fixture.gobgpd, next, None)?;
     expect_only(&fixture.bird, next, BIRD_PREF)?;
     ensure!(second < first, "the later term's MED {second} is not below {first}");
-    // The dead leader's address is there until it comes back as a follower.
+
+    // The killed leader's address stays bound until vipcast restarts there as a follower.
     cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, true)?;
     cluster.site.vipcast(1, &cluster.spec(1, &[&fixture.gobgpd, &fixture.bird])?)?;
     wait::until("the old address to be cleaned", TIMEOUT, || {
@@ -159,28 +170,34 @@ pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn restart(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture_with(cluster, &[1, 2, 3], Conf::new(Kind::Bird), Spec::lease_timer_only)?;
     let first = expect_only(&fixture.gobgpd, 1, None)?;
+
     fixture.vipcasts.first().context("no vipcast")?.kill();
     wait_session_closed(&fixture.gobgpd)?;
-    let begin = clock::now();
+
+    let started = clock::now();
     cluster.site.vipcast(1, &cluster.spec(1, &[&fixture.gobgpd, &fixture.bird])?.lease_timer_only())?;
     let second = expect_only(&fixture.bird, 1, BIRD_PREF)?;
-    let took = clock::since(begin);
-    println!("    figure: restart to the route's return in BIRD {} ms", took.as_millis());
-    // Others would have waited for the lease. gobgpd itself refuses a peer for 5 s after a lost session.
-    timing!(took < Duration::from_secs(3), "the route came back after {took:?} only");
+    let elapsed = clock::since(started);
+    println!("    figure: restart to the route's return in BIRD {} ms", elapsed.as_millis());
+
+    // Another node would have to wait for the lease to expire. Measure on BIRD, because gobgpd refuses a peer for 5 s
+    // after a lost session.
+    timing!(elapsed < Duration::from_secs(3), "the route took {elapsed:?} to return");
     ensure!(expect_only(&fixture.gobgpd, 1, None)? == second, "BIRD and gobgpd got different MEDs");
     ensure!(second < first, "the later term's MED {second} is not below {first}");
     cluster.wait_holder("n1", Duration::ZERO)?;
     Ok(())
 }
 
-/// A router that hears but does not answer holds up a goodbye; a second SIGTERM ends it at once.
+/// A frozen router delays the graceful shutdown. A second SIGTERM exits immediately.
 pub(super) fn second_signal(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, &[1], Conf::new(Kind::Bird))?;
     let vipcast = fixture.vipcasts.first().context("no vipcast")?;
+
     fixture.gobgpd.freeze()?;
     vipcast.term()?;
     vipcast.wait_log(&event("shutdown_started"), TIMEOUT)?;
+
     vipcast.term()?;
     let status = vipcast.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(143), "vipcast ended with {status}");

@@ -17,7 +17,7 @@ use crate::parts::api::Api;
 use crate::parts::kubelet::{Account, Kubelet};
 use crate::paths;
 
-/// The theme's scenarios.
+/// Scenarios for generated and third-party manifests.
 pub(super) const MANIFESTS: &[Scenario] = &[
     Scenario {
         name: "55-posted",
@@ -39,7 +39,7 @@ pub(super) const MANIFESTS: &[Scenario] = &[
         name: "55-arp",
         description: "kube-vip's documented --arp command generates a pod that serves the VIP with only its listed \
              capabilities",
-        run: Run::Cluster(generated::in_the_lan),
+        run: Run::Cluster(generated::arp_mode),
     },
     Scenario {
         name: "55-eras",
@@ -63,7 +63,7 @@ pub(super) fn documents(text: &str) -> Result<Vec<Value>> {
     Ok(serde_saphyr::from_multiple(text)?)
 }
 
-/// Runs the vipcast under test to its end on a host; what it printed, and what it said.
+/// Runs vipcast to completion on `host` and returns its stdout and stderr.
 pub(super) fn run(host: &Host, args: &[&str]) -> Result<(String, String)> {
     let mut command = host.command(paths::vipcast()?);
     let output = command.args(args).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").output()?;
@@ -72,7 +72,7 @@ pub(super) fn run(host: &Host, args: &[&str]) -> Result<(String, String)> {
     Ok((String::from_utf8(output.stdout)?, log_text))
 }
 
-/// Where objects like this one are.
+/// Returns the API path of the collection that `object` belongs to.
 pub(super) fn collection(object: &Value) -> Result<String> {
     let kind = object.get("kind").and_then(Value::as_str).context("an object without kind")?;
     let group = match object.get("apiVersion").and_then(Value::as_str).context("an object without apiVersion")? {
@@ -90,16 +90,16 @@ fn name(object: &Value) -> &str {
     object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// A service account of kube-system, made where it is not there.
+/// Returns credentials for a service account in kube-system, creating it if necessary.
 fn account(cluster: &Cluster, name: &str, number: u8) -> Result<Account> {
     let api = cluster.api(1)?;
     make_account(&api, name)?;
     let request =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 3600}});
     let path = format!("/api/v1/namespaces/kube-system/serviceaccounts/{name}/token");
-    let (code, answer) = api.request("POST", &path, Some(&request))?;
-    let token = answer.pointer("/status/token").and_then(Value::as_str);
-    let token = token.with_context(|| format!("no token for {name}: {code} {answer}"))?.to_owned();
+    let (code, response) = api.request("POST", &path, Some(&request))?;
+    let token = response.pointer("/status/token").and_then(Value::as_str);
+    let token = token.with_context(|| format!("no token for {name}: {code} {response}"))?.to_owned();
     let server = crate::lab::Net::Management.v4(10 + number).to_string();
     Ok(Account { token, ca: cluster.pki.ca.clone(), server })
 }
@@ -110,7 +110,7 @@ pub(super) fn make_account(api: &Api, name: &str) -> Result<()> {
     api.create(&collection(&account)?, &account)
 }
 
-/// A kubelet of a node that has the kubeconfig of its own API server where kubeadm puts it.
+/// Returns a kubelet for the node, with a kubeconfig for the local API server at kubeadm's path.
 pub(super) fn kubelet(cluster: &Cluster, number: u8) -> Result<Kubelet> {
     let kubelet = Kubelet::new(cluster.site.node(number)?)?;
     kubelet.write("/etc/kubernetes/admin.conf", &std::fs::read_to_string(cluster.kubeconfig(number)?)?)?;

@@ -15,44 +15,44 @@ use crate::process::Process;
 use crate::site::Site;
 use crate::wait;
 
-const RIGHT: &str = "correct-horse";
-const WRONG: &str = "battery-staple";
+const PASSWORD: &str = "correct-horse";
+const WRONG_PASSWORD: &str = "battery-staple";
 
-/// What vipcast says of a router with another password.
-const DIFFERS: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
+/// Diagnosis when the router has a different password.
+const PASSWORD_MISMATCH: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
      or filtered";
 
-/// Of one without.
-const ONLY_OURS: &str =
+/// Diagnosis when the router has no password.
+const PEER_HAS_NO_PASSWORD: &str =
     "connection timed out after 5 s; MD5: only an unsigned SYN was answered: the peer has no password for this node";
 
-/// Of one that has a password while vipcast has none.
-const ONLY_THEIRS: &str =
+/// Diagnosis when only the router has a password.
+const NO_LOCAL_PASSWORD: &str =
     "connection timed out after 5 s; MD5: no password is configured: the peer requires one, or is down or filtered";
 
-/// Where nothing listens.
-const CLOSED: &str = "connection timed out after 5 s; MD5: an unsigned SYN was refused: the port is closed, or a firewall rejects the \
+/// Diagnosis when nothing listens on the port.
+const PORT_CLOSED: &str = "connection timed out after 5 s; MD5: an unsigned SYN was refused: the port is closed, or a firewall rejects the \
      connection";
 
-/// What it says, after a number, of a firewall's resets to gobgpd's port, while BIRD is silent too.
-const UNSIGNED: &str = " segments without a signature came from this peer or 10.77.0.2:179; an unsigned SYN was refused: the port \
+/// Diagnosis, following a segment count, when a firewall resets connections to gobgpd and BIRD is also unreachable.
+const UNSIGNED_RESETS: &str = " segments without a signature came from this peer or 10.77.0.2:179; an unsigned SYN was refused: the port \
      is closed, or a firewall rejects the connection";
 
-/// Passwords for the nodes 1 to 3 over IPv4 and for node 1 over IPv6, where node 1 alone has one.
+/// Configures a password for nodes 1 to 3 over IPv4 and for node 2 over IPv6. Node 1 has none over IPv6.
 fn conf(kind: Kind) -> Conf {
-    let with =
+    let neighbor =
         |password: Option<&str>, address| Neighbor { password: password.map(str::to_owned), ..Neighbor::new(address) };
     let neighbors = vec![
-        with(Some(RIGHT), node_address(1)),
-        with(Some(RIGHT), node_address(2)),
-        with(Some(RIGHT), node_address(3)),
-        with(None, node_address6(1)),
-        with(Some(RIGHT), node_address6(2)),
+        neighbor(Some(PASSWORD), node_address(1)),
+        neighbor(Some(PASSWORD), node_address(2)),
+        neighbor(Some(PASSWORD), node_address(3)),
+        neighbor(None, node_address6(1)),
+        neighbor(Some(PASSWORD), node_address6(2)),
     ];
     Conf { neighbors, ..Conf::new(kind) }
 }
 
-/// Who has a session is seen in the routers' tables.
+/// Configures all four routers as peers, with `v4` and `v6` as the passwords for each family.
 fn spec(site: &Site, number: u8, v4: &str, v6: Option<&str>) -> Spec {
     let mut spec = site.spec(number, &[]);
     for kind in Kind::ALL {
@@ -61,6 +61,7 @@ fn spec(site: &Site, number: u8, v4: &str, v6: Option<&str>) -> Spec {
             spec = spec.peer(kind.address6(), kind.asn(), password, false);
         }
     }
+
     spec
 }
 
@@ -74,41 +75,46 @@ pub(super) fn passwords(site: &mut Site) -> Result<()> {
     for kind in Kind::ALL {
         routers.push(site.router(kind, conf(kind))?);
     }
-    let right = start(site, 1, RIGHT, Some(RIGHT))?;
-    let wrong = start(site, 2, WRONG, Some(RIGHT))?;
-    let none = start(site, 3, "", None)?;
+
+    let correct = start(site, 1, PASSWORD, Some(PASSWORD))?;
+    let wrong = start(site, 2, WRONG_PASSWORD, Some(PASSWORD))?;
+    let no_password = start(site, 3, "", None)?;
     for router in &routers {
         router.wait_established(node_address(1), TIMEOUT)?;
         router.wait_established(node_address6(2), TIMEOUT)?;
     }
+
     for kind in Kind::ALL {
-        // A password on our side only, the wrong one, and one on the router's side only.
-        let only_us = Watch::from_start(&right, kind.address6());
-        let differs = Watch::from_start(&wrong, kind.address());
-        let only_router = Watch::from_start(&none, kind.address());
-        ensure_reason("on our side only", kind, &only_us, ONLY_OURS)?;
-        ensure_reason("the wrong one", kind, &differs, DIFFERS)?;
-        ensure_reason("on the router's side only", kind, &only_router, ONLY_THEIRS)?;
+        // Each kind of misconfiguration has its own diagnosis.
+        let local_only = Watch::from_start(&correct, kind.address6());
+        let mismatch = Watch::from_start(&wrong, kind.address());
+        let router_only = Watch::from_start(&no_password, kind.address());
+        expect_reason("set only in vipcast", kind, &local_only, PEER_HAS_NO_PASSWORD)?;
+        expect_reason("mismatch", kind, &mismatch, PASSWORD_MISMATCH)?;
+        expect_reason("set only on the router", kind, &router_only, NO_LOCAL_PASSWORD)?;
     }
+
     for router in &routers {
-        only_the_right_ones_are_in(router)?;
+        expect_only_matching_sessions(router)?;
     }
+
     for kind in Kind::ALL {
-        Watch::from_start(&right, kind.address6()).never_up()?;
+        Watch::from_start(&correct, kind.address6()).never_up()?;
         Watch::from_start(&wrong, kind.address()).never_up()?;
-        Watch::from_start(&none, kind.address()).never_up()?;
+        Watch::from_start(&no_password, kind.address()).never_up()?;
     }
-    never_printed(&[&right, &wrong, &none])
+
+    expect_passwords_not_logged(&[&correct, &wrong, &no_password])
 }
 
-fn ensure_reason(password: &str, kind: Kind, session: &Watch<'_>, expected: &str) -> Result<()> {
+fn expect_reason(case: &str, kind: Kind, session: &Watch<'_>, expected: &str) -> Result<()> {
     let reason = session.wait_failure()?;
-    ensure!(reason == expected, "a password {password}, {kind}: {reason:?}");
+    ensure!(reason == expected, "password {case}, {kind}: {reason:?}");
     Ok(())
 }
 
-/// The table: node 1 by IPv4, node 2 by IPv6, node 3 not at all.
-fn only_the_right_ones_are_in(router: &Router) -> Result<()> {
+/// Node 1 must be established over IPv4, node 2 over IPv6, and node 3 not at all.
+fn expect_only_matching_sessions(router: &Router) -> Result<()> {
     wait_equal(router, &[1, 2])?;
     let mut up: Vec<IpAddr> =
         router.sessions()?.into_iter().filter(|session| session.established).map(|session| session.peer).collect();
@@ -117,27 +123,29 @@ fn only_the_right_ones_are_in(router: &Router) -> Result<()> {
     Ok(())
 }
 
-fn never_printed(vipcasts: &[&Process]) -> Result<()> {
+fn expect_passwords_not_logged(vipcasts: &[&Process]) -> Result<()> {
     for vipcast in vipcasts {
-        expect_not_logged(vipcast, &[RIGHT, WRONG])?;
+        expect_not_logged(vipcast, &[PASSWORD, WRONG_PASSWORD])?;
     }
     Ok(())
 }
 
-/// A firewall's reset is unsigned, and the log says so; a closed port of Linux stays silent to a signed SYN.
+/// The log reports a firewall's unsigned resets. Linux does not answer a signed SYN to a closed port.
 pub(super) fn closed_port(site: &mut Site) -> Result<()> {
     let kinds = [Kind::Gobgpd, Kind::Bird];
     let mut spec = site.spec(1, &[]);
     for kind in kinds {
         site.router_host(kind)?;
-        spec = spec.peer(kind.address(), kind.asn(), RIGHT, false);
+        spec = spec.peer(kind.address(), kind.asn(), PASSWORD, false);
     }
+
     let vipcast = site.vipcast(1, &spec)?;
     for kind in kinds {
-        ensure_reason("and a closed port", kind, &Watch::from_start(&vipcast, kind.address()), CLOSED)?;
+        expect_reason("with a closed port", kind, &Watch::from_start(&vipcast, kind.address()), PORT_CLOSED)?;
     }
+
     let session = Watch::new(&vipcast, kinds[0].address());
-    let wall = Undo::table(
+    let firewall = Undo::table(
         &site.router_host(kinds[0])?,
         "chain input { type filter hook input priority 0; tcp dport 179 reject with tcp reset; }",
     )?;
@@ -147,16 +155,18 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
             .into_iter()
             .find_map(|line| Some(field(&line, "reason")?.split_once("; MD5: ")?.1.to_owned()));
         let logged = logged.context("nothing was logged")?;
-        let digits = logged.trim_start_matches(|c: char| c.is_ascii_digit());
-        ensure!(digits.len() < logged.len() && digits == UNSIGNED, "got {logged:?}");
+        let suffix = logged.trim_start_matches(|c: char| c.is_ascii_digit());
+        ensure!(suffix.len() < logged.len() && suffix == UNSIGNED_RESETS, "got {logged:?}");
         Ok(())
     })?;
-    drop(wall);
-    // The peers appear: the sessions come up with the password.
-    let neighbors = vec![Neighbor { password: Some(RIGHT.to_owned()), ..Neighbor::new(node_address(1)) }];
+    drop(firewall);
+
+    // Once the routers start, the sessions come up with the password.
+    let neighbors = vec![Neighbor { password: Some(PASSWORD.to_owned()), ..Neighbor::new(node_address(1)) }];
     for kind in kinds {
         let router = site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?;
         router.wait_established(node_address(1), TIMEOUT)?;
     }
-    never_printed(&[&vipcast])
+
+    expect_passwords_not_logged(&[&vipcast])
 }

@@ -11,27 +11,27 @@ use crate::parts::router::{Conf, Kind, Neighbor};
 use crate::process::Process;
 use crate::site::Site;
 
-const OURS: &str = "correct-horse";
-const THEIRS: &str = "battery-staple";
-/// Both routers at once: what the one does is what the other does.
+const PASSWORD: &str = "correct-horse";
+const WRONG_PASSWORD: &str = "battery-staple";
+/// Every case runs against both routers and expects the same diagnosis.
 const ROUTERS: [Kind; 2] = [Kind::Bird, Kind::Frr];
 const UNUSED_HOST: u8 = 250;
-/// The first case's node; the next case's has the next number.
-const FIRST: u8 = 101;
+/// Host number of the first case. Later cases use consecutive numbers.
+const FIRST_HOST: u8 = 101;
 
-/// One thing that can be wrong, on a node of its own: the counters are a network namespace's.
+/// One misconfiguration. Each runs on its own host because the kernel's counters are per network namespace.
 struct Case {
-    what: &'static str,
-    ours: &'static str,
-    theirs: Option<&'static str>,
-    /// Where the node dials instead of the routers' port 179.
+    name: &'static str,
+    local_password: &'static str,
+    router_password: Option<&'static str>,
+    /// Overrides the host or port that the node connects to.
     wrong_target: Option<WrongTarget>,
-    /// What the routers' firewalls do to its packets.
-    wall: Option<&'static str>,
-    /// What vipcast says; `#` is a number, `@` the other router.
+    /// The nftables verdict that the routers apply to the node's packets.
+    firewall: Option<&'static str>,
+    /// The expected diagnosis. `#` stands for a number and `@` for the other router.
     message: &'static str,
-    /// Which of TCPMD5Failure, NotFound and Unexpected rose at the node.
-    counted: [bool; 3],
+    /// Whether TCPMD5Failure, TCPMD5NotFound and TCPMD5Unexpected must increase on the node.
+    counters_increase: [bool; 3],
 }
 
 #[derive(Clone, Copy)]
@@ -40,9 +40,16 @@ enum WrongTarget {
     Host(u8),
 }
 
-/// Nothing wrong yet, and silence.
-const SILENT: Case =
-    Case { what: "", ours: OURS, theirs: Some(OURS), wrong_target: None, wall: None, message: "", counted: [false; 3] };
+/// A correct configuration, from which each case overrides some fields.
+const BASE_CASE: Case = Case {
+    name: "",
+    local_password: PASSWORD,
+    router_password: Some(PASSWORD),
+    wrong_target: None,
+    firewall: None,
+    message: "",
+    counters_increase: [false; 3],
+};
 
 const NO_ANSWER: &str = "connection timed out after # s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
      or filtered";
@@ -50,60 +57,60 @@ const CLOSED: &str = "connection timed out after # s; MD5: an unsigned SYN was r
      connection";
 
 const CASES: &[Case] = &[
-    Case { what: "another password there", theirs: Some(THEIRS), message: NO_ANSWER, ..SILENT },
+    Case { name: "different router password", router_password: Some(WRONG_PASSWORD), message: NO_ANSWER, ..BASE_CASE },
     Case {
-        what: "no password there",
-        theirs: None,
+        name: "no router password",
+        router_password: None,
         message: "connection timed out after # s; MD5: only an unsigned SYN was answered: the peer has no password for \
              this node",
-        ..SILENT
+        ..BASE_CASE
     },
     Case {
-        what: "no password here",
-        ours: "",
+        name: "no local password",
+        local_password: "",
         message: "connection timed out after # s; MD5: no password is configured: the peer requires one, or is down or \
              filtered",
-        ..SILENT
+        ..BASE_CASE
     },
-    Case { what: "port closed", wrong_target: Some(WrongTarget::Port(1790)), message: CLOSED, ..SILENT },
+    Case { name: "port closed", wrong_target: Some(WrongTarget::Port(1790)), message: CLOSED, ..BASE_CASE },
     Case {
-        what: "port closed, no passwords",
-        ours: "",
-        theirs: None,
+        name: "port closed, no passwords",
+        local_password: "",
+        router_password: None,
         wrong_target: Some(WrongTarget::Port(1790)),
         message: "connect: Connection refused (os error #)",
-        ..SILENT
+        ..BASE_CASE
     },
-    Case { what: "firewall: drop", wall: Some("drop"), message: NO_ANSWER, ..SILENT },
+    Case { name: "firewall: drop", firewall: Some("drop"), message: NO_ANSWER, ..BASE_CASE },
     Case {
-        what: "firewall: tcp reset",
-        wall: Some("reject with tcp reset"),
+        name: "firewall: tcp reset",
+        firewall: Some("reject with tcp reset"),
         message: "connection timed out after # s; MD5: # segments without a signature came from this peer or @; an \
              unsigned SYN was refused: the port is closed, or a firewall rejects the connection",
-        counted: [false, true, false],
-        ..SILENT
+        counters_increase: [false, true, false],
+        ..BASE_CASE
     },
     Case {
-        what: "firewall: port unreachable",
-        wall: Some("reject with icmpx port-unreachable"),
+        name: "firewall: port unreachable",
+        firewall: Some("reject with icmpx port-unreachable"),
         message: "connect: Connection refused (os error #)",
-        ..SILENT
+        ..BASE_CASE
     },
     Case {
-        what: "firewall: prohibited",
-        wall: Some("reject with icmpx admin-prohibited"),
+        name: "firewall: prohibited",
+        firewall: Some("reject with icmpx admin-prohibited"),
         message: "connect: No route to host (os error #)",
-        ..SILENT
+        ..BASE_CASE
     },
     Case {
-        what: "router down",
+        name: "router down",
         wrong_target: Some(WrongTarget::Host(UNUSED_HOST)),
         message: "connect: No route to host (os error #)",
-        ..SILENT
+        ..BASE_CASE
     },
 ];
 
-/// A case that is being tried.
+/// A running case.
 struct Trial<'a> {
     case: &'a Case,
     vipcast: Process,
@@ -112,40 +119,44 @@ struct Trial<'a> {
 }
 
 pub(super) fn md5(site: &mut Site) -> Result<()> {
-    let cases = || (FIRST..).zip(CASES);
+    let cases = || (FIRST_HOST..).zip(CASES);
     let address = |number| IpAddr::V4(Net::Data.v4(number));
     let neighbor = |(number, case): (u8, &Case)| Neighbor {
-        password: case.theirs.map(str::to_owned),
+        password: case.router_password.map(str::to_owned),
         ..Neighbor::new(address(number))
     };
-    let walls: Vec<String> = cases()
-        .filter_map(|(number, case)| Some(format!("ip saddr {} tcp dport 179 {};", address(number), case.wall?)))
+    let firewall_rules: Vec<String> = cases()
+        .filter_map(|(number, case)| Some(format!("ip saddr {} tcp dport 179 {};", address(number), case.firewall?)))
         .collect();
+
     let mut undo = Vec::new();
     for kind in ROUTERS {
         site.router(kind, Conf { neighbors: cases().map(neighbor).collect(), ..Conf::new(kind) })?;
-        let chain = format!("chain input {{ type filter hook input priority 0; {} }}", walls.join(" "));
+        let chain = format!("chain input {{ type filter hook input priority 0; {} }}", firewall_rules.join(" "));
         undo.push(Undo::table(&site.router_host(kind)?, &chain)?);
     }
-    let trials: Vec<Trial<'_>> = cases().map(|(number, case)| begin(site, number, case)).collect::<Result<_>>()?;
+
+    let trials: Vec<Trial<'_>> =
+        cases().map(|(number, case)| start_trial(site, number, case)).collect::<Result<_>>()?;
     trials.iter().try_for_each(check_trial)
 }
 
-fn begin<'a>(site: &Site, number: u8, case: &'a Case) -> Result<Trial<'a>> {
+fn start_trial<'a>(site: &Site, number: u8, case: &'a Case) -> Result<Trial<'a>> {
     let host = site.lab.host(&format!("m{number}"), &[(Net::Data, number)])?;
     let mut spec = site.spec(number - 10, &[]);
     for kind in ROUTERS {
         spec = match case.wrong_target {
-            None => spec.peer(kind.address(), kind.asn(), case.ours, false),
+            None => spec.peer(kind.address(), kind.asn(), case.local_password, false),
             Some(WrongTarget::Port(port)) => {
-                spec.peer_text(format!("{}:{}:{}:false:{port}", kind.address(), kind.asn(), case.ours))
+                spec.peer_text(format!("{}:{}:{}:false:{port}", kind.address(), kind.asn(), case.local_password))
             }
-            Some(WrongTarget::Host(nobody)) if kind == ROUTERS[0] => {
-                spec.peer(IpAddr::V4(Net::Data.v4(nobody)), kind.asn(), case.ours, false)
+            Some(WrongTarget::Host(unused)) if kind == ROUTERS[0] => {
+                spec.peer(IpAddr::V4(Net::Data.v4(unused)), kind.asn(), case.local_password, false)
             }
             Some(WrongTarget::Host(_)) => spec,
         };
     }
+
     let before = counters(&host)?;
     let vipcast = spec.start(&host)?;
     Ok(Trial { case, vipcast, before, host })
@@ -157,29 +168,34 @@ fn check_trial(trial: &Trial<'_>) -> Result<()> {
     for (index, kind) in (0..).zip(ROUTERS) {
         let (peer, other) = match case.wrong_target {
             Some(WrongTarget::Host(_)) if index > 0 => continue,
-            Some(WrongTarget::Host(nobody)) => (IpAddr::V4(Net::Data.v4(nobody)), None),
+            Some(WrongTarget::Host(unused)) => (IpAddr::V4(Net::Data.v4(unused)), None),
             Some(WrongTarget::Port(_)) | None => (kind.address(), ROUTERS.into_iter().find(|other| *other != kind)),
         };
         let output = Watch::from_start(vipcast, peer).on_port(port).wait_failure()?;
         let other = other.map(|other| format!("{}:{port}", other.address()));
         let output = without_numbers(&other.map_or(output.clone(), |other| output.replace(&other, "@")));
-        ensure!(output == case.message, "{}, {kind}: {output:?} instead of {:?}", case.what, case.message);
+        ensure!(output == case.message, "{}, {kind}: {output:?} instead of {:?}", case.name, case.message);
     }
+
     let now = counters(host)?;
-    let rose: Vec<u64> = now.iter().zip(before).map(|(now, before)| now - before).collect();
-    println!("    {:26} [Failure, NotFound, Unexpected] {rose:?} {}", case.what, case.message);
-    ensure!(rose.iter().map(|n| *n > 0).eq(case.counted), "{}: the counters rose by {rose:?}", case.what);
+    let increases: Vec<u64> = now.iter().zip(before).map(|(now, before)| now - before).collect();
+    println!("    {:26} [Failure, NotFound, Unexpected] {increases:?} {}", case.name, case.message);
+    ensure!(
+        increases.iter().map(|n| *n > 0).eq(case.counters_increase),
+        "{}: the counters increased by {increases:?}",
+        case.name
+    );
     Ok(())
 }
 
-/// Numbers that stand alone become `#`.
+/// Replaces standalone numbers with `#`.
 fn without_numbers(text: &str) -> String {
-    let plain = |word: &str| {
+    let mask = |word: &str| {
         let digits = word.trim_end_matches(')');
         let is_number = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
         if is_number { word.replace(digits, "#") } else { word.to_owned() }
     };
-    text.split(' ').map(plain).collect::<Vec<_>>().join(" ")
+    text.split(' ').map(mask).collect::<Vec<_>>().join(" ")
 }
 
 /// TCPMD5Failure, TCPMD5NotFound and TCPMD5Unexpected of a host.

@@ -39,52 +39,52 @@ pub(super) const MEMBERS: &[Scenario] = &[
         name: "43-members-manifest",
         description: "member election from `sample config`, `sample manifest` and `manifest pod`: the preferred node leads \
              and fails over",
-        run: Run::Site(by_kubelets),
+        run: Run::Site(generated_manifests),
     },
     Scenario {
         name: "43-members-five",
         description: "five members by host name over IPv6: an unknown host is refused; two failures are tolerated, three are \
              not",
-        run: Run::Site(five),
+        run: Run::Site(five_members),
     },
     Scenario {
         name: "43-members-replaced",
         description: "the VIP stays up through the documented member replacement with two rolling restarts",
-        run: Run::Site(replaced),
+        run: Run::Site(member_replacement),
     },
 ];
 
-/// How often the address is asked.
-const PING: Duration = Duration::from_millis(2);
-/// How often a client comes through the virtual IP and the load balancer there.
+/// Interval between pings to the VIP.
+const PING_INTERVAL: Duration = Duration::from_millis(2);
+/// Interval between TCP connections through the load balancer on the VIP.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(20);
-/// Whom it meets.
+/// The name that the backend server responds with.
 const SERVER: &str = "neighbour";
-/// What a busy machine adds to each of the following, in milliseconds.
-const BUSY: u64 = 550;
-/// The longest silence from the start of all members.
-const STARTED: Duration = Duration::from_millis(1200 + BUSY);
-/// When the holder is stopped.
-const STOPPED: Duration = Duration::from_millis(50 + BUSY);
-/// When the holder is cut off from the others, and when it is killed and started again.
-const KILLED: Duration = Duration::from_millis(950 + BUSY);
-/// When it is dead: until the lease is over.
-const DEAD: Duration = Duration::from_millis(2100 + BUSY);
-/// How soon the service of docs/examples starts a process again.
-const RESTART: Duration = Duration::from_millis(500);
-/// When a majority is killed and restarted. It abstains for one lease duration. If the leader died between the two phases
-/// of a renewal, the surviving member learns of that renewal only then, and waits for it to expire.
-const MAJORITY_RESTARTED: Duration = Duration::from_millis(500 + 2 * 2100 + 500 + BUSY);
-/// For how long two have the address while it moves: 30 ms, and what the machine takes for the rest.
-const HANDOVER: Duration = Duration::from_millis(300);
-/// So many pings may be lost while it moves several times: a tenth of a second.
+/// Margin for a loaded machine, included in each of the following bounds.
+const MARGIN_MS: u64 = 550;
+/// Bound when all members start.
+const MAX_STARTUP_OUTAGE: Duration = Duration::from_millis(1200 + MARGIN_MS);
+/// Bound when the leader receives SIGTERM.
+const MAX_STOP_OUTAGE: Duration = Duration::from_millis(50 + MARGIN_MS);
+/// Bound when the leader is partitioned, or killed and restarted.
+const MAX_FAILOVER_OUTAGE: Duration = Duration::from_millis(950 + MARGIN_MS);
+/// Bound when the leader dies and its lease has to expire.
+const MAX_EXPIRY_OUTAGE: Duration = Duration::from_millis(2100 + MARGIN_MS);
+/// The restart delay of the systemd unit in docs/examples.
+const RESTART_DELAY: Duration = Duration::from_millis(500);
+/// Bound when a majority is killed and restarted. It abstains for one lease duration. If the leader died between the
+/// two phases of a renewal, the surviving member learns of that renewal only then, and waits for it to expire.
+const MAX_MAJORITY_RESTART_OUTAGE: Duration = Duration::from_millis(500 + 2 * 2100 + 500 + MARGIN_MS);
+/// Dual ownership during a handover: 30 ms plus scheduling delays.
+const MAX_HANDOVER_OVERLAP: Duration = Duration::from_millis(300);
+/// Pings that may be lost over several handovers, equivalent to 100 ms.
 const MAX_LOST_PINGS: usize = 50;
 
 const SECRET: &str = "a secret that three nodes know, and nobody else\n";
 
-/// The documents' file for one of these members, each of which is `at` its place.
-fn file(number: u8, members: &[u8], at: impl Fn(u8) -> String) -> String {
-    let member = |number: u8| format!("{{id: n{number}, address: \"{}\", port: 10000}}", at(number));
+/// Returns the documented configuration file for member `number`.
+fn file(number: u8, members: &[u8], address_of: impl Fn(u8) -> String) -> String {
+    let member = |number: u8| format!("{{id: n{number}, address: \"{}\", port: 10000}}", address_of(number));
     let others: Vec<String> = members.iter().filter(|other| **other != number).map(|other| member(*other)).collect();
     format!(
         "localPeer: {}\nremotePeers: [{}]\nvip: {}\ngratuitousARP: true\nsingleNode: false\nstartAsLeader: {}\ninterface: {}\n",
@@ -96,10 +96,11 @@ fn file(number: u8, members: &[u8], at: impl Fn(u8) -> String) -> String {
     )
 }
 
-/// They talk over another network than the virtual IP's.
+/// Starts a member that uses the management network for the election and the data network for the VIP.
 fn start(site: &mut Site, number: u8) -> Result<Rc<Process>> {
     let node = site.node(number)?.clone();
-    let (path, secret) = (node.file("vip.yaml"), node.file("members.key"));
+    let path = node.file("vip.yaml");
+    let secret = node.file("members.key");
     std::fs::write(&secret, SECRET)?;
     let text = file(number, &[1, 2, 3], |number| Net::Management.v4(10 + number).to_string());
     let balancer = format!(
@@ -112,71 +113,84 @@ fn start(site: &mut Site, number: u8) -> Result<Rc<Process>> {
 
 fn three_members(site: &mut Site) -> Result<()> {
     let neighbor = site.host("neighbour", 70)?;
-    let (monitor, probe) = (AddressMonitor::watch(&site.lab)?, Probe::start(&neighbor, vip(), PING)?);
-    // The client's host is the server's too.
-    let (_server, tcp_probe) = (serve(&neighbor, SERVER)?, TcpProbe::start(&neighbor, vip(), CONNECT_INTERVAL)?);
-    // Where this is refused it may come late.
+    let monitor = AddressMonitor::watch(&site.lab)?;
+    let probe = Probe::start(&neighbor, vip(), PING_INTERVAL)?;
+
+    // The same host runs the client and the backend server.
+    let _server = serve(&neighbor, SERVER)?;
+    let tcp_probe = TcpProbe::start(&neighbor, vip(), CONNECT_INTERVAL)?;
+
+    // Best effort: without real-time priority the probe is only less punctual.
     let _ = tcp_probe.set_realtime();
-    let began = clock::now();
+    let started = clock::now();
     let mut nodes = (1..=3).map(|number| start(site, number)).collect::<Result<Vec<_>>>()?;
-    // Whichever was started first, the one that is to lead does.
-    print_timing("started and answering after", probe.wait_reply(2, began, TIMEOUT)?.saturating_sub(began));
-    wait_others(site, &nodes, 2)?;
-    served(&tcp_probe, "started", began, STARTED)?;
+
+    // The preferred member leads regardless of the start order.
+    print_timing("started and answering after", probe.wait_reply(2, started, TIMEOUT)?.saturating_sub(started));
+    wait_candidates(site, &nodes, 2)?;
+    expect_served(&tcp_probe, "started", started, MAX_STARTUP_OUTAGE)?;
     check_secrets(site.node(3)?)?;
-    // What the server's name led to last stays.
-    let nameless = clock::now();
-    site.lab.nodes.iter().try_for_each(|node| node.names(""))?;
-    wait::holds("clients to come", Duration::from_secs(2), || Ok(()))?;
-    served(&tcp_probe, "without names", nameless, STOPPED)?;
+
+    // The load balancer keeps the last resolved address when the backend's name stops resolving.
+    let names_removed = clock::now();
+    for node in &site.lab.nodes {
+        node.names("")?;
+    }
+
+    wait::holds("clients to connect", Duration::from_secs(2), || Ok(()))?;
+    expect_served(&tcp_probe, "without names", names_removed, MAX_STOP_OUTAGE)?;
 
     let stopped = clock::now();
     let second = node(&nodes, 2)?;
     second.term()?;
     ensure!(second.wait_exit(TIMEOUT)?.code() == Some(0), "{}", second.output());
-    let holder = other_than(&probe, 2, stopped)?;
+    let holder = wait_other_responder(&probe, 2, stopped)?;
     print_timing("outage after SIGTERM", probe.longest_gap(stopped, clock::now())?);
     ensure!(probe.lost(stopped)? == 0, "{} pings were lost", probe.lost(stopped)?);
     replace(site, &mut nodes, 2)?;
-    wait_others(site, &nodes, holder)?;
-    served(&tcp_probe, "stopped", stopped, STOPPED)?;
+    wait_candidates(site, &nodes, holder)?;
+    expect_served(&tcp_probe, "stopped", stopped, MAX_STOP_OUTAGE)?;
 
     let killed = clock::now();
     node(&nodes, holder)?.kill();
-    let next = other_than(&probe, holder, killed)?;
+    let next = wait_other_responder(&probe, holder, killed)?;
     let outage = probe.longest_gap(killed, clock::now())?;
     print_timing("outage after SIGKILL", outage);
-    timing!(outage < DEAD, "the outage lasted {outage:?}");
+    timing!(outage < MAX_EXPIRY_OUTAGE, "the outage lasted {outage:?}");
     replace(site, &mut nodes, holder)?;
-    wait_others(site, &nodes, next)?;
-    served(&tcp_probe, "killed", killed, DEAD)?;
-    let next = without_power(site, &probe, &tcp_probe, next)?;
-    wait_others(site, &nodes, next)?;
-    let last = cut_off(site, &probe, &tcp_probe, next)?;
-    start_again(site, &mut nodes, (&probe, &tcp_probe), last)?;
+    wait_candidates(site, &nodes, next)?;
+    expect_served(&tcp_probe, "killed", killed, MAX_EXPIRY_OUTAGE)?;
 
-    let dual_owned = monitor.dual_owned(began)?;
+    let next = power_loss(site, &probe, &tcp_probe, next)?;
+    wait_candidates(site, &nodes, next)?;
+    let last = partition(site, &probe, &tcp_probe, next)?;
+    kill_and_restart(site, &mut nodes, &probe, &tcp_probe, last)?;
+
+    let dual_owned = monitor.dual_owned(started)?;
     print_timing("dual ownership", dual_owned);
-    // The handover at SIGTERM is one.
-    ensure!(dual_owned <= HANDOVER, "two owners for {dual_owned:?}");
-    nodes.iter().try_for_each(|process| {
+
+    // The handover on SIGTERM causes a brief overlap.
+    ensure!(dual_owned <= MAX_HANDOVER_OVERLAP, "two owners for {dual_owned:?}");
+    for process in &nodes {
         ensure!(!process.output().contains("a secret that"), "the secret is in the log");
-        Ok(())
-    })
+    }
+    Ok(())
 }
 
-/// `vipcast check` says who has another secret than the other members.
+/// `vipcast check` reports the members whose key differs from the local one.
 fn check_secrets(node: &Host) -> Result<()> {
     let inspect_file = |path: &Path| -> Result<(String, String)> {
         let (_, mut findings) = inspect(node, &Spec::start_command().flag("config", path.display()), false)?;
         findings.remove("members").context("the status has no members")
     };
-    let (path, other) = (node.file("vip.yaml"), node.file("other.yaml"));
+    let path = node.file("vip.yaml");
+    let other = node.file("other.yaml");
     ensure!(
         inspect_file(&path)? == ("good".to_owned(), "all 3 members are reachable".to_owned()),
         "{:?}",
         inspect_file(&path)?
     );
+
     let key = node.file("other.key");
     std::fs::write(&key, SECRET.to_uppercase())?;
     let text = std::fs::read_to_string(&path)?;
@@ -189,8 +203,8 @@ fn check_secrets(node: &Host) -> Result<()> {
     Ok(())
 }
 
-/// Fails where nobody who came since then was served for longer than this.
-fn served(tcp_probe: &TcpProbe, what: &str, from: Duration, limit: Duration) -> Result<()> {
+/// Checks that no gap in service since `from` reached `limit`.
+fn expect_served(tcp_probe: &TcpProbe, what: &str, from: Duration, limit: Duration) -> Result<()> {
     tcp_probe.wait_server(SERVER, clock::now(), TIMEOUT)?;
     let (failed, outage) = tcp_probe.failures_and_outage(from, clock::now())?;
     print_timing(&format!("{what}: {failed} load balancer connections failed; outage"), outage);
@@ -198,95 +212,119 @@ fn served(tcp_probe: &TcpProbe, what: &str, from: Duration, limit: Duration) -> 
     Ok(())
 }
 
-/// The holder is killed and started again, as services are; then all of them.
-fn start_again(
+/// Kills and restarts the leader, then a majority, then all members.
+fn kill_and_restart(
     site: &mut Site,
     nodes: &mut [Rc<Process>],
-    (probe, tcp_probe): (&Probe, &TcpProbe),
+    probe: &Probe,
+    tcp_probe: &TcpProbe,
     holder: u8,
 ) -> Result<()> {
     let killed = clock::now();
     node(nodes, holder)?.kill();
-    sleep(RESTART);
+    sleep(RESTART_DELAY);
     replace(site, nodes, holder)?;
-    wait_others(site, nodes, holder)?;
-    served(tcp_probe, "killed and started again", killed, KILLED)?;
+    wait_candidates(site, nodes, holder)?;
+    expect_served(tcp_probe, "killed and started again", killed, MAX_FAILOVER_OUTAGE)?;
 
-    // The majority has forgotten who holds the lease, and does not vote for as long as that may last.
-    let (killed, other) = (clock::now(), holder % 3 + 1);
-    [holder, other].into_iter().try_for_each(|number| node(nodes, number).map(|process| process.kill()))?;
-    sleep(RESTART);
-    [holder, other].into_iter().try_for_each(|number| replace(site, nodes, number))?;
-    wait::holds("the lease to be held again", Duration::from_secs(4), || Ok(()))?;
-    served(tcp_probe, "two killed and started again", killed, MAJORITY_RESTARTED)?;
-
-    // The address is still there, so somebody may have held the lease: nobody votes for as long as that may last.
+    // The restarted majority has lost its state, so it abstains for one lease duration.
     let killed = clock::now();
-    nodes.iter().for_each(|process| process.kill());
-    sleep(RESTART);
-    (1..=3).try_for_each(|number| replace(site, nodes, number))?;
+    let other = holder % 3 + 1;
+    node(nodes, holder)?.kill();
+    node(nodes, other)?.kill();
+    sleep(RESTART_DELAY);
+    replace(site, nodes, holder)?;
+    replace(site, nodes, other)?;
     wait::holds("the lease to be held again", Duration::from_secs(4), || Ok(()))?;
-    served(tcp_probe, "all killed and started again", killed, DEAD + RESTART)?;
+    expect_served(tcp_probe, "two killed and started again", killed, MAX_MAJORITY_RESTART_OUTAGE)?;
 
-    // The kernel lets go by itself. Where all are new nothing hangs on what they forgot.
-    nodes.iter().for_each(|process| process.kill());
+    // The address is still bound, so a lease may be valid and all members abstain for one lease duration.
+    let killed = clock::now();
+    for process in nodes.iter() {
+        process.kill();
+    }
+
+    sleep(RESTART_DELAY);
+    for number in 1..=3 {
+        replace(site, nodes, number)?;
+    }
+
+    wait::holds("the lease to be held again", Duration::from_secs(4), || Ok(()))?;
+    expect_served(tcp_probe, "all killed and started again", killed, MAX_EXPIRY_OUTAGE + RESTART_DELAY)?;
+
+    // Once the kernel has expired the address, no lease can be valid and the members may vote immediately.
+    for process in nodes.iter() {
+        process.kill();
+    }
+
     wait_no_owner(&site.lab.nodes)?;
-    let again = clock::now();
-    (1..=3).try_for_each(|number| replace(site, nodes, number))?;
-    print_timing("all restarted: answering after", probe.wait_reply(2, again, TIMEOUT)?.saturating_sub(again));
-    served(tcp_probe, "all restarted", again, STARTED)
+    let restarted = clock::now();
+    for number in 1..=3 {
+        replace(site, nodes, number)?;
+    }
+
+    print_timing("all restarted: answering after", probe.wait_reply(2, restarted, TIMEOUT)?.saturating_sub(restarted));
+    expect_served(tcp_probe, "all restarted", restarted, MAX_STARTUP_OUTAGE)
 }
 
-/// Nobody hears the holder any more. Who has the address then.
-fn without_power(site: &Site, probe: &Probe, tcp_probe: &TcpProbe, holder: u8) -> Result<u8> {
-    let (gone, node) = (clock::now(), site.node(holder)?);
-    [Net::Management, Net::Data].into_iter().try_for_each(|net| site.lab.cut(node, net, Cut::Both))?;
-    let next = other_than(probe, holder, gone)?;
-    served(tcp_probe, "without power", gone, DEAD)?;
-    site.lab.heal_all().map(|()| next)
+/// Simulates a power loss by cutting both of the leader's networks. Returns the new owner.
+fn power_loss(site: &Site, probe: &Probe, tcp_probe: &TcpProbe, holder: u8) -> Result<u8> {
+    let failed_at = clock::now();
+    let node = site.node(holder)?;
+    for net in [Net::Management, Net::Data] {
+        site.lab.cut(node, net, Cut::Both)?;
+    }
+
+    let next = wait_other_responder(probe, holder, failed_at)?;
+    expect_served(tcp_probe, "without power", failed_at, MAX_EXPIRY_OUTAGE)?;
+    site.lab.heal_all()?;
+    Ok(next)
 }
 
-/// First the holder is cut off from the others, then each from each. Who has the address in the end.
-fn cut_off(site: &Site, probe: &Probe, tcp_probe: &TcpProbe, holder: u8) -> Result<u8> {
-    // It is no majority, although its neighbours hear it.
+/// Partitions the leader, then every member from every other. Returns the owner after healing.
+fn partition(site: &Site, probe: &Probe, tcp_probe: &TcpProbe, holder: u8) -> Result<u8> {
+    // The leader loses its quorum but stays reachable on the LAN.
     let cut = clock::now();
     site.lab.cut(site.node(holder)?, Net::Management, Cut::Both)?;
-    let next = other_than(probe, holder, cut)?;
+    let next = wait_other_responder(probe, holder, cut)?;
     let outage = probe.longest_gap(cut, clock::now())?;
     print_timing("outage after partition", outage);
-    timing!(outage < KILLED, "the outage after the partition lasted {outage:?}");
-    let stays = || -> Result<()> {
-        let by = probe.replies_by_node(clock::now().saturating_sub(Duration::from_millis(200)))?;
-        ensure!(by.keys().copied().eq([Some(next)]), "it is answered by {by:?}");
+    timing!(outage < MAX_FAILOVER_OUTAGE, "the outage after the partition lasted {outage:?}");
+    let expect_stable = || -> Result<()> {
+        let replies = probe.replies_by_node(clock::now().saturating_sub(Duration::from_millis(200)))?;
+        ensure!(replies.keys().copied().eq([Some(next)]), "replies came from {replies:?}");
         Ok(())
     };
-    wait::holds("the address to stay while a follower is cut off", Duration::from_secs(5), stays)?;
-    served(tcp_probe, "cut off", cut, KILLED)?;
+    wait::holds("the address to stay while a follower is cut off", Duration::from_secs(5), expect_stable)?;
+    expect_served(tcp_probe, "cut off", cut, MAX_FAILOVER_OUTAGE)?;
     site.lab.heal_all()?;
-    wait::holds("the address to stay when it is back", Duration::from_secs(2), stays)?;
+    wait::holds("the address to stay when the follower rejoins", Duration::from_secs(2), expect_stable)?;
 
-    site.lab.nodes.iter().try_for_each(|node| site.lab.cut(node, Net::Management, Cut::Both))?;
+    for node in &site.lab.nodes {
+        site.lab.cut(node, Net::Management, Cut::Both)?;
+    }
+
     wait_no_owner(&site.lab.nodes)?;
     site.lab.heal_all()?;
-    other_than(probe, 0, clock::now())
+    wait_other_responder(probe, 0, clock::now())
 }
 
-/// Members on hosts of the LAN, each started with one list of them all, and anew with another.
+/// A set of members on the LAN that can be restarted with a different member list.
 struct Members {
     hosts: Vec<Host>,
-    /// Where each is.
-    at: fn(u8) -> String,
+    /// Maps a member's number to its address or host name.
+    address_of: fn(u8) -> String,
     running: BTreeMap<u8, Process>,
 }
 
 impl Members {
-    /// Hosts for so many.
-    fn new(site: &mut Site, count: u8, at: fn(u8) -> String) -> Result<Self> {
+    /// Prepares `count` hosts without starting any member.
+    fn new(site: &mut Site, count: u8, address_of: fn(u8) -> String) -> Result<Self> {
         let mut hosts = site.lab.nodes.clone();
         for number in 4..=count {
             hosts.push(site.host(&format!("n{number}"), 10 + number)?);
         }
-        Ok(Self { hosts, at, running: BTreeMap::new() })
+        Ok(Self { hosts, address_of, running: BTreeMap::new() })
     }
 
     fn host(&self, number: u8) -> Result<&Host> {
@@ -303,35 +341,42 @@ impl Members {
         self.stop(number)?;
         let host = self.host(number)?;
         let path = host.file("vip.yaml");
-        std::fs::write(&path, file(number, all, self.at))?;
+        std::fs::write(&path, file(number, all, self.address_of))?;
         let process = Spec::start_command().flag("config", path.display()).start(host)?;
         self.running.insert(number, process);
         Ok(())
     }
 
-    /// The same one after the other, as the page says.
+    /// Performs the documented rolling restart, in `order`, with `all` as the new member list.
     fn restart(&mut self, order: &[u8], all: &[u8]) -> Result<()> {
-        order.iter().try_for_each(|number| {
-            self.start(*number, all)?;
-            wait_ready(self.host(*number)?)
-        })
+        for &number in order {
+            self.start(number, all)?;
+            wait_ready(self.host(number)?)?;
+        }
+        Ok(())
     }
 
-    /// Waits until one that runs has the address, and nobody else.
+    /// Waits until exactly one host has the VIP and its member is running.
     fn wait_owner(&self) -> Result<u8> {
         wait::until("one member to have the address", TIMEOUT * 2, || match owners(&self.hosts)?[..] {
             [owner] if self.running.contains_key(&owner) => Ok(owner),
-            ref owners => bail!("{owners:?} have it"),
+            ref owners => bail!("the VIP is bound on {owners:?}"),
         })
     }
 }
 
-fn five(site: &mut Site) -> Result<()> {
+fn five_members(site: &mut Site) -> Result<()> {
     let mut members = Members::new(site, 5, |number| format!("n{number}.example"))?;
-    let name = members.at;
+    let name = members.address_of;
     let names: String = (1..=5).map(|number| format!("{} {}\n", Net::Data.v6(10 + number), name(number))).collect();
-    members.hosts.iter().try_for_each(|host| host.names(&names))?;
-    (1..=5).try_for_each(|number| members.start(number, &[1, 2, 3, 4, 5]))?;
+    for host in &members.hosts {
+        host.names(&names)?;
+    }
+
+    for number in 1..=5 {
+        members.start(number, &[1, 2, 3, 4, 5])?;
+    }
+
     members.wait_owner()?;
 
     let read = site.host("neighbour", 70)?.in_namespace(|| {
@@ -340,40 +385,50 @@ fn five(site: &mut Site) -> Result<()> {
         Ok(stream.read(&mut [0])?)
     })?;
     ensure!(read == 0, "an unknown host got a response");
-    let asked = members.running.get(&1).context("n1 does not run")?;
-    asked.wait_log(&event("member_unknown").field_has("address", Net::Data.v6(70)), TIMEOUT)?;
+    let first_member = members.running.get(&1).context("n1 is not running")?;
+    first_member.wait_log(&event("member_unknown").field_has("address", Net::Data.v6(70)), TIMEOUT)?;
 
     for _ in 0..2 {
         let holder = members.wait_owner()?;
         members.running.remove(&holder);
     }
+
     members.wait_owner()?;
     members.running.pop_first();
     wait_no_owner(&members.hosts)?;
     wait::holds("all nodes to unbind the VIP", Duration::from_secs(3), || expect_no_owner(&members.hosts))
 }
 
-fn replaced(site: &mut Site) -> Result<()> {
+fn member_replacement(site: &mut Site) -> Result<()> {
     let neighbor = site.host("neighbour", 70)?;
     let mut members = Members::new(site, 4, |number| Net::Data.v4(10 + number).to_string())?;
-    let (monitor, probe) = (AddressMonitor::watch(&site.lab)?, Probe::start(&neighbor, vip(), PING)?);
-    (1..=3).try_for_each(|number| members.start(number, &[1, 2, 3]))?;
-    let began = probe.wait_reply(2, Duration::ZERO, TIMEOUT)?;
+    let monitor = AddressMonitor::watch(&site.lab)?;
+    let probe = Probe::start(&neighbor, vip(), PING_INTERVAL)?;
+    for number in 1..=3 {
+        members.start(number, &[1, 2, 3])?;
+    }
+
+    let started = probe.wait_reply(2, Duration::ZERO, TIMEOUT)?;
+
     members.restart(&[4, 1, 2, 3], &[1, 2, 3, 4])?;
     Control::of(members.host(3)?).drain()?;
     members.restart(&[1, 2, 4], &[1, 2, 4])?;
     members.stop(3)?;
     members.wait_owner()?;
-    let (lost, dual_owned) = (probe.lost(began)?, monitor.dual_owned(began)?);
-    print_timing("outage during member replacement", probe.longest_gap(began, clock::now())?);
-    // There are some handovers.
-    ensure!(dual_owned <= HANDOVER * 3, "dual ownership for {dual_owned:?}");
+
+    let lost = probe.lost(started)?;
+    let dual_owned = monitor.dual_owned(started)?;
+    print_timing("outage during member replacement", probe.longest_gap(started, clock::now())?);
+
+    // The rolling restarts cause several handovers.
+    ensure!(dual_owned <= MAX_HANDOVER_OVERLAP * 3, "dual ownership for {dual_owned:?}");
     timing!(lost <= MAX_LOST_PINGS, "{lost} pings were lost");
-    // The next scenario is not to find the address there.
+
+    // Do not leave the address behind for the next scenario.
     members.stop(4)
 }
 
-/// Which of these hosts have the address, by their numbers.
+/// Returns the numbers of the hosts that have the VIP.
 fn owners(hosts: &[Host]) -> Result<Vec<u8>> {
     let mut owners = Vec::new();
     for (number, host) in (1..).zip(hosts) {
@@ -381,12 +436,13 @@ fn owners(hosts: &[Host]) -> Result<Vec<u8>> {
             owners.push(number);
         }
     }
+
     Ok(owners)
 }
 
 fn expect_no_owner(hosts: &[Host]) -> Result<()> {
     let owners = owners(hosts)?;
-    ensure!(owners.is_empty(), "{owners:?} have it");
+    ensure!(owners.is_empty(), "the VIP is bound on {owners:?}");
     Ok(())
 }
 
@@ -394,18 +450,19 @@ fn wait_no_owner(hosts: &[Host]) -> Result<()> {
     wait::until("all nodes to unbind the VIP", TIMEOUT, || expect_no_owner(hosts))
 }
 
-/// Waits until the member there votes.
+/// Waits until the member on `host` takes part in votes.
 fn wait_ready(host: &Host) -> Result<()> {
     let socket = socket("vipcast", host).display().to_string();
     let args = ["status", "--ready", "--controlSocket", &socket];
     wait::until(&format!("{} to be ready", host.name()), TIMEOUT, || host.exec(paths::vipcast()?, &args).map(drop))
 }
 
-/// Nobody writes a word by hand.
-fn by_kubelets(site: &mut Site) -> Result<()> {
+/// Runs the members from generated configuration files and manifests only.
+fn generated_manifests(site: &mut Site) -> Result<()> {
     const KEY: &str = "/etc/kube-vip/members.key";
     let neighbor = site.host("neighbour", 70)?;
-    let (probe, began) = (Probe::start(&neighbor, vip(), PING)?, clock::now());
+    let probe = Probe::start(&neighbor, vip(), PING_INTERVAL)?;
+    let started = clock::now();
     let member = |number: u8| format!("n{number}:{}:10000", Net::Management.v4(10 + number));
     let mut pods = Vec::new();
     for number in 1..=3 {
@@ -431,12 +488,13 @@ fn by_kubelets(site: &mut Site) -> Result<()> {
         };
         pods.push(kubelet.start(documents(&manifest)?.first().context("no manifest is printed")?)?);
     }
-    probe.wait_reply(2, began, TIMEOUT)?;
+
+    probe.wait_reply(2, started, TIMEOUT)?;
     let second = pods.get(1).context("no second pod")?;
     second.wait_log(&event("balancer_listening"), TIMEOUT)?;
     let killed = clock::now();
     second.kill();
-    other_than(&probe, 2, killed).map(drop)
+    wait_other_responder(&probe, 2, killed).map(drop)
 }
 
 fn node(nodes: &[Rc<Process>], number: u8) -> Result<&Rc<Process>> {
@@ -445,28 +503,34 @@ fn node(nodes: &[Rc<Process>], number: u8) -> Result<&Rc<Process>> {
 
 fn replace(site: &mut Site, nodes: &mut [Rc<Process>], number: u8) -> Result<()> {
     let restarted = start(site, number)?;
-    let place = nodes.get_mut(usize::from(number) - 1).context("no such node")?;
-    *place = restarted;
+    let slot = nodes.get_mut(usize::from(number) - 1).context("no such node")?;
+    *slot = restarted;
     Ok(())
 }
 
-/// Waits until all members vote, and the holder knows both others as fit.
-fn wait_others(site: &Site, nodes: &[Rc<Process>], holder: u8) -> Result<()> {
+/// Waits until all members vote and the leader sees both others as healthy.
+fn wait_candidates(site: &Site, nodes: &[Rc<Process>], holder: u8) -> Result<()> {
     site.lab.nodes.iter().try_for_each(wait_ready)?;
     let process = node(nodes, holder)?;
     wait::until("the leader to see two healthy candidates", TIMEOUT * 4, || {
         let known = process.candidates();
-        ensure!((1..=3).all(|number| number == holder || known.contains(&format!("n{number}"))), "it knows {known:?}");
+        ensure!(
+            (1..=3).all(|number| number == holder || known.contains(&format!("n{number}"))),
+            "the candidates are {known:?}"
+        );
         Ok(())
     })
 }
 
-/// Who answers instead.
-fn other_than(probe: &Probe, holder: u8, from: Duration) -> Result<u8> {
+/// Waits for a node other than `holder` to answer a ping sent after `from`, and returns it.
+fn wait_other_responder(probe: &Probe, holder: u8, from: Duration) -> Result<u8> {
     wait::until("another node to answer", TIMEOUT, || {
-        let answers = probe.replies()?;
-        let next =
-            answers.iter().filter(|one| one.sent >= from).filter_map(|one| one.node).find(|node| *node != holder);
-        next.context("none does yet")
+        let replies = probe.replies()?;
+        let next = replies
+            .iter()
+            .filter(|reply| reply.sent >= from)
+            .filter_map(|reply| reply.node)
+            .find(|node| *node != holder);
+        next.context("no other node has replied")
     })
 }

@@ -9,7 +9,7 @@ use crate::lab::VIP;
 use crate::parts::metal::{Metal, PROJECT, TOKEN};
 use crate::parts::vipcast::Spec;
 
-/// Those of this theme.
+/// Scenarios against the mock Equinix Metal API.
 pub(super) const METAL: &[Scenario] = &[
     Scenario {
         name: "54-metal-bgp",
@@ -19,7 +19,7 @@ pub(super) const METAL: &[Scenario] = &[
     Scenario {
         name: "54-metal-faults",
         description: "each API, token or project error is logged on one line, without the token",
-        run: Run::Site(faults::each_is_named),
+        run: Run::Site(faults::errors_are_reported),
     },
     Scenario {
         name: "54-metal-eip",
@@ -29,14 +29,14 @@ pub(super) const METAL: &[Scenario] = &[
     Scenario {
         name: "54-metal-eip-late",
         description: "a slow or frozen former leader never reclaims the Elastic IP; a removed assignment is restored",
-        run: Run::Cluster(eip::late_old_holders),
+        run: Run::Cluster(eip::stale_leaders),
     },
 ];
 
 /// A token that the API does not know.
 const WRONG_TOKEN: &str = "battery-staple-token";
 
-/// The flags of a node that asks the API, in place of those for BGP.
+/// Replaces the BGP flags of `spec` with those for discovery through the Metal API.
 fn with_metal_api(spec: Spec, metal: &Metal) -> Spec {
     let spec = ["localAS", "bgpRouterID"].into_iter().fold(spec.without_peers(), Spec::without);
     spec.switch("metal")
@@ -46,7 +46,7 @@ fn with_metal_api(spec: Spec, metal: &Metal) -> Spec {
         .env("PACKET_AUTH_TOKEN", TOKEN)
 }
 
-/// The reservation with the VIP.
+/// The IP reservation that contains the VIP, as address and prefix length.
 fn block() -> (String, u8) {
     (VIP.to_string(), 32)
 }

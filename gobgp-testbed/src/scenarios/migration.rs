@@ -23,7 +23,7 @@ use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, lan, wait};
 
-/// The theme's scenarios.
+/// Scenarios for migrating from kube-vip.
 pub(super) const MIGRATION: &[Scenario] = &[
     Scenario {
         name: "58-rolling",
@@ -33,27 +33,27 @@ pub(super) const MIGRATION: &[Scenario] = &[
     Scenario {
         name: "58-lan-rolling",
         description: "rolling migration in ARP mode: only the leader has the address",
-        run: Run::Cluster(rolling_in_the_lan),
+        run: Run::Cluster(rolling_arp),
     },
     Scenario {
         name: "58-lan-left-elsewhere",
         description: "vipcast takes over from a killed kube-vip and reports its leftover address; a running kube-vip with \
              another lease is identified",
-        run: Run::Cluster(left_elsewhere),
+        run: Run::Cluster(leftover_on_other_node),
     },
     Scenario {
         name: "58-lan-left-here",
         description: "vipcast on the killed kube-vip's node rebinds the leftover address with a lifetime",
-        run: Run::Cluster(left_here),
+        run: Run::Cluster(leftover_on_same_node),
     },
 ];
 
-/// Both programs release the lease: nobody waits it out. client-go looks every two to four seconds.
-const MOVE: Duration = Duration::from_secs(6);
-/// Six moves, of which those between vipcasts have two owners for an instant.
-const TOGETHER: Duration = Duration::from_secs(1);
+/// Both programs release the lease, so the outage is bounded by client-go's retry period of two to four seconds.
+const MAX_OUTAGE: Duration = Duration::from_secs(6);
+/// Total dual ownership over six moves. Each handover between vipcast nodes overlaps briefly.
+const MAX_OVERLAP: Duration = Duration::from_secs(1);
 
-/// kube-vip on a node, told what it is to do by these variables.
+/// Starts kube-vip on a node with the given environment.
 fn kube_vip(cluster: &Cluster, number: u8, environment: kubevip::Environment) -> Result<Rc<Process>> {
     Ok(Rc::new(kubevip::start(cluster.site.node(number)?, &cached("kube-vip")?, environment)?))
 }
@@ -71,95 +71,106 @@ fn rolling(cluster: &mut Cluster) -> Result<()> {
     let kube_vip =
         |cluster: &Cluster, number| kube_vip(cluster, number, kubevip::bgp_environment(cluster, number, &bird)?);
     let vipcast = |cluster: &mut Cluster, number| vipcast(cluster, number, &bird);
-    roll(cluster, (&client, VIP.into()), kube_vip, vipcast, |_| {
+    roll(cluster, &client, VIP.into(), kube_vip, vipcast, |_| {
         Ok(bird.paths(PREFIX)?.iter().map(|path| path.next_hop).collect())
     })
 }
 
-fn rolling_in_the_lan(cluster: &mut Cluster) -> Result<()> {
+fn rolling_arp(cluster: &mut Cluster) -> Result<()> {
     let neighbor = cluster.site.host("neighbour", 70)?;
-    let (monitor, start) = (AddressMonitor::watch(&cluster.site.lab)?, clock::now());
+    let monitor = AddressMonitor::watch(&cluster.site.lab)?;
+    let start = clock::now();
     let kube_vip = |cluster: &Cluster, number| kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?);
-    roll(cluster, (&neighbor, lan::vip()), kube_vip, vipcast_in_the_lan, |cluster| {
-        let own = (1..=3).map(|number| {
-            let addresses = cluster.site.node(number)?.addresses(Net::Data.device())?;
-            Ok(addresses.contains(&lan::vip()).then_some(node_address(number)))
-        });
-        Ok(own.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect())
+    roll(cluster, &neighbor, lan::vip(), kube_vip, start_vipcast_arp, |cluster| {
+        let mut owners = Vec::new();
+        for number in 1..=3 {
+            if cluster.site.node(number)?.addresses(Net::Data.device())?.contains(&lan::vip()) {
+                owners.push(node_address(number));
+            }
+        }
+        Ok(owners)
     })?;
     let dual_owned = monitor.dual_owned(start)?;
     print_timing("dual ownership", dual_owned);
-    ensure!(dual_owned < TOGETHER, "two nodes had it for {dual_owned:?}");
+    ensure!(dual_owned < MAX_OVERLAP, "dual ownership for {dual_owned:?}");
     Ok(())
 }
 
-/// Replaces kube-vip by vipcast on one node after the other, and back, while somebody asks for the address. `owners`: the
-/// nodes that have it.
+/// Replaces kube-vip with vipcast node by node, then rolls back, while `client` pings the VIP. `owners` returns the
+/// nodes that currently serve it.
 fn roll(
     cluster: &mut Cluster,
-    (client, vip): (&Host, IpAddr),
+    client: &Host,
+    vip: IpAddr,
     kube_vip: impl Fn(&Cluster, u8) -> Result<Rc<Process>>,
     vipcast: impl Fn(&mut Cluster, u8) -> Result<Rc<Process>>,
     owners: impl Fn(&Cluster) -> Result<Vec<IpAddr>>,
 ) -> Result<()> {
-    let settled = |cluster: &Cluster| {
-        wait::until("the holder of the Lease alone to have the address", TIMEOUT, || {
-            let (holder, owners) = (cluster.wait_leader(Duration::ZERO)?, owners(cluster)?);
+    let wait_settled = |cluster: &Cluster| {
+        wait::until("only the leader to have the address", TIMEOUT, || {
+            let holder = cluster.wait_leader(Duration::ZERO)?;
+            let owners = owners(cluster)?;
             ensure!(owners == [node_address(holder)], "n{holder} holds the Lease, {owners:?} have the address");
             Ok(())
         })
     };
+
     let mut programs = (1..=3).map(|number| kube_vip(cluster, number)).collect::<Result<Vec<_>>>()?;
-    settled(cluster)?;
+    wait_settled(cluster)?;
     let probe = Probe::start(client, vip, Duration::from_millis(10))?;
     for to_vipcast in [true, false] {
         let mut longest = Duration::ZERO;
         for (program, number) in programs.iter_mut().zip(1..) {
-            let began = clock::now();
+            let started = clock::now();
             program.terminate(TIMEOUT)?;
             *program = if to_vipcast { vipcast(cluster, number)? } else { kube_vip(cluster, number)? };
-            settled(cluster)?;
-            longest = longest.max(probe.longest_gap(began, clock::now())?);
+            wait_settled(cluster)?;
+            longest = longest.max(probe.longest_gap(started, clock::now())?);
         }
         print_timing(
             if to_vipcast { "longest outage during migration" } else { "longest outage during rollback" },
             longest,
         );
-        timing!(longest < MOVE, "the outage lasted {longest:?}");
+        timing!(longest < MAX_OUTAGE, "the outage lasted {longest:?}");
     }
+
     programs.iter().try_for_each(|program| program.alive())
 }
 
-/// kube-vip with `--arp` on the node that leads.
-fn kube_vip_in_the_lan(cluster: &Cluster, number: u8) -> Result<Rc<Process>> {
+/// Starts kube-vip in ARP mode and waits for it to lead.
+fn start_kube_vip_arp(cluster: &Cluster, number: u8) -> Result<Rc<Process>> {
     let kube_vip = kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?)?;
     cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
     Ok(kube_vip)
 }
 
-fn vipcast_in_the_lan(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
+fn start_vipcast_arp(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
     let spec = cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip());
     cluster.site.vipcast(number, &spec)
 }
 
-/// Asks for the address from the LAN, as a host with this number.
+/// Pings the VIP from a new host on the LAN.
 fn start_probe(cluster: &mut Cluster, name: &str, number: u8) -> Result<Probe> {
     let host = cluster.site.host(name, number)?;
     Probe::start(&host, lan::vip(), Duration::from_millis(10))
 }
 
-fn left_elsewhere(cluster: &mut Cluster) -> Result<()> {
-    let kube_vip = kube_vip_in_the_lan(cluster, 3)?;
-    let vipcast = vipcast_in_the_lan(cluster, 2)?;
-    let (first, second) = (cluster.site.node(3)?.clone(), cluster.site.node(2)?.clone());
-    // So that it knows the other one's own address, too.
+fn leftover_on_other_node(cluster: &mut Cluster) -> Result<()> {
+    let kube_vip = start_kube_vip_arp(cluster, 3)?;
+    let vipcast = start_vipcast_arp(cluster, 2)?;
+    let first = cluster.site.node(3)?.clone();
+    let second = cluster.site.node(2)?.clone();
+
+    // Populate n2's neighbor table, so that it can report n3's IP address.
     second.exec("ping", &["-c", "1", "-W", "1", &node_address(3).to_string()])?;
     let neighbor = start_probe(cluster, "neighbour", 70)?;
     neighbor.wait_reply(3, Duration::ZERO, TIMEOUT)?;
+
     kube_vip.kill();
     let killed = clock::now();
     let moved = neighbor.wait_reply(2, killed, TIMEOUT)?;
     print_timing("kube-vip exit to first reply from vipcast", moved - killed);
+
     let other = "address conflict: 02:00:00:00:4d:0d (10.77.0.13) answers for the VIP (an unknown host, or a node where \
                  kube-vip crashed); remove the address from that host";
     wait::until("the status to name the other machine", TIMEOUT, || {
@@ -168,15 +179,19 @@ fn left_elsewhere(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     vipcast.wait_log(&event("address_conflict").mentions("02:00:00:00:4d:0d"), TIMEOUT)?;
-    // Both machines answer who asks only now.
+
+    // Both nodes answer the ARP request of a host that has no cached entry.
     let newcomer = start_probe(cluster, "newcomer", 71)?;
-    let turned = newcomer.wait_reply(2, Duration::ZERO, TIMEOUT)?;
-    vipcast_in_the_lan(cluster, 3)?;
-    wait::until("the address to go from n3", TIMEOUT, || first.expect_address(Net::Data.device(), lan::vip(), false))?;
-    for (probe, from) in [(neighbor, moved), (newcomer, turned)] {
-        let answered = probe.replies_by_node(from)?;
-        ensure!(answered.keys().eq([&Some(2)]), "answers came from {answered:?}");
+    let newcomer_reply = newcomer.wait_reply(2, Duration::ZERO, TIMEOUT)?;
+    start_vipcast_arp(cluster, 3)?;
+    wait::until("the address to be removed from n3", TIMEOUT, || {
+        first.expect_address(Net::Data.device(), lan::vip(), false)
+    })?;
+    for (probe, from) in [(neighbor, moved), (newcomer, newcomer_reply)] {
+        let replies = probe.replies_by_node(from)?;
+        ensure!(replies.keys().eq([&Some(2)]), "answers came from {replies:?}");
     }
+
     let mut environment = kubevip::arp_environment(cluster, 1)?;
     environment.push(("vip_leasename", "another-lock".to_owned()));
     let _other = kubevip::start(cluster.site.node(1)?, &cached("kube-vip")?, environment)?;
@@ -189,13 +204,14 @@ fn left_elsewhere(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
-fn left_here(cluster: &mut Cluster) -> Result<()> {
-    let kube_vip = kube_vip_in_the_lan(cluster, 1)?;
+fn leftover_on_same_node(cluster: &mut Cluster) -> Result<()> {
+    let kube_vip = start_kube_vip_arp(cluster, 1)?;
     let neighbor = start_probe(cluster, "neighbour", 70)?;
     neighbor.wait_reply(1, Duration::ZERO, TIMEOUT)?;
+
     kube_vip.kill();
     let killed = clock::now();
-    vipcast_in_the_lan(cluster, 1)?;
+    start_vipcast_arp(cluster, 1)?;
     let node = cluster.site.node(1)?;
     wait::until("the address to have a lifetime", TIMEOUT, || {
         let output = node.ip(&format!("address show dev {} to {}", Net::Data.device(), lan::vip()))?;

@@ -85,7 +85,7 @@ pub use worker::work;
 use crate::cluster::Cluster;
 use crate::site::Site;
 
-/// Generous: figures belong to the bench, these deadlines only tell "never" from "slowly".
+/// A generous deadline that only detects hangs. The benchmarks measure latency.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One scenario.
@@ -93,21 +93,21 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Scenario {
     /// What `testbed test <name>` selects by.
     pub name: &'static str,
-    /// What it shows.
+    /// The behaviour that the scenario verifies.
     pub description: &'static str,
     run: Run,
 }
 
-/// What a scenario plays on.
+/// The environment that a scenario runs in.
 #[derive(Debug, Clone, Copy)]
 enum Run {
-    /// Hosts and routers alone, which are there in a second.
+    /// Hosts and routers only. Starts in about a second.
     Site(fn(&mut Site) -> Result<()>),
-    /// Kubernetes on them.
+    /// Hosts, routers and a Kubernetes control plane.
     Cluster(fn(&mut Cluster) -> Result<()>),
 }
 
-/// The scenarios, but for those that a theme lists itself.
+/// Scenarios that are not listed in their own module.
 const ALL: &[Scenario] = &[
     Scenario {
         name: "00-parts",
@@ -473,12 +473,13 @@ const ALL: &[Scenario] = &[
     },
 ];
 
-/// All of them.
+/// Returns every scenario.
 fn all() -> impl Iterator<Item = &'static Scenario> {
-    let themes =
-        incoming::INCOMING.iter().chain(conformance::ROWS).chain(bad_input::BAD_INPUT).chain(slow_peer::SLOW_PEER);
     ALL.iter()
-        .chain(themes)
+        .chain(incoming::INCOMING)
+        .chain(conformance::ROWS)
+        .chain(bad_input::BAD_INPUT)
+        .chain(slow_peer::SLOW_PEER)
         .chain(frozen::FROZEN)
         .chain(runtime::RUNTIME)
         .chain(readme::DOCUMENTED)

@@ -16,7 +16,6 @@ use crate::events::event;
 use crate::host::Host;
 use crate::lab::node_address;
 use crate::parts::api::{LEASE_EVENTS, NODES};
-use crate::parts::apiserver::ApiServer;
 use crate::parts::browser;
 use crate::parts::prometheus::{Prometheus, RULES};
 use crate::parts::router::{Conf, Kind, Router};
@@ -25,7 +24,7 @@ use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{paths, wait};
 
-/// Those of this theme.
+/// Scenarios for metrics, alerts, Events and status pages.
 pub(super) const MONITORING: &[Scenario] = &[
     Scenario {
         name: "90-alerts",
@@ -45,12 +44,12 @@ pub(super) const MONITORING: &[Scenario] = &[
     },
 ];
 
-/// A file with nothing of importance, and one with a mistake.
-const GOOD: &str = "apiVersion: vipcast.io/v1alpha1\nkind: Config\nlog: {level: info}\n";
-const WRONG: &str = "apiVersion: vipcast.io/v1alpha1\nkind: Config\nlog: {level: loud}\n";
+/// A minimal valid configuration file, and an invalid one.
+const VALID_CONFIG: &str = "apiVersion: vipcast.io/v1alpha1\nkind: Config\nlog: {level: info}\n";
+const INVALID_CONFIG: &str = "apiVersion: vipcast.io/v1alpha1\nkind: Config\nlog: {level: loud}\n";
 
-/// What n2 counts when its router was restarted once, and n1 handed the lease over to it.
-const COUNTED: &[&str] = &[
+/// Metrics of n2 after one router restart and a handover from n1.
+const EXPECTED_METRICS: &[&str] = &[
     r#"kube_vip_is_leader{lease_name="plndr-cp-lock",node="n2"} 1"#,
     r#"kube_vip_leader_election_transitions_total{lease_name="plndr-cp-lock"} 1"#,
     r#"vipcast_bgp_routes{peer="10.77.0.1:179"} 1"#,
@@ -59,24 +58,26 @@ const COUNTED: &[&str] = &[
     r#"vipcast_virtual_ip_served{address="10.88.0.40"} 1"#,
 ];
 
-/// What `kubectl describe` and `kubectl get nodes --selector` say.
+/// Checks what `kubectl describe` and `kubectl get nodes --selector` would show.
 fn describe(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let api = cluster.api(1)?;
     api.grant_events()?;
     let mut vipcasts = Vec::new();
     for name in ["n1", "n2"] {
-        // As an earlier holder left it.
+        // Simulate a stale label left by a former leader.
         let labels = json!({"kube-vip.io/has-ip": "10.88.0.99", "role": "x"});
         let metadata = json!({"name": name, "labels": labels});
         api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}))?;
     }
+
     for number in [1, 2] {
         let spec = cluster.spec(number, &[&gobgpd])?.switch("enableNodeLabeling");
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
         cluster.wait_holder("n1", TIMEOUT)?;
     }
-    let labelled = |name: &str, expected: Value| {
+
+    let wait_labels = |name: &str, expected: Value| {
         wait::until(&format!("the labels of {name}"), TIMEOUT, || {
             let (_, node) = api.request("GET", &format!("{NODES}/{name}"), None)?;
             let labels = node.pointer("/metadata/labels").cloned().unwrap_or_default();
@@ -84,64 +85,71 @@ fn describe(cluster: &mut Cluster) -> Result<()> {
             Ok(())
         })
     };
-    labelled("n1", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
-    labelled("n2", json!({"role": "x"}))?;
+    wait_labels("n1", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
+    wait_labels("n2", json!({"role": "x"}))?;
+
     gobgpd.kill();
     gobgpd.restart()?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
     let first = vipcasts.first().context("no vipcast")?;
     first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     first.term()?;
     first.wait_exit(TIMEOUT)?;
-    labelled("n1", json!({"role": "x"}))?;
-    labelled("n2", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
-    let output = |path: &str, kind: &str, name: &str, expected: &[&[&str]]| {
+    wait_labels("n1", json!({"role": "x"}))?;
+    wait_labels("n2", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
+
+    let wait_events = |path: &str, kind: &str, name: &str, expected: &[&[&str]]| {
         wait::until(&format!("the Events on the {kind} {name}"), TIMEOUT, || {
             let events = api.events(path, kind, name)?;
             let masked: Vec<String> = events.iter().map(|event| mask_term(event)).collect();
-            ensure!(expected.iter().any(|those| masked == *those), "{masked:#?}");
+            ensure!(expected.iter().any(|alternative| masked == *alternative), "{masked:#?}");
             Ok(())
         })
     };
-    let of_lease = [
+
+    let lease_events = [
         "Normal LeaderElection: n1: became the leader, term *",
         "Normal LeaderElection: n2: became the leader, term *: handover from n1",
     ];
-    output(LEASE_EVENTS, "Lease", "plndr-cp-lock", &[&of_lease])?;
-    let [fit, up] = ["Normal Fit: this node is healthy", "Normal SessionUp: the session with 10.77.0.1:179 came up"];
+    wait_events(LEASE_EVENTS, "Lease", "plndr-cp-lock", &[&lease_events])?;
+
+    let healthy = "Normal Fit: this node is healthy";
+    let up = "Normal SessionUp: the session with 10.77.0.1:179 came up";
     let down = "Warning SessionDown: the session with 10.77.0.1:179 went down: the peer closed the connection";
-    let unheard = "Warning Unfit: this node is degraded and yields to any healthy node: no BGP session is established";
-    // The second where gobgpd takes more than a second to take the session again.
-    output(EVENTS, "Node", "n2", &[&[fit, up, up, down], &[fit, fit, up, up, down, unheard]])?;
-    expect_metrics(cluster.site.node(2)?, COUNTED)
+    let degraded = "Warning Unfit: this node is degraded and yields to any healthy node: no BGP session is established";
+
+    // The second sequence occurs if gobgpd takes more than a second to accept the session again.
+    wait_events(EVENTS, "Node", "n2", &[&[healthy, up, up, down], &[healthy, healthy, up, up, down, degraded]])?;
+    expect_metrics(cluster.site.node(2)?, EXPECTED_METRICS)
 }
 
-/// The metrics of a node's vipcast have these lines.
+/// Waits until the node's metrics contain all of `lines`.
 pub(super) fn expect_metrics(node: &Host, lines: &[&str]) -> Result<()> {
     wait::until("the metrics", TIMEOUT, || {
         let output = node.exec("curl", &["--silent", "--show-error", "http://127.0.0.1:2112/metrics"])?;
-        let missing: Vec<&&str> = lines.iter().filter(|line| !output.lines().any(|output| output == **line)).collect();
+        let missing: Vec<&&str> = lines.iter().filter(|line| !output.lines().any(|actual| actual == **line)).collect();
         ensure!(missing.is_empty(), "{missing:#?} are not in\n{output}");
         Ok(())
     })
 }
 
-/// Kubernetes hears of a node that begins like this.
-pub(super) fn expect_event(cluster: &Cluster, node: &str, beginning: &str) -> Result<()> {
+/// Waits for an Event on the Node that starts with `prefix`.
+pub(super) fn expect_event(cluster: &Cluster, node: &str, prefix: &str) -> Result<()> {
     wait::until(&format!("an Event on {node}"), TIMEOUT, || {
         let events = cluster.api(1)?.events(EVENTS, "Node", node)?;
-        ensure!(events.iter().any(|event| event.starts_with(beginning)), "{events:#?}");
+        ensure!(events.iter().any(|event| event.starts_with(prefix)), "{events:#?}");
         Ok(())
     })
 }
 
-/// A term is another one each time.
+/// Replaces the term number, which differs between runs, with `*`.
 fn mask_term(text: &str) -> String {
     let Some((before, after)) = text.split_once("term ") else { return text.to_owned() };
     format!("{before}term *{}", after.trim_start_matches(|c: char| c.is_ascii_digit()))
 }
 
-/// What all scenarios begin with.
+/// The shared set-up of the Prometheus scenarios.
 struct Fixture {
     monitor: Host,
     prometheus: Prometheus,
@@ -150,7 +158,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Three nodes with a router, of which the first holds the lease, and Prometheus, which heard of them.
+    /// Starts a router, three nodes with n1 as the leader, and a Prometheus that scrapes them.
     fn new(cluster: &mut Cluster) -> Result<Self> {
         let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
         let monitor = cluster.site.host("monitor", 71)?;
@@ -159,90 +167,105 @@ impl Fixture {
         let mut vipcasts = Vec::new();
         for number in 1..=3 {
             let file = cluster.site.node(number)?.file("vipcast.yaml");
-            std::fs::write(&file, GOOD)?;
+            std::fs::write(&file, VALID_CONFIG)?;
             let spec = cluster.spec(number, &[&bird])?.flag("config-file", file.display());
             vipcasts.push(cluster.site.vipcast(number, &spec)?);
             cluster.wait_holder("n1", TIMEOUT)?;
         }
         bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-        // Each knows those that could take the lease: the holder two, the others one.
+
+        // The leader sees two possible successors, and each follower sees one.
         wait::until("Prometheus to see all nodes healthy", TIMEOUT * 2, || {
             let matches = prometheus.query("sum(vipcast_lease_fit_others) == 4")?.len();
-            ensure!(matches == 1, "not yet");
+            ensure!(matches == 1, "some nodes are not reported healthy");
             Ok(())
         })?;
         Ok(Self { monitor, prometheus, bird, vipcasts })
     }
 
-    /// A page of a node, and the code behind it.
+    /// Fetches a page from a node and appends the HTTP status code.
     fn page(&self, number: u8, path: &str) -> Result<String> {
         let url = format!("http://{}:2112{path}", node_address(number));
         self.monitor.exec("curl", &["--silent", "--show-error", "--write-out", " %{http_code}", &url])
     }
 }
 
-/// The width of a usual phone, in pixels of CSS.
-const PHONE: u32 = 390;
+/// The width of a typical phone, in CSS pixels.
+const PHONE_WIDTH: u32 = 390;
 
 fn alerts(cluster: &mut Cluster) -> Result<()> {
     let Fixture { prometheus, bird, vipcasts, .. } = Fixture::new(cluster)?;
-    let silent = || {
+    let expect_no_alerts = || {
         let firing = prometheus.firing()?;
-        ensure!(firing.is_empty(), "there are {firing:?}");
+        ensure!(firing.is_empty(), "alerts are firing: {firing:?}");
         Ok(())
     };
-    wait::until("the alerts of the start to end", TIMEOUT, silent)?;
-    wait::holds("no alert while all is well", Duration::from_secs(3), silent)?;
+    wait::until("the start-up alerts to resolve", TIMEOUT, expect_no_alerts)?;
+    wait::holds("no alert on a healthy cluster", Duration::from_secs(3), expect_no_alerts)?;
+
     let mut seen = BTreeSet::new();
-    let mut fires = |alert: &str| {
+    let mut wait_firing = |alert: &str| {
         seen.insert(alert.to_owned());
         prometheus.wait_firing(alert, TIMEOUT * 3)
     };
+
     bird.kill();
-    fires("VipcastSessionDown")?;
-    fires("VipcastVirtualIPIncomplete")?;
-    fires("VipcastVirtualIPDown")?;
+    wait_firing("VipcastSessionDown")?;
+    wait_firing("VipcastVirtualIPIncomplete")?;
+    wait_firing("VipcastVirtualIPDown")?;
+
     for _ in 0..4 {
         bird.restart()?;
         bird.wait_established(node_address(1), TIMEOUT)?;
         bird.kill();
     }
+
     bird.restart()?;
-    fires("VipcastSessionFlaps")?;
-    std::fs::write(cluster.site.node(2)?.file("vipcast.yaml"), WRONG)?;
-    fires("VipcastConfigurationRefused")?;
+    wait_firing("VipcastSessionFlaps")?;
+
+    std::fs::write(cluster.site.node(2)?.file("vipcast.yaml"), INVALID_CONFIG)?;
+    wait_firing("VipcastConfigurationRefused")?;
+
     cluster.servers.last_mut().context("no API server")?.kill();
-    fires("VipcastNodeUnfit")?;
+    wait_firing("VipcastNodeUnfit")?;
+
     Control::of(cluster.site.node(2)?).run(&["drain"])?;
-    fires("VipcastNoSuccessor")?;
-    cluster.servers.iter_mut().for_each(ApiServer::kill);
-    fires("VipcastNoHolder")?;
+    wait_firing("VipcastNoSuccessor")?;
+
+    for server in &mut cluster.servers {
+        server.kill();
+    }
+
+    wait_firing("VipcastNoHolder")?;
+
     vipcasts.last().context("no vipcast")?.kill();
-    fires("VipcastGone")?;
+    wait_firing("VipcastGone")?;
+
     // These need another set-up. The rules' own test cases make them fire, and a unit test checks their metrics.
     seen.extend(["VipcastFailoverDegraded", "VipcastHoldover", "VipcastHookFailing"].map(str::to_owned));
     let all = RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).map(str::to_owned);
-    ensure!(seen == all.collect(), "there are rules for others too: {seen:?}");
+    ensure!(seen == all.collect(), "some alert rules are untested; tested: {seen:?}");
     without_election(cluster, &prometheus, &bird)
 }
 
-/// Each node is unfit, and no lease tells of the outage.
+/// Without leader election, the alert must fire although no lease metric shows the outage.
 fn without_election(cluster: &mut Cluster, prometheus: &Prometheus, bird: &Router) -> Result<()> {
     let spec = cluster.spec(3, &[bird])?.without("leaderElection").switch("leaderElection=false");
     cluster.site.vipcast(3, &spec.flag("address", "10.88.0.41"))?;
     let alert = r#"ALERTS{alertname="VipcastVirtualIPDown",alertstate="firing",address="10.88.0.41"}"#;
     wait::until("the alert for an address without election", TIMEOUT, || {
-        ensure!(!prometheus.query(alert)?.is_empty(), "there is none");
+        ensure!(!prometheus.query(alert)?.is_empty(), "the alert is not firing");
         Ok(())
     })
 }
 
-/// The pages as a browser has them: none is wider than a phone, and one leads to the other.
+/// Checks in a browser that the pages fit a phone's width and that n2's page links to n1's.
 fn check_layout(fixture: &Fixture) -> Result<()> {
     for number in [1, 2] {
-        let width = browser::width(&fixture.monitor, &fixture.page(number, "/")?, PHONE)?;
-        ensure!(width == PHONE, "n{number}'s page is {width} pixels wide on a phone of {PHONE}");
+        let width = browser::width(&fixture.monitor, &fixture.page(number, "/")?, PHONE_WIDTH)?;
+        ensure!(width == PHONE_WIDTH, "n{number}'s page is {width} pixels wide on a phone of {PHONE_WIDTH}");
     }
+
     let page = fixture.page(2, "/")?;
     let link = page.split("<a href=\"").find_map(|rest| Some(rest.split_once("\">n1</a>")?.0));
     let link = link.context("n2's page has no link to n1's")?;
@@ -259,25 +282,28 @@ fn pages(cluster: &mut Cluster) -> Result<()> {
     for expression in targets.filter_map(|target| target.get("expr")?.as_str()) {
         let expression = expression.replace("$cluster", ".*");
         wait::until(&expression, TIMEOUT, || {
-            ensure!(!fixture.prometheus.query(&expression)?.is_empty(), "it has no data");
+            ensure!(!fixture.prometheus.query(&expression)?.is_empty(), "the query returns no data");
             Ok(())
         })?;
     }
-    let begins = |number, path, expected: &str| -> Result<()> {
+
+    let expect_page = |number, path, expected: &str| -> Result<()> {
         let page = fixture.page(number, path)?;
         ensure!(page.contains(expected), "{page}");
         Ok(())
     };
-    begins(1, "/", "<h1>n1</h1><p>serving 1 VIP</p>")?;
-    begins(2, "/", "<h1>n2</h1><p>follower; n1 holds the lease</p>")?;
+    expect_page(1, "/", "<h1>n1</h1><p>serving 1 VIP</p>")?;
+    expect_page(2, "/", "<h1>n2</h1><p>follower; n1 holds the lease</p>")?;
     check_layout(&fixture)?;
+
     Control::of(cluster.site.node(3)?).drain()?;
-    begins(3, "/", "<h1>n3</h1><p>drained</p>")?;
-    begins(3, "/readyz", "OK\n 200")?;
-    begins(1, "/status", "\"holder\": \"n1\"")?;
-    begins(1, "/readyz", "OK\n 200")?;
-    begins(1, "/healthz", "OK\n 200")?;
-    begins(1, "/drain", "\n 404")?;
+    expect_page(3, "/", "<h1>n3</h1><p>drained</p>")?;
+    expect_page(3, "/readyz", "OK\n 200")?;
+    expect_page(1, "/status", "\"holder\": \"n1\"")?;
+    expect_page(1, "/readyz", "OK\n 200")?;
+    expect_page(1, "/healthz", "OK\n 200")?;
+    expect_page(1, "/drain", "\n 404")?;
+
     let holder = fixture.vipcasts.first().context("no vipcast")?;
     holder.signal(Signal::USR1)?;
     holder.log().wait_line(
@@ -285,9 +311,10 @@ fn pages(cluster: &mut Cluster) -> Result<()> {
         &["lease   kube-system/plndr-cp-lock: held by this node, n1"],
         TIMEOUT,
     )?;
+
     cluster.servers.get_mut(1).context("no API server")?.kill();
     wait::until("the second node to be unready", TIMEOUT * 2, || {
-        begins(2, "/readyz", "n2 is not ready (state: unhealthy)")?;
-        begins(2, "/readyz", "\n 503")
+        expect_page(2, "/readyz", "n2 is not ready (state: unhealthy)")?;
+        expect_page(2, "/readyz", "\n 503")
     })
 }

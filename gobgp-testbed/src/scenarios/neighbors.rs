@@ -28,7 +28,7 @@ use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::{clock, paths, wait};
 
-/// Those of this theme.
+/// Scenarios for address conflicts and interface changes.
 pub(super) const NEIGHBORS: &[Scenario] = &[
     Scenario {
         name: "71-lan-both-families",
@@ -44,13 +44,13 @@ pub(super) const NEIGHBORS: &[Scenario] = &[
     Scenario {
         name: "71-lan-taken",
         description: "with --arpTakeAddress one node takes the VIP despite the conflict",
-        run: Run::Cluster(taken),
+        run: Run::Cluster(take_address),
     },
     Scenario {
         name: "71-lan-single",
         description: "--arp --singleNode yields to a conflicting host, then sends gratuitous ARP on the matching interface, \
              and again on link-up",
-        run: Run::Site(single),
+        run: Run::Site(single_node),
     },
     Scenario {
         name: "71-lan-mute",
@@ -100,11 +100,11 @@ fn environment(name: &'static str, value: impl ToString) -> (&'static str, Strin
     (name, value.to_string())
 }
 
-fn start<'a>(cluster: &'a mut Cluster, more: Vec<(&'static str, String)>) -> Result<Lan<'a>> {
-    Lan::start(cluster, Speaker::Vipcast(paths::vipcast()?), more)
+fn start<'a>(cluster: &'a mut Cluster, extra_environment: Vec<(&'static str, String)>) -> Result<Lan<'a>> {
+    Lan::start(cluster, Speaker::Vipcast(paths::vipcast()?), extra_environment)
 }
 
-/// What `vipcast status --json` has of the only address, by pointer.
+/// Returns a field of the only VIP in `vipcast status --json`.
 pub(super) fn of_vip(node: &Host, field: &str) -> Result<Value> {
     let output = Control::of(node).run(&["status", "--json"])?;
     let document: Value = serde_json::from_str(&output.out)?;
@@ -112,17 +112,19 @@ pub(super) fn of_vip(node: &Host, field: &str) -> Result<Value> {
 }
 
 fn both_families(cluster: &mut Cluster) -> Result<()> {
-    let both = format!("{},{}", lan::vip(), vip6());
-    let began = clock::now();
-    let mut lan = start(cluster, vec![environment("address", both)])?;
-    let (four, six) = (lan.start_probe(lan::vip())?, lan.start_probe(vip6())?);
-    four.wait_reply(1, began, TIMEOUT)?;
-    let first = wait::until("an answer by IPv6", TIMEOUT, || six.replies()?.first().copied().context("none yet"))?;
-    print_timing("from the first start to an answer by IPv6, two more nodes started meanwhile", first.received - began);
-    drop((four, six));
+    let addresses = format!("{},{}", lan::vip(), vip6());
+    let started = clock::now();
+    let mut lan = start(cluster, vec![environment("address", addresses)])?;
+    let ipv4 = lan.start_probe(lan::vip())?;
+    let ipv6 = lan.start_probe(vip6())?;
+    ipv4.wait_reply(1, started, TIMEOUT)?;
+    let first = wait::until("an answer by IPv6", TIMEOUT, || ipv6.replies()?.first().copied().context("no reply yet"))?;
+    print_timing("first start to first IPv6 reply, with two more nodes starting", first.received - started);
+    drop((ipv4, ipv6));
+
     let holder = lan.settle(Duration::ZERO)?;
     let node = lan.cluster().site.node(holder)?.clone();
-    let status = Control::of(&node).status(began)?;
+    let status = Control::of(&node).status(started)?;
     let vip = |address: IpAddr| {
         json!({
             "address": address.to_string(), "wanted": true, "bound": true, "withdrawing_from": [], "why_not": null,
@@ -132,31 +134,35 @@ fn both_families(cluster: &mut Cluster) -> Result<()> {
     let expected = json!([vip(lan::vip()), vip(vip6())]);
     ensure!(status.get("vips") == Some(&expected), "{:#}", status.get("vips").unwrap_or(&Value::Null));
 
-    let six = lan.start_probe(vip6())?;
-    wait::until("an answer by IPv6", TIMEOUT, || six.replies()?.first().copied().context("none yet"))?;
+    let ipv6 = lan.start_probe(vip6())?;
+    wait::until("an answer by IPv6", TIMEOUT, || ipv6.replies()?.first().copied().context("no reply yet"))?;
     let from = clock::now();
     let impact = lan.fail(Failure::Stopped)?;
-    println!("    figure: stopped: {impact}; lost by IPv6 {}", six.lost(from)?);
-    ensure!(impact.lost == 0 && six.lost(from)? == 0, "pings were lost");
-    // Its kernel lets go of both by itself.
+    println!("    figure: stopped: {impact}; lost by IPv6 {}", ipv6.lost(from)?);
+    ensure!(impact.lost == 0 && ipv6.lost(from)? == 0, "pings were lost");
+
+    // After SIGKILL, the kernel expires both addresses.
     let from = clock::now();
-    let ipv4 = lan.fail(Failure::Killed)?;
-    println!("    figure: killed, IPv4: {ipv4}");
-    let (outage, dual_owned) = (six.longest_gap(from, clock::now())?, lan.monitor().dual_owned_for(vip6(), from)?);
+    let impact4 = lan.fail(Failure::Killed)?;
+    println!("    figure: killed, IPv4: {impact4}");
+    let outage = ipv6.longest_gap(from, clock::now())?;
+    let dual_owned = lan.monitor().dual_owned_for(vip6(), from)?;
     print_timing("IPv6 outage after SIGKILL", outage);
     ensure!(dual_owned.is_zero(), "dual ownership for {dual_owned:?}");
+
     // Both families lose 1 s more if the kill falls between a lease renewal and the refresh of the address lifetime, or
     // if that renewal was slow. So compare with IPv4, whose absolute bound 70-lan-killed checks under less load.
-    timing!(outage < ipv4.near + Duration::from_millis(500), "outage: IPv6 {outage:?}, IPv4 {:?}", ipv4.near);
+    timing!(outage < impact4.near + Duration::from_millis(500), "outage: IPv6 {outage:?}, IPv4 {:?}", impact4.near);
     Ok(())
 }
 
-/// A host of the LAN with this number has the virtual IP too, until this is dropped.
+/// Adds the VIP to another host on the LAN until the returned guard is dropped.
 fn with_vip(cluster: &mut Cluster, name: &str, number: u8, vip: IpAddr) -> Result<(Host, Undo)> {
     let host = cluster.site.host(name, number)?;
-    // It does not ask whether somebody has it.
-    let form = if vip.is_ipv4() { "24" } else { "64 nodad" };
-    let change = |verb: &str| format!("address {verb} {vip}/{form} dev {}", Net::Data.device());
+
+    // Skip duplicate address detection, which would reject the IPv6 address.
+    let suffix = if vip.is_ipv4() { "24" } else { "64 nodad" };
+    let change = |verb: &str| format!("address {verb} {vip}/{suffix} dev {}", Net::Data.device());
     let undo = Undo::ip(&host, &change("add"), &change("del"))?;
     Ok((host, undo))
 }
@@ -166,29 +172,34 @@ fn unknown_host(cluster: &mut Cluster) -> Result<()> {
     let spec = cluster.lan_spec(1, Net::Data.device())?.flag("address", lan::vip());
     let mut command = cluster.site.node(1)?.command(paths::vipcast()?);
     command.args(spec.check().switch("json").args());
-    let found = found_by(command, |name| name == format!("{} in the LAN", lan::vip()))?;
-    ensure!(found.get("verdict") == Some(&json!("warning")), "the lease has no holder: {found}");
+    let finding = find_check(command, |name| name == format!("{} in the LAN", lan::vip()))?;
+    ensure!(finding.get("verdict") == Some(&json!("warning")), "the lease has no holder: {finding}");
+
     let mut lan = start(cluster, Vec::new())?;
-    let refusal = event("address_change_failed").field_has("reason", "02:00:00:00:4d:48");
-    // Nor is it a former holder for whoever takes the lease next.
-    for next in [false, true] {
-        if next {
+    let conflict = event("address_change_failed").field_has("reason", "02:00:00:00:4d:48");
+
+    // The next leader must not mistake the unknown host for a former leader either.
+    for after_failover in [false, true] {
+        let holder = if after_failover {
             lan.speaker(1)?.kill();
-        }
-        let holder = if next { lan.cluster().wait_holder_other_than(1, TIMEOUT * 2)? } else { 1 };
-        lan.speaker(holder)?.wait_log(&refusal, TIMEOUT)?;
+            lan.cluster().wait_holder_other_than(1, TIMEOUT * 2)?
+        } else {
+            1
+        };
+        lan.speaker(holder)?.wait_log(&conflict, TIMEOUT)?;
         wait::holds("the VIP to stay unbound", Duration::from_secs(13), || {
             let nodes = &lan.cluster().site.lab.nodes;
             nodes.iter().try_for_each(|node| node.expect_address(Net::Data.device(), lan::vip(), false))
         })?;
     }
+
     drop(address);
     let holder = lan.settle(Duration::ZERO)?;
     println!("    n{holder} owns the VIP after the conflict ends");
     Ok(())
 }
 
-fn taken(cluster: &mut Cluster) -> Result<()> {
+fn take_address(cluster: &mut Cluster) -> Result<()> {
     let (_host, _address) = with_vip(cluster, "stranger2", 72, lan::vip())?;
     let lan = start(cluster, vec![environment("vip_arp_take_address", true)])?;
     let holder = lan.settle(Duration::ZERO)?;
@@ -196,57 +207,66 @@ fn taken(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn single(site: &mut Site) -> Result<()> {
-    // The default route leads by another interface.
-    let (net, node, neighbor) = (Net::Management, site.node(1)?.clone(), site.lab.ops.clone());
-    let (four, six) = (IpAddr::V4(net.v4(75)), IpAddr::V6(net.v6(75)));
-    let change = |verb: &str| format!("address {verb} {four}/24 dev {}", net.device());
+fn single_node(site: &mut Site) -> Result<()> {
+    // The default route uses another interface.
+    let net = Net::Management;
+    let node = site.node(1)?.clone();
+    let neighbor = site.lab.ops.clone();
+    let ipv4 = IpAddr::V4(net.v4(75));
+    let ipv6 = IpAddr::V6(net.v6(75));
+    let change = |verb: &str| format!("address {verb} {ipv4}/24 dev {}", net.device());
     let other_host = Undo::ip(&neighbor, &change("add"), &change("del"))?;
-    let spec = Spec::start_command().switch("arp").switch("singleNode").flag("address", format!("{four},{six}"));
+    let spec = Spec::start_command().switch("arp").switch("singleNode").flag("address", format!("{ipv4},{ipv6}"));
     expect_fix_suggested(&node, net.device(), &spec)?;
     let vipcast = site.vipcast(1, &spec.env("vip_arpRate", 500))?;
-    vipcast.wait_log(&event("address_change_failed").vip(four).field_has("reason", "02:00:"), TIMEOUT)?;
-    node.expect_address(net.device(), four, false)?;
-    wait::until("the other address", TIMEOUT, || node.expect_address(net.device(), six, true))?;
-    let capture = Capture::with_filter(&neighbor, net, &format!("arp host {four} or (icmp6 and ip6[40] == 136)"))?;
+
+    vipcast.wait_log(&event("address_change_failed").vip(ipv4).field_has("reason", "02:00:"), TIMEOUT)?;
+    node.expect_address(net.device(), ipv4, false)?;
+    wait::until("the other address", TIMEOUT, || node.expect_address(net.device(), ipv6, true))?;
+
+    let capture = Capture::with_filter(&neighbor, net, &format!("arp host {ipv4} or (icmp6 and ip6[40] == 136)"))?;
     drop(other_host);
-    let probe = Probe::start(&neighbor, four, Duration::from_millis(10))?;
+    let probe = Probe::start(&neighbor, ipv4, Duration::from_millis(10))?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     let file = capture.file().display().to_string();
     wait::until("repeated announcements of all VIPs", TIMEOUT, || {
         let text = neighbor.exec("tcpdump", &["-vntr", &file])?;
-        let of = |what: &str| text.lines().filter(|line| line.contains(what)).count();
-        let all = [
-            format!("Request who-has {four} tell {four}"),
-            format!("Reply {four} is-at 02:00"),
-            format!("tgt is {six}, Flags [override]"),
+        let count_lines = |pattern: &str| text.lines().filter(|line| line.contains(pattern)).count();
+        let patterns = [
+            format!("Request who-has {ipv4} tell {ipv4}"),
+            format!("Reply {ipv4} is-at 02:00"),
+            format!("tgt is {ipv6}, Flags [override]"),
         ];
-        ensure!(all.iter().all(|what| of(what) >= 6), "{text}");
+        ensure!(patterns.iter().all(|pattern| count_lines(pattern) >= 6), "{text}");
         Ok(())
     })?;
-    expect_reannounced(site, net, &capture, four)?;
+
+    expect_reannounced(site, net, &capture, ipv4)?;
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    [four, six].iter().try_for_each(|address| node.expect_address(net.device(), *address, false))
+    [ipv4, ipv6].iter().try_for_each(|address| node.expect_address(net.device(), *address, false))
 }
 
-/// The node's link goes and comes back: neighbours hear it several times at once, not only every half second.
+/// After a link flap, the node sends a burst of announcements instead of waiting for the next periodic one.
 fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> Result<()> {
-    let (node, neighbor) = (site.node(1)?, &site.lab.ops);
+    let node = site.node(1)?;
+    let neighbor = &site.lab.ops;
     site.lab.carrier(node, net, false)?;
-    wait::until("the status to miss the carrier", TIMEOUT, || {
+    wait::until("the status to report the carrier loss", TIMEOUT, || {
         let output = of_vip(node, "why_not")?;
         ensure!(output.as_str().is_some_and(|output| output.contains("no carrier")), "{output}");
         Ok(())
     })?;
-    let back = clock::wall().as_secs_f64();
+
+    let carrier_up_at = clock::wall().as_secs_f64();
     site.lab.carrier(node, net, true)?;
-    let (file, request) = (capture.file().display().to_string(), format!("Request who-has {vip} tell {vip}"));
+    let file = capture.file().display().to_string();
+    let request = format!("Request who-has {vip} tell {vip}");
     wait::until("a burst of three announcements", TIMEOUT, || {
         let text = neighbor.exec("tcpdump", &["-ttnr", &file])?;
         let requests = text.lines().filter(|line| line.contains(&request));
         let times = requests.filter_map(|line| line.split(' ').next()?.parse::<f64>().ok());
-        let times: Vec<f64> = times.filter(|time| *time > back).collect();
+        let times: Vec<f64> = times.filter(|time| *time > carrier_up_at).collect();
         let [first, _, third, ..] = times[..] else { anyhow::bail!("announcements at {times:?}") };
         timing!(third - first < 0.45, "the first three announcements were sent at {times:?}");
         Ok(())
@@ -261,6 +281,7 @@ fn arp_disabled(cluster: &mut Cluster) -> Result<()> {
     let first = spec(cluster, 1)?.drop_capability("net_raw");
     let first = cluster.site.vipcast(1, &first)?;
     cluster.wait_holder("n1", TIMEOUT)?;
+
     let second = spec(cluster, 2)?;
     cluster.site.vipcast(2, &second)?;
     cluster.wait_holder("n2", TIMEOUT)?;
@@ -279,6 +300,7 @@ fn arp_partly_disabled(cluster: &mut Cluster) -> Result<()> {
     let first = cluster.site.vipcast(1, &first)?;
     cluster.wait_holder("n1", TIMEOUT)?;
     first.wait_log(&event("garp_failed"), TIMEOUT)?;
+
     let second = spec(cluster, 2)?;
     cluster.site.vipcast(2, &second)?;
     cluster.wait_holder("n2", TIMEOUT)?;
@@ -288,7 +310,8 @@ fn arp_partly_disabled(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// The kernel is told to answer nobody: `vipcast check` says so, and the command that changes it.
+/// Sets `arp_ignore` so that the kernel ignores requests for the VIP, and checks that the command suggested by `vipcast
+/// check` fixes it.
 fn expect_fix_suggested(node: &Host, device: &str, spec: &Spec) -> Result<()> {
     let set = |to: u8| {
         let all = ["all", device].map(|which| format!("net.ipv4.conf.{which}.arp_ignore={to}"));
@@ -298,42 +321,47 @@ fn expect_fix_suggested(node: &Host, device: &str, spec: &Spec) -> Result<()> {
     let check = || -> Result<Value> {
         let mut command = node.command(paths::vipcast()?);
         command.args(spec.clone().check().switch("json").args());
-        found_by(command, |name| ["ARP on", "arp_ignore of"].iter().any(|known| name.starts_with(known)))
+        find_check(command, |name| ["ARP on", "arp_ignore of"].iter().any(|known| name.starts_with(known)))
     };
-    let found = check()?;
-    let command = found.get("command").and_then(Value::as_str).with_context(|| format!("no command in {found}"))?;
+    let finding = check()?;
+    let command = finding.get("command").and_then(Value::as_str).with_context(|| format!("no command in {finding}"))?;
     node.exec("sh", &["-c", command])?;
     let fixed = check()?;
     set(0)?;
-    ensure!(fixed.get("verdict") == Some(&json!("good")), "{found}, then {fixed}");
+    ensure!(fixed.get("verdict") == Some(&json!("good")), "{finding}, then {fixed}");
     Ok(())
 }
 
 fn address_conflict(cluster: &mut Cluster) -> Result<()> {
     cluster.api(1)?.grant_events()?;
     let mut lan = start(cluster, vec![environment("address", format!("{},{}", lan::vip(), vip6()))])?;
-    // Before that another machine may be the last holder, whose time runs out.
+
+    // Wait out the period in which a conflicting host could be a former leader whose address is about to expire.
     let holder = lan.settle(Duration::from_secs(6))?;
     let node = lan.cluster().site.node(holder)?.clone();
     let probe = lan.start_probe(lan::vip())?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
+
     let from = clock::now();
     let (host, address) = with_vip(lan.cluster(), "thief", 73, lan::vip())?;
-    // Whoever it asks for learns that the address is there.
+
+    // The ping fails, but its ARP request claims the VIP for this host.
     let _ = host.exec("ping", &["-c", "1", "-W", "1", "-I", &lan::vip().to_string(), "10.77.0.99"]);
-    let why = "address conflict: 02:00:00:00:4d:49";
+    let conflict_reason = "address conflict: 02:00:00:00:4d:49";
     wait::until("the status to name the other machine", TIMEOUT, || {
         let output = of_vip(&node, "why_not")?;
-        ensure!(output.as_str().is_some_and(|output| output.starts_with(why)), "{output}");
+        ensure!(output.as_str().is_some_and(|output| output.starts_with(conflict_reason)), "{output}");
         Ok(())
     })?;
-    expect_event(lan.cluster(), node.name(), &format!("Warning AddressProblem: {}: {why}", lan::vip()))?;
+    expect_event(lan.cluster(), node.name(), &format!("Warning AddressProblem: {}: {conflict_reason}", lan::vip()))?;
     lan.speaker(holder)?.wait_log(&event("address_conflict").vip(lan::vip()), TIMEOUT)?;
+
     drop(address);
     probe.wait_reply(holder, clock::now(), TIMEOUT)?;
     print_timing("longest LAN outage", probe.longest_gap(from, clock::now())?);
-    let all = probe.replies_by_node(from)?;
-    timing!(probe.longest_gap(from, clock::now())? < Duration::from_secs(1), "answers came from {all:?}");
+    let replies = probe.replies_by_node(from)?;
+    timing!(probe.longest_gap(from, clock::now())? < Duration::from_secs(1), "replies came from {replies:?}");
+
     let (_host, _address) = with_vip(lan.cluster(), "thief", 73, vip6())?;
     lan.speaker(holder)?.wait_log(&event("address_conflict").vip(vip6()), TIMEOUT).map(drop)
 }
@@ -344,63 +372,66 @@ fn drained(cluster: &mut Cluster) -> Result<()> {
     let node = lan.cluster().site.node(holder)?.clone();
     let probe = lan.start_probe(lan::vip())?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
+
     let from = clock::now();
     Control::of(&node).drain()?;
     let next = lan.settle(Duration::ZERO)?;
-    ensure!(next != holder, "n{holder} is drained, and has the address");
+    ensure!(next != holder, "n{holder} is drained but still has the address");
     probe.wait_reply(next, clock::now(), TIMEOUT)?;
     ensure!(probe.lost(from)? == 0, "{} pings were lost", probe.lost(from)?);
     for number in 1..=3 {
-        // So that it knows the other one's own address, too.
+        // Populate the neighbor table, so that the check can report the owner's IP address.
         let _ = lan.cluster().site.node(number)?.exec("ping", &["-c", "1", "-W", "1", &node_address(next).to_string()]);
-        let finding = responders(&mut lan, number)?;
-        let expected = match number == next {
-            true => "no address conflict".to_owned(),
-            false => format!(
+        let finding = conflict_finding(&mut lan, number)?;
+        let expected = if number == next {
+            "no address conflict".to_owned()
+        } else {
+            format!(
                 "02:00:00:00:4d:{:02x} (10.77.0.{}) answers: either the leader (see the lease below) or an unknown \
-                 host",
+             host",
                 10 + next,
                 10 + next
-            ),
+            )
         };
         ensure!(finding == expected, "n{number}: {finding:?} instead of {expected:?}");
     }
     Ok(())
 }
 
-/// What `vipcast check` on this node says of the address.
-fn responders(lan: &mut Lan<'_>, number: u8) -> Result<String> {
+/// Returns the finding of `vipcast check` about who answers for the VIP on the LAN.
+fn conflict_finding(lan: &mut Lan<'_>, number: u8) -> Result<String> {
     let environment = lan.environment(number)?;
     let mut command = lan.cluster().site.node(number)?.command(paths::vipcast()?);
     command.args(["check", "--json"]).envs(environment);
-    let check = found_by(command, |name| name == format!("{} in the LAN", lan::vip()))?;
-    check.get("finding").and_then(Value::as_str).map(str::to_owned).context("it has no finding")
+    let check = find_check(command, |name| name == format!("{} in the LAN", lan::vip()))?;
+    check.get("finding").and_then(Value::as_str).map(str::to_owned).context("the check has no finding")
 }
 
-/// What `vipcast check --json` says of the first thing with such a name.
-fn found_by(mut command: Command, is_it: impl Fn(&str) -> bool) -> Result<Value> {
+/// Runs a `vipcast check --json` command and returns the first check whose name matches.
+fn find_check(mut command: Command, matches_name: impl Fn(&str) -> bool) -> Result<Value> {
     let document: Value = serde_json::from_slice(&command.output()?.stdout).context("check prints no document")?;
     let checks = document.get("checks").and_then(Value::as_array).context("no checks")?;
-    let is_meant = |check: &&Value| check.get("check").and_then(Value::as_str).is_some_and(&is_it);
-    checks.iter().find(is_meant).cloned().with_context(|| format!("not reported in {document:#}"))
+    let is_match = |check: &&Value| check.get("check").and_then(Value::as_str).is_some_and(&matches_name);
+    checks.iter().find(is_match).cloned().with_context(|| format!("not reported in {document:#}"))
 }
 
-/// The words of a node that tells neighbours and this router.
-fn both(cluster: &Cluster, number: u8, router: &Router) -> Result<Spec> {
+/// Configures a node that announces by both ARP and BGP.
+fn arp_and_bgp_spec(cluster: &Cluster, number: u8, router: &Router) -> Result<Spec> {
     Ok(cluster.spec(number, &[router])?.switch("arp").flag("interface", Net::Data.device()))
 }
 
-/// n1, which has the address, and n2: neighbours and a router learn of it. With a ping from the LAN.
+/// Starts n1 as the leader and n2 as a follower, both with ARP and BGP, and pings the VIP from the LAN.
 pub(super) fn both_ways(cluster: &mut Cluster) -> Result<(Rc<Router>, Vec<Rc<Process>>, Probe)> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let neighbor = cluster.site.host("neighbour", 70)?;
     neighbor.ip(&format!("route replace {VIP}/32 dev {}", Net::Data.device()))?;
     let mut vipcasts = Vec::new();
     for number in 1..=2 {
-        let spec = both(cluster, number, &gobgpd)?;
+        let spec = arp_and_bgp_spec(cluster, number, &gobgpd)?;
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
         cluster.wait_holder("n1", TIMEOUT)?;
     }
+
     let probe = Probe::start(&neighbor, IpAddr::V4(VIP), Duration::from_millis(10))?;
     Ok((gobgpd, vipcasts, probe))
 }
@@ -414,19 +445,23 @@ fn with_bgp(cluster: &mut Cluster) -> Result<()> {
         vipcast.term()?;
         vipcast.wait_exit(TIMEOUT)?;
     }
+
     reachable_by_routers_only(cluster, &gobgpd, &probe)
 }
 
-/// n1 may not speak to the LAN: alone it keeps the route and the address, and gives them to n2 once that is fit.
+/// n1 cannot send ARP. It keeps the route and the address while alone, and hands over once n2 is healthy.
 fn reachable_by_routers_only(cluster: &mut Cluster, gobgpd: &Router, probe: &Probe) -> Result<()> {
-    let (first, second) = (both(cluster, 1, gobgpd)?.drop_capability("net_raw"), both(cluster, 2, gobgpd)?);
+    let first = arp_and_bgp_spec(cluster, 1, gobgpd)?.drop_capability("net_raw");
+    let second = arp_and_bgp_spec(cluster, 2, gobgpd)?;
     cluster.site.vipcast(1, &first)?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    // What is missing counts after two seconds.
-    wait::holds("n1 to keep both", Duration::from_secs(4), || {
+
+    // A failing announcement marks the node unhealthy after two seconds.
+    wait::holds("n1 to keep the route and the address", Duration::from_secs(4), || {
         gobgpd.wait_best(PREFIX, node_address(1), Duration::ZERO)?;
         cluster.site.node(1)?.expect_address(Net::Data.device(), IpAddr::V4(VIP), true)
     })?;
+
     cluster.site.vipcast(2, &second)?;
     cluster.wait_holder("n2", TIMEOUT)?;
     gobgpd.wait_best(PREFIX, node_address(2), TIMEOUT)?;

@@ -32,27 +32,30 @@ pub(super) const NODE_FAILURE: &[Scenario] = &[
 ];
 
 const ROUTERS: [Kind; 3] = [Kind::Gobgpd, Kind::Bird, Kind::Frr];
-/// The dead route stands longer than a take-over takes, and routers find out within 4 s that a node is new.
+/// The stale route outlives the takeover, and routers detect a rebooted node within one keepalive interval of 4 s.
 const HOLD: u16 = 12;
-/// An API server's start on a busy machine.
+/// Time for an API server to start on a loaded machine.
 const API_START: Duration = Duration::from_secs(60);
-/// What a busy machine adds to a silence.
+/// Margin added to predicted outages for a loaded machine.
 pub(super) const NOISE: Duration = Duration::from_millis(700);
 
 fn power_loss(cluster: &mut Cluster) -> Result<()> {
     let mut pair = Pair::start(cluster, &ROUTERS, HOLD)?;
     let spec = pair::spec(cluster, 1, &pair.routers, HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let worst = estimate(&node, &spec, "node isolated or powered off")?;
-    let lost = clock::now();
-    // It must not live to see one link go before the other.
+    let predicted = estimate(&node, &spec, "node isolated or powered off")?;
+
+    let failed_at = clock::now();
+
+    // Freeze vipcast first, so that it cannot react to one link going down before the other.
     pair.one.freeze()?;
     cluster.site.lab.power_off(&node)?;
     pair.one.kill();
     cluster.servers.first_mut().context("no API server")?.kill();
     let moved = pair.wait_moved(cluster)?;
-    expect_outage_within("power lost", &pair, lost, &moved, worst)?;
+    expect_outage_within("power lost", &pair, failed_at, &moved, predicted)?;
     pair.expect_tables(&[pair.before(false), moved.route()])?;
+
     cluster.site.lab.power_on(&node, 1)?;
     let server = cluster.servers.first_mut().context("no API server")?;
     server.restart()?;
@@ -65,24 +68,27 @@ fn node_frozen(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &ROUTERS, HOLD)?;
     let spec = pair::spec(cluster, 1, &pair.routers, HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let worst = estimate(&node, &spec, "node isolated or powered off")?;
+    let predicted = estimate(&node, &spec, "node isolated or powered off")?;
     let server = cluster.servers.first().context("no API server")?;
+
     let frozen = clock::now();
     pair.one.freeze()?;
     server.process()?.freeze()?;
     for net in [Net::Data, Net::Management] {
         cluster.site.lab.cut(&node, net, Cut::Both)?;
     }
+
     let moved = pair.wait_moved(cluster)?;
-    expect_outage_within("node frozen", &pair, frozen, &moved, worst)?;
+    expect_outage_within("node frozen", &pair, frozen, &moved, predicted)?;
     pair.expect_tables(&[pair.before(false), moved.route()])?;
+
     cluster.site.lab.heal_all()?;
     cluster.servers.first().context("no API server")?.process()?.thaw()?;
     pair.one.thaw()?;
     pair.expect_settled(cluster, &moved)
 }
 
-/// What `vipcast check` says of this command line, all of it.
+/// Returns all outage predictions of `vipcast check` for `spec`.
 pub(super) fn outages(node: &Host, spec: &Spec) -> Result<Outages> {
     let process = spec.clone().check().switch("offline").start_as("check", node)?;
     let status = process.wait_exit(super::TIMEOUT)?;
@@ -91,29 +97,29 @@ pub(super) fn outages(node: &Host, spec: &Spec) -> Result<Outages> {
     outages::parse(&output)
 }
 
-/// What it says of one failure.
+/// Returns the predicted outage for one kind of failure.
 fn estimate(node: &Host, spec: &Spec, failure: &str) -> Result<Duration> {
     let outages = outages(node, spec)?;
-    let worst = outages.get(failure).with_context(|| format!("no {failure:?} in {outages:?}"))?;
-    worst.with_context(|| format!("{failure:?} is unbounded"))
+    let predicted = outages.get(failure).with_context(|| format!("no {failure:?} in {outages:?}"))?;
+    predicted.with_context(|| format!("{failure:?} is unbounded"))
 }
 
-/// Holds the silence since `from` against what was foretold.
+/// Checks the outage since `from` against the prediction.
 pub(super) fn expect_outage_within(
     what: &str,
     pair: &Pair,
     from: Duration,
     moved: &Moved,
-    worst: Duration,
+    predicted: Duration,
 ) -> Result<()> {
-    // Until well after the move: an answer that gets lost then counts too.
+    // Keep measuring after the move, so that later losses count too.
     wait::until("answers after the move", super::TIMEOUT, || {
-        let last = pair.probe.replies()?.last().map(|answer| answer.received);
-        ensure!(last > Some(moved.first_answer + Duration::from_millis(500)), "the last one was at {last:?}");
+        let last = pair.probe.replies()?.last().map(|reply| reply.received);
+        ensure!(last > Some(moved.first_answer + Duration::from_millis(500)), "the last reply was at {last:?}");
         Ok(())
     })?;
     let outage = pair.probe.longest_gap(from, clock::now())?;
-    println!("    figure: {what}: outage {} ms, predicted {} ms", outage.as_millis(), worst.as_millis());
-    timing!(outage <= worst + NOISE, "{what}: outage {outage:?}, predicted {worst:?}");
+    println!("    figure: {what}: outage {} ms, predicted {} ms", outage.as_millis(), predicted.as_millis());
+    timing!(outage <= predicted + NOISE, "{what}: outage {outage:?}, predicted {predicted:?}");
     Ok(())
 }

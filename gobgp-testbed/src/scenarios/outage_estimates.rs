@@ -29,10 +29,18 @@ pub(super) const OUTAGE_ESTIMATES: &[Scenario] = &[
 
 const HOLD: u16 = 12;
 
-/// Each command line, the exit code, and what must be in what it says.
+/// A command line and the expected result of `vipcast check`.
+struct Case {
+    spec: Spec,
+    exit_code: i32,
+    /// Must appear in the output.
+    fragment: &'static str,
+}
+
+/// Checks the exit code and output of `vipcast check` for each command line.
 fn check(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
-    let good = || {
+    let valid = || {
         let modes = ["bgp", "controlplane", "leaderElection"]
             .into_iter()
             .fold(Spec::manager(), Spec::switch)
@@ -41,40 +49,46 @@ fn check(site: &mut Site) -> Result<()> {
         modes.flag("address", VIP).flag("interface", "lo").flag("nodeName", "n1").flag("bgppeers", "10.77.0.1:65001")
     };
     let cases = [
-        (good(), 0, "errors 0, warnings 0"),
-        (
-            good().flag("leaseDuration", 5).flag("leaseRenewDuration", 5),
-            1,
-            "5 s is not shorter than the 5 s of --leaseDuration",
-        ),
-        (
-            good().lease_timer_only().flag("bgpHoldTimer", 90),
-            2,
-            "10.77.0.1:179: a silent uplink failure is detected after 90 s, by the hold time of 90 s, which exceeds \
+        Case { spec: valid(), exit_code: 0, fragment: "errors 0, warnings 0" },
+        Case {
+            spec: valid().flag("leaseDuration", 5).flag("leaseRenewDuration", 5),
+            exit_code: 1,
+            fragment: "5 s is not shorter than the 5 s of --leaseDuration",
+        },
+        Case {
+            spec: valid().lease_timer_only().flag("bgpHoldTimer", 90),
+            exit_code: 2,
+            fragment: "10.77.0.1:179: a silent uplink failure is detected after 90 s, by the hold time of 90 s, which exceeds \
              the lease of 5 s and, without heartbeats, causes an outage of up to 91.6 s",
-        ),
-        (
-            good().flag("bgpHoldTimer", 9).flag("bgpPeerOptions", "*;bfd;bfd-tx=1000;bfd-multiplier=100"),
-            2,
-            "10.77.0.1:179: the BFD detection time of 100 s (100 x 1 s) is not shorter than the 9 s",
-        ),
-        (good().flag("bgpHoldTimer", 9).flag("bgpKeepAliveInterval", 6), 2, "6 s is more than a third of the 9 s"),
-        (
-            good().lease_timer_only().switch("bgpStandby"),
-            2,
-            "without BFD, this router switches to a standby route only after",
-        ),
+        },
+        Case {
+            spec: valid().flag("bgpHoldTimer", 9).flag("bgpPeerOptions", "*;bfd;bfd-tx=1000;bfd-multiplier=100"),
+            exit_code: 2,
+            fragment: "10.77.0.1:179: the BFD detection time of 100 s (100 x 1 s) is not shorter than the 9 s",
+        },
+        Case {
+            spec: valid().flag("bgpHoldTimer", 9).flag("bgpKeepAliveInterval", 6),
+            exit_code: 2,
+            fragment: "6 s is more than a third of the 9 s",
+        },
+        Case {
+            spec: valid().lease_timer_only().switch("bgpStandby"),
+            exit_code: 2,
+            fragment: "without BFD, this router switches to a standby route only after",
+        },
     ];
+
     let before = node.addresses("lo")?;
-    for (spec, code, fragments) in cases {
+    for Case { spec, exit_code, fragment } in cases {
         let process = spec.start_as("check", &node)?;
         let status = process.wait_exit(TIMEOUT)?;
         let output = process.output();
-        ensure!(status.code() == Some(code), "{:?} ended with {status}:\n{output}", spec.args());
-        ensure!(output.contains(fragments), "{:?} printed\n{output}\nwithout {fragments:?}", spec.args());
-        let table = output.contains("max outage");
-        ensure!(table == (code != 1), "{:?} printed\n{output}", spec.args());
+        ensure!(status.code() == Some(exit_code), "{:?} ended with {status}:\n{output}", spec.args());
+        ensure!(output.contains(fragment), "{:?} printed\n{output}\nwithout {fragment:?}", spec.args());
+        let has_table = output.contains("max outage");
+        ensure!(has_table == (exit_code != 1), "{:?} printed\n{output}", spec.args());
     }
+
     ensure!(node.addresses("lo")? == before, "an address was bound");
     Ok(())
 }
@@ -83,19 +97,21 @@ fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &[Kind::Bird], HOLD)?;
     let node = cluster.site.node(1)?.clone();
     let outages = outages(&node, &pair::spec(cluster, 1, &pair.routers, HOLD)?)?;
-    let worst = |failure: &str| -> Result<Duration> {
+    let predicted = |failure: &str| -> Result<Duration> {
         outages.get(failure).copied().flatten().with_context(|| format!("no {failure:?} in {outages:?}"))
     };
-    let lost = clock::now();
+
+    let cut_at = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let moved = pair.wait_moved(cluster)?;
-    expect_outage_within("API lost", &pair, lost, &moved, worst("API unreachable from the leader")?)?;
+    expect_outage_within("API lost", &pair, cut_at, &moved, predicted("API unreachable from the leader")?)?;
+
     drop(pair);
     cluster.reset()?;
     let pair = Pair::start(cluster, &[Kind::Bird], HOLD)?;
     let killed = clock::now();
     pair.one.kill();
     let moved = pair.wait_moved(cluster)?;
-    expect_outage_within("killed", &pair, killed, &moved, worst("vipcast killed")?)?;
+    expect_outage_within("killed", &pair, killed, &moved, predicted("vipcast killed")?)?;
     pair.expect_no_return(&moved)
 }

@@ -38,7 +38,8 @@ struct Workstation {
 impl Workstation {
     fn new(cluster: &Cluster) -> Result<Self> {
         let host = cluster.site.lab.ops.clone();
-        let (plugins, kubeconfig) = (host.file("plugins"), host.file("viewer.conf"));
+        let plugins = host.file("plugins");
+        let kubeconfig = host.file("viewer.conf");
         fs::create_dir_all(&plugins)?;
         let _ = fs::remove_file(plugins.join("kubectl-vipcast"));
         std::os::unix::fs::symlink(paths::vipcast()?, plugins.join("kubectl-vipcast"))?;
@@ -68,7 +69,7 @@ impl Workstation {
         wait::until(&format!("the overview to have {expected:?}"), TIMEOUT, || {
             let output = self.run(&[&["-o", "json", "--timeout", "2"], args].concat())?;
             let document: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
-            ensure!(expected.iter().all(|(pointer, it)| document.pointer(pointer) == Some(it)), "{document:#}");
+            ensure!(expected.iter().all(|(pointer, value)| document.pointer(pointer) == Some(value)), "{document:#}");
             Ok(document)
         })
     }
@@ -76,7 +77,8 @@ impl Workstation {
 
 fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let (api, workstation) = (cluster.api(1)?, Workstation::new(cluster)?);
+    let api = cluster.api(1)?;
+    let workstation = Workstation::new(cluster)?;
     api.grant_events()?;
     make_pool(&api)?;
     Service::create(&api, "web", &[], &json!({}))?.set_endpoints("a", &[("n3", true, true)])?;
@@ -87,11 +89,14 @@ fn run(cluster: &mut Cluster) -> Result<()> {
         cluster.site.vipcast(number, &spec.flag("servicesPool", "kubevip"))?;
         cluster.wait_holder("n1", TIMEOUT)?;
     }
+
     let denied = workstation.run(&[])?;
     let is_explained = String::from_utf8_lossy(&denied.stderr).contains("forbidden; `vipcast manifest viewer");
     ensure!(denied.status.code() == Some(1) && is_explained, "without permissions: {denied:?}");
+
     workstation.permissions("apply", &["--proxy"])?;
-    let result = direct(&workstation).and_then(|()| firewalled(cluster, &workstation));
+    let result = expect_direct_access(&workstation).and_then(|()| expect_proxy_fallback(cluster, &workstation));
+
     // A reset of the cluster keeps these objects.
     workstation.permissions("delete", &[])?;
     api.delete(&format!("{POOL}/kubevip"))?;
@@ -99,7 +104,7 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     result
 }
 
-fn direct(workstation: &Workstation) -> Result<()> {
+fn expect_direct_access(workstation: &Workstation) -> Result<()> {
     let pool = json!({"config_map": "kube-system/kubevip", "key": "range-global", "family": "IPv4", "size": 40, "used": 1, "error": null});
     let expected = [
         (
@@ -119,6 +124,7 @@ fn direct(workstation: &Workstation) -> Result<()> {
     let document = workstation.wait(&[], &expected)?;
     let count = |pointer| document.pointer(pointer).and_then(Value::as_array).map(Vec::len);
     ensure!(["/vips", "/vips/1/owners", "/nodes"].map(count) == [Some(3), Some(1), Some(3)], "{document:#}");
+
     let started = clock::now();
     let output = workstation.run(&["status", "--ready"])?;
     print_timing("kubectl vipcast status with three nodes", clock::since(started));
@@ -127,7 +133,7 @@ fn direct(workstation: &Workstation) -> Result<()> {
     let is_explained = table.lines().any(|line| line.starts_with("  10.90.2.1: ") && line.contains("endpoint"));
     ensure!(output.status.code() == Some(1) && is_explained, "{output:?}");
 
-    // Without the API, one node leads to the others.
+    // Without the API, the plugin discovers the other nodes through one seed node.
     let down = workstation.run(&["--server", &format!("https://{}:1", Net::Management.v4(11))])?;
     ensure!(String::from_utf8_lossy(&down.stderr).contains("or --node NODE without the API"), "{down:?}");
     let seed = Net::Management.v4(12).to_string();
@@ -136,9 +142,11 @@ fn direct(workstation: &Workstation) -> Result<()> {
         .map(drop)
 }
 
-/// A firewall keeps the workstation from the leader's status port, until the leader's pod gives it a way around.
-fn firewalled(cluster: &Cluster, workstation: &Workstation) -> Result<()> {
-    let (api, address) = (cluster.api(1)?, Net::Management.v4(11));
+/// A firewall blocks the leader's status port. Once the leader has a Pod object, the plugin uses the API server's
+/// proxy.
+fn expect_proxy_fallback(cluster: &Cluster, workstation: &Workstation) -> Result<()> {
+    let api = cluster.api(1)?;
+    let address = Net::Management.v4(11);
     let rule = format!("ip daddr {address} tcp dport 2112 drop");
     let _filter =
         Undo::table(&workstation.host, &format!("chain output {{ type filter hook output priority 0; {rule}; }}"))?;
@@ -151,6 +159,7 @@ fn firewalled(cluster: &Cluster, workstation: &Workstation) -> Result<()> {
         ("/vips/0/owners", json!(["n1"])),
     ];
     workstation.wait(&[], &expected)?;
+
     // These nodes have no kubelet, which would create the mirror pod and its status.
     api.create(ACCOUNT, &json!({"metadata": {"name": "default"}}))?;
     let spec = json!({"hostNetwork": true, "nodeName": "n1", "containers": [{"name": "kube-vip", "image": "vipcast"}]});
@@ -159,6 +168,7 @@ fn firewalled(cluster: &Cluster, workstation: &Workstation) -> Result<()> {
         &format!("{PODS}/kube-vip-n1/status"),
         &json!({"status": {"podIP": address, "podIPs": [{"ip": address}]}}),
     )?;
+
     let started = clock::now();
     workstation.wait(&[], &[("/nodes/0/reachable", json!(true)), ("/vips/0/state", json!("up"))])?;
     print_timing("through the API server's proxy", clock::since(started));

@@ -15,8 +15,8 @@ use crate::parts::router::{Conf, Kind, Neighbor, Path};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// gobgpd takes its time to dial: 5-14 s.
-const DIAL: Duration = Duration::from_secs(40);
+/// gobgpd takes 5 to 14 s to connect.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 const PREFIX6: &str = "fd88::40/128";
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
@@ -24,24 +24,27 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     for kind in Kind::ALL {
         routers.push(cluster.site.router(kind, Conf::new(kind))?);
     }
-    let dial = |kind: Kind| Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) };
-    let neighbors = Kind::ALL.into_iter().map(dial).collect();
+
+    let active_neighbor = |kind: Kind| Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) };
+    let neighbors = Kind::ALL.into_iter().map(active_neighbor).collect();
     let node = cluster.site.node(1)?.clone();
     let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(11), neighbors, ..Conf::new(Kind::Gobgpd) };
     let speaker = cluster.site.router_on(&node, Kind::Gobgpd, conf)?;
     speaker.originate(PREFIX, node_address(1), 7)?;
     speaker.originate(PREFIX6, IpAddr::V6(Net::Data.v6(11)), 7)?;
     for router in &routers {
-        router.wait_best(PREFIX, node_address(1), DIAL)?;
+        router.wait_best(PREFIX, node_address(1), CONNECT_TIMEOUT)?;
         let local_pref = if router.kind().shows_local_pref() { Some(100) } else { None };
         let expected = Path { local_pref, ..external(node_address(1), Some(7)) };
         let paths = router.paths(PREFIX)?;
         ensure!(paths == [expected], "{} has {paths:?}", router.kind());
         router.wait_best(PREFIX6, IpAddr::V6(Net::Data.v6(11)), TIMEOUT)?;
     }
+
     node.ip(&format!("address add {VIP}/32 dev lo"))?;
     node.ip(&format!("address add {VIP6}/128 dev lo nodad"))?;
-    client_gets_through(cluster)?;
+    expect_client_connectivity(cluster)?;
+
     speaker.stop()?;
     for router in &routers {
         router.wait_gone(PREFIX, None, TIMEOUT)?;
@@ -49,16 +52,19 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// By BIRD and by FRR; not while the node is cut off, and again when it is healed.
-fn client_gets_through(cluster: &Cluster) -> Result<()> {
+/// The client reaches the VIP through BIRD and FRR, loses it during a partition and reaches it again afterwards.
+fn expect_client_connectivity(cluster: &Cluster) -> Result<()> {
     let node = cluster.site.node(1)?;
     for kind in [Kind::Bird, Kind::Frr] {
         cluster.site.lab.client_via(kind.number())?;
-        let by = wait::until(&format!("HTTPS to the VIP by {kind}"), TIMEOUT, || cluster.https(IpAddr::V4(VIP)))?;
-        ensure!(by == 1, "n{by} answered");
+        let responder =
+            wait::until(&format!("HTTPS to the VIP by {kind}"), TIMEOUT, || cluster.https(IpAddr::V4(VIP)))?;
+        ensure!(responder == 1, "n{responder} answered");
     }
+
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
+
     cluster.site.lab.cut(node, Net::Data, Cut::Both)?;
     let cut = clock::now();
     wait::until("a 100 ms outage", TIMEOUT, || {
@@ -66,9 +72,11 @@ fn client_gets_through(cluster: &Cluster) -> Result<()> {
         ensure!(outage > Duration::from_millis(100), "{outage:?}");
         Ok(())
     })?;
+
     cluster.site.lab.heal(node, Net::Data, Cut::Both)?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
-    let six = Probe::start(&cluster.site.lab.client, IpAddr::V6(VIP6), Duration::from_millis(2))?;
-    wait::until("an answer from the IPv6 VIP", TIMEOUT, || six.replies()?.first().copied().context("no answer"))?;
+
+    let probe6 = Probe::start(&cluster.site.lab.client, IpAddr::V6(VIP6), Duration::from_millis(2))?;
+    wait::until("an answer from the IPv6 VIP", TIMEOUT, || probe6.replies()?.first().copied().context("no answer"))?;
     Ok(())
 }

@@ -18,7 +18,7 @@ use crate::parts::vipcast::Spec;
 use crate::paths;
 use crate::site::Site;
 
-/// The theme's scenarios.
+/// Scenarios for `vipcast check`.
 pub(super) const PREFLIGHT: &[Scenario] = &[
     Scenario {
         name: "57-would-work",
@@ -44,10 +44,10 @@ pub(super) const PREFLIGHT: &[Scenario] = &[
     },
 ];
 
-/// gobgpd takes its time to dial.
-const DIAL: Duration = Duration::from_secs(40);
+/// gobgpd takes up to 14 s to connect.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The findings of a command line on a node: exit code, verdict and text by what was looked at.
+/// The exit code of `vipcast check`, and the verdict and text of each check by name.
 pub(super) type Findings = (i32, BTreeMap<String, (String, String)>);
 
 pub(super) fn inspect(node: &Host, spec: &Spec, unprivileged: bool) -> Result<Findings> {
@@ -57,9 +57,10 @@ pub(super) fn inspect(node: &Host, spec: &Spec, unprivileged: bool) -> Result<Fi
         command.args(["--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=-all", "--bounding-set=-all"]);
         command.arg(&program);
     }
+
     let output = command.args(spec.clone().check().switch("json").args()).output()?;
     let text = String::from_utf8(output.stdout)?;
-    let code = output.status.code().context("it was killed")?;
+    let code = output.status.code().context("vipcast check was killed by a signal")?;
     let document: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
     ensure!(document.get("exit_code").and_then(Value::as_i64) == Some(code.into()), "exit code {code}: {text}");
     let checks = document.get("checks").and_then(Value::as_array).context("no checks")?;
@@ -69,12 +70,24 @@ pub(super) fn inspect(node: &Host, spec: &Spec, unprivileged: bool) -> Result<Fi
     Ok((code, findings.collect()))
 }
 
-/// Verdicts alone.
-fn verdicts(findings: &Findings) -> BTreeMap<&str, &str> {
-    findings.1.iter().map(|(check, (verdict, _))| (check.as_str(), verdict.as_str())).collect()
+fn expect_exit_code(findings: &Findings, expected: i32) -> Result<()> {
+    let (exit_code, _) = findings;
+    ensure!(*exit_code == expected, "expected exit code {expected}: {findings:#?}");
+    Ok(())
 }
 
-/// What is looked at where nothing special is configured, all good.
+/// Checks the exit code, and that exactly the `expected` checks ran with these verdicts.
+fn expect_verdicts(findings: &Findings, exit_code: i32, expected: &BTreeMap<&str, &str>) -> Result<()> {
+    expect_exit_code(findings, exit_code)?;
+
+    let (_, checks) = findings;
+    let verdicts: BTreeMap<&str, &str> =
+        checks.iter().map(|(check, (verdict, _))| (check.as_str(), verdict.as_str())).collect();
+    ensure!(verdicts == *expected, "{findings:#?}");
+    Ok(())
+}
+
+/// The verdicts for a default configuration on a healthy node.
 const ALL_GOOD: [(&str, &str); 13] = [
     ("API servers", "good"),
     ("VIP 10.88.0.40", "good"),
@@ -96,32 +109,35 @@ fn valid_configuration(cluster: &mut Cluster) -> Result<()> {
     let socket = cluster.site.node(1)?.file("nobody.sock");
     let spec = cluster.spec(1, &[&gobgpd])?.flag("controlSocket", socket.display());
     let findings = inspect(cluster.site.node(1)?, &spec, false)?;
-    ensure!(findings.0 == 0 && verdicts(&findings) == ALL_GOOD.into(), "{findings:#?}");
+    expect_verdicts(&findings, 0, &ALL_GOOD.into())?;
     ensure!(cluster.lease()?.is_none(), "a Lease was written");
-    ensure!(gobgpd.sessions()?.iter().all(|session| !session.established), "there is a session");
-    // The same as nobody: what could not be seen is said, and nothing is called wrong for it.
+    ensure!(gobgpd.sessions()?.iter().all(|session| !session.established), "the check established a session");
+
+    // Without privileges, checks that cannot run are reported as unknown, not as errors.
     let findings = inspect(cluster.site.node(1)?, &spec, true)?;
     let mut expected: BTreeMap<&str, &str> = ALL_GOOD.into();
     expected.extend([("user", "unknown"), ("capabilities", "unknown"), ("credentials", "unknown")]);
-    // Without credentials nobody can be asked.
+
+    // The checks that query the API are omitted without credentials.
     for check in ["API servers", "permissions", "lease kube-system/plndr-cp-lock"] {
         expected.remove(check);
     }
+
     expected.insert("health check", "unknown");
-    ensure!(findings.0 == 2 && verdicts(&findings) == expected, "{findings:#?}");
+    expect_verdicts(&findings, 2, &expected)?;
     with_pool(cluster, spec)
 }
 
-/// The same with Services, before the ConfigMap of their pool is there and then.
+/// Repeats the check with Services, before and after their pool's ConfigMap is created.
 fn with_pool(cluster: &Cluster, spec: Spec) -> Result<()> {
-    let (api, spec) = (cluster.api(1)?, spec.switch("services").flag("servicesPool", "kubevip"));
+    let api = cluster.api(1)?;
+    let spec = spec.switch("services").flag("servicesPool", "kubevip");
     api.grant_events()?;
     let check = |verdict: &str, code: i32| -> Result<()> {
         let findings = inspect(cluster.site.node(1)?, &spec, false)?;
         let mut expected: BTreeMap<&str, &str> = ALL_GOOD.into();
         expected.extend([("lease kube-system/plndr-svcs-lock", "good"), ("pool kube-system/kubevip", verdict)]);
-        ensure!(findings.0 == code && verdicts(&findings) == expected, "{findings:#?}");
-        Ok(())
+        expect_verdicts(&findings, code, &expected)
     };
     check("warning", 2)?;
     make_pool(&api)?;
@@ -129,11 +145,13 @@ fn with_pool(cluster: &Cluster, spec: Spec) -> Result<()> {
     api.delete(&format!("{POOL}/kubevip"))
 }
 
-/// Fails unless these are among the findings: what was looked at, the verdict, the text.
-fn ensure_found(findings: &Findings, expected: &[(&str, &str, &str)]) -> Result<()> {
+/// Checks that the findings include each expected (check, verdict, text).
+fn expect_findings(findings: &Findings, expected: &[(&str, &str, &str)]) -> Result<()> {
+    let (_, checks) = findings;
     for (check, verdict, text) in expected {
-        let found = findings.1.get(*check).with_context(|| format!("no {check:?} in {findings:#?}"))?;
-        ensure!((found.0.as_str(), found.1.as_str()) == (*verdict, *text), "{check}: {found:?}");
+        let (actual_verdict, actual_text) =
+            checks.get(*check).with_context(|| format!("no {check:?} in {findings:#?}"))?;
+        ensure!(actual_verdict == verdict && actual_text == text, "{check}: {actual_verdict}: {actual_text:?}");
     }
     Ok(())
 }
@@ -144,19 +162,20 @@ const NO_ELECTION: &str = "cannot get/list/watch/create/update leases in kube-sy
 
 fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let nobody = cluster.pki.client("nobody", None)?;
+    let user = cluster.pki.client("nobody", None)?;
     let file = cluster.site.node(1)?.file("nobody.conf");
-    cluster.pki.kubeconfig(&file, &format!("https://{}:6443", Net::Management.v4(11)), &nobody)?;
+    cluster.pki.kubeconfig(&file, &format!("https://{}:6443", Net::Management.v4(11)), &user)?;
     let socket = cluster.site.node(1)?.file("nobody.sock");
     let spec = cluster
         .spec(1, &[])?
         .flag("controlSocket", socket.display())
         .flag("k8sConfigPath", file.display())
         .flag("address", "10.77.0.200")
-        // Nothing listens there, no key there, and a router too far away.
+        // A closed port, a router without the password, and a router that needs multihop.
         .peer_text("10.77.0.1:65001:::1179".to_owned())
         .peer_text(format!("{}:65001:secret:false", gobgpd.kind().address()))
         .peer_text("10.80.0.2:65001".to_owned());
+
     let findings = inspect(cluster.site.node(1)?, &spec, false)?;
     let expected = [
         ("VIP 10.77.0.200", "warning", "is in a directly connected subnet, where hosts resolve it by ARP or NDP"),
@@ -165,40 +184,44 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
         ("peer 10.77.0.1:179", "wrong", "connection timed out after 3 s"),
         ("peer 10.80.0.2:179", "wrong", "is not directly connected, and multihop is off (TTL 1)"),
     ];
-    ensure!(findings.0 == 1, "{findings:#?}");
-    ensure_found(&findings, &expected)?;
+    expect_exit_code(&findings, 1)?;
+    expect_findings(&findings, &expected)?;
+
     let peer = gobgpd.kind();
     without_permissions(cluster, spec.clone().without_peers().peer(peer.address(), peer.asn(), "", false))?;
+
     let node = cluster.site.node(1)?;
     let output = node.command(paths::vipcast()?).args(spec.check().switch("fix-hints").args()).output()?;
     let log_text = String::from_utf8(output.stdout)?;
-    for fragments in ["\nvipcast manifest rbac | kubectl apply -f -\n", "max outage", "→ set --multihop"] {
-        ensure!(log_text.contains(fragments), "without {fragments:?}:\n{log_text}");
+    for fragment in ["\nvipcast manifest rbac | kubectl apply -f -\n", "max outage", "→ set --multihop"] {
+        ensure!(log_text.contains(fragment), "without {fragment:?}:\n{log_text}");
     }
+
     ensure!(!log_text.contains("secret"), "the password is shown:\n{log_text}");
     let _ = fs::remove_file(file);
     Ok(())
 }
 
-/// The same account for Services with a pool.
+/// Repeats the check with the same account, for Services with a pool.
 fn without_permissions(cluster: &Cluster, spec: Spec) -> Result<()> {
     let findings = inspect(cluster.site.node(1)?, &spec.switch("services").flag("servicesPool", "kubevip"), false)?;
-    let may_not = format!(
+    let missing_permissions = format!(
         "cannot get/list/watch services: Services are not reconciled; cannot update services: Services get no annotations \
          and no pool or DHCP addresses; cannot list/watch endpointslices: only externalTrafficPolicy Cluster works; cannot \
          update services/status: external IPs stay pending; {NO_ELECTION}; cannot list/watch nodes: Service addresses are \
          not checked against the addresses of other nodes"
     );
     let pool = ("pool kube-system/kubevip", "wrong", "the account cannot read the ConfigMap");
-    ensure_found(&findings, &[("permissions", "wrong", &may_not), pool])
+    expect_findings(&findings, &[("permissions", "wrong", &missing_permissions), pool])
 }
 
-/// The first node has all right, the second another AS, and the third is nobody's neighbour.
+/// n1 is configured correctly, n2 expects the wrong AS, and no router has n3 as a neighbor.
 fn routers(site: &mut Site) -> Result<()> {
     let neighbors = [1, 2].map(|number| Neighbor::new(node_address(number))).to_vec();
     for kind in Kind::ALL {
         site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?;
     }
+
     for number in 1..=3 {
         let asn = |kind: Kind| kind.asn() + u32::from(number == 2);
         let spec = site.spec(number, &[]);
@@ -210,7 +233,7 @@ fn routers(site: &mut Site) -> Result<()> {
                 2 => ("wrong", format!("is in AS {}, not {}", kind.asn(), asn(kind))),
                 _ => ("wrong", "accepted the connection and closed it immediately".to_owned()),
             };
-            ensure_found(&findings, &[(&format!("peer {}:179", kind.address()), verdict, &text)])?;
+            expect_findings(&findings, &[(&format!("peer {}:179", kind.address()), verdict, &text)])?;
         }
     }
     Ok(())
@@ -222,13 +245,12 @@ fn other_speaker(cluster: &mut Cluster) -> Result<()> {
     let neighbor = Neighbor { asn: Kind::Bird.asn(), dial: true, ..Neighbor::new(Kind::Bird.address()) };
     let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(11), neighbors: vec![neighbor], ..Conf::new(Kind::Gobgpd) };
     let other = cluster.site.router_on(&node, Kind::Gobgpd, conf)?;
-    bird.wait_established(node_address(1), DIAL)?;
+    bird.wait_established(node_address(1), CONNECT_TIMEOUT)?;
+
     let findings = inspect(cluster.site.node(1)?, &cluster.spec(1, &[&bird])?, false)?;
     let check = format!("peer {}:179", IpAddr::from(Net::Data.v4(Kind::Bird.number())));
-    let found = findings.1.get(&check).with_context(|| format!("no {check:?} in {findings:#?}"))?;
-    let expected = ("wrong", "already has a session with gobgpd on this host; not probed");
-    ensure!((found.0.as_str(), found.1.as_str()) == expected, "{found:?}");
-    ensure!(findings.0 == 1, "{findings:#?}");
+    expect_findings(&findings, &[(&check, "wrong", "already has a session with gobgpd on this host; not probed")])?;
+    expect_exit_code(&findings, 1)?;
     ensure!(bird.session(node_address(1))?.established, "the session was disturbed");
     drop(other);
     Ok(())

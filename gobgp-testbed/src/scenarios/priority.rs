@@ -37,14 +37,16 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     let spec = |cluster: &Cluster, number| {
         Ok::<_, anyhow::Error>(cluster.spec(number, &[&bird])?.flag("nodePriority", "n1=200,n3=150"))
     };
+
     // n2 has been healthy longest, so only the priorities make n3 the successor.
     for number in [2, 3] {
         let spec = spec(cluster, number)?.flag("controlPlaneHealthCheckAddress", "off");
         nodes.start(&mut cluster.site, number, spec)?;
         cluster.wait_holder("n2", TIMEOUT)?;
     }
+
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), Duration::from_millis(10))?;
-    let begun = probe.wait_reply(2, clock::now(), TIMEOUT)?;
+    let first_reply = probe.wait_reply(2, clock::now(), TIMEOUT)?;
     nodes.vipcast(2)?.wait_log(&event("candidates_changed").field("nodes", "n3"), TIMEOUT)?;
 
     let first = spec(cluster, 1)?.flag("failbackDelay", DELAY.as_secs());
@@ -54,26 +56,26 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     expect_failback(&probe, "n1 started", started)?;
     let offers = nodes.vipcast(2)?.logged(&event("handover_offered"));
     let is_failback = |line: &String| event("handover_offered").field("to", "n1").mentions("fail-back").matches(line);
-    ensure!(!offers.is_empty() && offers.iter().all(is_failback), "n3 does not ask for fail-back: {offers:?}");
+    ensure!(!offers.is_empty() && offers.iter().all(is_failback), "expected only fail-back offers to n1: {offers:?}");
     let expected = json!({"value": 200, "failback_delay_seconds": DELAY.as_secs(), "failback": null});
     Control::of(cluster.site.node(1)?).wait(Duration::ZERO, "/priority", &expected)?;
 
     health.set(Response::Unhealthy)?;
-    let left = probe.wait_reply(3, clock::now(), TIMEOUT)?;
+    let moved_at = probe.wait_reply(3, clock::now(), TIMEOUT)?;
     wait::holds("n3 to keep the VIP while n1 is unhealthy", DELAY + Duration::from_secs(1), || {
         ensure!(cluster.lease()?.context("there is no Lease")?.holder() == "n3", "the lease moved");
         Ok(())
     })?;
-    ensure!(!probe.replies_by_node(left + MAX_GAP)?.contains_key(&Some(1)), "the unhealthy n1 replied");
+    ensure!(!probe.replies_by_node(moved_at + MAX_GAP)?.contains_key(&Some(1)), "the unhealthy n1 replied");
     let recovered = clock::now();
     health.set(Response::Healthy)?;
     expect_failback(&probe, "n1 recovered", recovered)?;
-    let outage = probe.longest_gap(begun, clock::now())?;
+    let outage = probe.longest_gap(first_reply, clock::now())?;
     print_timing("longest gap between replies in three handovers", outage);
-    println!("    figure: pings lost in three handovers: {}", probe.lost(begun)?);
+    println!("    figure: pings lost in three handovers: {}", probe.lost(first_reply)?);
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
 
-    // The candidate Lease of the dead n1 says for another 25 s that it is healthy.
+    // n1's candidate Lease reports it as healthy for another 25 s after it dies.
     let successors = heartbeats::wait_ready(nodes.vipcast(1)?, Role::Leader, 2, TIMEOUT)?;
     timing!(successors == ["n3", "n2"], "the successors are {successors:?}");
     let marks = [nodes.vipcast(2)?.log().mark(), nodes.vipcast(3)?.log().mark()];
@@ -88,9 +90,9 @@ fn run(cluster: &mut Cluster) -> Result<()> {
 
 /// Waits for n1 to take over, which it may do no sooner than [`DELAY`] after `from`.
 fn expect_failback(probe: &Probe, what: &str, from: Duration) -> Result<()> {
-    let took = probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from);
-    print_timing(&format!("{what} to its first reply, with a delay of {DELAY:?}"), took);
-    ensure!(took >= DELAY, "{what}: it took over after {took:?}");
-    timing!(took < DELAY * 3, "{what}: it took over after {took:?}");
+    let elapsed = probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from);
+    print_timing(&format!("{what} to its first reply, with a delay of {DELAY:?}"), elapsed);
+    ensure!(elapsed >= DELAY, "{what}: it took over after {elapsed:?}");
+    timing!(elapsed < DELAY * 3, "{what}: it took over after {elapsed:?}");
     Ok(())
 }

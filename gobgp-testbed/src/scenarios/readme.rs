@@ -29,7 +29,7 @@ pub(super) const DOCUMENTED: &[Scenario] = &[
         name: "10-beside-calico",
         description: "docs/routers.md: vipcast peers with a router that already has a session with the node's BIRD, as with \
              Calico",
-        run: Run::Cluster(beside),
+        run: Run::Cluster(beside_calico),
     },
     Scenario {
         name: "14-readme",
@@ -40,21 +40,24 @@ pub(super) const DOCUMENTED: &[Scenario] = &[
 
 fn static_pod(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
-    // A controller manager makes this one; none runs here, and the API server wants to see it.
+
+    // No controller manager runs here to create the default service account, which the API server requires.
     make_account(&api, "default")?;
     let mut pods = Vec::new();
     for args in commands()? {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let (yaml, output) = run(&cluster.site.lab.ops, &args)?;
-        // Of a DaemonSet it says what that would replace.
-        let is_fine = output.lines().all(|line| line.starts_with("vipcast: note: if a DaemonSet already serves"));
-        ensure!(is_fine, "got {output}");
-        let taken = accepted(&api, &yaml).with_context(|| format!("README's {args:?}"))?;
+
+        // The only expected output is the note about what a DaemonSet would replace.
+        let is_expected = output.lines().all(|line| line.starts_with("vipcast: note: if a DaemonSet already serves"));
+        ensure!(is_expected, "got {output}");
+        let objects = dry_run(&api, &yaml).with_context(|| format!("README's {args:?}"))?;
         if args.contains(&"pod") && args.contains(&"--bgp") {
-            pods.extend(taken);
+            pods.extend(objects);
         }
     }
-    accepted(&api, &for_k3s(&cluster.site.lab.ops)?).context("docs/examples/k3s.sh")?;
+
+    dry_run(&api, &k3s_manifest(&cluster.site.lab.ops)?).context("docs/examples/k3s.sh")?;
     let pod = pods.first().context("README.md has no command that prints a static pod for BGP")?;
 
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
@@ -64,39 +67,42 @@ fn static_pod(cluster: &mut Cluster) -> Result<()> {
     cluster.site.node(leader)?.expect_address("lo", IpAddr::V4(VIP), true)
 }
 
-/// The documents of a manifest, which the API server would take.
-fn accepted(api: &Api, yaml: &str) -> Result<Vec<Value>> {
+/// Validates a manifest with a server-side dry run and returns its documents.
+fn dry_run(api: &Api, yaml: &str) -> Result<Vec<Value>> {
     let documents = documents(yaml)?;
     for document in &documents {
-        let (code, answer) = api.request("POST", &format!("{}?dryRun=All", collection(document)?), Some(document))?;
-        // kube-vip's role is there already.
-        ensure!(matches!(code, 201 | 409), "the API server answered {code}: {answer}");
+        let (code, response) = api.request("POST", &format!("{}?dryRun=All", collection(document)?), Some(document))?;
+
+        // kube-vip's role already exists.
+        ensure!(matches!(code, 201 | 409), "the API server answered {code}: {response}");
     }
+
     Ok(documents)
 }
 
-/// What docs/examples/k3s.sh prints with the words of docs/getting-started.md.
-fn for_k3s(host: &Host) -> Result<String> {
+/// Runs docs/examples/k3s.sh with the variables from docs/getting-started.md and returns its output.
+fn k3s_manifest(host: &Host) -> Result<String> {
     let program = paths::vipcast()?;
-    let directory = program.parent().context("a program is in a directory")?.display();
+    let directory = program.parent().context("the program has no parent directory")?.display();
     let mut command = host.command("/bin/sh");
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples/k3s.sh")).env_clear();
     command.env("PATH", format!("{directory}:/usr/sbin:/usr/bin:/sbin:/bin"));
     capture(command.env("vipAddress", "192.168.0.75").env("vipInterface", "ens192"))
 }
 
-/// Those that docs/routers.md calls tried, by the beginnings of their titles.
+/// The routers that docs/routers.md lists as tested, by the prefix of their section titles.
 const ROUTERS: [(&str, Kind); 4] =
     [("FRR", Kind::Frr), ("BIRD 2", Kind::Bird), ("OpenBGPD", Kind::Openbgpd), ("GoBGP", Kind::Gobgpd)];
-/// The AS that all of them have there.
+/// The AS of every router in docs/routers.md.
 const ROUTERS_AS: u32 = 65001;
-/// Addresses that they are to refuse, and as routes.
-const ELSEWHERE: [(&str, &str); 2] = [("10.99.0.1", "10.99.0.1/32"), ("fd99::1", "fd99::1/128")];
+/// Addresses that the documented filters must reject, each with its prefix.
+const FOREIGN_VIPS: [(&str, &str); 2] = [("10.99.0.1", "10.99.0.1/32"), ("fd99::1", "fd99::1/128")];
 
 fn routers(site: &mut Site) -> Result<()> {
-    let (text, mut routers) = (repository_file("docs/routers.md")?, Vec::new());
-    let [(four, _), (six, _)] = ELSEWHERE;
-    let mut spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6},{four},{six}"));
+    let text = repository_file("docs/routers.md")?;
+    let mut routers = Vec::new();
+    let [(foreign4, _), (foreign6, _)] = FOREIGN_VIPS;
+    let mut spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6},{foreign4},{foreign6}"));
     for (title, kind) in ROUTERS {
         let section = text.split("\n## ").find(|section| section.starts_with(title));
         let block = section.and_then(|section| section.split("```").nth(1)).and_then(|block| block.split_once('\n'));
@@ -104,36 +110,38 @@ fn routers(site: &mut Site) -> Result<()> {
         routers.push(site.router(kind, Conf { text: Some(block.to_owned()), ..Conf::new(kind) })?);
         spec = spec.peer(kind.address(), ROUTERS_AS, "", false);
     }
+
     let vipcast = site.vipcast(1, &spec)?;
     for router in &routers {
         router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
-        for (_, route) in ELSEWHERE {
+        for (_, route) in FOREIGN_VIPS {
             let peer = format!("{}:179", router.kind().address());
             vipcast.wait_log(&event("route_advertised").field("peer", peer).field("prefix", route), TIMEOUT)?;
-            let taken = router.paths(route)?;
-            ensure!(taken.is_empty(), "{} took {taken:?}", router.kind());
+            let paths = router.paths(route)?;
+            ensure!(paths.is_empty(), "{} accepted {paths:?}", router.kind());
         }
     }
     Ok(())
 }
 
-/// Where vipcast is there.
-const OWN: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
+/// The secondary address that vipcast peers from in the Calico example.
+const SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
 
-fn beside(cluster: &mut Cluster) -> Result<()> {
+fn beside_calico(cluster: &mut Cluster) -> Result<()> {
     let commands =
-        blocks("docs/routers.md", "Calico, Cilium", "sh")?.into_iter().next().context("it has no commands")?;
+        blocks("docs/routers.md", "Calico, Cilium", "sh")?.into_iter().next().context("the section has no commands")?;
     let commands = commands.replace("ens192", Net::Data.device());
-    let (address, manifest) = commands.split_once("\nvipcast ").context("it has other commands")?;
+    let (address, manifest) = commands.split_once("\nvipcast ").context("the section has no vipcast command")?;
     let node = cluster.site.node(1)?.clone();
     node.exec("sh", &["-euc", &format!("sudo() {{ \"$@\"; }}; {address}")])?;
 
     let mut conf = Conf::new(Kind::Gobgpd);
-    conf.neighbors.push(Neighbor::new(OWN.into()));
+    conf.neighbors.push(Neighbor::new(SOURCE_ADDRESS.into()));
     let gobgpd = cluster.site.router(Kind::Gobgpd, conf)?;
     let router = Neighbor { asn: Kind::Gobgpd.asn(), dial: true, ..Neighbor::new(Kind::Gobgpd.address()) };
-    let (asn, router_id) = (NODE_AS, Net::Data.v4(11));
+    let asn = NODE_AS;
+    let router_id = Net::Data.v4(11);
     let conf = Conf { asn, router_id, neighbors: vec![router], no_kernel_routes: true, ..Conf::new(Kind::Bird) };
     let other = cluster.site.router_on(&node, Kind::Bird, conf)?;
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
@@ -142,26 +150,27 @@ fn beside(cluster: &mut Cluster) -> Result<()> {
     let (yaml, _) = run(&node, &args.iter().map(String::as_str).collect::<Vec<_>>())?;
     let pod = documents(&yaml)?.into_iter().next().context("no manifest is printed")?;
     let _pod = kubelet(cluster, 1)?.start(&pod)?;
-    gobgpd.wait_best(PREFIX, OWN.into(), TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, SOURCE_ADDRESS.into(), TIMEOUT)?;
     ensure!(other.session(Kind::Gobgpd.address())?.established, "the other program has lost its session");
-    node.ip(&format!("address del {OWN}/24 dev {}", Net::Data.device())).map(drop)
+    node.ip(&format!("address del {SOURCE_ADDRESS}/24 dev {}", Net::Data.device())).map(drop)
 }
 
-/// What a section of a page has in this language.
+/// Returns the code blocks in `language` from one section of a page.
 pub(super) fn blocks(page: &str, section: &str, language: &str) -> Result<Vec<String>> {
-    let (text, opening) = (repository_file(page)?, format!("```{language}\n"));
+    let text = repository_file(page)?;
+    let opening = format!("```{language}\n");
     let section = text.split("\n## ").find(|text| text.starts_with(section)).context("no such section")?;
     let blocks = section.split(&opening).skip(1).filter_map(|rest| rest.split("```").next());
     Ok(blocks.map(str::to_owned).collect())
 }
 
-/// The words of README's commands, without the program's name, up to where their output goes.
+/// Returns the arguments of each `vipcast manifest` command in the README.
 fn commands() -> Result<Vec<Vec<String>>> {
     let text = repository_file("README.md")?;
     Ok(text.split("\nvipcast ").skip(1).filter(|rest| rest.starts_with("manifest ")).map(leading_arguments).collect())
 }
 
-/// The words with which a text begins.
+/// Splits the command at the start of `text` into arguments, stopping at a pipe or redirection.
 fn leading_arguments(text: &str) -> Vec<String> {
     let command = text.split(['|', '>']).next().unwrap_or_default().replace("\\\n", " ");
     command.split_whitespace().map(str::to_owned).collect()

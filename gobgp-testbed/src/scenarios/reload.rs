@@ -27,7 +27,7 @@ use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
-/// All of them.
+/// Scenarios for configuration reload.
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "52-reload-attributes",
@@ -52,7 +52,7 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "52-reload-lan",
         description: "replacing a VIP in ARP mode causes no packet loss on another VIP",
-        run: Run::Cluster(in_the_lan),
+        run: Run::Cluster(arp_mode),
     },
     Scenario {
         name: "52-reload-often",
@@ -61,16 +61,15 @@ pub(super) const ALL: &[Scenario] = &[
     },
 ];
 
-/// The node that everything is about.
+/// The number of the node under test.
 const NODE: u8 = 1;
-/// [`FAST`] in the file.
+/// [`FAST`] in the syntax of the configuration file.
 const BFD: &str = ", bfd: {receiveMilliseconds: 50, transmitMilliseconds: 50}";
 const VIP: &str = "10.88.0.40";
 const VIP2: &str = "10.88.0.41";
 const PREFIX2: &str = "10.88.0.41/32";
 
-/// A configuration file as a kubelet mounts a `ConfigMap`: a link to a link to a directory, of which the middle one is
-/// swapped.
+/// A configuration file mounted as the kubelet mounts a `ConfigMap`: updates atomically swap the `..data` symlink.
 struct ConfigMap {
     dir: PathBuf,
     generation: Cell<u32>,
@@ -79,7 +78,8 @@ struct ConfigMap {
 impl ConfigMap {
     fn mount(host: &Host, content: &str) -> Result<Self> {
         let map = Self { dir: host.file("config"), generation: Cell::new(0) };
-        // An earlier scenario's.
+
+        // Remove what an earlier scenario left.
         let _ = std::fs::remove_dir_all(&map.dir);
         std::fs::create_dir(&map.dir)?;
         map.write(content)?;
@@ -100,10 +100,10 @@ impl ConfigMap {
     }
 }
 
-/// The file: these VIPs, these peers, each with the lines that follow its AS.
+/// Renders a configuration file. Each peer comes with extra YAML fields to append after its AS.
 fn file(vips: &[&str], peers: &[(Kind, &str)]) -> String {
     let peer =
-        |(kind, more): &(Kind, &str)| format!("    - {{address: {}, as: {}{more}}}\n", kind.address(), kind.asn());
+        |(kind, extra): &(Kind, &str)| format!("    - {{address: {}, as: {}{extra}}}\n", kind.address(), kind.asn());
     let peers: String = peers.iter().map(peer).collect();
     format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [{}]\nbgp:\n  peers:\n{peers}", vips.join(", "))
 }
@@ -113,31 +113,31 @@ struct Node {
     map: ConfigMap,
     vipcast: Rc<Process>,
     control: Control,
-    began: Duration,
+    started: Duration,
 }
 
 impl Node {
-    /// One whose flags say all but VIPs and peers.
+    /// Starts vipcast with VIPs and peers from the file and everything else from flags.
     fn start(site: &mut Site, content: &str) -> Result<Self> {
         let map = ConfigMap::mount(site.node(NODE)?, content)?;
         let spec = site.spec(NODE, &[]).without("address").flag("config-file", map.file().display());
-        let began = clock::now();
+        let started = clock::now();
         let vipcast = site.vipcast(NODE, &spec)?;
-        Ok(Self { map, vipcast, control: Control::of(site.node(NODE)?), began })
+        Ok(Self { map, vipcast, control: Control::of(site.node(NODE)?), started })
     }
 
     fn sighup(&self) -> Result<()> {
         self.vipcast.signal(Signal::HUP)
     }
 
-    /// A part of `vipcast status`.
-    fn part(&self, pointer: &str) -> Result<Value> {
-        let document = self.control.status(self.began)?;
+    /// Returns a field of `vipcast status --json`.
+    fn status_field(&self, pointer: &str) -> Result<Value> {
+        let document = self.control.status(self.started)?;
         document.pointer(pointer).cloned().with_context(|| format!("no {pointer} in {document:#}"))
     }
 
-    fn wait_part(&self, pointer: &str, expected: &Value) -> Result<()> {
-        self.control.wait(self.began, pointer, expected).map(drop)
+    fn wait_status_field(&self, pointer: &str, expected: &Value) -> Result<()> {
+        self.control.wait(self.started, pointer, expected).map(drop)
     }
 
     fn watch(&self, kind: Kind) -> Watch<'_> {
@@ -146,13 +146,13 @@ impl Node {
 }
 
 /// The node's route with these communities.
-fn with(communities: &[&str], med: Option<u32>) -> Path {
+fn path_with(communities: &[&str], med: Option<u32>) -> Path {
     let communities = communities.iter().map(|text| (*text).to_owned()).collect();
     Path { communities, ..external(node_address(NODE), med) }
 }
 
-/// What each router says of the session with the node that would be another in another session.
-fn marks(routers: &[Rc<Router>]) -> Result<Vec<String>> {
+/// Returns a value from each router that changes when its session with the node is re-established.
+fn session_markers(routers: &[Rc<Router>]) -> Result<Vec<String>> {
     routers.iter().map(|router| router.session_marker(node_address(NODE))).collect()
 }
 
@@ -160,29 +160,33 @@ fn attributes(site: &mut Site) -> Result<()> {
     const KINDS: [Kind; 3] = [Kind::Frr, Kind::Bird, Kind::Gobgpd];
     let routers = KINDS.map(|kind| site.router(kind, Conf::new(kind)));
     let routers: Vec<Rc<Router>> = routers.into_iter().collect::<Result<_>>()?;
-    let all = |more: &str| file(&[VIP], &KINDS.map(|kind| (kind, more)));
+    let all = |extra: &str| file(&[VIP], &KINDS.map(|kind| (kind, extra)));
     let node = Node::start(site, &all(", communities: [\"65000:1\"]"))?;
-    let have =
+    let wait_route =
         |path: &Path| routers.iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(path)));
-    have(&with(&["65000:1"], None))?;
-    let (before, watches) = (marks(&routers)?, KINDS.map(|kind| node.watch(kind)));
+    wait_route(&path_with(&["65000:1"], None))?;
+
+    let before = session_markers(&routers)?;
+    let watches = KINDS.map(|kind| node.watch(kind));
     let second = all(", communities: [\"65000:2\", \"65000:3\"], med: 7, description: leaf");
     timed(
         "file change to updated route on three routers",
         || node.map.write(&second),
-        || have(&with(&["65000:2", "65000:3"], Some(7))),
+        || wait_route(&path_with(&["65000:2", "65000:3"], Some(7))),
     )?;
-    node.wait_part("/peers/0/description", &json!("leaf"))?;
+    node.wait_status_field("/peers/0/description", &json!("leaf"))?;
+
     let third = all("");
     timed(
         "SIGHUP to updated route on three routers",
         || node.map.write(&third).and_then(|()| node.sighup()),
-        || have(&with(&[], None)),
+        || wait_route(&path_with(&[], None)),
     )?;
-    ensure!(marks(&routers)? == before, "{:?} instead of {before:?}", marks(&routers)?);
+
+    ensure!(session_markers(&routers)? == before, "{:?} instead of {before:?}", session_markers(&routers)?);
     watches.iter().try_for_each(Watch::expect_unchanged)?;
     for number in 0..KINDS.len() {
-        ensure!(node.part(&format!("/peers/{number}/times_up"))? == json!(1), "another session");
+        ensure!(node.status_field(&format!("/peers/{number}/times_up"))? == json!(1), "the session was re-established");
     }
     Ok(())
 }
@@ -190,52 +194,57 @@ fn attributes(site: &mut Site) -> Result<()> {
 fn peers(site: &mut Site) -> Result<()> {
     let address: IpAddr = node_address(NODE);
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(address) }];
-    let stays = site.router(Kind::Frr, Conf { neighbors, ..Conf::new(Kind::Frr) })?;
-    let comes = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let stable = site.router(Kind::Frr, Conf { neighbors, ..Conf::new(Kind::Frr) })?;
+    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = Node::start(site, &file(&[VIP], &[(Kind::Frr, BFD)]))?;
-    stays.wait_best(PREFIX, address, TIMEOUT)?;
+    stable.wait_best(PREFIX, address, TIMEOUT)?;
     let frr = format!("{}:179", Kind::Frr.address());
-    let of = |peer: &str| -> Result<Value> {
-        let all = node.part("/peers")?;
+    let peer_status = |peer: &str| -> Result<Value> {
+        let all = node.status_field("/peers")?;
         let found = all.as_array().into_iter().flatten().find(|value| value.get("peer") == Some(&json!(peer))).cloned();
         found.with_context(|| format!("no {peer} in {all:#}"))
     };
     wait::until("BFD with FRR to be Up", TIMEOUT, || {
-        ensure!(of(&frr)?.pointer("/bfd/state") == Some(&json!("Up")), "not yet");
+        ensure!(peer_status(&frr)?.pointer("/bfd/state") == Some(&json!("Up")), "BFD is not Up");
         Ok(())
     })?;
-    let (before, bfd_before, watch) = (marks(std::slice::from_ref(&stays))?, of(&frr)?, node.watch(Kind::Frr));
+    let before = session_markers(std::slice::from_ref(&stable))?;
+    let bfd_before = peer_status(&frr)?;
+    let watch = node.watch(Kind::Frr);
 
     let added = file(&[VIP], &[(Kind::Frr, BFD), (Kind::Bird, "")]);
-    timed("peer added to route", || node.map.write(&added), || comes.wait_best(PREFIX, address, TIMEOUT).map(drop))?;
-    let new = node.watch(Kind::Bird);
+    timed("peer added to route", || node.map.write(&added), || bird.wait_best(PREFIX, address, TIMEOUT).map(drop))?;
+
+    let bird_watch = node.watch(Kind::Bird);
     let changed = file(&[VIP], &[(Kind::Frr, BFD), (Kind::Bird, ", families: [ipv4]")]);
     timed(
         "a changed peer to its new session",
         || node.map.write(&changed).and_then(|()| node.sighup()),
         || {
-            new.wait_change(&["Other Configuration Change"])?;
-            new.wait_change(&["to=Established"])?;
-            comes.wait_best(PREFIX, address, TIMEOUT).map(drop)
+            bird_watch.wait_change(&["Other Configuration Change"])?;
+            bird_watch.wait_change(&["to=Established"])?;
+            bird.wait_best(PREFIX, address, TIMEOUT).map(drop)
         },
     )?;
+
     let start = clock::now();
     node.map.write(&file(&[VIP], &[(Kind::Frr, BFD)]))?;
-    comes.wait_gone(PREFIX, None, TIMEOUT)?;
+    bird.wait_gone(PREFIX, None, TIMEOUT)?;
     print_timing("peer removed to withdrawal", clock::since(start));
     let reason = "Peer de-configured";
     wait::until("BIRD to receive the reason", TIMEOUT, || {
-        let output = comes.session(address)?.last_error;
+        let output = bird.session(address)?.last_error;
         ensure!(output.contains(reason), "{output:?}");
         Ok(())
     })?;
-    wait::until("the removed peer to be off the status", TIMEOUT, || {
-        let peers = node.part("/peers")?;
+    wait::until("the removed peer to disappear from the status", TIMEOUT, || {
+        let peers = node.status_field("/peers")?;
         ensure!(peers.as_array().map(Vec::len) == Some(1), "{peers:#}");
         Ok(())
     })?;
-    ensure!(of(&frr)? == bfd_before, "{:#} instead of {bfd_before:#}", of(&frr)?);
-    ensure!(marks(std::slice::from_ref(&stays))? == before, "FRR has another session");
+
+    ensure!(peer_status(&frr)? == bfd_before, "{:#} instead of {bfd_before:#}", peer_status(&frr)?);
+    ensure!(session_markers(std::slice::from_ref(&stable))? == before, "FRR's session was re-established");
     watch.expect_unchanged()
 }
 
@@ -245,55 +254,58 @@ fn invalid(site: &mut Site) -> Result<()> {
     let good = file(&[VIP], &[(Kind::Bird, "")]);
     let node = Node::start(site, &good)?;
     router.wait_best(PREFIX, address, TIMEOUT)?;
-    let (watch, mark) = (node.watch(Kind::Bird), node.vipcast.log().mark());
-    let fine = json!({"since": "*", "refused": null, "needs_restart": []});
-    node.wait_part("/configuration", &fine)?;
+    let watch = node.watch(Kind::Bird);
+    let mark = node.vipcast.log().mark();
+    let applied = json!({"since": "*", "refused": null, "needs_restart": []});
+    node.wait_status_field("/configuration", &applied)?;
 
-    // Two mistakes: both are said, with their places, and nothing is changed.
+    // Both errors are reported with their locations, and nothing is applied.
     let wrong = file(&["10.88.0.300"], &[(Kind::Bird, ", med: many")]);
     node.map.write(&wrong)?;
     node.vipcast.wait_log_since(mark, &event("reload_failed").field_has("count", ""), TIMEOUT)?;
-    let refused = node.part("/configuration/refused/mistakes")?;
+    let refused = node.status_field("/configuration/refused/mistakes")?;
     let refused = refused.as_array().context("no list")?.clone();
     ensure!(!refused.is_empty(), "no error is reported");
-    for mistake in &refused {
-        let text = mistake.as_str().unwrap_or_default();
+    for error in &refused {
+        let text = error.as_str().unwrap_or_default();
         println!("    reported: {text}");
         ensure!(text.contains("vipcast.yaml"), "{text:?} does not name the file");
     }
-    let again = node.vipcast.log().mark();
+
+    let sighup_mark = node.vipcast.log().mark();
     node.sighup()?;
-    node.vipcast.wait_log_since(again, &event("reload_still_invalid"), TIMEOUT)?;
+    node.vipcast.wait_log_since(sighup_mark, &event("reload_still_invalid"), TIMEOUT)?;
     let output = node.control.run(&["status"])?;
     ensure!(output.out.contains("reload failed") && output.out.contains("keeping the configuration"), "{}", output.out);
 
     node.map.write(&good)?;
-    node.wait_part("/configuration", &fine)?;
-    let again = node.vipcast.log().mark();
+    node.wait_status_field("/configuration", &applied)?;
+    let sighup_mark = node.vipcast.log().mark();
     node.sighup()?;
-    node.vipcast.wait_log_since(again, &event("reload_unchanged"), TIMEOUT)?;
+    node.vipcast.wait_log_since(sighup_mark, &event("reload_unchanged"), TIMEOUT)?;
 
-    // The rest of it counts at once.
-    let more = format!("{}interface: dummy7\n", file(&[VIP], &[(Kind::Bird, ", communities: [\"65000:9\"]")]));
-    node.map.write(&more)?;
-    wait_paths(&router, PREFIX, &[with(&["65000:9"], None)])?;
-    node.wait_part("/configuration/needs_restart", &json!([]))?;
-    let more = format!("{}apiPort: 7443\n", file(&[VIP], &[(Kind::Bird, "")]));
-    node.map.write(&more)?;
-    wait_paths(&router, PREFIX, &[with(&[], None)])?;
-    node.wait_part("/configuration/needs_restart", &json!(["--port (port)"]))?;
+    // Reloadable settings apply immediately, whether or not another change in the file needs a restart.
+    let content = format!("{}interface: dummy7\n", file(&[VIP], &[(Kind::Bird, ", communities: [\"65000:9\"]")]));
+    node.map.write(&content)?;
+    wait_paths(&router, PREFIX, &[path_with(&["65000:9"], None)])?;
+    node.wait_status_field("/configuration/needs_restart", &json!([]))?;
+    let content = format!("{}apiPort: 7443\n", file(&[VIP], &[(Kind::Bird, "")]));
+    node.map.write(&content)?;
+    wait_paths(&router, PREFIX, &[path_with(&[], None)])?;
+    node.wait_status_field("/configuration/needs_restart", &json!(["--port (port)"]))?;
 
-    // What is wrong on the host is mended there: no file changes.
-    let own = format!("{VIP2}/24 dev lo");
-    let own = Undo::ip(site.node(NODE)?, &format!("address add {own}"), &format!("address del {own}"))?;
+    // A conflict with a host address is resolved on the host, and the reload succeeds without another file change.
+    let host_address = format!("{VIP2}/24 dev lo");
+    let conflict =
+        Undo::ip(site.node(NODE)?, &format!("address add {host_address}"), &format!("address del {host_address}"))?;
     let mark = node.vipcast.log().mark();
     node.map.write(&file(&[VIP, VIP2], &[(Kind::Bird, "")]))?;
     node.vipcast.wait_log_since(mark, &event("reload_invalid").field_has("mistake", VIP2), TIMEOUT)?;
-    drop(own);
+    drop(conflict);
     router.wait_best(PREFIX2, address, TIMEOUT)?;
-    node.wait_part("/configuration", &fine)?;
+    node.wait_status_field("/configuration", &applied)?;
 
-    // Nobody follows the node's labels here.
+    // This process does not watch its Node's labels, so adding a selector needs a restart.
     let by_label = "overrides: [{nodeSelector: {rack: a}, bgp: {localAS: 65001}}]\n";
     node.map.write(&format!("{good}{by_label}"))?;
     node.vipcast.wait_log_since(mark, &event("reload_invalid").mentions("overrides").mentions("restart"), TIMEOUT)?;
@@ -305,13 +317,18 @@ fn vips(site: &mut Site) -> Result<()> {
     let routers = [site.router(Kind::Frr, Conf::new(Kind::Frr))?, site.router(Kind::Bird, Conf::new(Kind::Bird))?];
     let peers = [(Kind::Frr, ""), (Kind::Bird, "")];
     let node = Node::start(site, &file(&[VIP], &peers))?;
-    routers.iter().try_for_each(|router| router.wait_best(PREFIX, address, TIMEOUT).map(drop))?;
+    for router in &routers {
+        router.wait_best(PREFIX, address, TIMEOUT)?;
+    }
+
     let watches = [Kind::Frr, Kind::Bird].map(|kind| node.watch(kind));
+
     timed(
         "VIP added to route",
         || node.map.write(&file(&[VIP, VIP2], &peers)),
         || routers.iter().try_for_each(|router| router.wait_best(PREFIX2, address, TIMEOUT).map(drop)),
     )?;
+
     let mark = node.vipcast.log().mark();
     timed(
         "VIP removed to withdrawal",
@@ -327,40 +344,51 @@ fn vips(site: &mut Site) -> Result<()> {
         event("route_withdrawn").position(&text)? < event("address_unbound").position(&text)?,
         "unbound before it was withdrawn: {text}"
     );
-    routers.iter().try_for_each(|router| router.wait_best(PREFIX2, address, TIMEOUT).map(drop))?;
-    // The node's own address is no VIP: refused as a whole.
-    let own = address.to_string();
-    node.map.write(&file(&[VIP2, &own], &peers))?;
+    for router in &routers {
+        router.wait_best(PREFIX2, address, TIMEOUT)?;
+    }
+
+    // The node's own address cannot be a VIP, so the whole file is refused.
+    let node_ip = address.to_string();
+    node.map.write(&file(&[VIP2, &node_ip], &peers))?;
     wait::until("the node's own address to be refused", TIMEOUT, || {
-        let refused = node.part("/configuration/refused")?;
-        ensure!(refused.to_string().contains(&own), "{refused}");
+        let refused = node.status_field("/configuration/refused")?;
+        ensure!(refused.to_string().contains(&node_ip), "{refused}");
         Ok(())
     })?;
     watches.iter().try_for_each(Watch::expect_unchanged)
 }
 
-fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
-    let [stays, goes, comes] = [75, 76, 77].map(|number| IpAddr::V4(Net::Data.v4(number)));
-    let file = |other| format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [{stays}, {other}]\n");
-    let (node, device) = (cluster.site.node(NODE)?.clone(), Net::Data.device());
-    let map = ConfigMap::mount(&node, &file(goes))?;
+fn arp_mode(cluster: &mut Cluster) -> Result<()> {
+    let [kept_vip, old_vip, new_vip] = [75, 76, 77].map(|number| IpAddr::V4(Net::Data.v4(number)));
+    let file = |other| format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [{kept_vip}, {other}]\n");
+    let node = cluster.site.node(NODE)?.clone();
+    let device = Net::Data.device();
+    let map = ConfigMap::mount(&node, &file(old_vip))?;
     let spec = cluster.lan_spec(NODE, device)?.without("address");
     let vipcast = cluster.site.vipcast(NODE, &spec.flag("config-file", map.file().display()))?;
+
     let mut start_probe =
         |name, number, vip| Probe::start(&cluster.site.host(name, number)?, vip, Duration::from_millis(2));
-    let (kept, old, new) = (start_probe("a", 70, stays)?, start_probe("b", 71, goes)?, start_probe("c", 72, comes)?);
-    [&kept, &old].into_iter().try_for_each(|probe| probe.wait_reply(NODE, Duration::ZERO, TIMEOUT).map(drop))?;
+    let kept = start_probe("a", 70, kept_vip)?;
+    let old = start_probe("b", 71, old_vip)?;
+    let new = start_probe("c", 72, new_vip)?;
+    for probe in [&kept, &old] {
+        probe.wait_reply(NODE, Duration::ZERO, TIMEOUT)?;
+    }
+
     let from = clock::now();
-    map.write(&file(comes))?;
+    map.write(&file(new_vip))?;
     vipcast.signal(Signal::HUP)?;
-    let answered = new.wait_reply(NODE, from, TIMEOUT)?;
-    print_timing("VIP added to first reply", answered - from);
-    wait::until("the old VIP to be unbound", TIMEOUT, || node.expect_address(device, goes, false))?;
-    // Longer than an address lives that is not renewed.
-    wait::holds("both to be there", Duration::from_secs(6), || {
-        [stays, comes].into_iter().try_for_each(|vip| node.expect_address(device, vip, true))
+    let first_reply = new.wait_reply(NODE, from, TIMEOUT)?;
+    print_timing("VIP added to first reply", first_reply - from);
+    wait::until("the old VIP to be unbound", TIMEOUT, || node.expect_address(device, old_vip, false))?;
+
+    // Observe for longer than the lifetime of an address that is not renewed.
+    wait::holds("both VIPs to stay bound", Duration::from_secs(6), || {
+        [kept_vip, new_vip].into_iter().try_for_each(|vip| node.expect_address(device, vip, true))
     })?;
-    let lost = [kept.lost(from)?, new.lost(answered)?];
+    let lost = [kept.lost(from)?, new.lost(first_reply)?];
     ensure!(lost == [0, 0], "{lost:?} pings were lost");
     Ok(())
 }
@@ -379,43 +407,64 @@ fn repeated_reloads(site: &mut Site) -> Result<()> {
         both.clone(),
     ];
     let node = Node::start(site, &both)?;
-    let settled = || routers.iter().try_for_each(|router| router.wait_best(PREFIX, address, TIMEOUT).map(drop));
-    let round = || {
-        steps.iter().try_for_each(|content| {
+    let wait_routes = || routers.iter().try_for_each(|router| router.wait_best(PREFIX, address, TIMEOUT).map(drop));
+    let run_round = || -> Result<()> {
+        for content in &steps {
             let mark = node.vipcast.log().mark();
             node.map.write(content)?;
             node.sighup()?;
-            node.vipcast.wait_log_since(mark, &event("reload_applied"), TIMEOUT).map(drop)
-        })
+            node.vipcast.wait_log_since(mark, &event("reload_applied"), TIMEOUT)?;
+        }
+        Ok(())
     };
-    let is_up = || {
-        settled()?;
-        node.wait_part("/peers/1/bfd/state", &json!("Up"))
+    let wait_up = || {
+        wait_routes()?;
+        node.wait_status_field("/peers/1/bfd/state", &json!("Up"))
     };
-    is_up()?;
-    let before = open(&node.vipcast)?;
+
+    wait_up()?;
+    let before = resources(&node.vipcast)?;
     let start = clock::now();
-    (0..ROUNDS).try_for_each(|_| round())?;
+    for _ in 0..ROUNDS {
+        run_round()?;
+    }
+
     print_timing("time per reload, over 300", clock::since(start) / (4 * ROUNDS));
-    is_up()?;
+    wait_up()?;
     wait::until("descriptors and threads to be as before", TIMEOUT, || {
-        let after = open(&node.vipcast)?;
+        let after = resources(&node.vipcast)?;
         ensure!(after == before, "{after:?} instead of {before:?}");
         Ok(())
     })?;
-    println!("    {} descriptors, threads {:?}: as before {} changes", before.0, before.1, 4 * ROUNDS);
+    println!(
+        "    {} descriptors, threads {:?}: unchanged after {} reloads",
+        before.descriptors,
+        before.threads,
+        4 * ROUNDS
+    );
     Ok(())
 }
 
-/// How many descriptors a process has, and its threads by name, but for the runtime's: it has as many as it needs.
-fn open(process: &Process) -> Result<(usize, Vec<String>)> {
+/// The resources that a reload could leak.
+#[derive(Debug, PartialEq, Eq)]
+struct Resources {
+    descriptors: usize,
+    /// Thread names, without the runtime's threads, whose number varies with the load.
+    threads: Vec<String>,
+}
+
+fn resources(process: &Process) -> Result<Resources> {
     let proc = PathBuf::from(format!("/proc/{}", process.pid()));
     let descriptors = std::fs::read_dir(proc.join("fd"))?.count();
     let mut threads = Vec::new();
     for task in std::fs::read_dir(proc.join("task"))? {
         let name = std::fs::read_to_string(task?.path().join("comm")).unwrap_or_default();
-        threads.extend(Some(name.trim().to_owned()).filter(|name| !name.starts_with("tokio")));
+        let name = name.trim();
+        if !name.starts_with("tokio") {
+            threads.push(name.to_owned());
+        }
     }
+
     threads.sort();
-    Ok((descriptors, threads))
+    Ok(Resources { descriptors, threads })
 }

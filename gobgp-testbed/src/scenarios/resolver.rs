@@ -31,7 +31,8 @@ const LINK_LOCAL: &str = "fe80::53";
 const TTL: Duration = Duration::from_secs(8);
 
 fn run(site: &mut Site) -> Result<()> {
-    let (node, server) = (site.node(1)?.clone(), site.host("dns2", WORKING)?);
+    let node = site.node(1)?.clone();
+    let server = site.host("dns2", WORKING)?;
     site.host("dns1", DROPPING)?
         .nft("table ip dns { chain input { type filter hook input priority 0; policy drop; }; }")?;
     node.names("")?;
@@ -44,11 +45,13 @@ fn run(site: &mut Site) -> Result<()> {
     let [before, after] = [40, 41].map(|number| IpAddr::from([10, 88, 0, number]));
     let wait_advertised = |vip: IpAddr| bird.wait_best(&format!("{vip}/32"), node_address(1), TIMEOUT);
 
-    let (running, started) = (dnsmasq(&server, before)?, clock::now());
+    let running = dnsmasq(&server, before)?;
+    let started = clock::now();
     let file = Path::new(NETNS_FILES).join(node.namespace()).join("resolv.conf");
     fs::write(&file, resolv_conf)?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]).flag("address", "api.cp"));
     let advertised = wait_advertised(before);
+
     // Later scenarios reuse the node. The running process keeps its bind mount of the file.
     fs::remove_file(file)?;
     node.write_etc("resolv.conf", "nameserver 127.0.0.1\n")?;

@@ -59,39 +59,43 @@ fn return_path(cluster: &mut Cluster) -> Result<()> {
 
 fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
     let Fixture { node, gateway, remote, .. } = fixture;
-    let (host, services) = ([(addresses(SECOND, 40), "host")], create_services(cluster)?);
-    let [(vips @ [four, six], _)] = host;
-    let control_plane = cluster.lan_spec(1, LAN)?.flag("address", format!("{four},{six}"));
-    let untouched = kernel_state(node)?;
+    let host = [(addresses(SECOND, 40), "host")];
+    let services = create_services(cluster)?;
+    let [(vips @ [ipv4, ipv6], _)] = host;
+    let control_plane = cluster.lan_spec(1, LAN)?.flag("address", format!("{ipv4},{ipv6}"));
+    let initial_state = kernel_state(node)?;
 
     let vipcast = control_plane.start(node)?;
-    wait_answers(gateway, &host)?;
+    wait_servers(gateway, &host)?;
     for vip in vips {
         ensure!(responding_server(remote, vip).is_err(), "{vip} is reachable without the option");
     }
-    ensure!(kernel_state(node)? == untouched, "the kernel state changed without the option");
+
+    ensure!(kernel_state(node)? == initial_state, "the kernel state changed without the option");
     vipcast.terminate(TIMEOUT)?;
 
     // The control plane and the Services have a process each, as with a static pod and a DaemonSet.
     let control_plane = control_plane.switch("symmetricReturnPath");
-    let (vipcast, for_services) =
-        (control_plane.start(node)?, for_services(&control_plane).start_as("services", node)?);
+    let vipcast = control_plane.start(node)?;
+    let for_services = for_services(&control_plane).start_as("services", node)?;
     for (address, family) in addresses(SECOND, 1).into_iter().zip(["IPv4", "IPv6"]) {
         vipcast.wait_log(&event("return_path_no_gateway").field("interface", LAN).field("family", family), TIMEOUT)?;
         node.ip(&format!("route add default via {address} dev {LAN} metric 2000"))?;
     }
-    wait_answers(remote, &host)?;
-    wait_answers(remote, &services)?;
-    wait_answers(gateway, &host)?;
+
+    wait_servers(remote, &host)?;
+    wait_servers(remote, &services)?;
+    wait_servers(gateway, &host)?;
 
     vipcast.terminate(TIMEOUT)?;
-    wait_answers(remote, &services)?;
+    wait_servers(remote, &services)?;
     for_services.never_logged(&event("return_path_failed"))?;
     for_services.kill();
-    ensure!(kernel_state(node)? != untouched, "the killed process left no rules to clean up");
+    ensure!(kernel_state(node)? != initial_state, "the killed process left no rules to clean up");
+
     // The next process finds rules with its own priorities but other marks, as after an upgrade.
     let other_marks = control_plane.clone().env("vip_fwmark_mask", "0x7e").start(node)?;
-    wait_answers(remote, &host)?;
+    wait_servers(remote, &host)?;
     other_marks.kill();
     let vipcast = control_plane.start(node)?;
     wait::until("the rules with the other marks to be replaced", TIMEOUT, || {
@@ -99,16 +103,18 @@ fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
         ensure!(!state.contains("/0x7e") && state.matches("fwmark 0x1002/0x100e").count() == 2, "{state}");
         Ok(())
     })?;
-    wait_answers(remote, &host)?;
+
+    wait_servers(remote, &host)?;
     ignores_foreign_marks(node)?;
-    adopts_a_legacy_connection(fixture, four)?;
+    adopts_a_legacy_connection(fixture, ipv4)?;
     restores_removed_state(node)?;
-    slows_down_in_a_contest(node, &vipcast)?;
-    wait_answers(remote, &host)?;
+    rate_limits_restoration(node, &vipcast)?;
+    wait_servers(remote, &host)?;
+
     vipcast.terminate(TIMEOUT)?;
     vipcast.never_logged(&event("return_path_failed"))?;
-    let left = kernel_state(node)?;
-    ensure!(left == untouched, "the kernel state was\n{untouched}\nand is\n{left}");
+    let final_state = kernel_state(node)?;
+    ensure!(final_state == initial_state, "the kernel state was\n{initial_state}\nand is\n{final_state}");
     Ok(())
 }
 
@@ -127,6 +133,7 @@ fn ignores_foreign_marks(node: &Host) -> Result<()> {
 fn adopts_a_legacy_connection(Fixture { node, remote, .. }: &Fixture, vip: IpAddr) -> Result<()> {
     let listener = node.in_namespace(|| Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
     let port = listener.local_addr()?.port();
+
     // The handshake's last packet overwrites the mark.
     let rule = format!("tcp dport {port} tcp flags ack ct mark set 0x40");
     let legacy = Undo::table(node, &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
@@ -151,7 +158,7 @@ fn restores_removed_state(node: &Host) -> Result<()> {
 }
 
 /// A program that removes a rule whenever it appears gets it back only once a second, after a burst.
-fn slows_down_in_a_contest(node: &Host, vipcast: &Process) -> Result<()> {
+fn rate_limits_restoration(node: &Host, vipcast: &Process) -> Result<()> {
     const BURST: u64 = 8;
     let expected = kernel_state(node)?;
     let started = clock::now();
@@ -172,7 +179,7 @@ fn slows_down_in_a_contest(node: &Host, vipcast: &Process) -> Result<()> {
 fn wait_state(node: &Host, expected: &str) -> Result<()> {
     wait::promptly("the kernel state to return", Duration::from_secs(2), || {
         let found = kernel_state(node)?;
-        ensure!(found == expected, "it was\n{expected}\nand is\n{found}");
+        ensure!(found == expected, "expected\n{expected}\nfound\n{found}");
         Ok(())
     })
 }
@@ -182,7 +189,7 @@ fn for_services(control_plane: &Spec) -> Spec {
     spec.flag("prometheusHTTPServer", "127.0.0.1:2113")
 }
 
-/// One Service for each way in which kube-proxy's DNAT can lead.
+/// Creates one Service for each kind of destination of kube-proxy's DNAT.
 fn create_services(cluster: &Cluster) -> Result<Vec<Row>> {
     let api = cluster.api(1)?;
     let behind_default = [Net::Client.v4(2).into(), Net::Client.v6(2).into()];
@@ -193,20 +200,22 @@ fn create_services(cluster: &Cluster) -> Result<Vec<Row>> {
         ("hairpin", "Cluster", addresses(OTHER_PODS, 1)),
         ("default", "Cluster", behind_default),
     ];
-    let create = |((server, policy, backends), number): ((&'static str, &str, [IpAddr; 2]), u8)| {
-        let vips @ [four, six] = addresses(SECOND, number);
+    let mut services = Vec::new();
+    for ((server, policy, backends), number) in rows.into_iter().zip(41..) {
+        let vips @ [ipv4, ipv6] = addresses(SECOND, number);
         let spec = json!({
             "ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"], "externalTrafficPolicy": policy,
             "ports": [{"name": "http", "protocol": "TCP", "port": tcp_traffic::PORT}],
         });
         let service =
-            Service::create(&api, &format!("{server}-{number}"), &[(ADDRESSES, &format!("{four},{six}"))], &spec)?;
+            Service::create(&api, &format!("{server}-{number}"), &[(ADDRESSES, &format!("{ipv4},{ipv6}"))], &spec)?;
         for (slice, backend) in ["four", "six"].into_iter().zip(backends) {
             service.set_backends(slice, tcp_traffic::PORT, |_| backend.to_string(), &[("n1", true, true)])?;
         }
-        Ok((vips, server))
-    };
-    rows.into_iter().zip(41..).map(create).collect()
+        services.push((vips, server));
+    }
+
+    Ok(services)
 }
 
 /// The hosts, and what runs on them besides vipcast.
@@ -222,33 +231,41 @@ struct Fixture {
 impl Fixture {
     fn new(cluster: &mut Cluster) -> Result<Self> {
         let default_router = cluster.site.router_host(Kind::Bird)?;
-        let (lab, node) = (&cluster.site.lab, cluster.site.node(1)?.clone());
-        let (gateway, remote, pod) =
-            (lab.forwarding_host("gateway", &[])?, lab.host("remote", &[])?, lab.host("pod", &[])?);
+        let lab = &cluster.site.lab;
+        let node = cluster.site.node(1)?.clone();
+        let gateway = lab.forwarding_host("gateway", &[])?;
+        let remote = lab.host("remote", &[])?;
+        let pod = lab.host("pod", &[])?;
         for (router, host, device, net) in
             [(&gateway, &node, LAN, SECOND), (&gateway, &remote, "wan0", REMOTE), (&node, &pod, "pod0", PODS)]
         {
             lab.cable(router, host, device)?;
             for (end, number) in [(router, 1), (host, 2)] {
-                let [four, six] = addresses(net, number);
-                end.ip(&format!("address add {four}/24 dev {device}"))?;
-                end.ip(&format!("address add {six}/64 dev {device} nodad"))?;
+                let [ipv4, ipv6] = addresses(net, number);
+                end.ip(&format!("address add {ipv4}/24 dev {device}"))?;
+                end.ip(&format!("address add {ipv6}/64 dev {device} nodad"))?;
                 end.sysctl(&[&format!("net.ipv4.conf.{device}.rp_filter=1")])?;
             }
         }
+
         let remove = |device| Undo::ip(&node, &format!("link set {device} up"), &format!("link del {device}"));
         let links = [remove(LAN)?, remove("pod0")?];
         for (host, net) in [(&remote, REMOTE), (&pod, PODS)] {
-            addresses(net, 1).iter().try_for_each(|via| host.ip(&format!("route add default via {via}")).map(drop))?;
+            for via in &addresses(net, 1) {
+                host.ip(&format!("route add default via {via}"))?;
+            }
         }
+
         // The gateway also stands for another node whose pods are routed over the second network.
         for (backend, via) in addresses(OTHER_PODS, 1).into_iter().zip(addresses(SECOND, 1)) {
             gateway.ip(&format!("address add {backend} dev lo"))?;
             node.ip(&format!("route add {backend} via {via}"))?;
         }
+
         let servers = [(&node, "host"), (&pod, "pod"), (&gateway, "hairpin"), (&default_router, "default")];
         let mut processes =
             servers.into_iter().map(|(host, name)| tcp_traffic::serve(host, name)).collect::<Result<Vec<_>>>()?;
+
         let address = Net::Management.v4(11);
         let status = json!({"addresses": [{"type": "InternalIP", "address": address}]});
         let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": status});
@@ -270,7 +287,7 @@ fn responding_server(client: &Host, vip: IpAddr) -> Result<String> {
     })
 }
 
-fn wait_answers(client: &Host, rows: &[Row]) -> Result<()> {
+fn wait_servers(client: &Host, rows: &[Row]) -> Result<()> {
     for (vip, server) in rows.iter().flat_map(|(vips, server)| vips.map(|vip| (vip, *server))) {
         wait::until(&format!("{} to reach {server} at {vip}", client.name()), TIMEOUT, || {
             let name = responding_server(client, vip)?;
@@ -289,6 +306,7 @@ fn kernel_state(node: &Host) -> Result<String> {
         state.push(node.ip(&format!("{version} rule show"))?);
         state.push(node.ip(&format!("{version} route show table all proto 118 default"))?);
     }
+
     state.push(node.exec("sysctl", &["-n", &format!("net.ipv4.conf.{LAN}.src_valid_mark")])?);
     Ok(state.concat())
 }

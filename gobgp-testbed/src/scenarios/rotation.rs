@@ -21,10 +21,10 @@ use crate::{clock, wait};
 
 /// The passwords in the order of their use.
 const PASSWORDS: [&str; 4] = ["first-word", "second-word", "third-word", "fourth-word"];
-/// How long a node without session may take: a silent attempt, and the longest wait before the next.
-const RETRY: Duration = Duration::from_secs(40);
+/// Bound for reconnecting: one connect timeout plus the longest retry delay.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// A file as a kubelet mounts a Secret: a link to a link to a directory, of which the middle one is swapped.
+/// A file mounted as the kubelet mounts a Secret: updates atomically swap the `..data` symlink.
 struct Secret {
     dir: PathBuf,
     generation: Cell<u32>,
@@ -33,7 +33,8 @@ struct Secret {
 impl Secret {
     fn mount(host: &Host, content: &str) -> Result<Self> {
         let secret = Self { dir: host.file("secret"), generation: Cell::new(0) };
-        // An earlier scenario's.
+
+        // Remove what an earlier scenario left.
         let _ = std::fs::remove_dir_all(&secret.dir);
         std::fs::create_dir(&secret.dir)?;
         secret.write(content.as_bytes())?;
@@ -84,30 +85,31 @@ impl Pair {
         Ok(())
     }
 
-    fn set_router(&self, word: &str) -> Result<()> {
-        self.router.set_password(self.node, word)
+    fn set_router_password(&self, password: &str) -> Result<()> {
+        self.router.set_password(self.node, password)
     }
 }
 
-/// Acts on all pairs, then waits until each has a new session and its route, and prints how long that took.
-fn renewed(what: &str, pairs: &[Pair], act: impl Fn(&Pair) -> Result<()>) -> Result<()> {
+/// Applies `action` to every pair, waits for each to have a new session and its route, and prints the time taken.
+fn expect_reconnect(what: &str, pairs: &[Pair], action: impl Fn(&Pair) -> Result<()>) -> Result<()> {
     let watches: Vec<Watch<'_>> = pairs.iter().map(Pair::watch).collect();
-    let mut open = Vec::new();
+    let mut pending = Vec::new();
     for (pair, watch) in pairs.iter().zip(&watches) {
         let start = clock::now();
-        act(pair)?;
-        open.push((pair, watch, start));
+        action(pair)?;
+        pending.push((pair, watch, start));
     }
-    wait::until(&format!("new sessions after: {what}"), RETRY, || {
-        open.retain(|(pair, watch, start)| {
-            let is_back =
+
+    wait::until(&format!("new sessions after: {what}"), RECONNECT_TIMEOUT, || {
+        pending.retain(|(pair, watch, start)| {
+            let has_recovered =
                 watch.changes().iter().any(|line| line.contains("to=Established")) && pair.has_route().is_ok();
-            if is_back {
+            if has_recovered {
                 print_timing(&format!("{what} to the route back in {}", pair.router.kind()), clock::since(*start));
             }
-            !is_back
+            !has_recovered
         });
-        ensure!(open.is_empty(), "{:?}", open.iter().map(|(pair, ..)| pair.router.kind()).collect::<Vec<_>>());
+        ensure!(pending.is_empty(), "{:?}", pending.iter().map(|(pair, ..)| pair.router.kind()).collect::<Vec<_>>());
         Ok(())
     })
 }
@@ -117,65 +119,79 @@ pub(super) fn each_order(site: &mut Site) -> Result<()> {
     for (number, kind) in (1..).zip([Kind::Bird, Kind::Frr, Kind::Openbgpd]) {
         pairs.push(Pair::start(site, number, kind)?);
     }
-    renewed("file and router changed at once", &pairs, |pair| {
+
+    expect_reconnect("file and router changed at once", &pairs, |pair| {
         pair.secret.write(PASSWORDS[1].as_bytes())?;
-        pair.set_router(PASSWORDS[1])
+        pair.set_router_password(PASSWORDS[1])
     })?;
-    // OpenBGPD keeps its session when its password changes, and refuses whoever ended two for half a minute.
+
+    // OpenBGPD keeps its session when its password changes, and refuses a peer for 30 s after two closed sessions.
     pairs.retain(|pair| pair.router.kind() != Kind::Openbgpd);
     file_first(&pairs)?;
     router_first(&pairs)?;
-    bad_content(&pairs)?;
+    invalid_content(&pairs)?;
     pairs.iter().try_for_each(|pair| expect_not_logged(&pair.vipcast, &PASSWORDS))
 }
 
-/// The session goes on under the former password until the router has the new one.
+/// The session continues with the old password until the router gets the new one.
 fn file_first(pairs: &[Pair]) -> Result<()> {
     let before: Vec<_> = pairs.iter().map(|pair| (pair, pair.watch(), pair.vipcast.log().mark())).collect();
-    // As `echo` writes it.
-    pairs.iter().try_for_each(|pair| pair.secret.write(format!("{}\n", PASSWORDS[2]).as_bytes()))?;
+
+    // Include the trailing newline that `echo` would write.
+    for pair in pairs {
+        pair.secret.write(format!("{}\n", PASSWORDS[2]).as_bytes())?;
+    }
+
     for (pair, watch, mark) in before {
         pair.vipcast.wait_log_since(mark, &event("password_file_changed").mentions("line break"), TIMEOUT)?;
         pair.vipcast.wait_log_since(mark, &event("password_pending"), TIMEOUT)?;
         watch.expect_unchanged()?;
         pair.has_route()?;
     }
-    renewed("file changed long before, router changed", pairs, |pair| pair.set_router(PASSWORDS[2]))
+
+    expect_reconnect("file changed long before, router changed", pairs, |pair| pair.set_router_password(PASSWORDS[2]))
 }
 
-/// The router ends the session; attempts with the former password meet silence until the file changes.
+/// The router closes the session, and attempts with the old password time out until the file changes.
 fn router_first(pairs: &[Pair]) -> Result<()> {
     let before: Vec<_> = pairs.iter().map(|pair| (pair, pair.watch())).collect();
-    pairs.iter().try_for_each(|pair| pair.set_router(PASSWORDS[3]))?;
+    for pair in pairs {
+        pair.set_router_password(PASSWORDS[3])?;
+    }
+
     for (pair, watch) in before {
         wait::until("an attempt with the former password to fail", TIMEOUT, || {
             let failed = watch.changes().into_iter().find(|line| line.contains("to=Idle") && line.contains("MD5"));
-            failed.context("none has").map(drop)
+            failed.context("no attempt has failed").map(drop)
         })?;
         pair.router.wait_gone(PREFIX, None, TIMEOUT)?;
     }
-    renewed("router changed before, file changed", pairs, |pair| pair.secret.write(PASSWORDS[3].as_bytes()))
+
+    expect_reconnect("router changed before, file changed", pairs, |pair| pair.secret.write(PASSWORDS[3].as_bytes()))
 }
 
-/// What is no password is said, and changes nothing; nor does the password that is in use already.
-fn bad_content(pairs: &[Pair]) -> Result<()> {
+/// Invalid content is reported and ignored. Restoring the current password does not reset the session.
+fn invalid_content(pairs: &[Pair]) -> Result<()> {
     let pair = pairs.first().context("no pair")?;
-    let (watch, mark) = (pair.watch(), pair.vipcast.log().mark());
+
+    let watch = pair.watch();
+    let mark = pair.vipcast.log().mark();
     let long = [b'x'; 81];
     let cases: [(&[u8], &str); 4] =
         [(b"\n", "empty"), (b"fourth\0word", "NUL"), (&long, "81 bytes"), (b"\xff", "UTF-8")];
-    for (content, wrong) in cases {
+    for (content, reason) in cases {
         pair.secret.write(content)?;
-        pair.vipcast.wait_log_since(mark, &event("password_file_invalid").field_has("reason", wrong), TIMEOUT)?;
+        pair.vipcast.wait_log_since(mark, &event("password_file_invalid").field_has("reason", reason), TIMEOUT)?;
     }
-    let back = pair.vipcast.log().mark();
+
+    let restored_mark = pair.vipcast.log().mark();
     pair.secret.write(PASSWORDS[3].as_bytes())?;
-    pair.vipcast.wait_log_since(back, &event("password_file_changed"), TIMEOUT)?;
+    pair.vipcast.wait_log_since(restored_mark, &event("password_file_changed"), TIMEOUT)?;
     watch.expect_unchanged()?;
     pair.has_route()
 }
 
-/// One node, two routers, one Secret: the file first, then each router, each once the other's session is up.
+/// Rotates one Secret for two routers: first the file, then each router while the other's session is up.
 pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
     const KINDS: [Kind; 2] = [Kind::Bird, Kind::Frr];
     let node = node_address(1);
@@ -184,6 +200,7 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
     for kind in KINDS {
         routers.push(site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?);
     }
+
     let secret = Secret::mount(site.node(1)?, PASSWORDS[0])?;
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let spec = site.spec(1, &peers).flag("bgpPeerOptions", format!("*;password-file={}", secret.file().display()));
@@ -191,6 +208,7 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
     for router in &routers {
         router.wait_best(PREFIX, node, TIMEOUT)?;
     }
+
     let has_route = |router: &Router| -> Result<bool> { Ok(router.best(PREFIX)?.is_some()) };
     let watches: Vec<Watch<'_>> = KINDS.map(|kind| Watch::new(&vipcast, kind.address())).into();
     let mark = vipcast.log().mark();
@@ -202,21 +220,23 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
             TIMEOUT,
         )?;
     }
+
     watches.iter().try_for_each(Watch::expect_unchanged)?;
     for (router, watch) in routers.iter().zip(&watches) {
-        let (start, mut lost) = (clock::now(), None);
+        let start = clock::now();
+        let mut lost = None;
         router.set_password(node, PASSWORDS[1])?;
-        wait::until(&format!("{} to have the node again", router.kind()), TIMEOUT, || {
-            let others: Vec<bool> = routers.iter().map(|other| has_route(other)).collect::<Result<_>>()?;
-            if !others.contains(&true) {
+        wait::until(&format!("{} to re-establish the session", router.kind()), TIMEOUT, || {
+            let routes_present: Vec<bool> = routers.iter().map(|other| has_route(other)).collect::<Result<_>>()?;
+            if !routes_present.contains(&true) {
                 return Err(wait::Fatal("no router has a route".to_owned()).into());
             }
-            let is_back = has_route(router)?;
-            if !is_back {
+            let has_recovered = has_route(router)?;
+            if !has_recovered {
                 lost.get_or_insert_with(clock::now);
             }
             let is_new = watch.changes().iter().any(|line| line.contains("to=Established"));
-            ensure!(is_back && is_new, "not yet");
+            ensure!(has_recovered && is_new, "no new session with a route yet");
             Ok(())
         })?;
         print_timing(
@@ -227,5 +247,6 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
             print_timing(&format!("of that, {} had no route for", router.kind()), clock::since(lost));
         }
     }
+
     expect_not_logged(&vipcast, &PASSWORDS)
 }

@@ -116,22 +116,27 @@ pub fn run_tests(arguments: &[&str]) -> Result<ExitCode> {
     let selected = Job::list(all().filter(|scenario| is_selected(scenario.name, &filters)), repeat);
     ensure!(!selected.is_empty(), "no scenario matches {filters:?}; see `testbed list`");
     check_tools()?;
+
     let cpus = available_parallelism().map_or(1, usize::from);
     let workers = workers.unwrap_or((WORKERS_PER_TWO_CPUS * cpus).div_ceil(2));
     let mut run = run::Run::begin()?;
     let retry_dir = run.dir().join("retry");
     std::fs::create_dir(&retry_dir)?;
-    let mut known = load_durations();
-    let is_among = |names: &[&str], job: &Job| names.iter().any(|name| job.scenario.name.starts_with(name));
-    let (exclusive, others): (Vec<Job>, Vec<_>) = selected.iter().partition(|job| is_among(EXCLUSIVE, job));
-    let (timed, ordinary) = others.into_iter().partition(|job| is_among(ONE_PER_CPU, job));
+
+    let mut durations = load_durations();
+    let matches_prefix = |names: &[&str], job: &Job| names.iter().any(|name| job.scenario.name.starts_with(name));
+    let (exclusive, others): (Vec<Job>, Vec<_>) = selected.iter().partition(|job| matches_prefix(EXCLUSIVE, job));
+    let (timed, ordinary) = others.into_iter().partition(|job| matches_prefix(ONE_PER_CPU, job));
     let run_phase =
-        |dir: &Path, jobs, workers| run_parallel(dir, Plan::new(jobs, &known), workers, !filters.is_empty());
+        |dir: &Path, jobs, workers| run_parallel(dir, Plan::new(jobs, &durations), workers, !filters.is_empty());
+
     let mut attempts = Vec::new();
     for (jobs, workers) in [(ordinary, workers), (timed, workers.min(cpus)), (exclusive, 1)] {
         attempts.extend(run_phase(run.dir(), jobs, workers));
     }
+
     ensure!(attempts.len() == selected.len(), "only {} of {} scenarios ran", attempts.len(), selected.len());
+
     let retry = |names: &[&'static str]| {
         if !names.is_empty() {
             println!("Retrying one at a time: {}", names.join(" "));
@@ -144,12 +149,14 @@ pub fn run_tests(arguments: &[&str]) -> Result<ExitCode> {
         run.keep_logs();
         println!("`gobgp-testbed/run test NAME` runs one scenario; `gobgp-testbed/run clean` removes the logs.");
     }
+
     // Tear down first, so that the totals are the last line of output.
     drop(run);
     println!("\n{report}");
+
     let passed = report.results().filter(|attempt| attempt.outcome == Outcome::Passed);
-    known.extend(passed.map(|attempt| (attempt.name.to_owned(), attempt.duration)));
-    save_durations(&known)?;
+    durations.extend(passed.map(|attempt| (attempt.name.to_owned(), attempt.duration)));
+    save_durations(&durations)?;
     Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -207,9 +214,9 @@ struct Plan {
 }
 
 impl Plan {
-    fn new(mut jobs: Vec<Job>, known: &BTreeMap<String, Duration>) -> Self {
+    fn new(mut jobs: Vec<Job>, durations: &BTreeMap<String, Duration>) -> Self {
         // Assume that a scenario without a recorded duration is slow.
-        jobs.sort_by_key(|job| known.get(job.scenario.name).copied().unwrap_or(Duration::MAX));
+        jobs.sort_by_key(|job| durations.get(job.scenario.name).copied().unwrap_or(Duration::MAX));
         let (on_site, on_cluster) = jobs.iter().partition(|job| matches!(job.scenario.run, Run::Site(_)));
         Self { on_site, on_cluster, clusters: 0 }
     }
@@ -243,10 +250,13 @@ fn run_parallel(dir: &Path, plan: Plan, workers: usize, verbose: bool) -> Vec<At
 
 /// Feeds scenarios to one worker until none is left for it.
 fn serve(dir: &Path, plan: &Mutex<Plan>, workers: usize, verbose: bool) -> Vec<Attempt> {
-    let (mut attempts, mut idle, mut has_cluster) = (Vec::new(), None, false);
+    let mut attempts = Vec::new();
+    let mut idle = None;
+    let mut has_cluster = false;
     loop {
         let next = plan.lock().unwrap_or_else(PoisonError::into_inner).next(&mut has_cluster, workers);
         let Some(job) = next else { break };
+
         let label = job.to_string();
         let start = clock::now();
         let result = idle.take().map_or_else(|| Worker::start(dir), Ok).and_then(|mut worker| {
@@ -258,6 +268,7 @@ fn serve(dir: &Path, plan: &Mutex<Plan>, workers: usize, verbose: bool) -> Vec<A
             }
             Ok(outcome)
         });
+
         let outcome = result.as_ref().copied().unwrap_or(Outcome::Failed);
         let duration = clock::since(start);
         let log = log_path(dir, &label);
@@ -267,24 +278,26 @@ fn serve(dir: &Path, plan: &Mutex<Plan>, workers: usize, verbose: bool) -> Vec<A
         print_attempt(job, &attempt, &output, verbose);
         attempts.push(attempt);
     }
+
     if let Some(worker) = idle {
         worker.stop();
     }
+
     attempts
 }
 
 /// Reads how long each scenario took when it last passed.
 fn load_durations() -> BTreeMap<String, Duration> {
     let text = paths::durations().and_then(|file| Ok(std::fs::read_to_string(file)?)).unwrap_or_default();
-    let line = |line: &str| {
+    let parse_line = |line: &str| {
         let (name, secs) = line.split_once(' ')?;
         Some((name.to_owned(), Duration::try_from_secs_f64(secs.parse().ok()?).ok()?))
     };
-    text.lines().filter_map(line).collect()
+    text.lines().filter_map(parse_line).collect()
 }
 
-fn save_durations(known: &BTreeMap<String, Duration>) -> Result<()> {
-    let lines = known.iter().map(|(name, took)| format!("{name} {:.1}\n", took.as_secs_f64()));
+fn save_durations(durations: &BTreeMap<String, Duration>) -> Result<()> {
+    let lines = durations.iter().map(|(name, duration)| format!("{name} {:.1}\n", duration.as_secs_f64()));
     Ok(std::fs::write(paths::durations()?, lines.collect::<String>())?)
 }
 

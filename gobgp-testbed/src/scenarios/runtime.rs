@@ -46,21 +46,26 @@ fn start_after(site: &Site, prelude: &str, spec: &Spec) -> Result<Process> {
 
 /// Runs a control command in the daemon's mount namespace, as `kubectl exec` does.
 fn control(site: &Site, daemon: &Process, socket: &Path, command: &str) -> Result<String> {
-    let (pid, vipcast) = (daemon.pid().to_string(), paths::vipcast()?);
-    let (vipcast, socket) = (vipcast.to_string_lossy(), socket.to_string_lossy());
+    let pid = daemon.pid().to_string();
+    let vipcast = paths::vipcast()?;
+    let vipcast = vipcast.to_string_lossy();
+    let socket = socket.to_string_lossy();
     site.node(1)?.exec("nsenter", &["--mount", "--target", &pid, &vipcast, command, "--controlSocket", &socket])
 }
 
 fn full_pipe(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let (path, socket) = (site.node(1)?.file("full.fifo"), site.node(1)?.file("full.sock"));
+    let path = site.node(1)?.file("full.fifo");
+    let socket = site.node(1)?.file("full.sock");
     rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0)?;
     let mut pipe = File::from(rustix::fs::open(&path, OFlags::RDWR | OFlags::NONBLOCK, Mode::empty())?);
     while pipe.write(&[b'x'; 4096]).is_ok() {}
+
     let spec = site.spec(1, &[&bird]).flag("controlSocket", socket.display());
     let vipcast = start_after(site, &format!("exec >{0} 2>&1; rm {0}", path.display()), &spec)?;
     wait_equal(&bird, &[1])?;
     wait::until("the control socket", TIMEOUT, || control(site, &vipcast, &socket, "status"))?;
+
     // SIGUSR1 prints the status on stdout.
     vipcast.signal(Signal::USR1)?;
     control(site, &vipcast, &socket, "drain")?;
@@ -91,9 +96,11 @@ fn failed_start(site: &mut Site) -> Result<()> {
     let path = site.node(1)?.file("failed-start.sock");
     let systemd = UnixDatagram::bind(&path)?;
     systemd.set_nonblocking(true)?;
+
     // The key file is read late in start-up, after the configuration has been accepted.
     let spec = site.spec(1, &[&bird]).member_election(1).flag("memberKeyFile", "/nonexistent");
     let vipcast = site.vipcast(1, &spec.env("NOTIFY_SOCKET", path.display()))?;
+
     let status = vipcast.wait_exit(TIMEOUT)?;
     fs::remove_file(&path)?;
     ensure!(status.code() == Some(1), "expected exit code 1, found {status}");

@@ -22,8 +22,8 @@ fn neighbors(addresses: &[IpAddr]) -> Vec<Neighbor> {
     addresses.iter().copied().map(Neighbor::new).collect()
 }
 
-/// Starts vipcast on a node and waits until the Lease is its own.
-fn lead(cluster: &mut Cluster, number: u8, spec: &Spec) -> Result<(Rc<Process>, Fence)> {
+/// Starts vipcast on a node and waits until it holds the Lease.
+fn start_leader(cluster: &mut Cluster, number: u8, spec: &Spec) -> Result<(Rc<Process>, Fence)> {
     let vipcast = cluster.site.vipcast(number, spec)?;
     cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
     let fence = fence(cluster)?;
@@ -32,22 +32,26 @@ fn lead(cluster: &mut Cluster, number: u8, spec: &Spec) -> Result<(Rc<Process>, 
 
 /// Both VIPs over sessions of one family, then of the other: each route has a next hop of its own family.
 pub(super) fn families(cluster: &mut Cluster) -> Result<()> {
-    let (one, two) = (IpAddr::V6(Net::Data.v6(11)), node_address(2));
+    let one = IpAddr::V6(Net::Data.v6(11));
+    let two = node_address(2);
     let routers = routers(cluster, |kind| Conf { neighbors: neighbors(&[one, two]), ..Conf::new(kind) })?;
-    for (number, over_six) in [(1, true), (2, false)] {
+    for (number, over_ipv6) in [(1, true), (2, false)] {
         let mut spec = cluster.spec(number, &[])?.flag("address", format!("{VIP},{VIP6}"));
         for kind in Kind::ALL {
-            let router = if over_six { IpAddr::V6(Net::Data.v6(kind.number())) } else { kind.address() };
+            let router = if over_ipv6 { IpAddr::V6(Net::Data.v6(kind.number())) } else { kind.address() };
             spec = spec.peer(router, kind.asn(), "", false);
         }
-        let (vipcast, fence) = lead(cluster, number, &spec)?;
-        let four = external(node_address(number), Some(fence.med));
-        let six = Path { prefix: PREFIX6.to_owned(), next_hop: IpAddr::V6(Net::Data.v6(10 + number)), ..four.clone() };
+
+        let (vipcast, fence) = start_leader(cluster, number, &spec)?;
+        let path4 = external(node_address(number), Some(fence.med));
+        let path6 =
+            Path { prefix: PREFIX6.to_owned(), next_hop: IpAddr::V6(Net::Data.v6(10 + number)), ..path4.clone() };
         for router in &routers {
-            wait_paths(router, PREFIX, std::slice::from_ref(&four))?;
-            wait_paths(router, PREFIX6, std::slice::from_ref(&six))?;
+            wait_paths(router, PREFIX, std::slice::from_ref(&path4))?;
+            wait_paths(router, PREFIX6, std::slice::from_ref(&path6))?;
         }
         cluster.site.node(number)?.expect_address("lo", IpAddr::V6(VIP6), true)?;
+
         vipcast.terminate(TIMEOUT)?;
         for router in &routers {
             router.wait_gone(PREFIX, None, TIMEOUT)?;
@@ -58,19 +62,20 @@ pub(super) fn families(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Both ends beyond 16 bits, then the router's alone.
+/// Uses 4-octet AS numbers on both ends, then on the router only.
 pub(super) fn four_octet_as(cluster: &mut Cluster) -> Result<()> {
-    const OURS: u32 = 4_200_000_001;
-    const ROUTER: u32 = 4_200_000_002;
+    const NODE_AS4: u32 = 4_200_000_001;
+    const ROUTER_AS4: u32 = 4_200_000_002;
     let mut peers = neighbors(&[node_address(1), node_address(2)]);
     if let Some(first) = peers.first_mut() {
-        first.asn = OURS;
+        first.asn = NODE_AS4;
     }
-    let routers = routers(cluster, |kind| Conf { asn: ROUTER, neighbors: peers.clone(), ..Conf::new(kind) })?;
-    for (number, asn) in [(1, OURS), (2, NODE_AS)] {
+
+    let routers = routers(cluster, |kind| Conf { asn: ROUTER_AS4, neighbors: peers.clone(), ..Conf::new(kind) })?;
+    for (number, asn) in [(1, NODE_AS4), (2, NODE_AS)] {
         let spec = cluster.spec(number, &[])?.flag("localAS", asn);
-        let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.peer(kind.address(), ROUTER, "", false));
-        let (vipcast, fence) = lead(cluster, number, &spec)?;
+        let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.peer(kind.address(), ROUTER_AS4, "", false));
+        let (vipcast, fence) = start_leader(cluster, number, &spec)?;
         let expected = Path { as_path: vec![asn], ..external(node_address(number), Some(fence.med)) };
         for router in &routers {
             wait_paths(router, PREFIX, std::slice::from_ref(&expected))?;
@@ -80,18 +85,18 @@ pub(super) fn four_octet_as(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// One AS: no AS path, and the term is the `LOCAL_PREF`.
+/// Over iBGP, the AS path is empty and `LOCAL_PREF` carries the term.
 pub(super) fn ibgp(cluster: &mut Cluster) -> Result<()> {
     let routers = routers(cluster, |kind| Conf { asn: NODE_AS, ..Conf::new(kind) })?;
     let spec = cluster.spec(1, &[])?;
     let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.peer(kind.address(), NODE_AS, "", false));
-    let (_vipcast, fence) = lead(cluster, 1, &spec)?;
+    let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
     let internal =
         Path { as_path: Vec::new(), local_pref: Some(fence.local_pref), ..external(node_address(1), Some(fence.med)) };
     routers.iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(&internal)))
 }
 
-/// A port of the router's own choice, in both places where kube-vip takes one.
+/// Sets a non-default router port through both of kube-vip's flags, `--bgppeers` and `--peerAddress`.
 pub(super) fn port(cluster: &mut Cluster) -> Result<()> {
     const PORT: u16 = 1790;
     let routers = routers(cluster, |kind| Conf { port: PORT, ..Conf::new(kind) })?;
@@ -99,21 +104,22 @@ pub(super) fn port(cluster: &mut Cluster) -> Result<()> {
     for kind in [Kind::Gobgpd, Kind::Frr, Kind::Openbgpd] {
         spec = spec.peer_text(format!("{}:{}::false:{PORT}", kind.address(), kind.asn()));
     }
+
     let spec = spec.flag("peerAddress", format!("{}:{PORT}", Kind::Bird.address())).flag("peerAS", Kind::Bird.asn());
-    let (_vipcast, fence) = lead(cluster, 1, &spec)?;
+    let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
     let expected = external(node_address(1), Some(fence.med));
     routers.iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(&expected)))
 }
 
-/// Two hops away: not without `multihop`, and with it.
+/// A router two hops away is reachable only with `multihop`.
 pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
-    let (_middle, far) = cluster.site.lab.far_host()?;
+    let (_middle, far_router) = cluster.site.lab.far_host()?;
     let address = IpAddr::V4(Net::Far.v4(1));
     for kind in Kind::ALL {
         let peers = vec![Neighbor { multihop: Some(5), ..Neighbor::new(node_address(1)) }];
-        let router = cluster.site.router_on(&far, kind, Conf { neighbors: peers, ..Conf::new(kind) })?;
-        let near = cluster.spec(1, &[])?.peer(address, kind.asn(), "", false);
-        let (vipcast, _) = lead(cluster, 1, &near)?;
+        let router = cluster.site.router_on(&far_router, kind, Conf { neighbors: peers, ..Conf::new(kind) })?;
+        let single_hop = cluster.spec(1, &[])?.peer(address, kind.asn(), "", false);
+        let (vipcast, _) = start_leader(cluster, 1, &single_hop)?;
         let session = Watch::from_start(&vipcast, address);
         let reason = session.wait_failure()?;
         let expected =
@@ -121,8 +127,9 @@ pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
         ensure!(reason == expected, "{kind}: {reason:?}");
         session.never_up()?;
         vipcast.terminate(TIMEOUT)?;
-        let far_away = cluster.spec(1, &[])?.peer(address, kind.asn(), "", true);
-        let (vipcast, fence) = lead(cluster, 1, &far_away)?;
+
+        let multihop = cluster.spec(1, &[])?.peer(address, kind.asn(), "", true);
+        let (vipcast, fence) = start_leader(cluster, 1, &multihop)?;
         wait_paths(&router, PREFIX, &[external(node_address(1), Some(fence.med))])?;
         vipcast.terminate(TIMEOUT)?;
         router.stop()?;
@@ -130,7 +137,7 @@ pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// `--sourceIP`: another address of the node is our end and the next hop.
+/// `--sourceIP` makes a secondary address the session's local address and the next hop.
 pub(super) fn source_ip(cluster: &mut Cluster) -> Result<()> {
     let second = Ipv4Addr::new(10, 77, 0, 111);
     let node = cluster.site.node(1)?.clone();
@@ -139,12 +146,12 @@ pub(super) fn source_ip(cluster: &mut Cluster) -> Result<()> {
     let routers = routers(cluster, |kind| Conf { neighbors: neighbors(&[second.into()]), ..Conf::new(kind) })?;
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let spec = cluster.spec(1, &peers)?.flag("sourceIP", second);
-    let (_vipcast, fence) = lead(cluster, 1, &spec)?;
+    let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
     let expected = external(second.into(), Some(fence.med));
     routers.iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(&expected)))
 }
 
-/// `--sourceIF`: the node's routes lead to the routers over the wrong interface, and the session takes the right one.
+/// The node's routes to the routers use the wrong interface, and `--sourceIF` overrides them.
 pub(super) fn source_if(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let mut detours = Vec::new();
@@ -152,17 +159,20 @@ pub(super) fn source_if(cluster: &mut Cluster) -> Result<()> {
         let detour = format!("{} dev mgmt0", kind.address());
         detours.push(Undo::ip(&node, &format!("route add {detour}"), &format!("route del {detour}"))?);
     }
+
     let routers = routers(cluster, Conf::new)?;
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
-    let (vipcast, _) = lead(cluster, 1, &cluster.spec(1, &peers)?)?;
+    let (vipcast, _) = start_leader(cluster, 1, &cluster.spec(1, &peers)?)?;
     for kind in Kind::ALL {
         let session = Watch::from_start(&vipcast, kind.address());
         session.wait_failure()?;
         session.never_up()?;
     }
+
     vipcast.terminate(TIMEOUT)?;
+
     let spec = cluster.spec(1, &peers)?.flag("sourceIF", Net::Data.device());
-    let (_vipcast, fence) = lead(cluster, 1, &spec)?;
+    let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
     let expected = external(node_address(1), Some(fence.med));
     routers.iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(&expected)))
 }

@@ -23,7 +23,7 @@ use crate::parts::scripted::{Event, Listener, Session};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
-/// Those of this theme.
+/// Scenarios for peers that overload or stall a session.
 pub(super) const SLOW_PEER: &[Scenario] = &[
     Scenario {
         name: "22-full-table",
@@ -38,21 +38,21 @@ pub(super) const SLOW_PEER: &[Scenario] = &[
     },
 ];
 
-/// Routes of the table: about the Internet's.
+/// Roughly the size of the Internet's routing table.
 const ROUTES: u32 = 1_000_000;
-/// Of them, those withdrawn and told again by another path.
+/// How many routes are withdrawn and advertised again with another path.
 const CHURN: u32 = ROUTES / 5;
-/// What the memory may grow by, in KiB.
-const MORE_KIB: u64 = 5 * 1024;
+/// The allowed growth of vipcast's memory.
+const MAX_GROWTH_KIB: u64 = 5 * 1024;
 
-/// A table's UPDATEs, made up with a fixed seed: paths of two to seven ASes, communities, one to ten prefixes of a path.
+/// Generates UPDATEs from a fixed seed, each with a path of two to seven ASes, communities and one to ten prefixes.
 struct Table {
     random: u64,
 }
 
 impl Table {
     fn below(&mut self, limit: u64) -> u64 {
-        // xorshift64: any spread will do.
+        // xorshift64. The quality of the distribution does not matter.
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
@@ -72,9 +72,10 @@ impl Table {
         [origin(), path, next_hop(), attribute(0x80, 4, &[0, 0, 0, 100]), communities].concat()
     }
 
-    /// Announces these of the table's prefixes.
+    /// Encodes UPDATEs that advertise the prefixes with these numbers.
     fn announce(&mut self, numbers: std::ops::Range<u32>) -> Vec<u8> {
-        let (mut bytes, mut next) = (Vec::new(), numbers.start);
+        let mut bytes = Vec::new();
+        let mut next = numbers.start;
         while next < numbers.end {
             let end = (next + u32::try_from(1 + self.below(10)).unwrap_or(1)).min(numbers.end);
             bytes.extend(update(&[], &self.attributes(), &prefixes(next..end)));
@@ -96,7 +97,7 @@ fn withdraw(numbers: std::ops::Range<u32>) -> Vec<u8> {
     starts.flat_map(|start| update(&prefixes(start..(start + 500).min(numbers.end)), &[], &[])).collect()
 }
 
-/// The longest time between two KEEPALIVEs, each kept as it comes.
+/// Tracks the longest gap between received KEEPALIVEs.
 #[derive(Default)]
 struct KeepaliveGaps {
     last: Option<Duration>,
@@ -105,7 +106,7 @@ struct KeepaliveGaps {
 }
 
 impl KeepaliveGaps {
-    /// Takes what has come.
+    /// Waits up to `within` for a message, which must be a KEEPALIVE.
     fn listen(&mut self, session: &mut Session, within: Duration) -> Result<()> {
         match session.next(within)? {
             Event::Message(message) if message.bytes == KEEPALIVE => {
@@ -117,13 +118,14 @@ impl KeepaliveGaps {
                 Ok(())
             }
             Event::Timeout => Ok(()),
-            other => bail!("{other:?} came"),
+            other => bail!("expected a KEEPALIVE, got {other:?}"),
         }
     }
 
-    fn check(&self, whose: &str) -> Result<()> {
-        println!("    figure: {whose}: {} KEEPALIVEs, at most {} ms apart", self.count, self.longest.as_millis());
-        // One is due every second (hold time 3); the rest is for a busy machine.
+    fn check(&self, peer_name: &str) -> Result<()> {
+        println!("    figure: {peer_name}: {} KEEPALIVEs, at most {} ms apart", self.count, self.longest.as_millis());
+
+        // With a hold time of 3 s, one is due every second. The bound adds a margin for a loaded machine.
         ensure!(self.count > 1, "only {} KEEPALIVEs were received", self.count);
         timing!(self.longest < Duration::from_millis(1800), "KEEPALIVEs were {:?} apart", self.longest);
         Ok(())
@@ -135,6 +137,7 @@ fn full_table(site: &mut Site) -> Result<()> {
     let spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
     let spec = spec.peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(AS.into(), FIRST_PORT + 1));
     let vipcast = site.vipcast(1, &spec)?;
+
     let mut sessions = Vec::new();
     for listener in &fixture.listeners {
         let mut session = listener.accept(TIMEOUT)?;
@@ -142,75 +145,90 @@ fn full_table(site: &mut Site) -> Result<()> {
         let routes = read_routes(&mut session)?;
         sessions.push((session, routes));
     }
-    let [(sender, routes), (bystander, others)] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
-    let before = (vipcast.memory_kib("VmRSS")?, vipcast.memory_kib("VmHWM")?);
+
+    let [(sender, routes), (bystander, bystander_routes)] = sessions.as_mut_slice() else {
+        bail!("two sessions are needed")
+    };
+    let rss_before = vipcast.memory_kib("VmRSS")?;
+    let peak_before = vipcast.memory_kib("VmHWM")?;
+
     let table_sent = AtomicBool::new(false);
     let start = clock::now();
-    let (bytes, gaps, other_pulse) = thread::scope(|scope| {
-        let beside = scope.spawn(|| monitor_other_peer(bystander, &table_sent));
+    let (bytes, gaps, bystander_gaps) = thread::scope(|scope| {
+        let monitor = scope.spawn(|| monitor_other_peer(bystander, &table_sent));
         let result = send_table(sender);
         table_sent.store(true, Ordering::SeqCst);
-        let beside = beside.join().map_err(|_| anyhow!("the bystander panicked"))?;
-        result.and_then(|(bytes, gaps)| Ok((bytes, gaps, beside?)))
+        let monitor = monitor.join().map_err(|_| anyhow!("the bystander panicked"))?;
+        result.and_then(|(bytes, gaps)| Ok((bytes, gaps, monitor?)))
     })?;
-    let took = clock::since(start);
-    // All of it is read when this is answered. Nothing but KEEPALIVEs came before, so no route went.
+    let elapsed = clock::since(start);
+
+    // A response proves that vipcast has read the whole table. Only KEEPALIVEs came before it, so nothing was
+    // withdrawn.
     still_up(sender, routes)?;
-    still_up(bystander, others)?;
-    let after = (vipcast.memory_kib("VmRSS")?, vipcast.memory_kib("VmHWM")?);
+    still_up(bystander, bystander_routes)?;
+    let rss_after = vipcast.memory_kib("VmRSS")?;
+    let peak_after = vipcast.memory_kib("VmHWM")?;
+
     println!(
         "    figure: {ROUTES} routes and the churn of {CHURN}: {:.1} MB in {:.1} s",
         f64::from(u32::try_from(bytes)?) / 1e6,
-        took.as_secs_f64()
+        elapsed.as_secs_f64()
     );
     println!(
-        "    figure: memory before {} KiB (at most {}), after {} KiB (at most {})",
-        before.0, before.1, after.0, after.1
+        "    figure: memory before {rss_before} KiB (peak {peak_before}), after {rss_after} KiB (peak {peak_after})"
     );
+
     gaps.check("the flooding peer")?;
-    other_pulse.check("another peer")?;
-    let more = after.1.saturating_sub(before.0);
-    ensure!(more <= MORE_KIB, "the memory grew by {more} KiB");
+    bystander_gaps.check("another peer")?;
+    let growth = peak_after.saturating_sub(rss_before);
+    ensure!(growth <= MAX_GROWTH_KIB, "the memory grew by {growth} KiB");
     Ok(())
 }
 
-/// Tells the table and its churn while listening; the bytes it took.
+/// Sends the table and its churn while recording KEEPALIVEs. Returns the number of bytes sent and the gaps.
 fn send_table(session: &mut Session) -> Result<(usize, KeepaliveGaps)> {
     const STEP: u32 = 20_000;
     let mut table = Table { random: 0x9e37_79b9_7f4a_7c15 };
-    let (mut gaps, mut total) = (KeepaliveGaps::default(), 0);
+    let mut gaps = KeepaliveGaps::default();
+    let mut total = 0;
     let steps = |end: u32| (0..end).step_by(20_000).map(move |start| start..(start + STEP).min(end));
     for numbers in steps(ROUTES) {
         total += send_all(session, &table.announce(numbers), &mut gaps)?;
     }
+
     for numbers in steps(CHURN) {
-        let again = table.announce(numbers.clone());
-        total += send_all(session, &[withdraw(numbers), again].concat(), &mut gaps)?;
+        let readvertisement = table.announce(numbers.clone());
+        total += send_all(session, &[withdraw(numbers), readvertisement].concat(), &mut gaps)?;
     }
-    // Two more KEEPALIVEs: what piled up behind the table would delay them.
+
+    // Wait for two more KEEPALIVEs, which any backlog from the table would delay.
     let seen = gaps.count;
     let end = clock::now();
     while gaps.count < seen + 2 {
         gaps.listen(session, Duration::from_millis(50))?;
         ensure!(clock::since(end) < TIMEOUT, "no KEEPALIVE came after the table");
     }
+
     Ok((total, gaps))
 }
 
-/// Sends all of it, listening in between.
+/// Sends `bytes` in chunks and records KEEPALIVEs in between.
 fn send_all(session: &mut Session, bytes: &[u8], gaps: &mut KeepaliveGaps) -> Result<usize> {
-    let mut left = bytes;
-    while !left.is_empty() {
-        let sent = session.send_some(left.get(..65536).unwrap_or(left))?;
-        left = left.get(sent..).unwrap_or_default();
+    let mut remaining = bytes;
+    while !remaining.is_empty() {
+        let sent = session.send_some(remaining.get(..65536).unwrap_or(remaining))?;
+        remaining = remaining.get(sent..).unwrap_or_default();
         gaps.listen(session, Duration::from_millis(1))?;
     }
+
     Ok(bytes.len())
 }
 
-/// Another peer's session meanwhile.
+/// Keeps a second session alive and records its KEEPALIVEs until the table is sent.
 fn monitor_other_peer(session: &mut Session, table_sent: &AtomicBool) -> Result<KeepaliveGaps> {
-    let (mut gaps, mut sent) = (KeepaliveGaps::default(), clock::now());
+    let mut gaps = KeepaliveGaps::default();
+    let mut sent = clock::now();
     while !table_sent.load(Ordering::SeqCst) {
         gaps.listen(session, Duration::from_millis(50))?;
         if clock::since(sent) > Duration::from_secs(1) {
@@ -218,40 +236,45 @@ fn monitor_other_peer(session: &mut Session, table_sent: &AtomicBool) -> Result<
             session.send(KEEPALIVE)?;
         }
     }
+
     Ok(gaps)
 }
 
-/// How late its end may be seen.
+/// Tolerance for observing the end of the grant.
 const SLACK: Duration = Duration::from_millis(500);
 
 fn zero_window(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let host = cluster.site.host("scripted", NUMBER)?;
     let listener = Listener::with_small_buffer(&host, SocketAddr::from((Net::Data.v4(NUMBER), FIRST_PORT)))?;
-    // A buffer of the usual size takes up to a minute to fill.
+
+    // Shrink the send buffer, because the default takes up to a minute to fill.
     let node = cluster.site.node(1)?.clone();
-    let usual = node.exec("sysctl", &["-n", BUFFER])?;
-    node.sysctl(&[&format!("{BUFFER}=4096 16384 16384")])?;
-    // A hold time so long that no timer of BGP's own helps.
+    let original = node.exec("sysctl", &["-n", SEND_BUFFER])?;
+    node.sysctl(&[&format!("{SEND_BUFFER}=4096 16384 16384")])?;
+
+    // Use a long hold time, so that the hold timer cannot be what closes the session.
     let spec = cluster.spec(1, &[&gobgpd])?.flag("bgpHoldTimer", 90).flag("address", format!("{VIP},{VIP6}"));
     let vipcast = cluster.site.vipcast(1, &spec.peer_text(peer(AS.into(), FIRST_PORT)))?;
     let mut session = listener.accept(TIMEOUT)?;
     session.establish(&open_with(AS, 90, &capabilities(AS.into())))?;
     read_routes(&mut session)?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    let stuck = fill_send_queue(&node, &mut session)?;
-    println!("    {stuck} bytes wait in vipcast's socket");
-    node.sysctl(&[&format!("{BUFFER}={}", usual.trim())])?;
+    let queued = fill_send_queue(&node, &mut session)?;
+    println!("    {queued} bytes wait in vipcast's socket");
+    node.sysctl(&[&format!("{SEND_BUFFER}={}", original.trim())])?;
 
     let capture = Capture::start(&node, Net::Data)?;
     let cut = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
-    // The peer goes on speaking, and reads nothing: only a reset ends this.
+
+    // The peer keeps sending KEEPALIVEs without reading, so only a reset can end the session.
     let reset = wait::until("the reset", ADVERTISE_WINDOW * 3, || match session.send(KEEPALIVE) {
         Ok(()) => Err(anyhow!("the connection is still open")),
         Err(_) => Ok(clock::since(cut)),
     })?;
     print_timing("API partition to reset of a zero-window peer", reset);
+
     wait::until("the VIPs to be unbound", Duration::from_secs(2), || {
         node.expect_address("lo", IpAddr::V4(VIP), false)?;
         node.expect_address("lo", IpAddr::V6(VIP6), false)
@@ -259,7 +282,7 @@ fn zero_window(cluster: &mut Cluster) -> Result<()> {
     print_timing("the VIPs are unbound after", clock::since(cut));
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
-    ensure!(reset < ADVERTISE_WINDOW + SLACK, "the connection stood beyond the entitlement");
+    ensure!(reset < ADVERTISE_WINDOW + SLACK, "the connection outlived the grant");
     expect_timely_withdrawal(&capture, cut)?;
     let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), TIMEOUT)?;
     let reason = field(&line, "reason").unwrap_or_default();
@@ -267,37 +290,40 @@ fn zero_window(cluster: &mut Cluster) -> Result<()> {
     vipcast.alive()
 }
 
-/// The healthy peer does not wait for the one that is stuck: its withdrawal leaves before the entitlement ends.
+/// The stalled peer must not delay the withdrawal to the healthy peer beyond the grant deadline.
 fn expect_timely_withdrawal(capture: &Capture, cut: Duration) -> Result<()> {
     let healthy = Kind::Gobgpd.address();
     let withdrawal = capture
         .wait("a withdrawal to gobgpd", cut, TIMEOUT, |seen| seen.to == healthy && seen.what == EventKind::Withdraw)?;
-    let took = withdrawal.at.saturating_sub(cut);
-    print_timing("withdrawal reaches a healthy peer after", took);
-    ensure!(took < ADVERTISE_WINDOW + SLACK, "the withdrawal came after the entitlement");
+    let elapsed = withdrawal.at.saturating_sub(cut);
+    print_timing("withdrawal reaches a healthy peer after", elapsed);
+    ensure!(elapsed < ADVERTISE_WINDOW + SLACK, "the withdrawal came after the grant deadline");
     Ok(())
 }
 
-/// Smallest, usual and largest buffer for what a TCP connection sends.
-const BUFFER: &str = "net.ipv4.tcp_wmem";
-/// So much in vipcast's socket is no pause between two segments.
+/// The sysctl with the minimum, default and maximum size of a TCP send buffer.
+const SEND_BUFFER: &str = "net.ipv4.tcp_wmem";
+/// A stable send queue above this size indicates a stalled connection.
 const FULL_SEND_QUEUE: u64 = 4096;
 
-/// Asks for the routes again and again, without a pause, and reads none, until vipcast can send no more; the bytes that wait
-/// there.
+/// Sends ROUTE-REFRESH requests without reading the responses until vipcast's send queue stalls. Returns the queue's
+/// length.
 fn fill_send_queue(node: &Host, session: &mut Session) -> Result<u64> {
-    let asking = wire::route_refresh(1, 1).repeat(200);
+    let requests = wire::route_refresh(1, 1).repeat(200);
     let filter = format!("dport = :{FIRST_PORT}");
-    let (start, mut last, mut since) = (clock::now(), 0, clock::now());
+    let start = clock::now();
+    let mut last = 0;
+    let mut since = clock::now();
     loop {
-        session.send(&asking)?;
+        session.send(&requests)?;
         let table = node.exec("ss", &["-Htn", "state", "established", &filter])?;
-        let waiting: u64 = table.split_whitespace().nth(1).context("no connection")?.parse()?;
-        if waiting != last {
-            (last, since) = (waiting, clock::now());
-        } else if waiting > FULL_SEND_QUEUE && clock::since(since) > Duration::from_millis(300) {
-            return Ok(waiting);
+        let queued_bytes: u64 = table.split_whitespace().nth(1).context("no connection")?.parse()?;
+        if queued_bytes != last {
+            last = queued_bytes;
+            since = clock::now();
+        } else if queued_bytes > FULL_SEND_QUEUE && clock::since(since) > Duration::from_millis(300) {
+            return Ok(queued_bytes);
         }
-        ensure!(clock::since(start) < TIMEOUT * 2, "vipcast still sends; {waiting} bytes wait");
+        ensure!(clock::since(start) < TIMEOUT * 2, "vipcast still sends; {queued_bytes} bytes wait");
     }
 }

@@ -22,12 +22,13 @@ pub(super) const SOLE_CANDIDATE: Scenario = Scenario {
     run: Run::Cluster(yields_to_client_go),
 };
 
-/// Who was not heard of for that long is gone; with what a busy machine adds.
+/// Time after which a node concludes that it is the only candidate, including a margin for a loaded machine.
 const ALONE_AFTER: Duration = Duration::from_secs(27);
-/// From the death of the API server until client-go has the lease: a check, a withdrawal, two writes, client-go's look.
-const WITHIN: Duration = Duration::from_secs(6);
+/// Bound from the API server's death to the takeover: a health check, a withdrawal, two writes and client-go's next
+/// poll.
+const TAKEOVER_BOUND: Duration = Duration::from_secs(6);
 /// The contender's name.
-const GO: &str = "go";
+const CONTENDER: &str = "go";
 
 fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
@@ -35,44 +36,52 @@ fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
     cluster.wait_holder("n1", TIMEOUT)?;
-    let candidacy =
-        CandidateConfig { lease: "plndr-cp-lock", identity: GO, version: Version::Current, timing: Timing::FAST };
-    let go = Contender::start(cluster.site.node(2)?, &cluster.kubeconfig(2)?, candidacy)?;
-    go.wait_event("new leader n1", TIMEOUT)?;
+
+    let config = CandidateConfig {
+        lease: "plndr-cp-lock",
+        identity: CONTENDER,
+        version: Version::Current,
+        timing: Timing::FAST,
+    };
+    let contender = Contender::start(cluster.site.node(2)?, &cluster.kubeconfig(2)?, config)?;
+    contender.wait_event("new leader n1", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
     wait::until("n1 to know that it is alone", ALONE_AFTER * 2, || {
         ensure!(clock::since(started) > ALONE_AFTER, "{:?}", clock::since(started));
         Ok(())
     })?;
-    let other = cluster.api(2)?;
-    let holder = || Ok::<_, anyhow::Error>(other.lease()?.context("there is no Lease")?.holder().to_owned());
-    ensure!(holder()? == "n1", "{} holds it while all is well", holder()?);
+    let api = cluster.api(2)?;
+    let holder = || Ok::<_, anyhow::Error>(api.lease()?.context("there is no Lease")?.holder().to_owned());
+    ensure!(holder()? == "n1", "{} holds the lease before any fault", holder()?);
 
     let killed = clock::now();
     cluster.servers.get_mut(0).context("no API server")?.kill();
     wait::until("n1 to release the lease", TIMEOUT, || {
         let holder = holder()?;
-        ensure!(holder != "n1", "it holds it");
+        ensure!(holder != "n1", "n1 still holds the lease");
         Ok(())
     })?;
-    // Withdraw, then release: the route went before.
+
+    // The withdrawal must precede the release.
     let paths = bird.paths(PREFIX)?;
-    ensure!(paths.is_empty(), "the lease is given back, and BIRD has {paths:?}");
+    ensure!(paths.is_empty(), "the lease was released, but BIRD still has {paths:?}");
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
     print_timing("local API server killed to lease release", clock::since(killed));
+
     wait::until("client-go to hold the lease", TIMEOUT, || {
         let holder = holder()?;
-        ensure!(holder == GO, "{holder:?} holds it");
+        ensure!(holder == CONTENDER, "the holder is {holder:?}");
         Ok(())
     })?;
-    let took = clock::since(killed);
-    print_timing("local API server killed to takeover by client-go", took);
-    timing!(took < WITHIN, "client-go acquired the lease after {took:?}");
+    let elapsed = clock::since(killed);
+    print_timing("local API server killed to takeover by client-go", elapsed);
+    timing!(elapsed < TAKEOVER_BOUND, "client-go acquired the lease after {elapsed:?}");
 
-    // It is a candidate still, and fit again.
+    // n1 remains a candidate and takes the lease back once it is healthy.
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
     cluster.servers.first().context("no API server")?.wait_ready(TIMEOUT * 4)?;
-    go.process().term()?;
+    contender.process().term()?;
     cluster.wait_holder("n1", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     vipcast.alive()

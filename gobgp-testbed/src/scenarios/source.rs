@@ -19,11 +19,11 @@ use crate::site::PREFIX;
 use crate::wait;
 
 const PREFIX6: &str = "fd88::40/128";
-const BGP: u16 = 179;
+const BGP_PORT: u16 = 179;
 
-/// The VIPs alone on `lo`, as vipcast binds them.
+/// The VIPs are bound only to `lo`, which is the default.
 pub(super) fn only_on_lo(cluster: &mut Cluster) -> Result<()> {
-    never_a_source(cluster, "lo", |_| Ok(()))?;
+    expect_vip_never_source(cluster, "lo", |_| Ok(()))?;
     let mut on_lo: Vec<IpAddr> = cluster.site.node(1)?.addresses("lo")?;
     on_lo.sort();
     let expected = ["10.88.0.40", "127.0.0.1", "::1", "fd88::40"].map(|text| text.parse::<IpAddr>());
@@ -32,18 +32,20 @@ pub(super) fn only_on_lo(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// The VIPs on the uplink, as a kube-vip left them there: global addresses like the node's own, and routes to the
-/// router that prefer them. Whoever leaves the choice to the kernel has a VIP as its source.
+/// The VIPs are global addresses on the uplink, as kube-vip leaves them, and the routes to the router prefer them. A
+/// socket that lets the kernel choose gets a VIP as its source.
 pub(super) fn preferred_on_the_uplink(cluster: &mut Cluster) -> Result<()> {
-    let outcome = never_a_source(cluster, "data0", prefer_vips);
+    let outcome = expect_vip_never_source(cluster, "data0", prefer_vips);
     let node = cluster.site.node(1)?;
     for args in ["route del 10.77.0.1/32", "-6 route del fd77::1/128"] {
-        // What the scenario did not come to do needs no undoing.
+        // Ignore errors, because the scenario may have failed before adding the route.
         let _ = node.ip(args);
     }
+
     for address in [IpAddr::V4(VIP), IpAddr::V6(VIP6)] {
         let _ = node.ip(&format!("address del {address} dev data0"));
     }
+
     outcome
 }
 
@@ -55,17 +57,25 @@ fn prefer_vips(node: &Host) -> Result<()> {
     for (peer, vip) in [("10.77.0.1", VIP.to_string()), ("fd77::1", VIP6.to_string())] {
         let route: Value = serde_json::from_str(&node.ip(&format!("-j route get {peer}"))?)?;
         let source = route.pointer("/0/prefsrc").and_then(Value::as_str);
-        ensure!(source == Some(&vip), "the kernel would go to {peer} from {source:?}, so this shows nothing");
+        ensure!(
+            source == Some(&vip),
+            "the kernel would go to {peer} from {source:?}, so the set-up does not prefer the VIP"
+        );
     }
     Ok(())
 }
 
-/// n1 leads with both VIPs on `interface`; then its router restarts and its API server dies, so that all connections
-/// are made anew beside the bound VIPs.
-fn never_a_source(cluster: &mut Cluster, interface: &str, arrange: impl FnOnce(&Host) -> Result<()>) -> Result<()> {
+/// Makes n1 the leader with both VIPs on `interface`, then restarts its router and kills its API server, so that every
+/// connection is re-established while the VIPs are bound.
+fn expect_vip_never_source(
+    cluster: &mut Cluster,
+    interface: &str,
+    prepare: impl FnOnce(&Host) -> Result<()>,
+) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     count_vip_sources(&node)?;
-    arrange(&node)?;
+    prepare(&node)?;
+
     let mut conf = Conf::new(Kind::Gobgpd);
     conf.neighbors.push(Neighbor::new(IpAddr::V6(Net::Data.v6(11))));
     let gobgpd = cluster.site.router(Kind::Gobgpd, conf)?;
@@ -75,71 +85,74 @@ fn never_a_source(cluster: &mut Cluster, interface: &str, arrange: impl FnOnce(&
         .flag("interface", interface)
         .peer(IpAddr::V6(Net::Data.v6(1)), gobgpd.kind().asn(), "", false);
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    all_routes(&gobgpd)?;
+    wait_routes(&gobgpd)?;
     for vip in [IpAddr::V4(VIP), IpAddr::V6(VIP6)] {
         node.expect_address(interface, vip, true)?;
     }
 
     gobgpd.kill();
     gobgpd.restart()?;
-    all_routes(&gobgpd)?;
+    wait_routes(&gobgpd)?;
     cluster.servers.first_mut().context("no API server")?.kill();
-    let own = [node_address(1), IpAddr::V6(Net::Data.v6(11)), IpAddr::V4(Net::Management.v4(11))];
-    let expected = BTreeSet::from([(own[0], BGP), (own[1], BGP), (own[2], apiserver::PORT)]);
+
+    let node_ips = [node_address(1), IpAddr::V6(Net::Data.v6(11)), IpAddr::V4(Net::Management.v4(11))];
+    let expected = BTreeSet::from([(node_ips[0], BGP_PORT), (node_ips[1], BGP_PORT), (node_ips[2], apiserver::PORT)]);
     wait::until("vipcast's connections from the node's own addresses", TIMEOUT, || {
-        let seen = connections(&node, &vipcast)?;
-        ensure!(seen == expected, "{seen:?}");
+        let actual = connections(&node, &vipcast)?;
+        ensure!(actual == expected, "{actual:?}");
         Ok(())
     })?;
-    wait::holds("those connections", Duration::from_secs(2), || {
-        let seen = connections(&node, &vipcast)?;
-        ensure!(seen == expected, "{seen:?}");
+    wait::holds("the connections to stay the same", Duration::from_secs(2), || {
+        let actual = connections(&node, &vipcast)?;
+        ensure!(actual == expected, "{actual:?}");
         Ok(())
     })?;
-    for peer in own.into_iter().take(2) {
+    for peer in node_ips.into_iter().take(2) {
         ensure!(gobgpd.session(peer)?.established, "gobgpd has no session with {peer}");
     }
-    let packets = vip_sources(&node)?;
+
+    let packets = read_vip_source_count(&node)?;
     println!("    figure: packets to BGP or API ports from a VIP on {interface}: {packets}");
     ensure!(packets == 0, "{packets} packets went to a BGP or API port from a VIP");
     vipcast.alive()
 }
 
-/// Both families over both sessions: the two routes, each by the node's own address.
-fn all_routes(gobgpd: &Router) -> Result<()> {
+/// Waits for both sessions and both routes, each with the node's own address as the next hop.
+fn wait_routes(gobgpd: &Router) -> Result<()> {
     for peer in [node_address(1), IpAddr::V6(Net::Data.v6(11))] {
         gobgpd.wait_established(peer, TIMEOUT)?;
     }
+
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     gobgpd.wait_best(PREFIX6, IpAddr::V6(Net::Data.v6(11)), TIMEOUT)?;
     Ok(())
 }
 
-/// Own address and peer's port of each connection that this process has.
+/// Returns the local address and the remote port of each of the process's connections.
 fn connections(node: &Host, process: &Process) -> Result<BTreeSet<(IpAddr, u16)>> {
     let table = node.exec("ss", &["-Htnp", "state", "established"])?;
     let owner = format!("pid={},", process.pid());
     let mut found = BTreeSet::new();
     for line in table.lines().filter(|line| line.contains(&owner)) {
-        let ends: Vec<SocketAddr> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-        let [ours, theirs] = ends[..] else { anyhow::bail!("ss printed {line:?}") };
-        found.insert((ours.ip(), theirs.port()));
+        let ends: Vec<SocketAddr> = line.split_whitespace().filter_map(|field| field.parse().ok()).collect();
+        let [local, remote] = ends[..] else { anyhow::bail!("ss printed {line:?}") };
+        found.insert((local.ip(), remote.port()));
     }
+
     Ok(found)
 }
 
-/// Counts every packet that leaves the node from a VIP towards a BGP or API port; the VIP's own service answers from
-/// such a port, which is something else.
+/// Installs a counter of packets sent from a VIP to a BGP or API port. Replies from those ports do not count.
 fn count_vip_sources(node: &Host) -> Result<()> {
     node.nft(&format!(
         "table inet vips {{ counter seen {{ }}; chain out {{ type filter hook output priority 0; \
-         ip saddr {VIP} tcp dport {{ {BGP}, {api} }} counter name seen; \
-         ip6 saddr {VIP6} tcp dport {{ {BGP}, {api} }} counter name seen; }}; }}",
+         ip saddr {VIP} tcp dport {{ {BGP_PORT}, {api} }} counter name seen; \
+         ip6 saddr {VIP6} tcp dport {{ {BGP_PORT}, {api} }} counter name seen; }}; }}",
         api = apiserver::PORT
     ))
 }
 
-fn vip_sources(node: &Host) -> Result<u64> {
+fn read_vip_source_count(node: &Host) -> Result<u64> {
     let output: Value = serde_json::from_str(&node.exec("nft", &["-j", "list", "counter", "inet", "vips", "seen"])?)?;
     let all = output.get("nftables").and_then(Value::as_array).into_iter().flatten();
     let mut packets = all.filter_map(|object| object.pointer("/counter/packets")?.as_u64());

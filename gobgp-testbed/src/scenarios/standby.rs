@@ -45,20 +45,20 @@ pub(super) const STANDBY: &[Scenario] = &[
     },
 ];
 
-/// The hold time has no part in this.
+/// Long enough that the hold timer never expires.
 const HOLD: u16 = 60;
-/// A router that believes a session alive finds out by its next KEEPALIVE that the node has forgotten it.
+/// A router detects that the node has lost its session when it sends its next KEEPALIVE.
 const KEEPALIVE: u16 = 2;
-/// The client asks this often.
-const PING: Duration = Duration::from_millis(2);
-/// Far above what is aimed at (0.2 s), and far below the lease and the hold time: the machine may be busy.
+/// Interval between the client's pings.
+const PING_INTERVAL: Duration = Duration::from_millis(2);
+/// Far above the target of 0.2 s, to allow for a loaded machine, but far below the lease and the hold time.
 const PROMPT_BOUND: Duration = Duration::from_secs(2);
-/// How long the client is asked after a move or a return: traffic that goes astray does so at once.
+/// How long to watch for misrouted traffic after a move or a recovery.
 const OBSERVATION: Duration = Duration::from_secs(1);
-/// Our AS once, and five steps of three.
-const STANDBY_PATH: usize = 16;
+/// The node's AS, plus five fence steps of three prepends each.
+const STANDBY_PATH_LENGTH: usize = 16;
 
-/// What happens to the holder.
+/// A fault injected on the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LeaderFault {
     Killed,
@@ -81,16 +81,19 @@ struct Fixture<'a> {
 }
 
 impl<'a> Fixture<'a> {
-    /// Three nodes with BFD behind one router; n1 was first.
+    /// Starts three nodes with BFD behind one router, with n1 as the leader.
     fn build(cluster: &'a mut Cluster, kind: Kind) -> Result<Self> {
         let neighbors = (1..=3).map(|node| Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(node)) }).collect();
         let conf = Conf { hold: HOLD, keepalive: Some(KEEPALIVE), neighbors, ..Conf::new(kind) };
         let router = cluster.site.router(kind, conf)?;
-        // The nodes' answers go back by BIRD's host whoever sent the question.
+
+        // The nodes' replies always return through BIRD's host, whichever router forwarded the request.
         cluster.site.router_host(Kind::Bird)?;
         cluster.site.lab.client_via(kind.number())?;
         let mut fixture = Self { cluster, router, vipcasts: BTreeMap::new() };
-        (1..=3).try_for_each(|node| fixture.start(node))?;
+        for node in 1..=3 {
+            fixture.start(node)?;
+        }
         Ok(fixture)
     }
 
@@ -107,12 +110,13 @@ impl<'a> Fixture<'a> {
 
     fn run(&mut self, fault: LeaderFault) -> Result<()> {
         let holder = self.wait_settled()?;
-        let probe = Probe::start(&self.cluster.site.lab.client, VIP.into(), PING)?;
+        let probe = Probe::start(&self.cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
         probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
+
         let before = self.transitions(holder)?;
         let from = clock::now();
         self.inject(fault, holder)?;
-        let next = wait_other(self.cluster, holder, || self.expect_one_way())?;
+        let next = wait_other_holder(self.cluster, holder, || self.expect_single_next_hop())?;
         let moved = probe.wait_reply(next, clock::now(), TIMEOUT)?;
         std::thread::sleep(OBSERVATION);
         let outage = probe.longest_gap(from, clock::now())?;
@@ -127,25 +131,26 @@ impl<'a> Fixture<'a> {
         self.heal(fault, holder)?;
         ensure!(self.wait_settled()? == next, "the lease moved when n{holder} came back");
         std::thread::sleep(OBSERVATION);
-        let answered = probe.replies_by_node(moved.max(returned))?;
-        let by: Vec<_> = answered.keys().copied().collect();
-        ensure!(by == [Some(next)], "{fault:?}: after n{holder} came back, answers came from {answered:?}");
+        let replies = probe.replies_by_node(moved.max(returned))?;
+        let responders: Vec<_> = replies.keys().copied().collect();
+        ensure!(responders == [Some(next)], "{fault:?}: after n{holder} came back, answers came from {replies:?}");
         let moves = self.transitions(next)? - before;
         ensure!(moves == 1, "{fault:?}: the lease moved {moves} times");
         Ok(())
     }
 
-    /// Waits until the holder's path is the best and both others' are there, the last choice; who holds.
+    /// Waits until the leader's path is the best and both standbys have least-preferred paths. Returns the leader.
     fn wait_settled(&self) -> Result<u8> {
         wait::until("one holder's path and two standbys'", TIMEOUT * 2, || {
             let holder = self.cluster.wait_leader(Duration::ZERO)?;
             let paths = self.router.paths(PREFIX)?;
-            let is_right = |path: &Path| {
-                let is_holders = path.next_hop == node_address(holder);
-                let (ases, worst) = (path.as_path.len(), path.med == Some(u32::MAX));
-                path.best == is_holders && (ases, worst) == if is_holders { (1, false) } else { (STANDBY_PATH, true) }
+            let is_expected = |path: &Path| {
+                let is_leader = path.next_hop == node_address(holder);
+                let expected_length = if is_leader { 1 } else { STANDBY_PATH_LENGTH };
+                let has_worst_med = path.med == Some(u32::MAX);
+                path.best == is_leader && path.as_path.len() == expected_length && has_worst_med != is_leader
             };
-            ensure!(paths.len() == 3 && paths.iter().all(is_right), "n{holder} holds the lease: {paths:?}");
+            ensure!(paths.len() == 3 && paths.iter().all(is_expected), "n{holder} holds the lease: {paths:?}");
             Ok(holder)
         })
     }
@@ -154,12 +159,12 @@ impl<'a> Fixture<'a> {
         Ok(self.cluster.api(node)?.lease()?.context("there is no Lease")?.transitions())
     }
 
-    /// Fails for good where the router forwards to more than one node.
-    fn expect_one_way(&self) -> Result<()> {
+    /// Fails fatally if the router forwards to more than one node.
+    fn expect_single_next_hop(&self) -> Result<()> {
         let best = self.router.paths(PREFIX)?.into_iter().filter(|path| path.best).count();
         let installed = self.router.host().ip(&format!("route show {VIP}"))?;
-        let ways = installed.matches("via ").count();
-        if best > 1 || ways > 1 {
+        let next_hops = installed.matches("via ").count();
+        if best > 1 || next_hops > 1 {
             return Err(wait::Fatal(format!("{best} best paths, and in the kernel {installed:?}")).into());
         }
         Ok(())
@@ -169,7 +174,7 @@ impl<'a> Fixture<'a> {
         let host = self.cluster.site.node(node)?;
         let cut = |net| self.cluster.site.lab.cut(host, net, Cut::Both);
         match fault {
-            LeaderFault::Killed => self.vipcasts.get(&node).context("a vipcast")?.kill(),
+            LeaderFault::Killed => self.vipcasts.get(&node).context("the node runs no vipcast")?.kill(),
             LeaderFault::CutOff => [Net::Data, Net::Management].into_iter().try_for_each(cut)?,
             LeaderFault::UplinkDead => cut(Net::Data)?,
         }
@@ -184,7 +189,7 @@ impl<'a> Fixture<'a> {
     }
 }
 
-/// The holder in one rack, the standbys in the other, the AS-path fence on.
+/// Runs the leader in one rack and the standbys in the other, with the AS-path fence enabled.
 fn fabric(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     cluster.reset()?;
     let fabric = Fabric::build(&mut cluster.site, kind, HOLD, Some(FAST))?;
@@ -198,15 +203,21 @@ fn fabric(cluster: &mut Cluster, kind: Kind) -> Result<()> {
         leaf.wait_bfd(node_address(node), "up", TIMEOUT, |session| session.is_up())?;
         wait::until(&format!("n{node}'s path at its leaf"), TIMEOUT, || fabric.expect_leaf_route(node, node == 1))?;
     }
+
     // Twelve prepends and two routers in between are still shorter than a standby's fifteen.
     let before = fabric.wait_all_toward(1, TIMEOUT)?.map(|path| path.as_path.len());
     ensure!(before == [13, 14, 15], "the paths at leaf, spine and other leaf have {before:?} ASes");
-    let probe = Probe::start(&cluster.site.lab.client, VIP.into(), PING)?;
+
+    let probe = Probe::start(&cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
+
     let from = clock::now();
     let node = cluster.site.node(1)?.clone();
-    [Net::Data, Net::Management].into_iter().try_for_each(|net| cluster.site.lab.cut(&node, net, Cut::Both))?;
-    let next = wait_other(cluster, 1, || Ok(()))?;
+    for net in [Net::Data, Net::Management] {
+        cluster.site.lab.cut(&node, net, Cut::Both)?;
+    }
+
+    let next = wait_other_holder(cluster, 1, || Ok(()))?;
     probe.wait_reply(next, clock::now(), TIMEOUT)?;
     std::thread::sleep(OBSERVATION);
     let outage = probe.longest_gap(from, clock::now())?;
@@ -215,13 +226,13 @@ fn fabric(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     fabric.expect_all_toward(next).map(drop)
 }
 
-/// Waits until another node than this one, which may be out of reach, holds the lease; something must hold all the while.
-fn wait_other(cluster: &Cluster, holder: u8, holds: impl Fn() -> Result<()>) -> Result<u8> {
-    let asked = if holder == 1 { 2 } else { 1 };
-    wait::until(&format!("another holder than n{holder}"), TIMEOUT * 2, || {
-        holds()?;
-        let lease = cluster.api(asked)?.lease()?.context("there is no Lease")?;
+/// Waits until a node other than `holder`, which may be unreachable, has the lease. Checks `invariant` on every poll.
+fn wait_other_holder(cluster: &Cluster, holder: u8, invariant: impl Fn() -> Result<()>) -> Result<u8> {
+    let api_node = if holder == 1 { 2 } else { 1 };
+    wait::until(&format!("a holder other than n{holder}"), TIMEOUT * 2, || {
+        invariant()?;
+        let lease = cluster.api(api_node)?.lease()?.context("there is no Lease")?;
         let next = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
-        next.filter(|next| *next != holder).with_context(|| format!("it is held by {:?}", lease.holder()))
+        next.filter(|next| *next != holder).with_context(|| format!("the Lease is held by {:?}", lease.holder()))
     })
 }

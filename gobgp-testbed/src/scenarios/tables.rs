@@ -4,7 +4,6 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::chown;
 use std::path::Path;
 use std::process::Command;
-use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -23,7 +22,7 @@ use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// Those of this theme.
+/// Scenarios for routing table mode.
 pub(super) const TABLES: &[Scenario] = &[
     Scenario {
         name: "72-table-bird",
@@ -46,13 +45,13 @@ pub(super) const TABLES: &[Scenario] = &[
 
 /// kube-vip's table and protocol.
 const TABLE: &str = "table 198";
-/// A route of kube-vip's for a Service, and one of somebody else.
+/// The destinations of a Service route left by kube-vip, and of another program's route.
 const SERVICE: &str = "10.90.0.1";
 const FOREIGN_ROUTE: &str = "10.90.0.2";
-/// How long an API server that is killed may be believed in: three checks.
-const CHECKS: Duration = Duration::from_secs(10);
+/// Time for three failed health checks.
+const UNHEALTHY_BOUND: Duration = Duration::from_secs(10);
 
-/// Announces what is in the table, on node 1.
+/// Starts a routing daemon on node 1 that advertises the routes in the table.
 type Daemon = fn(&Host) -> Result<Vec<Process>>;
 
 fn run(cluster: &mut Cluster, daemon: Daemon) -> Result<()> {
@@ -60,14 +59,15 @@ fn run(cluster: &mut Cluster, daemon: Daemon) -> Result<()> {
     node.ip(&format!("route add {SERVICE}/32 dev lo {TABLE} proto 248"))?;
     node.ip(&format!("route add {FOREIGN_ROUTE}/32 dev lo {TABLE} proto 99"))?;
     let outcome = announce(cluster, &node, daemon);
-    let left = node.ip(&format!("route flush {TABLE}"));
-    outcome.and(left.map(drop))
+    let flushed = node.ip(&format!("route flush {TABLE}"));
+    outcome.and(flushed.map(drop))
 }
 
 fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let _daemons = daemon(node)?;
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
+
     let spec = cluster.spec(1, &[])?.without("bgp").switch("table");
     let start = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
@@ -75,11 +75,12 @@ fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
     print_timing("from start to the route at the router", clock::since(start));
     expect_table(node, &[&VIP.to_string(), SERVICE, FOREIGN_ROUTE])?;
     node.expect_address("lo", IpAddr::V4(VIP), true)?;
+
     // A periodic check could restore the route once by chance, but not twice.
     for _ in 0..2 {
         node.ip(&format!("route del {VIP}/32 {TABLE}"))?;
         wait::promptly("the removed route to return", Duration::from_secs(2), || {
-            ensure!(!node.ip(&format!("route show {VIP}/32 {TABLE}"))?.is_empty(), "it is missing");
+            ensure!(!node.ip(&format!("route show {VIP}/32 {TABLE}"))?.is_empty(), "the route is missing");
             Ok(())
         })?;
     }
@@ -89,14 +90,22 @@ fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
     cluster.servers.first_mut().context("no API server")?.restart()?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT * 4)?;
 
-    killed(cluster, node, &gobgpd, (&vipcast, &spec))
+    recover_after_kill(cluster, node, &gobgpd, &vipcast, &spec)
 }
 
-/// What a killed vipcast left is taken over, and goes where the node is unfit; other routes only where that is asked for.
-fn killed(cluster: &mut Cluster, node: &Host, gobgpd: &Router, (vipcast, spec): (&Rc<Process>, &Spec)) -> Result<()> {
+/// An unhealthy vipcast removes the route that a killed one left. Other routes are removed only with
+/// `--cleanRoutingTable`.
+fn recover_after_kill(
+    cluster: &mut Cluster,
+    node: &Host,
+    gobgpd: &Router,
+    vipcast: &Process,
+    spec: &Spec,
+) -> Result<()> {
     vipcast.kill();
     expect_table(node, &[&VIP.to_string(), SERVICE, FOREIGN_ROUTE])?;
-    // kube-vip's is of another scope.
+
+    // Replace the route with one as kube-vip creates it, which has another scope.
     node.ip(&format!("route del {VIP}/32 {TABLE}"))?;
     node.ip(&format!("route add {VIP}/32 dev lo {TABLE} proto 248 scope global"))?;
     let other = spec.clone().flag("controlPlaneHealthCheckAddress", "http://127.0.0.1:9/");
@@ -105,6 +114,7 @@ fn killed(cluster: &mut Cluster, node: &Host, gobgpd: &Router, (vipcast, spec): 
     expect_table(node, &[SERVICE, FOREIGN_ROUTE])?;
     next.term()?;
     next.wait_exit(TIMEOUT)?;
+
     let last = cluster.site.vipcast(1, &spec.clone().switch("cleanRoutingTable"))?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     expect_table(node, &[&VIP.to_string(), FOREIGN_ROUTE])?;
@@ -115,55 +125,61 @@ fn killed(cluster: &mut Cluster, node: &Host, gobgpd: &Router, (vipcast, spec): 
 
 /// Waits for failed health checks to remove the route.
 fn wait_withdrawn(router: &Router) -> Result<()> {
-    wait::promptly("the withdrawal", CHECKS, || router.wait_gone(PREFIX, None, Duration::ZERO))
+    wait::promptly("the withdrawal", UNHEALTHY_BOUND, || router.wait_gone(PREFIX, None, Duration::ZERO))
 }
 
 fn local(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
-    let six = IpAddr::V6(Net::Data.v6(75));
-    let spec = cluster.spec(1, &[])?.without("bgp").switch("table").flag("address", format!("{VIP},{six}"));
+    let ipv6 = IpAddr::V6(Net::Data.v6(75));
+    let spec = cluster.spec(1, &[])?.without("bgp").switch("table").flag("address", format!("{VIP},{ipv6}"));
     let spec = spec.flag("tableID", 99).flag("tableType", 2).flag("routingProtocol", 200);
     let wait = |expected: &[IpAddr]| {
         wait::until(&format!("the local routes to be {expected:?}"), TIMEOUT, || {
             let list = |family| node.ip(&format!("{family} route show table 99 type local proto 200"));
             let output = list("-4")? + &list("-6")?;
-            let there: Vec<IpAddr> = output.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-            ensure!(there == expected, "there are {there:?}");
+            let actual: Vec<IpAddr> = output.split_whitespace().filter_map(|field| field.parse().ok()).collect();
+            ensure!(actual == expected, "the routes are {actual:?}");
             Ok(())
         })
     };
-    let (control, both, began) = (Control::of(&node), [IpAddr::V4(VIP), six], clock::now());
+    let control = Control::of(&node);
+    let vips = [IpAddr::V4(VIP), ipv6];
+    let started = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    wait(&both)?;
-    for vip in 0..both.len() {
-        let there = json!([{"peer": "table 99", "since": MASKED}]);
-        control.wait(began, &format!("/vips/{vip}/announced_to"), &there)?;
+    wait(&vips)?;
+    for vip in 0..vips.len() {
+        let announced = json!([{"peer": "table 99", "since": MASKED}]);
+        control.wait(started, &format!("/vips/{vip}/announced_to"), &announced)?;
     }
+
     control.drain()?;
     wait(&[])?;
     control.undrain()?;
-    wait(&both)?;
+    wait(&vips)?;
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
     wait(&[])
 }
 
-/// The destinations in the table, in any order.
+/// Waits until the table has exactly these destinations, in any order.
 fn expect_table(node: &Host, expected: &[&str]) -> Result<()> {
     wait::until("the routes of the table", TIMEOUT, || {
         let output = node.ip(&format!("-4 route show {TABLE}"))?;
-        let mut there: Vec<Ipv4Addr> = output.lines().filter_map(|line| line.split(' ').next()?.parse().ok()).collect();
+        let mut actual: Vec<Ipv4Addr> =
+            output.lines().filter_map(|line| line.split(' ').next()?.parse().ok()).collect();
         let mut expected: Vec<Ipv4Addr> = expected.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
-        there.sort_unstable();
+        actual.sort_unstable();
         expected.sort_unstable();
-        ensure!(there == expected, "{there:?} are there");
+        ensure!(actual == expected, "the table has {actual:?}");
         Ok(())
     })
 }
 
 fn bird(node: &Host) -> Result<Vec<Process>> {
-    let (file, socket) = (node.file("node-bird.conf"), node.file("node-bird.ctl"));
-    let (id, peer) = (node_address(1), Kind::Gobgpd);
+    let file = node.file("node-bird.conf");
+    let socket = node.file("node-bird.ctl");
+    let id = node_address(1);
+    let peer = Kind::Gobgpd;
     std::fs::write(
         &file,
         format!(
@@ -182,13 +198,15 @@ fn bird(node: &Host) -> Result<Vec<Process>> {
     Ok(vec![process])
 }
 
-/// FRR takes up a table by way of its own, where an address of the node wins over any route to it.
+/// FRR imports a table into its own RIB, where the connected address beats any route to it, so it redistributes that
+/// instead.
 fn frr(node: &Host) -> Result<Vec<Process>> {
     let dir = node.file("node-frr");
     std::fs::create_dir_all(&dir)?;
     let owner = |flag| -> Result<u32> { Ok(capture(Command::new("id").args([flag, "frr"]))?.trim().parse()?) };
     chown(&dir, Some(owner("-u")?), Some(owner("-g")?))?;
-    let (id, peer) = (Net::Data.v4(11), Kind::Gobgpd);
+    let id = Net::Data.v4(11);
+    let peer = Kind::Gobgpd;
     std::fs::write(dir.join("zebra.conf"), "log stdout\n")?;
     std::fs::write(
         dir.join("bgpd.conf"),
@@ -200,18 +218,19 @@ fn frr(node: &Host) -> Result<Vec<Process>> {
             peer.asn()
         ),
     )?;
+
     let socket = dir.join("zebra.sock");
     let _ = std::fs::remove_file(&socket);
-    let daemon = |name: &str, more: &[&str]| {
+    let daemon = |name: &str, extra_args: &[&str]| {
         let program = format!("/usr/lib/frr/{name}");
         node.spawn(&format!("node-{name}"), &debian(&program, "frr")?, |command| {
             command.arg("-f").arg(dir.join(format!("{name}.conf"))).arg("-i").arg(dir.join(format!("{name}.pid")));
-            command.arg("-z").arg(&socket).arg("--vty_socket").arg(&dir).args(["-P", "0"]).args(more);
+            command.arg("-z").arg(&socket).arg("--vty_socket").arg(&dir).args(["-P", "0"]).args(extra_args);
         })
     };
     let zebra = daemon("zebra", &[])?;
     wait::until("zebra's socket", TIMEOUT, || {
-        ensure!(Path::new(&socket).exists(), "it is not there");
+        ensure!(Path::new(&socket).exists(), "the socket does not exist");
         Ok(())
     })?;
     Ok(vec![zebra, daemon("bgpd", &["-p", "0"])?])

@@ -14,15 +14,15 @@ use crate::parts::vipcast::Spec;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
-/// Ten seconds without an acknowledgement of our OPEN, or of a TCP keepalive where that one was acknowledged before the
-/// router set its TTL; and some more.
+/// Covers the 10 s timeout for an unacknowledged OPEN, or for a TCP keepalive if the router acknowledged the OPEN
+/// before setting its TTL, plus a margin.
 const DETECTION_BOUND: Duration = Duration::from_secs(40);
-/// What a side says that has it when the other has not, with digits left out. All routers here answer the first segment
-/// with TTL 255, because they have it for others.
-const NOT_THERE: &str = "timed out waiting for a TCP acknowledgement; ttl-security is on: # segments with a TTL below # were dropped: \
+/// The diagnosis, with numbers masked, when only vipcast uses GTSM. The handshake succeeds because the routers'
+/// listeners use TTL 255 for their other peers.
+const PEER_WITHOUT_GTSM: &str = "timed out waiting for a TCP acknowledgement; ttl-security is on: # segments with a TTL below # were dropped: \
      the peer does not use ttl-security, or is not directly connected, or its port is closed (a reset has the \
      default TTL)";
-/// The same where the peer has it, and is farther away than it may be.
+/// The diagnosis when the peer uses GTSM but exceeds the hop limit.
 const TOO_FAR: &str = "connection timed out after # s; ttl-security is on: # segments with a TTL below # were dropped: the peer does \
      not use ttl-security, or is not directly connected, or its port is closed (a reset has the default TTL); the \
      peer is not directly connected, so it is more than # hop away";
@@ -35,67 +35,71 @@ fn with_hops(spec: Spec, hops: u8) -> Spec {
     spec.flag("bgpPeerOptions", format!("*;ttl-security={hops}"))
 }
 
-/// gobgpd's listener answers with hop limit 64 over IPv6, whatever it is told.
-fn over_six() -> impl Iterator<Item = Kind> {
+/// Excludes gobgpd, whose listener always answers with hop limit 64 over IPv6.
+fn ipv6_routers() -> impl Iterator<Item = Kind> {
     Kind::ALL.into_iter().filter(|kind| *kind != Kind::Gobgpd)
 }
 
-/// The reason, each number as `#`.
+/// Waits for a failed attempt and returns its reason, with each number replaced by `#`.
 fn reason(session: &Watch<'_>) -> Result<String> {
     let text = wait::until("an attempt to fail", DETECTION_BOUND, || {
-        let failed = session.changes().into_iter().find(|line| line.contains("to=Idle")).context("none has")?;
+        let failed =
+            session.changes().into_iter().find(|line| line.contains("to=Idle")).context("no attempt has failed")?;
         field(&failed, "reason").context(failed)
     })?;
-    let word = |word: &str| if word.bytes().all(|b| b.is_ascii_digit()) { "#".to_owned() } else { word.to_owned() };
-    Ok(text.split(' ').map(word).collect::<Vec<_>>().join(" "))
+    let mask = |word: &str| if word.bytes().all(|b| b.is_ascii_digit()) { "#".to_owned() } else { word.to_owned() };
+    Ok(text.split(' ').map(mask).collect::<Vec<_>>().join(" "))
 }
 
-/// Node 1 has it and so has the router, over IPv4 and over IPv6; node 2 has it alone. (Where the router has it alone it is
-/// the router's to refuse: BIRD checks only what comes after it took the connection.)
+/// Node 1 and the routers use GTSM over IPv4 and IPv6. For node 2, only vipcast does. The router-only case is not
+/// tested, because rejecting it is up to the router, and BIRD checks only after accepting the connection.
 pub(super) fn on_both_sides(site: &mut Site) -> Result<()> {
-    let six = IpAddr::V6(Net::Data.v6(11));
-    let neighbors = vec![secured(node_address(1), 1), secured(six, 1), Neighbor::new(node_address(2))];
+    let ipv6 = IpAddr::V6(Net::Data.v6(11));
+    let neighbors = vec![secured(node_address(1), 1), secured(ipv6, 1), Neighbor::new(node_address(2))];
     let mut routers = Vec::new();
     for kind in Kind::ALL {
         routers.push(site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?);
     }
+
     let peers: Vec<_> = routers.iter().map(AsRef::as_ref).collect();
     let mut one = with_hops(site.spec(1, &peers), 1);
-    for kind in over_six() {
+    for kind in ipv6_routers() {
         one = one.peer(IpAddr::V6(Net::Data.v6(kind.number())), kind.asn(), "", false);
     }
+
     let _one = site.vipcast(1, &one)?;
     let two = site.vipcast(2, &with_hops(site.spec(2, &peers), 1))?;
     for router in &routers {
         router.wait_established(node_address(1), TIMEOUT)?;
-        if over_six().any(|kind| kind == router.kind()) {
-            router.wait_established(six, TIMEOUT)?;
+        if ipv6_routers().any(|kind| kind == router.kind()) {
+            router.wait_established(ipv6, TIMEOUT)?;
         }
-        let ours_alone = Watch::from_start(&two, router.kind().address());
-        let why = reason(&ours_alone)?;
-        ensure!(why == NOT_THERE, "we have it, {} has not: {why:?}", router.kind());
-        ours_alone.never_up()?;
+        let one_sided = Watch::from_start(&two, router.kind().address());
+        let diagnosis = reason(&one_sided)?;
+        ensure!(diagnosis == PEER_WITHOUT_GTSM, "GTSM only in vipcast, not in {}: {diagnosis:?}", router.kind());
+        one_sided.never_up()?;
     }
     Ok(())
 }
 
-/// Two hops away: not with ttl-security for one, and with it for two on both sides.
+/// A peer two hops away fails with a limit of one hop and connects with a limit of two.
 pub(super) fn hops(site: &mut Site) -> Result<()> {
-    let (_middle, far) = site.lab.far_host()?;
+    let (_middle, far_router) = site.lab.far_host()?;
     let address = IpAddr::V4(Net::Far.v4(1));
     for kind in [Kind::Frr, Kind::Bird] {
         let neighbors = vec![secured(node_address(1), 2)];
-        let router = site.router_on(&far, kind, Conf { neighbors, ..Conf::new(kind) })?;
+        let router = site.router_on(&far_router, kind, Conf { neighbors, ..Conf::new(kind) })?;
         let peer = |site: &Site| site.spec(1, &[]).peer(address, kind.asn(), "", false);
-        let near = site.vipcast(1, &with_hops(peer(site), 1))?;
-        let session = Watch::from_start(&near, address);
-        let why = reason(&session)?;
-        ensure!(why == TOO_FAR, "{kind}: {why:?}");
+        let one_hop = site.vipcast(1, &with_hops(peer(site), 1))?;
+        let session = Watch::from_start(&one_hop, address);
+        let diagnosis = reason(&session)?;
+        ensure!(diagnosis == TOO_FAR, "{kind}: {diagnosis:?}");
         session.never_up()?;
-        near.terminate(TIMEOUT)?;
-        let right = site.vipcast(1, &with_hops(peer(site), 2))?;
+        one_hop.terminate(TIMEOUT)?;
+
+        let two_hops = site.vipcast(1, &with_hops(peer(site), 2))?;
         wait_paths(&router, PREFIX, &[external(node_address(1), None)])?;
-        right.terminate(TIMEOUT)?;
+        two_hops.terminate(TIMEOUT)?;
         router.stop()?;
     }
     Ok(())

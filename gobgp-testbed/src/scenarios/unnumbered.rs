@@ -25,7 +25,7 @@ const NUMBER: u8 = 30;
 const HOLD: u16 = 3;
 const ABSENT: &str = "interface cable0 does not exist; waiting for it";
 
-/// FRR finds the node by the router advertisements it sends, and BIRD is told its link-local address.
+/// FRR discovers the node through its router advertisements. BIRD is configured with the node's link-local address.
 pub(super) fn interface(site: &mut Site) -> Result<()> {
     [Kind::Frr, Kind::Bird].into_iter().try_for_each(|kind| with_router(site, kind))
 }
@@ -43,13 +43,13 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
     let host = site.lab.forwarding_host(&format!("un{kind}"), &[(Net::Client, number)])?;
     site.lab.cable(&node, &host, CABLE)?;
     site.lab.client_via(number)?;
-    let ours = link_local(&node, CABLE)?;
-    let router = start(site, kind, &host, ours)?;
+    let node_ip = link_local(&node, CABLE)?;
+    let router = start(site, kind, &host, node_ip)?;
     let first = clock::now();
-    routes_are_there(site, &router, &node, ours)?;
-    print_timing(&format!("{kind} listens, to both routes and both pings through it"), clock::since(first));
+    expect_routes(site, &router, &node, node_ip)?;
+    print_timing(&format!("{kind} start to both routes and pings"), clock::since(first));
 
-    // Another router at the cable: another MAC and link-local address, and nothing said by the one before.
+    // Replace the router: it gets a new MAC and link-local address, and the old one sends no goodbye.
     let before = link_local(&host, CABLE)?;
     host.ip(&format!("link set {CABLE} down"))?;
     let blackhole = Undo::table(
@@ -63,11 +63,8 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
     ensure!(before != after, "the router is still {before}");
     let plugged = clock::now();
     router.restart()?;
-    routes_are_there(site, &router, &node, ours)?;
-    print_timing(
-        &format!("another {kind} in its place ({before}, now {after}), to both routes and pings"),
-        clock::since(plugged),
-    );
+    expect_routes(site, &router, &node, node_ip)?;
+    print_timing(&format!("{kind} replacement ({before} to {after}) to both routes and pings"), clock::since(plugged));
     drop(blackhole);
     let found = vipcast.logged(&event("router_discovered")).len();
     ensure!(found == 2, "a router was found {found} times");
@@ -85,28 +82,29 @@ fn start(site: &mut Site, kind: Kind, host: &Host, node: Ipv6Addr) -> Result<Rc<
     site.router_on(host, kind, Conf { neighbors: vec![neighbor], hold: HOLD, ..Conf::new(kind) })
 }
 
-/// In the router's table, in its kernel by the node's link-local address, and for the client.
-fn routes_are_there(site: &Site, router: &Router, node: &Host, ours: Ipv6Addr) -> Result<()> {
-    let four = external(IpAddr::V6(ours), None);
-    let six = Path { prefix: PREFIX6.to_owned(), ..four.clone() };
-    wait_paths(router, PREFIX, &[four])?;
-    wait_paths(router, PREFIX6, &[six])?;
-    for (vip, words) in [(IpAddr::V4(VIP), "via inet6"), (IpAddr::V6(VIP6), "via")] {
-        let expected = format!("{words} {ours} dev {CABLE} ");
-        wait::until(&format!("{}'s kernel to send {vip} to {ours}", router.kind()), TIMEOUT, || {
+/// Checks the router's RIB, its kernel routes through the node's link-local address, and the client's connectivity.
+fn expect_routes(site: &Site, router: &Router, node: &Host, node_ip: Ipv6Addr) -> Result<()> {
+    let path4 = external(IpAddr::V6(node_ip), None);
+    let path6 = Path { prefix: PREFIX6.to_owned(), ..path4.clone() };
+    wait_paths(router, PREFIX, &[path4])?;
+    wait_paths(router, PREFIX6, &[path6])?;
+    for (vip, via) in [(IpAddr::V4(VIP), "via inet6"), (IpAddr::V6(VIP6), "via")] {
+        let expected = format!("{via} {node_ip} dev {CABLE} ");
+        wait::until(&format!("{}'s kernel to send {vip} to {node_ip}", router.kind()), TIMEOUT, || {
             let output = router.host().ip(&format!("route get {vip}"))?;
             ensure!(output.contains(&expected), "got {output:?}");
             Ok(())
         })?;
     }
-    // The way back, by the router's link-local address.
-    let back = link_local(router.host(), CABLE)?;
-    node.ip(&format!("route replace 10.79.0.0/24 via inet6 {back} dev {CABLE}"))?;
-    node.ip(&format!("-6 route replace fd79::/64 via {back} dev {CABLE}"))?;
+
+    // Add return routes through the router's link-local address.
+    let router_ip = link_local(router.host(), CABLE)?;
+    node.ip(&format!("route replace 10.79.0.0/24 via inet6 {router_ip} dev {CABLE}"))?;
+    node.ip(&format!("-6 route replace fd79::/64 via {router_ip} dev {CABLE}"))?;
     for vip in [IpAddr::V4(VIP), IpAddr::V6(VIP6)] {
         let ping = Probe::start(&site.lab.client, vip, Duration::from_millis(50))?;
         wait::until(&format!("{vip} to answer the client"), TIMEOUT, || {
-            ensure!(!ping.replies()?.is_empty(), "nothing comes back");
+            ensure!(!ping.replies()?.is_empty(), "no reply yet");
             Ok(())
         })?;
     }
@@ -122,21 +120,24 @@ pub(super) fn link_local(host: &Host, device: &str) -> Result<Ipv6Addr> {
     found.with_context(|| format!("{device} of {} has {all:?}", host.name()))
 }
 
-/// A network with several routers: they are named, and none is chosen.
+/// With several routers on the link, vipcast names them all and selects none.
 pub(super) fn several(site: &mut Site) -> Result<()> {
     let mut routers = Vec::new();
     for kind in [Kind::Bird, Kind::Frr] {
         routers.push(site.router_host(kind)?);
     }
+
     let spec = site.spec(1, &[]).peer_text(format!("unnumbered:{}:{NODE_AS}1", Net::Data.device()));
     let vipcast = site.vipcast(1, &spec)?;
     let session = Watch::on_interface(&vipcast, Net::Data.device());
-    // The first look may find the one whose address is ready, alone.
+
+    // An earlier attempt may see only the router whose address is ready first, so wait for this reason.
     let reason = session.wait_change(&["to=Idle", "on data0 several neighbours could be the router: "])?;
     println!("    {reason}");
     for host in &routers {
-        let own = link_local(host, Net::Data.device())?;
-        ensure!(reason.contains(&own.to_string()), "{own} of {} is not named: {reason:?}", host.name());
+        let address = link_local(host, Net::Data.device())?;
+        ensure!(reason.contains(&address.to_string()), "{address} of {} is not named: {reason:?}", host.name());
     }
+
     session.never_up()
 }

@@ -28,16 +28,16 @@ pub(super) const WITHOUT_KUBERNETES: &[Scenario] = &[
     Scenario {
         name: "43-members-bgp",
         description: "member election on three nodes: an unhealthy or drained leader hands over",
-        run: Run::Site(among_members),
+        run: Run::Site(member_election_bgp),
     },
     lease_stores::MIGRATION,
     lease_stores::FAILURES,
 ];
 
-/// The node whose route the router takes.
+/// Returns the node that the router's best path leads to.
 fn holder(router: &Router) -> Result<u8> {
     let best = router.best(PREFIX)?.context("no node advertises")?.next_hop;
-    (1..=3).find(|number| node_address(*number) == best).with_context(|| format!("{best} announces"))
+    (1..=3).find(|number| node_address(*number) == best).with_context(|| format!("unknown next hop {best}"))
 }
 
 fn run(site: &mut Site) -> Result<()> {
@@ -46,61 +46,72 @@ fn run(site: &mut Site) -> Result<()> {
     let member_hosts = site.lab.nodes.iter().cloned().zip((1..=3).map(address)).collect();
     let etcd = Etcd::start_with_tls(member_hosts, &Pki::create(&site.lab.run.dir().join("etcd-pki"))?)?;
     etcd.wait_healthy(TIMEOUT * 2).context(SetupFailed)?;
+
     let mut nodes = Vec::new();
     for number in 1..=3 {
         nodes.push(site.vipcast(number, &site.spec(number, &[&gobgpd]).etcd_election(&etcd))?);
         gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     }
+
     let [first, others @ ..] = &nodes[..] else { bail!("no vipcast") };
     first.wait_log(&event("candidates_changed").field_has("nodes", "n2").field_has("nodes", "n3"), TIMEOUT)?;
+
     let stopped = clock::now();
     first.term()?;
     let status = first.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(0), "{}", first.output());
     first.wait_log(&event("handover_complete"), Duration::ZERO)?;
     print_timing("handover and exit", clock::since(stopped));
+
     let number = holder(&gobgpd)?;
-    let (next, _) = others.iter().zip(2..).find(|(_, other)| *other == number).context("n1 announces still")?;
+    let (next, _) = others.iter().zip(2..).find(|(_, other)| *other == number).context("n1 still advertises")?;
     let killed = clock::now();
     next.kill();
     let last = 5 - number;
     gobgpd.wait_best(PREFIX, node_address(last), TIMEOUT)?;
     print_timing("leader killed to takeover", clock::since(killed));
-    // One member of three left is no majority.
+
+    // Freeze two of the three etcd members, so that the quorum is lost.
     let members = &etcd.members;
     for member in members.iter().take(2) {
         member.freeze()?;
     }
+
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
+
     for member in members.iter().take(2) {
         member.thaw()?;
     }
-    // They may have to agree on a leader first, for longer than a lease lasts.
+
+    // etcd's own leader election may take longer than the lease.
     etcd.wait_healthy(TIMEOUT * 2)?;
     gobgpd.wait_best(PREFIX, node_address(last), TIMEOUT)?;
-    wait::holds("it to stay there", Duration::from_secs(2), || {
+    wait::holds("the route to stay", Duration::from_secs(2), || {
         gobgpd.wait_best(PREFIX, node_address(last), Duration::ZERO).map(drop)
     })?;
     etcd.remove()
 }
 
-fn among_members(site: &mut Site) -> Result<()> {
+fn member_election_bgp(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let mut nodes = Vec::new();
     for number in 1..=3 {
-        let program = Healthz::start(site.node(number)?, Response::Healthy)?;
+        let health = Healthz::start(site.node(number)?, Response::Healthy)?;
         let spec = site.spec(number, &[&gobgpd]).member_election(number);
         let spec = spec.flag("controlPlaneHealthCheckAddress", Healthz::url());
         let spec = spec.flag("controlPlaneHealthCheckPeriodSeconds", 1);
         let spec = spec.flag("controlPlaneHealthCheckTimeoutSeconds", 1);
-        nodes.push((program, site.vipcast(number, &spec)?));
+        nodes.push((health, site.vipcast(number, &spec)?));
     }
+
     let first = wait::until("a node to announce", TIMEOUT, || holder(&gobgpd))?;
-    let (program, vipcast) = nodes.get(usize::from(first) - 1).context("no such node")?;
-    program.set(Response::Unhealthy)?;
+    let (health, vipcast) = nodes.get(usize::from(first) - 1).context("no such node")?;
+    health.set(Response::Unhealthy)?;
     vipcast.wait_log(&event("handover_complete"), TIMEOUT)?;
+
     let second = holder(&gobgpd)?;
     Control::of(site.node(second)?).drain()?;
-    // The first one is no better than before.
+
+    // The first node is still unhealthy, so the third takes over.
     gobgpd.wait_best(PREFIX, node_address(6 - first - second), TIMEOUT).map(drop)
 }

@@ -33,10 +33,10 @@ pub(super) struct Worker {
 impl Worker {
     /// Starts a worker that writes scenario logs to `dir`.
     pub(super) fn start(dir: &Path) -> Result<Self> {
-        let (ours, theirs) = UnixStream::pair()?;
+        let (runner_end, worker_end) = UnixStream::pair()?;
         let mut command = Command::new(paths::current_exe()?);
-        let child = command.arg("work").arg(dir).stdin(OwnedFd::from(theirs)).spawn();
-        Ok(Self { child: child.context("failed to start a worker")?, socket: BufReader::new(ours) })
+        let child = command.arg("work").arg(dir).stdin(OwnedFd::from(worker_end)).spawn();
+        Ok(Self { child: child.context("failed to start a worker")?, socket: BufReader::new(runner_end) })
     }
 
     /// Runs a job in the worker: `NAME` for a scenario, or `NAME.N` for one of its repetitions.
@@ -56,6 +56,7 @@ impl Worker {
     pub(super) fn stop(self) {
         let Self { mut child, socket } = self;
         drop(socket);
+
         // Cannot fail: only this handle reaps the child.
         let _ = child.wait();
     }

@@ -27,13 +27,17 @@ const PAST_VERSIONS: [&str; 8] = [
     "kubespray-arp",
 ];
 
-/// Each is started on a node, announces, and leaves in good order.
+/// Each manifest starts on a node, announces the VIP and shuts down cleanly.
 pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let mut conf = Conf::new(Kind::Bird);
-    conf.neighbors.iter_mut().for_each(|neighbor| neighbor.password = Some("Sesame".to_owned()));
+    for neighbor in &mut conf.neighbors {
+        neighbor.password = Some("Sesame".to_owned());
+    }
+
     let bird = cluster.site.router(Kind::Bird, conf)?;
-    // What the manifest for Services announces; the others leave it alone.
+
+    // Only the Services manifest announces this Service.
     let service = Service::at(&cluster.api(1)?, "web", &VIP.to_string())?;
     service.set_endpoints("a", &[("n1", true, true)])?;
     for file in PAST_VERSIONS {
@@ -56,21 +60,23 @@ pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
         };
         check().with_context(|| format!("{file}:\n{}", process.output()))?;
     }
+
     println!(
-        "    figure: {} manifests of kube-vip, from 0.1 to 1.2.3, run with the image changed alone",
+        "    figure: {} manifests of kube-vip, from 0.1 to 1.2.3, run with only the image changed",
         PAST_VERSIONS.len()
     );
     Ok(())
 }
 
-/// Node 1 with the files that the manifest mounts; one that mounts no kubeconfig has a service account.
+/// Prepares node 1 with the files that the manifest mounts, or with a service account if it mounts no kubeconfig.
 fn node(cluster: &Cluster, text: &str) -> Result<Kubelet> {
     let kubelet = kubelet(cluster, 1)?;
     kubelet.write("/etc/kube-vip/config.yaml", &fs::read_to_string(golden("inputs/0.1-config.yaml"))?)?;
     if text.contains("admin.conf") {
         return Ok(kubelet);
     }
-    // The static pods of that time had none either; kube-vip's role for whoever it is.
+
+    // Early static pods mounted no kubeconfig either, so they get the service account too.
     cluster.api(1)?.grant_kube_vip_role_to("kube-vip")?;
     Ok(kubelet.account(account(cluster, "kube-vip", 1)?))
 }

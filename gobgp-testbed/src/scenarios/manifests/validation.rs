@@ -11,72 +11,83 @@ use crate::cluster::Cluster;
 use crate::parts::api::Api;
 use crate::paths;
 
-/// Nothing is stored, and fields that there are not are refused.
-const DRY: &str = "?dryRun=All&fieldValidation=Strict";
+/// Query for a server-side dry run that rejects unknown fields.
+const DRY_RUN: &str = "?dryRun=All&fieldValidation=Strict";
 
-/// Each is taken; ours takes the place of kube-vip's DaemonSet, but not of one that selects its pods by another label.
+/// The API server accepts every golden manifest. The DaemonSet can replace kube-vip's unless the selectors differ.
 pub(super) fn validate(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
-    ["default", "kube-vip"].iter().try_for_each(|account| make_account(&api, account))?;
+    for account in ["default", "kube-vip"] {
+        make_account(&api, account)?;
+    }
+
     let mut count = 0;
     for entry in fs::read_dir(golden("manifests"))? {
         let path = entry?.path();
-        // A file of vipcast's, no object.
+
+        // This is a vipcast configuration file, not a Kubernetes object.
         if path.ends_with("sample-config.yaml") {
             continue;
         }
         let file = path.display().to_string();
         for object in documents(&fs::read_to_string(&path)?).with_context(|| file.clone())? {
-            let (code, answer) = api.request("POST", &format!("{}{DRY}", collection(&object)?), Some(&object))?;
-            let is_there =
-                code == 409 && name(&object) == "kube-vip" && object.get("kind") == Some(&"ServiceAccount".into())
-                    || code == 409 && name(&object).starts_with("system:kube-vip");
-            ensure!(code == 201 || is_there, "{file}: the API server answered {code} {answer}");
+            let (code, response) = api.request("POST", &format!("{}{DRY_RUN}", collection(&object)?), Some(&object))?;
+            let is_account = name(&object) == "kube-vip" && object.get("kind") == Some(&"ServiceAccount".into());
+            let already_exists = code == 409 && (is_account || name(&object).starts_with("system:kube-vip"));
+            ensure!(code == 201 || already_exists, "{file}: the API server answered {code} {response}");
             count += 1;
         }
     }
-    println!("    figure: {count} objects taken by the API server");
-    in_place_of(&api, "1.2.3-daemonset", 200)?;
-    in_place_of(&api, "0.3.7-daemonset", 422)
+
+    println!("    figure: {count} objects accepted by the API server");
+    expect_replacement(&api, "1.2.3-daemonset", 200)?;
+    expect_replacement(&api, "0.3.7-daemonset", 422)
 }
 
-/// The kustomize base and the chart as their own programs render them: the API server takes all of it.
+/// The API server accepts everything that kustomize and Helm render.
 pub(super) fn packages(cluster: &mut Cluster) -> Result<()> {
-    let (api, docs) = (cluster.api(1)?, Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs"));
+    let api = cluster.api(1)?;
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
     make_account(&api, "kube-vip")?;
     let node = cluster.site.node(1)?;
-    let (base, chart) = (docs.join("kustomize").display().to_string(), docs.join("chart").display().to_string());
+    let base = docs.join("kustomize").display().to_string();
+    let chart = docs.join("chart").display().to_string();
+
     let values = ["--set", "config.vips[0]=192.0.2.75", "--set", "nodeSelector.role=edge"];
     node.exec(paths::cached("helm")?, &["lint", "--strict", &chart])?;
     let helm = ["template", "vipcast", &chart, "--namespace", "kube-system"].into_iter().chain(values);
     let misspelt = node.exec(paths::cached("helm")?, &["template", &chart, "--set", "config.vipz[0]=192.0.2.75"]);
-    let refusal = misspelt.err().context("Helm takes a key that there is not")?.to_string();
-    ensure!(refusal.contains("vipz"), "{refusal}");
+    let error_text = misspelt.err().context("Helm accepted an unknown key")?.to_string();
+    ensure!(error_text.contains("vipz"), "{error_text}");
+
     for (program, args) in [("kustomize", vec!["build", &base]), ("helm", helm.collect())] {
         let objects = documents(&node.exec(paths::cached(program)?, &args)?)?;
         for object in objects.iter().filter(|object| !object.is_null()) {
-            let (code, answer) = api.request("POST", &format!("{}{DRY}", collection(object)?), Some(object))?;
-            let is_there = code == 409 && (name(object) == "kube-vip" || name(object).starts_with("system:kube-vip"));
-            ensure!(code == 201 || is_there, "{program}: the API server answered {code} {answer}");
+            let (code, response) = api.request("POST", &format!("{}{DRY_RUN}", collection(object)?), Some(object))?;
+            let already_exists =
+                code == 409 && (name(object) == "kube-vip" || name(object).starts_with("system:kube-vip"));
+            ensure!(code == 201 || already_exists, "{program}: the API server answered {code} {response}");
         }
         println!("    figure: {} objects of {program}", objects.len());
     }
     Ok(())
 }
 
-/// What the API server says to our DaemonSet where kube-vip's is.
-fn in_place_of(api: &Api, theirs: &str, expected: u16) -> Result<()> {
+/// Checks the status code for replacing a kube-vip DaemonSet with vipcast's.
+fn expect_replacement(api: &Api, fixture: &str, expected: u16) -> Result<()> {
     let read = |path: &str| -> Result<Value> {
         documents(&fs::read_to_string(golden(path))?)?.into_iter().next().context("an empty file")
     };
-    let old = read(&format!("inputs/{theirs}.yaml"))?;
-    let at = format!("{}/{}", collection(&old)?, name(&old));
-    api.delete(&at)?;
-    let (code, answer) = api.request("POST", &collection(&old)?, Some(&old))?;
-    ensure!(code == 201, "{theirs}: the API server answered {code} {answer}");
-    let (code, answer) = api.request("PUT", &format!("{at}{DRY}"), Some(&read("manifests/daemonset.yaml")?))?;
-    api.delete(&at)?;
-    ensure!(code == expected, "ours in place of {theirs}: {code} {answer}");
-    ensure!(code == 200 || answer.to_string().contains("field is immutable"), "{answer}");
+    let old = read(&format!("inputs/{fixture}.yaml"))?;
+    let object_path = format!("{}/{}", collection(&old)?, name(&old));
+    api.delete(&object_path)?;
+    let (code, response) = api.request("POST", &collection(&old)?, Some(&old))?;
+    ensure!(code == 201, "{fixture}: the API server answered {code} {response}");
+
+    let (code, response) =
+        api.request("PUT", &format!("{object_path}{DRY_RUN}"), Some(&read("manifests/daemonset.yaml")?))?;
+    api.delete(&object_path)?;
+    ensure!(code == expected, "replacing {fixture}: {code} {response}");
+    ensure!(code == 200 || response.to_string().contains("field is immutable"), "{response}");
     Ok(())
 }

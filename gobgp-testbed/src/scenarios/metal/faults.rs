@@ -14,10 +14,10 @@ use crate::parts::vipcast::Spec;
 use crate::site::Site;
 use crate::wait;
 
-/// The longest request, and some more.
+/// The request timeout plus a margin.
 const ERROR_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A fault, what else is in the flags, and the line; `P` stands for the project.
+/// An API fault, a change to the flags, and the expected log message. `P` stands for the project ID.
 struct Case {
     fault: Option<Fault>,
     spec: fn(Spec) -> Spec,
@@ -27,8 +27,8 @@ struct Case {
 const REFUSED: &str = "failed to list the devices of project P: the API rejected the token (401: Invalid authentication token); set a \
      valid one with --metalKeyFile, --metalKey, --provider-config or PACKET_AUTH_TOKEN";
 
-/// The flags alone are wrong.
-const FLAGS: &[Case] = &[
+/// Errors caused by the flags.
+const FLAG_ERRORS: &[Case] = &[
     Case { fault: None, spec: |spec| spec.env("PACKET_AUTH_TOKEN", WRONG_TOKEN), line: REFUSED },
     Case {
         fault: None,
@@ -64,8 +64,8 @@ const FLAGS: &[Case] = &[
 
 const DEVICES: &str = "GET /metal/v1/projects/";
 
-/// The API has a fault.
-const FAULTS: &[Case] = &[
+/// Errors caused by the API.
+const API_ERRORS: &[Case] = &[
     Case {
         fault: Some(Fault::always(DEVICES, Effect::Status(403, "You are not authorized"))),
         spec: |spec| spec,
@@ -95,13 +95,13 @@ const FAULTS: &[Case] = &[
     },
 ];
 
-/// What is cut off: the words are those of the libraries.
-const CUTS: &[(Effect, &str)] = &[
+/// Interrupted responses. Only the prefix is checked, because the rest comes from the HTTP library.
+const INTERRUPTIONS: &[(Effect, &str)] = &[
     (Effect::Disconnect, "failed to list the devices of project P: "),
     (Effect::Truncate, "failed to list the devices of project P: failed to read the response: "),
 ];
 
-/// In Elastic IP mode, as the API is asked there before anything is to be moved. There is no Kubernetes here.
+/// Uses Elastic IP mode, which queries the API at startup and so needs no Kubernetes cluster.
 fn spec(site: &Site, metal: &Metal) -> Spec {
     with_metal_api(site.spec(1, &[]), metal)
         .without("bgp")
@@ -111,26 +111,29 @@ fn spec(site: &Site, metal: &Metal) -> Spec {
         .env("bgp_enable", "false")
 }
 
-pub(super) fn each_is_named(site: &mut Site) -> Result<()> {
+pub(super) fn errors_are_reported(site: &mut Site) -> Result<()> {
     let (address, cidr) = block();
     let metal = Metal::start(site, &state(0, &[(&address, cidr)]))?;
-    // First: a late answer to another case would be taken for a request.
+
+    // Run this first, because it would count a delayed request from another case as a retry.
     honors_retry_after(site, &metal)?;
-    let with = |fault: &Option<Fault>| fault.iter().cloned().collect::<Vec<_>>();
-    for Case { fault, spec: change, line } in FLAGS.iter().chain(FAULTS) {
+    for Case { fault, spec: change, line } in FLAG_ERRORS.iter().chain(API_ERRORS) {
         let expected = line.replace(" P:", &format!(" {PROJECT}:"));
-        let output = first_error(site, &metal, &with(fault), *change)?;
-        // What the answer is long and where it ends is no matter.
+        let output = first_error(site, &metal, fault.as_slice(), *change)?;
+
+        // Ignore the response's length and the position of the syntax error.
         let output = if line.contains('#') { without_numbers(&output, PROJECT) } else { output };
         let expected = if line.contains('#') { without_numbers(&expected, PROJECT) } else { expected };
         ensure!(output == expected, "got\n{output:?}\ninstead of\n{expected:?}");
     }
-    for (what, beginning) in CUTS {
-        let expected = beginning.replace(" P:", &format!(" {PROJECT}:"));
-        let output = first_error(site, &metal, &[Fault::always(DEVICES, *what)], |spec| spec)?;
+
+    for (effect, prefix) in INTERRUPTIONS {
+        let expected = prefix.replace(" P:", &format!(" {PROJECT}:"));
+        let output = first_error(site, &metal, &[Fault::always(DEVICES, *effect)], |spec| spec)?;
         println!("    cut off: {}", output.trim_start_matches("failed to list the devices of project "));
         ensure!(output.starts_with(&expected) && output.len() > expected.len(), "got {output:?}");
     }
+
     let output = first_error(site, &metal, &[], |spec| spec.without("metalCA"))?;
     let expected =
         "(behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in --metalAPI)";
@@ -138,7 +141,7 @@ pub(super) fn each_is_named(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// The first error that is about the API, without time and target.
+/// Starts vipcast and returns the message of its first Elastic IP error.
 fn first_error(site: &mut Site, metal: &Metal, faults: &[Fault], change: impl Fn(Spec) -> Spec) -> Result<String> {
     metal.set_faults(faults)?;
     let spec = change(spec(site, metal));
@@ -155,22 +158,23 @@ fn without_numbers(text: &str, keep: &str) -> String {
     text.replace(keep, "P").chars().filter(|c| !c.is_ascii_digit() && *c != '#').collect()
 }
 
-/// After 429 with a rest of 3 s nothing is asked for so long, and all is well then.
+/// After a 429 with `Retry-After: 3`, vipcast sends no request during that time and then recovers.
 fn honors_retry_after(site: &mut Site, metal: &Metal) -> Result<()> {
     metal.set_faults(&[Fault { times: Some(1), ..Fault::always("GET /metal/v1/projects/", Effect::RateLimit(3)) }])?;
-    let known = metal.requests().len();
+    let earlier_requests = metal.requests().len();
     let vipcast = site.vipcast(1, &spec(site, metal))?;
     vipcast.wait_log(&event("elastic_ip_failed").mentions("429").mentions("3 s"), ERROR_TIMEOUT)?;
     let mark = vipcast.log().mark();
-    wait::holds("the rest that the API asked for", Duration::from_millis(2500), || {
-        let asked = metal.requests().split_off(known);
-        ensure!(asked.len() == 1, "{asked:#?}");
+    wait::holds("no request before Retry-After", Duration::from_millis(2500), || {
+        let requests = metal.requests().split_off(earlier_requests);
+        ensure!(requests.len() == 1, "{requests:#?}");
         Ok(())
     })?;
     vipcast.wait_log_since(mark, &event("metal_device_found").field("device", device(1)), ERROR_TIMEOUT)?;
+
     let (status, list) = metal.request("GET", &format!("/projects/{PROJECT}/ips"), None)?;
-    let none = list.pointer("/ip_addresses/0/assignments") == Some(&json!([]));
-    ensure!(status == 200 && none, "who is no holder assigns nothing: {VIP}: {list}");
+    let is_unassigned = list.pointer("/ip_addresses/0/assignments") == Some(&json!([]));
+    ensure!(status == 200 && is_unassigned, "a node without the lease assigned {VIP}: {list}");
     vipcast.kill();
     Ok(())
 }

@@ -9,14 +9,16 @@ pub(super) fn interface_recreated(cluster: &mut Cluster) -> Result<()> {
     let holder = lan.settle(Duration::ZERO)?;
     let probe = lan.start_probe(lan::vip())?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
+
     let cluster = lan.cluster();
     let node = cluster.site.node(holder)?.clone();
     node.ip(&format!("link del {}", Net::Data.device()))?;
     cluster.site.lab.renew_uplink(&node, holder)?;
+
     let from = clock::now();
     let next = wait::until("an answer", TIMEOUT, || {
-        let answers = probe.replies()?;
-        answers.iter().find(|answer| answer.sent > from).copied().context("none yet")
+        let replies = probe.replies()?;
+        replies.iter().find(|reply| reply.sent > from).copied().context("no reply yet")
     })?;
     print_timing("interface recreated to first reply", next.received - from);
     lan.settle(Duration::ZERO).map(drop)
@@ -24,50 +26,58 @@ pub(super) fn interface_recreated(cluster: &mut Cluster) -> Result<()> {
 
 pub(super) fn bridge(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
-    let (uplink, port) = (Net::Data.device(), "br-lan");
-    let own = Net::Data.v4(11);
+    let uplink = Net::Data.device();
+    let port = "br-lan";
+    let node_ip = Net::Data.v4(11);
     node.ip(&format!("link add {port} type bridge"))?;
     node.ip(&format!("link set {uplink} master {port}"))?;
     node.ip(&format!("link set {port} up"))?;
-    node.ip(&format!("address del {own}/24 dev {uplink}"))?;
-    node.ip(&format!("address add {own}/24 dev {port}"))?;
-    let outcome = on_bridge(cluster, &node, port);
+    node.ip(&format!("address del {node_ip}/24 dev {uplink}"))?;
+    node.ip(&format!("address add {node_ip}/24 dev {port}"))?;
+
+    let outcome = serve_on_bridge(cluster, &node, port);
     node.ip(&format!("link del {port}"))?;
     cluster.site.lab.renew_uplink(&node, 1)?;
     outcome
 }
 
-fn on_bridge(cluster: &mut Cluster, node: &Host, port: &str) -> Result<()> {
+fn serve_on_bridge(cluster: &mut Cluster, node: &Host, port: &str) -> Result<()> {
     let neighbor = cluster.site.host("neighbour", 70)?;
     let spec = cluster.lan_spec(1, port)?;
     let spec = spec.flag("address", lan::vip()).flag("vipSubnet", 24);
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let probe = Probe::start(&neighbor, lan::vip(), Duration::from_millis(10))?;
-    // What an earlier scenario's vipcast left on its interface may answer still.
+
+    // An address left by an earlier scenario may still answer, so check the bridge first.
     wait::until("the address on the bridge", TIMEOUT, || {
         let output = node.ip(&format!("-4 address show dev {port}"))?;
         ensure!(output.contains(&format!("{}/24", lan::vip())), "{output}");
         Ok(())
     })?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
-    // Nobody else is entitled to it now: it answers for several renewals.
+
+    // Without a competitor, the address must survive several lifetime renewals.
     let from = clock::now();
-    wait::holds("it to answer", Duration::from_secs(6), || probe.wait_reply(1, clock::now(), TIMEOUT).map(drop))?;
+    wait::holds("the VIP to answer", Duration::from_secs(6), || probe.wait_reply(1, clock::now(), TIMEOUT).map(drop))?;
     let outage = probe.longest_gap(from, clock::now())?;
     timing!(outage < Duration::from_millis(200), "the outage lasted {outage:?}");
-    // The node's own address goes and comes, as with DHCP: it is the first one of its network again, and outlives ours.
-    let own = Net::Data.v4(11);
-    node.ip(&format!("address del {own}/24 dev {port}"))?;
-    wait::until("the virtual IP to be there without it", TIMEOUT, || node.expect_address(port, lan::vip(), true))?;
-    node.ip(&format!("address add {own}/24 dev {port}"))?;
-    let there = node.ip(&format!("-4 address show dev {port} primary to {own}"))?;
-    ensure!(there.contains(&own.to_string()), "the node's address is not the first: {there}");
+
+    // Remove and restore the node's address, as a DHCP client may. It must be primary again and outlive the VIP.
+    let node_ip = Net::Data.v4(11);
+    node.ip(&format!("address del {node_ip}/24 dev {port}"))?;
+    wait::until("the VIP to remain without the node's address", TIMEOUT, || {
+        node.expect_address(port, lan::vip(), true)
+    })?;
+    node.ip(&format!("address add {node_ip}/24 dev {port}"))?;
+    let primary = node.ip(&format!("-4 address show dev {port} primary to {node_ip}"))?;
+    ensure!(primary.contains(&node_ip.to_string()), "the node's address is not primary: {primary}");
+
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    node.expect_address(port, own.into(), true)
+    node.expect_address(port, node_ip.into(), true)
 }
 
-/// Two links to a switch, a bond of both, a bridge that has a pod besides, a VLAN on it; another host in that VLAN.
+/// Builds a VLAN on a bridge that holds a pod and a bond of two links to a switch, and pings the VIP from that VLAN.
 const BOND: &str = "\
 set -e
 heard() { ip netns exec lan ping -qc 1 -W 1 192.168.50.75 >/dev/null; }
@@ -119,12 +129,14 @@ heard || echo 'seen: nobody answers'
 ";
 
 pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
-    let own = format!("https://{}:6443/readyz", Net::Management.v4(11));
+    let health_url = format!("https://{}:6443/readyz", Net::Management.v4(11));
     let spec = cluster.lan_spec(1, "br1.100")?;
-    let spec = spec.flag("address", "192.168.50.75").flag("controlPlaneHealthCheckAddress", own);
+    let spec = spec.flag("address", "192.168.50.75").flag("controlPlaneHealthCheckAddress", health_url);
     let spec = spec.flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display());
-    let (program, words) = (paths::vipcast()?.display().to_string(), spec.args().join(" "));
-    let script = BOND.replace("$WORDS", &words).replace("$PROGRAM", &program);
+
+    let program = paths::vipcast()?.display().to_string();
+    let args = spec.args().join(" ");
+    let script = BOND.replace("$WORDS", &args).replace("$PROGRAM", &program);
     let machine = machine::start(cluster.site.node(1)?, &script)?;
     machine.wait_exit(Duration::from_secs(120))?;
     let expected = [

@@ -31,18 +31,20 @@ impl Attempt {
 
 /// Selects the lines of a scenario's output that explain its failure.
 pub(super) fn cause(outcome: Outcome, output: &str) -> Vec<String> {
-    let last = |lines: &[&'_ str]| lines.len().saturating_sub(QUOTED_LINES);
+    let tail_start = |lines: &[&'_ str]| lines.len().saturating_sub(QUOTED_LINES);
     let mut lines: Vec<&str> = output.lines().map(str::trim).collect();
     match (outcome, output.rsplit_once(ERROR_PREFIX)) {
         (Outcome::Passed | Outcome::Skipped, _) => lines.clear(),
         (Outcome::TimingFailed, _) => lines.retain(|line| line.starts_with(TIMING_PREFIX)),
         (Outcome::Failed | Outcome::SetupFailed, Some((_, error))) => lines = error.lines().collect(),
         // The worker crashed, so the output ends with its panic message.
-        (Outcome::Failed | Outcome::SetupFailed, None) => lines = lines.split_off(last(&lines)),
+        (Outcome::Failed | Outcome::SetupFailed, None) => lines = lines.split_off(tail_start(&lines)),
     }
-    if last(&lines) > QUOTED_LINES {
-        lines.splice(QUOTED_LINES..last(&lines), ["[...]"]);
+
+    if tail_start(&lines) > QUOTED_LINES {
+        lines.splice(QUOTED_LINES..tail_start(&lines), ["[...]"]);
     }
+
     lines.into_iter().map(str::to_owned).collect()
 }
 
@@ -120,13 +122,16 @@ impl fmt::Display for Report {
             }
         }
         self.describe_repetitions(f)?;
+
         let retried = || self.first.iter().filter(|first| self.retry_of(first).is_some());
         let after = |outcome| retried().filter(|first| first.outcome == outcome).count();
         let setup = after(Outcome::SetupFailed);
         let timing = after(Outcome::TimingFailed);
         writeln!(f, "{} retried ({setup} set-up, {timing} timing)", self.retries.len())?;
+
         let count = |outcome| self.results().filter(|attempt| attempt.outcome == outcome).count();
-        let (passed, skipped) = (count(Outcome::Passed), count(Outcome::Skipped));
+        let passed = count(Outcome::Passed);
+        let skipped = count(Outcome::Skipped);
         write!(f, "{passed} passed, {} failed, {skipped} skipped", self.first.len() - passed - skipped)
     }
 }
@@ -153,7 +158,8 @@ mod tests {
     #[test]
     fn a_correctness_failure_is_never_retried() {
         let report = run(&[Passed, Failed], Passed);
-        assert_eq!((report.is_success(), report.retries.len()), (false, 0));
+        assert!(!report.is_success());
+        assert_eq!(report.retries.len(), 0);
     }
 
     #[test]
@@ -161,7 +167,8 @@ mod tests {
         for first in [SetupFailed, TimingFailed] {
             for retry in Outcome::ALL {
                 let report = run(&[first], retry);
-                assert_eq!((report.is_success(), report.needs_logs()), (retry == Passed, true), "{report}");
+                assert_eq!(report.is_success(), retry == Passed, "{report}");
+                assert!(report.needs_logs(), "{report}");
             }
         }
     }
@@ -183,13 +190,15 @@ a: passed 1 of 2
 b: passed 2 of 2
 0 retried (0 set-up, 0 timing)
 3 passed, 1 failed, 0 skipped";
-        assert_eq!((report.is_success(), report.to_string().as_str()), (false, expected));
+        assert!(!report.is_success());
+        assert_eq!(report.to_string(), expected);
     }
 
     #[test]
     fn a_skip_does_not_fail_the_run() {
         let report = run(&[Passed, Skipped], Failed);
-        assert_eq!((report.is_success(), report.needs_logs()), (true, false));
+        assert!(report.is_success());
+        assert!(!report.needs_logs());
     }
 
     #[test]

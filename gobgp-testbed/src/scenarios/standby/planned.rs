@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{Fixture, HOLD, OBSERVATION, PING, wait_other};
+use super::{Fixture, HOLD, OBSERVATION, PING_INTERVAL, wait_other_holder};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, node_address};
 use crate::parts::probe::Probe;
@@ -21,56 +21,60 @@ use crate::{clock, wait};
 
 pub(super) fn shut_down(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     cluster.reset()?;
-    let began = clock::now();
+    let started = clock::now();
     let mut fixture = Fixture::build(cluster, kind)?;
-    ensure!(fixture.wait_settled()? == 1, "n1 came first, and does not hold the lease");
-    // Who has been fit for longest is first.
+    ensure!(fixture.wait_settled()? == 1, "n1 started first but does not hold the lease");
+
+    // Candidates are listed by how long they have been healthy.
     for (node, others) in [(1, &["n2", "n3"][..]), (2, &["n3"]), (3, &["n2"])] {
-        expect_status(&fixture, began, node, 1, others)?;
+        expect_status(&fixture, started, node, 1, others)?;
     }
-    let changes = kernel_changes(&fixture)?;
-    let probe = Probe::start(&fixture.cluster.site.lab.client, VIP.into(), PING)?;
+
+    let changes = monitor_kernel_routes(&fixture)?;
+    let probe = Probe::start(&fixture.cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     let before = fixture.transitions(2)?;
+
     let from = clock::now();
-    fixture.vipcasts.get(&1).context("a vipcast")?.term()?;
-    let next = wait_other(fixture.cluster, 1, || fixture.expect_one_way())?;
+    fixture.vipcasts.get(&1).context("n1 runs no vipcast")?.term()?;
+    let next = wait_other_holder(fixture.cluster, 1, || fixture.expect_single_next_hop())?;
     wait::until("the next holder's path alone to be the best", TIMEOUT, || {
-        fixture.expect_one_way()?;
+        fixture.expect_single_next_hop()?;
         let best = fixture.router.best(PREFIX)?.context("no path")?;
         ensure!(best.next_hop == node_address(next), "{best:?}");
         Ok(())
     })?;
-    let left = fixture.vipcasts.get(&1).context("a vipcast")?.wait_exit(TIMEOUT)?;
-    ensure!(left.code() == Some(0), "vipcast on n1 ended with {left}");
+    let status = fixture.vipcasts.get(&1).context("n1 runs no vipcast")?.wait_exit(TIMEOUT)?;
+    ensure!(status.code() == Some(0), "vipcast on n1 ended with {status}");
     print_timing("SIGTERM to exit", clock::since(from));
     let moved = probe.wait_reply(next, clock::now(), TIMEOUT)?;
 
-    // It comes back, and stands by.
+    // n1 restarts as a standby.
     let returned = clock::now();
     fixture.start(1)?;
     ensure!(fixture.wait_settled()? == next, "the lease moved when n1 came back");
     expect_status(&fixture, returned, 1, next, &[if next == 2 { "n3" } else { "n2" }])?;
     sleep(OBSERVATION);
-    let (lost, outage) = (probe.lost(from)?, probe.longest_gap(from, clock::now())?);
+    let lost = probe.lost(from)?;
+    let outage = probe.longest_gap(from, clock::now())?;
     println!("    figure: {kind}: n1 restarts: {lost} pings lost at 500 per second, outage {} ms", outage.as_millis());
     ensure!(lost == 0, "{lost} pings were lost");
-    let by: Vec<_> = probe.replies_by_node(moved)?.into_keys().collect();
-    ensure!(by == [Some(next)], "after the move, answers came from {by:?}");
+    let responders: Vec<_> = probe.replies_by_node(moved)?.into_keys().collect();
+    ensure!(responders == [Some(next)], "after the move, answers came from {responders:?}");
     let moves = fixture.transitions(2)? - before;
     ensure!(moves == 1, "the lease moved {moves} times");
     expect_one_route(&changes)
 }
 
-/// Waits until a node says that the lease is held by `holder`, and compares all that it says.
-fn expect_status(fixture: &Fixture<'_>, began: Duration, node: u8, holder: u8, others: &[&str]) -> Result<()> {
+/// Waits until a node reports `holder` as the leader, then compares its whole status document.
+fn expect_status(fixture: &Fixture<'_>, started: Duration, node: u8, holder: u8, others: &[&str]) -> Result<()> {
     let control = Control::of(fixture.cluster.site.node(node)?);
-    let (role, held) = if node == holder { ("holder", json!(MASKED)) } else { ("standby", Value::Null) };
+    let (role, term) = if node == holder { ("holder", json!(MASKED)) } else { ("standby", Value::Null) };
     let leadership = json!({
         "lease": "kube-system/plndr-cp-lock",
         "role": role,
         "holder": format!("n{holder}"),
-        "term": held,
+        "term": term,
         "seconds_left": MASKED,
         "since": MASKED,
         "last_holder": null,
@@ -78,9 +82,10 @@ fn expect_status(fixture: &Fixture<'_>, began: Duration, node: u8, holder: u8, o
         "handover": null,
     });
     let kind = fixture.router.kind();
-    control.wait(began, "/vips/0", &vip(&VIP.to_string(), &[kind]))?;
-    let mut document = control.wait(began, "/leadership", &leadership)?;
+    control.wait(started, "/vips/0", &vip(&VIP.to_string(), &[kind]))?;
+    let mut document = control.wait(started, "/leadership", &leadership)?;
     take_events(&mut document)?;
+
     let bfd = json!({
         "state": "Up", "since": MASKED, "detection_ms": 150.0, "failures": 0, "last_failure": null, "trouble": null,
     });
@@ -99,19 +104,22 @@ fn expect_status(fixture: &Fixture<'_>, began: Duration, node: u8, holder: u8, o
     Ok(())
 }
 
-/// The changes of the kernel's routes at the router, as they come.
-fn kernel_changes(fixture: &Fixture<'_>) -> Result<Process> {
+/// Records the changes to the router's kernel routes.
+fn monitor_kernel_routes(fixture: &Fixture<'_>) -> Result<Process> {
     fixture.router.host().spawn("routes", Path::new("/sbin/ip"), |command| {
         command.args(["-4", "monitor", "route"]);
     })
 }
 
-/// The kernel's route was replaced, never taken out, and never led two ways.
+/// Checks that the kernel route was only ever replaced, and never had several next hops.
 fn expect_one_route(changes: &Process) -> Result<()> {
     let output = changes.output();
-    let about: Vec<&str> = output.lines().filter(|line| line.contains(&VIP.to_string())).collect();
-    let fine = |line: &&str| !line.starts_with("Deleted") && line.matches("via ").count() == 1;
-    ensure!(!about.is_empty() && about.iter().all(fine), "the kernel's route went through {about:?}");
-    ensure!(!output.contains("nexthop"), "the kernel's route had several ways: {output}");
+    let vip_changes: Vec<&str> = output.lines().filter(|line| line.contains(&VIP.to_string())).collect();
+    let is_replacement = |line: &&str| !line.starts_with("Deleted") && line.matches("via ").count() == 1;
+    ensure!(
+        !vip_changes.is_empty() && vip_changes.iter().all(is_replacement),
+        "the kernel's route went through {vip_changes:?}"
+    );
+    ensure!(!output.contains("nexthop"), "the kernel's route had several next hops: {output}");
     Ok(())
 }

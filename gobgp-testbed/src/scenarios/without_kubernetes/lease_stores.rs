@@ -41,9 +41,10 @@ const PAST_EXPIRY: Duration = Duration::from_secs(7);
 const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 
 fn etcd_migration(site: &mut Site) -> Result<()> {
-    let (began, pki) = (clock::now(), Pki::create(&site.lab.run.dir().join("etcd-auth-pki"))?);
+    let started = clock::now();
+    let pki = Pki::create(&site.lab.run.dir().join("etcd-auth-pki"))?;
     let etcd = Etcd::start_with_auth((site.node(3)?.clone(), Net::Management.v4(13)), &pki).context(SetupFailed)?;
-    http_ports_are_diagnosed(site, &etcd, began)?;
+    expect_http_ports_diagnosed(site, &etcd, started)?;
     let grant = |prefix| etcd.ctl_as_root(&pki, &format!("role grant-permission client --prefix readwrite {prefix}"));
     grant("kube-system-plndr-cp-lock/")?;
     let old_leader = kube_vip(site, 1, &etcd)?;
@@ -54,25 +55,25 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     expect_check(site.node(2)?, &spec(2, &etcd), LEASE, "good", "kube-vip on n1")?;
 
     let second = site.vipcast(2, &spec(2, &etcd))?;
-    Control::of(site.node(2)?).wait(began, "/leadership/holder", &json!("n1"))?;
-    keeps_owner(site, 1)?;
+    Control::of(site.node(2)?).wait(started, "/leadership/holder", &json!("n1"))?;
+    expect_stable_owner(site, 1)?;
     old_leader.term()?;
     print_timing("from stopping the last kube-vip to vipcast's takeover", wait_owner(site, 2)?);
 
     let queued = kube_vip(site, 3, &etcd)?;
     queued.log().wait_line(queued.start_offset(), &["New leader", "n2"], TIMEOUT)?;
     let first = site.vipcast(1, &spec(1, &etcd))?;
-    Control::of(site.node(2)?).wait(began, "/leadership/fit_others", &json!(["n1"]))?;
+    Control::of(site.node(2)?).wait(started, "/leadership/fit_others", &json!(["n1"]))?;
     second.term()?;
     second.wait_exit(TIMEOUT)?;
-    keeps_owner(site, 1)?;
+    expect_stable_owner(site, 1)?;
     let guard = etcd.ctl_as_root(&pki, &format!("get --print-value-only {GUARD}"))?;
     ensure!(guard.trim() == "n1", "after the handover the guard key names {guard:?}");
 
     first.freeze()?;
     print_timing("from freezing vipcast to kube-vip's takeover", wait_owner(site, 3)?);
     first.thaw()?;
-    Control::of(site.node(1)?).wait(began, "/leadership/holder", &json!("n3"))?;
+    Control::of(site.node(1)?).wait(started, "/leadership/holder", &json!("n3"))?;
     ensure!(owners(site)? == [3], "the resumed vipcast took the VIP back");
     first.kill();
     queued.term()?;
@@ -81,14 +82,14 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
 }
 
 /// The log, `status` and `check` name the cause and the remedy, with and without TLS.
-fn http_ports_are_diagnosed(site: &mut Site, etcd: &Etcd, began: Duration) -> Result<()> {
+fn expect_http_ports_diagnosed(site: &mut Site, etcd: &Etcd, started: Duration) -> Result<()> {
     let text = "--listen-client-http-urls port, or a proxy), but the election requires gRPC; set --etcdEndpoints";
     for url in Etcd::http_only_endpoints(Net::Management.v4(13)) {
         let spec = spec(2, etcd).flag("etcdEndpoints", url);
         expect_check(site.node(2)?, &spec, "etcd", "wrong", text)?;
         let vipcast = site.vipcast(2, &spec)?;
         vipcast.wait_log(&event("api_call_failed").field_has("reason", text), TIMEOUT)?;
-        wait_reason(site.node(2)?, began, &[text])?;
+        wait_reason(site.node(2)?, started, &[text])?;
         vipcast.terminate(TIMEOUT)?;
     }
     Ok(())
@@ -114,6 +115,7 @@ fn owners(site: &Site) -> Result<Vec<u8>> {
             owners.push(number);
         }
     }
+
     Ok(owners)
 }
 
@@ -129,7 +131,7 @@ fn wait_owner(site: &Site, number: u8) -> Result<Duration> {
     Ok(clock::since(started))
 }
 
-fn keeps_owner(site: &Site, number: u8) -> Result<()> {
+fn expect_stable_owner(site: &Site, number: u8) -> Result<()> {
     wait::holds(&format!("n{number} to remain the only owner"), PAST_EXPIRY, || {
         let owners = owners(site)?;
         ensure!(owners == [number], "the owners are {owners:?}");
@@ -145,7 +147,9 @@ fn expect_check(node: &Host, spec: &Spec, name: &str, verdict: &str, fragment: &
 }
 
 fn lease_failures(cluster: &mut Cluster) -> Result<()> {
-    let (began, api, node) = (clock::now(), cluster.api(1)?, cluster.site.node(1)?.clone());
+    let started = clock::now();
+    let api = cluster.api(1)?;
+    let node = cluster.site.node(1)?.clone();
     let spec = cluster.lan_spec(1, Net::Data.device())?;
     cluster.site.vipcast(1, &spec)?;
     cluster.wait_holder("n1", TIMEOUT)?;
@@ -155,7 +159,7 @@ fn lease_failures(cluster: &mut Cluster) -> Result<()> {
     cluster.pki.kubeconfig(&kubeconfig, &server, &cluster.pki.expired_client("expired")?)?;
     let expired = cluster.lan_spec(2, Net::Data.device())?.flag("k8sConfigPath", kubeconfig.display());
     cluster.site.vipcast(2, &expired)?;
-    wait_reason(cluster.site.node(2)?, began, &[LEASE, "last get failed", "401"])?;
+    wait_reason(cluster.site.node(2)?, started, &[LEASE, "last get failed", "401"])?;
 
     // The kernel accepts connections to this socket, and nothing ever responds.
     let listener = node.in_namespace(|| Ok(TcpListener::bind((Net::Management.v4(11), 0))?))?;
@@ -166,18 +170,18 @@ fn lease_failures(cluster: &mut Cluster) -> Result<()> {
         "matchConditions": [{"name": "vip", "expression": "object.metadata.name == 'plndr-cp-lock'"}],
     });
     api.create(WEBHOOKS, &json!({"metadata": {"name": "hangs"}, "webhooks": [webhook]}))?;
-    let reported = wait_reason(&node, began, &[LEASE, "no renewal seen for", "last update failed"])
+    let reported = wait_reason(&node, started, &[LEASE, "no renewal seen for", "last update failed"])
         .and_then(|()| expect_check(&node, &spec, LEASE, "wrong", "dry-run write failed"));
     api.delete(&format!("{WEBHOOKS}/hangs"))?;
     drop(listener);
     reported?;
-    Control::of(&node).wait(began, "/fitness/reason", &Value::Null)?;
+    Control::of(&node).wait(started, "/fitness/reason", &Value::Null)?;
     expect_check(&node, &spec, LEASE, "good", "n1")
 }
 
-fn wait_reason(node: &Host, began: Duration, fragments: &[&str]) -> Result<()> {
+fn wait_reason(node: &Host, started: Duration, fragments: &[&str]) -> Result<()> {
     wait::until(&format!("the status of {} to report {fragments:?}", node.name()), TIMEOUT * 2, || {
-        let status = Control::of(node).status(began)?;
+        let status = Control::of(node).status(started)?;
         let reason = status.pointer("/fitness/reason").and_then(Value::as_str).unwrap_or_default();
         ensure!(fragments.iter().all(|fragment| reason.contains(fragment)), "the reason is {reason:?}");
         Ok(())
