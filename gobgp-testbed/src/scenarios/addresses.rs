@@ -13,46 +13,50 @@ use crate::parts::router::{Conf, Kind};
 use crate::site::PREFIX;
 use crate::wait;
 
-/// An operator's own address beside the VIP.
-const OPERATORS: &str = "10.99.99.99/32";
+/// An address that the operator added next to the VIP.
+const OPERATOR_ADDRESS: &str = "10.99.99.99/32";
 
-/// kube-vip left the VIP bound on the node that leads and on one that follows.
+/// kube-vip left the VIP bound on both the leader and a follower.
 pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     for number in [1, 2] {
         let node = cluster.site.node(number)?;
         node.ip(&format!("address add {VIP}/32 dev lo"))?;
-        node.ip(&format!("address add {OPERATORS} dev lo"))?;
+        node.ip(&format!("address add {OPERATOR_ADDRESS} dev lo"))?;
         let spec = cluster.spec(number, &[&gobgpd])?;
         cluster.site.vipcast(number, &spec)?;
         cluster.wait_holder("n1", TIMEOUT)?;
     }
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    // On the leader it is bound anew, so that nothing there takes it as a source; the follower's goes.
+
+    // The leader rebinds the VIP with host scope, so that it is never chosen as a source. The follower removes it.
     wait::until("n1's VIP to have scope host", TIMEOUT, || {
         let scopes = scopes(cluster.site.node(1)?, "lo")?;
         ensure!(scopes.contains(&(format!("{VIP}/32"), "host".to_owned())), "n1 has {scopes:?}");
         Ok(())
     })?;
     wait::until("n2's VIP to go", TIMEOUT, || cluster.site.node(2)?.expect_address("lo", IpAddr::V4(VIP), false))?;
+
     for number in [1, 2] {
         let node = cluster.site.node(number)?;
         let scopes = scopes(node, "lo")?;
-        ensure!(scopes.contains(&(OPERATORS.to_owned(), "global".to_owned())), "{} has {scopes:?}", node.name());
-        node.ip(&format!("address del {OPERATORS} dev lo"))?;
+        ensure!(scopes.contains(&(OPERATOR_ADDRESS.to_owned(), "global".to_owned())), "{} has {scopes:?}", node.name());
+        node.ip(&format!("address del {OPERATOR_ADDRESS} dev lo"))?;
     }
     Ok(())
 }
 
-/// A VIP that is the node's own address in its network: refused, and left alone.
+/// A VIP that equals the node's own address is rejected, and the address is left untouched.
 pub(super) fn node_addresses(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let own = Net::Data.v4(13);
     let before = scopes(cluster.site.node(3)?, Net::Data.device())?;
     let spec = cluster.spec(3, &[&gobgpd])?.flag("address", own).flag("interface", Net::Data.device());
+
     let vipcast = cluster.site.vipcast(3, &spec)?;
     let status = vipcast.wait_exit(TIMEOUT)?;
-    ensure!(status.code() == Some(1), "it ended with {status}");
+    ensure!(status.code() == Some(1), "vipcast exited with {status}");
+
     let output = vipcast.output();
     let expected = [&own.to_string(), "data0", "/24"];
     ensure!(
@@ -67,10 +71,10 @@ pub(super) fn node_addresses(cluster: &mut Cluster) -> Result<()> {
 fn scopes(host: &Host, device: &str) -> Result<Vec<(String, String)>> {
     let output: Value = serde_json::from_str(&host.ip(&format!("-j address show dev {device}"))?)?;
     let infos = output.pointer("/0/addr_info").and_then(Value::as_array).context("ip shows no addresses")?;
-    let word = |info: &Value, key: &str| info.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let string_field = |info: &Value, key: &str| info.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let entry = |info: &Value| {
         let length = info.get("prefixlen").and_then(Value::as_u64).unwrap_or_default();
-        (format!("{}/{length}", word(info, "local")), word(info, "scope"))
+        (format!("{}/{length}", string_field(info, "local")), string_field(info, "scope"))
     };
     Ok(infos.iter().map(entry).collect())
 }

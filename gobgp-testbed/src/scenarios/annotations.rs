@@ -20,7 +20,7 @@ use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// All of them.
+/// The scenarios of this module.
 pub(super) const ANNOTATIONS: &[Scenario] = &[
     Scenario {
         name: "53-annotations-awaited",
@@ -48,19 +48,19 @@ pub(super) const ANNOTATIONS: &[Scenario] = &[
 
 const DOMAIN: &str = "metal.equinix.com";
 
-/// Passwords, and how annotations have them.
+/// Two passwords, in plain text and in the base64 encoding that annotations use.
 const SECRET: &str = "correct-horse";
 const SECRET_BASE64: &str = "Y29ycmVjdC1ob3JzZQ==";
-const OTHER: &str = "battery-staple";
-const OTHER_BASE64: &str = "YmF0dGVyeS1zdGFwbGU=";
+const OTHER_SECRET: &str = "battery-staple";
+const OTHER_SECRET_BASE64: &str = "YmF0dGVyeS1zdGFwbGU=";
 
-/// Annotations by the part of their keys behind the slash; null takes one away.
+/// Builds a merge patch from annotation names without the domain. A null value removes the annotation.
 fn annotations(pairs: &[(&str, Value)]) -> Value {
     let pairs = pairs.iter().map(|(name, value)| (format!("{DOMAIN}/{name}"), value.clone()));
     json!({"metadata": {"annotations": pairs.collect::<Map<_, _>>()}})
 }
 
-fn create(cluster: &Cluster, name: &str, hostname: &str) -> Result<()> {
+fn create_node(cluster: &Cluster, name: &str, hostname: &str) -> Result<()> {
     let node = json!({
         "apiVersion": "v1", "kind": "Node",
         "metadata": {"name": name, "labels": {"kubernetes.io/hostname": hostname}},
@@ -70,34 +70,34 @@ fn create(cluster: &Cluster, name: &str, hostname: &str) -> Result<()> {
 
 fn annotate(cluster: &Cluster, name: &str, pairs: &[(&str, Value)]) -> Result<()> {
     let path = format!("{NODES}/{name}");
-    let (code, answer) = cluster.api(2)?.request("PATCH", &path, Some(&annotations(pairs)))?;
-    ensure!(code == 200, "PATCH {path}: {code} {answer}");
+    let (code, body) = cluster.api(2)?.request("PATCH", &path, Some(&annotations(pairs)))?;
+    ensure!(code == 200, "PATCH {path}: {code} {body}");
     Ok(())
 }
 
-/// A router that knows node 1 by this address and password.
+/// Starts a router that has node 1 as a neighbor at `address`.
 fn router(cluster: &mut Cluster, kind: Kind, address: IpAddr, password: Option<&str>) -> Result<Rc<Router>> {
     let neighbors = vec![Neighbor { password: password.map(str::to_owned), ..Neighbor::new(address) }];
     cluster.site.router(kind, Conf { neighbors, ..Conf::new(kind) })
 }
 
-/// What node 1 is started with: neither a peer nor the right AS number.
+/// The configuration of node 1. It has no peer and a wrong AS number, so both must come from the annotations.
 fn spec(cluster: &Cluster) -> Result<Spec> {
     Ok(cluster.spec(1, &[])?.without("bgpRouterID").flag("localAS", 64999).flag("annotations", DOMAIN))
 }
 
-/// The same without election.
+/// Like [`spec`], with leader election off.
 fn anycast(cluster: &Cluster) -> Result<Spec> {
     Ok(spec(cluster)?.without("leaderElection").switch("leaderElection=false"))
 }
 
-/// What a waiting vipcast says is missing.
+/// The error that vipcast reports for a missing annotation.
 fn missing(field: &str, index: &str) -> String {
     format!("Node annotation {DOMAIN}/{field} (or {DOMAIN}/bgp-peers-{index}-{field}) is required")
 }
 
-/// Waits for the line that says what is waited for, to its end.
-fn wait_waiting(vipcast: &Process, expected: &str) -> Result<()> {
+/// Waits for a `startup_waiting` log line whose message ends with `expected`.
+fn wait_startup_blocked(vipcast: &Process, expected: &str) -> Result<()> {
     wait::until(&format!("startup to wait because {expected:?}"), TIMEOUT, || {
         let lines = vipcast.logged(&event("startup_waiting"));
         let mut messages = lines.iter().filter_map(|line| field(line, "message"));
@@ -106,8 +106,8 @@ fn wait_waiting(vipcast: &Process, expected: &str) -> Result<()> {
     })
 }
 
-fn status_of_waiting(control: &Control, began: Duration, reason: &str) -> Result<()> {
-    let document = control.wait(began, "/fitness/reason", &json!(reason))?;
+fn expect_waiting_status(control: &Control, started: Duration, reason: &str) -> Result<()> {
+    let document = control.wait(started, "/fitness/reason", &json!(reason))?;
     let part = |pointer: &str| document.pointer(pointer).cloned().unwrap_or_default();
     let found = json!([part("/fitness/state"), part("/peers"), part("/mode"), part("/leadership"), part("/vips/0")]);
     let unbound = json!({
@@ -120,33 +120,37 @@ fn status_of_waiting(control: &Control, began: Duration, reason: &str) -> Result
 }
 
 fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
-    let began = clock::now();
+    let started = clock::now();
     let gobgpd = router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
     let spec = spec(cluster)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let no_node_error = "no Node is named n1 or has the label kubernetes.io/hostname=n1; set --nodeName (vip_nodename) to the \
                   name of this Node";
-    wait_waiting(&vipcast, no_node_error)?;
-    status_of_waiting(&Control::of(cluster.site.node(1)?), began, no_node_error)?;
+    wait_startup_blocked(&vipcast, no_node_error)?;
+    expect_waiting_status(&Control::of(cluster.site.node(1)?), started, no_node_error)?;
 
-    create(cluster, "n1", "n1")?;
+    // The Node exists, but has no annotations.
+    create_node(cluster, "n1", "n1")?;
     let all = [missing("node-asn", "0"), missing("src-ip", "0"), missing("peer-ip", "N"), missing("peer-asn", "0")];
-    wait_waiting(&vipcast, &all.join("; "))?;
-    let half = [
+    wait_startup_blocked(&vipcast, &all.join("; "))?;
+
+    // Some annotations are missing, and others are invalid.
+    let partial = [
         ("node-asn", json!(NODE_AS.to_string())),
         ("src-ip", json!(node_address(1).to_string())),
         ("bgp-pass", json!(SECRET)),
         ("peer-multi-hop", json!("yes")),
     ];
-    annotate(cluster, "n1", &half)?;
-    let wrong = [
+    annotate(cluster, "n1", &partial)?;
+    let errors = [
         missing("peer-ip", "N"),
         missing("peer-asn", "0"),
         format!("{DOMAIN}/bgp-pass: the value (not shown) is not base64; encode it with printf %s PASSWORD | base64"),
         format!("{DOMAIN}/peer-multi-hop: \"yes\" is neither \"true\" nor \"false\""),
     ];
-    wait_waiting(&vipcast, &wrong.join("; "))?;
+    wait_startup_blocked(&vipcast, &errors.join("; "))?;
     ensure!(cluster.lease()?.is_none(), "there is a Lease");
+
     timed(
         "SIGTERM to exit while waiting for annotations",
         || vipcast.term(),
@@ -159,9 +163,10 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     vipcast.wait_log(&event("shutdown_before_start"), Duration::ZERO)?;
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
 
+    // Startup continues as soon as the annotations are complete.
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    wait_waiting(&vipcast, &wrong.join("; "))?;
-    let rest = [
+    wait_startup_blocked(&vipcast, &errors.join("; "))?;
+    let remaining = [
         ("bgp-pass", json!(SECRET_BASE64)),
         ("peer-multi-hop", json!("false")),
         ("peer-asn", json!(gobgpd.asn().to_string())),
@@ -169,17 +174,18 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     ];
     timed(
         "the last annotation to the route, through election and session",
-        || annotate(cluster, "n1", &rest),
+        || annotate(cluster, "n1", &remaining),
         || gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop),
     )?;
     cluster.wait_holder("n1", TIMEOUT)?;
     wait_paths(&gobgpd, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
+
     let warning = event("config_warning").level("WARN").field("option", "--localAS (bgp_as)");
     vipcast.wait_log(&warning.mentions(64999).mentions(NODE_AS).mentions(DOMAIN), Duration::ZERO)?;
     expect_not_logged(&vipcast, &[SECRET, SECRET_BASE64])
 }
 
-/// What is to stay undisturbed while another session is touched.
+/// The sessions that must not be affected by a change to another peer.
 struct Baseline<'a> {
     routers: [&'a Router; 2],
     watches: [Watch<'a>; 2],
@@ -191,7 +197,9 @@ impl<'a> Baseline<'a> {
     }
 
     fn expect_unchanged(&self) -> Result<()> {
-        self.watches.iter().try_for_each(Watch::expect_unchanged)?;
+        for watch in &self.watches {
+            watch.expect_unchanged()?;
+        }
         for router in self.routers {
             let session = router.session(node_address(1))?;
             ensure!(session.established && session.last_error.is_empty(), "{}: {session:?}", router.kind());
@@ -201,75 +209,79 @@ impl<'a> Baseline<'a> {
     }
 }
 
-/// gobgpd at index 0 by the plain keys, FRR at 1 and BIRD at 2.
+/// Annotations for three peers: gobgpd with the unindexed keys, FRR at index 1 and BIRD at index 2.
 fn three_peers(gobgpd: &Router, frr: &Router, bird: &Router) -> Vec<(&'static str, Value)> {
-    let at = |router: &Router| json!(router.kind().address().to_string());
+    let address = |router: &Router| json!(router.kind().address().to_string());
     let asn = |router: &Router| json!(router.asn().to_string());
     vec![
         ("node-asn", json!(NODE_AS.to_string())),
         ("src-ip", json!(node_address(1).to_string())),
         ("bgp-pass", json!(SECRET_BASE64)),
         ("peer-asn", asn(gobgpd)),
-        ("peer-ip", at(gobgpd)),
+        ("peer-ip", address(gobgpd)),
         ("bgp-peers-1-node-asn", json!(NODE_AS.to_string())),
         ("bgp-peers-1-peer-asn", asn(frr)),
-        ("bgp-peers-1-peer-ip", at(frr)),
+        ("bgp-peers-1-peer-ip", address(frr)),
         ("bgp-peers-2-peer-asn", asn(bird)),
-        ("bgp-peers-2-peer-ip", at(bird)),
-        ("bgp-peers-2-bgp-pass", json!(OTHER_BASE64)),
+        ("bgp-peers-2-peer-ip", address(bird)),
+        ("bgp-peers-2-bgp-pass", json!(OTHER_SECRET_BASE64)),
     ]
 }
 
 fn follows_changes(cluster: &mut Cluster) -> Result<()> {
-    let began = clock::now();
+    let started = clock::now();
     let gobgpd = router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
     let frr = router(cluster, Kind::Frr, node_address(1), Some(SECRET))?;
-    let bird = router(cluster, Kind::Bird, node_address(1), Some(OTHER))?;
-    create(cluster, "n1", "n1")?;
+    let bird = router(cluster, Kind::Bird, node_address(1), Some(OTHER_SECRET))?;
+    create_node(cluster, "n1", "n1")?;
     annotate(cluster, "n1", &three_peers(&gobgpd, &frr, &bird))?;
     let spec = anycast(cluster)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
+
     let path = external(node_address(1), None);
     for router in [&gobgpd, &frr, &bird] {
         wait_paths(router, PREFIX, std::slice::from_ref(&path))?;
     }
     let control = Control::of(cluster.site.node(1)?);
-    let calm = Baseline::of(&vipcast, [&gobgpd, &bird]);
+    let baseline = Baseline::of(&vipcast, [&gobgpd, &bird]);
 
-    let touched = Watch::new(&vipcast, frr.kind().address());
+    // A valid change restarts only the affected session.
+    let frr_watch = Watch::new(&vipcast, frr.kind().address());
     let multihop = [("bgp-peers-1-peer-multi-hop", json!("true"))];
     timed(
         "annotation change to FRR session re-established",
         || annotate(cluster, "n1", &multihop),
-        || touched.wait_change(&["to=Established"]).map(drop),
+        || frr_watch.wait_change(&["to=Established"]).map(drop),
     )?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
-    calm.expect_unchanged()?;
+    baseline.expect_unchanged()?;
 
-    let touched = Watch::new(&vipcast, frr.kind().address());
+    // An invalid change is rejected and restarts nothing.
+    let frr_watch = Watch::new(&vipcast, frr.kind().address());
     annotate(cluster, "n1", &[("bgp-peers-1-node-asn", json!("65099"))])?;
-    let both = format!("{DOMAIN}/node-asn is {NODE_AS} and {DOMAIN}/bgp-peers-1-node-asn is 65099");
-    let wrong = format!("{both}; the local AS number must be the same for all peers");
-    control.wait(began, "/configuration/refused/mistakes", &json!([wrong]))?;
-    vipcast.wait_log(&event("reload_invalid").level("ERROR").field("mistake", &wrong), TIMEOUT)?;
-    touched.expect_unchanged()?;
-    calm.expect_unchanged()?;
+    let conflict = format!("{DOMAIN}/node-asn is {NODE_AS} and {DOMAIN}/bgp-peers-1-node-asn is 65099");
+    let errors = format!("{conflict}; the local AS number must be the same for all peers");
+    control.wait(started, "/configuration/refused/mistakes", &json!([errors]))?;
+    vipcast.wait_log(&event("reload_invalid").level("ERROR").field("mistake", &errors), TIMEOUT)?;
+    frr_watch.expect_unchanged()?;
+    baseline.expect_unchanged()?;
 
-    let gone = [("bgp-peers-1-node-asn", Value::Null), ("bgp-peers-1-peer-ip", Value::Null)];
-    annotate(cluster, "n1", &gone)?;
+    // Removing a peer closes only its session.
+    let removal = [("bgp-peers-1-node-asn", Value::Null), ("bgp-peers-1-peer-ip", Value::Null)];
+    annotate(cluster, "n1", &removal)?;
     wait_paths(&frr, PREFIX, &[])?;
-    let document = control.wait(began, "/configuration/refused", &Value::Null)?;
+    let document = control.wait(started, "/configuration/refused", &Value::Null)?;
     let peers = document.pointer("/peers").and_then(Value::as_array).context("no peers")?;
     let names: Vec<&Value> = peers.iter().filter_map(|peer| peer.get("peer")).collect();
     ensure!(names == ["10.77.0.1:179", "10.77.0.2:179"], "{names:?}");
-    calm.expect_unchanged()?;
-    expect_not_logged(&vipcast, &[SECRET, SECRET_BASE64, OTHER, OTHER_BASE64])
+    baseline.expect_unchanged()?;
+    expect_not_logged(&vipcast, &[SECRET, SECRET_BASE64, OTHER_SECRET, OTHER_SECRET_BASE64])
 }
 
 fn ipv6(cluster: &mut Cluster) -> Result<()> {
     let bird = router(cluster, Kind::Bird, node_address6(1), None)?;
-    create(cluster, "rack-7", "N1")?;
-    create(cluster, "rack-8", "n2")?;
+    create_node(cluster, "rack-7", "N1")?;
+    create_node(cluster, "rack-8", "n2")?;
     let all = [
         ("bgp-peers-0-node-asn", json!(NODE_AS.to_string())),
         ("bgp-peers-0-src-ip", json!(node_address6(1).to_string())),
@@ -277,11 +289,13 @@ fn ipv6(cluster: &mut Cluster) -> Result<()> {
         ("bgp-peers-0-peer-ip", json!(bird.kind().address6().to_string())),
     ];
     annotate(cluster, "rack-7", &all)?;
+
     let spec = anycast(cluster)?.flag("address", "10.88.0.40,fd88::40");
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let path = Path { prefix: PREFIX6.to_owned(), ..external(node_address6(1), None) };
     wait_paths(&bird, PREFIX6, &[path])?;
     wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
+
     let session = bird.session(node_address6(1))?;
     ensure!(session.established, "{session:?}");
     vipcast.wait_log(&event("node_found_by_hostname").field("node", "rack-7").field("host", "n1"), Duration::ZERO)?;
@@ -290,7 +304,7 @@ fn ipv6(cluster: &mut Cluster) -> Result<()> {
 
 fn api_late(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = router(cluster, Kind::Gobgpd, node_address(1), None)?;
-    create(cluster, "n1", "n1")?;
+    create_node(cluster, "n1", "n1")?;
     let all = [
         ("node-asn", json!(NODE_AS.to_string())),
         ("src-ip", json!(node_address(1).to_string())),
@@ -298,13 +312,16 @@ fn api_late(cluster: &mut Cluster) -> Result<()> {
         ("peer-ip", json!(gobgpd.kind().address().to_string())),
     ];
     annotate(cluster, "n1", &all)?;
+
     cluster.servers.get_mut(0).context("no API server")?.kill();
     let spec = anycast(cluster)?.flag("controlPlaneHealthCheckAddress", "off");
     let vipcast = cluster.site.vipcast(1, &spec)?;
     vipcast.wait_log(&event("startup_waiting").mentions("n1").mentions("Connection refused"), TIMEOUT)?;
-    let ended = cluster.site.vipcast(2, &spec.clone().flag("nodeName", "unregistered"))?;
-    ended.wait_log(&event("startup_waiting"), TIMEOUT)?;
-    ended.terminate(TIMEOUT)?;
+
+    let unregistered = cluster.site.vipcast(2, &spec.clone().flag("nodeName", "unregistered"))?;
+    unregistered.wait_log(&event("startup_waiting"), TIMEOUT)?;
+    unregistered.terminate(TIMEOUT)?;
+
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
     wait_paths(&gobgpd, PREFIX, &[external(node_address(1), None)])
 }

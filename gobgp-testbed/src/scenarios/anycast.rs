@@ -16,7 +16,7 @@ use crate::parts::router::{Conf, Kind, Router};
 use crate::process::Process;
 use crate::wait;
 
-/// The next hops in the router's kernel.
+/// Returns the next hops of the VIP's route in the router's kernel.
 fn kernel_hops(router: &Router) -> Result<BTreeSet<IpAddr>> {
     let json: Value = serde_json::from_str(&router.host().ip(&format!("-j route show {VIP}"))?)?;
     let route = json.get(0).with_context(|| format!("no route to {VIP} in the kernel"))?;
@@ -24,7 +24,7 @@ fn kernel_hops(router: &Router) -> Result<BTreeSet<IpAddr>> {
     hops.iter().map(|hop| Ok(hop.get("gateway").and_then(Value::as_str).context("no gateway")?.parse()?)).collect()
 }
 
-/// Equal paths by these nodes and no others, and all in use where the router forwards.
+/// Waits for equal-cost paths through exactly `nodes`. A forwarding router must also install all of them.
 fn expect_nodes(router: &Router, nodes: &[u8]) -> Result<()> {
     wait_equal(router, nodes)?;
     if router.kind().forwards() {
@@ -38,13 +38,13 @@ fn expect_nodes(router: &Router, nodes: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Who answers the client's requests, until all of `nodes` have; anyone else is an error.
-fn expect_answers(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
-    let mut answered = BTreeSet::new();
-    wait::until(&format!("answers from {nodes:?}"), Duration::from_secs(30), || {
+/// Sends requests to the VIP until each of `nodes` has responded. A response from any other node is an error.
+fn expect_responders(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
+    let mut responders = BTreeSet::new();
+    wait::until(&format!("responses from {nodes:?}"), Duration::from_secs(30), || {
         let node = cluster.https(IpAddr::V4(VIP))?;
-        answered.insert(node);
-        ensure!(answered.iter().copied().eq(nodes.iter().copied()), "so far {answered:?}");
+        responders.insert(node);
+        ensure!(responders.iter().copied().eq(nodes.iter().copied()), "so far {responders:?}");
         Ok(())
     })
 }
@@ -60,24 +60,31 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
         routers.push(cluster.site.router(kind, Conf { multipath: true, ..Conf::new(kind) })?);
     }
     for kind in [Kind::Bird, Kind::Frr] {
-        // Connections, not hosts, are shared out: the client is only one.
+        // There is only one client, so ECMP must hash on ports as well as addresses.
         cluster.site.router_host(kind)?.sysctl(&["net.ipv4.fib_multipath_hash_policy=1"])?;
     }
-    // Kubernetes is out of reach from the start.
+
+    // Kubernetes is unreachable from the start.
     for node in &cluster.site.lab.nodes {
         cluster.site.lab.carrier(node, Net::Management, false)?;
     }
+
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         vipcasts.push(start(cluster, number, &peers)?);
     }
-    routers.iter().try_for_each(|router| expect_nodes(router, &[1, 2, 3]))?;
+
+    for router in &routers {
+        expect_nodes(router, &[1, 2, 3])?;
+    }
     let forwarding = || Kind::ALL.into_iter().filter(|kind| kind.forwards());
     for kind in forwarding() {
         cluster.site.lab.client_via(kind.number())?;
-        expect_answers(cluster, &[1, 2, 3])?;
+        expect_responders(cluster, &[1, 2, 3])?;
     }
+
+    // One node shuts down. The sessions of the other two must not be affected.
     let [one, two, three] = vipcasts.as_slice() else { anyhow::bail!("three vipcasts are needed") };
     let others = [two, three];
     let watches: Vec<Watch<'_>> =
@@ -88,11 +95,12 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
         || routers.iter().try_for_each(|router| expect_nodes(router, &[2, 3])),
     )?;
     let status = one.wait_exit(TIMEOUT)?;
-    ensure!(status.code() == Some(0), "vipcast ended with {status}");
+    ensure!(status.code() == Some(0), "vipcast exited with {status}");
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
+
     for kind in forwarding() {
         cluster.site.lab.client_via(kind.number())?;
-        expect_answers(cluster, &[2, 3])?;
+        expect_responders(cluster, &[2, 3])?;
     }
     watches.iter().try_for_each(Watch::expect_unchanged)
 }

@@ -63,51 +63,53 @@ pub(super) const RECOVERY: &[Scenario] = &[
     },
 ];
 
-/// Between two pings.
-const EVERY: Duration = Duration::from_millis(5);
+/// The interval between pings.
+const PING_INTERVAL: Duration = Duration::from_millis(5);
 
-/// gobgpd and BIRD, a vipcast on each node, a client that pings the VIP, an ear at gobgpd.
+/// Two routers, a vipcast on each node, a client that pings the VIP, and a monitor of gobgpd's UPDATEs.
 struct Fixture {
     gobgpd: Rc<Router>,
     bird: Rc<Router>,
-    /// Node 1's first.
+    /// In node order.
     vipcasts: Vec<Rc<Process>>,
     probe: Probe,
     monitor: UpdateMonitor,
-    /// The node that led when the stage was set.
+    /// The initial leader.
     leader: u8,
-    /// Where the vipcasts' logs ended then.
+    /// The offset of each vipcast's log at the end of the setup.
     marks: Vec<u64>,
-    /// When the stage was set: from then on the VIP answers.
+    /// When the VIP first replied.
     since: Duration,
 }
 
-/// Waits until the cluster names all three API servers: fresh ones take up to ten seconds to enter themselves, and a
-/// vipcast that starts before looks again after five minutes only.
+/// Waits until the EndpointSlice lists all three API servers.
+///
+/// A new server takes up to ten seconds to register. A vipcast that starts earlier refreshes only after five minutes.
 pub(super) fn all_servers_listed(cluster: &Cluster) -> Result<()> {
     const SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
     wait::until("three API servers in the EndpointSlice", TIMEOUT * 2, || {
         let (code, slice) = cluster.api(1)?.request("GET", SLICE, None)?;
-        let named = slice.get("endpoints").and_then(Value::as_array).map_or(0, Vec::len);
-        ensure!(code == 200 && named == 3, "{code}, {named} of them");
+        let listed = slice.get("endpoints").and_then(Value::as_array).map_or(0, Vec::len);
+        ensure!(code == 200 && listed == 3, "status {code}, {listed} endpoints");
         Ok(())
     })
 }
 
-/// Sets the stage, this node leading. Nobody checks the API servers: what is seen is what becomes of the lease.
+/// Sets up a cluster led by `leader`. Health checks are off, so only the lease decides who owns the VIP.
 fn fixture(cluster: &mut Cluster, leader: u8) -> Result<Fixture> {
     fixture_of(cluster, leader, |spec| spec.flag("controlPlaneHealthCheckAddress", "off"))
 }
 
-/// Sets the stage with vipcasts as `arrange` makes them.
-fn fixture_of(cluster: &mut Cluster, leader: u8, arrange: fn(Spec) -> Spec) -> Result<Fixture> {
+/// Sets up a cluster led by `leader`, applying `configure` to each vipcast's configuration.
+fn fixture_of(cluster: &mut Cluster, leader: u8, configure: fn(Spec) -> Spec) -> Result<Fixture> {
     all_servers_listed(cluster)?;
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let monitor = UpdateMonitor::start(&gobgpd, PREFIX)?;
+
     let mut vipcasts = Vec::new();
     for number in [leader, leader % 3 + 1, (leader + 1) % 3 + 1] {
-        let spec = arrange(cluster.spec(number, &[&gobgpd, &bird])?);
+        let spec = configure(cluster.spec(number, &[&gobgpd, &bird])?);
         vipcasts.push((number, cluster.site.vipcast(number, &spec)?));
         cluster.wait_holder(cluster.site.node(leader)?.name(), TIMEOUT)?;
         for router in [&gobgpd, &bird] {
@@ -116,7 +118,8 @@ fn fixture_of(cluster: &mut Cluster, leader: u8, arrange: fn(Spec) -> Spec) -> R
     }
     vipcasts.sort_by_key(|(number, _)| *number);
     let vipcasts: Vec<Rc<Process>> = vipcasts.into_iter().map(|(_, vipcast)| vipcast).collect();
-    let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), EVERY)?;
+
+    let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), PING_INTERVAL)?;
     let since = probe.wait_reply(leader, clock::now(), TIMEOUT)?;
     for vipcast in &vipcasts {
         vipcast.wait_log(
@@ -127,12 +130,13 @@ fn fixture_of(cluster: &mut Cluster, leader: u8, arrange: fn(Spec) -> Spec) -> R
             TIMEOUT,
         )?;
     }
+
     let marks = vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
     Ok(Fixture { gobgpd, bird, vipcasts, probe, monitor, leader, marks, since })
 }
 
 impl Fixture {
-    /// Fails unless every process lives and every session is the one that it was when the stage was set.
+    /// Fails if a process has exited or a session has changed state since the setup.
     fn expect_same_sessions(&self) -> Result<()> {
         for (vipcast, mark) in self.vipcasts.iter().zip(&self.marks) {
             vipcast.alive()?;
@@ -146,7 +150,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// Another process in a node's place, once its sessions are up.
+    /// Replaces a node's vipcast with a new process, once its sessions are established.
     fn replace_vipcast(&mut self, number: u8, vipcast: Rc<Process>) -> Result<()> {
         for router in [&self.gobgpd, &self.bird] {
             router.wait_established(node_address(number), TIMEOUT)?;
@@ -157,20 +161,20 @@ impl Fixture {
         Ok(())
     }
 
-    /// The first answer to a question sent after `from`, by whoever.
-    fn first_answer(&self, from: Duration) -> Result<Reply> {
-        wait::until("an answer to the ping", TIMEOUT, || {
-            let answers = self.probe.replies()?;
-            answers.into_iter().find(|answer| answer.sent >= from).context("no answer")
+    /// Waits for the first reply, from any node, to a ping sent at or after `from`.
+    fn first_reply(&self, from: Duration) -> Result<Reply> {
+        wait::until("a reply to the ping", TIMEOUT, || {
+            let replies = self.probe.replies()?;
+            replies.into_iter().find(|reply| reply.sent >= from).context("no reply")
         })
     }
 
-    /// When the last answer came so far.
-    fn last_answer(&self) -> Result<Duration> {
-        Ok(self.probe.replies()?.last().context("no answer at all")?.received)
+    /// Returns the time of the latest reply.
+    fn last_reply(&self) -> Result<Duration> {
+        Ok(self.probe.replies()?.last().context("no replies")?.received)
     }
 
-    /// Waits until both routers have this node's route and nothing else; its MED.
+    /// Waits until both routers have only this node's route, and returns its MED.
     fn expect_only(&self, node: u8) -> Result<u32> {
         // BIRD gives external routes this LOCAL_PREF; gobgpd shows none.
         let meds = [(&self.gobgpd, None), (&self.bird, Some(100))].map(|(router, local_pref)| {
@@ -180,10 +184,11 @@ impl Fixture {
             let med = paths.first().and_then(|path| path.med);
             let expected = Path { local_pref, ..external(next_hop, med) };
             ensure!(paths == [expected], "{} has {paths:?}", router.kind());
-            med.context("a route under a lease without MED")
+            med.context("the leader's route has no MED")
         });
         let [gobgpd, bird] = meds;
-        let (gobgpd, bird) = (gobgpd?, bird?);
+        let gobgpd = gobgpd?;
+        let bird = bird?;
         ensure!(gobgpd == bird, "gobgpd has MED {gobgpd}, BIRD {bird}");
         Ok(gobgpd)
     }

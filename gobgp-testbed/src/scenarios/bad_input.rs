@@ -11,7 +11,7 @@ use socket2::{Domain, Socket, Type};
 
 pub(super) use advisories::{opens, updates};
 
-use super::conformance::opt_in::door;
+use super::conformance::opt_in::listen_address;
 use super::conformance::still_up;
 use super::conformance::update::{route, route6};
 use super::conformance::{
@@ -27,7 +27,7 @@ use crate::process::Process;
 use crate::site::Site;
 use crate::{clock, wait};
 
-/// Those of this theme.
+/// The scenarios of this module.
 pub(super) const BAD_INPUT: &[Scenario] = &[
     Scenario {
         name: "21-advisories-open",
@@ -61,7 +61,7 @@ pub(super) const BAD_INPUT: &[Scenario] = &[
     },
 ];
 
-/// One good message of each type, and where it may come.
+/// One valid message of each type, with the session state in which it is allowed.
 fn messages() -> [(SessionState, Vec<u8>); 6] {
     [
         (SessionState::OpenSent, good_open(AS)),
@@ -75,35 +75,36 @@ fn messages() -> [(SessionState, Vec<u8>); 6] {
 
 fn cut_off(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
-    for (at, message) in messages() {
+    for (state, message) in messages() {
         for length in 1..message.len() {
-            let part = message.get(..length).unwrap_or_default().to_vec();
-            cases.push(Case::new("cut off", at, part, Expected::ClosedSilently).then_half_close());
+            let truncated = message.get(..length).unwrap_or_default().to_vec();
+            cases.push(Case::new("cut off", state, truncated, Expected::ClosedSilently).then_half_close());
         }
     }
     run_cases(site, &cases)
 }
 
-/// The header tells the truth about the length, and something is missing. A NOTIFICATION is never answered, even with a
-/// length below the header's.
+/// Each message is truncated, and its header gives the truncated length. A NOTIFICATION never gets a reply, even if
+/// its length is less than the header size.
 fn shortened(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
-    for (at, message) in messages() {
+    for (state, message) in messages() {
         let kind = message.get(18).copied().unwrap_or_default();
         for length in 0..message.len() {
             let bytes = header(length, kind, message.get(19..length).unwrap_or_default());
             let field = u16::try_from(length)?.to_be_bytes();
-            let refused = |error, data: &[u8]| Case::refused("shortened", at, bytes.clone(), error, data);
-            // Behind the fixed fields of an UPDATE stand its attributes, and behind these IPv4's prefixes.
+            let refused = |error, data: &[u8]| Case::refused("shortened", state, bytes.clone(), error, data);
+
+            // In an UPDATE, the fixed fields are followed by the attributes and then the IPv4 prefixes.
             let attributes = message.get(21..23).and_then(|field| field.first_chunk()).copied().map(u16::from_be_bytes);
             let prefixes = 23 + usize::from(attributes.unwrap_or_default());
             cases.push(match (kind, length) {
-                (3, _) => Case::new("shortened", at, bytes, Expected::ClosedSilently),
+                (3, _) => Case::new("shortened", state, bytes, Expected::ClosedSilently),
                 (_, 0..19) | (1, ..29) | (2 | 5, ..23) => refused((1, 2), &field),
                 (1, _) => refused((2, 0), &[]),
                 (2, _) if length < prefixes => refused((3, 1), &[]),
-                // The attributes alone, with their mandatory ones: nothing is wrong.
-                (2, _) if length == prefixes => Case::new("shortened", at, bytes, Expected::StaysUp),
+                // An UPDATE with all mandatory attributes and no prefixes is valid.
+                (2, _) if length == prefixes => Case::new("shortened", state, bytes, Expected::StaysUp),
                 _ => refused((3, 10), &[]),
             });
         }
@@ -120,38 +121,41 @@ fn byte_by_byte(site: &mut Site) -> Result<()> {
     for listener in &fixture.listeners {
         sessions.push(listener.accept(TIMEOUT)?);
     }
-    let [slow, endless] = sessions.as_mut_slice() else { anyhow::bail!("two sessions are needed") };
+    let [slow, stalled] = sessions.as_mut_slice() else { anyhow::bail!("two sessions are needed") };
+
     slow.read_open()?;
     slow.send_bytewise(&[&good_open(AS), KEEPALIVE].concat(), PAUSE)?;
     slow.expect(KEEPALIVE)?;
     let routes = read_routes(slow)?;
     slow.send_bytewise(&[route(&[]), route6(), KEEPALIVE.to_vec(), route_refresh(2, 1)].concat(), PAUSE)?;
-    let again = read_until_end6(slow)?;
-    ensure!(Some(&again) == routes.last(), "asked for slowly, {again:02x?} came");
+    let refreshed = read_until_ipv6_eor(slow)?;
+    ensure!(Some(&refreshed) == routes.last(), "unexpected reply to the slow ROUTE-REFRESH: {refreshed:02x?}");
     still_up(slow, &routes)?;
 
-    endless.establish(&open_with(AS, 3, &capabilities(AS.into())))?;
-    read_routes(endless)?;
+    stalled.establish(&open_with(AS, 3, &capabilities(AS.into())))?;
+    read_routes(stalled)?;
+
+    // Send a long UPDATE at ten octets per second, so that the hold timer expires first.
     let start = clock::now();
-    // An UPDATE that says it is long: ten octets a second of it.
     let mut octets = header(4096, wire::UPDATE, &[0; 4000]).into_iter();
-    let goodbye = loop {
-        endless.send(&[octets.next().unwrap_or_default()])?;
-        match endless.next(Duration::from_millis(100))? {
+    let last_message = loop {
+        stalled.send(&[octets.next().unwrap_or_default()])?;
+        match stalled.next(Duration::from_millis(100))? {
             Event::Message(message) if message.bytes != KEEPALIVE => break message,
             Event::Message(_) | Event::Timeout => {}
             Event::End(end) => anyhow::bail!("the connection ended by {end:?}"),
         }
         ensure!(clock::since(start) < TIMEOUT * 2, "the session is still up");
     };
+
     print_timing("incomplete message to NOTIFICATION 4/0 (hold time 3)", clock::since(start));
-    ensure!(goodbye.bytes == wire::notification(4, 0, &[]), "{goodbye}");
-    ensure!(endless.read_to_end(TIMEOUT)?.1 == End::Closed, "the connection was reset");
+    ensure!(last_message.bytes == wire::notification(4, 0, &[]), "{last_message}");
+    ensure!(stalled.read_to_end(TIMEOUT)?.1 == End::Closed, "the connection was reset");
     vipcast.alive()
 }
 
-/// The UPDATE before the End-of-RIB of IPv6.
-fn read_until_end6(session: &mut Session) -> Result<Vec<u8>> {
+/// Returns the body of the last UPDATE before the IPv6 End-of-RIB marker.
+fn read_until_ipv6_eor(session: &mut Session) -> Result<Vec<u8>> {
     let mut last = Vec::new();
     loop {
         let message = session.message(TIMEOUT)?;
@@ -163,62 +167,77 @@ fn read_until_end6(session: &mut Session) -> Result<Vec<u8>> {
     }
 }
 
-/// The enemies' addresses: each has its own back-off, so that many are spoken to and not refused at the door.
+/// Host numbers of the misbehaving peers. Each peer has its own backoff, so many connections get as far as an OPEN.
 const PEER_NUMBERS: std::ops::Range<u8> = 100..200;
 
-/// Dials vipcast so many times, from each of its passive peers' addresses in turn, each time with other malformed bytes,
-/// and does not wait for what becomes of it. The session with another peer goes on meanwhile.
+/// Connects `count` times with malformed data, cycling through the passive peers' addresses, and checks for leaks.
+/// The session with a well-behaved peer must stay up.
 pub(super) fn churn(site: &mut Site, count: u32) -> Result<()> {
     let fixture = ConformanceFixture::new(site, 1)?;
     let host = site.host("scripted", NUMBER)?;
-    let (mut spec, mut addresses) = (spec(site).peer_text(peer(AS.into(), FIRST_PORT)).without("log=-4"), Vec::new());
+    let mut spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).without("log=-4");
+    let mut addresses = Vec::new();
     let mut options = Vec::new();
-    for enemy in PEER_NUMBERS.map(|number| Net::Data.v4(number)) {
-        let change = |verb: &str| format!("address {verb} {enemy}/24 dev {}", Net::Data.device());
+    for address in PEER_NUMBERS.map(|number| Net::Data.v4(number)) {
+        let change = |verb: &str| format!("address {verb} {address}/24 dev {}", Net::Data.device());
         addresses.push(Undo::ip(&host, &change("add"), &change("del"))?);
-        spec = spec.peer_text(format!("{enemy}:{AS}"));
-        options.push(format!("{enemy}:179;connect=passive"));
+        spec = spec.peer_text(format!("{address}:{AS}"));
+        options.push(format!("{address}:179;connect=passive"));
     }
+
     let vipcast = site.vipcast(1, &spec.flag("bgpPeerOptions", options.join(",")))?;
     let mut session = fixture.listeners.first().context("no listener")?.accept(TIMEOUT)?;
     session.establish(&open_with(AS, 0, &capabilities(AS.into())))?;
     let routes = read_routes(&mut session)?;
     wait::until("vipcast to listen", TIMEOUT, || {
-        Session::dial(&host, (Net::Data.v4(NUMBER), 0).into(), door()).map(drop)
+        Session::dial(&host, (Net::Data.v4(NUMBER), 0).into(), listen_address()).map(drop)
     })?;
-    // What the first ones cost is what any costs.
-    let first = host.in_namespace(|| connect_repeatedly(1000))?;
-    let before = (descriptors(&vipcast)?, vipcast.memory_kib("VmRSS")?);
+
+    // Warm up first, so that one-time allocations do not count as a leak.
+    let warm_up = host.in_namespace(|| connect_repeatedly(1000))?;
+    let fds_before = descriptors(&vipcast)?;
+    let memory_before = vipcast.memory_kib("VmRSS")?;
+
     let start = clock::now();
-    let (spoken, refused) = host.in_namespace(|| connect_repeatedly(count))?;
+    let ConnectionCounts { opened, refused } = host.in_namespace(|| connect_repeatedly(count))?;
     println!(
-        "    figure: {count} connections in {:.1} s: an OPEN came on {spoken}, {refused} were refused or waited; of the \
+        "    figure: {count} connections in {:.1} s: an OPEN came on {opened}, {refused} were refused or waited; of the \
          first 1000 on {}",
         clock::since(start).as_secs_f64(),
-        first.0
+        warm_up.opened
     );
-    ensure!(first.0 > 0 && refused > 0, "all were spoken to, or none");
+    ensure!(warm_up.opened > 0 && refused > 0, "expected both accepted and refused connections");
     still_up(&mut session, &routes)?;
-    // Some wait for a peer whose machine rests after so many errors.
-    let descriptors = wait::until("vipcast's descriptors to be no more than before", super::TIMEOUT * 4, || {
+
+    // Some connections stay open until their peer's error backoff ends.
+    let fds_after = wait::until("vipcast's descriptors to be no more than before", super::TIMEOUT * 4, || {
         let now = descriptors(&vipcast)?;
-        ensure!(now <= before.0, "there are {now}, and were {}", before.0);
+        ensure!(now <= fds_before, "{now} descriptors, {fds_before} before");
         Ok(now)
     })?;
     let memory = vipcast.memory_kib("VmRSS")?;
-    println!("    figure: descriptors {} before, {descriptors} after; memory {} KiB, {memory} KiB", before.0, before.1);
-    ensure!(memory < before.1 + 1024, "the memory grew from {} to {memory} KiB", before.1);
+    println!(
+        "    figure: descriptors {fds_before} before, {fds_after} after; memory {memory_before} KiB, {memory} KiB"
+    );
+    ensure!(memory < memory_before + 1024, "the memory grew from {memory_before} to {memory} KiB");
     vipcast.alive()
 }
 
-/// Open files of a process.
+/// Counts the open file descriptors of a process.
 fn descriptors(process: &Process) -> Result<usize> {
     Ok(std::fs::read_dir(format!("/proc/{}/fd", process.pid()))?.count())
 }
 
-/// Dials so many times; how often an OPEN came, and how often something else or nothing.
-fn connect_repeatedly(count: u32) -> Result<(u32, u32)> {
-    let wrong = [
+struct ConnectionCounts {
+    /// Connections on which vipcast sent an OPEN.
+    opened: u32,
+    /// Connections on which it sent something else or nothing.
+    refused: u32,
+}
+
+/// Opens `count` connections and sends malformed data on each.
+fn connect_repeatedly(count: u32) -> Result<ConnectionCounts> {
+    let payloads = [
         vec![0; 19],
         wire::message(0, &[]),
         header(18, 1, &[]),
@@ -227,21 +246,24 @@ fn connect_repeatedly(count: u32) -> Result<(u32, u32)> {
         good_open(1),
         vec![0xff; 5],
     ];
-    let (mut opens, mut others) = (0, 0);
+
+    let mut opened = 0;
+    let mut refused = 0;
     let from = PEER_NUMBERS.map(|number| Net::Data.v4(number)).collect::<Vec<_>>();
-    for (bytes, from) in wrong.iter().cycle().zip(from.iter().cycle()).take(usize::try_from(count)?) {
+    for (bytes, from) in payloads.iter().cycle().zip(from.iter().cycle()).take(usize::try_from(count)?) {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
         socket.bind(&SocketAddr::from((*from, 0)).into())?;
-        socket.connect(&door().into())?;
+        socket.connect(&listen_address().into())?;
         let mut stream = TcpStream::from(socket);
-        // Whoever is refused at once cannot say all of it.
+
+        // The write fails if vipcast refuses the connection immediately.
         let _ = stream.write_all(bytes);
         stream.set_read_timeout(Some(Duration::from_millis(2)))?;
-        let mut answer = [0; 64];
-        match stream.read(&mut answer) {
-            Ok(19..) if answer.get(18) == Some(&wire::OPEN) => opens += 1,
-            _ => others += 1,
+        let mut reply = [0; 64];
+        match stream.read(&mut reply) {
+            Ok(19..) if reply.get(18) == Some(&wire::OPEN) => opened += 1,
+            _ => refused += 1,
         }
     }
-    Ok((opens, others))
+    Ok(ConnectionCounts { opened, refused })
 }

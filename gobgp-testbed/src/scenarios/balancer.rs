@@ -35,63 +35,71 @@ pub(super) const BALANCERS: &[Scenario] = &[
     },
 ];
 
-/// A frozen server is found out within this.
-const FROZEN: Duration = Duration::from_secs(3);
-/// Where a load balancer of listed servers is.
-const LISTED: u16 = 8443;
-/// So many connections are made to see who answers.
+/// The longest time to detect a frozen backend.
+const FROZEN_BOUND: Duration = Duration::from_secs(3);
+/// The port of a load balancer with statically listed backends.
+const STATIC_PORT: u16 = 8443;
+/// How many connections are made to find out which backends respond.
 const CONNECTIONS: usize = 30;
 
 fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    // As after a restart: this vipcast has never heard anything of it, and its kernel takes connections.
+
+    // The server is frozen before vipcast starts, so vipcast has no history for it. Its kernel still accepts
+    // connections.
     cluster.servers.get(1).context("no API server")?.process()?.freeze()?;
-    let listed = [1, 2, 3].map(|number| SocketAddr::new(node_address(number), apiserver::PORT).to_string()).join(" ");
+    let backends = [1, 2, 3].map(|number| SocketAddr::new(node_address(number), apiserver::PORT).to_string()).join(" ");
     let spec = cluster.spec(1, &[&bird])?.switch("enableLoadBalancer").flag("controlPlaneHealthCheckAddress", "off");
-    let spec = spec.flag("loadBalancers", format!("{LISTED};backends={listed}"));
-    default_deny(cluster.site.node(1)?, &[apiserver::PORT, LISTED])?;
+    let spec = spec.flag("loadBalancers", format!("{STATIC_PORT};backends={backends}"));
+    default_deny(cluster.site.node(1)?, &[apiserver::PORT, STATIC_PORT])?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     vipcast.wait_log(&event("balancer_listening"), TIMEOUT)?;
-    let all = |expected: &[u8]| {
+
+    let wait_responders = |expected: &[u8]| {
         wait::until("these API servers to answer at the virtual IP", TIMEOUT * 2, || {
-            let answers = answers(cluster)?;
-            ensure!(answers == expected.iter().copied().collect(), "{answers:?} answer");
+            let responders = responders(cluster)?;
+            ensure!(responders == expected.iter().copied().collect(), "responses came from {responders:?}");
             Ok(())
         })
     };
-    all(&[1, 3])?;
-    // Nobody said that those are API servers, but the others answer as such.
-    let listed = SocketAddr::new(VIP.into(), LISTED);
-    wait::until("no listed server to be asked that is frozen", TIMEOUT * 2, || {
-        (0..CONNECTIONS).try_for_each(|_| cluster.https_at(listed).map(drop))
+    wait_responders(&[1, 3])?;
+
+    // The static backends are not declared as API servers, but the responsive ones identify themselves as such.
+    let static_address = SocketAddr::new(VIP.into(), STATIC_PORT);
+    wait::until("the frozen static backend to be skipped", TIMEOUT * 2, || {
+        (0..CONNECTIONS).try_for_each(|_| cluster.https_at(static_address).map(drop))
     })?;
+
     cluster.servers.get(1).context("no API server")?.process()?.thaw()?;
-    all(&[1, 2, 3])?;
-    print_timing("connection latency", {
-        let began = clock::now();
-        cluster.https(VIP.into())?;
-        clock::since(began)
-    });
-    // Whoever asks right after its death is not told of it.
+    wait_responders(&[1, 2, 3])?;
+    let started_connect = clock::now();
+    cluster.https(VIP.into())?;
+    print_timing("connection latency", clock::since(started_connect));
+
+    // A request right after a backend dies must not fail.
     cluster.servers.first_mut().context("no API server")?.kill();
-    let after = answers(cluster)?;
-    ensure!(after == BTreeSet::from([2, 3]), "{after:?} answer after the death of one");
+    let remaining = responders(cluster)?;
+    ensure!(remaining == BTreeSet::from([2, 3]), "responses came from {remaining:?} after one backend was killed");
+
+    // A frozen backend delays clients only until it is detected.
     let frozen = cluster.servers.get(1).context("no API server")?.process()?;
     frozen.freeze()?;
-    let (began, mut longest) = (clock::now(), Duration::ZERO);
-    while clock::since(began) < FROZEN {
-        let asked = clock::now();
+    let started = clock::now();
+    let mut longest = Duration::ZERO;
+    while clock::since(started) < FROZEN_BOUND {
+        let request_start = clock::now();
         let _ = cluster.https(VIP.into());
-        longest = longest.max(clock::since(asked));
+        longest = longest.max(clock::since(request_start));
     }
     print_timing("client delay with a frozen API server", longest);
-    timing!(longest < FROZEN, "a client waited for {longest:?}");
-    let after = answers(cluster)?;
-    ensure!(after == BTreeSet::from([3]), "{after:?} answer while one is frozen");
+    timing!(longest < FROZEN_BOUND, "a client waited for {longest:?}");
+    let remaining = responders(cluster)?;
+    ensure!(remaining == BTreeSet::from([3]), "responses came from {remaining:?} while one backend is frozen");
+
     cluster.servers.get(1).context("no API server")?.process()?.thaw()?;
     wait::until("the thawed API server to answer again", TIMEOUT, || {
-        ensure!(answers(cluster)?.contains(&2), "not yet");
+        ensure!(responders(cluster)?.contains(&2), "not yet");
         Ok(())
     })
 }
@@ -106,7 +114,7 @@ fn default_deny(host: &Host, ports: &[u16]) -> Result<()> {
     ))
 }
 
-/// Who answers: every connection is to.
-fn answers(cluster: &Cluster) -> Result<BTreeSet<u8>> {
+/// Returns the nodes that respond at the VIP. Every connection must succeed.
+fn responders(cluster: &Cluster) -> Result<BTreeSet<u8>> {
     (0..CONNECTIONS).map(|_| cluster.https(VIP.into())).collect()
 }

@@ -25,54 +25,57 @@ pub(crate) use path::log_time;
 pub(super) use path::{bounces, cut, spoofed};
 pub(super) use wire::{never_up, pace};
 
-/// The node that everything is about.
+/// The node under test.
 pub(crate) const NODE: u8 = 1;
 
-/// 50 ms × 3 both ways.
+/// 50 ms × 3 in both directions.
 pub(crate) const FAST: Bfd = Bfd { tx: 50, rx: 50, multiplier: 3 };
 
-/// A peer of vipcast with BFD, as `--bgppeers` has it; `more` is what follows the multiplier.
-pub(crate) fn peer_text(address: IpAddr, asn: u32, multihop: bool, bfd: Bfd, more: &str) -> String {
+/// Formats a `--bgppeers` entry with BFD. `suffix` is appended after the multiplier.
+pub(crate) fn peer_text(address: IpAddr, asn: u32, multihop: bool, bfd: Bfd, suffix: &str) -> String {
     let address = match address {
         IpAddr::V4(address) => address.to_string(),
         IpAddr::V6(address) => format!("[{address}]"),
     };
     let Bfd { tx, rx, multiplier } = bfd;
-    format!("{address}:{asn}::{multihop}:::true;{rx};{tx};{multiplier}{more}")
+    format!("{address}:{asn}::{multihop}:::true;{rx};{tx};{multiplier}{suffix}")
 }
 
-/// A router's session with the node, and with it BFD at both ends.
+/// A BGP session between a router and the node, with BFD at both ends.
 pub(crate) struct Pair {
     pub(crate) router: Rc<Router>,
     pub(crate) vipcast: Rc<Process>,
     /// The router's address.
     pub(crate) peer: IpAddr,
-    /// The node's.
+    /// The node's address.
     pub(crate) node: IpAddr,
 }
 
 impl Pair {
-    /// Routers of these kinds and one vipcast, all on the data network, with these figures at both ends.
-    pub(crate) fn start(site: &mut Site, kinds: &[Kind], figures: Bfd) -> Result<Vec<Self>> {
+    /// Starts one router of each kind and one vipcast on the data network, with `timers` at both ends.
+    pub(crate) fn start(site: &mut Site, kinds: &[Kind], timers: Bfd) -> Result<Vec<Self>> {
         let node = node_address(NODE);
         let mut routers = Vec::new();
         let mut spec = site.spec(NODE, &[]);
         for kind in kinds {
-            let neighbors = vec![Neighbor { bfd: Some(figures), ..Neighbor::new(node) }];
+            let neighbors = vec![Neighbor { bfd: Some(timers), ..Neighbor::new(node) }];
             routers.push(site.router(*kind, Conf { neighbors, ..Conf::new(*kind) })?);
-            spec = spec.peer_text(peer_text(kind.address(), kind.asn(), false, figures, ""));
+            spec = spec.peer_text(peer_text(kind.address(), kind.asn(), false, timers, ""));
         }
         let vipcast = site.vipcast(NODE, &spec)?;
+
         let pair = |router: Rc<Router>| {
             let peer = router.kind().address();
             Self { router, vipcast: Rc::clone(&vipcast), peer, node }
         };
         let pairs: Vec<Self> = routers.into_iter().map(pair).collect();
-        pairs.iter().try_for_each(Self::wait_up)?;
+        for pair in &pairs {
+            pair.wait_up()?;
+        }
         Ok(pairs)
     }
 
-    /// Waits until BFD is up at the router and here, and the route is there.
+    /// Waits until the router reports BFD as up and has the node's route.
     pub(crate) fn wait_up(&self) -> Result<()> {
         self.router.wait_bfd(self.node, "up", TIMEOUT, |session| session.is_up())?;
         self.router.wait_best(PREFIX, self.node, TIMEOUT).map(drop)
@@ -84,57 +87,70 @@ impl Pair {
     }
 }
 
-/// The log's word for a time.
+/// Formats a log field that holds a time in milliseconds.
 fn in_ms(what: &str, ms: u16) -> String {
     format!("{what}={ms}.0")
 }
 
-/// What both ends must make of their figures, and do.
-fn expect_negotiated(
-    (router, vipcast): (&Router, &Process),
-    (node, peer): (IpAddr, IpAddr),
-    (theirs, ours): (Bfd, Bfd),
-) -> Result<()> {
+/// One end of a BFD session.
+#[derive(Clone, Copy)]
+struct Endpoint {
+    address: IpAddr,
+    timers: Bfd,
+}
+
+/// Checks the transmit interval and detection time that each end derives from the configured timers.
+fn expect_negotiated(router: &Router, vipcast: &Process, local: Endpoint, remote: Endpoint) -> Result<()> {
+    let Endpoint { address: node, timers: ours } = local;
+    let Endpoint { address: peer, timers: theirs } = remote;
+
     let ms = |n: u16| Duration::from_millis(n.into());
     let interval = ms(theirs.tx.max(ours.rx));
     let detection_time = ms(u16::from(ours.multiplier) * theirs.rx.max(ours.tx));
     let session = router.wait_bfd(node, &format!("{interval:?}, {detection_time:?}"), TIMEOUT, |session| {
-        session.is_up() && (session.interval, session.detection_time) == (interval, detection_time)
+        session.is_up() && session.interval == interval && session.detection_time == detection_time
     })?;
+
     let interval = in_ms("interval", ours.tx.max(theirs.rx));
     let detection = in_ms("detection", u16::from(theirs.multiplier) * ours.rx.max(theirs.tx));
     let peer = format!("peer={}", std::net::SocketAddr::new(peer, 179));
     vipcast.wait_log(&event("bfd_timers").mentions(&peer).mentions(&interval).mentions(&detection), TIMEOUT)?;
-    println!("    {} sees {session:?}; vipcast says {interval} {detection}", router.kind());
+    println!("    {} reports {session:?}; vipcast logs {interval} {detection}", router.kind());
     Ok(())
 }
 
-/// Two routers at different rates, each over IPv4 and IPv6; one changes its own while up.
+/// Two routers with different timers, each over IPv4 and IPv6. FRR then changes its timers while the session is up.
 pub(super) fn negotiated(site: &mut Site) -> Result<()> {
-    let figures = [
+    let timers = [
         (Kind::Frr, Bfd { tx: 60, rx: 150, multiplier: 5 }, Bfd { tx: 100, rx: 50, multiplier: 4 }),
         (Kind::Bird, Bfd { tx: 300, rx: 200, multiplier: 3 }, Bfd { tx: 10, rx: 1000, multiplier: 255 }),
     ];
     let node = [IpAddr::from(Net::Data.v4(10 + NODE)), IpAddr::from(Net::Data.v6(10 + NODE))];
     let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();
-    for (kind, theirs, ours) in figures {
+    for (kind, theirs, ours) in timers {
         let neighbors = node.map(|node| Neighbor { bfd: Some(theirs), ..Neighbor::new(node) }).to_vec();
         routers.push(site.router(kind, Conf { neighbors, ..Conf::new(kind) })?);
         for peer in [IpAddr::from(Net::Data.v4(kind.number())), IpAddr::from(Net::Data.v6(kind.number()))] {
             spec = spec.peer_text(peer_text(peer, kind.asn(), false, ours, ""));
         }
     }
+
     let vipcast = site.vipcast(NODE, &spec)?;
-    for ((kind, theirs, ours), router) in figures.into_iter().zip(&routers) {
+    for ((kind, theirs, ours), router) in timers.into_iter().zip(&routers) {
         let peers = [IpAddr::from(Net::Data.v4(kind.number())), IpAddr::from(Net::Data.v6(kind.number()))];
-        for ends in node.into_iter().zip(peers) {
-            expect_negotiated((router, &vipcast), ends, (theirs, ours))?;
+        for (local, remote) in node.into_iter().zip(peers) {
+            let local = Endpoint { address: local, timers: ours };
+            let remote = Endpoint { address: remote, timers: theirs };
+            expect_negotiated(router, &vipcast, local, remote)?;
         }
     }
-    let (frr, (kind, _, ours)) = routers.first().zip(figures.into_iter().next()).context("a router")?;
+
+    let frr = routers.first().context("no router")?;
+    let [(kind, _, ours), _] = timers;
     let watch = Watch::new(&vipcast, kind.address());
     let slower = Bfd { tx: 400, rx: 250, multiplier: 7 };
+
     frr.configure_bfdd(&[
         "configure terminal",
         "bfd",
@@ -143,11 +159,13 @@ pub(super) fn negotiated(site: &mut Site) -> Result<()> {
         "receive-interval 250",
         "detect-multiplier 7",
     ])?;
-    expect_negotiated((frr, &vipcast), (node_address(NODE), kind.address()), (slower, ours))?;
+    let local = Endpoint { address: node_address(NODE), timers: ours };
+    let remote = Endpoint { address: kind.address(), timers: slower };
+    expect_negotiated(frr, &vipcast, local, remote)?;
     watch.expect_unchanged()
 }
 
-/// Behind the middle router: port 4784, and a least TTL of its own.
+/// Multihop BFD through the middle router uses port 4784 and its own minimum TTL.
 pub(super) fn multihop(site: &mut Site) -> Result<()> {
     let (_middle, far) = site.lab.far_host()?;
     let second = site.lab.host("far2", &[(Net::Far, 2)])?;
@@ -157,14 +175,19 @@ pub(super) fn multihop(site: &mut Site) -> Result<()> {
     let mut routers = Vec::new();
     for (number, host, kind) in [(1, &far, Kind::Frr), (2, &second, Kind::Bird)] {
         let peer = IpAddr::from(Net::Far.v4(number));
-        let (bfd, multihop, source) = (Some(FAST), Some(3), Some(peer));
+        let bfd = Some(FAST);
+        let multihop = Some(3);
+        let source = Some(peer);
         let neighbors = vec![Neighbor { bfd, multihop, source, ..Neighbor::new(node) }];
         routers.push((site.router_on(host, kind, Conf { neighbors, ..Conf::new(kind) })?, peer));
         spec = spec.peer_text(peer_text(peer, kind.asn(), true, FAST, ""));
     }
+
     let vipcast = site.vipcast(NODE, &spec)?;
     for (router, peer) in &routers {
-        expect_negotiated((router, &vipcast), (node, *peer), (FAST, FAST))?;
+        let local = Endpoint { address: node, timers: FAST };
+        let remote = Endpoint { address: *peer, timers: FAST };
+        expect_negotiated(router, &vipcast, local, remote)?;
         router.wait_best(PREFIX, node, TIMEOUT)?;
     }
     routers.iter().try_for_each(|(router, peer)| wire::spoofed_remotely(site, router, &vipcast, *peer))
@@ -181,11 +204,13 @@ fn start_with_slow_bgpd(site: &mut Site) -> Result<Pair> {
     let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
     router.wait_bfd(node, "registered", TIMEOUT, |_| true)?;
     let spec = site.spec(NODE, &[]).peer_text(peer_text(kind.address(), kind.asn(), false, FAST, ""));
+
     router.processes().last().context("no bgpd")?.freeze()?;
     let vipcast = site.vipcast(NODE, &spec)?;
     vipcast.wait_log(&event("session_state").field("to", "OpenSent"), TIMEOUT)?;
     std::thread::sleep(STALL);
     router.thaw()?;
+
     let pair = Pair { router, vipcast, peer: kind.address(), node };
     pair.wait_up()?;
     pair.vipcast.never_logged(&event("bfd_down"))?;
@@ -193,12 +218,13 @@ fn start_with_slow_bgpd(site: &mut Site) -> Result<Pair> {
     Ok(pair)
 }
 
-/// FRR's operator takes BFD down: BGP stays. vipcast leaves: FRR is told that this, too, is meant, and reads our Cease.
+/// BGP stays up when FRR disables BFD administratively. When vipcast shuts down, FRR receives AdminDown and a Cease.
 pub(super) fn admin_down(site: &mut Site) -> Result<()> {
     let pair = &start_with_slow_bgpd(site)?;
     let watch = Watch::new(&pair.vipcast, pair.peer);
     let mark = pair.vipcast.log().mark();
-    let profile = |word| pair.router.configure_bfdd(&["configure terminal", "bfd", "profile n0", word]);
+
+    let profile = |command| pair.router.configure_bfdd(&["configure terminal", "bfd", "profile n0", command]);
     profile("shutdown")?;
     pair.wait_log(
         mark,
@@ -211,18 +237,20 @@ pub(super) fn admin_down(site: &mut Site) -> Result<()> {
     watch.expect_unchanged()?;
 
     pair.vipcast.term()?;
-    ensure!(pair.vipcast.wait_exit(TIMEOUT)?.success(), "vipcast did not end well");
+    ensure!(pair.vipcast.wait_exit(TIMEOUT)?.success(), "vipcast exited with an error");
     let session = pair.router.wait_bfd(pair.node, "down", TIMEOUT, |session| !session.is_up())?;
     let output = pair.router.configure_bfdd(&["show bfd peers json"])?;
     ensure!(output.contains("\"remote-diagnostic\":\"administratively down\""), "{session:?} of {output}");
+
     let text = pair.router.log()?.since_last_start();
     let notifications: Vec<&str> = text.lines().filter(|line| line.contains("%NOTIFICATION")).collect();
-    let read = matches!(notifications.as_slice(), [line] if line.contains("received") && line.contains("6/2"));
-    ensure!(read, "FRR reports {notifications:?}");
+    let received_cease =
+        matches!(notifications.as_slice(), [line] if line.contains("received") && line.contains("6/2"));
+    ensure!(received_cease, "FRR reports {notifications:?}");
     Ok(())
 }
 
-/// Strict: no BGP before BFD.
+/// In strict mode, BGP is not established until BFD is up.
 pub(super) fn strict(site: &mut Site) -> Result<()> {
     let kind = Kind::Frr;
     let node = node_address(NODE);
@@ -246,7 +274,7 @@ pub(super) fn strict(site: &mut Site) -> Result<()> {
     router.wait_best(PREFIX, node, TIMEOUT)?;
     print_timing("from BFD at the router to the route", clock::since(started));
 
-    // A path that fails ends the session as ever, and it does not come back before BFD does.
+    // A path failure ends the session, which does not return until BFD does.
     let watch = Watch::new(&vipcast, kind.address());
     let blocked = super::expect::Undo::table(site.node(NODE)?, BLOCKED)?;
     let reason = watch.wait_failure()?;
@@ -259,14 +287,20 @@ pub(super) fn strict(site: &mut Site) -> Result<()> {
 /// A firewall that drops BFD and nothing else.
 const BLOCKED: &str = "chain in { type filter hook input priority 0; udp dport { 3784, 4784 } drop; }";
 
-/// How many threads and open files vipcast has.
-fn holdings(vipcast: &Process) -> Result<(usize, usize)> {
-    let count =
-        |what: &str| -> Result<usize> { Ok(std::fs::read_dir(format!("/proc/{}/{what}", vipcast.pid()))?.count()) };
-    Ok((count("task")?, count("fd")?))
+/// The threads and file descriptors of a process.
+#[derive(Debug)]
+struct Resources {
+    threads: usize,
+    descriptors: usize,
 }
 
-/// Sends one BFD packet from an address of the host's to `to`: Down, of nobody's session.
+fn resources(vipcast: &Process) -> Result<Resources> {
+    let count =
+        |what: &str| -> Result<usize> { Ok(std::fs::read_dir(format!("/proc/{}/{what}", vipcast.pid()))?.count()) };
+    Ok(Resources { threads: count("task")?, descriptors: count("fd")? })
+}
+
+/// Sends one BFD Down packet with no remote discriminator from `from` to `to`.
 fn send_down(host: &Host, from: IpAddr, to: (IpAddr, u16), ttl: u32) -> Result<()> {
     const DOWN: [u8; 24] = [0x20, 0x40, 3, 24, 0, 0, 0, 9, 0, 0, 0, 0, 0, 15, 66, 64, 0, 15, 66, 64, 0, 0, 0, 0];
     host.in_namespace(|| {

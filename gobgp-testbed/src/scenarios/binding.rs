@@ -20,7 +20,7 @@ use crate::parts::vipcast::Spec;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
-/// Those of this theme.
+/// The scenarios of this module.
 pub(super) const BINDING: &[Scenario] = &[
     Scenario {
         name: "60-interface-anew",
@@ -76,39 +76,42 @@ pub(super) const BINDING: &[Scenario] = &[
     },
 ];
 
-/// The interface of these scenarios.
+/// The interface that the VIP is bound to.
 const DEVICE: &str = "vip0";
 /// The second vipcast's VIP.
-const OTHER: &str = "10.88.0.41";
+const OTHER_VIP: &str = "10.88.0.41";
 
-fn make(node: &Host) -> Result<()> {
-    // A scenario that failed may have left it.
-    let _ = remove(node);
+fn create_device(node: &Host) -> Result<()> {
+    // A failed scenario may have left the device behind.
+    let _ = delete_device(node);
     node.ip(&format!("link add {DEVICE} type bridge"))?;
     node.ip(&format!("link set {DEVICE} up"))?;
     Ok(())
 }
 
-fn remove(node: &Host) -> Result<()> {
+fn delete_device(node: &Host) -> Result<()> {
     node.ip(&format!("link del {DEVICE}")).map(drop)
 }
 
 fn interface_recreated(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let node = site.node(1)?.clone();
-    make(&node)?;
+    create_device(&node)?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]).flag("interface", DEVICE))?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    remove(&node)?;
+
+    delete_device(&node)?;
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
-    make(&node)?;
+
+    create_device(&node)?;
     let start = clock::now();
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("interface recreated to advertisement", clock::since(start));
     node.expect_address(DEVICE, IpAddr::V4(VIP), true)?;
-    remove(&node)?;
+
+    delete_device(&node)?;
     let output = vipcast.output();
-    ensure!(output.matches("to=Established").count() == 1, "the session did not stay: {output}");
+    ensure!(output.matches("to=Established").count() == 1, "the session was reset: {output}");
     Ok(())
 }
 
@@ -117,57 +120,63 @@ fn interface_gone(cluster: &mut Cluster) -> Result<()> {
     let nodes = [cluster.site.node(1)?.clone(), cluster.site.node(2)?.clone()];
     let mut vipcasts = Vec::new();
     for (node, number) in nodes.iter().zip(1..) {
-        make(node)?;
+        create_device(node)?;
         let spec = cluster.spec(number, &[&gobgpd])?.flag("interface", DEVICE);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
         cluster.wait_holder("n1", TIMEOUT)?;
     }
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
     let start = clock::now();
-    remove(&nodes[0])?;
+    delete_device(&nodes[0])?;
     cluster.wait_holder("n2", TIMEOUT * 2)?;
     gobgpd.wait_best(PREFIX, node_address(2), TIMEOUT)?;
     print_timing("leader's interface deleted to takeover", clock::since(start));
-    // It tried more often than it said so.
+
+    // The bind was retried several times, but the failure is logged only once.
     let failures = vipcasts.first().context("no vipcast")?.logged(&event("address_change_failed"));
     ensure!(failures.len() == 1, "expected one failed bind in the log: {failures:#?}");
-    make(&nodes[0])?;
+
+    // There is no failback.
+    create_device(&nodes[0])?;
     wait::holds("n2 to keep the lease", Duration::from_secs(3), || {
         let lease = cluster.lease()?.context("there is no Lease")?;
-        ensure!(lease.holder() == "n2", "{:?} holds it", lease.holder());
+        ensure!(lease.holder() == "n2", "{:?} holds the lease", lease.holder());
         Ok(())
     })?;
-    nodes.iter().try_for_each(remove)
+    nodes.iter().try_for_each(delete_device)
 }
 
-/// Changes how a vipcast is started.
+/// Modifies a vipcast's configuration.
 type Misconfigure = fn(Spec) -> Spec;
 
-/// What keeps a node from serving an IPv6 address, and what it says then.
+/// Ways to prevent a node from serving an IPv6 address, each with the reason that the node must report.
 const MISCONFIGURATIONS: [(Misconfigure, &str); 3] = [
     (|spec| spec.flag("interface", DEVICE), "disable_ipv6)"),
     (|spec| spec.drop_capability("net_admin"), "CAP_NET_ADMIN"),
     (|spec| spec.flag("bgpPeerOptions", "*;families=ipv4"), "the peer did not negotiate this address family"),
 ];
 
-/// Each node takes the lease from the one before, and finds out that it is no better; the last one gives it to one that is.
+/// Each misconfigured node takes the lease from the previous one and fails too. The last hands over to a working node.
 fn cannot_serve(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let node = cluster.site.node(1)?.clone();
-    make(&node)?;
+    create_device(&node)?;
     node.sysctl(&[&format!("net.ipv6.conf.{DEVICE}.disable_ipv6=1")])?;
+
     let mut vipcasts = Vec::new();
-    for (number, (flaw, why)) in (1..).zip(MISCONFIGURATIONS) {
-        let spec = flaw(cluster.spec(number, &[&gobgpd])?.flag("address", VIP6));
+    for (number, (misconfigure, expected_reason)) in (1..).zip(MISCONFIGURATIONS) {
+        let spec = misconfigure(cluster.spec(number, &[&gobgpd])?.flag("address", VIP6));
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
         cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
         wait::until(&format!("n{number} to report the failure"), TIMEOUT, || {
-            let note = cluster.api(1)?.lease_at(&format!("{LEASE}.n{number}"))?.context("nothing was reported")?;
-            let reason = note.annotation("vipcast.io/reason").unwrap_or_default();
-            ensure!(reason.contains(why), "unexpected reason: {reason:?}");
+            let candidate = cluster.api(1)?.lease_at(&format!("{LEASE}.n{number}"))?.context("nothing was reported")?;
+            let reason = candidate.annotation("vipcast.io/reason").unwrap_or_default();
+            ensure!(reason.contains(expected_reason), "unexpected reason: {reason:?}");
             Ok(())
         })?;
     }
+
     let first = vipcasts.first().context("no vipcast")?;
     first.term()?;
     first.wait_exit(TIMEOUT)?;
@@ -175,32 +184,36 @@ fn cannot_serve(cluster: &mut Cluster) -> Result<()> {
     cluster.site.vipcast(1, &spec)?;
     cluster.wait_holder("n1", TIMEOUT)?;
     gobgpd.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
-    remove(&node)
+    delete_device(&node)
 }
 
-/// Several renewals of lease and address fall due in this time.
-const HELD: Duration = Duration::from_secs(3);
-/// Nobody can take the address away meanwhile, nor the kernel itself. Should it run out in that moment, it is bound again.
+/// Long enough for several renewals of the lease and the address.
+const LOCK_DURATION: Duration = Duration::from_secs(3);
+/// The address cannot be removed while the lock is held. If its lifetime ends meanwhile, it is rebound afterwards.
 const MAX_GAP: Duration = Duration::from_millis(500);
 
 fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     let (gobgpd, vipcasts, probe) = both_ways(cluster)?;
-    let holder = vipcasts.first().context("no vipcast")?;
+    let leader = vipcasts.first().context("no vipcast")?;
     let route = gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
-    // It could hand over.
-    holder.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
+
+    // Wait for a second candidate, so that a handover would be possible.
+    leader.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     let before = cluster.wait_holder("n1", TIMEOUT)?;
-    let (session, start) = (Watch::new(holder, gobgpd.kind().address()), clock::now());
-    let Some(lock) = rtnl::hold(&cluster.site.lab.ops, HELD)? else {
+    let session = Watch::new(leader, gobgpd.kind().address());
+
+    let start = clock::now();
+    let Some(lock) = rtnl::hold(&cluster.site.lab.ops, LOCK_DURATION)? else {
         return skip("this kernel has no userfaultfd, which is needed to hold the RTNL lock");
     };
-    wait::holds("lease and route to stay, also after that", HELD * 2, || {
+    wait::holds("the lease and the route to stay during and after the lock", LOCK_DURATION * 2, || {
         let lease = cluster.lease()?.context("there is no Lease")?;
         ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "{lease:?}");
-        ensure!(gobgpd.best(PREFIX)?.as_ref() == Some(&route), "the route is another");
+        ensure!(gobgpd.best(PREFIX)?.as_ref() == Some(&route), "the route changed");
         Ok(())
     })?;
+
     ensure!(lock.wait_exit(TIMEOUT)?.success(), "the lock was not held to the end: {}", lock.output());
     session.expect_unchanged()?;
     let outage = probe.longest_gap(start, clock::now())?;
@@ -209,7 +222,7 @@ fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Every address of 10.90.0.0/16 up to 10.90.39.255 but the first and last of each 256, which look like a network's own.
+/// 10,000 addresses in 10.90.0.0/16: the hosts 1 to 250 of each of the first 40 /24 networks.
 fn vips() -> Vec<String> {
     (0..40).flat_map(|third| (0..250).map(move |last| format!("10.90.{third}.{}", last + 1))).collect()
 }
@@ -222,35 +235,40 @@ fn many(cluster: &mut Cluster) -> Result<()> {
     let spec = cluster.spec(1, &[&bird])?.without("address").env("config_file", file.display());
     let start = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    let has = |count: usize| {
+
+    let wait_route_count = |count: usize| {
         wait::until(&format!("{count} routes"), TIMEOUT * 6, || {
-            let there = bird.count()?;
-            ensure!(there == count, "there are {there}");
+            let actual = bird.count()?;
+            ensure!(actual == count, "BIRD has {actual} routes");
             Ok(())
         })
     };
-    has(vips().len())?;
+
+    wait_route_count(vips().len())?;
     print_timing("all VIPs are announced after", clock::since(start));
-    // Several renewals. All is looked at again, as one is gone.
+
+    // Removing one address triggers a full resync. The observation covers several renewals.
     node.ip("address del 10.90.0.1/32 dev lo")?;
     wait::holds("all routes to stay", Duration::from_secs(6), || {
-        let there = bird.count()?;
-        ensure!(there == vips().len(), "there are {there}");
+        let actual = bird.count()?;
+        ensure!(actual == vips().len(), "BIRD has {actual} routes");
         Ok(())
     })?;
-    // Later a slow machine may not deliver all withdrawals before the lease is over, which cuts the session.
+
+    // Check the session now. A slow machine may not send all withdrawals before the lease ends, which resets it.
     let output = vipcast.output();
     ensure!(
         output.matches("to=Established").count() == 1 && !output.contains("from=Established"),
-        "the session did not stay"
+        "the session was reset"
     );
+
     let cut = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
-    has(0)?;
+    wait_route_count(0)?;
     print_timing("API partition to all VIPs withdrawn", clock::since(cut));
     wait::until("all to be unbound", TIMEOUT * 2, || {
-        let left = node.addresses("lo")?.len();
-        ensure!(left <= 2, "{left} are left");
+        let remaining = node.addresses("lo")?.len();
+        ensure!(remaining <= 2, "{remaining} addresses are still bound");
         Ok(())
     })?;
     print_timing("API partition to all VIPs unbound", clock::since(cut));
@@ -269,48 +287,55 @@ fn add_and_remove(site: &mut Site) -> Result<()> {
     write_vips(&file, &first)?;
     let spec = site.spec(1, &[&bird]).without("address").env("config_file", file.display());
     let vipcast = site.vipcast(1, &spec)?;
-    let since = bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    let has = |count: usize| {
+    let route = bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
+    let wait_route_count = |count: usize| {
         wait::until(&format!("{count} routes"), TIMEOUT, || {
-            let there = bird.count()?;
-            ensure!(there == count, "there are {there}");
+            let actual = bird.count()?;
+            ensure!(actual == count, "BIRD has {actual} routes");
             Ok(())
         })
     };
+
     for _ in 0..2 {
         write_vips(&file, &[first.clone(), vips().into_iter().take(2000).collect()].concat())?;
-        has(2001)?;
+        wait_route_count(2001)?;
         write_vips(&file, &first)?;
-        has(1)?;
+        wait_route_count(1)?;
     }
-    ensure!(bird.best(PREFIX)?.as_ref() == Some(&since), "the first VIP's route is another");
+
+    ensure!(bird.best(PREFIX)?.as_ref() == Some(&route), "the first VIP's route changed");
     let output = vipcast.output();
     ensure!(
         output.matches("to=Established").count() == 1 && !output.contains("from=Established"),
-        "the session did not stay"
+        "the session was reset"
     );
     vipcast.never_logged(&event("route_withdrawn").field("prefix", PREFIX))
 }
 
 fn two_leases(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let other = format!("{OTHER}/32");
+    let other = format!("{OTHER_VIP}/32");
     let first = cluster.site.vipcast(1, &cluster.spec(1, &[&bird])?)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    let spec = cluster.spec(2, &[&bird])?.flag("address", format!("{VIP},{OTHER}"));
-    let second = cluster.site.vipcast(2, &spec.flag("vipOptions", format!("{OTHER};lease=other")))?;
+
+    let spec = cluster.spec(2, &[&bird])?.flag("address", format!("{VIP},{OTHER_VIP}"));
+    let second = cluster.site.vipcast(2, &spec.flag("vipOptions", format!("{OTHER_VIP};lease=other")))?;
     let route = bird.wait_best(&other, node_address(2), TIMEOUT)?;
     cluster.wait_holder("n1", TIMEOUT)?;
     cluster.site.node(2)?.expect_address("lo", IpAddr::V4(VIP), false)?;
+
     second.wait_log(&event("candidates_changed").field_has("nodes", "n1"), TIMEOUT)?;
     first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     first.term()?;
     bird.wait_best(PREFIX, node_address(2), TIMEOUT)?;
     first.wait_exit(TIMEOUT)?;
     cluster.wait_holder("n2", TIMEOUT)?;
-    ensure!(bird.best(&other)?.as_ref() == Some(&route), "the other lease's route is another");
+
+    ensure!(bird.best(&other)?.as_ref() == Some(&route), "the other lease's route changed");
     second.never_logged(&event("route_withdrawn").field("prefix", &other))?;
-    // Both go with their holder.
+
+    // Both VIPs are withdrawn when their leader stops.
     second.term()?;
     second.wait_exit(TIMEOUT)?;
     bird.wait_gone(PREFIX, None, TIMEOUT)?;
@@ -321,12 +346,14 @@ fn flushed(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
     let node = site.node(1)?;
+
+    // `ip address flush` repeats until nothing is left, so it would also remove the rebound VIP.
     let start = clock::now();
-    // `address flush` looks again until nothing is left: a VIP that is bound at once goes a second time.
     node.ip(&format!("address del {VIP}/32 dev lo"))?;
-    let back = || node.expect_address("lo", IpAddr::V4(VIP), true);
-    wait::promptly("the VIP to be bound again", Duration::from_secs(1), back)?;
+    let is_bound = || node.expect_address("lo", IpAddr::V4(VIP), true);
+    wait::promptly("the VIP to be bound again", Duration::from_secs(1), is_bound)?;
     print_timing("the VIP was removed; bound again after", clock::since(start));
     vipcast.never_logged(&event("route_withdrawn"))
 }
@@ -335,22 +362,26 @@ fn two_vipcasts(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = site.node(1)?.clone();
-    let has = |address: &str, there| node.expect_address("lo", address.parse()?, there);
-    let (first, second) = (site.spec(1, &[&gobgpd]), site.spec(1, &[&bird]).flag("address", OTHER));
+    let expect_bound = |address: &str, bound| node.expect_address("lo", address.parse()?, bound);
+    let first = site.spec(1, &[&gobgpd]);
+    let second = site.spec(1, &[&bird]).flag("address", OTHER_VIP);
+
     let _first = first.start(&node)?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
     let start = |spec: &Spec| spec.start_as("second", &node);
     let other = start(&second)?;
-    bird.wait_best(&format!("{OTHER}/32"), node_address(1), TIMEOUT)?;
-    has("10.88.0.40", true)?;
-    // Killed, and started again for another VIP: what it left goes, the first one's stays.
+    bird.wait_best(&format!("{OTHER_VIP}/32"), node_address(1), TIMEOUT)?;
+    expect_bound("10.88.0.40", true)?;
+
+    // After a kill and a restart with another VIP, the stale VIP is removed and the first instance's VIP stays.
     other.kill();
-    has(OTHER, true)?;
+    expect_bound(OTHER_VIP, true)?;
     let third = "10.88.0.42";
     let _other = start(&second.flag("address", third))?;
     bird.wait_best(&format!("{third}/32"), node_address(1), TIMEOUT)?;
-    wait::until("what the dead one left to go", TIMEOUT, || has(OTHER, false))?;
-    has("10.88.0.40", true)
+    wait::until("the stale VIP to be removed", TIMEOUT, || expect_bound(OTHER_VIP, false))?;
+    expect_bound("10.88.0.40", true)
 }
 
 fn other_copy(site: &mut Site) -> Result<()> {
@@ -358,13 +389,15 @@ fn other_copy(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    make(&node)?;
+
+    create_device(&node)?;
     node.ip(&format!("address add {VIP}/32 dev {DEVICE}"))?;
     let (mut client, mut server) = node.in_namespace(|| {
         let listener = std::net::TcpListener::bind((VIP, 7000))?;
         let client = std::net::TcpStream::connect((VIP, 7000))?;
         Ok((client, listener.accept()?.0))
     })?;
+
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
     node.expect_address("lo", IpAddr::V4(VIP), false)?;
@@ -372,5 +405,5 @@ fn other_copy(site: &mut Site) -> Result<()> {
     let mut received = [0; 10];
     std::io::Read::read_exact(&mut server, &mut received).context("the connection was reset")?;
     ensure!(&received == b"still here", "received {received:?}");
-    remove(&node)
+    delete_device(&node)
 }

@@ -31,7 +31,7 @@ use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// The theme's scenarios.
+/// The scenarios of this module.
 pub(super) const BOOTSTRAP: &[Scenario] = &[
     Scenario {
         name: "56-before-the-api",
@@ -99,23 +99,23 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
     },
 ];
 
-/// API servers may take that long to start.
-const START: Duration = Duration::from_secs(120);
+/// The timeout for an API server to start.
+const API_START: Duration = Duration::from_secs(120);
 const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
 const BINDING: &str = "kubeadm:cluster-admins";
 
-/// What kubeadm puts on a node.
+/// The files and credentials that kubeadm creates on a node.
 struct Kubeadm {
     /// `/etc/kubernetes`.
     dir: PathBuf,
-    /// In the group that is to be bound.
+    /// A client in the group that [`BINDING`] grants permissions to.
     admin: Pair,
-    /// In `system:masters`.
+    /// A client in `system:masters`.
     super_admin: Pair,
 }
 
 impl Kubeadm {
-    /// Its directory on a node, empty, and no binding yet.
+    /// Creates an empty kubeadm directory on a node, and the client certificates.
     fn on(cluster: &Cluster, number: u8) -> Result<Self> {
         let dir = cluster.site.node(number)?.file("kubernetes");
         let _ = fs::remove_dir_all(&dir);
@@ -129,24 +129,24 @@ impl Kubeadm {
         self.dir.join("admin.conf")
     }
 
-    /// Writes one of the kubeconfigs, for the control plane's endpoint: the VIP.
+    /// Writes a kubeconfig whose server is the control-plane endpoint, that is, the VIP.
     fn write(&self, cluster: &Cluster, name: &str, client: &Pair) -> Result<()> {
         cluster.pki.kubeconfig(&self.dir.join(name), &format!("https://{VIP}:{}", apiserver::PORT), client)
     }
 
-    /// vipcast's words on a node, as a static pod has them.
+    /// The configuration of vipcast as a static pod on a node.
     fn spec(&self, cluster: &Cluster, number: u8, router: &Router) -> Result<Spec> {
         Ok(cluster.spec(number, &[router])?.flag("k8sConfigPath", self.admin_conf().display()))
     }
 }
 
-/// Takes the binding away, which an earlier scenario may have left.
-fn unbind(cluster: &Cluster) -> Result<()> {
+/// Deletes the role binding, which an earlier scenario may have left behind.
+fn delete_binding(cluster: &Cluster) -> Result<()> {
     cluster.api(1)?.delete(&format!("{BINDINGS}/{BINDING}"))
 }
 
-/// Makes the binding as kubeadm does.
-fn bind(api: &Api) -> Result<()> {
+/// Creates the role binding as kubeadm does.
+fn create_binding(api: &Api) -> Result<()> {
     let binding = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
         "metadata": {"name": BINDING},
@@ -156,19 +156,21 @@ fn bind(api: &Api) -> Result<()> {
     api.create(BINDINGS, &binding)
 }
 
-/// A node's API server.
+/// Returns a node's API server.
 fn server(cluster: &mut Cluster, number: u8) -> Result<&mut ApiServer> {
     let server = cluster.servers.get_mut(usize::from(number) - 1);
     server.with_context(|| format!("n{number} has no API server"))
 }
 
-/// Only node 1 has an API server.
-fn only_the_first(cluster: &mut Cluster) -> Result<&mut ApiServer> {
-    cluster.servers.iter_mut().skip(1).for_each(ApiServer::kill);
+/// Kills all API servers except that of node 1, and returns it.
+fn keep_first_server_only(cluster: &mut Cluster) -> Result<&mut ApiServer> {
+    for server in cluster.servers.iter_mut().skip(1) {
+        server.kill();
+    }
     server(cluster, 1)
 }
 
-/// Nothing bound on the node, nothing in the router.
+/// Fails if the node has the VIP bound or the router has a route to it.
 fn expect_not_announced(cluster: &Cluster, router: &Router, number: u8) -> Result<()> {
     cluster.site.node(number)?.expect_address("lo", IpAddr::V4(VIP), false)?;
     let paths = router.paths(PREFIX)?;
@@ -176,21 +178,23 @@ fn expect_not_announced(cluster: &Cluster, router: &Router, number: u8) -> Resul
     Ok(())
 }
 
-/// Lines of a level.
-fn lines(vipcast: &Process, level: &str) -> usize {
+/// Counts the log lines of a level.
+fn count_lines(vipcast: &Process, level: &str) -> usize {
     vipcast.log().since_last_start().lines().filter(|line| line.contains(level)).count()
 }
 
-/// More would be a log that fills up while nobody can do anything.
+/// The log must not fill up while vipcast waits for something that it cannot influence.
 const MAX_LOG_LINES: usize = 12;
 
 fn before_the_api(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
     let masters = kubeadm.super_admin.clone();
-    only_the_first(cluster)?.kill();
+    keep_first_server_only(cluster)?.kill();
     let vipcast = cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
     bird.wait_established(node_address(1), TIMEOUT)?;
+
+    // The kubeconfig is missing, then a directory, then empty, and finally valid.
     let path = kubeadm.admin_conf();
     vipcast
         .wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "there is no kubeconfig"), TIMEOUT)?;
@@ -206,52 +210,59 @@ fn before_the_api(cluster: &mut Cluster) -> Result<()> {
 
     let first = server(cluster, 1)?;
     first.restart()?;
-    let alarm = first.watch_ready()?;
-    first.wait_ready(START)?;
+    let ready_watch = first.watch_ready()?;
+    first.wait_ready(API_START)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let routed = clock::now();
-    let ready = wait::until("the alarm", TIMEOUT, || alarm.ready_at().context("it did not ring"))?;
+    let ready =
+        wait::until("the API server to be ready", TIMEOUT, || ready_watch.ready_at().context("it is not ready"))?;
     print_timing("first /readyz 200 to the route", routed.saturating_sub(ready));
+
     vipcast.alive()?;
-    let output = (lines(&vipcast, " WARN "), lines(&vipcast, "ERROR"));
+    let warnings = count_lines(&vipcast, " WARN ");
+    let errors = count_lines(&vipcast, "ERROR");
     ensure!(
-        output.0 <= MAX_LOG_LINES && output.1 <= MAX_LOG_LINES,
-        "{output:?} warnings and errors: {}",
+        warnings <= MAX_LOG_LINES && errors <= MAX_LOG_LINES,
+        "{warnings} warnings and {errors} errors: {}",
         vipcast.output()
     );
-    // A control plane of one node: leaving and coming back.
+
+    // On a single-node control plane, the route returns after a restart.
     vipcast.terminate(TIMEOUT)?;
     bird.wait_gone(PREFIX, None, TIMEOUT)?;
     cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop)
 }
 
-/// n3 has the manifest that n1 and n2 have, and nothing else yet.
+/// n3 has the same manifest as n1 and n2, but no kubeconfig or API server yet.
 fn join(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 3)?;
     let masters = kubeadm.super_admin.clone();
     server(cluster, 3)?.kill();
-    let mut old: Vec<Rc<Process>> = Vec::new();
+
+    let mut existing: Vec<Rc<Process>> = Vec::new();
     for number in [1, 2] {
         let spec = cluster.spec(number, &[&bird])?;
-        old.push(cluster.site.vipcast(number, &spec)?);
+        existing.push(cluster.site.vipcast(number, &spec)?);
         bird.wait_established(node_address(number), TIMEOUT)?;
     }
     let leader = cluster.wait_leader(TIMEOUT)?;
+
     let joining = cluster.site.vipcast(3, &kubeadm.spec(cluster, 3, &bird)?)?;
     bird.wait_established(node_address(3), TIMEOUT)?;
     joining
         .wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "there is no kubeconfig"), TIMEOUT)?;
     let before: Vec<IpAddr> = bird.paths(PREFIX)?.iter().map(|path| path.next_hop).collect();
-    ensure!(before == [node_address(leader)], "BIRD has paths by {before:?}");
+    ensure!(before == [node_address(leader)], "BIRD has paths through {before:?}");
 
     kubeadm.write(cluster, "admin.conf", &masters)?;
     server(cluster, 3)?.restart()?;
-    server(cluster, 3)?.wait_ready(START)?;
+    server(cluster, 3)?.wait_ready(API_START)?;
     wait_healthy(cluster, 3)?;
     ensure!(cluster.wait_leader(TIMEOUT)? == leader, "the VIP moved when a node joined");
-    for vipcast in &old {
+
+    for vipcast in &existing {
         vipcast.term()?;
     }
     cluster.wait_holder("n3", TIMEOUT)?;
@@ -259,18 +270,18 @@ fn join(cluster: &mut Cluster) -> Result<()> {
     joining.alive()
 }
 
-/// Waits until a node says in its own Lease that it is fit.
+/// Waits until a node reports in its own Lease that it is healthy.
 fn wait_healthy(cluster: &Cluster, number: u8) -> Result<()> {
     let path = format!("{}.n{number}", crate::parts::api::LEASE);
     wait::until(&format!("n{number} to be a healthy candidate"), TIMEOUT, || {
         let lease = cluster.api(1)?.lease_at(&path)?.context("nothing was reported")?;
-        let fitness = lease.annotation("vipcast.io/fitness").unwrap_or_default();
-        ensure!(fitness == "fit", "the reported health is {fitness:?}");
+        let health = lease.annotation("vipcast.io/fitness").unwrap_or_default();
+        ensure!(health == "fit", "the reported health is {health:?}");
         Ok(())
     })
 }
 
-/// The directory that stands for `/etc` in places where vipcast looks by itself.
+/// Creates an empty directory to replace `/etc`, where vipcast searches for default files.
 fn etc(cluster: &Cluster, number: u8) -> Result<PathBuf> {
     let dir = cluster.site.node(number)?.file("etc");
     let _ = fs::remove_dir_all(&dir);
@@ -278,7 +289,7 @@ fn etc(cluster: &Cluster, number: u8) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Starts vipcast on a node where `/etc` is another directory.
+/// Starts vipcast on a node with `etc` mounted over `/etc`.
 fn with_etc(cluster: &Cluster, number: u8, etc: &Path, spec: &Spec) -> Result<Process> {
     let host = cluster.site.node(number)?;
     let program = crate::paths::vipcast()?;

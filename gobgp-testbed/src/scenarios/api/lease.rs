@@ -5,21 +5,20 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::{EVERY, Fixture, fixture, print_timing};
+use super::{Fixture, PING_INTERVAL, fixture, print_timing};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
 use crate::outcome::SetupFailed;
 use crate::parts::api::{Api, LEASE, LEASES};
-use crate::parts::apiserver::ApiServer;
 use crate::parts::update_monitor::UpdateMonitor;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 
-/// The lease's duration: what everybody else waits since the last change.
-const DURATION: Duration = Duration::from_secs(5);
-/// Until somebody announces after the strangest events: the watch is doubted after a lease, then a lease is waited.
+/// The lease duration: how long the other nodes wait after the last change.
+const LEASE_DURATION: Duration = Duration::from_secs(5);
+/// The worst-case recovery time: one lease duration to detect a stale watch, and another for the lease to expire.
 const RECOVERY: Duration = Duration::from_secs(30);
 
 /// The administrator deletes the Lease.
@@ -28,91 +27,95 @@ pub(in crate::scenarios) fn deleted(cluster: &mut Cluster) -> Result<()> {
     let med = fixture.expect_only(1)?;
     cluster.api(2)?.delete(LEASE)?;
     fixture.vipcast(1)?.wait_log(&event("lease_lost").field_has("reason", "deleted"), TIMEOUT)?;
-    recovered(cluster, &fixture, med)?;
+    expect_recovery(cluster, &fixture, med)?;
     fixture.expect_same_sessions()
 }
 
-/// The administrator puts an empty Lease in its place, while the holder's own API server hangs: the holder learns
-/// last that it holds nothing any more.
+/// The administrator replaces the Lease with an empty one while the leader's API server hangs. The leader is
+/// therefore the last to learn that it has lost the lease.
 pub(in crate::scenarios) fn emptied(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, 1)?;
     let med = fixture.expect_only(1)?;
     cluster.servers.first().context("no API server")?.process()?.freeze()?;
     replace(&cluster.api(2)?, "")?;
-    recovered(cluster, &fixture, med)?;
+    expect_recovery(cluster, &fixture, med)?;
     fixture.expect_same_sessions()
 }
 
-/// The administrator puts a Lease in its place that a stranger holds: it is waited out.
+/// The administrator replaces the Lease with one held by an unknown identity. The nodes wait for it to expire.
 pub(in crate::scenarios) fn taken_by_admin(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, 1)?;
     let med = fixture.expect_only(1)?;
     let start = clock::now();
     replace(&cluster.api(2)?, "stranger")?;
     fixture.vipcast(1)?.wait_log(&event("lease_lost"), TIMEOUT)?;
-    let back = recovered(cluster, &fixture, med)?;
+    let first_reply = expect_recovery(cluster, &fixture, med)?;
     ensure!(
-        back >= start + DURATION,
+        first_reply >= start + LEASE_DURATION,
         "the unknown holder's lease was taken after only {:?}",
-        back.saturating_sub(start)
+        first_reply.saturating_sub(start)
     );
     fixture.expect_same_sessions()
 }
 
-/// Deletes and creates in one breath.
+/// Deletes the Lease and immediately recreates it with `holder`.
 fn replace(api: &Api, holder: &str) -> Result<()> {
     let lease = json!({
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "plndr-cp-lock"},
-        "spec": {"holderIdentity": holder, "leaseDurationSeconds": DURATION.as_secs()},
+        "spec": {"holderIdentity": holder, "leaseDurationSeconds": LEASE_DURATION.as_secs()},
     });
     api.delete(LEASE)?;
     api.create(LEASES, &lease)?;
-    let now = api.lease()?.context("there is no Lease")?;
-    if !holder.is_empty() && now.holder() != holder {
-        return Err(anyhow::anyhow!("a node recreated the Lease first: {now:?}")).context(SetupFailed);
+    let current = api.lease()?.context("there is no Lease")?;
+    if !holder.is_empty() && current.holder() != holder {
+        return Err(anyhow::anyhow!("a node recreated the Lease first: {current:?}")).context(SetupFailed);
     }
     Ok(())
 }
 
-/// etcd goes back to when another node held the Lease.
+/// etcd is restored to a snapshot in which another node held the Lease.
 pub(in crate::scenarios) fn restored(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("earlier-holder.db");
     restore(cluster, |cluster| {
         let mut fixture = fixture(cluster, 1)?;
         fixture.expect_only(1)?;
         cluster.etcd.snapshot(&snapshot)?;
-        let one = fixture.vipcast(1)?;
-        one.term()?;
-        one.wait_exit(TIMEOUT)?;
+
+        let first_leader = fixture.vipcast(1)?;
+        first_leader.term()?;
+        first_leader.wait_exit(TIMEOUT)?;
         cluster.wait_holder_other_than(1, TIMEOUT)?;
+
         let spec = cluster.spec(1, &[&fixture.gobgpd, &fixture.bird])?;
-        let again = cluster.site.vipcast(1, &spec)?;
-        fixture.replace_vipcast(1, again)?;
-        // In the handover two announced for a moment: what follows is judged.
+        let restarted = cluster.site.vipcast(1, &spec)?;
+        fixture.replace_vipcast(1, restarted)?;
+
+        // Two nodes advertised briefly during the handover, so only later UPDATEs are checked.
         fixture.monitor = UpdateMonitor::start(&fixture.gobgpd, PREFIX)?;
         cluster.etcd.restore(&snapshot)?;
         Ok(fixture)
     })
 }
 
-/// etcd goes back to when the Lease was released.
+/// etcd is restored to a snapshot in which the Lease was released.
 pub(in crate::scenarios) fn restored_to_released(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("released.db");
     restore(cluster, |cluster| {
         let spec = cluster.spec(1, &[])?.peer(node_address(9), 65009, "", false);
-        let early = cluster.site.vipcast(1, &spec)?;
+        let previous = cluster.site.vipcast(1, &spec)?;
         cluster.wait_holder("n1", TIMEOUT)?;
-        early.term()?;
-        early.wait_exit(TIMEOUT)?;
+        previous.term()?;
+        previous.wait_exit(TIMEOUT)?;
         cluster.wait_holder("", TIMEOUT)?;
         cluster.etcd.snapshot(&snapshot)?;
+
         let fixture = fixture(cluster, 1)?;
         cluster.etcd.restore(&snapshot)?;
         Ok(fixture)
     })
 }
 
-/// etcd goes back to when there was no Lease.
+/// etcd is restored to a snapshot without a Lease.
 pub(in crate::scenarios) fn restored_to_nothing(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("nothing.db");
     restore(cluster, |cluster| {
@@ -123,22 +126,26 @@ pub(in crate::scenarios) fn restored_to_nothing(cluster: &mut Cluster) -> Result
     })
 }
 
-/// Plays what ends in a restored etcd, and what must follow.
+/// Calls `run`, which must end by restoring etcd, and checks that the cluster recovers.
 fn restore(cluster: &mut Cluster, run: impl FnOnce(&mut Cluster) -> Result<Fixture>) -> Result<()> {
     let outcome = run(cluster).and_then(|fixture| {
         let med =
             fixture.monitor.updates()?.iter().filter_map(|update| update.med).min().context("no node advertised")?;
-        recovered(cluster, &fixture, med)?;
+        expect_recovery(cluster, &fixture, med)?;
         fixture.expect_same_sessions()
     });
-    // Their caches are of the future now: the next scenario gets fresh ones.
-    cluster.servers.iter_mut().for_each(ApiServer::kill);
+
+    // The watch caches are now ahead of etcd, so the next scenario needs fresh API servers.
+    for server in &mut cluster.servers {
+        server.kill();
+    }
     outcome
 }
 
-/// Waits until somebody announces with a MED below `med`; the VIP's first answer then. All that was heard so far is
-/// judged.
-fn recovered(cluster: &Cluster, fixture: &Fixture, med: u32) -> Result<Duration> {
+/// Waits until a node advertises a MED below `med`, and returns the time of that node's first reply.
+///
+/// Also checks that no two nodes have advertised at the same time.
+fn expect_recovery(cluster: &Cluster, fixture: &Fixture, med: u32) -> Result<Duration> {
     let newer = crate::wait::until("a newer announcement", RECOVERY, || {
         let updates = fixture.monitor.updates()?;
         let newer = updates.iter().find(|update| update.med.is_some_and(|newer| newer < med)).copied();
@@ -146,13 +153,15 @@ fn recovered(cluster: &Cluster, fixture: &Fixture, med: u32) -> Result<Duration>
     })?;
     let holder =
         (1..=3).find(|&number| node_address(number) == newer.peer).context("an unknown host advertises the VIP")?;
+
     let now = clock::now();
-    let back = fixture.probe.wait_reply(holder, now.saturating_sub(EVERY), TIMEOUT)?;
+    let first_reply = fixture.probe.wait_reply(holder, now.saturating_sub(PING_INTERVAL), TIMEOUT)?;
     let outage = fixture.probe.longest_gap(fixture.since, clock::now())?;
     print_timing(&format!("n{holder} leads; longest outage"), outage);
+
     fixture.expect_only(holder)?;
-    ensure!(cluster.wait_leader(TIMEOUT)? == holder, "another one than n{holder} holds the Lease");
+    ensure!(cluster.wait_leader(TIMEOUT)? == holder, "n{holder} does not hold the Lease");
     fixture.monitor.expect_one_at_a_time()?;
     ensure!(fixture.bird.paths(PREFIX)?.len() == 1, "BIRD has more than one path");
-    Ok(back)
+    Ok(first_reply)
 }

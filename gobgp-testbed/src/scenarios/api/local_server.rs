@@ -15,36 +15,38 @@ use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// Long enough for every way to fail: several renew deadlines, the watch's doubts, two looks at the first endpoint.
-const LONG: Duration = Duration::from_secs(22);
-/// More than a busy machine delays a ping, less than any loss of the route costs.
+/// Covers several renew deadlines, the stale-watch check and two retries of the first endpoint.
+const OBSERVATION: Duration = Duration::from_secs(22);
+/// Longer than the ping jitter on a busy machine, and shorter than any outage caused by a lost route.
 const MAX_GAP: Duration = Duration::from_millis(400);
 
 pub(in crate::scenarios) fn own_killed(cluster: &mut Cluster) -> Result<()> {
-    without_own(cluster, |server| {
+    fail_local_server(cluster, |server| {
         server.kill();
         Ok(())
     })
 }
 
 pub(in crate::scenarios) fn own_frozen(cluster: &mut Cluster) -> Result<()> {
-    without_own(cluster, |server| server.process()?.freeze())
+    fail_local_server(cluster, |server| server.process()?.freeze())
 }
 
-fn without_own(cluster: &mut Cluster, stop: fn(&mut ApiServer) -> Result<()>) -> Result<()> {
+fn fail_local_server(cluster: &mut Cluster, stop: fn(&mut ApiServer) -> Result<()>) -> Result<()> {
     let fixture = fixture(cluster, 1)?;
     let med = fixture.expect_only(1)?;
     let before = cluster.wait_holder("n1", TIMEOUT)?;
+
     let start = clock::now();
     stop(cluster.servers.get_mut(0).context("no API server")?)?;
-    let other = cluster.api(2)?;
-    wait::holds("n1's hold on VIP and lease", LONG, || {
+    let other_api = cluster.api(2)?;
+    wait::holds("n1 to keep the VIP and the lease", OBSERVATION, || {
         let paths = fixture.gobgpd.paths(PREFIX)?;
         ensure!(paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(1)), "{paths:?}");
-        let lease = other.lease()?.context("there is no Lease")?;
+        let lease = other_api.lease()?.context("there is no Lease")?;
         ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "{lease:?}");
         Ok(())
     })?;
+
     let outage = fixture.probe.longest_gap(start, clock::now())?;
     print_timing("longest outage", outage);
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");

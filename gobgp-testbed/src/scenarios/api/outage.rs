@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{EVERY, Fixture, fixture, print_timing};
+use super::{Fixture, PING_INTERVAL, fixture, print_timing};
 use crate::cluster::{ADVERTISE_WINDOW, Cluster};
 use crate::events::event;
 use crate::lab::{Cut, Net};
@@ -14,31 +14,34 @@ use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// How long the API is gone.
+/// How long the API is unavailable.
 const OUTAGE: Duration = Duration::from_secs(12);
-/// How often a holder renews.
-const RETRY: Duration = Duration::from_secs(1);
-/// What a busy machine may add to a figure, or take from it.
-const NOISE: Duration = Duration::from_millis(700);
-/// From the first `/readyz` that says ok to the VIP's first answer.
+/// The lease renewal interval.
+const RETRY_PERIOD: Duration = Duration::from_secs(1);
+/// The timing tolerance for a busy machine.
+const TOLERANCE: Duration = Duration::from_millis(700);
+/// The longest time from the first successful `/readyz` to the VIP's first reply.
 const RECOVERY_BOUND: Duration = Duration::from_secs(2);
-/// An API server's start.
-const START: Duration = Duration::from_secs(240);
+/// The timeout for an API server to start.
+const API_START: Duration = Duration::from_secs(240);
 
 type Action = fn(&mut Cluster) -> Result<()>;
 
-/// How the API goes, and how it comes back.
+/// How to cause an API outage and how to end it.
 struct Outage {
-    begin: Action,
-    /// Where one API server can come back alone it does, and it is not the old leader's.
+    inject: Action,
+    /// Ends the outage. If one API server can recover alone, only one does, and not the old leader's.
     heal: Action,
+    /// Restores the remaining API servers.
     heal_rest: Action,
 }
 
 pub(in crate::scenarios) fn refused(cluster: &mut Cluster) -> Result<()> {
     let outage = Outage {
-        begin: |cluster| {
-            cluster.servers.iter_mut().for_each(ApiServer::kill);
+        inject: |cluster| {
+            for server in &mut cluster.servers {
+                server.kill();
+            }
             Ok(())
         },
         heal: |cluster| cluster.servers.get_mut(1).context("no API server")?.restart(),
@@ -49,7 +52,7 @@ pub(in crate::scenarios) fn refused(cluster: &mut Cluster) -> Result<()> {
 
 pub(in crate::scenarios) fn dropped(cluster: &mut Cluster) -> Result<()> {
     let outage = Outage {
-        begin: |cluster| {
+        inject: |cluster| {
             let nodes = &cluster.site.lab.nodes;
             nodes.iter().try_for_each(|node| cluster.site.lab.cut(node, Net::Management, Cut::Both))
         },
@@ -61,7 +64,7 @@ pub(in crate::scenarios) fn dropped(cluster: &mut Cluster) -> Result<()> {
 
 pub(in crate::scenarios) fn frozen(cluster: &mut Cluster) -> Result<()> {
     let outage = Outage {
-        begin: |cluster| cluster.servers.iter().try_for_each(|server| server.process()?.freeze()),
+        inject: |cluster| cluster.servers.iter().try_for_each(|server| server.process()?.freeze()),
         heal: |cluster| cluster.servers.get(1).context("no API server")?.process()?.thaw(),
         heal_rest: |cluster| cluster.servers.iter().try_for_each(|server| server.process()?.thaw()),
     };
@@ -70,7 +73,7 @@ pub(in crate::scenarios) fn frozen(cluster: &mut Cluster) -> Result<()> {
 
 pub(in crate::scenarios) fn etcd_frozen(cluster: &mut Cluster) -> Result<()> {
     let outage =
-        Outage { begin: |cluster| cluster.etcd.freeze(), heal: |cluster| cluster.etcd.thaw(), heal_rest: |_| Ok(()) };
+        Outage { inject: |cluster| cluster.etcd.freeze(), heal: |cluster| cluster.etcd.thaw(), heal_rest: |_| Ok(()) };
     outage.run(cluster)
 }
 
@@ -78,58 +81,68 @@ impl Outage {
     fn run(&self, cluster: &mut Cluster) -> Result<()> {
         let fixture = fixture(cluster, 1)?;
         let med = fixture.expect_only(1)?;
+
         let start = clock::now();
-        (self.begin)(cluster)?;
-        gone_at_the_deadline(&fixture, start, clock::since(start))?;
-        stays_gone(&fixture, OUTAGE.saturating_sub(clock::since(start)))?;
+        (self.inject)(cluster)?;
+        expect_withdrawal_at_deadline(&fixture, start, clock::since(start))?;
+        expect_stays_withdrawn(&fixture, OUTAGE.saturating_sub(clock::since(start)))?;
         fixture.expect_same_sessions()?;
-        let silent_since = fixture.last_answer()?;
+
+        let last_before_outage = fixture.last_reply()?;
         (self.heal)(cluster)?;
         let ready = first_ready(cluster)?;
-        let back = fixture.first_answer(silent_since + EVERY)?;
-        // Negative where a lease can be written before the server calls itself ready.
-        let after = back.received.as_secs_f64() - ready.as_secs_f64();
-        println!("    from the first /readyz 200 to the VIP's first answer: {after:.2} s");
-        timing!(back.received <= ready + RECOVERY_BOUND, "the VIP was back only after {after} s");
+        let reply = fixture.first_reply(last_before_outage + PING_INTERVAL)?;
+
+        // Negative if the server accepts a lease write before it reports ready.
+        let delay = reply.received.as_secs_f64() - ready.as_secs_f64();
+        println!("    from the first /readyz 200 to the VIP's first answer: {delay:.2} s");
+        timing!(reply.received <= ready + RECOVERY_BOUND, "the VIP was back only after {delay} s");
+
         (self.heal_rest)(cluster)?;
-        cluster.servers.iter().try_for_each(|server| server.wait_ready(START))?;
+        for server in &cluster.servers {
+            server.wait_ready(API_START)?;
+        }
         let holder = cluster.wait_leader(TIMEOUT)?;
-        let again = fixture.expect_only(holder)?;
-        ensure!(again < med || (holder == 1 && again == med), "MED {again} of n{holder} does not win against {med}");
+        let new_med = fixture.expect_only(holder)?;
+        ensure!(
+            new_med < med || (holder == 1 && new_med == med),
+            "MED {new_med} of n{holder} does not win against {med}"
+        );
         fixture.monitor.expect_one_at_a_time()?;
         fixture.expect_same_sessions()
     }
 }
 
 fn first_ready(cluster: &Cluster) -> Result<Duration> {
-    let alarms: Vec<ReadyWatch> = cluster.servers.iter().map(ApiServer::watch_ready).collect::<Result<_>>()?;
-    wait::until("the first API server to be ready", START, || {
-        alarms.iter().filter_map(ReadyWatch::ready_at).min().context("none is ready")
+    let watches: Vec<ReadyWatch> = cluster.servers.iter().map(ApiServer::watch_ready).collect::<Result<_>>()?;
+    wait::until("the first API server to be ready", API_START, || {
+        watches.iter().filter_map(ReadyWatch::ready_at).min().context("none is ready")
     })
 }
 
-/// The route leaves both routers when the last renewal is old enough: not earlier, not later. The servers fail one
-/// after another, so a renewal can succeed until `onset` after `start`.
-fn gone_at_the_deadline(fixture: &Fixture, start: Duration, onset: Duration) -> Result<()> {
+/// Checks that both routers lose the route at the renew deadline, neither earlier nor later.
+///
+/// The servers fail one after another, so a renewal can succeed until `onset` after `start`.
+fn expect_withdrawal_at_deadline(fixture: &Fixture, start: Duration, onset: Duration) -> Result<()> {
     for router in [&fixture.gobgpd, &fixture.bird] {
         router.wait_gone(PREFIX, None, ADVERTISE_WINDOW + TIMEOUT)?;
     }
-    let lasted = fixture.last_answer()?.saturating_sub(start);
+    let lasted = fixture.last_reply()?.saturating_sub(start);
     print_timing("from the outage to the VIP's last answer", lasted);
     fixture.vipcast(fixture.leader)?.wait_log(&event("lease_lost").field_has("reason", "renew"), TIMEOUT)?;
     ensure!(
-        lasted <= onset + ADVERTISE_WINDOW + NOISE,
+        lasted <= onset + ADVERTISE_WINDOW + TOLERANCE,
         "the VIP answered for {lasted:?} of the outage, past the lease deadline"
     );
     timing!(
-        lasted >= ADVERTISE_WINDOW.saturating_sub(RETRY + NOISE),
+        lasted >= ADVERTISE_WINDOW.saturating_sub(RETRY_PERIOD + TOLERANCE),
         "the VIP answered for only {lasted:?} of the outage"
     );
     Ok(())
 }
 
-fn stays_gone(fixture: &Fixture, during: Duration) -> Result<()> {
-    wait::holds("the VIP's absence", during, || {
+fn expect_stays_withdrawn(fixture: &Fixture, duration: Duration) -> Result<()> {
+    wait::holds("the VIP to stay withdrawn", duration, || {
         for router in [&fixture.gobgpd, &fixture.bird] {
             let paths = router.paths(PREFIX)?;
             ensure!(paths.is_empty(), "{} has {paths:?}", router.kind());

@@ -11,7 +11,7 @@ use crate::outcome::{SetupFailed, timing};
 use crate::scenarios::TIMEOUT;
 use crate::{clock, wait};
 
-/// The lease 5 s, etcd's election (1 to 2 s) within it, a retry period, and what a busy machine adds.
+/// The 5 s lease, which covers etcd's election (1 to 2 s), plus a retry period and a margin for a busy machine.
 const BOUND: Duration = Duration::from_secs(10);
 
 pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
@@ -22,33 +22,40 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, leader)?;
     let med = fixture.expect_only(leader)?;
     let etcd = cluster.stacked.as_ref().context("no etcd on the nodes")?;
-    (etcd.leader()? == index).then_some(()).context("etcd's leader moved").context(SetupFailed)?;
+    if etcd.leader()? != index {
+        return Err(anyhow::anyhow!("etcd's leader moved")).context(SetupFailed);
+    }
+
     let start = clock::now();
     let node = cluster.site.node(leader)?;
-    // The links first: nothing of the death gets out, no reset and no FIN.
+
+    // Cut the links first, so that no RST or FIN reveals the failure.
     for net in [Net::Data, Net::Management] {
         cluster.site.lab.cut(node, net, Cut::Both)?;
     }
     fixture.vipcast(leader)?.kill();
     etcd.members.get(index).context("no member")?.kill();
     cluster.servers.get_mut(index).context("no API server")?.kill();
-    let next = wait::until("another node to announce", TIMEOUT, || {
+
+    let successor = wait::until("another node to announce", TIMEOUT, || {
         let updates = fixture.monitor.updates()?;
         let newer = updates.iter().find(|update| update.med.is_some_and(|newer| newer < med));
         let peer = newer.with_context(|| format!("gobgpd received {updates:?}"))?.peer;
         (1..=3).find(|&number| number != leader && node_address(number) == peer).context("the dead node announces")
     })?;
     let announced = clock::since(start);
-    let back = fixture.probe.wait_reply(next, start, TIMEOUT)?;
+
+    let first_reply = fixture.probe.wait_reply(successor, start, TIMEOUT)?;
     let outage = fixture.probe.longest_gap(start, clock::now())?;
     print_timing("node failure to the successor's advertisement", announced);
-    print_timing("node failure to the successor's first reply", back.saturating_sub(start));
+    print_timing("node failure to the successor's first reply", first_reply.saturating_sub(start));
     print_timing("longest outage", outage);
     timing!(outage <= BOUND, "the outage lasted {outage:?}");
-    // The dead node's route stands until its hold time is over; then only the new one is left.
+
+    // The failed node's route remains until its hold timer expires.
     fixture.gobgpd.wait_gone(crate::site::PREFIX, Some(node_address(leader)), BOUND * 2)?;
     fixture.bird.wait_gone(crate::site::PREFIX, Some(node_address(leader)), BOUND * 2)?;
-    let newer = fixture.expect_only(next)?;
+    let newer = fixture.expect_only(successor)?;
     ensure!(newer < med, "MED {newer} does not win against {med}");
-    cluster.wait_holder(cluster.site.node(next)?.name(), BOUND).map(drop)
+    cluster.wait_holder(cluster.site.node(successor)?.name(), BOUND).map(drop)
 }

@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Net, node_address};
 use crate::parts::api::LEASES;
-use crate::parts::apiserver::{ApiServer, PORT};
+use crate::parts::apiserver::PORT;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::service::Service;
 use crate::parts::vipcast::Spec;
@@ -55,19 +55,23 @@ pub(in crate::scenarios) fn restart_bgp(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>) -> Result<()> {
-    cluster.servers.iter_mut().skip(1).for_each(ApiServer::kill);
+    for server in cluster.servers.iter_mut().skip(1) {
+        server.kill();
+    }
     let api = cluster.api(1)?;
     api.grant_events()?;
-    let (vip, of_services) = addresses.split_first().context("no addresses")?;
-    for (number, address) in of_services.iter().enumerate() {
+    let (vip, service_addresses) = addresses.split_first().context("no addresses")?;
+    for (number, address) in service_addresses.iter().enumerate() {
         let service = Service::at(&api, &format!("web-{number}"), &address.to_string())?;
         service.set_endpoints("a", &[("n1", true, true)])?;
     }
+
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         let spec = spec(cluster, number, router.as_deref())?.flag("address", vip);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
+
     let fixture = Fixture { router, addresses, vipcasts };
     let before = fixture.settle(cluster)?;
     for restart in 1..=RESTARTS {
@@ -140,9 +144,12 @@ impl Fixture {
         let marks: Vec<u64> = self.vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
         let server = cluster.server(1)?;
         server.kill();
-        wait::holds("all nodes to keep running", OUTAGE, || self.vipcasts.iter().try_for_each(|one| one.alive()))?;
+        wait::holds("all nodes to keep running", OUTAGE, || {
+            self.vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
+        })?;
         server.restart()?;
         server.wait_ready(API_START)?;
+
         wait::holds("all nodes to leave the addresses to their owners", OBSERVATION, || {
             self.expect_unchanged(&marks, before)
         })?;

@@ -15,32 +15,36 @@ use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// How late, one after the other.
+/// The API latencies to test, in order.
 const LATENCIES: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(2)];
-/// Long enough for several leases to run out.
-const LONG: Duration = Duration::from_secs(11);
-/// From then on a node whose API server is so late is unfit.
-const CHECKED_FOR: Duration = Duration::from_secs(1);
-/// More than a busy machine delays a ping, less than any loss of the route costs.
+/// Long enough for several lease durations.
+const OBSERVATION: Duration = Duration::from_secs(11);
+/// An API server with at least this latency fails its node's health check.
+const UNHEALTHY_LATENCY: Duration = Duration::from_secs(1);
+/// Longer than the ping jitter on a busy machine, and shorter than any outage caused by a lost route.
 const MAX_GAP: Duration = Duration::from_millis(400);
 
 pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
     all_servers_listed(cluster)?;
-    let ways = cluster.site.lab.nodes.iter().map(DelayProxy::start).collect::<Result<Vec<_>>>()?;
+    let proxies = cluster.site.lab.nodes.iter().map(DelayProxy::start).collect::<Result<Vec<_>>>()?;
     let fixture = fixture_of(cluster, 1, |spec| spec)?;
     let med = fixture.expect_only(1)?;
     let before = cluster.wait_holder("n1", TIMEOUT)?;
-    let [own, others @ ..] = &ways[..] else { anyhow::bail!("no API server") };
+
+    let [leader_proxy, others @ ..] = &proxies[..] else { anyhow::bail!("no API server") };
     for latency in LATENCIES {
-        others.iter().try_for_each(|way| way.set_delay(latency))?;
-        if latency >= CHECKED_FOR {
-            // Else n1 might hand over to one that does not know yet that it is no better.
+        for proxy in others {
+            proxy.set_delay(latency)?;
+        }
+        if latency >= UNHEALTHY_LATENCY {
+            // Otherwise n1 might hand over to a node that has not yet noticed its own slow API server.
             let vipcast = fixture.vipcast(1)?;
             vipcast.wait_log(&event("candidates_changed").field("nodes", ""), TIMEOUT)?;
         }
-        own.set_delay(latency)?;
+        leader_proxy.set_delay(latency)?;
+
         let start = clock::now();
-        wait::holds(&format!("n1's hold on the lease, each answer {latency:?} late"), LONG, || {
+        wait::holds(&format!("n1 to keep the lease with a latency of {latency:?}"), OBSERVATION, || {
             let lease = cluster.lease()?.context("there is no Lease")?;
             ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "{lease:?}");
             Ok(())
@@ -49,22 +53,26 @@ pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
         print_timing(&format!("longest outage with an API latency of {latency:?}"), outage);
         timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     }
+
     let updates = fixture.monitor.updates()?;
     ensure!(updates == [Update { peer: node_address(1), med: Some(med) }], "gobgpd received {updates:?}");
     fixture.expect_same_sessions()
 }
 
-/// From before the start on: connections have to be made that way too.
+/// The API is already slow at startup, so connection setup is delayed too.
 pub(in crate::scenarios) fn slow_from_the_start(cluster: &mut Cluster) -> Result<()> {
     all_servers_listed(cluster)?;
-    let ways = cluster.site.lab.nodes.iter().map(DelayProxy::start).collect::<Result<Vec<_>>>()?;
-    ways.iter().try_for_each(|way| way.set_delay(Duration::from_secs(1)))?;
+    let proxies = cluster.site.lab.nodes.iter().map(DelayProxy::start).collect::<Result<Vec<_>>>()?;
+    for proxy in &proxies {
+        proxy.set_delay(Duration::from_secs(1))?;
+    }
     let fixture = fixture(cluster, 1)?;
     fixture.expect_only(1)?;
+
     let killed = clock::now();
     fixture.vipcast(1)?.kill();
-    let heir = cluster.wait_holder_other_than(1, TIMEOUT)?;
-    fixture.gobgpd.wait_best(PREFIX, node_address(heir), TIMEOUT)?;
+    let successor = cluster.wait_holder_other_than(1, TIMEOUT)?;
+    fixture.gobgpd.wait_best(PREFIX, node_address(successor), TIMEOUT)?;
     print_timing("leader killed to the successor's route", clock::since(killed));
     Ok(())
 }

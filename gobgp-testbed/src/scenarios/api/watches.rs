@@ -12,7 +12,7 @@ use crate::events::event;
 use crate::lab::{Cut, Net, node_address};
 use crate::outcome::timing;
 use crate::parts::api::{Api, LEASES};
-use crate::parts::apiserver::{ApiServer, PORT};
+use crate::parts::apiserver::PORT;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::service::Service;
 use crate::parts::vipcast::Spec;
@@ -35,13 +35,14 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn start(cluster: &mut Cluster, arrange: fn(Spec) -> Spec) -> Result<Self> {
+    fn start(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<Self> {
         all_servers_listed(cluster)?;
         let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
         let api = cluster.api(3)?;
+
         // Nothing listens on n2's loopback at this port.
         let spec = services::spec(cluster, 2, &[&bird])?.flag("port", PORT + 1);
-        let spec = arrange(spec.flag("k8sConfigPath", cluster.kubeconfig(1)?.display()));
+        let spec = configure(spec.flag("k8sConfigPath", cluster.kubeconfig(1)?.display()));
         let vipcast = cluster.site.vipcast(2, &spec)?;
         vipcast.wait_log(&event("api_endpoints").field_has("endpoints", Net::Management.v4(13)), TIMEOUT)?;
         let fixture = Self { bird, vipcast, api };
@@ -87,8 +88,11 @@ pub(in crate::scenarios) fn watch_frozen(cluster: &mut Cluster) -> Result<()> {
 /// The API servers keep running, so their watch caches stay ahead of etcd.
 pub(in crate::scenarios) fn watch_restored(cluster: &mut Cluster) -> Result<()> {
     let outcome = restore(cluster);
+
     // The next scenario needs fresh caches.
-    cluster.servers.iter_mut().for_each(ApiServer::kill);
+    for server in &mut cluster.servers {
+        server.kill();
+    }
     outcome
 }
 
@@ -96,6 +100,7 @@ fn restore(cluster: &mut Cluster) -> Result<()> {
     let fixture = Fixture::start(cluster, with_election)?;
     let snapshot = cluster.site.lab.run.dir().join("one-service.db");
     cluster.etcd.snapshot(&snapshot)?;
+
     // etcd must stay behind the caches until the scenario ends.
     cluster.etcd.advance_revision(500)?;
     fixture.add_service(UNDONE)?;
@@ -103,6 +108,7 @@ fn restore(cluster: &mut Cluster) -> Result<()> {
     for server in &cluster.servers {
         server.wait_ready(TIMEOUT)?;
     }
+
     // Each resource has its own connection to etcd.
     wait::until("Leases to be readable", TIMEOUT, || fixture.api.lease_at(&format!("{LEASES}/plndr-svcs-lock")))?;
     fixture.expect_prompt_route("an etcd restore")?;

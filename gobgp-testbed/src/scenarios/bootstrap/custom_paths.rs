@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result};
 
-use super::{Kubeadm, START, etc, only_the_first, with_etc};
+use super::{API_START, Kubeadm, etc, keep_first_server_only, with_etc};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
@@ -15,7 +15,7 @@ use crate::site::PREFIX;
 
 const NAME: &str = "cp.example.org";
 
-/// The endpoint is a name that means the VIP, as kubeadm's `--control-plane-endpoint` may be, at other ports than 6443.
+/// The endpoint is a DNS name for the VIP, as kubeadm's `--control-plane-endpoint` allows, on ports other than 6443.
 pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
@@ -23,12 +23,14 @@ pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
     fs::write(etc.join("hosts"), format!("127.0.0.1 localhost\n{VIP} {NAME}\n"))?;
     fs::write(etc.join("nsswitch.conf"), "hosts: files\n")?;
     let spec = kubeadm.spec(cluster, 1, &bird)?;
+
     for port in [8443, 443] {
         let server = format!("https://{NAME}:{port}");
         cluster.pki.kubeconfig(&kubeadm.admin_conf(), &server, &kubeadm.super_admin)?;
-        let server = only_the_first(cluster)?;
+        let server = keep_first_server_only(cluster)?;
         server.listen_at(port)?;
-        server.wait_ready(START)?;
+        server.wait_ready(API_START)?;
+
         let vipcast = with_etc(cluster, 1, &etc, &spec.clone().flag("port", port))?;
         bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         vipcast
@@ -38,11 +40,13 @@ pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
         vipcast.wait_exit(TIMEOUT)?;
         bird.wait_gone(PREFIX, None, TIMEOUT)?;
     }
+
+    // Without --port, vipcast logs a hint.
     let vipcast = with_etc(cluster, 1, &etc, &spec)?;
     vipcast.wait_log(&event("api_endpoint_warning").level("WARN").mentions("--port 443"), TIMEOUT).map(drop)
 }
 
-/// Neither is named: the default is kubeadm's, which is absent.
+/// No kubeconfig is configured, and the default one from kubeadm does not exist.
 pub(super) fn k3s_and_rke2(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
@@ -53,6 +57,7 @@ pub(super) fn k3s_and_rke2(cluster: &mut Cluster) -> Result<()> {
         fs::create_dir_all(path.parent().unwrap_or(&etc))?;
         let server = format!("https://127.0.0.1:{}", apiserver::PORT);
         cluster.pki.kubeconfig(&path, &server, &kubeadm.super_admin)?;
+
         let vipcast = with_etc(cluster, 1, &etc, &spec)?;
         bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         vipcast.terminate(TIMEOUT)?;

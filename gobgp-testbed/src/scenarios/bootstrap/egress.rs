@@ -18,7 +18,8 @@ use crate::{clock, wait};
 
 /// The pod never becomes ready, and connects to the server every 20 ms.
 pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
-    let (source_server, vip) = (SourceServer::start(&site.lab.client)?, IpAddr::V4(Net::Data.v4(81)));
+    let source_server = SourceServer::start(&site.lab.client)?;
+    let vip = IpAddr::V4(Net::Data.v4(81));
     cluster.apply(&json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": "mail", "annotations": {ADDRESSES: vip, EGRESS: "true", ALL_NODES: "true"}},
@@ -32,17 +33,23 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "mail", "labels": {"app": "mail"}},
         "spec": {"terminationGracePeriodSeconds": 0, "containers": [container]},
     }))?;
-    let mut first = None;
-    while !wait::until("a connection from the pod", POD_TIMEOUT, || {
-        let sources = source_server.take_sources();
-        ensure!(!sources.is_empty(), "there is none");
-        Ok(sources.contains(&vip))
-    })? {
-        ensure!(clock::since(*first.get_or_insert_with(clock::now)) < POD_TIMEOUT, "the pod does not leave with {vip}");
+
+    // The first connections may still use the pod's address, until vipcast has installed its rules.
+    let mut first_untranslated = None;
+    loop {
+        let sources = wait::until("a connection from the pod", POD_TIMEOUT, || {
+            let sources = source_server.take_sources();
+            ensure!(!sources.is_empty(), "no connection yet");
+            Ok(sources)
+        })?;
+        if sources.contains(&vip) {
+            break;
+        }
+        let since = *first_untranslated.get_or_insert_with(clock::now);
+        ensure!(clock::since(since) < POD_TIMEOUT, "the pod's source address is not {vip}");
     }
-    print_timing(
-        "a new pod's first connection to its first with the Service's address",
-        first.map_or(Duration::ZERO, clock::since),
-    );
+    let delay = first_untranslated.map_or(Duration::ZERO, clock::since);
+    print_timing("a new pod's first connection to its first with the Service's address", delay);
+
     cluster.wait("delete pod/mail service/mail")
 }

@@ -21,18 +21,19 @@ const PAGE: &str = "docs/getting-started.md";
 const ADDRESS: &str = "192.168.0.75";
 const INTERFACE: &str = "ens192";
 /// The API server reloads its certificate every minute.
-const MINUTE: Duration = Duration::from_secs(70);
+const CERTIFICATE_RELOAD: Duration = Duration::from_secs(70);
 /// The guide promises about five seconds.
-const REBOOT: Duration = Duration::from_millis(5500);
+const FAILOVER_BOUND: Duration = Duration::from_millis(5500);
 
 pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     site.router_host(Kind::Bird)?;
     let machines = machines(site, 3)?;
     let [first, others @ ..] = &machines[..] else { bail!("there are no machines") };
     let [init, account, status_command] = &blocks(PAGE, "kubeadm", "sh")?[..] else {
-        bail!("the page has other commands")
+        bail!("unexpected code blocks in {PAGE}")
     };
     let (manifest, init) = init.split_once("sudo kubeadm init").context("the page has no kubeadm init")?;
+
     first.run(manifest)?;
     let join = init_with(first, init)?;
     first.run(account)?;
@@ -45,19 +46,22 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
         ensure!(status.contains("held by this node, n1") && status.contains("healthy candidates: n2, n3"), "{status}");
         Ok(())
     })?;
+
     let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
-    let off = clock::now();
+
+    let powered_off = clock::now();
     site.lab.power_off(site.node(1)?)?;
     first.power_off();
     wait::until("another machine to answer", TIMEOUT, || {
-        let answered = probe.replies_by_node(off)?;
-        ensure!(answered.keys().any(|node| matches!(node, Some(2 | 3))), "{answered:?}");
+        let replies = probe.replies_by_node(powered_off)?;
+        ensure!(replies.keys().any(|node| matches!(node, Some(2 | 3))), "{replies:?}");
         Ok(())
     })?;
-    let outage = probe.longest_gap(off, clock::now())?;
+    let outage = probe.longest_gap(powered_off, clock::now())?;
     print_timing("outage after power loss on the first node", outage);
-    timing!(outage < REBOOT, "the outage lasted {outage:?}");
+    timing!(outage < FAILOVER_BOUND, "the outage lasted {outage:?}");
+
     let url = format!("https://{}:6443/readyz", lan::vip());
     wait::until("the API server behind the address", TIMEOUT, || site.lab.client.exec("curl", &["-fsSk", &url]))?;
     Ok(())
@@ -70,16 +74,18 @@ pub(super) fn packages(site: &mut Site) -> Result<()> {
     let [machine] = &machines[..] else { bail!("there is no machine") };
     machine.run(&format!("kubeadm init {PREFLIGHT}"))?;
     let [chart, base, names, certificate] = &blocks(PAGE, "Helm or kustomize", "sh")?[..] else {
-        bail!("the page has other commands")
+        bail!("unexpected code blocks in {PAGE}")
     };
+
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     machine.run(&format!(
         "cp -r {}/docs .; echo 'vips: [{}]' >>docs/kustomize/config.yaml",
         repository.display(),
         lan::vip()
     ))?;
-    let write = format!("editor() {{ sed -i 's/^apiServer:.*/apiServer: {{certSANs: [{}]}}/' \"$1\"; }}", lan::vip());
-    machine.run(&format!("{write}\n{names}\n{certificate}"))?;
+    let editor = format!("editor() {{ sed -i 's/^apiServer:.*/apiServer: {{certSANs: [{}]}}/' \"$1\"; }}", lan::vip());
+    machine.run(&format!("{editor}\n{names}\n{certificate}"))?;
+
     let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;
     for (install, remove) in
         [(chart, "helm uninstall vipcast --namespace kube-system --wait"), (base, "kubectl delete -k docs/kustomize")]
@@ -88,11 +94,14 @@ pub(super) fn packages(site: &mut Site) -> Result<()> {
         machine.run(install)?;
         print_timing(install.trim(), probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from));
         machine.run("kubectl -n kube-system rollout status daemonset kube-vip-ds --timeout 30s")?;
-        let server = format!("curl -fsS --cacert /etc/kubernetes/pki/ca.crt https://{}:6443/readyz", lan::vip());
-        wait::until("the API server to have a certificate for the address", MINUTE, || machine.run(&server))?;
+        let readyz = format!("curl -fsS --cacert /etc/kubernetes/pki/ca.crt https://{}:6443/readyz", lan::vip());
+        wait::until("the API server to have a certificate for the address", CERTIFICATE_RELOAD, || {
+            machine.run(&readyz)
+        })?;
+
         machine.run(remove)?;
         let node = site.node(1)?;
-        wait::until("it to leave", TIMEOUT, || node.expect_address(Net::Data.device(), lan::vip(), false))?;
+        wait::until("the VIP to be unbound", TIMEOUT, || node.expect_address(Net::Data.device(), lan::vip(), false))?;
     }
     service(machine, &probe)
 }
@@ -108,21 +117,27 @@ const NETWORK: &str = r#"mkdir -p /etc/cni/net.d
 /// The first two commands of docs/services.md, and its Service with this lab's address.
 fn service(machine: &Node, probe: &Probe) -> Result<()> {
     let block = |language| {
-        let block =
-            blocks("docs/services.md", "# ", language)?.into_iter().next().context("the page has other parts")?;
+        let block = blocks("docs/services.md", "# ", language)?
+            .into_iter()
+            .next()
+            .context("no code block in docs/services.md")?;
         Ok::<_, Error>(block.replace("192.168.0.80", &lan::vip().to_string()))
     };
-    let (commands, service) = (block("sh")?, block("yaml")?);
-    let (commands, _) = commands.split_once("# Or with BGP").context("the page has other commands")?;
+    let commands = block("sh")?;
+    let service = block("yaml")?;
+    let (commands, _) = commands.split_once("# Or with BGP").context("no BGP variant in docs/services.md")?;
+
     // The control-plane VIP has been removed, and the Service reuses its address.
     let commands = commands.replace(&format!(" --address {}", lan::vip()), "");
+
     machine.run(NETWORK)?;
+
     // Allow workloads on the only node.
     machine.run("kubectl taint node --all node-role.kubernetes.io/control-plane-")?;
     let from = clock::now();
     machine.run(&format!("{commands}\nkubectl apply -f - <<'EOF'\n{service}---\n{POD}\nEOF"))?;
     print_timing("the documented Service", probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from));
-    wait::until("its status", TIMEOUT, || {
+    wait::until("the Service's status", TIMEOUT, || {
         let status = machine.run("kubectl get service web -o jsonpath={.status.loadBalancer.ingress}")?;
         ensure!(status.contains(&format!("\"ip\":\"{}\"", lan::vip())), "{status}");
         Ok(())

@@ -18,7 +18,7 @@ use crate::wait;
 
 const PAGE: &str = "docs/without-kubernetes.md";
 /// `vipcast check` exits with 2 if it has only warnings.
-const WARNED: &str = r#"vipcast() { command vipcast "$@" || [ $? = 2 ]; }"#;
+const ALLOW_WARNINGS: &str = r#"vipcast() { command vipcast "$@" || [ $? = 2 ]; }"#;
 
 pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     site.router_host(Kind::Bird)?;
@@ -27,15 +27,19 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     let [first, second, _] = &machines[..] else { bail!("there are no machines") };
     elect(site, &machines, &probe)?;
 
-    let ([balancer], [init]) = (&blocks(PAGE, "Bootstrapping", "yaml")?[..], &blocks(PAGE, "Bootstrapping", "sh")?[..])
-    else {
-        bail!("the page has other parts")
+    let configs = blocks(PAGE, "Bootstrapping", "yaml")?;
+    let commands = blocks(PAGE, "Bootstrapping", "sh")?;
+    let [balancer] = &configs[..] else { bail!("expected one bootstrap configuration in {PAGE}") };
+    let [init] = &commands[..] else { bail!("expected one bootstrap command in {PAGE}") };
+    let [restart] = &blocks(PAGE, "Restarting members", "sh")?[..] else {
+        bail!("expected one restart command in {PAGE}")
     };
-    let [restart] = &blocks(PAGE, "Restarting members", "sh")?[..] else { bail!("the page has another restart") };
+
     // Restart in reverse order, so that the first node does not become the leader.
     for machine in machines.iter().rev() {
         machine.run(&format!("cat >>/etc/vipcast.yaml <<'EOF'\n{balancer}EOF\n{restart}"))?;
     }
+
     let (_, init) = init.split_once("sudo kubeadm init").context("the page has no kubeadm init")?;
     let join = init_with(first, init)?;
     second.run(&format!("{join} {PREFLIGHT}"))?;
@@ -44,27 +48,39 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// Runs the first section. Nodes 3 and 2 start first, so that node 1, which later runs `kubeadm init`, is not the leader.
+/// Runs the first section. Nodes 3 and 2 start first, so that node 1, which later runs `kubeadm init`, is not the
+/// leader.
 fn elect(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
-    const PART: &str = "Member election";
-    let ([file], [copy, start]) = (&blocks(PAGE, PART, "yaml")?[..], &blocks(PAGE, PART, "sh")?[..]) else {
-        bail!("the page has other parts")
-    };
+    const SECTION: &str = "Member election";
+    let configs = blocks(PAGE, SECTION, "yaml")?;
+    let commands = blocks(PAGE, SECTION, "sh")?;
+    let [file] = &configs[..] else { bail!("expected one member configuration in {PAGE}") };
+    let [copy, start] = &commands[..] else { bail!("expected a copy and a start command in {PAGE}") };
+
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples");
     let copied = site.lab.run.dir().join("copied");
     fs::create_dir_all(&copied)?;
-    let member = |number: u8| (format!("192.168.0.7{}", number - 1), Net::Data.v4(10 + number).to_string());
-    let file = (1..=3).map(member).fold(file.clone(), |file, (written, ours)| file.replace(&written, &ours));
-    let (directory, examples) = (copied.display(), examples.display());
-    let own_machine = machines.first().context("there is no machine")?;
-    own_machine
+
+    // Replace the documented member addresses with those of the lab.
+    let member_address = |number: u8| Net::Data.v4(10 + number).to_string();
+    let mut file = file.clone();
+    for number in 1..=3 {
+        file = file.replace(&format!("192.168.0.7{}", number - 1), &member_address(number));
+    }
+
+    let directory = copied.display();
+    let examples = examples.display();
+    let workstation = machines.first().context("there is no machine")?;
+    workstation
         .run(&format!("cat >vipcast.yaml <<'EOF'\n{file}EOF\nscp() {{ cp \"$1\" \"$2\" {directory}; }}\n{copy}"))?;
+
     for (number, machine) in (1..=3).zip(machines).rev() {
-        let own = |number| format!("localPeer: {{id: server{number}, address: {}", member(number).1);
-        let correct = format!("sed -i 's/{}/{}/' vipcast.yaml", own(1), own(number));
-        let output = machine.run(&format!("{WARNED}\ncp {examples}/* {directory}/* .\n{correct}\n{start}"))?;
+        let local_peer = |number| format!("localPeer: {{id: server{number}, address: {}", member_address(number));
+        let set_local_peer = format!("sed -i 's/{}/{}/' vipcast.yaml", local_peer(1), local_peer(number));
+        let output =
+            machine.run(&format!("{ALLOW_WARNINGS}\ncp {examples}/* {directory}/* .\n{set_local_peer}\n{start}"))?;
         match number {
-            2 => wait::until("one of two to have the address", TIMEOUT, || {
+            2 => wait::until("one of the two members to own the VIP", TIMEOUT, || {
                 ensure!(!probe.replies_by_node(Duration::ZERO)?.is_empty(), "no reply");
                 Ok(())
             })?,

@@ -1,7 +1,7 @@
 //! The README's commands on an ordinary cluster, first with ARP and then with BGP.
 //!
-//! Both modes use the same control-plane VIP, because kubeadm writes it into certificates and kubeconfigs. In BGP mode the
-//! client's router prefers the advertised host route to its LAN route.
+//! Both modes use the same control-plane VIP, because kubeadm writes it into certificates and kubeconfigs. In BGP mode
+//! the client's router prefers the advertised host route to its LAN route.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,8 +25,10 @@ const OBSERVATION: Duration = Duration::from_secs(12);
 const METRICS_PORT: u16 = 2112;
 
 pub(super) fn run(site: &mut Site) -> Result<()> {
-    let (router, vip) = (site.router(ROUTER, Conf::new(ROUTER))?, lan::vip());
+    let router = site.router(ROUTER, Conf::new(ROUTER))?;
+    let vip = lan::vip();
     let cluster = Kubeadm::start(site, vip, &manifest_command(&["pod", "--arp"], vip)?)?;
+
     // The static pod starts before the API server, and may warn about that.
     let bootstrap_warnings = cluster.vipcast_warnings(1)?;
     expect_own_etcd_address(&cluster)?;

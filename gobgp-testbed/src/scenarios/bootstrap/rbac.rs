@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::{Kubeadm, START, bind, expect_not_announced, only_the_first, server, unbind};
+use super::{API_START, Kubeadm, create_binding, delete_binding, expect_not_announced, keep_first_server_only, server};
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event};
 use crate::lab::{Net, VIP, node_address};
@@ -31,12 +31,12 @@ struct Fixture {
     vipcast: Rc<Process>,
 }
 
-/// One API server, ready, and a vipcast on its node whose admin.conf may do nothing.
+/// Starts vipcast next to a single, ready API server. Its admin.conf has no permissions yet.
 fn fixture(cluster: &mut Cluster, super_admin: bool) -> Result<Fixture> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
-    unbind(cluster)?;
-    only_the_first(cluster)?;
+    delete_binding(cluster)?;
+    keep_first_server_only(cluster)?;
     kubeadm.write(cluster, "admin.conf", &kubeadm.admin)?;
     if super_admin {
         kubeadm.write(cluster, "super-admin.conf", &kubeadm.super_admin)?;
@@ -52,86 +52,95 @@ pub(super) fn late(cluster: &mut Cluster) -> Result<()> {
     wait::holds("nothing to be bound or announced", Duration::from_secs(2), || {
         expect_not_announced(cluster, &bird, 1)
     })?;
-    bind(&cluster.api(1)?)?;
+
+    create_binding(&cluster.api(1)?)?;
     let bound = clock::now();
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("the binding to the route", clock::since(bound));
     vipcast.never_logged(&event("bootstrap_bind"))?;
-    unbind(cluster)
+    delete_binding(cluster)
 }
 
 pub(super) fn through_the_vip(cluster: &mut Cluster) -> Result<()> {
-    let began = clock::now();
+    let started = clock::now();
     let Fixture { bird, kubeadm, vipcast } = fixture(cluster, false)?;
     vipcast.wait_log(&denied(), TIMEOUT)?;
     vipcast.wait_log(&event("bootstrap_bind").level("WARN"), TIMEOUT)?;
+
     let node = cluster.site.node(1)?.clone();
     wait::until("the VIP to be bound", TIMEOUT, || node.expect_address("lo", IpAddr::V4(VIP), true))?;
-    let document = Control::of(&node).wait(began, "/vips/0/bound", &json!(true))?;
+    let document = Control::of(&node).wait(started, "/vips/0/bound", &json!(true))?;
     let expected = json!([{
         "address": VIP.to_string(), "wanted": true, "bound": true, "announced_to": [], "withdrawing_from": [],
         "why_not": "access to the lease is forbidden, so the VIP is bound for local use only (bootstrap)",
     }]);
     ensure!(document.get("vips") == Some(&expected), "{document:#}");
-    // It stays so, for as long as the API denies the lease: nobody is told.
+
+    // The VIP is not advertised for as long as the API denies access to the lease.
     wait::holds("the VIP to be bound but not advertised", Duration::from_secs(5), || {
         node.expect_address("lo", IpAddr::V4(VIP), true)?;
         let paths = bird.paths(PREFIX)?;
         ensure!(paths.is_empty(), "BIRD has {paths:?}");
         Ok(())
     })?;
+
     let endpoint = format!("https://{VIP}:{}", apiserver::PORT);
     let kubeadm = Api { host: node.clone(), server: endpoint, ca: cluster.pki.ca.clone(), client: kubeadm.super_admin };
-    bind(&kubeadm)?;
+    create_binding(&kubeadm)?;
     let bound = clock::now();
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("the binding, made through the VIP, to the route", clock::since(bound));
     cluster.wait_holder("n1", TIMEOUT)?;
     node.expect_address("lo", IpAddr::V4(VIP), true)?;
     vipcast.never_logged(&event("address_unbound"))?;
-    // What was once granted is no bootstrap, whatever is denied later.
-    unbind(cluster)?;
+
+    // Once access has been granted, a later denial no longer counts as bootstrap.
+    delete_binding(cluster)?;
     bird.wait_gone(PREFIX, None, TIMEOUT)?;
     wait::until("the VIP to be unbound", TIMEOUT, || node.expect_address("lo", IpAddr::V4(VIP), false))?;
     wait::holds("nothing to be bound again", Duration::from_secs(8), || expect_not_announced(cluster, &bird, 1))
 }
 
-/// The same where neighbours are told: vipcast is there before the API server, has the address once that one answers, and
-/// never lets go of it.
+/// Bootstrap in ARP mode. vipcast starts before the API server, binds the VIP once the server responds, and never
+/// unbinds it.
 pub(super) fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
     let kubeadm = Kubeadm::on(cluster, 1)?;
-    unbind(cluster)?;
-    only_the_first(cluster)?.kill();
+    delete_binding(cluster)?;
+    keep_first_server_only(cluster)?.kill();
     kubeadm.write(cluster, "admin.conf", &kubeadm.admin)?;
+
     let node = cluster.site.node(1)?.clone();
     let device = Net::Data.device();
     let spec = cluster.lan_spec(1, device)?;
     let vipcast = cluster.site.vipcast(1, &spec.flag("k8sConfigPath", kubeadm.admin_conf().display()))?;
     vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), TIMEOUT)?;
     node.expect_address(device, IpAddr::V4(VIP), false)?;
+
     server(cluster, 1)?.restart()?;
-    server(cluster, 1)?.wait_ready(START)?;
+    server(cluster, 1)?.wait_ready(API_START)?;
     let ready = clock::now();
     wait::until("the VIP to be bound", TIMEOUT, || node.expect_address(device, IpAddr::V4(VIP), true))?;
     print_timing("first API response to VIP bound, without permissions", clock::since(ready));
+
     let server = format!("https://{VIP}:{}", apiserver::PORT);
     let ca = cluster.pki.ca.clone();
-    bind(&Api { host: node.clone(), server, ca, client: kubeadm.super_admin })?;
+    create_binding(&Api { host: node.clone(), server, ca, client: kubeadm.super_admin })?;
     cluster.wait_holder("n1", TIMEOUT)?;
     wait::holds("the VIP to stay", Duration::from_secs(6), || node.expect_address(device, IpAddr::V4(VIP), true))?;
     vipcast.never_logged(&event("address_unbound"))?;
-    unbind(cluster)
+    delete_binding(cluster)
 }
 
 pub(super) fn super_admin(cluster: &mut Cluster) -> Result<()> {
     let Fixture { bird, vipcast, .. } = fixture(cluster, true)?;
     vipcast.wait_log(&event("super_admin_used").level("WARN"), TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    bind(&cluster.api(1)?)?;
+
+    create_binding(&cluster.api(1)?)?;
     vipcast.wait_log(&event("super_admin_dropped").level("INFO"), TIMEOUT)?;
     wait::holds("the route to stay", Duration::from_secs(4), || {
         ensure!(bird.best(PREFIX)?.is_some(), "BIRD has no route");
         Ok(())
     })?;
-    unbind(cluster)
+    delete_binding(cluster)
 }
