@@ -12,39 +12,44 @@ use crate::parts::router::{Conf, Kind};
 use crate::site::Site;
 use crate::{clock, wait};
 
-/// The theme's scenarios.
+/// The scenarios of this module.
 pub(super) const CAPABILITIES: &[Scenario] = &[Scenario {
     name: "25-without-capabilities",
     description: "without NET_RAW and NET_BIND_SERVICE, unnumbered and passive peers report the cause and other peers work",
-    run: Run::Site(lacking),
+    run: Run::Site(without_capabilities),
 }];
 
-fn lacking(site: &mut Site) -> Result<()> {
+fn without_capabilities(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let (awaited, uplink) = (Kind::Frr.address(), Net::Data.device());
+    let passive_peer = Kind::Frr.address();
+    let uplink = Net::Data.device();
     let spec =
-        site.spec(1, &[&bird]).peer(awaited, Kind::Frr.asn(), "", false).peer_text(format!("unnumbered:{uplink}"));
+        site.spec(1, &[&bird]).peer(passive_peer, Kind::Frr.asn(), "", false).peer_text(format!("unnumbered:{uplink}"));
     let spec = spec
-        .flag("bgpPeerOptions", format!("{awaited};connect=passive"))
+        .flag("bgpPeerOptions", format!("{passive_peer};connect=passive"))
         .drop_capability("net_raw")
         .drop_capability("net_bind_service");
-    let began = clock::now();
+
+    let started = clock::now();
     let vipcast = site.vipcast(1, &spec)?;
     wait_equal(&bird, &[1])?;
+
     let unnumbered = Watch::on_interface(&vipcast, uplink).wait_failure()?;
-    let needs = "NET_RAW";
-    ensure!(unnumbered.contains(needs), "{unnumbered:?}");
-    let denied = "CAP_NET_BIND_SERVICE";
-    let failure = event("bgp_passive_failed").field("peer", format!("{awaited}:179"));
-    vipcast.wait_log(&failure.mentions("0.0.0.0:179").mentions(denied), TIMEOUT)?;
+    let net_raw = "NET_RAW";
+    ensure!(unnumbered.contains(net_raw), "{unnumbered:?}");
+
+    let net_bind = "CAP_NET_BIND_SERVICE";
+    let failure = event("bgp_passive_failed").field("peer", format!("{passive_peer}:179"));
+    vipcast.wait_log(&failure.mentions("0.0.0.0:179").mentions(net_bind), TIMEOUT)?;
+
     let control = Control::of(site.node(1)?);
     wait::until("the status to report both errors", TIMEOUT, || {
-        let status = control.status(began)?;
+        let status = control.status(started)?;
         let peers = status.pointer("/peers").and_then(Value::as_array).cloned().unwrap_or_default();
         let errors: Vec<&str> =
             peers.iter().filter_map(|peer| peer.get("last_error").and_then(Value::as_str)).collect();
-        let count_errors = |fragments: &str| errors.iter().filter(|error| error.contains(fragments)).count();
-        ensure!((errors.len(), count_errors(needs), count_errors(denied)) == (2, 1, 1), "{errors:#?}");
+        let count_errors = |fragment: &str| errors.iter().filter(|error| error.contains(fragment)).count();
+        ensure!(errors.len() == 2 && count_errors(net_raw) == 1 && count_errors(net_bind) == 1, "{errors:#?}");
         Ok(())
     })
 }

@@ -88,11 +88,12 @@ fn expect_not_source(node: &Host, vip: IpAddr) -> Result<()> {
 }
 
 fn ipv4_order(site: &mut Site) -> Result<()> {
-    let (node, own, vip) =
-        (site.lab.host("ordered", &[(Net::Data, NODE)])?, IpAddr::V4(Net::Data.v4(NODE)), lan::vip());
+    let node = site.lab.host("ordered", &[(Net::Data, NODE)])?;
+    let own = IpAddr::V4(Net::Data.v4(NODE));
+    let vip = lan::vip();
     node.sysctl(&["net.ipv4.conf.data0.promote_secondaries=1"])?;
     for spec in [arp_spec(site, vip), arp_spec(site, vip).without("arp").switch("table")] {
-        // As earlier releases bound it.
+        // Earlier releases bound the VIP like this.
         node.ip(&format!("address add {vip}/32 dev data0 scope host preferred_lft 0"))?;
         wait_order(&node, &[vip, own])?;
         readd_node_address(&node, &spec, own, vip)?;
@@ -104,28 +105,35 @@ fn readd_node_address(node: &Host, spec: &Spec, own: IpAddr, vip: IpAddr) -> Res
     let vipcast = spec.start(node)?;
     wait_order(node, &[own, vip])?;
     expect_not_source(node, vip)?;
+
     node.ip(&format!("address del {own}/24 dev data0"))?;
     wait::until("the VIP to get scope host", TIMEOUT, || expect_not_source(node, vip))?;
     wait_order(node, &[vip])?;
+
     node.ip(&format!("address add {own}/24 dev data0"))?;
     wait_order(node, &[own, vip])?;
     expect_not_source(node, vip)?;
+
     vipcast.terminate(TIMEOUT)?;
     wait_order(node, &[own])
 }
 
 fn ipv6_order(site: &mut Site) -> Result<()> {
-    let (node, neighbor) = (site.lab.host("v6only", &[(Net::Data, NODE + 1)])?, site.host("neighbour", NEIGHBOR)?);
+    let node = site.lab.host("v6only", &[(Net::Data, NODE + 1)])?;
+    let neighbor = site.host("neighbour", NEIGHBOR)?;
     let vip = IpAddr::V6(Net::Data.v6(VIP));
     node.ip("-4 address flush dev data0")?;
     node.ip(&format!("-6 route replace default via {}", Net::Data.v6(NEIGHBOR)))?;
     node.ip(&format!("address add {vip}/128 dev data0 nodad preferred_lft 0"))?;
+
     let vipcast = arp_spec(site, vip).start(&node)?;
     wait::until("the VIP to leave data0", TIMEOUT, || node.expect_address("data0", vip, false))?;
     node.expect_address("lo", vip, true)?;
+
     let listener = node.in_namespace(|| Ok(TcpListener::bind("[::]:0")?))?;
     let server = SocketAddr::new(vip, listener.local_addr()?.port());
     neighbor.in_namespace(|| Ok(TcpStream::connect_timeout(&server, TIMEOUT)?))?;
+
     // Only a solicited advertisement makes a probed entry reachable.
     neighbor.ip(&format!("neighbour change {vip} dev data0 nud probe"))?;
     wait::until("the unicast probe to be answered", TIMEOUT, || {
@@ -133,6 +141,7 @@ fn ipv6_order(site: &mut Site) -> Result<()> {
         ensure!(entry.contains("REACHABLE"), "{entry}");
         Ok(())
     })?;
+
     let groups = node.ip("-6 maddress show dev data0")?;
     ensure!(groups.contains(&format!("ff02::1:ff00:{:x}", Net::Data.v6(VIP).segments()[7])), "{groups}");
     vipcast.terminate(TIMEOUT)?;
@@ -146,12 +155,13 @@ fn altnames(site: &mut Site) -> Result<()> {
         node.ip(&format!("link property add dev data0 altname {name}"))?;
         let spec = site.spec(number, &[&router]).flag("interface", name).flag("sourceIF", name);
         let vipcast = site.vipcast(number, &spec)?;
-        let announced = router.wait_best(PREFIX, crate::lab::node_address(number), TIMEOUT);
+        let advertised = router.wait_best(PREFIX, crate::lab::node_address(number), TIMEOUT);
         let unnumbered = spec.clone().without_peers().peer_text(format!("unnumbered:{name}"));
-        let inspected = inspect(&node, &unnumbered, false);
+        let inspection = inspect(&node, &unnumbered, false);
+        // Remove the altname before any result is checked, so that a failure does not affect later scenarios.
         node.ip(&format!("link property del dev data0 altname {name}"))?;
-        announced?;
-        let (_, findings) = inspected?;
+        advertised?;
+        let (_, findings) = inspection?;
         ensure!(findings.contains_key("kernel"), "the configuration was rejected: {findings:#?}");
         ensure!(!findings.values().any(|(_, text)| text.contains("does not exist")), "{findings:#?}");
         node.expect_address("data0", crate::lab::VIP.into(), true)?;
@@ -161,34 +171,45 @@ fn altnames(site: &mut Site) -> Result<()> {
 }
 
 fn shared_lease(cluster: &mut Cluster) -> Result<()> {
-    let began = clock::now();
-    let (v4, v6) = (lan::vip(), IpAddr::V6(Net::Data.v6(VIP)));
+    let started = clock::now();
+    let v4 = lan::vip();
+    let v6 = IpAddr::V6(Net::Data.v6(VIP));
     let start = |name: &str, number, node_name: &str, vip| {
         let spec = cluster.lan_spec(number, "data0")?.flag("address", vip).flag("nodeName", node_name);
         spec.start_as(name, cluster.site.node(number)?)
     };
-    let expect = |number, bound| {
+    let expect_bound = |number, bound| {
         [v4, v6].iter().try_for_each(|vip| cluster.site.node(number)?.expect_address("data0", *vip, bound))
     };
     let wait_status =
-        |number, pointer: &str, value| Control::of(cluster.site.node(number)?).wait(began, pointer, &value);
+        |number, pointer: &str, value| Control::of(cluster.site.node(number)?).wait(started, pointer, &value);
+
     let first = start("vipcast", 1, "n1", v4)?;
     cluster.wait_holder("n1", TIMEOUT)?;
     let second = start("ipv6", 1, "n1", v6)?;
-    wait::until("both VIPs on n1", TIMEOUT, || expect(1, true))?;
+    wait::until("both VIPs on n1", TIMEOUT, || expect_bound(1, true))?;
+
     let followers = [start("vipcast", 2, "n2", v4)?, start("ipv6", 2, "n2", v6)?];
     let duplicate = start("vipcast", 3, "n1", v4)?;
+
     // Longer than the lifetime of an address that is no longer renewed.
     wait::holds("only n1 to have the VIPs", std::time::Duration::from_secs(5), || {
-        expect(1, true).and(expect(2, false)).and(expect(3, false))
+        let on_leader = expect_bound(1, true);
+        let on_follower = expect_bound(2, false);
+        let on_duplicate = expect_bound(3, false);
+        on_leader.and(on_follower).and(on_duplicate)
     })?;
     wait_status(3, "/leadership/holder", json!("n1 (another host)"))?;
     wait_status(1, "/leadership/role", json!("holder"))?;
+
     duplicate.terminate(TIMEOUT)?;
     wait_status(1, "/leadership/fit_others", json!(["n2"]))?;
     first.terminate(TIMEOUT)?;
-    wait::until("both VIPs to move to n2", TIMEOUT, || expect(2, true).and(expect(1, false)))?;
+    wait::until("both VIPs to move to n2", TIMEOUT, || expect_bound(2, true).and(expect_bound(1, false)))?;
+
     second.terminate(TIMEOUT)?;
-    followers.iter().try_for_each(|follower| follower.terminate(TIMEOUT))?;
-    expect(2, false)
+    for follower in &followers {
+        follower.terminate(TIMEOUT)?;
+    }
+    expect_bound(2, false)
 }

@@ -1,7 +1,7 @@
 //! Scenarios 20: BGP conformance. Each case checks vipcast's exact response to a scripted peer.
 //!
-//! Most rows are tables of [`Case`]s. Each case has a peer of its own (a port of the scripted speaker), so that nothing
-//! waits for a back-off; all sessions are open at once and are gone through one after the other.
+//! Most scenarios are tables of [`Case`]s. Each case has its own peer (a port of the scripted speaker), so that no case
+//! waits for another's backoff. All sessions are opened at once, and the cases then run in order.
 
 mod header;
 pub(super) mod open;
@@ -22,7 +22,7 @@ use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::Site;
 
-/// The rows, in the table's order.
+/// The scenarios, in the order of the conformance table.
 pub(super) const ROWS: &[Scenario] = &[
     Scenario {
         name: "20-marker",
@@ -184,53 +184,54 @@ pub(super) const ROWS: &[Scenario] = &[
 
 /// The scripted speaker's number on the data network.
 pub(super) const NUMBER: u8 = 20;
-/// Its AS.
+/// The scripted speaker's AS.
 pub(super) const AS: u16 = 65020;
-/// Its BGP Identifier.
+/// The scripted speaker's BGP Identifier.
 pub(super) const ID: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 20);
 /// vipcast's BGP Identifier.
 pub(super) const OUR_ID: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 11);
-/// The hold time that its OPENs offer, as vipcast's do.
+/// The hold time that both the scripted speaker and vipcast offer.
 pub(super) const HOLD: u16 = 9;
+/// The port of the first scripted peer. Further peers use consecutive ports.
 pub(super) const FIRST_PORT: u16 = 2000;
 
-/// Where the session stands when the case begins.
+/// The state of the session when a case begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SessionState {
-    /// vipcast's OPEN came.
+    /// vipcast's OPEN has been received.
     OpenSent,
-    /// The OPENs are exchanged, and vipcast's KEEPALIVE came.
+    /// OPENs have been exchanged, and vipcast's KEEPALIVE has been received.
     OpenConfirm,
-    /// The session is up, and all routes came.
+    /// The session is up, and all routes have been received.
     Established,
 }
 
-/// What must follow.
+/// The expected reaction of vipcast.
 #[derive(Debug, Clone)]
 pub(super) enum Expected {
-    /// This NOTIFICATION (code, subcode, data), and the end of the connection.
+    /// It sends this NOTIFICATION (code, subcode, data) and closes the connection.
     Refused(u8, u8, Vec<u8>),
-    /// The end of the connection, without a word.
+    /// It closes the connection without sending anything.
     ClosedSilently,
-    /// The OPEN is accepted: a KEEPALIVE.
+    /// It accepts the OPEN and sends a KEEPALIVE.
     Confirmed,
-    /// The session stays up, and nothing was wrong.
+    /// The session stays up, and no error is logged.
     StaysUp,
-    /// The session stays up, and a debug log line says this of the UPDATE.
+    /// The session stays up, and the UPDATE is logged with this outcome and reason.
     Logged(Outcome, &'static str),
 }
 
-/// What became of an UPDATE with an error in it (RFC 7606 §2).
+/// How a malformed UPDATE is handled (RFC 7606 §2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// "Attribute discard": only the attribute is void.
+    /// "Attribute discard": only the attribute is ignored.
     Discarded,
-    /// "Treat-as-withdraw": the routes are, too.
+    /// "Treat-as-withdraw": the routes are considered withdrawn.
     Withdrawn,
 }
 
 impl Outcome {
-    /// What the log calls it.
+    /// The name of the outcome in the log.
     const fn as_str(self) -> &'static str {
         match self {
             Self::Discarded => "attribute discard",
@@ -239,44 +240,51 @@ impl Outcome {
     }
 }
 
-/// One row's example.
+/// Bytes that the peer sends in a given session state, and the expected reaction.
 #[derive(Debug, Clone)]
 pub(super) struct Case {
     name: &'static str,
     internal: bool,
     open: Vec<u8>,
-    at: SessionState,
+    state: SessionState,
     send: Vec<u8>,
-    /// FIN behind it.
+    /// Whether the peer sends a FIN after the bytes.
     half_close: bool,
-    then: Expected,
+    expected: Expected,
 }
 
 impl Case {
-    /// An external peer that has nothing special about it sends these bytes.
-    pub(super) fn new(name: &'static str, at: SessionState, send: Vec<u8>, then: Expected) -> Self {
-        Self { name, internal: false, open: good_open(AS), at, send, half_close: false, then }
+    /// A case in which an ordinary external peer sends `send`.
+    pub(super) fn new(name: &'static str, state: SessionState, send: Vec<u8>, expected: Expected) -> Self {
+        Self { name, internal: false, open: good_open(AS), state, send, half_close: false, expected }
     }
 
-    /// One that is refused.
-    pub(super) fn refused(name: &'static str, at: SessionState, send: Vec<u8>, error: (u8, u8), data: &[u8]) -> Self {
-        Self::new(name, at, send, Expected::Refused(error.0, error.1, data.to_vec()))
+    /// A case that vipcast must reject with the NOTIFICATION `error` (code, subcode) and `data`.
+    pub(super) fn refused(
+        name: &'static str,
+        state: SessionState,
+        send: Vec<u8>,
+        error: (u8, u8),
+        data: &[u8],
+    ) -> Self {
+        let (code, subcode) = error;
+        Self::new(name, state, send, Expected::Refused(code, subcode, data.to_vec()))
     }
 
-    /// The peer is in vipcast's own AS.
+    /// Puts the peer into vipcast's own AS.
     pub(super) fn internal(mut self) -> Self {
         self.internal = true;
         self.open = good_open(65000);
         self
     }
 
-    /// The peer says no more after these bytes.
+    /// Makes the peer send a FIN after the bytes.
     pub(super) fn then_half_close(mut self) -> Self {
         self.half_close = true;
         self
     }
 
-    /// The peer's OPEN, where the case begins after it.
+    /// Sets the peer's OPEN, for cases that begin after it.
     pub(super) fn open(mut self, open: Vec<u8>) -> Self {
         self.open = open;
         self
@@ -285,7 +293,7 @@ impl Case {
     fn run(&self, listener: &Listener, vipcast: &Process, port: u16) -> Result<()> {
         let mut session = listener.accept(TIMEOUT)?;
         let mut routes = Vec::new();
-        match self.at {
+        match self.state {
             SessionState::OpenSent => drop(session.read_open()?),
             SessionState::OpenConfirm => session.confirm(&self.open)?,
             SessionState::Established => {
@@ -293,34 +301,36 @@ impl Case {
                 routes = read_routes(&mut session)?;
             }
         }
+
         let mark = vipcast.log().mark();
         session.send(&self.send)?;
         if self.half_close {
             session.half_close()?;
         }
-        match &self.then {
+
+        match &self.expected {
             Expected::Refused(code, subcode, data) => {
                 let (messages, end) = session.read_to_end(TIMEOUT)?;
-                let output: Vec<_> = messages.into_iter().map(|message| message.bytes).collect();
-                let expected = wire::notification(*code, *subcode, data);
-                ensure!(output == [expected.clone()], "expected {expected:02x?}, but {output:02x?}");
-                ensure!(end == End::Closed, "the connection ended by {end:?}");
+                let received: Vec<_> = messages.into_iter().map(|message| message.bytes).collect();
+                let notification = wire::notification(*code, *subcode, data);
+                ensure!(received == [notification.clone()], "expected {notification:02x?}, received {received:02x?}");
+                ensure!(end == End::Closed, "the connection ended with {end:?}");
             }
             Expected::ClosedSilently => {
                 let (messages, _) = session.read_to_end(TIMEOUT)?;
-                ensure!(messages.is_empty(), "it was answered with {messages:?}");
+                ensure!(messages.is_empty(), "vipcast replied with {messages:?}");
             }
             Expected::Confirmed => drop(session.expect(wire::KEEPALIVE)?),
             Expected::StaysUp => {
                 still_up(&mut session, &routes)?;
-                let noted = malformed_updates(session, vipcast, mark, port)?;
-                ensure!(noted.is_empty(), "the log has {noted:?}");
+                let logged = malformed_updates(session, vipcast, mark, port)?;
+                ensure!(logged.is_empty(), "the log has {logged:?}");
             }
             Expected::Logged(outcome, text) => {
                 still_up(&mut session, &routes)?;
-                let noted = malformed_updates(session, vipcast, mark, port)?;
-                let expected = format!("{}: {text}", outcome.as_str());
-                ensure!(noted == [expected.clone()], "expected {expected:?}, but the log has {noted:?}");
+                let logged = malformed_updates(session, vipcast, mark, port)?;
+                let line = format!("{}: {text}", outcome.as_str());
+                ensure!(logged == [line.clone()], "expected {line:?}, but the log has {logged:?}");
             }
         }
         Ok(())
@@ -330,6 +340,7 @@ impl Case {
 /// Closes the session and returns the outcome and reason of every malformed UPDATE logged for it.
 fn malformed_updates(session: Session, vipcast: &Process, mark: u64, port: u16) -> Result<Vec<String>> {
     let peer = format!("{}:{port}", Net::Data.v4(NUMBER));
+
     // Logging is asynchronous but ordered: once the end of the session is in the log, so is everything before it.
     drop(session);
     vipcast.wait_log_since(mark, &event("session_state").field("peer", &peer).field("from", "Established"), TIMEOUT)?;
@@ -340,32 +351,36 @@ fn malformed_updates(session: Session, vipcast: &Process, mark: u64, port: u16) 
         .collect())
 }
 
-/// Plays all cases against one vipcast, and tells all that fail.
+/// Runs all cases against one vipcast and reports every failure.
 pub(super) fn run_cases(site: &mut Site, cases: &[Case]) -> Result<()> {
     run_with(site, cases, |spec| spec)
 }
 
-/// The same with more flags.
-pub(super) fn run_with(site: &mut Site, cases: &[Case], more: impl FnOnce(Spec) -> Spec) -> Result<()> {
+/// Like [`run_cases`], applying `configure` to vipcast's configuration.
+pub(super) fn run_with(site: &mut Site, cases: &[Case], configure: impl FnOnce(Spec) -> Spec) -> Result<()> {
     let fixture = ConformanceFixture::new(site, cases.len())?;
-    let spec = cases.iter().zip(FIRST_PORT..).fold(spec(site), |spec, (case, port)| {
-        spec.peer_text(peer(if case.internal { NODE_AS } else { AS.into() }, port))
-    });
-    let vipcast = site.vipcast(1, &more(spec))?;
+    let mut spec = spec(site);
+    for (case, port) in cases.iter().zip(FIRST_PORT..) {
+        let asn = if case.internal { NODE_AS } else { AS.into() };
+        spec = spec.peer_text(peer(asn, port));
+    }
+    let vipcast = site.vipcast(1, &configure(spec))?;
+
     let mut failures = Vec::new();
     for ((case, listener), port) in cases.iter().zip(&fixture.listeners).zip(FIRST_PORT..) {
         if let Err(error) = case.run(listener, &vipcast, port) {
             let sent = &case.send;
-            failures.push(format!("{} ({:?}, {sent:02x?}): {error:#}", case.name, case.at));
+            failures.push(format!("{} ({:?}, {sent:02x?}): {error:#}", case.name, case.state));
         }
     }
+
     vipcast.alive()?;
     ensure!(failures.is_empty(), "{} of {} cases failed:\n  {}", failures.len(), cases.len(), failures.join("\n  "));
     println!("    {} cases", cases.len());
     Ok(())
 }
 
-/// The scripted speaker's host and the ports where it listens.
+/// The listening sockets of the scripted speaker, one for each peer.
 pub(super) struct ConformanceFixture {
     pub(super) listeners: Vec<Listener>,
 }
@@ -379,17 +394,17 @@ impl ConformanceFixture {
     }
 }
 
-/// Both VIPs, debug logs, and no peer yet.
+/// A configuration with both VIPs, debug logging and no peers.
 pub(super) fn spec(site: &Site) -> Spec {
     site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}")).switch("log=-4")
 }
 
-/// The scripted speaker's `index`th port as a peer.
+/// The `--bgppeers` entry for one port of the scripted speaker.
 pub(super) fn peer(asn: u32, port: u16) -> String {
     format!("{}:{asn}::false:{port}", Net::Data.v4(NUMBER))
 }
 
-/// An OPEN that vipcast has no objection to.
+/// An OPEN that vipcast accepts.
 pub(super) fn good_open(asn: u16) -> Vec<u8> {
     open_with(asn, HOLD, &wire::capabilities(asn.into()))
 }
@@ -399,22 +414,26 @@ pub(super) fn open_with(asn: u16, hold: u16, capabilities: &[u8]) -> Vec<u8> {
     wire::open(asn, hold, ID, &wire::parameter(2, capabilities))
 }
 
-/// Reads until both VIPs and both ends are told; the bodies of the UPDATEs with routes. (The session may be up before the
-/// addresses are bound: the ends come first then.)
+/// Reads until both VIPs and both End-of-RIB markers have arrived, and returns the bodies of the UPDATEs with routes.
+///
+/// The markers come first if the session is established before the addresses are bound.
 pub(super) fn read_routes(session: &mut Session) -> Result<Vec<Vec<u8>>> {
-    let (mut routes, mut ends) = (Vec::new(), 0);
-    while routes.len() < 2 || ends < 2 {
-        let message = session.message(TIMEOUT).with_context(|| format!("after {ends} ends and {routes:02x?}"))?;
+    let mut routes = Vec::new();
+    let mut end_markers = 0;
+    while routes.len() < 2 || end_markers < 2 {
+        let message = session
+            .message(TIMEOUT)
+            .with_context(|| format!("after {end_markers} End-of-RIB markers and {routes:02x?}"))?;
         match message.bytes.as_slice() {
             wire::KEEPALIVE => {}
-            wire::END_OF_RIB | wire::END_OF_RIB6 => ends += 1,
+            wire::END_OF_RIB | wire::END_OF_RIB6 => end_markers += 1,
             _ => routes.push(message.body),
         }
     }
     Ok(routes)
 }
 
-/// The session is up and in step: the first of its routes comes when its family is asked for (RFC 2918).
+/// Checks that the session is up and in sync: a ROUTE-REFRESH for IPv4 returns the first of `routes` (RFC 2918).
 pub(super) fn still_up(session: &mut Session, routes: &[Vec<u8>]) -> Result<()> {
     session.send(&wire::route_refresh(1, 1))?;
     let mut received = Vec::new();
@@ -424,7 +443,7 @@ pub(super) fn still_up(session: &mut Session, routes: &[Vec<u8>]) -> Result<()> 
             received.push(message.body);
         }
     }
-    let route = routes.first().context("no route came")?;
-    ensure!(received == [route.as_slice(), &[0; 4]], "the session is not in step: {received:02x?}");
+    let route = routes.first().context("no route was received")?;
+    ensure!(received == [route.as_slice(), &[0; 4]], "the session is out of sync: {received:02x?}");
     Ok(())
 }

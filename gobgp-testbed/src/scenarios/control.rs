@@ -22,7 +22,7 @@ use crate::parts::vipcast;
 use crate::site::{PREFIX, Site};
 use crate::{clock, paths, wait};
 
-/// All of them.
+/// The scenarios of this module.
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "44-status",
@@ -38,7 +38,7 @@ pub(super) const ALL: &[Scenario] = &[
         name: "44-drain",
         description: "`vipcast drain` marks, withdraws and unbinds the VIP with no session reset or packet loss; undrain \
              restores it",
-        run: Run::Site(drain::by_hand),
+        run: Run::Site(drain::manual),
     },
     Scenario {
         name: "44-drain-restart",
@@ -58,12 +58,12 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "44-socket",
         description: "distinct errors for a control socket that is in use, stale, missing or not permitted",
-        run: Run::Site(socket::places),
+        run: Run::Site(socket::availability),
     },
     Scenario {
         name: "44-socket-garbage",
         description: "malformed, idle and excess control connections affect neither session nor route",
-        run: Run::Site(socket::garbage),
+        run: Run::Site(socket::bad_clients),
     },
 ];
 
@@ -73,7 +73,7 @@ pub(super) struct Control {
     socket: PathBuf,
 }
 
-/// How a command ended.
+/// The exit code, stdout and stderr of a command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct CommandOutput {
     code: i32,
@@ -82,28 +82,28 @@ pub(super) struct CommandOutput {
 }
 
 impl Control {
-    /// Of the vipcast on a node.
+    /// The control socket of the vipcast on `node`.
     pub(super) fn of(node: &Host) -> Self {
         Self { node: node.clone(), socket: vipcast::socket("vipcast", node) }
     }
 
-    /// Runs `vipcast <words>` on the node.
-    pub(super) fn run(&self, words: &[&str]) -> Result<CommandOutput> {
+    /// Runs `vipcast <args>` on the node.
+    pub(super) fn run(&self, args: &[&str]) -> Result<CommandOutput> {
         let mut command = self.node.command(paths::vipcast()?);
-        let output = command.args(words).arg("--controlSocket").arg(&self.socket).output()?;
+        let output = command.args(args).arg("--controlSocket").arg(&self.socket).output()?;
         Ok(CommandOutput {
-            code: output.status.code().context("it was killed")?,
+            code: output.status.code().context("the command was killed by a signal")?,
             out: String::from_utf8(output.stdout)?,
             err: String::from_utf8(output.stderr)?,
         })
     }
 
     /// Runs a command that must succeed and print a one-line confirmation.
-    pub(super) fn run_ok(&self, words: &[&str]) -> Result<()> {
-        let output = self.run(words)?;
+    pub(super) fn run_ok(&self, args: &[&str]) -> Result<()> {
+        let output = self.run(args)?;
         ensure!(
             output.code == 0 && output.out.lines().count() == 1 && output.err.is_empty(),
-            "vipcast {words:?}: {output:?}"
+            "vipcast {args:?}: {output:?}"
         );
         Ok(())
     }
@@ -129,19 +129,19 @@ impl Control {
         self.wait(Duration::ZERO, "/drain/drained", &json!(false)).map(drop)
     }
 
-    /// The document, with all times masked after a look at them: none is longer ago than `began`.
-    pub(super) fn status(&self, began: Duration) -> Result<Value> {
+    /// Returns the status document with its timestamps masked. Fails if a timestamp is older than `started`.
+    pub(super) fn status(&self, started: Duration) -> Result<Value> {
         let output = self.run(&["status", "--json"])?;
         ensure!(output.code == 0 && output.err.is_empty(), "vipcast status: {output:?}");
         let mut document = serde_json::from_str(&output.out)?;
-        mask(&mut document, clock::since(began) + Duration::from_secs(1))?;
+        mask(&mut document, clock::since(started) + Duration::from_secs(1))?;
         Ok(document)
     }
 
-    /// Waits until a part of the document is this, and returns the document.
-    pub(super) fn wait(&self, began: Duration, pointer: &str, expected: &Value) -> Result<Value> {
+    /// Waits until the status has `expected` at `pointer`, and returns the whole document.
+    pub(super) fn wait(&self, started: Duration, pointer: &str, expected: &Value) -> Result<Value> {
         wait::until(&format!("{pointer} of the status to be {expected}"), TIMEOUT, || {
-            let document = self.status(began)?;
+            let document = self.status(started)?;
             let part = document.pointer(pointer);
             ensure!(part == Some(expected), "{part:?} in {document:#}");
             Ok(document)
@@ -149,11 +149,11 @@ impl Control {
     }
 }
 
-/// What stands for every time, port, term and version.
+/// The placeholder for timestamps, ports, terms and versions.
 pub(super) const MASKED: &str = "*";
 
 /// Fields that can differ between two requests, such as counters. Scenarios 72 and 73 check `failover`.
-const COUNTS: [&str; 10] = [
+const VOLATILE_FIELDS: [&str; 10] = [
     "failover",
     "heard",
     "messages",
@@ -166,30 +166,30 @@ const COUNTS: [&str; 10] = [
     "other_nodes",
 ];
 
-/// Masks what is another thing in each run.
-fn mask(value: &mut Value, at_most: Duration) -> Result<()> {
+/// Replaces the values that differ between runs with [`MASKED`].
+fn mask(value: &mut Value, max_age: Duration) -> Result<()> {
     match value {
         Value::Object(fields) => {
             if let Some(ago) = fields.get("seconds_ago").and_then(Value::as_f64) {
-                ensure!((0.0..=at_most.as_secs_f64()).contains(&ago), "{fields:?} is longer ago than {at_most:?}");
-                clock::parse(fields.get("time").and_then(Value::as_str).context("a moment without a time")?)?;
+                ensure!((0.0..=max_age.as_secs_f64()).contains(&ago), "{fields:?} is older than {max_age:?}");
+                clock::parse(fields.get("time").and_then(Value::as_str).context("a timestamp without a time field")?)?;
                 *value = json!(MASKED);
                 return Ok(());
             }
-            fields.retain(|name, _| !COUNTS.contains(&name.as_str()));
+            fields.retain(|name, _| !VOLATILE_FIELDS.contains(&name.as_str()));
             for name in ["time", "local", "term", "seconds_left", "vipcast"] {
                 if let Some(field) = fields.get_mut(name).filter(|field| !field.is_null()) {
                     *field = json!(MASKED);
                 }
             }
-            fields.values_mut().try_for_each(|field| mask(field, at_most))
+            fields.values_mut().try_for_each(|field| mask(field, max_age))
         }
-        Value::Array(items) => items.iter_mut().try_for_each(|item| mask(item, at_most)),
+        Value::Array(items) => items.iter_mut().try_for_each(|item| mask(item, max_age)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Ok(()),
     }
 }
 
-/// A peer as the document has it when its session is up.
+/// The expected status of an established peer.
 pub(super) fn peer(kind: Kind, routes: &[&str]) -> Value {
     json!({
         "peer": format!("{}:179", kind.address()),
@@ -210,7 +210,7 @@ pub(super) fn peer(kind: Kind, routes: &[&str]) -> Value {
     })
 }
 
-/// Sets fields.
+/// Merges `fields` into the object `value`.
 pub(super) fn with(mut value: Value, fields: Value) -> Value {
     if let (Value::Object(all), Value::Object(fields)) = (&mut value, fields) {
         all.extend(fields);
@@ -218,7 +218,7 @@ pub(super) fn with(mut value: Value, fields: Value) -> Value {
     value
 }
 
-/// A VIP as the document has it where these have it.
+/// The expected status of a VIP that is advertised to the routers in `to`.
 pub(super) fn vip(address: &str, to: &[Kind]) -> Value {
     let established = |kind: &Kind| json!({"peer": format!("{}:179", kind.address()), "since": MASKED});
     json!({
@@ -231,7 +231,7 @@ pub(super) fn vip(address: &str, to: &[Kind]) -> Value {
     })
 }
 
-/// A node without election, but for its peers, VIPs and events.
+/// The expected status of a node without an election, excluding its peers, VIPs and events.
 pub(super) fn anycast(node: &str) -> Value {
     json!({
         "version": 1,
@@ -249,18 +249,18 @@ pub(super) fn anycast(node: &str) -> Value {
     })
 }
 
-/// Takes the events out; their kinds and texts.
+/// Removes the events from the document and returns each as `kind: text`.
 pub(super) fn take_events(document: &mut Value) -> Result<Vec<String>> {
     let events = document.as_object_mut().and_then(|fields| fields.remove("events")).context("no events")?;
-    let events = events.as_array().context("events that are no list")?.iter();
+    let events = events.as_array().context("the events are not a list")?.iter();
     let text = |event: &Value| {
-        let word = |name: &str| event.get(name).and_then(Value::as_str).map(str::to_owned);
-        Some(format!("{}: {}", word("kind")?, word("text")?))
+        let field = |name: &str| event.get(name).and_then(Value::as_str).map(str::to_owned);
+        Some(format!("{}: {}", field("kind")?, field("text")?))
     };
-    events.map(|event| text(event).with_context(|| format!("the event {event}"))).collect()
+    events.map(|event| text(event).with_context(|| format!("malformed event {event}"))).collect()
 }
 
-/// What the routers themselves say: whose session is up, and who has which of these routes from node 1.
+/// Checks the routers' own view: only those in `up` have a session with node 1, and each has exactly the listed routes.
 fn expect_routers(routers: &[&Router], up: &[(Kind, &[&str])]) -> Result<()> {
     for router in routers {
         let routes = up.iter().find(|(kind, _)| *kind == router.kind()).map(|(_, routes)| *routes);
@@ -275,17 +275,18 @@ fn expect_routers(routers: &[&Router], up: &[(Kind, &[&str])]) -> Result<()> {
     Ok(())
 }
 
-const SILENT: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
+const MD5_TIMEOUT: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
      or filtered";
 
-/// Three routers: one has both routes, one does not carry IPv6, one has another password.
+/// Three routers: one receives both routes, one does not negotiate IPv6, and one has a different password.
 fn status(site: &mut Site) -> Result<()> {
-    let began = clock::now();
+    let started = clock::now();
     let node = node_address(1);
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let neighbors = vec![Neighbor { password: Some("another-one".to_owned()), ..Neighbor::new(node) }];
     let frr = site.router(Kind::Frr, Conf { neighbors, ..Conf::new(Kind::Frr) })?;
+
     let spec = site
         .spec(1, &[&gobgpd, &bird])
         .flag("address", "10.88.0.40,fd88::40")
@@ -296,16 +297,17 @@ fn status(site: &mut Site) -> Result<()> {
         .peer(frr.kind().address(), frr.asn(), "the-right-one", false);
     site.vipcast(1, &spec)?;
     let control = Control::of(site.node(1)?);
-    let mut document = control.wait(began, "/peers/2/last_error", &json!(SILENT))?;
+
+    let mut document = control.wait(started, "/peers/2/last_error", &json!(MD5_TIMEOUT))?;
     let both = [PREFIX, super::expect::PREFIX6];
     expect_routers(&[&gobgpd, &bird, &frr], &[(Kind::Gobgpd, &both), (Kind::Bird, &[PREFIX])])?;
 
-    // Between two attempts, or in one.
+    // The session is either between two attempts or in one.
     let state = document.pointer("/peers/2/state").and_then(Value::as_str).unwrap_or_default().to_owned();
-    ensure!(["Idle", "Connect"].contains(&state.as_str()), "the session with the third is {state}");
+    ensure!(["Idle", "Connect"].contains(&state.as_str()), "the session with FRR is {state}");
     let unsent = format!("not sent to {}:179: the peer did not negotiate this address family", bird.kind().address());
     let no_session = json!({
-        "state": state, "times_up": 0, "hold_time_seconds": null, "last_error": SILENT, "local": null,
+        "state": state, "times_up": 0, "hold_time_seconds": null, "last_error": MD5_TIMEOUT, "local": null,
     });
     let unsendable = json!([{"route": "fd88::40/128", "why": "the peer did not negotiate this address family"}]);
     let expected = with(
@@ -323,10 +325,24 @@ fn status(site: &mut Site) -> Result<()> {
             ],
         }),
     );
+
     let text = document.to_string();
-    ensure!(!["the-right-one", "another-one"].iter().any(|word| text.contains(word)), "a password is in {text}");
-    let mut events = take_events(&mut document)?;
+    ensure!(
+        !["the-right-one", "another-one"].iter().any(|password| text.contains(password)),
+        "a password is in {text}"
+    );
+    let events = take_events(&mut document)?;
     ensure!(document == expected, "{document:#} instead of {expected:#}");
+
+    expect_startup_events(events)?;
+    expect_status_table(
+        &control,
+        &["10.77.0.1:179 spine 1", "none: every node announces (anycast)", "fd88::40/128 is not sent"],
+    )
+}
+
+/// Checks the events that the [`status`] scenario records during startup, in any order.
+fn expect_startup_events(mut events: Vec<String>) -> Result<()> {
     events.sort();
     let to = |kind: Kind| format!("{}:179", kind.address());
     let expected = [
@@ -338,59 +354,67 @@ fn status(site: &mut Site) -> Result<()> {
         format!("route: announced 10.88.0.40/32, fd88::40/128 to {}", to(Kind::Gobgpd)),
     ];
     ensure!(events == expected, "{events:#?} instead of {expected:#?}");
-    readable(&control, &["10.77.0.1:179 spine 1", "none: every node announces (anycast)", "fd88::40/128 is not sent"])
+    Ok(())
 }
 
-/// The table fits a terminal of 100 columns and has these words; it is printed.
-fn readable(control: &Control, words: &[&str]) -> Result<()> {
+/// Checks that the `status` table fits into 100 columns and contains all `fragments`, then prints it.
+fn expect_status_table(control: &Control, fragments: &[&str]) -> Result<()> {
     let output = control.run(&["status"])?;
     ensure!(output.code == 0 && output.err.is_empty(), "{output:?}");
     let wide: Vec<&str> = output.out.lines().filter(|line| line.chars().count() > 100).collect();
     ensure!(wide.is_empty(), "too wide: {wide:?}");
-    for words in words {
-        ensure!(output.out.contains(words), "{words:?} is not in\n{}", output.out);
+    for fragment in fragments {
+        ensure!(output.out.contains(fragment), "{fragment:?} is not in\n{}", output.out);
     }
-    println!("{}", output.out.lines().map(|line| format!("    | {line}\n")).collect::<String>().trim_end());
+
+    for line in output.out.lines() {
+        println!("    | {line}");
+    }
     Ok(())
 }
 
-/// BIRD's operator shuts the session with a text, and enables it again.
+/// BIRD's operator shuts the session down with a message, then enables it again.
 fn shutdown_message(site: &mut Site) -> Result<()> {
-    const WHY: &str = "rack 7 is being moved";
-    let began = clock::now();
+    const MESSAGE: &str = "rack 7 is being moved";
+    let started = clock::now();
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(1)) }];
     let bird = site.router(Kind::Bird, Conf { neighbors, ..Conf::new(Kind::Bird) })?;
     let spec = site.spec(1, &[&bird]).flag("bgpPeerOptions", "*;bfd;bfd-rx=50;bfd-tx=50;bfd-multiplier=3");
     let vipcast = site.vipcast(1, &spec)?;
     let control = Control::of(site.node(1)?);
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    control.wait(began, "/vips/0", &vip("10.88.0.40", &[Kind::Bird]))?;
+    control.wait(started, "/vips/0", &vip("10.88.0.40", &[Kind::Bird]))?;
+
     let bfd = json!({
         "state": "Up", "since": MASKED, "detection_ms": 150.0, "failures": 0, "last_failure": null, "trouble": null,
     });
     let with_bfd = with(peer(Kind::Bird, &[PREFIX]), json!({"bfd": bfd}));
-    control.wait(began, "/peers/0", &with_bfd)?;
-    bird.shut_down(node_address(1), WHY)?;
-    let text = format!("Cease/Administrative Shutdown (6/2): \"{WHY}\"");
+    control.wait(started, "/peers/0", &with_bfd)?;
+
+    bird.shut_down(node_address(1), MESSAGE)?;
+    let text = format!("Cease/Administrative Shutdown (6/2): \"{MESSAGE}\"");
     let received = json!({"at": MASKED, "text": text});
-    let document = control.wait(began, "/peers/0/last_received", &received)?;
+    let document = control.wait(started, "/peers/0/last_received", &received)?;
     ensure!(!bird.session(node_address(1))?.established, "the session is up");
     let down = json!({"at": MASKED, "text": format!("received NOTIFICATION: {text}")});
     let peer = document.pointer("/peers/0").context("no peer")?;
     ensure!(peer.get("last_down") == Some(&down) && peer.get("announced") == Some(&json!([])), "{peer:#}");
     ensure!(document.pointer("/vips/0/announced_to") == Some(&json!([])), "{document:#}");
     vipcast.alive()?;
+
     control.run_ok(&["log", "debug"])?;
     crate::parts::bird::query(bird.host(), &["enable", "peer0"])?;
     super::expect::wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
     vipcast.wait_log(&event("end_of_rib").level("DEBUG"), TIMEOUT)?;
-    let mut document = control.wait(began, "/peers/0/times_up", &json!(2))?;
-    let of_peer = |text: String| format!("peer: the session with {}:179 {text}", Kind::Bird.address());
+    let mut document = control.wait(started, "/peers/0/times_up", &json!(2))?;
+
+    let peer_event = |text: String| format!("peer: the session with {}:179 {text}", Kind::Bird.address());
     let mut events = take_events(&mut document)?;
     events.retain(|event| event.starts_with("peer: "));
-    let up = of_peer("came up".to_owned());
-    let expected = [up.clone(), of_peer(format!("went down: received NOTIFICATION: {text}")), up];
+    let up = peer_event("came up".to_owned());
+    let expected = [up.clone(), peer_event(format!("went down: received NOTIFICATION: {text}")), up];
     ensure!(events == expected, "{events:#?} instead of {expected:#?}");
-    let counted = r#"vipcast_bgp_notifications_total{code="6/2",direction="received",peer="10.77.0.2:179"} 1"#;
-    expect_metrics(site.node(1)?, &[counted, r#"vipcast_bgp_sessions_total{peer="10.77.0.2:179"} 2"#])
+
+    let notifications = r#"vipcast_bgp_notifications_total{code="6/2",direction="received",peer="10.77.0.2:179"} 1"#;
+    expect_metrics(site.node(1)?, &[notifications, r#"vipcast_bgp_sessions_total{peer="10.77.0.2:179"} 2"#])
 }

@@ -15,7 +15,7 @@ use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// The theme's scenarios.
+/// The scenarios of this module.
 pub(super) const CRASHES: &[Scenario] = &[
     Scenario {
         name: "43-resume",
@@ -31,29 +31,29 @@ pub(super) const CRASHES: &[Scenario] = &[
 ];
 
 const CRASHES_IN_A_ROW: u32 = 10;
-/// How long a process of the crash loop lives: ten fit into a minute.
+/// How long each process in the crash loop runs. Ten of them fit into a minute.
 const UPTIME: Duration = Duration::from_secs(2);
 
 struct Fixture {
     bird: Rc<Router>,
-    one: Rc<Process>,
+    n1: Rc<Process>,
 }
 
 /// Adds flags to every node.
 type Configure = fn(Spec) -> Spec;
 
-/// n1 leads; n2 and n3 are there. The figure is a first start's, from start to route.
+/// Starts n1 as the leader, then n2 and n3. Prints the time from the first start to the route.
 fn fixture(cluster: &mut Cluster, configure: Configure) -> Result<Fixture> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let begin = clock::now();
-    let one = start(cluster, &bird, 1, configure)?;
+    let started = clock::now();
+    let n1 = start(cluster, &bird, 1, configure)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    print_timing("first start to the route in BIRD", clock::since(begin));
+    print_timing("first start to the route in BIRD", clock::since(started));
     for number in [2, 3] {
         start(cluster, &bird, number, configure)?;
         bird.wait_established(node_address(number), TIMEOUT)?;
     }
-    Ok(Fixture { bird, one })
+    Ok(Fixture { bird, n1 })
 }
 
 fn start(cluster: &mut Cluster, bird: &Router, number: u8, configure: Configure) -> Result<Rc<Process>> {
@@ -61,48 +61,55 @@ fn start(cluster: &mut Cluster, bird: &Router, number: u8, configure: Configure)
     cluster.site.vipcast(number, &spec)
 }
 
-/// The first crash costs as little as a start; within a minute of it the second leaves the lease to expire.
+/// After one crash the leader resumes as fast as it starts. After a second within a minute, it lets the lease expire.
 fn resume_once(cluster: &mut Cluster) -> Result<()> {
     // With heartbeats, a successor would take the lease before the process is back.
     let fixture = fixture(cluster, Spec::lease_timer_only)?;
     let before = cluster.lease()?.context("no Lease")?.transitions();
-    fixture.one.kill();
+
+    fixture.n1.kill();
     fixture.bird.wait_gone(PREFIX, None, TIMEOUT)?;
-    let begin = clock::now();
-    let one = start(cluster, &fixture.bird, 1, Spec::lease_timer_only)?;
+    let started = clock::now();
+    let n1 = start(cluster, &fixture.bird, 1, Spec::lease_timer_only)?;
     fixture.bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    print_timing("restart within the lease to the route in BIRD", clock::since(begin));
+    print_timing("restart within the lease to the route in BIRD", clock::since(started));
     let lease = cluster.lease()?.context("no Lease")?;
     ensure!(lease.holder() == "n1" && lease.transitions() == before, "the Lease moved: {:#}", lease.0);
-    ensure!(lease.annotation("vipcast.io/resumed").is_some(), "the record does not count it: {:#}", lease.0);
-    one.kill();
+    ensure!(
+        lease.annotation("vipcast.io/resumed").is_some(),
+        "the Lease does not record the resumption: {:#}",
+        lease.0
+    );
+
+    n1.kill();
     let killed = clock::now();
-    let one = start(cluster, &fixture.bird, 1, Spec::lease_timer_only)?;
-    let next = cluster.wait_holder_other_than(1, TIMEOUT)?;
+    let n1 = start(cluster, &fixture.bird, 1, Spec::lease_timer_only)?;
+    let successor = cluster.wait_holder_other_than(1, TIMEOUT)?;
     print_timing("second crash to the next holder", clock::since(killed));
-    fixture.bird.wait_best(PREFIX, node_address(next), TIMEOUT)?;
+    fixture.bird.wait_best(PREFIX, node_address(successor), TIMEOUT)?;
     let lease = cluster.lease()?.context("no Lease")?;
     ensure!(lease.transitions() == before + 1, "the Lease moved more than once: {:#}", lease.0);
-    one.alive()
+    n1.alive()
 }
 
 /// Each process is killed two seconds after its start, whether it leads or not.
 fn crash_loop(cluster: &mut Cluster) -> Result<()> {
     let mut fixture = fixture(cluster, |spec| spec)?;
     let before = cluster.lease()?.context("no Lease")?.transitions();
-    let begin = clock::now();
+    let started = clock::now();
     for _ in 0..CRASHES_IN_A_ROW {
-        fixture.one.kill();
-        fixture.one = start(cluster, &fixture.bird, 1, |spec| spec)?;
-        let until = clock::now() + UPTIME;
-        let one = Rc::clone(&fixture.one);
-        wait::until("the end of its short life", UPTIME + TIMEOUT, || {
-            one.alive()?;
-            ensure!(clock::now() >= until, "it lives");
+        fixture.n1.kill();
+        fixture.n1 = start(cluster, &fixture.bird, 1, |spec| spec)?;
+        let deadline = clock::now() + UPTIME;
+        let n1 = Rc::clone(&fixture.n1);
+        wait::until("the process to reach its uptime", UPTIME + TIMEOUT, || {
+            n1.alive()?;
+            ensure!(clock::now() >= deadline, "not yet");
             Ok(())
         })?;
     }
-    print_timing("ten crashes", clock::since(begin));
+
+    print_timing("ten crashes", clock::since(started));
     let leader = cluster.wait_leader(TIMEOUT)?;
     fixture.bird.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
     let moves = cluster.lease()?.context("no Lease")?.transitions() - before;

@@ -31,7 +31,7 @@ pub(super) const DECODERS: &[Scenario] = &[
     },
 ];
 
-const RIGHT: &str = "correct-horse";
+const PASSWORD: &str = "correct-horse";
 
 fn address6(host: u8) -> IpAddr {
     IpAddr::V6(Net::Data.v6(host))
@@ -40,43 +40,57 @@ fn address6(host: u8) -> IpAddr {
 fn exabgp(site: &mut Site) -> Result<()> {
     let kind = Kind::Exabgp;
     let neighbors = [node_address(1), address6(11), node_address(2)];
-    let neighbors = neighbors.map(|peer| Neighbor { password: Some(RIGHT.to_owned()), ..Neighbor::new(peer) }).to_vec();
+    let neighbors =
+        neighbors.map(|peer| Neighbor { password: Some(PASSWORD.to_owned()), ..Neighbor::new(peer) }).to_vec();
     let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
+
     let peers = [kind.address(), address6(kind.number())];
-    let spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
-    let spec = peers.iter().fold(spec, |spec, peer| spec.peer(*peer, kind.asn(), RIGHT, false));
+    let mut spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
+    for peer in peers {
+        spec = spec.peer(peer, kind.asn(), PASSWORD, false);
+    }
     let vipcast = site.vipcast(1, &spec)?;
-    // The same route over both sessions.
-    let four = external(node_address(1), None);
-    let six = Path { prefix: PREFIX6.to_owned(), next_hop: address6(11), ..four.clone() };
-    wait_paths(&router, PREFIX, &[four.clone(), four])?;
-    wait_paths(&router, PREFIX6, &[six.clone(), six])?;
-    let wrong = site.vipcast(2, &site.spec(2, &[]).peer(kind.address(), kind.asn(), "battery-staple", false))?;
-    Watch::from_start(&wrong, kind.address()).wait_failure()?;
-    ensure!(!router.session(node_address(2))?.established, "a session with a wrong password");
+
+    // The same route arrives over both sessions.
+    let ipv4_path = external(node_address(1), None);
+    let ipv6_path = Path { prefix: PREFIX6.to_owned(), next_hop: address6(11), ..ipv4_path.clone() };
+    wait_paths(&router, PREFIX, &[ipv4_path.clone(), ipv4_path])?;
+    wait_paths(&router, PREFIX6, &[ipv6_path.clone(), ipv6_path])?;
+
+    let misconfigured =
+        site.vipcast(2, &site.spec(2, &[]).peer(kind.address(), kind.asn(), "battery-staple", false))?;
+    Watch::from_start(&misconfigured, kind.address()).wait_failure()?;
+    ensure!(!router.session(node_address(2))?.established, "a session was established with the wrong password");
+
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
     wait_paths(&router, PREFIX, &[])?;
     wait_paths(&router, PREFIX6, &[])
 }
 
-/// Everything of a host that Wireshark has to say something bad about.
-const BAD: &str = "(bgp || bfd) && (_ws.malformed || _ws.expert.severity == error || _ws.expert.group == malformed)";
+/// A display filter for the BGP and BFD packets that Wireshark considers malformed or erroneous.
+const MALFORMED: &str =
+    "(bgp || bfd) && (_ws.malformed || _ws.expert.severity == error || _ws.expert.group == malformed)";
 
 fn wireshark(site: &mut Site) -> Result<()> {
-    let figures = Bfd { tx: 100, rx: 100, multiplier: 3 };
-    let (kind, node, peer) = (Kind::Frr, node_address(1), Kind::Frr.address());
-    let neighbors = vec![Neighbor { bfd: Some(figures), ..Neighbor::new(node) }];
+    let timers = Bfd { tx: 100, rx: 100, multiplier: 3 };
+    let kind = Kind::Frr;
+    let node = node_address(1);
+    let peer = Kind::Frr.address();
+    let neighbors = vec![Neighbor { bfd: Some(timers), ..Neighbor::new(node) }];
     let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
+
     let capture = Capture::with_filter(site.node(1)?, Net::Data, "tcp port 179 or udp port 3784")?;
     let options = format!("{peer};bfd;bfd-tx=100;bfd-rx=100;med=7;prepend=1;shutdown-text=gone fishing");
     let spec = site.spec(1, &[&router]).flag("address", format!("{VIP},{VIP6}"));
     let spec = spec.flag("bgpPeerOptions", format!("{options};community=65000:1 rt:65000:2 65000:3:4"));
     let vipcast = site.vipcast(1, &spec)?;
+
     router.wait_best(PREFIX, node, TIMEOUT)?;
     router.wait_best(PREFIX6, address6(11), TIMEOUT)?;
     router.wait_bfd(node, "up", TIMEOUT, |session| session.is_up())?;
     router.request_refresh(node)?;
+
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
     wait::until("the last BFD packet in the capture", TIMEOUT, || {
@@ -84,8 +98,10 @@ fn wireshark(site: &mut Site) -> Result<()> {
         ensure!(!output.is_empty(), "none yet");
         Ok(())
     })?;
-    let bad = read(capture.file(), &format!("{BAD} && ip.src == {node}"), &["frame.number", "_ws.expert.message"])?;
-    ensure!(bad.is_empty(), "Wireshark reports {bad:?}");
+
+    let malformed =
+        read(capture.file(), &format!("{MALFORMED} && ip.src == {node}"), &["frame.number", "_ws.expert.message"])?;
+    ensure!(malformed.is_empty(), "Wireshark reports {malformed:?}");
     for filter in ["bgp", "bfd"] {
         expect_fields(capture.file(), filter, node)?;
     }
@@ -94,7 +110,7 @@ fn wireshark(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// What a field says in all packets of the node that a filter lets through, each value once.
+/// Protocol, Wireshark field, and the distinct values of that field in all packets that the node sent.
 const EXPECTED_FIELDS: &[(&str, &str, &[&str])] = &[
     ("bgp", "ip.ttl", &["1"]),
     ("bgp", "bgp.type", &["1", "2", "3", "4"]),
@@ -128,28 +144,28 @@ const EXPECTED_FIELDS: &[(&str, &str, &[&str])] = &[
     ("bgp", "bgp.notify.communication", &["gone fishing"]),
     ("bfd", "ip.ttl", &["255"]),
     ("bfd", "bfd.version", &["1"]),
-    // Nothing to say, then administratively down.
+    // No diagnostic, then Administratively Down.
     ("bfd", "bfd.diag", &["0x00", "0x07"]),
     ("bfd", "bfd.detect_time_multiplier", &["3"]),
-    // A second until it is up (RFC 5880 §6.8.3).
+    // One second until the session is up (RFC 5880 §6.8.3).
     ("bfd", "bfd.desired_min_tx_interval", &["1000000", "100000"]),
     ("bfd", "bfd.required_min_rx_interval", &["100000"]),
 ];
 
-/// Holds what the node said to its [`EXPECTED_FIELDS`].
+/// Checks the node's packets that match `filter` against [`EXPECTED_FIELDS`].
 fn expect_fields(file: &File, filter: &str, node: IpAddr) -> Result<()> {
-    let words: Vec<_> = EXPECTED_FIELDS.iter().filter(|(of, ..)| *of == filter).collect();
-    let fields: Vec<&str> = words.iter().map(|(_, field, _)| *field).collect();
+    let rows: Vec<_> = EXPECTED_FIELDS.iter().filter(|(protocol, ..)| *protocol == filter).collect();
+    let fields: Vec<&str> = rows.iter().map(|(_, field, _)| *field).collect();
     let lines = read(file, &format!("{filter} && ip.src == {node}"), &fields)?;
-    for (column, (_, field, expected)) in words.into_iter().enumerate() {
+    for (column, (_, field, expected)) in rows.into_iter().enumerate() {
         let cells = lines.iter().filter_map(|line| line.split('|').nth(column));
-        let output: BTreeSet<&str> = cells.flat_map(|cell| cell.split(',')).filter(|word| !word.is_empty()).collect();
-        ensure!(output == BTreeSet::from_iter(expected.iter().copied()), "{field}: {output:?}, not {expected:?}");
+        let values: BTreeSet<&str> = cells.flat_map(|cell| cell.split(',')).filter(|value| !value.is_empty()).collect();
+        ensure!(values == BTreeSet::from_iter(expected.iter().copied()), "{field}: {values:?}, not {expected:?}");
     }
     Ok(())
 }
 
-/// The fields of all packets that the filter lets through, a line each: `one|two`, several values by commas.
+/// Returns one line for each packet that matches `filter`. `|` separates fields, and commas separate a field's values.
 pub(super) fn read(file: &File, filter: &str, fields: &[&str]) -> Result<Vec<String>> {
     let mut tshark = Command::new("tshark");
     tshark.arg("-r").arg(file).args(["-Y", filter, "-T", "fields", "-E", "separator=|"]);

@@ -22,7 +22,7 @@ pub(super) const DHCP: &[Scenario] = &[
         name: "62-dhcp",
         description: "--ddns with dnsmasq and Kea, IPv4 and IPv6: nodes share one DHCP lease across an address change, a \
              simultaneous start and a failover",
-        run: Run::Site(names),
+        run: Run::Site(ddns),
     },
     Scenario {
         name: "62-dhcp-conflict",
@@ -38,49 +38,59 @@ pub(super) const DHCP: &[Scenario] = &[
 ];
 
 const NAME: &str = "api.cluster.example";
-/// Where the server is, and the addresses that it gives, first and later.
+/// The DHCP server's host number.
 const NUMBER: u8 = 60;
-const FIRST: (u8, u8) = (200, 209);
-const LATER: (u8, u8) = (210, 219);
+/// Address pools as the first and last host number: the initial one, and the one after a server restart.
+const FIRST_POOL: (u8, u8) = (200, 209);
+const SECOND_POOL: (u8, u8) = (210, 219);
 /// A pool whose first address, which Kea offers first, belongs to another host.
-const OCCUPIED: (u8, u8) = (220, 229);
+const OCCUPIED_POOL: (u8, u8) = (220, 229);
 
 fn prefix(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
 }
 
-fn names(site: &mut Site) -> Result<()> {
+fn ddns(site: &mut Site) -> Result<()> {
     let host = site.host("dhcp", NUMBER)?;
-    [Program::Dnsmasq, Program::Kea].into_iter().try_for_each(|program| follow(site, &host, program))?;
-    together(site, &host)
+    for program in [Program::Dnsmasq, Program::Kea] {
+        address_change(site, &host, program)?;
+    }
+    simultaneous_start(site, &host)
 }
 
-fn follow(site: &mut Site, host: &Host, program: Program) -> Result<()> {
+fn address_change(site: &mut Site, host: &Host, program: Program) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
-    let server = Server::start(program, host, FIRST)?;
+    let server = Server::start(program, host, FIRST_POOL)?;
     let spec = |site: &Site, number| {
         on_the_lan(site.spec(number, &[&bird])).flag("address", NAME).switch("ddns").flag("dhcpMode", "dual")
     };
+
     let mut vipcasts = Vec::new();
     for number in [1, 2] {
         vipcasts.push(site.vipcast(number, &spec(site, number))?);
-        wait::until(&format!("n{number} to announce what the server gave"), TIMEOUT, || {
+        wait::until(&format!("n{number} to advertise the leased addresses"), TIMEOUT, || {
             let leases = server.leases()?;
-            let [v4 @ IpAddr::V4(_), v6 @ IpAddr::V6(_)] = leases[..] else { anyhow::bail!("its leases: {leases:?}") };
-            [v4, v6].into_iter().try_for_each(|address| has(&bird, address, number))
+            let [v4 @ IpAddr::V4(_), v6 @ IpAddr::V6(_)] = leases[..] else {
+                anyhow::bail!("unexpected leases: {leases:?}")
+            };
+            [v4, v6].into_iter().try_for_each(|address| expect_route(&bird, address, number))
         })?;
     }
-    // The next server knows of nothing, and gives other addresses.
+
+    // The new server has no leases, and assigns addresses from another pool.
     let before = server.leases()?;
     drop(server);
-    let server = Server::start(program, host, LATER)?;
+    let server = Server::start(program, host, SECOND_POOL)?;
     wait::until("both nodes to announce another address", TIMEOUT * 2, || {
-        let new = server.leases()?.into_iter().find(IpAddr::is_ipv4).context("it gave none")?;
-        [1, 2].into_iter().try_for_each(|number| has(&bird, new, number))?;
-        let old = before.iter().find(|address| address.is_ipv4()).context("none")?;
-        ensure!(bird.paths(&prefix(*old))?.is_empty(), "{old} is announced still");
+        let new = server.leases()?.into_iter().find(IpAddr::is_ipv4).context("no IPv4 lease from the new server")?;
+        for number in [1, 2] {
+            expect_route(&bird, new, number)?;
+        }
+        let old = before.iter().find(|address| address.is_ipv4()).context("no IPv4 lease from the old server")?;
+        ensure!(bird.paths(&prefix(*old))?.is_empty(), "{old} is still advertised");
         Ok(())
     })?;
+
     for vipcast in &vipcasts {
         vipcast.term()?;
         vipcast.wait_exit(TIMEOUT)?;
@@ -88,19 +98,20 @@ fn follow(site: &mut Site, host: &Host, program: Program) -> Result<()> {
     site.reset()
 }
 
-/// All nodes of a LAN start at once, and one of them has the address; then the next one.
-fn together(site: &mut Site, host: &Host) -> Result<()> {
-    let server = Server::start(Program::Kea, host, FIRST)?;
+/// All nodes on a LAN start at once. One of them binds the address, and another takes over when it is killed.
+fn simultaneous_start(site: &mut Site, host: &Host) -> Result<()> {
+    let server = Server::start(Program::Kea, host, FIRST_POOL)?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         let spec = on_the_lan(site.spec(number, &[])).without("bgp").switch("arp").member_election(number);
         vipcasts.push(site.vipcast(number, &spec.flag("address", NAME).switch("ddns"))?);
     }
-    let owner_after = |former: u8| {
-        wait::until("another node to have what the server gave", TIMEOUT, || {
+
+    let owner_after = |previous: u8| {
+        wait::until("another node to bind the leased address", TIMEOUT, || {
             let leases = server.leases()?;
-            let [address] = leases[..] else { anyhow::bail!("its leases: {leases:?}") };
-            for number in (1..=3).filter(|number| *number != former) {
+            let [address] = leases[..] else { anyhow::bail!("unexpected leases: {leases:?}") };
+            for number in (1..=3).filter(|number| *number != previous) {
                 if site.node(number)?.addresses(Net::Data.device())?.contains(&address) {
                     return Ok(number);
                 }
@@ -108,24 +119,27 @@ fn together(site: &mut Site, host: &Host) -> Result<()> {
             anyhow::bail!("no other node has {address}")
         })
     };
+
     let first = owner_after(0)?;
     vipcasts.get(usize::from(first) - 1).context("no such node")?.kill();
     owner_after(first)?;
-    // It offers each that asks another address, also where all are one client.
-    let all = (FIRST.0..=FIRST.1).map(|number| Net::Data.v4(number).to_string());
-    let output: Vec<String> = vipcasts.iter().map(|vipcast| vipcast.output()).collect();
-    let served: Vec<String> = all.filter(|address| output.iter().any(|output| output.contains(address))).collect();
-    ensure!(served.len() == 1, "the nodes took {served:?} for theirs");
+
+    // Kea offers a different address for each request, even if all come from the same client identifier.
+    let pool = (FIRST_POOL.0..=FIRST_POOL.1).map(|number| Net::Data.v4(number).to_string());
+    let logs: Vec<String> = vipcasts.iter().map(|vipcast| vipcast.output()).collect();
+    let used: Vec<String> = pool.filter(|address| logs.iter().any(|log| log.contains(address))).collect();
+    ensure!(used.len() == 1, "expected one address, but the nodes used {used:?}");
     Ok(())
 }
 
 fn conflict_and_restart(site: &mut Site) -> Result<()> {
     let host = site.host("dhcp", NUMBER)?;
-    site.host("occupant", OCCUPIED.0)?;
-    let occupied: [IpAddr; 2] = [Net::Data.v4(OCCUPIED.0).into(), Net::Data.v6(OCCUPIED.0).into()];
+    site.host("occupant", OCCUPIED_POOL.0)?;
+    let occupied: [IpAddr; 2] = [Net::Data.v4(OCCUPIED_POOL.0).into(), Net::Data.v6(OCCUPIED_POOL.0).into()];
     let bird = site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
-    let server = Server::start_non_authoritative_kea(&host, OCCUPIED)?;
+    let server = Server::start_non_authoritative_kea(&host, OCCUPIED_POOL)?;
     wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
+
     let mut start = |number| {
         wait_link_local(site.node(number)?)?;
         let spec = on_the_lan(site.spec(number, &[&bird])).flag("address", NAME).switch("ddns");
@@ -139,7 +153,9 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
     let leased = wait::until("n1 to advertise two other addresses", TIMEOUT, || {
         let leases = server.leases()?;
         ensure!(leases.len() == 2 && !leases.iter().any(|address| occupied.contains(address)), "leases: {leases:?}");
-        leases.iter().try_for_each(|address| has(&bird, *address, 1))?;
+        for address in &leases {
+            expect_route(&bird, *address, 1)?;
+        }
         Ok(leases)
     })?;
 
@@ -155,7 +171,7 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
     second.never_logged(&event("dhcp_declined"))?;
 
     drop(server);
-    let server = Server::start_non_authoritative_kea(&host, OCCUPIED)?;
+    let server = Server::start_non_authoritative_kea(&host, OCCUPIED_POOL)?;
     wait::until("renewals to restore both leases", TIMEOUT, || {
         let leases = server.leases()?;
         ensure!(leases == leased, "leases: {leases:?}");
@@ -171,7 +187,8 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
 
 /// A node starts after Kea lost its leases. DNS identifies the host that uses the offered addresses as the VIP's owner.
 fn keeps_registered_addresses(site: &mut Site, host: &Host, bird: &Router, [v4, v6]: [IpAddr; 2]) -> Result<()> {
-    let (server, node) = (Server::start_non_authoritative_kea(host, OCCUPIED)?, site.node(3)?.clone());
+    let server = Server::start_non_authoritative_kea(host, OCCUPIED_POOL)?;
+    let node = site.node(3)?.clone();
     wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
     wait_link_local(&node)?;
     node.names(&format!("{v4} {NAME}\n{v6} {NAME}\n"))?;
@@ -205,67 +222,74 @@ fn wait_logged(server: &Server, messages: &[&str]) -> Result<()> {
     })
 }
 
-/// Virtual IPs are bound where the server is.
+/// Binds the VIPs on the DHCP server's network.
 pub(super) fn on_the_lan(spec: Spec) -> Spec {
     spec.without("interface=lo").flag("interface", Net::Data.device())
 }
 
-fn has(router: &Router, address: IpAddr, node: u8) -> Result<()> {
+/// Fails unless the router has a route to `address`. An IPv4 route must also go through `node`.
+fn expect_route(router: &Router, address: IpAddr, node: u8) -> Result<()> {
     let paths = router.paths(&prefix(address))?;
-    let is_there =
+    let is_advertised =
         address.is_ipv6() && !paths.is_empty() || paths.iter().any(|path| path.next_hop == node_address(node));
-    ensure!(is_there, "{address}: {paths:?}");
+    ensure!(is_advertised, "{address}: {paths:?}");
     Ok(())
 }
 
 fn service(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let host = cluster.site.host("dhcp", NUMBER)?;
-    let server = Server::start(Program::Dnsmasq, &host, FIRST)?;
+    let server = Server::start(Program::Dnsmasq, &host, FIRST_POOL)?;
     let api = cluster.api(1)?;
     api.grant_events()?;
     let web = Service::at(&api, "web", "0.0.0.0")?;
     web.set_endpoints("a", &[("n1", true, true)])?;
+
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         let spec = on_the_lan(super::services::spec(cluster, number, &[&bird])?).flag("servicesPool", "kubevip");
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
+
     let address = wait::until("the Service's address to be announced", TIMEOUT, || {
         let leases = server.leases()?;
         let [address] = leases[..] else { anyhow::bail!("the server's leases: {leases:?}") };
-        has(&bird, address, 1)?;
+        expect_route(&bird, address, 1)?;
         Ok(address)
     })?;
     web.wait_status(&[&address.to_string()], TIMEOUT)?;
     web.wait_event(&format!("Normal AddressAssigned: Assigned {address} from DHCP"), TIMEOUT)?;
+
     vipcasts.first().context("no vipcast")?.kill();
-    wait::until("the other nodes to have it", TIMEOUT, || has(&bird, address, 2))?;
-    // Whoever keeps the lease now has asked for it once at least.
+    wait::until("the other nodes to advertise the address", TIMEOUT, || expect_route(&bird, address, 2))?;
+
+    // Wait until the new owner has renewed the lease at least once.
     let before = server.record()?;
     wait::until("the lease to be renewed", TIMEOUT, || {
         ensure!(server.record()? != before, "not yet");
         Ok(())
     })?;
+
     timed(
         "Service deletion to DHCP release",
         || web.delete(),
         || {
             wait::until("the lease to end", TIMEOUT * 2, || {
                 let leases = server.leases()?;
-                ensure!(leases.is_empty(), "there is {leases:?}");
+                ensure!(leases.is_empty(), "remaining leases: {leases:?}");
                 Ok(())
             })
         },
     )?;
 
     drop(server);
-    cluster.site.host("occupant", OCCUPIED.0)?;
-    let server = Server::start(Program::Kea, &host, OCCUPIED)?;
+    cluster.site.host("occupant", OCCUPIED_POOL.0)?;
+    let server = Server::start(Program::Kea, &host, OCCUPIED_POOL)?;
     wait_logged(&server, &["DHCP4_STARTED"])?;
     let conflicting = Service::at(&api, "conflicting", "0.0.0.0")?;
     wait::until("an Event about the declined address", TIMEOUT, || {
-        let (events, address) = (conflicting.events()?, Net::Data.v4(OCCUPIED.0).to_string());
+        let events = conflicting.events()?;
+        let address = Net::Data.v4(OCCUPIED_POOL.0).to_string();
         let is_decline = |event: &String| event.starts_with("Warning NoAddress") && event.contains(&address);
         ensure!(events.iter().any(is_decline), "Events: {events:?}");
         Ok(())

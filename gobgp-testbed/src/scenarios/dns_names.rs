@@ -23,7 +23,7 @@ pub(super) const NAMES: Scenario = Scenario {
 };
 
 const NAME: &str = "api.cluster.example";
-const NEXT: &str = "10.88.0.41/32";
+const NEW_PREFIX: &str = "10.88.0.41/32";
 
 fn run(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
@@ -32,39 +32,47 @@ fn run(site: &mut Site) -> Result<()> {
     let spec = site.spec(1, &[&bird]).flag("address", NAME).flag("dnsMode", "dual");
     let vipcast = site.vipcast(1, &spec)?;
     vipcast.wait_log(&event("startup_waiting").mentions(NAME), TIMEOUT)?;
+
     node.names(&format!("{VIP} {NAME}\n{VIP6} {NAME}\n"))?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     bird.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
+
     let moved = clock::now();
     node.names(&format!("10.88.0.41 {NAME}\n{VIP6} {NAME}\n"))?;
-    bird.wait_best(NEXT, node_address(1), TIMEOUT)?;
+    bird.wait_best(NEW_PREFIX, node_address(1), TIMEOUT)?;
     print_timing("the new address is announced after", clock::since(moved));
-    bird.best(PREFIX)?.context("the former address is not announced any more")?;
-    // A resolver that is gone changes nothing.
-    let gone = vipcast.log().mark();
+    bird.best(PREFIX)?.context("the old address was withdrawn too early")?;
+
+    // A failed lookup changes nothing.
+    let mark = vipcast.log().mark();
     node.names("")?;
-    vipcast.wait_log_since(gone, &event("reload_invalid").mentions(NAME), TIMEOUT)?;
+    vipcast.wait_log_since(mark, &event("reload_invalid").mentions(NAME), TIMEOUT)?;
     wait::holds("the new addresses", TIMEOUT / 4, || {
-        bird.best(NEXT)?.context("it is not announced any more")?;
-        bird.best(PREFIX6)?.context("that of IPv6 is not announced any more")?;
+        bird.best(NEW_PREFIX)?.context("the new IPv4 address was withdrawn")?;
+        bird.best(PREFIX6)?.context("the IPv6 address was withdrawn")?;
         Ok(())
     })?;
+
     vipcast.terminate(TIMEOUT)?;
     drop(bird);
     site.reset()?;
     in_the_lan(site)
 }
 
-/// Neighbours reach both addresses.
+/// In ARP mode, neighbors reach both the old and the new address during the change.
 fn in_the_lan(site: &mut Site) -> Result<()> {
     // Two probes on one host would write to the same log.
-    let (neighbor, other) = (site.host("neighbour", 70)?, site.host("prober", 231)?);
+    let neighbor = site.host("neighbour", 70)?;
+    let other = site.host("prober", 231)?;
     let nodes = [(1, site.node(1)?.clone()), (2, site.node(2)?.clone())];
     let resolve_to = |vip| nodes.iter().try_for_each(|(_, node)| node.names(&format!("{vip} {NAME}\n")));
-    let [former, next] = [75, 76].map(|number| IpAddr::from(Net::Data.v4(number)));
-    let at = |host, address| Probe::start(host, address, Duration::from_millis(10));
-    let (first, second) = (at(&neighbor, former)?, at(&other, next)?);
-    resolve_to(former)?;
+    let [old, new] = [75, 76].map(|number| IpAddr::from(Net::Data.v4(number)));
+
+    let probe = |host, address| Probe::start(host, address, Duration::from_millis(10));
+    let first = probe(&neighbor, old)?;
+    let second = probe(&other, new)?;
+    resolve_to(old)?;
+
     // ARP mode always elects a leader, and two of the three members are a quorum.
     for number in [1, 2] {
         let spec = on_the_lan(site.spec(number, &[])).without("bgp").switch("arp").member_election(number);
@@ -72,17 +80,18 @@ fn in_the_lan(site: &mut Site) -> Result<()> {
     }
     let leader = wait::until("a node to bind the VIP", TIMEOUT, || {
         for (number, node) in &nodes {
-            if node.addresses(Net::Data.device())?.contains(&former) {
+            if node.addresses(Net::Data.device())?.contains(&old) {
                 return Ok(*number);
             }
         }
-        anyhow::bail!("no node has {former}")
+        anyhow::bail!("no node has {old}")
     })?;
-    let began = first.wait_reply(leader, Duration::ZERO, TIMEOUT)?;
-    resolve_to(next)?;
-    let moved = second.wait_reply(leader, began, TIMEOUT)?;
+
+    let first_reply = first.wait_reply(leader, Duration::ZERO, TIMEOUT)?;
+    resolve_to(new)?;
+    let moved = second.wait_reply(leader, first_reply, TIMEOUT)?;
     first.wait_reply(leader, moved, TIMEOUT)?;
-    let lost = first.lost(began)?;
-    ensure!(lost == 0, "{lost} pings to the former address were lost");
+    let lost = first.lost(first_reply)?;
+    ensure!(lost == 0, "{lost} pings to the old address were lost");
     Ok(())
 }

@@ -26,77 +26,86 @@ pub(super) const ENCODINGS: Scenario = Scenario {
     run: Run::Site(run),
 };
 
-/// Beyond 16 bits, so that a peer without four octets gets `AS_TRANS`.
+/// Larger than 16 bits, so that a peer without four-octet AS numbers gets `AS_TRANS`.
 const LOCAL_AS: u32 = 4_200_000_001;
 const CABLE: &str = "cable0";
 const VIPS: u32 = 1000;
 /// As many standard communities as fit (3072 bytes of them).
 const COMMUNITIES: u16 = 767;
 
-/// Nothing is to be detected here, and a busy machine is no cut path.
+/// Slow timers, so that a busy machine does not look like a path failure.
 const SLOW_BFD: Bfd = Bfd { tx: 300, rx: 300, multiplier: 5 };
 
-/// All that the node sends to peers and neighbours, on every device.
-const SENT: &str = "tcp port 179 or udp port 3784 or udp port 4784 or icmp6";
-/// What Wireshark has to say something bad about, of what the node sent (`sll.pkttype` 4).
-const BAD: &str = "sll.pkttype == 4 && (bgp || bfd || icmpv6) && \
+/// A capture filter for BGP, BFD and neighbor discovery.
+const CAPTURE_FILTER: &str = "tcp port 179 or udp port 3784 or udp port 4784 or icmp6";
+/// A display filter for the outgoing packets (`sll.pkttype` 4) that Wireshark considers malformed or erroneous.
+const MALFORMED: &str = "sll.pkttype == 4 && (bgp || bfd || icmpv6) && \
     (_ws.malformed || _ws.expert.severity == error || _ws.expert.group == malformed)";
 
 fn run(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
-    let capture = Capture::on_all_devices(&node, SENT)?;
-    let ours = routers(site, &node)?;
+    let capture = Capture::on_all_devices(&node, CAPTURE_FILTER)?;
+    let node_link_local = routers(site, &node)?;
     let (_middle, far) = site.lab.far_host()?;
-    far_router(site, &far)?;
+    multihop_router(site, &far)?;
     let host = site.host("scripted", NUMBER)?;
     let listener = Listener::open(&host, SocketAddr::from((Net::Data.v4(NUMBER), 179)))?;
+
     let vipcast = site.vipcast(1, &spec(site))?;
     let mut session = listener.accept(TIMEOUT)?;
     establish(&mut session)?;
-    for (what, filter) in forms(ours) {
+
+    for (what, filter) in expected_encodings(node_link_local) {
         wait::until(&format!("{what} in the capture"), TIMEOUT, || {
             let found = read(capture.file(), &format!("sll.pkttype == 4 && {filter}"), &["frame.number"])?;
-            ensure!(!found.is_empty(), "nothing is {filter}");
+            ensure!(!found.is_empty(), "no packet matches {filter}");
             Ok(())
         })?;
     }
-    wait::until("all VIPs, packed", TIMEOUT, || packed(&capture))?;
-    // Shorter than any message: 1/2.
+    wait::until("all VIPs, packed", TIMEOUT, || expect_all_vips(&capture))?;
+
+    // A length below the header size provokes NOTIFICATION 1/2.
     session.send(&wire::header(18, 4, &[]))?;
-    wait::until("a NOTIFICATION of another kind", TIMEOUT, || {
+    wait::until("a Message Header Error in the capture", TIMEOUT, || {
         let found = read(capture.file(), "sll.pkttype == 4 && bgp.notify.major_error == 1", &["frame.number"])?;
         ensure!(!found.is_empty(), "none yet");
         Ok(())
     })?;
+
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    let bad = read(capture.file(), BAD, &["frame.number", "_ws.expert.message"])?;
-    ensure!(bad.is_empty(), "Wireshark reports {bad:?}");
+    let malformed = read(capture.file(), MALFORMED, &["frame.number", "_ws.expert.message"])?;
+    ensure!(malformed.is_empty(), "Wireshark reports {malformed:?}");
     Ok(())
 }
 
-/// gobgpd inside the AS, FRR by IPv6 with BFD, BIRD at the other end of a cable; the node's address on that.
+/// Starts gobgpd (iBGP), FRR (IPv6 with BFD) and BIRD (unnumbered). Returns the node's address on BIRD's link.
 fn routers(site: &mut Site, node: &Host) -> Result<Ipv6Addr> {
     let neighbor = |address| Neighbor { asn: LOCAL_AS, ..Neighbor::new(address) };
-    let inside = Conf { asn: LOCAL_AS, neighbors: vec![neighbor(node_address(1))], ..Conf::new(Kind::Gobgpd) };
-    site.router(Kind::Gobgpd, inside)?;
-    let six = Neighbor { bfd: Some(SLOW_BFD), extended_next_hop: true, ..neighbor(node_address6(1)) };
-    site.router(Kind::Frr, Conf { neighbors: vec![six], ..Conf::new(Kind::Frr) })?;
+    let ibgp = Conf { asn: LOCAL_AS, neighbors: vec![neighbor(node_address(1))], ..Conf::new(Kind::Gobgpd) };
+    site.router(Kind::Gobgpd, ibgp)?;
+
+    let ipv6_peer = Neighbor { bfd: Some(SLOW_BFD), extended_next_hop: true, ..neighbor(node_address6(1)) };
+    site.router(Kind::Frr, Conf { neighbors: vec![ipv6_peer], ..Conf::new(Kind::Frr) })?;
+
     let host = site.lab.host("cabled", &[(Net::Client, 39)])?;
     site.lab.cable(node, &host, CABLE)?;
-    let ours = link_local(node, CABLE)?;
-    let neighbor =
-        Neighbor { extended_next_hop: true, interface: Some(CABLE.to_owned()), ..neighbor(IpAddr::V6(ours)) };
+    let node_link_local = link_local(node, CABLE)?;
+    let neighbor = Neighbor {
+        extended_next_hop: true,
+        interface: Some(CABLE.to_owned()),
+        ..neighbor(IpAddr::V6(node_link_local))
+    };
     site.router_on(
         &host,
         Kind::Bird,
         Conf { neighbors: vec![neighbor], no_kernel_routes: true, ..Conf::new(Kind::Bird) },
     )?;
-    Ok(ours)
+    Ok(node_link_local)
 }
 
-/// BIRD two hops away, with BFD.
-fn far_router(site: &mut Site, host: &Host) -> Result<()> {
+/// Starts BIRD two hops away, with BFD.
+fn multihop_router(site: &mut Site, host: &Host) -> Result<()> {
     let source = Some(IpAddr::V4(Net::Far.v4(1)));
     let neighbor =
         Neighbor { asn: LOCAL_AS, bfd: Some(SLOW_BFD), multihop: Some(3), source, ..Neighbor::new(node_address(1)) };
@@ -108,7 +117,7 @@ fn far_router(site: &mut Site, host: &Host) -> Result<()> {
     .map(drop)
 }
 
-/// 10.9.0.0 and on.
+/// Consecutive addresses from 10.9.0.0.
 fn vips() -> Vec<Ipv4Addr> {
     let first = u32::from(Ipv4Addr::new(10, 9, 0, 0));
     (first..first + VIPS).map(Ipv4Addr::from).collect()
@@ -132,45 +141,52 @@ fn spec(site: &Site) -> Spec {
         .peer_text(format!("unnumbered:{CABLE}"))
 }
 
-/// A peer without four-octet AS numbers, that asks for no keepalives.
+/// Establishes a session without four-octet AS numbers and without keepalives.
 fn establish(session: &mut Session) -> Result<()> {
     let families = [wire::capability(1, &[0, 1, 0, 1]), wire::capability(1, &[0, 2, 0, 1])].concat();
     session.establish(&open_with(AS, 0, &families))
 }
 
-/// What must be there, and what finds it.
-fn forms(ours: Ipv6Addr) -> Vec<(&'static str, String)> {
+/// The encodings that must appear in the capture, each with its display filter.
+fn expected_encodings(node_link_local: Ipv6Addr) -> Vec<(&'static str, String)> {
     let attribute = "bgp.update.path_attribute";
     let next_hop = format!("{attribute}.mp_reach_nlri.next_hop.ipv6");
-    let (inside, scripted, six) = (Kind::Gobgpd.address(), Net::Data.v4(NUMBER), Kind::Frr.address6());
-    let four_by = format!("{attribute}.mp_reach_nlri.afi == 1");
+    let ibgp = Kind::Gobgpd.address();
+    let scripted = Net::Data.v4(NUMBER);
+    let ipv6_peer = Kind::Frr.address6();
+    let ipv4_nlri = format!("{attribute}.mp_reach_nlri.afi == 1");
     vec![
-        ("LOCAL_PREF", format!("ip.dst == {inside} && {attribute}.local_pref == 200")),
-        ("the last community", format!("ip.dst == {inside} && {attribute}.community_value == {COMMUNITIES}")),
+        ("LOCAL_PREF", format!("ip.dst == {ibgp} && {attribute}.local_pref == 200")),
+        ("the last community", format!("ip.dst == {ibgp} && {attribute}.community_value == {COMMUNITIES}")),
         (
             "AS_TRANS and AS4_PATH",
             format!("ip.dst == {scripted} && {attribute}.as_path_segment.as2 == 23456 && {attribute}.type_code == 17"),
         ),
-        ("IPv4 by IPv6", format!("ipv6.dst == {six} && {four_by} && {next_hop} == {}", node_address6(1))),
+        (
+            "IPv4 routes over IPv6",
+            format!("ipv6.dst == {ipv6_peer} && {ipv4_nlri} && {next_hop} == {}", node_address6(1)),
+        ),
         (
             "a link-local next hop",
-            format!("ipv6.src == {ours} && {four_by} && ({next_hop} == {ours} || {next_hop}.link_local == {ours})"),
+            format!(
+                "ipv6.src == {node_link_local} && {ipv4_nlri} && ({next_hop} == {node_link_local} || {next_hop}.link_local == {node_link_local})"
+            ),
         ),
-        ("BFD by IPv6", format!("ipv6.dst == {six} && udp.dstport == 3784 && bfd.sta == 3")),
-        ("BFD several hops away", "udp.dstport == 4784 && bfd.sta == 3".to_owned()),
-        ("our advertisement", format!("ipv6.src == {ours} && icmpv6.type == 134")),
-        ("our solicitation", format!("ipv6.src == {ours} && icmpv6.type == 133")),
-        ("our echo request", format!("ipv6.src == {ours} && icmpv6.type == 128")),
+        ("BFD over IPv6", format!("ipv6.dst == {ipv6_peer} && udp.dstport == 3784 && bfd.sta == 3")),
+        ("multihop BFD", "udp.dstport == 4784 && bfd.sta == 3".to_owned()),
+        ("a router advertisement", format!("ipv6.src == {node_link_local} && icmpv6.type == 134")),
+        ("a router solicitation", format!("ipv6.src == {node_link_local} && icmpv6.type == 133")),
+        ("an echo request", format!("ipv6.src == {node_link_local} && icmpv6.type == 128")),
     ]
 }
 
-/// Every VIP is in what the scripted peer was sent, in few messages.
-fn packed(capture: &Capture) -> Result<()> {
+/// Checks that every VIP was advertised to the scripted peer.
+fn expect_all_vips(capture: &Capture) -> Result<()> {
     let filter = format!("sll.pkttype == 4 && ip.dst == {} && bgp.nlri_prefix", Net::Data.v4(NUMBER));
     let lines = read(capture.file(), &filter, &["bgp.nlri_prefix"])?;
-    let words = lines.iter().flat_map(|line| line.split(','));
-    let output = words.map(str::parse::<Ipv4Addr>).collect::<Result<BTreeSet<_>, _>>().context("no address")?;
-    ensure!(output == BTreeSet::from_iter(vips()), "{} VIPs in {} segments", output.len(), lines.len());
-    println!("    {} VIPs in {} segments", output.len(), lines.len());
+    let prefixes = lines.iter().flat_map(|line| line.split(','));
+    let advertised = prefixes.map(str::parse::<Ipv4Addr>).collect::<Result<BTreeSet<_>, _>>().context("no address")?;
+    ensure!(advertised == BTreeSet::from_iter(vips()), "{} VIPs in {} segments", advertised.len(), lines.len());
+    println!("    {} VIPs in {} segments", advertised.len(), lines.len());
     Ok(())
 }

@@ -19,24 +19,24 @@ use crate::{clock, wait};
 /// The IPv6 VIP as routers see it.
 pub(super) const PREFIX6: &str = "fd88::40/128";
 
-/// The community of routes that are about to go (RFC 8326).
+/// The community for routes that are about to be withdrawn (RFC 8326).
 pub(super) const GRACEFUL_SHUTDOWN: &str = "65535:0";
 
-/// The metrics that go with the Lease's term: a MED that falls, a `LOCAL_PREF` that rises.
+/// The fencing metrics for a lease term. With each term the MED decreases and the `LOCAL_PREF` increases.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Fence {
     pub(super) med: u32,
     pub(super) local_pref: u32,
 }
 
-/// Those of the term in the Lease now.
+/// Returns the fencing metrics for the Lease's current term.
 pub(super) fn fence(cluster: &Cluster) -> Result<Fence> {
     let lease = cluster.lease()?.context("there is no Lease")?;
     let term: u32 = lease.annotation("vipcast.io/term").context("a Lease without term")?.parse()?;
     Ok(Fence { med: u32::MAX - term, local_pref: term })
 }
 
-/// A node's route to the IPv4 VIP from the nodes' AS, as an external router has it.
+/// A node's route to the IPv4 VIP, as an eBGP peer sees it.
 pub(super) fn external(next_hop: IpAddr, med: Option<u32>) -> Path {
     Path {
         prefix: PREFIX.to_owned(),
@@ -50,9 +50,9 @@ pub(super) fn external(next_hop: IpAddr, med: Option<u32>) -> Path {
     }
 }
 
-/// What the program prints where nothing was sent: its default `LOCAL_PREF`, 0 for no MED; and the `LOCAL_PREF` it gives
-/// a route that is about to go.
-fn as_shown(kind: Kind, path: &Path) -> Path {
+/// Returns `path` as a router of this kind displays it: with defaults for the attributes that were not sent, and with
+/// `LOCAL_PREF` 0 during a graceful shutdown.
+fn as_displayed(kind: Kind, path: &Path) -> Path {
     let mut path = path.clone();
     if kind.obeys_graceful_shutdown() && path.communities.contains(GRACEFUL_SHUTDOWN) {
         path.local_pref = Some(0);
@@ -66,38 +66,41 @@ fn as_shown(kind: Kind, path: &Path) -> Path {
     path
 }
 
-/// Waits until the router has exactly these paths to their prefix, in any order.
+/// Waits until the router has exactly these paths to `prefix`, in any order.
 pub(super) fn wait_paths(router: &Router, prefix: &str, expected: &[Path]) -> Result<()> {
     wait::until(&format!("{} to have {expected:?}", router.kind()), TIMEOUT, || {
         let paths = router.paths(prefix)?;
-        check(router.kind(), paths, expected.to_vec())
+        expect_same_paths(router.kind(), paths, expected)
     })
 }
 
-/// Waits until the router has the IPv4 VIP from exactly these nodes with equal attributes, as without an election;
-/// which of them it calls best is its own affair, but one it must.
+/// Waits until the router has the IPv4 VIP from exactly these nodes with equal attributes, as in anycast mode.
+///
+/// One of the paths must be the best, but it may be any.
 pub(super) fn wait_equal(router: &Router, nodes: &[u8]) -> Result<()> {
     wait::until(&format!("{} to have {PREFIX} from {nodes:?}", router.kind()), TIMEOUT, || {
         let mut paths = router.paths(PREFIX)?;
-        ensure!(paths.iter().any(|path| path.best), "none is best: {paths:?}");
-        paths.iter_mut().for_each(|path| path.best = true);
-        check(router.kind(), paths, nodes.iter().map(|number| external(node_address(*number), None)).collect())
+        ensure!(paths.iter().any(|path| path.best), "no best path: {paths:?}");
+        for path in &mut paths {
+            path.best = true;
+        }
+        let expected: Vec<Path> = nodes.iter().map(|number| external(node_address(*number), None)).collect();
+        expect_same_paths(router.kind(), paths, &expected)
     })
 }
 
-fn check(kind: Kind, mut paths: Vec<Path>, mut expected: Vec<Path>) -> Result<()> {
-    expected.iter_mut().for_each(|path| *path = as_shown(kind, path));
-    for all in [&mut paths, &mut expected] {
-        all.sort_by_key(|path| path.next_hop);
-    }
+fn expect_same_paths(kind: Kind, mut paths: Vec<Path>, expected: &[Path]) -> Result<()> {
+    let mut expected: Vec<Path> = expected.iter().map(|path| as_displayed(kind, path)).collect();
+    expected.sort_by_key(|path| path.next_hop);
+    paths.sort_by_key(|path| path.next_hop);
     ensure!(paths == expected, "{paths:?} instead of {expected:?}");
     Ok(())
 }
 
-/// A moment in vipcast's log, to ask later what became of a session since.
+/// Tracks the state changes of one BGP session in vipcast's log, from a given position on.
 pub(super) struct Watch<'a> {
     vipcast: &'a Process,
-    /// As vipcast calls it.
+    /// The peer's name in the log.
     peer: String,
     mark: u64,
     /// Wall-clock start of the watch. Logging is asynchronous, so an older line can be written after `mark`.
@@ -105,7 +108,7 @@ pub(super) struct Watch<'a> {
 }
 
 impl<'a> Watch<'a> {
-    /// The session with the peer at `address`, port 179, from now on.
+    /// Watches the session with the peer at `address`, port 179, from now on.
     pub(super) fn new(vipcast: &'a Process, address: IpAddr) -> Self {
         Self {
             vipcast,
@@ -115,23 +118,23 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// The same of an unnumbered peer, from the program's start.
+    /// Watches the session with an unnumbered peer, from the start of the process.
     pub(super) fn on_interface(vipcast: &'a Process, name: &str) -> Self {
         Self { vipcast, peer: format!("{name}:179"), mark: vipcast.start_offset(), since: Duration::ZERO }
     }
 
-    /// The same from the program's start.
+    /// Like [`Watch::new`], but from the start of the process.
     pub(super) fn from_start(vipcast: &'a Process, address: IpAddr) -> Self {
         Self { mark: vipcast.start_offset(), since: Duration::ZERO, ..Self::new(vipcast, address) }
     }
 
-    /// The same of the peer's other port.
+    /// Watches the peer on `port` instead of 179.
     pub(super) fn on_port(self, port: u16) -> Self {
         let host = self.peer.rsplit_once(':').map_or(self.peer.as_str(), |(host, _)| host);
         Self { peer: format!("{host}:{port}"), ..self }
     }
 
-    /// The lines about the session's state, one for each change: none is missed, however short it lasted.
+    /// Returns one log line for each state change, so that even a short flap is visible.
     pub(super) fn changes(&self) -> Vec<String> {
         let mut lines = self.vipcast.logged_since(self.mark, &event("session_state").field("peer", &self.peer));
         lines.retain(|line| {
@@ -140,13 +143,13 @@ impl<'a> Watch<'a> {
         lines
     }
 
-    /// Fails if the session changed at all. A router reports a new session before vipcast does, so the last steps of the
-    /// handshake do not count.
+    /// Fails if the session changed at all. A router reports a new session before vipcast does, so the last steps of
+    /// the handshake do not count.
     pub(super) fn expect_unchanged(&self) -> Result<()> {
         let is_handshake =
             |line: &String| field(line, "to").is_some_and(|to| to == "OpenConfirm" || to == "Established");
         let changes: Vec<String> = self.changes().into_iter().skip_while(is_handshake).collect();
-        ensure!(changes.is_empty(), "the session with {} was disturbed: {changes:#?}", self.peer);
+        ensure!(changes.is_empty(), "the session with {} changed state: {changes:#?}", self.peer);
         Ok(())
     }
 
@@ -157,7 +160,7 @@ impl<'a> Watch<'a> {
         Ok(())
     }
 
-    /// Waits for a change whose line has all these words, and returns it.
+    /// Waits for a state change whose log line contains all `fragments`, and returns the line.
     pub(super) fn wait_change(&self, fragments: &[&str]) -> Result<String> {
         wait::until(&format!("the session with {} to change: {fragments:?}", self.peer), TIMEOUT, || {
             let changes = self.changes();
@@ -170,33 +173,34 @@ impl<'a> Watch<'a> {
     pub(super) fn wait_failure(&self) -> Result<String> {
         wait::until(&format!("an attempt to reach {} to fail", self.peer), TIMEOUT, || {
             let failed = self.changes().into_iter().find(|line| line.contains("to=Idle"));
-            let line = failed.context("none has")?;
+            let line = failed.context("no attempt has failed yet")?;
             field(&line, "reason").context(line)
         })
     }
 }
 
-/// Fails if one of these secrets is in the log. The testbed's own first line there, the command line, does not count.
+/// Fails if the log contains one of the secrets. The command line, which the testbed writes to the log, is ignored.
 pub(super) fn expect_not_logged(vipcast: &Process, secrets: &[&str]) -> Result<()> {
     let text = vipcast.log().text();
-    let mut output = text.lines().filter(|line| !line.starts_with("# "));
-    let leak = output.find(|line| secrets.iter().any(|secret| line.contains(secret)));
+    let mut lines = text.lines().filter(|line| !line.starts_with("# "));
+    let leak = lines.find(|line| secrets.iter().any(|secret| line.contains(secret)));
     ensure!(leak.is_none(), "a secret is in the log: {leak:?}");
     Ok(())
 }
 
-/// A change to a host's network, undone when the scenario ends, however it does.
+/// A change to a host's network that is reverted on drop.
 pub(super) struct Undo(Option<Box<dyn FnOnce() -> Result<()>>>);
 
 impl Undo {
-    /// `ip <add>` now, `ip <remove>` at the end.
+    /// Runs `ip <add>` now and `ip <remove>` on drop.
     pub(super) fn ip(host: &Host, add: &str, remove: &str) -> Result<Self> {
         host.ip(add)?;
-        let (host, remove) = (host.clone(), remove.to_owned());
+        let host = host.clone();
+        let remove = remove.to_owned();
         Ok(Self(Some(Box::new(move || host.ip(&remove).map(drop)))))
     }
 
-    /// An nftables table of these chains.
+    /// Adds an nftables table with these chains, and deletes it on drop.
     pub(super) fn table(host: &Host, chains: &str) -> Result<Self> {
         host.nft(&format!("table inet scenario {{ {chains}; }}"))?;
         let host = host.clone();
@@ -206,25 +210,26 @@ impl Undo {
 
 impl Drop for Undo {
     fn drop(&mut self) {
-        if let Some(Err(error)) = self.0.take().map(|undo| undo()) {
-            println!("    not undone: {error:#}");
+        let Some(undo) = self.0.take() else { return };
+        if let Err(error) = undo() {
+            println!("    cleanup failed: {error:#}");
         }
     }
 }
 
-/// Prints a figure; figures tell, deadlines judge.
+/// Prints a measured duration. It is for information only and asserts nothing.
 pub(super) fn print_timing(what: &str, value: Duration) {
     println!("    figure: {what}: {} ms", value.as_millis());
 }
 
-/// Does something, waits for what follows, and prints how long it took from the beginning of both.
+/// Runs `action` and then `wait`. Prints and returns their total duration.
 pub(super) fn timed(
     what: &str,
-    act: impl FnOnce() -> Result<()>,
+    action: impl FnOnce() -> Result<()>,
     wait: impl FnOnce() -> Result<()>,
 ) -> Result<Duration> {
     let start = clock::now();
-    act()?;
+    action()?;
     wait()?;
     let took = clock::since(start);
     print_timing(what, took);

@@ -20,30 +20,34 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
     let documented = blocks("docs/routers.md", "A routing daemon on the node", "bird")?;
     let documented = documented.first().context("docs/routers.md has no configuration for a local BIRD")?;
     let mut conf = Conf::new(Kind::Frr);
-    conf.neighbors.iter_mut().for_each(|neighbor| neighbor.asn = DAEMON_AS);
+    for neighbor in &mut conf.neighbors {
+        neighbor.asn = DAEMON_AS;
+    }
     let router = site.router(Kind::Frr, conf)?;
+
     let node = site.node(1)?.clone();
     let over_ipv4 = (IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from([127, 0, 0, 2]));
     let over_ipv6 = (IpAddr::from(Ipv6Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST));
     let second = documented.replace("vipcast", "vipcast6").replace("127.0.0.1", "::1").replace("127.0.0.2", "::1");
     let text = format!("{}{documented}{second}", uplink());
     site.router_on(&node, Kind::Bird, Conf { text: Some(text), ..Conf::new(Kind::Bird) })?;
+
     for (peer, source) in [over_ipv4, over_ipv6] {
         let spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
         let spec = spec.peer(peer, DAEMON_AS, "", false).flag("sourceIP", source);
-        let verdict = || -> Result<(String, String)> {
+        let peer_finding = || -> Result<(String, String)> {
             let (_, findings) = inspect(&node, &spec, false)?;
             let found = findings.iter().find(|(check, _)| check.starts_with("peer "));
             found.map(|(_, finding)| finding.clone()).with_context(|| format!("no peer in {findings:#?}"))
         };
-        let before = verdict()?;
+        let before = peer_finding()?;
         let reachable = format!("is reachable from {source}, and is in AS {DAEMON_AS}");
         ensure!(before == ("good".to_owned(), reachable), "{before:?}");
 
         let vipcast = site.vipcast(1, &spec)?;
         router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
-        let during = verdict()?;
+        let during = peer_finding()?;
         let running = "has a session with the running vipcast; not probed".to_owned();
         ensure!(during == ("good".to_owned(), running), "{during:?}");
 

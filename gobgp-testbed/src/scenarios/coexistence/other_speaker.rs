@@ -59,11 +59,12 @@ impl Fixture {
         self.routers.iter().map(|router| router.session_marker(node_address(1))).collect()
     }
 
-    fn check(&self, spec: &Spec, verdict: &str, text: &str) -> Result<()> {
+    fn check(&self, spec: &Spec, result: &str, text: &str) -> Result<()> {
         let (_, findings) = inspect(&self.node, spec, false)?;
         for kind in KINDS {
-            let found = findings.get(&format!("peer {}:179", kind.address())).context("a peer is missing")?;
-            ensure!(found.0 == verdict && found.1.starts_with(text), "{kind}: {found:?}");
+            let finding = findings.get(&format!("peer {}:179", kind.address())).context("a peer is missing")?;
+            let (actual, message) = finding;
+            ensure!(actual == result && message.starts_with(text), "{kind}: {finding:?}");
         }
         Ok(())
     }
@@ -105,7 +106,8 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     fixture.check(&fixture.spec, "wrong", "already has a session with bird on this host")?;
     with_second_address(&fixture)?;
 
-    let began = clock::now();
+    // The CNI is connected first.
+    let started = clock::now();
     let vipcast = site.vipcast(1, &fixture.spec)?;
     let watches = KINDS.map(|kind| Watch::from_start(&vipcast, kind.address()));
     wait_conflict(&vipcast, vipcast.start_offset(), "another BGP speaker on this node is connected")?;
@@ -114,24 +116,29 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
         ensure!(now == marks, "{now:?}, before {marks:?}");
         Ok(())
     })?;
-    let status = Control::of(&fixture.node).status(began)?;
+    let status = Control::of(&fixture.node).status(started)?;
     let error = status.pointer("/peers/0/last_error").and_then(Value::as_str).unwrap_or_default();
     ensure!(error.contains("--sourceIP"), "{status:#}");
 
+    // The CNI restarts.
     let mark = vipcast.log().mark();
     cni.kill();
     wait_conflict(&vipcast, mark, "waiting for another BGP speaker")?;
     cni.restart()?;
     wait_conflict(&vipcast, mark, "another BGP speaker on this node is connected")?;
     fixture.wait_route(PODS, own)?;
-    watches.iter().try_for_each(Watch::never_up)?;
+    for watch in &watches {
+        watch.never_up()?;
+    }
 
+    // The CNI is removed.
     cni.stop()?;
     let stopped = clock::now();
     fixture.wait_route(PREFIX, own)?;
     print_timing("CNI stopped to vipcast's route", clock::since(stopped));
     std::thread::sleep(SETTLE);
 
+    // The CNI starts after vipcast.
     let mark = vipcast.log().mark();
     let started = clock::now();
     cni.restart()?;
@@ -158,7 +165,7 @@ fn with_second_address(fixture: &Fixture) -> Result<()> {
     vipcast.terminate(TIMEOUT)
 }
 
-/// A second process waits for the first, and loses no time once that has gone. Neither it nor a port probe makes the
+/// A second process waits for the first, and connects promptly after it exits. Neither it nor a port probe makes the
 /// first yield.
 pub(super) fn beside_a_predecessor(site: &mut Site) -> Result<()> {
     let fixture = Fixture::new(site)?;
@@ -175,11 +182,11 @@ pub(super) fn beside_a_predecessor(site: &mut Site) -> Result<()> {
     wait::holds("the first process's sessions", SETTLE, || watches.iter().try_for_each(Watch::expect_unchanged))?;
 
     first.terminate(TIMEOUT)?;
-    let left = clock::now();
+    let terminated = clock::now();
     for kind in KINDS {
         Watch::from_start(&second, kind.address()).wait_change(&["to=Established"])?;
     }
-    let delay = clock::since(left);
+    let delay = clock::since(terminated);
     print_timing("first process gone to the second's sessions", delay);
     timing!(delay < TAKEOVER, "the sessions came up after {delay:?}");
     second.terminate(TIMEOUT)

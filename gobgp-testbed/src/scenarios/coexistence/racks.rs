@@ -26,21 +26,28 @@ const RECONNECT: Duration = Duration::from_millis(1500);
 pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let frr = site.router(Kind::Frr, Conf::new(Kind::Frr))?;
+
     // The routers of other racks: one refuses connections, and the other is in another subnet.
     site.router_host(Kind::Gobgpd)?;
-    let elsewhere = [Kind::Gobgpd.address(), IpAddr::from(Net::Far.v4(2))];
-    let spec = elsewhere.iter().fold(site.spec(1, &[&bird, &frr]), |spec, peer| spec.peer(*peer, 65001, "", false));
+    let other_racks = [Kind::Gobgpd.address(), IpAddr::from(Net::Far.v4(2))];
+    let mut spec = site.spec(1, &[&bird, &frr]);
+    for peer in other_racks {
+        spec = spec.peer(peer, 65001, "", false);
+    }
+
     let node = site.node(1)?.clone();
     let (_, findings) = inspect(&node, &spec, false)?;
     let peers = findings.iter().filter(|(check, _)| check.starts_with("peer "));
-    let verdicts: Vec<&str> = peers.map(|(_, (verdict, _))| verdict.as_str()).collect();
-    ensure!(verdicts == ["warning", "good", "good", "warning"], "{findings:#?}");
+    let results: Vec<&str> = peers.map(|(_, (result, _))| result.as_str()).collect();
+    ensure!(results == ["warning", "good", "good", "warning"], "{findings:#?}");
 
-    let began = clock::now();
+    let started = clock::now();
     let control = Control::of(&node);
     let vipcast = site.vipcast(1, &spec)?;
-    [&bird, &frr].iter().try_for_each(|router| router.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop))?;
-    let status = control.wait(began, "/vips/0/why_not", &Value::Null)?;
+    for router in [&bird, &frr] {
+        router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    }
+    let status = control.wait(started, "/vips/0/why_not", &Value::Null)?;
     let peers = status.get("peers").and_then(Value::as_array).context("no peers")?;
     let times_up: Vec<_> = peers.iter().filter_map(|peer| peer.get("times_up")?.as_u64()).collect();
     ensure!(times_up == [0, 1, 1, 0], "{status:#}");
@@ -48,7 +55,7 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
 
     bird.kill();
     wait::until("the lost session to count against the VIP", TIMEOUT, || {
-        let status = control.status(began)?;
+        let status = control.status(started)?;
         let why_not = status.pointer("/vips/0/why_not").and_then(Value::as_str).unwrap_or_default();
         ensure!(why_not.starts_with("10.77.0.2:179 is ") && !why_not.contains("; 10."), "{why_not:?}");
         Ok(())
@@ -60,7 +67,7 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     let delay = clock::since(restarted);
     print_timing("router restart to session", delay);
     timing!(delay < RECONNECT, "the session returned after {delay:?}");
-    control.wait(began, "/vips/0/why_not", &json!(null))?;
+    control.wait(started, "/vips/0/why_not", &json!(null))?;
 
     let refused = event("session_state").field("peer", "10.77.0.1:179").level("WARN");
     let warnings = vipcast.logged(&refused);

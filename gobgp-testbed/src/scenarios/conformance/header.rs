@@ -12,19 +12,22 @@ const BAD_TYPE: (u8, u8) = (1, 3);
 const STATES: [SessionState; 3] = [SessionState::OpenSent, SessionState::OpenConfirm, SessionState::Established];
 
 pub(in super::super) fn marker(site: &mut Site) -> Result<()> {
-    let with = |at: usize, octet: u8| {
+    let corrupt = |offset: usize, octet: u8| {
         let mut bytes = KEEPALIVE.to_vec();
-        bytes.iter_mut().skip(at).take(1).for_each(|marked| *marked = octet);
+        if let Some(byte) = bytes.get_mut(offset) {
+            *byte = octet;
+        }
         bytes
     };
     let zeros = [&[0; 16], KEEPALIVE.get(16..).unwrap_or_default()].concat();
+
     let mut cases = Vec::new();
-    for at in STATES {
+    for state in STATES {
         cases.extend([
-            Case::refused("its first octet is 0", at, with(0, 0), NOT_SYNCHRONIZED, &[]),
-            Case::refused("its last octet is 0xfe", at, with(15, 0xfe), NOT_SYNCHRONIZED, &[]),
-            Case::refused("all zeros", at, zeros.clone(), NOT_SYNCHRONIZED, &[]),
-            Case::refused("one octet of it is enough to tell", at, vec![0x7f], NOT_SYNCHRONIZED, &[]),
+            Case::refused("the first octet is 0", state, corrupt(0, 0), NOT_SYNCHRONIZED, &[]),
+            Case::refused("the last octet is 0xfe", state, corrupt(15, 0xfe), NOT_SYNCHRONIZED, &[]),
+            Case::refused("all zeros", state, zeros.clone(), NOT_SYNCHRONIZED, &[]),
+            Case::refused("a single wrong octet", state, vec![0x7f], NOT_SYNCHRONIZED, &[]),
         ]);
     }
     run_cases(site, &cases)
@@ -32,7 +35,7 @@ pub(in super::super) fn marker(site: &mut Site) -> Result<()> {
 
 pub(in super::super) fn length(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
-    for at in STATES {
+    for state in STATES {
         for (name, length, kind) in [
             ("0", 0, 4),
             ("18", 18, 4),
@@ -48,9 +51,10 @@ pub(in super::super) fn length(site: &mut Site) -> Result<()> {
         ] {
             let body = vec![0; usize::saturating_sub(length, 19).min(4096)];
             let data = u16::try_from(length)?.to_be_bytes();
-            cases.push(Case::refused(name, at, header(length, kind, &body), BAD_LENGTH, &data));
+            cases.push(Case::refused(name, state, header(length, kind, &body), BAD_LENGTH, &data));
         }
     }
+
     let filled = wire::update(&[], &wire::attribute(0xd0, 77, &[0; 4096 - 23 - 4]), &[]);
     let filtered = message(ROUTE_REFRESH, &[0, 1, 0, 1, 1, 64, 0, 0]);
     cases.extend([
@@ -69,30 +73,30 @@ pub(in super::super) fn length(site: &mut Site) -> Result<()> {
 
 pub(in super::super) fn kind(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
-    for at in STATES {
+    for state in STATES {
         for (name, kind) in [("0", 0), ("6", 6), ("255", 255)] {
-            cases.push(Case::refused(name, at, message(kind, &[]), BAD_TYPE, &[kind]));
+            cases.push(Case::refused(name, state, message(kind, &[]), BAD_TYPE, &[kind]));
         }
-        cases.push(Case::refused("6, with a body", at, message(6, &[0; 100]), BAD_TYPE, &[6]));
+        cases.push(Case::refused("6, with a body", state, message(6, &[0; 100]), BAD_TYPE, &[6]));
     }
     run_cases(site, &cases)
 }
 
 pub(in super::super) fn notification_error(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
-    for at in STATES {
+    for state in STATES {
         for (name, bytes) in [
-            ("of 20, shorter than it may be", header(20, NOTIFICATION, &[6])),
-            ("of 19", header(19, NOTIFICATION, &[])),
-            ("of 4097", header(4097, NOTIFICATION, &[6, 2])),
+            ("length 20, below the minimum", header(20, NOTIFICATION, &[6])),
+            ("length 19", header(19, NOTIFICATION, &[])),
+            ("length 4097", header(4097, NOTIFICATION, &[6, 2])),
             ("an unknown code", wire::notification(99, 1, &[])),
             ("an unknown subcode", wire::notification(6, 200, b"abc")),
             ("code 0", wire::notification(0, 0, &[])),
             ("a text that is longer than the message", wire::notification(6, 2, b"\xffshort")),
-            ("a text that is no UTF-8", wire::notification(6, 2, b"\x02\xff\xfe")),
-            ("a good one", wire::notification(6, 2, b"\x04gone")),
+            ("a text that is not UTF-8", wire::notification(6, 2, b"\x02\xff\xfe")),
+            ("a valid NOTIFICATION", wire::notification(6, 2, b"\x04gone")),
         ] {
-            cases.push(Case::new(name, at, bytes, Expected::ClosedSilently));
+            cases.push(Case::new(name, state, bytes, Expected::ClosedSilently));
         }
     }
     run_cases(site, &cases)

@@ -18,10 +18,10 @@ use crate::wait;
 
 const COLLISION: (u8, u8) = (6, 7);
 const REJECTED: (u8, u8) = (6, 5);
-/// A peer's address that vipcast does not know. No other host ever has it: a node would still know that one's MAC.
+/// An address that is not a configured peer. No other host uses it, so no node has a stale neighbor entry for it.
 const UNKNOWN_PEER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 62);
 
-/// Dials vipcast.
+/// Connects to vipcast's BGP port.
 fn dial(host: &Host, from: Ipv4Addr) -> Result<Session> {
     let to = SocketAddr::from((OUR_ID, 179));
     wait::until("vipcast to listen", TIMEOUT, || Session::dial(host, SocketAddr::from((from, 0)), to))
@@ -31,79 +31,104 @@ fn open_as(id: Ipv4Addr) -> Vec<u8> {
     open(AS, HOLD, id, &parameter(2, &capabilities(AS.into())))
 }
 
-/// The session ends with this NOTIFICATION; a KEEPALIVE may have come before.
+/// Checks that the session ends with the NOTIFICATION `error` (code, subcode), ignoring KEEPALIVEs.
 fn ends_with(session: &mut Session, error: (u8, u8)) -> Result<()> {
     let (messages, end) = session.read_to_end(TIMEOUT)?;
-    let output: Vec<_> = messages.into_iter().map(|message| message.bytes).filter(|bytes| bytes != KEEPALIVE).collect();
-    ensure!(output == [wire::notification(error.0, error.1, &[])] && end == End::Closed, "{output:02x?}, then {end:?}");
+    let received: Vec<_> =
+        messages.into_iter().map(|message| message.bytes).filter(|bytes| bytes != KEEPALIVE).collect();
+    let (code, subcode) = error;
+    ensure!(
+        received == [wire::notification(code, subcode, &[])] && end == End::Closed,
+        "{received:02x?}, then {end:?}"
+    );
     Ok(())
 }
 
-/// Two connections, one made by each side; the Identifiers decide, and who came last does not.
+/// The side that initiated a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Initiator {
+    Vipcast,
+    Peer,
+}
+
+/// Each side opens a connection. The BGP Identifiers decide which one survives, regardless of the order of the OPENs.
 pub(in super::super) fn collision(site: &mut Site) -> Result<()> {
-    for (id, ours_stays) in [(Ipv4Addr::new(10, 77, 0, 10), true), (Ipv4Addr::new(10, 77, 0, 12), false)] {
-        for ours_first in [true, false] {
-            collide(site, id, ours_stays, ours_first)
-                .with_context(|| format!("Identifier {id}, OPEN on vipcast's connection first: {ours_first}"))?;
+    let cases = [(Ipv4Addr::new(10, 77, 0, 10), Initiator::Vipcast), (Ipv4Addr::new(10, 77, 0, 12), Initiator::Peer)];
+    for (id, survivor) in cases {
+        for first in [Initiator::Vipcast, Initiator::Peer] {
+            collide(site, id, survivor, first)
+                .with_context(|| format!("Identifier {id}, first OPEN on the connection from {first:?}"))?;
             site.reset()?;
         }
     }
     Ok(())
 }
 
-fn collide(site: &mut Site, id: Ipv4Addr, ours_stays: bool, ours_first: bool) -> Result<()> {
+/// Causes a collision with a peer whose Identifier is `id`. The peer sends its OPEN on the `first` connection first.
+fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator) -> Result<()> {
     let fixture = ConformanceFixture::new(site, 1)?;
     let host = site.host("scripted", NUMBER)?;
     let name = peer(AS.into(), FIRST_PORT);
     let options = format!("{}:{FIRST_PORT};connect=both", Net::Data.v4(NUMBER));
     let _vipcast = site.vipcast(1, &spec(site).peer_text(name).flag("bgpPeerOptions", options))?;
-    let mut ours = fixture.listeners.first().context("no listener")?.accept(TIMEOUT)?;
-    ours.read_open()?;
-    let mut theirs = dial(&host, Net::Data.v4(NUMBER))?;
-    theirs.read_open()?;
-    let order = if ours_first { [&mut ours, &mut theirs] } else { [&mut theirs, &mut ours] };
+
+    let mut outgoing = fixture.listeners.first().context("no listener")?.accept(TIMEOUT)?;
+    outgoing.read_open()?;
+    let mut incoming = dial(&host, Net::Data.v4(NUMBER))?;
+    incoming.read_open()?;
+
+    let order = match first {
+        Initiator::Vipcast => [&mut outgoing, &mut incoming],
+        Initiator::Peer => [&mut incoming, &mut outgoing],
+    };
     for session in order {
-        // The first OPEN may decide it already: then the second has nobody to be told to.
+        // The first OPEN may already resolve the collision, in which case the second connection is closed.
         let _ = session.send(&open_as(id));
     }
-    let (winner, loser) = if ours_stays { (&mut ours, &mut theirs) } else { (&mut theirs, &mut ours) };
-    ends_with(loser, COLLISION).context("the connection that should go")?;
+    let (winner, loser) = match survivor {
+        Initiator::Vipcast => (&mut outgoing, &mut incoming),
+        Initiator::Peer => (&mut incoming, &mut outgoing),
+    };
+    ends_with(loser, COLLISION).context("the connection that should be closed")?;
     winner.expect(KEEPALIVE).context("the connection that should stay")?;
     winner.send(KEEPALIVE)?;
     read_routes(winner)?;
-    // The session that is up stays, whatever the Identifier.
+
+    // An established session wins, regardless of the Identifier.
     let mut third = dial(&host, Net::Data.v4(NUMBER))?;
     let _ = third.send(&open_as(Ipv4Addr::BROADCAST));
     ends_with(&mut third, COLLISION).context("a third connection")?;
-    // A stranger learns nothing but that.
+
+    // An unknown peer is rejected without receiving an OPEN.
     let device = Net::Data.device();
     let change = |verb: &str| format!("address {verb} {UNKNOWN_PEER}/24 dev {device}");
     let _address = Undo::ip(&host, &change("add"), &change("del"))?;
     ends_with(&mut dial(&host, UNKNOWN_PEER)?, REJECTED).context("an unknown peer")
 }
 
-/// Only where the operator asked for it, and with what is missing.
+/// Only with `require-families`, a peer that lacks a family gets 2/7 with the missing capabilities.
 pub(in super::super) fn required_capability(site: &mut Site) -> Result<()> {
-    let six = capability(1, &[0, 2, 0, 1]);
-    let four = capability(1, &[0, 1, 0, 1]);
+    let ipv6 = capability(1, &[0, 2, 0, 1]);
+    let ipv4 = capability(1, &[0, 1, 0, 1]);
     let with = |list: &[u8]| super::open_with(AS, HOLD, &[list, &capability(65, &[0, 0, 253, 252])].concat());
     let refused =
         |name, list: &[u8], missing: &[u8]| Case::refused(name, SessionState::OpenSent, with(list), (2, 7), missing);
-    let asked = [
-        refused("IPv4 alone", &four, &six),
-        refused("IPv6 alone", &six, &four),
-        refused("neither by name, which is IPv4", &[], &six),
-        refused("others", &capability(1, &[0, 25, 0, 70]), &[four.clone(), six.clone()].concat()),
+    let required = [
+        refused("IPv4 alone", &ipv4, &ipv6),
+        refused("IPv6 alone", &ipv6, &ipv4),
+        refused("no family, which implies IPv4", &[], &ipv6),
+        refused("others", &capability(1, &[0, 25, 0, 70]), &[ipv4.clone(), ipv6.clone()].concat()),
         Case::new("both", SessionState::OpenSent, good_open(AS), Expected::Confirmed),
     ];
-    run_with(site, &asked, |spec| spec.flag("bgpPeerOptions", "*;require-families"))?;
+    run_with(site, &required, |spec| spec.flag("bgpPeerOptions", "*;require-families"))?;
     site.reset()?;
+
     let confirmed = |name, list: &[u8]| Case::new(name, SessionState::OpenSent, with(list), Expected::Confirmed);
-    let unasked = [confirmed("not asked for: IPv4 alone", &four), confirmed("not asked for: IPv6 alone", &six)];
-    run_with(site, &unasked, |spec| spec)
+    let optional = [confirmed("not required: IPv4 alone", &ipv4), confirmed("not required: IPv6 alone", &ipv6)];
+    run_with(site, &optional, |spec| spec)
 }
 
-/// The address that vipcast listens on, for other scenarios.
-pub(in super::super) fn door() -> SocketAddr {
+/// The address that vipcast listens on.
+pub(in super::super) fn listen_address() -> SocketAddr {
     SocketAddr::new(IpAddr::V4(OUR_ID), 179)
 }

@@ -19,33 +19,37 @@ use crate::scenarios::expect::{Undo, print_timing};
 use crate::site::Site;
 use crate::{clock, wait};
 
-/// To an external peer: no withdrawn routes, ORIGIN IGP, `AS_PATH` 65000, `NEXT_HOP` 10.77.0.11, 10.88.0.40/32.
+/// The UPDATE for an eBGP peer: ORIGIN IGP, `AS_PATH` 65000, `NEXT_HOP` 10.77.0.11, prefix 10.88.0.40/32.
 const EXTERNAL: &[u8] =
     b"\x00\x00\x00\x14\x40\x01\x01\x00\x40\x02\x06\x02\x01\x00\x00\xfd\xe8\x40\x03\x04\x0a\x4d\x00\x0b\x20\x0a\x58\x00\x28";
 /// `MP_REACH_NLRI` first: next hop fd77::11, fd88::40/128; ORIGIN IGP, `AS_PATH` 65000.
 const EXTERNAL6: &[u8] = b"\x00\x00\x00\x36\x80\x0e\x26\x00\x02\x01\x10\xfd\x77\0\0\0\0\0\0\0\0\0\0\0\0\0\x11\x00\
     \x80\xfd\x88\0\0\0\0\0\0\0\0\0\0\0\0\0\x40\x40\x01\x01\x00\x40\x02\x06\x02\x01\x00\x00\xfd\xe8";
-/// To a peer in our own AS: an empty `AS_PATH`, and `LOCAL_PREF` 100.
+/// The UPDATE for an iBGP peer: an empty `AS_PATH`, and `LOCAL_PREF` 100.
 const INTERNAL: &[u8] = b"\x00\x00\x00\x15\x40\x01\x01\x00\x40\x02\x00\x40\x03\x04\x0a\x4d\x00\x0b\
     \x40\x05\x04\x00\x00\x00\x64\x20\x0a\x58\x00\x28";
 const INTERNAL6: &[u8] = b"\x00\x00\x00\x37\x80\x0e\x26\x00\x02\x01\x10\xfd\x77\0\0\0\0\0\0\0\0\0\0\0\0\0\x11\x00\
     \x80\xfd\x88\0\0\0\0\0\0\0\0\0\0\0\0\0\x40\x40\x01\x01\x00\x40\x02\x00\x40\x05\x04\x00\x00\x00\x64";
-/// From AS 4200000001 to a peer without four-octet AS numbers: `AS_TRANS`, and the truth in `AS4_PATH`.
+/// From AS 4200000001 to a peer without four-octet AS numbers: `AS_TRANS`, and the real path in `AS4_PATH`.
 const TRANSLATED: &[u8] = b"\x00\x00\x00\x1b\x40\x01\x01\x00\x40\x02\x04\x02\x01\x5b\xa0\x40\x03\x04\x0a\x4d\x00\x0b\
     \xc0\x11\x06\x02\x01\xfa\x56\xea\x01\x20\x0a\x58\x00\x28";
 
-/// The whole of a withdrawal of the IPv4 VIP, and of the IPv6 one.
+/// The complete messages that withdraw the IPv4 and the IPv6 VIP.
 fn withdrawals() -> [Vec<u8>; 2] {
-    let six = b"\x00\x00\x00\x17\x80\x0f\x14\x00\x02\x01\x80\xfd\x88\0\0\0\0\0\0\0\0\0\0\0\0\0\x40";
-    [message(2, b"\x00\x05\x20\x0a\x58\x00\x28\x00\x00"), message(2, six)]
+    let ipv6 = b"\x00\x00\x00\x17\x80\x0f\x14\x00\x02\x01\x80\xfd\x88\0\0\0\0\0\0\0\0\0\0\0\0\0\x40";
+    [message(2, b"\x00\x05\x20\x0a\x58\x00\x28\x00\x00"), message(2, ipv6)]
 }
 
-/// A vipcast whose VIPs are bound before any session comes up, and its sessions with these peers, not yet answered.
+/// Starts vipcast with one peer for each AS in `peers`, and waits for the VIPs. No OPEN has been answered yet.
 fn start(site: &mut Site, peers: &[u32], local_as: u32) -> Result<(std::rc::Rc<Process>, Vec<Session>)> {
     let fixture = ConformanceFixture::new(site, peers.len())?;
-    let spec = peers.iter().zip(FIRST_PORT..).fold(spec(site), |spec, (asn, port)| spec.peer_text(peer(*asn, port)));
+    let mut spec = spec(site);
+    for (asn, port) in peers.iter().zip(FIRST_PORT..) {
+        spec = spec.peer_text(peer(*asn, port));
+    }
     let vipcast = site.vipcast(1, &spec.flag("localAS", local_as))?;
     let sessions = fixture.listeners.iter().map(|listener| listener.accept(TIMEOUT)).collect::<Result<_>>()?;
+
     let node = site.node(1)?;
     wait::until("the VIPs on lo", TIMEOUT, || {
         node.expect_address("lo", VIP.into(), true)?;
@@ -54,14 +58,21 @@ fn start(site: &mut Site, peers: &[u32], local_as: u32) -> Result<(std::rc::Rc<P
     Ok((vipcast, sessions))
 }
 
-/// The types of the path attributes of an UPDATE's body, in order, and what it is about: withdrawn routes, NLRI,
-/// `MP_REACH_NLRI`, `MP_UNREACH_NLRI`.
-fn shape(body: &[u8]) -> Result<(Vec<u8>, [bool; 4])> {
+/// The structure of an UPDATE.
+struct Shape {
+    /// The type codes of the path attributes, in order.
+    types: Vec<u8>,
+    /// How many of these are present: withdrawn routes, NLRI, `MP_REACH_NLRI`, `MP_UNREACH_NLRI`.
+    route_sections: usize,
+}
+
+fn shape(body: &[u8]) -> Result<Shape> {
     let length = |at: usize| Some(usize::from(u16::from_be_bytes(*body.get(at..)?.first_chunk()?)));
     let withdrawn = length(0).context("no length")?;
     let block = 4 + withdrawn;
     let end = block + length(2 + withdrawn).context("no length of attributes")?;
     let mut rest = body.get(block..end).context("attributes beyond the message")?;
+
     let mut types = Vec::new();
     while let [flags, kind, more @ ..] = rest {
         let (size, value) = match (flags & 0x10, more) {
@@ -72,14 +83,18 @@ fn shape(body: &[u8]) -> Result<(Vec<u8>, [bool; 4])> {
         types.push(*kind);
         rest = value.get(size..).context("an attribute beyond the block")?;
     }
-    let about = [withdrawn > 0, body.len() > end, types.contains(&14), types.contains(&15)];
-    Ok((types, about))
+
+    let sections = [withdrawn > 0, body.len() > end, types.contains(&14), types.contains(&15)];
+    let route_sections = sections.into_iter().filter(|present| *present).count();
+    Ok(Shape { types, route_sections })
 }
 
-/// RFC 7606 §5.1, RFC 4271 §5.
+/// An UPDATE has at most one route section, multiprotocol attributes first (RFC 7606 §5.1), and the other attributes in
+/// ascending order (RFC 4271 §5).
 fn check_shape(body: &[u8]) -> Result<()> {
-    let (types, about) = shape(body)?;
-    ensure!(about.iter().filter(|is| **is).count() <= 1, "an UPDATE about several things: {body:02x?}");
+    let Shape { types, route_sections } = shape(body)?;
+    ensure!(route_sections <= 1, "an UPDATE with several route sections: {body:02x?}");
+
     let mp_first = types.iter().skip(1).all(|kind| !matches!(kind, 14 | 15));
     let rest: Vec<_> = types.iter().filter(|kind| !matches!(kind, 14 | 15)).collect();
     ensure!(mp_first && rest.is_sorted(), "attributes in the order {types:?}");
@@ -93,12 +108,15 @@ pub(in super::super) fn attributes(site: &mut Site) -> Result<()> {
         session.establish(&good_open(asn))?;
         let routes = read_routes(session)?;
         ensure!(routes == expected, "to AS {asn}: {routes:02x?}");
-        routes.iter().try_for_each(|body| check_shape(body))?;
+        for body in &routes {
+            check_shape(body)?;
+        }
     }
     site.reset()?;
+
     let (_vipcast, mut sessions) = start(site, &[AS.into()], 4_200_000_001)?;
     let session = sessions.first_mut().context("no session")?;
-    session.establish(&update::two_octets())?;
+    session.establish(&update::two_octet_open())?;
     let routes = read_routes(session)?;
     ensure!(routes.first().map(Vec::as_slice) == Some(TRANSLATED), "without four octets: {routes:02x?}");
     routes.iter().try_for_each(|body| check_shape(body))
@@ -106,23 +124,26 @@ pub(in super::super) fn attributes(site: &mut Site) -> Result<()> {
 
 pub(in super::super) fn end_of_rib(site: &mut Site) -> Result<()> {
     let (vipcast, mut sessions) = start(site, &[AS.into(), AS.into()], NODE_AS)?;
-    // It must know so itself: what is bound later is told behind the end.
+
+    // Wait until vipcast knows that the VIPs are bound. A VIP bound later is advertised after the End-of-RIB.
     for vip in [VIP.to_string(), VIP6.to_string()] {
         vipcast.wait_log(&event("address_bound").vip(vip), TIMEOUT)?;
     }
-    let [both, four] = sessions.as_mut_slice() else { anyhow::bail!("two sessions are needed") };
+
+    let [both, ipv4] = sessions.as_mut_slice() else { anyhow::bail!("two sessions are needed") };
     both.establish(&good_open(AS))?;
     for expected in [&message(2, EXTERNAL), &message(2, EXTERNAL6), END_OF_RIB, END_OF_RIB6] {
         both.expect(expected)?;
     }
-    // A peer of one family is told the end of that one alone.
-    four.establish(&wire::open(AS, HOLD, ID, &[]))?;
-    let two_octets = read_until_end(four)?;
-    ensure!(two_octets.len() == 1, "{two_octets:02x?}");
-    still_up(four, &two_octets)
+
+    // A peer with one family receives only that family's End-of-RIB.
+    ipv4.establish(&wire::open(AS, HOLD, ID, &[]))?;
+    let routes = read_until_eor(ipv4)?;
+    ensure!(routes.len() == 1, "{routes:02x?}");
+    still_up(ipv4, &routes)
 }
 
-fn read_until_end(session: &mut Session) -> Result<Vec<Vec<u8>>> {
+fn read_until_eor(session: &mut Session) -> Result<Vec<Vec<u8>>> {
     let mut bodies = Vec::new();
     loop {
         let message = session.message(TIMEOUT)?;
@@ -139,6 +160,7 @@ pub(in super::super) fn refresh(site: &mut Site) -> Result<()> {
     let session = sessions.first_mut().context("no session")?;
     session.establish(&good_open(AS))?;
     read_routes(session)?;
+
     for _ in 0..2 {
         session.send(&route_refresh(2, 1))?;
         session.expect(&message(2, EXTERNAL6))?;
@@ -148,46 +170,46 @@ pub(in super::super) fn refresh(site: &mut Site) -> Result<()> {
         session.expect(END_OF_RIB)?;
     }
     site.reset()?;
-    let stays = |name, send| Case::new(name, SessionState::Established, send, Expected::StaysUp);
+
+    let stays_up = |name, send| Case::new(name, SessionState::Established, send, Expected::StaysUp);
     let refused = |name, length: u16, body: &[u8]| {
         let send = wire::header(usize::from(length), wire::ROUTE_REFRESH, body);
         Case::refused(name, SessionState::Established, send, (1, 2), &length.to_be_bytes())
     };
     let cases = [
-        stays("of an unknown family", route_refresh(25, 70)),
-        stays("of another SAFI", route_refresh(1, 128)),
-        stays("of AFI 0", route_refresh(0, 0)),
-        stays("with a subtype of RFC 7313, not agreed on", message(wire::ROUTE_REFRESH, &[0, 2, 1, 9])),
-        refused("of 19", 19, &[]),
-        refused("of 22", 22, &[0, 1, 0]),
+        stays_up("an unknown family", route_refresh(25, 70)),
+        stays_up("another SAFI", route_refresh(1, 128)),
+        stays_up("AFI 0", route_refresh(0, 0)),
+        stays_up("an RFC 7313 subtype that was not negotiated", message(wire::ROUTE_REFRESH, &[0, 2, 1, 9])),
+        refused("length 19", 19, &[]),
+        refused("length 22", 22, &[0, 1, 0]),
     ];
     run_cases(site, &cases)
 }
 
-/// Withdrawals, Cease 6/2 with its text, end; from each state what it can say.
+/// On SIGTERM, vipcast withdraws its routes if the session is up, sends Cease 6/2 with a message, and closes.
 ///
-/// Of the other subcodes, 6/5 and 6/7 are in the row of collisions, 6/10 in BFD's scenarios, and 6/6 (a password that
-/// changed) in the unit tests of the state machine. 6/3 and 6/4 cannot be sent: peers are not reconfigured, nor sessions
-/// reset on command, while the process runs. Nor can 6/1, 6/8 and 6/9: no route is kept, so there is no limit to
-/// them, and no graceful restart is spoken. They are only read.
+/// Other Cease subcodes are covered elsewhere: 6/5 and 6/7 by the collision scenario, 6/10 by the BFD scenarios, and
+/// 6/6 by the unit tests of the state machine. This scenario does not cover 6/1, 6/3, 6/4, 6/8 and 6/9.
 pub(in super::super) fn cease(site: &mut Site) -> Result<()> {
     let (vipcast, mut sessions) = start(site, &[AS.into(); 3], NODE_AS)?;
-    let [up, confirmed, opened] = sessions.as_mut_slice() else { anyhow::bail!("three sessions are needed") };
-    up.establish(&good_open(AS))?;
-    read_routes(up)?;
+    let [established, confirmed, opened] = sessions.as_mut_slice() else { anyhow::bail!("three sessions are needed") };
+    established.establish(&good_open(AS))?;
+    read_routes(established)?;
     confirmed.confirm(&good_open(AS))?;
     opened.read_open()?;
+
     vipcast.term()?;
     let text = b"vipcast is shutting down on this node";
     let data = [&[u8::try_from(text.len())?], text.as_slice()].concat();
     let cease = wire::notification(6, 2, &data);
-    let [four, six] = withdrawals();
-    for (session, expected) in
-        [(up, vec![four, six, cease.clone()]), (confirmed, vec![cease.clone()]), (opened, vec![cease])]
-    {
+    let [ipv4, ipv6] = withdrawals();
+    let cases =
+        [(established, vec![ipv4, ipv6, cease.clone()]), (confirmed, vec![cease.clone()]), (opened, vec![cease])];
+    for (session, expected) in cases {
         let (messages, end) = session.read_to_end(TIMEOUT)?;
-        let output: Vec<_> = messages.into_iter().map(|message| message.bytes).collect();
-        ensure!(output == expected && end == End::Closed, "{output:02x?}, then {end:?}");
+        let received: Vec<_> = messages.into_iter().map(|message| message.bytes).collect();
+        ensure!(received == expected && end == End::Closed, "{received:02x?}, then {end:?}");
         session.half_close()?;
     }
     Ok(())
@@ -198,6 +220,7 @@ pub(in super::super) fn withdrawal(site: &mut Site) -> Result<()> {
     let session = sessions.first_mut().context("no session")?;
     session.establish(&good_open(AS))?;
     read_routes(session)?;
+
     let start = clock::now();
     vipcast.term()?;
     for expected in withdrawals() {
@@ -208,7 +231,7 @@ pub(in super::super) fn withdrawal(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// RFC 8212 and more: what a peer tells goes to no other peer and into no table.
+/// Routes received from a peer are neither advertised to other peers (RFC 8212) nor installed in the kernel.
 pub(in super::super) fn import_nothing(site: &mut Site) -> Result<()> {
     let (_vipcast, mut sessions) = start(site, &[AS.into(), AS.into(), NODE_AS], NODE_AS)?;
     let mut routes = Vec::new();
@@ -216,6 +239,7 @@ pub(in super::super) fn import_nothing(site: &mut Site) -> Result<()> {
         session.establish(&good_open(asn))?;
         routes.push(read_routes(session)?);
     }
+
     let node = site.node(1)?;
     let tables =
         || -> Result<[String; 2]> { Ok([node.ip("route show table all")?, node.ip("-6 route show table all")?]) };
@@ -223,21 +247,23 @@ pub(in super::super) fn import_nothing(site: &mut Site) -> Result<()> {
     let sender = sessions.first_mut().context("no session")?;
     sender.send(&update::route(&[]))?;
     sender.send(&update::route6())?;
-    // The VIP's own prefix, too.
+
+    // Also advertise the VIP's own prefix.
     sender.send(&update::route_to(b"\x20\x0a\x58\x00\x28"))?;
     for (session, routes) in sessions.iter_mut().zip(&routes) {
         still_up(session, routes)?;
     }
+
     let after = tables()?;
     ensure!(before == after, "the kernel's routes were {before:#?} and are {after:#?}");
     Ok(())
 }
 
-/// TTL 1 to another AS, more to peers that may be further away.
+/// The TTL is 1 for single-hop eBGP, and higher for iBGP and multihop peers.
 pub(in super::super) fn ttl(site: &mut Site) -> Result<()> {
     let host = site.host("scripted", super::NUMBER)?;
-    let wanted = [(FIRST_PORT, 1), (FIRST_PORT + 1, 64), (FIRST_PORT + 2, 50)];
-    let counters: Vec<String> = wanted
+    let expected_ttls = [(FIRST_PORT, 1), (FIRST_PORT + 1, 64), (FIRST_PORT + 2, 50)];
+    let counters: Vec<String> = expected_ttls
         .iter()
         .map(|(port, ttl)| {
             format!(
@@ -248,7 +274,8 @@ pub(in super::super) fn ttl(site: &mut Site) -> Result<()> {
         })
         .collect();
     let _table = Undo::table(&host, &counters.join("; "))?;
-    let fixture = ConformanceFixture::new(site, wanted.len())?;
+
+    let fixture = ConformanceFixture::new(site, expected_ttls.len())?;
     let multihop = format!("{}:{AS}::true:{}", Net::Data.v4(super::NUMBER), FIRST_PORT + 2);
     let spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(NODE_AS, FIRST_PORT + 1));
     let _vipcast = site.vipcast(1, &spec.peer_text(multihop))?;
@@ -257,16 +284,18 @@ pub(in super::super) fn ttl(site: &mut Site) -> Result<()> {
         session.establish(&open_with(asn, HOLD, &wire::capabilities(asn.into())))?;
         read_routes(&mut session)?;
     }
-    for (port, ttl) in wanted {
+
+    for (port, ttl) in expected_ttls {
         let count = |name: String| -> Result<u64> {
             let output: serde_json::Value =
                 serde_json::from_str(&host.exec("nft", &["-j", "list", "counter", "inet", "scenario", &name])?)?;
             let all = output.get("nftables").and_then(serde_json::Value::as_array).into_iter().flatten();
             all.filter_map(|object| object.pointer("/counter/packets")?.as_u64()).next().context("no counter")
         };
-        let (right, wrong) = (count(format!("right{port}"))?, count(format!("wrong{port}"))?);
+        let right = count(format!("right{port}"))?;
+        let wrong = count(format!("wrong{port}"))?;
         println!("    port {port}: {right} packets with TTL {ttl}, {wrong} with another");
-        ensure!(right > 3 && wrong == 0, "TTLs on port {port}");
+        ensure!(right > 3 && wrong == 0, "unexpected TTLs on port {port}");
     }
     Ok(())
 }

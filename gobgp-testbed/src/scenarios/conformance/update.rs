@@ -17,7 +17,7 @@ const INVALID_NETWORK: (u8, u8) = (3, 10);
 
 /// 203.0.113.0/24.
 const PREFIX: &[u8] = &[24, 203, 0, 113];
-/// 2001:db8::/32 behind fd77::20: the value of an `MP_REACH_NLRI`.
+/// The value of an `MP_REACH_NLRI` for 2001:db8::/32 with next hop fd77::20.
 const REACH6: &[u8] = b"\x00\x02\x01\x10\xfd\x77\0\0\0\0\0\0\0\0\0\0\0\0\0\x20\x00\x20\x20\x01\x0d\xb8";
 const MP_REACH: u8 = 14;
 const MP_UNREACH: u8 = 15;
@@ -26,7 +26,7 @@ pub(in super::super) fn origin() -> Vec<u8> {
     attribute(0x40, 1, &[0])
 }
 
-/// 65020, in four octets.
+/// An `AS_PATH` that consists of AS 65020, encoded in four octets.
 pub(in super::super) fn as_path() -> Vec<u8> {
     attribute(0x40, 2, b"\x02\x01\x00\x00\xfd\xfc")
 }
@@ -43,52 +43,54 @@ fn reach6() -> Vec<u8> {
     attribute(0x80, MP_REACH, REACH6)
 }
 
-/// A route to [`PREFIX`] with these attributes besides the mandatory ones.
-pub(in super::super) fn route(more: &[u8]) -> Vec<u8> {
-    update(&[], &[origin(), as_path(), next_hop(), more.to_vec()].concat(), PREFIX)
+/// An UPDATE for [`PREFIX`] with the mandatory attributes followed by `extra`.
+pub(in super::super) fn route(extra: &[u8]) -> Vec<u8> {
+    update(&[], &[origin(), as_path(), next_hop(), extra.to_vec()].concat(), PREFIX)
 }
 
-/// A route to another prefix.
+/// An UPDATE for `prefix` with only the mandatory attributes.
 pub(in super::super) fn route_to(prefix: &[u8]) -> Vec<u8> {
     update(&[], &[origin(), as_path(), next_hop()].concat(), prefix)
 }
 
-/// An IPv6 route.
+/// An UPDATE with one IPv6 route.
 pub(in super::super) fn route6() -> Vec<u8> {
     update(&[], &[origin(), as_path(), reach6()].concat(), &[])
 }
 
+/// A case in which vipcast ends the established session with a NOTIFICATION.
 pub(in super::super) fn refused(name: &'static str, send: Vec<u8>, error: (u8, u8), data: &[u8]) -> Case {
     Case::refused(name, SessionState::Established, send, error, data)
 }
 
-pub(in super::super) fn stays(name: &'static str, send: Vec<u8>) -> Case {
+/// A case in which the session stays up and no error is logged.
+pub(in super::super) fn stays_up(name: &'static str, send: Vec<u8>) -> Case {
     Case::new(name, SessionState::Established, send, Expected::StaysUp)
 }
 
-/// The session stays up, the routes of the UPDATE are treated as withdrawn, for this reason.
+/// A case in which the session stays up and the routes are treated as withdrawn, with `text` as the reason.
 pub(in super::super) fn withdrawn(name: &'static str, send: Vec<u8>, text: &'static str) -> Case {
     Case::new(name, SessionState::Established, send, Expected::Logged(Outcome::Withdrawn, text))
 }
 
-/// The session stays up, an attribute of the UPDATE is discarded, for this reason.
+/// A case in which the session stays up and an attribute is discarded, with `text` as the reason.
 pub(in super::super) fn discarded(name: &'static str, send: Vec<u8>, text: &'static str) -> Case {
     Case::new(name, SessionState::Established, send, Expected::Logged(Outcome::Discarded, text))
 }
 
-/// A route with these attributes before the mandatory ones but ORIGIN, from a peer without four-octet AS numbers.
-pub(in super::super) fn attribute_on_two_octets(first: &[u8]) -> Vec<u8> {
+/// An UPDATE from a peer without four-octet AS numbers. `first` precedes `AS_PATH` and must include ORIGIN.
+pub(in super::super) fn two_octet_route(first: &[u8]) -> Vec<u8> {
     let path = attribute(0x40, 2, &[2, 1, 253, 252]);
     update(&[], &[first.to_vec(), path, next_hop()].concat(), PREFIX)
 }
 
-/// The value of an `MP_REACH_NLRI` of 2001:db8::/32 with this next hop.
+/// The value of an `MP_REACH_NLRI` for 2001:db8::/32 with this next hop.
 pub(in super::super) fn reach_value(hop: &[u8; 16]) -> Vec<u8> {
     [&[0, 2, 1, 16], hop.as_slice(), &[0, 0x20, 0x20, 1, 0x0d, 0xb8]].concat()
 }
 
 /// An OPEN without four-octet AS numbers.
-pub(in super::super) fn two_octets() -> Vec<u8> {
+pub(in super::super) fn two_octet_open() -> Vec<u8> {
     let families = [capability(1, &[0, 1, 0, 1]), capability(1, &[0, 2, 0, 1]), capability(2, &[])].concat();
     open_with(AS, HOLD, &families)
 }
@@ -101,11 +103,11 @@ pub(in super::super) fn framing(site: &mut Site) -> Result<()> {
         refused("attributes longer than the message", message(2, &[0, 0, 0, 1]), MALFORMED_LIST, &[]),
         refused("attributes of 65535", message(2, &[0, 0, 255, 255, 0]), MALFORMED_LIST, &[]),
         refused("both", message(2, &[0, 2, 8, 10, 0, 9]), MALFORMED_LIST, &[]),
-        stays("a route", route(&[])),
-        stays("a withdrawal", update(PREFIX, &[], &[])),
-        stays("both in one", update(PREFIX, &[origin(), as_path(), next_hop()].concat(), PREFIX)),
-        stays("an IPv6 route", route6()),
-        stays("an end", update(&[], &[], &[])),
+        stays_up("a route", route(&[])),
+        stays_up("a withdrawal", update(PREFIX, &[], &[])),
+        stays_up("both in one", update(PREFIX, &[origin(), as_path(), next_hop()].concat(), PREFIX)),
+        stays_up("an IPv6 route", route6()),
+        stays_up("an End-of-RIB", update(&[], &[], &[])),
     ];
     run_cases(site, &cases)
 }
@@ -117,9 +119,9 @@ pub(in super::super) fn mandatory(site: &mut Site) -> Result<()> {
         withdrawn("no ORIGIN", with(&[as_path(), next_hop()]), "ORIGIN (1) is missing"),
         withdrawn("no AS_PATH", with(&[origin(), next_hop()]), "AS_PATH (2) is missing"),
         withdrawn("no NEXT_HOP", with(&[origin(), as_path()]), "NEXT_HOP (3) is missing"),
-        withdrawn("no LOCAL_PREF inside our AS", with(&[origin(), as_path(), next_hop()]), "LOCAL_PREF (5) is missing")
+        withdrawn("no LOCAL_PREF over iBGP", with(&[origin(), as_path(), next_hop()]), "LOCAL_PREF (5) is missing")
             .internal(),
-        stays("all of them inside our AS", with(&[origin(), as_path(), next_hop(), local_pref()])).internal(),
+        stays_up("all attributes over iBGP", with(&[origin(), as_path(), next_hop(), local_pref()])).internal(),
         withdrawn(
             "no ORIGIN of an IPv6 route",
             update(&[], &[as_path(), reach6()].concat(), &[]),
@@ -130,8 +132,8 @@ pub(in super::super) fn mandatory(site: &mut Site) -> Result<()> {
             update(&[], &[origin(), reach6()].concat(), &[]),
             "AS_PATH (2) is missing",
         ),
-        stays("no NEXT_HOP of an IPv6 route", route6()),
-        stays("none at all of a withdrawal", update(PREFIX, &[], &[])),
+        stays_up("no NEXT_HOP of an IPv6 route", route6()),
+        stays_up("no attributes in a withdrawal", update(PREFIX, &[], &[])),
     ];
     run_cases(site, &cases)
 }
@@ -163,9 +165,9 @@ pub(in super::super) fn unknown_well_known(site: &mut Site) -> Result<()> {
         with("transitive, as well-known ones are", 0x40, &[1, 2, 3]),
         with("without any flag", 0, &[]),
         with("with an extended length", 0x50, &[0; 300]),
-        stays("an optional one", route(&attribute(0x80, 77, &[1, 2, 3]))),
-        stays("an optional transitive one", route(&attribute(0xc0, 77, &[1, 2, 3]))),
-        stays("an optional transitive one that is partial", route(&attribute(0xe0, 77, &[]))),
+        stays_up("an optional one", route(&attribute(0x80, 77, &[1, 2, 3]))),
+        stays_up("an optional transitive one", route(&attribute(0xc0, 77, &[1, 2, 3]))),
+        stays_up("an optional transitive one that is partial", route(&attribute(0xe0, 77, &[]))),
     ];
     run_cases(site, &cases)
 }
@@ -187,9 +189,9 @@ pub(in super::super) fn nlri(site: &mut Site) -> Result<()> {
         refused_mp("IPv6 cut off", reach(&[64, 0x20, 1])),
         refused_mp("129 bits of IPv6 withdrawn", unreach(&[129])),
         refused_mp("IPv6 withdrawn cut off", unreach(&[64, 0x20, 1])),
-        stays("0 bits", nlri(&[0])),
-        stays("host bits set", nlri(&[7, 11])),
-        stays("0 bits of IPv6", mp(reach(&[0]))),
+        stays_up("0 bits", nlri(&[0])),
+        stays_up("host bits set", nlri(&[7, 11])),
+        stays_up("0 bits of IPv6", mp(reach(&[0]))),
     ];
     run_cases(site, &cases)
 }

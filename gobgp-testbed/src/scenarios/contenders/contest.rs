@@ -18,20 +18,20 @@ use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::wait;
 
-/// The contender's name in the Lease.
+/// The contender's identity in the Lease.
 pub(super) const IDENTITY: &str = "go";
 
-/// Who began or ceased to lead.
+/// A candidate started or stopped leading.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Change {
-    /// Since 1970, whole milliseconds: client-go's lines say no more.
+    /// Unix time in milliseconds, which is the resolution of client-go's log.
     millis: u128,
-    /// `false` sorts first: who ceases in the millisecond in which another begins did so before.
+    /// `false` sorts first, so that a stop and a start in the same millisecond do not count as an overlap.
     leads: bool,
     candidate: String,
 }
 
-/// vipcast on a node against a contender on the same node.
+/// vipcast and a client-go contender on one node, competing for one Lease.
 pub(super) struct Contest {
     node: u8,
     lease: String,
@@ -83,17 +83,17 @@ impl Contest {
 
     pub(super) fn start_contender(&mut self, cluster: &Cluster) -> Result<&Contender> {
         let kubeconfig = cluster.kubeconfig(self.node)?;
-        self.note_contender();
-        let candidacy =
+        self.collect_contender_changes();
+        let config =
             CandidateConfig { lease: &self.lease, identity: IDENTITY, version: self.version, timing: self.timing };
-        Ok(self.contender.insert(Contender::start(cluster.site.node(self.node)?, &kubeconfig, candidacy)?))
+        Ok(self.contender.insert(Contender::start(cluster.site.node(self.node)?, &kubeconfig, config)?))
     }
 
     pub(super) fn contender(&self) -> Result<&Contender> {
         self.contender.as_ref().context("no contender was started")
     }
 
-    /// The main job's vipcast for this duel's Lease, with the contender's durations.
+    /// Starts a control-plane vipcast on this contest's Lease, with the same timing as the contender.
     pub(super) fn start_vipcast(&mut self, cluster: &mut Cluster) -> Result<()> {
         self.start_vipcast_with(cluster, self.timing)
     }
@@ -107,7 +107,7 @@ impl Contest {
             .flag("leaseRenewDuration", deadline)
             .flag("leaseRetry", retry)
             .flag("logFormat", "json");
-        self.note_vipcast()?;
+        self.collect_vipcast_changes()?;
         self.vipcast = Some(cluster.site.vipcast(self.node, &spec)?);
         Ok(())
     }
@@ -121,16 +121,16 @@ impl Contest {
         Ok(serde_json::from_str(&self.vipcast()?.wait_log(pattern, TIMEOUT)?)?)
     }
 
-    /// Waits until vipcast knows the contender as the holder and has its session: no route, no address.
-    pub(super) fn vipcast_follows(&self) -> Result<()> {
+    /// Waits until vipcast sees the contender as the holder and has a session, then checks that it advertises nothing.
+    pub(super) fn wait_vipcast_follows(&self) -> Result<()> {
         let line = self.vipcast_line(&event("leader_changed"))?;
         ensure!(text(&line, "holder") == IDENTITY, "{line}");
         self.gobgpd.wait_established(node_address(self.node), TIMEOUT)?;
         self.expect_no_route()
     }
 
-    /// Waits until vipcast says that it became the holder after `from`; when.
-    pub(super) fn vipcast_leads(&self, from: Duration) -> Result<Duration> {
+    /// Waits until vipcast logs that it acquired the lease, and returns that time. It must not be before `from`.
+    pub(super) fn wait_vipcast_leads(&self, from: Duration) -> Result<Duration> {
         let line = self.vipcast_line(&event("lease_acquired"))?;
         let at = clock::parse(text(&line, "timestamp"))?;
         ensure!(at >= from, "vipcast led at {at:?}, before {from:?}");
@@ -138,14 +138,14 @@ impl Contest {
     }
 
     /// Waits for this node's route in gobgpd.
-    pub(super) fn announces(&self) -> Result<()> {
+    pub(super) fn wait_route(&self) -> Result<()> {
         wait::until(&format!("n{}'s route in gobgpd", self.node), TIMEOUT, || {
-            ensure!(self.routes()? == 1, "there is none");
+            ensure!(self.routes()? == 1, "no route yet");
             Ok(())
         })
     }
 
-    /// Fails where gobgpd has a route from this node.
+    /// Fails if gobgpd has a route from this node.
     pub(super) fn expect_no_route(&self) -> Result<()> {
         let routes = self.routes()?;
         ensure!(routes == 0, "gobgpd has {routes} routes from n{}", self.node);
@@ -163,12 +163,12 @@ impl Contest {
         Ok(())
     }
 
-    /// SIGTERM; when. From then on it does not lead: it says "stopped" only after its release.
+    /// Sends SIGTERM and returns the time. Leadership ends now, as the contender logs "stopped" only after the release.
     pub(super) fn term_contender(&mut self) -> Result<Duration> {
         self.contender()?.process().term()?;
-        let asked = clock::wall();
-        self.change(IDENTITY, false, asked);
-        Ok(asked)
+        let terminated = clock::wall();
+        self.change(IDENTITY, false, terminated);
+        Ok(terminated)
     }
 
     pub(super) fn kill_vipcast(&mut self) -> Result<()> {
@@ -181,10 +181,10 @@ impl Contest {
         self.vipcast()?.term()
     }
 
-    /// Waits for vipcast's end in good order; when it gave the lease back.
-    pub(super) fn vipcast_left(&self) -> Result<Duration> {
+    /// Waits for vipcast to exit successfully, and returns when it released the lease.
+    pub(super) fn wait_vipcast_exit(&self) -> Result<Duration> {
         let status = self.vipcast()?.wait_exit(TIMEOUT)?;
-        ensure!(status.code() == Some(0), "vipcast on n{} ended with {status}", self.node);
+        ensure!(status.code() == Some(0), "vipcast on n{} exited with {status}", self.node);
         clock::parse(text(&self.vipcast_line(&event("lease_released"))?, "timestamp"))
     }
 
@@ -192,9 +192,10 @@ impl Contest {
         self.changes.push(Change { millis: at.as_millis(), leads, candidate: candidate.to_owned() });
     }
 
-    fn note_contender(&mut self) {
-        for (time, what) in self.contender.iter().flat_map(Contender::events).collect::<Vec<_>>() {
-            match what.as_str() {
+    fn collect_contender_changes(&mut self) {
+        let events: Vec<_> = self.contender.iter().flat_map(Contender::events).collect();
+        for (time, message) in events {
+            match message.as_str() {
                 "started leading" => self.change(IDENTITY, true, time),
                 "stopped leading" => self.change(IDENTITY, false, time),
                 _ => {}
@@ -202,25 +203,24 @@ impl Contest {
         }
     }
 
-    fn note_vipcast(&mut self) -> Result<()> {
+    fn collect_vipcast_changes(&mut self) -> Result<()> {
         if self.vipcast.is_none() {
             return Ok(());
         }
         let node = self.node_name();
-        for (pattern, leads) in
-            [(event("lease_acquired"), true), (event("lease_lost"), false), (event("lease_leaving"), false)]
-        {
-            for line in self.vipcast()?.logged(&pattern) {
-                self.change(&node, leads, clock::parse(&field(&line, "timestamp").context("no timestamp")?)?);
+        for (name, leads) in [("lease_acquired", true), ("lease_lost", false), ("lease_leaving", false)] {
+            for line in self.vipcast()?.logged(&event(name)) {
+                let timestamp = field(&line, "timestamp").context("no timestamp")?;
+                self.change(&node, leads, clock::parse(&timestamp)?);
             }
         }
         Ok(())
     }
 
-    /// Fails where one began to lead before the other had ceased, by their own words and the moments they were killed.
+    /// Fails if one candidate started leading before the other had stopped, according to their logs and kill times.
     pub(super) fn expect_no_overlap(&mut self) -> Result<()> {
-        self.note_contender();
-        self.note_vipcast()?;
+        self.collect_contender_changes();
+        self.collect_vipcast_changes()?;
         self.changes.sort();
         let terms = terms(&self.changes)?;
         println!("    figure: {}: {terms} terms of leadership, no two at once", self.name());
@@ -228,13 +228,16 @@ impl Contest {
     }
 }
 
-/// How many terms of leadership there were in these changes, oldest first.
+/// Counts the terms of leadership in the sorted `changes`, and fails if two terms overlap.
 fn terms(changes: &[Change]) -> Result<usize> {
     let mut leader: Option<&str> = None;
     let mut terms = 0;
     for change in changes {
         match (leader, change.leads) {
-            (None, true) => (leader, terms) = (Some(change.candidate.as_str()), terms + 1),
+            (None, true) => {
+                leader = Some(change.candidate.as_str());
+                terms += 1;
+            }
             (Some(other), true) => anyhow::bail!("{} led while {other} did: {changes:?}", change.candidate),
             (Some(candidate), false) if candidate == change.candidate => leader = None,
             (_, false) => {}
@@ -243,12 +246,13 @@ fn terms(changes: &[Change]) -> Result<usize> {
     Ok(terms)
 }
 
-/// Waits until each Lease is held by `heir`. How long after the last renewal by its old holder each was taken, by the
-/// times that both wrote into the record.
-pub(super) fn take_over(
+/// Waits until each Lease is held by `successor`.
+///
+/// Returns the time from the previous holder's last renewal to the takeover, according to the timestamps in each Lease.
+pub(super) fn wait_takeovers(
     cluster: &Cluster,
     contests: &[Contest],
-    heir: impl Fn(&Contest) -> String,
+    successor: impl Fn(&Contest) -> String,
 ) -> Result<Vec<Duration>> {
     let mut last: Vec<Lease> = contests.iter().map(|contest| contest.lease(cluster)).collect::<Result<_>>()?;
     let longest = contests
@@ -256,21 +260,24 @@ pub(super) fn take_over(
         .map(|contest| contest.timing.lease() + contest.timing.max_poll_interval())
         .max()
         .unwrap_or_default();
-    let mut figures: Vec<Option<Duration>> = vec![None; contests.len()];
+    let mut delays: Vec<Option<Duration>> = vec![None; contests.len()];
     wait::until("all Leases to be taken over", longest + TIMEOUT, || {
-        for ((contest, last), takeover) in contests.iter().zip(&mut last).zip(&mut figures) {
-            let now = contest.lease(cluster)?;
-            if takeover.is_none() && now.holder() == heir(contest) {
-                *takeover = Some(now.time("acquireTime")?.saturating_sub(last.time("renewTime")?));
-            } else if takeover.is_none() {
-                *last = now;
+        for ((contest, last), takeover) in contests.iter().zip(&mut last).zip(&mut delays) {
+            let current = contest.lease(cluster)?;
+            if takeover.is_some() {
+                continue;
+            }
+            if current.holder() == successor(contest) {
+                *takeover = Some(current.time("acquireTime")?.saturating_sub(last.time("renewTime")?));
+            } else {
+                *last = current;
             }
         }
-        figures.iter().copied().collect::<Option<Vec<_>>>().with_context(|| format!("{figures:?}"))
+        delays.iter().copied().collect::<Option<Vec<_>>>().with_context(|| format!("{delays:?}"))
     })
 }
 
-/// A field of a log line.
+/// Returns a string field of a JSON log line, or an empty string.
 pub(super) fn text<'a>(line: &'a Value, field: &str) -> &'a str {
     line.get(field).and_then(Value::as_str).unwrap_or_default()
 }

@@ -15,8 +15,8 @@ use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::wait;
 
-/// A second vipcast with the same node name and VIP on the same node, with another router. Whichever process first sees
-/// the other's write stands down and never touches the address.
+/// A second vipcast with the same node name and VIP runs on the same node, but peers with another router. The process
+/// that first sees the other's write steps down and never touches the address.
 pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
@@ -30,30 +30,33 @@ pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> 
     let mut pair = [(&*first, &gobgpd), (&second, &bird)];
     let [(loser, losers_router), (winner, winners_router)] = wait::until("one process to step down", TIMEOUT, || {
         pair.reverse();
-        ensure!(!pair[0].0.logged(&event("duplicate_identity")).is_empty(), "no duplicate_identity event");
+        let [(candidate, _), _] = pair;
+        ensure!(!candidate.logged(&event("duplicate_identity")).is_empty(), "no duplicate_identity event");
         Ok(pair)
     })?;
+
     bird.wait_established(node_address(1), TIMEOUT)?;
     winners_router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     losers_router.wait_gone(PREFIX, None, TIMEOUT)?;
+
     let lease = cluster.wait_holder("n1", TIMEOUT)?;
     let instance = lease.annotation("vipcast.io/instance").unwrap_or_default().to_owned();
     let line = duplicate_line(loser)?;
     ensure!(text(&line, "level") == "ERROR" && text(&line, "instance") == instance, "{line} but {:#}", lease.0);
     loser.alive()?;
-    ensure!(losers_router.session(node_address(1))?.established, "the loser's session is gone");
+    ensure!(losers_router.session(node_address(1))?.established, "the loser's session is down");
 
-    // The loser exits: the lease, the route and the address are the winner's and stay.
+    // When the loser exits, the winner's lease, route and address are not affected.
     loser.terminate(TIMEOUT)?;
     let lease = cluster.wait_holder("n1", TIMEOUT)?;
     ensure!(lease.annotation("vipcast.io/instance") == Some(&instance), "{:#}", lease.0);
     winners_router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    never_removed(cluster, &monitor)?;
+    expect_address_untouched(cluster, &monitor)?;
     winner.alive()
 }
 
-/// A client-go candidate (so is kube-vip) that holds the lease under the node's name: noticed and named, the route
-/// goes, the address stays. When it is gone vipcast leads again.
+/// A client-go candidate, such as kube-vip, holds the lease under the node's name. vipcast reports this, withdraws the
+/// route and keeps the address. It leads again when the other candidate has died.
 pub(in crate::scenarios) fn same_identity(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let spec = cluster.spec(1, &[&gobgpd])?.flag("logFormat", "json");
@@ -61,18 +64,20 @@ pub(in crate::scenarios) fn same_identity(cluster: &mut Cluster) -> Result<()> {
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let monitor = watch_addresses(cluster)?;
 
-    let candidacy =
+    let config =
         CandidateConfig { lease: "plndr-cp-lock", identity: "n1", version: Version::Current, timing: Timing::FAST };
-    let twin = Contender::start(cluster.site.node(1)?, &cluster.kubeconfig(1)?, candidacy)?;
-    twin.wait_event("started leading", TIMEOUT)?;
+    let duplicate = Contender::start(cluster.site.node(1)?, &cluster.kubeconfig(1)?, config)?;
+    duplicate.wait_event("started leading", TIMEOUT)?;
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
+
     let line = duplicate_line(&vipcast)?;
     ensure!(text(&line, "level") == "ERROR", "{line}");
-    twin.process().alive()?;
-    ensure!(gobgpd.session(node_address(1))?.established, "vipcast's session is gone");
-    twin.process().kill();
+    duplicate.process().alive()?;
+    ensure!(gobgpd.session(node_address(1))?.established, "vipcast's session is down");
+
+    duplicate.process().kill();
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    never_removed(cluster, &monitor)?;
+    expect_address_untouched(cluster, &monitor)?;
     vipcast.alive()
 }
 
@@ -81,12 +86,13 @@ fn duplicate_line(vipcast: &Process) -> Result<serde_json::Value> {
     Ok(serde_json::from_str(&line)?)
 }
 
-/// Every change of an address on n1 from now on.
+/// Starts recording every address change on n1.
 fn watch_addresses(cluster: &Cluster) -> Result<Process> {
     let monitor = cluster.site.node(1)?.spawn("addresses", std::path::Path::new("/usr/sbin/ip"), |command| {
         command.args(["monitor", "address"]);
     })?;
-    // It listens once it reports what happens.
+
+    // Toggle a test address until the monitor reports it, which shows that the monitor is listening.
     let node = cluster.site.node(1)?;
     node.ip("address add 192.0.2.1/32 dev lo")?;
     wait::until("`ip monitor` to listen", TIMEOUT, || {
@@ -99,11 +105,11 @@ fn watch_addresses(cluster: &Cluster) -> Result<Process> {
     Ok(monitor)
 }
 
-fn never_removed(cluster: &Cluster, monitor: &Process) -> Result<()> {
+fn expect_address_untouched(cluster: &Cluster, monitor: &Process) -> Result<()> {
     monitor.alive()?;
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), true)?;
     let output = monitor.output();
-    let touched: Vec<&str> = output.lines().filter(|line| line.contains(&VIP.to_string())).collect();
-    ensure!(touched.is_empty(), "the address was touched: {touched:?}");
+    let changes: Vec<&str> = output.lines().filter(|line| line.contains(&VIP.to_string())).collect();
+    ensure!(changes.is_empty(), "the address was changed: {changes:?}");
     Ok(())
 }

@@ -18,72 +18,102 @@ use crate::scenarios::expect::{GRACEFUL_SHUTDOWN, Watch, external, print_timing,
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
-/// How long routes to FRR are marked before they go.
-const MARKED: Duration = Duration::from_secs(2);
+/// How long routes to FRR carry the graceful-shutdown community before they are withdrawn.
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 fn routers(site: &mut Site) -> Result<[Rc<Router>; 2]> {
     Ok([site.router(Kind::Frr, Conf::new(Kind::Frr))?, site.router(Kind::Bird, Conf::new(Kind::Bird))?])
 }
 
-/// Two nodes announce; one is drained, and undrained. FRR has a graceful shutdown, BIRD has none.
-pub(super) fn by_hand(site: &mut Site) -> Result<()> {
+/// One of two advertising nodes is drained, then undrained. Graceful shutdown is configured for FRR but not for BIRD.
+pub(super) fn manual(site: &mut Site) -> Result<()> {
     let [frr, bird] = routers(site)?;
-    let option = format!("{};graceful-shutdown={}", frr.kind().address(), MARKED.as_millis());
-    let (one, two) = (external(node_address(1), None), external(node_address(2), None));
-    let began = clock::now();
+    let option = format!("{};graceful-shutdown={}", frr.kind().address(), GRACE_PERIOD.as_millis());
+    let n1_path = external(node_address(1), None);
+    let n2_path = external(node_address(2), None);
+
+    let started = clock::now();
     let first = start(site, 1, &[&frr, &bird], &option)?;
-    [&frr, &bird].iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(&one)))?;
+    for router in [&frr, &bird] {
+        wait_paths(router, PREFIX, std::slice::from_ref(&n1_path))?;
+    }
     start(site, 2, &[&frr, &bird], &option)?;
-    let beside = Path { best: false, ..two.clone() };
-    [&frr, &bird].iter().try_for_each(|router| wait_paths(router, PREFIX, &[one.clone(), beside.clone()]))?;
+    let n2_backup = Path { best: false, ..n2_path.clone() };
+    for router in [&frr, &bird] {
+        wait_paths(router, PREFIX, &[n1_path.clone(), n2_backup.clone()])?;
+    }
+
     site.lab.client_via(Kind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
     let watches = [&frr, &bird].map(|router| Watch::new(&first, router.kind().address()));
 
     let control = Control::of(site.node(1)?);
-    let asked = clock::now();
+    let drain_start = clock::now();
     control.run_ok(&["drain", "--timeout", "0"])?;
-    let marked = Path { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), best: false, ..one.clone() };
-    wait_paths(&frr, PREFIX, &[marked, two.clone()])?;
-    wait_paths(&bird, PREFIX, &[one.clone(), beside.clone()])?;
-    timing!(clock::since(asked) < MARKED, "the routers were looked at only after {:?}", clock::since(asked));
-    probe.wait_reply(2, asked, TIMEOUT)?;
-    // Asked again it waits for the end.
-    control.drain()?;
-    let took = clock::since(asked);
-    print_timing("drain duration, with a 2000 ms delay for one router", took);
-    ensure!(took >= MARKED, "it was drained after {took:?}");
-    [&frr, &bird].iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(&two)))?;
-    site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
-    let empty = json!({
-        "drained": true, "by_hand": true, "persistent": false, "cordoned": false, "since": MASKED, "done": true,
-    });
-    let document = control.wait(began, "/drain", &empty)?;
-    let gone = json!({
-        "address": "10.88.0.40", "wanted": false, "bound": false, "announced_to": [], "withdrawing_from": [],
-        "why_not": "this node is drained",
-    });
-    ensure!(document.pointer("/vips/0") == Some(&gone), "{document:#}");
+    let marked = Path { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), best: false, ..n1_path.clone() };
+    wait_paths(&frr, PREFIX, &[marked, n2_path.clone()])?;
+    wait_paths(&bird, PREFIX, &[n1_path.clone(), n2_backup.clone()])?;
+    timing!(
+        clock::since(drain_start) < GRACE_PERIOD,
+        "the routers were checked only after {:?}",
+        clock::since(drain_start)
+    );
+    probe.wait_reply(2, drain_start, TIMEOUT)?;
 
-    let asked = clock::now();
+    // A second drain command waits for the drain to finish.
+    control.drain()?;
+    let took = clock::since(drain_start);
+    print_timing("drain duration, with a 2000 ms delay for one router", took);
+    ensure!(took >= GRACE_PERIOD, "the drain finished after only {took:?}");
+    for router in [&frr, &bird] {
+        wait_paths(router, PREFIX, std::slice::from_ref(&n2_path))?;
+    }
+    site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
+
+    expect_drained_status(&control, started)?;
+
+    // Undrain twice, to check that it is idempotent.
+    let undrain_start = clock::now();
     control.undrain()?;
     control.undrain()?;
     for router in [&frr, &bird] {
-        wait::until("the route of n1 to be back, unmarked", TIMEOUT, || {
-            let paths = router.paths(PREFIX)?;
-            let back = paths.iter().find(|path| path.next_hop == node_address(1));
-            ensure!(back.is_some_and(|path| path.communities.is_empty()) && paths.len() == 2, "{paths:?}");
-            Ok(())
-        })?;
+        wait_restored(router)?;
     }
-    print_timing("vipcast undrain to the route's return in both routers", clock::since(asked));
-    control.wait(began, "/vips/0", &vip("10.88.0.40", &[Kind::Bird, Kind::Frr]))?;
-    watches.iter().try_for_each(Watch::expect_unchanged)?;
-    let outage = probe.longest_gap(asked - MARKED, clock::now())?;
+    print_timing("vipcast undrain to the route's return in both routers", clock::since(undrain_start));
+    control.wait(started, "/vips/0", &vip("10.88.0.40", &[Kind::Bird, Kind::Frr]))?;
+
+    for watch in &watches {
+        watch.expect_unchanged()?;
+    }
+    let outage = probe.longest_gap(undrain_start - GRACE_PERIOD, clock::now())?;
     print_timing("longest outage", outage);
-    timing!(outage < MARKED / 4, "the outage lasted {outage:?}");
+    timing!(outage < GRACE_PERIOD / 4, "the outage lasted {outage:?}");
     Ok(())
+}
+
+/// Waits until the status reports a finished manual drain, and checks that the VIP is withdrawn.
+fn expect_drained_status(control: &Control, started: Duration) -> Result<()> {
+    let drained = json!({
+        "drained": true, "by_hand": true, "persistent": false, "cordoned": false, "since": MASKED, "done": true,
+    });
+    let document = control.wait(started, "/drain", &drained)?;
+    let withdrawn = json!({
+        "address": "10.88.0.40", "wanted": false, "bound": false, "announced_to": [], "withdrawing_from": [],
+        "why_not": "this node is drained",
+    });
+    ensure!(document.pointer("/vips/0") == Some(&withdrawn), "{document:#}");
+    Ok(())
+}
+
+/// Waits until the router has n1's route again, without the graceful-shutdown community.
+fn wait_restored(router: &Router) -> Result<()> {
+    wait::until("n1's route to return without the community", TIMEOUT, || {
+        let paths = router.paths(PREFIX)?;
+        let restored = paths.iter().find(|path| path.next_hop == node_address(1));
+        ensure!(restored.is_some_and(|path| path.communities.is_empty()) && paths.len() == 2, "{paths:?}");
+        Ok(())
+    })
 }
 
 fn start(site: &mut Site, number: u8, routers: &[&Router], option: &str) -> Result<Rc<Process>> {
@@ -97,32 +127,34 @@ pub(super) fn restart(site: &mut Site) -> Result<()> {
     let control = Control::of(site.node(1)?);
     let path = external(node_address(1), None);
     let spec = site.spec(1, &[&frr]);
-    let again = |site: &mut Site, former: &Process| -> Result<Rc<Process>> {
-        former.term()?;
-        former.wait_exit(TIMEOUT)?;
+    let restart_vipcast = |site: &mut Site, previous: &Process| -> Result<Rc<Process>> {
+        previous.term()?;
+        previous.wait_exit(TIMEOUT)?;
         site.vipcast(1, &spec)
     };
-    let began = clock::now();
+
+    let started = clock::now();
     let vipcast = site.vipcast(1, &spec)?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
     control.drain()?;
     wait_paths(&frr, PREFIX, &[])?;
-    let vipcast = again(site, &vipcast)?;
+    let vipcast = restart_vipcast(site, &vipcast)?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
 
     control.run_ok(&["drain", "--persistent"])?;
-    let vipcast = again(site, &vipcast)?;
+    let vipcast = restart_vipcast(site, &vipcast)?;
     frr.wait_established(node_address(1), TIMEOUT)?;
-    let lasting = json!({
+    let persistent = json!({
         "drained": true, "by_hand": true, "persistent": true, "cordoned": false, "since": MASKED, "done": true,
     });
-    let mut document = control.wait(began, "/drain", &lasting)?;
+    let mut document = control.wait(started, "/drain", &persistent)?;
     let events = super::take_events(&mut document)?;
     ensure!(!events.iter().any(|event| event.starts_with("address: ") || event.starts_with("route: ")), "{events:#?}");
     wait_paths(&frr, PREFIX, &[])?;
-    // What the operator ends is ended for the next process too.
+
+    // An undrain also applies to the next process.
     control.undrain()?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
-    again(site, &vipcast)?;
+    restart_vipcast(site, &vipcast)?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))
 }

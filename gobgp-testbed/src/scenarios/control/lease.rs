@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{CommandOutput, Control, MASKED, peer, readable, take_events, vip, with};
+use super::{CommandOutput, Control, MASKED, expect_status_table, peer, take_events, vip, with};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -16,10 +16,12 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{external, fence, print_timing, wait_paths};
 use crate::site::PREFIX;
 
-/// The election in the document of a node.
+/// The expected `leadership` object in a node's status.
 fn leadership(role: &str, holder: &str) -> Value {
     let other = if holder == "n1" { "n2" } else { "n1" };
-    let (held, others) = if role == "holder" { (json!(MASKED), json!([other])) } else { (Value::Null, json!([])) };
+    let is_holder = role == "holder";
+    let held = if is_holder { json!(MASKED) } else { Value::Null };
+    let others = if is_holder { json!([other]) } else { json!([]) };
     json!({
         "lease": "kube-system/plndr-cp-lock",
         "role": role,
@@ -33,9 +35,9 @@ fn leadership(role: &str, holder: &str) -> Value {
     })
 }
 
-/// Leader and follower; the leader is drained, the follower takes over, and the first one comes back as a follower.
+/// The leader is drained, the follower takes over, and the former leader returns as a follower.
 pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
-    let began = clock::now();
+    let started = clock::now();
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let mut controls = Vec::new();
     for number in [1, 2] {
@@ -44,21 +46,57 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
         cluster.wait_holder("n1", TIMEOUT)?;
         controls.push(Control::of(cluster.site.node(number)?));
     }
-    let [one, two] = controls.as_slice() else { anyhow::bail!("two nodes are needed") };
+    let [n1, n2] = controls.as_slice() else { anyhow::bail!("two nodes are needed") };
     wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
     bird.wait_established(node_address(2), TIMEOUT)?;
-    leader_and_follower(one, two, began)?;
+    expect_leader_and_follower(n1, n2, started)?;
 
-    let asked = clock::now();
-    one.drain()?;
-    print_timing("drain duration on the leader", clock::since(asked));
+    let drain_start = clock::now();
+    n1.drain()?;
+    print_timing("drain duration on the leader", clock::since(drain_start));
     cluster.wait_holder("n2", TIMEOUT)?;
     wait_paths(&bird, PREFIX, &[external(node_address(2), Some(fence(cluster)?.med))])?;
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
-    let mut document = one.wait(began, "/leadership/holder", &json!("n2"))?;
+
+    let mut document = n1.wait(started, "/leadership/holder", &json!("n2"))?;
     let events = take_events(&mut document)?;
+    expect_handover_events(&events)?;
+
+    let text_at = |pointer: &str| document.pointer(pointer).and_then(Value::as_str);
+    ensure!(text_at("/fitness/state") == Some("drained"), "{document:#}");
+    ensure!(text_at("/vips/0/why_not") == Some("n2 holds the lease"), "{document:#}");
+    let document = n2.wait(started, "/leadership/role", &json!("holder"))?;
+    let last_holder = document.pointer("/leadership/last_holder").cloned().context("no last holder")?;
+    ensure!(last_holder == json!({"node": "n1", "fenced": true}), "{last_holder}");
+
+    // No other node can take over, so the VIP stays and the command reports why.
+    n2.wait(started, "/leadership/fit_others", &json!([]))?;
+    let timed_out = CommandOutput {
+        code: 1,
+        out: String::new(),
+        err: "vipcast: drain timed out after 1 s: this node holds the lease and no other node is healthy; the drain \
+             continues, see vipcast status\n"
+            .to_owned(),
+    };
+    let output = n2.run(&["drain", "--timeout", "1"])?;
+    ensure!(output == timed_out, "{output:?} instead of {timed_out:?}");
+    wait_paths(&bird, PREFIX, &[external(node_address(2), Some(fence(cluster)?.med))])?;
+
+    // The drain continues as soon as another node is available.
+    n1.undrain()?;
+    cluster.wait_holder("n1", TIMEOUT)?;
+    wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
+    n2.drain()?;
+    n2.undrain()?;
+    n2.wait(started, "/fitness/state", &json!("fit"))?;
+    cluster.wait_holder("n1", Duration::ZERO).map(drop)
+}
+
+/// Checks the events that the leader records from the start of its drain.
+fn expect_handover_events(events: &[String]) -> Result<()> {
     let mut steps: Vec<&String> = events.iter().skip_while(|event| !event.starts_with("drain: ")).collect();
-    // An offer that is taken within milliseconds may go unseen. Of the last two either may be the last.
+
+    // An offer that is accepted within milliseconds may not be recorded. The last two events can occur in either order.
     steps.retain(|event| !event.starts_with("lease: offered"));
     if let Some(last) = steps.last_chunk_mut::<2>() {
         last.sort();
@@ -71,61 +109,39 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
         "lease: lost the lease: handed over to n2, which is announcing",
     ];
     ensure!(steps == expected, "{steps:#?} instead of {expected:#?}");
-    let word = |pointer: &str| document.pointer(pointer).and_then(Value::as_str);
-    ensure!(word("/fitness/state") == Some("drained"), "{document:#}");
-    ensure!(word("/vips/0/why_not") == Some("n2 holds the lease"), "{document:#}");
-    let document = two.wait(began, "/leadership/role", &json!("holder"))?;
-    let former = document.pointer("/leadership/last_holder").cloned().context("no last holder")?;
-    ensure!(former == json!({"node": "n1", "fenced": true}), "{former}");
-
-    // Nobody is left to take it: the VIP stays where it is, and the command says why.
-    two.wait(began, "/leadership/fit_others", &json!([]))?;
-    let kept = CommandOutput {
-        code: 1,
-        out: String::new(),
-        err: "vipcast: drain timed out after 1 s: this node holds the lease and no other node is healthy; the drain \
-             continues, see vipcast status\n"
-            .to_owned(),
-    };
-    let output = two.run(&["drain", "--timeout", "1"])?;
-    ensure!(output == kept, "{output:?} instead of {kept:?}");
-    wait_paths(&bird, PREFIX, &[external(node_address(2), Some(fence(cluster)?.med))])?;
-    // As soon as somebody is, it goes on.
-    one.undrain()?;
-    cluster.wait_holder("n1", TIMEOUT)?;
-    wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
-    two.drain()?;
-    two.undrain()?;
-    two.wait(began, "/fitness/state", &json!("fit"))?;
-    cluster.wait_holder("n1", Duration::ZERO).map(drop)
+    Ok(())
 }
 
-fn leader_and_follower(one: &Control, two: &Control, began: Duration) -> Result<()> {
-    // The holder hears of the other once that one's session is up.
-    one.wait(began, "/leadership/fit_others", &json!(["n2"]))?;
-    let document = one.wait(began, "/vips/0", &vip("10.88.0.40", &[Kind::Bird]))?;
+fn expect_leader_and_follower(n1: &Control, n2: &Control, started: Duration) -> Result<()> {
+    // The leader counts the follower as a candidate once the follower's session is up.
+    n1.wait(started, "/leadership/fit_others", &json!(["n2"]))?;
+    let document = n1.wait(started, "/vips/0", &vip("10.88.0.40", &[Kind::Bird]))?;
     let part = |document: &Value, name: &str| document.get(name).cloned().unwrap_or_default();
-    let expected = (json!("lease"), leadership("holder", "n1"), json!([peer(Kind::Bird, &[PREFIX])]));
-    let found = (part(&document, "mode"), part(&document, "leadership"), part(&document, "peers"));
-    ensure!(found == expected, "{found:#?} instead of {expected:#?}");
-    readable(one, &["held by this node, n1, term ", "healthy candidates: n2", "healthy for"])?;
+    let expect_part = |document: &Value, name: &str, expected: Value| {
+        let found = part(document, name);
+        ensure!(found == expected, "{name}: {found:#} instead of {expected:#}");
+        Ok(())
+    };
+    expect_part(&document, "mode", json!("lease"))?;
+    expect_part(&document, "leadership", leadership("holder", "n1"))?;
+    expect_part(&document, "peers", json!([peer(Kind::Bird, &[PREFIX])]))?;
+    expect_status_table(n1, &["held by this node, n1, term ", "healthy candidates: n2", "healthy for"])?;
+
     let unwanted = json!({
         "wanted": false, "bound": false, "announced_to": [], "why_not": "n1 holds the lease",
     });
-    let document = two.wait(began, "/peers", &json!([peer(Kind::Bird, &[])]))?;
-    let expected = (json!([with(vip("10.88.0.40", &[]), unwanted)]), leadership("follower", "n1"));
-    let found = (part(&document, "vips"), part(&document, "leadership"));
-    ensure!(found == expected, "{found:#?} instead of {expected:#?}");
-    let fitness = json!({"state": "fit", "since": MASKED, "reason": null, "last_error": null});
-    ensure!(part(&document, "fitness") == fitness, "{document:#}");
-    Ok(())
+    let document = n2.wait(started, "/peers", &json!([peer(Kind::Bird, &[])]))?;
+    expect_part(&document, "vips", json!([with(vip("10.88.0.40", &[]), unwanted)]))?;
+    expect_part(&document, "leadership", leadership("follower", "n1"))?;
+    let health = json!({"state": "fit", "since": MASKED, "reason": null, "last_error": null});
+    expect_part(&document, "fitness", health)
 }
 
 const NODES: &str = "/api/v1/nodes";
 
-/// A node that is cordoned is drained where that is asked for.
+/// With `--drainOnCordon`, a cordoned node is drained.
 pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
-    let began = clock::now();
+    let started = clock::now();
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let spec =
         cluster.spec(1, &[&bird])?.switch("drainOnCordon").without("leaderElection").switch("leaderElection=false");
@@ -133,21 +149,30 @@ pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
     let control = Control::of(cluster.site.node(1)?);
     let path = external(node_address(1), None);
     wait_paths(&bird, PREFIX, std::slice::from_ref(&path))?;
-    // The node is not there yet; vipcast says so, and goes on.
+
+    // The Node does not exist yet. vipcast logs a warning and continues.
     vipcast.wait_log(&event("cordon_watch_failed").level("WARN").field_has("reason", "n1"), TIMEOUT)?;
-    let node = |unschedulable: bool| json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": {"unschedulable": unschedulable}});
+
+    let node = |unschedulable: bool| {
+        json!({
+            "apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": {"unschedulable": unschedulable},
+        })
+    };
     cluster.api(1)?.create(NODES, &node(true))?;
     let cordoned = json!({
         "drained": true, "by_hand": false, "persistent": false, "cordoned": true, "since": MASKED, "done": true,
     });
-    control.wait(began, "/drain", &cordoned)?;
+    control.wait(started, "/drain", &cordoned)?;
     wait_paths(&bird, PREFIX, &[])?;
+
+    // A manual undrain does not override the cordon.
     let output = control.run(&["undrain"])?;
     ensure!(output.code == 0 && output.out.contains("cordoned"), "{output:?}");
-    control.wait(began, "/drain", &cordoned)?;
+    control.wait(started, "/drain", &cordoned)?;
+
     cluster.api(1)?.delete(&format!("{NODES}/n1"))?;
     cluster.api(1)?.create(NODES, &node(false))?;
     wait_paths(&bird, PREFIX, std::slice::from_ref(&path))?;
-    control.wait(began, "/drain/drained", &json!(false))?;
+    control.wait(started, "/drain/drained", &json!(false))?;
     cluster.api(1)?.delete(&format!("{NODES}/n1"))
 }
