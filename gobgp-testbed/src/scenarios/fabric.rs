@@ -54,27 +54,28 @@ pub(super) const FABRIC: &[Scenario] = &[
     },
 ];
 
-/// A stale route stands for as long as any of these scenarios takes.
+/// A hold time that keeps a stale route installed for the whole scenario.
 const LONG_HOLD: u16 = 60;
-/// Long enough for any router to have turned, had it wanted to.
-const UNMOVED: Duration = Duration::from_secs(2);
+/// Long enough for any router to switch its best path, if it is going to.
+const CONVERGENCE: Duration = Duration::from_secs(2);
 
-/// What the fence does in routers, shown without an election: the operator's metrics stand for those of terms.
+/// Shows the effect of the fence on routers without an election. Configured metrics stand in for those of lease terms.
 fn paths(site: &mut Site, kind: Kind) -> Result<()> {
     let fabric = Fabric::build(site, kind, LONG_HOLD, None)?;
     let announce = |site: &mut Site, node: u8, metrics: &str| {
         let spec = fabric.peered(site.spec(node, &[]), node).flag("bgpHoldTimer", LONG_HOLD);
         site.vipcast(node, &spec.flag("vipOptions", format!("*;{metrics}")))
     };
+
     announce(site, 1, "med=20;prepend=12")?;
     fabric.wait_all_toward(1, TIMEOUT)?;
     let node = site.node(1)?.clone();
     site.lab.cut(&node, Net::Data, Cut::Both)?;
 
-    // As long, and a lower MED: only the new node's own leaf turns.
+    // With an AS path of equal length and a lower MED, only the new node's own leaf switches.
     let second = announce(site, 2, "med=10;prepend=12")?;
     fabric.leaf_of(2).wait_best(PREFIX, node_address(2), TIMEOUT)?;
-    wait::holds("the spine on the dead path", UNMOVED, || {
+    wait::holds("the spine on the dead path", CONVERGENCE, || {
         fabric.expect_leaf_route(1, true)?;
         let rack = fabric.spine_toward()?;
         ensure!(rack == 1, "the spine forwards to rack {rack}");
@@ -84,11 +85,13 @@ fn paths(site: &mut Site, kind: Kind) -> Result<()> {
     second.wait_exit(TIMEOUT)?;
     fabric.leaf_of(2).wait_gone(PREFIX, Some(node_address(2)), TIMEOUT)?;
 
-    let began = clock::now();
+    // With a shorter AS path, all routers switch.
+    let started = clock::now();
     announce(site, 2, "med=10;prepend=9")?;
     let toward = fabric.wait_all_toward(2, TIMEOUT)?;
-    println!("    figure: from start to the last router: {} ms", clock::since(began).as_millis());
-    // The dead node's route stands, and loses.
+    println!("    figure: from start to the last router: {} ms", clock::since(started).as_millis());
+
+    // The dead node's route is still present, but no longer the best.
     fabric.expect_leaf_route(1, false)?;
     let lengths = toward.map(|path| path.as_path.len());
     ensure!(lengths == [10, 11, 12], "the paths at leaf, spine and other leaf have {lengths:?} ASes");

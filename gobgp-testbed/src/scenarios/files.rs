@@ -23,12 +23,12 @@ pub(super) const ALL: &[Scenario] = &[
         name: "51-files-of-kube-vip",
         description: "unmodified files from three kube-vip versions (two for `start -c`) establish MD5 sessions with two \
              routers",
-        run: Run::Site(of_kube_vip),
+        run: Run::Site(kube_vip_formats),
     },
     Scenario {
         name: "51-files-of-our-form",
         description: "one file for three nodes, with a per-node VIP and community, and passwords containing commas and colons",
-        run: Run::Site(of_our_form),
+        run: Run::Site(native_format),
     },
     Scenario {
         name: "51-files-by-rack",
@@ -43,21 +43,23 @@ pub(super) const ALL: &[Scenario] = &[
     },
 ];
 
-/// No command line of kube-vip's grammar could hold it.
+/// A password that kube-vip's command-line syntax cannot express.
 const PASSWORD: &str = "a,b:c;d e%f";
-/// One that it could.
-const PLAIN: &str = "Sesame";
+/// A password without special characters.
+const SIMPLE_PASSWORD: &str = "Sesame";
 const NODES: &str = "/api/v1/nodes";
-/// The label that says in which rack a node is.
-const RACK: &str = "topology.kubernetes.io/rack";
+/// The label that names a node's rack.
+const RACK_LABEL: &str = "topology.kubernetes.io/rack";
 /// The VIP of the third node.
-const OTHER: &str = "10.88.0.41";
+const OTHER_VIP: &str = "10.88.0.41";
 
-/// gobgpd and BIRD, which expect this password from the nodes.
+/// Starts gobgpd and BIRD, which expect this password from the nodes.
 fn routers(site: &mut Site, password: &str) -> Result<Vec<Rc<Router>>> {
     let conf = |kind| {
         let mut conf = Conf::new(kind);
-        conf.neighbors.iter_mut().for_each(|neighbor| neighbor.password = Some(password.to_owned()));
+        for neighbor in &mut conf.neighbors {
+            neighbor.password = Some(password.to_owned());
+        }
         conf
     };
     [Kind::Gobgpd, Kind::Bird].into_iter().map(|kind| site.router(kind, conf(kind))).collect()
@@ -70,94 +72,105 @@ fn write(node: &Host, name: &str, text: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// A site has no API server whose health could be asked.
-const HEALTH: (&str, &str) = ("control_plane_health_check_address", "off");
-
-/// Of 0.1's names, with what BGP needed later.
-fn raft_era() -> String {
+/// A file with the keys of kube-vip 0.1, plus the BGP keys that were added later.
+fn raft_config() -> String {
     format!(
         "remotePeers:\n- id: n2\n  address: 10.77.0.12\n  port: 10000\nlocalPeer:\n  id: n1\n  address: 10.77.0.11\n  port: \
          10000\nvip: {VIP}\ngratuitousARP: false\nsingleNode: true\nstartAsLeader: true\ninterface: lo\nenableBGP: \
-         true\nbgpConfig: {{as: 65000, routerID: 10.77.0.11}}\nbgpPeers:\n- '10.77.0.1:65001:{PLAIN}:false'\n- \
-         '10.77.0.2:65002:{PLAIN}:false'\nloadBalancers:\n- name: Kubernetes Control Plane\n  type: tcp\n  port: 6443\n  \
+         true\nbgpConfig: {{as: 65000, routerID: 10.77.0.11}}\nbgpPeers:\n- '10.77.0.1:65001:{SIMPLE_PASSWORD}:false'\n- \
+         '10.77.0.2:65002:{SIMPLE_PASSWORD}:false'\nloadBalancers:\n- name: Kubernetes Control Plane\n  type: tcp\n  port: 6443\n  \
          bindToVip: false\n  backends:\n  - {{port: 6444, address: 10.77.0.11}}\n"
     )
 }
 
-/// As `sample config` printed it since 0.1.5, in Go's own names.
-fn pascal_case() -> String {
+/// A file as `kube-vip sample config` has printed it since 0.1.5, with the Go field names as keys.
+fn pascal_case_config() -> String {
     format!(
         "AddPeersAsBackends: false\nEnableBGP: yes\nEnableControlPane: true\nVIP: {VIP}\nVIPCIDR: \"32\"\nInterface: lo\n\
          EnableLeaderElection: false\nBGPConfig:\n  AS: 65000\n  RouterID: 10.77.0.12\n  Peers:\n  - Address: 10.77.0.1\n    \
-         AS: 65001\n    Password: {PLAIN}\n  - Address: 10.77.0.2\n    AS: 65002\n    Password: {PLAIN}\n"
+         AS: 65001\n    Password: {SIMPLE_PASSWORD}\n  - Address: 10.77.0.2\n    AS: 65002\n    Password: {SIMPLE_PASSWORD}\n"
     )
 }
 
-/// Today's, in JSON.
-fn todays() -> String {
+/// A file with the keys of current kube-vip, in JSON.
+fn json_config() -> String {
     format!(
         r#"{{
 	"enableBGP": true, "enableControlPlane": true, "address": "{VIP}", "interface": "lo",
 	"bgpConfig": {{"as": 65000, "routerID": "10.77.0.13", "holdTime": 9, "keepaliveInterval": 3, "peers": [
-		{{"address": "10.77.0.1", "as": 65001, "port": 179, "password": "{PLAIN}", "multiHop": false}},
-		{{"address": "10.77.0.2", "as": 65002, "password": "{PLAIN}", "bfdEnabled": false}}
+		{{"address": "10.77.0.1", "as": 65001, "port": 179, "password": "{SIMPLE_PASSWORD}", "multiHop": false}},
+		{{"address": "10.77.0.2", "as": 65002, "password": "{SIMPLE_PASSWORD}", "bfdEnabled": false}}
 	]}}
 }}"#
     )
 }
 
-fn of_kube_vip(site: &mut Site) -> Result<()> {
-    let routers = routers(site, PLAIN)?;
+/// How a file is passed to vipcast.
+enum Source {
+    /// `start --config`.
+    Flag,
+    /// The `config_file` variable, which kube-vip itself reads too late.
+    Variable,
+}
+
+fn kube_vip_formats(site: &mut Site) -> Result<()> {
+    let routers = routers(site, SIMPLE_PASSWORD)?;
     let mut vipcasts = Vec::new();
-    for (number, name, text, by_flag) in [
-        (1, "vip.yaml", raft_era(), true),
-        (2, "config.yaml", pascal_case(), true),
-        (3, "config.json", todays(), false),
-    ] {
+    let files = [
+        (1, "vip.yaml", raft_config(), Source::Flag),
+        (2, "config.yaml", pascal_case_config(), Source::Flag),
+        (3, "config.json", json_config(), Source::Variable),
+    ];
+    for (number, name, text, source) in files {
         let path = write(site.node(number)?, name, &text)?;
-        let spec = match by_flag {
-            true => Spec::start_command().flag("config", path.display()),
-            // In kube-vip this variable comes too late.
-            false => Spec::manager().env("config_file", path.display()),
+        let spec = match source {
+            Source::Flag => Spec::start_command().flag("config", path.display()),
+            Source::Variable => Spec::manager().env("config_file", path.display()),
         };
-        vipcasts.push(site.vipcast(number, &spec.env(HEALTH.0, HEALTH.1))?);
+
+        // A site has no API server to check.
+        vipcasts.push(site.vipcast(number, &spec.env("control_plane_health_check_address", "off"))?);
     }
+
     for router in &routers {
         wait_equal(router, &[1, 2, 3])?;
     }
     for vipcast in &vipcasts {
-        expect_not_logged(vipcast, &[PLAIN])?;
+        expect_not_logged(vipcast, &[SIMPLE_PASSWORD])?;
     }
+
     let first = vipcasts.first().context("no vipcast")?;
     first.wait_log(&event("config_warning").field_has("option", "singleNode"), TIMEOUT)?;
     first.wait_log(&event("balancer_listening"), TIMEOUT)?;
     Ok(())
 }
 
-fn our_form() -> String {
+fn native_config() -> String {
     format!(
         "apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [{VIP}]\ninterface: lo\nhealth: {{enabled: false}}\nbgp:\n  \
          localAS: 65000\n  holdTimeSeconds: 9\n  keepaliveSeconds: 3\n  peerDefaults:\n    password: \"{PASSWORD}\"\n  peers:\n  \
          - {{address: 10.77.0.1, as: 65001, description: \"leaf 1, rack 2; left\"}}\n  - {{address: 10.77.0.2, as: \
-         \"65002\"}}\noverrides:\n- nodes: [N3]\n  vips: [{{address: {OTHER}, communities: [\"65000:3\", no-peer]}}]\n- nodes: \
+         \"65002\"}}\noverrides:\n- nodes: [N3]\n  vips: [{{address: {OTHER_VIP}, communities: [\"65000:3\", no-peer]}}]\n- nodes: \
          [n9]\n  bgp: {{localAS: 65009}}\n"
     )
 }
 
-fn of_our_form(site: &mut Site) -> Result<()> {
+fn native_format(site: &mut Site) -> Result<()> {
     let routers = routers(site, PASSWORD)?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let path = write(site.node(number)?, "vipcast.conf", &our_form())?;
+        let path = write(site.node(number)?, "vipcast.conf", &native_config())?;
         let spec = Spec::manager().flag("config-file", path.display()).env("vip_nodename", format!("n{number}"));
         vipcasts.push(site.vipcast(number, &spec.env("bgp_routerid", Net::Data.v4(10 + number)))?);
     }
+
     for router in &routers {
         wait_equal(router, &[1, 2])?;
         let communities = ["65000:3", "65535:65284"].map(str::to_owned).into_iter().collect();
-        let route = Path { prefix: format!("{OTHER}/32"), communities, ..external(node_address(3), None) };
-        wait_paths(router, &format!("{OTHER}/32"), &[route])?;
+        let route = Path { prefix: format!("{OTHER_VIP}/32"), communities, ..external(node_address(3), None) };
+        wait_paths(router, &format!("{OTHER_VIP}/32"), &[route])?;
     }
+
     for vipcast in &vipcasts {
         expect_not_logged(vipcast, &[PASSWORD])?;
         vipcast.wait_log(&event("session_state").field("description", "leaf 1, rack 2; left"), TIMEOUT)?;
@@ -169,11 +182,11 @@ fn of_our_form(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-fn racks() -> String {
+fn rack_config() -> String {
     format!(
         "apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [{VIP}]\ninterface: lo\nhealth: {{enabled: false}}\nbgp: \
-         {{localAS: 65000, holdTimeSeconds: 9}}\noverrides:\n- nodeSelector: {{{RACK}: r1}}\n  bgp: {{peers: [{{address: \
-         10.77.0.1, as: 65001}}]}}\n- nodeSelector: {{{RACK}: r2}}\n  bgp: {{localAS: 65100, peers: [{{address: \
+         {{localAS: 65000, holdTimeSeconds: 9}}\noverrides:\n- nodeSelector: {{{RACK_LABEL}: r1}}\n  bgp: {{peers: [{{address: \
+         10.77.0.1, as: 65001}}]}}\n- nodeSelector: {{{RACK_LABEL}: r2}}\n  bgp: {{localAS: 65100, peers: [{{address: \
          10.77.0.2, as: 65002}}]}}\n"
     )
 }
@@ -184,34 +197,42 @@ fn by_rack(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf { neighbors, ..Conf::new(Kind::Bird) })?;
     let mut vipcasts = Vec::new();
     for number in 1..=2 {
-        let path = write(cluster.site.node(number)?, "vipcast.yaml", &racks())?;
+        let path = write(cluster.site.node(number)?, "vipcast.yaml", &rack_config())?;
         let spec = Spec::manager()
             .flag("config-file", path.display())
             .flag("nodeName", format!("n{number}"))
             .flag("k8sConfigPath", cluster.kubeconfig(number)?.display());
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
+
     for vipcast in &vipcasts {
         vipcast.wait_log(&event("startup_waiting"), TIMEOUT)?;
     }
+
     for (name, rack) in [("n1", "r1"), ("n2", "r2")] {
-        let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {RACK: rack}}});
+        let node =
+            json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {RACK_LABEL: rack}}});
         cluster.api(3)?.create(NODES, &node)?;
     }
-    let seen = wait_paths(&gobgpd, PREFIX, &[external(node_address(1), None)])
+
+    let outcome = wait_paths(&gobgpd, PREFIX, &[external(node_address(1), None)])
         .and_then(|()| wait_paths(&bird, PREFIX, &[Path { as_path: vec![65100], ..external(node_address(2), None) }]));
-    ["n1", "n2"].iter().try_for_each(|name| cluster.api(3)?.delete(&format!("{NODES}/{name}")))?;
-    seen
+
+    // Delete the Nodes even if a route is missing, so that they do not affect later scenarios.
+    for name in ["n1", "n2"] {
+        cluster.api(3)?.delete(&format!("{NODES}/{name}"))?;
+    }
+    outcome
 }
 
-/// A file's name and text, and what is wrong with it, each line behind the file's name.
-fn broken() -> Vec<(&'static str, String, Vec<&'static str>)> {
+/// Invalid files as name, content and expected errors. In the output, each error follows the file's path.
+fn invalid_files() -> Vec<(&'static str, String, Vec<&'static str>)> {
     vec![
         ("a.yaml", "vips: [10.88.0.40\n".to_owned(), vec![":1:7: is not YAML: unclosed bracket '['"]),
         ("b.json", "{\n  \"vip\": \"10.88.0.40\",\n}".to_owned(), vec![":3:1: is not JSON: key must be a string"]),
         (
             "c.yaml",
-            format!("enableBGP: true\nenableBGP: false\npassword: {PLAIN}\npassword: {PLAIN}\n"),
+            format!("enableBGP: true\nenableBGP: false\npassword: {SIMPLE_PASSWORD}\npassword: {SIMPLE_PASSWORD}\n"),
             vec![
                 ":2:1: the key enableBGP appears twice, first in line 1",
                 ":4:1: the key password appears twice, first in line 3",
@@ -221,8 +242,8 @@ fn broken() -> Vec<(&'static str, String, Vec<&'static str>)> {
             "d.yaml",
             format!(
                 "apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [10.88.0.400]\nbgp:\n  localAs: 1\n  routerID: \
-                 0.0.0.0\n  peers:\n  - {{address: 10.77.0.1, as: 0, passwrod: {PLAIN}}}\n  - {{address: \
-                 10.77.0.2:65002:{PLAIN}, as: 65002}}\nelection: {{leaseDurationSeconds: 3, renewDeadlineSeconds: 3}}\n"
+                 0.0.0.0\n  peers:\n  - {{address: 10.77.0.1, as: 0, passwrod: {SIMPLE_PASSWORD}}}\n  - {{address: \
+                 10.77.0.2:65002:{SIMPLE_PASSWORD}, as: 65002}}\nelection: {{leaseDurationSeconds: 3, renewDeadlineSeconds: 3}}\n"
             ),
             vec![
                 ":5:3 bgp.localAs: unknown key; did you mean localAS?",
@@ -241,32 +262,33 @@ fn broken() -> Vec<(&'static str, String, Vec<&'static str>)> {
 
 fn config_errors(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
-    for (name, text, expected) in broken() {
+    for (name, text, expected) in invalid_files() {
         let path = write(&node, name, &text)?;
         let shown = path.display().to_string();
         let mut lines: Vec<String> =
             expected.iter().map(|line| format!("vipcast: {shown}{}", line.replace("FILE", &shown))).collect();
         let count = if lines.len() == 1 { "1 error".to_owned() } else { format!("{} errors", lines.len()) };
         lines.push(format!("vipcast: {count} in the configuration, nothing was changed; see vipcast help manager"));
-        refused(&node, &Spec::manager().flag("config-file", shown), &lines)?;
+        expect_rejected(&node, &Spec::manager().flag("config-file", shown), &lines)?;
     }
+
     let absent = node.file("absent.yaml").display().to_string();
     let text = format!(
         "vipcast: --config-file (config_file): {absent:?} cannot be read: file not found; a hostPath must exist and \
          be mounted"
     );
     let count = "vipcast: 1 error in the configuration, nothing was changed; see vipcast help manager".to_owned();
-    refused(&node, &Spec::manager().flag("config-file", absent), &[text, count])
+    expect_rejected(&node, &Spec::manager().flag("config-file", absent), &[text, count])
 }
 
-/// Runs it to its end, which must come by itself.
-fn refused(node: &Host, spec: &Spec, expected: &[String]) -> Result<()> {
+/// Runs vipcast and checks that it exits with 1 after printing exactly `expected`.
+fn expect_rejected(node: &Host, spec: &Spec, expected: &[String]) -> Result<()> {
     let process = spec.start_as("mistake", node)?;
     let status = process.wait_exit(TIMEOUT).with_context(|| format!("{:?}", spec.args()))?;
     let output = process.output();
-    ensure!(status.code() == Some(1), "{:?} ended with {status}:\n{output}", spec.args());
+    ensure!(status.code() == Some(1), "{:?} exited with {status}:\n{output}", spec.args());
     let lines: Vec<&str> = output.lines().collect();
     ensure!(lines == expected, "{:?} printed\n{output}\ninstead of\n{}", spec.args(), expected.join("\n"));
-    ensure!(!output.contains(PLAIN), "a password is in\n{output}");
+    ensure!(!output.contains(SIMPLE_PASSWORD), "a password is in\n{output}");
     Ok(())
 }

@@ -12,7 +12,7 @@ use crate::parts::vipcast::socket;
 use crate::paths;
 use crate::site::{PREFIX, Site};
 
-/// All of them.
+/// The scenarios of this module.
 pub(super) const FLAGS: &[Scenario] = &[
     Scenario {
         name: "50-old-start",
@@ -31,8 +31,8 @@ pub(super) const FLAGS: &[Scenario] = &[
     },
 ];
 
-/// The environment of a 0.3 manifest with BGP and raft's leftovers.
-const OLD: &[(&str, &str)] = &[
+/// The environment of a kube-vip 0.3 manifest with BGP and obsolete Raft settings.
+const OLD_ENVIRONMENT: &[(&str, &str)] = &[
     ("vip_arp", "false"),
     ("vip_interface", "lo"),
     ("vip_cidr", "32"),
@@ -49,26 +49,29 @@ const OLD: &[(&str, &str)] = &[
     ("lb_backendport", "6443"),
     ("lb_bindtovip", "false"),
     ("vip_address", "10.88.0.40"),
-    // Not of that time: a site has no API server to be fit by.
+    // Added for this test, because a site has no API server to check.
     ("control_plane_health_check_address", "off"),
     ("log_format", "json"),
 ];
 
-/// The image's entry point and the same word again, as the 0.1 documents have it.
+/// The arguments repeat the image's entry point, as in the documentation of kube-vip 0.1.
 fn old_start(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let node = site.node(1)?.clone();
     let program = node.file("kube-vip");
     let _ = std::fs::remove_file(&program);
     std::os::unix::fs::symlink(paths::vipcast()?, &program)?;
+
     let process = node.spawn("old-start", &program, |command| {
         command.args(["/kube-vip", "start"]).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
-        command.env("control_socket", socket("old-start", &node)).envs(OLD.iter().copied());
+        command.env("control_socket", socket("old-start", &node)).envs(OLD_ENVIRONMENT.iter().copied());
     })?;
+
     let best = gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     ensure!(best == external(node_address(1), best.med), "the route is {best:?}");
     node.expect_address("lo", VIP.into(), true)?;
     process.terminate(TIMEOUT)?;
+
     let output = process.output();
     let mut warnings = Vec::new();
     for line in output.lines() {
@@ -77,19 +80,21 @@ fn old_start(site: &mut Site) -> Result<()> {
             warnings.push(format!("{}: {}", option.as_str().unwrap_or_default(), text.as_str().unwrap_or_default()));
         }
     }
-    // kube-vip's own generator wrote them.
+
+    // kube-vip's own generator wrote these variables, so none may cause a warning.
     ensure!(warnings.is_empty(), "the warnings are {warnings:#?}");
-    println!("    figure: announced from {} old variables, {} warnings", OLD.len(), warnings.len());
+    println!("    figure: announced from {} old variables, {} warnings", OLD_ENVIRONMENT.len(), warnings.len());
     Ok(())
 }
 
-/// What a kubelet's probe sees.
+/// Checks `/healthz` as a kubelet's probe would.
 fn healthz(site: &mut Site) -> Result<()> {
     const PORT: u16 = 8086;
     let node = site.node(1)?.clone();
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]).env("health_check_port", PORT))?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
     let query = |address: &str, path: &str| {
         let url = format!("http://{address}:{PORT}{path}");
         node.exec("curl", &["-sS", "--max-time", "1", "-w", " %{http_code}", &url])
@@ -100,14 +105,16 @@ fn healthz(site: &mut Site) -> Result<()> {
     }
     let output = query("127.0.0.1", "/metrics")?;
     ensure!(output.ends_with(" 404"), "{output:?}");
+
     vipcast.freeze()?;
     ensure!(query("127.0.0.1", "/healthz").is_err(), "a frozen process answered");
     vipcast.thaw()?;
-    // A crowd that connects and says nothing.
+
+    // Idle connections block neither the probe nor the shutdown.
     let connect = |_| Ok(std::net::TcpStream::connect(("127.0.0.1", PORT))?);
     let idle: Vec<_> = node.in_namespace(|| (0..100).map(connect).collect::<Result<_>>())?;
     let output = query("127.0.0.1", "/healthz")?;
-    ensure!(output == "OK\n 200", "in a crowd: {output:?}");
+    ensure!(output == "OK\n 200", "with 100 idle connections: {output:?}");
     vipcast.terminate(TIMEOUT)?;
     drop(idle);
     bird.wait_gone(PREFIX, None, TIMEOUT)

@@ -15,7 +15,7 @@ use crate::parts::router::{Conf, Kind};
 use crate::site::Site;
 use crate::{clock, wait};
 
-/// Those of this theme.
+/// The scenarios of this module.
 pub(super) const FROZEN: &[Scenario] = &[
     Scenario {
         name: "05-frozen",
@@ -40,12 +40,12 @@ pub(super) const FROZEN: &[Scenario] = &[
 ];
 
 const ROUTERS: [Kind; 2] = [Kind::Gobgpd, Kind::Bird];
-/// How long after the end of an entitlement a route may stand whatever hangs.
+/// How long a route may outlive the leader's grant, even if the process hangs.
 const BOUND: Duration = Duration::from_millis(200);
-/// Looking at two tables takes time too, and machines are noisy.
-const NOISE: Duration = Duration::from_millis(500);
+/// The tolerance for reading two routing tables on a busy machine.
+const TOLERANCE: Duration = Duration::from_millis(500);
 
-/// The session is up all the while and the stale route stands; the new holder's MED keeps the traffic.
+/// The session stays up and the stale route remains. The new leader's lower MED keeps the traffic away from it.
 fn within_the_hold_time(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &ROUTERS, 60)?;
     let frozen = clock::now();
@@ -58,14 +58,14 @@ fn within_the_hold_time(cluster: &mut Cluster) -> Result<()> {
     thaw(cluster, &pair, &moved, frozen)
 }
 
-/// The routers have given the session up before the thaw.
+/// The routers' hold timers expire before the process resumes.
 fn beyond_the_hold_time(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &ROUTERS, 6)?;
     let frozen = clock::now();
     pair.one.freeze()?;
     let moved = pair.wait_moved(cluster)?;
     for router in &pair.routers {
-        wait::until(&format!("{} to give n1 up", router.kind()), Duration::from_secs(30), || {
+        wait::until(&format!("{} to close its session with n1", router.kind()), Duration::from_secs(30), || {
             let session = router.session(node_address(1))?;
             ensure!(!session.established, "{session:?}");
             Ok(())
@@ -76,13 +76,14 @@ fn beyond_the_hold_time(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn thaw(cluster: &Cluster, pair: &Pair, moved: &Moved, frozen: Duration) -> Result<()> {
-    // Its kernel has the address still, and would answer if asked.
+    // The frozen node still has the address bound, and would reply to any traffic that reached it.
     cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, true)?;
     println!("    figure: frozen for {:.1?}", clock::since(frozen));
     pair.one.thaw()?;
     pair.expect_settled(cluster, moved)?;
-    let answers = pair.probe.replies()?;
-    let last = answers.iter().rfind(|answer| answer.node == Some(1)).context("n1 never answered")?;
+
+    let replies = pair.probe.replies()?;
+    let last = replies.iter().rfind(|reply| reply.node == Some(1)).context("n1 never answered")?;
     println!(
         "    figure: freeze to n1's last reply {:.1?}, to n2's first reply {:.1?}; longest outage {:.1?}",
         last.received.saturating_sub(frozen),
@@ -92,7 +93,7 @@ fn thaw(cluster: &Cluster, pair: &Pair, moved: &Moved, frozen: Duration) -> Resu
     Ok(())
 }
 
-/// systemd hears that the process runs, lives and leaves; of one that hangs it hears nothing, and starts it anew.
+/// systemd receives the ready, watchdog and stopping notifications. A hung process sends none, so systemd restarts it.
 fn supervised(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let path = site.node(1)?.file("notify.sock");
@@ -103,25 +104,29 @@ fn supervised(site: &mut Site) -> Result<()> {
         let length = socket.recv(&mut message).context("systemd received no notification")?;
         Ok(String::from_utf8_lossy(message.get(..length).unwrap_or_default()).trim_end().to_owned())
     };
+
     let spec = site.spec(1, &[&gobgpd]).env("NOTIFY_SOCKET", path.display()).env("WATCHDOG_USEC", 300_000);
     let vipcast = site.vipcast(1, &spec)?;
-    let begin = [receive()?, receive()?, receive()?];
-    ensure!(begin == ["READY=1", "WATCHDOG=1", "WATCHDOG=1"], "{begin:?}");
+    let initial = [receive()?, receive()?, receive()?];
+    ensure!(initial == ["READY=1", "WATCHDOG=1", "WATCHDOG=1"], "{initial:?}");
     vipcast.wait_log(&event("route_advertised"), TIMEOUT)?;
+
     vipcast.signal(Signal::USR2)?;
     vipcast.wait_log(&event("fault_hang"), TIMEOUT)?;
     socket.set_read_timeout(Some(Duration::from_millis(600)))?;
-    // What was said before is heard still.
+
+    // Notifications sent before the hang may still be queued.
     wait::until("notifications to systemd to stop", TIMEOUT, || match receive() {
-        Ok(output) => anyhow::bail!("{output}"),
+        Ok(notification) => anyhow::bail!("{notification}"),
         Err(_) => vipcast.alive(),
     })?;
+
     vipcast.kill();
     let vipcast = site.vipcast(1, &spec)?;
     let expect_message = |expected: &str| {
         wait::until(&format!("systemd to receive {expected}"), TIMEOUT, || {
-            let output = receive()?;
-            ensure!(output == expected, "{output}");
+            let notification = receive()?;
+            ensure!(notification == expected, "{notification}");
             Ok(())
         })
     };
@@ -131,21 +136,23 @@ fn supervised(site: &mut Site) -> Result<()> {
     vipcast.wait_exit(TIMEOUT).map(drop)
 }
 
-/// Every thread of the runtime blocks: only the watchdog's own thread is left, and it needs no more.
+/// Every runtime thread blocks. The watchdog's own thread must remove the routes without them.
 fn hung(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::with_lease_timer(cluster, &ROUTERS, 60)?;
     let mark = pair.one.log().mark();
-    let hang = clock::now();
+    let hung_at = clock::now();
     pair.one.signal(Signal::USR2)?;
     let line = pair.one.wait_log_since(mark, &event("fault_hang"), TIMEOUT);
     line.context("is VIPCAST_BIN built with the feature test-faults?")?;
-    let until = Pair::grant_deadline(cluster)?;
-    for offset in pair.wait_withdrawn(until)? {
-        // Not before the end either: that would not be the watchdog. A renewal may have been on its way.
-        offset.expect("a route was gone", Duration::from_secs(1), BOUND + NOISE)?;
+
+    let deadline = Pair::grant_deadline(cluster)?;
+    for offset in pair.wait_withdrawn(deadline)? {
+        // An earlier withdrawal would not be the watchdog's. The lower bound allows for a renewal in flight.
+        offset.expect("a route was withdrawn", Duration::from_secs(1), BOUND + TOLERANCE)?;
     }
+
     let moved = pair.wait_moved(cluster)?;
-    println!("    figure: outage {:.2?}", pair.probe.longest_gap(hang, moved.first_answer)?);
+    println!("    figure: outage {:.2?}", pair.probe.longest_gap(hung_at, moved.first_answer)?);
     pair.expect_tables(&[moved.route()])?;
     pair.one.never_logged_since(mark, &event("session_state")).context("the runtime was not hung")?;
     pair.expect_no_return(&moved)?;

@@ -48,22 +48,25 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     let web = Service::create(&api, "web", &[(ADDRESSES, &format!("{VIP},{VIP6}"))], &families)?;
     web.set_endpoints("four", &[("n1", true, true)])?;
     web.set_endpoints6("six", &[("n1", true, true)])?;
-    let old = Service::at(&api, "old", DELETED)?;
-    old.set_endpoints("a", &[("n1", true, true)])?;
+    let obsolete = Service::at(&api, "old", DELETED)?;
+    obsolete.set_endpoints("a", &[("n1", true, true)])?;
+
     let mut fixture = Fixture::new(cluster)?;
-    let (served, deleted) = ([IpAddr::V4(VIP), IpAddr::V6(VIP6)], [DELETED.parse()?]);
+    let served = [IpAddr::V4(VIP), IpAddr::V6(VIP6)];
+    let deleted = [DELETED.parse()?];
     let mut vipcast = fixture.start(120)?;
     fixture.wait_routes(&[&served[..], &deleted].concat(), true)?;
 
     // One client forwards through each router.
-    let (site, every) = (&fixture.cluster.site, Duration::from_millis(5));
+    let site = &fixture.cluster.site;
+    let interval = Duration::from_millis(5);
     let behind_frr = site.lab.host("client2", &[(Net::Client, 11)])?;
     behind_frr.ip(&format!("route add default via {}", Net::Client.v4(Kind::Frr.number())))?;
     behind_frr.ip(&format!("route add default via {}", Net::Client.v6(Kind::Frr.number())))?;
     let pairs = [&site.lab.client, &behind_frr].into_iter().flat_map(|client| served.map(|vip| (client, vip)));
-    let probes = pairs.map(|(client, vip)| Probe::start(client, vip, every)).collect::<Result<Vec<_>>>()?;
+    let probes = pairs.map(|(client, vip)| Probe::start(client, vip, interval)).collect::<Result<Vec<_>>>()?;
     for probe in &probes {
-        wait::until("a reply", TIMEOUT, || probe.replies()?.first().copied().context("there is none"))?;
+        wait::until("a reply", TIMEOUT, || probe.replies()?.first().copied().context("no reply yet"))?;
     }
     let from = clock::now();
 
@@ -71,7 +74,7 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     fixture.hold_routes("after SIGKILL", &served)?;
     vipcast = fixture.start(120)?;
     vipcast.terminate(TIMEOUT)?;
-    old.delete()?;
+    obsolete.delete()?;
     fixture.hold_routes("after SIGTERM", &[&served[..], &deleted].concat())?;
     vipcast = fixture.start_without_api(&[&served[..], &deleted].concat())?;
     fixture.wait_routes(&deleted, false)?;
@@ -81,10 +84,13 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     }
     drop(probes);
 
+    // A drain withdraws the routes despite Graceful Restart.
     Control::of(fixture.cluster.site.node(1)?).drain()?;
     fixture.wait_routes(&served, false)?;
     vipcast.terminate(TIMEOUT)?;
-    served.iter().try_for_each(|vip| fixture.cluster.site.node(1)?.expect_address("lo", *vip, false))?;
+    for vip in &served {
+        fixture.cluster.site.node(1)?.expect_address("lo", *vip, false)?;
+    }
 
     // A node that does not return loses its routes after the restart time.
     vipcast = fixture.start(1)?;
@@ -95,7 +101,7 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
 }
 
 impl<'a> Fixture<'a> {
-    /// Starts both routers with their documented configurations, which use dynamic neighbours.
+    /// Starts both routers with their documented configurations, which use dynamic neighbors.
     fn new(cluster: &'a mut Cluster) -> Result<Self> {
         let page = repository_file("docs/routers.md")?;
         let mut spec = services::spec(cluster, 1, &[])?.switch("bgpAttachIPToInterface");
@@ -137,16 +143,20 @@ impl<'a> Fixture<'a> {
     }
 
     fn wait_sent(&self, vipcast: &Process, name: &'static str) -> Result<()> {
-        self.routers
-            .iter()
-            .try_for_each(|router| vipcast.wait_log(&event(name).field("peer", peer(router)), TIMEOUT).map(drop))
+        for router in &self.routers {
+            vipcast.wait_log(&event(name).field("peer", peer(router)), TIMEOUT)?;
+        }
+        Ok(())
     }
 
     /// Checks both routers' kernel routes.
     fn check_routes(&self, vips: &[IpAddr], expected: bool) -> Result<()> {
-        for (router, vip) in self.routers.iter().flat_map(|router| vips.iter().map(move |vip| (router, vip))) {
-            let routes = router.host().ip(&format!("-{} route show {vip}", if vip.is_ipv4() { 4 } else { 6 }))?;
-            ensure!(routes.is_empty() != expected, "{} has {routes:?} for {vip}", router.kind());
+        for router in &self.routers {
+            for vip in vips {
+                let family = if vip.is_ipv4() { 4 } else { 6 };
+                let routes = router.host().ip(&format!("-{family} route show {vip}"))?;
+                ensure!(routes.is_empty() != expected, "{} has {routes:?} for {vip}", router.kind());
+            }
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
-/// Those of this theme.
+/// The scenarios of this module.
 pub(super) const SHUTDOWN: &[Scenario] = &[
     Scenario {
         name: "38-texts",
@@ -34,41 +34,44 @@ pub(super) const SHUTDOWN: &[Scenario] = &[
     Scenario {
         name: "38-drain-ibgp",
         description: "graceful shutdown over iBGP, with LOCAL_PREF 0",
-        run: Run::Site(drain_inside_the_as),
+        run: Run::Site(drain_ibgp),
     },
     Scenario {
         name: "38-drain-lease",
         description: "graceful shutdown with a lease: a follower exits immediately; the leader keeps renewing and drains \
              until the renew deadline at most",
-        run: Run::Cluster(drain_of_a_holder),
+        run: Run::Cluster(drain_with_lease),
     },
 ];
 
-/// How long routes stay in the scenarios below, marked as about to go.
+/// How long routes stay advertised with the graceful-shutdown community.
 const DRAIN: Duration = Duration::from_secs(2);
 
-/// All four routers in these ASes, with these nodes as their peers.
+/// Starts all four routers with `nodes` as their peers. `asn` gives each router's AS number.
 fn routers(site: &mut Site, asn: impl Fn(Kind) -> u32, nodes: &[u8]) -> Result<Vec<Rc<Router>>> {
     let neighbors: Vec<Neighbor> = nodes.iter().map(|number| Neighbor::new(node_address(*number))).collect();
     let conf = |kind| Conf { asn: asn(kind), neighbors: neighbors.clone(), ..Conf::new(kind) };
     Kind::ALL.into_iter().map(|kind| site.router(kind, conf(kind))).collect()
 }
 
-/// A node with these options for each peer.
+/// The configuration of a node that peers with all four routers, with per-peer `options`.
 fn spec(site: &Site, number: u8, asn: impl Fn(Kind) -> u32, options: impl Fn(Kind) -> String) -> Spec {
     let items = Kind::ALL.map(|kind| format!("{};{}", kind.address(), options(kind)));
-    let spec = site.spec(number, &[]).flag("bgpPeerOptions", items.join(","));
-    Kind::ALL.into_iter().fold(spec, |spec, kind| spec.peer(kind.address(), asn(kind), "", false))
+    let mut spec = site.spec(number, &[]).flag("bgpPeerOptions", items.join(","));
+    for kind in Kind::ALL {
+        spec = spec.peer(kind.address(), asn(kind), "", false);
+    }
+    spec
 }
 
 fn wait_exit(vipcast: &Process) -> Result<()> {
     let status = vipcast.wait_exit(TIMEOUT)?;
-    ensure!(status.code() == Some(0), "vipcast ended with {status}");
+    ensure!(status.code() == Some(0), "vipcast exited with {status}");
     Ok(())
 }
 
-/// How a router's log shows the text of a Cease from node 1.
-fn received(kind: Kind, text: &str) -> String {
+/// The line that a router logs for a Cease with this shutdown message from node 1.
+fn cease_log_line(kind: Kind, text: &str) -> String {
     match kind {
         Kind::Gobgpd => format!("\"Communicated-Reason\":\"{text}\""),
         Kind::Bird => format!("Received: Administrative shutdown: \"{text}\""),
@@ -78,7 +81,8 @@ fn received(kind: Kind, text: &str) -> String {
     }
 }
 
-/// A name for each router in our log, a text for each in its own: the default one, short ones, the longest.
+/// vipcast logs each peer's description, and each router logs the shutdown message: the default, a short one or the
+/// longest possible.
 fn texts(site: &mut Site) -> Result<()> {
     let routers = routers(site, Kind::asn, &[1])?;
     let longest = "back-at-noon.".repeat(20)[..255].to_owned();
@@ -91,17 +95,20 @@ fn texts(site: &mut Site) -> Result<()> {
         Kind::Gobgpd => format!("description=spine {kind}"),
         other => format!("description=spine {kind};shutdown-text={}", text(other)),
     };
+
     let vipcast = site.vipcast(1, &spec(site, 1, Kind::asn, options))?;
     for router in &routers {
         wait_paths(router, PREFIX, &[external(node_address(1), None)])?;
     }
+
     let marks: Vec<u64> = routers.iter().map(|router| Ok(router.log()?.mark())).collect::<Result<_>>()?;
     vipcast.term()?;
     wait_exit(&vipcast)?;
     for (router, mark) in routers.iter().zip(marks) {
         let kind = router.kind();
-        router.log()?.wait_line(mark, &[&received(kind, &text(kind))], TIMEOUT)?;
-        let (peer, name) = (format!("{}:179", kind.address()), format!("spine {kind}"));
+        router.log()?.wait_line(mark, &[&cease_log_line(kind, &text(kind))], TIMEOUT)?;
+        let peer = format!("{}:179", kind.address());
+        let name = format!("spine {kind}");
         let up = event("session_state").field("from", "OpenConfirm").field("to", "Established");
         let down = event("session_state").field("to", "Idle");
         for pattern in [up, event("route_advertised"), event("route_withdrawn"), down] {
@@ -111,111 +118,123 @@ fn texts(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// The same route, marked: the last choice.
-fn marked(path: Path) -> Path {
+/// Returns `path` with the graceful-shutdown community.
+fn with_graceful_shutdown(path: Path) -> Path {
     Path { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), ..path }
 }
 
-/// Two nodes announce, one leaves: three routers prefer the other one while the first still serves, and no packet is
-/// lost; the fourth, for which no such time is set, is told at once.
+/// One of two advertising nodes shuts down. Three routers are told to prefer the other node while the first still
+/// serves, so no packet is lost. The fourth has no graceful-shutdown option and gets the withdrawal immediately.
 fn drain(site: &mut Site) -> Result<()> {
     let routers = routers(site, Kind::asn, &[1, 2])?;
     let options = |kind: Kind| match kind {
         Kind::Openbgpd => "shutdown-text=bye".to_owned(),
         _ => format!("graceful-shutdown={};shutdown-text=bye", DRAIN.as_millis()),
     };
-    let one = site.vipcast(1, &spec(site, 1, Kind::asn, options))?;
-    let (first, second) = (external(node_address(1), None), external(node_address(2), None));
+
+    let n1 = site.vipcast(1, &spec(site, 1, Kind::asn, options))?;
+    let first = external(node_address(1), None);
+    let second = external(node_address(2), None);
     for router in &routers {
         wait_paths(router, PREFIX, std::slice::from_ref(&first))?;
     }
     site.vipcast(2, &spec(site, 2, Kind::asn, |_| "shutdown-text=bye".to_owned()))?;
     for router in &routers {
-        let beside = Path { best: false, ..second.clone() };
-        wait_paths(router, PREFIX, &[first.clone(), beside])?;
+        let backup = Path { best: false, ..second.clone() };
+        wait_paths(router, PREFIX, &[first.clone(), backup])?;
     }
+
     site.lab.client_via(Kind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
     let marks: Vec<u64> = routers.iter().map(|router| Ok(router.log()?.mark())).collect::<Result<_>>()?;
-    let asked = clock::now();
-    one.term()?;
+
+    let terminated = clock::now();
+    n1.term()?;
     for router in &routers {
         let expected = match router.kind() {
             Kind::Openbgpd => vec![second.clone()],
-            // It has no such policy, and takes either: of equal routes the older one, by the second.
+            // gobgpd has no graceful-shutdown policy, so it may prefer either route.
             Kind::Gobgpd => {
                 wait_marked(router, &first)?;
                 continue;
             }
-            _ => vec![Path { best: false, ..marked(first.clone()) }, second.clone()],
+            _ => vec![Path { best: false, ..with_graceful_shutdown(first.clone()) }, second.clone()],
         };
         wait_paths(router, PREFIX, &expected)?;
     }
-    let elapsed = clock::since(asked);
+    let elapsed = clock::since(terminated);
     timing!(elapsed < DRAIN, "the routers were checked only after {elapsed:?}");
     print_timing("SIGTERM to updated attributes on four routers", elapsed);
-    let moved = probe.wait_reply(2, asked, TIMEOUT)?;
-    timing!(moved < asked + DRAIN, "the traffic moved only after the withdrawal");
-    print_timing("SIGTERM to the first answer of the other node", moved.saturating_sub(asked));
-    one.alive().context("it left before its time")?;
-    wait_exit(&one)?;
-    let left = clock::since(asked);
-    ensure!(left >= DRAIN, "vipcast left after {left:?}");
-    print_timing("SIGTERM to exit, with a 2000 ms drain delay", left);
+
+    let moved = probe.wait_reply(2, terminated, TIMEOUT)?;
+    timing!(moved < terminated + DRAIN, "the traffic moved only after the withdrawal");
+    print_timing("SIGTERM to the first answer of the other node", moved.saturating_sub(terminated));
+
+    n1.alive().context("vipcast exited before the drain ended")?;
+    wait_exit(&n1)?;
+    let lifetime = clock::since(terminated);
+    ensure!(lifetime >= DRAIN, "vipcast exited after only {lifetime:?}");
+    print_timing("SIGTERM to exit, with a 2000 ms drain delay", lifetime);
+
     for (router, mark) in routers.iter().zip(marks) {
         wait_paths(router, PREFIX, std::slice::from_ref(&second))?;
-        router.log()?.wait_line(mark, &[&received(router.kind(), "bye")], TIMEOUT)?;
+        router.log()?.wait_line(mark, &[&cease_log_line(router.kind(), "bye")], TIMEOUT)?;
     }
-    let outage = probe.longest_gap(asked, clock::now())?;
+
+    let outage = probe.longest_gap(terminated, clock::now())?;
     print_timing("longest outage", outage);
     timing!(outage < DRAIN / 4, "the outage lasted {outage:?}");
     site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)
 }
 
-/// Waits until this route is marked as about to go, the best one or not.
+/// Waits until `route` carries the graceful-shutdown community, whether it is the best path or not.
 fn wait_marked(router: &Router, route: &Path) -> Result<()> {
     wait::until("the route to be marked", TIMEOUT, || {
         let paths = router.paths(PREFIX)?;
-        let is_it = |path: &Path| *path == Path { best: path.best, ..marked(route.clone()) };
-        ensure!(paths.iter().any(is_it), "there are {paths:?}");
+        let is_marked = |path: &Path| *path == Path { best: path.best, ..with_graceful_shutdown(route.clone()) };
+        ensure!(paths.iter().any(is_marked), "the router has {paths:?}");
         Ok(())
     })
 }
 
-/// Inside an AS: `LOCAL_PREF` 0 goes with the community, and moves the traffic everywhere without a policy.
-fn drain_inside_the_as(site: &mut Site) -> Result<()> {
+/// On iBGP the community comes with `LOCAL_PREF` 0, which moves the traffic on every router without a policy.
+fn drain_ibgp(site: &mut Site) -> Result<()> {
     let asn = |_| NODE_AS;
     let routers = routers(site, asn, &[1, 2])?;
-    let one = site.vipcast(1, &spec(site, 1, asn, |_| format!("graceful-shutdown={}", DRAIN.as_millis())))?;
-    let inside =
+    let n1 = site.vipcast(1, &spec(site, 1, asn, |_| format!("graceful-shutdown={}", DRAIN.as_millis())))?;
+    let internal =
         |node, best| Path { as_path: Vec::new(), local_pref: Some(100), best, ..external(node_address(node), None) };
+
     for router in &routers {
-        wait_paths(router, PREFIX, &[inside(1, true)])?;
+        wait_paths(router, PREFIX, &[internal(1, true)])?;
     }
     site.vipcast(2, &spec(site, 2, asn, |kind| format!("description={kind}")))?;
     for router in &routers {
-        wait_paths(router, PREFIX, &[inside(1, true), inside(2, false)])?;
+        wait_paths(router, PREFIX, &[internal(1, true), internal(2, false)])?;
     }
-    let asked = clock::now();
-    one.term()?;
+
+    let terminated = clock::now();
+    n1.term()?;
     for router in &routers {
-        let last = Path { local_pref: Some(0), ..marked(inside(1, false)) };
-        wait_paths(router, PREFIX, &[last, inside(2, true)])?;
+        let demoted = Path { local_pref: Some(0), ..with_graceful_shutdown(internal(1, false)) };
+        wait_paths(router, PREFIX, &[demoted, internal(2, true)])?;
     }
-    timing!(clock::since(asked) < DRAIN, "the routers were looked at only after {:?}", clock::since(asked));
-    wait_exit(&one)?;
-    routers.iter().try_for_each(|router| wait_paths(router, PREFIX, &[inside(2, true)]))
+    timing!(clock::since(terminated) < DRAIN, "the routers were checked only after {:?}", clock::since(terminated));
+
+    wait_exit(&n1)?;
+    routers.iter().try_for_each(|router| wait_paths(router, PREFIX, &[internal(2, true)]))
 }
 
-/// Under a lease: a follower leaves at once; the holder renews while it drains, and when it cannot, its entitlement
-/// ends the drain.
-fn drain_of_a_holder(cluster: &mut Cluster) -> Result<()> {
-    const LONG: Duration = Duration::from_secs(15);
+/// With an election, a follower exits immediately. The leader keeps renewing while it drains. If it cannot renew, the
+/// drain ends at the renew deadline.
+fn drain_with_lease(cluster: &mut Cluster) -> Result<()> {
+    const LONG_DRAIN: Duration = Duration::from_secs(15);
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let option = |kind: Kind| format!("{};graceful-shutdown={}", kind.address(), LONG.as_millis());
+    let option = |kind: Kind| format!("{};graceful-shutdown={}", kind.address(), LONG_DRAIN.as_millis());
     let options = [Kind::Gobgpd, Kind::Bird].map(option).join(",");
+
     let mut nodes = Vec::new();
     for number in [1, 2] {
         let spec = cluster.spec(number, &[&gobgpd, &bird])?.flag("bgpPeerOptions", &options);
@@ -228,24 +247,30 @@ fn drain_of_a_holder(cluster: &mut Cluster) -> Result<()> {
         wait_paths(router, PREFIX, std::slice::from_ref(&route))?;
         router.wait_established(node_address(2), TIMEOUT)?;
     }
-    let asked = clock::now();
+
+    let terminated = clock::now();
     follower.term()?;
     wait_exit(follower)?;
-    print_timing("SIGTERM to follower exit", clock::since(asked));
-    ensure!(clock::since(asked) < LONG / 2, "a node that announces nothing drained all the same");
-    let asked = clock::now();
+    print_timing("SIGTERM to follower exit", clock::since(terminated));
+    ensure!(clock::since(terminated) < LONG_DRAIN / 2, "the follower drained although it advertised nothing");
+
+    let terminated = clock::now();
     holder.term()?;
     for router in [&gobgpd, &bird] {
-        wait_paths(router, PREFIX, &[marked(route.clone())])?;
+        wait_paths(router, PREFIX, &[with_graceful_shutdown(route.clone())])?;
     }
-    // Longer than the lease lasts unless it is renewed.
+
+    // Observe for longer than the lease duration, to show that the lease is still renewed.
     let watches = [&gobgpd, &bird].map(|router| Watch::new(holder, router.kind().address()));
-    wait::holds("the lease and the route of a holder that drains", Duration::from_secs(6), || {
+    wait::holds("the draining leader to keep its lease and route", Duration::from_secs(6), || {
         ensure!(cluster.lease()?.context("no Lease")?.holder() == "n1", "another node holds the lease");
-        ensure!(bird.paths(PREFIX)?.len() == 1, "the route is gone");
+        ensure!(bird.paths(PREFIX)?.len() == 1, "the route was withdrawn");
         Ok(())
     })?;
-    watches.iter().try_for_each(Watch::expect_unchanged)?;
+    for watch in &watches {
+        watch.expect_unchanged()?;
+    }
+
     let node = cluster.site.node(1)?.clone();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let cut = clock::now();
@@ -253,6 +278,6 @@ fn drain_of_a_holder(cluster: &mut Cluster) -> Result<()> {
         router.wait_gone(PREFIX, None, TIMEOUT)?;
     }
     print_timing("API partition to withdrawal by a draining leader", clock::since(cut));
-    ensure!(clock::since(asked) < LONG, "the drain ended by itself");
+    ensure!(clock::since(terminated) < LONG_DRAIN, "the drain ended by itself");
     wait_exit(holder)
 }

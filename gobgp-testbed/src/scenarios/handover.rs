@@ -12,7 +12,7 @@ pub use series::handovers;
 
 use super::{Run, Scenario};
 
-/// The theme's scenarios.
+/// The scenarios of this module.
 pub(super) const HANDOVERS: &[Scenario] = &[
     Scenario {
         name: "42-control",

@@ -10,12 +10,12 @@ mod start;
 
 use super::{Run, Scenario};
 
-/// The scenarios of this theme.
+/// The scenarios of this module.
 pub(super) const HEALTH: &[Scenario] = &[
     Scenario {
         name: "40-answers",
         description: "no election: a 500, a redirect or a timeout removes route and address; a 200 restores them",
-        run: Run::Site(anycast::answers),
+        run: Run::Site(anycast::responses),
     },
     Scenario {
         name: "40-uplink-anew",
@@ -41,7 +41,7 @@ pub(super) const HEALTH: &[Scenario] = &[
     Scenario {
         name: "40-credentials",
         description: "the health check uses the kubeconfig's credentials if anonymous /readyz returns 401 or 403",
-        run: Run::Cluster(credentials::shown),
+        run: Run::Cluster(credentials::with_credentials),
     },
     Scenario {
         name: "40-hardened-api",

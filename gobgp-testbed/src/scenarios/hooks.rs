@@ -45,9 +45,11 @@ fn run(site: &mut Site) -> Result<()> {
     let vip = lan::vip();
     let api = Metal::start(site, &metal::state(0, &[(&vip.to_string(), 32)]))?;
     api.set_faults(&[metal::Fault::always("POST", Effect::Status(503, TOKEN))])?;
-    let (record, headers) = (site.node(1)?.file("hooks.txt"), site.node(1)?.file("headers"));
+    let record = site.node(1)?.file("hooks.txt");
+    let headers = site.node(1)?.file("headers");
     fs::write(&record, "")?;
     fs::write(&headers, format!("X-Auth-Token: {TOKEN}\n"))?;
+
     let first = spec(site, 1, &record).without("gainHookCommand").switch("startAsLeader").flag("failbackDelay", 0);
     let first = first.flag("gainHookURL", format!("{}/devices/{}/ips", api.url(), metal::device(1)));
     let first = first.flag("gainHookBody", r#"{"address": "{{vip}}"}"#).flag("hookCA", api.ca.display());
@@ -57,9 +59,10 @@ fn run(site: &mut Site) -> Result<()> {
         let spec = spec(site, number, &record);
         nodes.start(site, number, spec)?;
     }
+
     let probe = Probe::start(&site.host("neighbour", 70)?, vip, Duration::from_millis(10))?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
-    retries(site, &nodes, &api)?;
+    expect_retries(site, &nodes, &api)?;
 
     // Shutdown waits for the loss hook, and the successor's hanging gain hook does not delay the handover.
     Control::of(site.node(1)?).wait(Duration::ZERO, "/leadership/fit_others", &json!(["n3", "n2"]))?;
@@ -72,8 +75,10 @@ fn run(site: &mut Site) -> Result<()> {
     wait::until("the retry of the gain hook", TIMEOUT, || {
         pids(&record, "n3 gain")?.get(1).cloned().context("none yet")
     })?;
-    let (third, drained) = (Control::of(site.node(3)?), clock::now());
-    third.run_ok(&["drain"])?;
+
+    let n3_control = Control::of(site.node(3)?);
+    let drained = clock::now();
+    n3_control.run_ok(&["drain"])?;
     probe.wait_reply(2, drained, TIMEOUT)?;
     wait::until("the loss hook to replace the gain hook", TIMEOUT, || {
         pids(&record, "n3 loss")?;
@@ -82,26 +87,32 @@ fn run(site: &mut Site) -> Result<()> {
         ensure!(running.is_empty(), "the processes {running:?} remain");
         pids(&record, "n2 gain")
     })?;
+
     let outage = probe.longest_gap(stopped, clock::now())?;
     print_timing("longest gap between replies in two handovers with a hanging hook", outage);
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
-    third.run_ok(&["undrain"])?;
+    n3_control.run_ok(&["undrain"])?;
     lease_timer(site, &mut nodes, &record)
 }
 
-/// The provider fails until the status has shown it. Its error message echoes the token.
-fn retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
-    let (node, control) = (site.node(1)?, Control::of(site.node(1)?));
+/// The provider fails until the status reports the failure. Its error message echoes the token.
+fn expect_retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
+    let node = site.node(1)?;
+    let control = Control::of(site.node(1)?);
     control.wait(Duration::ZERO, "/hooks/failing/0/reason", &json!("HTTP 503 Service Unavailable"))?;
     let page = |path: &str| node.exec("curl", &["-sSf", "--max-time", "10", &format!("http://127.0.0.1:2112{path}")]);
     let metrics = wait::until("the metric", TIMEOUT, || {
-        Some(page("/metrics")?).filter(|text| text.contains("\nvipcast_hooks_failing 1\n")).context("it is not 1")
+        let text = page("/metrics")?;
+        ensure!(text.contains("\nvipcast_hooks_failing 1\n"), "vipcast_hooks_failing is not 1");
+        Ok(text)
     })?;
     let outputs = [metrics, page("/")?, page("/status")?, control.run(&["status"])?.out];
     ensure!(outputs.iter().skip(1).all(|text| text.contains("HTTP 503")), "{outputs:#?}");
+
     api.set_faults(&[])?;
     control.wait(Duration::ZERO, "/hooks/attempts/gain/success", &json!(1))?;
     ensure!(api.holder(lan::vip())? == Some(1), "the floating IP is not assigned to n1");
+
     nodes.vipcast(1)?.wait_log(&event("hook_output").mentions("***"), TIMEOUT)?;
     let leak = outputs.into_iter().chain([nodes.vipcast(1)?.output()]).find(|text| text.contains(TOKEN));
     ensure!(leak.is_none(), "the token is in {leak:?}");
@@ -114,6 +125,7 @@ fn lease_timer(site: &mut Site, nodes: &mut Nodes, record: &Path) -> Result<()> 
     nodes.start(site, 1, first)?;
     wait::until("n1 to gain the VIP again", TIMEOUT, || pids(record, "n1 gain").and(pids(record, "n2 loss")))?;
     Control::of(site.node(2)?).wait(Duration::ZERO, "/leadership/fit_others", &json!(["n3"]))?;
+
     fs::write(record, "")?;
     nodes.inject(site, 1, Fault::Killed)?;
     wait::until("a successor's gain hook", TIMEOUT, || pids(record, "n3 gain").or_else(|_| pids(record, "n2 gain")))?;
@@ -123,7 +135,8 @@ fn lease_timer(site: &mut Site, nodes: &mut Nodes, record: &Path) -> Result<()> 
 
 /// The processes that have run the script for a node and an event. Fails if there is none.
 fn pids(record: &Path, what: &str) -> Result<Vec<String>> {
-    let (text, prefix) = (fs::read_to_string(record)?, format!("{what} {} ", lan::vip()));
+    let text = fs::read_to_string(record)?;
+    let prefix = format!("{what} {} ", lan::vip());
     let pids: Vec<String> = text.lines().filter_map(|line| line.strip_prefix(&prefix)).map(str::to_owned).collect();
     ensure!(!pids.is_empty(), "no {prefix:?} in {text:?}");
     Ok(pids)

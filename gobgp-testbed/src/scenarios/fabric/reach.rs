@@ -5,38 +5,48 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{LONG_HOLD, UNMOVED};
+use super::{CONVERGENCE, LONG_HOLD};
 use crate::lab::{Cut, NODE_AS, Net, VIP, node_address};
 use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
 use crate::scenarios::TIMEOUT;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
-/// As a holder's of our days.
+/// The metrics of a leader with a realistic term.
 const VIPCAST: &str = "med=2499687482;local-pref=1795279813";
-/// As the next one's.
-const LATER: &str = "med=2499687476;local-pref=1795279819";
+/// The metrics of its successor.
+const SUCCESSOR: &str = "med=2499687476;local-pref=1795279819";
 const KUBE_VIP: &str = "";
 
-/// Whether the router is in the nodes' AS, who is cut off, who comes after, and whether the router turns to that one.
-const CASES: &[(bool, &str, &str, bool)] = &[
-    (false, VIPCAST, LATER, true),
-    (true, VIPCAST, LATER, true),
-    (false, KUBE_VIP, LATER, false),
-    (false, VIPCAST, KUBE_VIP, true),
-    (true, KUBE_VIP, LATER, true),
-    (true, VIPCAST, KUBE_VIP, false),
+struct Case {
+    /// Whether the routers are in the nodes' AS.
+    internal: bool,
+    /// The metrics of the leader that is partitioned.
+    first: &'static str,
+    /// The metrics of its successor.
+    second: &'static str,
+    /// Whether the routers switch to the successor.
+    switches: bool,
+}
+
+const CASES: &[Case] = &[
+    Case { internal: false, first: VIPCAST, second: SUCCESSOR, switches: true },
+    Case { internal: true, first: VIPCAST, second: SUCCESSOR, switches: true },
+    Case { internal: false, first: KUBE_VIP, second: SUCCESSOR, switches: false },
+    Case { internal: false, first: VIPCAST, second: KUBE_VIP, switches: true },
+    Case { internal: true, first: KUBE_VIP, second: SUCCESSOR, switches: true },
+    Case { internal: true, first: VIPCAST, second: KUBE_VIP, switches: false },
 ];
 
 pub(super) fn reach(site: &mut Site) -> Result<()> {
-    for &(internal, first, second, turns) in CASES {
+    for &Case { internal, first, second, switches } in CASES {
         site.reset()?;
         let routers = routers(site, internal)?;
         start(site, 1, &routers, first)?;
         for router in &routers {
             router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         }
+
         let node = site.node(1)?.clone();
         site.lab.cut(&node, Net::Data, Cut::Both)?;
         start(site, 2, &routers, second)?;
@@ -47,18 +57,19 @@ pub(super) fn reach(site: &mut Site) -> Result<()> {
                 Ok(())
             })?;
         }
-        let best = if turns { 2 } else { 1 };
-        let expect = || routers.iter().try_for_each(|router| expect_only_way(router, best));
+
+        let best = if switches { 2 } else { 1 };
+        let expect = || routers.iter().try_for_each(|router| expect_single_path(router, best));
         let what = format!("internal {internal}, {second:?} after {first:?}: a single path through n{best}");
         wait::until(&what, TIMEOUT, expect)?;
-        if !turns {
-            wait::holds(&what, UNMOVED, expect)?;
+        if !switches {
+            wait::holds(&what, CONVERGENCE, expect)?;
         }
     }
     Ok(())
 }
 
-/// They would share the load between equal paths.
+/// Starts BIRD and FRR with ECMP, so that equal paths would share the load.
 fn routers(site: &mut Site, internal: bool) -> Result<Vec<Rc<Router>>> {
     let start = |kind| {
         let asn = if internal { NODE_AS } else { Kind::asn(kind) };
@@ -68,17 +79,24 @@ fn routers(site: &mut Site, internal: bool) -> Result<Vec<Rc<Router>>> {
 }
 
 fn start(site: &mut Site, node: u8, routers: &[Rc<Router>], metrics: &str) -> Result<()> {
-    let peered = |spec: Spec, router: &Rc<Router>| spec.peer(router.kind().address(), router.asn(), "", false);
-    let spec = routers.iter().fold(site.spec(node, &[]).flag("bgpHoldTimer", LONG_HOLD), peered);
-    let spec = if metrics.is_empty() { spec } else { spec.flag("vipOptions", format!("*;{metrics}")) };
+    let mut spec = site.spec(node, &[]).flag("bgpHoldTimer", LONG_HOLD);
+    for router in routers {
+        spec = spec.peer(router.kind().address(), router.asn(), "", false);
+    }
+    if !metrics.is_empty() {
+        spec = spec.flag("vipOptions", format!("*;{metrics}"));
+    }
     site.vipcast(node, &spec).map(drop)
 }
 
-/// Fails unless the router has its one best path, and its kernel the one route, to this node.
-fn expect_only_way(router: &Router, node: u8) -> Result<()> {
+/// Fails unless the router's best path and the only next hop in its kernel both lead to `node`.
+fn expect_single_path(router: &Router, node: u8) -> Result<()> {
     let best = router.best(PREFIX)?.context("no best path")?;
     let installed = router.host().ip(&format!("route show {VIP}"))?;
-    let ways = (installed.matches("via ").count(), installed.contains(&format!("via {} ", node_address(node))));
-    ensure!(best.next_hop == node_address(node) && ways == (1, true), "{} has {best:?}, {installed:?}", router.kind());
+    let next_hop = node_address(node);
+    ensure!(best.next_hop == next_hop, "{} has {best:?}", router.kind());
+
+    let is_only_hop = installed.matches("via ").count() == 1 && installed.contains(&format!("via {next_hop} "));
+    ensure!(is_only_hop, "the kernel of {} has {installed:?}", router.kind());
     Ok(())
 }

@@ -17,10 +17,10 @@ use crate::scenarios::expect::print_timing;
 use crate::site::Site;
 use crate::{clock, lan, wait};
 
-const PING: Duration = Duration::from_millis(10);
+const PING_INTERVAL: Duration = Duration::from_millis(10);
 /// A gap between replies that a busy machine can cause.
 pub(super) const MAX_GAP: Duration = Duration::from_millis(500);
-/// No delay explains such a gap: the address was withdrawn.
+/// A gap this long cannot be a delay, and means that the address was withdrawn.
 const WITHDRAWN: Duration = Duration::from_secs(3);
 
 /// Pings to one IPv4 address and optionally one IPv6 address, and a long-lived TCP connection.
@@ -29,19 +29,19 @@ pub(super) struct Client {
     address: IpAddr,
     probe: Probe,
     probe6: Option<Probe>,
-    /// In ARP mode.
+    /// Records which nodes answer ARP requests. Only present in ARP mode.
     responders: Option<Responders>,
 }
 
 impl Client {
-    /// A neighbour of an address in ARP mode. Each client needs its own host: 70 or 71.
+    /// A client on the LAN of an address in ARP mode. Each client needs its own host: 70 or 71.
     pub(super) fn on_lan(site: &mut Site, host: u8, address: u8) -> Result<Self> {
         // The nodes' gateway, which is their witness.
         site.router_host(Kind::Bird)?;
         let host = site.host(if host == 70 { "neighbour" } else { "neighbour2" }, host)?;
         let responders = Some(Responders::watch(site, vec![Net::Data.v4(address)])?);
         let address = Net::Data.v4(address).into();
-        Ok(Self { probe: Probe::start(&host, address, PING)?, probe6: None, host, address, responders })
+        Ok(Self { probe: Probe::start(&host, address, PING_INTERVAL)?, probe6: None, host, address, responders })
     }
 
     /// A client behind BIRD, for [`VIP`].
@@ -52,13 +52,13 @@ impl Client {
     /// A client behind BIRD or a fabric.
     pub(super) fn routed_to(site: &Site, address: IpAddr) -> Result<Self> {
         let host = site.lab.client.clone();
-        Ok(Self { probe: Probe::start(&host, address, PING)?, probe6: None, host, address, responders: None })
+        Ok(Self { probe: Probe::start(&host, address, PING_INTERVAL)?, probe6: None, host, address, responders: None })
     }
 
     /// Also pings the IPv6 VIP of this mode.
     pub(super) fn dual_stack(self) -> Result<Self> {
         let address = if self.is_routed() { VIP6.into() } else { lan::vip6() };
-        Ok(Self { probe6: Some(Probe::start(&self.host, address, PING)?), ..self })
+        Ok(Self { probe6: Some(Probe::start(&self.host, address, PING_INTERVAL)?), ..self })
     }
 
     /// Whether the address is advertised by BGP.
@@ -69,20 +69,22 @@ impl Client {
     /// Waits for a new reply in each family, and returns the node that sent it.
     pub(super) fn owner(&self) -> Result<u8> {
         let from = clock::now();
-        let reply = |probe: &Probe| {
+        let wait_reply = |probe: &Probe| {
             wait::until(&format!("a reply to the client of {}", self.address), TIMEOUT, || {
-                probe.replies()?.pop().filter(|answer| answer.sent >= from).context("none yet")
+                probe.replies()?.pop().filter(|reply| reply.sent >= from).context("none yet")
             })
         };
-        self.probe6.as_ref().map(reply).transpose()?;
-        reply(&self.probe)?.node.context("the reply is not from a node")
+        if let Some(probe6) = &self.probe6 {
+            wait_reply(probe6)?;
+        }
+        wait_reply(&self.probe)?.node.context("the reply is not from a node")
     }
 
     /// Waits for the first reply since `from` that is not from `old`. Returns its node and time.
     pub(super) fn wait_other(&self, old: u8, from: Duration) -> Result<(u8, Duration)> {
         wait::until(&format!("a reply from another node than n{old}"), TIMEOUT, || {
-            let answers = self.probe.replies()?.into_iter().filter(|answer| answer.sent >= from);
-            let mut replies = answers.filter_map(|answer| Some((answer.node?, answer.received)));
+            let recent = self.probe.replies()?.into_iter().filter(|reply| reply.sent >= from);
+            let mut replies = recent.filter_map(|reply| Some((reply.node?, reply.received)));
             replies.find(|(node, _)| *node != old).context("none yet")
         })
     }
@@ -128,7 +130,9 @@ impl Client {
 
     /// In ARP mode, asserts that two nodes have not answered ARP requests for longer than `limit` since `from`.
     pub(super) fn expect_one_responder(&self, what: &str, from: Duration, limit: Duration) -> Result<()> {
-        let (Some(responders), IpAddr::V4(address)) = (&self.responders, self.address) else { return Ok(()) };
+        let Some(responders) = &self.responders else { return Ok(()) };
+        let IpAddr::V4(address) = self.address else { return Ok(()) };
+
         let samples = responders.since(from)?;
         ensure!(samples.iter().any(|sample| !sample.nodes.is_empty()), "{what}: the observer received no ARP reply");
         let dual = longest(&samples, address, |sample| sample.nodes.len() > 1);
@@ -138,8 +142,8 @@ impl Client {
 
     /// Opens a connection to the current owner, for a period in which nothing may happen to the address.
     pub(super) fn connect(&self) -> Result<Connection<'_>> {
-        let (owner, persistent) =
-            (self.owner()?, PersistentClient::start(&self.host, self.address, TrafficPattern::Streaming)?);
+        let owner = self.owner()?;
+        let persistent = PersistentClient::start(&self.host, self.address, TrafficPattern::Streaming)?;
         let since = persistent.wait_connected(&format!("n{owner}"), Duration::ZERO, TIMEOUT)?;
         Ok(Connection { client: self, persistent, owner, since })
     }

@@ -40,7 +40,9 @@ impl FailoverFixture {
     /// Starts one vipcast per spec, from n1 on.
     pub(super) fn start(site: &mut Site, role: Role, specs: impl IntoIterator<Item = Spec>) -> Result<Self> {
         let mut nodes = Nodes::default();
-        (1..).zip(specs).try_for_each(|(number, spec)| nodes.start(site, number, spec))?;
+        for (number, spec) in (1..).zip(specs) {
+            nodes.start(site, number, spec)?;
+        }
         let _servers = site.lab.nodes.iter().map(|node| serve(node, node.name())).collect::<Result<_>>()?;
         Ok(Self { nodes, role, _servers })
     }
@@ -48,7 +50,9 @@ impl FailoverFixture {
     /// Waits until all nodes are ready and the owner of the client's address has two successors. Returns the owner.
     pub(super) fn wait_ready(&self, site: &Site, client: &Client) -> Result<u8> {
         wait::until("the owner to have two healthy successors", TIMEOUT * 2, || {
-            self.nodes.all().try_for_each(Process::alive)?;
+            for vipcast in self.nodes.all() {
+                vipcast.alive()?;
+            }
             let owner = client.owner()?;
             heartbeats::wait_ready(self.nodes.vipcast(owner)?, self.role, 2, Duration::ZERO)?;
             for node in &site.lab.nodes {
@@ -82,11 +86,13 @@ impl FailoverFixture {
         let what = format!("{}, n{old} {fault}", if client.is_routed() { "BGP" } else { "ARP" });
         let marks: Vec<u64> = self.nodes.all().map(|vipcast| vipcast.log().mark()).collect();
         let mark = |number: u8| marks.get(usize::from(number) - 1).copied().context("no such node");
+
         let from = clock::now();
         self.nodes.inject(site, old, fault)?;
         let (next, moved) = client.wait_other(old, from)?;
         let outage = client.outage(&what, from)?;
         timing!(outage < EARLY, "{what}: the outage lasted {outage:?}");
+
         // An owner that can still write its lease may hand over instead.
         if matches!(fault, Fault::Killed | Fault::PowerLoss | Fault::CutOff) {
             match self.role {
@@ -96,18 +102,24 @@ impl FailoverFixture {
                 Role::ServiceOwner => self.wait_early_revocation(old, &marks)?,
             }
         }
+
         sleep(RETURN.saturating_sub(clock::since(from)));
         self.nodes.heal(site, old, fault)?;
         if fault == Fault::CutOff {
             self.nodes.vipcast(old)?.wait_log_since(mark(old)?, &event("self_fenced"), TIMEOUT)?;
         }
         sleep(OBSERVATION);
+
         client.owner()?;
         client.expect_none_from(&what, old, moved)?;
+
         // A leader without its own address may hand over, and so may the next owner of a Service.
         let may_overlap = fault == Fault::AddressLost || self.role == Role::ServiceOwner;
         client.expect_one_responder(&what, from, if may_overlap { HANDOVER } else { Duration::ZERO })?;
-        if self.role == Role::Leader { client.expect_only(&what, next, moved) } else { Ok(()) }
+        if self.role == Role::Leader {
+            client.expect_only(&what, next, moved)?;
+        }
+        Ok(())
     }
 }
 

@@ -27,18 +27,20 @@ const FLAP: Duration = Duration::from_millis(100);
 /// Freezes etcd and waits until `owner` is in holdover. Returns when the freeze began.
 fn begin_outage(cluster: &Cluster, fixture: &FailoverFixture, owner: u8) -> Result<Duration> {
     let vipcast = fixture.nodes.vipcast(owner)?;
-    let (mark, from) = (vipcast.log().mark(), clock::now());
+    let mark = vipcast.log().mark();
+    let from = clock::now();
     cluster.etcd.freeze()?;
     vipcast.wait_log_since(mark, &event("holdover_started"), TIMEOUT)?;
     wait_failover(cluster.site.node(owner)?, "holdover", true)?;
     Ok(from)
 }
 
-/// Thaws etcd at `end`, and waits until `owner` has left holdover and for the aftermath.
+/// Thaws etcd at `end`, waits until `owner` has left holdover, and then for the rest of [`OBSERVATION`].
 fn end_outage(cluster: &Cluster, fixture: &FailoverFixture, owner: u8, end: Duration) -> Result<()> {
     sleep(end.saturating_sub(clock::now()));
     let vipcast = fixture.nodes.vipcast(owner)?;
-    let (mark, thawed) = (vipcast.log().mark(), clock::now());
+    let mark = vipcast.log().mark();
+    let thawed = clock::now();
     cluster.etcd.thaw()?;
     vipcast.wait_log_since(mark, &event("holdover_ended"), TIMEOUT)?;
     wait_failover(cluster.site.node(owner)?, "holdover", false)?;
@@ -48,18 +50,20 @@ fn end_outage(cluster: &Cluster, fixture: &FailoverFixture, owner: u8, end: Dura
 
 pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
     let (mut fixture, client) = setups::arp_service(cluster, |spec| spec.env("vip_preserve_on_leadership_loss", true))?;
-    let of_plane = Client::on_lan(&mut cluster.site, NEIGHBORS[1], CONTROL_PLANE)?;
+    let control_plane_client = Client::on_lan(&mut cluster.site, NEIGHBORS[1], CONTROL_PLANE)?;
     let owner = fixture.wait_ready(&cluster.site, &client)?;
-    let (service, plane) = (client.connect()?, of_plane.connect()?);
+    let service = client.connect()?;
+    let control_plane = control_plane_client.connect()?;
+
     let from = begin_outage(cluster, &fixture, owner)?;
     end_outage(cluster, &fixture, owner, from + Duration::from_secs(20))?;
-    cluster.wait_holder(&format!("n{}", plane.owner), TIMEOUT)?;
+    cluster.wait_holder(&format!("n{}", control_plane.owner), TIMEOUT)?;
     service.expect_undisturbed("Service, etcd frozen for 20 s", MAX_GAP)?;
-    plane.expect_undisturbed("control plane, etcd frozen for 20 s", MAX_GAP)?;
+    control_plane.expect_undisturbed("control plane, etcd frozen for 20 s", MAX_GAP)?;
     owner_dies(cluster, &mut fixture, &client)
 }
 
-/// Takes the carrier of an owner in holdover away for a moment.
+/// Briefly drops the carrier of an owner in holdover.
 fn flap(cluster: &Cluster, client: &Client, owner: u8) -> Result<()> {
     let lab = &cluster.site.lab;
     let node = cluster.site.node(owner)?;
@@ -67,6 +71,7 @@ fn flap(cluster: &Cluster, client: &Client, owner: u8) -> Result<()> {
     lab.carrier(node, Net::Data, false)?;
     sleep(FLAP);
     lab.carrier(node, Net::Data, true)?;
+
     // The kernel reports the restored carrier up to 1 s late.
     sleep(Duration::from_millis(1500));
     let what = "a carrier flap while etcd is frozen";
@@ -80,6 +85,7 @@ fn owner_dies(cluster: &mut Cluster, fixture: &mut FailoverFixture, client: &Cli
     let old = fixture.wait_ready(&cluster.site, client)?;
     begin_outage(cluster, fixture, old)?;
     flap(cluster, client, old)?;
+
     let from = clock::now();
     fixture.nodes.inject(&cluster.site, old, Fault::PowerLoss)?;
     let (next, moved) = client.wait_other(old, from)?;
@@ -89,6 +95,7 @@ fn owner_dies(cluster: &mut Cluster, fixture: &mut FailoverFixture, client: &Cli
 
     let connection = client.connect()?;
     cluster.etcd.thaw()?;
+
     // A former owner that returns before the plan has changed continues its epoch, and gets the address back.
     wait_failover(cluster.site.node(next)?, "holdover", false)?;
     fixture.nodes.heal(&mut cluster.site, old, Fault::PowerLoss)?;
@@ -101,15 +108,18 @@ fn owner_dies(cluster: &mut Cluster, fixture: &mut FailoverFixture, client: &Cli
 pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
     within_a_long_lease(cluster)?;
     cluster.reset().context(SetupFailed)?;
+
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let (fixture, client) = setups::bgp_service(cluster, &bird)?;
     let owner = fixture.wait_ready(&cluster.site, &client)?;
-    let plane = format!("{OTHER_VIP}/32");
-    bird.wait_best(&plane, node_address(cluster.wait_leader(TIMEOUT)?), TIMEOUT)?;
+    let control_plane = format!("{OTHER_VIP}/32");
+    bird.wait_best(&control_plane, node_address(cluster.wait_leader(TIMEOUT)?), TIMEOUT)?;
     let service = client.connect()?;
+
     let from = begin_outage(cluster, &fixture, owner)?;
+
     // By BGP, the control-plane VIP has no holdover.
-    bird.wait_gone(&plane, None, TIMEOUT)?;
+    bird.wait_gone(&control_plane, None, TIMEOUT)?;
     end_outage(cluster, &fixture, owner, from + Duration::from_secs(12))?;
     service.expect_undisturbed("Service, etcd frozen for 12 s", MAX_GAP)
 }
@@ -121,6 +131,7 @@ fn within_a_long_lease(cluster: &mut Cluster) -> Result<()> {
     })?;
     fixture.wait_ready(&cluster.site, &client)?;
     let connection = client.connect()?;
+
     cluster.etcd.freeze()?;
     sleep(Duration::from_secs(7));
     cluster.etcd.thaw()?;

@@ -37,7 +37,7 @@ enum Exit {
     Killed,
 }
 
-/// Each restart with the time for which the daemon stays away.
+/// Each restart with the daemon's downtime.
 const RESTARTS: [(Exit, Duration); 4] = [
     (Exit::Stopped, Duration::ZERO),
     (Exit::Killed, Duration::ZERO),
@@ -50,24 +50,26 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
     let specs = (1..=3).map(|node| Ok(setups::with_elected_services(cluster.spec(node, &[&bird])?)));
     let specs = specs.collect::<Result<Vec<_>>>()?;
     let fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?;
-    let plane = Client::routed(&cluster.site)?;
-    fixture.wait_ready(&cluster.site, &plane)?;
+    let control_plane = Client::routed(&cluster.site)?;
+    fixture.wait_ready(&cluster.site, &control_plane)?;
     let services = setups::elected_services(cluster, &fixture)?;
-    let clients: Vec<&Client> = std::iter::once(&plane).chain(&services).collect();
+    let clients: Vec<&Client> = std::iter::once(&control_plane).chain(&services).collect();
     let owners = clients.iter().map(|client| client.owner()).collect::<Result<Vec<u8>>>()?;
     let transitions = transitions(cluster)?;
-    for (exit, away) in RESTARTS {
-        let what = format!("BIRD {exit:?} for {away:?}");
+
+    for (exit, downtime) in RESTARTS {
+        let what = format!("BIRD {exit:?} for {downtime:?}");
         let from = clock::now();
         match exit {
             Exit::Stopped => bird.stop()?,
             Exit::Killed => bird.kill(),
         }
-        sleep(away);
+        sleep(downtime);
         bird.restart()?;
-        fixture.wait_ready(&cluster.site, &plane).context(what.clone())?;
+
+        fixture.wait_ready(&cluster.site, &control_plane).context(what.clone())?;
         sleep(OBSERVATION);
-        plane.outage(&what, from)?;
+        control_plane.outage(&what, from)?;
         expect_transitions(cluster, &what, transitions)?;
         for (client, owner) in clients.iter().zip(&owners) {
             client.owner()?;
@@ -78,33 +80,34 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Injects a fault, given the leader, and returns when it is over.
-type Row = fn(&mut Cluster, &Racks, u8) -> Result<()>;
+type Disruption = fn(&mut Cluster, &Racks, u8) -> Result<()>;
 
 pub(super) fn blackout(cluster: &mut Cluster) -> Result<()> {
-    let rows: [(&str, Row); 3] = [
+    let disruptions: [(&str, Disruption); 3] = [
         ("the nodes' links drop everything for 5 s", |cluster, _, _| cut_nodes(cluster, &[Net::Data])),
         ("the spine's links drop everything for 5 s", cut_spine),
         ("both networks drop everything for 5 s", |cluster, _, _| cut_nodes(cluster, &[Net::Data, Net::Management])),
     ];
-    within_a_long_lease(cluster, &rows)
+    within_a_long_lease(cluster, &disruptions)
 }
 
 pub(super) fn pause(cluster: &mut Cluster) -> Result<()> {
-    let row: (&str, Row) = ("the leader's VM pauses for 0.8 s", pause_node);
-    within_a_long_lease(cluster, &[row; 3])
+    let disrupt: (&str, Disruption) = ("the leader's VM pauses for 0.8 s", pause_node);
+    within_a_long_lease(cluster, &[disrupt; 3])
 }
 
-fn within_a_long_lease(cluster: &mut Cluster, rows: &[(&'static str, Row)]) -> Result<()> {
+fn within_a_long_lease(cluster: &mut Cluster, disruptions: &[(&'static str, Disruption)]) -> Result<()> {
     let racks = Racks::start(cluster, Layout { hold: HOLD, ..Layout::THREE_RACKS }, |spec| {
         let spec = spec.flag("leaseDuration", 15).flag("leaseRenewDuration", 10).flag("leaseRetry", 2);
         spec.flag("bgpHoldTimer", HOLD).without("bgpKeepAliveInterval")
     })?;
     let leader = racks.wait_ready(cluster)?;
     let transitions = transitions(cluster)?;
-    for (what, row) in rows {
+
+    for (what, disrupt) in disruptions {
         let mut connection = Echo::connect(&cluster.site.lab.client)?;
         let from = clock::now();
-        row(cluster, &racks, leader)?;
+        disrupt(cluster, &racks, leader)?;
         racks.wait_ready(cluster).context(*what)?;
         sleep(OBSERVATION);
         racks.client.outage(what, from)?;
@@ -132,6 +135,7 @@ fn cut_spine(cluster: &mut Cluster, racks: &Racks, _: u8) -> Result<()> {
 fn pause_node(cluster: &mut Cluster, racks: &Racks, leader: u8) -> Result<()> {
     let node = cluster.site.node(leader)?.clone();
     let vipcast = racks.fixture.nodes.vipcast(leader)?;
+
     let from = clock::now();
     vipcast.freeze()?;
     cluster.server(leader)?.process()?.freeze()?;
@@ -155,25 +159,28 @@ fn expect_transitions(cluster: &Cluster, what: &str, before: u64) -> Result<()> 
 }
 
 /// A connection to the VIP on which the client sends. A client that only receives would miss a reset that was dropped.
-struct Echo(BufReader<TcpStream>);
+struct Echo {
+    stream: BufReader<TcpStream>,
+}
 
 impl Echo {
     fn connect(client: &Host) -> Result<Self> {
         let server = SocketAddr::from((VIP, tcp_traffic::PORT));
         let mut stream = client.in_namespace(|| Ok(TcpStream::connect_timeout(&server, TIMEOUT)?))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
+
         // Selects the echo service, which first sends the node's name.
         stream.write_all(b"e")?;
-        let mut echo = Self(BufReader::new(stream));
-        echo.0.read_line(&mut String::new())?;
+        let mut echo = Self { stream: BufReader::new(stream) };
+        echo.stream.read_line(&mut String::new())?;
         echo.exchange()?;
         Ok(echo)
     }
 
     fn exchange(&mut self) -> Result<()> {
         let mut reply = String::new();
-        self.0.get_mut().write_all(b"ping\n")?;
-        self.0.read_line(&mut reply)?;
+        self.stream.get_mut().write_all(b"ping\n")?;
+        self.stream.read_line(&mut reply)?;
         ensure!(reply == "ping\n", "the server replied {reply:?}");
         Ok(())
     }

@@ -43,9 +43,11 @@ impl Racks {
         let fabric = Fabric::start(&mut cluster.site, layout)?;
         let spec = |cluster: &Cluster, node| anyhow::Ok(configure(fabric.peered(cluster.spec(node, &[])?, node)));
         let first = spec(cluster, 1)?;
+
         let mut fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, [first])?;
         let client = Client::routed(&cluster.site)?;
         client.owner().context("the first node's route does not work")?;
+
         for node in layout.nodes().skip(1) {
             let spec = spec(cluster, node)?;
             fixture.nodes.start(&mut cluster.site, node, spec)?;
@@ -59,7 +61,7 @@ impl Racks {
         let others = self.fabric.layout.nodes().count() - 1;
         wait::until("the leader to know all candidates", TIMEOUT, || {
             let candidates = self.fixture.nodes.vipcast(leader)?.candidates();
-            ensure!(candidates.len() >= others, "it knows {candidates:?}");
+            ensure!(candidates.len() >= others, "the leader knows only {candidates:?}");
             Ok(leader)
         })
     }
@@ -68,25 +70,25 @@ impl Racks {
     fn measure(&self, what: &str, old: u8, bound: Duration, inject: impl FnOnce() -> Result<()>) -> Result<u8> {
         let from = clock::now();
         inject()?;
-        let (next, moved) = self.client.wait_other(old, from).with_context(|| what.to_owned())?;
+        let (successor, moved) = self.client.wait_other(old, from).with_context(|| what.to_owned())?;
         sleep(OBSERVATION);
         let outage = self.client.outage(what, from)?;
         timing!(outage < bound, "{what}: the outage lasted {outage:?}; the bound is {bound:?}");
-        self.client.expect_only(what, next, moved)?;
-        Ok(next)
+        self.client.expect_only(what, successor, moved)?;
+        Ok(successor)
     }
 
     /// Powers the leader off, and checks that a successor replaced it before the lease expired.
     fn lose_power(&self, cluster: &Cluster, what: &str, leader: u8) -> Result<()> {
         let what = format!("{what}, n{leader} loses power");
         let inject = || self.fixture.nodes.inject(&cluster.site, leader, Fault::PowerLoss);
-        let next = self.measure(&what, leader, POWER_LOSS, inject)?;
-        self.expect_early(&what, next)
+        let successor = self.measure(&what, leader, POWER_LOSS, inject)?;
+        self.expect_early(&what, successor)
     }
 
-    fn expect_early(&self, what: &str, next: u8) -> Result<()> {
-        let takeovers = self.fixture.nodes.vipcast(next)?.logged(&event("early_takeover"));
-        ensure!(!takeovers.is_empty(), "{what}: n{next} took over only by the lease timer");
+    fn expect_early(&self, what: &str, successor: u8) -> Result<()> {
+        let takeovers = self.fixture.nodes.vipcast(successor)?.logged(&event("early_takeover"));
+        ensure!(!takeovers.is_empty(), "{what}: n{successor} took over only by the lease timer");
         Ok(())
     }
 
@@ -124,6 +126,7 @@ pub(super) fn leaf_down(cluster: &mut Cluster) -> Result<()> {
     let racks = Racks::start(cluster, dual_homed(&[1, 1, 1], Links::Routed), |spec| spec)?;
     let leader = racks.wait_ready(cluster)?;
     racks.expect_pods(cluster)?;
+
     let leaf = heartbeat_leaf(cluster, &racks.fabric.layout, leader)?;
     let what = "one of two leaves loses power";
     let from = clock::now();
@@ -158,9 +161,11 @@ pub(super) fn rack_loss(cluster: &mut Cluster) -> Result<()> {
     let racks = Racks::start(cluster, layout, |spec| spec)?;
     let leader = racks.wait_ready(cluster)?;
     ensure!(leader == 1, "the VIP moved to n{leader} while the other nodes joined");
+
     // The leader needs a renewal or two to name the nodes that joined last.
     sleep(Duration::from_secs(2));
     racks.wait_ready(cluster)?;
+
     let what = "the rack of n1 and n2 loses power";
     let next = racks.measure(what, leader, POWER_LOSS, || {
         let failed: Vec<u8> = layout.nodes_in(1).collect();

@@ -14,34 +14,40 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::Undo;
 
 /// Longer than a lost session is tolerated, and than a planned move takes.
-const NOTICED: Duration = Duration::from_secs(2);
-/// Longer than an owner's entitlement, so that it is in holdover.
+const DETECTION_TIME: Duration = Duration::from_secs(2);
+/// Longer than an owner's grant lasts, so that the owner enters holdover.
 const API_OUTAGE: Duration = Duration::from_secs(5);
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let (fixture, client) = setups::bgp_service(cluster, &bird)?;
     let owner = fixture.wait_ready(&cluster.site, &client)?;
-    let from = clock::now();
 
     // The owner's session returns last.
+    let from = clock::now();
     bird.kill();
     let rule = format!("ip saddr {} tcp dport 179 reject with tcp reset", node_address(owner));
     let filter = Undo::table(bird.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
-    sleep(NOTICED);
+    sleep(DETECTION_TIME);
     bird.restart()?;
     let other = owner % 3 + 1;
     bird.wait_established(node_address(other), TIMEOUT)?;
-    sleep(NOTICED);
+    sleep(DETECTION_TIME);
     drop(filter);
     bird.wait_established(node_address(owner), TIMEOUT)?;
     fixture.wait_ready(&cluster.site, &client)?;
     client.expect_only("the router restarts", owner, from)?;
 
-    cluster.servers.iter_mut().for_each(|server| server.kill());
+    for server in &mut cluster.servers {
+        server.kill();
+    }
     sleep(API_OUTAGE);
-    cluster.servers.iter_mut().try_for_each(|server| server.restart())?;
-    cluster.servers.iter().try_for_each(|server| server.wait_ready(TIMEOUT * 4))?;
+    for server in &mut cluster.servers {
+        server.restart()?;
+    }
+    for server in &cluster.servers {
+        server.wait_ready(TIMEOUT * 4)?;
+    }
     sleep(API_OUTAGE);
     fixture.wait_ready(&cluster.site, &client)?;
     client.expect_only("the API servers restart", owner, from)

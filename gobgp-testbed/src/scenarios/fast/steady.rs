@@ -25,13 +25,13 @@ use crate::site::Site;
 use crate::wait;
 
 /// How long a fault lasts: four times the delay of an early takeover.
-const FAULT: Duration = Duration::from_secs(2);
+const FAULT_DURATION: Duration = Duration::from_secs(2);
 
 /// Injects a fault, given the leader, and returns when it is over.
-type Row = fn(&mut Site, &FailoverFixture, u8) -> Result<()>;
+type Disruption = fn(&mut Site, &FailoverFixture, u8) -> Result<()>;
 
-/// Each row with its timing bound. A leader that loses its successors may fence itself until its next write.
-const ROWS: [(&str, Row, Duration); 6] = [
+/// Each disruption with its outage bound. A leader that loses its successors may fence itself until its next write.
+const DISRUPTIONS: [(&str, Disruption, Duration); 6] = [
     ("a follower's link is dead", dead_follower_link, MAX_GAP),
     ("datagrams from an unknown host", unknown_host, MAX_GAP),
     ("saturated CPUs", saturate, EARLY),
@@ -42,21 +42,24 @@ const ROWS: [(&str, Row, Duration); 6] = [
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let setup = setups::bgp(cluster, |spec| spec)?;
-    rows(cluster, "BGP", &setup)?;
+    let (fixture, client) = &setup;
+    run_disruptions(cluster, "BGP", fixture, client)?;
     drop(setup);
+
     cluster.reset().context(SetupFailed)?;
     let setup = setups::arp(cluster)?;
-    rows(cluster, "ARP", &setup)
+    let (fixture, client) = &setup;
+    run_disruptions(cluster, "ARP", fixture, client)
 }
 
-fn rows(cluster: &mut Cluster, mode: &str, (fixture, client): &(FailoverFixture, Client)) -> Result<()> {
+fn run_disruptions(cluster: &mut Cluster, mode: &str, fixture: &FailoverFixture, client: &Client) -> Result<()> {
     let leader = fixture.wait_ready(&cluster.site, client)?;
     let transitions = cluster.wait_holder(&format!("n{leader}"), TIMEOUT)?.transitions();
-    for (name, row, bound) in ROWS {
+    for (name, disrupt, bound) in DISRUPTIONS {
         let what = format!("{mode}, {name}");
-        fixture.wait_ready(&cluster.site, client).with_context(|| format!("before the row {what:?}"))?;
+        fixture.wait_ready(&cluster.site, client).with_context(|| format!("before {what:?}"))?;
         let connection = client.connect()?;
-        row(&mut cluster.site, fixture, leader).context(what.clone())?;
+        disrupt(&mut cluster.site, fixture, leader).context(what.clone())?;
         connection.expect_undisturbed(&what, bound)?;
         let lease = cluster.lease()?.context("there is no Lease")?;
         ensure!(lease.transitions() == transitions, "{what}: the Lease changed hands: {:#}", lease.0);
@@ -66,7 +69,7 @@ fn rows(cluster: &mut Cluster, mode: &str, (fixture, client): &(FailoverFixture,
 
 fn dead_follower_link(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
     fixture.nodes.inject(site, leader % 3 + 1, Fault::SilentLink(Cut::Both))?;
-    sleep(FAULT);
+    sleep(FAULT_DURATION);
     site.lab.heal_all()
 }
 
@@ -76,24 +79,29 @@ fn unknown_host(site: &mut Site, _: &FailoverFixture, leader: u8) -> Result<()> 
     for number in [leader, leader % 3 + 1] {
         let real = receive_heartbeat(site.node(number)?)?;
         for index in 0..real.len() {
-            datagrams.push(real.iter().take(index).copied().collect());
-            datagrams.push((0..).zip(&real).map(|(at, byte)| if at == index { !byte } else { *byte }).collect());
+            let truncated = real.iter().take(index).copied().collect();
+            let corrupted = (0..).zip(&real).map(|(at, byte)| if at == index { !byte } else { *byte }).collect();
+            datagrams.push(truncated);
+            datagrams.push(corrupted);
         }
         datagrams.push(real);
     }
+
     let socket = site.host("neighbour2", NEIGHBORS[1])?.in_namespace(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
     for datagram in &datagrams {
-        (1..=3).try_for_each(|number| socket.send_to(datagram, (node_address(number), PORT)).map(drop))?;
+        for number in 1..=3 {
+            socket.send_to(datagram, (node_address(number), PORT))?;
+        }
         sleep(Duration::from_millis(1));
     }
-    sleep(FAULT / 2);
+    sleep(FAULT_DURATION / 2);
     Ok(())
 }
 
 /// The payload of the next IPv4 datagram to a node's heartbeat port.
 fn receive_heartbeat(node: &Host) -> Result<Vec<u8>> {
     let mut socket = node.in_namespace(|| Ok(Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::UDP))?))?;
-    socket.set_read_timeout(Some(FAULT))?;
+    socket.set_read_timeout(Some(FAULT_DURATION))?;
     wait::until(&format!("a heartbeat to {}", node.name()), TIMEOUT, || {
         let mut packet = [0; 2048];
         let length = socket.read(&mut packet)?;
@@ -110,12 +118,12 @@ fn saturate(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
         })
     };
     let loops = (0..2 * available_parallelism()?.get()).map(spin).collect::<Result<Vec<_>>>()?;
-    wait::holds("the busy loops", FAULT, || loops.iter().try_for_each(|process| process.alive()))
+    wait::holds("the busy loops", FAULT_DURATION, || loops.iter().try_for_each(|process| process.alive()))
 }
 
 fn lossy(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
     site.lab.drop_packets(Net::Data, 5)?;
-    sleep(FAULT * 2);
+    sleep(FAULT_DURATION * 2);
     site.lab.heal_all()
 }
 
@@ -124,20 +132,20 @@ fn firewall(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()
     let mark = vipcast.log().mark();
     let chain = format!("chain input {{ type filter hook input priority 0; udp dport {PORT}-{} drop; }}", PORT + 7);
     let _rules = site.lab.nodes.iter().map(|node| Undo::table(node, &chain)).collect::<Result<Vec<_>>>()?;
-    sleep(FAULT);
+    sleep(FAULT_DURATION);
     vipcast.wait_log_since(mark, &event("fast_failover_unavailable"), TIMEOUT)?;
     expect_lease_timer(site.node(leader)?)
 }
 
 fn no_followers(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
-    (1..=3)
-        .filter(|number| *number != leader)
-        .try_for_each(|number| fixture.nodes.inject(site, number, Fault::Killed))?;
-    sleep(FAULT);
+    for follower in (1..=3).filter(|number| *number != leader) {
+        fixture.nodes.inject(site, follower, Fault::Killed)?;
+    }
+    sleep(FAULT_DURATION);
     expect_lease_timer(site.node(leader)?)
 }
 
-/// The leader's status reports the fallback, and why.
+/// Checks that the leader's status reports the fallback to the lease timer, with a reason.
 fn expect_lease_timer(leader: &Host) -> Result<()> {
     let failover = wait_failover(leader, "mode", "lease_timer")?;
     let reason = failover.get("reason").and_then(|reason| reason.as_str()).unwrap_or_default();

@@ -22,7 +22,8 @@ use crate::{clock, lan};
 
 const SILENT_LINK: Fault = Fault::SilentLink(Cut::Both);
 
-fn fail_over(site: &mut Site, (mut fixture, client): (FailoverFixture, Client), faults: &[Fault]) -> Result<()> {
+/// Runs one failover for each fault, then stops the nodes and the client.
+fn fail_over(site: &mut Site, mut fixture: FailoverFixture, client: Client, faults: &[Fault]) -> Result<()> {
     faults.iter().try_for_each(|fault| fixture.fail_over(site, &client, *fault))
 }
 
@@ -33,21 +34,23 @@ pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
     let successors = failover.get("successors").and_then(|all| all.as_array()).map(Vec::len);
     let is_false = |key: &str| failover.get(key) == Some(&false.into());
     ensure!(successors == Some(2) && is_false("fenced") && is_false("holdover"), "the leader reports {failover}");
-    fail_over(&mut cluster.site, (fixture, client), &[Fault::Killed, Fault::AddressLost, SILENT_LINK, Fault::PowerLoss])
+
+    fail_over(&mut cluster.site, fixture, client, &[Fault::Killed, Fault::AddressLost, SILENT_LINK, Fault::PowerLoss])
 }
 
 pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
-    let setup = setups::arp(cluster)?;
-    fail_over(&mut cluster.site, setup, &[Fault::AddressLost, SILENT_LINK, Fault::CutOff, Fault::PowerLoss])
+    let (fixture, client) = setups::arp(cluster)?;
+    fail_over(&mut cluster.site, fixture, client, &[Fault::AddressLost, SILENT_LINK, Fault::CutOff, Fault::PowerLoss])
 }
 
 pub(super) fn services(cluster: &mut Cluster) -> Result<()> {
-    let setup = setups::arp_service(cluster, |spec| spec)?;
-    fail_over(&mut cluster.site, setup, &[SILENT_LINK, Fault::PowerLoss])?;
+    let (fixture, client) = setups::arp_service(cluster, |spec| spec)?;
+    fail_over(&mut cluster.site, fixture, client, &[SILENT_LINK, Fault::PowerLoss])?;
+
     cluster.reset().context(SetupFailed)?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let setup = setups::bgp_service(cluster, &bird)?;
-    fail_over(&mut cluster.site, setup, &[Fault::Killed])
+    let (fixture, client) = setups::bgp_service(cluster, &bird)?;
+    fail_over(&mut cluster.site, fixture, client, &[Fault::Killed])
 }
 
 pub(super) fn stores(site: &mut Site) -> Result<()> {
@@ -57,19 +60,21 @@ pub(super) fn stores(site: &mut Site) -> Result<()> {
         spec.flag("address", lan::vip()).member_election(number)
     });
     let fixture = FailoverFixture::start(site, Role::Leader, specs)?;
-    fail_over(site, (fixture, client), &[Fault::CutOff])?;
+    fail_over(site, fixture, client, &[Fault::CutOff])?;
     site.reset().context(SetupFailed)?;
 
     let etcd = Etcd::start(vec![(site.lab.ops.clone(), Net::Management.v4(2))])?;
     etcd.wait_healthy(TIMEOUT * 2).context(SetupFailed)?;
+
     // Heartbeats use the sessions' local addresses.
     let neighbors = (1..=3).map(|number| Neighbor::new(node_address6(number))).collect();
     site.router(Kind::Bird, Conf { neighbors, ..Conf::new(Kind::Bird) })?;
     let specs = [1, 2, 3].map(|number| {
         site.spec(number, &[]).peer(Kind::Bird.address6(), Kind::Bird.asn(), "", false).etcd_election(&etcd)
     });
-    let setup = (FailoverFixture::start(site, Role::Leader, specs)?, Client::routed(site)?);
-    fail_over(site, setup, &[Fault::CutOff])?;
+    let fixture = FailoverFixture::start(site, Role::Leader, specs)?;
+    let client = Client::routed(site)?;
+    fail_over(site, fixture, client, &[Fault::CutOff])?;
     etcd.remove()
 }
 
@@ -81,15 +86,17 @@ pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf { hold: 3, ..Conf::new(Kind::Gobgpd) })?;
     let specs = (1..=3).map(|number| cluster.spec(number, &[&bird, &gobgpd])).collect::<Result<Vec<_>>>()?;
     all_servers_listed(cluster)?;
-    let (fixture, client) =
-        (FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?, Client::routed(&cluster.site)?);
+    let fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?;
+    let client = Client::routed(&cluster.site)?;
     let first = fixture.wait_ready(&cluster.site, &client)?;
 
-    let (session, from) = (Watch::new(fixture.nodes.vipcast(first)?, Kind::Gobgpd.address()), clock::now());
+    let session = Watch::new(fixture.nodes.vipcast(first)?, Kind::Gobgpd.address());
+    let from = clock::now();
     let rule = format!("ip saddr {} tcp dport 179 drop", node_address(first));
     let _filter = Undo::table(gobgpd.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
     session.wait_failure()?;
     let dropped = clock::now();
+
     let (second, moved) = client.wait_other(first, from)?;
     let took = moved.saturating_sub(dropped);
     print_timing("session dropped to the successor's first reply", took);
@@ -104,6 +111,7 @@ pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
     print_timing("the new leader's API server killed to its successor's first reply", took);
     ensure!(third != first, "the VIP returned to n{first}, which lacks a session");
     timing!(took < EARLY * 2, "the handover came {took:?} after the API server died");
+
     let outage = client.outage("two handovers", from)?;
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     client.expect_only("after the second handover", third, moved_again)

@@ -22,24 +22,36 @@ use crate::{clock, paths, wait};
 /// Four times the delay of an early takeover, and shorter than the lease.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// From the release before heartbeats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Release {
+    Previous,
+    Current,
+}
+
+/// Upgrades from the release before heartbeats, and rolls back.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let Ok(previous) = paths::cached("vipcast-previous") else {
         return skip("the previous release was not built, because this checkout lacks its commit");
     };
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let start = |cluster: &mut Cluster, nodes: &mut Nodes, number, is_previous: bool| {
-        let spec = cluster.spec(number, &[&bird])?.flag("address", format!("{VIP},{VIP6}"));
-        nodes.start(&mut cluster.site, number, if is_previous { spec.program(previous.clone()) } else { spec })?;
+    let start = |cluster: &mut Cluster, nodes: &mut Nodes, number, release: Release| {
+        let mut spec = cluster.spec(number, &[&bird])?.flag("address", format!("{VIP},{VIP6}"));
+        if release == Release::Previous {
+            spec = spec.program(previous.clone());
+        }
+        nodes.start(&mut cluster.site, number, spec)?;
         bird.wait_established(node_address(number), TIMEOUT)?;
         wait_candidate(cluster, number)
     };
-    let replace = |cluster: &mut Cluster, nodes: &mut Nodes, number, is_previous| {
+    let replace = |cluster: &mut Cluster, nodes: &mut Nodes, number, release| {
         nodes.vipcast(number)?.terminate(TIMEOUT)?;
-        start(cluster, nodes, number, is_previous)
+        start(cluster, nodes, number, release)
     };
+
     let mut nodes = Nodes::default();
-    (1..=3).try_for_each(|number| start(cluster, &mut nodes, number, true))?;
+    for number in 1..=3 {
+        start(cluster, &mut nodes, number, Release::Previous)?;
+    }
     let client = Client::routed(&cluster.site)?.dual_stack()?;
     let leader = client.owner()?;
     let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
@@ -50,18 +62,22 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     };
 
     let from = clock::now();
-    followers.iter().try_for_each(|number| replace(cluster, &mut nodes, *number, false))?;
+    for number in followers {
+        replace(cluster, &mut nodes, number, Release::Current)?;
+    }
     expect_no_outage("upgrade of the followers", from)?;
     expect_not_preempted(cluster, &mut nodes, leader)?;
     client.owner()?;
 
     let from = clock::now();
-    replace(cluster, &mut nodes, leader, false)?;
+    replace(cluster, &mut nodes, leader, Release::Current)?;
     nodes.vipcast(cluster.wait_leader(TIMEOUT)?)?.wait_log(&event("fast_failover_ready"), TIMEOUT)?;
     expect_no_outage("upgrade of the leader", from)?;
 
     let from = clock::now();
-    followers.iter().chain([&leader]).try_for_each(|number| replace(cluster, &mut nodes, *number, true))?;
+    for number in followers.into_iter().chain([leader]) {
+        replace(cluster, &mut nodes, number, Release::Previous)?;
+    }
     expect_no_outage("rollback", from)
 }
 
@@ -89,6 +105,7 @@ fn on_fabric(cluster: &mut Cluster, configure: Configure, limit: usize) -> Resul
     }
     racks.wait_ready(cluster)?;
     let services = setups::elected_services(cluster, &racks.fixture)?;
+
     for (step, program) in [("upgrade", paths::vipcast()?), ("rollback", latest.clone())] {
         for node in 1..=3 {
             let what = format!("{step} of n{node}");
@@ -99,6 +116,7 @@ fn on_fabric(cluster: &mut Cluster, configure: Configure, limit: usize) -> Resul
             racks.fixture.nodes.start(&mut cluster.site, node, spec)?;
             racks.fixture.nodes.vipcast(node)?.wait_log(&event("placement_active"), TIMEOUT)?;
             wait_candidate(cluster, node)?;
+
             // Heartbeats must work between the two releases.
             racks.wait_ready(cluster).context(what.clone())?;
             for client in std::iter::once(&racks.client).chain(&services) {
@@ -113,7 +131,7 @@ fn on_fabric(cluster: &mut Cluster, configure: Configure, limit: usize) -> Resul
 fn wait_candidate(cluster: &Cluster, number: u8) -> Result<()> {
     let is_healthy = || {
         let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
-        ensure!(lease.is_some_and(|lease| lease.annotation("vipcast.io/fitness") == Some("fit")), "it is not");
+        ensure!(lease.is_some_and(|lease| lease.annotation("vipcast.io/fitness") == Some("fit")), "not healthy yet");
         Ok(())
     };
     let what = format!("n{number} to be a healthy candidate");

@@ -33,26 +33,33 @@ const BGP_CASE: &str = "bgp_keepalive_interval=0 bgp_peeras=0 bgp_sourceif=enp0s
 
 pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let (node, device) = (cluster.site.node(1)?.clone(), Net::Data.device());
+    let node = cluster.site.node(1)?.clone();
+    let device = Net::Data.device();
     let altnames = |verb: &str| format!("link property {verb} dev {device} {ALTNAMES}");
     let _altnames = Undo::ip(&node, &altnames("add"), &altnames("del"))?;
     node.names(&format!("{} api.lab.test api_1.lab.test\n", lan::vip()))?;
-    let (arp, bgp) = (kubevip::arp_environment(cluster, 1)?, kubevip::bgp_environment(cluster, 1, &bird)?);
-    let bound = |device: &str, vip: IpAddr, is_bound: bool| {
+
+    let arp = kubevip::arp_environment(cluster, 1)?;
+    let bgp = kubevip::bgp_environment(cluster, 1, &bird)?;
+    let wait_bound = |device: &str, vip: IpAddr, is_bound: bool| {
         wait::until("the VIP to be added or removed", TIMEOUT, || node.expect_address(device, vip, is_bound))
     };
+
     for case in ARP_CASES {
-        run_both(cluster, &arp, case, |is_running| bound(device, lan::vip(), is_running))?;
+        run_both(cluster, &arp, case, |is_running| wait_bound(device, lan::vip(), is_running))?;
     }
-    run_both(cluster, &arp, "vip_interface=lo", |is_running| bound("lo", lan::vip(), is_running))?;
+    run_both(cluster, &arp, "vip_interface=lo", |is_running| wait_bound("lo", lan::vip(), is_running))?;
+
     let any_as = format!("{BGP_CASE} bgp_peers={}:0::false:0", bird.kind().address());
     run_both(cluster, &bgp, &any_as, |is_running| {
-        bound("lo", VIP.into(), is_running)?;
-        match is_running {
-            true => bird.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop),
-            false => bird.wait_gone(PREFIX, None, TIMEOUT),
+        wait_bound("lo", VIP.into(), is_running)?;
+        if is_running {
+            bird.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop)
+        } else {
+            bird.wait_gone(PREFIX, None, TIMEOUT)
         }
     })?;
+
     node.names("")?;
     rejects_one_lease_for_both(cluster, &arp)?;
     hands_over_between_underscore_names(cluster)
@@ -61,7 +68,8 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
 /// A deliberate difference from kube-vip: with a substitute Lease, both programs would announce the Services.
 fn rejects_one_lease_for_both(cluster: &Cluster, base: &Environment) -> Result<()> {
     let process = start(cluster, 1, "vipcast", base, "svc_enable=true vip_leasename=both svc_leasename=both")?;
-    let (status, output) = (process.wait_exit(TIMEOUT)?, process.output());
+    let status = process.wait_exit(TIMEOUT)?;
+    let output = process.output();
     ensure!(!status.success() && output.contains("is the control plane's Lease"), "{status}: {output}");
     Ok(())
 }
@@ -97,6 +105,7 @@ fn hands_over_between_underscore_names(cluster: &Cluster) -> Result<()> {
         let case = format!("vip_nodename=cp_{number} vip_loglevel=5");
         start(cluster, number, "vipcast", &kubevip::arp_environment(cluster, number)?, &case)
     };
+
     let leader = start(1)?;
     cluster.wait_holder("cp_1", TIMEOUT)?;
     let mark = leader.log().mark();

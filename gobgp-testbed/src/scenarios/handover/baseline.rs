@@ -15,14 +15,14 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::PREFIX6;
 use crate::site::{PREFIX, Site};
 
-/// How often each router moves the routes.
+/// How many times the route moves on each router.
 const ROUNDS: u32 = 4;
-/// gobgpd dials in its own time.
-const DIAL: Duration = Duration::from_secs(30);
-/// How long both routes stand, as in a handover.
-const BOTH: Duration = Duration::from_millis(500);
+/// The timeout for gobgpd to connect, which it does after a delay of its own.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long both routes are present, as in a handover.
+const OVERLAP: Duration = Duration::from_millis(500);
 
-/// Each router is told of a better route, and half a second later that the old one is gone.
+/// Each router receives a better route, and the withdrawal of the old one half a second later.
 pub(super) fn replaced_routes(site: &mut Site) -> Result<()> {
     for kind in [Kind::Bird, Kind::Frr] {
         let impacts = replace(site, kind, ROUNDS, false)?;
@@ -31,37 +31,46 @@ pub(super) fn replaced_routes(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// So often by one router, with real-time scheduling for all that takes part or as it comes.
-pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, hurried: bool) -> Result<Vec<Impact>> {
+/// Moves the routes `rounds` times on one router. With `realtime`, all processes use real-time scheduling.
+pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, realtime: bool) -> Result<Vec<Impact>> {
     let router = site.router(kind, Conf::new(kind))?;
     let speakers = [speaker(site, kind, 1)?, speaker(site, kind, 2)?];
     site.lab.client_via(kind.number())?;
     for number in [1, 2] {
-        router.wait_established(node_address(number), DIAL)?;
+        router.wait_established(node_address(number), CONNECT_TIMEOUT)?;
     }
+
     announce(&speakers[0], 1, rounds + 1)?;
     wait_best(&router, 1)?;
     let traffic = Traffic::start(&site.lab, 1)?;
-    if hurried {
+    if realtime {
         traffic.set_realtime()?;
-        speakers.iter().chain([&router]).try_for_each(|router| router.set_realtime())?;
+        for router in speakers.iter().chain([&router]) {
+            router.set_realtime()?;
+        }
     }
-    let changes = kernel_changes(&router)?;
+
+    let changes = monitor_kernel_routes(&router)?;
     let mut impacts = Vec::new();
     for round in 0..rounds {
-        let (next, med) = (if round % 2 == 0 { 2 } else { 1 }, rounds - round);
+        let next = if round % 2 == 0 { 2 } else { 1 };
+        let med = rounds - round;
         let [old, new] = if next == 2 { [&speakers[0], &speakers[1]] } else { [&speakers[1], &speakers[0]] };
+
         let from = clock::now();
         announce(new, next, med)?;
         wait_best(&router, next)?;
-        sleep(BOTH);
+        sleep(OVERLAP);
         old.delete_all()?;
         traffic.wait_served(next, clock::now())?;
-        sleep(BOTH);
+        sleep(OVERLAP);
         impacts.extend(traffic.impact(from, clock::now())?);
     }
+
     report_changes(kind, rounds, &changes);
-    speakers.iter().try_for_each(|speaker| speaker.stop())?;
+    for speaker in &speakers {
+        speaker.stop()?;
+    }
     Ok(impacts)
 }
 
@@ -84,8 +93,8 @@ fn wait_best(router: &Router, number: u8) -> Result<()> {
     router.wait_best(PREFIX6, node_address6(number), TIMEOUT).map(drop)
 }
 
-/// The changes of the kernel's routes to the VIPs, as they come.
-fn kernel_changes(router: &Router) -> Result<[Process; 2]> {
+/// Starts recording the changes to the router's IPv4 and IPv6 kernel routes.
+fn monitor_kernel_routes(router: &Router) -> Result<[Process; 2]> {
     let monitor = |family: &str, name| {
         router.host().spawn(name, std::path::Path::new("/sbin/ip"), |command| {
             command.args([family, "monitor", "route"]);
@@ -94,27 +103,26 @@ fn kernel_changes(router: &Router) -> Result<[Process; 2]> {
     Ok([monitor("-4", "routes4")?, monitor("-6", "routes6")?])
 }
 
-/// Whether the router replaced a route, or took it out first.
+/// Prints whether the router replaced its kernel routes in place or deleted them first.
 fn report_changes(kind: Kind, rounds: u32, changes: &[Process; 2]) {
     for (monitor, (family, vip)) in changes.iter().zip([("IPv4", VIP.to_string()), ("IPv6", VIP6.to_string())]) {
         let output = monitor.output();
-        let about = |line: &&str| line.contains(&vip);
-        let (out, all): (Vec<&str>, Vec<&str>) =
-            output.lines().filter(about).partition(|line| line.starts_with("Deleted"));
+        let (deleted, added): (Vec<&str>, Vec<&str>) =
+            output.lines().filter(|line| line.contains(&vip)).partition(|line| line.starts_with("Deleted"));
         println!(
-            "    figure: {kind} {family}: {rounds} changes, the kernel's route was put in {} times and taken out {} times",
-            all.len(),
-            out.len()
+            "    figure: {kind} {family}: {rounds} changes, the kernel's route was added {} times and deleted {} times",
+            added.len(),
+            deleted.len()
         );
     }
 }
 
 fn report(kind: Kind, impacts: &[Impact]) {
     for family in ["IPv4", "IPv6"] {
-        let of = || impacts.iter().filter(|impact| impact.family == family);
-        let lost: Vec<usize> = of().map(|impact| impact.lost).collect();
-        let (failed, cut): (Vec<usize>, Vec<usize>) =
-            of().map(|impact| (impact.failed.len(), impact.cut.len())).unzip();
+        let of_family = || impacts.iter().filter(|impact| impact.family == family);
+        let lost: Vec<usize> = of_family().map(|impact| impact.lost).collect();
+        let failed: Vec<usize> = of_family().map(|impact| impact.failed.len()).collect();
+        let cut: Vec<usize> = of_family().map(|impact| impact.cut.len()).collect();
         println!(
             "    figure: {kind} {family}, per change: lost pings {lost:?}, failed connections {failed:?}, resets \
              {cut:?}"

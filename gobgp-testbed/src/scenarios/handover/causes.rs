@@ -19,10 +19,10 @@ use crate::scenarios::control::Control;
 use crate::scenarios::expect::print_timing;
 use crate::{clock, paths, wait};
 
-/// An API server's start on a busy machine.
+/// The timeout for an API server to start on a busy machine.
 const API_START: Duration = Duration::from_secs(60);
 
-/// One of them.
+/// What makes the leader hand over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
     Sigterm,
@@ -33,8 +33,8 @@ pub(super) enum Cause {
 impl Cause {
     pub(super) const ALL: [Self; 3] = [Self::Sigterm, Self::Drain, Self::Unhealthy];
 
-    /// Makes the leader go, waits until another node serves, and brings the old leader back as a candidate; what who used
-    /// the VIPs felt.
+    /// Triggers a handover, waits until another node serves, and restores the old leader as a candidate. Returns the
+    /// impact on clients.
     pub(super) fn run(self, fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> {
         let leader = fixture.leader;
         let impacts = match self {
@@ -57,7 +57,8 @@ impl Cause {
                     fixture.cluster.servers.get_mut(server).context("no API server")?.kill();
                     Ok(())
                 })?;
-                // It follows, with its session up, and is no candidate.
+
+                // The old leader is now a follower with an established session, but not a candidate.
                 expect_idle(fixture, leader, "unfit")?;
                 let server = fixture.cluster.servers.get_mut(server).context("no API server")?;
                 server.restart()?;
@@ -80,66 +81,68 @@ impl fmt::Display for Cause {
     }
 }
 
-/// SIGTERM, to the end of the process.
+/// Sends SIGTERM and waits for a successful exit.
 fn stop(fixture: &HandoverFixture<'_>, leader: u8) -> Result<()> {
     let vipcast = fixture.vipcast(leader)?;
-    let asked = clock::now();
+    let terminated = clock::now();
     vipcast.term()?;
     let status = vipcast.wait_exit(TIMEOUT)?;
-    print_timing("SIGTERM to exit", clock::since(asked));
-    ensure!(status.code() == Some(0), "vipcast on n{leader} ended with {status}");
-    [event("lease_released"), event("lease_yielded")]
-        .iter()
-        .try_for_each(|release| vipcast.never_logged(release))
-        .context("the Lease was released instead of handed over")
+    print_timing("SIGTERM to exit", clock::since(terminated));
+    ensure!(status.code() == Some(0), "vipcast on n{leader} exited with {status}");
+    for release in [event("lease_released"), event("lease_yielded")] {
+        vipcast.never_logged(&release).context("the Lease was released instead of handed over")?;
+    }
+    Ok(())
 }
 
-/// What `vipcast <word>` prints on a node.
-fn run_command(fixture: &HandoverFixture<'_>, number: u8, word: &str) -> Result<String> {
+/// Runs `vipcast <subcommand>` on a node and returns its output.
+fn run_command(fixture: &HandoverFixture<'_>, number: u8, subcommand: &str) -> Result<String> {
     let node = fixture.cluster.site.node(number)?;
     let mut command = node.command(paths::vipcast()?);
-    capture(command.arg(word).env("control_socket", socket("vipcast", node)))
+    capture(command.arg(subcommand).env("control_socket", socket("vipcast", node)))
 }
 
-/// The old leader lives, is no candidate and says why, and its session is up.
-fn expect_idle(fixture: &HandoverFixture<'_>, old: u8, why: &str) -> Result<()> {
-    expect_note(fixture.cluster, old, why)?;
+/// Checks that the old leader is running with its session up, and reports why it is not a candidate.
+fn expect_idle(fixture: &HandoverFixture<'_>, old: u8, health: &str) -> Result<()> {
+    wait_reported_health(fixture.cluster, old, health)?;
     fixture.vipcast(old)?.alive()?;
     fixture.router.wait_established(node_address(old), TIMEOUT)?;
     fixture.wait_candidates(fixture.leader, 1)
 }
 
-/// Waits until a node's own Lease says this of it, with a reason.
-fn expect_note(cluster: &Cluster, number: u8, word: &str) -> Result<()> {
+/// Waits until a node's candidate Lease reports the `expected` health, with a reason.
+fn wait_reported_health(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
     let observer = if number == 2 { 3 } else { 2 };
-    wait::until(&format!("n{number}'s candidate Lease to report {word}"), TIMEOUT, || {
+    wait::until(&format!("n{number}'s candidate Lease to report {expected}"), TIMEOUT, || {
         let lease = cluster.api(observer)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
-        let lease = lease.context("there is none")?;
-        let output =
+        let lease = lease.context("there is no candidate Lease")?;
+        let annotations =
             ["vipcast.io/fitness", "vipcast.io/reason", "vipcast.io/instance"].map(|name| lease.annotation(name));
-        let [Some(fitness), Some(reason), Some(instance)] = output else { anyhow::bail!("got {output:?}") };
-        let fine = fitness == word && !reason.is_empty() && instance.starts_with(&format!("n{number}/"));
-        ensure!(fine && lease.holder().is_empty(), "got {output:?}, held by {:?}", lease.holder());
+        let [Some(reported), Some(reason), Some(instance)] = annotations else { anyhow::bail!("got {annotations:?}") };
+        let is_expected = reported == expected && !reason.is_empty() && instance.starts_with(&format!("n{number}/"));
+        ensure!(is_expected && lease.holder().is_empty(), "got {annotations:?}, held by {:?}", lease.holder());
         Ok(())
     })
 }
 
-/// Once by each router, and nobody notices.
-fn by_both(cluster: &mut Cluster, cause: Cause) -> Result<()> {
+/// Runs one handover with each router. Clients must not notice it.
+fn run_on_both_routers(cluster: &mut Cluster, cause: Cause) -> Result<()> {
     for kind in [Kind::Bird, Kind::Frr] {
         cluster.reset()?;
         let impacts = cause.run(&mut HandoverFixture::build(cluster, kind)?)?;
-        impacts.iter().try_for_each(|impact| impact.expect_none(kind))?;
+        for impact in &impacts {
+            impact.expect_none(kind)?;
+        }
     }
     Ok(())
 }
 
-/// `vipcast drain` on the leader: the node stays, empty, and comes back as a candidate.
+/// `vipcast drain` on the leader: the node keeps running without VIPs, and is a candidate again after `undrain`.
 pub(super) fn drained(cluster: &mut Cluster) -> Result<()> {
-    by_both(cluster, Cause::Drain)
+    run_on_both_routers(cluster, Cause::Drain)
 }
 
-/// The leader's own API server is killed: that node goes on renewing through another one until a fit node has the VIPs.
+/// The leader's API server is killed. The leader renews through another one until a healthy node has the VIPs.
 pub(super) fn own_server_dead(cluster: &mut Cluster) -> Result<()> {
-    by_both(cluster, Cause::Unhealthy)
+    run_on_both_routers(cluster, Cause::Unhealthy)
 }

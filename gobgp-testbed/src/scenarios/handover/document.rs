@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use super::traffic::Reconnect;
 use crate::bench::report;
 
 const INTRODUCTION: &str = "\
@@ -31,19 +32,18 @@ pub(super) struct Sample {
     /// Failed connections that the router rejected for lack of a route.
     pub(super) unreachable: usize,
     pub(super) reset: usize,
-    /// The busy connection: time from trigger to reset, and from reset to reconnection.
-    pub(super) busy: Option<(Duration, Duration)>,
-    /// The same for the idle connection.
-    pub(super) idle: Option<(Duration, Duration)>,
+    /// How the busy persistent connection recovered.
+    pub(super) busy: Option<Reconnect>,
+    /// How the idle persistent connection recovered.
+    pub(super) idle: Option<Reconnect>,
 }
 
 fn write_row(text: &mut String, name: &str, samples: &[&Sample]) {
     let sum = |count: fn(&Sample) -> usize| samples.iter().map(|sample| count(sample)).sum::<usize>();
     let worst = samples.iter().map(|sample| sample.lost).max().unwrap_or_default();
     let outage = samples.iter().map(|sample| sample.outage).max().unwrap_or_default();
-    let times = |reconnect: fn(&Sample) -> Option<Duration>| {
-        spread(samples.iter().filter_map(|sample| reconnect(sample)).collect())
-    };
+    let times =
+        |metric: fn(&Sample) -> Option<Duration>| spread(samples.iter().filter_map(|sample| metric(sample)).collect());
     let _ = writeln!(
         text,
         "| {name} | {} | {} ({worst}) | {} | {} | {} | {} | {} | {} | {} | {} |",
@@ -54,9 +54,9 @@ fn write_row(text: &mut String, name: &str, samples: &[&Sample]) {
         sum(|sample| sample.failed - sample.unreachable),
         sum(|sample| sample.unreachable),
         sum(|sample| sample.reset),
-        times(|sample| sample.busy.map(|(out, _)| out)),
-        times(|sample| sample.busy.map(|(_, back)| back)),
-        times(|sample| sample.idle.map(|(out, _)| out)),
+        times(|sample| sample.busy.map(|busy| busy.reset_after)),
+        times(|sample| sample.busy.map(|busy| busy.back_after)),
+        times(|sample| sample.idle.map(|idle| idle.reset_after)),
     );
 }
 
@@ -75,13 +75,15 @@ fn millis(time: Duration) -> String {
     if millis < 10.0 { format!("{millis:.1}") } else { format!("{millis:.0}") }
 }
 
-fn distinct<'a>(all: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
-    all.fold(Vec::new(), |mut known, one| {
-        if !known.contains(&one) {
-            known.push(one);
+/// Removes duplicates, keeping the order of first appearance.
+fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    let mut unique = Vec::new();
+    for name in names {
+        if !unique.contains(&name) {
+            unique.push(name);
         }
-        known
-    })
+    }
+    unique
 }
 
 /// One table per cause, with a row per router and address family.
@@ -112,13 +114,16 @@ fn csv(samples: &[Sample]) -> String {
     let mut text = "cause,router,family,run,lost,silence_ms,new,failed,no_route,reset,busy_reset_ms,busy_back_ms,\
                     idle_reset_ms,idle_back_ms\n"
         .to_owned();
-    for one in samples {
+    for sample in samples {
         let time = |time: Duration| format!("{:.1}", time.as_secs_f64() * 1000.0);
-        let reconnect = |reconnect: Option<(Duration, Duration)>| {
-            reconnect.map_or_else(|| ",".to_owned(), |(out, back)| format!("{},{}", time(out), time(back)))
+        let reconnect = |reconnect: Option<Reconnect>| match reconnect {
+            Some(Reconnect { reset_after, back_after }) => format!("{},{}", time(reset_after), time(back_after)),
+            None => ",".to_owned(),
         };
-        let Sample { cause, router, family, run, lost, attempted, failed, unreachable, reset, .. } = one;
-        let (outage, busy, idle) = (time(one.outage), reconnect(one.busy), reconnect(one.idle));
+        let Sample { cause, router, family, run, lost, attempted, failed, unreachable, reset, .. } = sample;
+        let outage = time(sample.outage);
+        let busy = reconnect(sample.busy);
+        let idle = reconnect(sample.idle);
         let _ = writeln!(
             text,
             "{cause},{router},{family},{run},{lost},{outage},{attempted},{failed},{unreachable},{reset},{busy},{idle}"
@@ -154,7 +159,7 @@ mod tests {
             failed: 2,
             unreachable: 1,
             reset: 1,
-            busy: busy.map(|out| (ms(out), ms(5))),
+            busy: busy.map(|reset| Reconnect { reset_after: ms(reset), back_after: ms(5) }),
             idle: None,
         }
     }

@@ -19,19 +19,20 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{Undo, print_timing};
 use crate::{clock, wait};
 
-/// The lease duration in [`Cluster::spec`], and what a busy machine adds.
+/// The lease duration in [`Cluster::spec`].
 const LEASE: Duration = Duration::from_secs(5);
+/// The margin for a busy machine.
 const SLACK: Duration = Duration::from_secs(2);
 const OFFER: &str = "vipcast.io/offer";
 
 fn shut_down(vipcast: &Process) -> Result<()> {
-    let asked = clock::now();
+    let terminated = clock::now();
     vipcast.terminate(TIMEOUT)?;
-    print_timing("SIGTERM to exit", clock::since(asked));
+    print_timing("SIGTERM to exit", clock::since(terminated));
     Ok(())
 }
 
-/// The first candidate was killed a moment ago, and still counts as fit: the second one takes the lease.
+/// The first candidate has just been killed and still counts as healthy. The second candidate takes the lease.
 pub(super) fn dead_candidate(cluster: &mut Cluster) -> Result<()> {
     let mut fixture = HandoverFixture::build(cluster, Kind::Bird)?;
     heartbeats::wait_ready(fixture.vipcast(1)?, Role::Leader, 2, TIMEOUT)?;
@@ -42,13 +43,14 @@ pub(super) fn dead_candidate(cluster: &mut Cluster) -> Result<()> {
     impacts.iter().try_for_each(|impact| impact.expect_none(Kind::Bird))
 }
 
-/// One of two routers does not hear the node that has been fit for longest: the other one takes the lease.
+/// The node that has been healthy longest has a session with only one of two routers. The other node takes the lease.
 pub(super) fn partly_connected_candidate(cluster: &mut Cluster) -> Result<()> {
-    let routers = [Kind::Bird, Kind::Frr].map(|kind| cluster.site.router(kind, Conf::new(kind)));
-    let [bird, frr] = routers;
-    let (bird, frr) = (bird?, frr?);
-    let deaf = format!("chain input {{ type filter hook input priority 0; ip saddr {} drop; }}", Kind::Bird.address());
-    let _deaf = Undo::table(cluster.site.node(2)?, &deaf)?;
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let frr = cluster.site.router(Kind::Frr, Conf::new(Kind::Frr))?;
+    let drop_bird =
+        format!("chain input {{ type filter hook input priority 0; ip saddr {} drop; }}", Kind::Bird.address());
+    let _firewall = Undo::table(cluster.site.node(2)?, &drop_bird)?;
+
     let mut first = None;
     for number in 1..=3 {
         let spec = cluster.spec(number, &[&bird, &frr])?;
@@ -59,28 +61,32 @@ pub(super) fn partly_connected_candidate(cluster: &mut Cluster) -> Result<()> {
         }
         wait::until("the node to be reported healthy", TIMEOUT, || {
             let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?.context("no Lease")?;
-            let heard_by = lease.annotation("vipcast.io/heard-by").map(str::to_owned);
+            let sessions = lease.annotation("vipcast.io/heard-by").map(str::to_owned);
             let expected = if number == 2 { "1" } else { "2" };
-            ensure!(heard_by.as_deref() == Some(expected), "its session count is {heard_by:?}");
+            ensure!(sessions.as_deref() == Some(expected), "its session count is {sessions:?}");
             ensure!(lease.annotation("vipcast.io/fitness") == Some("fit"), "the node is unhealthy");
             Ok(())
         })?;
         first.get_or_insert(vipcast);
     }
-    let first = first.context("none was started")?;
+
+    let first = first.context("no vipcast was started")?;
     first.wait_log(&event("candidates_changed").field("nodes", "n3,n2"), TIMEOUT)?;
     first.terminate(TIMEOUT)?;
     cluster.wait_holder("n3", TIMEOUT).map(drop)
 }
 
-/// The first candidate stands still, and wakes up when the second one has the lease: it takes nothing.
+/// The first candidate is frozen, and resumes after the second has taken the lease. It must not take the lease back.
 pub(super) fn two_offers(cluster: &mut Cluster) -> Result<()> {
     let mut fixture = HandoverFixture::build(cluster, Kind::Bird)?;
     heartbeats::wait_ready(fixture.vipcast(1)?, Role::Leader, 2, TIMEOUT)?;
     fixture.vipcast(2)?.freeze()?;
     let impacts = fixture.move_by("SIGTERM with a frozen candidate", |fixture| shut_down(fixture.vipcast(1)?))?;
     ensure!(fixture.leader == 3, "n{} leads", fixture.leader);
-    impacts.iter().try_for_each(|impact| impact.expect_none(Kind::Bird))?;
+    for impact in &impacts {
+        impact.expect_none(Kind::Bird)?;
+    }
+
     let transitions = lease(fixture.cluster)?.transitions();
     fixture.vipcast(2)?.thaw()?;
     wait::holds("n3's leadership", Duration::from_secs(3), || {
@@ -90,34 +96,38 @@ pub(super) fn two_offers(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
-/// The successor dies the moment it holds the lease: the old leader speaks for as long as it may, then the lease runs out
-/// and the third node takes it.
+/// The successor dies as soon as it holds the lease. The old leader advertises for as long as it may, then the lease
+/// expires and the third node takes it.
 pub(super) fn successor_dies(cluster: &mut Cluster) -> Result<()> {
     let fixture = HandoverFixture::build(cluster, Kind::Bird)?;
     let doomed = fixture.vipcast(2)?;
     doomed.signal(Signal::ALARM)?;
     let line = doomed.wait_log(&event("fault_exit"), TIMEOUT);
     line.context("is VIPCAST_BIN built with the feature test-faults?")?;
+
     let from = clock::now();
     shut_down(fixture.vipcast(1)?)?;
     fixture.cluster.wait_holder("n3", LEASE + TIMEOUT)?;
     fixture.traffic.wait_served(3, from)?;
     doomed.wait_exit(TIMEOUT)?;
-    let impact = fixture.traffic.impact(from, clock::now())?;
-    for impact in &impact {
+
+    let impacts = fixture.traffic.impact(from, clock::now())?;
+    for impact in &impacts {
         println!("    figure: the successor dies: {}, outage {} ms", impact.family, impact.outage.as_millis());
         timing!(impact.outage < LEASE + SLACK, "{}: the outage lasted {:?}", impact.family, impact.outage);
     }
     Ok(())
 }
 
-/// An offer that nobody took survives its holder: client-go keeps annotations. Whom it named takes nothing by it.
+/// An unaccepted offer outlives its author, because client-go preserves annotations. The named node must ignore it.
 pub(super) fn old_offer(cluster: &mut Cluster) -> Result<()> {
     let fixture = HandoverFixture::build(cluster, Kind::Bird)?;
-    // n3 is gone, and n2 can take nothing; nobody knows yet.
+
+    // Kill n3 and partition n2 from the API, before the leader can notice either.
     fixture.vipcast(3)?.kill();
     let node = fixture.cluster.site.node(2)?.clone();
     fixture.cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
+
     let leader = fixture.vipcast(1)?;
     leader.term()?;
     wait::until("the offer to n2", TIMEOUT, || {
@@ -127,16 +137,19 @@ pub(super) fn old_offer(cluster: &mut Cluster) -> Result<()> {
         leader.kill();
         Ok(())
     })?;
+
     let offered = lease(fixture.cluster)?;
-    let offer = offered.annotation(OFFER).context("the offer is gone: it was taken back before the kill")?.to_owned();
+    let offer = offered.annotation(OFFER).context("the offer was retracted before the kill")?.to_owned();
     ensure!(offered.holder() == "n1" && offer.contains(" n2/"), "{:#}", offered.0);
+
     let kubeconfig = fixture.cluster.kubeconfig(3)?;
-    let candidacy =
+    let config =
         CandidateConfig { lease: "plndr-cp-lock", identity: "go", version: Version::Current, timing: Timing::FAST };
-    let contender = Contender::start(fixture.cluster.site.node(3)?, &kubeconfig, candidacy)?;
+    let contender = Contender::start(fixture.cluster.site.node(3)?, &kubeconfig, config)?;
     fixture.cluster.wait_holder("go", LEASE + TIMEOUT)?;
     let taken = lease(fixture.cluster)?;
     ensure!(taken.annotation(OFFER) == Some(&offer), "client-go did not keep the offer: {:#}", taken.0);
+
     fixture.cluster.site.lab.heal(&node, Net::Management, Cut::Both)?;
     fixture.vipcast(2)?.wait_log(&event("leader_changed").field("holder", "go"), TIMEOUT)?;
     wait::holds("client-go's leadership", Duration::from_secs(3), || {
@@ -144,11 +157,12 @@ pub(super) fn old_offer(cluster: &mut Cluster) -> Result<()> {
         ensure!(lease.holder() == "go" && lease.transitions() == taken.transitions(), "{:#}", lease.0);
         contender.process().alive()
     })?;
+
     contender.process().kill();
     fixture.cluster.wait_holder("n2", LEASE + TIMEOUT).map(drop)
 }
 
-/// Asked of n3's API server: n2's may be out of reach.
+/// Reads the Lease from n3's API server, because n2's may be unreachable.
 fn lease(cluster: &Cluster) -> Result<Lease> {
     cluster.api(3)?.lease()?.context("there is no Lease")
 }

@@ -18,40 +18,43 @@ use crate::scenarios::expect::PREFIX6;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// Within this time a silent connection must have been reset.
-const NOT_HANGING: Duration = Duration::from_secs(3);
+/// An idle connection must be reset within this time.
+const RESET_BOUND: Duration = Duration::from_secs(3);
 
 /// After three moves within 30 s, a leader keeps the lease for 10 s, healthy or not.
 const DWELL: Duration = Duration::from_secs(11);
 
-/// Three nodes behind one router, and the crowd.
+/// Three nodes behind one router, with client traffic.
 pub(super) struct HandoverFixture<'a> {
     pub(super) cluster: &'a mut Cluster,
     pub(super) router: Rc<Router>,
     pub(super) vipcasts: BTreeMap<u8, Rc<Process>>,
     pub(super) traffic: Traffic,
     pub(super) leader: u8,
-    /// Whether all that is measured has real-time scheduling.
-    hurried: bool,
+    /// Whether the measured processes use real-time scheduling.
+    realtime: bool,
 }
 
 impl<'a> HandoverFixture<'a> {
-    /// n1 leads, n2 and n3 are fit, everybody is served.
+    /// Starts n1 as the leader and n2 and n3 as healthy candidates, and waits until the clients are served.
     pub(super) fn build(cluster: &'a mut Cluster, kind: Kind) -> Result<Self> {
-        // Whoever carries the questions, BIRD's host carries the answers: see `Lab`.
+        // Replies always return through BIRD's host, whichever router forwards the requests. See `Lab`.
         cluster.site.router_host(Kind::Bird)?;
         let router = cluster.site.router(kind, Conf::new(kind))?;
         cluster.site.lab.client_via(kind.number())?;
+
         let mut vipcasts = BTreeMap::new();
-        for (number, known) in [(1, 0), (2, 1), (3, 2)] {
+        for (number, candidates_seen) in [(1, 0), (2, 1), (3, 2)] {
             vipcasts.insert(number, start(cluster, &router, number)?);
             cluster.wait_holder("n1", TIMEOUT)?;
-            // One after the other: who was fit first comes first.
-            wait_candidates(vipcasts.get(&1).context("n1 runs no vipcast")?, known)?;
+
+            // Start the nodes in turn, because candidates are ordered by how long they have been healthy.
+            wait_candidates(vipcasts.get(&1).context("n1 runs no vipcast")?, candidates_seen)?;
         }
+
         wait_best(&router, 1)?;
         let traffic = Traffic::start(&cluster.site.lab, 1)?;
-        let fixture = Self { cluster, router, vipcasts, traffic, leader: 1, hurried: false };
+        let fixture = Self { cluster, router, vipcasts, traffic, leader: 1, realtime: false };
         fixture.settle()?;
         Ok(fixture)
     }
@@ -60,31 +63,33 @@ impl<'a> HandoverFixture<'a> {
         self.vipcasts.get(&number).map(Rc::as_ref).with_context(|| format!("n{number} runs no vipcast"))
     }
 
-    /// Real-time scheduling for all that is measured, also for what is started from now on: see [`Process::set_realtime`].
+    /// Enables real-time scheduling for all measured processes, including later ones. See [`Process::set_realtime`].
     pub(super) fn set_realtime(&mut self) -> Result<()> {
-        self.hurried = true;
+        self.realtime = true;
         self.router.set_realtime()?;
         self.traffic.set_realtime()?;
         self.vipcasts.values().try_for_each(|vipcast| vipcast.set_realtime())
     }
 
-    /// Starts vipcast anew on a node.
+    /// Restarts vipcast on a node.
     pub(super) fn start(&mut self, number: u8) -> Result<()> {
         let vipcast = start(self.cluster, &self.router, number)?;
-        if self.hurried {
+        if self.realtime {
             vipcast.set_realtime()?;
         }
         self.vipcasts.insert(number, vipcast);
         Ok(())
     }
 
-    /// Waits until all sessions are up and the leader knows both others as fit.
+    /// Waits until all sessions are up and the leader sees both other nodes as healthy.
     pub(super) fn settle(&self) -> Result<()> {
-        (1..=3).try_for_each(|number| self.router.wait_established(node_address(number), TIMEOUT))?;
+        for number in 1..=3 {
+            self.router.wait_established(node_address(number), TIMEOUT)?;
+        }
         self.wait_candidates(self.leader, 2)
     }
 
-    /// Waits until this node knows so many others that are fit.
+    /// Waits until node `number` sees `count` other healthy candidates.
     pub(super) fn wait_candidates(&self, number: u8, count: usize) -> Result<()> {
         wait_candidates(self.vipcast(number)?, count)
     }
@@ -99,29 +104,35 @@ impl<'a> HandoverFixture<'a> {
         })
     }
 
-    /// Does what makes the leader go, and waits until another node serves everybody; what they felt.
-    pub(super) fn move_by(&mut self, what: &str, act: impl FnOnce(&mut Self) -> Result<()>) -> Result<Vec<Impact>> {
-        let (old, before) = (self.leader, self.cluster.lease()?.context("no Lease")?.transitions());
+    /// Calls `trigger` and waits until another node serves all clients. Returns the impact on them.
+    pub(super) fn move_by(&mut self, what: &str, trigger: impl FnOnce(&mut Self) -> Result<()>) -> Result<Vec<Impact>> {
+        let old = self.leader;
+        let before = self.cluster.lease()?.context("no Lease")?.transitions();
         let from = clock::now();
-        act(self)?;
-        let next = self.cluster.wait_holder_other_than(old, TIMEOUT)?;
-        wait_best(&self.router, next)?;
-        self.traffic.wait_served(next, from)?;
+        trigger(self)?;
+
+        let successor = self.cluster.wait_holder_other_than(old, TIMEOUT)?;
+        wait_best(&self.router, successor)?;
+        self.traffic.wait_served(successor, from)?;
+
         let node = self.cluster.site.node(old)?;
         wait::until("the old leader to unbind the VIPs", TIMEOUT, || {
             node.expect_address("lo", VIP.into(), false)?;
             node.expect_address("lo", VIP6.into(), false)
         })?;
+
         let unbound = clock::now();
-        self.traffic.wait_persistent(next, from, TIMEOUT)?;
+        self.traffic.wait_persistent(successor, from, TIMEOUT)?;
         let took = clock::since(unbound);
-        timing!(took < NOT_HANGING, "long-lived connections took {took:?} to reconnect");
-        self.leader = next;
+        timing!(took < RESET_BOUND, "long-lived connections took {took:?} to reconnect");
+
+        self.leader = successor;
         let transitions = self.cluster.lease()?.context("no Lease")?.transitions();
         ensure!(transitions == before + 1, "the Lease changed hands {before} -> {transitions}");
+
         let impacts = self.traffic.impact(from, clock::now())?;
         for impact in &impacts {
-            println!("    figure: {} by {}, n{old} to n{next}: {impact}", self.router.kind(), what);
+            println!("    figure: {} by {}, n{old} to n{successor}: {impact}", self.router.kind(), what);
         }
         Ok(impacts)
     }
@@ -130,7 +141,7 @@ impl<'a> HandoverFixture<'a> {
 fn wait_candidates(vipcast: &Process, count: usize) -> Result<()> {
     wait::until(&format!("vipcast to see {count} healthy candidates"), TIMEOUT, || {
         let nodes = vipcast.candidates();
-        ensure!(nodes.len() == count, "it knows {nodes:?}");
+        ensure!(nodes.len() == count, "it sees {nodes:?}");
         Ok(())
     })
 }
@@ -145,12 +156,14 @@ fn wait_best(router: &Router, number: u8) -> Result<()> {
     router.wait_best(PREFIX6, node_address6(number), TIMEOUT).map(drop)
 }
 
-/// SIGTERM of the leader, three times.
+/// Sends SIGTERM to the current leader, three times in a row.
 fn sigterm(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     let mut fixture = HandoverFixture::build(cluster, kind)?;
     for _ in 0..3 {
         let impacts = Cause::Sigterm.run(&mut fixture)?;
-        impacts.iter().try_for_each(|impact| impact.expect_none(kind))?;
+        for impact in &impacts {
+            impact.expect_none(kind)?;
+        }
     }
     Ok(())
 }

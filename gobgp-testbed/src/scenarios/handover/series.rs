@@ -12,15 +12,15 @@ use crate::parts::router::Kind;
 use crate::parts::tcp_traffic::TrafficPattern;
 use crate::site::{Site, check_tools};
 
-/// From so many on the figures are fit for the document.
+/// The number of runs required before the report is written.
 const MIN_RUNS: u32 = 20;
-/// What the routers' own part is called, which has no cause in vipcast.
+/// The label of the baseline measurements, which do not involve vipcast.
 const ROUTER_ALONE: &str = "router alone";
 
 /// Measures handovers for each cause and router. With 20 or more runs, writes `target/bench/handover.*`.
 ///
 /// # Errors
-/// When one does not come off, or the cluster does not come up.
+/// Fails if a handover fails or the cluster does not start.
 pub fn handovers(times: u32) -> Result<()> {
     check_tools()?;
     let description = crate::bench::description()?;
@@ -30,14 +30,17 @@ pub fn handovers(times: u32) -> Result<()> {
     for kind in [Kind::Bird, Kind::Frr] {
         cluster.reset()?;
         let impacts = baseline::replace(&mut cluster.site, kind, times, true)?;
-        // Of each change one toll a family.
-        for (change, both) in (1..).zip(impacts.chunks(2)) {
-            samples.extend(both.iter().map(|impact| sample(ROUTER_ALONE, kind, change, impact)));
+
+        // Each change yields one impact per address family.
+        for (change, families) in (1..).zip(impacts.chunks(2)) {
+            samples.extend(families.iter().map(|impact| sample(ROUTER_ALONE, kind, change, impact)));
         }
+
         cluster.reset()?;
         let mut fixture = HandoverFixture::build(&mut cluster, kind)?;
         fixture.set_realtime()?;
-        // Cause after cause, again and again: what a machine does meanwhile is spread over all of them.
+
+        // Interleave the causes, so that background load affects them equally.
         for run in 1..=times {
             for cause in Cause::ALL {
                 let impacts = cause.run(&mut fixture)?;
@@ -53,8 +56,10 @@ pub fn handovers(times: u32) -> Result<()> {
 }
 
 fn sample(cause: &str, router: Kind, run: u32, impact: &Impact) -> Sample {
-    let reconnect =
-        |pattern| impact.reconnects.iter().find(|(of, ..)| *of == pattern).map(|(_, out, back)| (*out, *back));
+    let reconnect = |wanted| {
+        let found = impact.reconnects.iter().find(|(pattern, _)| *pattern == wanted);
+        found.map(|(_, reconnect)| *reconnect)
+    };
     Sample {
         cause: cause.to_owned(),
         router: router.to_string(),

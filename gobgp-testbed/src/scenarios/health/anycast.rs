@@ -19,26 +19,26 @@ use crate::scenarios::expect::{Undo, Watch, external, print_timing, timed, wait_
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
-const ADDRESS: &str = "controlPlaneHealthCheckAddress";
+const CHECK_ADDRESS: &str = "controlPlaneHealthCheckAddress";
 const LO: &str = "lo";
 const VIP_ADDRESS: IpAddr = IpAddr::V4(VIP);
 /// The API server's port.
-const API: u16 = crate::parts::apiserver::PORT;
-/// How long one connection is watched.
-const WATCHED: Duration = Duration::from_secs(5);
+const API_PORT: u16 = crate::parts::apiserver::PORT;
+/// How long the health check's connection is observed.
+const OBSERVATION: Duration = Duration::from_secs(5);
 
-/// A check a second of the scenario's own server.
-fn checked(site: &Site, number: u8, routers: &[&Router]) -> Spec {
-    let spec = site.spec(number, routers).flag(ADDRESS, Healthz::url());
+/// A configuration that checks the scenario's mock server once per second.
+fn checked_spec(site: &Site, number: u8, routers: &[&Router]) -> Spec {
+    let spec = site.spec(number, routers).flag(CHECK_ADDRESS, Healthz::url());
     spec.flag("controlPlaneHealthCheckPeriodSeconds", 1).flag("controlPlaneHealthCheckTimeoutSeconds", 1)
 }
 
-/// One node, one BIRD, one server that answers as it is told.
-pub(in crate::scenarios) fn answers(site: &mut Site) -> Result<()> {
+/// One node, with BIRD and a mock health endpoint whose response the scenario controls.
+pub(in crate::scenarios) fn responses(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = site.node(1)?.clone();
     let server = Healthz::start(&node, Response::Unhealthy)?;
-    let vipcast = site.vipcast(1, &checked(site, 1, &[&bird]))?;
+    let vipcast = site.vipcast(1, &checked_spec(site, 1, &[&bird]))?;
     bird.wait_established(node_address(1), TIMEOUT)?;
     let log = vipcast.log().clone();
     vipcast.wait_log(
@@ -46,33 +46,36 @@ pub(in crate::scenarios) fn answers(site: &mut Site) -> Result<()> {
         TIMEOUT,
     )?;
     ensure!(bird.paths(PREFIX)?.is_empty(), "an unhealthy node advertises");
+
     let session = Watch::new(&vipcast, bird.kind().address());
     timed("first successful check to route", || server.set(Response::Healthy), || wait_equal(&bird, &[1]))?;
-    for (answer, words) in [
+    let failures = [
         (Response::Unhealthy, "500 Internal Server Error"),
         (Response::Redirect, "302 Found: redirects are not followed"),
         (Response::Hang, "timed out after 1s"),
-    ] {
+    ];
+    for (response, reason) in failures {
         let mark = log.mark();
-        timed(&format!("{answer:?} to no route"), || server.set(answer), || bird.wait_gone(PREFIX, None, TIMEOUT))?;
-        vipcast.wait_log_since(mark, &event("unhealthy").field_has("reason", words), TIMEOUT)?;
-        wait::until("the address to go", TIMEOUT, || node.expect_address(LO, VIP_ADDRESS, false))?;
+        timed(&format!("{response:?} to no route"), || server.set(response), || bird.wait_gone(PREFIX, None, TIMEOUT))?;
+        vipcast.wait_log_since(mark, &event("unhealthy").field_has("reason", reason), TIMEOUT)?;
+        wait::until("the address to be unbound", TIMEOUT, || node.expect_address(LO, VIP_ADDRESS, false))?;
         timed(
-            &format!("recovery from {answer:?} to route"),
+            &format!("recovery from {response:?} to route"),
             || server.set(Response::Healthy),
             || wait_equal(&bird, &[1]),
         )?;
         node.expect_address(LO, VIP_ADDRESS, true)?;
     }
     session.expect_unchanged()?;
-    // One connection for all answers, and one more after each check that was given up.
-    let (connections, answers) = server.counts();
-    println!("    figure: {answers} answers on {connections} connections");
-    ensure!(connections <= 2 + 4 && answers > 10, "{answers} answers on {connections} connections");
+
+    // One connection serves all checks, plus a new one after each check that timed out.
+    let (connections, responses) = server.counts();
+    println!("    figure: {responses} responses on {connections} connections");
+    ensure!(connections <= 2 + 4 && responses > 10, "{responses} responses on {connections} connections");
     vipcast.alive()
 }
 
-/// The link that has the session's address is another one than it was, of the same name.
+/// The link that carries the session's address is deleted and recreated under the same name.
 pub(in crate::scenarios) fn uplink_recreated(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = site.node(1)?.clone();
@@ -87,7 +90,7 @@ pub(in crate::scenarios) fn uplink_recreated(site: &mut Site) -> Result<()> {
     session.expect_unchanged()
 }
 
-/// Two nodes, both unfit.
+/// Two nodes become unhealthy. Only n2 fails open.
 pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let frr = site.router(Kind::Frr, Conf::new(Kind::Frr))?;
@@ -96,37 +99,49 @@ pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
         [Healthz::start(site.node(1)?, Response::Healthy)?, Healthz::start(site.node(2)?, Response::Healthy)?];
     let [first, second] = &servers;
     let peers: Vec<&Router> = routers.iter().map(|router| router.as_ref()).collect();
-    let one = site.vipcast(1, &checked(site, 1, &peers))?;
-    let two = site.vipcast(2, &checked(site, 2, &peers).switch("controlPlaneHealthCheckFailOpen"))?;
-    routers.iter().try_for_each(|router| wait_equal(router, &[1, 2]))?;
-    // The one that fails open is unfit: its route is there, and loses.
+
+    let n1 = site.vipcast(1, &checked_spec(site, 1, &peers))?;
+    let n2 = site.vipcast(2, &checked_spec(site, 2, &peers).switch("controlPlaneHealthCheckFailOpen"))?;
+    for router in routers {
+        wait_equal(router, &[1, 2])?;
+    }
+
+    // The fail-open node is unhealthy: its route stays, but is less preferred.
     second.set(Response::Unhealthy)?;
     for router in routers {
         let healthy = Path { best: true, ..external(node_address(1), None) };
         wait_paths(router, PREFIX, &[healthy, last_resort(2, false)])?;
     }
-    // Nobody is fit: the one that does not is silent, the other's route is all there is.
+
+    // Both nodes are unhealthy: n1 withdraws its route, and only the fail-open route remains.
     first.set(Response::Unhealthy)?;
-    routers.iter().try_for_each(|router| wait_paths(router, PREFIX, &[last_resort(2, true)]))?;
+    for router in routers {
+        wait_paths(router, PREFIX, &[last_resort(2, true)])?;
+    }
     site.node(1)?.expect_address(LO, VIP_ADDRESS, false)?;
     site.node(2)?.expect_address(LO, VIP_ADDRESS, true)?;
-    // Without it nobody announces.
-    two.term()?;
-    routers.iter().try_for_each(|router| router.wait_gone(PREFIX, None, TIMEOUT))?;
+
+    // Without the fail-open node, there is no route.
+    n2.term()?;
+    for router in routers {
+        router.wait_gone(PREFIX, None, TIMEOUT)?;
+    }
     first.set(Response::Healthy)?;
-    routers.iter().try_for_each(|router| wait_equal(router, &[1]))?;
-    one.alive()
+    for router in routers {
+        wait_equal(router, &[1])?;
+    }
+    n1.alive()
 }
 
-/// The route of a node that is not fit, but fails open: worse in length and MED.
+/// The route of an unhealthy node that fails open, with a longer AS path and the highest MED.
 fn last_resort(number: u8, best: bool) -> Path {
     let as_path = vec![NODE_AS; 7];
     Path { as_path, best, ..external(node_address(number), Some(u32::MAX)) }
 }
 
-/// The default check, with the kubeconfig for its authority.
+/// A configuration with the default health check, which takes its CA from the kubeconfig.
 pub(super) fn with_own_check(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result<Spec> {
-    let spec = cluster.site.spec(number, routers).without(ADDRESS);
+    let spec = cluster.site.spec(number, routers).without(CHECK_ADDRESS);
     Ok(spec.flag("k8sConfigPath", cluster.kubeconfig(number)?.display()))
 }
 
@@ -138,8 +153,10 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
     wait_equal(&bird, &[1, 2])?;
+
     let sessions: Vec<Watch<'_>> = vipcasts.iter().map(|vipcast| Watch::new(vipcast, bird.kind().address())).collect();
-    one_connection(cluster)?;
+    expect_connection_reuse(cluster)?;
+
     let server = cluster.servers.get_mut(0).context("no API server")?;
     timed(
         "API server killed to no route",
@@ -150,73 +167,78 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
         || wait_equal(&bird, &[2]),
     )?;
     let node = cluster.site.node(1)?.clone();
-    wait::until("the address to go", TIMEOUT, || node.expect_address(LO, VIP_ADDRESS, false))?;
+    wait::until("the address to be unbound", TIMEOUT, || node.expect_address(LO, VIP_ADDRESS, false))?;
+
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
     let server = cluster.servers.first().context("no API server")?;
     server.wait_ready(TIMEOUT * 4)?;
     let ready = clock::now();
     wait_equal(&bird, &[1, 2])?;
     print_timing("API server ready to the route", clock::since(ready));
+
     let server = cluster.servers.get(1).context("no API server")?;
     timed("API server frozen to no route", || server.process()?.freeze(), || wait_equal(&bird, &[1]))?;
     timed("API server thawed to the route", || server.process()?.thaw(), || wait_equal(&bird, &[1, 2]))?;
     sessions.iter().try_for_each(Watch::expect_unchanged)
 }
 
-/// Counts the connections that checks make while all is well.
-fn one_connection(cluster: &Cluster) -> Result<()> {
+/// Checks that successful health checks open no new connections.
+fn expect_connection_reuse(cluster: &Cluster) -> Result<()> {
     let node = cluster.site.node(1)?;
     let _rules = Undo::table(
         node,
         &format!(
             "counter made {{ }}; counter used {{ }}; chain out {{ type filter hook output priority 0; \
-             ip daddr 127.0.0.1 tcp dport {API} tcp flags & (syn|ack) == syn counter name made; \
-             ip daddr 127.0.0.1 tcp dport {API} tcp flags & psh == psh counter name used; }}"
+             ip daddr 127.0.0.1 tcp dport {API_PORT} tcp flags & (syn|ack) == syn counter name made; \
+             ip daddr 127.0.0.1 tcp dport {API_PORT} tcp flags & psh == psh counter name used; }}"
         ),
     )?;
     let packets = |name: &str| -> Result<u64> {
         let text = node.exec("nft", &["list", "counter", "inet", "scenario", name])?;
-        let words: Vec<&str> = text.split_whitespace().collect();
-        let at = words.iter().position(|word| *word == "packets").context("no counter")?;
-        Ok(words.get(at + 1).context("no counter")?.parse()?)
+        let mut tokens = text.split_whitespace().skip_while(|token| *token != "packets");
+        Ok(tokens.nth(1).context("no counter")?.parse()?)
     };
-    let asked = Duration::from_secs(WATCHED.as_secs() - 1).as_secs();
-    wait::until("some checks", TIMEOUT, || {
+
+    let min_requests = OBSERVATION.as_secs() - 1;
+    wait::until("several health checks", TIMEOUT, || {
         let used = packets("used")?;
-        ensure!(used >= asked, "{used} requests");
+        ensure!(used >= min_requests, "{used} requests");
         Ok(())
     })?;
-    let made = packets("made")?;
-    println!("    figure: {} requests on {made} new connections", packets("used")?);
-    ensure!(made == 0, "{made} connections were made for {asked} checks");
+
+    let new_connections = packets("made")?;
+    println!("    figure: {} requests on {new_connections} new connections", packets("used")?);
+    ensure!(new_connections == 0, "{new_connections} connections were made for {min_requests} checks");
     Ok(())
 }
 
-/// What cannot be verified is said to be a fault, and the node announces nothing.
+/// A certificate that cannot be verified is logged as an error, and the node advertises nothing.
 pub(in crate::scenarios) fn certificate(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let unknown = Pki::create(&cluster.site.lab.run.dir().join("stranger"))?;
-    let good = with_own_check(cluster, 1, &[&bird])?;
+    let valid = with_own_check(cluster, 1, &[&bird])?;
     let absent = |spec: Spec| spec.flag("k8sConfigPath", "/nowhere/admin.conf");
     let ca = |spec: Spec, path: &std::path::Path| spec.flag("controlPlaneHealthCheckCAPath", path.display());
     let cases = [
-        (ca(good.clone(), &unknown.ca), vec!["invalid peer certificate: ", "CAPath"]),
-        (good.clone().flag("controlPlaneHealthCheckServerName", "other.example"), vec!["not valid for name", "other"]),
+        (ca(valid.clone(), &unknown.ca), vec!["invalid peer certificate: ", "CAPath"]),
+        (valid.clone().flag("controlPlaneHealthCheckServerName", "other.example"), vec!["not valid for name", "other"]),
         (
-            absent(good.clone()),
+            absent(valid.clone()),
             vec!["there is no kubeconfig /nowhere/admin.conf", "CAPath", "pki/ca.crt", "Address off"],
         ),
     ];
-    for (spec, words) in cases {
+
+    for (spec, fragments) in cases {
         let vipcast = cluster.site.vipcast(1, &spec)?;
         bird.wait_established(node_address(1), TIMEOUT)?;
-        let error = words.into_iter().fold(event("health_check_invalid").level("ERROR"), Pattern::mentions);
+        let error = fragments.into_iter().fold(event("health_check_invalid").level("ERROR"), Pattern::mentions);
         vipcast.wait_log(&error, TIMEOUT)?;
-        ensure!(bird.paths(PREFIX)?.is_empty(), "it announces what it cannot verify");
+        ensure!(bird.paths(PREFIX)?.is_empty(), "the VIP is advertised although the certificate is not verified");
         vipcast.kill();
     }
-    // No kubeconfig, but an authority: nothing of Kubernetes but the API server itself is needed. And none at all.
-    for spec in [ca(absent(good.clone()), &cluster.pki.ca), absent(good).flag(ADDRESS, "off")] {
+
+    // Without a kubeconfig, the check works with an explicit CA, or can be turned off.
+    for spec in [ca(absent(valid.clone()), &cluster.pki.ca), absent(valid).flag(CHECK_ADDRESS, "off")] {
         let vipcast = cluster.site.vipcast(1, &spec)?;
         wait_equal(&bird, &[1])?;
         vipcast.kill();

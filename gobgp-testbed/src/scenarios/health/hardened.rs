@@ -27,15 +27,19 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
     let dir = cluster.site.node(1)?.file("p521");
     create_certificates(&dir, &cluster.pki.ca)?;
     let address = restart_api_server(cluster, &dir)?;
-    let (kubeconfig, ca) = (dir.join("admin.conf"), cluster.pki.ca.display().to_string());
+
+    let kubeconfig = dir.join("admin.conf");
+    let ca = cluster.pki.ca.display().to_string();
     let client = Pair { certificate: "client.crt".into(), key: "client.key".into() };
     cluster.pki.kubeconfig(&kubeconfig, &format!("https://{VIP}:{PORT}"), &client)?;
     fs::write(&kubeconfig, fs::read_to_string(&kubeconfig)?.replace(&ca, "bundle.crt"))?;
+
     // Generous timeouts: a P-521 handshake in a debug build takes seconds on a busy host.
     let spec = cluster.spec(1, &[&bird])?.flag("leaseDuration", 40).flag("leaseRenewDuration", 30);
     let spec = spec.flag("controlPlaneHealthCheckPeriodSeconds", 10).flag("controlPlaneHealthCheckTimeoutSeconds", 10);
     let spec = spec.flag("k8sConfigPath", kubeconfig.display()).flag("controlPlaneHealthCheckFailureThreshold", 1);
     let spec = spec.env("kubernetes_addr", format!("https://{address}"));
+
     for spec in [spec.clone(), spec.flag("controlPlaneHealthCheckAddress", format!("https://127.0.0.1:{PORT}/livez"))] {
         let vipcast = cluster.site.vipcast(1, &spec)?;
         bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
@@ -43,9 +47,11 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
         vipcast.terminate(TIMEOUT)?;
         bird.wait_gone(PREFIX, None, TIMEOUT)?;
     }
+
     // As on a worker, nothing listens on n2's loopback at this port. The kubeconfig's server has no scheme.
     let spec = crate::scenarios::services::spec(cluster, 2, &[&bird])?.flag("port", PORT + 1);
-    let (server, admin) = (Net::Management.v4(13), cluster.pki.client("worker", Some("system:masters"))?);
+    let server = Net::Management.v4(13);
+    let admin = cluster.pki.client("worker", Some("system:masters"))?;
     cluster.pki.kubeconfig(&kubeconfig, &format!("{server}:{PORT}"), &admin)?;
     let worker = cluster.site.vipcast(2, &spec.flag("k8sConfigPath", kubeconfig.display()))?;
     worker.wait_log(&event("api_endpoints").field_has("endpoints", format!("[https://{server}:{PORT}")), TIMEOUT)?;
@@ -79,7 +85,8 @@ fn create_certificates(dir: &Path, cluster_ca: &Path) -> Result<()> {
 
 /// Returns the only address at which n1's API server now listens.
 fn restart_api_server(cluster: &mut Cluster, dir: &Path) -> Result<String> {
-    let (ip, dir) = (Net::Management.v4(11), dir.display());
+    let ip = Net::Management.v4(11);
+    let dir = dir.display();
     cluster.servers.first_mut().context("n1 has no API server")?.run_with(&[
         &format!("--bind-address={ip}"),
         &format!("--tls-cert-file={dir}/server.crt"),
@@ -87,7 +94,8 @@ fn restart_api_server(cluster: &mut Cluster, dir: &Path) -> Result<String> {
         &format!("--client-ca-file={dir}/bundle.crt"),
         "--anonymous-auth=false",
     ])?;
-    let (certificate, key) = (format!("{dir}/client.crt"), format!("{dir}/client.key"));
+    let certificate = format!("{dir}/client.crt");
+    let key = format!("{dir}/client.key");
     let probe = ["-fsSk", "-m", "5", "--cert", &certificate, "--key", &key, &format!("https://{ip}:{PORT}/readyz")];
     wait::until("n1's API server to be ready", API_START, || cluster.site.node(1)?.exec("curl", &probe))?;
     Ok(format!("{ip}:{PORT}"))

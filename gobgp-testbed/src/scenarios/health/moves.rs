@@ -21,19 +21,19 @@ use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// Between two pings.
-const EVERY: Duration = Duration::from_millis(5);
-/// A handover without loss, on a busy machine.
+/// The interval between pings.
+const PING_INTERVAL: Duration = Duration::from_millis(5);
+/// The longest gap between replies in a lossless handover on a busy machine.
 const MAX_GAP: Duration = Duration::from_millis(300);
 /// How long a VIP that has moved is watched for a return.
 const OBSERVATION: Duration = Duration::from_secs(4);
-/// How long a health check is left to come and go.
+/// How long a health check is left flapping.
 const FLAPPING: Duration = Duration::from_secs(25);
 /// After this many moves within 30 s, an unhealthy leader hands over only when it has led for [`DWELL`].
 const UNDAMPED_MOVES: u64 = 3;
 const DWELL: Duration = Duration::from_secs(10);
 
-/// gobgpd and BIRD, vipcast on three nodes, n1 leading, the client's ping.
+/// gobgpd and BIRD, vipcast on three nodes with n1 as the leader, and a client that pings the VIP.
 struct Fixture {
     gobgpd: Rc<Router>,
     bird: Rc<Router>,
@@ -41,19 +41,20 @@ struct Fixture {
     probe: Probe,
 }
 
-/// Sets it, each vipcast with what `dress` gives it, and waits until the others have said that they are fit.
-fn fixture(cluster: &mut Cluster, dress: impl Fn(Spec) -> Spec) -> Result<Fixture> {
+/// Starts the fixture with `configure` applied to each vipcast, and waits until n2 and n3 report as healthy.
+fn fixture(cluster: &mut Cluster, configure: impl Fn(Spec) -> Spec) -> Result<Fixture> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = dress(cluster.spec(number, &[&gobgpd, &bird])?);
+        let spec = configure(cluster.spec(number, &[&gobgpd, &bird])?);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
         cluster.wait_holder("n1", TIMEOUT)?;
         bird.wait_established(node_address(number), TIMEOUT)?;
         gobgpd.wait_established(node_address(number), TIMEOUT)?;
     }
-    let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), EVERY)?;
+
+    let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), PING_INTERVAL)?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     for number in [2, 3] {
         wait_health(cluster, number, "fit")?;
@@ -61,37 +62,40 @@ fn fixture(cluster: &mut Cluster, dress: impl Fn(Spec) -> Spec) -> Result<Fixtur
     Ok(Fixture { gobgpd, bird, vipcasts, probe })
 }
 
-/// Waits until a node says so of itself, in a Lease of its own.
+/// Waits until a node reports the `expected` health in its candidate Lease.
 fn wait_health(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
     let path = format!("{LEASES}/plndr-cp-lock.n{number}");
     wait::until(&format!("n{number} to report {expected}"), TIMEOUT, || {
-        let (code, note) = cluster.api(2)?.request("GET", &path, None)?;
-        let fitness = note.pointer("/metadata/annotations/vipcast.io~1fitness").and_then(Value::as_str);
-        ensure!(code == 200 && fitness == Some(expected), "{code} {fitness:?}");
+        let (code, lease) = cluster.api(2)?.request("GET", &path, None)?;
+        let health = lease.pointer("/metadata/annotations/vipcast.io~1fitness").and_then(Value::as_str);
+        ensure!(code == 200 && health == Some(expected), "{code} {health:?}");
         Ok(())
     })
 }
 
 impl Fixture {
-    /// Waits until another node than n1 leads and both routers have its route alone; which.
-    fn moved(&self, cluster: &Cluster) -> Result<u8> {
+    /// Waits until a node other than n1 leads and both routers have only its route. Returns that node.
+    fn wait_moved(&self, cluster: &Cluster) -> Result<u8> {
         let leader = cluster.wait_holder_other_than(1, TIMEOUT)?;
         for router in [&self.gobgpd, &self.bird] {
             wait::until(&format!("{} to have n{leader}'s route alone", router.kind()), TIMEOUT, || {
                 let paths = router.paths(PREFIX)?;
-                ensure!(paths.len() == 1 && paths.iter().all(|p| p.next_hop == node_address(leader)), "{paths:?}");
+                ensure!(
+                    paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(leader)),
+                    "{paths:?}"
+                );
                 Ok(())
             })?;
         }
         Ok(leader)
     }
 
-    /// The VIP stays where it is for a while.
-    fn stays(&self, cluster: &Cluster, leader: u8) -> Result<()> {
+    /// Checks that `leader` keeps the lease for [`OBSERVATION`].
+    fn expect_leader_stays(&self, cluster: &Cluster, leader: u8) -> Result<()> {
         let holder = format!("n{leader}");
-        wait::holds(&format!("{holder}'s hold on the lease"), OBSERVATION, || {
+        wait::holds(&format!("{holder} to keep the lease"), OBSERVATION, || {
             let lease = cluster.api(leader)?.lease()?.context("there is no Lease")?;
-            ensure!(lease.holder() == holder, "{:?} holds it", lease.holder());
+            ensure!(lease.holder() == holder, "{:?} holds the lease", lease.holder());
             Ok(())
         })?;
         self.vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
@@ -102,7 +106,7 @@ impl Fixture {
         Ok(cluster.api(2)?.lease()?.context("there is no Lease")?.transitions())
     }
 
-    /// Who asked the VIP noticed nothing of what flapped since `start`, when the lease had changed hands `before` times.
+    /// Checks that clients saw no outage since `start`. Prints the moves since the lease had `before` transitions.
     fn expect_undisturbed(&self, cluster: &Cluster, start: Duration, before: u64) -> Result<()> {
         let moves = Self::moves(cluster)?.saturating_sub(before);
         let outage = self.probe.longest_gap(start, clock::now())?;
@@ -112,29 +116,32 @@ impl Fixture {
     }
 }
 
-/// The one that leads loses its own API server; the lease can be written through the others.
+/// The leader loses its local API server, and can still write the lease through the others.
 pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, |spec| spec)?;
     let start = clock::now();
     cluster.servers.get_mut(0).context("no API server")?.kill();
-    let leader = fixture.moved(cluster)?;
+    let leader = fixture.wait_moved(cluster)?;
     println!("    figure: API server killed to the VIP on n{leader} alone: {:.2?}", clock::since(start));
-    fixture.stays(cluster, leader)?;
+    fixture.expect_leader_stays(cluster, leader)?;
+
     let outage = fixture.probe.longest_gap(start, clock::now())?;
     println!("    figure: longest outage: {outage:.2?}");
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
-    // Healthy again it stands behind the others: no second move.
+
+    // There is no failback when n1 becomes healthy again.
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
     cluster.servers.first().context("no API server")?.wait_ready(TIMEOUT * 4)?;
-    fixture.stays(cluster, leader)
+    fixture.expect_leader_stays(cluster, leader)
 }
 
-/// The leader's uplink loses its carrier; its link to the API lives.
+/// The leader's uplink loses carrier, while its link to the API stays up.
 pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, |spec| spec)?;
     let node = cluster.site.node(1)?.clone();
     let mark = fixture.vipcasts.first().context("no vipcast")?.log().mark();
+
     let start = clock::now();
     cluster.site.lab.carrier(&node, Net::Data, false)?;
     let leader = cluster.wait_holder_other_than(1, TIMEOUT)?;
@@ -142,25 +149,25 @@ pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
     println!("    figure: carrier lost to the first answer by n{leader}: {:.2?}", first.saturating_sub(start));
     let vipcast = fixture.vipcasts.first().context("no vipcast")?;
     vipcast.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no carrier on data0"), TIMEOUT)?;
-    fixture.stays(cluster, leader)?;
+    fixture.expect_leader_stays(cluster, leader)?;
+
     cluster.site.lab.carrier(&node, Net::Data, true)?;
     vipcast.wait_log_since(mark, &event("serving_recovered"), TIMEOUT * 2)?;
-    fixture.stays(cluster, leader)?;
-    let answers = fixture.probe.replies_by_node(first)?;
-    ensure!(
-        answers.keys().all(|node| *node == Some(leader)),
-        "after n{leader}'s first answer others came: {answers:?}"
-    );
+    fixture.expect_leader_stays(cluster, leader)?;
+
+    let replies = fixture.probe.replies_by_node(first)?;
+    ensure!(replies.keys().all(|node| *node == Some(leader)), "other nodes replied after n{leader}: {replies:?}");
     Ok(())
 }
 
-/// The leader's check fails every other time, without sense; the others' are good.
+/// The leader's health check fails at random half of the time. The other nodes stay healthy.
 pub(in crate::scenarios) fn one_flaps(cluster: &mut Cluster) -> Result<()> {
     let servers = servers(cluster, Response::Healthy)?;
-    let fixture = fixture(cluster, checked)?;
+    let fixture = fixture(cluster, with_mock_check)?;
     let before = Fixture::moves(cluster)?;
     let first = servers.first().context("no server")?;
     first.set(Response::Flapping)?;
+
     let start = clock::now();
     wait::holds("at most one move", FLAPPING, || {
         let moves = Fixture::moves(cluster)?.saturating_sub(before);
@@ -170,13 +177,15 @@ pub(in crate::scenarios) fn one_flaps(cluster: &mut Cluster) -> Result<()> {
     fixture.expect_undisturbed(cluster, start, before)
 }
 
-/// All checks fail every other time.
+/// The health checks of all nodes fail half of the time.
 pub(in crate::scenarios) fn all_flap(cluster: &mut Cluster) -> Result<()> {
     let servers = servers(cluster, Response::Healthy)?;
-    let fixture = fixture(cluster, checked)?;
+    let fixture = fixture(cluster, with_mock_check)?;
     let before = Fixture::moves(cluster)?;
     let start = clock::now();
-    servers.iter().try_for_each(|server| server.set(Response::Flapping))?;
+    for server in &servers {
+        server.set(Response::Flapping)?;
+    }
     wait::holds("no more moves than the dwell time allows", FLAPPING, || {
         let moves = Fixture::moves(cluster)?.saturating_sub(before);
         let allowed = UNDAMPED_MOVES + clock::since(start).as_secs() / DWELL.as_secs();
@@ -186,13 +195,14 @@ pub(in crate::scenarios) fn all_flap(cluster: &mut Cluster) -> Result<()> {
     fixture.expect_undisturbed(cluster, start, before)
 }
 
-/// Nobody is fit: the holder stays.
+/// If no node is healthy, the leader keeps the lease.
 pub(in crate::scenarios) fn none_healthy(cluster: &mut Cluster) -> Result<()> {
     let servers = servers(cluster, Response::Healthy)?;
-    let fixture = fixture(cluster, checked)?;
+    let fixture = fixture(cluster, with_mock_check)?;
     let before = Fixture::moves(cluster)?;
+
+    // The leader fails last, because it would hand over while another node is healthy.
     let start = clock::now();
-    // The leader last: as long as another is fit it would hand over.
     for index in [1, 2, 0] {
         servers.get(index).context("no server")?.set(Response::Unhealthy)?;
         let vipcast = fixture.vipcasts.get(index).context("no vipcast")?;
@@ -201,22 +211,24 @@ pub(in crate::scenarios) fn none_healthy(cluster: &mut Cluster) -> Result<()> {
             wait_health(cluster, u8::try_from(index)? + 1, "unfit")?;
         }
     }
-    fixture.stays(cluster, 1)?;
-    // One of them gets well: it is that one.
+    fixture.expect_leader_stays(cluster, 1)?;
+
+    // The first node to recover takes over.
     servers.get(2).context("no server")?.set(Response::Healthy)?;
-    let leader = fixture.moved(cluster)?;
+    let leader = fixture.wait_moved(cluster)?;
     ensure!(leader == 3 && Fixture::moves(cluster)? == before + 1, "n{leader} leads");
+
     let outage = fixture.probe.longest_gap(start, clock::now())?;
     println!("    figure: longest outage: {outage:.2?}");
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     Ok(())
 }
 
-fn checked(spec: Spec) -> Spec {
+fn with_mock_check(spec: Spec) -> Spec {
     let spec = spec.flag("controlPlaneHealthCheckAddress", Healthz::url());
     spec.flag("controlPlaneHealthCheckPeriodSeconds", 1).flag("controlPlaneHealthCheckTimeoutSeconds", 1)
 }
 
-fn servers(cluster: &Cluster, answer: Response) -> Result<Vec<Healthz>> {
-    cluster.site.lab.nodes.iter().map(|node| Healthz::start(node, answer)).collect()
+fn servers(cluster: &Cluster, response: Response) -> Result<Vec<Healthz>> {
+    cluster.site.lab.nodes.iter().map(|node| Healthz::start(node, response)).collect()
 }

@@ -26,19 +26,21 @@ pub(in crate::scenarios) fn worker_proxy(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let spec = cluster.spec(1, &[&bird])?.switch("services").flag("k8sConfigPath", cluster.kubeconfig(2)?.display());
 
-    let began = clock::now();
+    let started = clock::now();
     let worker = cluster.site.vipcast(1, &spec)?;
     worker.wait_log(&event("unhealthy").field_has("reason", format!("not at {VIP}:{PORT}")), TIMEOUT)?;
-    Control::of(&node).wait(began, "/fitness/state", &json!("services-only"))?;
+    Control::of(&node).wait(started, "/fitness/state", &json!("services-only"))?;
     wait::holds("the worker to leave the lease free", Duration::from_secs(2), || {
         let lease = cluster.lease()?;
         ensure!(lease.is_none(), "{lease:?}");
         Ok(())
     })?;
     worker.terminate(TIMEOUT)?;
+
     let (_, findings) = inspect(&node, &spec, false)?;
     let finding = findings.get("health check").context("no health check")?;
-    ensure!(finding.0 == "warning" && finding.1.contains("loopback"), "{finding:?}");
+    let (result, message) = finding;
+    ensure!(result == "warning" && message.contains("loopback"), "{finding:?}");
 
     // With vipcast's load balancer, clients reach the API through the same node.
     cluster.site.vipcast(1, &spec.switch("enableLoadBalancer"))?;

@@ -15,31 +15,35 @@ use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 
 const RUNS: usize = 3;
-/// A handshake over loopback, on a busy machine.
+/// The time allowed for a TLS handshake over loopback on a busy machine.
 const MAX_DELAY: Duration = Duration::from_millis(300);
 
-/// From the start to the route, under a lease that nobody else wants: with a check, and without one.
+/// Compares the time from start to route with and without a health check, when the lease is uncontested.
 pub(in crate::scenarios) fn to_route(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let checked = cluster.spec(1, &[&bird])?;
     let unchecked = checked.clone().flag("controlPlaneHealthCheckAddress", "off");
-    let (mut with, mut without) = (Vec::new(), Vec::new());
+    let mut with_check = Vec::new();
+    let mut without_check = Vec::new();
     for _ in 0..RUNS {
-        without.push(once(cluster, &bird, &unchecked)?);
-        with.push(once(cluster, &bird, &checked)?);
+        without_check.push(time_to_route(cluster, &bird, &unchecked)?);
+        with_check.push(time_to_route(cluster, &bird, &checked)?);
     }
-    let (with, without) = (median(with)?, median(without)?);
-    print_timing("start to route without a check, median of 3", without);
-    print_timing("start to route with it", with);
-    timing!(with <= without + MAX_DELAY, "the check costs {:?}", with.saturating_sub(without));
+
+    let with_check = median(with_check)?;
+    let without_check = median(without_check)?;
+    print_timing("start to route without a check, median of 3", without_check);
+    print_timing("start to route with a check", with_check);
+    timing!(with_check <= without_check + MAX_DELAY, "the check costs {:?}", with_check.saturating_sub(without_check));
     Ok(())
 }
 
-fn once(cluster: &mut Cluster, bird: &Router, spec: &Spec) -> Result<Duration> {
+fn time_to_route(cluster: &mut Cluster, bird: &Router, spec: &Spec) -> Result<Duration> {
     let start = clock::now();
     let vipcast = cluster.site.vipcast(1, spec)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let took = clock::since(start);
+
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
     bird.wait_gone(PREFIX, None, TIMEOUT)?;
