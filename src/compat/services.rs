@@ -13,9 +13,9 @@ pub use crate::controller::{
     Allocator as Assigner, DhcpLeaser as Leaser, ServiceWriter as Writer, watch_pool as follow_pool,
 };
 pub use crate::controller::{
-    Asked, DhcpRequest as ByDhcp, HostState as Host, Ingress, LoadBalancer, Origin, Port, Readiness,
-    ReservedBy as Whose, ServiceCache as Services, ServiceObject as Object, ServiceSpec as Spec,
-    ServiceStatus as Status, StatusCondition as Condition, Verdict, Wanted, read,
+    DesiredServices as Asked, DhcpRequest as ByDhcp, HostState as Host, Ingress, LoadBalancer, Origin, Port, Readiness,
+    ReservedBy as Whose, ServiceCache as Services, ServiceObject as Object, ServiceRequest as Wanted,
+    ServiceSpec as Spec, ServiceStatus as Status, ServiceVerdict as Verdict, StatusCondition as Condition, read,
 };
 
 /// IP address management for Services.
@@ -25,7 +25,7 @@ pub mod ipam {
 
     /// Address pools in the ConfigMap format of kube-vip-cloud-provider.
     pub mod pool {
-        pub use crate::controller::ipam::pool::{Allocation as Grant, Pool, Taken};
+        pub use crate::controller::ipam::pool::{AddressUsers as Taken, Allocation as Grant, Pool};
     }
 }
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 
 use super::ipam::pool::Pool;
-use super::request::{ServiceObject, Wanted};
+use super::request::{ServiceObject, ServiceRequest};
 use crate::base::vip::ObjectName;
 use crate::settings::listed;
 
@@ -69,7 +69,7 @@ impl Admission {
     pub(super) fn strict_refusal(
         &self,
         name: &ObjectName,
-        wanted: &Wanted,
+        wanted: &ServiceRequest,
         address: IpAddr,
         users: &[&ObjectName],
     ) -> Option<String> {
@@ -96,7 +96,7 @@ impl Admission {
     }
 
     /// A warning for each address that a Service keeps although strict mode would no longer admit it.
-    pub(super) fn warnings(&self, name: &ObjectName, wanted: &Wanted, accepted: &[IpAddr]) -> Vec<String> {
+    pub(super) fn warnings(&self, name: &ObjectName, wanted: &ServiceRequest, accepted: &[IpAddr]) -> Vec<String> {
         let warning = |address: &IpAddr| {
             let violation = self.pool.violation(name.parts().0, wanted, *address)?;
             Some(format!("{address} {violation} but stays assigned; add it to the pool or choose a different address"))
@@ -105,7 +105,7 @@ impl Admission {
     }
 
     /// Why a Service cannot share a control-plane VIP, as a phrase that follows the address.
-    pub(super) fn control_plane_refusal(&self, wanted: &Wanted) -> Option<String> {
+    pub(super) fn control_plane_refusal(&self, wanted: &ServiceRequest) -> Option<String> {
         let Some(taken) = &self.control_plane_ports else { return Some("is a control-plane VIP".to_owned()) };
         if wanted.is_local {
             return Some(
@@ -117,7 +117,7 @@ impl Admission {
     }
 
     /// Why a Service cannot use an address, as a phrase that follows the address.
-    pub(super) fn refusal(&self, wanted: &Wanted, address: IpAddr) -> Option<String> {
+    pub(super) fn refusal(&self, wanted: &ServiceRequest, address: IpAddr) -> Option<String> {
         if self.broadcasts().any(|broadcast| broadcast == address) {
             return Some("is the broadcast address of a node's subnet".to_owned());
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Verdict;
+use super::ServiceVerdict;
 use super::writer::{self, Reporting, ServiceWriter, Terms, terms};
 use crate::base::clock::{now, sleep_until, wall};
 use crate::base::time::Instant;
@@ -29,7 +29,7 @@ struct Due {
     occasion: u64,
 }
 
-impl Verdict {
+impl ServiceVerdict {
     /// The Service as the involved object of an Event.
     pub(super) fn subject(&self) -> Subject {
         let (namespace, name) = self.name.parts();
@@ -106,7 +106,7 @@ fn first_due(notice: &Notice, now: Instant, saw_change: bool) -> Option<Due> {
 }
 
 /// The notices that this node records for a Service.
-pub(super) fn notices_of(verdict: &Verdict, terms: &Terms, node: &str, placements: &Placements) -> Vec<Notice> {
+pub(super) fn notices_of(verdict: &ServiceVerdict, terms: &Terms, node: &str, placements: &Placements) -> Vec<Notice> {
     let mut notices = Vec::new();
     if let Some(&term) = terms.get(&verdict.nodes) {
         for text in &verdict.refusals {
@@ -130,7 +130,7 @@ pub(super) fn notices_of(verdict: &Verdict, terms: &Terms, node: &str, placement
 }
 
 /// `term` is `None` if there is no election.
-fn served_notice(verdict: &Verdict, node: &str, term: Option<u64>) -> Notice {
+fn served_notice(verdict: &ServiceVerdict, node: &str, term: Option<u64>) -> Notice {
     let announcers = match term {
         Some(_) => format!("announced by node {node}"),
         None if verdict.wanted.is_local => "announced by all nodes with a ready endpoint".to_owned(),
@@ -142,7 +142,7 @@ fn served_notice(verdict: &Verdict, node: &str, term: Option<u64>) -> Notice {
 }
 
 /// Why a Service is not served, if this node is the one to report it.
-fn unserved_reason(verdict: &Verdict, terms: &Terms, node: &str, placements: &Placements) -> Option<String> {
+fn unserved_reason(verdict: &ServiceVerdict, terms: &Terms, node: &str, placements: &Placements) -> Option<String> {
     let reason = verdict.why_not.as_ref()?;
     let term = terms.get(&verdict.nodes);
     if placements.services.contains_key(&verdict.name) {

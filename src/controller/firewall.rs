@@ -12,7 +12,7 @@ use crate::announcer::State;
 use crate::base::clock::{now, sleep_until};
 use crate::base::vip::Vip;
 use crate::controller::reconciled::Reconciled;
-use crate::controller::{Asked, Port};
+use crate::controller::{DesiredServices, Port};
 use crate::host::net::{Allowed, Firewall};
 
 /// Delay before retrying a failed nftables update.
@@ -20,7 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps the nftables port filter in sync with the Services.
 pub(super) async fn guard(
-    mut desired: watch::Receiver<Arc<Asked>>,
+    mut desired: watch::Receiver<Arc<DesiredServices>>,
     mut reconciled: watch::Receiver<Arc<Reconciled>>,
     mut served: watch::Receiver<State>,
 ) {
@@ -69,7 +69,7 @@ pub(super) async fn guard(
 
 /// The ports of the Services on this node. An address that is being removed keeps its previous ports until it is
 /// unbound.
-fn allowed_ports(desired: &Asked, bound: &BTreeSet<Vip>, before: &BTreeSet<Allowed>) -> BTreeSet<Allowed> {
+fn allowed_ports(desired: &DesiredServices, bound: &BTreeSet<Vip>, before: &BTreeSet<Allowed>) -> BTreeSet<Allowed> {
     let mut wanted = BTreeSet::new();
     // A Service that opts out disables the filter for every Service that shares its address.
     let open = desired.verdicts.iter().filter(|verdict| verdict.wanted.is_open).flat_map(|verdict| &verdict.served);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kube::ResourceExt as _;
 use prometheus::{CounterVec, GaugeVec, HistogramOpts, HistogramVec, Opts, Registry, Result};
 
-use super::{Asked, Service, Verdict};
+use super::{DesiredServices, Service, ServiceVerdict};
 use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
@@ -61,8 +61,8 @@ impl Metrics {
     }
 
     /// Records a reconciliation that changed the desired state from `before` to `asked`.
-    pub(super) fn reconciled(&mut self, before: &Asked, desired: &Asked) {
-        let is_same = |(one, other): (&Verdict, &Verdict)| {
+    pub(super) fn reconciled(&mut self, before: &DesiredServices, desired: &DesiredServices) {
+        let is_same = |(one, other): (&ServiceVerdict, &ServiceVerdict)| {
             one.name == other.name && one.nodes == other.nodes && one.refusals == other.refusals
         };
         let has_same_count = before.verdicts.len() == desired.verdicts.len();
@@ -94,7 +94,7 @@ impl Metrics {
         }
     }
 
-    fn compare(&self, before: Option<&Verdict>, verdict: &Verdict) {
+    fn compare(&self, before: Option<&ServiceVerdict>, verdict: &ServiceVerdict) {
         let (namespace, name) = verdict.name.parts();
         if !verdict.refusals.is_empty() && before.is_none_or(|before| before.refusals != verdict.refusals) {
             self.errors.with_label_values(&[namespace, name, INVALID]).inc();
@@ -110,7 +110,7 @@ impl Metrics {
 /// kube-vip's `reason` label for a misconfigured Service.
 const INVALID: &str = "invalid_config";
 
-fn by_name(desired: &Asked) -> BTreeMap<&ObjectName, &Verdict> {
+fn by_name(desired: &DesiredServices) -> BTreeMap<&ObjectName, &ServiceVerdict> {
     desired.verdicts.iter().map(|verdict| (&verdict.name, verdict)).collect()
 }
 
@@ -126,7 +126,7 @@ mod tests {
     fn each_error_and_each_election_counts_once() {
         let registry = Registry::new();
         let mut metrics = Metrics::new(&registry).unwrap();
-        let mut desired = Asked::default();
+        let mut desired = DesiredServices::default();
         metrics.count_event(&Seen::Gone(serde_json::from_str(r#"{"metadata": {"namespace": "a"}}"#).unwrap()));
         // The address of the second is a router's.
         let objects = [object("good", 1, 1, 80, "Cluster"), object("wrong", 2, 99, 80, "Cluster")];

@@ -52,10 +52,10 @@ mod writer;
 #[cfg(feature = "daemon")]
 use objects::{Service, Slice, object, ready_of_endpoints, ready_of_slice};
 pub use readiness::Readiness;
-pub use reconcile::{Asked, HostState, ReservedBy, ServiceCache, Verdict};
+pub use reconcile::{DesiredServices, HostState, ReservedBy, ServiceCache, ServiceVerdict};
 pub use request::{
-    DhcpRequest, Ingress, LoadBalancer, Origin, Port, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition,
-    Wanted, read,
+    DhcpRequest, Ingress, LoadBalancer, Origin, Port, ServiceObject, ServiceRequest, ServiceSpec, ServiceStatus,
+    StatusCondition, read,
 };
 #[cfg(feature = "daemon")]
 pub use {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::annotations::Annotations;
 use super::egress::{self, Assignment, Pods};
 use super::flush::Flush;
-use super::request::{ServiceObject, Wanted};
+use super::request::{ServiceObject, ServiceRequest};
 use super::vlan::{MAX_VLANS, VLAN, Vlan};
 use crate::base::vip::{Interface, ObjectName};
 use crate::settings::{Election, ServicesConfig};
@@ -56,7 +56,12 @@ pub(super) struct Requests {
 
 impl Requests {
     /// Parses the annotations, and applies their effects on the interface and the election to `wanted`.
-    pub(super) fn read(object: &ServiceObject, previous: Self, config: &ServicesConfig, wanted: &mut Wanted) -> Self {
+    pub(super) fn read(
+        object: &ServiceObject,
+        previous: Self,
+        config: &ServicesConfig,
+        wanted: &mut ServiceRequest,
+    ) -> Self {
         let mut annotations = Annotations { object, errors: &mut wanted.refusals };
         let mut requests = Self {
             egress: egress::EgressRequest::read(&mut annotations, previous.egress),
@@ -80,7 +85,7 @@ impl Requests {
         &self,
         needs: &mut Needs,
         name: &ObjectName,
-        wanted: &Wanted,
+        wanted: &ServiceRequest,
         addresses: &[IpAddr],
         holder: impl Fn(IpAddr) -> Holder,
         pods: &Pods,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use tokio::sync::watch;
 
-use super::{Asked, Verdict};
+use super::{DesiredServices, ServiceVerdict};
 use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::inventory::Inventory;
@@ -18,7 +18,7 @@ pub(super) fn follow(
     config: &Config,
     member: ObjectName,
     mut inventory: watch::Receiver<Option<Arc<Inventory>>>,
-    mut desired: watch::Receiver<Arc<Asked>>,
+    mut desired: watch::Receiver<Arc<DesiredServices>>,
     owners: watch::Sender<Owners>,
 ) -> impl Future<Output = ()> + use<> {
     let node = config.node_name.clone();
@@ -45,7 +45,7 @@ pub(super) fn follow(
 }
 
 /// The lease that is named after a Service, if the Service uses it.
-fn dedicated_lease(verdict: &Verdict) -> Option<(ObjectName, OwnerReference)> {
+fn dedicated_lease(verdict: &ServiceVerdict) -> Option<(ObjectName, OwnerReference)> {
     let lease = verdict.nodes.lease()?;
     let (namespace, name) = verdict.name.parts();
     let is_own = lease.parts().0 == namespace && lease.parts().1.strip_prefix("kubevip-") == Some(name);

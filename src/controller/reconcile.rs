@@ -20,7 +20,7 @@ use crate::ownership::placement::hints::Hints;
 
 use super::names::Names;
 use super::needs::{Needs, PodCache, Requests};
-use super::request::{Origin, ServiceObject, Wanted, read};
+use super::request::{Origin, ServiceObject, ServiceRequest, read};
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, PeerHost};
 use crate::settings::{Election, ServicesConfig};
 
@@ -67,11 +67,11 @@ pub enum ReservedBy {
 
 /// The result of reconciling one Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct ServiceVerdict {
     /// The namespace and name.
     pub name: ObjectName,
     /// The parsed request.
-    pub wanted: Arc<Wanted>,
+    pub wanted: Arc<ServiceRequest>,
     /// The accepted addresses.
     pub addresses: Vec<IpAddr>,
     /// The interface that they are bound to.
@@ -98,13 +98,13 @@ pub struct Verdict {
 
 /// The desired state of all Services on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Asked {
+pub struct DesiredServices {
     /// The VIPs that this node serves if it is elected.
     pub claims: Vec<Claim>,
     /// The leases besides the global one, each with its eligible nodes; `None` if all nodes are eligible.
     pub leases: BTreeMap<ObjectName, Option<BTreeSet<String>>>,
     /// The result for each Service.
-    pub verdicts: Vec<Verdict>,
+    pub verdicts: Vec<ServiceVerdict>,
     /// Addresses that no Service can have, as this host sees it.
     pub reserved: BTreeMap<IpAddr, ReservedBy>,
     /// Whether an initial list is still outstanding.
@@ -115,7 +115,7 @@ pub struct Asked {
 #[derive(Clone, Debug)]
 pub struct ServiceCache {
     config: ServicesConfig,
-    all: BTreeMap<ObjectName, Arc<Wanted>>,
+    all: BTreeMap<ObjectName, Arc<ServiceRequest>>,
     /// For each Service, the sequence number of the last observed change to its ports or traffic policy.
     edits: BTreeMap<ObjectName, u64>,
     /// The allocations that follow edits of their Service.
@@ -146,7 +146,7 @@ pub struct ServiceCache {
 
 /// A reconciliation in progress.
 struct Reconciliation {
-    desired: Asked,
+    desired: DesiredServices,
     demands: Vec<Demand>,
     outdated: BTreeSet<ObjectName>,
     needs: Needs,
@@ -235,7 +235,7 @@ impl ServiceCache {
     }
 
     /// Parses a Service. If its BGP options are invalid, its routes keep their previous attributes.
-    fn read(&mut self, object: &ServiceObject) -> Option<(ObjectName, Arc<Wanted>)> {
+    fn read(&mut self, object: &ServiceObject) -> Option<(ObjectName, Arc<ServiceRequest>)> {
         let name = object.full_name();
         let previous = self.hints.remove(&name).unwrap_or_default();
         let requests = self.requests.remove(&name).unwrap_or_default();
@@ -261,7 +261,7 @@ impl ServiceCache {
     }
 
     /// Parses a Service with the addresses of its DNS names. Only the names of managed Services are resolved.
-    fn read_with_names(&mut self, object: &ServiceObject) -> Option<Wanted> {
+    fn read_with_names(&mut self, object: &ServiceObject) -> Option<ServiceRequest> {
         let wanted = read(object, &self.config);
         if wanted.as_ref().is_none_or(|wanted| wanted.origin == Origin::Over) {
             self.names.remove(&object.full_name());
@@ -340,7 +340,7 @@ impl ServiceCache {
             self.host_addresses.extend(host.addresses.iter().filter(|address| !served.contains(address)));
         }
 
-        let desired = Asked { is_incomplete, reserved: self.reserved(host), ..Asked::default() };
+        let desired = DesiredServices { is_incomplete, reserved: self.reserved(host), ..DesiredServices::default() };
         let mut outcome =
             Reconciliation { desired, demands: Vec::new(), outdated: BTreeSet::new(), needs: Needs::default() };
         if !is_incomplete {
@@ -382,7 +382,13 @@ impl ServiceCache {
     }
 
     /// Whether the allocation of a Service is missing or outdated.
-    fn needs_allocation(&self, name: &ObjectName, wanted: &Wanted, accepted: &[IpAddr], host: &HostState) -> bool {
+    fn needs_allocation(
+        &self,
+        name: &ObjectName,
+        wanted: &ServiceRequest,
+        accepted: &[IpAddr],
+        host: &HostState,
+    ) -> bool {
         // Without status updates, nothing records whether an address was ever announced.
         let is_occupied = |address: &IpAddr| self.config.writes_status && host.answered_elsewhere.contains_key(address);
         match wanted.origin {
@@ -395,9 +401,9 @@ impl ServiceCache {
     /// Joins the election for a per-Service or shared lease.
     fn join_election(
         &self,
-        desired: &mut Asked,
+        desired: &mut DesiredServices,
         name: &ObjectName,
-        wanted: &Wanted,
+        wanted: &ServiceRequest,
         nodes: &Nodes,
         addresses: &[IpAddr],
     ) {
@@ -414,7 +420,7 @@ impl ServiceCache {
     }
 
     /// Which nodes serve a Service.
-    fn nodes(&self, name: &ObjectName, wanted: &Wanted) -> Nodes {
+    fn nodes(&self, name: &ObjectName, wanted: &ServiceRequest) -> Nodes {
         let own = || {
             let (namespace, name) = name.parts();
             ObjectName::new(namespace, &format!("kubevip-{name}"))

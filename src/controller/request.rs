@@ -76,7 +76,7 @@ pub struct DhcpRequest {
 
 /// The validated request of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct ServiceRequest {
     /// Distinguishes the Service from a later one with the same name.
     pub uid: String,
     /// The creation time. The older Service wins an address conflict.
@@ -121,7 +121,7 @@ pub struct Wanted {
     pub refusals: Vec<String>,
 }
 
-impl Wanted {
+impl ServiceRequest {
     /// Whether a node has already served the Service at this address. A status alone does not show that: another load
     /// balancer may have written it, and may still be answering.
     #[must_use]
@@ -138,7 +138,7 @@ impl Wanted {
 
 /// Parses a Service. Returns `None` if vipcast does not manage it.
 #[must_use]
-pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Wanted> {
+pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRequest> {
     let ServiceObject { annotations, spec, status, .. } = object;
     let is_on = |key| annotations.get(key).is_some_and(|text| text.trim() == "true");
     if spec.kind != "LoadBalancer" || !config.class.has(spec.load_balancer_class.as_deref()) {
@@ -174,7 +174,7 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Wanted> {
         refusals.extend(missing_family(&addresses, &by_dhcp));
     }
 
-    Some(Wanted {
+    Some(ServiceRequest {
         uid: object.uid.clone(),
         created: object.created,
         by_dhcp,
@@ -229,11 +229,11 @@ fn unsupported(annotations: &BTreeMap<String, String>) -> Vec<String> {
 }
 
 /// The request of a deleted or ignored Service; `None` if there is nothing to clean up.
-fn released(object: &ServiceObject, is_assigned: bool) -> Option<Wanted> {
+fn released(object: &ServiceObject, is_assigned: bool) -> Option<ServiceRequest> {
     let uid = object.uid.clone();
     let origin = Origin::Over;
     let awaits_cleanup = object.awaits_cleanup;
-    let released = Wanted { uid, origin, is_assigned, awaits_cleanup, ..Wanted::default() };
+    let released = ServiceRequest { uid, origin, is_assigned, awaits_cleanup, ..ServiceRequest::default() };
     (object.is_deleted || is_assigned).then_some(released)
 }
 

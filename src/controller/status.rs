@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::objects::CLEANUP;
 use super::request::{ASSIGNED, HOST};
 use super::writer::{self, Reporting, ServiceWriter, Terms};
-use super::{Service, Verdict};
+use super::{Service, ServiceVerdict};
 use crate::base::clock::{Timer, now};
 use crate::base::time::{Instant, Said};
 use crate::base::vip::ObjectName;
@@ -35,7 +35,7 @@ const DENIED_FOR: Duration = Duration::from_secs(60);
 /// A pending write and its earliest time.
 struct PendingWrite {
     at: Instant,
-    verdict: Verdict,
+    verdict: ServiceVerdict,
     /// The sole owner of the addresses, for the `vipHost` annotation.
     host: Option<String>,
 }
@@ -150,7 +150,7 @@ impl ServiceWriter {
 }
 
 /// Whether this node alone announces the Service's addresses.
-fn is_sole_owner(verdict: &Verdict, terms: &Terms) -> bool {
+fn is_sole_owner(verdict: &ServiceVerdict, terms: &Terms) -> bool {
     verdict.is_here && matches!(terms.get(&verdict.nodes), Some(Some(_)))
 }
 
@@ -216,7 +216,7 @@ pub(super) async fn revise(
 /// Updates one Service. `host` is the sole owner of its addresses, if there is one.
 async fn write(
     mut route: Route,
-    Verdict { name, wanted, addresses, is_status_wrong, awaits_cleanup, .. }: Verdict,
+    ServiceVerdict { name, wanted, addresses, is_status_wrong, awaits_cleanup, .. }: ServiceVerdict,
     host: Option<String>,
 ) -> Completion {
     let written = route.call(REQUEST_TIMEOUT, |client| {

@@ -21,8 +21,8 @@ use crate::controller::placement::{Channels, PlacementSetup};
 use crate::controller::reconciled::Reconciled;
 use crate::controller::writer::Reporting;
 use crate::controller::{
-    Allocator, Asked, DhcpLeaser, HostState, ReservedBy, ServiceCache, ServiceWriter, egress, firewall, flush, owners,
-    vlan, watch_pool,
+    Allocator, DesiredServices, DhcpLeaser, HostState, ReservedBy, ServiceCache, ServiceWriter, egress, firewall,
+    flush, owners, vlan, watch_pool,
 };
 use crate::host::net::{Link, Links, gateways};
 use crate::integrations::kube::Endpoints;
@@ -46,7 +46,7 @@ const CONFLICT_GRACE: Duration = Duration::from_secs(5);
 
 /// The outputs of the Service controller.
 pub(crate) struct ControllerOutputs {
-    pub(crate) asked: watch::Receiver<Arc<Asked>>,
+    pub(crate) asked: watch::Receiver<Arc<DesiredServices>>,
     pub(crate) placements: watch::Receiver<Arc<Placements>>,
     pub(crate) effects: watch::Receiver<Effects>,
     /// The leases that Services need.
@@ -60,6 +60,14 @@ pub(crate) struct ControllerOutputs {
 }
 
 impl ControllerOutputs {
+    /// Completes once the first lists have been reconciled.
+    pub(crate) fn listed(&self) -> impl Future<Output = ()> + use<> {
+        let mut desired = self.asked.clone();
+        async move {
+            let _ = desired.wait_for(|desired| !desired.is_incomplete).await;
+        }
+    }
+
     /// Makes `store` set owner references if it is the Kubernetes API.
     pub(crate) fn with_owners(&self, config: &Config, store: SharedStore) -> SharedStore {
         if config.register != Register::Kubernetes || self.placement.is_none() {
@@ -79,8 +87,10 @@ pub(crate) fn start(
     node_state: &NodeState,
     interface: &str,
 ) -> ControllerOutputs {
-    let initial =
-        Arc::new(Asked { is_incomplete: config.services.is_some() && kubernetes.is_some(), ..Asked::default() });
+    let initial = Arc::new(DesiredServices {
+        is_incomplete: config.services.is_some() && kubernetes.is_some(),
+        ..DesiredServices::default()
+    });
     let desired = watch::Sender::new(initial.clone());
     let placements = watch::Sender::default();
     let leases = watch::Sender::default();
@@ -165,7 +175,7 @@ impl Controller<'_> {
     fn reconcile(
         &self,
         tasks: &mut Tasks,
-        initial: Arc<Asked>,
+        initial: Arc<DesiredServices>,
         pool: Option<watch::Receiver<Pool>>,
         placements: &watch::Receiver<Arc<Placements>>,
     ) -> watch::Receiver<Arc<Reconciled>> {

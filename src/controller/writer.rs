@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
-use super::{Asked, Verdict};
+use super::{DesiredServices, ServiceVerdict};
 use crate::base::vip::{Facts, Mandate, Nodes};
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::events::Notice;
@@ -78,7 +78,7 @@ pub struct ServiceWriter {
     /// This node's name.
     pub node: String,
     /// The reconciled Services.
-    pub asked: watch::Receiver<Arc<Asked>>,
+    pub asked: watch::Receiver<Arc<DesiredServices>>,
     /// The election state.
     pub facts: watch::Receiver<Facts>,
     /// The Event queue.
@@ -103,7 +103,7 @@ pub(super) fn terms(facts: &Facts) -> Terms {
 
 impl ServiceWriter {
     /// The delay before this node writes to a Service; `None` if it is drained or another node is the leader.
-    pub(super) fn delay(&self, verdict: &Verdict, terms: &Terms, turn: Option<usize>) -> Option<Duration> {
+    pub(super) fn delay(&self, verdict: &ServiceVerdict, terms: &Terms, turn: Option<usize>) -> Option<Duration> {
         let is_leader = terms.get(&verdict.nodes)?.is_some();
         Some(if is_leader { Duration::ZERO } else { shared_delay(turn, verdict.name.hash_with(&self.node)) })
     }

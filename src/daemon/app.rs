@@ -324,7 +324,7 @@ async fn build(
     let return_path = features
         .symmetric_return_path
         .then(|| return_path::start(tasks, &node_state, &interface, features.egress.fwmark_mask));
-    let conditions = health::monitor::watch(tasks, &config, services.asked.clone(), &node_state, &interface);
+    let conditions = health::monitor::watch(tasks, &config, services.listed(), &node_state, &interface);
     tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
     let (register, member) = store::open(tasks, &config, api, &node_state.vips, is_clean).map_err(Error::Register)?;
     cordon::watch(tasks, &config, api, nodes, switch.drains());

@@ -57,4 +57,4 @@ pub(crate) mod summary;
 mod tests;
 
 #[cfg(feature = "daemon")]
-pub(crate) use {shutdown::Handle, summary::Placements};
+pub(crate) use {shutdown::ShutdownHandle, summary::Placements};

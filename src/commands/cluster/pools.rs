@@ -78,8 +78,8 @@ fn size(range: &Range) -> u128 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::Wanted;
-    use crate::controller::ipam::pool::Taken;
+    use crate::controller::ServiceRequest;
+    use crate::controller::ipam::pool::AddressUsers;
 
     fn data(text: &str, skips_ends: bool) -> BTreeMap<String, String> {
         [("cidr-global".to_owned(), text.to_owned()), ("skip-end-ips-in-cidr".to_owned(), skips_ends.to_string())]
@@ -96,9 +96,11 @@ mod tests {
         ];
         for data in pools.into_iter().flat_map(|text| [data(text, false), data(text, true)]) {
             let pool = Pool::new(data.clone());
-            let mut taken = Taken::new();
-            for wanted in [false, true].map(|is_v6| Wanted { families: vec![is_v6], ..Wanted::default() }) {
-                while let Ok(grant) = pool.grant("default", &wanted, &taken) {
+            let mut taken = AddressUsers::new();
+            for wanted in
+                [false, true].map(|is_v6| ServiceRequest { families: vec![is_v6], ..ServiceRequest::default() })
+            {
+                while let Ok(grant) = pool.allocate("default", &wanted, &[], &taken, |_| false) {
                     taken.insert(grant.addresses[0], Vec::new());
                 }
             }

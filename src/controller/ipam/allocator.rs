@@ -11,7 +11,7 @@ use kube::api::{Api, DynamicObject};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::pool::{Allocation, Pool, PoolError, Taken};
+use super::pool::{AddressUsers, Allocation, Pool, PoolError};
 use super::record::{ALLOCATED, PINNED, Record};
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::time::{Instant, Said, Until};
@@ -19,7 +19,7 @@ use crate::base::vip::{Facts, Mandate, Nodes, ObjectName, Tenure};
 use crate::controller::request::ADDRESSES;
 use crate::controller::status::{REQUEST_TIMEOUT, revise};
 use crate::controller::writer::ServiceWriter;
-use crate::controller::{Asked, Origin, Service, Verdict, Wanted, object, read};
+use crate::controller::{DesiredServices, Origin, Service, ServiceRequest, ServiceVerdict, object, read};
 use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::follow::list_all;
 use crate::integrations::kube::{CallError, Refusal, Route};
@@ -65,7 +65,7 @@ struct Reservation {
     /// Whether the API confirmed the write.
     is_written: bool,
     /// The request that it was made for; `None` if it was listed.
-    request: Option<Arc<Wanted>>,
+    request: Option<Arc<ServiceRequest>>,
 }
 
 /// What the allocator remembers between rounds.
@@ -82,12 +82,12 @@ struct Ledger {
 
 impl Ledger {
     /// Drops the entries that have expired or appeared in the watch, and notes occupied addresses.
-    fn update(&mut self, desired: &Asked) {
+    fn update(&mut self, desired: &DesiredServices) {
         let now = now();
         self.reservations.retain(|_, reservation| now < reservation.at + RESERVATION_TTL);
         self.occupied.retain(|_, until| now < *until);
         let mut stored = std::mem::take(&mut self.stored);
-        for Verdict { wanted, addresses, needs_address, .. } in &desired.verdicts {
+        for ServiceVerdict { wanted, addresses, needs_address, .. } in &desired.verdicts {
             let is_shown = |address: &IpAddr| {
                 wanted.addresses.contains(address) || (address.is_unspecified() && !wanted.by_dhcp.is_empty())
             };
@@ -113,7 +113,7 @@ impl Ledger {
     /// The allocation to write to a Service, if any. `allocate` chooses a new one.
     fn next_write(
         &self,
-        wanted: &Wanted,
+        wanted: &ServiceRequest,
         allocate: impl FnOnce() -> Result<Allocation, PoolError>,
     ) -> Result<Option<Allocation>, PoolError> {
         let is_current =
@@ -202,7 +202,7 @@ impl Allocator {
         &mut self,
         route: &mut Route,
         pool: &Pool,
-        desired: &Asked,
+        desired: &DesiredServices,
         term: u64,
         ready_at: Instant,
         ledger: &mut Ledger,
@@ -222,7 +222,7 @@ impl Allocator {
         for verdict in desired.verdicts.iter().filter(|verdict| verdict.needs_address) {
             let wanted = &verdict.wanted;
             let (namespace, _) = verdict.name.parts();
-            let is_in_namespace = |other: &Wanted| namespaces.get(other.uid.as_str()) == Some(&namespace);
+            let is_in_namespace = |other: &ServiceRequest| namespaces.get(other.uid.as_str()) == Some(&namespace);
             let allocate = || pool.allocate(namespace, wanted, &verdict.addresses, &taken, is_in_namespace);
             let allocation = match ledger.next_write(wanted, allocate) {
                 Ok(Some(allocation)) => allocation,
@@ -276,7 +276,7 @@ impl Allocator {
     }
 
     /// Reports the addresses that are new to the Service.
-    fn report(&self, verdict: &Verdict, allocation: &Allocation) {
+    fn report(&self, verdict: &ServiceVerdict, allocation: &Allocation) {
         let new = allocation.addresses.iter().filter(|address| !verdict.addresses.contains(address));
         let names = new.map(ToString::to_string).collect::<Vec<_>>().join(",");
         if !names.is_empty() {
@@ -287,7 +287,7 @@ impl Allocator {
     }
 
     /// Reports an allocation error once.
-    fn refuse(&mut self, verdict: &Verdict, why: String) {
+    fn refuse(&mut self, verdict: &ServiceVerdict, why: String) {
         if self.refused.get(&verdict.name) != Some(&why) {
             self.refused.insert(verdict.name.clone(), why.clone());
             self.writer.notice(Notice::warning(verdict.subject(), "NoAddress", why));
@@ -326,14 +326,14 @@ fn entitled_term(facts: &Facts, nodes: &Nodes) -> Option<u64> {
 }
 
 /// Whether an allocation for one version of a Service also suits the other.
-fn is_same_request(a: &Wanted, b: &Wanted) -> bool {
+fn is_same_request(a: &ServiceRequest, b: &ServiceRequest) -> bool {
     a.origin == b.origin && a.addresses == b.addresses && a.families == b.families && a.ports == b.ports
 }
 
 /// The addresses that are in use or reserved.
-fn taken(desired: &Asked, ledger: &Ledger) -> Taken {
-    let mut taken = Taken::new();
-    for Verdict { addresses, wanted, .. } in &desired.verdicts {
+fn taken(desired: &DesiredServices, ledger: &Ledger) -> AddressUsers {
+    let mut taken = AddressUsers::new();
+    for ServiceVerdict { addresses, wanted, .. } in &desired.verdicts {
         for address in addresses {
             taken.entry(*address).or_default().push(wanted.clone());
         }
@@ -350,7 +350,7 @@ async fn write_allocation(
     route: &mut Route,
     limit: Duration,
     config: &ServicesConfig,
-    verdict: &Verdict,
+    verdict: &ServiceVerdict,
     allocation: &Allocation,
 ) -> Result<bool, CallError> {
     let config = config.clone();

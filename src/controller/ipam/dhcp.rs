@@ -15,7 +15,7 @@ use crate::base::vip::{Interface, Nodes, ObjectName};
 use crate::controller::request::LEASED;
 use crate::controller::status::{REQUEST_TIMEOUT, revise};
 use crate::controller::writer::{self, ServiceWriter, terms};
-use crate::controller::{DhcpRequest, Verdict};
+use crate::controller::{DhcpRequest, ServiceVerdict};
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::{CallError, Refusal, Route};
 use crate::protocols::dhcp::Keeper;
@@ -80,7 +80,7 @@ impl DhcpLeaser {
     }
 
     /// Starts a task for each new lease, and ends those that no Service requests any more.
-    fn update_tasks(&self, tasks: &mut BTreeMap<LeaseSpec, LeaseTask>, verdicts: &[Verdict]) {
+    fn update_tasks(&self, tasks: &mut BTreeMap<LeaseSpec, LeaseTask>, verdicts: &[ServiceVerdict]) {
         let mut missing: BTreeMap<_, _> = verdicts.iter().flat_map(|verdict| self.specs(verdict)).collect();
         tasks.retain(|spec, task| {
             if task.keep.is_some() && missing.remove(spec).is_some() {
@@ -102,7 +102,7 @@ impl DhcpLeaser {
         }
     }
 
-    fn specs(&self, verdict: &Verdict) -> impl Iterator<Item = (LeaseSpec, (Option<IpAddr>, Subject))> {
+    fn specs(&self, verdict: &ServiceVerdict) -> impl Iterator<Item = (LeaseSpec, (Option<IpAddr>, Subject))> {
         let interface = match &verdict.interface {
             Interface::Named(name) => name.clone(),
             Interface::Usual | Interface::None => self.interface.clone(),

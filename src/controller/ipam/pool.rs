@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use crate::controller::request::{Origin, Wanted, family_name};
+use crate::controller::request::{Origin, ServiceRequest, family_name};
 use crate::settings::{listed, shortened, virtual_ip};
 
 /// Maximum number of addresses searched per range. An IPv6 range is too large to search completely.
@@ -24,7 +24,7 @@ pub struct Allocation {
 }
 
 /// The Services that use each address. An address with an empty list cannot be shared.
-pub type Taken = BTreeMap<IpAddr, Vec<Arc<Wanted>>>;
+pub type AddressUsers = BTreeMap<IpAddr, Vec<Arc<ServiceRequest>>>;
 
 /// From the first to the last address, both of one family.
 pub(crate) type Range = (IpAddr, IpAddr);
@@ -63,13 +63,13 @@ impl Pool {
     pub(crate) fn allocate(
         &self,
         namespace: &str,
-        wanted: &Wanted,
+        wanted: &ServiceRequest,
         held: &[IpAddr],
-        taken: &Taken,
-        is_in_namespace: impl Fn(&Wanted) -> bool,
+        taken: &AddressUsers,
+        is_in_namespace: impl Fn(&ServiceRequest) -> bool,
     ) -> Result<Allocation, PoolError> {
         let is_compatible =
-            |other: &Wanted| wanted.can_share_with(other) && (!self.is_strict() || is_in_namespace(other));
+            |other: &ServiceRequest| wanted.can_share_with(other) && (!self.is_strict() || is_in_namespace(other));
         // An update of an existing allocation keeps its addresses and interface, even if the pool has changed.
         let is_update = wanted.origin == Origin::Words && !held.is_empty();
         if is_update && held.len() >= wanted.families.len() {
@@ -125,7 +125,7 @@ impl Pool {
     }
 
     /// Why strict mode forbids an address in a namespace, as a phrase that follows the address.
-    pub(crate) fn violation(&self, namespace: &str, wanted: &Wanted, address: IpAddr) -> Option<String> {
+    pub(crate) fn violation(&self, namespace: &str, wanted: &ServiceRequest, address: IpAddr) -> Option<String> {
         if !self.is_strict() {
             return None;
         }
@@ -183,11 +183,12 @@ impl Pool {
 
 /// An address that the Service can share with others.
 fn shared<'a>(
-    is_compatible: impl Fn(&Wanted) -> bool,
-    taken: &Taken,
+    is_compatible: impl Fn(&ServiceRequest) -> bool,
+    taken: &AddressUsers,
     ranges: impl Iterator<Item = &'a Range> + Clone,
 ) -> Option<IpAddr> {
-    let has_room = |others: &[Arc<Wanted>]| !others.is_empty() && others.iter().all(|other| is_compatible(other));
+    let has_room =
+        |others: &[Arc<ServiceRequest>]| !others.is_empty() && others.iter().all(|other| is_compatible(other));
     let mut taken = taken.iter();
     taken.find(|(address, others)| is_in(address, ranges.clone()) && has_room(others)).map(|(address, _)| *address)
 }
@@ -258,14 +259,18 @@ mod tests {
         Port { protocol: "TCP".to_owned(), port }
     }
 
-    fn request<'a>(namespace: &'a str, families: &[bool], one_is_enough: bool) -> (&'a str, Wanted) {
+    fn request<'a>(namespace: &'a str, families: &[bool], one_is_enough: bool) -> (&'a str, ServiceRequest) {
         let families = families.to_vec();
         let ports = [port(80)].into();
-        (namespace, Wanted { families, one_is_enough, ports, ..Wanted::default() })
+        (namespace, ServiceRequest { families, one_is_enough, ports, ..ServiceRequest::default() })
     }
 
-    fn grant(pool: &Pool, (namespace, wanted): &(&str, Wanted), taken: &[(&str, u16)]) -> Result<Vec<String>, String> {
-        let other = |number| Arc::new(Wanted { ports: [port(number)].into(), ..Wanted::default() });
+    fn grant(
+        pool: &Pool,
+        (namespace, wanted): &(&str, ServiceRequest),
+        taken: &[(&str, u16)],
+    ) -> Result<Vec<String>, String> {
+        let other = |number| Arc::new(ServiceRequest { ports: [port(number)].into(), ..ServiceRequest::default() });
         let taken = taken.iter().map(|(text, number)| (text.parse().unwrap(), vec![other(*number)])).collect();
         let grant = pool.allocate(namespace, wanted, &[], &taken, |_| false).map_err(|error| error.to_string())?;
         Ok(grant.addresses.iter().map(ToString::to_string).collect())
@@ -286,8 +291,11 @@ mod tests {
         assert_eq!(grant(&pool, &request("other", &[false], true), &[]), ok(&["10.0.0.1"]));
         assert_eq!(grant(&pool, &request("bank", &[false], true), &[]), ok(&["10.0.0.1"]));
         assert_eq!(grant(&pool, &request("shop", &[true, false], true), &[]), ok(&["fd00::", "10.1.0.1"]));
-        let of =
-            |namespace| pool.allocate(namespace, &Wanted::default(), &[], &Taken::new(), |_| false).unwrap().interface;
+        let of = |namespace| {
+            pool.allocate(namespace, &ServiceRequest::default(), &[], &AddressUsers::new(), |_| false)
+                .unwrap()
+                .interface
+        };
         assert_eq!([of("shop"), of("other")], [Some("eth1".to_owned()), None]);
     }
 
@@ -330,7 +338,7 @@ mod tests {
         assert_eq!(grant(&shares, &v4, &[("10.0.0.1", 80), ("10.0.0.2", 443), ("10.9.0.1", 22)]), ok(&["10.0.0.2"]));
         assert_eq!(grant(&shares, &v4, &[("10.0.0.1", 80)]), ok(&["10.0.0.2"]));
         // Other nodes serve it.
-        let local = ("a", Wanted { is_local: true, ..v4.1 });
+        let local = ("a", ServiceRequest { is_local: true, ..v4.1 });
         assert_eq!(grant(&shares, &local, &[("10.0.0.1", 443)]), ok(&["10.0.0.2"]));
     }
 

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::controller::request::{ADDRESSES, ServiceObject, Wanted, has_family};
+use crate::controller::request::{ADDRESSES, ServiceObject, ServiceRequest, has_family};
 use crate::settings::{listed, virtual_ip};
 
 /// A copy of the address annotation as the allocator wrote it. If the two differ, the owner chose the addresses.
@@ -51,7 +51,7 @@ impl Record {
     /// refused addresses, which is allowed only for one that is occupied on the LAN and was never announced or pinned.
     pub(crate) fn needs_update(
         &self,
-        wanted: &Wanted,
+        wanted: &ServiceRequest,
         accepted: &[IpAddr],
         is_occupied: impl Fn(&IpAddr) -> bool,
     ) -> bool {

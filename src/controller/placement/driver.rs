@@ -27,7 +27,7 @@ use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts, Interface, Nodes, ObjectName, Peering};
-use crate::controller::Asked;
+use crate::controller::DesiredServices;
 use crate::controller::pacer::Pacer;
 use crate::controller::reconciled::Reconciled;
 use crate::integrations::kube::inventory::Inventory;
@@ -48,14 +48,14 @@ use crate::ownership::placement::heartbeats::Heartbeats;
 use crate::ownership::placement::membership::{RequestFailure, Response};
 use crate::ownership::placement::records::Records;
 use crate::ownership::placement::report::{MemberState, Profile};
-use crate::ownership::placement::shutdown::{Handle, ShutdownProgress, ShutdownStage};
+use crate::ownership::placement::shutdown::{ShutdownHandle, ShutdownProgress, ShutdownStage};
 use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
 
 /// The channels between placement and the rest of the Service controller.
 pub(crate) struct Channels {
     pub(crate) reconciled: watch::Receiver<Arc<Reconciled>>,
     pub(crate) inventory: watch::Receiver<Option<Arc<Inventory>>>,
-    pub(crate) desired: watch::Sender<Arc<Asked>>,
+    pub(crate) desired: watch::Sender<Arc<DesiredServices>>,
     pub(crate) placements: watch::Sender<Arc<Placements>>,
     pub(crate) leases: watch::Sender<Leases>,
     pub(crate) facts: watch::Sender<Facts>,
@@ -153,14 +153,14 @@ impl PlacementSetup {
         tasks: &mut Tasks,
         condition: watch::Receiver<Condition>,
         standing: &Standing,
-    ) -> Handle {
+    ) -> ShutdownHandle {
         let (proxy_tx, proxy) = watch::channel(if self.proxy.is_some() { Proxy::Unknown } else { Proxy::Healthy });
         if let Some(address) = self.proxy {
             tasks.spawn("kube-proxy health check", proxy::monitor(address, proxy_tx));
         }
 
         self.settings.instance.clone_from(&standing.services.instance);
-        let (handle, stage, reply) = Handle::new(self.settings.lease.duration);
+        let (handle, stage, reply) = ShutdownHandle::new(self.settings.lease.duration);
         let driver = Driver {
             agent: Agent::new(self.settings.clone()),
             heartbeats: Heartbeats::new(&self.channels.node_state.liveness, self.records.clone(), &self.settings.node),

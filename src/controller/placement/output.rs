@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::base::time::Instant;
 use crate::base::vip::{Claim, Nodes, ObjectName, Owner, Tenure, Vip};
 use crate::controller::reconciled::Reconciled;
-use crate::controller::{Asked, Verdict};
+use crate::controller::{DesiredServices, ServiceVerdict};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::Placements;
 use crate::ownership::placement::agent::{Agent, PlacementMode};
@@ -39,7 +39,7 @@ struct Withheld {
 
 #[derive(Debug, Default)]
 pub(crate) struct Output {
-    pub(crate) desired: Arc<Asked>,
+    pub(crate) desired: Arc<DesiredServices>,
     pub(crate) roles: BTreeMap<Nodes, Role>,
     pub(crate) placements: Placements,
 }
@@ -81,7 +81,8 @@ impl Renderer<'_> {
     fn without_election(&self) -> Output {
         let desired = &self.reconciled.desired;
         // Another node may not have the peers that such a Service selects.
-        let selects_peers = |one: &&Verdict| one.wanted.attributes.as_ref().is_some_and(|all| all.peers.is_some());
+        let selects_peers =
+            |one: &&ServiceVerdict| one.wanted.attributes.as_ref().is_some_and(|all| all.peers.is_some());
         let kept: BTreeSet<&ObjectName> = desired.verdicts.iter().filter(selects_peers).map(|one| &one.name).collect();
         let mut withheld = BTreeMap::new();
         for demand in &self.reconciled.demands {
@@ -93,7 +94,7 @@ impl Renderer<'_> {
             return Output { desired: desired.clone(), ..Output::default() };
         }
 
-        let mut desired = Asked::clone(desired);
+        let mut desired = DesiredServices::clone(desired);
         desired.claims.retain(|claim| match &claim.owner {
             Owner::Service(name) if claim.nodes == Nodes::All => !withheld.contains_key(&(name, claim.vip.address())),
             Owner::Service(_) | Owner::ControlPlane => true,
@@ -150,7 +151,7 @@ impl Renderer<'_> {
         }
 
         let mut output = Output::default();
-        let mut desired = Asked::clone(desired);
+        let mut desired = DesiredServices::clone(desired);
         let verdicts = self.placed_verdicts();
         for demand in &self.reconciled.demands {
             if let (Some(verdict), Some(duty)) =
@@ -162,7 +163,7 @@ impl Renderer<'_> {
         Output { desired: Arc::new(desired), ..output }
     }
 
-    fn placed_verdicts(&self) -> BTreeMap<&ObjectName, &Verdict> {
+    fn placed_verdicts(&self) -> BTreeMap<&ObjectName, &ServiceVerdict> {
         let placed = self.reconciled.desired.verdicts.iter().filter(|verdict| (self.is_placed)(&verdict.nodes));
         placed.map(|verdict| (&verdict.name, verdict)).collect()
     }
@@ -209,7 +210,8 @@ impl Renderer<'_> {
         output.placements.conflicts = members.flat_map(|(_, one)| one.report.progress.conflicts.clone()).collect();
 
         let leases = self.remaining_leases();
-        let desired = Asked { claims, leases, verdicts, reserved: desired.reserved.clone(), is_incomplete: false };
+        let desired =
+            DesiredServices { claims, leases, verdicts, reserved: desired.reserved.clone(), is_incomplete: false };
         Output { desired: Arc::new(desired), ..output }
     }
 
@@ -246,7 +248,7 @@ impl Renderer<'_> {
     }
 
     /// Replaces what this node alone concluded about a Service with what the plan says. Returns its owner and term.
-    fn apply_plan(&self, verdict: &mut Verdict) -> Option<(Node, u64)> {
+    fn apply_plan(&self, verdict: &mut ServiceVerdict) -> Option<(Node, u64)> {
         let unserved = self.agent.unserved().get(&verdict.name);
         let is_conflicting = verdict.served.iter().any(|address| !verdict.addresses.contains(address));
 
@@ -272,7 +274,7 @@ impl Renderer<'_> {
     }
 
     /// The owner of a Service and its term, once it announces all addresses that have no conflict.
-    fn owner(&self, verdict: &Verdict) -> Option<(Node, u64)> {
+    fn owner(&self, verdict: &ServiceVerdict) -> Option<(Node, u64)> {
         let is_announced = |address: &&IpAddr| self.entry(**address).is_some_and(|entry| entry.phase == Phase::Settled);
         if verdict.served.iter().any(|address| !is_announced(&address) && verdict.addresses.contains(address)) {
             return None;
@@ -295,7 +297,7 @@ impl Output {
     }
 }
 
-fn claim(demand: &Demand, verdict: &Verdict, nodes: Nodes) -> Claim {
+fn claim(demand: &Demand, verdict: &ServiceVerdict, nodes: Nodes) -> Claim {
     Claim {
         owner: Owner::Service(demand.service.clone()),
         interface: demand.binding.clone(),

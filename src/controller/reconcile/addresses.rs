@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{HostState, Reconciliation, ReservedBy, ServiceCache};
 use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::request::{Port, Wanted};
+use crate::controller::request::{Port, ServiceRequest};
 use crate::ownership::placement::demand::MAX_ELECTED_ADDRESSES;
 use crate::settings::Election;
 
@@ -16,7 +16,7 @@ const MAX_ADDRESSES: usize = 10_000;
 /// A Service with the addresses that it may use.
 pub(super) struct Admitted<'a> {
     pub(super) name: &'a ObjectName,
-    pub(super) wanted: &'a Arc<Wanted>,
+    pub(super) wanted: &'a Arc<ServiceRequest>,
     pub(super) nodes: Nodes,
     pub(super) addresses: Vec<IpAddr>,
     pub(super) refusals: Vec<String>,
@@ -27,7 +27,7 @@ struct AddressUsage<'a> {
     first: &'a ObjectName,
     users: Vec<&'a ObjectName>,
     /// The request of the first Service.
-    wanted: &'a Wanted,
+    wanted: &'a ServiceRequest,
     nodes: Nodes,
     ports: BTreeMap<&'a Port, &'a ObjectName>,
 }
@@ -36,7 +36,13 @@ type AddressUsages<'a> = BTreeMap<IpAddr, AddressUsage<'a>>;
 
 impl<'a> AddressUsage<'a> {
     /// Records that a Service uses an address.
-    fn add(all: &mut AddressUsages<'a>, address: IpAddr, name: &'a ObjectName, wanted: &'a Wanted, nodes: &Nodes) {
+    fn add(
+        all: &mut AddressUsages<'a>,
+        address: IpAddr,
+        name: &'a ObjectName,
+        wanted: &'a ServiceRequest,
+        nodes: &Nodes,
+    ) {
         let new =
             || AddressUsage { first: name, users: Vec::new(), wanted, nodes: nodes.clone(), ports: BTreeMap::new() };
         let usage = all.entry(address).or_insert_with(new);
@@ -45,7 +51,7 @@ impl<'a> AddressUsage<'a> {
     }
 
     /// Why a Service cannot share the address, as a phrase that follows the address.
-    fn refusal(&self, wanted: &Wanted) -> Option<String> {
+    fn refusal(&self, wanted: &ServiceRequest) -> Option<String> {
         for port in &wanted.ports {
             if let Some(other) = self.ports.get(port) {
                 return Some(format!("is already used by {other} on port {}/{}", port.port, port.protocol));
@@ -82,7 +88,7 @@ impl<'a> AddressUse<'a> {
     }
 
     /// The nodes of the Services that this one can share an address with.
-    fn shared_nodes(&self, wanted: &Wanted) -> Option<Nodes> {
+    fn shared_nodes(&self, wanted: &ServiceRequest) -> Option<Nodes> {
         let mut usages = wanted.addresses.iter().filter_map(|address| self.admitted.get(address));
         usages.find(|usage| usage.refusal(wanted).is_none()).map(|usage| usage.nodes.clone())
     }
@@ -108,7 +114,7 @@ impl<'a> AddressUse<'a> {
 impl ServiceCache {
     /// Resolves address conflicts between Services, and adds each Service with the addresses that it keeps.
     pub(super) fn add_services(&self, outcome: &mut Reconciliation, host: &HostState) {
-        let mut by_age: Vec<(&ObjectName, &Arc<Wanted>)> = self.all.iter().collect();
+        let mut by_age: Vec<(&ObjectName, &Arc<ServiceRequest>)> = self.all.iter().collect();
         by_age.sort_by_key(|(name, wanted)| (wanted.created, *name));
         let mut used = AddressUse { kept: self.holders(&by_age), admitted: AddressUsages::new() };
         let limit = if self.config.election == Election::None { MAX_ADDRESSES } else { MAX_ELECTED_ADDRESSES };
@@ -158,7 +164,7 @@ impl ServiceCache {
     }
 
     /// Why a Service cannot use a reserved address, as a phrase that follows the address.
-    fn reservation(&self, reserved_by: ReservedBy, wanted: &Wanted) -> Option<String> {
+    fn reservation(&self, reserved_by: ReservedBy, wanted: &ServiceRequest) -> Option<String> {
         let reason = match reserved_by {
             ReservedBy::ApiServer => "belongs to an API server",
             ReservedBy::ClusterIp => "is a Service's ClusterIP",
@@ -170,7 +176,7 @@ impl ServiceCache {
     }
 
     /// The Services that keep the addresses in their status. If two of them conflict, the one edited last loses.
-    fn holders<'a>(&self, by_age: &[(&'a ObjectName, &'a Arc<Wanted>)]) -> AddressUsages<'a> {
+    fn holders<'a>(&self, by_age: &[(&'a ObjectName, &'a Arc<ServiceRequest>)]) -> AddressUsages<'a> {
         let mut order = by_age.to_vec();
         order.sort_by_key(|(name, _)| self.edits.get(*name).copied());
 

@@ -7,7 +7,7 @@ use super::{EndpointSync, ServiceCache};
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::egress::{EGRESS, Pods};
 use crate::controller::needs::{Holder, Needs};
-use crate::controller::{Readiness, Wanted};
+use crate::controller::{Readiness, ServiceRequest};
 use crate::ownership::placement::hints::Hints;
 
 impl ServiceCache {
@@ -23,7 +23,12 @@ impl ServiceCache {
     }
 
     /// Without forwarding, egress works only where the pods are, so the address prefers their nodes.
-    pub(super) fn placement_hints(&self, name: &ObjectName, wanted: &Wanted, readiness: &Readiness) -> Arc<Hints> {
+    pub(super) fn placement_hints(
+        &self,
+        name: &ObjectName,
+        wanted: &ServiceRequest,
+        readiness: &Readiness,
+    ) -> Arc<Hints> {
         let hints = self.hints.get(name).unwrap_or(&self.no_hints);
         match self.requests.get(name).and_then(|requests| requests.egress.as_ref()) {
             Some(egress) if !egress.covers_all_nodes && !wanted.is_local => {
@@ -38,7 +43,7 @@ impl ServiceCache {
         &self,
         needs: &mut Needs,
         name: &ObjectName,
-        wanted: &Wanted,
+        wanted: &ServiceRequest,
         nodes: &Nodes,
         addresses: &[IpAddr],
     ) -> Vec<String> {

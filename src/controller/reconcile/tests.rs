@@ -7,7 +7,7 @@ use crate::controller::request::ADDRESSES;
 use crate::settings::{Class, LeaseConfig};
 
 impl ServiceCache {
-    pub(in crate::controller) fn desired_for(&mut self, host: &HostState) -> Asked {
+    pub(in crate::controller) fn desired_for(&mut self, host: &HostState) -> DesiredServices {
         Arc::unwrap_or_clone(self.reconcile(host).desired)
     }
 }
@@ -91,7 +91,7 @@ pub(in super::super) fn services(
 }
 
 /// The claims of this node, and for each Service the reason why it is not served.
-fn outcome(desired: &Asked) -> (Vec<String>, Vec<Option<&str>>) {
+fn outcome(desired: &DesiredServices) -> (Vec<String>, Vec<Option<&str>>) {
     let served = desired.claims.iter().map(|claim| claim.vip.to_string()).collect();
     (served, desired.verdicts.iter().map(|verdict| verdict.why_not.as_deref()).collect())
 }
@@ -246,7 +246,7 @@ fn the_older_service_wins_a_port_conflict() {
     let all: Vec<(&str, &[&str])> = objects.iter().map(|one| (one.name.as_str(), &["n1"][..])).collect();
     let mut services = services(Election::None, &objects, &all);
     let own = HostState { addresses: [ip(50)].into(), ..host() };
-    let refusals = |desired: &Asked| -> Vec<String> {
+    let refusals = |desired: &DesiredServices| -> Vec<String> {
         desired.verdicts.iter().flat_map(|verdict| verdict.refusals.clone()).collect()
     };
     let desired = services.desired_for(&own);

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use super::addresses::Admitted;
-use super::{EndpointSync, HostState, Reconciliation, ReservedBy, ServiceCache, Verdict};
+use super::{EndpointSync, HostState, Reconciliation, ReservedBy, ServiceCache, ServiceVerdict};
 use crate::base::vip::{Attributes, Claim, Interface, Nodes, ObjectName, Owner, Vip};
 use crate::controller::request::{ADDRESSES, OPTIONS, family_name};
-use crate::controller::{Origin, Readiness, Wanted};
+use crate::controller::{Origin, Readiness, ServiceRequest};
 use crate::ownership::placement::demand::{Demand, History};
 
 /// Why this node cannot serve an address.
@@ -85,7 +85,7 @@ impl ServiceCache {
         // Conflicts are detected while binding. Until then, the status must not make kube-proxy capture the traffic.
         let is_awaited = !is_bound && served.iter().any(|address| !wanted.was_served_at(*address));
 
-        outcome.desired.verdicts.push(Verdict {
+        outcome.desired.verdicts.push(ServiceVerdict {
             name: name.clone(),
             wanted: wanted.clone(),
             nodes,
@@ -107,7 +107,7 @@ impl ServiceCache {
         &self,
         outcome: &mut Reconciliation,
         name: &ObjectName,
-        wanted: &Wanted,
+        wanted: &ServiceRequest,
         host: &HostState,
         nodes: &Nodes,
         address: IpAddr,
@@ -151,7 +151,7 @@ impl ServiceCache {
     }
 
     /// The interface on which this node binds an address.
-    fn interface(&self, name: &ObjectName, wanted: &Wanted, address: Option<IpAddr>) -> Interface {
+    fn interface(&self, name: &ObjectName, wanted: &ServiceRequest, address: Option<IpAddr>) -> Interface {
         if let Some(interface) = &wanted.interface {
             return interface.clone();
         }
@@ -170,7 +170,7 @@ impl ServiceCache {
     }
 
     /// Why a Service has no address.
-    fn no_address_reason(&self, wanted: &Wanted, is_valid: bool) -> Absence {
+    fn no_address_reason(&self, wanted: &ServiceRequest, is_valid: bool) -> Absence {
         match wanted.origin {
             _ if !wanted.by_dhcp.is_empty() && is_valid => Absence::NoAddress("waiting for a DHCP lease"),
             Origin::Over => Absence::NoAddress("the Service is being deleted or is ignored"),
@@ -186,7 +186,7 @@ impl ServiceCache {
 fn absence(
     readiness: &Readiness,
     sync: EndpointSync,
-    wanted: &Wanted,
+    wanted: &ServiceRequest,
     host: &HostState,
     address: IpAddr,
 ) -> Option<Absence> {
@@ -223,7 +223,7 @@ fn absence(
 
 /// Whether the status needs an update. A status written by another controller is left alone. So is an address that only
 /// this host may reject, because other nodes would write it back.
-fn is_status_wrong(wanted: &Wanted, addresses: &[IpAddr], outcome: &Reconciliation) -> bool {
+fn is_status_wrong(wanted: &ServiceRequest, addresses: &[IpAddr], outcome: &Reconciliation) -> bool {
     match wanted.origin {
         Origin::None if wanted.addresses.is_empty() => wanted.is_assigned,
         Origin::Words | Origin::None => {

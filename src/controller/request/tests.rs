@@ -18,7 +18,7 @@ fn config() -> ServicesConfig {
 }
 
 /// Parses a Service from its JSON, with these annotations.
-fn service(spec: &str, status: &str, annotations: &[(&str, &str)]) -> Option<Wanted> {
+fn service(spec: &str, status: &str, annotations: &[(&str, &str)]) -> Option<ServiceRequest> {
     let annotations = annotations.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
     let object = ServiceObject {
         name: "web".to_owned(),
@@ -31,11 +31,11 @@ fn service(spec: &str, status: &str, annotations: &[(&str, &str)]) -> Option<Wan
     read(&object, &config())
 }
 
-fn balanced(annotations: &[(&str, &str)]) -> Wanted {
+fn balanced(annotations: &[(&str, &str)]) -> ServiceRequest {
     service(r#"{"type": "LoadBalancer", "ipFamilies": ["IPv4"]}"#, "{}", annotations).unwrap()
 }
 
-fn of(wanted: Wanted) -> (Vec<String>, Origin) {
+fn of(wanted: ServiceRequest) -> (Vec<String>, Origin) {
     (wanted.addresses.iter().map(ToString::to_string).collect(), wanted.origin)
 }
 
@@ -75,11 +75,11 @@ fn a_deleted_or_ignored_service_is_only_cleaned_up() {
     let ours =
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.2"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
     let ignored = service(r#"{"type": "LoadBalancer"}"#, ours, &[(ADDRESSES, "10.0.0.2"), (IGNORE, "true")]);
-    let over = Wanted { origin: Origin::Over, is_assigned: true, ..Wanted::default() };
+    let over = ServiceRequest { origin: Origin::Over, is_assigned: true, ..ServiceRequest::default() };
     assert_eq!(ignored, Some(over.clone()));
     let spec = serde_json::from_str(r#"{"type": "LoadBalancer", "loadBalancerIP": "10.0.0.2"}"#).unwrap();
     let deleted = ServiceObject { spec, is_deleted: true, awaits_cleanup: true, ..ServiceObject::default() };
-    let expected = Wanted { is_assigned: false, awaits_cleanup: true, ..over };
+    let expected = ServiceRequest { is_assigned: false, awaits_cleanup: true, ..over };
     assert_eq!(read(&deleted, &config()), Some(expected));
 }
 

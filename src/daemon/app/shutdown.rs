@@ -50,7 +50,7 @@ pub(super) struct Daemon {
     pub(super) reloader: AbortHandle,
     pub(super) standing: Standing,
     pub(super) liveness: Liveness,
-    pub(super) placement: Option<placement::Handle>,
+    pub(super) placement: Option<placement::ShutdownHandle>,
     /// Whether BGP Graceful Restart is enabled.
     pub(super) may_restart: bool,
     /// Removed last, once nothing attracts traffic.
@@ -83,21 +83,21 @@ impl Daemon {
             return self.standing.release(now() + RELEASE_TIMEOUT).await;
         }
 
-        if OptionFuture::from(self.placement.as_mut().map(placement::Handle::stop)).await == Some(true) {
+        if OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::stop)).await == Some(true) {
             self.standing.keep_services();
             self.placement = None;
         }
         // Unbind before releasing, so that the next owner never shares an address with this node.
         self.facts.send_modify(|facts| facts.is_leaving = true);
         self.wait_unbound().await;
-        let placed = OptionFuture::from(self.placement.as_mut().map(placement::Handle::release));
+        let placed = OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::release));
         tokio::join!(self.standing.release(now() + RELEASE_TIMEOUT), placed);
         self.cleanup.wait().await;
     }
 
     /// Offers the leases to healthy nodes, and waits until no leader depends on this node as its only successor.
     async fn hand_over(&mut self) {
-        let placed = OptionFuture::from(self.placement.as_mut().map(placement::Handle::hand_over));
+        let placed = OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::hand_over));
         tokio::select! {
             () = self.standing.hand_over(placed) => {}
             () = sleep_until(now() + HANDOVER_TIMEOUT) => {

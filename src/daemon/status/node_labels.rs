@@ -15,7 +15,7 @@ use crate::base::publish;
 use crate::base::tasks::{Error, Tasks};
 use crate::base::time::Said;
 use crate::base::vip::{ObjectName, Vip};
-use crate::controller::{Asked, Verdict};
+use crate::controller::{DesiredServices, ServiceVerdict};
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::{CallError, Route};
 use crate::ownership::node_state::NodeState;
@@ -42,7 +42,7 @@ pub(crate) fn watch(
     config: &Config,
     kubernetes: Option<&Kubernetes>,
     node_state: &NodeState,
-    services: watch::Receiver<Arc<Asked>>,
+    services: watch::Receiver<Arc<DesiredServices>>,
 ) -> Option<watch::Receiver<bool>> {
     if !config.labels_node {
         return None;
@@ -64,7 +64,7 @@ async fn reconcile(
     node: String,
     is_ours: impl Fn(&str) -> bool,
     NodeState { mut served, mut vips, .. }: NodeState,
-    mut services: watch::Receiver<Arc<Asked>>,
+    mut services: watch::Receiver<Arc<DesiredServices>>,
     clean: watch::Sender<bool>,
 ) -> Result<(), Error> {
     let mut timer = Timer::new()?;
@@ -106,7 +106,7 @@ async fn reconcile(
 }
 
 /// The labels for the bound addresses, omitting invalid ones.
-fn wanted(bound: &BTreeSet<Vip>, vips: &[IpAddr], services: &[Verdict]) -> Labels {
+fn wanted(bound: &BTreeSet<Vip>, vips: &[IpAddr], services: &[ServiceVerdict]) -> Labels {
     let is_bound = |address: &&IpAddr| bound.contains(&Vip::new(**address));
     let service_labels = services
         .iter()
@@ -116,7 +116,7 @@ fn wanted(bound: &BTreeSet<Vip>, vips: &[IpAddr], services: &[Verdict]) -> Label
 }
 
 /// Warns once for each Service whose label name is too long.
-fn warn_of_long_names(services: &[Verdict], logged: &mut BTreeSet<ObjectName>) {
+fn warn_of_long_names(services: &[ServiceVerdict], logged: &mut BTreeSet<ObjectName>) {
     let names = services.iter().map(|verdict| &verdict.name).filter(|name| label(name).is_none());
     for name in names.filter(|name| logged.insert((*name).clone())) {
         tracing::warn!(service = %name, event = "node_label_too_long", "cannot label the Node for this Service: NAME.NAMESPACE exceeds {MAX_LENGTH} characters");
@@ -183,8 +183,8 @@ mod tests {
     use super::*;
     use crate::base::vip::{Interface, Nodes};
 
-    fn service(name: &str, why_not: Option<&str>) -> Verdict {
-        Verdict {
+    fn service(name: &str, why_not: Option<&str>) -> ServiceVerdict {
+        ServiceVerdict {
             name: ObjectName::new("default", name),
             wanted: Arc::default(),
             addresses: vec![[10, 0, 0, 9].into()],

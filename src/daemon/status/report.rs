@@ -7,7 +7,7 @@ use crate::base::time::{Instant, Until};
 use crate::base::vip::{
     Announcement, Claim, Condition, Fitness, Leftovers, Mandate, Nodes, ObjectName, Owner, Vip, VipSet, Wish, desired,
 };
-use crate::controller::Verdict;
+use crate::controller::ServiceVerdict;
 use crate::daemon::balance::Backend;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::reload::ReloadStatus;
@@ -127,7 +127,7 @@ impl Report<'_> {
 
     /// The Services that are not served or have rejected settings.
     fn services(&self) -> Vec<document::Service> {
-        let of = |verdict: &Verdict| document::Service {
+        let of = |verdict: &ServiceVerdict| document::Service {
             name: verdict.name.to_string(),
             addresses: verdict.addresses.iter().map(ToString::to_string).collect(),
             why_not: verdict.why_not.clone(),

@@ -9,7 +9,7 @@ use crate::announcer::{Moves, State};
 use crate::base::publish::get;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts};
-use crate::controller::Asked;
+use crate::controller::DesiredServices;
 use crate::controller::effects::Effects;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::hooks::Progress;
@@ -39,7 +39,7 @@ pub(crate) struct Snapshot {
     pub(crate) quorum_problem: Option<String>,
     pub(crate) balancers: Arc<[Balancer]>,
     /// The desired state of the Services.
-    pub(crate) services: Arc<Asked>,
+    pub(crate) services: Arc<DesiredServices>,
     pub(crate) placements: Arc<Placements>,
     pub(crate) condition: Condition,
     /// This node's health for Services, if they are enabled.
@@ -62,7 +62,7 @@ pub(crate) struct Sources {
     /// The local member, if the member election is used.
     pub(crate) member: Option<Member>,
     pub(crate) balancers: Arc<[Balancer]>,
-    pub(crate) services: watch::Receiver<Arc<Asked>>,
+    pub(crate) services: watch::Receiver<Arc<DesiredServices>>,
     pub(crate) placements: watch::Receiver<Arc<Placements>>,
     pub(crate) condition: watch::Receiver<Condition>,
     pub(crate) for_services: watch::Receiver<Condition>,

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -11,7 +10,6 @@ use crate::base::clock::{Timer, now};
 use crate::base::tasks::Tasks;
 use crate::base::time::{Instant, Said};
 use crate::base::vip::{Condition, Fitness, Interface, Owner};
-use crate::controller::Asked;
 use crate::host::net::{Links, without_carrier};
 use crate::integrations::kube::local::is_loopback_api;
 use crate::integrations::kube::{Asker, Question, Trouble, Vips};
@@ -54,13 +52,13 @@ pub(crate) struct Conditions {
 pub(crate) fn watch(
     tasks: &mut Tasks,
     config: &Config,
-    asked: watch::Receiver<Arc<Asked>>,
+    services_listed: impl Future<Output = ()> + Send + 'static,
     node_state: &NodeState,
     interface: &str,
 ) -> Conditions {
     let health = check(tasks, config, node_state.vips.clone());
     let for_services = match &config.services {
-        Some(services) => watch_for_services(tasks, config, services, asked, node_state, interface),
+        Some(services) => watch_for_services(tasks, config, services, services_listed, node_state, interface),
         None => watch::channel(Condition::default()).1,
     };
     let has_control_plane = !config.vips.is_empty();
@@ -81,7 +79,7 @@ fn watch_for_services(
     tasks: &mut Tasks,
     config: &Config,
     services: &ServicesConfig,
-    mut asked: watch::Receiver<Arc<Asked>>,
+    services_listed: impl Future<Output = ()> + Send + 'static,
     node_state: &NodeState,
     default_interface: &str,
 ) -> watch::Receiver<Condition> {
@@ -89,7 +87,7 @@ fn watch_for_services(
         health::Failure { at: now(), text: "waiting for the initial list of Services".to_owned(), is_refused: false };
     let (sender, health) = watch::channel(Health { last_error: Some(pending), ..Health::UNKNOWN });
     tokio::spawn(async move {
-        let _ = asked.wait_for(|asked| !asked.is_incomplete).await;
+        services_listed.await;
         sender.send_replace(Health::OFF);
     });
     let interface = match &services.interface {

@@ -29,13 +29,13 @@ pub(crate) enum ShutdownProgress {
 
 /// The daemon's handle on placement.
 #[derive(Debug)]
-pub(crate) struct Handle {
+pub(crate) struct ShutdownHandle {
     stage: watch::Sender<ShutdownStage>,
     reply: watch::Receiver<ShutdownProgress>,
     handover_timeout: Duration,
 }
 
-impl Handle {
+impl ShutdownHandle {
     pub(crate) fn new(
         handover_timeout: Duration,
     ) -> (Self, watch::Receiver<ShutdownStage>, watch::Sender<ShutdownProgress>) {

@@ -1,7 +1,7 @@
 //! Tests that assigned addresses survive edits, and that new ones are validated.
 
 use super::*;
-use crate::controller::ipam::pool::{Pool, Taken};
+use crate::controller::ipam::pool::{AddressUsers, Pool};
 use crate::controller::ipam::record::{ALLOCATED, PINNED};
 use crate::settings::PoolName;
 
@@ -27,9 +27,10 @@ fn assigned(object: ServiceObject) -> ServiceObject {
 }
 
 /// What the allocator grants to the oldest Service, if that needs an allocation.
-fn granted(desired: &Asked) -> Option<Vec<IpAddr>> {
-    let Verdict { wanted, addresses, needs_address, .. } = &desired.verdicts[0];
-    let taken: Taken = addresses.iter().chain(desired.reserved.keys()).map(|address| (*address, Vec::new())).collect();
+fn granted(desired: &DesiredServices) -> Option<Vec<IpAddr>> {
+    let ServiceVerdict { wanted, addresses, needs_address, .. } = &desired.verdicts[0];
+    let taken: AddressUsers =
+        addresses.iter().chain(desired.reserved.keys()).map(|address| (*address, Vec::new())).collect();
     let pool = pool(&[("range-global", "10.0.0.1-10.0.0.9,fd00::1-fd00::9")]);
     needs_address.then(|| pool.allocate("a", wanted, addresses, &taken, |_| true).unwrap().addresses)
 }
@@ -159,7 +160,8 @@ fn strict_mode_requires_consent_to_share_across_namespaces() {
 #[test]
 fn strict_pool_shares_only_within_a_namespace() {
     let pool = pool(&[("strict", "true"), ("cidr-global", "10.0.0.0/24"), ("allow-share-global", "true")]);
-    let taken = Taken::from([(ip(1), vec![Arc::default()])]);
-    let grant = |is_same: bool| pool.allocate("a", &Wanted::default(), &[], &taken, |_| is_same).unwrap().addresses;
+    let taken = AddressUsers::from([(ip(1), vec![Arc::default()])]);
+    let grant =
+        |is_same: bool| pool.allocate("a", &ServiceRequest::default(), &[], &taken, |_| is_same).unwrap().addresses;
     assert_eq!([grant(true), grant(false)], [[ip(1)], [ip(2)]]);
 }
