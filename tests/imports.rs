@@ -24,7 +24,7 @@ const AREAS: &[(&str, &str)] = &[
 ];
 
 /// Imports against that order that remain to be removed.
-const EXCEPTIONS: &[(&str, &str)] = &[("ownership", "announcer"), ("announcer", "ownership"), ("host", "protocols")];
+const EXCEPTIONS: &[(&str, &str)] = &[("ownership", "announcer")];
 
 /// Modules that must stay free of clocks and sockets.
 const PURE: &[&str] = &[

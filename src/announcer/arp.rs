@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::backend::{Audience, Told};
+use super::backend::{BackendStatus, Recipient};
 use super::cadence::{Cadence, Queue, Reason, Turn};
 use super::responders::Responders;
 use crate::base::clock::{Timer, now};
@@ -336,9 +336,9 @@ impl LinkAnnouncer {
         self.update_relocated();
     }
 
-    pub(super) fn status(&self) -> Told {
+    pub(super) fn status(&self) -> BackendStatus {
         let now = now();
-        let mut status = Told::default();
+        let mut status = BackendStatus::default();
         for (vip, grace_end) in &self.taken_over {
             if now < *grace_end {
                 status.outstanding.insert(*vip);
@@ -351,24 +351,24 @@ impl LinkAnnouncer {
         for (&vip, announced) in &self.announced {
             let has_begun = announced.cadence.has_begun();
             if has_begun && let Some(term) = announced.term {
-                status.out.insert(vip, term);
+                status.advertised.insert(vip, term);
             }
             if announced.is_contested || self.is_cut_off(announced, now) {
-                status.heard.insert(vip);
+                status.contested.insert(vip);
             }
 
             if let Some(error) = self.send_error(announced) {
-                status.remarks.insert(vip, format!("cannot announce by ARP/NDP: {error}"));
+                status.warnings.insert(vip, format!("cannot announce by ARP/NDP: {error}"));
                 if !is_covered_by_health {
-                    status.untold.insert(vip, error);
+                    status.lan_errors.insert(vip, error);
                 }
                 continue;
             }
             if has_begun {
-                status.audience.insert(vip, vec![Audience { whom: recipient.clone(), since: announced.since }]);
+                status.recipients.insert(vip, vec![Recipient { name: recipient.clone(), since: announced.since }]);
             }
             if let Some(conflict) = announced.conflict.as_ref().filter(|conflict| conflict.is_current(now)) {
-                status.remarks.insert(vip, format!("address conflict: {}", conflict.text));
+                status.warnings.insert(vip, format!("address conflict: {}", conflict.text));
             }
         }
         status

@@ -8,7 +8,7 @@ use futures::future::select_all;
 use tokio::sync::watch;
 
 use super::arp::{ArpSettings, LinkAnnouncer};
-use super::backend::{Backend, Order, Orders, Told};
+use super::backend::{Backend, BackendStatus, Directive, Directives};
 use crate::base::vip::{Announcement, Facts, Interface, Vip};
 
 /// The ARP backend, with one announcer per interface.
@@ -55,11 +55,11 @@ fn control_plane(facts: &Facts) -> BTreeSet<Vip> {
 }
 
 impl Backend for ArpBackend {
-    fn apply(&mut self, directives: &Orders) {
+    fn apply(&mut self, directives: &Directives) {
         let default_interface = self.default_interface.clone();
         let mut by_interface: BTreeMap<&Arc<str>, Vec<(Vip, &Announcement)>> = BTreeMap::new();
         for (vip, directive) in directives {
-            let Order::Announce(announcement) = directive else { continue };
+            let Directive::Announce(announcement) = directive else { continue };
             let name = match &announcement.interface {
                 Interface::Named(name) => name,
                 Interface::Usual | Interface::None => &default_interface,
@@ -78,17 +78,17 @@ impl Backend for ArpBackend {
         self.announcers.retain(|name, announcer| *name == default_interface || !announcer.is_idle());
     }
 
-    fn status(&mut self) -> Option<Told> {
+    fn status(&mut self) -> Option<BackendStatus> {
         // Each VIP is announced on one interface, so the result is a plain union.
-        let mut status = Told::default();
+        let mut status = BackendStatus::default();
         for announcer in self.announcers.values() {
             let mut link_status = announcer.status();
             status.outstanding.append(&mut link_status.outstanding);
-            status.out.append(&mut link_status.out);
-            status.heard.append(&mut link_status.heard);
-            status.audience.append(&mut link_status.audience);
-            status.untold.append(&mut link_status.untold);
-            status.remarks.append(&mut link_status.remarks);
+            status.advertised.append(&mut link_status.advertised);
+            status.contested.append(&mut link_status.contested);
+            status.recipients.append(&mut link_status.recipients);
+            status.lan_errors.append(&mut link_status.lan_errors);
+            status.warnings.append(&mut link_status.warnings);
         }
         Some(status)
     }
@@ -118,10 +118,10 @@ mod tests {
         let vip = |last| Vip::new([192, 0, 2, last].into());
         let plain = Announcement::new(Until::Forever);
         let named = Announcement { interface: Interface::Named("eth1".into()), ..plain.clone() };
-        backend.apply(&[(vip(1), Order::Announce(plain)), (vip(2), Order::Announce(named))].into());
+        backend.apply(&[(vip(1), Directive::Announce(plain)), (vip(2), Directive::Announce(named))].into());
         let errors = BTreeMap::from([(vip(2), "no carrier on eth1".to_owned())]);
-        assert_eq!(backend.status().map(|status| status.untold), Some(errors));
-        backend.apply(&Orders::new());
+        assert_eq!(backend.status().map(|status| status.lan_errors), Some(errors));
+        backend.apply(&Directives::new());
         assert_eq!(backend.announcers.keys().map(|name| &**name).collect::<Vec<_>>(), ["eth0"]);
     }
 }

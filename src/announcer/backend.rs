@@ -9,7 +9,7 @@ use crate::base::vip::{Announcement, Vip};
 
 /// The instruction for one VIP. A VIP without a directive is withdrawn completely.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum Directive {
     /// Advertise the VIP.
     Announce(Announcement),
     /// Withdraw this process's advertisement. One from a previous run may stay, because no other owner is known.
@@ -20,35 +20,35 @@ pub enum Order {
 }
 
 /// The instructions for all VIPs.
-pub type Orders = BTreeMap<Vip, Order>;
+pub type Directives = BTreeMap<Vip, Directive>;
 
 /// A LAN or routing table to which a VIP is advertised. BGP peers are reported in their own status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Audience {
+pub(crate) struct Recipient {
     /// Its display name.
-    pub(crate) whom: String,
+    pub(crate) name: String,
     /// When the advertisement began.
     pub(crate) since: Instant,
 }
 
 /// The advertisement state that a backend reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct BackendStatus {
     /// VIPs that may still attract traffic: advertised, or withdrawn without confirmation.
     pub(crate) outstanding: BTreeSet<Vip>,
     /// VIPs advertised to all reachable recipients, with the term of the advertisement.
-    pub(crate) out: BTreeMap<Vip, u64>,
+    pub(crate) advertised: BTreeMap<Vip, u64>,
     /// VIPs that another host has claimed since this node last announced them.
-    pub(crate) heard: BTreeSet<Vip>,
+    pub(crate) contested: BTreeSet<Vip>,
     /// Where each VIP is advertised.
-    pub(crate) audience: BTreeMap<Vip, Vec<Audience>>,
+    pub(crate) recipients: BTreeMap<Vip, Vec<Recipient>>,
     /// VIPs that this node cannot announce on the LAN although another node might, with the reason.
-    pub(crate) untold: BTreeMap<Vip, String>,
+    pub(crate) lan_errors: BTreeMap<Vip, String>,
     /// Problems to show in the status.
-    pub(crate) remarks: BTreeMap<Vip, String>,
+    pub(crate) warnings: BTreeMap<Vip, String>,
 }
 
-impl Told {
+impl BackendStatus {
     /// The state of two backends together, either of which may be disabled.
     pub(crate) fn combine(first: Option<Self>, second: Option<Self>) -> Option<Self> {
         match (first, second) {
@@ -60,14 +60,14 @@ impl Told {
     /// Merges two backends' states. A VIP counts as advertised, or as taken over, only if both agree.
     fn merge(mut self, other: Self) -> Self {
         self.outstanding.extend(other.outstanding);
-        self.out.retain(|vip, term| other.out.get(vip) == Some(term));
-        self.heard.retain(|vip| other.heard.contains(vip));
-        self.untold.extend(other.untold);
-        for (vip, recipients) in other.audience {
-            self.audience.entry(vip).or_default().extend(recipients);
+        self.advertised.retain(|vip, term| other.advertised.get(vip) == Some(term));
+        self.contested.retain(|vip| other.contested.contains(vip));
+        self.lan_errors.extend(other.lan_errors);
+        for (vip, recipients) in other.recipients {
+            self.recipients.entry(vip).or_default().extend(recipients);
         }
-        for (vip, addition) in other.remarks {
-            let warning = self.remarks.entry(vip).or_default();
+        for (vip, addition) in other.warnings {
+            let warning = self.warnings.entry(vip).or_default();
             if !warning.is_empty() {
                 warning.push_str("; ");
             }
@@ -80,21 +80,21 @@ impl Told {
 /// A backend that advertises VIPs.
 pub(crate) trait Backend: Send + 'static {
     /// Applies directives. On return, [`Backend::status`] covers every advertisement that they may cause.
-    fn apply(&mut self, directives: &Orders);
+    fn apply(&mut self, directives: &Directives);
     /// The advertisement state, or `None` if the backend is disabled.
-    fn status(&mut self) -> Option<Told>;
+    fn status(&mut self) -> Option<BackendStatus>;
     /// Waits until the state may have changed. Returns `false` if the backend has stopped.
     fn changed(&mut self) -> impl Future<Output = bool> + Send;
 }
 
 impl<M: Backend> Backend for Option<M> {
-    fn apply(&mut self, directives: &Orders) {
+    fn apply(&mut self, directives: &Directives) {
         if let Some(backend) = self {
             backend.apply(directives);
         }
     }
 
-    fn status(&mut self) -> Option<Told> {
+    fn status(&mut self) -> Option<BackendStatus> {
         self.as_mut().and_then(Backend::status)
     }
 
@@ -108,13 +108,13 @@ impl<M: Backend> Backend for Option<M> {
 
 /// Combines two backends.
 impl<A: Backend, B: Backend> Backend for (A, B) {
-    fn apply(&mut self, directives: &Orders) {
+    fn apply(&mut self, directives: &Directives) {
         self.0.apply(directives);
         self.1.apply(directives);
     }
 
-    fn status(&mut self) -> Option<Told> {
-        Told::combine(self.0.status(), self.1.status())
+    fn status(&mut self) -> Option<BackendStatus> {
+        BackendStatus::combine(self.0.status(), self.1.status())
     }
 
     async fn changed(&mut self) -> bool {

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use crate::announcer::arp::ArpSettings;
 use crate::announcer::metal;
-use crate::announcer::{ArpBackend, Backend, BgpBackend, Moves, TableBackend};
+use crate::announcer::{ArpBackend, Backend, BgpBackend, ElasticIpStatuses, TableBackend};
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Vip};
 use crate::host::net::{self, Addresses, Form, Links};
@@ -26,12 +26,12 @@ pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> 
 }
 
 /// The enabled backends and their outputs.
-pub(crate) struct Media<M> {
-    pub(crate) medium: M,
+pub(crate) struct Backends<M> {
+    pub(crate) backend: M,
     /// The routes for the BGP speaker.
     pub(crate) routes: watch::Receiver<RouteSet>,
     /// The Elastic IP state, if that backend is enabled.
-    pub(crate) moves: Option<watch::Receiver<Moves>>,
+    pub(crate) moves: Option<watch::Receiver<ElasticIpStatuses>>,
 }
 
 /// Starts all enabled backends.
@@ -43,7 +43,7 @@ pub(crate) fn all(
     speaker: &SpeakerHandle,
     links: watch::Receiver<Links>,
     facts: watch::Receiver<Facts>,
-) -> Result<Media<impl Backend>, net::Error> {
+) -> Result<Backends<impl Backend>, net::Error> {
     tokio::spawn(net::remove_abandoned());
     let (elastic, moves) = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips)).unzip();
     let (bgp, routes) = BgpBackend::new(speaker.status());
@@ -59,8 +59,8 @@ pub(crate) fn all(
     }
 
     let table = table(tasks, config, addresses, facts)?;
-    let medium = ((config.bgp.is_on.then_some(bgp), elastic), (arp, table));
-    Ok(Media { medium, routes, moves })
+    let backend = ((config.bgp.is_on.then_some(bgp), elastic), (arp, table));
+    Ok(Backends { backend, routes, moves })
 }
 
 /// How long a previous leader may still answer for an address. Without an election there is none.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 
-use super::backend::{Backend, Order, Orders, Told};
+use super::backend::{Backend, BackendStatus, Directive, Directives};
 use crate::base::publish;
 use crate::base::vip::Vip;
 use crate::protocols::bgp::{PeerKey, PeerStatus, RouteSet};
@@ -27,17 +27,17 @@ impl BgpBackend {
 }
 
 impl Backend for BgpBackend {
-    fn apply(&mut self, directives: &Orders) {
+    fn apply(&mut self, directives: &Directives) {
         let mut wanted = RouteSet::new();
         for (vip, directive) in directives {
-            if let Order::Announce(announcement) = directive {
+            if let Directive::Announce(announcement) = directive {
                 wanted.insert(vip.network(), announcement.clone());
             }
         }
         publish::set(&self.routes, wanted);
     }
 
-    fn status(&mut self) -> Option<Told> {
+    fn status(&mut self) -> Option<BackendStatus> {
         // The peers also lock the routes first.
         Some(delivery_status(&self.routes.borrow(), &self.peers.borrow_and_update()))
     }
@@ -48,8 +48,8 @@ impl Backend for BgpBackend {
 }
 
 /// Derives from the peers' status which VIPs are advertised, and which may still attract traffic.
-fn delivery_status(routes: &RouteSet, peers: &BTreeMap<PeerKey, PeerStatus>) -> Told {
-    let mut status = Told::default();
+fn delivery_status(routes: &RouteSet, peers: &BTreeMap<PeerKey, PeerStatus>) -> BackendStatus {
+    let mut status = BackendStatus::default();
     for peer in peers.values() {
         status.outstanding.extend(peer.outstanding.iter().map(|route| Vip::new(route.ip())));
     }
@@ -63,7 +63,7 @@ fn delivery_status(routes: &RouteSet, peers: &BTreeMap<PeerKey, PeerStatus>) -> 
         let Some(term) = announcement.term.filter(|term| delivered_terms.contains(term)) else { continue };
         let mut recipients = established.iter().filter(|(key, _)| announcement.attributes.is_for(&key.host)).peekable();
         if recipients.peek().is_some() && recipients.all(|(_, peer)| is_delivered(route, term, peer)) {
-            status.out.insert(Vip::new(route.ip()), term);
+            status.advertised.insert(Vip::new(route.ip()), term);
         }
     }
     status
@@ -105,20 +105,20 @@ mod tests {
     fn a_vip_is_advertised_once_every_possible_recipient_has_it_in_its_term() {
         let (peers, peers_rx) = watch::channel(BTreeMap::new());
         let (mut bgp, routes) = BgpBackend::new(peers_rx);
-        let directive = |term| Order::Announce(Announcement { term, ..Announcement::new(Until::Forever) });
+        let directive = |term| Directive::Announce(Announcement { term, ..Announcement::new(Until::Forever) });
         bgp.apply(
             &[
                 (vip(1), directive(Some(7))),
                 (vip(2), directive(Some(8))),
                 (vip(3), directive(None)),
-                (vip(4), Order::HandsOff),
+                (vip(4), Directive::HandsOff),
             ]
             .into(),
         );
         assert_eq!(routes.borrow().keys().copied().collect::<Vec<_>>(), [1, 2, 3].map(|last| vip(last).network()));
         let mut out = |all: &[(PeerKey, PeerStatus)]| {
             peers.send_replace(all.iter().cloned().collect());
-            bgp.status().map(|status| status.out.into_iter().collect::<Vec<_>>())
+            bgp.status().map(|status| status.advertised.into_iter().collect::<Vec<_>>())
         };
         assert_eq!(out(&[]), Some(vec![]));
         assert_eq!(out(&[peer(1, &[(1, 7), (2, 7)], &[])]), Some(vec![(vip(1), 7)]));

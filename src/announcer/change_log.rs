@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::job::{Failure, Operation};
+use super::job::{BindFailure, Operation};
 use crate::base::vip::Vip;
 
 /// Logs new failures.
-pub(super) fn log_failures(operation: Operation, before: &BTreeMap<Vip, Failure>, failures: &BTreeMap<Vip, Failure>) {
+pub(super) fn log_failures(
+    operation: Operation,
+    before: &BTreeMap<Vip, BindFailure>,
+    failures: &BTreeMap<Vip, BindFailure>,
+) {
     let new_failures: Vec<_> = failures.iter().filter(|(vip, error)| before.get(vip) != Some(error)).collect();
     for (vip, failure) in new_failures.iter().take(ChangeLog::MAX_LINES) {
         tracing::error!(%vip, reason = failure.text, event = "address_change_failed", "failed to {operation} the address; retrying");

@@ -3,7 +3,7 @@
 //! The API has no atomic move: one assignment is deleted and another created. Deletion is by ID, so it never removes a
 //! newer assignment. Assigning an address that is already assigned fails.
 
-use super::backend::Order;
+use super::backend::Directive;
 use crate::base::time::{Instant, Until};
 
 /// The assignment of an address, as reported by the provider.
@@ -44,17 +44,17 @@ pub enum DesiredAssignment {
 impl DesiredAssignment {
     /// Derives the desired assignment from a directive. `touched` is set if this process may have assigned the address.
     #[must_use]
-    pub fn new(directive: Option<&Order>, now: Instant, touched: bool) -> Self {
+    pub fn new(directive: Option<&Directive>, now: Instant, touched: bool) -> Self {
         match directive {
-            Some(Order::Announce(announcement)) => match (announcement.term, announcement.until) {
+            Some(Directive::Announce(announcement)) => match (announcement.term, announcement.until) {
                 (Some(term), Until::At(until)) if now < until => Self::Have { term, until },
                 // Leader election is disabled.
                 (_, Until::Forever) => Self::HandsOff,
                 (_, Until::At(_)) => Self::GiveUp,
             },
-            Some(Order::HandsOff) => Self::HandsOff,
-            Some(Order::KeepLeftover) if !touched => Self::HandsOff,
-            Some(Order::KeepLeftover) | None => Self::GiveUp,
+            Some(Directive::HandsOff) => Self::HandsOff,
+            Some(Directive::KeepLeftover) if !touched => Self::HandsOff,
+            Some(Directive::KeepLeftover) | None => Self::GiveUp,
         }
     }
 
@@ -213,15 +213,16 @@ mod tests {
 
     #[test]
     fn only_an_unexpired_leader_wants_the_address() {
-        let announce = |term, until| Some(Order::Announce(Announcement { term, ..Announcement::new(until) }));
-        let desired = |directive: &Option<Order>, touched| DesiredAssignment::new(directive.as_ref(), at(9), touched);
-        let both = |directive: Option<Order>| [false, true].map(|touched| desired(&directive, touched));
+        let announce = |term, until| Some(Directive::Announce(Announcement { term, ..Announcement::new(until) }));
+        let desired =
+            |directive: &Option<Directive>, touched| DesiredAssignment::new(directive.as_ref(), at(9), touched);
+        let both = |directive: Option<Directive>| [false, true].map(|touched| desired(&directive, touched));
         assert_eq!(both(announce(Some(7), Until::At(at(10)))), [have(7, 10); 2]);
         assert_eq!(both(announce(Some(7), Until::At(at(9)))), [DesiredAssignment::GiveUp; 2]);
         assert_eq!(both(announce(None, Until::At(at(10)))), [DesiredAssignment::GiveUp; 2]);
         assert_eq!(both(announce(None, Until::Forever)), [DesiredAssignment::HandsOff; 2]);
-        assert_eq!(both(Some(Order::KeepLeftover)), [DesiredAssignment::HandsOff, DesiredAssignment::GiveUp]);
-        assert_eq!(both(Some(Order::HandsOff)), [DesiredAssignment::HandsOff; 2]);
+        assert_eq!(both(Some(Directive::KeepLeftover)), [DesiredAssignment::HandsOff, DesiredAssignment::GiveUp]);
+        assert_eq!(both(Some(Directive::HandsOff)), [DesiredAssignment::HandsOff; 2]);
         assert_eq!(both(None), [DesiredAssignment::GiveUp; 2]);
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::backend::{Backend, Orders, Told};
+use super::backend::{Backend, BackendStatus, Directives};
 use super::eip::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssignment};
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::publish;
@@ -52,7 +52,7 @@ pub trait ElasticIpApi: Send + 'static {
 
 /// The observed state of one address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Moved {
+pub struct ElasticIpStatus {
     /// Whether it is assigned to this node's device; `None`: not known.
     pub here: Option<bool>,
     /// The term in which the assignment was observed. It is valid for that term only.
@@ -61,7 +61,7 @@ pub struct Moved {
     pub failure: Option<String>,
 }
 
-impl Moved {
+impl ElasticIpStatus {
     /// Whether the assignment to this device was confirmed in this term.
     #[must_use]
     pub fn is_here_in(&self, term: u64) -> bool {
@@ -75,7 +75,7 @@ impl Moved {
 }
 
 /// The observed state of all addresses.
-pub type Moves = BTreeMap<Vip, Moved>;
+pub type ElasticIpStatuses = BTreeMap<Vip, ElasticIpStatus>;
 
 /// The provider could not look up an address. The text follows "failed to ".
 #[derive(Debug, thiserror::Error)]
@@ -100,24 +100,24 @@ type DesiredAssignments = BTreeMap<Vip, DesiredAssignment>;
 /// The announcer's handle to the Elastic IP task.
 #[derive(Debug)]
 pub struct ElasticIpBackend {
-    directives: watch::Sender<Orders>,
-    moves: watch::Receiver<Moves>,
+    directives: watch::Sender<Directives>,
+    moves: watch::Receiver<ElasticIpStatuses>,
 }
 
 impl Backend for ElasticIpBackend {
-    fn apply(&mut self, directives: &Orders) {
+    fn apply(&mut self, directives: &Directives) {
         publish::set(&self.directives, directives.clone());
     }
 
     /// Nothing is reported as outstanding, because the next leader reassigns the address without waiting for a release.
-    fn status(&mut self) -> Option<Told> {
-        let mut status = Told::default();
+    fn status(&mut self) -> Option<BackendStatus> {
+        let mut status = BackendStatus::default();
         let addresses = self.moves.borrow_and_update().clone();
         for (vip, address) in addresses {
             if address.here == Some(true)
                 && let Some(term) = address.seen_in
             {
-                status.out.insert(vip, term);
+                status.advertised.insert(vip, term);
             }
         }
         Some(status)
@@ -132,8 +132,8 @@ impl Backend for ElasticIpBackend {
 #[derive(Debug)]
 pub struct ElasticIpSync<C> {
     api: C,
-    directives: watch::Receiver<Orders>,
-    state: watch::Sender<Moves>,
+    directives: watch::Receiver<Directives>,
+    state: watch::Sender<ElasticIpStatuses>,
     histories: BTreeMap<Vip, AssignmentHistory>,
     /// Addresses that this process may have assigned and has not released.
     touched: BTreeSet<Vip>,
@@ -150,9 +150,9 @@ pub struct ElasticIpSync<C> {
 
 impl<C: ElasticIpApi> ElasticIpSync<C> {
     /// Creates the task, its backend and a receiver for its state. Sends no requests.
-    pub fn new(api: C, vips: &[Vip]) -> (Self, ElasticIpBackend, watch::Receiver<Moves>) {
-        let (state, known) = watch::channel(vips.iter().map(|vip| (*vip, Moved::default())).collect());
-        let (directives, directives_rx) = watch::channel(Orders::new());
+    pub fn new(api: C, vips: &[Vip]) -> (Self, ElasticIpBackend, watch::Receiver<ElasticIpStatuses>) {
+        let (state, known) = watch::channel(vips.iter().map(|vip| (*vip, ElasticIpStatus::default())).collect());
+        let (directives, directives_rx) = watch::channel(Directives::new());
         let at = now();
         let sync = Self {
             api,
@@ -287,7 +287,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
             match found {
                 Ok(assignee) => {
                     let here = matches!(assignee, Assignee::Here { .. });
-                    self.publish(|state| *state.entry(vip).or_default() = Moved::new(here, None));
+                    self.publish(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(here, None));
                 }
                 Err(error) => self.fail(vip, &error.to_string()),
             }
@@ -358,7 +358,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                     if !here {
                         self.touched.remove(&vip);
                     }
-                    self.publish(|state| *state.entry(vip).or_default() = Moved::new(here, desired.term()));
+                    self.publish(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(here, desired.term()));
                     return Ok(None);
                 }
                 AssignmentStep::Wait => {
@@ -384,7 +384,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                     let from = from.take();
                     tracing::info!(%vip, from, event = "elastic_ip_assigned", "Elastic IP assigned to this device");
                     self.histories.entry(vip).or_default().record_assigned(desired);
-                    self.publish(|state| *state.entry(vip).or_default() = Moved::new(true, desired.term()));
+                    self.publish(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(true, desired.term()));
                     return Ok(None);
                 }
             }
@@ -392,14 +392,14 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         Ok(Some(MIN_VERIFY_INTERVAL))
     }
 
-    fn publish(&self, change: impl FnOnce(&mut Moves)) {
+    fn publish(&self, change: impl FnOnce(&mut ElasticIpStatuses)) {
         publish::change(&self.state, change);
     }
 }
 
 /// Cancels API requests when the desired assignment changes or ownership expires.
 struct RequestGuard {
-    directives: watch::Receiver<Orders>,
+    directives: watch::Receiver<Directives>,
     /// The desired assignments at the start of the round.
     desired: DesiredAssignments,
     touched: BTreeSet<Vip>,

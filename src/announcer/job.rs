@@ -43,20 +43,20 @@ impl fmt::Display for Operation {
 
 /// A failure to bind or unbind an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct BindFailure {
     /// A fragment that fits after "failed to ".
     pub text: String,
     /// Whether every node would fail in the same way.
     pub is_everywhere: bool,
 }
 
-impl Failure {
+impl BindFailure {
     fn local(text: impl Into<String>) -> Self {
         Self { text: text.into(), is_everywhere: false }
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for BindFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
@@ -66,13 +66,13 @@ impl fmt::Display for Failure {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum JobError {
     /// The request was rejected.
-    Refused(Failure),
+    Refused(BindFailure),
     /// The state of the address is unknown.
-    Unknown(Failure),
+    Unknown(BindFailure),
 }
 
 /// One result per address, or a failure that affects all of them.
-type JobResult = Result<Vec<Result<bool, Failure>>, Failure>;
+type JobResult = Result<Vec<Result<bool, BindFailure>>, BindFailure>;
 
 /// A running job.
 #[derive(Debug)]
@@ -129,7 +129,7 @@ impl Job {
         let Some(job) = running else { return std::future::pending().await };
         let result = match (&mut job.task).await {
             Ok(result) => result,
-            Err(_) => Err(Failure::local("update addresses: internal error; please report this bug")),
+            Err(_) => Err(BindFailure::local("update addresses: internal error; please report this bug")),
         };
         let operation = job.operation;
         let vips = std::mem::take(&mut job.vips);
@@ -145,11 +145,11 @@ impl Job {
 }
 
 async fn run<B: Binder>(request: impl Future<Output = Outcomes<B::Error>>) -> JobResult {
-    let failure = |error: B::Error| Failure { text: error.to_string(), is_everywhere: B::is_everywhere(&error) };
+    let failure = |error: B::Error| BindFailure { text: error.to_string(), is_everywhere: B::is_everywhere(&error) };
     match with_timeout(KERNEL_TIMEOUT, request).await {
         Ok(Ok(outcomes)) => Ok(outcomes.into_iter().map(|outcome| outcome.map_err(failure)).collect()),
         Ok(Err(error)) => Err(failure(error)),
-        Err(timeout) => Err(Failure::local(timeout.to_string())),
+        Err(timeout) => Err(BindFailure::local(timeout.to_string())),
     }
 }
 

@@ -5,14 +5,18 @@ use std::net::IpAddr;
 use tokio::sync::watch;
 
 use crate::announcer::eip::Assignee;
-use crate::announcer::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpSync, Moves};
+use crate::announcer::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpStatuses, ElasticIpSync};
 use crate::base::tasks::Tasks;
 use crate::base::vip::Vip;
 use crate::integrations::provider::metal::{Again, Assignment, Fault, Metal, pause};
 use crate::settings::MetalConfig;
 
 /// Starts the Elastic IP task and returns its backend and state.
-pub(crate) fn start(tasks: &mut Tasks, metal: MetalConfig, vips: &[Vip]) -> (ElasticIpBackend, watch::Receiver<Moves>) {
+pub(crate) fn start(
+    tasks: &mut Tasks,
+    metal: MetalConfig,
+    vips: &[Vip],
+) -> (ElasticIpBackend, watch::Receiver<ElasticIpStatuses>) {
     let (sync, backend, moves) = ElasticIpSync::new(Equinix::new(metal), vips);
     tasks.spawn("Elastic IP sync", sync.run());
     (backend, moves)

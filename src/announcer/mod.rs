@@ -23,15 +23,17 @@ mod task;
 
 pub(crate) use arp::ArpSettings;
 pub use arp_backend::ArpBackend;
-pub(crate) use backend::{Audience, Backend, Told};
-pub use backend::{Order, Orders};
+pub(crate) use backend::{Backend, BackendStatus, Recipient};
+pub use backend::{Directive, Directives};
 pub use bgp::BgpBackend;
 pub use binder::Binder;
-pub use elastic_ip::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpSync, Moved, Moves};
-pub use job::Failure;
-pub use schedule::{Steps, View, orders, steps};
+pub use elastic_ip::{
+    ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpStatus, ElasticIpStatuses, ElasticIpSync,
+};
+pub use job::BindFailure;
+pub use schedule::{BoundAddresses, Steps, plan_directives, steps};
 pub use table::{RouteInstaller, TableBackend};
-pub(crate) use task::{Announcer, State};
+pub(crate) use task::{Announcer, AnnouncerState};
 
 #[cfg(test)]
 mod tests;

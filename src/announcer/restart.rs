@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::State;
+use super::AnnouncerState;
 use crate::base::clock::now;
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
@@ -17,7 +17,9 @@ pub(crate) fn enable(
     tasks: &mut Tasks,
     speaker: Speaker,
     restart_time: Option<Duration>,
-    (facts, served, routes): (&watch::Receiver<Facts>, &watch::Receiver<State>, &watch::Receiver<RouteSet>),
+    facts: &watch::Receiver<Facts>,
+    served: &watch::Receiver<AnnouncerState>,
+    routes: &watch::Receiver<RouteSet>,
 ) -> Speaker {
     let Some(time) = restart_time else { return speaker };
     let (complete, loading) = watch::channel(Loading::Incomplete);
@@ -28,7 +30,7 @@ pub(crate) fn enable(
 /// Sets `loading` to complete once, and then does nothing.
 async fn await_routes(
     mut facts: watch::Receiver<Facts>,
-    mut served: watch::Receiver<State>,
+    mut served: watch::Receiver<AnnouncerState>,
     mut routes: watch::Receiver<RouteSet>,
     loading: watch::Sender<Loading>,
 ) -> Infallible {
@@ -51,7 +53,7 @@ async fn await_routes(
 }
 
 /// Whether all Services are known, and each address that this node serves has a route or has failed to bind.
-fn is_complete(facts: &Facts, served: &State, routes: &RouteSet, now: Instant) -> bool {
+fn is_complete(facts: &Facts, served: &AnnouncerState, routes: &RouteSet, now: Instant) -> bool {
     let is_undecided = |claim: &Claim| claim.nodes.lease().is_none() && facts.mandate(&claim.nodes) == Mandate::UNKNOWN;
     if facts.is_incomplete || facts.claims.iter().any(is_undecided) {
         return false;
@@ -64,7 +66,7 @@ fn is_complete(facts: &Facts, served: &State, routes: &RouteSet, now: Instant) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::announcer::Failure;
+    use crate::announcer::BindFailure;
     use crate::base::time::Until;
     use crate::base::vip::{Announcement, Leftovers, Nodes, Preference, Tenure, Vip};
 
@@ -75,8 +77,8 @@ mod tests {
             let claims = [one, two].map(|vip| Claim::new(vip, Nodes::All)).to_vec();
             let facts = Facts { claims, mandates: [(Nodes::All, mandate)].into(), is_incomplete, ..Facts::default() };
             let routes = advertised.iter().map(|vip| (vip.network(), Announcement::new(Until::Forever))).collect();
-            let failure = |vip: &Vip| (*vip, Failure { text: "bind".to_owned(), is_everywhere: false });
-            let served = State { failures: failed.iter().map(failure).collect(), ..State::default() };
+            let failure = |vip: &Vip| (*vip, BindFailure { text: "bind".to_owned(), is_everywhere: false });
+            let served = AnnouncerState { failures: failed.iter().map(failure).collect(), ..AnnouncerState::default() };
             is_complete(&facts, &served, &routes, now())
         };
         let until = Until::Forever;

@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::State;
+use super::AnnouncerState;
 use crate::base::clock::{now, sleep_until};
 use crate::base::tasks::Tasks;
 use crate::base::vip::Facts;
 use crate::host::net::monitor::{Monitor, Subject};
 use crate::host::net::return_path::{Network, ReturnPath, default_routes};
 use crate::host::net::{Links, MarkMask};
-use crate::ownership::node_state::NodeState;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use plan::Demand;
 
@@ -29,7 +28,7 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The state from which the return paths are derived.
 pub(crate) struct Subscriptions {
     pub(crate) facts: watch::Receiver<Facts>,
-    pub(crate) served: watch::Receiver<State>,
+    pub(crate) served: watch::Receiver<AnnouncerState>,
     pub(crate) links: watch::Receiver<Links>,
     pub(crate) peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
 }
@@ -48,13 +47,7 @@ impl Handle {
 }
 
 /// Starts the task. `interface` is the default interface of VIPs.
-pub(crate) fn start(tasks: &mut Tasks, node: &NodeState, interface: &str, fwmark_mask: u32) -> Handle {
-    let node = Subscriptions {
-        facts: node.facts.clone(),
-        served: node.served.clone(),
-        links: node.links.clone(),
-        peers: node.peers.clone(),
-    };
+pub(crate) fn start(tasks: &mut Tasks, node: Subscriptions, interface: &str, fwmark_mask: u32) -> Handle {
     let (stop, stopped) = watch::channel(());
     tasks.spawn("return path", run(node, interface.to_owned(), MarkMask::new(fwmark_mask), stopped));
     Handle(stop)
@@ -97,7 +90,7 @@ fn demand(node: &mut Subscriptions, interface: &str) -> Demand {
     let mut vips = plan::vips(&node.facts.borrow_and_update(), interface);
     // An address that is no longer claimed attracts traffic until it is withdrawn.
     let served = node.served.borrow_and_update().clone();
-    for vip in served.bound.union(&served.told.outstanding) {
+    for vip in served.bound.union(&served.backend.outstanding) {
         vips.entry(vip.address()).or_insert(None);
     }
     let routers = plan::routers(&node.peers.borrow_and_update());

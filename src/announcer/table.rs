@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::backend::{Audience, Backend, Order, Orders, Told};
+use super::backend::{Backend, BackendStatus, Directive, Directives, Recipient};
 use super::job::{KERNEL_TIMEOUT, with_timeout};
 use crate::base::clock::{Timer, now};
 use crate::base::publish;
@@ -79,11 +79,11 @@ impl TableBackend {
 }
 
 impl Backend for TableBackend {
-    fn apply(&mut self, directives: &Orders) {
+    fn apply(&mut self, directives: &Directives) {
         self.terms.clear();
         let mut wanted = BTreeSet::new();
         for (vip, directive) in directives {
-            if let Order::Announce(announcement) = directive {
+            if let Directive::Announce(announcement) = directive {
                 wanted.insert(*vip);
                 if let Some(term) = announcement.term {
                     self.terms.insert(*vip, term);
@@ -93,16 +93,16 @@ impl Backend for TableBackend {
         publish::set(&self.wanted, wanted);
     }
 
-    fn status(&mut self) -> Option<Told> {
+    fn status(&mut self) -> Option<BackendStatus> {
         let routes = self.routes.borrow_and_update().clone();
         let wanted = self.wanted.borrow().clone();
-        let mut status = Told::default();
+        let mut status = BackendStatus::default();
 
         for (vip, since) in &routes.installed {
             status.outstanding.insert(*vip);
-            status.audience.insert(*vip, vec![Audience { whom: self.name.clone(), since: *since }]);
+            status.recipients.insert(*vip, vec![Recipient { name: self.name.clone(), since: *since }]);
             if let Some(term) = self.terms.get(vip) {
-                status.out.insert(*vip, *term);
+                status.advertised.insert(*vip, *term);
             }
         }
         if routes.wanted != wanted {
@@ -111,7 +111,7 @@ impl Backend for TableBackend {
         }
         if let Some(failure) = &routes.failure {
             for vip in wanted.iter().filter(|vip| !routes.installed.contains_key(vip)) {
-                status.remarks.insert(*vip, format!("failed to {failure}"));
+                status.warnings.insert(*vip, format!("failed to {failure}"));
             }
         }
         Some(status)

@@ -15,11 +15,11 @@ use std::time::Duration;
 use futures::{Stream, StreamExt};
 use tokio::sync::watch;
 
-use super::backend::{Backend, Told};
+use super::backend::{Backend, BackendStatus};
 use super::binder::Binder;
 
-use super::job::{Failure, Job, Operation};
-use super::schedule::{Steps, View, orders, steps};
+use super::job::{BindFailure, Job, Operation};
+use super::schedule::{BoundAddresses, Steps, plan_directives, steps};
 use super::sharing::Sharing;
 use crate::base::clock::{Timer, now};
 use crate::base::time::Instant;
@@ -38,13 +38,13 @@ const ANCHOR: Vip = Vip::new(crate::host::net::ANCHOR);
 
 /// The current state of this node's VIPs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct State {
+pub(crate) struct AnnouncerState {
     /// The bound VIPs.
     pub(crate) bound: BTreeSet<Vip>,
     /// The last bind or unbind error of each VIP.
-    pub(crate) failures: BTreeMap<Vip, Failure>,
+    pub(crate) failures: BTreeMap<Vip, BindFailure>,
     /// The advertisement state.
-    pub(crate) told: Told,
+    pub(crate) backend: BackendStatus,
 }
 
 /// What the kernel should have. It stays valid while only lifetimes are renewed.
@@ -59,7 +59,7 @@ struct Plan {
     valid_until: Option<Instant>,
 }
 
-/// The task that reconciles VIPs with [`Facts`] and publishes their [`State`].
+/// The task that reconciles VIPs with [`Facts`] and publishes their [`AnnouncerState`].
 #[derive(Debug)]
 pub(crate) struct Announcer<B, M, R> {
     binder: Arc<B>,
@@ -73,7 +73,7 @@ pub(crate) struct Announcer<B, M, R> {
     backend: M,
     /// Addresses removed from this host. `None` requests verification of all VIPs.
     removals: R,
-    state: watch::Sender<State>,
+    state: watch::Sender<AnnouncerState>,
     leftover: BTreeSet<Vip>,
     /// VIPs already checked for a binding from a previous run.
     checked: BTreeSet<Vip>,
@@ -108,12 +108,13 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
     /// the cluster has never owned is not bound while another host answers for it.
     pub(crate) fn new(
         binder: B,
-        (leftover, detects_conflicts): (BTreeSet<Vip>, bool),
+        leftover: BTreeSet<Vip>,
+        detects_conflicts: bool,
         facts: watch::Receiver<Facts>,
         backend: M,
         removals: R,
-    ) -> (Self, watch::Receiver<State>) {
-        let (state, state_rx) = watch::channel(State { bound: leftover.clone(), ..State::default() });
+    ) -> (Self, watch::Receiver<AnnouncerState>) {
+        let (state, state_rx) = watch::channel(AnnouncerState { bound: leftover.clone(), ..AnnouncerState::default() });
         let start = now();
         let announcer = Self {
             binder: Arc::new(binder),
@@ -198,7 +199,7 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         }
 
         let bound = self.bound_addresses();
-        let directives = orders(&self.known, &wanted, &bound);
+        let directives = plan_directives(&self.known, &wanted, &bound);
         self.backend.apply(&directives);
         // Read after `apply`, so that it includes advertisements that are still in flight.
         let status = self.backend.status().unwrap_or_default();
@@ -235,9 +236,9 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
 
     /// Records the VIPs whose handover is complete, and returns whether there are any. Outside a handover, another
     /// host's claim is an address conflict, and the VIP stays.
-    fn record_takeovers(&mut self, status: &Told, wanted: &VipSet) -> bool {
+    fn record_takeovers(&mut self, status: &BackendStatus, wanted: &VipSet) -> bool {
         let mut has_takeover = false;
-        for vip in &status.heard {
+        for vip in &status.contested {
             if wanted.get(vip).is_some_and(is_ending) {
                 self.taken_over.insert(*vip);
                 has_takeover = true;
@@ -246,10 +247,10 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         has_takeover
     }
 
-    fn publish_backend_status(&self, status: Told) {
+    fn publish_backend_status(&self, status: BackendStatus) {
         self.state.send_if_modified(|state| {
-            let is_modified = state.told != status;
-            state.told = status;
+            let is_modified = state.backend != status;
+            state.backend = status;
             is_modified
         });
     }
@@ -272,7 +273,7 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
     }
 
     /// Bound VIPs that should move to or from the shared lifetime. That is not worthwhile during a handover.
-    fn misplaced(&self, wanted: &VipSet, bound: &View) -> Vec<Vip> {
+    fn misplaced(&self, wanted: &VipSet, bound: &BoundAddresses) -> Vec<Vip> {
         let mut misplaced = Vec::new();
         for (vip, desired) in wanted {
             let should_share = self.sharing.is_for(vip, desired, &self.control_plane);
@@ -296,7 +297,7 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         expiring
     }
 
-    fn bound_addresses(&self) -> View {
+    fn bound_addresses(&self) -> BoundAddresses {
         let mut bound = self.state.borrow().bound.clone();
         if let Some(Job { operation: Operation::Unbind, vips, .. }) = &self.job {
             // An address that is being removed must not be advertised again, so it counts as unbound.
@@ -304,7 +305,7 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
                 bound.remove(vip);
             }
         }
-        View { bound, leftover: self.leftover.clone() }
+        BoundAddresses { bound, leftover: self.leftover.clone() }
     }
 
     /// Whether a removed address should still be bound.

@@ -9,7 +9,7 @@ use futures::channel::mpsc;
 use tokio::sync::watch;
 
 use super::binder::Outcomes;
-use super::{Announcer, Backend, Binder, Failure, Order, Orders, State, Told};
+use super::{Announcer, AnnouncerState, Backend, BackendStatus, BindFailure, Binder, Directive, Directives};
 use crate::base::clock::now;
 use crate::base::time::Until;
 use crate::base::vip::{Claim, Facts, Leftovers, Mandate, Nodes, ObjectName, Owner, Preference, Tenure, Vip};
@@ -102,16 +102,16 @@ impl Binder for FakeKernel {
 
 /// A backend that exposes its directives, and reports the status that the test sets.
 struct FakeBackend {
-    routes: watch::Sender<Orders>,
-    status: watch::Receiver<Told>,
+    routes: watch::Sender<Directives>,
+    status: watch::Receiver<BackendStatus>,
 }
 
 impl Backend for FakeBackend {
-    fn apply(&mut self, directives: &Orders) {
+    fn apply(&mut self, directives: &Directives) {
         self.routes.send_replace(directives.clone());
     }
 
-    fn status(&mut self) -> Option<Told> {
+    fn status(&mut self) -> Option<BackendStatus> {
         Some(self.status.borrow_and_update().clone())
     }
 
@@ -144,9 +144,9 @@ fn silent(leftovers: Leftovers) -> Facts {
 struct Harness {
     kernel: FakeKernel,
     facts: watch::Sender<Facts>,
-    status: watch::Sender<Told>,
-    routes: watch::Receiver<Orders>,
-    state: watch::Receiver<State>,
+    status: watch::Sender<BackendStatus>,
+    routes: watch::Receiver<Directives>,
+    state: watch::Receiver<AnnouncerState>,
     removals: mpsc::UnboundedSender<Option<IpAddr>>,
 }
 
@@ -159,19 +159,19 @@ fn start_with(first: Facts, leftover: BTreeSet<Vip>, refuse: bool, sharing: Shar
     let kernel = FakeKernel { calls, refuse, answers: watch::Sender::new(true), left, sharing, shared };
     let (removals, removals_rx) = mpsc::unbounded();
     let (facts, facts_rx) = watch::channel(first);
-    let (status, status_rx) = watch::channel(Told::default());
-    let (directives, routes) = watch::channel(Orders::new());
+    let (status, status_rx) = watch::channel(BackendStatus::default());
+    let (directives, routes) = watch::channel(Directives::new());
     let backend = FakeBackend { routes: directives, status: status_rx };
-    let (announcer, state) = Announcer::new(kernel.clone(), (leftover, true), facts_rx, backend, removals_rx);
+    let (announcer, state) = Announcer::new(kernel.clone(), leftover, true, facts_rx, backend, removals_rx);
     tokio::spawn(announcer.run());
     Harness { kernel, facts, status, routes, state, removals }
 }
 
 /// The deadline with which the VIP is advertised.
-fn until(routes: &Orders) -> Option<Until> {
+fn until(routes: &Directives) -> Option<Until> {
     match routes.get(&vip())? {
-        Order::Announce(announcement) => Some(announcement.until),
-        Order::KeepLeftover | Order::HandsOff => None,
+        Directive::Announce(announcement) => Some(announcement.until),
+        Directive::KeepLeftover | Directive::HandsOff => None,
     }
 }
 
@@ -200,12 +200,12 @@ async fn binds_then_announces_and_unbinds_only_after_delivery() {
     harness.announced(true).await;
     assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1"]);
 
-    harness.status.send_replace(Told { outstanding: [vip()].into(), ..Told::default() });
+    harness.status.send_replace(BackendStatus { outstanding: [vip()].into(), ..BackendStatus::default() });
     harness.facts.send_replace(silent(Leftovers::Remove));
     harness.announced(false).await;
     assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1"]);
 
-    harness.status.send_replace(Told::default());
+    harness.status.send_replace(BackendStatus::default());
     harness.bound(false).await;
     assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1", "unbind 192.0.2.1"]);
 }
@@ -228,7 +228,7 @@ async fn an_address_that_cannot_be_bound_is_never_announced() {
         }
     })
     .await;
-    let refused = BTreeMap::from([(vip(), Failure { text: "refused".to_owned(), is_everywhere: false })]);
+    let refused = BTreeMap::from([(vip(), BindFailure { text: "refused".to_owned(), is_everywhere: false })]);
     within_deadline("reason", harness.state.wait_for(|state| state.failures == refused)).await.unwrap();
     harness.facts.send_replace(silent(Leftovers::Remove));
     harness.bound(false).await;
@@ -307,11 +307,11 @@ async fn a_successors_announcement_completes_a_handover() {
     let mut harness = start(advertise(Tenure::Settled), BTreeSet::new(), false);
     harness.announced(true).await;
     // A previous leader or an unknown host claims it: the address stays.
-    harness.status.send_replace(Told { heard: [vip()].into(), ..Told::default() });
+    harness.status.send_replace(BackendStatus { contested: [vip()].into(), ..BackendStatus::default() });
     harness.facts.send_replace(advertise(Tenure::Ending));
     harness.bound(false).await;
     harness.announced(false).await;
-    harness.status.send_replace(Told::default());
+    harness.status.send_replace(BackendStatus::default());
     // The handover is cancelled.
     harness.facts.send_replace(advertise(Tenure::Settled));
     harness.announced(true).await;
@@ -359,7 +359,7 @@ async fn a_takeover_probes_no_batch_and_later_claims_are_probed_only_if_new() {
     let control_plane = |number| Claim::new(numbered(number), Nodes::Fit);
     let mut claims: Vec<Claim> = (0..1100).map(control_plane).chain((1100..2200).map(service)).collect();
     let mut harness = start(leader(claims.clone()), BTreeSet::new(), false);
-    harness.status.send_replace(Told { out: [(numbered(0), 7)].into(), ..Told::default() });
+    harness.status.send_replace(BackendStatus { advertised: [(numbered(0), 7)].into(), ..BackendStatus::default() });
     harness.bound_count(2200).await;
     assert_eq!(harness.probed(), [""; 0]);
 

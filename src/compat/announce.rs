@@ -15,9 +15,10 @@ use crate::base::vip::{Facts, Vip};
 use crate::host::net::Links;
 
 pub use crate::announcer::{
-    ApiFailure as Trouble, ArpBackend as Lans, Assignments, BgpBackend as Bgp, Binder, ElasticIpApi as Cloud,
-    ElasticIpBackend as ElasticIps, ElasticIpSync as Mover, Failure, Moved, Moves, Order, Orders,
-    RouteInstaller as Installer, Steps, TableBackend as Table, View, orders, steps,
+    ApiFailure as Trouble, ArpBackend as Lans, Assignments, BgpBackend as Bgp, BindFailure as Failure, Binder,
+    BoundAddresses as View, Directive as Order, Directives as Orders, ElasticIpApi as Cloud,
+    ElasticIpBackend as ElasticIps, ElasticIpStatus as Moved, ElasticIpStatuses as Moves, ElasticIpSync as Mover,
+    RouteInstaller as Installer, Steps, TableBackend as Table, plan_directives as orders, steps,
 };
 
 // The deprecated name of `Cloud`. Rust cannot mark a re-export as deprecated.
@@ -84,27 +85,27 @@ pub struct Told {
 }
 
 impl Told {
-    fn from_status(status: announcer::Told) -> Self {
-        let convert = |recipient: announcer::Audience| Audience { whom: recipient.whom, since: recipient.since };
+    fn from_status(status: announcer::BackendStatus) -> Self {
+        let convert = |recipient: announcer::Recipient| Audience { whom: recipient.name, since: recipient.since };
         Self {
             outstanding: status.outstanding,
-            out: status.out,
-            heard: status.heard,
-            audience: map_lists(status.audience, convert),
-            untold: status.untold,
-            remarks: status.remarks,
+            out: status.advertised,
+            heard: status.contested,
+            audience: map_lists(status.recipients, convert),
+            untold: status.lan_errors,
+            remarks: status.warnings,
         }
     }
 
-    fn into_status(self) -> announcer::Told {
-        let convert = |audience: Audience| announcer::Audience { whom: audience.whom, since: audience.since };
-        announcer::Told {
+    fn into_status(self) -> announcer::BackendStatus {
+        let convert = |audience: Audience| announcer::Recipient { name: audience.whom, since: audience.since };
+        announcer::BackendStatus {
             outstanding: self.outstanding,
-            out: self.out,
-            heard: self.heard,
-            audience: map_lists(self.audience, convert),
-            untold: self.untold,
-            remarks: self.remarks,
+            advertised: self.out,
+            contested: self.heard,
+            recipients: map_lists(self.audience, convert),
+            lan_errors: self.untold,
+            warnings: self.remarks,
         }
     }
 }
@@ -125,8 +126,8 @@ pub struct State {
 }
 
 impl State {
-    fn from_current(state: announcer::State) -> Self {
-        Self { bound: state.bound, failures: state.failures, told: Told::from_status(state.told) }
+    fn from_current(state: announcer::AnnouncerState) -> Self {
+        Self { bound: state.bound, failures: state.failures, told: Told::from_status(state.backend) }
     }
 }
 
@@ -189,7 +190,7 @@ impl<A: Medium, B: Medium> Medium for (A, B) {
     fn told(&mut self) -> Option<Told> {
         let first = self.0.told().map(Told::into_status);
         let second = self.1.told().map(Told::into_status);
-        announcer::Told::combine(first, second).map(Told::from_status)
+        announcer::BackendStatus::combine(first, second).map(Told::from_status)
     }
 
     async fn changed(&mut self) -> bool {
@@ -209,7 +210,7 @@ impl<M: Medium> Backend for MediumBackend<M> {
         self.0.tell(orders);
     }
 
-    fn status(&mut self) -> Option<announcer::Told> {
+    fn status(&mut self) -> Option<announcer::BackendStatus> {
         self.0.told().map(Told::into_status)
     }
 
@@ -222,7 +223,7 @@ impl<M: Medium> Backend for MediumBackend<M> {
 #[derive(Debug)]
 pub struct Announcer<B, M, R> {
     inner: announcer::Announcer<B, MediumBackend<M>, R>,
-    current: watch::Receiver<announcer::State>,
+    current: watch::Receiver<announcer::AnnouncerState>,
     converted: watch::Sender<State>,
 }
 
@@ -237,7 +238,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         removals: R,
     ) -> (Self, watch::Receiver<State>) {
         let backend = MediumBackend(medium);
-        let (inner, current) = announcer::Announcer::new(binder, (leftover, gives_way), facts, backend, removals);
+        let (inner, current) = announcer::Announcer::new(binder, leftover, gives_way, facts, backend, removals);
         let (converted, state) = watch::channel(State::from_current(publish::get(&current)));
         (Self { inner, current, converted }, state)
     }

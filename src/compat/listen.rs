@@ -1,3 +1,3 @@
 //! Binds listening sockets, and retries while a port is in use.
 
-pub use crate::host::listen::{at, everywhere};
+pub use crate::host::listen::{bind_with_retry as at, wildcard as everywhere};

@@ -13,7 +13,7 @@ pub mod lan {
     use std::time::Duration;
 
     use super::Mac;
-    pub use crate::host::net::lan::{ClaimKind as Claim, Lan, ObservedClaim as Heard, name_of};
+    pub use crate::host::net::lan::{ClaimKind as Claim, Lan, ObservedClaim as Heard, describe_host as name_of};
 
     impl Lan {
         /// Opens sockets on the link with this index and MAC address. Must be called inside a tokio runtime.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::TryFutureExt as _;
 use tokio::sync::watch;
 
-use crate::announcer::State;
+use crate::announcer::AnnouncerState;
 use crate::base::clock::{now, sleep_until};
 use crate::base::vip::Vip;
 use crate::controller::reconciled::Reconciled;
@@ -22,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn guard(
     mut desired: watch::Receiver<Arc<DesiredServices>>,
     mut reconciled: watch::Receiver<Arc<Reconciled>>,
-    mut served: watch::Receiver<State>,
+    mut served: watch::Receiver<AnnouncerState>,
 ) {
     let mut firewall = None;
     let mut allowed = BTreeSet::new();

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::needs::{Holder, Needs, Target};
 use super::reconciled::Reconciled;
-use crate::announcer::State;
+use crate::announcer::AnnouncerState;
 use crate::base::clock::sleep_until;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Mandate, Nodes, Vip};
@@ -31,7 +31,7 @@ pub(super) struct Ownership {
     pub(super) reconciled: watch::Receiver<Arc<Reconciled>>,
     placements: watch::Receiver<Arc<Placements>>,
     facts: watch::Receiver<Facts>,
-    served: watch::Receiver<State>,
+    served: watch::Receiver<AnnouncerState>,
 }
 
 impl Ownership {
@@ -112,6 +112,6 @@ fn entitled(facts: &Facts, is_selected: impl Fn(IpAddr) -> bool) -> BTreeSet<Vip
 }
 
 /// Keeps the addresses that are bound, or that may still attract traffic.
-fn retain_active(vips: &mut BTreeSet<Vip>, served: &State) {
-    vips.retain(|vip| served.bound.contains(vip) || served.told.outstanding.contains(vip));
+fn retain_active(vips: &mut BTreeSet<Vip>, served: &AnnouncerState) {
+    vips.retain(|vip| served.bound.contains(vip) || served.backend.outstanding.contains(vip));
 }

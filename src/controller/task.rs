@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::announcer::State;
+use crate::announcer::AnnouncerState;
 use crate::base::clock::{now, sleep_until};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
@@ -353,7 +353,7 @@ fn link_state(links: &Links) -> HostState {
 /// Returns the bound addresses and the lasting address conflicts. `all` holds the conflicts that other nodes have
 /// detected, and `since` tracks when each conflict began.
 fn bindings_and_conflicts(
-    served: &State,
+    served: &AnnouncerState,
     mut all: BTreeMap<IpAddr, String>,
     since: &mut BTreeMap<IpAddr, Instant>,
 ) -> (BTreeSet<IpAddr>, BTreeMap<IpAddr, String>) {

@@ -13,9 +13,9 @@ use std::time::Duration;
 use futures::TryFutureExt as _;
 use tokio::sync::watch;
 
-use crate::announcer::backends::{self, Media};
+use crate::announcer::backends::{self, Backends};
 use crate::announcer::return_path;
-use crate::announcer::{Announcer, Moves, State, restart, speaker};
+use crate::announcer::{Announcer, AnnouncerState, ElasticIpStatuses, restart, speaker};
 use crate::base::clock::now;
 use crate::base::memory;
 use crate::base::publish;
@@ -35,7 +35,7 @@ use crate::daemon::shutdown::{SignalStream, Signals};
 use crate::daemon::status::kube_events::EventRecorder;
 use crate::daemon::status::snapshot::Sources;
 use crate::daemon::status::{history, node_labels};
-use crate::host::listen::everywhere;
+use crate::host::listen::wildcard;
 use crate::host::net::{Addresses, Identity, Links, removals, router_id};
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::nodes::NodeWatch;
@@ -106,7 +106,7 @@ async fn daemon(config: Config, mut loader: ConfigLoader) -> Result<(), Error> {
     let reload_signal = SignalStream::to_reload()?;
     let mut tasks = Tasks::default();
     if let Some(port) = config.health_port {
-        tasks.spawn("/healthz", http::serve(everywhere(port), "--healthCheckPort", Arc::new(Alive)));
+        tasks.spawn("/healthz", http::serve(wildcard(port), "--healthCheckPort", Arc::new(Alive)));
     }
     let vips = watch::Sender::new(config.vip_addresses());
     let (nodes, node_watch) = NodeWatch::new(config.node_name.clone());
@@ -240,8 +240,8 @@ struct AnnouncerHandles {
     interface: String,
     speaker: SpeakerHandle,
     links: watch::Receiver<Links>,
-    served: watch::Receiver<State>,
-    moves: Option<watch::Receiver<Moves>>,
+    served: watch::Receiver<AnnouncerState>,
+    moves: Option<watch::Receiver<ElasticIpStatuses>>,
     /// Whether no earlier process left a virtual IP bound.
     is_clean: bool,
     /// Until when a lease was fenced, so that unbinding does not reset connections at once.
@@ -270,11 +270,11 @@ async fn announce(
 
     let (speaker, handle) = Speaker::new(speaker::settings(config, id))?;
     let (links, own) = speaker::watch_links(tasks).await;
-    let Media { medium, routes, moves } =
+    let Backends { backend, routes, moves } =
         backends::all(tasks, config, features, &addresses, &handle, links.clone(), facts.clone())?;
     let gives_way = config.arp.as_ref().is_some_and(|arp| !arp.take_address);
-    let (announcer, served) = Announcer::new(addresses, (leftover, gives_way), facts.clone(), medium, removals()?);
-    let speaker = restart::enable(tasks, speaker, features.graceful_restart, (&facts, &served, &routes));
+    let (announcer, served) = Announcer::new(addresses, leftover, gives_way, facts.clone(), backend, removals()?);
+    let speaker = restart::enable(tasks, speaker, features.graceful_restart, &facts, &served, &routes);
     tasks.spawn("announcer", announcer.run());
     tasks.spawn(SPEAKER, speaker.run(routes, own).map_err(std::io::Error::other));
     if let Some(lease) = config.election.clone() {
@@ -323,7 +323,7 @@ async fn build(
     let services = controller::task::start(tasks, settings, api, nodes, &facts, &node_state, &interface);
     let return_path = features
         .symmetric_return_path
-        .then(|| return_path::start(tasks, &node_state, &interface, features.egress.fwmark_mask));
+        .then(|| return_path::start(tasks, return_path_inputs(&node_state), &interface, features.egress.fwmark_mask));
     let conditions = health::monitor::watch(tasks, &config, services.listed(), &node_state, &interface);
     tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
     let (register, member) = store::open(tasks, &config, api, &node_state.vips, is_clean).map_err(Error::Register)?;
@@ -396,4 +396,14 @@ async fn choose_router_id(config: &Config, addresses: &Addresses, vips: &[IpAddr
         _ => config.bgp.router_id,
     };
     configured.or_else(|| router_id(identity)).or(placeholder).ok_or(Error::NoRouterId)
+}
+
+/// The part of the node's state from which the return paths are derived.
+fn return_path_inputs(node: &NodeState) -> return_path::Subscriptions {
+    return_path::Subscriptions {
+        facts: node.facts.clone(),
+        served: node.served.clone(),
+        links: node.links.clone(),
+        peers: node.peers.clone(),
+    }
 }

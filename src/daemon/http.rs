@@ -67,7 +67,7 @@ impl Pages for Alive {
 
 /// Serves `pages` on `address` and never returns. `option` names the setting in bind errors.
 pub async fn serve(address: SocketAddr, option: &str, pages: Arc<impl Pages>) {
-    accept(listen::at(address, &format!("HTTP ({option})"), TcpListener::bind).await, pages).await;
+    accept(listen::bind_with_retry(address, &format!("HTTP ({option})"), TcpListener::bind).await, pages).await;
 }
 
 async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::announcer::{State, backends, speaker};
+use crate::announcer::{AnnouncerState, backends, speaker};
 use crate::base::clock::{Timer, now};
 use crate::base::publish;
 use crate::base::tasks::Error;
@@ -102,7 +102,7 @@ pub(crate) struct ReloadTargets {
     pub(crate) facts: watch::Sender<Facts>,
     /// Publishes the VIPs to clients that must not connect through them.
     pub(crate) vips: watch::Sender<Vec<IpAddr>>,
-    pub(crate) served: watch::Receiver<State>,
+    pub(crate) served: watch::Receiver<AnnouncerState>,
     /// The configuration whose password files are watched.
     pub(crate) current: watch::Sender<Config>,
     pub(crate) status: watch::Sender<ReloadStatus>,
@@ -114,7 +114,7 @@ impl ReloadTargets {
         speaker: SpeakerHandle,
         facts: watch::Sender<Facts>,
         vips: watch::Sender<Vec<IpAddr>>,
-        served: watch::Receiver<State>,
+        served: watch::Receiver<AnnouncerState>,
     ) -> Self {
         let current = watch::Sender::new(config.clone());
         let status = watch::Sender::new(ReloadStatus::initial(now()));

@@ -12,14 +12,18 @@ use crate::base::time::Said;
 /// Delay between bind attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The dual-stack wildcard address. [`at`] falls back to IPv4 on a host without IPv6.
+/// The dual-stack wildcard address. [`bind_with_retry`] falls back to IPv4 on a host without IPv6.
 #[must_use]
-pub fn everywhere(port: u16) -> SocketAddr {
+pub fn wildcard(port: u16) -> SocketAddr {
     (Ipv6Addr::UNSPECIFIED, port).into()
 }
 
 /// Calls `bind` until it succeeds. `purpose` names the listener in the log.
-pub async fn at<T>(address: SocketAddr, purpose: &str, bind: impl AsyncFn(SocketAddr) -> io::Result<T>) -> T {
+pub async fn bind_with_retry<T>(
+    address: SocketAddr,
+    purpose: &str,
+    bind: impl AsyncFn(SocketAddr) -> io::Result<T>,
+) -> T {
     let mut log_throttle = Said::default();
     loop {
         let bound = match bind(address).await {

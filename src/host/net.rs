@@ -43,6 +43,7 @@ pub(crate) use dump::altnames;
 pub use error::{Error, failures};
 pub use firewall::{Allowed, Firewall};
 pub(crate) use fwmark::MarkMask;
+pub(crate) use identity::source_towards;
 pub use identity::{Identity, router_id};
 pub use interface::gateways;
 pub(crate) use interface::{BEYOND_THE_GATEWAY, primary_name};

@@ -14,7 +14,7 @@ use secrecy::{ExposeSecret, SecretString};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// The longest key (`TCP_MD5SIG_MAXKEYLEN`), in bytes.
-pub const LONGEST_KEY: usize = 80;
+pub const MAX_KEY_LENGTH: usize = 80;
 
 /// `struct tcp_md5sig` of `linux/tcp.h`.
 #[repr(C, align(8))]
@@ -25,7 +25,7 @@ struct TcpMd5Sig {
     prefix_len: u8,
     key_len: u16,
     interface: libc::c_int,
-    key: [u8; LONGEST_KEY],
+    key: [u8; MAX_KEY_LENGTH],
 }
 
 const _: () = assert!(size_of::<TcpMd5Sig>() == 216, "the kernel's struct tcp_md5sig is 216 bytes");
@@ -33,11 +33,11 @@ const _: () = assert!(size_of::<TcpMd5Sig>() == 216, "the kernel's struct tcp_md
 /// Sets the TCP-MD5 key (RFC 2385) for segments to and from `peer`. The socket must be of the peer's family.
 ///
 /// # Errors
-/// Returns `InvalidInput` if the key is empty or longer than [`LONGEST_KEY`] bytes, otherwise the OS error.
+/// Returns `InvalidInput` if the key is empty or longer than [`MAX_KEY_LENGTH`] bytes, otherwise the OS error.
 pub fn set_md5_key(socket: &impl AsFd, peer: IpAddr, key: &SecretString) -> io::Result<()> {
     let secret = key.expose_secret().as_bytes();
     match secret.len() {
-        1..=LONGEST_KEY => put_md5_key(socket, peer, secret),
+        1..=MAX_KEY_LENGTH => put_md5_key(socket, peer, secret),
         _ => Err(io::Error::from(io::ErrorKind::InvalidInput)),
     }
 }
@@ -51,9 +51,9 @@ pub fn remove_md5_key(socket: &impl AsFd, peer: IpAddr) -> io::Result<()> {
     put_md5_key(socket, peer, &[])
 }
 
-/// `secret` has at most [`LONGEST_KEY`] bytes.
+/// `secret` has at most [`MAX_KEY_LENGTH`] bytes.
 fn put_md5_key(socket: &impl AsFd, peer: IpAddr, secret: &[u8]) -> io::Result<()> {
-    let mut key = [0; LONGEST_KEY];
+    let mut key = [0; MAX_KEY_LENGTH];
     for (slot, byte) in key.iter_mut().zip(secret) {
         *slot = *byte;
     }
@@ -94,7 +94,7 @@ fn set(socket: &impl AsFd, level: libc::c_int, name: libc::c_int, value: &impl P
 ///
 /// # Errors
 /// Returns the OS error, which is `ENOPROTOOPT` if the kernel lacks the option.
-pub fn set_lowest_ttl(socket: &impl AsFd, peer: IpAddr, lowest: u8) -> io::Result<()> {
+pub fn set_min_ttl(socket: &impl AsFd, peer: IpAddr, lowest: u8) -> io::Result<()> {
     let (level, name) = match peer {
         IpAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_MINTTL),
         IpAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_MINHOPCOUNT),
@@ -124,7 +124,7 @@ fn socket_address(address: IpAddr) -> [u8; 128] {
 ///
 /// # Errors
 /// Returns the error from `setsockopt`.
-pub fn pass_icmpv6(socket: &impl AsFd, types: &[u8]) -> io::Result<()> {
+pub fn filter_icmpv6(socket: &impl AsFd, types: &[u8]) -> io::Result<()> {
     /// ICMPV6_FILTER of `linux/icmpv6.h`: one bit per type, set to block it.
     const FILTER: libc::c_int = 1;
     let mut blocked = [u32::MAX; 8];

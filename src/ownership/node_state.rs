@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio::sync::watch;
 
-use crate::announcer::State;
+use crate::announcer::AnnouncerState;
 use crate::base::publish;
 use crate::base::vip::{Facts, Peering};
 use crate::host::net::{Identity, Links};
@@ -20,7 +20,7 @@ use crate::settings::Config;
 pub(crate) struct NodeState {
     pub(crate) facts: watch::Receiver<Facts>,
     /// The bound and advertised VIPs.
-    pub(crate) served: watch::Receiver<State>,
+    pub(crate) served: watch::Receiver<AnnouncerState>,
     pub(crate) links: watch::Receiver<Links>,
     pub(crate) peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     /// The virtual IPs of the control plane.

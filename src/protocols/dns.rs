@@ -22,7 +22,6 @@ use tokio::net::TcpStream;
 
 use self::cache::Cache;
 pub use self::directory::Directory;
-pub(crate) use self::local::source_towards;
 use self::servers::NameServers;
 use crate::base::clock::{now, sleep_until};
 use crate::base::files;

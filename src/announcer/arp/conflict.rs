@@ -8,7 +8,7 @@ use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::base::vip::Vip;
 use crate::host::net::Mac;
-use crate::host::net::lan::{ClaimKind, ObservedClaim, name_of};
+use crate::host::net::lan::{ClaimKind, ObservedClaim, describe_host};
 
 /// How long a conflict is reported after its last packet.
 const CONFLICT_TTL: Duration = Duration::from_secs(30);
@@ -90,5 +90,5 @@ fn describe(observed: &ObservedClaim, is_expected: bool) -> String {
              host"
         }
     };
-    format!("{} {explanation}", name_of(observed.mac, observed.address))
+    format!("{} {explanation}", describe_host(observed.mac, observed.address))
 }

@@ -33,9 +33,9 @@ async fn a_short_carrier_loss_ends_a_handover_but_not_a_holdover() {
     let [handed_over, held_over] = [1, 2].map(|last| Vip::new([192, 0, 2, last].into()));
     arp.apply(&[(handed_over, &handover), (held_over, &holdover)], &BTreeSet::new());
     arp.lost_at = Some(now());
-    assert_eq!(arp.status().heard, [handed_over].into());
+    assert_eq!(arp.status().contested, [handed_over].into());
     arp.lost_at = Some(now().saturating_sub(MAX_FLAP));
-    assert_eq!(arp.status().heard, [handed_over, held_over].into());
+    assert_eq!(arp.status().contested, [handed_over, held_over].into());
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 use std::sync::{Arc, Mutex};
 
 use super::*;
-use crate::announcer::backend::Order;
+use crate::announcer::backend::Directive;
 use crate::base::time::Until;
 use crate::base::vip::Announcement;
 
@@ -24,7 +24,7 @@ struct Provider {
     /// The address that it refuses to assign.
     refused: Option<IpAddr>,
     /// If set, the address is removed from these directives while it is being assigned.
-    removes: Option<watch::Sender<Orders>>,
+    removes: Option<watch::Sender<Directives>>,
 }
 
 impl FakeApi {
@@ -97,7 +97,7 @@ impl ElasticIpApi for FakeApi {
 struct Harness {
     api: FakeApi,
     backend: ElasticIpBackend,
-    moves: watch::Receiver<Moves>,
+    moves: watch::Receiver<ElasticIpStatuses>,
 }
 
 fn vip() -> Vip {
@@ -109,21 +109,21 @@ fn second() -> Vip {
 }
 
 /// The directive of a leader whose ownership lasts this long.
-fn holder(millis: u64) -> Option<Order> {
+fn holder(millis: u64) -> Option<Directive> {
     let until = Until::At(now() + Duration::from_millis(millis));
-    Some(Order::Announce(Announcement { term: Some(7), ..Announcement::new(until) }))
+    Some(Directive::Announce(Announcement { term: Some(7), ..Announcement::new(until) }))
 }
 
 impl Harness {
     /// `directive`: for the first address, or `None` to release it.
-    fn start(directive: Option<Order>, api: FakeApi) -> Self {
+    fn start(directive: Option<Directive>, api: FakeApi) -> Self {
         let (sync, mut backend, moves) = ElasticIpSync::new(api.clone(), &[vip()]);
         backend.apply(&directive.map(|directive| (vip(), directive)).into_iter().collect());
         tokio::spawn(sync.run());
         Self { api, backend, moves }
     }
 
-    fn directive(&mut self, directive: Option<Order>) {
+    fn directive(&mut self, directive: Option<Directive>) {
         self.backend.apply(&directive.map(|directive| (vip(), directive)).into_iter().collect());
     }
 
@@ -133,7 +133,7 @@ impl Harness {
         self.backend.apply(&both.filter_map(|(vip, directive)| Some((vip, directive?))).collect());
     }
 
-    async fn wait(&mut self, condition: impl Fn(&Moved) -> bool + Send) {
+    async fn wait(&mut self, condition: impl Fn(&ElasticIpStatus) -> bool + Send) {
         let changed = self.moves.wait_for(|moves| moves.get(&vip()).is_some_and(&condition));
         tokio::time::timeout(DEADLINE, changed).await.unwrap().unwrap();
     }
@@ -152,7 +152,7 @@ impl Harness {
 async fn a_leader_binds_then_assigns_and_finally_releases() {
     let api = FakeApi::default();
     api.assign("other");
-    let mut harness = Harness::start(Some(Order::HandsOff), api.clone());
+    let mut harness = Harness::start(Some(Directive::HandsOff), api.clone());
     // Until the address is bound, the API is only read.
     harness.wait(|status| status.here == Some(false)).await;
     assert_eq!(api.changes(), Vec::<String>::new());
@@ -191,7 +191,7 @@ async fn a_lost_address_is_reassigned_only_after_a_renewal() {
 #[tokio::test]
 async fn expiry_cancels_a_request() {
     let api = FakeApi::default();
-    let mut harness = Harness::start(Some(Order::KeepLeftover), api.clone());
+    let mut harness = Harness::start(Some(Directive::KeepLeftover), api.clone());
     harness.wait(|status| status.here == Some(false)).await;
     api.with(|provider| {
         provider.hangs = true;
@@ -215,19 +215,19 @@ async fn a_failure_is_published_until_the_next_success() {
     let mut harness = Harness::start(holder(60_000), api.clone());
     harness.wait(|status| status.failure.as_deref() == Some("list: no")).await;
     api.with(|provider| provider.failure = None);
-    harness.wait(|status| *status == Moved::new(true, Some(7))).await;
+    harness.wait(|status| *status == ElasticIpStatus::new(true, Some(7))).await;
     assert_eq!(api.changes(), ["attach"]);
 }
 
 #[tokio::test]
 async fn a_removed_vip_is_released_by_its_own_assignment_id() {
     let api = FakeApi::default();
-    let mut harness = Harness::start(Some(Order::KeepLeftover), api.clone());
+    let mut harness = Harness::start(Some(Directive::KeepLeftover), api.clone());
     harness.wait(|status| status.here == Some(false)).await;
     api.with(|provider| provider.removes = Some(harness.backend.directives.clone()));
     harness.hold_both();
     harness.wait_for_request("detach 1").await;
-    let is_moved = |moves: &Moves| moves.get(&second()).is_some_and(|status| status.here == Some(true));
+    let is_moved = |moves: &ElasticIpStatuses| moves.get(&second()).is_some_and(|status| status.here == Some(true));
     tokio::time::timeout(DEADLINE, harness.moves.wait_for(is_moved)).await.unwrap().unwrap();
     harness.wait(|status| status.here == Some(false)).await;
     assert_eq!(api.with(|provider| provider.assigned.keys().copied().collect::<Vec<_>>()), [second().address()]);
@@ -237,10 +237,10 @@ async fn a_removed_vip_is_released_by_its_own_assignment_id() {
 async fn a_failure_of_one_address_does_not_affect_the_others() {
     let api = FakeApi::default();
     api.with(|provider| provider.refused = Some(vip().address()));
-    let mut harness = Harness::start(Some(Order::KeepLeftover), api.clone());
+    let mut harness = Harness::start(Some(Directive::KeepLeftover), api.clone());
     harness.hold_both();
     harness.wait(|status| status.failure.as_deref() == Some("assign: no")).await;
-    let is_moved = |moves: &Moves| moves.get(&second()).is_some_and(|status| status.here == Some(true));
+    let is_moved = |moves: &ElasticIpStatuses| moves.get(&second()).is_some_and(|status| status.here == Some(true));
     tokio::time::timeout(DEADLINE, harness.moves.wait_for(is_moved)).await.unwrap().unwrap();
     // The failed address is retried.
     api.with(|provider| provider.refused = None);

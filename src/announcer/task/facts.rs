@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Announcer;
-use crate::announcer::Told;
+use crate::announcer::BackendStatus;
 use crate::base::vip::{Claim, Facts, Nodes, Vip};
 
 /// The result of comparing newly published facts with the announcer's copy.
@@ -69,7 +69,7 @@ impl<B, M, R> Announcer<B, M, R> {
     /// Follows the control-plane VIPs. One that is added while this node serves its lease cannot have a previous
     /// leader, so it may be probed for an address conflict.
     fn track_control_plane(&mut self, claims: &[Claim]) {
-        let served_terms = served_terms(&self.known, &self.state.borrow().told);
+        let served_terms = served_terms(&self.known, &self.state.borrow().backend);
         let mut control_plane = BTreeSet::new();
         for claim in claims.iter().filter(|claim| claim.owner.is_control_plane()) {
             control_plane.insert(claim.vip);
@@ -96,11 +96,11 @@ impl<B, M, R> Announcer<B, M, R> {
 }
 
 /// The leases under which this node advertises a VIP in the current term, each with that term.
-fn served_terms(facts: &Facts, status: &Told) -> BTreeMap<Nodes, u64> {
+fn served_terms(facts: &Facts, status: &BackendStatus) -> BTreeMap<Nodes, u64> {
     let mut terms = BTreeMap::new();
     for claim in &facts.claims {
         if let Some(term) = facts.mandate(&claim.nodes).term()
-            && status.out.get(&claim.vip) == Some(&term)
+            && status.advertised.get(&claim.vip) == Some(&term)
         {
             terms.insert(claim.nodes.clone(), term);
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{ANCHOR, Announcer, RETRY_INTERVAL};
 use crate::announcer::binder::Binder;
 use crate::announcer::change_log::{ChangeLog, log_failures};
-use crate::announcer::job::{Failure, FinishedJob, JobError, Operation};
+use crate::announcer::job::{BindFailure, FinishedJob, JobError, Operation};
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::lifetime;
@@ -121,7 +121,7 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
         vip: Vip,
         error: JobError,
         bound: &mut BTreeSet<Vip>,
-    ) -> Failure {
+    ) -> BindFailure {
         match error {
             JobError::Refused(failure) => {
                 self.lifetimes.forget(&vip);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::{Check, LeaseState, Verdict};
 use crate::announcer::backends;
 use crate::base::publish;
-use crate::host::net::lan::name_of;
+use crate::host::net::lan::describe_host;
 use crate::host::net::{Lan, LinkWatch, Mac};
 use crate::settings::Config;
 
@@ -118,19 +118,20 @@ async fn conflicts(config: &Config, interface: &str, local: &BTreeSet<IpAddr>, l
         None | Some([]) => Check::good(name(vip), "no address conflict"),
         Some([mac]) if local.contains(vip) => Check::wrong(
             name(vip),
-            format!("address conflict: bound on this node, and {} also answers for it", name_of(*mac, *vip)),
+            format!("address conflict: bound on this node, and {} also answers for it", describe_host(*mac, *vip)),
         )
         .remedy("remove the address from that host, unless a handover is in progress"),
-        Some([mac]) if lease == LeaseState::Vacant => {
-            Check::warning(name(vip), format!("{} answers for it, and no node holds the lease", name_of(*mac, *vip)))
-                .remedy("choose another address, remove it from that host, or set --arpTakeAddress")
-        }
+        Some([mac]) if lease == LeaseState::Vacant => Check::warning(
+            name(vip),
+            format!("{} answers for it, and no node holds the lease", describe_host(*mac, *vip)),
+        )
+        .remedy("choose another address, remove it from that host, or set --arpTakeAddress"),
         Some([mac]) => {
             let text = "answers: either the leader (see the lease below) or an unknown host";
-            Check::good(name(vip), format!("{} {text}", name_of(*mac, *vip)))
+            Check::good(name(vip), format!("{} {text}", describe_host(*mac, *vip)))
         }
         Some(several) => {
-            let all: Vec<String> = several.iter().map(|mac| name_of(*mac, *vip)).collect();
+            let all: Vec<String> = several.iter().map(|mac| describe_host(*mac, *vip)).collect();
             Check::wrong(name(vip), format!("split brain or address conflict: {} all answer for it", all.join(" and ")))
                 .remedy("remove the address from every host except the leader")
                 .command(format!("ip address del {vip} dev INTERFACE"))
@@ -146,10 +147,10 @@ async fn probe(interface: &str, addresses: &[IpAddr]) -> Result<BTreeMap<IpAddr,
     let link = links.iter().find(|(_, link)| link.name == interface).map(|(index, link)| (*index, link.mac));
     let Some((index, Some(mac))) = link else { return Err(ProbeError::NotEthernet(interface.to_owned())) };
 
-    let lan = Lan::open(interface, index, mac).map_err(ProbeError::host)?;
+    let lan = Lan::on_link(index, mac).map_err(ProbeError::host)?;
     lan.listen_for(addresses).map_err(ProbeError::host)?;
     for address in addresses {
-        lan.ask(*address).map_err(ProbeError::host)?;
+        lan.probe(*address).map_err(ProbeError::host)?;
     }
-    Ok(lan.heard_within(TIMEOUT).await)
+    Ok(lan.collect_claims(TIMEOUT).await)
 }

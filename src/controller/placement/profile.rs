@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::proxy::Proxy;
-use crate::announcer::State;
+use crate::announcer::AnnouncerState;
 use crate::base::vip::{Fitness, Peering, Vip};
 use crate::host::net::{Links, without_carrier};
 use crate::integrations::kube::inventory::{Inventory, NodeInfo};
@@ -126,7 +126,7 @@ fn is_ready(name: &str, inventory: &Inventory) -> bool {
 pub(crate) fn local_state(
     address: IpAddr,
     demand: Option<&Demand>,
-    state: &State,
+    state: &AnnouncerState,
     peers: &BTreeMap<PeerKey, PeerStatus>,
 ) -> LocalState {
     if let Some(problem) = demand.and_then(|demand| demand.local_problem.as_ref()) {
@@ -139,16 +139,16 @@ pub(crate) fn local_state(
         let reason = format!("failed to {failure}");
         return if failure.is_everywhere { LocalState::Conflict(reason) } else { LocalState::Failed(reason) };
     }
-    if let Some(reason) = state.told.untold.get(&vip) {
+    if let Some(reason) = state.backend.lan_errors.get(&vip) {
         return LocalState::Failed(format!("failed to announce by ARP or NDP: {reason}"));
     }
     if let Some(reason) = advertisement_failure(vip, peers) {
         return LocalState::Failed(reason);
     }
 
-    match state.told.out.get(&vip) {
+    match state.backend.advertised.get(&vip) {
         Some(term) => LocalState::Announced(*term),
-        None if is_bound || state.told.outstanding.contains(&vip) => LocalState::Partial,
+        None if is_bound || state.backend.outstanding.contains(&vip) => LocalState::Partial,
         None if demand.is_some() => LocalState::Absent,
         None => LocalState::Failed("the node reserves the address, or has not seen its Service".into()),
     }

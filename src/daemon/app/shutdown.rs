@@ -7,7 +7,7 @@ use futures::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use crate::announcer::{Moves, State};
+use crate::announcer::{AnnouncerState, ElasticIpStatuses};
 use crate::base::clock::{now, sleep_until};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
@@ -44,7 +44,7 @@ pub(super) const SPEAKER: &str = "BGP speaker";
 /// The handles needed for shutdown.
 pub(super) struct Daemon {
     pub(super) facts: watch::Sender<Facts>,
-    pub(super) served: watch::Receiver<State>,
+    pub(super) served: watch::Receiver<AnnouncerState>,
     pub(super) speaker: SpeakerHandle,
     /// Stops configuration reloads.
     pub(super) reloader: AbortHandle,
@@ -61,7 +61,7 @@ pub(super) struct Daemon {
 /// What is awaited after the leases are released, because the next leader does not depend on it.
 pub(super) struct Cleanup {
     /// The state of the Elastic IPs, if they replace BGP.
-    pub(super) moves: Option<watch::Receiver<Moves>>,
+    pub(super) moves: Option<watch::Receiver<ElasticIpStatuses>>,
     /// Whether all Node labels have been removed, if labelling is enabled.
     pub(super) labels_removed: Option<watch::Receiver<bool>>,
     pub(super) hooks: Option<crate::daemon::hooks::Handle>,

@@ -9,13 +9,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::announcer::State;
+use crate::announcer::AnnouncerState;
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Said;
 use crate::daemon::balance::{self, Backends, ProbeProtocol, follow, serve};
-use crate::host::listen::{self, everywhere};
+use crate::host::listen::{self, wildcard};
 use crate::host::net::Firewall;
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::{Endpoints, Vips};
@@ -132,16 +132,17 @@ async fn open(
     port: u16,
     servers: Arc<Backends>,
     vips: Option<Vips>,
-    served: watch::Receiver<State>,
+    served: watch::Receiver<AnnouncerState>,
     errors: watch::Sender<Option<String>>,
 ) -> io::Result<()> {
-    let address = everywhere(if vips.is_some() { 0 } else { port });
+    let address = wildcard(if vips.is_some() { 0 } else { port });
     let bind = move |address: SocketAddr| {
         let result = balance::listen(address);
         errors.send_replace(result.as_ref().err().map(ToString::to_string));
         std::future::ready(result)
     };
-    let (own, listeners) = listen::at(address, "load balancer connections (--loadBalancers or --lbPort)", bind).await;
+    let (own, listeners) =
+        listen::bind_with_retry(address, "load balancer connections (--loadBalancers or --lbPort)", bind).await;
     serve(listeners, &servers, vips.is_some())?;
     tracing::info!(port, event = "balancer_listening", "load balancer listening");
     if let Some(vips) = vips {
@@ -167,7 +168,7 @@ async fn filter_by_original_port(port: u16, internal: u16) -> Option<Firewall> {
 }
 
 /// Keeps the redirect rules in sync with the VIPs that are bound on this node.
-async fn redirect(from: u16, to: u16, mut vips: Vips, mut served: watch::Receiver<State>) {
+async fn redirect(from: u16, to: u16, mut vips: Vips, mut served: watch::Receiver<AnnouncerState>) {
     let mut firewall = None;
     let mut redirected = BTreeSet::new();
     let mut reported = Said::default();

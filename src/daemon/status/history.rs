@@ -132,8 +132,8 @@ fn diff(before: &Snapshot, after: &Snapshot) -> Vec<(EventKind, String)> {
 
 /// A message for each VIP whose problem is new or has changed.
 pub(crate) fn address_problems(before: &Snapshot, after: &Snapshot) -> Vec<(Vip, String)> {
-    let remarks = after.served.told.remarks.iter();
-    let new = remarks.filter(|(vip, remark)| before.served.told.remarks.get(vip) != Some(remark));
+    let remarks = after.served.backend.warnings.iter();
+    let new = remarks.filter(|(vip, remark)| before.served.backend.warnings.get(vip) != Some(remark));
     new.map(|(vip, remark)| (*vip, format!("{}: {remark}", vip.address()))).collect()
 }
 

@@ -147,9 +147,9 @@ impl Report<'_> {
             let since = Since::new(peer.announced.get(&route)?.since, &self.moment);
             Some(Announced { peer: key.to_string(), since })
         });
-        let others = self.snapshot.served.told.audience.get(&vip).into_iter().flatten();
+        let others = self.snapshot.served.backend.recipients.get(&vip).into_iter().flatten();
         let others = others
-            .map(|audience| Announced { peer: audience.whom.clone(), since: Since::new(audience.since, &self.moment) });
+            .map(|audience| Announced { peer: audience.name.clone(), since: Since::new(audience.since, &self.moment) });
         let is_withdrawing =
             |peer: &PeerStatus| peer.outstanding.contains(&route) && !peer.announced.contains_key(&route);
         let withdrawing = peers.iter().filter(|(_, peer)| is_withdrawing(peer) && wish.is_none());
@@ -247,7 +247,7 @@ impl Report<'_> {
             }
             reasons.push(why_not_advertised(vip, key, peer));
         }
-        reasons.extend(self.snapshot.served.told.remarks.get(&vip).cloned());
+        reasons.extend(self.snapshot.served.backend.warnings.get(&vip).cloned());
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::announcer::{Moves, State};
+use crate::announcer::{AnnouncerState, ElasticIpStatuses};
 use crate::base::publish::get;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts};
@@ -29,7 +29,7 @@ use crate::protocols::bgp::{PeerKey, PeerStatus};
 pub(crate) struct Snapshot {
     pub(crate) facts: Facts,
     /// The bound and advertised VIPs.
-    pub(crate) served: State,
+    pub(crate) served: AnnouncerState,
     pub(crate) elections: Elections,
     /// The other nodes.
     pub(crate) neighbours: Vec<Neighbour>,
@@ -47,7 +47,7 @@ pub(crate) struct Snapshot {
     pub(crate) health: Health,
     pub(crate) peers: BTreeMap<PeerKey, PeerStatus>,
     /// The state of the Elastic IPs, if they replace BGP.
-    pub(crate) moves: Option<Moves>,
+    pub(crate) moves: Option<ElasticIpStatuses>,
     pub(crate) drains: Drains,
     pub(crate) reload: ReloadStatus,
     pub(crate) failover: Summary,
@@ -67,7 +67,7 @@ pub(crate) struct Sources {
     pub(crate) condition: watch::Receiver<Condition>,
     pub(crate) for_services: watch::Receiver<Condition>,
     pub(crate) health: watch::Receiver<Health>,
-    pub(crate) moves: Option<watch::Receiver<Moves>>,
+    pub(crate) moves: Option<watch::Receiver<ElasticIpStatuses>>,
     pub(crate) drains: watch::Receiver<Drains>,
     pub(crate) reload: watch::Receiver<ReloadStatus>,
     pub(crate) failover: watch::Receiver<Summary>,
@@ -126,7 +126,7 @@ impl Snapshot {
     pub(crate) fn empty(at: Instant) -> Self {
         Self {
             facts: Facts::default(),
-            served: State::default(),
+            served: AnnouncerState::default(),
             elections: Elections::default(),
             neighbours: Vec::new(),
             is_not_voting: false,

@@ -64,7 +64,7 @@ pub enum Error {
         "bind {}: address already in use by {}; choose another VIP, remove the address from that host, or override \
          with --arpTakeAddress (vip_arp_take_address)",
         .0,
-        lan::name_of(*.1, *.0)
+        lan::describe_host(*.1, *.0)
     )]
     Taken(IpAddr, Mac),
     /// Another vipcast on this host has the address.

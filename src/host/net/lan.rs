@@ -181,7 +181,7 @@ impl Lan {
 
 /// Formats a neighbor as its MAC address, plus an IPv4 address other than `vip` if the ARP cache has one.
 #[must_use]
-pub fn name_of(mac: Mac, vip: IpAddr) -> String {
+pub fn describe_host(mac: Mac, vip: IpAddr) -> String {
     let table = std::fs::read_to_string("/proc/self/net/arp").unwrap_or_default();
     let mac = mac.to_string();
     let entries = table.lines().filter(|line| line.split_whitespace().nth(3) == Some(&mac));

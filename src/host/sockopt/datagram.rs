@@ -35,7 +35,7 @@ impl Datagram {
 ///
 /// # Errors
 /// Returns the error from `setsockopt`.
-pub fn tell_hops(socket: &Socket, is_ipv4: bool) -> io::Result<()> {
+pub fn enable_hop_limit(socket: &Socket, is_ipv4: bool) -> io::Result<()> {
     if is_ipv4 {
         super::set(socket, libc::IPPROTO_IP, libc::IP_RECVTTL, &libc::c_int::from(true))
     } else {
@@ -124,7 +124,7 @@ mod tests {
         for (address, is_ipv4) in [("127.0.0.1:0", true), ("[::1]:0", false)] {
             let socket = Socket::from(std::net::UdpSocket::bind(address).unwrap());
             socket.set_nonblocking(true).unwrap();
-            tell_hops(&socket, is_ipv4).unwrap();
+            enable_hop_limit(&socket, is_ipv4).unwrap();
             let sender = Socket::from(std::net::UdpSocket::bind(address).unwrap());
             if is_ipv4 {
                 sender.set_ttl_v4(254).unwrap();

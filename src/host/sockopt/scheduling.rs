@@ -7,7 +7,7 @@ use std::io;
 ///
 /// # Errors
 /// Returns the OS error, which is `PermissionDenied` without CAP_SYS_NICE or a sufficient RLIMIT_RTPRIO.
-pub fn run_before_others() -> io::Result<()> {
+pub fn set_realtime_priority() -> io::Result<()> {
     const THIS_THREAD: libc::c_long = 0;
     // A `struct sched_param`: the lowest of the real-time priorities.
     let lowest: libc::c_int = 1;

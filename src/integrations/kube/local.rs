@@ -78,7 +78,7 @@ pub(crate) async fn api_address(port: u16, vips: &Vips) -> SocketAddr {
 
 /// Whether the kernel would use `address` as the source to reach it, as it does for its own. Sends no packet.
 pub(super) fn is_own(address: IpAddr) -> bool {
-    dns::source_towards(SocketAddr::new(address, 9)).is_some_and(|source| source.ip() == address)
+    crate::host::net::source_towards(SocketAddr::new(address, 9)).is_some_and(|source| source.ip() == address)
 }
 
 pub(super) async fn is_listening(address: SocketAddr) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::announcer::State;
+use crate::announcer::AnnouncerState;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Owner, Vip, VipSet, Wish, desired};
 use crate::ownership::health::Served;
@@ -68,19 +68,20 @@ struct LocalStatus {
 }
 
 impl LocalStatus {
-    fn all(wanted: &VipSet, state: &State) -> Vec<Self> {
+    fn all(wanted: &VipSet, state: &AnnouncerState) -> Vec<Self> {
         wanted.iter().map(|(vip, wish)| Self::new(vip, wish, state)).collect()
     }
 
-    fn new(vip: &Vip, wish: &Wish, state: &State) -> Self {
+    fn new(vip: &Vip, wish: &Wish, state: &AnnouncerState) -> Self {
         let is_bound = state.bound.contains(vip);
         let bind_error = match state.failures.get(vip) {
             // A failure that every node shares is no reason for a handover.
             Some(failure) if !failure.is_everywhere && !is_bound => Some(failure.to_string()),
             Some(_) | None => None,
         };
-        let lan_error = state.told.untold.get(vip).map(|reason| format!("advertise {vip} by ARP or NDP: {reason}"));
-        let is_on_lan = state.told.audience.contains_key(vip) && lan_error.is_none();
+        let lan_error =
+            state.backend.lan_errors.get(vip).map(|reason| format!("advertise {vip} by ARP or NDP: {reason}"));
+        let is_on_lan = state.backend.recipients.contains_key(vip) && lan_error.is_none();
         Self { awaits_binding: wish.is_bound() && !is_bound, bind_error, lan_error, is_on_lan }
     }
 }
@@ -117,14 +118,14 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::announcer::{Audience, Failure, Told};
+    use crate::announcer::{BackendStatus, BindFailure, Recipient};
     use crate::base::time::Until;
     use crate::base::vip::{Claim, Mandate, Nodes, Preference, Tenure};
     use crate::protocols::bgp::adj_out::Unsendable;
     use crate::protocols::bgp::fsm::StateName;
     use crate::protocols::bgp::{Advertised, PeerHost};
 
-    fn served(wanted: VipSet, state: &State, peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<Served> {
+    fn served(wanted: VipSet, state: &AnnouncerState, peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<Served> {
         let wanted = to_advertise(wanted);
         summarize(&LocalStatus::all(&wanted, state), &BgpStatus::all(&wanted, peers))
     }
@@ -154,9 +155,13 @@ mod tests {
         let served_with = |bound: &[u8], failed: &[u8], peers: &[(PeerKey, PeerStatus)]| {
             let failures = failed
                 .iter()
-                .map(|last| (vip(*last), Failure { text: format!("bind {last}"), is_everywhere: false }))
+                .map(|last| (vip(*last), BindFailure { text: format!("bind {last}"), is_everywhere: false }))
                 .collect();
-            let state = State { bound: bound.iter().copied().map(vip).collect(), failures, ..State::default() };
+            let state = AnnouncerState {
+                bound: bound.iter().copied().map(vip).collect(),
+                failures,
+                ..AnnouncerState::default()
+            };
             served(desired(&facts, at).0, &state, &peers.iter().cloned().collect())
         };
         assert_eq!(served_with(&[1], &[], &[]), None);
@@ -171,9 +176,12 @@ mod tests {
             served_with(&[1, 2], &[], &[peer(1, &[1, 2]), peer(2, &[2])]),
             Some(Served::Part(bgp_error.to_owned()))
         );
-        assert_eq!(served(VipSet::new(), &State::default(), &BTreeMap::new()), Some(Served::Nothing));
-        let told = Told { untold: [1, 2].map(|last| (vip(last), "no right".to_owned())).into(), ..Told::default() };
-        let state = State { bound: [1, 2].map(vip).into(), told, ..State::default() };
+        assert_eq!(served(VipSet::new(), &AnnouncerState::default(), &BTreeMap::new()), Some(Served::Nothing));
+        let told = BackendStatus {
+            lan_errors: [1, 2].map(|last| (vip(last), "no right".to_owned())).into(),
+            ..BackendStatus::default()
+        };
+        let state = AnnouncerState { bound: [1, 2].map(vip).into(), backend: told, ..AnnouncerState::default() };
         let lan_error = "advertise 192.0.2.1/32 by ARP or NDP: no right".to_owned();
         let served_with =
             |peers: &[(PeerKey, PeerStatus)]| served(desired(&facts, at).0, &state, &peers.iter().cloned().collect());
@@ -182,9 +190,9 @@ mod tests {
         status.announced = [(vip(2).network(), Advertised { since: at, term: None })].into();
         assert_eq!(served_with(&[(key, status)]), Some(Served::Part(lan_error)));
         // Conversely, ARP works and BGP does not.
-        let on_lan = |last| (vip(last), vec![Audience { whom: "LAN of eth0".to_owned(), since: at }]);
-        let told = Told { audience: [1, 2].map(on_lan).into(), ..Told::default() };
-        let state = State { bound: [1, 2].map(vip).into(), told, ..State::default() };
+        let on_lan = |last| (vip(last), vec![Recipient { name: "LAN of eth0".to_owned(), since: at }]);
+        let told = BackendStatus { recipients: [1, 2].map(on_lan).into(), ..BackendStatus::default() };
+        let state = AnnouncerState { bound: [1, 2].map(vip).into(), backend: told, ..AnnouncerState::default() };
         let peers = [peer(1, &[1, 2])].into();
         let bgp_error = bgp_error.replace(".2/", ".1/");
         assert_eq!(served(desired(&facts, at).0, &state, &peers), Some(Served::Part(bgp_error)));

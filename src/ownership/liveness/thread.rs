@@ -23,7 +23,7 @@ use crate::base::clock::{Timer, now};
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::host::net::neighbors::{self, NextHop};
-use crate::host::sockopt::scheduling::run_before_others;
+use crate::host::sockopt::scheduling::set_realtime_priority;
 
 /// The maximum number of packets read between timer checks.
 const BURST: usize = 256;
@@ -51,7 +51,7 @@ pub(super) async fn run(settings: HeartbeatSettings, channels: Channels) -> io::
     let (ended, result) = oneshot::channel();
     std::thread::Builder::new().name("heartbeat".to_owned()).spawn(move || {
         // A thread that mostly sleeps is scheduled promptly even without this.
-        let _ = run_before_others();
+        let _ = set_realtime_priority();
         let keyring = Keyring::generate();
         let detector = Detector::new(keyring.public(), settings.interval);
         let thread = Thread { settings, channels, keyring, detector, sockets: Sockets::default(), probe: None };

@@ -16,7 +16,7 @@ use super::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT, encode, fra
 use super::secret::MemberTls;
 use crate::base::clock::now;
 use crate::base::time::Said;
-use crate::host::listen::{self, everywhere};
+use crate::host::listen::{self, wildcard};
 use crate::protocols::dns::Directory;
 use crate::settings::MemberConfig;
 
@@ -32,9 +32,9 @@ pub(super) async fn listen(own: &MemberConfig) -> TcpListener {
     let address = match own.host.parse::<IpAddr>() {
         Ok(ip) => (ip, own.port).into(),
         // A name may resolve to several addresses.
-        Err(_) => everywhere(own.port),
+        Err(_) => wildcard(own.port),
     };
-    listen::at(address, "the member election (--localPeer)", TcpListener::bind).await
+    listen::bind_with_retry(address, "the member election (--localPeer)", TcpListener::bind).await
 }
 
 /// Admits connections by their source address.

@@ -140,7 +140,7 @@ impl Service {
             let _ = rustix::thread::set_current_timer_slack(
                 u64::try_from(TIMER_SLACK.as_nanos()).ok().and_then(std::num::NonZeroU64::new),
             );
-            let _ = scheduled.send(scheduling::run_before_others());
+            let _ = scheduled.send(scheduling::set_realtime_priority());
             thread.run();
         })?;
         match outcome.recv() {

@@ -117,7 +117,7 @@ pub(super) struct Endpoint {
 impl Endpoint {
     pub(super) fn listener(&self) -> io::Result<Listener> {
         let socket = self.open()?;
-        datagram::tell_hops(&socket, self.local.is_ipv4())?;
+        datagram::enable_hop_limit(&socket, self.local.is_ipv4())?;
         // No SO_REUSEADDR: two BFD daemons on one port would receive each other's packets.
         socket.bind(&address(self.local, self.port, self.scope))?;
         Ok(Listener { socket, is_ipv4: self.local.is_ipv4() })

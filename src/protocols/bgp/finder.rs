@@ -271,10 +271,10 @@ impl Open {
 /// Configures the socket to receive only the required ICMPv6 types on this interface, and to send with hop limit 255
 /// (RFC 4861 §4.1) without multicast loopback.
 fn prepare(socket: &Socket, interface: &str, index: u32) -> io::Result<()> {
-    sockopt::pass_icmpv6(socket, &[ndp::ECHO_REPLY, ndp::ROUTER_SOLICITATION, ndp::ROUTER_ADVERTISEMENT])?;
+    sockopt::filter_icmpv6(socket, &[ndp::ECHO_REPLY, ndp::ROUTER_SOLICITATION, ndp::ROUTER_ADVERTISEMENT])?;
     socket.bind_device(Some(interface.as_bytes()))?;
     socket.set_multicast_hops_v6(u8::MAX.into())?;
     socket.set_multicast_loop_v6(false)?;
     socket.join_multicast_v6(&ndp::ALL_ROUTERS, index)?;
-    datagram::tell_hops(socket, false)
+    datagram::enable_hop_limit(socket, false)
 }

@@ -396,7 +396,7 @@ fn key_of(peer: &PeerSettings) -> Result<Option<(IpAddr, &SecretString)>, Error>
     let (Some(password), key) = (&peer.password, peer.key()) else { return Ok(None) };
     let PeerHost::Address(address) = peer.host else { return Err(Error::AwaitedUnnumbered(key)) };
     let length = password.expose_secret().len();
-    if !(1..=sockopt::LONGEST_KEY).contains(&length) {
+    if !(1..=sockopt::MAX_KEY_LENGTH).contains(&length) {
         return Err(Error::PasswordLength(key, length));
     }
     Ok(Some((address, password)))

@@ -117,7 +117,7 @@ impl Target {
         self.set_options(&socket)?;
         if let Some(password) = &self.password {
             let (peer, length) = (PeerKey::from(self.peer), password.expose_secret().len());
-            if !(1..=sockopt::LONGEST_KEY).contains(&length) {
+            if !(1..=sockopt::MAX_KEY_LENGTH).contains(&length) {
                 return Err(Error::PasswordLength(peer, length));
             }
             sockopt::set_md5_key(&socket, self.peer.ip(), password).map_err(|e| Error::Md5Refused(peer, e))?;
@@ -128,8 +128,7 @@ impl Target {
     fn set_options(&self, socket: &Socket) -> Result<(), Error> {
         self.set_hops(socket).map_err(|e| self.failed("set the TTL", e))?;
         if let Some(lowest) = self.lowest_ttl {
-            sockopt::set_lowest_ttl(socket, self.peer.ip(), lowest)
-                .map_err(|e| Error::TtlRefused(self.peer.into(), e))?;
+            sockopt::set_min_ttl(socket, self.peer.ip(), lowest).map_err(|e| Error::TtlRefused(self.peer.into(), e))?;
         }
         let keepalive = socket.set_tcp_keepalive(&KEEPALIVE);
         keepalive.and_then(|()| socket.set_tcp_nodelay(true)).map_err(|e| self.failed("set TCP options", e))

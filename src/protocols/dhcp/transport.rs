@@ -90,11 +90,11 @@ impl Transport {
             return Ok(self.link.own().any(|own| own == address));
         }
         let Some(mac) = self.link.mac else { return Ok(false) };
-        let lan = Lan::open(&self.link.name, self.index, mac)?;
+        let lan = Lan::on_link(self.index, mac)?;
         lan.listen_for(&[address])?;
         for _ in 0..PROBE_NUM {
-            lan.ask(address)?;
-            if lan.heard_within(PROBE_TIME / PROBE_NUM).await.contains_key(&address) {
+            lan.probe(address)?;
+            if lan.collect_claims(PROBE_TIME / PROBE_NUM).await.contains_key(&address) {
                 return Ok(true);
             }
         }

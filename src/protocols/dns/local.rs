@@ -1,6 +1,8 @@
 //! The names that a host has without any configuration, as systemd's `myhostname` module provides them.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use crate::host::net::source_towards;
 
 /// Documentation addresses, which only a default route matches.
 const BEYOND_THE_GATEWAY: [IpAddr; 2] =
@@ -19,16 +21,6 @@ pub(super) fn own_addresses() -> Vec<IpAddr> {
     let sources = BEYOND_THE_GATEWAY.into_iter().filter_map(|target| source_towards(SocketAddr::new(target, 53)));
     let addresses: Vec<IpAddr> = sources.map(|source| source.ip()).collect();
     if addresses.is_empty() { LOOPBACK.into() } else { addresses }
-}
-
-/// The source address that the kernel would choose, with its scope and port 0. Sends nothing.
-pub(crate) fn source_towards(target: SocketAddr) -> Option<SocketAddr> {
-    let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind(SocketAddr::new(any, 0)).ok()?;
-    socket.connect(target).ok()?;
-    let mut source = socket.local_addr().ok()?;
-    source.set_port(0);
-    Some(source)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use hickory_resolver::proto::rr::Name;
 use hickory_resolver::system_conf::parse_resolv_conf;
 use tokio::time::timeout;
 
-use super::{Answer, RESOLV_CONF, local};
+use super::{Answer, RESOLV_CONF};
 
 /// How long a server has to answer before the next one is queried too.
 const FAILOVER_DELAY: Duration = Duration::from_millis(400);
@@ -113,7 +113,7 @@ fn name_server(line: &str) -> Option<NameServerConfig> {
     let mut parts = words.next()?.split('%');
     let mut server = NameServerConfig::udp_and_tcp(parts.next()?.parse().ok()?);
     if let (IpAddr::V6(address), Some(index)) = (server.ip, parts.next().and_then(interface_index)) {
-        let source = local::source_towards(SocketAddrV6::new(address, PORT, 0, index).into());
+        let source = crate::host::net::source_towards(SocketAddrV6::new(address, PORT, 0, index).into());
         for connection in &mut server.connections {
             connection.bind_addr = source;
         }

@@ -2,8 +2,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::*;
-use crate::announcer::Failure;
-use crate::announcer::State as Served;
+use crate::announcer::AnnouncerState as Served;
+use crate::announcer::BindFailure;
 use crate::base::vip::{Facts, Preference, Tenure};
 use crate::daemon::status::events::{Event, EventKind, Events};
 use crate::ownership::drain::{Drains, Hand};
@@ -274,7 +274,7 @@ fn a_missing_route_has_a_reason() {
     }
     let unbound = |failures| Snapshot { served: Served { failures, ..Served::default() }, ..holder() }.why_not();
     assert_eq!(unbound(BTreeMap::new()).as_deref(), Some("binding the VIP"));
-    let failure = [(vip(), Failure { text: "no such device".to_owned(), is_everywhere: false })].into();
+    let failure = [(vip(), BindFailure { text: "no such device".to_owned(), is_everywhere: false })].into();
     assert_eq!(unbound(failure).as_deref(), Some("failed to bind the VIP: no such device"));
 }
 

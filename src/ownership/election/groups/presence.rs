@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::watch;
 
-use crate::announcer::State;
+use crate::announcer::AnnouncerState;
 use crate::base::publish;
 use crate::base::vip::{Claim, Facts, Interface, Nodes, ObjectName, Vip};
 
@@ -22,7 +22,7 @@ pub(super) type Presences = BTreeMap<ObjectName, Presence>;
 
 /// Computes the state of all leases in one pass, because there may be hundreds and renewals are frequent.
 pub(super) async fn follow(
-    mut served: watch::Receiver<State>,
+    mut served: watch::Receiver<AnnouncerState>,
     mut facts: watch::Receiver<Facts>,
     all: watch::Sender<Presences>,
 ) {
@@ -59,13 +59,13 @@ pub(super) async fn forward(
     }
 }
 
-fn summarize(facts: &Facts, served: &State) -> Presences {
+fn summarize(facts: &Facts, served: &AnnouncerState) -> Presences {
     if let [(nodes, mandate)] = &facts.mandates.iter().collect::<Vec<_>>()[..]
         && let Some(lease) = nodes.lease()
         && facts.claims.iter().all(|claim| claim.nodes == **nodes)
     {
         // Fast path: a single lease may cover thousands of VIPs.
-        let is_silent = served.bound.is_empty() && served.told.outstanding.is_empty();
+        let is_silent = served.bound.is_empty() && served.backend.outstanding.is_empty();
         let is_complete = || facts.claims.iter().all(|claim| is_advertised(claim, facts, served));
         // A follower has no term, and skips the pass over the claims.
         let advertised_in = match mandate.term() {
@@ -86,7 +86,7 @@ fn summarize(facts: &Facts, served: &State) -> Presences {
         }
     }
 
-    let present = || served.bound.iter().chain(&served.told.outstanding);
+    let present = || served.bound.iter().chain(&served.backend.outstanding);
     // An unclaimed VIP counts against every lease.
     let has_stray = present().any(|vip| !claimed_by.contains_key(vip));
     let active: BTreeSet<&Nodes> = present().filter_map(|vip| *claimed_by.get(vip)?).collect();
@@ -103,12 +103,12 @@ fn summarize(facts: &Facts, served: &State) -> Presences {
 
 /// Whether the VIP is bound and advertised in this term. A new VIP with an address conflict does not delay the
 /// handover.
-fn is_advertised(claim: &Claim, facts: &Facts, served: &State) -> bool {
+fn is_advertised(claim: &Claim, facts: &Facts, served: &AnnouncerState) -> bool {
     if claim.is_new && served.failures.get(&claim.vip).is_some_and(|failure| failure.is_everywhere) {
         return true;
     }
     let is_bound = claim.interface == Interface::None || served.bound.contains(&claim.vip);
-    is_bound && served.told.out.get(&claim.vip).copied() == facts.mandate(&claim.nodes).term()
+    is_bound && served.backend.advertised.get(&claim.vip).copied() == facts.mandate(&claim.nodes).term()
 }
 
 #[cfg(test)]
@@ -116,7 +116,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::announcer::Told;
+    use crate::announcer::BackendStatus;
     use crate::base::time::{Instant, Until};
     use crate::base::vip::{Mandate, Preference, Tenure};
 
@@ -140,7 +140,11 @@ mod tests {
         let see = |bound: &[u8], out: &[(u8, u64)]| {
             let bound = bound.iter().copied().map(vip).collect();
             let out = out.iter().map(|(last, term)| (vip(*last), *term)).collect();
-            let served = State { bound, told: Told { out, ..Told::default() }, ..State::default() };
+            let served = AnnouncerState {
+                bound,
+                backend: BackendStatus { advertised: out, ..BackendStatus::default() },
+                ..AnnouncerState::default()
+            };
             let all = summarize(&facts, &served);
             [&a, &b].map(|nodes| all[nodes.lease().unwrap()]).map(|one| (one.is_silent, one.advertised_in))
         };
