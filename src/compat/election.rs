@@ -7,12 +7,14 @@ mod methods;
 // Deprecated paths of types that moved to `vip`.
 #[doc(hidden)]
 pub use crate::base::vip::{Condition, Fitness};
+pub use crate::ownership::election::{
+    AnnounceRule as Rule, Candidate, Leadership, OtherNode as Neighbour, Others, instance, without_election,
+};
 #[cfg(feature = "daemon")]
 pub use crate::ownership::election::{
     Candidacy, CandidateOutputs as Heard, ElectionInputs as Circumstances, LeaseElection, Releaser,
     ShutdownCommand as Order,
 };
-pub use crate::ownership::election::{Candidate, Leadership, Neighbour, Others, Rule, instance, without_election};
 pub use crate::ownership::legacy::LeaseSpread as Share;
 
 /// Tracks whether the account may read the lease, and decides when the kubeadm bootstrap rule applies.
@@ -23,7 +25,8 @@ pub mod access {
 /// The table of other candidates, built from their per-node Leases, and the expiry of its entries.
 pub mod candidates {
     pub use crate::ownership::election::candidates::{
-        FITNESS, GONE_AFTER, HEARD_BY, LEASE, Note, PAGE, PERIOD, REASON, Table, of_word, word,
+        CandidateRecord as Note, CandidateTable as Table, FITNESS, GONE_AFTER, HEARD_BY, LEASE, PAGE, PERIOD, REASON,
+        encode_health as word, parse_health as of_word,
     };
 }
 
@@ -41,7 +44,7 @@ pub mod fence {
 
 /// The observed history of a lease, for status output and Events.
 pub mod history {
-    pub use crate::ownership::election::history::{Former, History, Renewal};
+    pub use crate::ownership::election::history::{History, ObservedHolder as Former, Renewal};
 }
 
 #[cfg(feature = "daemon")]

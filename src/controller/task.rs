@@ -28,7 +28,7 @@ use crate::host::net::{Link, Links, gateways};
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::nodes::{NodeAddresses, NodeWatch};
-use crate::ownership::election::Neighbour;
+use crate::ownership::election::OtherNode;
 use crate::ownership::election::groups::Leases;
 use crate::ownership::election::store::SharedStore;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
@@ -52,7 +52,7 @@ pub(crate) struct ControllerOutputs {
     /// The leases that Services need.
     pub(crate) leases: watch::Receiver<Leases>,
     /// The other nodes, if no election reports them.
-    pub(crate) neighbours: Option<watch::Receiver<Vec<Neighbour>>>,
+    pub(crate) neighbours: Option<watch::Receiver<Vec<OtherNode>>>,
     /// Placement, which starts after the elections. It adds the claims of Services to the facts.
     pub(crate) placement: Option<PlacementSetup>,
     /// The owners of this node's Leases and of per-Service leases.
@@ -267,14 +267,14 @@ fn default_lease() -> LeaseConfig {
 }
 
 /// The other nodes with their status page URLs, assuming that they use the same port as this node.
-fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> watch::Receiver<Vec<Neighbour>> {
+fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> watch::Receiver<Vec<OtherNode>> {
     let (neighbours, neighbours_rx) = watch::channel(Vec::new());
     let own = config.node_name.clone();
     let port = config.http.filter(|http| !http.ip().is_loopback()).map(|http| http.port());
     let neighbour = move |(node, addresses): (String, Vec<IpAddr>)| {
         let reason = "leader election is disabled; see the node's status page".to_owned();
         let page = addresses.first().zip(port).map(|(ip, port)| page_at(SocketAddr::new(*ip, port)));
-        Neighbour { node, condition: Condition { fitness: Fitness::Unknown, reason, ..Condition::default() }, page }
+        OtherNode { node, condition: Condition { fitness: Fitness::Unknown, reason, ..Condition::default() }, page }
     };
     tokio::spawn(async move {
         while nodes.changed().await.is_ok() {

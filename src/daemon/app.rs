@@ -42,7 +42,7 @@ use crate::integrations::kube::nodes::NodeWatch;
 use crate::integrations::provider::{self, Reported};
 use crate::ownership::claims;
 use crate::ownership::drain::{self, Switch, cordon};
-use crate::ownership::election::groups::Standing;
+use crate::ownership::election::groups::ElectionsHandle;
 use crate::ownership::election::store;
 use crate::ownership::health;
 use crate::ownership::liveness;
@@ -309,7 +309,7 @@ async fn build(
     let drained = watch::Sender::new(publish::get(&switch.drains().subscribe()).is_carried_out);
     let kubernetes = Kubernetes::connect(tasks, &config, vips_tx.subscribe());
     let node_state = NodeState {
-        liveness: liveness::start(tasks, (&config, features), &interface, (links.clone(), handle.status()), fenced),
+        liveness: liveness::start(tasks, &config, features, &interface, links.clone(), handle.status(), fenced),
         facts: facts.subscribe(),
         served: served.clone(),
         links,
@@ -326,19 +326,21 @@ async fn build(
         .then(|| return_path::start(tasks, return_path_inputs(&node_state), &interface, features.egress.fwmark_mask));
     let conditions = health::monitor::watch(tasks, &config, services.listed(), &node_state, &interface);
     tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
-    let (register, member) = store::open(tasks, &config, api, &node_state.vips, is_clean).map_err(Error::Register)?;
+    let (register, member) = store::open(tasks, &config, api, &node_state.vips, is_clean)
+        .map_err(|error| Error::Register(error.to_string()))?;
     cordon::watch(tasks, &config, api, nodes, switch.drains());
     let labels_removed = node_labels::watch(tasks, &config, api, &node_state, services.asked.clone());
     let store = register.map(|store| services.with_owners(&config, store));
-    let standing = Standing::begin(tasks, settings, &facts, store, services.leases, &conditions, &node_state);
-    let placement = services.placement.map(|it| it.start(tasks, conditions.for_services.clone(), &standing));
+    let elections_handle =
+        ElectionsHandle::start(tasks, settings, &facts, store, services.leases, &conditions, &node_state);
+    let placement = services.placement.map(|it| it.start(tasks, conditions.for_services.clone(), &elections_handle));
     let liveness = node_state.liveness.clone();
 
     let hooks = features.hooks.as_ref().map(|hooks| hooks::start(tasks, hooks, &config.node_name, &node_state));
     let sources = Sources {
         hooks: hooks.as_ref().map(|hooks| hooks.progress.clone()),
-        elections: standing.elections.clone(),
-        neighbours: services.neighbours.unwrap_or_else(|| standing.neighbours.clone()),
+        elections: elections_handle.elections.clone(),
+        neighbours: services.neighbours.unwrap_or_else(|| elections_handle.other_nodes.clone()),
         member,
         balancers: balance::setup::start(tasks, &config, api, &node_state),
         services: services.asked,
@@ -359,7 +361,18 @@ async fn build(
     let cleanup = Cleanup { moves, labels_removed, hooks };
     let speaker = handle;
     let may_restart = features.graceful_restart.is_some();
-    Ok(Daemon { facts, served, speaker, reloader, standing, liveness, placement, may_restart, return_path, cleanup })
+    Ok(Daemon {
+        facts,
+        served,
+        speaker,
+        reloader,
+        elections_handle,
+        liveness,
+        placement,
+        may_restart,
+        return_path,
+        cleanup,
+    })
 }
 
 /// Starts the event history and the status endpoints.

@@ -30,10 +30,8 @@ pub use candidacy::{Candidacy, CandidateOutputs};
 pub(crate) use lease::moment;
 #[cfg(feature = "daemon")]
 pub use lease::{ElectionInputs, LeaseElection, Releaser, ShutdownCommand};
-pub use mandate::{Rule, without_election};
+pub use mandate::{AnnounceRule, without_election};
 
-#[cfg(feature = "daemon")]
-pub(crate) use super::legacy::{Census, Holder};
 use crate::base::time::Instant;
 use crate::base::vip::Condition;
 
@@ -63,7 +61,7 @@ pub struct Others {
 
 /// The self-reported state of another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Neighbour {
+pub struct OtherNode {
     /// The node's name.
     pub node: String,
     /// Its health.

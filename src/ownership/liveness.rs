@@ -43,6 +43,6 @@ pub(crate) use evidence::{Evidence, Interest};
 #[cfg(feature = "daemon")]
 pub(crate) use evidence::{Opinion, Path};
 pub(crate) use guard::{Guard, Protection};
-pub(crate) use holdover::{Extension, Holdover, Medium, StoreHealth};
+pub(crate) use holdover::{AnnounceMode, Extension, Holdover, StoreHealth};
 #[cfg(feature = "daemon")]
 pub(crate) use path::start;

@@ -26,7 +26,7 @@ use std::time::Duration;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Mandate, Preference, Tenure};
 use crate::ownership::liveness::{
-    Contact, Evidence, Extension, Group, Guard, Holdover, Interest, Medium, Protection, StoreHealth,
+    AnnounceMode, Contact, Evidence, Extension, Group, Guard, Holdover, Interest, Protection, StoreHealth,
 };
 use crate::settings::LeaseConfig;
 
@@ -81,7 +81,7 @@ impl Announcement {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Session {
     config: LeaseConfig,
-    mode: Medium,
+    mode: AnnounceMode,
     policy: HoldoverPolicy,
     /// The end of the entitlement from the last renewal.
     until: Option<Instant>,
@@ -92,7 +92,7 @@ pub(crate) struct Session {
 
 // Requests and their outcomes.
 impl Session {
-    pub(crate) fn new(config: LeaseConfig, mode: Medium, policy: HoldoverPolicy) -> Self {
+    pub(crate) fn new(config: LeaseConfig, mode: AnnounceMode, policy: HoldoverPolicy) -> Self {
         Self {
             config,
             mode,
@@ -242,7 +242,7 @@ impl Session {
     pub(crate) fn allows_holdover(&self) -> bool {
         match self.policy {
             HoldoverPolicy::Off => false,
-            HoldoverPolicy::ArpOnly => self.mode == Medium::Arp,
+            HoldoverPolicy::ArpOnly => self.mode == AnnounceMode::Arp,
             HoldoverPolicy::AnyMode => true,
         }
     }
@@ -257,7 +257,7 @@ impl Session {
     pub(crate) fn hold_over(&mut self, now: Instant, is_alone: bool) {
         // An ARP owner receives its successor's announcement. An owner of routes would not notice a successor, so it
         // needs to know that there can be none.
-        let is_safe = self.mode == Medium::Arp || is_alone || self.guard.is_outage_shared();
+        let is_safe = self.mode == AnnounceMode::Arp || is_alone || self.guard.is_outage_shared();
         if self.allows_holdover() && is_safe {
             self.holdover.extend(now, &self.store);
         }
@@ -293,7 +293,7 @@ impl Session {
     /// own preference beats it, and still loses to that of any later term.
     fn has_stale_rival(&self, now: Instant, announcement: &Announcement) -> bool {
         let is_recent = announcement.stale_until.is_some_and(|until| now < until);
-        self.mode == Medium::Bgp && announcement.tenure == Tenure::Settled && is_recent
+        self.mode == AnnounceMode::Bgp && announcement.tenure == Tenure::Settled && is_recent
     }
 
     /// When [`Self::interest`] or [`Self::extension`] next changes, if [`Self::hold_over`] is called then.

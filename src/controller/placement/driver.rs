@@ -33,10 +33,11 @@ use crate::controller::reconciled::Reconciled;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::candidates::GONE_AFTER;
 use crate::ownership::election::fence::standby_prepend;
-use crate::ownership::election::groups::{ElectionState, Elections, Leases, Standing};
+use crate::ownership::election::groups::{ElectionState, Elections, ElectionsHandle, Leases};
 use crate::ownership::election::store::{LeaseStore, RENEWALS, SharedStore};
-use crate::ownership::election::{Census, Holder, Leadership, moment};
-use crate::ownership::liveness::Medium;
+use crate::ownership::election::{Leadership, moment};
+use crate::ownership::legacy::{Census, Holder};
+use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::node_state::NodeState;
 use crate::ownership::placement::Placements;
 use crate::ownership::placement::agent::{
@@ -92,7 +93,7 @@ impl PlacementSetup {
         channels: Channels,
     ) -> Self {
         let bgp = config.bgp.is_on.then_some(&config.bgp);
-        let medium = Medium::of(config);
+        let announce_mode = AnnounceMode::of(config);
         let strategy = match services.election {
             _ if !config.places_services() => None,
             Election::None => None,
@@ -100,7 +101,7 @@ impl PlacementSetup {
             Election::Each => Some(Strategy::Spread),
         };
         let interface = match &services.interface {
-            _ if !medium.uses_arp() => "",
+            _ if !announce_mode.uses_arp() => "",
             Interface::Named(name) => name,
             Interface::Usual | Interface::None => interface,
         };
@@ -118,7 +119,7 @@ impl PlacementSetup {
             instance: String::new(),
             strategy,
             fence,
-            medium,
+            announce_mode,
             has_holdover: features.services_holdover,
         };
 
@@ -152,14 +153,14 @@ impl PlacementSetup {
         mut self,
         tasks: &mut Tasks,
         condition: watch::Receiver<Condition>,
-        standing: &Standing,
+        elections_handle: &ElectionsHandle,
     ) -> ShutdownHandle {
         let (proxy_tx, proxy) = watch::channel(if self.proxy.is_some() { Proxy::Unknown } else { Proxy::Healthy });
         if let Some(address) = self.proxy {
             tasks.spawn("kube-proxy health check", proxy::monitor(address, proxy_tx));
         }
 
-        self.settings.instance.clone_from(&standing.services.instance);
+        self.settings.instance.clone_from(&elections_handle.services.instance);
         let (handle, stage, reply) = ShutdownHandle::new(self.settings.lease.duration);
         let driver = Driver {
             agent: Agent::new(self.settings.clone()),
@@ -170,9 +171,9 @@ impl PlacementSetup {
             idle: watch::Sender::new(GONE_AFTER),
             condition,
             proxy,
-            elections: standing.elections.clone(),
-            census: standing.services.census.clone(),
-            observes: standing.services.observes.clone(),
+            elections: elections_handle.elections.clone(),
+            census: elections_handle.services.census.clone(),
+            observes: elections_handle.services.observes.clone(),
             stage,
             reply,
             profile: None,

@@ -253,7 +253,7 @@ impl Renderer<'_> {
         let is_conflicting = verdict.served.iter().any(|address| !verdict.addresses.contains(address));
 
         // Until the LAN is probed, the status must not make kube-proxy capture the address's traffic.
-        let uses_arp = self.agent.settings().medium.uses_arp();
+        let uses_arp = self.agent.settings().announce_mode.uses_arp();
         let is_unprobed = |address: &IpAddr| self.entry(*address).map_or(uses_arp, |entry| entry.needs_probe);
         let awaits_probe = unserved.is_none() && !is_conflicting && verdict.served.iter().any(is_unprobed);
         verdict.is_status_wrong = self.reconciled.outdated.contains(&verdict.name) && !awaits_probe;

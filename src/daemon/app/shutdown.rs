@@ -12,7 +12,7 @@ use crate::base::clock::{now, sleep_until};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Leftovers, Vip};
-use crate::ownership::election::groups::Standing;
+use crate::ownership::election::groups::ElectionsHandle;
 use crate::ownership::liveness::Liveness;
 use crate::ownership::placement;
 use crate::protocols::bgp::SpeakerHandle;
@@ -48,7 +48,7 @@ pub(super) struct Daemon {
     pub(super) speaker: SpeakerHandle,
     /// Stops configuration reloads.
     pub(super) reloader: AbortHandle,
-    pub(super) standing: Standing,
+    pub(super) elections_handle: ElectionsHandle,
     pub(super) liveness: Liveness,
     pub(super) placement: Option<placement::ShutdownHandle>,
     /// Whether BGP Graceful Restart is enabled.
@@ -80,18 +80,18 @@ impl Daemon {
         self.close_sessions(tasks, is_restarting).await;
         if is_restarting {
             // The routers still send traffic here, so the addresses and Node labels stay.
-            return self.standing.release(now() + RELEASE_TIMEOUT).await;
+            return self.elections_handle.release(now() + RELEASE_TIMEOUT).await;
         }
 
         if OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::stop)).await == Some(true) {
-            self.standing.keep_services();
+            self.elections_handle.keep_services();
             self.placement = None;
         }
         // Unbind before releasing, so that the next owner never shares an address with this node.
         self.facts.send_modify(|facts| facts.is_leaving = true);
         self.wait_unbound().await;
         let placed = OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::release));
-        tokio::join!(self.standing.release(now() + RELEASE_TIMEOUT), placed);
+        tokio::join!(self.elections_handle.release(now() + RELEASE_TIMEOUT), placed);
         self.cleanup.wait().await;
     }
 
@@ -99,7 +99,7 @@ impl Daemon {
     async fn hand_over(&mut self) {
         let placed = OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::hand_over));
         tokio::select! {
-            () = self.standing.hand_over(placed) => {}
+            () = self.elections_handle.hand_over(placed) => {}
             () = sleep_until(now() + HANDOVER_TIMEOUT) => {
                 tracing::warn!(event = "shutdown_handover_timeout", "handover timed out; shutting down without a successor");
             }

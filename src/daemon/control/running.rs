@@ -73,7 +73,7 @@ impl Controllable for RunningNode {
 
 impl RunningNode {
     fn failover(&self, snapshot: &Snapshot) -> Option<Failover> {
-        if !snapshot.elections.are_on {
+        if !snapshot.elections.is_enabled {
             return None;
         }
         let evidence = get(&self.sources.node_state.liveness.evidence);

@@ -288,7 +288,7 @@ mod tests {
 
     fn elected(leadership: Leadership, history: History) -> Snapshot {
         let all = [(lease(), ElectionState { leadership, history, ..ElectionState::default() })].into();
-        Snapshot { elections: Elections { are_on: true, main: Some(lease()), all }, ..Snapshot::empty(at(0)) }
+        Snapshot { elections: Elections { is_enabled: true, main: Some(lease()), all }, ..Snapshot::empty(at(0)) }
     }
 
     fn follows(holder: Option<&str>) -> Leadership {

@@ -184,7 +184,7 @@ mod tests {
         let snapshot = |leadership| {
             let history = History { uid: "u".to_owned(), ..History::default() };
             let all = [(lease.clone(), ElectionState { leadership, history, ..ElectionState::default() })].into();
-            Snapshot { elections: Elections { are_on: true, main: None, all }, ..Snapshot::empty(at(0)) }
+            Snapshot { elections: Elections { is_enabled: true, main: None, all }, ..Snapshot::empty(at(0)) }
         };
         let follows = |holder: &str| Leadership::Follower { holder: Some(holder.to_owned()), standby_until: None };
         let held = |successor| Leadership::Held { until: at(9), term: 7, prepend: 0, successor };

@@ -16,7 +16,7 @@ use crate::daemon::status::history::EventLog;
 use crate::daemon::status::snapshot::Snapshot;
 use crate::daemon::status::timestamps::{Moment, Utc};
 use crate::ownership::election::groups::ElectionState;
-use crate::ownership::election::history::{Former, History};
+use crate::ownership::election::history::{History, ObservedHolder};
 use crate::ownership::election::{self, Leadership, candidates};
 use crate::ownership::health::State;
 use crate::protocols::bfd;
@@ -48,10 +48,10 @@ fn backend(server: &Backend) -> document::BalancerServer {
     document::BalancerServer { address: server.address.clone(), ready, reason, open, total, failures }
 }
 
-fn neighbour(neighbour: &election::Neighbour) -> document::OtherNode {
-    let election::Neighbour { node, condition: Condition { fitness, reason, .. }, page } = neighbour.clone();
+fn neighbour(neighbour: &election::OtherNode) -> document::OtherNode {
+    let election::OtherNode { node, condition: Condition { fitness, reason, .. }, page } = neighbour.clone();
     let reason = (!reason.is_empty()).then_some(reason);
-    document::OtherNode { node, state: candidates::word(fitness).to_owned(), reason, page }
+    document::OtherNode { node, state: candidates::encode_health(fitness).to_owned(), reason, page }
 }
 
 pub(crate) fn moment() -> Moment {
@@ -81,7 +81,7 @@ impl Report<'_> {
             node: self.node.to_owned(),
             time: Utc(moment.wall).to_string(),
             started: Since::new(self.started, moment),
-            mode: if snapshot.elections.are_on { Mode::Lease } else { Mode::Anycast },
+            mode: if snapshot.elections.is_enabled { Mode::Lease } else { Mode::Anycast },
             configuration: configuration(&snapshot.reload, moment),
             vips: self.vips(),
             services: self.services(),
@@ -311,7 +311,7 @@ impl Report<'_> {
             _ if is_not_voting => "waiting",
             (Fitness::Fit, State::Off) => "unchecked",
             (Fitness::Unfit, _) if is_worker && serves_services => "services-only",
-            (fitness, _) => candidates::word(*fitness),
+            (fitness, _) => candidates::encode_health(*fitness),
         };
 
         let mut reasons = Vec::new();
@@ -417,7 +417,7 @@ fn configuration(reload: &ReloadStatus, moment: &Moment) -> document::Configurat
     }
 }
 
-fn former(former: &Former) -> LastHolder {
+fn former(former: &ObservedHolder) -> LastHolder {
     LastHolder { node: former.node.clone(), fenced: former.fenced }
 }
 

@@ -15,7 +15,7 @@ use crate::daemon::balance::setup::Balancer;
 use crate::daemon::hooks::Progress;
 use crate::daemon::reload::ReloadStatus;
 use crate::ownership::drain::Drains;
-use crate::ownership::election::Neighbour;
+use crate::ownership::election::OtherNode;
 use crate::ownership::election::groups::Elections;
 use crate::ownership::health::Health;
 use crate::ownership::liveness::Summary;
@@ -32,7 +32,7 @@ pub(crate) struct Snapshot {
     pub(crate) served: AnnouncerState,
     pub(crate) elections: Elections,
     /// The other nodes.
-    pub(crate) neighbours: Vec<Neighbour>,
+    pub(crate) neighbours: Vec<OtherNode>,
     /// Whether this node is an election member that is not voting yet.
     pub(crate) is_not_voting: bool,
     /// Why the member election cannot elect a leader, if it cannot.
@@ -58,7 +58,7 @@ pub(crate) struct Snapshot {
 pub(crate) struct Sources {
     pub(crate) node_state: NodeState,
     pub(crate) elections: watch::Receiver<Elections>,
-    pub(crate) neighbours: watch::Receiver<Vec<Neighbour>>,
+    pub(crate) neighbours: watch::Receiver<Vec<OtherNode>>,
     /// The local member, if the member election is used.
     pub(crate) member: Option<Member>,
     pub(crate) balancers: Arc<[Balancer]>,

@@ -34,7 +34,7 @@ pub enum Access {
 
 impl Access {
     /// Records the response to a read sent at `sent`.
-    pub fn hear(&mut self, sent: Instant, denied: bool) {
+    pub(crate) fn record_read(&mut self, sent: Instant, denied: bool) {
         *self = match *self {
             Self::Unknown if denied => Self::Denied { first: sent, last: sent },
             Self::Denied { first, .. } if denied => Self::Denied { first, last: sent },
@@ -74,7 +74,7 @@ mod tests {
             (10, false, Access::Granted),
             (11, true, Access::Granted),
         ] {
-            access.hear(at(sent), denied);
+            access.record_read(at(sent), denied);
             assert_eq!(access, expected);
         }
     }

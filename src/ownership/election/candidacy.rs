@@ -21,12 +21,12 @@ use crate::base::time::Instant;
 use crate::base::vip::{Condition, Fitness, Peering};
 use crate::integrations::kube::{Scope, Seen, Select};
 use crate::ownership::election::candidates::{
-    self, FITNESS, GONE_AFTER, HEARD_BY, LEASE, Note, PAGE, PERIOD, REASON, Table,
+    self, CandidateRecord, CandidateTable, FITNESS, GONE_AFTER, HEARD_BY, LEASE, PAGE, PERIOD, REASON,
 };
 use crate::ownership::election::lease::moment;
 use crate::ownership::election::record::{INSTANCE, MicroTime, Version};
 use crate::ownership::election::store::SharedStore;
-use crate::ownership::election::{Candidate, Neighbour, Others, names};
+use crate::ownership::election::{Candidate, OtherNode, Others, names};
 use crate::ownership::legacy::Census;
 use crate::ownership::liveness::{Client, Contact, Interest, Liveness};
 use crate::settings::{LeaseConfig, Priority};
@@ -208,7 +208,7 @@ impl Candidacy {
         let select = Select::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
         let scope = Scope { namespace: self.config.namespace.clone(), select };
         let mut events = store.watch(scope, self.config.renew_deadline, watch::channel(GONE_AFTER).1);
-        let mut table = Table::new(clock::now(), &self.node);
+        let mut table = CandidateTable::new(clock::now(), &self.node);
         let mut due = Timer::new()?;
         loop {
             tokio::select! {
@@ -220,7 +220,7 @@ impl Candidacy {
         }
     }
 
-    fn handle_event(&self, table: &mut Table, seen: Seen<Lease>) {
+    fn handle_event(&self, table: &mut CandidateTable, seen: Seen<Lease>) {
         let now = clock::now();
         self.update_rivals(&seen);
         match seen {
@@ -247,7 +247,7 @@ impl Candidacy {
     }
 
     /// Parses a candidate Lease. Returns `None` for any other Lease with the same label.
-    fn parse(&self, lease: Lease) -> Option<Note> {
+    fn parse(&self, lease: Lease) -> Option<CandidateRecord> {
         let spec = lease.spec?;
         let mut annotations = lease.metadata.annotations?;
         let instance = annotations.remove(INSTANCE)?;
@@ -256,9 +256,9 @@ impl Candidacy {
         if lease.metadata.name? != self.name_of(&node) {
             return None;
         }
-        Some(Note {
+        Some(CandidateRecord {
             candidate: Candidate { node, instance },
-            fitness: candidates::of_word(annotations.get(FITNESS)?),
+            fitness: candidates::parse_health(annotations.get(FITNESS)?),
             reason: annotations.remove(REASON).unwrap_or_default(),
             heard_by: annotations.get(HEARD_BY).and_then(|text| text.parse().ok()).unwrap_or_default(),
             page: annotations.remove(PAGE),
@@ -299,7 +299,7 @@ impl Candidacy {
 
         let mut annotations = kept.annotations.unwrap_or_default();
         annotations.insert(INSTANCE.to_owned(), self.instance.clone());
-        annotations.insert(FITNESS.to_owned(), candidates::word(condition.fitness).to_owned());
+        annotations.insert(FITNESS.to_owned(), candidates::encode_health(condition.fitness).to_owned());
         annotations.insert(REASON.to_owned(), condition.reason.clone());
         annotations.insert(HEARD_BY.to_owned(), condition.heard_by.to_string());
 
@@ -339,11 +339,11 @@ pub struct CandidateOutputs {
     /// The possible successors.
     pub others: watch::Sender<Others>,
     /// All recently seen candidates.
-    pub all: watch::Sender<Vec<Neighbour>>,
+    pub all: watch::Sender<Vec<OtherNode>>,
 }
 
 impl CandidateOutputs {
-    fn publish(&self, table: &Table, rivals: &Rivals) {
+    fn publish(&self, table: &CandidateTable, rivals: &Rivals) {
         let now = clock::now();
         let others = table.by_priority(now, |node| rivals.get(node).map(|rival| rival.priority).unwrap_or_default());
         if self.others.borrow().fit != others.fit {
@@ -355,7 +355,7 @@ impl CandidateOutputs {
             );
         }
         publish::set(&self.others, others);
-        publish::set(&self.all, table.neighbours(now));
+        publish::set(&self.all, table.statuses(now));
     }
 }
 

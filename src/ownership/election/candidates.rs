@@ -12,13 +12,13 @@ use crate::base::time::Instant;
 use crate::base::vip::{Condition, Fitness};
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
-use crate::ownership::election::{Candidate, Neighbour, Others};
+use crate::ownership::election::{Candidate, OtherNode, Others};
 use crate::ownership::legacy::releases::{Census, is_placing};
 use crate::settings::Priority;
 
 /// The label on a candidate's own Lease: the name of the Lease it is a candidate for.
 pub const LEASE: &str = "vipcast.io/lease";
-/// The annotation with the candidate's health, encoded by [`word`].
+/// The annotation with the candidate's health, encoded by [`encode_health`].
 pub const FITNESS: &str = "vipcast.io/fitness";
 /// The annotation with the reason why the candidate is unhealthy. Empty if it is healthy.
 pub const REASON: &str = "vipcast.io/reason";
@@ -39,7 +39,7 @@ const ALL: [Fitness; 6] =
 
 /// Encodes a health state for the [`FITNESS`] annotation.
 #[must_use]
-pub const fn word(fitness: Fitness) -> &'static str {
+pub const fn encode_health(fitness: Fitness) -> &'static str {
     match fitness {
         Fitness::Unknown => "unknown",
         Fitness::Fit => "fit",
@@ -52,13 +52,13 @@ pub const fn word(fitness: Fitness) -> &'static str {
 
 /// Parses a health state. An unrecognized value means `Unknown`.
 #[must_use]
-pub fn of_word(text: &str) -> Fitness {
-    ALL.into_iter().find(|fitness| word(*fitness) == text).unwrap_or_default()
+pub fn parse_health(text: &str) -> Fitness {
+    ALL.into_iter().find(|fitness| encode_health(*fitness) == text).unwrap_or_default()
 }
 
 /// A candidate's own Lease, as read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Note {
+pub struct CandidateRecord {
     /// The candidate's identity.
     pub candidate: Candidate,
     /// The candidate's health.
@@ -75,9 +75,9 @@ pub struct Note {
     pub version: Version,
 }
 
-impl Note {
-    fn status(&self) -> Neighbour {
-        Neighbour {
+impl CandidateRecord {
+    fn status(&self) -> OtherNode {
+        OtherNode {
             node: self.candidate.node.clone(),
             condition: Condition { fitness: self.fitness, reason: self.reason.clone(), ..Condition::default() },
             page: self.page.clone(),
@@ -98,7 +98,7 @@ impl Note {
 
 /// The candidate Leases of all other nodes.
 #[derive(Debug)]
-pub struct Table {
+pub struct CandidateTable {
     own: String,
     /// By node.
     entries: BTreeMap<String, Entry>,
@@ -110,7 +110,7 @@ pub struct Table {
 
 #[derive(Debug)]
 struct Entry {
-    record: Note,
+    record: CandidateRecord,
     /// When it was last seen to change, or first seen.
     changed: Instant,
     /// Whether a live update was observed. An entry known only from a list may belong to a failed node.
@@ -137,7 +137,7 @@ struct Rank {
     healthy_since: Option<Instant>,
 }
 
-impl Table {
+impl CandidateTable {
     /// Creates an empty table that ignores the node named `own`.
     #[must_use]
     pub fn new(now: Instant, own: &str) -> Self {
@@ -146,7 +146,7 @@ impl Table {
 
     /// Applies a full list taken at `version`. Unlisted entries are removed unless they are newer than the list, which
     /// may come from a lagging server. Being listed does not prove that a node is alive.
-    pub fn replace(&mut self, now: Instant, version: &Version, records: Vec<Note>) {
+    pub fn replace(&mut self, now: Instant, version: &Version, records: Vec<CandidateRecord>) {
         self.entries.retain(|node, entry| {
             let is_in_list = records.iter().any(|record| record.candidate.node == *node);
             is_in_list || version.is_before(&entry.record.version) == Some(true)
@@ -158,12 +158,12 @@ impl Table {
     }
 
     /// Adds or updates one candidate.
-    pub fn set(&mut self, now: Instant, record: Note) {
+    pub fn set(&mut self, now: Instant, record: CandidateRecord) {
         self.update(now, record, self.is_listed);
     }
 
     /// `is_live` is true if the update proves that the node is alive.
-    fn update(&mut self, now: Instant, record: Note, is_live: bool) {
+    fn update(&mut self, now: Instant, record: CandidateRecord, is_live: bool) {
         if record.candidate.node == self.own {
             return;
         }
@@ -241,7 +241,7 @@ impl Table {
 
     /// All unexpired candidates, with the health that they report.
     #[must_use]
-    pub fn neighbours(&self, now: Instant) -> Vec<Neighbour> {
+    pub(crate) fn statuses(&self, now: Instant) -> Vec<OtherNode> {
         let unexpired = self.entries.values().filter(|entry| !entry.is_expired(now));
         unexpired.map(|entry| entry.record.status()).collect()
     }
@@ -251,7 +251,7 @@ impl Table {
         self.updated_at + GONE_AFTER
     }
 
-    /// When an expiry next changes the result of [`Table::others`].
+    /// When an expiry next changes the result of [`CandidateTable::others`].
     #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let unexpired = self.entries.values().filter(|entry| !entry.is_expired(now));

@@ -41,7 +41,7 @@ use crate::ownership::election::Others;
 use crate::ownership::election::fence::Fence;
 use crate::ownership::election::priority::Ranking;
 use crate::ownership::election::record::{Record, Version};
-use crate::ownership::liveness::Medium;
+use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::session::{HoldoverPolicy, Session};
 use crate::settings::LeaseConfig;
 
@@ -171,7 +171,7 @@ impl Elector {
     pub fn new(config: LeaseConfig, identity: &str, instance: String) -> Self {
         Self {
             author: Author::new(&config, identity, instance),
-            session: Session::new(config.clone(), Medium::default(), HoldoverPolicy::Off),
+            session: Session::new(config.clone(), AnnounceMode::default(), HoldoverPolicy::Off),
             config,
             view: View::Unknown,
             is_leader: false,

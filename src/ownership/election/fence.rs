@@ -160,7 +160,7 @@ impl Fence {
     }
 
     /// Applies a confirmed write by this node in `term`.
-    pub fn took(&mut self, now: Instant, term: u64, record: &Record) -> Vec<Notice> {
+    pub(crate) fn confirm(&mut self, now: Instant, term: u64, record: &Record) -> Vec<Notice> {
         let mut notices = Vec::new();
         if self.held.is_none_or(|held| held.term != term) {
             notices = self.begin(now, term, record.notes().prepend);

@@ -21,10 +21,10 @@ use crate::ownership::claims;
 use crate::ownership::election::candidacy::CensusChannels;
 use crate::ownership::election::fence::{Fence, standby_prepend};
 use crate::ownership::election::store::SharedStore;
-use crate::ownership::election::{Neighbour, Releaser, without_election};
+use crate::ownership::election::{OtherNode, Releaser, without_election};
 use crate::ownership::health::monitor::Conditions;
 use crate::ownership::legacy::Census;
-use crate::ownership::liveness::{Liveness, Medium};
+use crate::ownership::liveness::{AnnounceMode, Liveness};
 use crate::ownership::node_state::{NodeState, page_of};
 use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
 pub(crate) use group::Leases;
@@ -33,16 +33,16 @@ use presence::Presences;
 pub(crate) use state::{ElectionState, Elections};
 
 /// The daemon's handle on all elections. Without an election, this node's health decides what it advertises.
-pub(crate) struct Standing {
+pub(crate) struct ElectionsHandle {
     pub(crate) elections: watch::Receiver<Elections>,
     /// The other nodes.
-    pub(crate) neighbours: watch::Receiver<Vec<Neighbour>>,
-    pub(crate) services: ServicesStanding,
+    pub(crate) other_nodes: watch::Receiver<Vec<OtherNode>>,
+    pub(crate) services: ServiceElections,
     control_plane: Option<Releaser>,
 }
 
 /// What Service placement shares with the elections for Services.
-pub(crate) struct ServicesStanding {
+pub(crate) struct ServiceElections {
     /// This process.
     pub(crate) instance: String,
     pub(crate) census: watch::Receiver<Census>,
@@ -51,9 +51,9 @@ pub(crate) struct ServicesStanding {
     releaser: Option<Releaser>,
 }
 
-impl Standing {
+impl ElectionsHandle {
     /// Starts the elections. `leases` are those that Services currently require.
-    pub(crate) fn begin(
+    pub(crate) fn start(
         tasks: &mut Tasks,
         (config, features): (&Config, &Features),
         facts: &watch::Sender<Facts>,
@@ -65,9 +65,9 @@ impl Standing {
         spawn_unelected(config, facts, conditions, node_state);
 
         let elections = watch::Sender::new(initial_elections(config));
-        let neighbours = watch::Sender::default();
+        let other_nodes = watch::Sender::default();
         let census = watch::Sender::default();
-        let services = ServicesStanding {
+        let services = ServiceElections {
             instance: instance::for_services(config),
             census: census.subscribe(),
             observes: watch::Sender::new(true),
@@ -75,13 +75,13 @@ impl Standing {
         };
         let mut handle = Self {
             elections: elections.subscribe(),
-            neighbours: neighbours.subscribe(),
+            other_nodes: other_nodes.subscribe(),
             services,
             control_plane: None,
         };
         let Some(store) = store else { return handle };
 
-        let outputs = Outputs { facts: facts.clone(), elections, neighbours };
+        let outputs = Outputs { facts: facts.clone(), elections, other_nodes };
         let node = Node::new(tasks, config, features, store, outputs, node_state);
         if let Some(main) = config.election.clone() {
             let group = control_plane_group(main, config, features, conditions, node.clone());
@@ -142,7 +142,7 @@ fn initial_elections(config: &Config) -> Elections {
     let main = config.election.as_ref().or(for_all_services).map(LeaseConfig::lease);
 
     let is_per_service = config.services.as_ref().is_some_and(|services| services.election == Election::Each);
-    Elections { are_on: main.is_some() || is_per_service, main, ..Elections::default() }
+    Elections { is_enabled: main.is_some() || is_per_service, main, ..Elections::default() }
 }
 
 fn control_plane_group(
@@ -185,7 +185,7 @@ struct Outputs {
     facts: watch::Sender<Facts>,
     elections: watch::Sender<Elections>,
     /// The other nodes.
-    neighbours: watch::Sender<Vec<Neighbour>>,
+    other_nodes: watch::Sender<Vec<OtherNode>>,
 }
 
 /// What all elections of this node share.
@@ -206,7 +206,7 @@ pub(crate) struct Node {
     outputs: Outputs,
     page: Option<String>,
     liveness: Liveness,
-    medium: Medium,
+    announce_mode: AnnounceMode,
 }
 
 impl Node {
@@ -240,7 +240,7 @@ impl Node {
             outputs,
             page: page_of(config),
             liveness: node_state.liveness.clone(),
-            medium: Medium::of(config),
+            announce_mode: AnnounceMode::of(config),
         }
     }
 }

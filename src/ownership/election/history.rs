@@ -12,9 +12,9 @@ pub struct History {
     /// The Lease object's `metadata.uid`. Empty until one is seen.
     pub uid: String,
     /// The current or most recent holder.
-    pub holder: Option<Former>,
+    pub holder: Option<ObservedHolder>,
     /// The holder before that.
-    pub former: Option<Former>,
+    pub former: Option<ObservedHolder>,
     /// Whether no holder has served the lease's VIPs yet.
     pub is_first: bool,
     /// Whether this node is handing the lease over.
@@ -48,7 +48,7 @@ pub struct Renewal {
 
 /// A holder.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Former {
+pub struct ObservedHolder {
     /// Its node.
     pub node: String,
     /// Whether it was a vipcast, so that routers prefer the routes of later holders.
@@ -57,7 +57,7 @@ pub struct Former {
 
 impl History {
     /// Applies an observed record. A vacant record keeps the last known holder.
-    pub fn see(&mut self, now: Instant, record: &Record) {
+    pub(crate) fn observe(&mut self, now: Instant, record: &Record) {
         self.uid.clone_from(&record.uid);
         let Some(node) = record.spec.holder() else { return };
 
@@ -66,7 +66,7 @@ impl History {
             self.renewed = Some(Renewal { at: now, renew_time, duration: record.spec.duration() });
         }
 
-        let holder = Former { node: node.to_owned(), fenced: record.is_of_vipcast() };
+        let holder = ObservedHolder { node: node.to_owned(), fenced: record.is_of_vipcast() };
         if self.holder.as_ref().is_some_and(|before| before.node != holder.node) {
             self.former = self.holder.take();
             self.changes += 1;
@@ -84,7 +84,7 @@ impl History {
     }
 
     /// Applies an elector event.
-    pub fn hear(&mut self, event: &Event) {
+    pub(crate) fn handle_event(&mut self, event: &Event) {
         match event {
             Event::Offered { to } => self.offered_to = Some(to.clone()),
             // The instance ID starts with the node name.
@@ -125,7 +125,7 @@ mod tests {
         let mut history = History::default();
         let seen = |history: &mut History, holder: Option<&str>| {
             let spec = Spec { holder: holder.map(str::to_owned), ..Spec::default() };
-            history.see(Instant::from_boot(Duration::ZERO), &Record { spec, ..Record::default() });
+            history.observe(Instant::from_boot(Duration::ZERO), &Record { spec, ..Record::default() });
             history.former.as_ref().map(|former| former.node.clone())
         };
         assert_eq!(seen(&mut history, None), None);
@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(seen(&mut history, None), None);
         assert_eq!(seen(&mut history, Some("n2")).as_deref(), Some("n1"));
         assert_eq!(seen(&mut history, Some("n1")).as_deref(), Some("n2"));
-        assert_eq!(history.former, Some(Former { node: "n2".to_owned(), fenced: false }));
+        assert_eq!(history.former, Some(ObservedHolder { node: "n2".to_owned(), fenced: false }));
         assert_eq!(history.changes, 2);
     }
 
@@ -146,7 +146,7 @@ mod tests {
             let holder = Some("n1".to_owned());
             let renew_time = Some(MicroTime(renewed));
             let spec = Spec { holder, renew_time, duration_seconds: Some(3), ..Spec::default() };
-            history.see(at(now), &Record { spec, ..Record::default() });
+            history.observe(at(now), &Record { spec, ..Record::default() });
             [now + 5, now + 6].map(|later| history.is_old(at(later)))
         };
         assert_eq!(see(10, 1), [false, true]);
@@ -162,7 +162,7 @@ mod tests {
         let process = "n3/8c1f".to_owned();
         let mut history = History::default();
         let hear = |history: &mut History, event: &Event| {
-            history.hear(event);
+            history.handle_event(event);
             (history.offered_to.clone(), history.taken_from.clone(), history.lost.clone())
         };
         assert_eq!(hear(&mut history, &Event::TookOver { from: process }), (None, Some(from.clone()), None));

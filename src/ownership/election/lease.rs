@@ -268,7 +268,7 @@ impl LeaseElection {
         self.elector.set_fitness(moment(), condition.fitness);
         self.elector.set_others(moment(), Others { fit: healthy.clone(), are_unknown });
         if *silent.borrow_and_update() {
-            self.elector.silent(moment());
+            self.elector.withdrawn(moment());
         }
         if let Some(term) = *announced.borrow_and_update() {
             self.elector.announced(moment(), term);
@@ -294,7 +294,7 @@ impl LeaseElection {
         let rejection = outcome.error.as_ref().filter(|error| matches!(error, CallError::Answer(_)));
         self.log_rejection(rejection.map(ToString::to_string));
         if let Some(denied) = outcome.is_read_denied() {
-            self.access.send_modify(|access| access.hear(sent, denied));
+            self.access.send_modify(|access| access.record_read(sent, denied));
         }
         publish::change(&self.failure, |last| outcome.record(clock::now(), last));
         self.handle_input(input);
@@ -319,7 +319,7 @@ impl LeaseElection {
     /// Updates what the status and the log know about the lease.
     fn track_record(&mut self, record: &Record) {
         let renewed = self.history.borrow().renewed.clone();
-        publish::change(&self.history, |history| history.see(clock::now(), record));
+        publish::change(&self.history, |history| history.observe(clock::now(), record));
         // A follower sends no further request that could clear its failure.
         if self.history.borrow().renewed != renewed {
             publish::set(&self.failure, None);
@@ -368,7 +368,7 @@ impl LeaseElection {
                     if matches!(event, Event::HandedOver { .. }) {
                         self.handed_over.send_replace(true);
                     }
-                    publish::change(&self.history, |history| history.hear(&event));
+                    publish::change(&self.history, |history| history.handle_event(&event));
                     self.log(&event);
                 }
             }

@@ -14,7 +14,7 @@ const LAST_RESORT: u8 = 6;
 
 /// The node's settings and state for converting leadership into a mandate.
 #[derive(Clone, Debug)]
-pub struct Rule {
+pub struct AnnounceRule {
     /// The node's identity in the lease.
     node: String,
     /// The prepend count of standby routes, if they are enabled.
@@ -29,7 +29,7 @@ pub struct Rule {
     has_bootstrap: bool,
 }
 
-impl Rule {
+impl AnnounceRule {
     /// Creates the rule for `node`. `standby` is the prepend count of standby routes, if they are enabled.
     #[must_use]
     pub const fn new(node: String, standby: Option<u8>, renew_deadline: Duration) -> Self {
@@ -120,8 +120,8 @@ mod tests {
         Instant::from_boot(Duration::from_secs(seconds))
     }
 
-    fn rule(standby: Option<u8>) -> Rule {
-        Rule::new("n1".to_owned(), standby, Duration::from_secs(3))
+    fn rule(standby: Option<u8>) -> AnnounceRule {
+        AnnounceRule::new("n1".to_owned(), standby, Duration::from_secs(3))
     }
 
     fn follower(holder: Option<&str>, standby_until: Option<Instant>) -> Leadership {

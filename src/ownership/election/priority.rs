@@ -48,7 +48,7 @@ pub(crate) struct Ranking {
 
 impl Ranking {
     /// Takes this node's priority and number of sessions, and the healthy candidates, most preferred first.
-    pub(crate) fn update(&mut self, now: Instant, (priority, sessions): (u8, usize), others: &[Contender<'_>]) {
+    pub(crate) fn update(&mut self, now: Instant, priority: u8, sessions: usize, others: &[Contender<'_>]) {
         let is_in_use = others.iter().any(|other| other.priority.value != priority);
         let mut ahead = Vec::new();
         let mut challengers = Vec::new();
@@ -100,8 +100,8 @@ impl Ranking {
 mod tests {
     use super::*;
 
-    /// Priority 100 and two sessions.
-    const OWN: (u8, usize) = (100, 2);
+    const OWN_PRIORITY: u8 = 100;
+    const OWN_SESSIONS: usize = 2;
 
     fn at(seconds: u64) -> Instant {
         Instant::from_boot(Duration::from_secs(seconds))
@@ -118,7 +118,7 @@ mod tests {
 
     /// Applies `others`, and returns the fail-back of a leader since second 10.
     fn see(ranking: &mut Ranking, now: u64, others: &[Contender<'_>]) -> Option<(String, u64)> {
-        ranking.update(at(now), OWN, others);
+        ranking.update(at(now), OWN_PRIORITY, OWN_SESSIONS, others);
         ranking.failback(at(10)).map(|failback| (failback.to.node, failback.at.since_boot().as_secs()))
     }
 

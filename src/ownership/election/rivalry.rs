@@ -20,7 +20,7 @@ pub(super) struct Rivalry {
 
 impl Rivalry {
     /// Takes the numbers of sessions of this node and of the best other candidate. Returns when to hand over.
-    pub(super) fn see(&mut self, now: Instant, own: usize, rival: usize) -> Option<Instant> {
+    pub(super) fn update(&mut self, now: Instant, own: usize, rival: usize) -> Option<Instant> {
         self.peak = self.peak.max(own);
         let is_degraded = own < self.peak;
         let is_behind = own < rival;
@@ -46,7 +46,7 @@ mod tests {
     fn only_a_loss_that_the_other_nodes_do_not_share_causes_a_prompt_handover() {
         let mut rivalry = Rivalry::default();
         let mut see = |(seconds, own, rival)| {
-            let due = rivalry.see(Instant::from_boot(Duration::from_secs(seconds)), own, rival);
+            let due = rivalry.update(Instant::from_boot(Duration::from_secs(seconds)), own, rival);
             due.map(|at| at.since_boot().as_millis())
         };
         assert_eq!([(0, 1, 2), (1, 2, 2)].map(&mut see), [None, None]);

@@ -96,7 +96,7 @@ pub(crate) fn open(
     kubernetes: Option<&Kubernetes>,
     vips: &Vips,
     is_clean: bool,
-) -> Result<(Option<SharedStore>, Option<Member>), String> {
+) -> Result<(Option<SharedStore>, Option<Member>), OpenError> {
     match &config.register {
         Register::Kubernetes => {
             let Some(kubernetes) = kubernetes else { return Ok((None, None)) };

@@ -15,8 +15,8 @@ use super::evidence::{Evidence, Interest, Path, Silence, Unreachable};
 use super::message::{Body, Message};
 use crate::base::time::Instant;
 #[cfg(feature = "daemon")]
-pub(super) use probing::Reach;
-pub(super) use probing::{Probe, Probed};
+pub(super) use probing::Reachability;
+pub(super) use probing::{Probe, ProbeResult};
 use probing::{Probing, Schedule};
 use sender::Sender;
 use uplink::UplinkMonitor;
@@ -190,7 +190,7 @@ impl Detector {
         Some(Message { body, stamp: message.stamp, is_store_failing: self.interest.is_store_failing })
     }
 
-    pub(super) fn handle_probe(&mut self, probed: &Probed) {
+    pub(super) fn handle_probe(&mut self, probed: &ProbeResult) {
         self.probing.finish(probed);
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::contact::{Contact, Group, MAX_SUCCESSORS};
 use super::evidence::{Evidence, Path, Promise, Quality};
-use super::holdover::Medium;
+use super::holdover::AnnounceMode;
 use crate::base::time::Instant;
 
 /// The number of candidates that receive heartbeats while successors are lacking.
@@ -41,7 +41,7 @@ pub(crate) struct Protection {
 /// Compares the records that may be stored with the promises that are in force.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Guard {
-    medium: Medium,
+    announce_mode: AnnounceMode,
     evidence: Arc<Evidence>,
     /// The processes that could take over, best first.
     candidates: Vec<Contact>,
@@ -53,8 +53,8 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    pub(crate) fn new(medium: Medium) -> Self {
-        Self { medium, ..Self::default() }
+    pub(crate) fn new(announce_mode: AnnounceMode) -> Self {
+        Self { announce_mode, ..Self::default() }
     }
 
     pub(crate) fn evidence(&self) -> &Evidence {
@@ -124,7 +124,8 @@ impl Guard {
 
         // No successor replaces a leader whose kernel answers its ARP probes. One that may have done so while the path
         // was down stays possible after it has recovered.
-        let may_be_replaced = self.is_cut_off || self.evidence.path.is_down() || self.medium != Medium::Arp;
+        let may_be_replaced =
+            self.is_cut_off || self.evidence.path.is_down() || self.announce_mode != AnnounceMode::Arp;
         self.is_cut_off = may_be_replaced && !self.are_successors_stuck();
     }
 
@@ -205,7 +206,7 @@ impl Guard {
             return None;
         }
         let leader = self.evidence.own.as_ref()?.for_group();
-        Some(Group { leader, successors, arp: self.medium.uses_arp() })
+        Some(Group { leader, successors, arp: self.announce_mode.uses_arp() })
     }
 
     fn is_steady(&self, contact: &Contact) -> bool {

@@ -16,7 +16,7 @@ const SLOW: Duration = Duration::from_millis(500);
 
 /// How a node attracts traffic, which decides how it learns of a successor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Medium {
+pub(crate) enum AnnounceMode {
     /// A successor's gratuitous ARP or Neighbor Advertisement is received directly.
     Arp,
     /// BGP, a routing table or a provider's API. A successor goes unnoticed.
@@ -25,7 +25,7 @@ pub(crate) enum Medium {
     Both,
 }
 
-impl Medium {
+impl AnnounceMode {
     /// Whether addresses are announced by ARP and NDP.
     pub(crate) const fn uses_arp(self) -> bool {
         matches!(self, Self::Arp | Self::Both)

@@ -47,9 +47,11 @@ pub(super) struct DataPath {
 /// until when a lease was fenced.
 pub(crate) fn start(
     tasks: &mut Tasks,
-    (config, features): (&Config, &Features),
+    config: &Config,
+    features: &Features,
     interface: &str,
-    (links, peers): (watch::Receiver<Links>, watch::Receiver<Statuses>),
+    links: watch::Receiver<Links>,
+    peers: watch::Receiver<Statuses>,
     fenced: watch::Sender<Option<Until>>,
 ) -> Liveness {
     let interval = heartbeat_interval(config, features);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::Medium;
+use super::AnnounceMode;
 use cluster::{Cluster, Defect};
 use network::GATEWAY;
 
@@ -17,14 +17,16 @@ const SECOND: Duration = Duration::from_secs(1);
 
 type Fault = fn(&mut Cluster);
 
-/// Runs `fault` for each medium and cluster size. Returns the owners, the changes of holder and the downtime of each run.
+/// Runs `fault` for each announce mode and cluster size. Returns the owners, the changes of holder and the downtime of each run.
 fn after(fault: Fault, time: Duration) -> Vec<(Vec<usize>, i32, Duration)> {
-    let cases = [Medium::Bgp, Medium::Arp].into_iter().flat_map(|medium| [2, 3, 5].map(|count| (count, medium)));
-    let run = |(seed, (count, medium))| {
-        let mut cluster = Cluster::new(count, medium, seed);
+    let cases = [AnnounceMode::Bgp, AnnounceMode::Arp]
+        .into_iter()
+        .flat_map(|announce_mode| [2, 3, 5].map(|count| (count, announce_mode)));
+    let run = |(seed, (count, announce_mode))| {
+        let mut cluster = Cluster::new(count, announce_mode, seed);
         fault(&mut cluster);
         cluster.run(time);
-        assert_eq!(cluster.violation, None, "{count} {medium:?}");
+        assert_eq!(cluster.violation, None, "{count} {announce_mode:?}");
         (cluster.owners(), cluster.transitions(), cluster.downtime)
     };
     (0..).zip(cases).map(run).collect()
@@ -83,13 +85,13 @@ fn a_pause_of_all_nodes_moves_nothing() {
 #[test]
 fn a_failure_of_the_whole_lan_moves_nothing() {
     for tenths in [6, 13, 34, 82, 87] {
-        for medium in [Medium::Bgp, Medium::Arp] {
-            let mut cluster = Cluster::new(3, medium, tenths.into());
+        for announce_mode in [AnnounceMode::Bgp, AnnounceMode::Arp] {
+            let mut cluster = Cluster::new(3, announce_mode, tenths.into());
             for (is_unplugged, time) in [(true, SECOND * tenths / 10), (false, SECOND * 5)] {
                 cluster.network.hosts.iter_mut().for_each(|host| host.is_unplugged = is_unplugged);
                 cluster.run(time);
             }
-            assert_eq!((cluster.owners(), cluster.transitions()), (vec![0], 0), "{tenths} {medium:?}");
+            assert_eq!((cluster.owners(), cluster.transitions()), (vec![0], 0), "{tenths} {announce_mode:?}");
         }
     }
 }
@@ -97,7 +99,7 @@ fn a_failure_of_the_whole_lan_moves_nothing() {
 #[test]
 fn a_leader_is_fenced_before_a_dead_path_makes_it_unhealthy() {
     for seed in 0..10 {
-        let mut cluster = Cluster::new(3, Medium::Bgp, seed);
+        let mut cluster = Cluster::new(3, AnnounceMode::Bgp, seed);
         cluster.network.hosts.iter_mut().for_each(|host| host.is_unplugged = true);
         while !cluster.owners().is_empty() {
             assert_eq!(cluster.network.hosts[0].evidence.outage(), None, "{seed}");
@@ -110,7 +112,7 @@ fn a_leader_is_fenced_before_a_dead_path_makes_it_unhealthy() {
 
 #[test]
 fn two_nodes_fall_back_to_the_lease_timer_when_their_gateway_is_gone() {
-    let mut cluster = Cluster::new(2, Medium::Bgp, 0);
+    let mut cluster = Cluster::new(2, AnnounceMode::Bgp, 0);
     cluster.network.cuts.extend([(GATEWAY, 0), (GATEWAY, 1)]);
     cluster.run(SECOND * 35);
     cluster.power_off(1);
@@ -127,7 +129,7 @@ fn in_arp_mode_a_frozen_leader_is_not_replaced_while_its_kernel_answers() {
 #[test]
 fn holdover_outlasts_any_outage_of_the_lease_store_and_nothing_moves() {
     for (seed, seconds) in (0..).zip([4, 5, 6, 7, 9, 20, 60]) {
-        let mut cluster = Cluster::new(3, Medium::Arp, seed);
+        let mut cluster = Cluster::new(3, AnnounceMode::Arp, seed);
         for (is_stalled, time) in [(true, SECOND * seconds), (false, SECOND * 6)] {
             cluster.is_stalled = is_stalled;
             cluster.run(time);
@@ -143,7 +145,7 @@ fn holdover_outlasts_any_outage_of_the_lease_store_and_nothing_moves() {
 #[test]
 fn after_an_outage_of_the_lease_store_the_leader_gets_time_to_renew() {
     for tenths in [44, 47, 60, 93, 200] {
-        let mut cluster = Cluster::new(3, Medium::Bgp, tenths.into());
+        let mut cluster = Cluster::new(3, AnnounceMode::Bgp, tenths.into());
         cluster.is_refusing = true;
         cluster.run(SECOND * tenths / 10);
         // The leader is the last to reconnect.
@@ -158,7 +160,7 @@ fn after_an_outage_of_the_lease_store_the_leader_gets_time_to_renew() {
 
 #[test]
 fn a_leader_that_alone_loses_the_lease_store_is_replaced_at_expiry() {
-    let mut cluster = Cluster::new(3, Medium::Bgp, 0);
+    let mut cluster = Cluster::new(3, AnnounceMode::Bgp, 0);
     cluster.nodes[0].is_refused = true;
     cluster.run(SECOND * 52 / 10);
     assert_eq!((cluster.owners(), cluster.transitions()), (vec![1], 1));
@@ -199,8 +201,8 @@ fn heal(cluster: &mut Cluster) {
 /// Returns the first violation in a run with random faults.
 fn soak(seed: u64, defect: Option<Defect>) -> Option<String> {
     let mut random = StdRng::seed_from_u64(seed);
-    let medium = if seed.is_multiple_of(2) { Medium::Bgp } else { Medium::Arp };
-    let mut cluster = Cluster::new(random.random_range(2..=4), medium, seed);
+    let announce_mode = if seed.is_multiple_of(2) { AnnounceMode::Bgp } else { AnnounceMode::Arp };
+    let mut cluster = Cluster::new(random.random_range(2..=4), announce_mode, seed);
     cluster.defect = defect;
     cluster.network.loss = if random.random() { 0.05 } else { 0.0 };
     for _ in 0..10 {

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 use super::auth::Keyring;
 use super::contact::Contact;
-use super::detector::{Actions, Detector, Probe, Probed, Reach, Request};
+use super::detector::{Actions, Detector, Probe, ProbeResult, Reachability, Request};
 use super::evidence::{Evidence, Interest, Unreachable};
 use super::path::DataPath;
 use super::sockets::{BindError, Pair, Sockets};
@@ -67,7 +67,7 @@ struct Thread {
     keyring: Keyring,
     detector: Detector,
     sockets: Sockets,
-    probe: Option<JoinHandle<Probed>>,
+    probe: Option<JoinHandle<ProbeResult>>,
 }
 
 impl Thread {
@@ -175,7 +175,7 @@ impl Thread {
 }
 
 /// Probes the next hops towards the hosts and the witnesses. Blocks.
-fn run_probe(probe: &Probe, path: &DataPath) -> Probed {
+fn run_probe(probe: &Probe, path: &DataPath) -> ProbeResult {
     let mut hops: BTreeMap<IpAddr, NextHop> = BTreeMap::new();
     for address in probe.hosts.iter().chain(&path.witnesses) {
         if let Some(hop) = NextHop::towards(*address)
@@ -192,13 +192,13 @@ fn run_probe(probe: &Probe, path: &DataPath) -> Probed {
         // A router's answer says nothing about a host behind it.
         let direct_hop = hops.get(host).filter(|hop| hop.address == *host);
         let reach = match direct_hop.and_then(|hop| answers.get(hop)) {
-            Some(true) => Reach::Answered,
-            Some(false) => Reach::Silent,
-            None => Reach::Unknown,
+            Some(true) => Reachability::Answered,
+            Some(false) => Reachability::Silent,
+            None => Reachability::Unknown,
         };
         hosts.insert(*host, reach);
     }
 
     let is_witnessed = answers.iter().any(|(hop, has_answered)| *has_answered && !probe.hosts.contains(&hop.address));
-    Probed { started: probe.started, hosts, is_witnessed }
+    ProbeResult { started: probe.started, hosts, is_witnessed }
 }

@@ -93,11 +93,12 @@ pub(crate) struct Agent {
 
 impl Agent {
     pub(crate) fn new(settings: AgentSettings) -> Self {
-        let AgentSettings { lease, node, instance, strategy, fence, medium, .. } = &settings;
+        let AgentSettings { lease, node, instance, strategy, fence, announce_mode, .. } = &settings;
         let start = Instant::from_boot(Duration::ZERO);
         Self {
-            membership: Membership::new(lease.clone(), node, instance, *medium, settings.has_holdover),
-            planner: strategy.map(|strategy| Planner::new(lease.clone(), node, strategy, *fence, medium.uses_arp())),
+            membership: Membership::new(lease.clone(), node, instance, *announce_mode, settings.has_holdover),
+            planner: strategy
+                .map(|strategy| Planner::new(lease.clone(), node, strategy, *fence, announce_mode.uses_arp())),
             grace: Grace::new(lease.retry_period),
             settings,
             roster: Roster::default(),
@@ -283,7 +284,7 @@ impl Agent {
         if previous_epoch != self.membership.epoch() || was_taken != self.membership.is_taken() {
             match previous_extension {
                 // An ARP owner in holdover yields each address when it receives the next owner's announcement.
-                Some(extension) if self.settings.medium.uses_arp() => self.duties.hand_over(extension.until),
+                Some(extension) if self.settings.announce_mode.uses_arp() => self.duties.hand_over(extension.until),
                 Some(_) | None => self.duties.retire(previous_until.unwrap_or(at.now)),
             }
             self.is_dirty = true;

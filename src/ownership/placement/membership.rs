@@ -13,7 +13,7 @@ use crate::ownership::election::elector::Moment;
 
 use crate::base::vip::Mandate;
 use crate::ownership::election::record::Version;
-use crate::ownership::liveness::{Extension, Group, Medium};
+use crate::ownership::liveness::{AnnounceMode, Extension, Group};
 use crate::ownership::session::{Announcement, HoldoverPolicy, Session, is_same_host};
 use crate::settings::LeaseConfig;
 
@@ -115,11 +115,17 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    pub(crate) fn new(config: LeaseConfig, node: &str, instance: &str, medium: Medium, has_holdover: bool) -> Self {
+    pub(crate) fn new(
+        config: LeaseConfig,
+        node: &str,
+        instance: &str,
+        announce_mode: AnnounceMode,
+        has_holdover: bool,
+    ) -> Self {
         let start = Instant::from_boot(Duration::ZERO);
         let policy = if has_holdover { HoldoverPolicy::AnyMode } else { HoldoverPolicy::Off };
         Self {
-            session: Session::new(config.clone(), medium, policy),
+            session: Session::new(config.clone(), announce_mode, policy),
             config,
             node: node.to_owned(),
             instance: instance.to_owned(),
@@ -131,7 +137,7 @@ impl Membership {
             not_before: start,
             renew_at: start,
 
-            is_replaceable: has_holdover && medium == Medium::Arp,
+            is_replaceable: has_holdover && announce_mode == AnnounceMode::Arp,
             last_group: None,
             absence: None,
         }

@@ -5,7 +5,7 @@ fn at(millis: u64) -> Instant {
 }
 
 /// A session whose write, sent at 0 ms, was confirmed after 10 ms.
-fn renewed(mode: Medium, policy: HoldoverPolicy) -> Session {
+fn renewed(mode: AnnounceMode, policy: HoldoverPolicy) -> Session {
     let config = LeaseConfig {
         name: "lease".to_owned(),
         namespace: "kube-system".to_owned(),
@@ -21,7 +21,7 @@ fn renewed(mode: Medium, policy: HoldoverPolicy) -> Session {
 }
 
 /// The same session at 4 s, after its renewal has been pending since 1 s.
-fn stalled(mode: Medium, policy: HoldoverPolicy, is_alone: bool) -> Session {
+fn stalled(mode: AnnounceMode, policy: HoldoverPolicy, is_alone: bool) -> Session {
     let mut session = renewed(mode, policy);
     session.sending_write(at(1000), None);
     for millis in [1500, 2500, 3500] {
@@ -35,7 +35,7 @@ const ANNOUNCEMENT: Announcement =
 
 #[test]
 fn entitlement_counts_from_the_send_time_and_grows_with_latency() {
-    let mut session = renewed(Medium::Bgp, HoldoverPolicy::Off);
+    let mut session = renewed(AnnounceMode::Bgp, HoldoverPolicy::Off);
     assert_eq!(session.until(), Some(at(4000)));
 
     session.renew(at(2500), at(1000));
@@ -48,7 +48,7 @@ fn entitlement_counts_from_the_send_time_and_grows_with_latency() {
 
 #[test]
 fn confirmed_write_grants_nothing_without_a_renewal() {
-    let mut session = renewed(Medium::Arp, HoldoverPolicy::AnyMode);
+    let mut session = renewed(AnnounceMode::Arp, HoldoverPolicy::AnyMode);
     session.relinquish();
     session.sending_write(at(1000), None);
     session.confirm(at(1010), at(1000), None);
@@ -59,9 +59,9 @@ fn confirmed_write_grants_nothing_without_a_renewal() {
 fn holdover_needs_the_policy_and_a_way_to_rule_out_a_successor() {
     let holds_over = |mode, policy, is_alone| stalled(mode, policy, is_alone).extension(at(4000)).is_some();
 
-    assert!(!holds_over(Medium::Arp, HoldoverPolicy::Off, true));
-    assert!(holds_over(Medium::Arp, HoldoverPolicy::ArpOnly, false));
-    for mode in [Medium::Bgp, Medium::Both] {
+    assert!(!holds_over(AnnounceMode::Arp, HoldoverPolicy::Off, true));
+    assert!(holds_over(AnnounceMode::Arp, HoldoverPolicy::ArpOnly, false));
+    for mode in [AnnounceMode::Bgp, AnnounceMode::Both] {
         assert!(!holds_over(mode, HoldoverPolicy::ArpOnly, true));
         assert!(!holds_over(mode, HoldoverPolicy::AnyMode, false));
         assert!(holds_over(mode, HoldoverPolicy::AnyMode, true));
@@ -74,14 +74,14 @@ fn unleased_owner_has_the_worst_preference_unless_a_stale_route_would_win() {
     let mandate = |mode, announcement| stalled(mode, HoldoverPolicy::AnyMode, true).mandate(at(4000), announcement);
     let expected = |tenure, preference| Some(ANNOUNCEMENT.mandate(at(7000), tenure, preference));
 
-    assert_eq!(mandate(Medium::Arp, &recent), expected(Tenure::Ending, worst_preference(15)));
-    assert_eq!(mandate(Medium::Bgp, &ANNOUNCEMENT), expected(Tenure::Settled, worst_preference(15)));
-    assert_eq!(mandate(Medium::Bgp, &recent), expected(Tenure::Settled, term_preference(7, 3)));
+    assert_eq!(mandate(AnnounceMode::Arp, &recent), expected(Tenure::Ending, worst_preference(15)));
+    assert_eq!(mandate(AnnounceMode::Bgp, &ANNOUNCEMENT), expected(Tenure::Settled, worst_preference(15)));
+    assert_eq!(mandate(AnnounceMode::Bgp, &recent), expected(Tenure::Settled, term_preference(7, 3)));
 }
 
 #[test]
 fn address_that_no_node_has_served_gets_no_holdover() {
     let first = Announcement { tenure: Tenure::First, ..ANNOUNCEMENT };
-    let session = stalled(Medium::Arp, HoldoverPolicy::AnyMode, false);
+    let session = stalled(AnnounceMode::Arp, HoldoverPolicy::AnyMode, false);
     assert_eq!(session.mandate(at(4000), &first), Some(first.regular_mandate(at(4000))));
 }

@@ -101,7 +101,8 @@ impl Driver {
     pub(super) fn decide_lingering(&mut self, stage: ShutdownStage) {
         let is_undecided = matches!(*self.reply.borrow(), ShutdownProgress::Running | ShutdownProgress::HandedOver);
         if stage == ShutdownStage::Stop && is_undecided {
-            self.lingers = self.agent.settings().medium.uses_arp() && self.is_entitled() && self.output.is_serving();
+            self.lingers =
+                self.agent.settings().announce_mode.uses_arp() && self.is_entitled() && self.output.is_serving();
         }
     }
 

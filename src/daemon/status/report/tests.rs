@@ -9,7 +9,7 @@ use crate::daemon::status::events::{Event, EventKind, Events};
 use crate::ownership::drain::{Drains, Hand};
 use crate::ownership::election::Candidate;
 use crate::ownership::election::groups::Elections;
-use crate::ownership::election::history::Former;
+use crate::ownership::election::history::ObservedHolder;
 use crate::protocols::bgp::Advertised;
 use crate::protocols::bgp::adj_out::Unsendable as Why;
 use crate::protocols::bgp::fsm::StateName;
@@ -57,7 +57,7 @@ fn node(mandate: Mandate, leadership: Option<Leadership>) -> Snapshot {
             ..Facts::default()
         },
         served: Served { bound: [vip()].into(), ..Served::default() },
-        elections: Elections { are_on: lease.is_some(), main: lease, all },
+        elections: Elections { is_enabled: lease.is_some(), main: lease, all },
         condition: Condition { fitness: Fitness::Fit, reason: String::new(), ..Condition::default() },
         peers: [(key(1), advertised())].into(),
         ..Snapshot::empty(at(100))
@@ -193,7 +193,7 @@ fn a_holder_whose_peer_has_the_route() {
 
 #[test]
 fn the_last_holder_and_the_handover_are_reported() {
-    let former = Some(Former { node: "n2".to_owned(), fenced: false });
+    let former = Some(ObservedHolder { node: "n2".to_owned(), fenced: false });
     let history = History { former, offered_to: Some("n3".to_owned()), ..History::default() };
     let reported = |leadership: Leadership, history: History| {
         let mut node = holder();

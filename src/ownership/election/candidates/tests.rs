@@ -9,10 +9,10 @@ fn candidate(node: &str, process: u32) -> Candidate {
 }
 
 /// The `count`-th write of this node's process.
-fn record(node: &str, process: u32, fitness: Fitness, count: i64) -> Note {
+fn record(node: &str, process: u32, fitness: Fitness, count: i64) -> CandidateRecord {
     let reason = String::new();
     let renewed = Some(MicroTime(count));
-    Note {
+    CandidateRecord {
         candidate: candidate(node, process),
         fitness,
         reason,
@@ -23,27 +23,27 @@ fn record(node: &str, process: u32, fitness: Fitness, count: i64) -> Note {
     }
 }
 
-fn fit(node: &str, count: i64) -> Note {
+fn fit(node: &str, count: i64) -> CandidateRecord {
     record(node, 1, Fitness::Fit, count)
 }
 
-fn nodes(table: &Table, seconds: u64) -> Vec<String> {
+fn nodes(table: &CandidateTable, seconds: u64) -> Vec<String> {
     table.others(at(seconds)).fit.into_iter().map(|candidate| candidate.node).collect()
 }
 
 /// The table of n1, after an empty initial list.
-fn table() -> Table {
-    let mut table = Table::new(at(0), "n1");
+fn table() -> CandidateTable {
+    let mut table = CandidateTable::new(at(0), "n1");
     table.replace(at(0), &Version::default(), Vec::new());
     table
 }
 
 #[test]
 fn health_states_round_trip_and_other_values_are_unknown() {
-    let words = ALL.map(word);
+    let words = ALL.map(encode_health);
     assert_eq!(words, ["unknown", "fit", "starting", "unheard", "unfit", "drained"]);
-    assert_eq!(words.map(of_word), ALL);
-    assert_eq!(["", "FIT", "splendid"].map(of_word), [Fitness::Unknown; 3]);
+    assert_eq!(words.map(parse_health), ALL);
+    assert_eq!(["", "FIT", "splendid"].map(parse_health), [Fitness::Unknown; 3]);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn longest_healthy_candidate_is_first_and_unhealthy_ones_are_left_out() {
 #[test]
 fn candidate_with_more_sessions_is_first() {
     let mut table = table();
-    let heard_by = |heard_by, record| Note { heard_by, ..record };
+    let heard_by = |heard_by, record| CandidateRecord { heard_by, ..record };
     table.set(at(1), heard_by(1, fit("n2", 1)));
     table.set(at(2), heard_by(2, fit("n3", 1)));
     assert_eq!(nodes(&table, 2), ["n3", "n2"]);
@@ -112,7 +112,7 @@ fn candidate_without_updates_expires() {
 
 #[test]
 fn candidate_known_only_from_a_list_is_last() {
-    let mut table = Table::new(at(0), "n1");
+    let mut table = CandidateTable::new(at(0), "n1");
     table.replace(at(0), &Version::default(), vec![fit("n2", 7), fit("n3", 7)]);
     assert_eq!(nodes(&table, 0), ["n2", "n3"]);
     table.set(at(5), fit("n3", 8));
@@ -136,8 +136,9 @@ fn deleted_candidate_is_removed_at_once() {
 
 #[test]
 fn candidates_are_unknown_after_a_period_without_any_update() {
-    let mut table = Table::new(at(0), "n1");
-    let unknown = |table: &Table, seconds| (table.others(at(seconds)).are_unknown, table.next_deadline(at(seconds)));
+    let mut table = CandidateTable::new(at(0), "n1");
+    let unknown =
+        |table: &CandidateTable, seconds| (table.others(at(seconds)).are_unknown, table.next_deadline(at(seconds)));
     assert_eq!([unknown(&table, 24), unknown(&table, 25)], [(false, Some(at(25))), (true, None)]);
     table.replace(at(30), &Version::default(), vec![record("n2", 1, Fitness::Unfit, 7), fit("n1", 3)]);
     assert_eq!([unknown(&table, 54), unknown(&table, 55)], [(false, Some(at(55))), (true, None)]);
@@ -152,16 +153,16 @@ fn candidates_are_unknown_after_a_period_without_any_update() {
 }
 
 /// The entry with this resourceVersion.
-fn at_version(version: u64, record: Note) -> Note {
-    Note { version: Version(version.to_string()), ..record }
+fn at_version(version: u64, record: CandidateRecord) -> CandidateRecord {
+    CandidateRecord { version: Version(version.to_string()), ..record }
 }
 
 #[test]
 fn lagging_server_does_not_revive_a_candidate() {
-    let list = |table: &mut Table, seconds, version: u64, records: Vec<Note>| {
+    let list = |table: &mut CandidateTable, seconds, version: u64, records: Vec<CandidateRecord>| {
         table.replace(at(seconds), &Version(version.to_string()), records);
     };
-    let mut table = Table::new(at(0), "n1");
+    let mut table = CandidateTable::new(at(0), "n1");
     list(&mut table, 0, 100, Vec::new());
     table.set(at(1), at_version(110, fit("n2", 5)));
     table.set(at(2), at_version(120, fit("n3", 5)));
@@ -195,10 +196,10 @@ fn candidate_survives_a_clock_step_and_an_etcd_restore() {
 
 #[test]
 fn priority_ranks_below_health_and_sessions_and_above_seniority() {
-    let mut table = Table::new(at(0), "n1");
+    let mut table = CandidateTable::new(at(0), "n1");
     table.replace(at(0), &Version::default(), vec![fit("n5", 1)]);
     table.set(at(1), fit("n2", 1));
-    table.set(at(2), Note { heard_by: fit("n3", 1).heard_by + 1, ..fit("n3", 1) });
+    table.set(at(2), CandidateRecord { heard_by: fit("n3", 1).heard_by + 1, ..fit("n3", 1) });
     table.set(at(3), record("n4", 1, Fitness::Unfit, 1));
     let priority = |node: &str| Priority { value: if node >= "n4" { 200 } else { 100 }, failback: None };
     let ranked: Vec<String> = table.by_priority(at(3), priority).fit.into_iter().map(|one| one.node).collect();

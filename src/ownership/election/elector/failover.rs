@@ -11,7 +11,7 @@ use super::{Elector, Provenance, Shutdown, View};
 use crate::base::time::Instant;
 use crate::base::vip::{Fitness, Mandate, Tenure};
 use crate::ownership::election::record::Record;
-use crate::ownership::liveness::{Contact, Evidence, Group, Interest, Medium, Protection};
+use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Group, Interest, Protection};
 use crate::ownership::session::{Announcement, HoldoverPolicy, Session};
 
 /// The annotation with a [`FailoverNotice`].
@@ -82,9 +82,9 @@ pub(super) struct Failover {
 
 impl Elector {
     /// Call it before the first input.
-    pub(crate) fn set_medium(&mut self, medium: Medium, wants_holdover: bool) {
+    pub(crate) fn set_announce_mode(&mut self, announce_mode: AnnounceMode, wants_holdover: bool) {
         let policy = if wants_holdover { HoldoverPolicy::ArpOnly } else { HoldoverPolicy::Off };
-        self.session = Session::new(self.config.clone(), medium, policy);
+        self.session = Session::new(self.config.clone(), announce_mode, policy);
         self.failover.checks_store = true;
     }
 

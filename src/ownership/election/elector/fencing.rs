@@ -38,7 +38,7 @@ impl Elector {
 
     /// Updates the fence after a confirmed write.
     pub(super) fn confirm_in_fence(&mut self, now: Instant, term: u64, record: &Record) {
-        for notice in self.fence.took(now, term, record) {
+        for notice in self.fence.confirm(now, term, record) {
             self.report(Event::Fence(notice));
         }
     }

@@ -13,7 +13,7 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Elector {
     /// Records that all VIPs are withdrawn and unbound.
-    pub fn silent(&mut self, at: Moment) {
+    pub(crate) fn withdrawn(&mut self, at: Moment) {
         self.expire(at.now);
         if let View::Ours(Holding { release_at: Some(release_at), .. }) = &mut self.view {
             *release_at = at.now.min(*release_at);

@@ -69,7 +69,7 @@ impl Nodes {
         let mut notices = Vec::new();
         for (index, fence) in self.0.iter_mut().enumerate() {
             if index == node {
-                notices = fence.took(now, term, &record);
+                notices = fence.confirm(now, term, &record);
             } else {
                 fence.observe(now, &record);
             }
@@ -215,7 +215,7 @@ fn released_lease_may_still_leave_a_stale_route() {
 fn unconfigured_fence_writes_no_annotations() {
     let mut fence = Fence::default();
     assert_eq!(fence.claim(at(0)), FenceAnnotations::default());
-    assert_eq!(fence.took(at(0), 1, &record("n1", 0, FenceAnnotations::default())), []);
+    assert_eq!(fence.confirm(at(0), 1, &record("n1", 0, FenceAnnotations::default())), []);
     assert_eq!((fence.prepend(), fence.renewal(at(1)), fence.next_deadline()), (0, FenceAnnotations::default(), None));
 }
 
@@ -228,7 +228,7 @@ fn renew_in_term(nodes: &mut Nodes, second: u64, node: usize, term: u64) {
     record.annotations.insert(crate::ownership::election::record::TERM.to_owned(), term.to_string());
     for (index, fence) in nodes.0.iter_mut().enumerate() {
         if index == node {
-            fence.took(now, term, &record);
+            fence.confirm(now, term, &record);
         } else {
             fence.observe(now, &record);
         }

@@ -18,7 +18,8 @@ use crate::base::vip::{Condition, Fitness, Nodes, ObjectName};
 use crate::ownership::election::candidacy::{CensusChannels, Rivals};
 use crate::ownership::election::lease::failover::Policy;
 use crate::ownership::election::{
-    Candidacy, CandidateOutputs, ElectionInputs, Leadership, LeaseElection, Others, Releaser, Rule, ShutdownCommand,
+    AnnounceRule, Candidacy, CandidateOutputs, ElectionInputs, Leadership, LeaseElection, Others, Releaser,
+    ShutdownCommand,
 };
 use crate::ownership::health::Health;
 use crate::ownership::legacy::ServiceLease;
@@ -104,7 +105,7 @@ impl Group {
 
         // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
         let is_main = node.outputs.elections.borrow().main.as_ref().is_none_or(|main| *main == self.main.lease());
-        let all = if is_main { node.outputs.neighbours.clone() } else { watch::Sender::default() };
+        let all = if is_main { node.outputs.other_nodes.clone() } else { watch::Sender::default() };
         tasks.spawn("candidate leases", candidacy.run(published_rx, CandidateOutputs { others, all }));
         tasks.spawn("elections", self.run(candidates, command, handed_over));
         releaser
@@ -231,8 +232,8 @@ impl Group {
         RunningElection { releaser, silent: silent_rx, eligible, tasks }
     }
 
-    fn rule(&self) -> Rule {
-        let rule = Rule::new(self.node.name.clone(), self.node.standby, self.main.renew_deadline);
+    fn rule(&self) -> AnnounceRule {
+        let rule = AnnounceRule::new(self.node.name.clone(), self.node.standby, self.main.renew_deadline);
         match self.purpose {
             Purpose::ControlPlane => rule,
             Purpose::Services => rule.without_bootstrap(),
@@ -246,7 +247,7 @@ impl Group {
             rivals,
             peering: self.node.peering.clone(),
             api_health: self.api_health.clone(),
-            medium: self.node.medium,
+            announce_mode: self.node.announce_mode,
             wants_holdover: if *name == self.main.lease() { self.main_holdover } else { self.other_holdover },
             compares_sessions: self.purpose == Purpose::ControlPlane,
             priority: self.priority.map(|priority| priority.value),

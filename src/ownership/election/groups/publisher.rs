@@ -13,7 +13,7 @@ use crate::ownership::election::groups::{ElectionState, Elections};
 use crate::ownership::election::history::History;
 use crate::ownership::election::lease::failover::Authority;
 use crate::ownership::election::lease::failure::FailedCall;
-use crate::ownership::election::{Leadership, Others, Rule};
+use crate::ownership::election::{AnnounceRule, Leadership, Others};
 use crate::ownership::legacy::Holder;
 
 /// The outputs of one election.
@@ -32,7 +32,7 @@ impl MandatePublisher {
     pub(super) async fn run(
         mut self,
         lease: ObjectName,
-        mut rule: Rule,
+        mut rule: AnnounceRule,
         facts: watch::Sender<Facts>,
         elections: watch::Sender<Elections>,
     ) {
@@ -121,7 +121,7 @@ mod tests {
             let until = now + Duration::from_secs(4);
             let mut history = History::default();
             let spec = Spec { holder: Some("n1".to_owned()), ..Spec::default() };
-            history.see(now, &Record { spec, ..Record::default() });
+            history.observe(now, &Record { spec, ..Record::default() });
             let leadership = Leadership::Held { until, term, prepend: 0, successor: None };
             without_timestamps(ElectionState { leadership, history, ..ElectionState::default() })
         };

@@ -63,7 +63,7 @@ impl Default for ElectionState {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Elections {
     /// Whether elections are enabled, even if no lease is currently required.
-    pub(crate) are_on: bool,
+    pub(crate) is_enabled: bool,
     /// `None` if no single lease is the main one.
     pub(crate) main: Option<ObjectName>,
     pub(crate) all: BTreeMap<ObjectName, ElectionState>,
@@ -102,12 +102,12 @@ mod tests {
             let spec = Spec { holder: Some("n2".to_owned()), duration_seconds: Some(5), ..Spec::default() };
             let leadership = Leadership::Follower { holder: holder.map(str::to_owned), standby_until: None };
             let mut state = ElectionState { leadership, ..ElectionState::default() };
-            state.history.see(at(0), &Record { spec, ..Record::default() });
+            state.history.observe(at(0), &Record { spec, ..Record::default() });
             state
         };
         let all = [("a", Some("n2")), ("main", Some("n2")), ("released", None)];
         let all = all.map(|(name, holder)| (ObjectName::new("ns", name), state(holder))).into();
-        let elections = Elections { are_on: true, main: Some(ObjectName::new("ns", "main")), all };
+        let elections = Elections { is_enabled: true, main: Some(ObjectName::new("ns", "main")), all };
         assert_eq!(elections.problem(at(9)), None);
         assert_eq!(
             elections.problem(at(10)).unwrap(),

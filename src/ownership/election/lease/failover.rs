@@ -13,7 +13,7 @@ use crate::ownership::election::recovery::{Health, Recovery};
 use crate::ownership::election::rivalry::Rivalry;
 use crate::ownership::election::{Candidate, Leadership};
 use crate::ownership::health::Health as ApiHealth;
-use crate::ownership::liveness::{Client, Contact, Incident, Liveness, Medium};
+use crate::ownership::liveness::{AnnounceMode, Client, Contact, Incident, Liveness};
 
 /// How an election fails over, apart from its timers.
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct Policy {
     pub(crate) peering: watch::Receiver<Option<Peering>>,
     /// The health check of the local API server, if the lease depends on it.
     pub(crate) api_health: Option<watch::Receiver<ApiHealth>>,
-    pub(crate) medium: Medium,
+    pub(crate) announce_mode: AnnounceMode,
     pub(crate) wants_holdover: bool,
     /// Whether a leader that loses some BGP sessions hands over.
     pub(crate) compares_sessions: bool,
@@ -87,7 +87,7 @@ impl Failover {
 
 impl LeaseElection {
     pub(crate) fn with_policy(mut self, policy: Policy) -> Self {
-        self.elector.set_medium(policy.medium, policy.wants_holdover);
+        self.elector.set_announce_mode(policy.announce_mode, policy.wants_holdover);
         self.failover.client = policy.liveness.client(self.config.lease().to_string());
         self.failover.priority = policy.priority;
         self.failover.peering = policy.peering;
@@ -144,7 +144,7 @@ impl LeaseElection {
     pub(super) fn update_failover(&mut self, own: &Condition, healthy: &[Candidate], rivals: &Rivals) {
         let Failover { client, rivalry, priority, .. } = &mut self.failover;
         let best = healthy.first().and_then(|one| rivals.get(&one.node)).map_or(0, |rival| rival.sessions);
-        let outranked_at = rivalry.as_mut().and_then(|rivalry| rivalry.see(now(), own.heard_by, best));
+        let outranked_at = rivalry.as_mut().and_then(|rivalry| rivalry.update(now(), own.heard_by, best));
         self.elector.set_outranked(outranked_at);
 
         let evidence = client.liveness.evidence.borrow_and_update().clone();
@@ -154,7 +154,7 @@ impl LeaseElection {
                 let answers = contact.as_ref().is_some_and(|contact| evidence.promises.contains_key(&contact.key));
                 Some(Contender { candidate, priority: *priority, sessions: *sessions, answers, written: *written })
             });
-            self.elector.ranking().update(now(), (priority, own.heard_by), &contenders.collect::<Vec<_>>());
+            self.elector.ranking().update(now(), priority, own.heard_by, &contenders.collect::<Vec<_>>());
         }
 
         let contacts = healthy.iter().filter_map(|one| rivals.get(&one.node)?.contact.clone()).collect();

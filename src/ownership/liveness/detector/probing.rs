@@ -29,7 +29,7 @@ pub(in crate::ownership::liveness) struct Probe {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::ownership::liveness) enum Reach {
+pub(in crate::ownership::liveness) enum Reachability {
     Answered,
     Silent,
     /// The host is behind a router, or its neighbor entry is static.
@@ -38,9 +38,9 @@ pub(in crate::ownership::liveness) enum Reach {
 
 /// The result of a [`Probe`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::ownership::liveness) struct Probed {
+pub(in crate::ownership::liveness) struct ProbeResult {
     pub(in crate::ownership::liveness) started: Instant,
-    pub(in crate::ownership::liveness) hosts: BTreeMap<IpAddr, Reach>,
+    pub(in crate::ownership::liveness) hosts: BTreeMap<IpAddr, Reachability>,
     /// Whether a gateway or router answered.
     pub(in crate::ownership::liveness) is_witnessed: bool,
 }
@@ -145,16 +145,16 @@ impl Probing {
         }
     }
 
-    pub(super) fn finish(&mut self, result: &Probed) {
+    pub(super) fn finish(&mut self, result: &ProbeResult) {
         self.started = Some(result.started);
         self.is_running = false;
 
-        let is_answered = result.hosts.values().any(|reach| *reach == Reach::Answered);
+        let is_answered = result.hosts.values().any(|reach| *reach == Reachability::Answered);
         self.update_witness(result.is_witnessed, is_answered);
         for (host, misses) in &mut self.misses {
             match result.hosts.get(host) {
-                Some(Reach::Silent) => *misses = misses.saturating_add(1),
-                Some(Reach::Answered | Reach::Unknown) => *misses = 0,
+                Some(Reachability::Silent) => *misses = misses.saturating_add(1),
+                Some(Reachability::Answered | Reachability::Unknown) => *misses = 0,
                 None => {}
             }
         }

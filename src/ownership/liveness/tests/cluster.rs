@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::{Evidence, Interest, Medium};
+use super::super::{AnnounceMode, Evidence, Interest};
 use super::network::{GATEWAY, Network};
 use crate::base::time::Instant;
 use crate::base::vip::{Fitness, Mandate, Tenure};
@@ -50,7 +50,7 @@ pub(super) struct Node {
 
 pub(super) struct Cluster {
     pub(super) now: Instant,
-    medium: Medium,
+    announce_mode: AnnounceMode,
     pub(super) defect: Option<Defect>,
     pub(super) network: Network,
     pub(super) nodes: Vec<Node>,
@@ -68,23 +68,23 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster in which n0 leads and has named its successors. With [`Medium::Arp`], holdover is on.
-    pub(super) fn new(count: usize, medium: Medium, seed: u64) -> Self {
-        Self::on(Network::new(count, seed), medium, seed)
+    /// A cluster in which n0 leads and has named its successors. With [`AnnounceMode::Arp`], holdover is on.
+    pub(super) fn new(count: usize, announce_mode: AnnounceMode, seed: u64) -> Self {
+        Self::on(Network::new(count, seed), announce_mode, seed)
     }
 
     /// The same with BGP on a fabric. `racks` has the rack of each node.
     pub(super) fn on_fabric(racks: &[u32]) -> Self {
         let mut network = Network::new(racks.len(), 0);
         network.racks = racks.to_vec();
-        Self::on(network, Medium::Bgp, 10)
+        Self::on(network, AnnounceMode::Bgp, 10)
     }
 
-    fn on(network: Network, medium: Medium, seed: u64) -> Self {
+    fn on(network: Network, announce_mode: AnnounceMode, seed: u64) -> Self {
         let count = network.hosts.len();
         let mut cluster = Self {
             now: Instant::from_boot(Duration::from_secs(1000)),
-            medium,
+            announce_mode,
             defect: None,
             network,
             nodes: (0..count).map(|_| Node::default()).collect(),
@@ -109,7 +109,7 @@ impl Cluster {
         let config =
             LeaseConfig { name: "lock".into(), namespace: "ns".into(), duration, renew_deadline, retry_period };
         let mut elector = Elector::new(config, &format!("n{index}"), format!("n{index}/{:?}", self.now));
-        elector.set_medium(self.medium, true);
+        elector.set_announce_mode(self.announce_mode, true);
         elector.set_fitness(self.moment(), Fitness::Fit);
         self.nodes[index] =
             Node { elector: Some(elector), is_cut_off: self.nodes[index].is_cut_off, ..Node::default() };

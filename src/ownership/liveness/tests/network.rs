@@ -8,7 +8,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::super::detector::{Detector, Probe, Probed, Reach};
+use super::super::detector::{Detector, Probe, ProbeResult, Reachability};
 use super::super::message::Message;
 use super::super::rack::Rack;
 use super::super::{Contact, Evidence, Interest, Key};
@@ -151,12 +151,14 @@ impl Network {
         std::mem::replace(&mut host.evidence, evidence) != host.evidence
     }
 
-    fn answer(&mut self, index: usize, probe: &Probe) -> Probed {
+    fn answer(&mut self, index: usize, probe: &Probe) -> ProbeResult {
         let on_link: Vec<usize> = (0..self.hosts.len()).filter(|to| !self.is_routed(index, *to)).collect();
         let mut answers = |to: usize| self.delivers(index, to) && self.delivers(to, index);
         let is_witnessed = answers(GATEWAY);
         let probed = on_link.into_iter().filter(|to| probe.hosts.contains(&address(*to)));
-        let hosts = probed.map(|to| (address(to), if answers(to) { Reach::Answered } else { Reach::Silent })).collect();
-        Probed { started: probe.started, hosts, is_witnessed }
+        let hosts = probed
+            .map(|to| (address(to), if answers(to) { Reachability::Answered } else { Reachability::Silent }))
+            .collect();
+        ProbeResult { started: probe.started, hosts, is_witnessed }
     }
 }

@@ -16,7 +16,7 @@ use super::{Agent, AgentInputs, PlacementMode};
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Leftovers, Mandate, Tenure};
 use crate::ownership::election::fence::{DEFAULT_STEP, standby_prepend};
-use crate::ownership::liveness::{Contact, Evidence, Extension, Interest, Medium, Protection};
+use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Extension, Interest, Protection};
 use crate::ownership::session::{Announcement, worst_preference};
 
 /// The number of this node's addresses by which candidates for its successors are ranked.
@@ -65,7 +65,7 @@ impl Agent {
         self.update_absence(now);
 
         // Only ARP addresses are taken over without the lease store, because only their owner notices that.
-        let may_replace = self.settings.has_holdover && self.settings.medium == Medium::Arp;
+        let may_replace = self.settings.has_holdover && self.settings.announce_mode == AnnounceMode::Arp;
         let lifetime = may_replace.then_some(self.settings.lease.duration);
         let session = self.membership.session();
         if self.succession.assess(now, session.evidence(), session.store(), &self.roster, lifetime) {
@@ -108,7 +108,7 @@ impl Agent {
     fn is_too_large_for_successors(&self) -> bool {
         let Some(plan) = self.plan() else { return false };
         let has_many_owners = plan.epochs.len() > SMALL_CLUSTER;
-        plan.is_large && !self.is_coordinator && (has_many_owners || self.settings.medium != Medium::Arp)
+        plan.is_large && !self.is_coordinator && (has_many_owners || self.settings.announce_mode != AnnounceMode::Arp)
     }
 
     /// The members that could succeed this node, best first.

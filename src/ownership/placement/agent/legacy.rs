@@ -12,7 +12,7 @@ use super::super::report::MemberState;
 use super::{Agent, AgentInputs, PlacementMode};
 use crate::base::time::Instant;
 use crate::ownership::election::elector::Moment;
-use crate::ownership::election::{Census, Holder};
+use crate::ownership::legacy::{Census, Holder};
 
 /// How long addresses stay after kube-vip or an older vipcast has taken over, so that it can announce them first.
 const FALLBACK_OVERLAP: Duration = Duration::from_millis(1500);
@@ -138,7 +138,7 @@ impl Agent {
 
             let owner = Node::from(holder);
             plan.epochs.insert(owner.clone(), member.report.epoch);
-            let needs_probe = self.settings.medium.uses_arp() && demand.history == History::New;
+            let needs_probe = self.settings.announce_mode.uses_arp() && demand.history == History::New;
             let entry = Entry { owner, term, prepend: 0, needs_probe, phase: Phase::Starting { since } };
             plan.entries.entry(demand.address).or_insert(entry);
         }

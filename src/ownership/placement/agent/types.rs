@@ -12,8 +12,8 @@ use super::super::roster::ObservedLease;
 use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::Version;
-use crate::ownership::election::{Census, Holder};
-use crate::ownership::liveness::Medium;
+use crate::ownership::legacy::{Census, Holder};
+use crate::ownership::liveness::AnnounceMode;
 use crate::settings::LeaseConfig;
 
 /// The fixed settings of an agent.
@@ -26,7 +26,7 @@ pub(crate) struct AgentSettings {
     pub(crate) strategy: Option<Strategy>,
     /// The configured step of the AS path fence. Zero turns it off, and `None` leaves it to the coordinator.
     pub(crate) fence: Option<u8>,
-    pub(crate) medium: Medium,
+    pub(crate) announce_mode: AnnounceMode,
     /// Whether owners keep serving while the API is down.
     pub(crate) has_holdover: bool,
 }

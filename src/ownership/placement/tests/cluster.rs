@@ -17,8 +17,8 @@ use crate::base::vip::{Mandate, Tenure};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
-use crate::ownership::election::{Census, Holder};
-use crate::ownership::liveness::Medium;
+use crate::ownership::legacy::{Census, Holder};
+use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::liveness::tests::network::Network;
 use crate::settings::LeaseConfig;
 
@@ -87,7 +87,7 @@ pub(super) struct Cluster {
     /// The configured step of the AS path fence, for processes that start later.
     pub(super) fence: Option<u8>,
     /// With a network, nodes exchange heartbeats and holdover is on.
-    pub(super) network: Option<(Network, Medium)>,
+    pub(super) network: Option<(Network, AnnounceMode)>,
 }
 
 pub(super) fn subnet(name: &str, third: u8) -> Attachment {
@@ -147,11 +147,11 @@ impl Cluster {
         let strategy = Some(self.strategy);
         let fence = self.fence;
         let has_holdover = self.network.is_some();
-        let medium = self.network.as_ref().map_or(Medium::Arp, |(_, medium)| *medium);
+        let announce_mode = self.network.as_ref().map_or(AnnounceMode::Arp, |(_, announce_mode)| *announce_mode);
         if let Some((network, _)) = &mut self.network {
             network.start(self.now, index);
         }
-        let settings = AgentSettings { lease, node: name, instance, strategy, fence, medium, has_holdover };
+        let settings = AgentSettings { lease, node: name, instance, strategy, fence, announce_mode, has_holdover };
         node.agent = Some(Agent::new(settings));
         node.scope = None;
         node.deadline = Some(self.now);
@@ -374,7 +374,7 @@ impl Cluster {
             };
             return node.serving.retain(|address, _| is_own(address));
         }
-        let has_routes = agent.settings().medium != Medium::Arp;
+        let has_routes = agent.settings().announce_mode != AnnounceMode::Arp;
         let duties = agent.duties().iter().map(|(address, duty)| (*address, agent.mandate(at.now, *duty)));
         let interim = agent
             .interim()

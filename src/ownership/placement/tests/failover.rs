@@ -7,13 +7,13 @@ use super::super::plan::Phase;
 use super::super::report::Impairment;
 use super::cluster::{Cluster, STEP};
 use super::{SECOND, SETTLE, Strategy, address, demand, on, owners, running};
-use crate::ownership::liveness::Medium;
+use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::liveness::tests::network::Network;
 
 /// A cluster with heartbeats, in which every owner has named its successors.
-fn monitored(nodes: usize, medium: Medium, demands: Vec<Demand>) -> Cluster {
+fn monitored(nodes: usize, announce_mode: AnnounceMode, demands: Vec<Demand>) -> Cluster {
     let mut cluster = Cluster::new(nodes, Strategy::Spread, demands);
-    cluster.network = Some((Network::new(nodes, 0), medium));
+    cluster.network = Some((Network::new(nodes, 0), announce_mode));
     cluster.start_all();
     cluster.run(SETTLE * 2);
     cluster.downtime.clear();
@@ -31,19 +31,21 @@ fn longest_downtime(cluster: &Cluster) -> Duration {
 
 #[test]
 fn the_addresses_of_an_owner_that_loses_power_move_within_a_second() {
-    for (nodes, medium) in [(2, Medium::Arp), (3, Medium::Arp), (3, Medium::Bgp), (20, Medium::Arp)] {
-        let mut cluster = monitored(nodes, medium, (0..6).map(demand).collect());
+    for (nodes, announce_mode) in
+        [(2, AnnounceMode::Arp), (3, AnnounceMode::Arp), (3, AnnounceMode::Bgp), (20, AnnounceMode::Arp)]
+    {
+        let mut cluster = monitored(nodes, announce_mode, (0..6).map(demand).collect());
         let failed = owners(&cluster).into_iter().flatten().find(|node| *node != cluster.coordinator()).unwrap();
         cluster.power_off(failed);
         cluster.run(SETTLE);
         let downtime = longest_downtime(&cluster);
-        assert!(!downtime.is_zero() && downtime < SECOND, "{nodes} {medium:?}: {downtime:?}");
+        assert!(!downtime.is_zero() && downtime < SECOND, "{nodes} {announce_mode:?}: {downtime:?}");
     }
 }
 
 #[test]
 fn watches_that_die_with_the_owner_are_replaced_at_once() {
-    let mut cluster = monitored(3, Medium::Arp, (0..6).map(demand).collect());
+    let mut cluster = monitored(3, AnnounceMode::Arp, (0..6).map(demand).collect());
     cluster.nodes.iter_mut().for_each(|node| node.has_dead_watch = true);
     cluster.power_off((cluster.coordinator() + 1) % 3);
     cluster.run(SETTLE);
@@ -52,20 +54,30 @@ fn watches_that_die_with_the_owner_are_replaced_at_once() {
 
 #[test]
 fn an_api_outage_of_any_length_costs_nothing_and_moves_nothing() {
-    for (nodes, medium) in [(1, Medium::Bgp), (3, Medium::Arp), (3, Medium::Bgp), (5, Medium::Bgp), (20, Medium::Bgp)] {
+    for (nodes, announce_mode) in [
+        (1, AnnounceMode::Bgp),
+        (3, AnnounceMode::Arp),
+        (3, AnnounceMode::Bgp),
+        (5, AnnounceMode::Bgp),
+        (20, AnnounceMode::Bgp),
+    ] {
         for seconds in [5, 40] {
-            let mut cluster = monitored(nodes, medium, (0..nodes.max(2) - 1).map(demand).collect());
+            let mut cluster = monitored(nodes, announce_mode, (0..nodes.max(2) - 1).map(demand).collect());
             let before = owners(&cluster);
             set_outage(&mut cluster, true, SECOND * seconds);
             set_outage(&mut cluster, false, SECOND * 6);
-            assert_eq!((owners(&cluster), longest_downtime(&cluster)), (before, Duration::ZERO), "{nodes} {medium:?}");
+            assert_eq!(
+                (owners(&cluster), longest_downtime(&cluster)),
+                (before, Duration::ZERO),
+                "{nodes} {announce_mode:?}"
+            );
         }
     }
 }
 
 #[test]
 fn a_new_owner_in_holdover_keeps_its_preference_until_the_stale_route_has_expired() {
-    let mut cluster = monitored(3, Medium::Bgp, vec![demand(0)]);
+    let mut cluster = monitored(3, AnnounceMode::Bgp, vec![demand(0)]);
     cluster.nodes.iter_mut().for_each(|node| node.profile.stale_seconds = 18);
     cluster.power_off(owners(&cluster)[0].unwrap());
     // The owner may have been the coordinator, which the model replaces by the lease timer.
@@ -80,7 +92,7 @@ fn a_new_owner_in_holdover_keeps_its_preference_until_the_stale_route_has_expire
 #[test]
 fn nothing_moves_if_all_owners_lose_their_path_and_the_api_stays() {
     for first in 0..3 {
-        let mut cluster = monitored(3, Medium::Bgp, (0..3).map(demand).collect());
+        let mut cluster = monitored(3, AnnounceMode::Bgp, (0..3).map(demand).collect());
         let before = owners(&cluster);
         for index in [first, (first + 1) % 3, (first + 2) % 3] {
             cluster.network.as_mut().unwrap().0.hosts[index].is_unplugged = true;
@@ -95,7 +107,7 @@ fn nothing_moves_if_all_owners_lose_their_path_and_the_api_stays() {
 
 #[test]
 fn a_route_is_not_held_over_while_other_nodes_have_the_api() {
-    let mut cluster = monitored(3, Medium::Bgp, (0..3).map(demand).collect());
+    let mut cluster = monitored(3, AnnounceMode::Bgp, (0..3).map(demand).collect());
     let cut_off = (cluster.coordinator() + 1) % 3;
     cluster.nodes[cut_off].is_cut_off = true;
     cluster.run(SECOND * 6);
@@ -106,7 +118,7 @@ fn a_route_is_not_held_over_while_other_nodes_have_the_api() {
 fn successors_replace_owners_that_fail_during_an_api_outage_and_keep_their_addresses() {
     let demands = (0..6).map(demand).chain([on(&[0, 1], demand(6)), on(&[0, 2], demand(7))]).collect::<Vec<_>>();
     for (failed, has_late_renewal) in (0..3).flat_map(|failed| [(failed, false), (failed, true)]) {
-        let mut cluster = monitored(3, Medium::Arp, demands.clone());
+        let mut cluster = monitored(3, AnnounceMode::Arp, demands.clone());
         set_outage(&mut cluster, true, SECOND * 8);
         cluster.power_off(failed);
         cluster.run(SECOND * 10);
@@ -125,7 +137,7 @@ fn successors_replace_owners_that_fail_during_an_api_outage_and_keep_their_addre
 #[test]
 fn a_substitute_keeps_its_addresses_whichever_node_reaches_the_api_first() {
     for (failed, first) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
-        let mut cluster = monitored(3, Medium::Arp, (0..3).map(demand).collect());
+        let mut cluster = monitored(3, AnnounceMode::Arp, (0..3).map(demand).collect());
         set_outage(&mut cluster, true, SECOND * 2);
         cluster.power_off(failed);
         cluster.run(SECOND);
@@ -144,7 +156,7 @@ fn an_owner_that_returns_during_an_api_outage_does_not_take_its_addresses_back()
         // How long the owner is away, and how long the outage lasts after its return.
         for (away, rest) in [(1200, 0), (1200, 3000), (7000, 60)] {
             let case = format!("{failed} {is_restarted} {away} {rest}");
-            let mut cluster = monitored(3, Medium::Arp, (0..6).map(demand).collect());
+            let mut cluster = monitored(3, AnnounceMode::Arp, (0..6).map(demand).collect());
             set_outage(&mut cluster, true, SECOND);
             if is_restarted {
                 cluster.power_off(failed);
@@ -178,7 +190,7 @@ fn an_owner_that_returns_during_an_api_outage_does_not_take_its_addresses_back()
 
 #[test]
 fn the_last_node_takes_over_from_both_others_during_an_api_outage() {
-    let mut cluster = monitored(3, Medium::Arp, (0..6).map(demand).collect());
+    let mut cluster = monitored(3, AnnounceMode::Arp, (0..6).map(demand).collect());
     set_outage(&mut cluster, true, SECOND * 8);
     for failed in 0..2 {
         cluster.power_off(failed);
@@ -189,7 +201,7 @@ fn the_last_node_takes_over_from_both_others_during_an_api_outage() {
 
 #[test]
 fn a_successor_that_alone_lacks_the_api_does_not_contest_a_live_owner() {
-    let mut cluster = monitored(2, Medium::Arp, (0..4).map(demand).collect());
+    let mut cluster = monitored(2, AnnounceMode::Arp, (0..4).map(demand).collect());
     let cut_off = 1 - cluster.coordinator();
     cluster.nodes[cut_off].is_cut_off = true;
     // The cluster checks at every step that at most one node defends an address.
@@ -202,7 +214,7 @@ fn a_successor_that_alone_lacks_the_api_does_not_contest_a_live_owner() {
 #[test]
 fn a_dead_owner_is_replaced_while_the_api_is_slow() {
     let demands = || (0..3).map(demand).collect();
-    let clusters = [running(3, Strategy::Spread, demands()), monitored(3, Medium::Arp, demands())];
+    let clusters = [running(3, Strategy::Spread, demands()), monitored(3, AnnounceMode::Arp, demands())];
     for mut cluster in clusters {
         let before = owners(&cluster);
         cluster.latency = Duration::from_millis(1400);
@@ -219,9 +231,9 @@ fn a_dead_owner_is_replaced_while_the_api_is_slow() {
 
 #[test]
 fn nothing_moves_if_a_restarted_api_server_denies_requests_at_first() {
-    for (medium, outage) in [(Medium::Arp, 2), (Medium::Arp, 8), (Medium::Bgp, 8)] {
+    for (announce_mode, outage) in [(AnnounceMode::Arp, 2), (AnnounceMode::Arp, 8), (AnnounceMode::Bgp, 8)] {
         for first in 0..3 {
-            let mut cluster = monitored(3, medium, (0..3).map(demand).collect());
+            let mut cluster = monitored(3, announce_mode, (0..3).map(demand).collect());
             let before = owners(&cluster);
             set_outage(&mut cluster, true, SECOND * outage);
             cluster.nodes.iter_mut().for_each(|node| node.is_denied = true);
@@ -230,24 +242,24 @@ fn nothing_moves_if_a_restarted_api_server_denies_requests_at_first() {
             cluster.nodes.iter_mut().for_each(|node| node.is_denied = false);
             cluster.run(SECOND * 10);
             let after = (owners(&cluster), longest_downtime(&cluster));
-            assert_eq!(after, (before, Duration::ZERO), "{medium:?} {outage} {first}");
+            assert_eq!(after, (before, Duration::ZERO), "{announce_mode:?} {outage} {first}");
         }
     }
 }
 
 #[test]
 fn an_api_outage_during_a_planned_move_leaves_the_address_served() {
-    for medium in [Medium::Arp, Medium::Bgp] {
+    for announce_mode in [AnnounceMode::Arp, AnnounceMode::Bgp] {
         for steps in 0..10 {
-            let mut cluster = monitored(3, medium, vec![demand(0)]);
+            let mut cluster = monitored(3, announce_mode, vec![demand(0)]);
             let owner = owners(&cluster)[0].unwrap();
             cluster.nodes[owner].profile.impairments.insert(Impairment::Excluded);
             cluster.run(STEP * steps);
             set_outage(&mut cluster, true, SECOND * 30);
             let prepends = cluster.prepends(address(0));
-            assert!(prepends.is_sorted_by(|a, b| a < b), "{medium:?} {steps}: equal routes {prepends:?}");
+            assert!(prepends.is_sorted_by(|a, b| a < b), "{announce_mode:?} {steps}: equal routes {prepends:?}");
             set_outage(&mut cluster, false, SECOND * 6);
-            assert_eq!(longest_downtime(&cluster), Duration::ZERO, "{medium:?} {steps}");
+            assert_eq!(longest_downtime(&cluster), Duration::ZERO, "{announce_mode:?} {steps}");
             assert_ne!(owners(&cluster), [Some(owner)]);
             assert_eq!(cluster.plan.as_ref().unwrap().value.entries[&address(0)].phase, Phase::Settled);
         }
@@ -258,7 +270,7 @@ fn an_api_outage_during_a_planned_move_leaves_the_address_served() {
 fn a_node_that_was_alone_needs_confirmation_for_holdover_once_another_has_joined() {
     for fifths in 0..5 {
         let mut cluster = Cluster::new(2, Strategy::Pack, vec![demand(0)]);
-        cluster.network = Some((Network::new(2, 0), Medium::Bgp));
+        cluster.network = Some((Network::new(2, 0), AnnounceMode::Bgp));
         cluster.start(0, false);
         cluster.run(SETTLE + SECOND * fifths / 5);
         cluster.start(1, false);

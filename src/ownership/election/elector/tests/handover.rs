@@ -453,7 +453,7 @@ fn rank(e: &mut Elector, when: u64, all: &[(&Candidate, u8)], failback: &[&str])
         let failback = failback.contains(&candidate.node.as_str()).then_some(Duration::from_secs(20));
         Contender { candidate, priority: Priority { value, failback }, sessions: 0, answers: true, written: None }
     });
-    e.ranking().update(ms(when), (100, 0), &contenders.collect::<Vec<_>>());
+    e.ranking().update(ms(when), 100, 0, &contenders.collect::<Vec<_>>());
     e.set_others(at(when), fit(&all.iter().map(|(one, _)| (*one).clone()).collect::<Vec<_>>()));
 }
 

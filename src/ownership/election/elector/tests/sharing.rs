@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::vip::{Leftovers, Mandate};
-use crate::ownership::election::Rule;
+use crate::ownership::election::AnnounceRule;
 use crate::ownership::election::access::Access;
 
 const OWN: &str = "node-a/1.here.v4";
@@ -53,7 +53,7 @@ fn an_unhealthy_process_leaves_the_lease_to_its_sibling_and_joins_again() {
     assert_eq!(timeout(&mut e, 10_000), [update(3, written_by(OWN, 11, 10_000))]);
     handle(&mut e, 10_000, wrote(3, written_by(OWN, 12, 10_000)));
     assert_eq!(timeout(&mut e, 11_200), [report(Event::Lost(Loss::GivesWay))]);
-    e.silent(at(11_300));
+    e.withdrawn(at(11_300));
     assert_eq!((actions(&mut e), e.next_deadline()), (vec![], Some(ms(41_200))));
     assert_eq!(handle(&mut e, 13_000, seen(written_by(SIBLING, 13, 13_000))), []);
     assert_eq!(e.leadership(ms(13_000)), nobody());
@@ -113,7 +113,7 @@ fn losing_to_another_host_with_the_same_name_unbinds_at_once() {
     let lost = Event::Lost(Loss::Taken { by: Some("node-a (another host)".to_owned()) });
     let twin = Event::Twin { instance: Some(REMOTE.to_owned()) };
     assert_eq!(handle(&mut e, 2500, seen(written_by(REMOTE, 12, 2500))), [lost, twin].map(report));
-    let mut rule = Rule::new("node-a".to_owned(), None, Duration::from_secs(8));
+    let mut rule = AnnounceRule::new("node-a".to_owned(), None, Duration::from_secs(8));
     let mandate = rule.mandate(ms(2500), &e.leadership(ms(2500)), Fitness::Fit, Access::Granted);
     assert_eq!(mandate, Mandate::Silent(Leftovers::Remove));
 }
