@@ -8,7 +8,7 @@ use crate::announcer::eip::Assignee;
 use crate::announcer::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpStatuses, ElasticIpSync};
 use crate::base::tasks::Tasks;
 use crate::base::vip::Vip;
-use crate::integrations::provider::metal::{Again, Assignment, Fault, Metal, pause};
+use crate::integrations::provider::metal::{Assignment, Metal, MetalError, Retry, retry_delay};
 use crate::settings::MetalConfig;
 
 /// Starts the Elastic IP task and returns its backend and state.
@@ -35,21 +35,21 @@ impl Equinix {
     }
 
     /// Counts consecutive failures, which determine the backoff.
-    fn record<T>(&mut self, result: Result<T, Fault>) -> Result<T, ApiFailure> {
+    fn record<T>(&mut self, result: Result<T, MetalError>) -> Result<T, ApiFailure> {
         match result {
             Ok(value) => {
                 self.failures = 0;
                 Ok(value)
             }
-            Err(Fault { text, again, .. }) => {
+            Err(MetalError { text, again, .. }) => {
                 self.failures = self.failures.saturating_add(1);
-                let is_ordered = matches!(again, Again::After(_));
-                Err(ApiFailure { text, wait: pause(again, self.failures), is_ordered })
+                let is_ordered = matches!(again, Retry::After(_));
+                Err(ApiFailure { text, wait: retry_delay(again, self.failures), is_ordered })
             }
         }
     }
 
-    async fn find(&mut self, addresses: &[IpAddr]) -> Result<Assignments, Fault> {
+    async fn find(&mut self, addresses: &[IpAddr]) -> Result<Assignments, MetalError> {
         let own = self.metal.device().await?.id;
         let found = self.metal.assignments(addresses).await?;
         let assignee = |assignment: Option<Assignment>| match assignment {

@@ -170,8 +170,8 @@ impl Invocation {
 
 /// Passes `kubernetes_addr` to the Kubernetes client, and adds a warning if it cannot take effect.
 fn apply_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
-    if let Err(text) = crate::integrations::kube::local::set_kubernetes_addr(raw.get(&KUBERNETES_ADDRESS).text) {
-        checked.warnings.push(Finding { subject: raw.name(&KUBERNETES_ADDRESS), text });
+    if let Err(error) = crate::integrations::kube::local::set_kubernetes_addr(raw.get(&KUBERNETES_ADDRESS).text) {
+        checked.warnings.push(Finding { subject: raw.name(&KUBERNETES_ADDRESS), text: error.to_string() });
     }
     checked
 }

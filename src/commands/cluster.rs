@@ -24,7 +24,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 
 use crate::base::clock::wall;
 use crate::daemon::status::document::NodeStatus;
-use crate::integrations::kube::web::Web;
+use crate::integrations::http::Client;
 use crate::integrations::kube::workstation::Selection;
 use api::{Api, get};
 pub(crate) use discovery::Address;
@@ -107,8 +107,8 @@ pub(crate) fn gather(query: &Query) -> Result<Overview, Error> {
 async fn read(query: &Query) -> Result<ClusterData, Error> {
     match &query.source {
         Source::Api { selection, namespace } => {
-            let (web, server) = selection.connect().await.map_err(api::Error::transport).map_err(Error::Connect)?;
-            through_api(&Api { web, server, timeout: query.timeout }, namespace).await
+            let (client, server) = selection.connect().await.map_err(api::Error::transport).map_err(Error::Connect)?;
+            through_api(&Api { client, server, timeout: query.timeout }, namespace).await
         }
         Source::Nodes(addresses) => {
             let instances = addresses.iter().cloned().map(Instance::at).collect();
@@ -211,8 +211,10 @@ async fn query_node(instance: Instance, api: Option<&Api>, timeout: Duration) ->
 
 async fn query_directly(instance: &Instance, timeout: Duration) -> Result<NodeStatus, NodeError> {
     let address = instance.address.clone().ok_or(NodeError::NoAddress)?;
-    let web = Web::new(&format!("http://{address}"), None).map_err(api::Error::transport).map_err(NodeError::Client)?;
-    let status: NodeStatus = match get(&web, "/status", timeout).await {
+    let client = Client::for_origin(&format!("http://{address}"), None)
+        .map_err(api::Error::transport)
+        .map_err(NodeError::Client)?;
+    let status: NodeStatus = match get(&client, "/status", timeout).await {
         Ok(status) => status,
         Err(error) => return Err(NodeError::Direct { address, source: error.for_direct_request() }),
     };

@@ -5,11 +5,10 @@ use crate::base::vip::Condition;
 #[doc(hidden)]
 pub use crate::base::vip::Fitness;
 use crate::ownership::health::{self, Connectivity};
-#[cfg(feature = "daemon")]
-pub use crate::ownership::health::{Ask, probe};
 pub use crate::ownership::health::{
-    ConnectivityTracker as Heard, FAILURE_GRACE as MOMENT, Failure, Gate, Health, INITIAL_PENALTY as REMEMBERED,
-    Outcome, Rules, SESSION_LOSS_GRACE as BLIP, STARTUP_GRACE as GRACE, Served, ServingTracker as Serving, State,
+    CheckPolicy as Rules, CheckResult as Outcome, ConnectivityTracker as Heard, FAILURE_GRACE as MOMENT, Failure, Gate,
+    Health, HealthState as State, INITIAL_PENALTY as REMEMBERED, SESSION_LOSS_GRACE as BLIP, STARTUP_GRACE as GRACE,
+    Served, ServingTracker as Serving,
 };
 
 /// The combined state of the BGP sessions and their links.
@@ -59,6 +58,46 @@ pub fn condition(health: &Health, ability: Ability, hearing: Hearing, drained: b
         Hearing::Unheard(reason) => Connectivity::Disconnected(reason),
     };
     health::condition(health, ability, connectivity, drained)
+}
+
+/// A health check.
+#[cfg(feature = "daemon")]
+pub trait Ask: Send + 'static {
+    /// Runs the check once.
+    fn ask(&mut self) -> impl Future<Output = Outcome> + Send;
+}
+
+#[cfg(feature = "daemon")]
+impl Ask for crate::integrations::kube::HttpProber {
+    async fn ask(&mut self) -> Outcome {
+        health::HealthCheck::run(self).await
+    }
+}
+
+#[cfg(feature = "daemon")]
+struct Adapter<A>(A);
+
+#[cfg(feature = "daemon")]
+impl<A: Ask> health::HealthCheck for Adapter<A> {
+    async fn run(&mut self) -> Outcome {
+        self.0.ask().await
+    }
+}
+
+/// Runs the check forever; exceeding `timeout` is a failure. `subject` names a backend in log lines, and is `None` for
+/// the node's own check.
+///
+/// # Errors
+/// If a timer cannot be created.
+#[cfg(feature = "daemon")]
+pub async fn probe(
+    rules: Rules,
+    timeout: std::time::Duration,
+    ask: impl Ask,
+    tx: tokio::sync::watch::Sender<Health>,
+    subject: Option<String>,
+) -> std::io::Result<()> {
+    health::probe(rules, timeout, Adapter(ask), tx, subject).await
 }
 
 impl Gate {

@@ -12,8 +12,10 @@ pub use crate::integrations::http::json::{
     JsonClient as Https, JsonError as HttpsError, JsonRequest as HttpsRequest, JsonResponse as HttpsAnswer,
 };
 pub use crate::integrations::kube::{
-    Asker, CallError, CredentialsError, Endpoint, EndpointUpdater as Keeper, Endpoints, Follow, Pulse, QUIET, Question,
-    Refusal, Route, Scope, Seen, Select, Settings, Trouble, Validity, Vips, validity,
+    BackendProber as Pulse, CallError, CredentialsError, Endpoint, EndpointSettings as Settings,
+    EndpointUpdater as Keeper, Endpoints, HttpProber as Asker, ProbeError as Trouble, ProbeTarget as Question,
+    Rejection as Refusal, Route, Selector as Select, Validity, Vips, WATCH_IDLE_TIMEOUT as QUIET, WatchScope as Scope,
+    WatchUpdate as Seen, Watcher as Follow, validity,
 };
 
 /// Records Kubernetes Events through a rate-limited queue.
@@ -23,7 +25,7 @@ pub mod events {
 
 /// RBAC permissions.
 pub mod rights {
-    pub use crate::integrations::kube::rights::{EVENT_CREATE, LEASE_WRITE, Right, may};
+    pub use crate::integrations::kube::rbac::{EVENT_CREATE, LEASE_WRITE, Permission as Right, is_allowed as may};
 
     impl Right {
         /// The access review for this permission, in one namespace or in all.
@@ -39,7 +41,7 @@ pub mod rights {
 /// # Errors
 /// If the credentials cannot be loaded.
 pub async fn endpoints_now(settings: Settings) -> Result<Vec<Endpoint>, String> {
-    crate::integrations::kube::endpoints_now(settings).await.map_err(|error| error.to_string())
+    crate::integrations::kube::initial_endpoints(settings).await.map_err(|error| error.to_string())
 }
 
 impl Route {

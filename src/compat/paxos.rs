@@ -1,9 +1,11 @@
 //! An in-memory compare-and-swap register, replicated to a majority of the nodes by Paxos without a log.
 
 use crate::ownership::paxos;
-pub use crate::ownership::paxos::{Accepted, Acceptor, Ballot, Numbered, Proposer, Reply, Request, Wish};
+pub use crate::ownership::paxos::{
+    Accepted, Acceptor, Ballot, Operation as Wish, Proposer, Reply, Request, Versioned as Numbered,
+};
 #[cfg(feature = "daemon")]
-pub use crate::ownership::paxos::{Learned, Member, Trouble};
+pub use crate::ownership::paxos::{Learned, Member, ProposalError as Trouble};
 #[cfg(feature = "daemon")]
 use crate::settings::{MemberConfig, MembersConfig};
 

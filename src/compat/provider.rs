@@ -15,7 +15,7 @@ pub fn watch(
     vips: watch::Receiver<Vec<IpAddr>>,
 ) -> (impl Future<Output = ()> + Send + use<>, watch::Receiver<Reported>) {
     let (nodes, node_watch) = NodeWatch::new(config.node_name.clone());
-    let (providers, reported) = provider::watch_with(config, vips, &nodes);
+    let (providers, reported) = provider::watch(config, vips, &nodes);
     let run = async {
         tokio::join!(node_watch, providers);
     };
@@ -40,7 +40,9 @@ pub mod annotations {
 pub mod metal {
     use std::time::Duration;
 
-    pub use crate::integrations::provider::metal::{Again, Assignment, Device, Fault, pause};
+    pub use crate::integrations::provider::metal::{
+        Assignment, Device, MetalError as Fault, Retry as Again, retry_delay as pause,
+    };
     #[cfg(feature = "daemon")]
     pub use crate::integrations::provider::metal::{Assignments, Metal};
 

@@ -27,7 +27,7 @@ use crate::base::vip::ObjectName;
 use crate::host::net::{Link, Links};
 use crate::integrations::kube::follow::{Fallback, ListError, Source, Updates};
 
-use crate::integrations::kube::{Endpoints, Follow, Scope, Seen, Select};
+use crate::integrations::kube::{Endpoints, Selector, WatchScope, WatchUpdate, Watcher};
 use crate::protocols::dns;
 use crate::settings::{PoolName, ServicesConfig};
 
@@ -42,9 +42,9 @@ const QUEUE_DEPTH: usize = 256;
 
 /// An update from one of the watches.
 enum Update {
-    Services(Box<Seen<Service>>),
-    Slices(Seen<Slice>),
-    Endpoints(Seen<objects::Endpoints>),
+    Services(Box<WatchUpdate<Service>>),
+    Slices(WatchUpdate<Slice>),
+    Endpoints(WatchUpdate<objects::Endpoints>),
     /// The account can list neither EndpointSlices nor Endpoints.
     EndpointsDenied,
     /// A round of DNS lookups.
@@ -54,9 +54,9 @@ enum Update {
 impl Update {
     fn is_list(&self) -> bool {
         match self {
-            Self::Services(seen) => matches!(**seen, Seen::All { .. }),
-            Self::Slices(seen) => matches!(seen, Seen::All { .. }),
-            Self::Endpoints(seen) => matches!(seen, Seen::All { .. }),
+            Self::Services(seen) => matches!(**seen, WatchUpdate::All { .. }),
+            Self::Slices(seen) => matches!(seen, WatchUpdate::All { .. }),
+            Self::Endpoints(seen) => matches!(seen, WatchUpdate::All { .. }),
             Self::EndpointsDenied | Self::Names(_) => false,
         }
     }
@@ -168,10 +168,10 @@ fn watches(
     mut relist: watch::Receiver<()>,
 ) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
-    let scope = |select| Scope { namespace: config.namespace.clone().unwrap_or_default(), select };
-    tasks.spawn(watch_services(api.clone(), scope(Select::All), queue.clone()));
+    let scope = |select| WatchScope { namespace: config.namespace.clone().unwrap_or_default(), select };
+    tasks.spawn(watch_services(api.clone(), scope(Selector::All), queue.clone()));
     // Headless Services have no load balancer, and account for most endpoints in some clusters.
-    let scope = scope(Select::Labels("!service.kubernetes.io/headless".to_owned()));
+    let scope = scope(Selector::Labels("!service.kubernetes.io/headless".to_owned()));
     let order = if config.reads_endpoints {
         [EndpointApi::Endpoints, EndpointApi::Slices]
     } else {
@@ -205,8 +205,8 @@ async fn watch_names(mut names: watch::Receiver<Vec<String>>, queue: mpsc::Sende
     }
 }
 
-async fn watch_services(api: Endpoints, scope: Scope, queue: mpsc::Sender<Update>) {
-    let services = Follow::new(api.route("services"), scope, REQUEST_TIMEOUT);
+async fn watch_services(api: Endpoints, scope: WatchScope, queue: mpsc::Sender<Update>) {
+    let services = Watcher::new(api.route("services"), scope, REQUEST_TIMEOUT);
     let mut updates = services.into_updates(Some("LoadBalancer Services are not reconciled"));
     while let Some(update) = updates.next().await {
         if let Ok(seen) = update
@@ -232,15 +232,15 @@ impl EndpointApi {
         }
     }
 
-    fn watch(self, api: &Endpoints, scope: &Scope) -> Updates<Update> {
+    fn watch(self, api: &Endpoints, scope: &WatchScope) -> Updates<Update> {
         let route = api.route(self.resource());
         let scope = scope.clone();
         match self {
             Self::Slices => {
-                Follow::new(route, scope, REQUEST_TIMEOUT).into_updates(None).map_ok(Update::Slices).boxed()
+                Watcher::new(route, scope, REQUEST_TIMEOUT).into_updates(None).map_ok(Update::Slices).boxed()
             }
             Self::Endpoints => {
-                Follow::new(route, scope, REQUEST_TIMEOUT).into_updates(None).map_ok(Update::Endpoints).boxed()
+                Watcher::new(route, scope, REQUEST_TIMEOUT).into_updates(None).map_ok(Update::Endpoints).boxed()
             }
         }
     }
@@ -249,7 +249,7 @@ impl EndpointApi {
 /// Watches the first API that the account can list. kube-vip's ClusterRole before 1.0 grants only Endpoints.
 async fn watch_endpoints(
     api: Endpoints,
-    scope: Scope,
+    scope: WatchScope,
     [preferred, alternative]: [EndpointApi; 2],
     queue: mpsc::Sender<Update>,
 ) {
@@ -300,9 +300,9 @@ async fn watch_endpoints(
 fn apply(services: &mut ServiceCache, update: Update) -> bool {
     match update {
         Update::Services(seen) => match *seen {
-            Seen::All { items, .. } => services.replace(items.into_iter().map(object)),
-            Seen::New(one) | Seen::Changed(one) => services.apply(&object(one)),
-            Seen::Gone(one) => services.remove(&object(one).full_name()),
+            WatchUpdate::All { items, .. } => services.replace(items.into_iter().map(object)),
+            WatchUpdate::New(one) | WatchUpdate::Changed(one) => services.apply(&object(one)),
+            WatchUpdate::Gone(one) => services.remove(&object(one).full_name()),
         },
         Update::Slices(seen) => return apply_endpoints(services, seen, ready_of_slice, objects::pods_of_slice),
         Update::Endpoints(seen) => {
@@ -323,13 +323,13 @@ fn apply(services: &mut ServiceCache, update: Update) -> bool {
 /// Most endpoint changes affect no address, so their cost does not depend on the number of Services.
 fn apply_endpoints<K>(
     services: &mut ServiceCache,
-    seen: Seen<K>,
+    seen: WatchUpdate<K>,
     read: fn(&K) -> Option<(ObjectName, String, Readiness)>,
     pods: fn(&K) -> Pods,
 ) -> bool {
-    let exists = !matches!(seen, Seen::Gone(_));
+    let exists = !matches!(seen, WatchUpdate::Gone(_));
     let one = match seen {
-        Seen::All { items, .. } => {
+        WatchUpdate::All { items, .. } => {
             let mut cache = std::mem::replace(&mut services.pods, PodCache::new());
             cache.clear();
             let note = |item| read(item).inspect(|(service, name, _)| cache.apply(service, name, || pods(item)));
@@ -337,7 +337,7 @@ fn apply_endpoints<K>(
             services.pods = cache;
             return true;
         }
-        Seen::New(one) | Seen::Changed(one) | Seen::Gone(one) => one,
+        WatchUpdate::New(one) | WatchUpdate::Changed(one) | WatchUpdate::Gone(one) => one,
     };
 
     let Some((service, name, readiness)) = read(&one) else { return false };
@@ -349,8 +349,8 @@ fn apply_endpoints<K>(
 
 /// Watches the pool ConfigMap. A missing ConfigMap is an empty pool.
 pub async fn watch_pool(name: PoolName, api: Endpoints, pool: watch::Sender<Pool>) {
-    let scope = Scope { namespace: name.namespace, select: Select::Named(name.name) };
-    let maps = Follow::<ConfigMap>::new(api.route("pool"), scope, REQUEST_TIMEOUT);
+    let scope = WatchScope { namespace: name.namespace, select: Selector::Named(name.name) };
+    let maps = Watcher::<ConfigMap>::new(api.route("pool"), scope, REQUEST_TIMEOUT);
     let mut updates = maps.into_updates(Some("the address pool cannot be read"));
     while let Some(update) = updates.next().await {
         // Notify even if nothing changed: reconciliation waits for the first result.

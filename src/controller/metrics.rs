@@ -9,7 +9,7 @@ use super::{DesiredServices, Service, ServiceVerdict};
 use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
-use crate::integrations::kube::Seen;
+use crate::integrations::kube::WatchUpdate;
 
 /// Maximum number of Services with their own series, oldest first.
 const MAX_SERIES: usize = 1000;
@@ -49,12 +49,12 @@ impl Metrics {
     }
 
     /// Counts a watch event.
-    pub(super) fn count_event(&mut self, seen: &Seen<Service>) {
+    pub(super) fn count_event(&mut self, seen: &WatchUpdate<Service>) {
         let (kind, service) = match seen {
-            Seen::All { .. } => return,
-            Seen::New(service) => ("ADDED", service),
-            Seen::Changed(service) => ("MODIFIED", service),
-            Seen::Gone(service) => ("DELETED", service),
+            WatchUpdate::All { .. } => return,
+            WatchUpdate::New(service) => ("ADDED", service),
+            WatchUpdate::Changed(service) => ("MODIFIED", service),
+            WatchUpdate::Gone(service) => ("DELETED", service),
         };
         self.events.with_label_values(&[kind]).inc();
         self.waiting.push((service.namespace().unwrap_or_default(), now()));
@@ -127,7 +127,7 @@ mod tests {
         let registry = Registry::new();
         let mut metrics = Metrics::new(&registry).unwrap();
         let mut desired = DesiredServices::default();
-        metrics.count_event(&Seen::Gone(serde_json::from_str(r#"{"metadata": {"namespace": "a"}}"#).unwrap()));
+        metrics.count_event(&WatchUpdate::Gone(serde_json::from_str(r#"{"metadata": {"namespace": "a"}}"#).unwrap()));
         // The address of the second is a router's.
         let objects = [object("good", 1, 1, 80, "Cluster"), object("wrong", 2, 99, 80, "Cluster")];
         let mut services = services(Election::One, &objects, &[("good", &["n1"]), ("wrong", &["n1"])]);

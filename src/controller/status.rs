@@ -19,7 +19,7 @@ use super::{Service, ServiceVerdict};
 use crate::base::clock::{Timer, now};
 use crate::base::time::{Instant, Said};
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{CallError, Refusal, Route};
+use crate::integrations::kube::{CallError, Rejection, Route};
 
 /// Maximum number of concurrent writes.
 const CONCURRENCY: usize = 8;
@@ -173,7 +173,7 @@ fn schedule_retry(error: &CallError, uid: &str, written: &mut Written, not_befor
 
 fn log_failure(service: &ObjectName, error: &CallError, logged: &mut Said) {
     // A conflict means only that another writer was faster.
-    let is_conflict = matches!(error, CallError::Answer(Refusal::Conflict));
+    let is_conflict = matches!(error, CallError::Answer(Rejection::Conflict));
     let reason = error.to_string();
     if !is_conflict && logged.is_news(now(), &reason) {
         tracing::warn!(%service, reason, event = "service_status_failed", "failed to update the Service; retrying");
@@ -208,7 +208,7 @@ pub(super) async fn revise(
         }
     });
     match revised.await {
-        Err(CallError::Answer(Refusal::Doubled | Refusal::NotFound(_))) => Ok(false),
+        Err(CallError::Answer(Rejection::Doubled | Rejection::NotFound(_))) => Ok(false),
         outcome => outcome,
     }
 }
@@ -265,7 +265,7 @@ async fn write(
     });
     let result = match written.await {
         // The Service was updated or deleted.
-        Ok(()) | Err(CallError::Answer(Refusal::Doubled | Refusal::NotFound(_))) => Ok(()),
+        Ok(()) | Err(CallError::Answer(Rejection::Doubled | Rejection::NotFound(_))) => Ok(()),
         Err(error) => Err(error),
     };
     Completion { route, service: name, uid: wanted.uid.clone(), result }

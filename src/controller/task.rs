@@ -33,7 +33,7 @@ use crate::ownership::election::groups::Leases;
 use crate::ownership::election::store::SharedStore;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 use crate::ownership::election::store::owned::{OwnedStore, Owners};
-use crate::ownership::node_state::{NodeState, page_at};
+use crate::ownership::node_state::{NodeState, status_page_at};
 use crate::ownership::placement::Placements;
 use crate::protocols::bgp::PeerHost;
 use crate::settings::options::SERVICES_LEASE;
@@ -273,7 +273,7 @@ fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> wat
     let port = config.http.filter(|http| !http.ip().is_loopback()).map(|http| http.port());
     let neighbour = move |(node, addresses): (String, Vec<IpAddr>)| {
         let reason = "leader election is disabled; see the node's status page".to_owned();
-        let page = addresses.first().zip(port).map(|(ip, port)| page_at(SocketAddr::new(*ip, port)));
+        let page = addresses.first().zip(port).map(|(ip, port)| status_page_at(SocketAddr::new(*ip, port)));
         OtherNode { node, condition: Condition { fitness: Fitness::Unknown, reason, ..Condition::default() }, page }
     };
     tokio::spawn(async move {

@@ -41,7 +41,7 @@ use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::nodes::NodeWatch;
 use crate::integrations::provider::{self, Reported};
 use crate::ownership::claims;
-use crate::ownership::drain::{self, Switch, cordon};
+use crate::ownership::drain::{self, DrainControl, cordon};
 use crate::ownership::election::groups::ElectionsHandle;
 use crate::ownership::election::store;
 use crate::ownership::health;
@@ -169,7 +169,7 @@ async fn wait_for_providers(
     nodes: &NodeWatch,
     tasks: &mut Tasks,
 ) -> (Config, watch::Receiver<Reported>) {
-    let (providers, mut reported) = provider::watch_with(&config, vips, nodes);
+    let (providers, mut reported) = provider::watch(&config, vips, nodes);
     if !config.is_learned() {
         return (config, reported);
     }
@@ -305,8 +305,8 @@ async fn build(
     let targets = ReloadTargets::new(&config, handle.clone(), facts.clone(), vips_tx.clone(), served.clone());
     tasks.spawn("password file watcher", passwords::follow(targets.current.subscribe(), handle.clone()));
 
-    let switch = Switch::new(config.control_socket.as_deref());
-    let drained = watch::Sender::new(publish::get(&switch.drains().subscribe()).is_carried_out);
+    let switch = DrainControl::new(config.control_socket.as_deref());
+    let drained = watch::Sender::new(publish::get(&switch.drains().subscribe()).is_effective);
     let kubernetes = Kubernetes::connect(tasks, &config, vips_tx.subscribe());
     let node_state = NodeState {
         liveness: liveness::start(tasks, &config, features, &interface, links.clone(), handle.status(), fenced),
@@ -325,7 +325,7 @@ async fn build(
         .symmetric_return_path
         .then(|| return_path::start(tasks, return_path_inputs(&node_state), &interface, features.egress.fwmark_mask));
     let conditions = health::monitor::watch(tasks, &config, services.listed(), &node_state, &interface);
-    tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
+    tasks.spawn("draining", drain::run(switch.drains(), handle.clone(), drained.clone()));
     let (register, member) = store::open(tasks, &config, api, &node_state.vips, is_clean)
         .map_err(|error| Error::Register(error.to_string()))?;
     cordon::watch(tasks, &config, api, nodes, switch.drains());
@@ -383,7 +383,7 @@ fn serve_status(
     sources: Sources,
     kubernetes: Option<Kubernetes>,
     speaker: SpeakerHandle,
-    switch: Switch,
+    switch: DrainControl,
 ) {
     let recorder = kubernetes.map(|kubernetes| EventRecorder::new(config.node_name.clone(), kubernetes.notices));
     let (log_tx, log) = history::channel();

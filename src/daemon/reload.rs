@@ -262,7 +262,7 @@ impl Reloader {
         };
         self.file = file;
 
-        let provider_errors = reported.troubles();
+        let provider_errors = reported.errors();
         match result {
             Ok(checked) if checked.config.is_complete(&reported.learned) => {
                 self.apply(cause, checked, provider_errors).await

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
-use super::kube::{CallError, Refusal};
+use super::kube::{CallError, Rejection};
 
 /// How long a call with this timeout waits for the first server alone.
 pub(crate) fn first_delay(timeout: Duration) -> Duration {
@@ -109,8 +109,8 @@ where
 
         let error = match error {
             // The write may have conflicted with its own copy, so its outcome is unknown.
-            CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists) if copies > 1 => {
-                CallError::Answer(Refusal::Doubled)
+            CallError::Answer(Rejection::Conflict | Rejection::AlreadyExists) if copies > 1 => {
+                CallError::Answer(Rejection::Doubled)
             }
             // Any other server would reject the request too.
             CallError::Answer(_) => error,

@@ -3,7 +3,7 @@
 //! [`Endpoints::new`] returns the server list and the [`EndpointUpdater`] that maintains it. Each caller uses its own [`Route`],
 //! which bounds a call by a timeout and fails over to the next server. One call may send its request more than once: to
 //! further servers if the first is slow, and again to confirm a 401 or 403. Writes must therefore be
-//! idempotent or conditional; see [`Refusal::Doubled`]. Retrying a failed call is up to the caller.
+//! idempotent or conditional; see [`Rejection::Doubled`]. Retrying a failed call is up to the caller.
 
 mod auth;
 mod backend_probe;
@@ -23,24 +23,22 @@ pub(crate) mod local;
 pub(crate) mod mock;
 pub(crate) mod nodes;
 pub(crate) mod partial;
-pub(crate) mod rights;
+pub(crate) mod rbac;
 mod route;
 mod staleness;
 mod startup;
 mod throttle;
 mod validity;
-pub(crate) mod web;
 pub(crate) mod workstation;
 
-pub use backend_probe::Pulse;
+pub use backend_probe::BackendProber;
 pub use credentials::CredentialsError;
-pub(crate) use endpoints::endpoints_now;
-pub use endpoints::{Endpoint, EndpointUpdater, Endpoints, Settings};
-pub use fault::{CallError, Refusal};
-pub use follow::{Follow, QUIET, Scope, Seen, Select};
-pub use health_check::{Asker, Question, Trouble};
+pub(crate) use endpoints::initial_endpoints;
+pub use endpoints::{Endpoint, EndpointSettings, EndpointUpdater, Endpoints};
+pub use fault::{CallError, Rejection};
+pub use follow::{Selector, WATCH_IDLE_TIMEOUT, WatchScope, WatchUpdate, Watcher};
+pub use health_check::{HttpProber, ProbeError, ProbeTarget};
 pub use route::Route;
 pub use validity::{Validity, validity};
 
 pub use super::http::Vips;
-pub(crate) use super::http::{keepalive, tls};

@@ -56,7 +56,7 @@ impl Provider {
 
 /// Returns the task that runs the configured providers, and their output. API requests never go through `vips`.
 #[cfg(feature = "daemon")]
-pub(crate) fn watch_with(
+pub(crate) fn watch(
     config: &Config,
     vips: watch::Receiver<Vec<IpAddr>>,
     nodes: &NodeWatch,

@@ -20,29 +20,38 @@ use crate::protocols::bgp::SpeakerHandle;
 /// Extension of the persistent drain marker, which is stored beside the control socket.
 const EXTENSION: &str = "drained";
 
+/// Why the marker of a persistent drain could not be changed. The text completes "failed to ".
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MarkerError {
+    #[error("create the drain marker {}: {}; nothing was changed", .0.display(), .1)]
+    Create(PathBuf, io::Error),
+    #[error("remove {}: {}; nothing was changed", .0.display(), .1)]
+    Remove(PathBuf, io::Error),
+}
+
 /// The active drain requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Drains {
+pub(crate) struct DrainState {
     /// A request by `vipcast drain`.
-    pub(crate) by_hand: Option<Hand>,
+    pub(crate) manual: Option<ManualDrain>,
     /// Whether the Node is cordoned.
     pub(crate) cordoned: bool,
     /// When the current drain began.
     pub(crate) since: Option<Instant>,
     /// Whether the graceful shutdown period has passed, so that routes are withdrawn.
-    pub(crate) is_carried_out: bool,
+    pub(crate) is_effective: bool,
 }
 
 /// A manual drain request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Hand {
+pub(crate) struct ManualDrain {
     /// Whether the drain survives a restart.
     pub(crate) persistent: bool,
 }
 
-impl Drains {
+impl DrainState {
     pub(crate) const fn is_wanted(&self) -> bool {
-        self.by_hand.is_some() || self.cordoned
+        self.manual.is_some() || self.cordoned
     }
 
     /// Applies `change` and returns whether the state changed.
@@ -51,7 +60,7 @@ impl Drains {
         change(self);
         if self.is_wanted() != before.is_wanted() {
             self.since = self.is_wanted().then_some(at);
-            self.is_carried_out = false;
+            self.is_effective = false;
         }
         *self != before
     }
@@ -59,61 +68,60 @@ impl Drains {
 
 /// The handle behind `vipcast drain` and `vipcast undrain`.
 #[derive(Debug)]
-pub(crate) struct Switch {
-    drains: watch::Sender<Drains>,
+pub(crate) struct DrainControl {
+    drains: watch::Sender<DrainState>,
     /// The persistent drain marker; `None` without a control socket.
     file: Option<PathBuf>,
 }
 
-impl Switch {
+impl DrainControl {
     /// Restores a persistent drain from the marker beside the control socket.
     pub(crate) fn new(socket: Option<&Path>) -> Self {
         let file = socket.map(|socket| socket.with_extension(EXTENSION));
-        let mut drains = Drains::default();
+        let mut drains = DrainState::default();
         if file.as_deref().is_some_and(has_marker) {
-            drains.change(now(), |drains| drains.by_hand = Some(Hand { persistent: true }));
+            drains.change(now(), |drains| drains.manual = Some(ManualDrain { persistent: true }));
             // No routes are advertised yet, so there is no graceful shutdown to wait for.
-            drains.is_carried_out = true;
+            drains.is_effective = true;
         }
         Self { drains: watch::Sender::new(drains), file }
     }
 
     /// The channel of drain requests.
-    pub(crate) fn drains(&self) -> watch::Sender<Drains> {
+    pub(crate) fn drains(&self) -> watch::Sender<DrainState> {
         self.drains.clone()
     }
 
     /// Starts a manual drain. A persistent drain stays persistent until it is ended.
-    pub(crate) fn drain(&self, persistent: bool) -> Result<(), String> {
+    pub(crate) fn drain(&self, persistent: bool) -> Result<(), MarkerError> {
         // The marker comes first, so that a drain which cannot be made persistent does not start.
         if persistent && let Some(file) = &self.file {
-            create_marker(file)
-                .map_err(|error| format!("create the drain marker {}: {error}; nothing was changed", file.display()))?;
+            create_marker(file).map_err(|error| MarkerError::Create(file.clone(), error))?;
         }
         self.set(|drains| {
-            let persistent = persistent || drains.by_hand.is_some_and(|hand| hand.persistent);
-            drains.by_hand = Some(Hand { persistent });
+            let persistent = persistent || drains.manual.is_some_and(|manual| manual.persistent);
+            drains.manual = Some(ManualDrain { persistent });
         });
         Ok(())
     }
 
     /// Ends a manual drain.
-    pub(crate) fn undrain(&self) -> Result<(), String> {
+    pub(crate) fn undrain(&self) -> Result<(), MarkerError> {
         if let Some(file) = &self.file {
             match fs::remove_file(file) {
                 // A read-only file system refuses the removal even if there is no file.
                 Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem && !file.exists() => {}
                 Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                    return Err(format!("remove {}: {error}; nothing was changed", file.display()));
+                    return Err(MarkerError::Remove(file.clone(), error));
                 }
                 Ok(()) | Err(_) => {}
             }
         }
-        self.set(|drains| drains.by_hand = None);
+        self.set(|drains| drains.manual = None);
         Ok(())
     }
 
-    fn set(&self, change: impl FnOnce(&mut Drains)) {
+    fn set(&self, change: impl FnOnce(&mut DrainState)) {
         self.drains.send_if_modified(|drains| drains.change(now(), change));
     }
 }
@@ -150,13 +158,13 @@ fn create_marker(file: &Path) -> io::Result<()> {
 }
 
 /// Records whether the Node is cordoned.
-pub(crate) fn set_cordoned(drains: &watch::Sender<Drains>, cordoned: bool) {
+pub(crate) fn set_cordoned(drains: &watch::Sender<DrainState>, cordoned: bool) {
     drains.send_if_modified(|drains| drains.change(now(), |drains| drains.cordoned = cordoned));
 }
 
 /// Executes drains: marks routes for graceful shutdown, waits for the configured period, then sets `drained`.
-pub(crate) async fn carry_out(
-    drains: watch::Sender<Drains>,
+pub(crate) async fn run(
+    drains: watch::Sender<DrainState>,
     speaker: SpeakerHandle,
     drained: watch::Sender<bool>,
 ) -> Result<(), Error> {
@@ -165,20 +173,20 @@ pub(crate) async fn carry_out(
     loop {
         let current = requests.borrow_and_update().clone();
         speaker.mark_about_to_go(current.is_wanted());
-        publish::set(&drained, current.is_carried_out);
+        publish::set(&drained, current.is_effective);
 
         // Without advertised routes no traffic has to move first.
         let announces = speaker.status().borrow().values().any(|status| !status.announced.is_empty());
-        let since = if current.is_carried_out { None } else { current.since };
+        let since = if current.is_effective { None } else { current.since };
         let due = since.map(|since| if announces { since + speaker.graceful_shutdown() } else { since });
         tokio::select! {
             changed = requests.changed() => if changed.is_err() { return Ok(()) },
             () = timer.until(due) => {
                 drains.send_if_modified(|drains| {
                     // The drain may have been cancelled in the meantime.
-                    let is_due = drains.since == since && !drains.is_carried_out;
+                    let is_due = drains.since == since && !drains.is_effective;
                     if is_due {
-                        drains.is_carried_out = true;
+                        drains.is_effective = true;
                     }
                     is_due
                 });
@@ -202,8 +210,8 @@ mod tests {
             Self(path)
         }
 
-        fn switch(&self) -> Switch {
-            Switch::new(Some(&self.0.join("vipcast.sock")))
+        fn switch(&self) -> DrainControl {
+            DrainControl::new(Some(&self.0.join("vipcast.sock")))
         }
     }
 
@@ -213,51 +221,53 @@ mod tests {
         }
     }
 
-    fn by_hand(switch: &Switch) -> Option<bool> {
-        switch.drains.borrow().by_hand.map(|hand| hand.persistent)
+    fn manual(switch: &DrainControl) -> Option<bool> {
+        switch.drains.borrow().manual.map(|manual| manual.persistent)
     }
 
     #[test]
     fn only_a_persistent_drain_survives_a_restart() {
         let dir = Dir::new("restart");
         let switch = dir.switch();
-        assert_eq!((by_hand(&switch), switch.drains.borrow().since), (None, None));
+        assert_eq!((manual(&switch), switch.drains.borrow().since), (None, None));
         switch.drain(false).unwrap();
-        assert_eq!((by_hand(&switch), by_hand(&dir.switch())), (Some(false), None));
+        assert_eq!((manual(&switch), manual(&dir.switch())), (Some(false), None));
         switch.drain(true).unwrap();
         // A later request without `--persistent` leaves the drain persistent.
         switch.drain(false).unwrap();
         let restarted = dir.switch();
-        assert_eq!((by_hand(&switch), by_hand(&restarted)), (Some(true), Some(true)));
-        assert!(restarted.drains.borrow().is_carried_out, "a restored drain must take effect before any advertisement");
+        assert_eq!((manual(&switch), manual(&restarted)), (Some(true), Some(true)));
+        assert!(restarted.drains.borrow().is_effective, "a restored drain must take effect before any advertisement");
         switch.undrain().unwrap();
         switch.undrain().unwrap();
-        assert_eq!((by_hand(&switch), by_hand(&dir.switch())), (None, None));
+        assert_eq!((manual(&switch), manual(&dir.switch())), (None, None));
     }
 
     #[test]
     fn a_drain_does_not_start_if_its_marker_cannot_be_written() {
         let dir = Dir::new("lost");
-        let switch = Switch::new(Some(&dir.0.join("gone").join("vipcast.sock")));
+        let switch = DrainControl::new(Some(&dir.0.join("gone").join("vipcast.sock")));
         let error = format!(
             "create the drain marker {}: No such file or directory (os error 2); nothing was changed",
             dir.0.join("gone/vipcast.drained").display()
         );
-        assert_eq!((switch.drain(true), by_hand(&switch)), (Err(error), None));
-        assert_eq!((switch.drain(false), by_hand(&switch), switch.undrain()), (Ok(()), Some(false), Ok(())));
+        assert_eq!((switch.drain(true).map_err(|error| error.to_string()), manual(&switch)), (Err(error), None));
+        switch.drain(false).unwrap();
+        assert_eq!(manual(&switch), Some(false));
+        switch.undrain().unwrap();
     }
 
     #[test]
     fn a_drain_lasts_from_the_first_request_until_the_last_one_ends() {
         let at = |secs| Instant::from_boot(Duration::from_secs(secs));
-        let mut drains = Drains::default();
+        let mut drains = DrainState::default();
         assert!(drains.change(at(1), |drains| drains.cordoned = true));
-        drains.is_carried_out = true;
-        assert!(drains.change(at(2), |drains| drains.by_hand = Some(Hand { persistent: false })));
+        drains.is_effective = true;
+        assert!(drains.change(at(2), |drains| drains.manual = Some(ManualDrain { persistent: false })));
         assert!(drains.change(at(3), |drains| drains.cordoned = false));
-        assert_eq!((drains.since, drains.is_carried_out), (Some(at(1)), true));
+        assert_eq!((drains.since, drains.is_effective), (Some(at(1)), true));
         assert!(!drains.change(at(4), |drains| drains.cordoned = false));
-        assert!(drains.change(at(5), |drains| drains.by_hand = None));
-        assert_eq!(drains, Drains::default());
+        assert!(drains.change(at(5), |drains| drains.manual = None));
+        assert_eq!(drains, DrainState::default());
     }
 }

@@ -23,9 +23,9 @@ pub(crate) mod vip_port;
 
 pub(crate) use connectivity::{Connectivity, Sessions};
 pub use connectivity::{ConnectivityTracker, SESSION_LOSS_GRACE, STARTUP_GRACE};
-pub use gate::{Failure, Gate, Health, Outcome, Rules, State};
+pub use gate::{CheckPolicy, CheckResult, Failure, Gate, Health, HealthState};
 #[cfg(feature = "daemon")]
-pub use probe::{Ask, probe};
+pub(crate) use probe::{HealthCheck, probe};
 pub(crate) use serving::Ability;
 pub use serving::{FAILURE_GRACE, INITIAL_PENALTY, Served, ServingTracker};
 
@@ -36,18 +36,24 @@ use crate::base::vip::{Condition, Fitness};
 pub(crate) fn condition(health: &Health, ability: Ability, connectivity: Connectivity, drained: bool) -> Condition {
     let error = health.last_error.as_ref().map(|error| error.text.clone());
     let (fitness, reason) = match (health.state, ability, connectivity) {
-        (State::Unknown, _, _) => {
+        (HealthState::Unknown, _, _) => {
             (Fitness::Unknown, error.unwrap_or_else(|| "waiting for the first health check".to_owned()))
         }
-        (State::Bad, _, _) => (Fitness::Unfit, error.unwrap_or_default()),
-        (State::Off | State::Good, _, _) if drained => (Fitness::Drained, "drained by the operator".to_owned()),
-        (State::Off | State::Good, Ability::Unable(reason), _) => (Fitness::Unfit, format!("failed to {reason}")),
-        (State::Off | State::Good, _, Connectivity::Disconnected(reason)) => (Fitness::Unheard, reason),
-        (State::Off | State::Good, Ability::Degraded(reason), _) => (Fitness::Unheard, format!("failed to {reason}")),
-        (State::Off | State::Good, Ability::Able, Connectivity::Starting) => {
+        (HealthState::Bad, _, _) => (Fitness::Unfit, error.unwrap_or_default()),
+        (HealthState::Off | HealthState::Good, _, _) if drained => {
+            (Fitness::Drained, "drained by the operator".to_owned())
+        }
+        (HealthState::Off | HealthState::Good, Ability::Unable(reason), _) => {
+            (Fitness::Unfit, format!("failed to {reason}"))
+        }
+        (HealthState::Off | HealthState::Good, _, Connectivity::Disconnected(reason)) => (Fitness::Unheard, reason),
+        (HealthState::Off | HealthState::Good, Ability::Degraded(reason), _) => {
+            (Fitness::Unheard, format!("failed to {reason}"))
+        }
+        (HealthState::Off | HealthState::Good, Ability::Able, Connectivity::Starting) => {
             (Fitness::Starting, "waiting for the first BGP session".to_owned())
         }
-        (State::Off | State::Good, Ability::Able, Connectivity::Connected) => (Fitness::Fit, String::new()),
+        (HealthState::Off | HealthState::Good, Ability::Able, Connectivity::Connected) => (Fitness::Fit, String::new()),
     };
     Condition { fitness, reason, ..Condition::default() }
 }
@@ -70,23 +76,26 @@ mod tests {
         let disconnected = || Connectivity::Disconnected("no session".to_owned());
         let expected = |fitness, reason: &str| Condition { fitness, reason: reason.to_owned(), ..Condition::default() };
         let combine = |state, connectivity, drained| condition(&health(state), Ability::Able, connectivity, drained);
-        assert_eq!(combine(State::Bad, disconnected(), true), expected(Fitness::Unfit, "500"));
-        assert_eq!(combine(State::Unknown, disconnected(), true), expected(Fitness::Unknown, "500"));
+        assert_eq!(combine(HealthState::Bad, disconnected(), true), expected(Fitness::Unfit, "500"));
+        assert_eq!(combine(HealthState::Unknown, disconnected(), true), expected(Fitness::Unknown, "500"));
         let first = condition(&Health::UNKNOWN, Ability::Able, disconnected(), false);
         assert_eq!(first, expected(Fitness::Unknown, "waiting for the first health check"));
-        assert_eq!(combine(State::Good, disconnected(), true), expected(Fitness::Drained, "drained by the operator"));
-        assert_eq!(combine(State::Bad, disconnected(), false), expected(Fitness::Unfit, "500"));
-        assert_eq!(combine(State::Unknown, disconnected(), false), expected(Fitness::Unknown, "500"));
-        assert_eq!(combine(State::Good, disconnected(), false), expected(Fitness::Unheard, "no session"));
-        assert_eq!(combine(State::Off, disconnected(), false), expected(Fitness::Unheard, "no session"));
         assert_eq!(
-            combine(State::Good, Connectivity::Starting, false),
+            combine(HealthState::Good, disconnected(), true),
+            expected(Fitness::Drained, "drained by the operator")
+        );
+        assert_eq!(combine(HealthState::Bad, disconnected(), false), expected(Fitness::Unfit, "500"));
+        assert_eq!(combine(HealthState::Unknown, disconnected(), false), expected(Fitness::Unknown, "500"));
+        assert_eq!(combine(HealthState::Good, disconnected(), false), expected(Fitness::Unheard, "no session"));
+        assert_eq!(combine(HealthState::Off, disconnected(), false), expected(Fitness::Unheard, "no session"));
+        assert_eq!(
+            combine(HealthState::Good, Connectivity::Starting, false),
             expected(Fitness::Starting, "waiting for the first BGP session")
         );
-        assert_eq!(combine(State::Bad, Connectivity::Starting, false), expected(Fitness::Unfit, "500"));
-        assert_eq!(combine(State::Good, Connectivity::Connected, false), expected(Fitness::Fit, ""));
-        assert_eq!(combine(State::Off, Connectivity::Connected, false), expected(Fitness::Fit, ""));
-        let serves = |ability, connectivity| condition(&health(State::Good), ability, connectivity, false);
+        assert_eq!(combine(HealthState::Bad, Connectivity::Starting, false), expected(Fitness::Unfit, "500"));
+        assert_eq!(combine(HealthState::Good, Connectivity::Connected, false), expected(Fitness::Fit, ""));
+        assert_eq!(combine(HealthState::Off, Connectivity::Connected, false), expected(Fitness::Fit, ""));
+        let serves = |ability, connectivity| condition(&health(HealthState::Good), ability, connectivity, false);
         let unable = Ability::Unable("all".to_owned());
         let degraded = Ability::Degraded("some".to_owned());
         assert_eq!(serves(unable, disconnected()), expected(Fitness::Unfit, "failed to all"));

@@ -71,7 +71,7 @@ fn peering(local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus>) -> Peering {
 }
 
 /// The URL of this node's status page, if other hosts can reach it.
-pub(crate) fn page_of(config: &Config) -> Option<String> {
+pub(crate) fn status_page_url(config: &Config) -> Option<String> {
     let address = config.http?;
     let ip = match address.ip() {
         ip if ip.is_loopback() => return None,
@@ -81,10 +81,10 @@ pub(crate) fn page_of(config: &Config) -> Option<String> {
         }
         ip => ip,
     };
-    Some(page_at(SocketAddr::new(ip, address.port())))
+    Some(status_page_at(SocketAddr::new(ip, address.port())))
 }
 
 /// The URL of the status page served at `address`.
-pub(crate) fn page_at(address: SocketAddr) -> String {
+pub(crate) fn status_page_at(address: SocketAddr) -> String {
     format!("http://{address}/")
 }

@@ -18,7 +18,7 @@ mod server;
 pub(crate) mod voting;
 
 #[cfg(feature = "daemon")]
-pub use member::{Learned, Member, Trouble};
+pub use member::{Learned, Member, ProposalError};
 
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +33,7 @@ pub struct Ballot {
 
 /// A value with its version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Numbered<V> {
+pub struct Versioned<V> {
     /// The version, unique to each write.
     pub number: u64,
     /// The value.
@@ -41,7 +41,7 @@ pub struct Numbered<V> {
 }
 
 /// A value, and the proposal that it was accepted with.
-pub type Accepted<V> = Option<(Ballot, Numbered<V>)>;
+pub type Accepted<V> = Option<(Ballot, Versioned<V>)>;
 
 /// A proposer's request to every acceptor.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ pub enum Request<V> {
     /// Phase 1: return the accepted value and promise to reject lower ballots.
     Prepare(Ballot),
     /// Phase 2: accept this value.
-    Accept(Ballot, Numbered<V>),
+    Accept(Ballot, Versioned<V>),
 }
 
 /// An acceptor's reply.
@@ -99,7 +99,7 @@ impl<V: Clone> Acceptor<V> {
     }
 
     /// Adopts a chosen value if the local one is older.
-    pub fn learn(&mut self, ballot: Ballot, value: Numbered<V>) {
+    pub fn learn(&mut self, ballot: Ballot, value: Versioned<V>) {
         if self.accepted.as_ref().is_none_or(|(known, _)| *known < ballot) {
             self.promised = self.promised.max(ballot);
             self.accepted = Some((ballot, value));
@@ -109,11 +109,11 @@ impl<V: Clone> Acceptor<V> {
 
 /// An operation on the register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Wish<V> {
+pub enum Operation<V> {
     /// A linearizable read.
     Read,
     /// Compare-and-swap against this version. `None` requires an empty register.
-    Replace(Option<u64>, Numbered<V>),
+    Replace(Option<u64>, Versioned<V>),
 }
 
 /// The next step of a proposal.
@@ -122,7 +122,7 @@ pub(crate) enum Step<V> {
     /// Send this request to every member and discard earlier replies.
     Send(Request<V>),
     /// The register holds this value.
-    Done(Option<Numbered<V>>),
+    Done(Option<Versioned<V>>),
     /// The version did not match. Nothing was written.
     Mismatch,
     /// Retry with a round above this ballot.
@@ -135,7 +135,7 @@ pub struct Proposer<V> {
     /// How many members make a majority.
     majority: usize,
     ballot: Ballot,
-    operation: Wish<V>,
+    operation: Operation<V>,
     phase: Phase<V>,
 }
 
@@ -146,16 +146,16 @@ enum Phase<V> {
     /// Phase 1: collects promises and the accepted values.
     Preparing(Vec<Accepted<V>>),
     /// Phase 2: counts the acceptors of this value.
-    Accepting(usize, Numbered<V>),
+    Accepting(usize, Versioned<V>),
 }
 
 impl<V: Clone + PartialEq> Proposer<V> {
     /// Returns the proposer and its first request. Never reuse a ballot.
     #[must_use]
-    pub fn new(members: usize, ballot: Ballot, operation: Wish<V>) -> (Self, Request<V>) {
+    pub fn new(members: usize, ballot: Ballot, operation: Operation<V>) -> (Self, Request<V>) {
         let (phase, first) = match operation {
-            Wish::Read => (Phase::Reading(Vec::new()), Request::Read),
-            Wish::Replace(..) => (Phase::Preparing(Vec::new()), Request::Prepare(ballot)),
+            Operation::Read => (Phase::Reading(Vec::new()), Request::Read),
+            Operation::Replace(..) => (Phase::Preparing(Vec::new()), Request::Prepare(ballot)),
         };
         (Self { majority: members / 2 + 1, ballot, operation, phase }, first)
     }
@@ -187,17 +187,17 @@ impl<V: Clone + PartialEq> Proposer<V> {
         let current = newest.map(|(_, value)| value.clone());
 
         match &self.operation {
-            Wish::Read if is_chosen => Step::Done(current),
+            Operation::Read if is_chosen => Step::Done(current),
             // The value may be on a minority only. Complete that write before returning it.
-            Wish::Read if matches!(self.phase, Phase::Reading(_)) => {
+            Operation::Read if matches!(self.phase, Phase::Reading(_)) => {
                 self.phase = Phase::Preparing(Vec::new());
                 Step::Send(Request::Prepare(self.ballot))
             }
-            Wish::Read => match current {
+            Operation::Read => match current {
                 Some(value) => self.accept(value),
                 None => Step::Done(None),
             },
-            Wish::Replace(expected, new) => {
+            Operation::Replace(expected, new) => {
                 // An earlier attempt at this write may have succeeded.
                 let is_written = current.as_ref() == Some(new);
                 let is_expected = current.map(|value| value.number) == *expected;
@@ -206,7 +206,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
         }
     }
 
-    fn accept(&mut self, value: Numbered<V>) -> Step<V> {
+    fn accept(&mut self, value: Versioned<V>) -> Step<V> {
         self.phase = Phase::Accepting(0, value.clone());
         Step::Send(Request::Accept(self.ballot, value))
     }

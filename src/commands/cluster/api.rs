@@ -7,7 +7,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::integrations::kube::web::Web;
+use crate::integrations::http::Client;
 
 /// The size limit of a response, as on the control socket.
 const MAX_BYTES: usize = 64 << 20;
@@ -54,7 +54,7 @@ impl Error {
 }
 
 pub(super) struct Api {
-    pub(super) web: Web,
+    pub(super) client: Client,
     /// The URL, for messages.
     pub(super) server: String,
     pub(super) timeout: Duration,
@@ -79,7 +79,7 @@ struct ErrorBody {
 
 impl Api {
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        get(&self.web, path, self.timeout).await
+        get(&self.client, path, self.timeout).await
     }
 
     /// All pages of a list.
@@ -97,9 +97,9 @@ impl Api {
     }
 }
 
-pub(super) async fn get<T: DeserializeOwned>(web: &Web, path: &str, timeout: Duration) -> Result<T, Error> {
+pub(super) async fn get<T: DeserializeOwned>(client: &Client, path: &str, timeout: Duration) -> Result<T, Error> {
     let request = Request::get(path).body(Vec::new()).map_err(Error::transport)?;
-    let reply = tokio::time::timeout(timeout, web.send(request, MAX_BYTES)).await;
+    let reply = tokio::time::timeout(timeout, client.send(request, MAX_BYTES)).await;
     let reply = reply.map_err(|_| Error::Timeout(timeout))?.map_err(Error::transport)?;
     match reply.status {
         StatusCode::OK if reply.is_truncated => Err(Error::TooLarge),

@@ -6,7 +6,9 @@ use tokio::sync::watch;
 
 use super::host::is_root;
 use super::{Check, LeaseState, Verdict, permissions, service_features, store};
-use crate::integrations::kube::{Asker, Endpoint, Settings, Trouble, Validity, Vips, endpoints_now, validity};
+use crate::integrations::kube::{
+    Endpoint, EndpointSettings, HttpProber, ProbeError, Validity, Vips, initial_endpoints, validity,
+};
 use crate::ownership::health::monitor;
 use crate::ownership::health::vip_port::{Reachability, VipPort, loopback_only};
 use crate::settings::{Config, Election, Register};
@@ -40,7 +42,7 @@ pub(super) async fn run_checks(config: &Config) -> ApiChecks {
 async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseState {
     let election = config.lease_in_kubernetes();
     let namespace = election.map(|lease| lease.namespace.clone());
-    let settings = Settings {
+    let settings = EndpointSettings {
         kubeconfig: config.kubeconfig.clone(),
         api_port: config.api_port,
         vips: vips(config),
@@ -48,7 +50,7 @@ async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseStat
         leases_in: namespace,
     };
     checks.push(credentials(config));
-    let endpoints = match endpoints_now(settings).await {
+    let endpoints = match initial_endpoints(settings).await {
         Ok(endpoints) => endpoints,
         // The credentials check has already reported the error.
         Err(_) => return LeaseState::Unknown,
@@ -99,11 +101,11 @@ fn vips(config: &Config) -> Vips {
 async fn health(config: &Config) -> Option<Check> {
     let check = config.health.as_ref()?;
     let name = "health check";
-    let mut asker = Asker::new(monitor::question(check, config, vips(config)));
+    let mut prober = HttpProber::new(monitor::probe_target(check, config, vips(config)));
     let url = check.target.url();
-    Some(match tokio::time::timeout(check.timeout, asker.ask()).await {
+    Some(match tokio::time::timeout(check.timeout, prober.check()).await {
         Ok(Ok(())) => vip_port(config, name, &url).await,
-        Ok(Err(Trouble::Fault(why))) => {
+        Ok(Err(ProbeError::Fault(why))) => {
             // Missing credentials may still appear, but invalid ones must be fixed.
             let is_awaited = config.election.is_some() && validity(&config.kubeconfig).is_err();
             let verdict = if !is_root() {
@@ -115,7 +117,7 @@ async fn health(config: &Config) -> Option<Check> {
             };
             Check::new(name, verdict, format!("{url}: {why}"))
         }
-        Ok(Err(Trouble::Failed(why) | Trouble::Refused(why))) => {
+        Ok(Err(ProbeError::Failed(why) | ProbeError::Refused(why))) => {
             Check::warning(name, format!("{url}: {why}")).remedy("this node is unhealthy until the URL returns 200")
         }
         Err(_) => Check::warning(name, format!("{url}: timed out after {:?}", check.timeout))

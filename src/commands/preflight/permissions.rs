@@ -9,7 +9,7 @@ use kube::api::{Api, ListParams};
 use super::{Check, Verdict};
 use crate::controller::ipam::pool::Pool;
 use crate::integrations::kube::nodes::WITHOUT_ADDRESSES;
-use crate::integrations::kube::rights::{self, Right, Rule};
+use crate::integrations::kube::rbac::{self, Permission, Rule};
 use crate::integrations::kube::{CallError, Endpoint};
 use crate::settings::{Config, PoolName, ProviderConfig, Register, ServicesConfig};
 
@@ -64,8 +64,8 @@ impl<'a> Requirement<'a> {
     async fn denied(&self, (group, resource): Resource, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
         let mut denied = Vec::new();
         for &verb in self.verbs {
-            let right = Right { group, resource, verb };
-            if !rights::may(endpoint.client.clone(), right, self.namespace, REQUEST_TIMEOUT).await? {
+            let right = Permission { group, resource, verb };
+            if !rbac::is_allowed(endpoint.client.clone(), right, self.namespace, REQUEST_TIMEOUT).await? {
                 denied.push(verb);
             }
         }

@@ -8,7 +8,7 @@ use kube::api::{Api, PostParams};
 use tokio::time::timeout;
 
 use super::{Check, LeaseState};
-use crate::integrations::kube::{CallError, Endpoint, Refusal, Vips};
+use crate::integrations::kube::{CallError, Endpoint, Rejection, Vips};
 use crate::ownership::election::store::etcd::{EtcdStore, is_http_only};
 use crate::ownership::election::store::kubernetes;
 use crate::ownership::election::store::members::local_member;
@@ -24,7 +24,7 @@ pub(super) async fn members(config: &MembersConfig) -> Check {
     let name = "members";
     let count = config.others.len() + 1;
     let failed = match local_member(config, READ_TIMEOUT, false) {
-        Ok((member, _)) => member.silent().await,
+        Ok((member, _)) => member.probe_members().await,
         Err(error) => return Check::wrong(name, format!("failed to {error}")),
     };
     if failed.is_empty() {
@@ -104,8 +104,8 @@ pub(super) async fn lease(config: &LeaseConfig, node: &str, endpoint: &Endpoint)
         let dry_run = PostParams { dry_run: true, ..PostParams::default() };
         let check = match with_timeout(config.renew_deadline, kubernetes::write(endpoint.client.clone(), claim, dry_run)).await {
             Ok(_) => holder(config, stored.as_ref()),
-            Err(CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists)) => continue,
-            Err(error @ CallError::Answer(Refusal::NotFound(_))) => {
+            Err(CallError::Answer(Rejection::Conflict | Rejection::AlreadyExists)) => continue,
+            Err(error @ CallError::Answer(Rejection::NotFound(_))) => {
                 Check::wrong(title(config), format!("dry-run write failed: {error}"))
                     .remedy(format!("create the namespace {}", config.namespace))
             }

@@ -15,7 +15,9 @@ use tower::BoxError;
 use super::Etcd;
 use super::leases::{self, Change, Store};
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{CallError, Endpoint, Endpoints, QUIET, Refusal, Scope, Seen, Select, Vips};
+use crate::integrations::kube::{
+    CallError, Endpoint, Endpoints, Rejection, Selector, Vips, WATCH_IDLE_TIMEOUT, WatchScope, WatchUpdate,
+};
 use crate::ownership::election::store::etcd::EtcdStore;
 use crate::ownership::election::store::{LeaseStore, SharedStore};
 use crate::settings::EtcdConfig;
@@ -31,7 +33,7 @@ impl Etcd {
         let wrap = |url: &String| {
             let Self { authority, certificate, .. } = self.clone();
             let config = EtcdConfig { endpoints: vec![url.clone()], authority, certificate };
-            Ok(endpoint(url, EtcdStore::new(&config, None, vips)?, QUIET))
+            Ok(endpoint(url, EtcdStore::new(&config, None, vips)?, WATCH_IDLE_TIMEOUT))
         };
         self.urls.iter().map(wrap).collect::<Result<_, _>>().map(Endpoints::fixed)
     }
@@ -48,9 +50,9 @@ struct Adapter {
 }
 
 impl Adapter {
-    fn events(&self, prefix: &str) -> BoxStream<'static, Seen<Lease>> {
-        let scope = Scope { namespace: prefix.trim_end_matches('/').to_owned(), select: Select::All };
-        self.store.session("lease watch").watch(scope, self.timeout, watch::channel(QUIET).1)
+    fn events(&self, prefix: &str) -> BoxStream<'static, WatchUpdate<Lease>> {
+        let scope = WatchScope { namespace: prefix.trim_end_matches('/').to_owned(), select: Selector::All };
+        self.store.session("lease watch").watch(scope, self.timeout, watch::channel(WATCH_IDLE_TIMEOUT).1)
     }
 }
 
@@ -67,7 +69,9 @@ impl Store for Adapter {
 
     async fn list(&self, prefix: String) -> Result<(String, Vec<Value>), BoxError> {
         match tokio::time::timeout(self.timeout, self.events(&prefix).next()).await? {
-            Some(Seen::All { version, items }) => Ok((version, items.iter().map(|lease| json!(lease)).collect())),
+            Some(WatchUpdate::All { version, items }) => {
+                Ok((version, items.iter().map(|lease| json!(lease)).collect()))
+            }
             _ => Err("the watch did not start with a list".into()),
         }
     }
@@ -75,16 +79,16 @@ impl Store for Adapter {
     async fn write(&self, key: String, mut lease: Value) -> Result<Option<Value>, BoxError> {
         leases::set(&mut lease, "namespace", key.split('/').next().unwrap_or_default());
         match self.store.session("lease").put(serde_json::from_value(lease)?, self.timeout).await {
-            Err(CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists)) => Ok(None),
+            Err(CallError::Answer(Rejection::Conflict | Rejection::AlreadyExists)) => Ok(None),
             result => Ok(Some(json!(result?))),
         }
     }
 
     async fn watch(&self, prefix: String, _: u64) -> Result<BoxStream<'static, Result<Change, BoxError>>, BoxError> {
         let changes = self.events(&prefix).map(|seen| match seen {
-            Seen::All { items, .. } => items.iter().map(|lease| Change::Is(json!(lease))).collect(),
-            Seen::New(lease) | Seen::Changed(lease) => vec![Change::Is(json!(lease))],
-            Seen::Gone(lease) => vec![Change::Gone(json!(lease))],
+            WatchUpdate::All { items, .. } => items.iter().map(|lease| Change::Is(json!(lease))).collect(),
+            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => vec![Change::Is(json!(lease))],
+            WatchUpdate::Gone(lease) => vec![Change::Gone(json!(lease))],
         });
         Ok(changes.flat_map(stream::iter).map(Ok).boxed())
     }
@@ -102,16 +106,16 @@ mod tests {
     async fn the_exported_client_still_reaches_the_member_store() {
         let own = MemberConfig { id: "n1".to_owned(), host: "127.0.0.1".to_owned(), port: 0 };
         let config = MembersConfig { own, others: Vec::new(), leads: true, key_file: None };
-        let (member, run) = Member::new(config, None, QUIET, true).unwrap();
+        let (member, run) = Member::create(config, None, WATCH_IDLE_TIMEOUT, true).unwrap();
         tokio::spawn(run);
-        let endpoint = crate::compat::election::members::endpoints(member, QUIET).list().remove(0);
-        assert!(endpoint.is_ready(QUIET).await);
+        let endpoint = crate::compat::election::members::endpoints(member, WATCH_IDLE_TIMEOUT).list().remove(0);
+        assert!(endpoint.is_ready(WATCH_IDLE_TIMEOUT).await);
         let (api, params) = (Api::<Lease>::namespaced(endpoint.client, "ns"), PostParams::default());
         let new = serde_json::from_value(json!({"metadata": {"name": "vip"}})).unwrap();
         let first = api.create(&params, &new).await.unwrap();
         let second = api.replace("vip", &params, &first).await.unwrap();
         let stale = api.replace("vip", &params, &first).await.map_err(CallError::from);
-        assert_eq!(stale, Err(CallError::Answer(Refusal::Conflict)));
+        assert_eq!(stale, Err(CallError::Answer(Rejection::Conflict)));
         assert_eq!(api.list(&ListParams::default()).await.unwrap().items, [second]);
     }
 }

@@ -22,7 +22,7 @@ use crate::controller::writer::ServiceWriter;
 use crate::controller::{DesiredServices, Origin, Service, ServiceRequest, ServiceVerdict, object, read};
 use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::follow::list_all;
-use crate::integrations::kube::{CallError, Refusal, Route};
+use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::ownership::election::record::RESUMED;
 use crate::ownership::placement::hints::INTERFACE;
 use crate::settings::ServicesConfig;
@@ -161,7 +161,7 @@ impl Allocator {
                 && let Some(term) = term
                 && let Err(error) = self.assign(&mut route, &pool, &desired, term, ready_at, &mut ledger).await
             {
-                if error != CallError::Answer(Refusal::Conflict) && logged.is_news(now(), &error.to_string()) {
+                if error != CallError::Answer(Rejection::Conflict) && logged.is_news(now(), &error.to_string()) {
                     tracing::warn!(reason = %error, event = "ip_allocation_failed", "failed to allocate Service addresses; retrying");
                 }
                 retry_at = Some(now() + RETRY_INTERVAL);
@@ -251,7 +251,7 @@ impl Allocator {
             }
             match written {
                 Ok(true) => {}
-                Ok(false) => outcome = Err(CallError::Answer(Refusal::Conflict)),
+                Ok(false) => outcome = Err(CallError::Answer(Rejection::Conflict)),
                 // A webhook that rejects one Service must not block the others.
                 Err(error @ (CallError::Answer(_) | CallError::Denied(_))) => outcome = Err(error),
                 Err(error) => return Err(error),
@@ -370,7 +370,7 @@ async fn write_allocation(
         is_unchanged
     });
     match written.await {
-        Err(CallError::Answer(Refusal::Conflict)) => Ok(false),
+        Err(CallError::Answer(Rejection::Conflict)) => Ok(false),
         outcome => outcome,
     }
 }

@@ -17,7 +17,7 @@ use crate::controller::status::{REQUEST_TIMEOUT, revise};
 use crate::controller::writer::{self, ServiceWriter, terms};
 use crate::controller::{DhcpRequest, ServiceVerdict};
 use crate::integrations::kube::events::{Notice, Subject};
-use crate::integrations::kube::{CallError, Refusal, Route};
+use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::protocols::dhcp::Keeper;
 
 /// The retry delays after a failed Service update and after an update conflict.
@@ -143,7 +143,7 @@ async fn maintain_lease(
                         writer.notice(Notice::normal(subject.clone(), "AddressAssigned", text));
                     }
                 }
-                Err(CallError::Answer(Refusal::Conflict)) => retry_delay = Some(CONFLICT_RETRY_INTERVAL),
+                Err(CallError::Answer(Rejection::Conflict)) => retry_delay = Some(CONFLICT_RETRY_INTERVAL),
                 Err(error) => {
                     tracing::warn!(service = %spec.service, vip = %address, reason = %error, event = "dhcp_write_failed", "failed to record the DHCP address in the Service; retrying");
                     retry_delay = Some(RETRY_INTERVAL);

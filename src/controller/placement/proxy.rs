@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::Instant;
-use crate::integrations::kube::{Asker, Question, Trouble};
+use crate::integrations::kube::{HttpProber, ProbeError, ProbeTarget};
 
 /// The interval and timeout of the check.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -75,13 +75,13 @@ impl CheckHistory {
 pub(crate) async fn monitor(address: SocketAddr, state: watch::Sender<Proxy>) {
     let url = format!("http://{address}/healthz");
     let vips = watch::channel(Vec::new()).1;
-    let mut asker = Asker::new(Question { url, server_name: None, ca: None, kubeconfig: None, vips });
+    let mut prober = HttpProber::new(ProbeTarget { url, server_name: None, ca: None, kubeconfig: None, vips });
     let mut history = CheckHistory::Down;
     loop {
-        let check = match tokio::time::timeout(INTERVAL, asker.ask()).await {
+        let check = match tokio::time::timeout(INTERVAL, prober.check()).await {
             Ok(Ok(())) => Check::Passed,
-            Ok(Err(Trouble::Refused(reason))) => Check::Absent(reason),
-            Ok(Err(Trouble::Failed(reason) | Trouble::Fault(reason))) => Check::Error(reason),
+            Ok(Err(ProbeError::Refused(reason))) => Check::Absent(reason),
+            Ok(Err(ProbeError::Failed(reason) | ProbeError::Fault(reason))) => Check::Error(reason),
             Err(_) => Check::Absent("timed out".to_owned()),
         };
         history = history.after(now(), &check);

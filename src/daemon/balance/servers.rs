@@ -13,12 +13,12 @@ use tokio::time::timeout;
 use super::is_local_exhaustion;
 use crate::base::clock::now;
 use crate::base::publish;
-use crate::integrations::kube::{Pulse, Trouble, Vips};
-use crate::ownership::health::{Ask, Health, Outcome, Rules, State, probe};
+use crate::integrations::kube::{BackendProber, ProbeError, Vips};
+use crate::ownership::health::{CheckPolicy, CheckResult, Health, HealthCheck, HealthState, probe};
 use crate::protocols::dns;
 
 /// Health check interval and thresholds.
-const RULES: Rules = Rules { period: Duration::from_secs(1), fall: 2, rise: 1 };
+const RULES: CheckPolicy = CheckPolicy { period: Duration::from_secs(1), fall: 2, rise: 1 };
 /// A backend is unresponsive once a probe has been pending for this long.
 const UNRESPONSIVE_AFTER_MS: u64 = 1600;
 /// The value of `pending_since_ms` when every probe has been answered.
@@ -119,7 +119,7 @@ impl Backend {
     pub fn is_ready(&self) -> bool {
         let is_suspect = self.is_suspect.load(Ordering::Relaxed);
         let state = self.health.borrow().state;
-        !is_suspect && self.is_responsive() && state != State::Bad
+        !is_suspect && self.is_responsive() && state != HealthState::Bad
     }
 
     /// The numbers of open, total and failed connections.
@@ -201,7 +201,7 @@ fn start_checks(
         total: AtomicU64::new(0),
         failures: AtomicU64::new(0),
     });
-    let checker = Checker { server: server.clone(), protocol, vips, pulse: None, speaks_http };
+    let checker = Checker { server: server.clone(), protocol, vips, prober: None, speaks_http };
     let task = tokio::spawn(async move {
         let subject = format!("load balancer backend {}", checker.server.address);
         if let Err(error) = probe(RULES, CHECK_TIMEOUT, checker, health, Some(subject)).await {
@@ -216,7 +216,7 @@ struct Checker {
     server: Arc<Backend>,
     protocol: ProbeProtocol,
     vips: Vips,
-    pulse: Option<Pulse>,
+    prober: Option<BackendProber>,
     /// Whether the backends are known to answer HTTP probes. A backend of another protocol may ignore them and still be
     /// healthy.
     speaks_http: Arc<AtomicBool>,
@@ -229,14 +229,14 @@ impl Drop for Checker {
     }
 }
 
-impl Ask for Checker {
-    async fn ask(&mut self) -> Outcome {
+impl HealthCheck for Checker {
+    async fn run(&mut self) -> CheckResult {
         // Backends of other protocols may never answer the probe.
         if self.speaks_http.load(Ordering::Relaxed) {
             self.server.mark_probe_pending();
         }
         let outcome = self.check().await;
-        if matches!(outcome, Outcome::Refused(_)) {
+        if matches!(outcome, CheckResult::Refused(_)) {
             // A backend that refuses new connections may be draining its existing ones.
             self.server.mark_responsive();
         } else if self.server.pending_since_ms.load(Ordering::Relaxed) == NO_PENDING_PROBE {
@@ -247,28 +247,28 @@ impl Ask for Checker {
 }
 
 impl Checker {
-    async fn check(&mut self) -> Outcome {
+    async fn check(&mut self) -> CheckResult {
         let (ready, limit) = match self.protocol {
             ProbeProtocol::ApiServer => ("/readyz", READYZ_TIMEOUT),
             ProbeProtocol::Unknown => ("/readyz", GENERIC_TIMEOUT),
             ProbeProtocol::Http => ("/", HTTP_TIMEOUT),
         };
         match self.get(ready, limit).await {
-            Ok(status) if status.is_server_error() => Outcome::Failed(status.to_string()),
-            Ok(_) => Outcome::Good,
-            Err(Trouble::Refused(why)) => Outcome::Refused(why),
+            Ok(status) if status.is_server_error() => CheckResult::Failed(status.to_string()),
+            Ok(_) => CheckResult::Good,
+            Err(ProbeError::Refused(why)) => CheckResult::Refused(why),
             Err(trouble)
                 if self.protocol != ProbeProtocol::Http && self.get("/version", FALLBACK_TIMEOUT).await.is_ok() =>
             {
-                Outcome::Failed(trouble.to_string())
+                CheckResult::Failed(trouble.to_string())
             }
             Err(_) if !self.speaks_http.load(Ordering::Relaxed) && self.accepts_connections().await => {
                 self.server.mark_responsive();
-                Outcome::Good
+                CheckResult::Good
             }
             Err(trouble) => {
                 self.server.mark_probe_pending();
-                Outcome::Failed(trouble.to_string())
+                CheckResult::Failed(trouble.to_string())
             }
         }
     }
@@ -281,17 +281,18 @@ impl Checker {
         }
     }
 
-    async fn get(&mut self, path: &str, limit: Duration) -> Result<StatusCode, Trouble> {
-        let pulse = match &self.pulse {
-            Some(pulse) => pulse,
+    async fn get(&mut self, path: &str, limit: Duration) -> Result<StatusCode, ProbeError> {
+        let prober = match &self.prober {
+            Some(prober) => prober,
             None => {
                 let scheme = if self.protocol == ProbeProtocol::Http { "http" } else { "https" };
-                let client = Pulse::new(&format!("{scheme}://{}", self.server.address), self.vips.clone()).await?;
-                self.pulse.insert(client)
+                let client =
+                    BackendProber::new(&format!("{scheme}://{}", self.server.address), self.vips.clone()).await?;
+                self.prober.insert(client)
             }
         };
-        let timed_out = || Trouble::Failed(format!("timed out after {limit:?}"));
-        let status = timeout(limit, pulse.take(path)).await.map_err(|_| timed_out())??;
+        let timed_out = || ProbeError::Failed(format!("timed out after {limit:?}"));
+        let status = timeout(limit, prober.status(path)).await.map_err(|_| timed_out())??;
         self.server.mark_responsive();
         self.speaks_http.store(true, Ordering::Relaxed);
         Ok(status)

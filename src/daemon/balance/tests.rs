@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::base::clock::now;
-use crate::ownership::health::State;
+use crate::ownership::health::HealthState;
 
 const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,7 +59,7 @@ async fn a_draining_backend_keeps_its_connections() {
     let (address, servers) = balancer(&server, ProbeProtocol::Unknown).await;
     let (mut client, mut accepted, _) = client(address, &server).await;
     drop(server);
-    wait_until("the server is not ready", || servers.all()[0].health().state == State::Bad).await;
+    wait_until("the server is not ready", || servers.all()[0].health().state == HealthState::Bad).await;
     assert!(is_served(&mut client, &mut accepted).await);
 }
 

@@ -16,7 +16,7 @@ use crate::daemon::status::report::{Report, moment};
 use crate::daemon::status::service_features::ServiceFeatures;
 use crate::daemon::status::snapshot::{Snapshot, Sources};
 use crate::host::net;
-use crate::ownership::drain::Switch;
+use crate::ownership::drain::DrainControl;
 use crate::protocols::bgp::{PeerKey, SpeakerConfig, SpeakerHandle};
 use crate::settings::Features;
 
@@ -28,7 +28,7 @@ pub(crate) struct RunningNode {
     pub(crate) sources: Sources,
     pub(crate) log: watch::Receiver<EventLog>,
     pub(crate) speaker: SpeakerHandle,
-    pub(crate) switch: Switch,
+    pub(crate) switch: DrainControl,
     pub(crate) features: Features,
     /// The ConfigMap with the address pools, as `NAMESPACE/NAME`.
     pub(crate) pool: Option<String>,

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::schedule::Call;
 use super::{Failure, MAX_OUTPUT, secret_parts};
 use crate::base::files;
-use crate::integrations::kube::web::Web;
+use crate::integrations::http::Client;
 use crate::settings::hooks::{Hooks, HttpCall};
 
 const MAX_HEADERS_BYTES: u64 = 64 << 10;
@@ -40,13 +40,14 @@ pub(crate) enum HeadersError {
 }
 
 /// Reads the CA and the headers. Blocks.
-pub(super) fn prepare(hooks: &Hooks, http: &HttpCall) -> Result<(Web, HeaderMap), PrepareError> {
-    let web = Web::new(&http.url.origin, hooks.ca.as_deref()).map_err(|error| PrepareError::Ca(error.into()))?;
+pub(super) fn prepare(hooks: &Hooks, http: &HttpCall) -> Result<(Client, HeaderMap), PrepareError> {
+    let client =
+        Client::for_origin(&http.url.origin, hooks.ca.as_deref()).map_err(|error| PrepareError::Ca(error.into()))?;
     let headers = match hooks.headers_file.as_deref() {
         Some(path) => read_headers(path).map_err(|source| PrepareError::Headers { path: path.to_owned(), source })?,
         None => HeaderMap::new(),
     };
-    Ok((web, headers))
+    Ok((client, headers))
 }
 
 fn read_headers(path: &Path) -> Result<HeaderMap, HeadersError> {
@@ -84,12 +85,12 @@ pub(super) async fn send(hooks: &Hooks, http: &HttpCall, call: &Call, node: &str
         let http = http.clone();
         move || prepare(&hooks, &http)
     });
-    let (web, headers) = preparing.await.map_err(Failure::new)?.map_err(Failure::new)?;
+    let (client, headers) = preparing.await.map_err(Failure::new)?.map_err(Failure::new)?;
 
     let request = request(http, headers, call, node)
         .map_err(|error| Failure::new(format!("failed to build the request: {error}")))?;
     let secrets = secrets(http, request.headers());
-    let reply = web.send(request, MAX_OUTPUT).await.map_err(Failure::new)?;
+    let reply = client.send(request, MAX_OUTPUT).await.map_err(Failure::new)?;
     match reply.status {
         status if status.is_success() => Ok(()),
         status if status.is_redirection() => {

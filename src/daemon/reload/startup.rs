@@ -66,7 +66,7 @@ enum Incomplete {
 }
 
 fn attempt(loader: &ConfigLoader, reported: &Reported) -> Result<LoadedConfig, Incomplete> {
-    let mut errors = reported.troubles();
+    let mut errors = reported.errors();
     match (loader.read)(&reported.learned) {
         // A host name may resolve to no usable VIP.
         Ok(LoadedConfig { checked: Checked { config, .. }, .. })

@@ -12,7 +12,7 @@ use crate::base::vip::{Condition, Fitness, ObjectName, Vip};
 use crate::daemon::status::events::{Event, EventKind, Events};
 use crate::daemon::status::kube_events::EventRecorder;
 use crate::daemon::status::snapshot::{Snapshot, Sources};
-use crate::ownership::drain::Drains;
+use crate::ownership::drain::DrainState;
 use crate::ownership::election::Leadership;
 use crate::ownership::election::groups::ElectionState;
 use crate::ownership::election::history::History;
@@ -137,9 +137,9 @@ pub(crate) fn address_problems(before: &Snapshot, after: &Snapshot) -> Vec<(Vip,
     new.map(|(vip, remark)| (*vip, format!("{}: {remark}", vip.address()))).collect()
 }
 
-fn drains(before: &Drains, after: &Drains) -> Option<String> {
+fn drains(before: &DrainState, after: &DrainState) -> Option<String> {
     let text = match (before.is_wanted(), after.is_wanted()) {
-        (false, true) if after.by_hand.is_some() => "drained manually",
+        (false, true) if after.manual.is_some() => "drained manually",
         (false, true) => "drained because the node is cordoned",
         (true, false) => "undrained",
         _ => return None,
@@ -265,7 +265,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::ownership::drain::Hand;
+    use crate::ownership::drain::ManualDrain;
     use crate::ownership::election::groups::Elections;
     use crate::protocols::bgp::fsm::StateName;
     use crate::protocols::bgp::{Advertised, Said};
@@ -426,13 +426,13 @@ mod tests {
     #[test]
     fn a_drain_is_reported_once() {
         let snapshot = |by_hand, cordoned| Snapshot {
-            drains: Drains { by_hand, cordoned, since: Some(at(0)), is_carried_out: false },
+            drains: DrainState { manual: by_hand, cordoned, since: Some(at(0)), is_effective: false },
             ..Snapshot::empty(at(0))
         };
         let none = snapshot(None, false);
-        let manual = snapshot(Some(Hand { persistent: false }), false);
+        let manual = snapshot(Some(ManualDrain { persistent: false }), false);
         assert_eq!(messages(&none, &manual), ["drained manually"]);
-        assert_eq!(messages(&manual, &snapshot(Some(Hand { persistent: true }), true)), Vec::<String>::new());
+        assert_eq!(messages(&manual, &snapshot(Some(ManualDrain { persistent: true }), true)), Vec::<String>::new());
         assert_eq!(messages(&none, &snapshot(None, true)), ["drained because the node is cordoned"]);
         assert_eq!(messages(&manual, &none), ["undrained"]);
     }

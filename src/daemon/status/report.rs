@@ -18,7 +18,7 @@ use crate::daemon::status::timestamps::{Moment, Utc};
 use crate::ownership::election::groups::ElectionState;
 use crate::ownership::election::history::{History, ObservedHolder};
 use crate::ownership::election::{self, Leadership, candidates};
-use crate::ownership::health::State;
+use crate::ownership::health::HealthState;
 use crate::protocols::bfd;
 use crate::protocols::bgp::adj_out::Unsendable;
 use crate::protocols::bgp::{Direction, PeerKey, PeerStatus, Said};
@@ -309,7 +309,7 @@ impl Report<'_> {
         let state = match (fitness, health.state) {
             // Not ready, because restarting another member now could break the quorum.
             _ if is_not_voting => "waiting",
-            (Fitness::Fit, State::Off) => "unchecked",
+            (Fitness::Fit, HealthState::Off) => "unchecked",
             (Fitness::Unfit, _) if is_worker && serves_services => "services-only",
             (fitness, _) => candidates::encode_health(*fitness),
         };
@@ -344,11 +344,11 @@ impl Report<'_> {
         let holds_nothing = self.snapshot.peers.values().all(|peer| peer.outstanding.is_empty());
         document::Drain {
             drained: drains.is_wanted(),
-            by_hand: drains.by_hand.is_some(),
-            persistent: drains.by_hand.is_some_and(|hand| hand.persistent),
+            by_hand: drains.manual.is_some(),
+            persistent: drains.manual.is_some_and(|hand| hand.persistent),
             cordoned: drains.cordoned,
             since: drains.since.map(|since| Since::new(since, &self.moment)),
-            done: drains.is_carried_out && self.snapshot.served.bound.is_empty() && holds_nothing,
+            done: drains.is_effective && self.snapshot.served.bound.is_empty() && holds_nothing,
         }
     }
 

@@ -14,7 +14,7 @@ use crate::controller::effects::Effects;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::hooks::Progress;
 use crate::daemon::reload::ReloadStatus;
-use crate::ownership::drain::Drains;
+use crate::ownership::drain::DrainState;
 use crate::ownership::election::OtherNode;
 use crate::ownership::election::groups::Elections;
 use crate::ownership::health::Health;
@@ -48,7 +48,7 @@ pub(crate) struct Snapshot {
     pub(crate) peers: BTreeMap<PeerKey, PeerStatus>,
     /// The state of the Elastic IPs, if they replace BGP.
     pub(crate) moves: Option<ElasticIpStatuses>,
-    pub(crate) drains: Drains,
+    pub(crate) drains: DrainState,
     pub(crate) reload: ReloadStatus,
     pub(crate) failover: Summary,
 }
@@ -68,7 +68,7 @@ pub(crate) struct Sources {
     pub(crate) for_services: watch::Receiver<Condition>,
     pub(crate) health: watch::Receiver<Health>,
     pub(crate) moves: Option<watch::Receiver<ElasticIpStatuses>>,
-    pub(crate) drains: watch::Receiver<Drains>,
+    pub(crate) drains: watch::Receiver<DrainState>,
     pub(crate) reload: watch::Receiver<ReloadStatus>,
     pub(crate) failover: watch::Receiver<Summary>,
     pub(crate) effects: watch::Receiver<Effects>,
@@ -90,7 +90,7 @@ impl Sources {
             elections: get(&self.elections),
             neighbours: get(&self.neighbours),
             is_not_voting: self.member.as_ref().is_some_and(|member| !member.votes()),
-            quorum_problem: self.member.as_ref().and_then(Member::lacks),
+            quorum_problem: self.member.as_ref().and_then(Member::quorum_error),
             balancers: self.balancers.clone(),
             services: get(&self.services),
             placements: get(&self.placements),
@@ -139,7 +139,7 @@ impl Snapshot {
             health: Health::OFF,
             peers: BTreeMap::new(),
             moves: None,
-            drains: Drains::default(),
+            drains: DrainState::default(),
             reload: ReloadStatus::initial(at),
             failover: Summary::default(),
         }

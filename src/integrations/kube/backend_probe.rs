@@ -2,37 +2,37 @@
 
 use http::StatusCode;
 
-use super::health_check::Trouble;
+use super::health_check::ProbeError;
 use super::health_check::request::{origin, send};
 use crate::integrations::http::tls::Trust;
 use crate::integrations::http::{Client, ClientOptions, Vips};
 
 /// A backend probe that reuses its connection.
 #[derive(Clone)]
-pub struct Pulse {
+pub struct BackendProber {
     client: Client,
     url: String,
 }
 
-impl std::fmt::Debug for Pulse {
+impl std::fmt::Debug for BackendProber {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Pulse").field("url", &self.url).finish_non_exhaustive()
+        f.debug_struct("BackendProber").field("url", &self.url).finish_non_exhaustive()
     }
 }
 
-impl Pulse {
+impl BackendProber {
     /// Creates a probe for `url`, whose host name never resolves to one of `vips`.
     ///
     /// # Errors
     /// If the URL is invalid.
-    pub async fn new(url: &str, vips: Vips) -> Result<Self, Trouble> {
+    pub async fn new(url: &str, vips: Vips) -> Result<Self, ProbeError> {
         let options = ClientOptions::new(origin(url)?, Trust::Insecure);
-        let client = Client::avoiding(options, vips).map_err(|error| Trouble::Fault(error.to_string()))?;
+        let client = Client::avoiding(options, vips).map_err(|error| ProbeError::Fault(error.to_string()))?;
         Ok(Self { client, url: url.to_owned() })
     }
 
     /// Requests `path` and returns the status.
-    pub(crate) async fn status(&self, path: &str) -> Result<StatusCode, Trouble> {
+    pub(crate) async fn status(&self, path: &str) -> Result<StatusCode, ProbeError> {
         let response = send(&self.client, &format!("{}{path}", self.url)).await?;
         Ok(response.status)
     }

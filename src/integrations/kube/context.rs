@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use super::events::{self, Notice};
-use super::{Endpoints, Settings, Vips};
+use super::{EndpointSettings, Endpoints, Vips};
 use crate::base::tasks::Tasks;
 use crate::settings::Config;
 
@@ -28,7 +28,7 @@ impl Kubernetes {
             return None;
         }
         let lease = config.lease_in_kubernetes();
-        let (api, updater) = Endpoints::new(Settings {
+        let (api, updater) = Endpoints::new(EndpointSettings {
             kubeconfig: config.kubeconfig.clone(),
             api_port: config.api_port,
             vips,

@@ -23,7 +23,7 @@ use updater::UpdateError;
 
 /// Settings for API server discovery.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct EndpointSettings {
     /// The kubeconfig file. If it does not exist, the service account is used.
     pub kubeconfig: PathBuf,
     /// The port of the local API server.
@@ -84,7 +84,7 @@ impl Endpoint {
 }
 
 /// The initial endpoint list, without discovery.
-pub(crate) async fn endpoints_now(settings: Settings) -> Result<Vec<Endpoint>, UpdateError> {
+pub(crate) async fn initial_endpoints(settings: EndpointSettings) -> Result<Vec<Endpoint>, UpdateError> {
     let (endpoints, mut updater) = Endpoints::new(settings);
     updater.publish().await?;
     Ok(endpoints.list())
@@ -93,7 +93,7 @@ pub(crate) async fn endpoints_now(settings: Settings) -> Result<Vec<Endpoint>, U
 impl Endpoints {
     /// Returns the handle and the task that maintains the list. The list is empty until that task runs.
     #[must_use]
-    pub fn new(settings: Settings) -> (Self, EndpointUpdater) {
+    pub fn new(settings: EndpointSettings) -> (Self, EndpointUpdater) {
         EndpointUpdater::new(settings)
     }
 

@@ -13,7 +13,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ObjectMeta, PostParams};
 use tokio::sync::mpsc;
 
-use super::rights::{self, EVENT_CREATE, Right, Rule};
+use super::rbac::{self, EVENT_CREATE, Permission, Rule};
 use super::{CallError, Endpoints, Route};
 use crate::base::clock::{now, sleep_until};
 use crate::base::time::Instant;
@@ -222,7 +222,7 @@ impl Permissions {
         }
 
         let review = EVENT_CREATE.access_review(Some(namespace));
-        let response = route.call(REQUEST_TIMEOUT, |client| rights::review(client, review.clone()));
+        let response = route.call(REQUEST_TIMEOUT, |client| rbac::review(client, review.clone()));
         let is_allowed = match response.await {
             Ok(is_allowed) => is_allowed,
             Err(error @ CallError::Failed(_)) => return Err(error),
@@ -231,7 +231,7 @@ impl Permissions {
 
         // Only the first review is logged, because all namespaces usually have the same permissions.
         if !is_allowed && self.0.is_empty() {
-            let Right { group, resource, verb } = EVENT_CREATE;
+            let Permission { group, resource, verb } = EVENT_CREATE;
             let rule = Rule { group, resource, verbs: &[verb], namespace: Some(namespace), name: None };
             tracing::info!(
                 namespace,

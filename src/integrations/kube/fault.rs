@@ -18,7 +18,7 @@ const AUTHENTICATION_FAILED: &str =
 pub enum CallError {
     /// The API rejected the request, as any other server would.
     #[error("{0}")]
-    Answer(Refusal),
+    Answer(Rejection),
     /// The server failed or did not respond. The next call uses the next server.
     #[error("{0}")]
     Failed(String),
@@ -30,7 +30,7 @@ pub enum CallError {
 
 /// Why the API rejected a request.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// The object changed since the version sent (409 Conflict).
     #[error("the object has been modified")]
     Conflict,
@@ -92,19 +92,19 @@ impl From<kube::Error> for CallError {
 /// Classifies a `Status`. A 404 without the reason `NotFound` does not come from an API server.
 pub(super) fn status_error(status: &Status) -> CallError {
     let refusal = match (status.code, status.reason.as_str()) {
-        (409, "AlreadyExists") => Refusal::AlreadyExists,
-        (409, _) => Refusal::Conflict,
-        (404, "NotFound") => Refusal::NotFound(status.message.clone()),
-        (410, _) => Refusal::Expired,
+        (409, "AlreadyExists") => Rejection::AlreadyExists,
+        (409, _) => Rejection::Conflict,
+        (404, "NotFound") => Rejection::NotFound(status.message.clone()),
+        (410, _) => Rejection::Expired,
         (503, NOT_READY_REASON) => return CallError::Failed(status.message.clone()),
         (401, _) => return failed(status, AUTHENTICATION_FAILED),
         (403, _) => {
-            let remedy = super::rights::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
+            let remedy = super::rbac::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
             return CallError::Denied(describe(status, "not permitted") + &remedy);
         }
         (404 | 408 | 429, _) => return failed(status, "the API server is unavailable or overloaded"),
         (code, reason) if (400..500).contains(&code) => {
-            Refusal::Other { code, reason: reason.to_owned(), message: status.message.clone() }
+            Rejection::Other { code, reason: reason.to_owned(), message: status.message.clone() }
         }
         (_, _) => return failed(status, "API server error"),
     };

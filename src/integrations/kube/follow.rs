@@ -19,7 +19,7 @@ use kube::Client;
 use kube::api::{Api, ListParams, Resource, WatchEvent, WatchParams};
 use tokio::sync::{broadcast, watch};
 
-use super::fault::{CallError, Refusal};
+use super::fault::{CallError, Rejection};
 use super::route::Route;
 use super::staleness::Failover;
 use crate::base::clock::{now, sleep_until};
@@ -29,7 +29,7 @@ use list::RequestPolicy;
 pub(super) use list::is_denial;
 pub(crate) use list::{ListError, list_all};
 use restore::{Cache, revision, went_back};
-pub use scope::{Scope, Seen, Select};
+pub use scope::{Selector, WatchScope, WatchUpdate};
 
 /// Server-side timeout of a watch.
 const WATCH_SECONDS: u32 = 290;
@@ -37,7 +37,7 @@ const WATCH_SECONDS: u32 = 290;
 /// `resourceVersion` that is ahead of etcd and then stays silent.
 const RESUMABLE_AFTER: Duration = Duration::from_secs(WATCH_SECONDS as u64 - 10);
 /// Default idle timeout of a watch. The API server sends a bookmark every minute.
-pub const QUIET: Duration = Duration::from_secs(90);
+pub const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The first retry delay.
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 /// The longest delay after a denial, which only an administrator can fix.
@@ -53,11 +53,11 @@ const POLL_FACTOR: u32 = 4;
 /// A name that no object has, for a list that returns only its `resourceVersion`.
 const NO_OBJECT: &str = "-";
 
-/// Lists and then watches the objects in a [`Scope`].
+/// Lists and then watches the objects in a [`WatchScope`].
 #[derive(Debug)]
-pub struct Follow<K> {
+pub struct Watcher<K> {
     route: Route,
-    scope: Scope,
+    scope: WatchScope,
     api: fn(Client, &str) -> Api<K>,
     policy: RequestPolicy,
     stage: Stage<K>,
@@ -112,8 +112,8 @@ impl<K> Debug for Stage<K> {
     }
 }
 
-impl<K> Follow<K> {
-    fn with_api(route: Route, scope: Scope, timeout: Duration, api: fn(Client, &str) -> Api<K>) -> Self {
+impl<K> Watcher<K> {
+    fn with_api(route: Route, scope: WatchScope, timeout: Duration, api: fn(Client, &str) -> Api<K>) -> Self {
         Self {
             restores: route.staleness().restores(),
             revision: None,
@@ -131,39 +131,39 @@ impl<K> Follow<K> {
     }
 }
 
-impl<K> Follow<K>
+impl<K> Watcher<K>
 where
     K: Resource<Scope = NamespaceResourceScope>,
     K::DynamicType: Default,
 {
     /// Watches a namespaced resource. `limit` is the timeout of each request.
     #[must_use]
-    pub fn new(route: Route, scope: Scope, limit: Duration) -> Self {
+    pub fn new(route: Route, scope: WatchScope, limit: Duration) -> Self {
         let api = if scope.namespace.is_empty() { |client, _: &str| Api::all(client) } else { Api::namespaced };
         Self::with_api(route, scope, limit, api)
     }
 }
 
-impl<K> Follow<K>
+impl<K> Watcher<K>
 where
     K: Resource<Scope = ClusterResourceScope>,
     K::DynamicType: Default,
 {
     /// Watches a cluster-scoped resource. `limit` is the timeout of each request.
     #[must_use]
-    pub fn of_cluster(route: Route, select: Select, limit: Duration) -> Self {
-        Self::with_api(route, Scope { namespace: String::new(), select }, limit, |client, _| Api::all(client))
+    pub fn of_cluster(route: Route, select: Selector, limit: Duration) -> Self {
+        Self::with_api(route, WatchScope { namespace: String::new(), select }, limit, |client, _| Api::all(client))
     }
 }
 
-impl<K> Follow<K>
+impl<K> Watcher<K>
 where
     K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
     K::DynamicType: Default,
 {
     /// Waits for the next list result or event, retrying on failure. A watch that is idle for `idle_timeout` is replaced by a
     /// list from another server. Cancelling the wait loses no change, but the next call may relist.
-    pub async fn next(&mut self, idle_timeout: Duration) -> Seen<K> {
+    pub async fn next(&mut self, idle_timeout: Duration) -> WatchUpdate<K> {
         loop {
             if let Ok(update) = self.try_next(idle_timeout).await {
                 return update;
@@ -173,13 +173,17 @@ where
 
     /// Converts the watch into a stream for a consumer that has no deadline: slow lists are awaited, and failed lists
     /// are yielded before they are retried. A denied list is logged with `impact`, if given.
-    pub(crate) fn into_updates(mut self, impact: Option<&'static str>) -> Updates<Seen<K>> {
+    pub(crate) fn into_updates(mut self, impact: Option<&'static str>) -> Updates<WatchUpdate<K>> {
         self.policy.allows_slow = true;
         self.impact = impact;
-        futures::stream::unfold(self, |mut follow| async move { Some((follow.try_next(QUIET).await, follow)) }).boxed()
+        futures::stream::unfold(
+            self,
+            |mut follow| async move { Some((follow.try_next(WATCH_IDLE_TIMEOUT).await, follow)) },
+        )
+        .boxed()
     }
 
-    async fn try_next(&mut self, idle_timeout: Duration) -> Result<Seen<K>, ListError> {
+    async fn try_next(&mut self, idle_timeout: Duration) -> Result<WatchUpdate<K>, ListError> {
         loop {
             match std::mem::replace(&mut self.stage, Stage::List) {
                 Stage::List => return self.list().await,
@@ -193,7 +197,7 @@ where
         }
     }
 
-    async fn list(&mut self) -> Result<Seen<K>, ListError> {
+    async fn list(&mut self) -> Result<WatchUpdate<K>, ListError> {
         if let Some(retry_at) = self.retry_at {
             sleep_until(retry_at).await;
             self.retry_at = None;
@@ -212,7 +216,7 @@ where
     }
 
     /// Lists the objects, and decides whether a watch follows.
-    async fn fetch(&mut self) -> Result<Seen<K>, ListError> {
+    async fn fetch(&mut self) -> Result<WatchUpdate<K>, ListError> {
         if self.restores.has_changed().unwrap_or(false) {
             self.restores.mark_unchanged();
             self.cache.mark_suspect();
@@ -239,15 +243,15 @@ where
             self.cache = Cache::Trusted;
             self.stage = Stage::Open { from: version.clone() };
         }
-        Ok(Seen::All { version, items })
+        Ok(WatchUpdate::All { version, items })
     }
 
     /// The `resourceVersion` of the server's watch cache.
     async fn cache_revision(&mut self) -> Result<Option<u64>, ListError> {
         let name = match &self.scope.select {
             // The account may be restricted to this name.
-            Select::Named(name) => name.as_str(),
-            Select::Labels(_) | Select::All => NO_OBJECT,
+            Selector::Named(name) => name.as_str(),
+            Selector::Labels(_) | Selector::All => NO_OBJECT,
         };
         let params = ListParams::default().fields(&format!("metadata.name={name}")).match_any();
         let api = self.api;
@@ -274,7 +278,7 @@ where
             );
         }
         self.cache = Cache::Ahead;
-        self.retry_at = Some(now() + (list_duration * POLL_FACTOR).clamp(POLL_INTERVAL, QUIET));
+        self.retry_at = Some(now() + (list_duration * POLL_FACTOR).clamp(POLL_INTERVAL, WATCH_IDLE_TIMEOUT));
     }
 
     async fn open(&mut self, from: String) {
@@ -313,7 +317,7 @@ where
     }
 
     /// Waits for one event and sets the next state.
-    async fn receive(&mut self, mut watch: Watch<K>, idle_timeout: Duration) -> Option<Seen<K>> {
+    async fn receive(&mut self, mut watch: Watch<K>, idle_timeout: Duration) -> Option<WatchUpdate<K>> {
         let received = tokio::select! {
             biased;
             Ok(()) = self.restores.changed() => {
@@ -343,19 +347,19 @@ where
         None
     }
 
-    fn apply(&mut self, watch: Watch<K>, event: WatchEvent<K>) -> Option<Seen<K>> {
+    fn apply(&mut self, watch: Watch<K>, event: WatchEvent<K>) -> Option<WatchUpdate<K>> {
         let version = |object: &K| object.meta().resource_version.clone().unwrap_or_default();
         let (version, update) = match event {
-            WatchEvent::Added(object) => (version(&object), Some(Seen::New(object))),
-            WatchEvent::Modified(object) => (version(&object), Some(Seen::Changed(object))),
-            WatchEvent::Deleted(object) => (version(&object), Some(Seen::Gone(object))),
+            WatchEvent::Added(object) => (version(&object), Some(WatchUpdate::New(object))),
+            WatchEvent::Modified(object) => (version(&object), Some(WatchUpdate::Changed(object))),
+            WatchEvent::Deleted(object) => (version(&object), Some(WatchUpdate::Gone(object))),
             WatchEvent::Bookmark(bookmark) => (bookmark.metadata.resource_version, None),
             WatchEvent::Error(status) => {
                 tracing::debug!(reason = %status.message, event = "watch_failed", "watch ended with an error");
                 self.back_off(self.max_backoff());
                 // An error inside the stream carries its Retry-After in the Status, not in a header.
                 let seconds = status.details.map_or(0, |details| details.retry_after_seconds);
-                let requested = Duration::from_secs(seconds.into()).min(QUIET);
+                let requested = Duration::from_secs(seconds.into()).min(WATCH_IDLE_TIMEOUT);
                 self.retry_at = self.retry_at.map(|retry_at| retry_at + requested);
                 return None;
             }
@@ -369,7 +373,7 @@ where
     fn record_failure(&mut self, error: &ListError) -> bool {
         let is_permanent = match error {
             ListError::Denied(_) => true,
-            ListError::Transient(CallError::Answer(refusal)) => *refusal != Refusal::Expired,
+            ListError::Transient(CallError::Answer(refusal)) => *refusal != Rejection::Expired,
             ListError::Transient(CallError::Failed(_) | CallError::Denied(_)) => false,
         };
         if matches!(error, ListError::Transient(error) if error.is_server_down()) {

@@ -25,7 +25,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The URL to check and how to verify its server.
 #[derive(Clone, Debug)]
-pub struct Question {
+pub struct ProbeTarget {
     /// The URL, http or https; never one of `vips`.
     pub url: String,
     /// The name that the certificate must carry, and that is sent (SNI); `None`: the host of the URL.
@@ -41,7 +41,7 @@ pub struct Question {
 
 /// Why a health check failed.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-pub enum Trouble {
+pub enum ProbeError {
     /// The status is not 200, or there is no response.
     #[error("{0}")]
     Failed(String),
@@ -70,10 +70,10 @@ enum LoadError {
 
 /// An HTTP health check that reuses its connection.
 #[derive(Debug)]
-pub struct Asker {
-    target: Question,
+pub struct HttpProber {
+    target: ProbeTarget,
     session: Option<Session>,
-    loading: Option<JoinHandle<Result<Loaded, Trouble>>>,
+    loading: Option<JoinHandle<Result<Loaded, ProbeError>>>,
     /// When the files are to be read again.
     load_at: Instant,
     /// When the server last refused a connection.
@@ -102,26 +102,26 @@ impl std::fmt::Debug for Session {
     }
 }
 
-impl Asker {
+impl HttpProber {
     /// Creates the check without any I/O.
     #[must_use]
-    pub fn new(target: Question) -> Self {
+    pub fn new(target: ProbeTarget) -> Self {
         Self { target, session: None, loading: None, load_at: clock::now(), refused_at: None }
     }
 
     /// Runs one check, which passes if the status is 200. Cancel-safe.
-    pub(crate) async fn check(&mut self) -> Result<(), Trouble> {
+    pub(crate) async fn check(&mut self) -> Result<(), ProbeError> {
         let result = self.try_check().await;
         if result.is_err() {
             self.load_at = clock::now();
         }
-        if matches!(result, Err(Trouble::Refused(_))) {
+        if matches!(result, Err(ProbeError::Refused(_))) {
             self.refused_at = Some(clock::now());
         }
         result
     }
 
-    async fn try_check(&mut self) -> Result<(), Trouble> {
+    async fn try_check(&mut self) -> Result<(), ProbeError> {
         let is_reload_due = self.session.is_none() || clock::now() >= self.load_at;
         // If the reload fails, keep the existing client.
         if is_reload_due
@@ -133,13 +133,13 @@ impl Asker {
 
         match self.request().await {
             // The server's CA may have been rotated since the last reload.
-            Err(Trouble::Fault(_)) if !is_reload_due && self.refresh().await == Ok(true) => self.request().await,
+            Err(ProbeError::Fault(_)) if !is_reload_due && self.refresh().await == Ok(true) => self.request().await,
             result => result,
         }
     }
 
     /// Sends the request, and repeats it with credentials if the server requires them.
-    async fn request(&mut self) -> Result<(), Trouble> {
+    async fn request(&mut self) -> Result<(), ProbeError> {
         let Some(session) = self.session.as_mut() else { return Ok(()) };
         let response = send(&session.client, &self.target.url).await?;
         if !response.is_unauthorized() {
@@ -158,20 +158,20 @@ impl Asker {
         // Start anonymously next time: the credentials may have expired.
         self.session = None;
         if self.refused_at.is_some_and(|at| clock::now() < at + startup::RESTART_GRACE) {
-            return Err(Trouble::Failed(format!("{} (the server has just started)", response.status)));
+            return Err(ProbeError::Failed(format!("{} (the server has just started)", response.status)));
         }
         let hint = "allow anonymous access to this path, or grant it to the kubeconfig's user";
-        Err(Trouble::Failed(format!("{} ({hint})", response.status)))
+        Err(ProbeError::Failed(format!("{} ({hint})", response.status)))
     }
 
     /// Reloads the files. Returns whether they changed, in which case the client is rebuilt.
-    async fn refresh(&mut self) -> Result<bool, Trouble> {
+    async fn refresh(&mut self) -> Result<bool, ProbeError> {
         let target = self.target.clone();
         // The task outlives a check that times out, so a slow disk delays one load and starts no further ones.
         let loading = self.loading.get_or_insert_with(|| tokio::spawn(load(target)));
         let loaded = loading.await;
         self.loading = None;
-        let loaded = loaded.map_err(|error| Trouble::Failed(error.to_string()))??;
+        let loaded = loaded.map_err(|error| ProbeError::Failed(error.to_string()))??;
         self.load_at = clock::now() + RELOAD_INTERVAL;
         if self.session.as_ref().is_some_and(|session| session.loaded.fingerprint == loaded.fingerprint) {
             return Ok(false);
@@ -185,7 +185,7 @@ impl Asker {
     }
 }
 
-async fn load(target: Question) -> Result<Loaded, Trouble> {
+async fn load(target: ProbeTarget) -> Result<Loaded, ProbeError> {
     let mut url = origin(&target.url)?;
     // The local API server may listen only at the address that `kubernetes_addr` names.
     if target.kubeconfig.is_some() && local::is_loopback_api(&target.url, url.port()) {
@@ -196,12 +196,12 @@ async fn load(target: Question) -> Result<Loaded, Trouble> {
     }
 
     let reading = tokio::task::spawn_blocking(move || read_files(&target, url));
-    let loaded = reading.await.map_err(|error| Trouble::Failed(error.to_string()))?;
-    loaded.map_err(|error| Trouble::Fault(error.to_string()))
+    let loaded = reading.await.map_err(|error| ProbeError::Failed(error.to_string()))?;
+    loaded.map_err(|error| ProbeError::Fault(error.to_string()))
 }
 
 /// Reads the CA and the kubeconfig. Blocks.
-fn read_files(target: &Question, url: BaseUrl) -> Result<Loaded, LoadError> {
+fn read_files(target: &ProbeTarget, url: BaseUrl) -> Result<Loaded, LoadError> {
     let ca = target.ca.as_deref().map(Trust::from_file).transpose().map_err(LoadError::CaFile)?;
     let name = target.server_name.as_deref();
     let credentials = match target.kubeconfig.as_deref().map(credentials::load_cluster) {
@@ -230,10 +230,10 @@ fn read_files(target: &Question, url: BaseUrl) -> Result<Loaded, LoadError> {
 }
 
 /// Builds the client on a blocking thread.
-async fn build_client(options: ClientOptions, vips: Vips) -> Result<Client, Trouble> {
+async fn build_client(options: ClientOptions, vips: Vips) -> Result<Client, ProbeError> {
     let building = tokio::task::spawn_blocking(move || Client::avoiding(options, vips));
-    let client = building.await.map_err(|error| Trouble::Failed(error.to_string()))?;
-    client.map_err(|error| Trouble::Fault(format!("failed to create the HTTP client: {error}")))
+    let client = building.await.map_err(|error| ProbeError::Failed(error.to_string()))?;
+    client.map_err(|error| ProbeError::Fault(format!("failed to create the HTTP client: {error}")))
 }
 
 #[cfg(test)]

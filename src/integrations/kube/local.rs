@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::base::publish;
 use crate::integrations::http::Vips;
-use crate::integrations::http::url::BaseUrl;
+use crate::integrations::http::url::{BaseUrl, UrlError};
 use crate::protocols::dns;
 
 /// A name in every API server certificate. kubeadm's certificate does not include 127.0.0.1.
@@ -17,16 +17,25 @@ pub(super) const SERVER_NAME: &str = "kubernetes";
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Process-wide, because the exported `Config` and `Settings` cannot gain a field without breaking their users.
+/// Process-wide, because the exported `Config` and `EndpointSettings` cannot gain a field without breaking their users.
 static KUBERNETES_ADDR: OnceLock<Option<BaseUrl>> = OnceLock::new();
 
+/// Why a value of `kubernetes_addr` is not in effect.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AddressError {
+    #[error("ignored: {0}")]
+    Invalid(#[from] UrlError),
+    #[error("the change takes effect after a restart")]
+    NeedsRestart,
+}
+
 /// Sets `kubernetes_addr` for all clients; an empty or invalid value leaves it unset. Only the first call takes effect.
-pub(crate) fn set_kubernetes_addr(value: &str) -> Result<(), String> {
+pub(crate) fn set_kubernetes_addr(value: &str) -> Result<(), AddressError> {
     let url = (!value.is_empty()).then(|| BaseUrl::server(value, "https")).transpose();
     let active = KUBERNETES_ADDR.get_or_init(|| url.clone().unwrap_or_default());
-    let url = url.map_err(|error| format!("ignored: {error}"))?;
+    let url = url?;
     let is_active = url.as_ref().map(BaseUrl::uri) == active.as_ref().map(BaseUrl::uri);
-    if is_active { Ok(()) } else { Err("the change takes effect after a restart".to_owned()) }
+    if is_active { Ok(()) } else { Err(AddressError::NeedsRestart) }
 }
 
 /// A server and the addresses of its host; none if the lookup failed.

@@ -32,7 +32,7 @@ pub(crate) struct Etcd {
 
 /// How a server behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mood {
+pub(crate) enum ServerMode {
     Serves,
     Hangs,
     /// Responds to every request with 503.
@@ -46,7 +46,7 @@ impl Etcd {
     }
 
     /// The same object, with a new request log.
-    pub(crate) fn counted_apart(&self) -> Self {
+    pub(crate) fn with_new_request_log(&self) -> Self {
         Self { state: self.state.clone(), requests: Arc::default() }
     }
 
@@ -95,13 +95,13 @@ impl Etcd {
     }
 
     /// Starts a server on this etcd.
-    pub(crate) async fn serve(&self, mood: watch::Receiver<Mood>) -> Endpoint {
+    pub(crate) async fn serve(&self, mode: watch::Receiver<ServerMode>) -> Endpoint {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let etcd = self.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(connection(etcd.clone(), stream, mood.clone()));
+                tokio::spawn(connection(etcd.clone(), stream, mode.clone()));
             }
         });
         let mut config = kube::Config::new(url.parse().unwrap());
@@ -157,16 +157,16 @@ fn failure(code: u16, reason: &str) -> (u16, Value) {
     (code, status)
 }
 
-async fn connection(etcd: Etcd, stream: TcpStream, mood: watch::Receiver<Mood>) {
+async fn connection(etcd: Etcd, stream: TcpStream, mode: watch::Receiver<ServerMode>) {
     let mut stream = BufReader::new(stream);
     while let Some((method, path, body)) = request(&mut stream).await {
         etcd.requests.lock().unwrap().push(format!("{method} {path}"));
-        let mood = *mood.borrow();
-        let (code, response) = match mood {
-            Mood::Hangs => return std::future::pending().await,
-            Mood::Unavailable => failure(503, "ServiceUnavailable"),
-            Mood::Serves if path.contains("watch=true") => return watch_stream(&etcd, &mut stream, &path).await,
-            Mood::Serves => etcd.respond(&method, &path, &body),
+        let mode = *mode.borrow();
+        let (code, response) = match mode {
+            ServerMode::Hangs => return std::future::pending().await,
+            ServerMode::Unavailable => failure(503, "ServiceUnavailable"),
+            ServerMode::Serves if path.contains("watch=true") => return watch_stream(&etcd, &mut stream, &path).await,
+            ServerMode::Serves => etcd.respond(&method, &path, &body),
         };
         let text = response.to_string();
         let head =

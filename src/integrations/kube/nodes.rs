@@ -15,7 +15,7 @@ use serde::Deserialize;
 use tokio::sync::watch;
 
 use super::Endpoints;
-use super::follow::{Fallback, Follow, ListError, Seen, Select, Source};
+use super::follow::{Fallback, ListError, Selector, Source, WatchUpdate, Watcher};
 use super::inventory::{Inventory, NodeInfo};
 use super::partial::{metadata, resource};
 use crate::base::publish;
@@ -196,11 +196,11 @@ impl Cache {
     async fn watch(&mut self, demand: &Demand, is_searching: bool) {
         let Some(api) = &demand.api else { return std::future::pending().await };
         let open = |select, impact| {
-            Follow::<Node>::of_cluster(api.route("nodes"), select, REQUEST_TIMEOUT).into_updates(impact)
+            Watcher::<Node>::of_cluster(api.route("nodes"), select, REQUEST_TIMEOUT).into_updates(impact)
         };
-        let named = Select::Named(self.resolved.clone());
+        let named = Selector::Named(self.resolved.clone());
         let covers_all = demand.addresses || is_searching;
-        let select = if covers_all { Select::All } else { named.clone() };
+        let select = if covers_all { Selector::All } else { named.clone() };
         let preferred = open(select, demand.addresses.then_some(WITHOUT_ADDRESSES));
         // An account may be restricted to its own Node, as a kubelet is.
         let mut updates = Fallback::new(preferred, || (covers_all && demand.local).then(|| open(named.clone(), None)));
@@ -245,34 +245,34 @@ impl Cache {
         }
     }
 
-    fn update_addresses(&self, change: &Seen<Node>) {
+    fn update_addresses(&self, change: &WatchUpdate<Node>) {
         match change {
-            Seen::All { items, .. } => {
+            WatchUpdate::All { items, .. } => {
                 let all = items.iter().map(|node| (node.name_any(), node.addresses())).collect();
                 publish::set(&self.addresses, Some(all));
             }
-            Seen::New(node) | Seen::Changed(node) => {
+            WatchUpdate::New(node) | WatchUpdate::Changed(node) => {
                 let addresses = node.addresses();
                 self.addresses.send_if_modified(|known| {
                     let previous = known.get_or_insert_default().insert(node.name_any(), addresses.clone());
                     previous != Some(addresses)
                 });
             }
-            Seen::Gone(node) => {
+            WatchUpdate::Gone(node) => {
                 let name = node.name_any();
                 self.addresses.send_if_modified(|known| known.get_or_insert_default().remove(&name).is_some());
             }
         }
     }
 
-    fn update_inventory(&self, change: &Seen<Node>) {
+    fn update_inventory(&self, change: &WatchUpdate<Node>) {
         let key = |node: &Node| node.name_any().to_lowercase();
         match change {
-            Seen::All { items, .. } => {
+            WatchUpdate::All { items, .. } => {
                 let all = items.iter().map(|node| (key(node), node.info())).collect();
                 publish::set(&self.inventory, Some(Arc::new(all)));
             }
-            Seen::New(node) | Seen::Changed(node) => {
+            WatchUpdate::New(node) | WatchUpdate::Changed(node) => {
                 let name = key(node);
                 let info = node.info();
                 self.inventory.send_if_modified(|known| {
@@ -285,7 +285,7 @@ impl Cache {
                     true
                 });
             }
-            Seen::Gone(node) => {
+            WatchUpdate::Gone(node) => {
                 let name = key(node);
                 self.inventory
                     .send_if_modified(|known| Arc::make_mut(known.get_or_insert_default()).remove(&name).is_some());
@@ -294,16 +294,16 @@ impl Cache {
     }
 
     /// Applies an update and picks the local Node. Once identified, a Node stays the local one until it is deleted.
-    fn identify(&mut self, change: Seen<Node>) -> Lookup {
+    fn identify(&mut self, change: WatchUpdate<Node>) -> Lookup {
         match change {
-            Seen::All { items, .. } => {
+            WatchUpdate::All { items, .. } => {
                 self.candidates.clear();
                 for node in items {
                     self.consider(node);
                 }
             }
-            Seen::New(node) | Seen::Changed(node) => self.consider(node),
-            Seen::Gone(node) => {
+            WatchUpdate::New(node) | WatchUpdate::Changed(node) => self.consider(node),
+            WatchUpdate::Gone(node) => {
                 self.candidates.remove(&node.name_any());
             }
         }

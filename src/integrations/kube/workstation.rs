@@ -42,7 +42,7 @@ pub(crate) struct Selection {
 
 impl Selection {
     /// A client and its server's URL. Runs a credential plugin, so that it can prompt before any timeout starts. Blocks.
-    pub(crate) async fn client(&self) -> Result<(Client, String), ConnectError> {
+    pub(crate) async fn connect(&self) -> Result<(Client, String), ConnectError> {
         let mut context = self.context()?;
         if let Some(server) = &self.server {
             context.cluster.server = Text(server.clone());

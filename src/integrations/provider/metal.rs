@@ -12,7 +12,7 @@ mod responses;
 
 #[cfg(feature = "daemon")]
 pub use client::{Assignments, Metal};
-pub use error::{Again, Fault, pause};
+pub use error::{MetalError, Retry, retry_delay};
 #[cfg(feature = "daemon")]
 pub(super) use poller::MetalProvider;
 pub use responses::{Assignment, Device};

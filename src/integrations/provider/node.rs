@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::annotations;
 use super::publisher::Publisher;
 use crate::integrations::kube::nodes::{Lookup, NodeWatch};
-use crate::integrations::kube::{EndpointUpdater, Endpoints, Settings};
+use crate::integrations::kube::{EndpointSettings, EndpointUpdater, Endpoints};
 use crate::settings::{Config, ProviderConfig};
 
 /// Timeout of one API request.
@@ -40,7 +40,7 @@ impl NodeProvider {
             return None;
         }
         // The daemon's shared client is created later, from the configuration that this provider completes.
-        let (endpoints, updater) = Endpoints::new(Settings {
+        let (endpoints, updater) = Endpoints::new(EndpointSettings {
             kubeconfig: config.kubeconfig.clone(),
             api_port: config.api_port,
             vips,

@@ -7,7 +7,7 @@ use crate::base::tasks::Tasks;
 use crate::base::time::Said;
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::nodes::{Lookup, NodeWatch};
-use crate::ownership::drain::{Drains, set_cordoned};
+use crate::ownership::drain::{DrainState, set_cordoned};
 use crate::settings::Config;
 
 /// Subscribes to the local Node if the feature is enabled.
@@ -16,7 +16,7 @@ pub(crate) fn watch(
     config: &Config,
     kubernetes: Option<&Kubernetes>,
     nodes: &NodeWatch,
-    drains: watch::Sender<Drains>,
+    drains: watch::Sender<DrainState>,
 ) {
     if config.drain_on_cordon
         && let Some(kubernetes) = kubernetes
@@ -26,7 +26,7 @@ pub(crate) fn watch(
 }
 
 /// Keeps the last known state while the Node cannot be read, so that an API outage neither starts nor ends a drain.
-async fn run(mut node: watch::Receiver<Lookup>, drains: watch::Sender<Drains>) {
+async fn run(mut node: watch::Receiver<Lookup>, drains: watch::Sender<DrainState>) {
     let mut logged = Said::default();
     node.mark_changed();
     while node.changed().await.is_ok() {

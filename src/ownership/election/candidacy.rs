@@ -19,7 +19,7 @@ use crate::base::clock::{self, Timer};
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Fitness, Peering};
-use crate::integrations::kube::{Scope, Seen, Select};
+use crate::integrations::kube::{Selector, WatchScope, WatchUpdate};
 use crate::ownership::election::candidates::{
     self, CandidateRecord, CandidateTable, FITNESS, GONE_AFTER, HEARD_BY, LEASE, PAGE, PERIOD, REASON,
 };
@@ -118,21 +118,21 @@ impl Candidacy {
     }
 
     /// Applies a watch event to the rivals. They do not expire, so that heartbeats continue during an API outage.
-    fn update_rivals(&self, seen: &Seen<Lease>) {
+    fn update_rivals(&self, seen: &WatchUpdate<Lease>) {
         let is_changed = self.rivals.send_if_modified(|rivals| match seen {
-            Seen::All { items, .. } => {
+            WatchUpdate::All { items, .. } => {
                 let listed: Rivals = items.iter().filter_map(|lease| self.parse_rival(lease, None)).collect();
                 let is_changed = *rivals != listed;
                 *rivals = listed;
                 is_changed
             }
-            Seen::New(lease) | Seen::Changed(lease) => {
+            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => {
                 let Some((node, rival)) = self.parse_rival(lease, Some(clock::now())) else { return false };
                 let is_changed = rivals.get(&node) != Some(&rival);
                 rivals.insert(node, rival);
                 is_changed
             }
-            Seen::Gone(lease) => {
+            WatchUpdate::Gone(lease) => {
                 let Some((node, _)) = self.parse_rival(lease, None) else { return false };
                 rivals.remove(&node).is_some()
             }
@@ -205,8 +205,8 @@ impl Candidacy {
 
     async fn observe(&self, outputs: &CandidateOutputs) -> io::Result<()> {
         let store = self.store.session("candidates' watch");
-        let select = Select::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
-        let scope = Scope { namespace: self.config.namespace.clone(), select };
+        let select = Selector::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
+        let scope = WatchScope { namespace: self.config.namespace.clone(), select };
         let mut events = store.watch(scope, self.config.renew_deadline, watch::channel(GONE_AFTER).1);
         let mut table = CandidateTable::new(clock::now(), &self.node);
         let mut due = Timer::new()?;
@@ -220,20 +220,20 @@ impl Candidacy {
         }
     }
 
-    fn handle_event(&self, table: &mut CandidateTable, seen: Seen<Lease>) {
+    fn handle_event(&self, table: &mut CandidateTable, seen: WatchUpdate<Lease>) {
         let now = clock::now();
         self.update_rivals(&seen);
         match seen {
-            Seen::All { version, items } => {
+            WatchUpdate::All { version, items } => {
                 let records = items.into_iter().filter_map(|lease| self.parse(lease)).collect();
                 table.replace(now, &Version(version), records);
             }
-            Seen::New(lease) | Seen::Changed(lease) => {
+            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => {
                 if let Some(record) = self.parse(lease) {
                     table.set(now, record);
                 }
             }
-            Seen::Gone(lease) => {
+            WatchUpdate::Gone(lease) => {
                 if let Some(record) = self.parse(lease) {
                     table.remove(&record.candidate.node);
                 }

@@ -25,7 +25,7 @@ use crate::ownership::election::{OtherNode, Releaser, without_election};
 use crate::ownership::health::monitor::Conditions;
 use crate::ownership::legacy::Census;
 use crate::ownership::liveness::{AnnounceMode, Liveness};
-use crate::ownership::node_state::{NodeState, page_of};
+use crate::ownership::node_state::{NodeState, status_page_url};
 use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
 pub(crate) use group::Leases;
 use group::{Group, Purpose};
@@ -238,7 +238,7 @@ impl Node {
             stale,
             presences: presences_rx,
             outputs,
-            page: page_of(config),
+            page: status_page_url(config),
             liveness: node_state.liveness.clone(),
             announce_mode: AnnounceMode::of(config),
         }

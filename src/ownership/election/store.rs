@@ -24,7 +24,7 @@ use tower::BoxError;
 use crate::base::tasks::Tasks;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::context::Kubernetes;
-use crate::integrations::kube::{CallError, Endpoints, Refusal, Scope, Seen, Select, Vips};
+use crate::integrations::kube::{CallError, Endpoints, Rejection, Selector, Vips, WatchScope, WatchUpdate};
 use crate::ownership::paxos::Member;
 use crate::settings::{Config, Register};
 use etcd::EtcdStore;
@@ -70,17 +70,17 @@ pub(crate) trait LeaseStore: Debug + Send + Sync {
     fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>>;
 
     /// Replaces the Lease that has the same `resourceVersion`, or creates one if `lease` has none. Returns the stored
-    /// Lease. After [`CallError::Failed`] or [`Refusal::Doubled`] the write may have been applied.
+    /// Lease. After [`CallError::Failed`] or [`Rejection::Doubled`] the write may have been applied.
     fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease>;
 
     /// Lists the Leases in `scope`, then streams their changes. The stream never ends: it lists again after an error,
     /// and after `idle` without an event.
     fn watch(
         self: Box<Self>,
-        scope: Scope,
+        scope: WatchScope,
         timeout: Duration,
         idle: watch::Receiver<Duration>,
-    ) -> BoxStream<'static, Seen<Lease>>;
+    ) -> BoxStream<'static, WatchUpdate<Lease>>;
 
     /// The Kubernetes API servers behind this store, if any.
     fn api_servers(&self) -> Endpoints {
@@ -124,19 +124,19 @@ fn name_of(lease: &Lease) -> ObjectName {
 /// The error for a failed compare-and-swap of `lease`.
 pub(crate) fn conflict(lease: &Lease) -> CallError {
     CallError::Answer(match lease.metadata.resource_version {
-        Some(_) => Refusal::Conflict,
-        None => Refusal::AlreadyExists,
+        Some(_) => Rejection::Conflict,
+        None => Rejection::AlreadyExists,
     })
 }
 
 /// Evaluates a selector on the client, for the stores that cannot filter.
-fn is_selected(select: &Select, lease: &Lease) -> bool {
+fn is_selected(select: &Selector, lease: &Lease) -> bool {
     match select {
-        Select::Named(name) => lease.metadata.name.as_ref() == Some(name),
-        Select::Labels(label) => {
+        Selector::Named(name) => lease.metadata.name.as_ref() == Some(name),
+        Selector::Labels(label) => {
             lease.metadata.labels.iter().flatten().any(|(key, value)| label.split_once('=') == Some((key, value)))
         }
-        Select::All => true,
+        Selector::All => true,
     }
 }
 

@@ -7,7 +7,7 @@ use crate::base::time::Instant;
 
 /// The interval and thresholds of a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rules {
+pub struct CheckPolicy {
     /// The interval between checks. It gets 10% jitter, so that nodes do not check in step.
     pub period: Duration,
     /// Consecutive failures that make the target unhealthy.
@@ -21,7 +21,7 @@ const STARTUP_SPEEDUP: u32 = 4;
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CheckResult {
     /// The check passed.
     Good,
     /// An error status or a timeout, which may be transient.
@@ -34,7 +34,7 @@ pub enum Outcome {
 
 /// The health state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum HealthState {
     /// The check is disabled.
     Off,
     /// No check has completed yet.
@@ -60,7 +60,7 @@ pub struct Failure {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
     /// The current state.
-    pub state: State,
+    pub state: HealthState,
     /// Whether it has ever been healthy. The first time, one success is enough.
     pub was_good: bool,
     /// The last check that failed, if any has.
@@ -69,10 +69,10 @@ pub struct Health {
 
 impl Health {
     /// The state before the first check completes.
-    pub const UNKNOWN: Self = Self { state: State::Unknown, was_good: false, last_error: None };
+    pub const UNKNOWN: Self = Self { state: HealthState::Unknown, was_good: false, last_error: None };
 
     /// The state if the check is disabled.
-    pub const OFF: Self = Self { state: State::Off, ..Self::UNKNOWN };
+    pub const OFF: Self = Self { state: HealthState::Off, ..Self::UNKNOWN };
 
     /// Whether the node has refused connections to the API since startup, as a worker does.
     #[cfg(feature = "daemon")]
@@ -84,7 +84,7 @@ impl Health {
 /// Applies the rise and fall thresholds to check results.
 #[derive(Clone, Debug)]
 pub struct Gate {
-    rules: Rules,
+    rules: CheckPolicy,
     health: Health,
     /// Consecutive results that contradict the current state.
     streak: u32,
@@ -94,7 +94,7 @@ pub struct Gate {
 impl Gate {
     /// Starts in the unknown state, with the first check due immediately.
     #[must_use]
-    pub const fn new(rules: Rules, now: Instant) -> Self {
+    pub const fn new(rules: CheckPolicy, now: Instant) -> Self {
         Self { rules, health: Health::UNKNOWN, streak: 0, next: now }
     }
 
@@ -111,12 +111,12 @@ impl Gate {
     }
 
     /// Records the result of a check that ran from `started` to `now`. `random` is a random number for jitter.
-    pub(crate) fn record(&mut self, started: Instant, now: Instant, outcome: Outcome, random: u64) {
+    pub(crate) fn record(&mut self, started: Instant, now: Instant, outcome: CheckResult, random: u64) {
         match outcome {
-            Outcome::Good => self.record_success(),
-            Outcome::Failed(text) => self.record_failure(Failure { at: now, text, is_refused: false }, false),
-            Outcome::Refused(text) => self.record_failure(Failure { at: now, text, is_refused: true }, true),
-            Outcome::Fault(text) => self.record_failure(Failure { at: now, text, is_refused: false }, true),
+            CheckResult::Good => self.record_success(),
+            CheckResult::Failed(text) => self.record_failure(Failure { at: now, text, is_refused: false }, false),
+            CheckResult::Refused(text) => self.record_failure(Failure { at: now, text, is_refused: true }, true),
+            CheckResult::Fault(text) => self.record_failure(Failure { at: now, text, is_refused: false }, true),
         }
         let period = if self.health.was_good { self.rules.period } else { self.rules.period / STARTUP_SPEEDUP };
         // A check that took longer than the period is followed by the next one at once.
@@ -124,31 +124,31 @@ impl Gate {
     }
 
     fn record_success(&mut self) {
-        if self.health.state == State::Good {
+        if self.health.state == HealthState::Good {
             self.streak = 0;
             return;
         }
         self.streak += 1;
         if self.streak >= self.rules.rise || !self.health.was_good {
             self.health.was_good = true;
-            self.transition(State::Good);
+            self.transition(HealthState::Good);
         }
     }
 
     /// A failure that `is_certain` bypasses the threshold, as does any failure of the first check.
     fn record_failure(&mut self, failure: Failure, is_certain: bool) {
         self.health.last_error = Some(failure);
-        if self.health.state == State::Bad {
+        if self.health.state == HealthState::Bad {
             self.streak = 0;
             return;
         }
         self.streak += 1;
-        if is_certain || self.streak >= self.rules.fall || self.health.state == State::Unknown {
-            self.transition(State::Bad);
+        if is_certain || self.streak >= self.rules.fall || self.health.state == HealthState::Unknown {
+            self.transition(HealthState::Bad);
         }
     }
 
-    const fn transition(&mut self, state: State) {
+    const fn transition(&mut self, state: HealthState) {
         self.health.state = state;
         self.streak = 0;
     }

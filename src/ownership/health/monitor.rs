@@ -12,11 +12,11 @@ use crate::base::time::{Instant, Said};
 use crate::base::vip::{Condition, Fitness, Interface, Owner};
 use crate::host::net::{Links, without_carrier};
 use crate::integrations::kube::local::is_loopback_api;
-use crate::integrations::kube::{Asker, Question, Trouble, Vips};
+use crate::integrations::kube::{HttpProber, ProbeError, ProbeTarget, Vips};
 use crate::ownership::health::served;
 use crate::ownership::health::vip_port::{VipCheck, VipPort};
 use crate::ownership::health::{
-    self, Ability, Ask, ConnectivityTracker, Health, Outcome, Rules, ServingTracker, Sessions, probe,
+    self, Ability, CheckPolicy, CheckResult, ConnectivityTracker, Health, HealthCheck, ServingTracker, Sessions, probe,
 };
 use crate::ownership::node_state::NodeState;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
@@ -131,28 +131,34 @@ fn check(tasks: &mut Tasks, config: &Config, vips: Vips) -> watch::Receiver<Heal
     };
     tx.send_replace(Health::UNKNOWN);
     let vip_port = VipPort::new(config, vips.clone());
-    let check_with_vips = VipCheck { check: Asker::new(question(&check, config, vips)), vip_port };
-    let rules = Rules { period: check.period, fall: check.fall, rise: check.rise };
+    let check_with_vips = VipCheck { check: HttpProber::new(probe_target(&check, config, vips)), vip_port };
+    let rules = CheckPolicy { period: check.period, fall: check.fall, rise: check.rise };
     let timeout = check.timeout;
     tasks.spawn("health check", probe(rules, timeout, check_with_vips, tx, None));
     health
 }
 
-pub(crate) fn question(check: &HealthConfig, config: &Config, vips: Vips) -> Question {
+pub(crate) fn probe_target(check: &HealthConfig, config: &Config, vips: Vips) -> ProbeTarget {
     let kubeconfig = match &check.target {
         HealthTarget::Own { .. } => Some(config.kubeconfig.clone()),
         HealthTarget::Url(url) => is_loopback_api(url, config.api_port).then(|| config.kubeconfig.clone()),
     };
-    Question { url: check.target.url(), server_name: check.server_name.clone(), ca: check.ca.clone(), kubeconfig, vips }
+    ProbeTarget {
+        url: check.target.url(),
+        server_name: check.server_name.clone(),
+        ca: check.ca.clone(),
+        kubeconfig,
+        vips,
+    }
 }
 
-impl Ask for Asker {
-    async fn ask(&mut self) -> Outcome {
+impl HealthCheck for HttpProber {
+    async fn run(&mut self) -> CheckResult {
         match self.check().await {
-            Ok(()) => Outcome::Good,
-            Err(Trouble::Failed(text)) => Outcome::Failed(text),
-            Err(Trouble::Refused(text)) => Outcome::Refused(text),
-            Err(Trouble::Fault(text)) => Outcome::Fault(text),
+            Ok(()) => CheckResult::Good,
+            Err(ProbeError::Failed(text)) => CheckResult::Failed(text),
+            Err(ProbeError::Refused(text)) => CheckResult::Refused(text),
+            Err(ProbeError::Fault(text)) => CheckResult::Fault(text),
         }
     }
 }

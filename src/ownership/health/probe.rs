@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::gate::{Gate, Health, Outcome, Rules, State};
+use super::gate::{CheckPolicy, CheckResult, Gate, Health, HealthState};
 use crate::base::clock::{Timer, now};
 use crate::base::publish;
 use crate::base::time::{Instant, Said};
 
 /// A health check.
-pub trait Ask: Send + 'static {
+pub(crate) trait HealthCheck: Send + 'static {
     /// Runs the check once.
-    fn ask(&mut self) -> impl Future<Output = Outcome> + Send;
+    fn run(&mut self) -> impl Future<Output = CheckResult> + Send;
 }
 
 /// Runs the check forever; exceeding `timeout` is a failure. `subject` names a backend in log lines, and is `None` for
@@ -22,10 +22,10 @@ pub trait Ask: Send + 'static {
 ///
 /// # Errors
 /// If a timer cannot be created.
-pub async fn probe(
-    rules: Rules,
+pub(crate) async fn probe(
+    rules: CheckPolicy,
     timeout: Duration,
-    mut ask: impl Ask,
+    mut check: impl HealthCheck,
     tx: watch::Sender<Health>,
     subject: Option<String>,
 ) -> io::Result<()> {
@@ -38,8 +38,8 @@ pub async fn probe(
         let started = now();
         let outcome = tokio::select! {
             biased;
-            outcome = ask.ask() => outcome,
-            () = limit.until(Some(started + timeout)) => Outcome::Failed(format!("timed out after {timeout:?}")),
+            outcome = check.run() => outcome,
+            () = limit.until(Some(started + timeout)) => CheckResult::Failed(format!("timed out after {timeout:?}")),
         };
         let target = state_log.subject.as_deref().unwrap_or("this node's API server");
         tracing::debug!(
@@ -48,7 +48,7 @@ pub async fn probe(
             "health check of {target}: {outcome:?}"
         );
 
-        let is_misconfigured = matches!(outcome, Outcome::Fault(_));
+        let is_misconfigured = matches!(outcome, CheckResult::Fault(_));
         let before = gate.health().state;
         gate.record(started, now(), outcome, rand::random());
         state_log.record(now(), before, gate.health(), is_misconfigured);
@@ -75,7 +75,7 @@ enum Line {
 
 impl StateLog {
     /// Logs each change of state or kind of failure, and rate-limits other changes of reason.
-    fn record(&mut self, now: Instant, before: State, after: &Health, is_misconfigured: bool) {
+    fn record(&mut self, now: Instant, before: HealthState, after: &Health, is_misconfigured: bool) {
         let reason = after.last_error.as_ref().map(|failure| failure.text.as_str()).unwrap_or_default();
         let line = self.line(now, before, after.state, is_misconfigured, reason);
         if let Some(subject) = &self.subject {
@@ -109,8 +109,8 @@ impl StateLog {
     fn line(
         &mut self,
         now: Instant,
-        before: State,
-        after: State,
+        before: HealthState,
+        after: HealthState,
         is_misconfigured: bool,
         reason: &str,
     ) -> Option<Line> {
@@ -119,12 +119,12 @@ impl StateLog {
             self.failures = Said::default();
         }
         match (before, after) {
-            (State::Good, State::Good) | (_, State::Off | State::Unknown) => None,
-            (_, State::Good) => Some(Line::Good),
-            (_, State::Bad) if is_misconfigured => {
+            (HealthState::Good, HealthState::Good) | (_, HealthState::Off | HealthState::Unknown) => None,
+            (_, HealthState::Good) => Some(Line::Good),
+            (_, HealthState::Bad) if is_misconfigured => {
                 self.config_errors.is_news(now, reason).then_some(Line::Misconfigured)
             }
-            (_, State::Bad) => self.failures.is_news(now, reason).then_some(Line::Failed),
+            (_, HealthState::Bad) => self.failures.is_news(now, reason).then_some(Line::Failed),
         }
     }
 }
@@ -136,10 +136,10 @@ mod tests {
     use super::*;
 
     /// Returns these results in order. `None` never completes.
-    struct Script(VecDeque<Option<Outcome>>);
+    struct Script(VecDeque<Option<CheckResult>>);
 
-    impl Ask for Script {
-        async fn ask(&mut self) -> Outcome {
+    impl HealthCheck for Script {
+        async fn run(&mut self) -> CheckResult {
             match self.0.pop_front().flatten() {
                 Some(outcome) => outcome,
                 None => std::future::pending().await,
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_persistent_failure_is_logged_once() {
-        use State::{Bad, Good, Unknown};
+        use HealthState::{Bad, Good, Unknown};
         let mut state_log = StateLog::default();
         let mut line = |seconds, before, after, is_misconfigured, reason: &str| {
             let now = Instant::from_boot(Duration::from_secs(seconds));
@@ -166,12 +166,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_timeout_is_a_failure_and_states_are_published() {
-        let rules = Rules { period: Duration::from_millis(20), fall: 2, rise: 2 };
-        let script = [Some(Outcome::Good), Some(Outcome::Failed("500".to_owned())), None, Some(Outcome::Good)];
+        let rules = CheckPolicy { period: Duration::from_millis(20), fall: 2, rise: 2 };
+        let script =
+            [Some(CheckResult::Good), Some(CheckResult::Failed("500".to_owned())), None, Some(CheckResult::Good)];
         let (tx, mut rx) = watch::channel(Health::OFF);
         let _task = tokio::spawn(probe(rules, Duration::from_millis(10), Script(script.into()), tx, None));
         let mut states = Vec::new();
-        for wanted in [State::Good, State::Bad] {
+        for wanted in [HealthState::Good, HealthState::Bad] {
             let health = rx.wait_for(|health| health.state == wanted).await.unwrap().clone();
             states.push(health.last_error.map(|failure| failure.text));
         }

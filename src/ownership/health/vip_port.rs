@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use socket2::{Domain, Socket, Type};
 
-use super::{Ask, Outcome};
+use super::{CheckResult, HealthCheck};
 use crate::integrations::kube::Vips;
 use crate::integrations::kube::local::{self, is_loopback_api};
 use crate::settings::{BalancerConfig, Config, split_host_port};
@@ -104,13 +104,13 @@ pub(crate) struct VipCheck<A> {
     pub(crate) vip_port: Option<VipPort>,
 }
 
-impl<A: Ask> Ask for VipCheck<A> {
-    async fn ask(&mut self) -> Outcome {
-        let outcome = self.check.ask().await;
-        let (Outcome::Good, Some(vip_port)) = (&outcome, &self.vip_port) else { return outcome };
+impl<A: HealthCheck> HealthCheck for VipCheck<A> {
+    async fn run(&mut self) -> CheckResult {
+        let outcome = self.check.run().await;
+        let (CheckResult::Good, Some(vip_port)) = (&outcome, &self.vip_port) else { return outcome };
         match vip_port.reachability().await {
-            Reachability::LoopbackOnly(vip) => Outcome::Refused(loopback_only(vip)),
-            Reachability::Reachable | Reachability::NeedsForwarding(_) => Outcome::Good,
+            Reachability::LoopbackOnly(vip) => CheckResult::Refused(loopback_only(vip)),
+            Reachability::Reachable | Reachability::NeedsForwarding(_) => CheckResult::Good,
         }
     }
 }

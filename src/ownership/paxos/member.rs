@@ -18,11 +18,11 @@ use super::link::Link;
 use super::message::{MemberRequest, MemberResponse, wall_micros};
 use super::secret::MemberTls;
 use super::voting::{Greeting, VotingState};
-use super::{Acceptor, Ballot, Numbered, Reply, Request, Wish, server};
+use super::{Acceptor, Ballot, Operation, Reply, Request, Versioned, server};
 use crate::base::time::Instant;
 use crate::protocols::dns::Directory;
 use crate::settings::{MemberConfig, MembersConfig};
-pub use proposals::Trouble;
+pub use proposals::ProposalError;
 
 /// An accepted value is announced as chosen within this time, unless its proposer has failed.
 const LEARN_TIMEOUT: Duration = Duration::from_millis(200);
@@ -44,7 +44,7 @@ pub(crate) enum KeyError {
 }
 
 /// The chosen values, by register name.
-pub type Learned = BTreeMap<String, (Ballot, Numbered<Value>)>;
+pub type Learned = BTreeMap<String, (Ballot, Versioned<Value>)>;
 
 /// A handle on the local member.
 #[derive(Clone)]
@@ -210,12 +210,12 @@ impl Member {
 
     /// Completes a write whose proposer has failed. Followers time the lease from when they learn of a renewal, so
     /// discovering it only at takeover would double the outage.
-    async fn finish(self, name: String, ballot: Ballot, value: Numbered<Value>) {
+    async fn finish(self, name: String, ballot: Ballot, value: Versioned<Value>) {
         sleep(LEARN_TIMEOUT).await;
         if self.0.learned.borrow().get(&name).is_some_and(|(known, _)| *known >= ballot) {
             return;
         }
-        let chosen = self.propose(&name, Wish::Read, 10 * LEARN_TIMEOUT).await;
+        let chosen = self.propose(&name, Operation::Read, 10 * LEARN_TIMEOUT).await;
         if chosen.is_ok_and(|chosen| chosen.as_ref() == Some(&value)) {
             self.announce_chosen(&name, ballot, value);
         }
@@ -232,7 +232,7 @@ impl Member {
         });
     }
 
-    fn learn(&self, name: String, ballot: Ballot, value: Numbered<Value>) {
+    fn learn(&self, name: String, ballot: Ballot, value: Versioned<Value>) {
         self.note_value();
         self.0.learned.send_if_modified(|learned| {
             let is_newer = learned.get(&name).is_none_or(|(known, _)| *known < ballot);
@@ -263,7 +263,7 @@ impl Member {
     }
 
     /// Announces a chosen value. A member that misses it learns the next one.
-    fn announce_chosen(&self, name: &str, ballot: Ballot, value: Numbered<Value>) {
+    fn announce_chosen(&self, name: &str, ballot: Ballot, value: Versioned<Value>) {
         drop(self.broadcast(&MemberRequest::Learn(name.to_owned(), ballot, value)));
     }
 }

@@ -11,7 +11,7 @@ use tokio_util::bytes::Bytes;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use super::voting::Greeting;
-use super::{Ballot, Numbered, Reply, Request};
+use super::{Ballot, Reply, Request, Versioned};
 use crate::base::clock::wall;
 
 /// How long a member may take to respond, connecting included.
@@ -30,7 +30,7 @@ pub(super) enum MemberRequest {
     #[serde(rename = "On")]
     Paxos(String, Request<Value>),
     /// Announces a chosen value.
-    Learn(String, Ballot, Numbered<Value>),
+    Learn(String, Ballot, Versioned<Value>),
 }
 
 /// A response between members. The serialized variant names are part of the wire format.

@@ -14,7 +14,7 @@ fn propose(
     members: usize,
     acceptors: &mut [&mut Acceptor<char>],
     ballot: Ballot,
-    operation: Wish<char>,
+    operation: Operation<char>,
 ) -> Option<Step<char>> {
     let (mut proposer, mut request) = Proposer::new(members, ballot, operation);
     loop {
@@ -29,21 +29,21 @@ fn at(round: u64) -> Ballot {
     Ballot { round, by: 1 }
 }
 
-fn versioned(number: u64, value: char) -> Numbered<char> {
-    Numbered { number, value }
+fn versioned(number: u64, value: char) -> Versioned<char> {
+    Versioned { number, value }
 }
 
 #[test]
 fn a_majority_writes_reads_and_swaps() {
     let (mut a, mut b, mut c) = <(Acceptor<char>, Acceptor<char>, Acceptor<char>)>::default();
-    let first = Wish::Replace(None, versioned(1, 'x'));
+    let first = Operation::Replace(None, versioned(1, 'x'));
     assert_eq!(propose(3, &mut [&mut a], at(1), first.clone()), None);
     assert_eq!(propose(3, &mut [&mut a, &mut b], at(2), first), Some(Step::Done(Some(versioned(1, 'x')))));
     // Any majority returns the chosen value.
-    assert_eq!(propose(3, &mut [&mut b, &mut c], at(3), Wish::Read), Some(Step::Done(Some(versioned(1, 'x')))));
-    let late = Wish::Replace(None, versioned(2, 'y'));
+    assert_eq!(propose(3, &mut [&mut b, &mut c], at(3), Operation::Read), Some(Step::Done(Some(versioned(1, 'x')))));
+    let late = Operation::Replace(None, versioned(2, 'y'));
     assert_eq!(propose(3, &mut [&mut c, &mut a], at(4), late), Some(Step::Mismatch));
-    let next = Wish::Replace(Some(1), versioned(3, 'z'));
+    let next = Operation::Replace(Some(1), versioned(3, 'z'));
     assert_eq!(propose(3, &mut [&mut c, &mut a], at(2), next.clone()), Some(Step::Preempted(at(4))));
     assert_eq!(propose(3, &mut [&mut c, &mut a], at(5), next.clone()), Some(Step::Done(Some(versioned(3, 'z')))));
     // Repeating a write whose response was lost succeeds.

@@ -16,7 +16,7 @@ use super::plan::Plan;
 use super::report::{Impairment, MemberState, Report, Stored};
 use super::roster::ObservedLease;
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{self, CallError, Refusal, Seen, Select};
+use crate::integrations::kube::{self, CallError, Rejection, Selector, WatchUpdate};
 use crate::ownership::election::names::{candidate_lease, label_value};
 use crate::ownership::election::record::{MicroTime, Version};
 use crate::ownership::election::store::LeaseStore;
@@ -112,13 +112,13 @@ impl Records {
         scope: WatchScope,
         idle: watch::Receiver<Duration>,
     ) -> BoxStream<'static, WatchEvent> {
-        let select = Select::Labels(format!("{}={}", scope.label(), label_value(&self.base)));
-        let seen = store.watch(kube::Scope { namespace: self.namespace.clone(), select }, self.timeout, idle);
+        let select = Selector::Labels(format!("{}={}", scope.label(), label_value(&self.base)));
+        let seen = store.watch(kube::WatchScope { namespace: self.namespace.clone(), select }, self.timeout, idle);
         let records = self.clone();
         seen.filter_map(move |seen| std::future::ready(records.event(scope, seen))).boxed()
     }
 
-    fn event(&self, scope: WatchScope, seen: Seen<Lease>) -> Option<WatchEvent> {
+    fn event(&self, scope: WatchScope, seen: WatchUpdate<Lease>) -> Option<WatchEvent> {
         let name = self.plan();
         let is_plan = |lease: &Lease| lease.metadata.name.as_deref() == Some(name.parts().1);
         let plan = |lease: &Lease| Stored {
@@ -126,14 +126,18 @@ impl Records {
             value: annotation(lease, PLAN).and_then(Plan::decode),
         };
         Some(match seen {
-            Seen::All { items, .. } => {
+            WatchUpdate::All { items, .. } => {
                 let members = items.iter().filter_map(|lease| self.observed_lease(lease)).collect();
                 WatchEvent::List { scope, plan: items.iter().find(|lease| is_plan(lease)).map(plan), members }
             }
-            Seen::New(lease) | Seen::Changed(lease) if is_plan(&lease) => WatchEvent::Plan(Some(plan(&lease))),
-            Seen::New(lease) | Seen::Changed(lease) => WatchEvent::Member(Box::new(self.observed_lease(&lease)?)),
-            Seen::Gone(lease) if is_plan(&lease) => WatchEvent::Plan(None),
-            Seen::Gone(lease) => WatchEvent::MemberGone(self.observed_lease(&lease)?.report.value.node),
+            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) if is_plan(&lease) => {
+                WatchEvent::Plan(Some(plan(&lease)))
+            }
+            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => {
+                WatchEvent::Member(Box::new(self.observed_lease(&lease)?))
+            }
+            WatchUpdate::Gone(lease) if is_plan(&lease) => WatchEvent::Plan(None),
+            WatchUpdate::Gone(lease) => WatchEvent::MemberGone(self.observed_lease(&lease)?.report.value.node),
         })
     }
 
@@ -193,7 +197,7 @@ impl Records {
     async fn put(&self, store: &mut dyn LeaseStore, lease: Lease) -> Result<Lease, CallError> {
         let is_new = lease.metadata.resource_version.is_none();
         store.put(lease, self.timeout).await.map_err(|error| match error {
-            CallError::Answer(Refusal::NotFound(message)) if is_new => CallError::Denied(message),
+            CallError::Answer(Rejection::NotFound(message)) if is_new => CallError::Denied(message),
             error => error,
         })
     }
@@ -272,9 +276,9 @@ fn stored<T>(lease: &Lease, value: T) -> Stored<T> {
 
 fn failure(error: CallError) -> RequestFailure {
     match error {
-        CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists | Refusal::Doubled | Refusal::NotFound(_)) => {
-            RequestFailure::Conflict
-        }
+        CallError::Answer(
+            Rejection::Conflict | Rejection::AlreadyExists | Rejection::Doubled | Rejection::NotFound(_),
+        ) => RequestFailure::Conflict,
         CallError::Answer(_) | CallError::Denied(_) => RequestFailure::Denied(error.to_string()),
         CallError::Failed(text) => RequestFailure::Unavailable(text),
     }
@@ -293,7 +297,7 @@ mod tests {
 
         lease.metadata.uid = Some("0b7c-41".to_owned());
         lease.metadata.resource_version = Some("17".to_owned());
-        let Some(WatchEvent::Plan(Some(seen))) = records.event(WatchScope::All, Seen::New(lease.clone())) else {
+        let Some(WatchEvent::Plan(Some(seen))) = records.event(WatchScope::All, WatchUpdate::New(lease.clone())) else {
             panic!("the Lease is not the plan");
         };
         let update = records.plan_lease(Some(PlanVersion::decode(&seen.version)), &Plan::default());

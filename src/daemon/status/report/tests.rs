@@ -6,7 +6,7 @@ use crate::announcer::AnnouncerState as Served;
 use crate::announcer::BindFailure;
 use crate::base::vip::{Facts, Preference, Tenure};
 use crate::daemon::status::events::{Event, EventKind, Events};
-use crate::ownership::drain::{Drains, Hand};
+use crate::ownership::drain::{DrainState, ManualDrain};
 use crate::ownership::election::Candidate;
 use crate::ownership::election::groups::Elections;
 use crate::ownership::election::history::ObservedHolder;
@@ -297,8 +297,8 @@ fn a_member_that_does_not_vote_yet_is_not_ready() {
 
 #[test]
 fn a_drain_is_done_when_no_peer_holds_anything_and_nothing_is_bound() {
-    let by_hand = Some(Hand { persistent: true });
-    let drains = Drains { by_hand, cordoned: false, since: Some(at(495)), is_carried_out: true };
+    let by_hand = Some(ManualDrain { persistent: true });
+    let drains = DrainState { manual: by_hand, cordoned: false, since: Some(at(495)), is_effective: true };
     let node = |peer: PeerStatus, bound: BTreeSet<Vip>| Snapshot {
         served: Served { bound, ..Served::default() },
         peers: [(key(1), peer)].into(),
@@ -336,6 +336,6 @@ fn a_drain_is_done_when_no_peer_holds_anything_and_nothing_is_bound() {
     };
     assert_eq!(done, expected);
     // For example, graceful shutdown has not been signalled yet.
-    let waiting = Drains { is_carried_out: false, ..drains.clone() };
+    let waiting = DrainState { is_effective: false, ..drains.clone() };
     assert!(!Snapshot { drains: waiting, ..node(gone(), BTreeSet::new()) }.report().drain.done);
 }

@@ -9,7 +9,7 @@ use tokio::task::{JoinError, spawn_blocking};
 
 use super::known::KnownServers;
 use super::order::{Candidates, Origin, Target};
-use super::{Endpoint, Endpoints, RefreshTrigger, Settings};
+use super::{Endpoint, EndpointSettings, Endpoints, RefreshTrigger};
 use crate::base::{clock, publish};
 use crate::integrations::http::url::{BaseUrl, UrlError, server_name};
 use crate::integrations::http::{ClientOptions, SetupError, Vips};
@@ -17,7 +17,7 @@ use crate::integrations::kube::client::api_client;
 use crate::integrations::kube::credentials::{self, Credentials, CredentialsError};
 use crate::integrations::kube::local::{self, Resolved, SERVER_NAME, is_own};
 use crate::integrations::kube::staleness::Staleness;
-use crate::integrations::kube::{Route, discovery, rights};
+use crate::integrations::kube::{Route, discovery, rbac};
 
 /// How often the list is refreshed without a request.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
@@ -44,7 +44,7 @@ pub(crate) enum UpdateError {
 /// The task that reloads credentials and discovers API servers.
 #[derive(Debug)]
 pub struct EndpointUpdater {
-    settings: Settings,
+    settings: EndpointSettings,
     list: watch::Sender<Arc<[Endpoint]>>,
     trigger: RefreshTrigger,
     staleness: Staleness,
@@ -69,7 +69,7 @@ struct ListSource {
 }
 
 impl EndpointUpdater {
-    pub(super) fn new(settings: Settings) -> (Endpoints, Self) {
+    pub(super) fn new(settings: EndpointSettings) -> (Endpoints, Self) {
         let updater = Self {
             settings,
             list: watch::Sender::new(Arc::from([])),
@@ -211,7 +211,7 @@ impl EndpointUpdater {
         let vips = self.settings.vips.clone();
         let built = spawn_blocking(move || endpoint(&credentials, &first, vips)).await;
         let client = built.ok()?.ok()?.client;
-        rights::may(client, rights::LEASE_WRITE, Some(namespace), self.settings.call_limit).await.ok()
+        rbac::is_allowed(client, rbac::LEASE_WRITE, Some(namespace), self.settings.call_limit).await.ok()
     }
 
     async fn candidates(&self, credentials: &Credentials) -> Candidates {

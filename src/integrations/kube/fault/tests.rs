@@ -7,11 +7,11 @@ fn meaning(code: u16, reason: &str) -> CallError {
 #[test]
 fn refusals_are_answers() {
     let cases = [
-        (409, "Conflict", Refusal::Conflict),
-        (409, "AlreadyExists", Refusal::AlreadyExists),
-        (404, "NotFound", Refusal::NotFound("why".to_owned())),
-        (410, "Expired", Refusal::Expired),
-        (422, "Invalid", Refusal::Other { code: 422, reason: "Invalid".to_owned(), message: "why".to_owned() }),
+        (409, "Conflict", Rejection::Conflict),
+        (409, "AlreadyExists", Rejection::AlreadyExists),
+        (404, "NotFound", Rejection::NotFound("why".to_owned())),
+        (410, "Expired", Rejection::Expired),
+        (422, "Invalid", Rejection::Other { code: 422, reason: "Invalid".to_owned(), message: "why".to_owned() }),
     ];
     for (code, reason, refusal) in cases {
         assert_eq!(meaning(code, reason), CallError::Answer(refusal));

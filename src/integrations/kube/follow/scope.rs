@@ -2,16 +2,16 @@
 
 /// The objects to watch.
 #[derive(Clone, Debug)]
-pub struct Scope {
+pub struct WatchScope {
     /// The namespace; empty for all namespaces and for cluster-scoped resources.
     pub namespace: String,
     /// The selector.
-    pub select: Select,
+    pub select: Selector,
 }
 
 /// A field or label selector.
 #[derive(Clone, Debug)]
-pub enum Select {
+pub enum Selector {
     /// The object with this name.
     Named(String),
     /// A label selector, such as `name=value`.
@@ -20,7 +20,7 @@ pub enum Select {
     All,
 }
 
-impl Select {
+impl Selector {
     /// The field selector and the label selector.
     pub(super) fn selectors(&self) -> (Option<String>, Option<String>) {
         match self {
@@ -33,7 +33,7 @@ impl Select {
 
 /// A list result or a watch event.
 #[derive(Clone, Debug)]
-pub enum Seen<K> {
+pub enum WatchUpdate<K> {
     /// A complete list, which replaces all earlier state.
     All {
         /// The `resourceVersion` of the list.
@@ -49,7 +49,7 @@ pub enum Seen<K> {
     Gone(K),
 }
 
-impl<K> Seen<K> {
+impl<K> WatchUpdate<K> {
     /// The current object of a single-object watch, if it exists.
     pub fn only(self) -> Option<K> {
         match self {

@@ -7,17 +7,17 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::*;
-use crate::integrations::kube::mock::{Etcd, Mood};
+use crate::integrations::kube::mock::{Etcd, ServerMode};
 use crate::integrations::kube::{Endpoint, Endpoints};
 
 /// In place of the 90 s of Services.
-const QUIET: Duration = Duration::from_millis(50);
+const WATCH_IDLE_TIMEOUT: Duration = Duration::from_millis(50);
 const LIMIT: Duration = Duration::from_secs(3);
 
 /// What is listed next.
-async fn listed(follow: &mut Follow<Lease>) -> (String, Vec<Lease>) {
-    match follow.next(QUIET).await {
-        Seen::All { version, items } => (version, items),
+async fn listed(follow: &mut Watcher<Lease>) -> (String, Vec<Lease>) {
+    match follow.next(WATCH_IDLE_TIMEOUT).await {
+        WatchUpdate::All { version, items } => (version, items),
         other => panic!("{other:?}"),
     }
 }
@@ -29,32 +29,32 @@ async fn an_idle_watch_relists_and_an_unavailable_api_yields_nothing() {
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": { "name": "one", "namespace": "kube-system" },
     }));
-    let (mood, server) = watch::channel(Mood::Serves);
+    let (mode, server) = watch::channel(ServerMode::Serves);
     let route = Endpoints::fixed(vec![etcd.serve(server).await]).route("test");
-    let scope = Scope { namespace: "kube-system".to_owned(), select: Select::All };
-    let mut follow = Follow::<Lease>::new(route, scope, LIMIT);
+    let scope = WatchScope { namespace: "kube-system".to_owned(), select: Selector::All };
+    let mut follow = Watcher::<Lease>::new(route, scope, LIMIT);
     let all = listed(&mut follow).await;
     assert_eq!(all.1.len(), 1);
     assert_eq!(listed(&mut follow).await, all);
-    mood.send_replace(Mood::Unavailable);
+    mode.send_replace(ServerMode::Unavailable);
     let asked = etcd.requests().len() + 3;
     let refused = async {
         while etcd.requests().len() < asked {
-            tokio::time::sleep(QUIET).await;
+            tokio::time::sleep(WATCH_IDLE_TIMEOUT).await;
         }
     };
     tokio::select! {
-        seen = follow.next(QUIET) => panic!("{seen:?}"),
+        seen = follow.next(WATCH_IDLE_TIMEOUT) => panic!("{seen:?}"),
         () = refused => {}
     }
-    mood.send_replace(Mood::Serves);
+    mode.send_replace(ServerMode::Serves);
     assert_eq!(listed(&mut follow).await, all);
 }
 
 type Requests = Arc<Mutex<Vec<String>>>;
 
 /// A watch on a server that replies as `respond` says for the request number and URI. Lists take `delay`.
-fn scripted(delay: Duration, respond: fn(usize, &str) -> (u16, Value)) -> (Follow<Lease>, Requests) {
+fn scripted(delay: Duration, respond: fn(usize, &str) -> (u16, Value)) -> (Watcher<Lease>, Requests) {
     let requests = Requests::default();
     let log = requests.clone();
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
@@ -69,8 +69,8 @@ fn scripted(delay: Duration, respond: fn(usize, &str) -> (u16, Value)) -> (Follo
         }
     });
     let endpoint = Endpoint { name: "scripted".to_owned(), client: Client::new(service, "default"), another: false };
-    let scope = Scope { namespace: String::new(), select: Select::All };
-    (Follow::new(Endpoints::fixed(vec![endpoint]).route("test"), scope, LIMIT), requests)
+    let scope = WatchScope { namespace: String::new(), select: Selector::All };
+    (Watcher::new(Endpoints::fixed(vec![endpoint]).route("test"), scope, LIMIT), requests)
 }
 
 fn page(name: &str, next: &str) -> (u16, Value) {
@@ -107,7 +107,7 @@ async fn a_list_slower_than_the_timeout_succeeds_on_the_first_attempt() {
 #[tokio::test]
 async fn a_denied_list_counts_only_from_a_ready_server() {
     let outcome = async |respond: fn(usize, &str) -> (u16, Value)| {
-        let result = scripted(Duration::ZERO, respond).0.try_next(QUIET).await;
+        let result = scripted(Duration::ZERO, respond).0.try_next(WATCH_IDLE_TIMEOUT).await;
         result.map(drop).map_err(|error| matches!(error, ListError::Denied(_)))
     };
     assert_eq!(outcome(|_, uri| failure(if uri == "/readyz" { 200 } else { 403 })).await, Err(true));
@@ -171,7 +171,7 @@ async fn after_a_restore_lists_replace_the_watch_until_etcd_has_caught_up_with_t
     let mut versions = Vec::new();
     for _ in 0..6 {
         versions.push(match follow.next(LIMIT).await {
-            Seen::All { version, .. } => format!("list {version}"),
+            WatchUpdate::All { version, .. } => format!("list {version}"),
             event => format!("event {}", event.only().unwrap().metadata.resource_version.unwrap()),
         });
     }
@@ -180,21 +180,21 @@ async fn after_a_restore_lists_replace_the_watch_until_etcd_has_caught_up_with_t
 }
 
 /// Whether a watch moves after its server stops answering requests, while another request is under way.
-async fn moves_with_another_request(other_server: Mood) -> bool {
+async fn moves_with_another_request(other_server: ServerMode) -> bool {
     let first = Etcd::new();
     let second = Etcd::new();
-    let (mood, moods) = watch::channel(Mood::Serves);
+    let (mode, moods) = watch::channel(ServerMode::Serves);
     let servers = vec![first.serve(moods).await, second.serve(watch::channel(other_server).1).await];
     let endpoints = Endpoints::fixed(servers);
-    let scope = Scope { namespace: "kube-system".to_owned(), select: Select::All };
-    let mut updates = Follow::<Lease>::new(endpoints.route("watch"), scope, LIMIT).into_updates(None);
+    let scope = WatchScope { namespace: "kube-system".to_owned(), select: Selector::All };
+    let mut updates = Watcher::<Lease>::new(endpoints.route("watch"), scope, LIMIT).into_updates(None);
     updates.next().await.unwrap().unwrap();
     let next = tokio::spawn(async move { updates.next().await });
     while !first.requests().iter().any(|request| request.contains("watch=true")) {
         tokio::task::yield_now().await;
     }
 
-    mood.send_replace(Mood::Hangs);
+    mode.send_replace(ServerMode::Hangs);
     let get = |client: Client| async move { Api::<Lease>::namespaced(client, "kube-system").get("a").await };
     endpoints.route("other").call(LIMIT / 3, get).await.unwrap_err();
     tokio::time::timeout(LIMIT * 2, next).await.is_ok()
@@ -202,10 +202,10 @@ async fn moves_with_another_request(other_server: Mood) -> bool {
 
 #[tokio::test]
 async fn a_watch_leaves_a_frozen_server_for_a_ready_one() {
-    assert!(moves_with_another_request(Mood::Serves).await);
+    assert!(moves_with_another_request(ServerMode::Serves).await);
 }
 
 #[tokio::test]
 async fn a_watch_stays_if_no_other_server_is_ready() {
-    assert!(!moves_with_another_request(Mood::Hangs).await);
+    assert!(!moves_with_another_request(ServerMode::Hangs).await);
 }

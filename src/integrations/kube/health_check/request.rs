@@ -5,7 +5,7 @@ use http::uri::PathAndQuery;
 use http::{Request, StatusCode, Uri};
 use hyper::body::Bytes;
 
-use super::Trouble;
+use super::ProbeError;
 use crate::integrations::http::response::{MAX_TEXT_BYTES, Response};
 use crate::integrations::http::url::BaseUrl;
 use crate::integrations::http::{Client, RequestError, is_certificate_error};
@@ -25,13 +25,13 @@ impl ProbeResponse {
         matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
     }
 
-    pub(super) fn into_result(self) -> Result<(), Trouble> {
+    pub(super) fn into_result(self) -> Result<(), ProbeError> {
         match self.status {
             StatusCode::OK => Ok(()),
             status if status.is_redirection() => {
-                Err(Trouble::Failed(format!("{status}: redirects are not followed; configure the final URL")))
+                Err(ProbeError::Failed(format!("{status}: redirects are not followed; configure the final URL")))
             }
-            status => Err(Trouble::Failed(match self.details {
+            status => Err(ProbeError::Failed(match self.details {
                 Some(details) => format!("{status}: {details}"),
                 None => status.to_string(),
             })),
@@ -40,13 +40,13 @@ impl ProbeResponse {
 }
 
 /// The URL without its path.
-pub(crate) fn origin(url: &str) -> Result<BaseUrl, Trouble> {
-    BaseUrl::server(url, "https").map(BaseUrl::origin).map_err(|error| Trouble::Fault(error.to_string()))
+pub(crate) fn origin(url: &str) -> Result<BaseUrl, ProbeError> {
+    BaseUrl::server(url, "https").map(BaseUrl::origin).map_err(|error| ProbeError::Fault(error.to_string()))
 }
 
 /// Requests the path of `url` from the client's server.
-pub(crate) async fn send(client: &Client, url: &str) -> Result<ProbeResponse, Trouble> {
-    let request = request(url).map_err(|error| Trouble::Fault(format!("{url}: {error}")))?;
+pub(crate) async fn send(client: &Client, url: &str) -> Result<ProbeResponse, ProbeError> {
+    let request = request(url).map_err(|error| ProbeError::Fault(format!("{url}: {error}")))?;
     let response = client.stream(request).await.map_err(|error| classify(&RequestError::Send(error)))?;
     let status = response.status();
 
@@ -73,21 +73,21 @@ fn failed_checks(text: &str) -> Option<String> {
     (!failed.is_empty()).then(|| failed.join(", "))
 }
 
-fn classify(error: &RequestError) -> Trouble {
+fn classify(error: &RequestError) -> ProbeError {
     let text = error.details();
     if error.is_connection_refused() {
-        return Trouble::Refused(text);
+        return ProbeError::Refused(text);
     }
     if error.resolves_to_vip() {
-        return Trouble::Fault(format!(
+        return ProbeError::Fault(format!(
             "{text}: --controlPlaneHealthCheckAddress (control_plane_health_check_address)"
         ));
     }
     if is_certificate_error(&text) {
-        return Trouble::Fault(format!(
+        return ProbeError::Fault(format!(
             "{text} (configuration error: set --controlPlaneHealthCheckCAPath to the CA that signed the certificate, \
              and --controlPlaneHealthCheckServerName to a name in it)"
         ));
     }
-    Trouble::Failed(text)
+    ProbeError::Failed(text)
 }

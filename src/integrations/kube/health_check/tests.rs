@@ -67,8 +67,8 @@ impl Server {
     }
 }
 
-fn prober(url: &str, kubeconfig: Option<&Path>) -> Asker {
-    Asker::new(Question {
+fn prober(url: &str, kubeconfig: Option<&Path>) -> HttpProber {
+    HttpProber::new(ProbeTarget {
         url: url.to_owned(),
         server_name: kubeconfig.map(|_| SERVER_NAME.to_owned()),
         ca: None,
@@ -77,13 +77,13 @@ fn prober(url: &str, kubeconfig: Option<&Path>) -> Asker {
     })
 }
 
-async fn check_response(status: &str, body: &str) -> Result<(), Trouble> {
+async fn check_response(status: &str, body: &str) -> Result<(), ProbeError> {
     let server = Server::responding(status, body).await;
     prober(&server.url, None).check().await
 }
 
-fn failed(text: &str) -> Result<(), Trouble> {
-    Err(Trouble::Failed(text.to_owned()))
+fn failed(text: &str) -> Result<(), ProbeError> {
+    Err(ProbeError::Failed(text.to_owned()))
 }
 
 #[tokio::test]
@@ -135,7 +135,7 @@ async fn a_closed_port_is_reported_as_refused() {
     let url = format!("http://{}/readyz", listener.local_addr().unwrap());
     drop(listener);
     let plain = prober(&url, None).check().await;
-    assert!(matches!(&plain, Err(Trouble::Refused(text)) if text.contains("Connection refused")), "{plain:?}");
+    assert!(matches!(&plain, Err(ProbeError::Refused(text)) if text.contains("Connection refused")), "{plain:?}");
 }
 
 fn tempdir(name: &str) -> PathBuf {
@@ -171,8 +171,8 @@ async fn credentials_are_sent_only_to_a_server_that_requires_them() {
 async fn a_missing_ca_is_reported_with_its_remedy() {
     let dir = tempdir("ca");
     let absent = dir.join("admin.conf");
-    let text = |result: Result<(), Trouble>| match result {
-        Err(Trouble::Fault(text)) => text.replace(&dir.display().to_string(), "DIR"),
+    let text = |result: Result<(), ProbeError>| match result {
+        Err(ProbeError::Fault(text)) => text.replace(&dir.display().to_string(), "DIR"),
         other => panic!("{other:?}"),
     };
     let error = text(prober("https://127.0.0.1:1/readyz", Some(&absent)).check().await);
@@ -215,5 +215,8 @@ async fn a_name_that_resolves_to_a_vip_is_a_configuration_error() {
     let vips = ["127.0.0.1", "::1"].map(|text| text.parse().unwrap()).into();
     prober.target.vips = tokio::sync::watch::channel(vips).1;
     let result = prober.check().await;
-    assert!(matches!(&result, Err(Trouble::Fault(text)) if text.contains("resolves to the virtual IP")), "{result:?}");
+    assert!(
+        matches!(&result, Err(ProbeError::Fault(text)) if text.contains("resolves to the virtual IP")),
+        "{result:?}"
+    );
 }

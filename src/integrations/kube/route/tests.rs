@@ -5,7 +5,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::integrations::kube::client::tests::Server;
-use crate::integrations::kube::{Endpoints, Refusal};
+use crate::integrations::kube::{Endpoints, Rejection};
 
 /// The timeout of one call.
 const LIMIT: Duration = Duration::from_secs(3);
@@ -57,9 +57,9 @@ async fn a_hedged_request_finds_the_ready_server_and_stays_with_it() {
 #[tokio::test]
 async fn a_conflict_is_ambiguous_only_if_the_request_was_hedged() {
     let (mut route, _open) = route_with_third_server(CONFLICT).await;
-    assert_eq!(route.call(LIMIT, get_root).await, Err(CallError::Answer(Refusal::Doubled)));
+    assert_eq!(route.call(LIMIT, get_root).await, Err(CallError::Answer(Rejection::Doubled)));
     // Only the ready server receives this request.
-    assert_eq!(route.call(LIMIT, get_root).await, Err(CallError::Answer(Refusal::Conflict)));
+    assert_eq!(route.call(LIMIT, get_root).await, Err(CallError::Answer(Rejection::Conflict)));
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use secrecy::ExposeSecret as _;
 use serde::de::DeserializeOwned;
 
-use super::error::Fault;
+use super::error::MetalError;
 use super::responses::{
     Assignment, AssignmentEntry, Device, Entry, Neighbors, Page, Project, Reservation, find_device, find_project,
     find_reservation, is_id,
@@ -47,19 +47,19 @@ impl Metal {
     ///
     /// # Errors
     /// If a request fails or the neighbour data is unusable.
-    pub async fn neighbors(&mut self) -> Result<Provided, Fault> {
+    pub async fn neighbors(&mut self) -> Result<Provided, MetalError> {
         let device = self.device().await?;
         let operation = format!("list the BGP neighbours of device {}", name(&device));
         let result = self.get::<Neighbors>(&operation, &format!("/devices/{}/bgp/neighbors", device.id)).await;
         let neighbors = self.invalidate_on_404(result)?;
-        neighbors.provided(&name(&device)).map_err(|reason| Fault::permanent(&operation, &reason.to_string()))
+        neighbors.provided(&name(&device)).map_err(|reason| MetalError::permanent(&operation, &reason.to_string()))
     }
 
     /// This node's device.
     ///
     /// # Errors
     /// If a request fails or the device cannot be identified.
-    pub async fn device(&mut self) -> Result<Device, Fault> {
+    pub async fn device(&mut self) -> Result<Device, MetalError> {
         if let Some(device) = &self.device {
             return Ok(device.clone());
         }
@@ -75,7 +75,7 @@ impl Metal {
                 let devices = self.invalidate_on_404(result)?;
                 find_device(&devices, &wanted)
                     .cloned()
-                    .map_err(|reason| Fault::permanent("find this node's device", &reason.to_string()))?
+                    .map_err(|reason| MetalError::permanent("find this node's device", &reason.to_string()))?
             }
         };
         tracing::info!(
@@ -89,7 +89,7 @@ impl Metal {
         Ok(device)
     }
 
-    async fn project(&mut self) -> Result<String, Fault> {
+    async fn project(&mut self) -> Result<String, MetalError> {
         if let Some(project) = &self.project {
             return Ok(project.clone());
         }
@@ -98,7 +98,7 @@ impl Metal {
             MetalProject::Name(name) => {
                 let projects = self.list_all::<Project>("list the projects", "/projects").await?;
                 find_project(&projects, &name)
-                    .map_err(|reason| Fault::permanent("find the project", &reason.to_string()))?
+                    .map_err(|reason| MetalError::permanent("find the project", &reason.to_string()))?
             }
         };
         self.project = Some(project.clone());
@@ -109,7 +109,7 @@ impl Metal {
     ///
     /// # Errors
     /// If a failure affects all addresses.
-    pub async fn assignments(&mut self, addresses: &[IpAddr]) -> Result<Assignments, Fault> {
+    pub async fn assignments(&mut self, addresses: &[IpAddr]) -> Result<Assignments, MetalError> {
         let project = self.project().await?;
         let operation = format!("list the addresses of project {project}");
         let path = format!("/projects/{project}/ips?include=assignments");
@@ -132,7 +132,7 @@ impl Metal {
         &mut self,
         address: IpAddr,
         entries: Vec<Entry>,
-    ) -> Result<Result<Option<Assignment>, String>, Fault> {
+    ) -> Result<Result<Option<Assignment>, String>, MetalError> {
         let mut first_error = None;
         for entry in entries {
             let known = match entry {
@@ -155,7 +155,7 @@ impl Metal {
     }
 
     /// Reads an assignment. `None` if it no longer exists.
-    async fn assignment(&mut self, id: &str) -> Result<Option<(IpAddr, Assignment)>, Fault> {
+    async fn assignment(&mut self, id: &str) -> Result<Option<(IpAddr, Assignment)>, MetalError> {
         let operation = format!("look up the assignment {id}");
         match self.get::<AssignmentEntry>(&operation, &format!("/ips/{id}")).await {
             Err(error) if error.is_missing => Ok(None),
@@ -163,8 +163,9 @@ impl Metal {
             Ok(entry) => match entry.entry() {
                 Some(Entry::Known(address, assignment)) => Ok(Some((address, assignment))),
                 Some(Entry::Link(_)) | None => {
-                    let error = Fault::transient(&operation, "the response contains neither an address nor a device");
-                    Err(Fault { is_of_one: true, ..error })
+                    let error =
+                        MetalError::transient(&operation, "the response contains neither an address nor a device");
+                    Err(MetalError { is_of_one: true, ..error })
                 }
             },
         }
@@ -174,7 +175,7 @@ impl Metal {
     ///
     /// # Errors
     /// If the request fails. The API rejects an address that is already assigned.
-    pub async fn attach(&mut self, address: IpAddr) -> Result<(), Fault> {
+    pub async fn attach(&mut self, address: IpAddr) -> Result<(), MetalError> {
         let device = self.device().await?;
         let operation = format!("assign {address} to device {}", name(&device));
         let body = format!(r#"{{"address":"{address}"}}"#);
@@ -187,11 +188,11 @@ impl Metal {
     ///
     /// # Errors
     /// If `id` is invalid or the request fails.
-    pub async fn detach(&mut self, id: &str) -> Result<(), Fault> {
+    pub async fn detach(&mut self, id: &str) -> Result<(), MetalError> {
         let operation = format!("remove the assignment {id}");
         // An invalid ID could make the path refer to another resource.
         if !is_id(id) {
-            return Err(Fault::permanent(&operation, "invalid ID"));
+            return Err(MetalError::permanent(&operation, "invalid ID"));
         }
         let path = format!("/ips/{id}");
         match self.call(&operation, JsonRequest { method: "DELETE", path: &path, body: None }).await {
@@ -201,7 +202,7 @@ impl Metal {
     }
 
     /// Clears the cached project and device after a 404, because they may be stale.
-    fn invalidate_on_404<T>(&mut self, result: Result<T, Fault>) -> Result<T, Fault> {
+    fn invalidate_on_404<T>(&mut self, result: Result<T, MetalError>) -> Result<T, MetalError> {
         if result.as_ref().is_err_and(|error| error.is_missing) {
             self.project = None;
             self.device = None;
@@ -210,7 +211,7 @@ impl Metal {
     }
 
     /// All pages of a list.
-    async fn list_all<T: DeserializeOwned>(&mut self, operation: &str, path: &str) -> Result<Vec<T>, Fault> {
+    async fn list_all<T: DeserializeOwned>(&mut self, operation: &str, path: &str) -> Result<Vec<T>, MetalError> {
         let separator = if path.contains('?') { '&' } else { '?' };
         let mut all = Vec::new();
         for page in 1..=MAX_PAGES {
@@ -225,28 +226,29 @@ impl Metal {
             }
             // A partial list could hide an assignment, so it is an error.
             return match meta.total.filter(|total| *total > all.len()) {
-                Some(total) => {
-                    Err(Fault::transient(operation, &format!("the list ends after {} of {total} entries", all.len())))
-                }
+                Some(total) => Err(MetalError::transient(
+                    operation,
+                    &format!("the list ends after {} of {total} entries", all.len()),
+                )),
                 None => Ok(all),
             };
         }
-        Err(Fault::permanent(operation, &format!("the list exceeds the limit of {MAX_PAGES} pages")))
+        Err(MetalError::permanent(operation, &format!("the list exceeds the limit of {MAX_PAGES} pages")))
     }
 
-    async fn get<T: DeserializeOwned>(&mut self, operation: &str, path: &str) -> Result<T, Fault> {
+    async fn get<T: DeserializeOwned>(&mut self, operation: &str, path: &str) -> Result<T, MetalError> {
         let body = self.call(operation, JsonRequest { method: "GET", path, body: None }).await?;
         // The parser's message may quote the response, which can contain passwords.
         serde_json::from_slice(&body).map_err(|error| {
             let size = body.len();
             let reason =
                 format!("invalid API response of {size} bytes (line {}, column {})", error.line(), error.column());
-            Fault { is_of_one: true, ..Fault::transient(operation, &reason) }
+            MetalError { is_of_one: true, ..MetalError::transient(operation, &reason) }
         })
     }
 
     /// Sends a request and returns the body of a 2xx response.
-    async fn call(&mut self, operation: &str, request: JsonRequest<'_>) -> Result<Vec<u8>, Fault> {
+    async fn call(&mut self, operation: &str, request: JsonRequest<'_>) -> Result<Vec<u8>, MetalError> {
         let client = self.client(operation).await?;
         let response =
             client.request(request, REQUEST_TIMEOUT).await.map_err(|error| request_error(operation, &error))?;
@@ -254,10 +256,10 @@ impl Metal {
             return Ok(response.body);
         }
         let token = self.config.token.expose_secret();
-        Err(Fault::from_status(operation, response.status, response.retry_after, &response.body, token))
+        Err(MetalError::from_status(operation, response.status, response.retry_after, &response.body, token))
     }
 
-    async fn client(&mut self, operation: &str) -> Result<JsonClient, Fault> {
+    async fn client(&mut self, operation: &str) -> Result<JsonClient, MetalError> {
         if let Some(client) = &self.client {
             return Ok(client.clone());
         }
@@ -269,17 +271,17 @@ impl Metal {
     }
 }
 
-fn request_error(operation: &str, error: &JsonError) -> Fault {
+fn request_error(operation: &str, error: &JsonError) -> MetalError {
     match error {
-        JsonError::Certificate(text) => Fault::permanent(
+        JsonError::Certificate(text) => MetalError::permanent(
             operation,
             &format!(
                 "{text} (behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in \
                  --metalAPI)"
             ),
         ),
-        JsonError::Authority(text) => Fault::permanent(operation, &format!("--metalCA (metal_ca) {text}")),
-        JsonError::Failed(text) => Fault::transient(operation, text),
+        JsonError::Authority(text) => MetalError::permanent(operation, &format!("--metalCA (metal_ca) {text}")),
+        JsonError::Failed(text) => MetalError::transient(operation, text),
     }
 }
 

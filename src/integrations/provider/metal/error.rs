@@ -12,11 +12,11 @@ const MAX_MESSAGE_LEN: usize = 200;
 /// A failed API call. The text completes "failed to ".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub struct Fault {
+pub struct MetalError {
     /// The operation, the cause and the remedy.
     pub text: String,
     /// When to retry.
-    pub again: Again,
+    pub again: Retry,
     /// Whether the resource was not found (404).
     pub is_missing: bool,
     /// Whether the error is specific to one resource, so that other requests may succeed.
@@ -25,7 +25,7 @@ pub struct Fault {
 
 /// When to try again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Again {
+pub enum Retry {
     /// With exponential backoff.
     Soon,
     /// After the delay that the API requested.
@@ -41,17 +41,17 @@ struct Explanation {
     errors: Option<Vec<String>>,
 }
 
-impl Fault {
+impl MetalError {
     /// An error that requires operator action.
     #[must_use]
     pub(crate) fn permanent(operation: &str, reason: &str) -> Self {
-        Self { text: format!("{operation}: {reason}"), again: Again::Later, is_missing: false, is_of_one: false }
+        Self { text: format!("{operation}: {reason}"), again: Retry::Later, is_missing: false, is_of_one: false }
     }
 
     /// A transient error.
     #[must_use]
     pub(crate) fn transient(operation: &str, reason: &str) -> Self {
-        Self { text: format!("{operation}: {reason}"), again: Again::Soon, is_missing: false, is_of_one: false }
+        Self { text: format!("{operation}: {reason}"), again: Retry::Soon, is_missing: false, is_of_one: false }
     }
 
     /// Classifies a non-2xx response. Redacts `token`, which the API may echo.
@@ -84,7 +84,7 @@ impl Fault {
                 let delay = retry_after.unwrap_or(Duration::from_secs(60)).min(MAX_RETRY_AFTER);
                 let seconds = delay.as_secs();
                 let text = format!("{operation}: API rate limit exceeded ({summary}); retrying in {seconds} s");
-                Self { text, again: Again::After(delay), is_missing: false, is_of_one: false }
+                Self { text, again: Retry::After(delay), is_missing: false, is_of_one: false }
             }
             500.. => Self::transient(operation, &format!("API server error ({summary})")),
             300..=399 => Self::permanent(
@@ -112,13 +112,13 @@ fn summarize(status: u16, body: &[u8], token: &str) -> String {
 
 /// The retry delay after `failures` consecutive failures.
 #[must_use]
-pub fn pause(again: Again, failures: u32) -> Duration {
+pub fn retry_delay(again: Retry, failures: u32) -> Duration {
     const MIN_DELAY: Duration = Duration::from_secs(1);
     const MAX_DELAY: Duration = Duration::from_secs(30);
     match again {
-        Again::Soon => MIN_DELAY.saturating_mul(1 << failures.saturating_sub(1).min(5)).min(MAX_DELAY),
-        Again::After(delay) => delay.max(MIN_DELAY),
-        Again::Later => MAX_DELAY,
+        Retry::Soon => MIN_DELAY.saturating_mul(1 << failures.saturating_sub(1).min(5)).min(MAX_DELAY),
+        Retry::After(delay) => delay.max(MIN_DELAY),
+        Retry::Later => MAX_DELAY,
     }
 }
 
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn each_status_has_a_remedy_and_a_retry_delay() {
-        let error = |status, body: &str| Fault::from_status("list the devices", status, None, body.as_bytes(), "");
+        let error = |status, body: &str| MetalError::from_status("list the devices", status, None, body.as_bytes(), "");
         let text = |status, body| error(status, body).text;
         assert_eq!(
             text(401, r#"{"errors":["Invalid authentication token"],"error":"Invalid"}"#),
@@ -139,16 +139,16 @@ mod tests {
         assert_eq!(text(422, r#"{"errors":["a\nb"]}"#), "list the devices: the API rejected the request (422: a b)");
         assert!(error(404, "").is_missing);
         let retries = [401, 403, 404, 422, 429, 500, 503].map(|status| error(status, "").again);
-        let later = Again::Later;
-        let minute = Again::After(Duration::from_secs(60));
-        assert_eq!(retries, [later, later, later, Again::Soon, minute, Again::Soon, Again::Soon]);
+        let later = Retry::Later;
+        let minute = Retry::After(Duration::from_secs(60));
+        assert_eq!(retries, [later, later, later, Retry::Soon, minute, Retry::Soon, Retry::Soon]);
     }
 
     #[test]
     fn the_token_is_redacted_before_truncation() {
         let text = |before: usize| {
             let body = format!(r#"{{"error":"{}t0ken-of-32-characters is bad"}}"#, "x".repeat(before));
-            Fault::from_status("x", 422, None, body.as_bytes(), "t0ken-of-32-characters").text
+            MetalError::from_status("x", 422, None, body.as_bytes(), "t0ken-of-32-characters").text
         };
         assert_eq!(text(2), "x: the API rejected the request (422: xx[REDACTED] is bad)");
         assert_eq!(text(195), format!("x: the API rejected the request (422: {}[REDA)", "x".repeat(195)));
@@ -156,15 +156,15 @@ mod tests {
 
     #[test]
     fn retry_after_is_honoured_up_to_a_limit() {
-        let delay = |seconds| Fault::from_status("x", 429, Some(Duration::from_secs(seconds)), b"", "").again;
-        assert_eq!(delay(7), Again::After(Duration::from_secs(7)));
-        assert_eq!(delay(86_400), Again::After(Duration::from_secs(300)));
+        let delay = |seconds| MetalError::from_status("x", 429, Some(Duration::from_secs(seconds)), b"", "").again;
+        assert_eq!(delay(7), Retry::After(Duration::from_secs(7)));
+        assert_eq!(delay(86_400), Retry::After(Duration::from_secs(300)));
     }
 
     #[test]
     fn the_retry_delay_doubles_up_to_a_limit() {
-        let seconds = |again, failures| pause(again, failures).as_secs();
-        assert_eq!([1, 2, 3, 5, 6, 1000].map(|n| seconds(Again::Soon, n)), [1, 2, 4, 16, 30, 30]);
-        assert_eq!([seconds(Again::Later, 1), seconds(Again::After(Duration::ZERO), 1)], [30, 1]);
+        let seconds = |again, failures| retry_delay(again, failures).as_secs();
+        assert_eq!([1, 2, 3, 5, 6, 1000].map(|n| seconds(Retry::Soon, n)), [1, 2, 4, 16, 30, 30]);
+        assert_eq!([seconds(Retry::Later, 1), seconds(Retry::After(Duration::ZERO), 1)], [30, 1]);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Metal, pause, responses::SOURCE};
+use super::{Metal, responses::SOURCE, retry_delay};
 use crate::base::clock::{now, sleep_until};
 use crate::integrations::provider::publisher::Publisher;
 use crate::settings::{Config, ProviderConfig};
@@ -42,7 +42,7 @@ impl MetalProvider {
                     failures += 1;
                     let errors = vec![format!("failed to {error}")];
                     publisher.change(|reported| reported.set_provided(METAL, Err(errors)));
-                    pause(error.again, failures)
+                    retry_delay(error.again, failures)
                 }
             };
             sleep_until(now() + delay).await;

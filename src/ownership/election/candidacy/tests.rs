@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::base::vip::Fitness;
 use crate::integrations::kube::Endpoints;
-use crate::integrations::kube::mock::{Etcd, Mood};
+use crate::integrations::kube::mock::{Etcd, ServerMode};
 use crate::ownership::election::instance;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 
@@ -32,14 +32,14 @@ struct Node {
 
 impl Node {
     async fn start(name: &str, etcd: &Etcd) -> Self {
-        Self::start_at(name, etcd, watch::channel(Mood::Serves).1).await
+        Self::start_at(name, etcd, watch::channel(ServerMode::Serves).1).await
     }
 
-    async fn start_at(name: &str, etcd: &Etcd, mood: watch::Receiver<Mood>) -> Self {
+    async fn start_at(name: &str, etcd: &Etcd, mode: watch::Receiver<ServerMode>) -> Self {
         let (condition, own) = watch::channel(Condition::default());
         let (others_tx, others) = watch::channel(Others::default());
         let outputs = CandidateOutputs { others: others_tx, all: watch::Sender::default() };
-        let endpoints = Endpoints::fixed(vec![etcd.serve(mood).await]);
+        let endpoints = Endpoints::fixed(vec![etcd.serve(mode).await]);
         let store = Arc::new(KubernetesStore::new(endpoints));
         tokio::spawn(Candidacy::in_store(config(), name, instance(name, "1"), store).run(own, outputs));
         Self { condition, others }
@@ -126,7 +126,7 @@ async fn other_leases_with_the_label_are_ignored() {
 #[tokio::test]
 async fn candidate_lease_survives_conflicts_deletion_and_an_api_outage() {
     let etcd = Etcd::new();
-    let (mood, server) = watch::channel(Mood::Serves);
+    let (mode, server) = watch::channel(ServerMode::Serves);
     let node = Node::start_at("node-a", &etcd, server).await;
     let mut stored = etcd.until("plndr-cp-lock.node-a", |_| true).await;
     stored["metadata"]["annotations"]["note"] = json!("theirs");
@@ -136,9 +136,9 @@ async fn candidate_lease_survives_conflicts_deletion_and_an_api_outage() {
     etcd.delete_named("plndr-cp-lock.node-a");
     node.says(Fitness::Unheard, "no router");
     note(&etcd, "node-a", "unheard").await;
-    mood.send_replace(Mood::Unavailable);
+    mode.send_replace(ServerMode::Unavailable);
     node.says(Fitness::Drained, "by hand");
-    mood.send_replace(Mood::Serves);
+    mode.send_replace(ServerMode::Serves);
     note(&etcd, "node-a", "drained").await;
 }
 

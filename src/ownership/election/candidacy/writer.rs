@@ -4,7 +4,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 
 use super::Candidacy;
 use crate::base::vip::{Condition, ObjectName};
-use crate::integrations::kube::{CallError, Refusal};
+use crate::integrations::kube::{CallError, Rejection};
 use crate::ownership::election::store::LeaseStore;
 
 /// Writes this node's candidate Lease.
@@ -13,7 +13,7 @@ pub(super) struct Writer {
     /// The last stored version, if known.
     stored: Option<Lease>,
     /// The last rejection, to log it only once.
-    rejection: Option<Refusal>,
+    rejection: Option<Rejection>,
 }
 
 impl Writer {
@@ -50,7 +50,7 @@ impl Writer {
     /// Logs a new rejection. The store logs transport errors, and conflicts are expected.
     fn log_rejection(&mut self, candidacy: &Candidacy, error: CallError) {
         let CallError::Answer(refusal) = error else { return };
-        let is_conflict = matches!(refusal, Refusal::Conflict | Refusal::AlreadyExists | Refusal::Doubled);
+        let is_conflict = matches!(refusal, Rejection::Conflict | Rejection::AlreadyExists | Rejection::Doubled);
         if !is_conflict && self.rejection.as_ref() != Some(&refusal) {
             let lease = format!("{}/{}", candidacy.config.namespace, candidacy.name_of(&candidacy.node));
             tracing::warn!(

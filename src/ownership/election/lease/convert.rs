@@ -5,7 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ObjectMeta;
 
-use crate::integrations::kube::{CallError, Refusal};
+use crate::integrations::kube::{CallError, Rejection};
 use crate::ownership::election::elector::WriteError;
 use crate::ownership::election::record::{MicroTime, Record, Spec, Version};
 use crate::settings::LeaseConfig;
@@ -70,11 +70,11 @@ fn time(MicroTime(micros): MicroTime) -> Option<meta::MicroTime> {
 /// Why a write failed.
 pub(super) fn write_error(error: CallError, create: bool) -> WriteError {
     match error {
-        CallError::Answer(Refusal::Conflict) => WriteError::Conflict,
-        CallError::Answer(Refusal::AlreadyExists) => WriteError::AlreadyExists,
-        CallError::Answer(Refusal::Doubled) => WriteError::Doubled,
+        CallError::Answer(Rejection::Conflict) => WriteError::Conflict,
+        CallError::Answer(Rejection::AlreadyExists) => WriteError::AlreadyExists,
+        CallError::Answer(Rejection::Doubled) => WriteError::Doubled,
         // For a creation, "not found" means that the namespace is missing.
-        CallError::Answer(Refusal::NotFound(_)) if !create => WriteError::NotFound,
+        CallError::Answer(Rejection::NotFound(_)) if !create => WriteError::NotFound,
         CallError::Answer(refusal) => WriteError::Failed(refusal.to_string()),
         CallError::Failed(text) | CallError::Denied(text) => WriteError::Failed(text),
     }

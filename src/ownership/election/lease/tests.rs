@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::base::vip::Fitness;
 use crate::integrations::kube::Endpoint;
-use crate::integrations::kube::mock::{Etcd, Mood};
+use crate::integrations::kube::mock::{Etcd, ServerMode};
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 
 /// The timeout of each wait. It is much shorter than the lease duration.
@@ -67,8 +67,8 @@ impl Candidate {
     }
 }
 
-fn serving() -> watch::Receiver<Mood> {
-    watch::channel(Mood::Serves).1
+fn serving() -> watch::Receiver<ServerMode> {
+    watch::channel(ServerMode::Serves).1
 }
 
 /// The object without the fields that vary between runs.
@@ -135,9 +135,9 @@ async fn deletion_ends_the_entitlement_at_once() {
 
 #[tokio::test]
 async fn requests_fail_over_from_a_dead_api_server() {
-    for mood in [Mood::Hangs, Mood::Unavailable] {
+    for mode in [ServerMode::Hangs, ServerMode::Unavailable] {
         let etcd = Etcd::new();
-        let dead = Etcd::new().serve(watch::channel(mood).1).await;
+        let dead = Etcd::new().serve(watch::channel(mode).1).await;
         let mut candidate = Candidate::start("node-a", vec![dead, etcd.serve(serving()).await]);
         candidate.holds().await;
     }
@@ -146,10 +146,10 @@ async fn requests_fail_over_from_a_dead_api_server() {
 #[tokio::test]
 async fn a_holder_whose_server_dies_renews_through_another() {
     let etcd = Etcd::new();
-    let (mood, first) = watch::channel(Mood::Serves);
+    let (mode, first) = watch::channel(ServerMode::Serves);
     let mut candidate = Candidate::start("node-a", vec![etcd.serve(first).await, etcd.serve(serving()).await]);
     candidate.holds().await;
-    mood.send_replace(Mood::Unavailable);
+    mode.send_replace(ServerMode::Unavailable);
     let before = candidate.leadership.borrow().clone();
     let Leadership::Held { until: last, .. } = before else { panic!("{before:?}") };
     // Of two further renewals, the second was sent after the server died.
@@ -160,10 +160,10 @@ async fn a_holder_whose_server_dies_renews_through_another() {
 #[tokio::test]
 async fn release_ends_at_its_deadline_if_no_server_responds() {
     let etcd = Etcd::new();
-    let (mood, server) = watch::channel(Mood::Serves);
+    let (mode, server) = watch::channel(ServerMode::Serves);
     let mut candidate = Candidate::start("node-a", vec![etcd.serve(server).await]);
     candidate.holds().await;
-    mood.send_replace(Mood::Hangs);
+    mode.send_replace(ServerMode::Hangs);
     let deadline = clock::now() + Duration::from_millis(300);
     tokio::time::timeout(SOON, candidate.releaser.clone().release(deadline)).await.expect("in time");
     assert_eq!(etcd.object().unwrap()["spec"]["holderIdentity"], "node-a");
@@ -174,7 +174,7 @@ async fn followers_send_only_a_list_and_a_watch() {
     let etcd = Etcd::new();
     let mut holder = Candidate::start("node-a", vec![etcd.serve(serving()).await]);
     holder.holds().await;
-    let counted = etcd.counted_apart();
+    let counted = etcd.with_new_request_log();
     let mut follower = Candidate::start("node-b", vec![counted.serve(serving()).await]);
     follower.follows("node-a").await;
     // Two renewals of the holder later.

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use super::failover::{Events, Failover};
 use super::{Call, LeaseStore, OpenError, conflict, is_selected, name_of, to_json};
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{CallError, Refusal, Scope, Seen, Select, Vips};
+use crate::integrations::kube::{CallError, Rejection, Selector, Vips, WatchScope, WatchUpdate};
 use crate::ownership::legacy::Interlock;
 use crate::settings::{EtcdConfig, LeaseConfig};
 pub(crate) use client::is_http_only;
@@ -101,10 +101,10 @@ impl LeaseStore for EtcdStore {
 
     fn watch(
         self: Box<Self>,
-        scope: Scope,
+        scope: WatchScope,
         timeout: Duration,
         idle: watch::Receiver<Duration>,
-    ) -> BoxStream<'static, Seen<Lease>> {
+    ) -> BoxStream<'static, WatchUpdate<Lease>> {
         self.failover.watch(timeout, idle, move |endpoint| {
             let scope = scope.clone();
             // Watches must not use up the server's stream limit on the connection that carries renewals.
@@ -154,20 +154,20 @@ pub(crate) fn committed(response: &TxnResponse, mut lease: Lease) -> Result<Leas
     Ok(lease)
 }
 
-async fn list_and_watch(client: Client, Scope { namespace, select }: Scope) -> Result<Events, CallError> {
+async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchScope) -> Result<Events, CallError> {
     let range = match &select {
-        Select::Named(name) => RangeRequest::single(&key_of(&ObjectName::new(&namespace, name))),
-        Select::Labels(_) | Select::All => RangeRequest::under(&format!("{ROOT}/{namespace}")),
+        Selector::Named(name) => RangeRequest::single(&key_of(&ObjectName::new(&namespace, name))),
+        Selector::Labels(_) | Selector::All => RangeRequest::under(&format!("{ROOT}/{namespace}")),
     };
     let listed = client.range(range.clone()).await?;
     let items = listed.kvs.iter().flat_map(decode).filter(|lease| is_selected(&select, lease)).collect();
-    let list = Seen::All { version: listed.header.revision.to_string(), items };
+    let list = WatchUpdate::All { version: listed.header.revision.to_string(), items };
 
     let RangeRequest { key, range_end } = range;
     let start_revision = listed.header.revision.saturating_add(1);
     let responses = client.watch(WatchCreateRequest { key, range_end, start_revision, prev_kv: true }).await?;
     let changes = responses.map(move |response| match response {
-        Ok(WatchResponse { compact_revision: 1.., .. }) => vec![Err(CallError::Answer(Refusal::Expired))],
+        Ok(WatchResponse { compact_revision: 1.., .. }) => vec![Err(CallError::Answer(Rejection::Expired))],
         Ok(WatchResponse { canceled: true, cancel_reason, .. }) => vec![Err(CallError::Failed(cancel_reason))],
         Ok(WatchResponse { events, .. }) => events.iter().filter_map(|event| change(event, &select)).map(Ok).collect(),
         Err(status) => vec![Err(call_error(status))],
@@ -175,12 +175,12 @@ async fn list_and_watch(client: Client, Scope { namespace, select }: Scope) -> R
     Ok(stream::iter([Ok(list)]).chain(changes.flat_map(stream::iter)).boxed())
 }
 
-fn change(event: &Event, select: &Select) -> Option<Seen<Lease>> {
+fn change(event: &Event, select: &Selector) -> Option<WatchUpdate<Lease>> {
     let is_deleted = event.r#type == DELETE;
     let stored = if is_deleted { event.prev_kv.as_ref()? } else { &event.kv };
     let mut lease = decode(stored).ok().filter(|lease| is_selected(select, lease))?;
     lease.metadata.resource_version = Some(event.kv.mod_revision.to_string());
-    Some(if is_deleted { Seen::Gone(lease) } else { Seen::Changed(lease) })
+    Some(if is_deleted { WatchUpdate::Gone(lease) } else { WatchUpdate::Changed(lease) })
 }
 
 fn decode(stored: &KeyValue) -> serde_json::Result<Lease> {
@@ -227,8 +227,8 @@ mod tests {
     fn a_deleted_lease_carries_the_revision_of_the_deletion() {
         let kv = KeyValue { mod_revision: 9, ..KeyValue::default() };
         let event = Event { r#type: DELETE, kv, prev_kv: Some(stored()) };
-        let Some(Seen::Gone(lease)) = change(&event, &Select::All) else { panic!("not a deletion") };
+        let Some(WatchUpdate::Gone(lease)) = change(&event, &Selector::All) else { panic!("not a deletion") };
         assert_eq!(lease.metadata.resource_version.as_deref(), Some("9"));
-        assert!(change(&event, &Select::Labels("app=other".to_owned())).is_none());
+        assert!(change(&event, &Selector::Labels("app=other".to_owned())).is_none());
     }
 }

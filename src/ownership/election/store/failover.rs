@@ -17,13 +17,13 @@ use crate::base::backoff::{Backoff, Jitter};
 use crate::base::time::Said;
 use crate::base::{clock, publish};
 use crate::integrations::hedge::{self, AttemptError, Next, Policy, Response};
-use crate::integrations::kube::{CallError, Refusal, Seen};
+use crate::integrations::kube::{CallError, Rejection, WatchUpdate};
 
 /// Caps the backoff of a failed watch. A node without a watch misses handover offers.
 const MAX_RELIST_DELAY: Duration = Duration::from_secs(1);
 
 /// One list followed by its watch events.
-pub(super) type Events = BoxStream<'static, Result<Seen<Lease>, CallError>>;
+pub(super) type Events = BoxStream<'static, Result<WatchUpdate<Lease>, CallError>>;
 
 /// One session's position in the endpoint list.
 #[derive(Debug)]
@@ -87,7 +87,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
         timeout: Duration,
         idle: watch::Receiver<Duration>,
         open: impl Fn(E) -> F + Clone + Send + 'static,
-    ) -> BoxStream<'static, Seen<Lease>>
+    ) -> BoxStream<'static, WatchUpdate<Lease>>
     where
         F: Future<Output = Result<Events, CallError>> + Send + 'static,
     {
@@ -114,10 +114,10 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
     }
 
     /// Returns `None` if the watch must be restarted.
-    async fn next_event(&mut self, events: &mut Events, idle: Duration) -> Option<Seen<Lease>> {
+    async fn next_event(&mut self, events: &mut Events, idle: Duration) -> Option<WatchUpdate<Lease>> {
         match tokio::time::timeout(idle, events.next()).await {
             Ok(Some(Ok(seen))) => return Some(seen),
-            Ok(Some(Err(CallError::Answer(Refusal::Expired))) | None) => {}
+            Ok(Some(Err(CallError::Answer(Rejection::Expired))) | None) => {}
             Ok(Some(Err(error))) => self.mark_failed(self.current, &format!("watch failed: {error}")),
             // The endpoint may be frozen or partitioned.
             Err(_) => self.current = self.after(self.current),
@@ -209,7 +209,7 @@ mod tests {
         match endpoint {
             "hangs" => std::future::pending().await,
             "down" => Err(CallError::Failed("connection refused".to_owned())),
-            "conflicts" => Err(CallError::Answer(Refusal::Conflict)),
+            "conflicts" => Err(CallError::Answer(Rejection::Conflict)),
             _ => Ok(endpoint),
         }
     }
@@ -223,8 +223,8 @@ mod tests {
     #[tokio::test]
     async fn a_conflict_is_ambiguous_only_if_the_write_was_sent_twice() {
         let mut failover = Failover::new(vec!["down", "conflicts"]);
-        assert_eq!(failover.call(TIMEOUT, respond).await, Err(CallError::Answer(Refusal::Doubled)));
-        assert_eq!(failover.call(TIMEOUT, respond).await, Err(CallError::Answer(Refusal::Conflict)));
+        assert_eq!(failover.call(TIMEOUT, respond).await, Err(CallError::Answer(Rejection::Doubled)));
+        assert_eq!(failover.call(TIMEOUT, respond).await, Err(CallError::Answer(Rejection::Conflict)));
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::{Call, LeaseStore, RENEWALS, name_of};
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{CallError, Endpoints, Follow, Refusal, Route, Scope, Seen};
+use crate::integrations::kube::{CallError, Endpoints, Rejection, Route, WatchScope, WatchUpdate, Watcher};
 
 #[derive(Debug)]
 pub(crate) struct KubernetesStore {
@@ -48,7 +48,7 @@ impl LeaseStore for KubernetesStore {
     fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>> {
         Box::pin(async move {
             match self.route.call(timeout, |client| read(client, name.clone())).await {
-                Err(CallError::Answer(Refusal::NotFound(_))) => Ok(None),
+                Err(CallError::Answer(Rejection::NotFound(_))) => Ok(None),
                 result => result.inspect(|lease| self.check_version(lease)).map(Some),
             }
         })
@@ -64,11 +64,11 @@ impl LeaseStore for KubernetesStore {
 
     fn watch(
         self: Box<Self>,
-        scope: Scope,
+        scope: WatchScope,
         timeout: Duration,
         idle: watch::Receiver<Duration>,
-    ) -> BoxStream<'static, Seen<Lease>> {
-        stream::unfold(Follow::<Lease>::new(self.route, scope, timeout), move |mut leases| {
+    ) -> BoxStream<'static, WatchUpdate<Lease>> {
+        stream::unfold(Watcher::<Lease>::new(self.route, scope, timeout), move |mut leases| {
             let idle = *idle.borrow();
             async move { Some((leases.next(idle).await, leases)) }
         })

@@ -15,8 +15,8 @@ use super::{Call, LeaseStore, OpenError, conflict, is_selected, name_of, to_json
 use crate::base::clock;
 use crate::base::files;
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{CallError, Scope, Seen};
-use crate::ownership::paxos::{Learned, Member, Numbered, Trouble, Wish};
+use crate::integrations::kube::{CallError, WatchScope, WatchUpdate};
+use crate::ownership::paxos::{Learned, Member, Operation, ProposalError, Versioned};
 use crate::settings::MembersConfig;
 
 /// The size limit of `--memberKeyFile`.
@@ -32,7 +32,7 @@ pub(crate) fn local_member(
 ) -> Result<(Member, impl Future<Output = ()> + Send + use<>), OpenError> {
     let key = config.key_file.as_deref().map(read_key).transpose()?;
     let secret = key.as_deref().map(<[u8]>::trim_ascii_end);
-    Member::new(config.clone(), secret, lease_duration, is_clean).map_err(|error| OpenError::InvalidKey {
+    Member::create(config.clone(), secret, lease_duration, is_clean).map_err(|error| OpenError::InvalidKey {
         path: config.key_file.clone().unwrap_or_default(),
         cause: error.into(),
     })
@@ -72,17 +72,17 @@ impl LeaseStore for MemberStore {
 
     fn watch(
         self: Box<Self>,
-        scope: Scope,
+        scope: WatchScope,
         timeout: Duration,
         idle: watch::Receiver<Duration>,
-    ) -> BoxStream<'static, Seen<Lease>> {
+    ) -> BoxStream<'static, WatchUpdate<Lease>> {
         let Self { member, failover } = *self;
         failover.watch(timeout, idle, move |_| list_and_watch(member.clone(), scope.clone(), timeout))
     }
 }
 
 async fn read(member: Member, key: String, timeout: Duration) -> Result<Option<Lease>, CallError> {
-    member.propose(&key, Wish::Read, timeout).await.map_err(failed)?.map(decode).transpose()
+    member.propose(&key, Operation::Read, timeout).await.map_err(failed)?.map(decode).transpose()
 }
 
 async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Lease, CallError> {
@@ -94,15 +94,15 @@ async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Le
         lease.metadata.uid = Some(number.to_string());
     }
 
-    let replace = Wish::Replace(expected, Numbered { number, value: to_json(&lease)? });
+    let replace = Operation::Replace(expected, Versioned { number, value: to_json(&lease)? });
     match member.propose(&name_of(&lease).to_string(), replace, timeout).await {
         Ok(Some(stored)) => decode(stored),
-        Ok(None) | Err(Trouble::Differs) => Err(conflict(&lease)),
-        Err(error @ (Trouble::NoMajority { .. } | Trouble::Contended)) => Err(failed(error)),
+        Ok(None) | Err(ProposalError::Differs) => Err(conflict(&lease)),
+        Err(error @ (ProposalError::NoMajority { .. } | ProposalError::Contended)) => Err(failed(error)),
     }
 }
 
-async fn list_and_watch(member: Member, scope: Scope, timeout: Duration) -> Result<Events, CallError> {
+async fn list_and_watch(member: Member, scope: WatchScope, timeout: Duration) -> Result<Events, CallError> {
     let prefix = format!("{}/", scope.namespace);
     let mut items = Vec::new();
     for key in member.names(timeout).await.map_err(failed)? {
@@ -113,7 +113,7 @@ async fn list_and_watch(member: Member, scope: Scope, timeout: Duration) -> Resu
     items.retain(|lease| is_selected(&scope.select, lease));
 
     // The members share no revision counter, so the watch starts by replaying every learned value.
-    let list = Seen::All { version: "0".to_owned(), items };
+    let list = WatchUpdate::All { version: "0".to_owned(), items };
     let watch = Watch { learned: member.learned(), prefix, scope, reported: BTreeMap::new() };
     let changes = stream::unfold(watch, Watch::next).flat_map(stream::iter);
     Ok(stream::iter([list]).chain(changes).map(Ok).boxed())
@@ -123,20 +123,20 @@ async fn list_and_watch(member: Member, scope: Scope, timeout: Duration) -> Resu
 struct Watch {
     learned: watch::Receiver<Learned>,
     prefix: String,
-    scope: Scope,
+    scope: WatchScope,
     /// The last version reported for each key.
     reported: BTreeMap<String, u64>,
 }
 
 impl Watch {
-    async fn next(mut self) -> Option<(Vec<Seen<Lease>>, Self)> {
+    async fn next(mut self) -> Option<(Vec<WatchUpdate<Lease>>, Self)> {
         loop {
             let mut events = Vec::new();
             for (key, (_, value)) in self.learned.borrow_and_update().iter() {
                 if key.starts_with(&self.prefix) && self.reported.get(key) != Some(&value.number) {
                     self.reported.insert(key.clone(), value.number);
                     let lease = decode(value.clone()).ok().filter(|lease| is_selected(&self.scope.select, lease));
-                    events.extend(lease.map(Seen::Changed));
+                    events.extend(lease.map(WatchUpdate::Changed));
                 }
             }
             if !events.is_empty() {
@@ -147,14 +147,14 @@ impl Watch {
     }
 }
 
-fn decode(Numbered { number, value }: Numbered<Value>) -> Result<Lease, CallError> {
+fn decode(Versioned { number, value }: Versioned<Value>) -> Result<Lease, CallError> {
     let mut lease: Lease = serde_json::from_value(value)
         .map_err(|error| CallError::Failed(format!("the members store an invalid lease: {error}")))?;
     lease.metadata.resource_version = Some(number.to_string());
     Ok(lease)
 }
 
-fn failed(error: Trouble) -> CallError {
+fn failed(error: ProposalError) -> CallError {
     CallError::Failed(error.to_string())
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::{Call, LeaseStore, name_of};
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{CallError, Endpoints, Scope, Seen};
+use crate::integrations::kube::{CallError, Endpoints, WatchScope, WatchUpdate};
 
 /// The owner of each Lease that has one.
 pub(crate) type Owners = BTreeMap<ObjectName, OwnerReference>;
@@ -81,10 +81,10 @@ impl LeaseStore for OwnedStore {
 
     fn watch(
         self: Box<Self>,
-        scope: Scope,
+        scope: WatchScope,
         timeout: Duration,
         idle: watch::Receiver<Duration>,
-    ) -> BoxStream<'static, Seen<Lease>> {
+    ) -> BoxStream<'static, WatchUpdate<Lease>> {
         self.inner.watch(scope, timeout, idle)
     }
 

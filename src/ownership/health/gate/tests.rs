@@ -2,40 +2,43 @@ use proptest::prelude::*;
 
 use super::*;
 
-const RULES: Rules = Rules { period: Duration::from_secs(1), fall: 3, rise: 2 };
+const RULES: CheckPolicy = CheckPolicy { period: Duration::from_secs(1), fall: 3, rise: 2 };
 
 fn at(millis: u64) -> Instant {
     Instant::from_boot(Duration::from_millis(millis))
 }
 
-fn failed() -> Outcome {
-    Outcome::Failed("500".to_owned())
+fn failed() -> CheckResult {
+    CheckResult::Failed("500".to_owned())
 }
 
-fn refused() -> Outcome {
-    Outcome::Refused("refused".to_owned())
+fn refused() -> CheckResult {
+    CheckResult::Refused("refused".to_owned())
 }
 
-fn fault() -> Outcome {
-    Outcome::Fault("certificate".to_owned())
+fn fault() -> CheckResult {
+    CheckResult::Fault("certificate".to_owned())
 }
 
 /// The verdict after each of these, one a second.
-fn states(outcomes: &[Outcome]) -> Vec<State> {
+fn states(outcomes: &[CheckResult]) -> Vec<HealthState> {
     let mut gate = Gate::new(RULES, at(0));
-    let mut after = |(n, outcome): (u64, &Outcome)| {
+    let mut after = |(n, outcome): (u64, &CheckResult)| {
         gate.record(at(1000 * n), at(1000 * n + 5), outcome.clone(), 100);
         gate.health().state
     };
     (0..).zip(outcomes).map(&mut after).collect()
 }
 
-use Outcome::Good as Ok;
-use State::{Bad, Good};
+use CheckResult::Good as Ok;
+use HealthState::{Bad, Good};
 
 #[test]
 fn the_first_check_decides_the_state() {
-    assert_eq!(Gate::new(RULES, at(7)).health(), &Health { state: State::Unknown, was_good: false, last_error: None });
+    assert_eq!(
+        Gate::new(RULES, at(7)).health(),
+        &Health { state: HealthState::Unknown, was_good: false, last_error: None }
+    );
     assert_eq!(states(&[Ok]), [Good]);
     // It has never been healthy, so one success is still enough.
     assert_eq!(states(&[failed(), refused(), Ok]), [Bad, Bad, Good]);
@@ -98,7 +101,7 @@ proptest! {
     /// For any sequence of results, the state changes only at a threshold.
     #[test]
     fn only_the_thresholds_change_the_state(kinds in prop::collection::vec(0u8..10, 1..200)) {
-        let outcomes: Vec<Outcome> =
+        let outcomes: Vec<CheckResult> =
             kinds.iter().map(|kind| match kind { 0..=4 => Ok, 5..=8 => failed(), _ => refused() }).collect();
         let seen = states(&outcomes);
         for (n, pair) in seen.windows(2).enumerate() {
@@ -107,7 +110,7 @@ proptest! {
             match (pair[0], pair[1]) {
                 (Good, Bad) => {
                     let three = last(3);
-                    let certain = matches!(outcomes[n + 1], Outcome::Refused(_));
+                    let certain = matches!(outcomes[n + 1], CheckResult::Refused(_));
                     prop_assert!(certain || (three.len() == 3 && three.iter().all(|o| *o != Ok)));
                 }
                 (Bad, Good) if seen[..=n].contains(&Good) => prop_assert!(last(2).iter().all(|o| *o == Ok)),

@@ -11,7 +11,7 @@ use super::{Member, is_far_ahead};
 use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::ownership::paxos::message::{MemberRequest, MemberResponse, wall_micros};
-use crate::ownership::paxos::{Ballot, Numbered, Proposer, Reply, Request, Step, Wish};
+use crate::ownership::paxos::{Ballot, Operation, Proposer, Reply, Request, Step, Versioned};
 
 /// A random delay between attempts separates duelling proposers.
 const RETRY_JITTER_MILLIS: std::ops::Range<u64> = 5..40;
@@ -20,7 +20,7 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 3;
 
 /// Why a read or write failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Trouble {
+pub enum ProposalError {
     /// The version did not match.
     #[error("the value was modified concurrently")]
     Differs,
@@ -42,15 +42,16 @@ pub enum Trouble {
 /// The failed attempts at one operation.
 struct Retries {
     /// What the operation reports if it times out.
-    last_error: Trouble,
+    last_error: ProposalError,
     /// Consecutive attempts without a quorum.
     without_quorum: u32,
 }
 
 impl Retries {
     /// Records a failed attempt, and sleeps until the next one.
-    async fn back_off(&mut self, error: Trouble) {
-        self.without_quorum = if matches!(error, Trouble::NoMajority { .. }) { self.without_quorum + 1 } else { 0 };
+    async fn back_off(&mut self, error: ProposalError) {
+        self.without_quorum =
+            if matches!(error, ProposalError::NoMajority { .. }) { self.without_quorum + 1 } else { 0 };
         self.last_error = error;
         let millis = rand::random_range(RETRY_JITTER_MILLIS) << self.without_quorum.min(MAX_BACKOFF_DOUBLINGS);
         sleep(Duration::from_millis(millis)).await;
@@ -62,7 +63,7 @@ impl Member {
     ///
     /// # Errors
     /// If there is no quorum.
-    pub async fn names(&self, limit: Duration) -> Result<BTreeSet<String>, Trouble> {
+    pub async fn names(&self, limit: Duration) -> Result<BTreeSet<String>, ProposalError> {
         let mut retries = self.retries();
         let attempts = async {
             loop {
@@ -76,7 +77,7 @@ impl Member {
         result.map_err(|_| retries.last_error)
     }
 
-    async fn list(&self) -> Result<BTreeSet<String>, Trouble> {
+    async fn list(&self) -> Result<BTreeSet<String>, ProposalError> {
         let mut responses = self.broadcast(&MemberRequest::Names);
         let mut names = BTreeSet::new();
         let mut voting = 0;
@@ -99,10 +100,10 @@ impl Member {
     pub async fn propose(
         &self,
         name: &str,
-        operation: Wish<Value>,
+        operation: Operation<Value>,
         limit: Duration,
-    ) -> Result<Option<Numbered<Value>>, Trouble> {
-        if let Wish::Replace(None, _) = &operation {
+    ) -> Result<Option<Versioned<Value>>, ProposalError> {
+        if let Operation::Replace(None, _) = &operation {
             self.wait_for_head_start().await;
         }
 
@@ -111,8 +112,10 @@ impl Member {
         let attempts = async {
             loop {
                 match self.attempt(name, &operation, deadline).await {
-                    Err(error @ (Trouble::Contended | Trouble::NoMajority { .. })) => retries.back_off(error).await,
-                    result @ (Ok(_) | Err(Trouble::Differs)) => return result,
+                    Err(error @ (ProposalError::Contended | ProposalError::NoMajority { .. })) => {
+                        retries.back_off(error).await
+                    }
+                    result @ (Ok(_) | Err(ProposalError::Differs)) => return result,
                 }
             }
         };
@@ -124,9 +127,9 @@ impl Member {
     async fn attempt(
         &self,
         name: &str,
-        operation: &Wish<Value>,
+        operation: &Operation<Value>,
         deadline: Instant,
-    ) -> Result<Option<Numbered<Value>>, Trouble> {
+    ) -> Result<Option<Versioned<Value>>, ProposalError> {
         let ballot = self.next_ballot();
         let (mut proposer, mut request) = Proposer::new(self.members(), ballot, operation.clone());
         loop {
@@ -146,10 +149,10 @@ impl Member {
                     self.note_value();
                     return Ok(Some(value));
                 }
-                Step::Mismatch => return Err(Trouble::Differs),
+                Step::Mismatch => return Err(ProposalError::Differs),
                 Step::Preempted(higher) => {
                     self.0.round.fetch_max(higher.round, Ordering::Relaxed);
-                    return Err(Trouble::Contended);
+                    return Err(ProposalError::Contended);
                 }
             }
         }
@@ -161,7 +164,7 @@ impl Member {
         name: &str,
         proposer: &mut Proposer<Value>,
         request: Request<Value>,
-    ) -> Result<Step<Value>, Trouble> {
+    ) -> Result<Step<Value>, ProposalError> {
         let mut responses = self.broadcast(&MemberRequest::Paxos(name.to_owned(), request));
         let mut voting = 0;
         let mut far_ahead = 0;
@@ -195,7 +198,7 @@ impl Member {
         Retries { last_error: self.no_quorum(0), without_quorum: 0 }
     }
 
-    fn no_quorum(&self, voting: usize) -> Trouble {
-        Trouble::NoMajority { needed: self.quorum(), members: self.members(), voting }
+    fn no_quorum(&self, voting: usize) -> ProposalError {
+        ProposalError::NoMajority { needed: self.quorum(), members: self.members(), voting }
     }
 }

@@ -32,11 +32,11 @@ fn start(all: &[MemberConfig], own: usize, secret: Option<&[u8]>) -> (Member, Jo
     (member, tokio::spawn(run))
 }
 
-fn write(expected: Option<u64>, number: u64) -> Wish<Value> {
-    Wish::Replace(expected, Numbered { number, value: json!({ "number": number }) })
+fn write(expected: Option<u64>, number: u64) -> Operation<Value> {
+    Operation::Replace(expected, Versioned { number, value: json!({ "number": number }) })
 }
 
-async fn number(member: &Member, operation: Wish<Value>) -> Result<Option<u64>, Trouble> {
+async fn number(member: &Member, operation: Operation<Value>) -> Result<Option<u64>, ProposalError> {
     member.propose("a", operation, LIMIT).await.map(|value| value.map(|value| value.number))
 }
 
@@ -45,7 +45,7 @@ async fn a_majority_keeps_a_value_and_a_restarted_member_waits() {
     let all = configs::<3>([127, 1, 0, 1]);
     let [one, two, three] = [0, 1, 2].map(|own| start(&all, own, Some(SECRET)));
     assert_eq!(number(&one.0, write(None, 1)).await, Ok(Some(1)));
-    assert_eq!(number(&two.0, write(None, 2)).await, Err(Trouble::Differs));
+    assert_eq!(number(&two.0, write(None, 2)).await, Err(ProposalError::Differs));
     assert_eq!(number(&three.0, write(Some(1), 3)).await, Ok(Some(3)));
     let mut learned = two.0.learned();
     let received = timeout(LIMIT, learned.wait_for(|learned| learned["a"].1.number == 3)).await;
@@ -54,12 +54,12 @@ async fn a_majority_keeps_a_value_and_a_restarted_member_waits() {
     three.1.abort();
     assert_eq!(number(&one.0, write(Some(3), 4)).await, Ok(Some(4)));
     two.1.abort();
-    let alone = one.0.propose("a", Wish::Read, Duration::from_secs(1)).await;
-    assert!(matches!(alone, Err(Trouble::NoMajority { needed: 2, members: 3, .. })), "{alone:?}");
+    let alone = one.0.propose("a", Operation::Read, Duration::from_secs(1)).await;
+    assert!(matches!(alone, Err(ProposalError::NoMajority { needed: 2, members: 3, .. })), "{alone:?}");
     // A restarted member votes only after one lease duration.
     let began = now();
     let (restarted, _run) = start(&all, 2, Some(SECRET));
-    assert_eq!(number(&restarted, Wish::Read).await, Ok(Some(4)));
+    assert_eq!(number(&restarted, Operation::Read).await, Ok(Some(4)));
     assert!(now() >= began + LEASE);
 }
 
@@ -72,8 +72,8 @@ async fn five_members_tolerate_the_loss_of_two() {
     five.1.abort();
     assert_eq!(number(&one.0, write(Some(1), 2)).await, Ok(Some(2)));
     three.1.abort();
-    let two_left = one.0.propose("a", Wish::Read, Duration::from_secs(1)).await;
-    assert!(matches!(two_left, Err(Trouble::NoMajority { needed: 3, members: 5, .. })), "{two_left:?}");
+    let two_left = one.0.propose("a", Operation::Read, Duration::from_secs(1)).await;
+    assert!(matches!(two_left, Err(ProposalError::NoMajority { needed: 3, members: 5, .. })), "{two_left:?}");
 }
 
 #[tokio::test]
@@ -96,9 +96,9 @@ async fn members_with_different_keys_form_no_quorum() {
     let all = configs::<3>([127, 3, 0, 1]);
     let members = [(0, Some(SECRET)), (1, Some(&b"another secret that is as long as the other one"[..])), (2, None)]
         .map(|(own, secret)| start(&all, own, secret));
-    let no_quorum = |voting| Err(Trouble::NoMajority { needed: 2, members: 3, voting });
+    let no_quorum = |voting| Err(ProposalError::NoMajority { needed: 2, members: 3, voting });
     for (member, _) in &members {
-        let found = member.propose("a", Wish::Read, LEASE + Duration::from_secs(2)).await;
+        let found = member.propose("a", Operation::Read, LEASE + Duration::from_secs(2)).await;
         assert!(found == no_quorum(0) || found == no_quorum(1), "{found:?}");
     }
 }
@@ -109,7 +109,7 @@ async fn the_write_of_a_failed_proposer_is_completed() {
     let members = [0, 1, 2].map(|own| start(&all, own, None));
     assert_eq!(number(&members[0].0, write(None, 1)).await, Ok(Some(1)));
     let ballot = Ballot { round: wall_micros() + 1000, by: 9 };
-    let new = Numbered { number: 2, value: json!(2) };
+    let new = Versioned { number: 2, value: json!(2) };
     let response = members[1].0.handle(MemberRequest::Paxos("a".to_owned(), Request::Accept(ballot, new)));
     assert!(matches!(response, MemberResponse::Reply(Reply::Accepted)), "{response:?}");
     let mut learned = members[2].0.learned();
@@ -143,7 +143,7 @@ async fn a_member_that_has_learned_a_value_is_not_new() {
     let is = |state| matches!(member.handle(MemberRequest::Greet), MemberResponse::Greeting(greeting, _) if greeting.state == state);
     assert!(is(VotingState::New));
     let ballot = Ballot { round: 1, by: 9 };
-    let value = Numbered { number: 1, value: json!(1) };
+    let value = Versioned { number: 1, value: json!(1) };
     assert!(matches!(member.handle(MemberRequest::Learn("a".to_owned(), ballot, value)), MemberResponse::Learned));
     assert!(is(VotingState::Waiting));
 }

@@ -13,7 +13,7 @@ async fn an_invalid_id_is_never_deleted() {
     // No request is sent: that would fail with another message.
     for id in ["", "../projects/p"] {
         let error = metal("http://127.0.0.1:1").detach(id).await.unwrap_err();
-        assert_eq!(error, Fault::permanent(&format!("remove the assignment {id}"), "invalid ID"));
+        assert_eq!(error, MetalError::permanent(&format!("remove the assignment {id}"), "invalid ID"));
     }
 }
 

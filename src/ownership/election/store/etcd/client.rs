@@ -30,8 +30,9 @@ use super::proto::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, TxnRequest,
     TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use crate::integrations::kube::tls::{self, Identity, Trust};
-use crate::integrations::kube::{CallError, Vips, keepalive};
+use crate::integrations::http::keepalive;
+use crate::integrations::http::tls::{self, Identity, Trust};
+use crate::integrations::kube::{CallError, Vips};
 use crate::ownership::election::store::OpenError;
 use crate::protocols::dns;
 use crate::settings::EtcdConfig;

@@ -13,7 +13,7 @@ use super::startup::{self, Phase, READYZ};
 
 /// A verb on a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Right {
+pub struct Permission {
     /// The API group; empty: the core group.
     pub group: &'static str,
     /// The resource as RBAC names it, such as `services` or `services/status`.
@@ -22,7 +22,7 @@ pub struct Right {
     pub verb: &'static str,
 }
 
-impl Right {
+impl Permission {
     /// The access review for this permission, in one namespace or in all.
     pub(crate) fn access_review(self, namespace: Option<&str>) -> SelfSubjectAccessReview {
         let (resource, subresource) = self.resource.split_once('/').unzip();
@@ -41,18 +41,18 @@ impl Right {
 }
 
 /// The permission to renew a Lease.
-pub const LEASE_WRITE: Right = Right { group: "coordination.k8s.io", resource: "leases", verb: "update" };
+pub const LEASE_WRITE: Permission = Permission { group: "coordination.k8s.io", resource: "leases", verb: "update" };
 
 /// The permission to create Events.
-pub const EVENT_CREATE: Right = Right { group: "", resource: "events", verb: "create" };
+pub const EVENT_CREATE: Permission = Permission { group: "", resource: "events", verb: "create" };
 
 /// Whether the account of `client` has the permission, in one namespace or in all.
 ///
 /// # Errors
 /// If the access review fails or takes longer than `limit`.
-pub async fn may(
+pub async fn is_allowed(
     client: Client,
-    permission: Right,
+    permission: Permission,
     namespace: Option<&str>,
     limit: Duration,
 ) -> Result<bool, CallError> {
