@@ -12,7 +12,7 @@ use super::backend::{Backend, BackendStatus, Directives};
 use super::eip::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssignment};
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::publish;
-use crate::base::time::{Instant, Said};
+use crate::base::time::{Instant, LogThrottle};
 use crate::base::vip::Vip;
 
 /// The delay before an assignment is first verified. It doubles after each check.
@@ -145,7 +145,7 @@ pub struct ElasticIpSync<C> {
     /// The end of the delay that the provider requested.
     retry_after: Instant,
     verify_interval: Duration,
-    log_throttle: Said,
+    log_throttle: LogThrottle,
 }
 
 impl<C: ElasticIpApi> ElasticIpSync<C> {
@@ -165,7 +165,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
             check_at: at,
             retry_after: at,
             verify_interval: MIN_VERIFY_INTERVAL,
-            log_throttle: Said::default(),
+            log_throttle: LogThrottle::default(),
         };
         (sync, ElasticIpBackend { directives, moves: known.clone() }, known)
     }
@@ -275,8 +275,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
             self.state.borrow().values().filter_map(|status| status.failure.clone()).collect();
         let text = Vec::from_iter(failures).join("; ");
         if text.is_empty() {
-            self.log_throttle = Said::default();
-        } else if self.log_throttle.is_news(now(), &text) {
+            self.log_throttle = LogThrottle::default();
+        } else if self.log_throttle.should_log(now(), &text) {
             tracing::error!(event = "elastic_ip_failed", "failed to {text}");
         }
     }

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
-use crate::base::time::Said;
+use crate::base::time::LogThrottle;
 use crate::host::net::{LinkWatch, Links};
 use crate::protocols::bgp::{HostAddresses, PeerKey, PeerSettings, PeerStatus, SpeakerConfig};
 use crate::settings::{Config, LeaseConfig, ROUTER_SLACK};
@@ -36,11 +36,11 @@ pub(crate) fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
 
 /// Starts the link watch, retrying until it succeeds, and publishes the host's addresses for the speaker.
 pub(crate) async fn watch_links(tasks: &mut Tasks) -> (watch::Receiver<Links>, watch::Receiver<HostAddresses>) {
-    let mut log_throttle = Said::default();
+    let mut log_throttle = LogThrottle::default();
     let (watch, all) = loop {
         match LinkWatch::new().await {
             Ok(started) => break started,
-            Err(error) if log_throttle.is_news(now(), &error.to_string()) => {
+            Err(error) if log_throttle.should_log(now(), &error.to_string()) => {
                 tracing::warn!(reason = %error, event = "link_watch_failed", "failed to list network interfaces; retrying every second");
             }
             Err(_) => {}

@@ -12,7 +12,7 @@ use super::backend::{Backend, BackendStatus, Directive, Directives, Recipient};
 use super::job::{KERNEL_TIMEOUT, with_timeout};
 use crate::base::clock::{Timer, now};
 use crate::base::publish;
-use crate::base::time::{Instant, Said};
+use crate::base::time::{Instant, LogThrottle};
 use crate::base::vip::{Facts, Vip, VipSet, desired};
 use crate::host::net::monitor::{Monitor, Subject};
 use crate::host::net::{self, Addresses};
@@ -56,7 +56,7 @@ pub struct RouteInstaller {
     managed: BTreeSet<Vip>,
     wanted: watch::Receiver<BTreeSet<Vip>>,
     routes: watch::Sender<InstalledRoutes>,
-    log_throttle: Said,
+    log_throttle: LogThrottle,
 }
 
 impl TableBackend {
@@ -73,7 +73,7 @@ impl TableBackend {
         let (routes, routes_rx) = watch::channel(InstalledRoutes::default());
         let backend = Self { name: format!("table {}", table.id), wanted, terms: BTreeMap::new(), routes: routes_rx };
         let managed = vips.iter().copied().collect();
-        let log_throttle = Said::default();
+        let log_throttle = LogThrottle::default();
         (backend, RouteInstaller { table, host, clean, facts, managed, wanted: wanted_rx, routes, log_throttle })
     }
 }
@@ -139,7 +139,7 @@ impl RouteInstaller {
                 Err(timeout) => Some(timeout.to_string()),
             };
             if let Some(reason) = &failure
-                && self.log_throttle.is_news(now(), reason)
+                && self.log_throttle.should_log(now(), reason)
             {
                 tracing::warn!(
                     table = self.table.id,

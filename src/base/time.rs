@@ -8,7 +8,7 @@ use std::ops::{Add, Sub};
 use std::time::Duration;
 
 pub use lifetime::{FOREVER, LATE, lifetime};
-pub use throttle::Said;
+pub use throttle::LogThrottle;
 
 mod lifetime;
 mod throttle;

@@ -22,7 +22,8 @@ use crate::daemon::status::document::BUILD;
 use crate::daemon::{app, telemetry};
 use crate::settings::options::{KUBERNETES_ADDRESS, OPTIONS, Spec, named};
 use crate::settings::{
-    Checked, Command, Facts, Features, Finding, Learned, Mistakes, RawConfig, check, describe_outages, meant_by, schema,
+    Checked, Command, ConfigErrors, Features, Finding, HostFacts, RawConfig, RuntimeInputs, check, describe_outages,
+    intended_variable, schema,
 };
 
 use args::{Action, CheckFlags, DaemonArgs, Flags};
@@ -90,7 +91,7 @@ fn print_manifest(request: &ManifestRequest, flags: Flags) -> ExitCode {
             }
             print(&yaml)
         }
-        Err(Mistakes(errors)) => {
+        Err(ConfigErrors(errors)) => {
             for error in errors {
                 report(error);
             }
@@ -99,9 +100,9 @@ fn print_manifest(request: &ManifestRequest, flags: Flags) -> ExitCode {
     }
 }
 
-fn run_daemon(args: DaemonArgs) -> Result<ExitCode, Mistakes> {
+fn run_daemon(args: DaemonArgs) -> Result<ExitCode, ConfigErrors> {
     let invocation = Invocation::new(args)?;
-    let (checked, raw) = invocation.read(&Learned::default())?;
+    let (checked, raw) = invocation.read(&RuntimeInputs::default())?;
     let Checked { config, warnings, notes } = checked;
     let features = Features::read(&raw, &config);
 
@@ -134,7 +135,7 @@ struct Invocation {
 
 impl Invocation {
     /// Combines the flags with the environment.
-    fn new(DaemonArgs { command, flags, warning }: DaemonArgs) -> Result<Self, Mistakes> {
+    fn new(DaemonArgs { command, flags, warning }: DaemonArgs) -> Result<Self, ConfigErrors> {
         let mut raw = RawConfig::new(flags, environment()?);
         if let Some(warning) = warning {
             raw.warn(warning);
@@ -146,7 +147,7 @@ impl Invocation {
     }
 
     /// Builds the configuration from the current file and host state, with the options that it came from.
-    fn read(&self, learned: &Learned) -> Result<(Checked, RawConfig), Mistakes> {
+    fn read(&self, learned: &RuntimeInputs) -> Result<(Checked, RawConfig), ConfigErrors> {
         let raw = file::merge(&self.raw, learned)?;
         let facts = facts::read(&raw, learned);
         let checked = self.check(&raw, &facts)?;
@@ -155,15 +156,15 @@ impl Invocation {
 
     /// Builds the configuration for `check`, with the options that it came from. If `offline`, it is for another host,
     /// and only the configuration file must exist locally.
-    fn read_for_check(&self, offline: bool) -> Result<(Checked, RawConfig), Mistakes> {
-        let learned = Learned::default();
+    fn read_for_check(&self, offline: bool) -> Result<(Checked, RawConfig), ConfigErrors> {
+        let learned = RuntimeInputs::default();
         let raw = file::merge(&self.raw, &learned)?;
-        let facts = if offline { Facts::elsewhere(&raw) } else { facts::read(&raw, &learned) };
+        let facts = if offline { HostFacts::elsewhere(&raw) } else { facts::read(&raw, &learned) };
         let checked = self.check(&raw, &facts)?;
         Ok((checked, raw))
     }
 
-    fn check(&self, raw: &RawConfig, facts: &Facts) -> Result<Checked, Mistakes> {
+    fn check(&self, raw: &RawConfig, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
         check(raw, self.command, facts).map(|checked| apply_kubernetes_addr(raw, checked))
     }
 }
@@ -202,24 +203,24 @@ fn run_preflight(args: DaemonArgs, flags: CheckFlags) -> ExitCode {
     if print(&text) == ExitCode::SUCCESS { ExitCode::from(report.exit_code()) } else { ExitCode::FAILURE }
 }
 
-fn report_errors(errors: &Mistakes) -> ExitCode {
+fn report_errors(errors: &ConfigErrors) -> ExitCode {
     let _ = stderr().write_all(error_report(errors).as_bytes());
     ExitCode::FAILURE
 }
 
-fn environment() -> Result<Vec<(String, String)>, Mistakes> {
+fn environment() -> Result<Vec<(String, String)>, ConfigErrors> {
     #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
     let all = std::env::vars_os();
     variables(all)
 }
 
 /// Selects the known variables and likely misspellings of them.
-fn variables(all: impl Iterator<Item = (OsString, OsString)>) -> Result<Vec<(String, String)>, Mistakes> {
+fn variables(all: impl Iterator<Item = (OsString, OsString)>) -> Result<Vec<(String, String)>, ConfigErrors> {
     let mut variables = Vec::new();
     let mut errors = Vec::new();
     for (name, value) in all {
         let Some(name) = name.to_str() else { continue };
-        if !OPTIONS.iter().any(|spec| spec.variables.contains(&name)) && meant_by(name).is_none() {
+        if !OPTIONS.iter().any(|spec| spec.variables.contains(&name)) && intended_variable(name).is_none() {
             continue;
         }
         match value.into_string() {
@@ -230,10 +231,10 @@ fn variables(all: impl Iterator<Item = (OsString, OsString)>) -> Result<Vec<(Str
             Err(_) => errors.push(Finding { subject: name.to_owned(), text: "the value is not UTF-8".to_owned() }),
         }
     }
-    if errors.is_empty() { Ok(variables) } else { Err(Mistakes(errors)) }
+    if errors.is_empty() { Ok(variables) } else { Err(ConfigErrors(errors)) }
 }
 
-fn error_report(Mistakes(errors): &Mistakes) -> String {
+fn error_report(ConfigErrors(errors): &ConfigErrors) -> String {
     let mut text: String = errors.iter().map(|error| format!("vipcast: {error}\n")).collect();
     let count = if errors.len() == 1 { "1 error".to_owned() } else { format!("{} errors", errors.len()) };
     text.push_str(&format!("vipcast: {count} in the configuration, nothing was changed; see vipcast help manager\n"));

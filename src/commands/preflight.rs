@@ -18,7 +18,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::settings::{Config, Finding, Mistakes};
+use crate::settings::{Config, ConfigErrors, Finding};
 
 /// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -100,7 +100,7 @@ pub struct PreflightReport {
 
 impl PreflightReport {
     /// The results for an invalid configuration, for which no other checks run.
-    pub(crate) fn from_errors(Mistakes(errors): &Mistakes) -> Self {
+    pub(crate) fn from_errors(ConfigErrors(errors): &ConfigErrors) -> Self {
         Self { checks: errors.iter().map(|error| finding(Verdict::Wrong, error)).collect() }
     }
 

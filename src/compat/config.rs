@@ -1,13 +1,16 @@
 //! Configuration parsing and validation.
 
+use std::collections::BTreeMap;
+
 pub use crate::settings::{
     ArpConfig, Attributes, BalancerConfig, BfdSettings, BgpConfig, Capability, Checked, Class, Command, Config,
-    Connect, DnsMode, Election, EtcdConfig, Facts, Failure, File, FileOptions as FileWords, FilePassword, Finding,
-    GRACE_PERIOD, HealthConfig, HealthTarget, Hops, LEAVING, Learned, LeaseConfig, LocalEnd, LogConfig, LogFormat,
-    LogLevel, MemberConfig, MembersConfig, MetalConfig, MetalDevice, MetalProject, Mistakes, NamesConfig,
-    OptionValue as Given, Origin, Outage, OutageEstimate, PeerHost, PeerSettings, Place, PoolName, PrefixLengths,
-    Provided, ProvidedPeer, ProviderConfig, ROUTER_SLACK, RawConfig, Redacted, Register, RouteKind, ServicesConfig,
-    TableConfig, asn, attributes, check, compatibility, meant_by, outage_table, outages, password_files, reference,
+    ConfigErrors as Mistakes, Connect, DnsMode, Election, EtcdConfig, Failure, File, FileOptions as FileWords,
+    FilePassword, Finding, GRACE_PERIOD, HealthConfig, HealthTarget, Hops, HostFacts as Facts, LeaseConfig,
+    LeaseStoreKind as Register, LocalEnd, LogConfig, LogFormat, LogLevel, MemberConfig, MembersConfig, MetalConfig,
+    MetalDevice, MetalProject, NamesConfig, OptionValue as Given, Origin, Outage, OutageEstimate, PeerHost,
+    PeerSettings, Place, PoolName, PrefixLengths, Provided, ProvidedPeer, ProviderConfig, ROUTER_SLACK, RawConfig,
+    Redacted, RouteKind, RuntimeInputs as Learned, SHUTDOWN_ALLOWANCE as LEAVING, ServicesConfig, TableConfig, asn,
+    attributes, check, compatibility, intended_variable as meant_by, outage_table, outages, password_files, reference,
     schema, with_password_file, without_passwords,
 };
 
@@ -26,6 +29,24 @@ impl FilePassword {
     /// If the password is invalid. The text follows the file name and a colon, and never quotes the content.
     pub fn read(content: &[u8]) -> Result<Self, String> {
         Self::parse(content).map_err(|error| error.to_string())
+    }
+}
+
+impl Config {
+    /// Applies the reloadable settings of `new`. Returns the result and the names of the changed options that require a
+    /// restart.
+    #[must_use]
+    pub fn taking_up(&self, new: Self) -> (Self, Vec<String>) {
+        self.apply_reload(new)
+    }
+}
+
+impl File {
+    /// The option values and errors for a node with the given lowercase name and labels. Overrides that select labels
+    /// are skipped if `labels` is `None`.
+    #[must_use]
+    pub fn words(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileWords {
+        self.options_for(node, labels)
     }
 }
 

@@ -1,12 +1,12 @@
 //! `vipcast check`.
 
 pub use crate::commands::preflight::{Check, PreflightReport as Inspection, Verdict};
-use crate::settings::{Config, Finding, Mistakes};
+use crate::settings::{Config, ConfigErrors, Finding};
 
 impl Inspection {
     /// The results for an invalid configuration, for which no other checks run.
     #[must_use]
-    pub fn of_mistakes(errors: &Mistakes) -> Self {
+    pub fn of_mistakes(errors: &ConfigErrors) -> Self {
         Self::from_errors(errors)
     }
 

@@ -6,13 +6,13 @@ use secrecy::SecretSlice;
 
 pub use crate::daemon::reload::ConfigLoader as Remake;
 use crate::daemon::reload::{LoadedConfig, passwords};
-use crate::settings::{Checked, Features, Learned, Mistakes};
+use crate::settings::{Checked, ConfigErrors, Features, RuntimeInputs};
 
 impl Remake {
     /// Wraps `make`, which reads files and may block.
     #[must_use]
-    pub fn new(make: impl Fn(&Learned) -> Result<Checked, Mistakes> + Send + Sync + 'static) -> Self {
-        let read = move |learned: &Learned| Ok(LoadedConfig { checked: make(learned)?, options: None });
+    pub fn new(make: impl Fn(&RuntimeInputs) -> Result<Checked, ConfigErrors> + Send + Sync + 'static) -> Self {
+        let read = move |learned: &RuntimeInputs| Ok(LoadedConfig { checked: make(learned)?, options: None });
         Self::from_source(Features::default(), read)
     }
 
@@ -20,7 +20,7 @@ impl Remake {
     ///
     /// # Errors
     /// All validation errors.
-    pub fn make(&self, learned: &Learned) -> Result<Checked, Mistakes> {
+    pub fn make(&self, learned: &RuntimeInputs) -> Result<Checked, ConfigErrors> {
         self.load(learned)
     }
 }

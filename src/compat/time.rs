@@ -1,3 +1,10 @@
 //! Instants and expiry times on CLOCK_BOOTTIME.
 
-pub use crate::base::time::{FOREVER, Instant, LATE, Said, Until, lifetime};
+pub use crate::base::time::{FOREVER, Instant, LATE, LogThrottle as Said, Until, lifetime};
+
+impl Said {
+    /// Returns whether `reason` should be logged, and if so records it.
+    pub fn is_news(&mut self, now: Instant, reason: &str) -> bool {
+        self.should_log(now, reason)
+    }
+}

@@ -17,7 +17,7 @@ use super::request::{ASSIGNED, HOST};
 use super::writer::{self, Reporting, ServiceWriter, Terms};
 use super::{Service, ServiceVerdict};
 use crate::base::clock::{Timer, now};
-use crate::base::time::{Instant, Said};
+use crate::base::time::{Instant, LogThrottle};
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, Rejection, Route};
 
@@ -68,7 +68,7 @@ impl ServiceWriter {
         let mut written = Written::new();
         let mut terms = Terms::new();
         let mut not_before = now();
-        let mut logged = Said::default();
+        let mut logged = LogThrottle::default();
         let mut is_stale = true;
         loop {
             if is_stale {
@@ -171,11 +171,11 @@ fn schedule_retry(error: &CallError, uid: &str, written: &mut Written, not_befor
     }
 }
 
-fn log_failure(service: &ObjectName, error: &CallError, logged: &mut Said) {
+fn log_failure(service: &ObjectName, error: &CallError, logged: &mut LogThrottle) {
     // A conflict means only that another writer was faster.
     let is_conflict = matches!(error, CallError::Answer(Rejection::Conflict));
     let reason = error.to_string();
-    if !is_conflict && logged.is_news(now(), &reason) {
+    if !is_conflict && logged.should_log(now(), &reason) {
         tracing::warn!(%service, reason, event = "service_status_failed", "failed to update the Service; retrying");
     }
 }

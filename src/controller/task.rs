@@ -37,7 +37,7 @@ use crate::ownership::node_state::{NodeState, status_page_at};
 use crate::ownership::placement::Placements;
 use crate::protocols::bgp::PeerHost;
 use crate::settings::options::SERVICES_LEASE;
-use crate::settings::{Config, Features, LeaseConfig, Register, ServicesConfig};
+use crate::settings::{Config, Features, LeaseConfig, LeaseStoreKind, ServicesConfig};
 
 /// Interval between reads of the default routes.
 const GATEWAY_POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -70,7 +70,7 @@ impl ControllerOutputs {
 
     /// Makes `store` set owner references if it is the Kubernetes API.
     pub(crate) fn with_owners(&self, config: &Config, store: SharedStore) -> SharedStore {
-        if config.register != Register::Kubernetes || self.placement.is_none() {
+        if config.register != LeaseStoreKind::Kubernetes || self.placement.is_none() {
             return store;
         }
         Arc::new(OwnedStore::new(store.session("lease"), self.owners.clone()))

@@ -48,7 +48,7 @@ use crate::ownership::health;
 use crate::ownership::liveness;
 use crate::ownership::node_state::NodeState;
 use crate::protocols::bgp::{Speaker, SpeakerHandle};
-use crate::settings::{Config, Election, Features, PeerSettings, Register};
+use crate::settings::{Config, Election, Features, LeaseStoreKind, PeerSettings};
 use shutdown::{Cleanup, Daemon, SPEAKER};
 
 /// The time from readiness until the memory that startup needed is released.
@@ -196,9 +196,9 @@ fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {
     let list = |items: Vec<String>| items.join(",");
     let election = match &config.election {
         Some(lease) => match &config.register {
-            Register::Kubernetes => format!("lease {}", lease.lease()),
-            Register::Etcd(_) => format!("lease {} in etcd", lease.lease()),
-            Register::Members(members) => format!("a majority of {} members", members.others.len() + 1),
+            LeaseStoreKind::Kubernetes => format!("lease {}", lease.lease()),
+            LeaseStoreKind::Etcd(_) => format!("lease {} in etcd", lease.lease()),
+            LeaseStoreKind::Members(members) => format!("a majority of {} members", members.others.len() + 1),
         },
         None => "none: every node announces".to_owned(),
     };

@@ -35,7 +35,7 @@ use crate::host::net;
 use crate::integrations::provider::Reported;
 use crate::ownership::claims;
 use crate::protocols::bgp::{Changes, PeerKey, SpeakerConfig, SpeakerHandle};
-use crate::settings::{Checked, Config, Finding, Mistakes};
+use crate::settings::{Checked, Config, ConfigErrors, Finding};
 use file::WatchedFile;
 pub use loader::ConfigLoader;
 pub(crate) use loader::LoadedConfig;
@@ -272,7 +272,7 @@ impl Reloader {
             }
             // Provider data is incomplete, so keep the running configuration.
             Ok(_) => {}
-            Err(Mistakes(errors)) => {
+            Err(ConfigErrors(errors)) => {
                 let errors = errors.iter().map(ToString::to_string);
                 self.reject(cause, provider_errors.into_iter().chain(errors).collect());
             }
@@ -321,7 +321,7 @@ impl Reloader {
     /// Applies a valid configuration. If there are `provider_errors`, it has the last valid provider data.
     async fn apply(&mut self, cause: Trigger, checked: Checked, provider_errors: Vec<String>) {
         let Checked { config, warnings, .. } = checked;
-        let (next, needs_restart) = self.running.taking_up(config);
+        let (next, needs_restart) = self.running.apply_reload(config);
 
         // The steps that can fail come first, so that a rejected configuration changes nothing.
         if let Err(error) = self.check_new_vips(&next).await {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::base::clock::now;
-use crate::base::time::Said;
+use crate::base::time::LogThrottle;
 
 /// Delay between bind attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ pub async fn bind_with_retry<T>(
     purpose: &str,
     bind: impl AsyncFn(SocketAddr) -> io::Result<T>,
 ) -> T {
-    let mut log_throttle = Said::default();
+    let mut log_throttle = LogThrottle::default();
     loop {
         let bound = match bind(address).await {
             // A host without IPv6 cannot bind the dual-stack wildcard.
@@ -37,7 +37,7 @@ pub async fn bind_with_retry<T>(
             Ok(listener) => return listener,
             Err(error) => {
                 let reason = error.to_string();
-                if log_throttle.is_news(now(), &reason) {
+                if log_throttle.should_log(now(), &reason) {
                     let remedy = match error.kind() {
                         ErrorKind::AddrNotAvailable => "configure an address that is assigned to this node",
                         _ => "free the port or configure a different one",

@@ -43,7 +43,7 @@ use super::options::{
 };
 use super::scalar::is_dns_subdomain;
 use super::{
-    Config, Features, Finding, LogConfig, LogFormat, LogLevel, MetalConfig, Mistakes, Provided, ProviderConfig,
+    Config, ConfigErrors, Features, Finding, LogConfig, LogFormat, LogLevel, MetalConfig, Provided, ProviderConfig,
     RawConfig, password_files,
 };
 use reader::Reader;
@@ -61,7 +61,7 @@ pub enum Command {
 
 /// Information about the host, collected by the caller so that validation needs no I/O.
 #[derive(Debug, Default)]
-pub struct Facts {
+pub struct HostFacts {
     /// The host's name.
     pub host_name: Option<String>,
     /// The namespace of the pod's service account, if any.
@@ -80,7 +80,7 @@ pub struct Facts {
     pub names: BTreeMap<String, Vec<IpAddr>>,
 }
 
-impl Facts {
+impl HostFacts {
     /// Placeholder facts for validating a configuration meant for another host. All named files and interfaces are
     /// assumed to exist.
     #[must_use]
@@ -120,7 +120,7 @@ pub struct Checked {
 ///
 /// # Errors
 /// All errors, each with the option's names, its value and the expected form. Passwords are never included.
-pub fn check(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Checked, Mistakes> {
+pub fn check(raw: &RawConfig, command: Command, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
     let mut raw = raw.clone();
     // The loop ends because each pass removes at least one invalid setting.
     loop {
@@ -135,7 +135,7 @@ impl Features {
     /// Reads the features from options that [`check`] has accepted as `config`.
     #[cfg_attr(not(any(feature = "daemon", test)), expect(dead_code, reason = "only the daemon has features"))]
     pub(crate) fn read(raw: &RawConfig, config: &Config) -> Self {
-        let facts = Facts::default();
+        let facts = HostFacts::default();
         let mut reader = Reader::new(raw, &facts);
         // Without an election, invalid lease settings are no error.
         let services_lease = lease::named(&mut reader, &super::options::SERVICES_LEASE);
@@ -143,7 +143,7 @@ impl Features {
     }
 }
 
-fn check_strictly(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Checked, Mistakes> {
+fn check_strictly(raw: &RawConfig, command: Command, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
     let mut reader = Reader::new(raw, facts);
     let config = validate(&mut reader, command);
     // Also validate the booleans that nothing else reads.

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use super::mpbgp::MpBgp;
 use super::option_keys::Setting;
-use super::{Finding, Mistakes, PeerSettings};
+use super::{ConfigErrors, Finding, PeerSettings};
 use crate::base::vip::Vip;
 pub use place::Place;
 use place::Source;
@@ -65,12 +65,12 @@ impl File {
     ///
     /// # Errors
     /// If the text is not a YAML or JSON mapping.
-    pub fn parse(name: &str, text: &str) -> Result<Self, Mistakes> {
+    pub fn parse(name: &str, text: &str) -> Result<Self, ConfigErrors> {
         let text = text.trim_start_matches('\u{feff}');
         let source = Source(Arc::from(name));
         let to_errors = |errors: Vec<SyntaxError>| {
             let finding = |SyntaxError { at, text }| Finding { subject: source.at(at, "").to_string(), text };
-            Mistakes(errors.into_iter().map(finding).collect())
+            ConfigErrors(errors.into_iter().map(finding).collect())
         };
         if Path::new(name).extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json")) {
             strict_json(text).map_err(|error| to_errors(vec![error]))?;
@@ -104,7 +104,7 @@ impl File {
     /// The option values and errors for a node with the given lowercase name and labels. Overrides that select labels
     /// are skipped if `labels` is `None`.
     #[must_use]
-    pub fn words(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileOptions {
+    pub(crate) fn options_for(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileOptions {
         self.with_overrides(|_, item| selects_node(item, node, labels), labels.is_some())
     }
 

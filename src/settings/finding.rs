@@ -22,4 +22,4 @@ impl fmt::Display for Finding {
 /// All errors in a configuration, in validation order. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("read the configuration: {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
-pub struct Mistakes(pub Vec<Finding>);
+pub struct ConfigErrors(pub Vec<Finding>);

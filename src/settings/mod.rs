@@ -34,11 +34,11 @@ mod typo;
 pub use crate::base::vip::Attributes;
 pub use capabilities::Capability;
 pub(crate) use check::virtual_ip;
-pub use check::{Checked, Command, Facts, check};
+pub use check::{Checked, Command, HostFacts, check};
 pub(crate) use egress::EgressConfig;
 pub(crate) use features::{Features, Priority};
 pub use file::{File, FileOptions, Place, schema};
-pub use finding::{Finding, Mistakes};
+pub use finding::{ConfigErrors, Finding};
 pub use health::{HealthConfig, HealthTarget};
 pub use metal::{MetalConfig, MetalDevice, MetalProject};
 #[cfg(feature = "daemon")]
@@ -48,8 +48,8 @@ pub(crate) use password::password_rules;
 pub use password::{FilePassword, password_files};
 pub use peer::asn;
 pub(crate) use peer::before_colon;
-pub use provided::{Learned, Provided, ProvidedPeer, ProviderConfig};
-pub use raw::{OptionValue, Origin, RawConfig, meant_by};
+pub use provided::{Provided, ProvidedPeer, ProviderConfig, RuntimeInputs};
+pub use raw::{OptionValue, Origin, RawConfig, intended_variable};
 pub use redacted::{Redacted, with_password_file, without_passwords};
 pub use reference::{compatibility, reference};
 #[cfg(feature = "daemon")]
@@ -57,8 +57,9 @@ pub(crate) use scalar::{go_bool, split_host_port};
 pub(crate) use scalar::{is_dns_subdomain, is_interface_name, listed, shortened};
 pub use services::{Class, Election, PoolName, ServicesConfig, attributes};
 pub use types::{
-    ArpConfig, BalancerConfig, BgpConfig, Config, DnsMode, EtcdConfig, GRACE_PERIOD, LEAVING, LeaseConfig, LogConfig,
-    LogFormat, LogLevel, MemberConfig, MembersConfig, NamesConfig, PrefixLengths, Register, RouteKind, TableConfig,
+    ArpConfig, BalancerConfig, BgpConfig, Config, DnsMode, EtcdConfig, GRACE_PERIOD, LeaseConfig, LeaseStoreKind,
+    LogConfig, LogFormat, LogLevel, MemberConfig, MembersConfig, NamesConfig, PrefixLengths, RouteKind,
+    SHUTDOWN_ALLOWANCE, TableConfig,
 };
 #[cfg(feature = "daemon")]
 pub(crate) use typo::distance;

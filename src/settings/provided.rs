@@ -69,7 +69,7 @@ impl Eq for ProvidedPeer {}
 
 /// The configuration inputs that are discovered at run time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Learned {
+pub struct RuntimeInputs {
     /// The provider data. `None` until it is complete.
     pub provided: Option<Provided>,
     /// The Node's labels. `None` if they are not known yet or not needed.

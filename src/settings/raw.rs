@@ -69,7 +69,7 @@ pub struct RawConfig {
 
 /// The known variable that differs from `name` only in case, underscores or one letter.
 #[must_use]
-pub fn meant_by(name: &str) -> Option<&'static str> {
+pub fn intended_variable(name: &str) -> Option<&'static str> {
     // Generic names such as PORT belong to other programs.
     if !name.contains('_') {
         return None;
@@ -120,7 +120,7 @@ impl RawConfig {
             if let Some(known) = known {
                 raw.variables.insert(known, text);
             } else if !text.contains("://")
-                && let Some(meant) = meant_by(&name)
+                && let Some(meant) = intended_variable(&name)
             {
                 // URLs are excluded because Kubernetes sets LB_PORT=tcp://10.96.0.1:80 for a Service named `lb`.
                 raw.misspelled.push((name, meant));

@@ -14,7 +14,7 @@ impl Config {
     /// timers, listen port and log level. The local AS is reloadable only without an election, because the lease
     /// records it.
     #[must_use]
-    pub fn taking_up(&self, new: Self) -> (Self, Vec<String>) {
+    pub(crate) fn apply_reload(&self, new: Self) -> (Self, Vec<String>) {
         let mut pending = self.startup_differences(&new);
         let bgp = self.reloaded_bgp(new.bgp, &mut pending);
         // Elastic IPs are fixed at startup.
@@ -138,7 +138,7 @@ mod tests {
             ("leaderElection", "false"),
             ("interface", "eth1"),
         ];
-        let (reloaded, pending) = before.taking_up(config(&flags, &[]));
+        let (reloaded, pending) = before.apply_reload(config(&flags, &[]));
         let lease = "--leaderElection (vip_leaderelection) and the lease settings";
         assert_eq!(
             pending,
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!((reloaded.vips[0].to_string(), reloaded.interface), ("10.88.0.41/32".to_owned(), None));
         assert_eq!(reloaded.log.level, crate::settings::LogLevel::Debug);
 
-        let (reloaded, pending) = config(&[], &[]).taking_up(config(&flags[1..4], &[]));
+        let (reloaded, pending) = config(&[], &[]).apply_reload(config(&flags[1..4], &[]));
         assert_eq!((pending, reloaded.bgp.local_as), (Vec::<String>::new(), 65009));
         assert_eq!(
             (reloaded.bgp.hold_time, reloaded.bgp.peers[0].name()),
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn an_identical_configuration_needs_no_restart() {
-        let (_, pending) = config(&[], &[]).taking_up(config(&[], &[]));
+        let (_, pending) = config(&[], &[]).apply_reload(config(&[], &[]));
         assert_eq!(pending, Vec::<String>::new());
     }
 }

@@ -40,12 +40,12 @@ fn raw(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> RawConfig {
     RawConfig::new(flags, variables.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())))
 }
 
-fn facts() -> Facts {
-    Facts { host_name: Some("Node-1".to_owned()), ..Facts::default() }
+fn facts() -> HostFacts {
+    HostFacts { host_name: Some("Node-1".to_owned()), ..HostFacts::default() }
 }
 
 /// Checks `BASE`, with the flags of the same name replaced. A list is replaced too, not added to.
-fn checked(flags: &[(&str, &str)], variables: &[(&str, &str)], facts: &Facts) -> Result<Checked, Mistakes> {
+fn checked(flags: &[(&str, &str)], variables: &[(&str, &str)], facts: &HostFacts) -> Result<Checked, ConfigErrors> {
     let kept = BASE.iter().filter(|(flag, _)| !flags.iter().any(|(other, _)| other == flag));
     let all: Vec<_> = kept.chain(flags).copied().collect();
     check(&raw(&all, variables), Command::Manager, facts)
@@ -66,7 +66,7 @@ fn features(flags: &[(&str, &str)]) -> Features {
 /// The features of `BASE` and a file with these sections.
 fn features_of_file(sections: &str) -> Features {
     let file = File::parse("c.yaml", &format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\n{sections}")).unwrap();
-    let raw = raw(BASE, &[]).with_file(file.words("node-1", None));
+    let raw = raw(BASE, &[]).with_file(file.options_for("node-1", None));
     Features::read(&raw, &check(&raw, Command::Manager, &facts()).unwrap().config)
 }
 
@@ -274,7 +274,7 @@ fn log_levels_filter_as_slog_does() {
 #[test]
 fn the_lease_namespace_follows_kube_vip() {
     let place = |flags: &[(&str, &str)], own: Option<&str>| {
-        let facts = Facts { service_account_namespace: own.map(str::to_owned), ..facts() };
+        let facts = HostFacts { service_account_namespace: own.map(str::to_owned), ..facts() };
         let flags: Vec<_> = flags.iter().chain(&[("leaderElection", "true")]).copied().collect();
         let Checked { config, warnings, .. } = checked(&flags, &[], &facts).unwrap();
         let lease = config.election.unwrap();
@@ -297,14 +297,14 @@ fn the_lease_namespace_follows_kube_vip() {
 fn the_password_file() {
     let read = |content: Result<&[u8], &str>| {
         let content = content.map(|bytes| SecretSlice::from(bytes.to_vec())).map_err(str::to_owned);
-        let facts = Facts { password_files: [("/p".into(), content)].into(), ..facts() };
+        let facts = HostFacts { password_files: [("/p".into(), content)].into(), ..facts() };
         let flags = [("bgppeers", ""), ("peerAddress", "10.0.0.2"), ("peerPassFile", "/p")];
         match checked(&flags, &[], &facts) {
             Ok(Checked { config, warnings, .. }) => {
                 assert_eq!(config.bgp.peers[0].password_file, Some("/p".into()));
                 (peers(&config).remove(0).2, lines(&warnings))
             }
-            Err(Mistakes(errors)) => (None, lines(&errors)),
+            Err(ConfigErrors(errors)) => (None, lines(&errors)),
         }
     };
     let name = "--peerPassFile (bgp_peerpass_file): \"/p\"";

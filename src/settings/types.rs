@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::scalar::host_port;
-use super::{HealthConfig, Learned, MetalConfig, ProviderConfig, ServicesConfig};
+use super::{HealthConfig, MetalConfig, ProviderConfig, RuntimeInputs, ServicesConfig};
 use crate::base::peer::PeerSettings;
 use crate::base::vip::{Attributes, ObjectName, Vip};
 
@@ -45,7 +45,7 @@ pub struct Config {
     /// The election; `None`: every node announces.
     pub election: Option<LeaseConfig>,
     /// The lease store.
-    pub register: Register,
+    pub register: LeaseStoreKind,
     /// The load balancers.
     pub balancers: Vec<BalancerConfig>,
     /// LoadBalancer Services, if enabled.
@@ -79,13 +79,13 @@ impl Config {
     #[cfg(feature = "daemon")]
     pub(crate) fn places_services(&self) -> bool {
         let is_elected = self.services.as_ref().is_some_and(|services| services.election != super::Election::None);
-        is_elected && self.register == Register::Kubernetes
+        is_elected && self.register == LeaseStoreKind::Kubernetes
     }
 
     /// The control-plane lease, if it is stored in Kubernetes.
     #[must_use]
     pub fn lease_in_kubernetes(&self) -> Option<&LeaseConfig> {
-        if self.register == Register::Kubernetes { self.election.as_ref() } else { None }
+        if self.register == LeaseStoreKind::Kubernetes { self.election.as_ref() } else { None }
     }
 
     /// Whether any feature other than providers and the health check uses the Kubernetes API.
@@ -112,7 +112,7 @@ impl Config {
 
     /// Whether `learned` has all the run-time data that the configuration needs.
     #[must_use]
-    pub fn is_complete(&self, learned: &Learned) -> bool {
+    pub fn is_complete(&self, learned: &RuntimeInputs) -> bool {
         let are_known = |names: &NamesConfig| names.names.iter().all(|name| learned.names.contains_key(name));
         self.names.as_ref().is_none_or(are_known)
             && (self.provider.is_none() || learned.provided.is_some())
@@ -232,7 +232,7 @@ pub struct BgpConfig {
 /// The default `terminationGracePeriodSeconds` of a pod.
 pub const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The time allowed for handover, withdrawal, unbinding and release, excluding BGP graceful shutdown.
-pub const LEAVING: Duration = Duration::from_secs(20);
+pub const SHUTDOWN_ALLOWANCE: Duration = Duration::from_secs(20);
 
 /// The lease that elects the leader. Invariant: `duration` > `renew_deadline` > 1.2 × `retry_period`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -268,7 +268,7 @@ impl LeaseConfig {
 
 /// The lease store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Register {
+pub enum LeaseStoreKind {
     /// In Kubernetes.
     Kubernetes,
     /// In etcd.

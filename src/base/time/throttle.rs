@@ -9,12 +9,12 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The last logged reason and its time.
 #[derive(Clone, Debug, Default)]
-pub struct Said(Option<(Instant, String)>);
+pub struct LogThrottle(Option<(Instant, String)>);
 
-impl Said {
+impl LogThrottle {
     /// Returns whether `reason` should be logged, and if so records it. The first reason is always logged, and a
     /// different one after a minute. Digits are ignored, as in the growing age of an expired certificate.
-    pub fn is_news(&mut self, now: Instant, reason: &str) -> bool {
+    pub(crate) fn should_log(&mut self, now: Instant, reason: &str) -> bool {
         let is_due = match &self.0 {
             None => true,
             Some((at, logged)) => now >= *at + REPEAT_INTERVAL && !is_same(logged, reason),
@@ -46,13 +46,15 @@ mod tests {
 
     #[test]
     fn a_new_reason_is_logged_once_a_minute_ignoring_digits() {
-        let mut said = Said::default();
-        assert!(said.is_news(Instant::from_boot(Duration::ZERO), "refused"));
+        let mut said = LogThrottle::default();
+        assert!(said.should_log(Instant::from_boot(Duration::ZERO), "refused"));
         said.settle();
-        let again = [59, 60].map(|seconds| said.is_news(Instant::from_boot(Duration::from_secs(seconds)), "refused"));
+        let again =
+            [59, 60].map(|seconds| said.should_log(Instant::from_boot(Duration::from_secs(seconds)), "refused"));
         assert_eq!(again, [false, true]);
-        let mut said = Said::default();
-        let mut says = |seconds, reason: &str| said.is_news(Instant::from_boot(Duration::from_secs(seconds)), reason);
+        let mut said = LogThrottle::default();
+        let mut says =
+            |seconds, reason: &str| said.should_log(Instant::from_boot(Duration::from_secs(seconds)), reason);
         assert!(says(0, "expired: 1 seconds ago"));
         assert!(!says(100, "expired: 101 seconds ago"));
         // The last message was more than a minute ago.

@@ -5,19 +5,19 @@ use std::path::Path;
 use crate::daemon::reload::passwords;
 use crate::host::net::altnames;
 use crate::host::sockopt::local_addresses;
-use crate::settings::{Facts, Learned, RawConfig, password_files};
+use crate::settings::{HostFacts, RawConfig, RuntimeInputs, password_files};
 
 const SERVICE_ACCOUNT_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
 /// The size limit of the files read here; enough for a table of 100,000 interfaces.
 const MAX_FILE_SIZE: u64 = 16 << 20;
 
 /// Reads the host facts and adds `learned`. Unavailable facts are `None`; only a password file can cause an error.
-pub(super) fn read(raw: &RawConfig, learned: &Learned) -> Facts {
+pub(super) fn read(raw: &RawConfig, learned: &RuntimeInputs) -> HostFacts {
     let passwords = password_files(raw).into_iter().map(|path| {
         let content = passwords::read_file(&path).map_err(|error| error.to_string());
         (path, content)
     });
-    Facts {
+    HostFacts {
         // The same as the node name of uname(2).
         host_name: host_name(),
         service_account_namespace: line(SERVICE_ACCOUNT_NAMESPACE),

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::facts::host_name;
 use crate::settings::options::{CONFIG_FILE, NODE_NAME};
-use crate::settings::{File, Finding, Learned, Mistakes, RawConfig};
+use crate::settings::{ConfigErrors, File, Finding, RawConfig, RuntimeInputs};
 
 /// The size limit of a configuration file, which is also that of a ConfigMap.
 const MAX_FILE_SIZE: u64 = 1 << 20;
@@ -26,11 +26,11 @@ pub(super) enum ReadError {
 }
 
 /// Adds the values of the configuration file, if one is set.
-pub(super) fn merge(raw: &RawConfig, learned: &Learned) -> Result<RawConfig, Mistakes> {
+pub(super) fn merge(raw: &RawConfig, learned: &RuntimeInputs) -> Result<RawConfig, ConfigErrors> {
     let Some(path) = raw.file_path() else { return Ok(raw.clone()) };
     let text = read(path).map_err(|error| {
         let text = format!("{path:?} {error}");
-        Mistakes(vec![Finding { subject: raw.name(&CONFIG_FILE), text }])
+        ConfigErrors(vec![Finding { subject: raw.name(&CONFIG_FILE), text }])
     })?;
     let file = File::parse(&path.to_string_lossy(), &text)?;
     // The node name selects the file's per-node overrides.
@@ -39,7 +39,7 @@ pub(super) fn merge(raw: &RawConfig, learned: &Learned) -> Result<RawConfig, Mis
         name => Some(name),
     };
     let node = name.map(str::to_owned).or_else(host_name).unwrap_or_default().to_lowercase();
-    Ok(raw.clone().with_file(file.words(&node, learned.node_labels.as_ref())))
+    Ok(raw.clone().with_file(file.options_for(&node, learned.node_labels.as_ref())))
 }
 
 /// Reads a text file.

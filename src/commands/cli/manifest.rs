@@ -20,7 +20,7 @@ use config_file::ReadFile;
 use options::Options;
 
 use crate::settings::options::{ADDRESS, CONTROL_PLANE, SERVICES, Spec};
-use crate::settings::{Finding, Mistakes};
+use crate::settings::{ConfigErrors, Finding};
 
 /// What to print.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub(super) fn generate(
     flags: Vec<(&'static Spec, String)>,
     variables: Vec<(String, String)>,
     read: ReadFile<'_>,
-) -> Result<Manifest, Mistakes> {
+) -> Result<Manifest, ConfigErrors> {
     match request.what {
         ManifestKind::SampleConfig => sample::config(&Options::unchecked(request, flags, variables)),
         ManifestKind::SampleManifest => {
@@ -93,7 +93,7 @@ pub(super) fn generate(
 }
 
 /// Generates the Pod or the DaemonSet.
-fn workload(options: &Options<'_>) -> Result<Manifest, Mistakes> {
+fn workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
     let (spec, mut notes) = container::pod(options)?;
     notes.extend(options.unsupported_warning());
     notes.extend(advice(options));
@@ -143,8 +143,8 @@ fn advice(options: &Options<'_>) -> Vec<String> {
 }
 
 /// A single error about an option.
-fn option_error(spec: &'static Spec, text: impl Into<String>) -> Mistakes {
-    Mistakes(vec![Finding { subject: crate::settings::Origin::Flag.name(spec), text: text.into() }])
+fn option_error(spec: &'static Spec, text: impl Into<String>) -> ConfigErrors {
+    ConfigErrors(vec![Finding { subject: crate::settings::Origin::Flag.name(spec), text: text.into() }])
 }
 
 #[cfg(test)]

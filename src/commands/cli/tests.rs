@@ -178,15 +178,15 @@ fn only_known_variables_are_read() {
         vec![(os("PATH"), os("/bin")), (os("bgp_as"), os("1")), (bad.clone(), os("x")), (os("HOME"), bad.clone())];
     assert_eq!(variables(all.into_iter()), Ok(vec![("bgp_as".to_owned(), "1".to_owned())]));
     let finding = Finding { subject: "bgp_peerpass".to_owned(), text: "the value is not UTF-8".to_owned() };
-    assert_eq!(variables([(os("bgp_peerpass"), bad)].into_iter()), Err(Mistakes(vec![finding])));
+    assert_eq!(variables([(os("bgp_peerpass"), bad)].into_iter()), Err(ConfigErrors(vec![finding])));
 }
 
 #[test]
 fn the_error_report_ends_with_the_count() {
     let finding = |text: &str| Finding { subject: "--x (y)".to_owned(), text: text.to_owned() };
     let end = "in the configuration, nothing was changed; see vipcast help manager\n";
-    assert_eq!(error_report(&Mistakes(vec![finding("a")])), format!("vipcast: --x (y): a\nvipcast: 1 error {end}"));
-    let two = error_report(&Mistakes(vec![finding("a"), finding("b")]));
+    assert_eq!(error_report(&ConfigErrors(vec![finding("a")])), format!("vipcast: --x (y): a\nvipcast: 1 error {end}"));
+    let two = error_report(&ConfigErrors(vec![finding("a"), finding("b")]));
     assert_eq!(two, format!("vipcast: --x (y): a\nvipcast: --x (y): b\nvipcast: 2 errors {end}"));
 }
 
@@ -194,7 +194,7 @@ fn the_error_report_ends_with_the_count() {
 fn password_files_are_read_or_explained() {
     let read = |path: &str| {
         let raw = RawConfig::new([], [("bgp_peerpass_file".to_owned(), path.to_owned())]);
-        facts::read(&raw, &Learned::default()).password_files.into_values().next().map(|read| read.map(|_| ()))
+        facts::read(&raw, &RuntimeInputs::default()).password_files.into_values().next().map(|read| read.map(|_| ()))
     };
     assert_eq!(read(""), None);
     assert_eq!(read("/dev/null"), Some(Ok(())));
@@ -233,10 +233,10 @@ fn an_offline_check_ignores_the_local_host() {
     };
     let invocation = Invocation { command: Command::Manager, raw: RawConfig::new(flags, []) };
     let output =
-        |checked: Result<Checked, Mistakes>| checked.map(|checked| checked.warnings).map_err(|found| found.0.len());
+        |checked: Result<Checked, ConfigErrors>| checked.map(|checked| checked.warnings).map_err(|found| found.0.len());
     assert_eq!(output(invocation.read_for_check(true).map(|(checked, _)| checked)), Ok(vec![]));
     // Neither the interface nor the file exists on this host.
-    assert_eq!(output(invocation.read(&Learned::default()).map(|(checked, _)| checked)), Err(2));
+    assert_eq!(output(invocation.read(&RuntimeInputs::default()).map(|(checked, _)| checked)), Err(2));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::integrations::kube::{
 };
 use crate::ownership::health::monitor;
 use crate::ownership::health::vip_port::{Reachability, VipPort, loopback_only};
-use crate::settings::{Config, Election, Register};
+use crate::settings::{Config, Election, LeaseStoreKind};
 
 /// The timeout of an API request.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,9 +27,9 @@ pub(super) struct ApiChecks {
 pub(super) async fn run_checks(config: &Config) -> ApiChecks {
     let mut checks: Vec<Check> = health(config).await.into_iter().collect();
     match &config.register {
-        Register::Kubernetes => {}
-        Register::Etcd(members) => checks.extend(store::etcd(config, members, &vips(config)).await),
-        Register::Members(members) => checks.push(store::members(members).await),
+        LeaseStoreKind::Kubernetes => {}
+        LeaseStoreKind::Etcd(members) => checks.extend(store::etcd(config, members, &vips(config)).await),
+        LeaseStoreKind::Members(members) => checks.push(store::members(members).await),
     }
     let mut lease_state = LeaseState::Unknown;
     if config.needs_kubernetes() || config.provider.is_some() || config.depends_on_labels {
@@ -74,7 +74,7 @@ async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseStat
     }
     if let Some(services) = &config.services
         && services.election != Election::Each
-        && config.register == Register::Kubernetes
+        && config.register == LeaseStoreKind::Kubernetes
         && let Some(lease) = &services.lease
     {
         let (check, state) = store::lease(lease, &config.node_name, endpoint).await;

@@ -11,7 +11,7 @@ use crate::controller::ipam::pool::Pool;
 use crate::integrations::kube::nodes::WITHOUT_ADDRESSES;
 use crate::integrations::kube::rbac::{self, Permission, Rule};
 use crate::integrations::kube::{CallError, Endpoint};
-use crate::settings::{Config, PoolName, ProviderConfig, Register, ServicesConfig};
+use crate::settings::{Config, LeaseStoreKind, PoolName, ProviderConfig, ServicesConfig};
 
 /// Timeout of one API request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -77,7 +77,7 @@ fn requirements(config: &Config) -> Vec<Requirement<'_>> {
     let mut requirements = config.services.as_ref().map(service_requirements).unwrap_or_default();
     let mut elections = BTreeSet::from_iter(config.lease_in_kubernetes().map(|lease| Some(lease.namespace.as_str())));
     if let Some(services) = &config.services
-        && config.register == Register::Kubernetes
+        && config.register == LeaseStoreKind::Kubernetes
         && let Some(lease) = &services.lease
     {
         elections.insert(Some(lease.namespace.as_str()));

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::pool::{AddressUsers, Allocation, Pool, PoolError};
 use super::record::{ALLOCATED, PINNED, Record};
 use crate::base::clock::{Timer, now, sleep_until};
-use crate::base::time::{Instant, Said, Until};
+use crate::base::time::{Instant, LogThrottle, Until};
 use crate::base::vip::{Facts, Mandate, Nodes, ObjectName, Tenure};
 use crate::controller::request::ADDRESSES;
 use crate::controller::status::{REQUEST_TIMEOUT, revise};
@@ -138,7 +138,7 @@ impl Allocator {
         let mut timer = Timer::new()?;
         let nodes = Nodes::Holder(self.lease.clone());
         let mut ledger = Ledger::default();
-        let mut logged = Said::default();
+        let mut logged = LogThrottle::default();
         let mut before = None;
         let mut ready_at = now();
         let mut has_led = false;
@@ -161,7 +161,7 @@ impl Allocator {
                 && let Some(term) = term
                 && let Err(error) = self.assign(&mut route, &pool, &desired, term, ready_at, &mut ledger).await
             {
-                if error != CallError::Answer(Rejection::Conflict) && logged.is_news(now(), &error.to_string()) {
+                if error != CallError::Answer(Rejection::Conflict) && logged.should_log(now(), &error.to_string()) {
                     tracing::warn!(reason = %error, event = "ip_allocation_failed", "failed to allocate Service addresses; retrying");
                 }
                 retry_at = Some(now() + RETRY_INTERVAL);

@@ -13,7 +13,7 @@ use crate::announcer::AnnouncerState;
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
-use crate::base::time::Said;
+use crate::base::time::LogThrottle;
 use crate::daemon::balance::{self, Backends, ProbeProtocol, follow, serve};
 use crate::host::listen::{self, wildcard};
 use crate::host::net::Firewall;
@@ -171,7 +171,7 @@ async fn filter_by_original_port(port: u16, internal: u16) -> Option<Firewall> {
 async fn redirect(from: u16, to: u16, mut vips: Vips, mut served: watch::Receiver<AnnouncerState>) {
     let mut firewall = None;
     let mut redirected = BTreeSet::new();
-    let mut reported = Said::default();
+    let mut reported = LogThrottle::default();
     loop {
         let own = vips.borrow_and_update().clone();
         let all_bound = served.borrow_and_update().bound.clone();
@@ -186,7 +186,7 @@ async fn redirect(from: u16, to: u16, mut vips: Vips, mut served: watch::Receive
                 Ok(()) => redirected = bound,
                 Err(error) => {
                     succeeded = false;
-                    if reported.is_news(now(), &error.to_string()) {
+                    if reported.should_log(now(), &error.to_string()) {
                         tracing::error!(
                             reason = %error,
                             event = "balancer_redirect_failed",

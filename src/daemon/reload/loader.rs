@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::settings::{Checked, Features, Finding, Learned, Mistakes, RawConfig};
+use crate::settings::{Checked, ConfigErrors, Features, Finding, RawConfig, RuntimeInputs};
 
 /// Rebuilds the configuration from the original flags and environment, re-reading the files that they name.
 pub struct ConfigLoader {
@@ -14,7 +14,7 @@ pub struct ConfigLoader {
     pub(super) features: Features,
 }
 
-type Read = dyn Fn(&Learned) -> Result<LoadedConfig, Mistakes> + Send + Sync;
+type Read = dyn Fn(&RuntimeInputs) -> Result<LoadedConfig, ConfigErrors> + Send + Sync;
 
 /// The result of one read of all inputs, so that the configuration and the features match.
 pub(crate) struct LoadedConfig {
@@ -34,7 +34,7 @@ impl ConfigLoader {
     /// daemon starts with.
     pub(crate) fn from_source(
         features: Features,
-        read: impl Fn(&Learned) -> Result<LoadedConfig, Mistakes> + Send + Sync + 'static,
+        read: impl Fn(&RuntimeInputs) -> Result<LoadedConfig, ConfigErrors> + Send + Sync + 'static,
     ) -> Self {
         Self { read: Box::new(read), file: None, features }
     }
@@ -51,7 +51,7 @@ impl ConfigLoader {
     }
 
     /// Builds the configuration from the current inputs, with a warning for each feature that has changed.
-    pub(crate) fn load(&self, learned: &Learned) -> Result<Checked, Mistakes> {
+    pub(crate) fn load(&self, learned: &RuntimeInputs) -> Result<Checked, ConfigErrors> {
         let loaded = (self.read)(learned)?;
         let changed = self.features.differences(&loaded.features());
         let LoadedConfig { mut checked, options } = loaded;

@@ -52,7 +52,9 @@ pub(crate) fn read_file(path: &Path) -> Result<SecretSlice<u8>, ReadError> {
 
 fn read_password(path: &Path) -> Result<FilePassword, PasswordError> {
     let content = read_file(path)?;
-    FilePassword::read(content.expose_secret()).map_err(|error| PasswordError::Invalid(error.into()))
+    FilePassword::parse(content.expose_secret())
+        .map_err(|error| error.to_string())
+        .map_err(|error| PasswordError::Invalid(error.into()))
 }
 
 /// A password file, the peers that use it, and the result of the last read.

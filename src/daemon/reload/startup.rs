@@ -8,7 +8,7 @@ use crate::base::clock::{now, sleep_until};
 use crate::base::time::Instant;
 use crate::daemon::reload::{ConfigLoader, LoadedConfig};
 use crate::integrations::provider::Reported;
-use crate::settings::{Checked, Config, Finding, Mistakes};
+use crate::settings::{Checked, Config, ConfigErrors, Finding};
 
 /// The interval between attempts, which picks up file changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,7 +73,7 @@ fn attempt(loader: &ConfigLoader, reported: &Reported) -> Result<LoadedConfig, I
             if config.names.is_some() && config.vips.is_empty() => {}
         Ok(loaded) if loaded.checked.config.is_complete(&reported.learned) => return Ok(loaded),
         Ok(_) => {}
-        Err(Mistakes(invalid)) => errors.extend(invalid.iter().map(ToString::to_string)),
+        Err(ConfigErrors(invalid)) => errors.extend(invalid.iter().map(ToString::to_string)),
     }
     if errors.is_empty() {
         return Err(Incomplete::NoResponse);
@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
     use crate::settings::options::{NODE_PRIORITY, named};
-    use crate::settings::{Command, Facts, Features, Learned, RawConfig, check};
+    use crate::settings::{Command, Features, HostFacts, RawConfig, RuntimeInputs, check};
 
     /// A source with this node priority, which is unreadable after its first read.
     fn readable_once(priority: &str) -> ConfigLoader {
@@ -120,11 +120,11 @@ mod tests {
         let mut flags = variables.map(|(name, value)| (named(name).unwrap(), value.to_owned())).to_vec();
         flags.push((&NODE_PRIORITY, priority.to_owned()));
         let options = RawConfig::new(flags, Vec::new());
-        let checked = check(&options, Command::Manager, &Facts::elsewhere(&options)).unwrap();
+        let checked = check(&options, Command::Manager, &HostFacts::elsewhere(&options)).unwrap();
         let was_read = AtomicBool::new(false);
         ConfigLoader::from_source(Features::default(), move |_| {
             if was_read.swap(true, Ordering::Relaxed) {
-                return Err(Mistakes(vec![Finding { subject: "file".to_owned(), text: "unreadable".to_owned() }]));
+                return Err(ConfigErrors(vec![Finding { subject: "file".to_owned(), text: "unreadable".to_owned() }]));
             }
             Ok(LoadedConfig { checked: checked.clone(), options: Some(options.clone()) })
         })
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_reload_reads_once_and_warns_of_changed_features() {
-        let warnings = readable_once("200").load(&Learned::default()).unwrap().warnings;
+        let warnings = readable_once("200").load(&RuntimeInputs::default()).unwrap().warnings;
         let changed = warnings.iter().filter(|warning| warning.text.starts_with("cannot change"));
         let subjects: Vec<&str> = changed.map(|warning| warning.subject.as_str()).collect();
         assert!(matches!(subjects[..], [subject] if subject.contains("--nodePriority")), "{warnings:?}");

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use crate::base::clock::{Timer, now};
 use crate::base::publish;
 use crate::base::tasks::{Error, Tasks};
-use crate::base::time::Said;
+use crate::base::time::LogThrottle;
 use crate::base::vip::{ObjectName, Vip};
 use crate::controller::{DesiredServices, ServiceVerdict};
 use crate::integrations::kube::context::Kubernetes;
@@ -68,7 +68,7 @@ async fn reconcile(
     clean: watch::Sender<bool>,
 ) -> Result<(), Error> {
     let mut timer = Timer::new()?;
-    let mut logged = Said::default();
+    let mut logged = LogThrottle::default();
     let mut written = None;
     let mut too_long = BTreeSet::new();
     loop {
@@ -88,7 +88,7 @@ async fn reconcile(
             Err(error) => Err(error),
         };
         if let Err(error) = &outcome
-            && logged.is_news(now(), &error.to_string())
+            && logged.should_log(now(), &error.to_string())
         {
             tracing::warn!(node, reason = %error, event = "node_label_failed", "failed to update the Node labels; retrying");
         }

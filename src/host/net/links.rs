@@ -21,7 +21,7 @@ use super::mark::{address_of, is_host, is_never_source, owner_of};
 use super::{Error, drive, dump};
 use crate::base::clock::now;
 use crate::base::publish;
-use crate::base::time::Said;
+use crate::base::time::LogThrottle;
 use crate::wire::arp::Mac;
 
 /// The interval of full resyncs, in case a notification was lost.
@@ -210,7 +210,7 @@ impl LinkWatch {
 
     /// Publishes changes forever. While listing fails, the last known state is kept.
     pub async fn run(mut self) {
-        let mut log_throttle = Said::default();
+        let mut log_throttle = LogThrottle::default();
         let mut resync_in = RESYNC_INTERVAL;
         loop {
             // Returns early if notifications were lost.
@@ -224,7 +224,7 @@ impl LinkWatch {
                 }
                 Err(error) => {
                     let reason = error.to_string();
-                    if log_throttle.is_news(now(), &reason) {
+                    if log_throttle.should_log(now(), &reason) {
                         tracing::warn!(
                             reason,
                             event = "link_watch_failed",

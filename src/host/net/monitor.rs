@@ -20,7 +20,7 @@ pub(crate) use self::subject::Subject;
 use self::subject::Subscription;
 use super::lan::watched;
 use crate::base::clock::{now, sleep_until};
-use crate::base::time::{Instant, Said};
+use crate::base::time::{Instant, LogThrottle};
 
 /// Network managers remove objects one by one. This delay lets one restoration cover them all.
 const SETTLE_DELAY: Duration = Duration::from_millis(20);
@@ -35,7 +35,7 @@ pub(crate) struct Monitor {
     /// When to report a change that has been received.
     report_at: Option<Instant>,
     limit: RateLimit,
-    log_throttle: Said,
+    log_throttle: LogThrottle,
 }
 
 #[derive(Debug)]
@@ -96,7 +96,7 @@ impl Monitor {
     fn schedule(&mut self) -> Instant {
         let earliest = now() + SETTLE_DELAY;
         let report_at = self.limit.reserve(earliest);
-        if report_at > earliest && self.log_throttle.is_news(earliest, "contested") {
+        if report_at > earliest && self.log_throttle.should_log(earliest, "contested") {
             tracing::warn!(
                 event = "kernel_state_contested",
                 "another program keeps changing routes, policy rules or interfaces that vipcast depends on; restoring \

@@ -14,7 +14,7 @@ use super::endpoints::{Endpoint, RefreshTrigger};
 use super::fault::CallError;
 use super::staleness::{Failover, Staleness};
 use super::throttle::Throttle;
-use crate::base::time::{Instant, Said};
+use crate::base::time::{Instant, LogThrottle};
 use crate::base::{clock, publish};
 use crate::integrations::hedge::{self, Response};
 use hedging::{DelayLimits, PreferReady};
@@ -50,14 +50,14 @@ pub struct Route {
 /// Rate-limits the two kinds of error separately, so that an outage does not delay the report of a missing permission.
 #[derive(Debug, Default)]
 struct ErrorLog {
-    account: Said,
-    server: Said,
+    account: LogThrottle,
+    server: LogThrottle,
 }
 
 impl ErrorLog {
     fn should_log(&mut self, now: Instant, error: &CallError) -> bool {
         let throttle = if error.is_account_error() { &mut self.account } else { &mut self.server };
-        throttle.is_news(now, &error.to_string())
+        throttle.should_log(now, &error.to_string())
     }
 }
 

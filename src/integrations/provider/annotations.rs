@@ -249,7 +249,7 @@ impl<'a> Reader<'a> {
     fn password(&mut self, key: &str, text: &str) -> Option<SecretString> {
         // Ignore line breaks, as Go does.
         let read = match BASE64.decode(text.replace(['\r', '\n'], "")) {
-            Ok(bytes) => FilePassword::read(&bytes),
+            Ok(bytes) => FilePassword::parse(&bytes).map_err(|error| error.to_string()),
             Err(_) => Err("the value (not shown) is not base64; encode it with printf %s PASSWORD | base64".to_owned()),
         };
         read.map(|password| password.secret).map_err(|reason| self.error(format!("{key}: {reason}"))).ok()

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use tokio::sync::watch;
 
 use crate::base::publish;
-use crate::settings::{Learned, Provided};
+use crate::settings::{Provided, RuntimeInputs};
 
 /// The output of the providers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reported {
     /// The last valid settings from each provider.
-    pub learned: Learned,
+    pub learned: RuntimeInputs,
     /// The current errors by provider.
     errors: BTreeMap<String, Vec<String>>,
 }

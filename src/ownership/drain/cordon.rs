@@ -4,7 +4,7 @@ use tokio::sync::watch;
 
 use crate::base::clock::now;
 use crate::base::tasks::Tasks;
-use crate::base::time::Said;
+use crate::base::time::LogThrottle;
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::nodes::{Lookup, NodeWatch};
 use crate::ownership::drain::{DrainState, set_cordoned};
@@ -27,13 +27,13 @@ pub(crate) fn watch(
 
 /// Keeps the last known state while the Node cannot be read, so that an API outage neither starts nor ends a drain.
 async fn run(mut node: watch::Receiver<Lookup>, drains: watch::Sender<DrainState>) {
-    let mut logged = Said::default();
+    let mut logged = LogThrottle::default();
     node.mark_changed();
     while node.changed().await.is_ok() {
         let lookup = node.borrow_and_update().clone();
         match &lookup {
             Lookup::Found(node) => set_cordoned(&drains, node.is_cordoned),
-            Lookup::Failed(reason) if logged.is_news(now(), reason) => tracing::warn!(
+            Lookup::Failed(reason) if logged.should_log(now(), reason) => tracing::warn!(
                 reason,
                 event = "cordon_watch_failed",
                 "cannot determine whether this node is cordoned; keeping the last known state"

@@ -26,7 +26,7 @@ use crate::base::vip::ObjectName;
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::{CallError, Endpoints, Rejection, Selector, Vips, WatchScope, WatchUpdate};
 use crate::ownership::paxos::Member;
-use crate::settings::{Config, Register};
+use crate::settings::{Config, LeaseStoreKind};
 use etcd::EtcdStore;
 use kubernetes::KubernetesStore;
 use members::MemberStore;
@@ -98,15 +98,15 @@ pub(crate) fn open(
     is_clean: bool,
 ) -> Result<(Option<SharedStore>, Option<Member>), OpenError> {
     match &config.register {
-        Register::Kubernetes => {
+        LeaseStoreKind::Kubernetes => {
             let Some(kubernetes) = kubernetes else { return Ok((None, None)) };
             Ok((Some(Arc::new(KubernetesStore::new(kubernetes.api.clone()))), None))
         }
-        Register::Etcd(etcd) => {
+        LeaseStoreKind::Etcd(etcd) => {
             let store = EtcdStore::new(etcd, config.election.as_ref(), vips)?;
             Ok((Some(Arc::new(store)), None))
         }
-        Register::Members(members) => {
+        LeaseStoreKind::Members(members) => {
             let of_services = || config.services.as_ref().and_then(|services| services.lease.as_ref());
             let Some(lease) = config.election.as_ref().or_else(of_services) else { return Ok((None, None)) };
             let (member, run) = members::local_member(members, lease.duration, is_clean)?;

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::base::clock::{Timer, now};
 use crate::base::tasks::Tasks;
-use crate::base::time::{Instant, Said};
+use crate::base::time::{Instant, LogThrottle};
 use crate::base::vip::{Condition, Fitness, Interface, Owner};
 use crate::host::net::{Links, without_carrier};
 use crate::integrations::kube::local::is_loopback_api;
@@ -115,7 +115,7 @@ fn spawn_monitor(
         session_links: SessionLinks::default(),
         needs_carrier: config.arp.is_some(),
         needs_session: config.bgp.is_on,
-        reason_throttle: Said::default(),
+        reason_throttle: LogThrottle::default(),
         condition: condition_tx,
     };
     tasks.spawn("node health monitor", monitor.run());
@@ -174,7 +174,7 @@ struct Monitor {
     /// Whether a BGP session is required.
     needs_session: bool,
     /// Rate-limits changes of the reason alone.
-    reason_throttle: Said,
+    reason_throttle: LogThrottle,
     condition: watch::Sender<Condition>,
 }
 
@@ -270,16 +270,16 @@ impl Monitor {
 }
 
 /// Whether to publish `condition`. Each change causes an API write, so changes of the reason alone are rate-limited.
-fn should_publish(throttle: &mut Said, now: Instant, before: &Condition, condition: &Condition) -> bool {
+fn should_publish(throttle: &mut LogThrottle, now: Instant, before: &Condition, condition: &Condition) -> bool {
     if before == condition {
         return false;
     }
     // Other nodes act on these two fields, so a change in them is never delayed.
     let is_urgent = before.fitness != condition.fitness || before.heard_by != condition.heard_by;
     if is_urgent {
-        *throttle = Said::default();
+        *throttle = LogThrottle::default();
     }
-    let is_reason_due = throttle.is_news(now, &condition.reason);
+    let is_reason_due = throttle.should_log(now, &condition.reason);
     is_urgent || is_reason_due
 }
 
@@ -371,7 +371,7 @@ mod tests {
 
     #[test]
     fn a_reason_that_changes_with_every_check_is_published_once_a_minute() {
-        let mut throttle = Said::default();
+        let mut throttle = LogThrottle::default();
         let mut published = Condition::default();
         let mut publish = |seconds, fitness, reason: &str| {
             let condition = Condition { fitness, reason: reason.to_owned(), ..Condition::default() };

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use super::gate::{CheckPolicy, CheckResult, Gate, Health, HealthState};
 use crate::base::clock::{Timer, now};
 use crate::base::publish;
-use crate::base::time::{Instant, Said};
+use crate::base::time::{Instant, LogThrottle};
 
 /// A health check.
 pub(crate) trait HealthCheck: Send + 'static {
@@ -61,8 +61,8 @@ pub(crate) async fn probe(
 struct StateLog {
     subject: Option<String>,
     /// Configuration errors.
-    config_errors: Said,
-    failures: Said,
+    config_errors: LogThrottle,
+    failures: LogThrottle,
 }
 
 /// The kind of line to log.
@@ -115,16 +115,16 @@ impl StateLog {
         reason: &str,
     ) -> Option<Line> {
         if before != after {
-            self.config_errors = Said::default();
-            self.failures = Said::default();
+            self.config_errors = LogThrottle::default();
+            self.failures = LogThrottle::default();
         }
         match (before, after) {
             (HealthState::Good, HealthState::Good) | (_, HealthState::Off | HealthState::Unknown) => None,
             (_, HealthState::Good) => Some(Line::Good),
             (_, HealthState::Bad) if is_misconfigured => {
-                self.config_errors.is_news(now, reason).then_some(Line::Misconfigured)
+                self.config_errors.should_log(now, reason).then_some(Line::Misconfigured)
             }
-            (_, HealthState::Bad) => self.failures.is_news(now, reason).then_some(Line::Failed),
+            (_, HealthState::Bad) => self.failures.should_log(now, reason).then_some(Line::Failed),
         }
     }
 }

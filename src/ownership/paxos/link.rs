@@ -13,7 +13,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use super::message::{Connection, MemberRequest, MemberResponse, REQUEST_TIMEOUT, encode, framed, wall_micros};
 use super::secret::MemberTls;
 use crate::base::clock::now;
-use crate::base::time::Said;
+use crate::base::time::LogThrottle;
 use crate::protocols::dns::Directory;
 use crate::settings::MemberConfig;
 
@@ -33,7 +33,7 @@ pub(super) struct Link {
     idle: Mutex<Vec<Connection>>,
     reachability: Mutex<Reachability>,
     /// Rate-limits clock skew warnings.
-    skew_log: Mutex<Said>,
+    skew_log: Mutex<LogThrottle>,
 }
 
 #[derive(Default)]
@@ -42,7 +42,7 @@ struct Reachability {
     error: Option<String>,
     /// Whether the current outage has been logged, so that its end must be too.
     is_logged: bool,
-    log: Said,
+    log: LogThrottle,
 }
 
 impl Link {
@@ -72,7 +72,7 @@ impl Link {
 
         if let Ok(MemberResponse::Greeting(_, time)) = &result
             && let Err(skew) = compare_clocks(*time)
-            && self.skew_log.lock().is_ok_and(|mut log| log.is_news(now(), &skew.to_string()))
+            && self.skew_log.lock().is_ok_and(|mut log| log.should_log(now(), &skew.to_string()))
         {
             tracing::warn!(member = %self.member, reason = %skew, event = "clock_skew", "clock skew detected");
         }
@@ -126,7 +126,7 @@ impl Link {
         let member = &self.member;
         *last_error = error.map(ToString::to_string);
         match last_error.as_deref() {
-            Some(reason) if log.is_news(now(), reason) => {
+            Some(reason) if log.should_log(now(), reason) => {
                 tracing::warn!(%member, reason, event = "member_unreachable", "election member is unreachable");
                 *is_logged = true;
             }

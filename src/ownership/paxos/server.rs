@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT, encode, framed};
 use super::secret::MemberTls;
 use crate::base::clock::now;
-use crate::base::time::Said;
+use crate::base::time::LogThrottle;
 use crate::host::listen::{self, wildcard};
 use crate::protocols::dns::Directory;
 use crate::settings::MemberConfig;
@@ -42,13 +42,13 @@ struct Admission {
     /// The other members, each with its free connection slots.
     members: Vec<(MemberConfig, Arc<Semaphore>)>,
     directory: Directory,
-    log: Said,
+    log: LogThrottle,
 }
 
 impl Admission {
     fn new(others: Vec<MemberConfig>, directory: Directory) -> Self {
         let members = others.into_iter().map(|member| (member, Arc::new(Semaphore::new(MAX_CONNECTIONS_PER_MEMBER))));
-        Self { members: members.collect(), directory, log: Said::default() }
+        Self { members: members.collect(), directory, log: LogThrottle::default() }
     }
 
     /// Returns the connection's slot, or `None` if it is rejected.
@@ -62,7 +62,7 @@ impl Admission {
 
         // A member whose name is not resolved yet will reconnect.
         let are_resolved = self.members.iter().all(|(member, _)| !self.directory.of(&member.host).is_empty());
-        if are_resolved && self.log.is_news(now(), &address.to_string()) {
+        if are_resolved && self.log.should_log(now(), &address.to_string()) {
             tracing::warn!(
                 %address,
                 event = "member_unknown",
@@ -85,7 +85,7 @@ pub(super) async fn serve<H>(
     H: Fn(MemberRequest) -> MemberResponse + Clone + Send + 'static,
 {
     let mut admission = Admission::new(others, directory);
-    let invalid_log = Arc::new(Mutex::new(Said::default()));
+    let invalid_log = Arc::new(Mutex::new(LogThrottle::default()));
     // Dropping the set closes the connections.
     let mut connections = JoinSet::new();
     loop {
@@ -112,8 +112,8 @@ pub(super) async fn serve<H>(
     }
 }
 
-fn log_invalid_message(log: &Mutex<Said>, address: IpAddr, reason: &str) {
-    if log.lock().is_ok_and(|mut log| log.is_news(now(), reason)) {
+fn log_invalid_message(log: &Mutex<LogThrottle>, address: IpAddr, reason: &str) {
+    if log.lock().is_ok_and(|mut log| log.should_log(now(), reason)) {
         tracing::warn!(
             %address,
             reason,

@@ -9,7 +9,7 @@ use crate::settings::options::{
     ADD_PEERS, LB_BACKEND_PORT, LB_BACKENDS, LB_BIND, LB_PORT, LB_TYPE, LOAD_BALANCER, LOAD_BALANCERS, PORT,
 };
 use crate::settings::scalar::{decimal, host_port, listed, split_host_port};
-use crate::settings::{BalancerConfig, Register};
+use crate::settings::{BalancerConfig, LeaseStoreKind};
 
 /// The remedy for a forwarding loop or a port conflict.
 const REMEDY: &str = "listen only on the VIPs (;vip, --lbBindToVip or bindToVip: true), or use another port";
@@ -28,7 +28,7 @@ enum BalancerError<'a> {
 }
 
 /// All load balancers, or `None` on error.
-pub(super) fn balancers(reader: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<BalancerConfig>> {
+pub(super) fn balancers(reader: &mut Reader<'_>, register: Option<&LeaseStoreKind>) -> Option<Vec<BalancerConfig>> {
     let mut all = Vec::new();
     let mut is_valid = true;
     for text in listed(reader.text(&LOAD_BALANCERS).unwrap_or_default()) {
@@ -76,22 +76,22 @@ fn has_kube_vip_balancer(reader: &Reader<'_>) -> bool {
 }
 
 /// Whether Kubernetes is available for discovering API servers.
-fn has_kubernetes(reader: &Reader<'_>, register: Option<&Register>) -> bool {
-    enabled::has_services(reader) || register == Some(&Register::Kubernetes)
+fn has_kubernetes(reader: &Reader<'_>, register: Option<&LeaseStoreKind>) -> bool {
+    enabled::has_services(reader) || register == Some(&LeaseStoreKind::Kubernetes)
 }
 
 /// The election members as backends, if `--addPeersToLB` is set.
-fn member_backends(reader: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<String>> {
+fn member_backends(reader: &mut Reader<'_>, register: Option<&LeaseStoreKind>) -> Option<Vec<String>> {
     if !reader.switch(&ADD_PEERS)? {
         return Some(Vec::new());
     }
-    let Some(Register::Members(members)) = register else { return Some(Vec::new()) };
+    let Some(LeaseStoreKind::Members(members)) = register else { return Some(Vec::new()) };
     let port: u16 = reader.number(&LB_BACKEND_PORT)?;
     Some(members.others.iter().chain([&members.own]).map(|member| host_port(&member.host, port)).collect())
 }
 
 /// The error for missing backends or a forwarding loop, if any.
-fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, register: Option<&Register>) -> Option<String> {
+fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, register: Option<&LeaseStoreKind>) -> Option<String> {
     let BalancerConfig { port, at_vips, servers, .. } = balancer;
     // An invalid lease store has already been reported.
     if servers.is_empty() && register.is_some() && !has_kubernetes(reader, register) {
@@ -113,8 +113,8 @@ fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, register: Optio
 }
 
 /// Whether `host` is this node or another member, which runs the same load balancers.
-fn is_local(reader: &Reader<'_>, host: &str, register: Option<&Register>) -> bool {
-    let is_member = matches!(register, Some(Register::Members(members))
+fn is_local(reader: &Reader<'_>, host: &str, register: Option<&LeaseStoreKind>) -> bool {
+    let is_member = matches!(register, Some(LeaseStoreKind::Members(members))
         if members.others.iter().chain([&members.own]).any(|member| member.host == host));
     let is_own = |address: IpAddr| address.is_loopback() || reader.facts.addresses.contains(&address);
     is_member || host == "localhost" || host.parse::<IpAddr>().is_ok_and(is_own)

@@ -8,7 +8,7 @@ use crate::settings::items::{Item, Settings};
 use crate::settings::option_keys::Setting;
 use crate::settings::options::{BGP_PEER_OPTIONS, HOLD_TIME};
 use crate::settings::scalar::decimal;
-use crate::settings::{GRACE_PERIOD, LEAVING, PeerSettings, Place, ROUTER_SLACK};
+use crate::settings::{GRACE_PERIOD, PeerSettings, Place, ROUTER_SLACK, SHUTDOWN_ALLOWANCE};
 
 /// Settings that were specified together, and their targets.
 pub(super) struct Group<'a> {
@@ -114,9 +114,9 @@ fn warn_if_unfenced(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSe
 /// Warns once if graceful shutdown exceeds the pod's default grace period.
 fn warn_if_shutdown_is_slow(reader: &mut Reader<'_>, peers: &[PeerSettings]) {
     let longest = peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default();
-    if longest + LEAVING > GRACE_PERIOD {
+    if longest + SHUTDOWN_ALLOWANCE > GRACE_PERIOD {
         let millis = longest.as_millis();
-        let needed = (longest + LEAVING).as_millis().div_ceil(1000);
+        let needed = (longest + SHUTDOWN_ALLOWANCE).as_millis().div_ceil(1000);
         let text = format!(
             "graceful-shutdown={millis}: set the pod's terminationGracePeriodSeconds ({} by default) to {needed} or \
              more, or the kubelet kills vipcast during shutdown",

@@ -7,13 +7,13 @@ use super::reader::Reader;
 use super::{balancers, enabled, metal, provided, vips};
 use crate::settings::options::{self, Class, Group, Mode, OPTIONS, Spec};
 use crate::settings::scalar::{go_bool, split_host_port};
-use crate::settings::{Finding, Mistakes, RawConfig};
+use crate::settings::{ConfigErrors, Finding, RawConfig};
 
 const UNUSED: &str = "ignored, because this configuration does not use it";
 const DEFAULTED: &str = "using the default instead";
 
 /// The settings without those whose errors are tolerated; `None` if there are none.
-pub(super) fn without_tolerated(reader: &Reader<'_>, Mistakes(errors): &Mistakes) -> Option<RawConfig> {
+pub(super) fn without_tolerated(reader: &Reader<'_>, ConfigErrors(errors): &ConfigErrors) -> Option<RawConfig> {
     let mut raw = reader.raw.clone();
     let mut has_changed = is_bgp_off(reader) && raw.tolerate_file_section("bgpConfig", UNUSED);
 

@@ -8,7 +8,7 @@ use super::reader::Reader;
 use super::{enabled, members, vips};
 use crate::settings::options::{ELECTION_TYPE, ETCD_CA, ETCD_CERT, ETCD_ENDPOINTS, ETCD_KEY, Spec};
 use crate::settings::scalar::listed;
-use crate::settings::{EtcdConfig, Register};
+use crate::settings::{EtcdConfig, LeaseStoreKind};
 
 /// Whether the lease is stored outside Kubernetes.
 pub(super) fn is_outside_kubernetes(reader: &Reader<'_>) -> bool {
@@ -16,7 +16,7 @@ pub(super) fn is_outside_kubernetes(reader: &Reader<'_>) -> bool {
 }
 
 /// The lease store, or `None` on error.
-pub(super) fn lease_store(reader: &mut Reader<'_>) -> Option<Register> {
+pub(super) fn lease_store(reader: &mut Reader<'_>) -> Option<LeaseStoreKind> {
     let kind = reader.text(&ELECTION_TYPE)?;
     if kind != "etcd" {
         for spec in [&ETCD_ENDPOINTS, &ETCD_CA, &ETCD_CERT, &ETCD_KEY] {
@@ -26,15 +26,17 @@ pub(super) fn lease_store(reader: &mut Reader<'_>) -> Option<Register> {
         }
     }
     if members::is_selected(reader) {
-        return members::members(reader).map(Register::Members);
+        return members::members(reader).map(LeaseStoreKind::Members);
     }
     members::report_unused(reader);
     match kind {
-        "kubernetes" => Some(Register::Kubernetes),
-        "etcd" if enabled::is_elected(reader) || enabled::has_services(reader) => etcd(reader).map(Register::Etcd),
+        "kubernetes" => Some(LeaseStoreKind::Kubernetes),
+        "etcd" if enabled::is_elected(reader) || enabled::has_services(reader) => {
+            etcd(reader).map(LeaseStoreKind::Etcd)
+        }
         "etcd" => {
             reader.note(&ELECTION_TYPE, "has no effect: leader election is disabled");
-            Some(Register::Kubernetes)
+            Some(LeaseStoreKind::Kubernetes)
         }
         other => {
             let text = format!("{other:?} is not an election type; expected kubernetes, etcd or members");

@@ -14,7 +14,7 @@ use crate::settings::file::FilePeer;
 use crate::settings::mpbgp::MpBgp;
 use crate::settings::options::{BGP_PEERS, MULTIHOP, PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE};
 use crate::settings::peer::{ANY_AS, ParsedPeer, parse_address, parse_list};
-use crate::settings::{Facts, Hops, LocalEnd, Origin, PeerHost, PeerSettings, Place};
+use crate::settings::{Hops, HostFacts, LocalEnd, Origin, PeerHost, PeerSettings, Place};
 
 /// A parsed peer and its names in messages.
 pub(super) struct Candidate {
@@ -125,7 +125,7 @@ fn unusable_reason(
 }
 
 /// The warning for an unnumbered peer's missing interface. An interface such as a bond may appear later.
-fn missing_interface_warning(facts: &Facts, host: &PeerHost) -> Option<String> {
+fn missing_interface_warning(facts: &HostFacts, host: &PeerHost) -> Option<String> {
     let (PeerHost::Interface(name), Some(known)) = (host, &facts.interfaces) else { return None };
     if known.contains(name) {
         return None;

@@ -4,12 +4,12 @@ use std::fmt::Display;
 
 use crate::settings::options::{Kind, NumberRange, OPTIONS, Spec};
 use crate::settings::scalar::{go_bool, go_integer, is_interface_name};
-use crate::settings::{Checked, Config, Facts, FileOptions, Finding, Mistakes, Origin, RawConfig};
+use crate::settings::{Checked, Config, ConfigErrors, FileOptions, Finding, HostFacts, Origin, RawConfig};
 
 /// The raw options, the host's facts, and the findings so far.
 pub(super) struct Reader<'a> {
     pub raw: &'a RawConfig,
-    pub facts: &'a Facts,
+    pub facts: &'a HostFacts,
     errors: Vec<Finding>,
     warnings: Vec<Finding>,
     /// Warnings from before validation, mostly about ignored input.
@@ -18,7 +18,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(raw: &'a RawConfig, facts: &'a Facts) -> Self {
+    pub(super) fn new(raw: &'a RawConfig, facts: &'a HostFacts) -> Self {
         let file = raw.file();
         let errors = file.map(FileOptions::errors).unwrap_or_default();
         let mut input_warnings = file.map(FileOptions::warnings).unwrap_or_default();
@@ -30,14 +30,14 @@ impl<'a> Reader<'a> {
 
     /// Returns the validated configuration, or the errors. Ignored input may explain an error, so it is reported with
     /// the errors.
-    pub(super) fn finish(self, config: Option<Config>) -> Result<Checked, Mistakes> {
+    pub(super) fn finish(self, config: Option<Config>) -> Result<Checked, ConfigErrors> {
         let Self { mut errors, warnings, mut input_warnings, notes, .. } = self;
         if !errors.is_empty() {
             errors.extend(input_warnings);
-            return Err(Mistakes(errors));
+            return Err(ConfigErrors(errors));
         }
 
-        let config = config.ok_or(Mistakes(errors))?;
+        let config = config.ok_or(ConfigErrors(errors))?;
         input_warnings.extend(warnings);
         Ok(Checked { config, warnings: input_warnings, notes })
     }

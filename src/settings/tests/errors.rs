@@ -43,7 +43,7 @@ fn all_errors_are_reported_at_once() {
 
 #[test]
 fn an_empty_configuration_is_rejected() {
-    let error = check(&raw(&[], &[]), Command::Manager, &Facts::default()).unwrap_err();
+    let error = check(&raw(&[], &[]), Command::Manager, &HostFacts::default()).unwrap_err();
     assert_eq!(
         lines(&error.0),
         [
@@ -285,8 +285,8 @@ fn questionable_values_cause_warnings() {
 
 #[test]
 fn a_missing_interface_is_reported() {
-    let facts = Facts { interfaces: Some(vec!["lo".to_owned(), "eth0".to_owned()]), ..facts() };
-    let Err(Mistakes(found)) = checked(&[("interface", "eth1")], &[], &facts) else { panic!("eth1 was taken") };
+    let facts = HostFacts { interfaces: Some(vec!["lo".to_owned(), "eth0".to_owned()]), ..facts() };
+    let Err(ConfigErrors(found)) = checked(&[("interface", "eth1")], &[], &facts) else { panic!("eth1 was taken") };
     assert_eq!(
         lines(&found),
         ["--interface (vip_interface): \"eth1\" is not an interface of this host; available: lo, eth0"]

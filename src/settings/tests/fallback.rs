@@ -75,7 +75,7 @@ fn services_cannot_use_the_control_plane_lease() {
 fn invalid_peers_in_a_file_matter_only_with_bgp() {
     let file = File::parse("f.yaml", "address: 10.0.0.40\nbgpConfig: {peers: [{address: router}]}").unwrap();
     let starts = |mode| {
-        check(&raw(&[(mode, "true")], &[]).with_file(file.words("n1", None)), Command::Manager, &facts()).is_ok()
+        check(&raw(&[(mode, "true")], &[]).with_file(file.options_for("n1", None)), Command::Manager, &facts()).is_ok()
     };
     assert_eq!(["arp", "bgp"].map(starts), [true, false]);
 }
@@ -101,6 +101,6 @@ fn offline_checks_accept_a_provider_file() {
     let flags = [("bgp", "true"), ("address", "10.0.0.40"), ("metal", "true"), ("provider-config", "/p.json")];
     let more = [("PACKET_AUTH_TOKEN", "t"), ("vip_packetprojectid", "93125c2a-8b78-4d4f-a3c4-7367d6b7cca8")];
     for raw in [raw(&flags, &[]), raw(&flags, &more)] {
-        assert_eq!(check(&raw, Command::Manager, &Facts::elsewhere(&raw)).unwrap().warnings, []);
+        assert_eq!(check(&raw, Command::Manager, &HostFacts::elsewhere(&raw)).unwrap().warnings, []);
     }
 }

@@ -5,9 +5,9 @@ mod schema;
 mod typed;
 
 /// The configuration of a file alone, on this node.
-fn on(name: &str, text: &str, node: &str, labels: Option<&[(&str, &str)]>) -> Result<Checked, Mistakes> {
-    let words = File::parse(name, text)?.words(node, labels.map(map).as_ref());
-    let facts = Facts { host_name: Some(node.to_owned()), node_labels: labels.map(map), ..files() };
+fn on(name: &str, text: &str, node: &str, labels: Option<&[(&str, &str)]>) -> Result<Checked, ConfigErrors> {
+    let words = File::parse(name, text)?.options_for(node, labels.map(map).as_ref());
+    let facts = HostFacts { host_name: Some(node.to_owned()), node_labels: labels.map(map), ..files() };
     check(&raw(&[], &[]).with_file(words), Command::Start, &facts)
 }
 
@@ -16,9 +16,9 @@ fn map(labels: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 /// Facts with the password file of the examples.
-fn files() -> Facts {
+fn files() -> HostFacts {
     let password = (PathBuf::from("/etc/vipcast/password"), Ok(SecretSlice::from(b"GGGG".to_vec())));
-    Facts { password_files: BTreeMap::from([password]), ..facts() }
+    HostFacts { password_files: BTreeMap::from([password]), ..facts() }
 }
 
 fn good(name: &str, text: &str) -> (Config, Vec<String>) {
@@ -32,7 +32,7 @@ fn error(name: &str, text: &str) -> Vec<String> {
 
 /// Combines a file, flags and variables as the daemon does.
 fn layered(text: &str, flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Checked {
-    let words = File::parse("/f.yaml", text).unwrap().words("cp-1", None);
+    let words = File::parse("/f.yaml", text).unwrap().options_for("cp-1", None);
     check(&raw(flags, variables).with_file(words), Command::Start, &files()).unwrap()
 }
 
@@ -60,7 +60,7 @@ fn variables_and_flags_override_the_file_which_overrides_defaults() {
 #[test]
 fn with_start_the_file_overrides_flags() {
     let layered = |flags: &[(&str, &str)], variables: &[(&str, &str)]| {
-        let words = File::parse("/f.yaml", SMALL).unwrap().words("cp-1", None);
+        let words = File::parse("/f.yaml", SMALL).unwrap().options_for("cp-1", None);
         let Checked { config, warnings, .. } =
             check(&raw(flags, variables).with_file(words).with_file_first(), Command::Start, &files()).unwrap();
         (config.bgp.local_as, config.bgp.hold_time.as_secs(), config.bgp.peers.len(), lines(&warnings))
@@ -100,7 +100,7 @@ fn the_legacy_vip_option_overrides_the_file() {
 
 #[test]
 fn passwords_in_a_file_are_never_shown() {
-    let words = File::parse("/f.yaml", SMALL).unwrap().words("cp-1", None);
+    let words = File::parse("/f.yaml", SMALL).unwrap().options_for("cp-1", None);
     let raw = raw(&[], &[]).with_file(words);
     let config = check(&raw, Command::Start, &facts()).unwrap();
     assert!(!format!("{raw:?} {config:?}").contains("GGGG"));

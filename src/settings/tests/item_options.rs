@@ -121,7 +121,7 @@ fn an_unnumbered_peer_takes_any_as_and_ipv4_routes_over_ipv6() {
     assert_eq!(shown(&config.bgp.peers), shown(&expected));
     let unused = "--sourceIF (bgp_sourceif): is not used for peer 1 (unnumbered on eth0): its sessions run over eth0";
     assert_eq!(lines(&warnings), [unused]);
-    let facts = Facts { interfaces: Some(vec!["lo".to_owned(), "eth1".to_owned()]), ..facts() };
+    let facts = HostFacts { interfaces: Some(vec!["lo".to_owned(), "eth1".to_owned()]), ..facts() };
     // The interface may appear later.
     let missing = "--bgppeers (bgp_peers): peer 1 (unnumbered on eth0): the interface does not exist yet, so the session waits \
          for it; available: lo, eth1";
@@ -302,8 +302,10 @@ fn a_password_file_of_a_peer_is_read_and_kept_for_its_changes() {
     let raw = raw(&flags, &[]);
     assert_eq!(password_files(&raw), [PathBuf::from("/a"), PathBuf::from("/b")]);
     let content = |text: &str| Ok(SecretSlice::from(text.as_bytes().to_vec()));
-    let facts =
-        Facts { password_files: [("/a".into(), content("one")), ("/b".into(), content("two\n"))].into(), ..facts() };
+    let facts = HostFacts {
+        password_files: [("/a".into(), content("one")), ("/b".into(), content("two\n"))].into(),
+        ..facts()
+    };
     let Checked { config, warnings, .. } = checked(&flags, &[], &facts).unwrap();
     let read =
         |peer: &PeerSettings| (peer.password.as_ref().unwrap().expose_secret().to_owned(), peer.password_file.clone());

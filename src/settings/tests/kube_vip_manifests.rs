@@ -11,7 +11,7 @@ fn outcome(command: Command, variables: &[(&str, &str)]) -> Outcome {
         Ok(Checked { config, warnings, notes }) => {
             Ok((config.bgp.peers.len(), config.election.is_some(), lines(&warnings), lines(&notes)))
         }
-        Err(Mistakes(errors)) => Err(lines(&errors)),
+        Err(ConfigErrors(errors)) => Err(lines(&errors)),
     }
 }
 
@@ -276,7 +276,7 @@ fn a_generated_local_peer_selects_no_member_election() {
         ("vip_address", "10.88.0.40"),
     ];
     let Checked { config, warnings, .. } = check(&raw(&[], &variables), Command::Start, &facts()).unwrap();
-    let expected = (Register::Kubernetes, true, "node-1", vec![]);
+    let expected = (LeaseStoreKind::Kubernetes, true, "node-1", vec![]);
     assert_eq!((config.register, config.election.is_some(), config.node_name.as_str(), warnings), expected);
 }
 

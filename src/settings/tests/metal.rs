@@ -17,9 +17,9 @@ fn with(more: &[(&'static str, &'static str)]) -> Vec<(&'static str, &'static st
     flags.into_iter().chain([("bgppeers", "")]).collect()
 }
 
-fn file(path: &str, content: &str) -> Facts {
+fn file(path: &str, content: &str) -> HostFacts {
     let content = SecretSlice::from(content.as_bytes().to_vec());
-    Facts { password_files: [(PathBuf::from(path), Ok(content))].into(), ..facts() }
+    HostFacts { password_files: [(PathBuf::from(path), Ok(content))].into(), ..facts() }
 }
 
 fn metal(config: &Config) -> &MetalConfig {
@@ -106,7 +106,7 @@ fn token_precedence_is_flag_file_variable() {
 
 #[test]
 fn errors_never_show_the_token() {
-    let error = |flags: &[(&'static str, &'static str)], vars: &[(&str, &str)], facts: &Facts| {
+    let error = |flags: &[(&'static str, &'static str)], vars: &[(&str, &str)], facts: &HostFacts| {
         let flags: Vec<_> = flags.iter().copied().chain([("metal", "true"), ("bgppeers", "")]).collect();
         lines(&checked(&flags, vars, facts).unwrap_err().0)
     };

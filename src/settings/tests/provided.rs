@@ -20,9 +20,9 @@ fn provided(peers: Vec<ProvidedPeer>) -> Provided {
     }
 }
 
-fn with(provided: Option<Provided>, flags: &[(&str, &str)]) -> Result<Checked, Mistakes> {
+fn with(provided: Option<Provided>, flags: &[(&str, &str)]) -> Result<Checked, ConfigErrors> {
     let flags: Vec<_> = flags.iter().chain(&[PREFIX, ("bgppeers", "")]).copied().collect();
-    checked(&flags, &[], &Facts { provided, ..facts() })
+    checked(&flags, &[], &HostFacts { provided, ..facts() })
 }
 
 fn error(provided: Provided, flags: &[(&str, &str)]) -> Vec<String> {
@@ -35,9 +35,9 @@ fn there_are_no_peers_while_provider_data_is_pending() {
     let Checked { config, warnings, .. } = with(None, &options).unwrap();
     assert_eq!((peers(&config), warnings), (vec![], vec![]));
     assert_eq!(config.provider, Some(ProviderConfig::Annotations { prefix: "metal.equinix.com".to_owned() }));
-    let learned = Learned { provided: Some(provided(vec![])), ..Learned::default() };
+    let learned = RuntimeInputs { provided: Some(provided(vec![])), ..RuntimeInputs::default() };
     let is_complete = |learned| (config.is_learned(), config.is_complete(learned));
-    assert_eq!((is_complete(&Learned::default()), is_complete(&learned)), ((true, false), (true, true)));
+    assert_eq!((is_complete(&RuntimeInputs::default()), is_complete(&learned)), ((true, false), (true, true)));
     let plain = super::config(&[], &[]);
     assert_eq!((plain.provider.clone(), plain.is_learned(), plain.is_complete(&learned)), (None, false, true));
 }
@@ -60,7 +60,7 @@ fn provider_data_overrides_options() {
         ("bgpHoldTimer", "9"),
     ];
     let raw_words: Vec<_> = BASE.iter().chain(&words).chain(&[PREFIX]).copied().collect();
-    let facts = Facts { provided: Some(given.clone()), ..facts() };
+    let facts = HostFacts { provided: Some(given.clone()), ..facts() };
     let Checked { config, warnings, .. } = check(&raw(&raw_words, &[]), Command::Manager, &facts).unwrap();
     let source = |text: &str| LocalEnd::Address(text.parse().unwrap());
     assert_eq!(
@@ -153,9 +153,10 @@ fn a_vip_can_be_a_host_name() {
     let names = Some(NamesConfig { names: vec!["api.example.com".to_owned()], mode: DnsMode::Dual, by_dhcp: false });
     assert_eq!((unknown.vips.len(), &unknown.names), (1, &names));
     let addresses = ["10.88.0.41", "fd88::41"].map(|address| address.parse().unwrap()).to_vec();
-    let learned = Learned { names: [("api.example.com".to_owned(), addresses)].into(), ..Learned::default() };
-    assert_eq!([Learned::default(), learned.clone()].map(|learned| unknown.is_complete(&learned)), [false, true]);
-    let known = checked(&flags, &[], &Facts { names: learned.names, ..facts() }).unwrap().config;
+    let learned =
+        RuntimeInputs { names: [("api.example.com".to_owned(), addresses)].into(), ..RuntimeInputs::default() };
+    assert_eq!([RuntimeInputs::default(), learned.clone()].map(|learned| unknown.is_complete(&learned)), [false, true]);
+    let known = checked(&flags, &[], &HostFacts { names: learned.names, ..facts() }).unwrap().config;
     let vips: Vec<String> = known.vips.iter().map(ToString::to_string).collect();
     assert_eq!(vips, ["10.88.0.40/32", "10.88.0.41/32", "fd88::41/128"]);
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::commands::cli::file::ReadError;
-use crate::settings::{File, Mistakes, RawConfig};
+use crate::settings::{ConfigErrors, File, RawConfig};
 
 /// Returns the text of a file.
 pub(super) type ReadFile<'a> = &'a dyn Fn(&Path) -> Result<String, ReadError>;
@@ -14,10 +14,10 @@ pub(super) enum Error {
     #[error("{path:?} {source}")]
     Unreadable { path: PathBuf, source: ReadError },
     #[error("{}", join(.0))]
-    Invalid(Mistakes),
+    Invalid(ConfigErrors),
 }
 
-fn join(Mistakes(errors): &Mistakes) -> String {
+fn join(ConfigErrors(errors): &ConfigErrors) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 

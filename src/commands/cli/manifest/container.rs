@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use super::options::Options;
 use super::secrets::{DIRECTORY, NAME, Secrets, own_directory};
 use super::{ManifestKind, environment, option_error};
-use crate::settings::Mistakes;
+use crate::settings::ConfigErrors;
 use crate::settings::hooks::Program;
 use crate::settings::options::{CONTROL_SOCKET, GAIN_COMMAND, KUBECONFIG, LOSS_COMMAND, NODE_NAME};
 
@@ -30,7 +30,7 @@ const PRIORITY: &str = "system-node-critical";
 ///
 /// # Errors
 /// If secrets cannot be extracted, or a path cannot be mounted.
-pub(super) fn pod(options: &Options<'_>) -> Result<(PodSpec, Vec<String>), Mistakes> {
+pub(super) fn pod(options: &Options<'_>) -> Result<(PodSpec, Vec<String>), ConfigErrors> {
     let mut secrets = Secrets::take(options)?;
     secrets.add_operator_files(options)?;
     let environment = environment::build(options, &secrets);
@@ -159,7 +159,7 @@ fn mount(
     secrets: &Secrets,
     mounts: &mut Mounts,
     notes: &mut Vec<String>,
-) -> Result<(), Mistakes> {
+) -> Result<(), ConfigErrors> {
     if !options.request.in_cluster && options.requirements.kubeconfig {
         for path in options.values_or_default(&KUBECONFIG) {
             mounts.host("kubeconfig", path, "File", if options.is_given(&KUBECONFIG) { ADMIN_CONF } else { path });
@@ -203,7 +203,7 @@ fn mount(
 }
 
 /// Mounts the programs of the hooks from the node.
-fn hook_programs(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), Mistakes> {
+fn hook_programs(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), ConfigErrors> {
     for spec in [&GAIN_COMMAND, &LOSS_COMMAND] {
         let programs = options.values(spec).into_iter().filter_map(|text| Program::parse(text).ok());
         for Program { path, .. } in programs.filter(|program| !program.path.starts_with(IMAGE_HOOKS)) {

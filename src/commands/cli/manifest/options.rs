@@ -11,8 +11,8 @@ use crate::settings::options::{
     HOOK_HEADERS, HTTP, Kind, LB_METHOD, MEMBER_KEY, METAL_CA, OPTIONS, SERVICES, SERVICES_NAMESPACE, Spec, TABLE, VIP,
     named,
 };
-use crate::settings::{Checked, Command, Config, Facts, Mistakes, Origin, RawConfig, Register};
-use crate::settings::{GRACE_PERIOD, LEAVING, check, go_bool, password_files};
+use crate::settings::{Checked, Command, Config, ConfigErrors, HostFacts, LeaseStoreKind, Origin, RawConfig};
+use crate::settings::{GRACE_PERIOD, SHUTDOWN_ALLOWANCE, check, go_bool, password_files};
 
 /// The default image. It names no registry, because operators use their own.
 const IMAGE: &str = concat!("vipcast:", env!("CARGO_PKG_VERSION"));
@@ -124,7 +124,7 @@ impl<'a> Options<'a> {
         mut flags: Vec<(&'static Spec, String)>,
         variables: Vec<(String, String)>,
         read: ReadFile<'_>,
-    ) -> Result<Self, Mistakes> {
+    ) -> Result<Self, ConfigErrors> {
         let given = Self::unchecked(request, flags.clone(), variables.clone()).with_file(read);
         given.check_booleans()?;
         let mut options = given;
@@ -171,8 +171,8 @@ impl<'a> Options<'a> {
     }
 
     /// Validates every configuration and collects what any of them needs.
-    fn evaluate(&mut self) -> Result<(), Mistakes> {
-        let validate = |raw| check(raw, Command::Manager, &Facts::elsewhere(raw));
+    fn evaluate(&mut self) -> Result<(), ConfigErrors> {
+        let validate = |raw| check(raw, Command::Manager, &HostFacts::elsewhere(raw));
         let results: Vec<_> = self.effective().iter().map(validate).collect();
         let has_overrides = results.len() > 1;
         self.requirements.kubeconfig = results.iter().any(Result::is_err);
@@ -185,7 +185,7 @@ impl<'a> Options<'a> {
                     ("", warnings)
                 }
                 Err(errors) if self.is_complete() => return Err(errors),
-                Err(Mistakes(errors)) => {
+                Err(ConfigErrors(errors)) => {
                     if !self.variants.is_empty() {
                         self.requirements.assume_everything();
                     }
@@ -206,7 +206,7 @@ impl<'a> Options<'a> {
     }
 
     /// Validates all boolean options.
-    fn check_booleans(&self) -> Result<(), Mistakes> {
+    fn check_booleans(&self) -> Result<(), ConfigErrors> {
         for &spec in OPTIONS.iter().filter(|spec| spec.kind == Kind::Switch) {
             let text = self.raw.get(spec).text;
             if !text.is_empty() && go_bool(text).is_none() {
@@ -325,18 +325,18 @@ impl<'a> Options<'a> {
 impl Requirements {
     fn assume_everything(&mut self) {
         self.capabilities.extend(ALL_CAPABILITIES);
-        self.grace = (MAX_GRACEFUL_SHUTDOWN + LEAVING).as_secs();
+        self.grace = (MAX_GRACEFUL_SHUTDOWN + SHUTDOWN_ALLOWANCE).as_secs();
     }
 
     fn add_config(&mut self, config: &Config) {
         let peers = &config.bgp.peers;
         self.capabilities.extend(config.capabilities().iter().map(|capability| capability.name));
         self.kubeconfig |= config.depends_on_labels
-            || config.register == Register::Kubernetes
+            || config.register == LeaseStoreKind::Kubernetes
             || config.needs_kubernetes()
             || config.provider.is_some();
         let longest = peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default();
-        self.grace = self.grace.max((longest + LEAVING + Duration::from_millis(999)).as_secs());
+        self.grace = self.grace.max((longest + SHUTDOWN_ALLOWANCE + Duration::from_millis(999)).as_secs());
     }
 }
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::options::{Options, image};
 use super::{Manifest, ManifestRequest, option_error, yaml};
 use crate::settings::options::named;
-use crate::settings::{Mistakes, go_bool, listed};
+use crate::settings::{ConfigErrors, go_bool, listed};
 
 /// The configuration file's path, on the node and in the pod.
 const CONFIG: &str = "/etc/kube-vip/config.yaml";
@@ -63,11 +63,11 @@ struct Backend {
 ///
 /// # Errors
 /// If a value is malformed.
-pub(super) fn config(options: &Options<'_>) -> Result<Manifest, Mistakes> {
+pub(super) fn config(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
     let port = text(options, "lbPort", "8443");
     let invalid = |flag: &'static str, expected: &str| {
         named(flag).map_or_else(
-            || Mistakes(Vec::new()),
+            || ConfigErrors(Vec::new()),
             |spec| option_error(spec, format!("{:?} is not {expected}", spec_text(options, flag))),
         )
     };

@@ -13,7 +13,7 @@ use crate::settings::options::{
     BGP_PEER_OPTIONS, BGP_PEERS, GAIN_BODY, GAIN_COMMAND, GAIN_URL, Kind, LOSS_BODY, LOSS_COMMAND, LOSS_URL,
     METAL_AUTH_TOKEN, METAL_KEY, OPTIONS, PEER_ADDRESS, PEER_PASS, PEER_PASS_FILE, Spec, named,
 };
-use crate::settings::{Mistakes, with_password_file, without_passwords};
+use crate::settings::{ConfigErrors, with_password_file, without_passwords};
 
 /// The directory of the secret files, on the node and in the container.
 pub(super) const DIRECTORY: &str = "/etc/kubernetes/vipcast";
@@ -48,7 +48,7 @@ impl Secrets {
     ///
     /// # Errors
     /// If the peer list is invalid, or the image cannot read password files.
-    pub fn take(options: &Options<'_>) -> Result<Self, Mistakes> {
+    pub fn take(options: &Options<'_>) -> Result<Self, ConfigErrors> {
         let mut secrets = Self::default();
         if options.request.password_in_manifest {
             return Ok(secrets);
@@ -88,7 +88,7 @@ impl Secrets {
     ///
     /// # Errors
     /// If two files would have the same key.
-    pub fn add_operator_files(&mut self, options: &Options<'_>) -> Result<(), Mistakes> {
+    pub fn add_operator_files(&mut self, options: &Options<'_>) -> Result<(), ConfigErrors> {
         if options.request.what == ManifestKind::Pod {
             return Ok(());
         }
@@ -126,7 +126,7 @@ impl Secrets {
         self.options.insert(PEER_PASS_FILE.flag, Substitution::Replace(path));
     }
 
-    fn extract_listed_passwords(&mut self, options: &Options<'_>) -> Result<(), Mistakes> {
+    fn extract_listed_passwords(&mut self, options: &Options<'_>) -> Result<(), ConfigErrors> {
         let text = options.raw.get(&BGP_PEERS).text;
         let redacted = without_passwords(text).map_err(|errors| option_error(&BGP_PEERS, errors.join("; ")))?;
         if redacted.owners.is_empty() {

@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 use super::{Manifest, generate};
 use crate::commands::cli::args::{Action, parse};
 use crate::commands::cli::file::ReadError;
-use crate::settings::Mistakes;
+use crate::settings::ConfigErrors;
 use crate::settings::options::{Kind, OPTIONS};
 
 /// The output or the errors for a command line.
-fn generated(line: &[&str], variables: &[(&str, &str)]) -> Result<Manifest, Mistakes> {
+fn generated(line: &[&str], variables: &[(&str, &str)]) -> Result<Manifest, ConfigErrors> {
     let args = ["vipcast"].iter().chain(line).map(Into::into);
     let Ok(Action::Manifest(request, flags)) = parse(args) else { panic!("{line:?} is no manifest") };
     generate(
@@ -36,7 +36,7 @@ fn printed(line: &str) -> Manifest {
 }
 
 fn errors_of(line: &str, variables: &[(&str, &str)]) -> Vec<String> {
-    let Mistakes(errors) = generated(&line.split(' ').collect::<Vec<_>>(), variables).unwrap_err();
+    let ConfigErrors(errors) = generated(&line.split(' ').collect::<Vec<_>>(), variables).unwrap_err();
     errors.iter().map(ToString::to_string).collect()
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Sleep, sleep};
 
 use crate::base::backoff::{Backoff, Jitter};
-use crate::base::time::Said;
+use crate::base::time::LogThrottle;
 use crate::base::{clock, publish};
 use crate::integrations::hedge::{self, AttemptError, Next, Policy, Response};
 use crate::integrations::kube::{CallError, Rejection, WatchUpdate};
@@ -32,7 +32,7 @@ pub(super) struct Failover<E> {
     endpoints: Arc<[E]>,
     current: usize,
     /// Rate-limits the log line of each failing endpoint.
-    failing: BTreeMap<usize, Said>,
+    failing: BTreeMap<usize, LogThrottle>,
 }
 
 impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
@@ -133,7 +133,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
         self.current = self.after(index);
         if let Some(endpoint) = self.endpoints.get(index)
             && let Some(next) = self.endpoints.get(self.current)
-            && self.failing.entry(index).or_default().is_news(clock::now(), reason)
+            && self.failing.entry(index).or_default().should_log(clock::now(), reason)
         {
             let purpose = self.purpose;
             tracing::warn!(purpose, %endpoint, %next, reason, event = "api_call_failed", "lease store request failed");

@@ -13,7 +13,7 @@ fn is_valid(text: &str) -> bool {
 
 /// Whether vipcast finds no schema error. Other errors do not count.
 fn fits(text: &str) -> bool {
-    let errors = File::parse("/f.yaml", text).unwrap().words("cp-1", Some(&BTreeMap::new())).errors();
+    let errors = File::parse("/f.yaml", text).unwrap().options_for("cp-1", Some(&BTreeMap::new())).errors();
     errors.is_empty()
 }
 

@@ -64,7 +64,7 @@ fn the_example_of_the_reference_on_three_nodes() {
 fn labels_that_are_not_known_yet_are_waited_for() {
     let Checked { config, warnings, .. } = on("/f.yaml", EXAMPLE, "cp-1", None).unwrap();
     assert_eq!(
-        (config.is_learned(), config.is_complete(&Learned::default()), config.bgp.peers.len()),
+        (config.is_learned(), config.is_complete(&RuntimeInputs::default()), config.bgp.peers.len()),
         (true, false, 0)
     );
     let output = "/f.yaml:36:5 overrides[0]: selects nodes by label, and this node's labels are not known yet";
