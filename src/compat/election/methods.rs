@@ -8,7 +8,7 @@ use crate::ownership::election::elector::{Elector, Event, Moment};
 use crate::ownership::election::fence::{Fence, Notice};
 use crate::ownership::election::history::History;
 use crate::ownership::election::record::Record;
-use crate::ownership::election::{NodeStatus, Others};
+use crate::ownership::election::{OtherNode, Others};
 use crate::ownership::legacy::LeaseSpread;
 
 impl LeaseSpread<'_> {
@@ -29,7 +29,7 @@ impl Access {
 impl CandidateTable {
     /// All unexpired candidates, with the health that they report.
     #[must_use]
-    pub fn neighbours(&self, now: Instant) -> Vec<NodeStatus> {
+    pub fn neighbours(&self, now: Instant) -> Vec<OtherNode> {
         self.statuses(now)
     }
 }
