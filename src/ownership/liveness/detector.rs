@@ -106,7 +106,10 @@ impl Detector {
 
     pub(super) fn set_own(&mut self, now: Instant, own: Result<Contact, Unreachable>) {
         if own.is_ok() {
-            self.lost_at = None;
+            // Without an address this node received nothing, which says nothing about the leaders.
+            if self.lost_at.take().is_some() {
+                self.discard_observations(now);
+            }
         } else if self.own.is_ok() {
             self.lost_at = Some(now);
         }
@@ -289,13 +292,18 @@ impl Detector {
 
         if !is_dead && self.died_at.is_some() {
             self.died_at = None;
-            let recovered_at = now + RECOVERY.max(self.interval * PROMISED);
-            self.recovered_at = Some(recovered_at);
-            self.probing.forget_misses();
-            for watcher in self.watchers.values_mut() {
-                watcher.postpone(now, recovered_at);
-            }
+            self.recovered_at = Some(self.discard_observations(now));
         }
+    }
+
+    /// Restarts all suspicions, and returns from when a leader may count as silent again.
+    fn discard_observations(&mut self, now: Instant) -> Instant {
+        let recovered_at = now + RECOVERY.max(self.interval * PROMISED);
+        self.probing.forget_misses();
+        for watcher in self.watchers.values_mut() {
+            watcher.postpone(now, recovered_at);
+        }
+        recovered_at
     }
 
     /// When a dead path makes this node unhealthy. An owner is fenced by then, so a shorter blip starts no handover.

@@ -9,6 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::detector::{Detector, Probe, ProbeResult, Reachability};
+use super::super::evidence::Unreachable;
 use super::super::message::Message;
 use super::super::rack::Rack;
 use super::super::{Contact, Evidence, Interest, Key};
@@ -89,6 +90,16 @@ impl Network {
         let process = Some((contact, detector));
         let deadline = Some(now);
         self.hosts[index] = Host { process, deadline, is_unplugged, is_firewalled, ..Host::default() };
+    }
+
+    /// Removes or restores the host's own address, without which it neither sends nor receives.
+    pub(crate) fn set_addressed(&mut self, now: Instant, index: usize, is_addressed: bool) {
+        let host = &mut self.hosts[index];
+        let (contact, detector) = host.process.as_mut().unwrap();
+        let own = if is_addressed { Ok(contact.clone()) } else { Err(Unreachable::Starting) };
+        detector.set_own(now, own);
+        host.is_unplugged = !is_addressed;
+        host.deadline = Some(now);
     }
 
     pub(crate) fn kill(&mut self, index: usize) {
