@@ -10,7 +10,7 @@ use crate::ownership::liveness::{Evidence, Key, Path};
 
 /// How many heartbeat intervals a successor gets to acknowledge, if the store has worked throughout.
 const ACKNOWLEDGEMENT_INTERVALS: u32 = 3;
-/// How many retry periods it gets after an API outage. Its watch must first show a restarted owner's new key.
+/// How many retry periods it gets after an API outage or a restart. Its watch must first show a restarted owner's new key.
 const OUTAGE_PERIODS: u32 = 2;
 /// How many retry periods the coordinator gets to move the addresses. It waits two of them for reports.
 const PLAN_PERIODS: u32 = 6;
@@ -30,7 +30,7 @@ pub(crate) struct Absence {
     /// The processes that may have taken over.
     successors: Vec<Key>,
     retry_period: Duration,
-    has_seen_outage: bool,
+    expects_late_answers: bool,
     /// When the owner stops waiting for successors that do not answer.
     answer_deadline: Option<Instant>,
     /// When the owner stops waiting for the coordinator, which may prefer it to the successor or be an older release.
@@ -39,13 +39,18 @@ pub(crate) struct Absence {
 
 impl Absence {
     pub(crate) const fn new(successors: Vec<Key>, retry_period: Duration) -> Self {
-        Self { successors, retry_period, has_seen_outage: false, answer_deadline: None, plan_deadline: None }
+        Self { successors, retry_period, expects_late_answers: false, answer_deadline: None, plan_deadline: None }
+    }
+
+    /// Gives the successors as much time as after an API outage.
+    pub(super) const fn expect_late_answers(&mut self) {
+        self.expects_late_answers = true;
     }
 
     /// Applies an observation, and returns whether the owner may serve again.
     pub(crate) fn is_over(&mut self, now: Instant, observation: &Observation<'_>) -> bool {
         let evidence = observation.evidence;
-        self.has_seen_outage |= observation.is_store_failing;
+        self.expects_late_answers |= observation.is_store_failing;
         let has_store = !observation.is_fenced && !observation.is_store_failing;
 
         let is_replaced = evidence.promises.values().any(|promise| promise.is_replaced);
@@ -67,7 +72,7 @@ impl Absence {
             self.answer_deadline = None;
             return false;
         }
-        let timeout = if self.has_seen_outage {
+        let timeout = if self.expects_late_answers {
             self.retry_period * OUTAGE_PERIODS
         } else {
             evidence.interval * ACKNOWLEDGEMENT_INTERVALS

@@ -198,6 +198,20 @@ impl Membership {
         }
     }
 
+    /// Begins an absence if a successor may have replaced the previous process on this node, which wrote `previous`.
+    fn inherit_absence(&mut self, now: Instant, previous: &Report) {
+        // A successor revokes the epoch as soon as the API returns, but the coordinator then waits for reports.
+        let may_be_replaced = self.session.store().is_failing(now) || previous.state == MemberState::Revoked;
+        if !may_be_replaced {
+            return;
+        }
+        self.last_group.clone_from(&previous.group);
+        self.begin_absence();
+        if let Some(absence) = &mut self.absence {
+            absence.expect_late_answers();
+        }
+    }
+
     fn begin_absence(&mut self) {
         if !self.is_replaceable || self.is_absent() {
             return;
@@ -360,10 +374,8 @@ impl Membership {
     fn learn(&mut self, at: Moment, stored: Option<Stored<Option<Box<Report>>>>) {
         let (version, report) = stored.map_or((None, None), |stored| (Some(stored.version), stored.value));
         let is_first = self.epoch.is_none() && !self.is_taken();
-        // The previous process may have been replaced while this one waited for the API.
-        if is_first && self.session.store().is_failing(at.now) {
-            self.last_group = report.as_ref().and_then(|report| report.group.clone());
-            self.begin_absence();
+        if is_first && let Some(previous) = &report {
+            self.inherit_absence(at.now, previous);
         }
 
         match (report.filter(|report| report.state != MemberState::Revoked), &version) {

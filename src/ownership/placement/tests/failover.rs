@@ -189,6 +189,38 @@ fn an_owner_that_returns_during_an_api_outage_does_not_take_its_addresses_back()
 }
 
 #[test]
+fn an_owner_that_restarts_just_after_an_api_outage_does_not_take_its_addresses_back() {
+    for failed in 0..3 {
+        let mut cluster = monitored(3, AnnounceMode::Arp, (0..6).map(demand).collect());
+        set_outage(&mut cluster, true, SECOND * 6);
+        cluster.power_off(failed);
+        cluster.run(SECOND);
+        let during = owners(&cluster);
+
+        set_outage(&mut cluster, false, SECOND / 2);
+        cluster.start(failed, false);
+        cluster.run(SECOND * 10);
+        assert_eq!(owners(&cluster), during, "{failed}");
+    }
+}
+
+#[test]
+fn a_successor_that_regains_its_own_address_does_not_replace_a_live_owner() {
+    let mut cluster = monitored(3, AnnounceMode::Arp, (0..2).map(demand).collect());
+    let before = owners(&cluster);
+    let successor = (0..3).find(|node| !before.contains(&Some(*node))).unwrap();
+    set_outage(&mut cluster, true, SECOND);
+    cluster.network.as_mut().unwrap().0.set_addressed(cluster.now, successor, false);
+    cluster.run(SECOND * 7);
+
+    cluster.network.as_mut().unwrap().0.set_addressed(cluster.now, successor, true);
+    for _ in 0..50 {
+        cluster.run(STEP);
+        assert_eq!(owners(&cluster), before);
+    }
+}
+
+#[test]
 fn the_last_node_takes_over_from_both_others_during_an_api_outage() {
     let mut cluster = monitored(3, AnnounceMode::Arp, (0..6).map(demand).collect());
     set_outage(&mut cluster, true, SECOND * 8);
