@@ -84,9 +84,14 @@ def differences(build: str) -> list[str]:
     current = Library(Path(f"{build}-daemon.json")).exports
     pure = Library(Path(f"{build}-pure.json")).exports
 
+    # A member cannot be confined to one path of its type, so a release under any of those paths covers the others.
+    released_members = {export.item["id"] for name, export in current.items() if export.owner and name in released}
+
     found = []
     for name in sorted(released.keys() | current.keys() | pure.keys()):
         if name not in released:
+            if name in current and current[name].item["id"] in released_members:
+                continue
             problem = "is exported, but is in no release"
         elif name in current and name.path in not_restored:
             problem = f"is restored: remove it from {NOT_RESTORED.name} and run `gobgp-testbed/run api`"
