@@ -1,5 +1,7 @@
 //! Binds and advertises the desired VIPs.
 
+mod deprecated;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
@@ -25,8 +27,15 @@ pub use crate::announcer::{
 #[doc(hidden)]
 pub use Cloud as Elastic;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "re-exports deprecated items")]
+pub use self::deprecated::{Held, Keep, attributes, routes};
+
 /// Decides when to assign or release an Elastic IP, which a provider routes to a single device.
 pub mod eip {
+    #[doc(hidden)]
+    #[allow(deprecated, reason = "re-exports deprecated items")]
+    pub use super::deprecated::due;
     pub use crate::announcer::eip::{
         Assignee as Assigned, AssignmentHistory as Keeper, AssignmentStep as Step, DesiredAssignment as Stand,
     };

@@ -50,6 +50,16 @@ impl File {
     }
 }
 
+impl LeaseConfig {
+    /// The timeout of one request to the lease store. As in client-go, it is now the whole renew deadline.
+    #[doc(hidden)]
+    #[deprecated(note = "use `renew_deadline`")]
+    #[must_use]
+    pub fn attempt_limit(&self) -> std::time::Duration {
+        self.renew_deadline
+    }
+}
+
 /// The option table.
 pub mod options {
     pub use crate::settings::options::{Class, Group, Kind, Life, Mode, OPTIONS, Spec, named};

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "daemon")]
 mod constructors;
+mod deprecated;
 mod methods;
 
 // Deprecated paths of types that moved to `vip`.

@@ -1,5 +1,7 @@
 //! Node health.
 
+mod deprecated;
+
 use crate::base::time::Instant;
 use crate::base::vip::Condition;
 #[doc(hidden)]

@@ -594,3 +594,59 @@ const _: fn(
     &vipcast::announce::View,
     &std::collections::BTreeSet<vipcast::vip::Vip>,
 ) -> vipcast::announce::Steps = vipcast::announce::steps;
+
+trait Super_announce__Held: Send + 'static {}
+impl<T: vipcast::announce::Held> Super_announce__Held for T {}
+
+fn announce__Held__outstanding<This: vipcast::announce::Held>(
+    p0: &mut This,
+) -> std::collections::BTreeSet<ipnetwork::IpNetwork> {
+    <This as vipcast::announce::Held>::outstanding(p0)
+}
+
+fn announce__Held__changed<This: vipcast::announce::Held>(
+    p0: &mut This,
+) -> impl std::future::Future<Output = bool> + Send {
+    <This as vipcast::announce::Held>::changed(p0)
+}
+
+struct Implements_announce__Held;
+impl vipcast::announce::Held for Implements_announce__Held {
+    fn outstanding(self: &mut Self) -> std::collections::BTreeSet<ipnetwork::IpNetwork> {
+        unreachable!()
+    }
+    fn changed(self: &mut Self) -> impl std::future::Future<Output = bool> + Send {
+        std::future::pending()
+    }
+}
+
+trait Traits0_announce__Held: vipcast::announce::Held {}
+impl Traits0_announce__Held
+    for tokio::sync::watch::Receiver<std::collections::BTreeMap<vipcast::bgp::PeerKey, vipcast::bgp::PeerStatus>>
+{
+}
+
+fn type_announce__Keep(value: &vipcast::announce::Keep) {
+    match value {
+        vipcast::announce::Keep::Nothing => {}
+        vipcast::announce::Keep::Leftover => {}
+        vipcast::announce::Keep::All => {}
+    }
+}
+
+trait Traits0_announce__Keep:
+    Clone + Copy + Eq + From<vipcast::vip::Standing> + PartialEq + Send + Sync + std::fmt::Debug
+{
+}
+impl Traits0_announce__Keep for vipcast::announce::Keep {}
+
+const _: fn(&vipcast::config::Attributes) -> vipcast::bgp::Attributes = vipcast::announce::attributes;
+
+const _: fn(
+    &vipcast::vip::Facts,
+    &std::collections::BTreeSet<vipcast::vip::Vip>,
+    vipcast::announce::eip::Stand,
+    &std::collections::BTreeSet<vipcast::vip::Vip>,
+) -> std::collections::BTreeSet<vipcast::vip::Vip> = vipcast::announce::eip::due;
+
+const _: fn(&vipcast::vip::VipSet, &vipcast::announce::View) -> vipcast::bgp::RouteSet = vipcast::announce::routes;

@@ -967,3 +967,5 @@ const _: fn() -> String = vipcast::config::schema;
 const _: fn(&str, &str, &str) -> String = vipcast::config::with_password_file;
 
 const _: fn(&str) -> std::result::Result<vipcast::config::Redacted, Vec<String>> = vipcast::config::without_passwords;
+
+const _: fn(&vipcast::config::LeaseConfig) -> std::time::Duration = <vipcast::config::LeaseConfig>::attempt_limit;

@@ -792,3 +792,12 @@ const _: fn(vipcast::vip::Fitness, bool) -> vipcast::vip::Mandate = vipcast::ele
 const fn election__without_election(p0: vipcast::vip::Fitness, p1: bool) -> vipcast::vip::Mandate {
     vipcast::election::without_election(p0, p1)
 }
+
+const _: fn(&vipcast::election::LeaseElection) -> tokio::sync::watch::Receiver<vipcast::election::story::Story> =
+    <vipcast::election::LeaseElection>::story;
+
+const _: fn(&vipcast::election::candidates::Table, vipcast::time::Instant) -> Vec<vipcast::election::Candidate> =
+    <vipcast::election::candidates::Table>::fit;
+
+const _: fn(&vipcast::election::candidates::Table, vipcast::time::Instant) -> bool =
+    <vipcast::election::candidates::Table>::is_alone;

@@ -229,3 +229,18 @@ async fn health__probe(
 ) -> std::io::Result<()> {
     vipcast::health::probe(p0, p1, p2, p3, p4).await
 }
+
+const _: fn(&vipcast::health::Health, vipcast::health::Hearing, bool) -> vipcast::health::Fitness =
+    <vipcast::health::Fitness>::join;
+
+const _: fn(vipcast::time::Instant) -> vipcast::health::Health = <vipcast::health::Health>::off;
+
+const fn health__Health__off(p0: vipcast::time::Instant) -> vipcast::health::Health {
+    <vipcast::health::Health>::off(p0)
+}
+
+const _: fn(vipcast::time::Instant) -> vipcast::health::Health = <vipcast::health::Health>::unknown;
+
+const fn health__Health__unknown(p0: vipcast::time::Instant) -> vipcast::health::Health {
+    <vipcast::health::Health>::unknown(p0)
+}

@@ -299,3 +299,43 @@ const _: fn(
     fn(&vipcast::vip::Owner) -> bool,
     vipcast::time::Instant,
 ) -> (vipcast::vip::VipSet, Option<vipcast::time::Instant>) = vipcast::vip::desired_of;
+
+fn type_vip__Holder(value: &vipcast::vip::Holder) {
+    match value {
+        vipcast::vip::Holder::Unknown => {}
+        vipcast::vip::Holder::Elsewhere => {}
+        vipcast::vip::Holder::Twin => {}
+    }
+}
+
+trait Traits0_vip__Holder: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug {}
+impl Traits0_vip__Holder for vipcast::vip::Holder {}
+
+fn type_vip__Standing(value: &vipcast::vip::Standing) {
+    match value {
+        vipcast::vip::Standing::Everyone => {}
+        vipcast::vip::Standing::LastResort => {}
+        vipcast::vip::Standing::Unfit => {}
+        vipcast::vip::Standing::Holder { until, term, prepend } => {
+            let _: *const vipcast::time::Instant = until;
+            let _: *const u64 = term;
+            let _: *const u8 = prepend;
+        }
+        vipcast::vip::Standing::Standby { until, prepend } => {
+            let _: *const vipcast::time::Instant = until;
+            let _: *const u8 = prepend;
+        }
+        vipcast::vip::Standing::Bootstrap { until } => {
+            let _: *const vipcast::time::Instant = until;
+        }
+        vipcast::vip::Standing::Follower(field0) => {
+            let _: *const vipcast::vip::Holder = field0;
+        }
+    }
+}
+
+trait Traits0_vip__Standing: From<vipcast::vip::Standing> {}
+impl Traits0_vip__Standing for vipcast::announce::Keep {}
+
+trait Traits1_vip__Standing: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug {}
+impl Traits1_vip__Standing for vipcast::vip::Standing {}
