@@ -17,6 +17,9 @@ const DEAD_AFTER: u8 = 2;
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node checks whether it has a witness.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+/// How many probes a witness that once answered gets at the slow interval. It is probably restarting, and until it is
+/// found again this node would look healthy during a fault that all nodes share.
+const WITNESS_PROBES: u8 = 120;
 
 /// A request to probe these hosts and the witnesses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +72,7 @@ pub(super) struct Probing {
     /// The number of consecutive probes that each suspected leader's host has missed.
     misses: BTreeMap<IpAddr, u8>,
     has_witness: bool,
+    had_witness: bool,
     /// The number of consecutive probes that a peer answered and the witness did not.
     witness_misses: u8,
     /// When the last probe started.
@@ -85,6 +89,7 @@ impl Probing {
             doubt: None,
             misses: BTreeMap::new(),
             has_witness: false,
+            had_witness: false,
             witness_misses: 0,
             started: None,
             is_running: false,
@@ -135,7 +140,7 @@ impl Probing {
     /// The time between the starts of two probes.
     fn pause(&self) -> Duration {
         let is_suspicious = self.doubt.is_some() || !self.misses.is_empty();
-        let is_witness_failing = self.has_witness && self.witness_misses > 0;
+        let is_witness_failing = self.had_witness && (1..WITNESS_PROBES).contains(&self.witness_misses);
         if is_suspicious && self.quick_left > 0 {
             self.interval * 4 / 5
         } else if is_suspicious || is_witness_failing {
@@ -177,6 +182,7 @@ impl Probing {
     fn update_witness(&mut self, is_witnessed: bool, has_peer_answered: bool) {
         if is_witnessed {
             self.has_witness = true;
+            self.had_witness = true;
             self.witness_misses = 0;
         } else if has_peer_answered {
             self.witness_misses = self.witness_misses.saturating_add(1);
@@ -204,5 +210,42 @@ impl Probing {
 
     pub(super) fn is_silent(&self, host: IpAddr) -> bool {
         self.misses.get(&host).is_some_and(|misses| *misses >= QUICK_PROBES)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs the probes of a LAN on which a peer always answers, and returns the seconds at which they start.
+    fn probe_times(probing: &mut Probing, seconds: std::ops::Range<u64>, is_witnessed: bool) -> Vec<u64> {
+        let peer = IpAddr::from([10, 0, 0, 2]);
+        let mut times = Vec::new();
+        for second in seconds {
+            let now = Instant::from_boot(Duration::from_secs(second));
+            if let Schedule::Start(probe) = probing.poll(now, BTreeSet::new(), std::iter::once(peer)) {
+                let hosts = BTreeMap::from([(peer, Reachability::Answered)]);
+                probing.finish(&ProbeResult { started: probe.started, hosts, is_witnessed });
+                times.push(second);
+            }
+        }
+        times
+    }
+
+    #[test]
+    fn a_gateway_that_restarts_is_a_witness_again_within_a_second() {
+        let mut probing = Probing::new(Duration::from_millis(100));
+        assert_eq!(probe_times(&mut probing, 0..30, true), [0]);
+        probe_times(&mut probing, 30..42, false);
+        assert!(!probing.has_witness());
+
+        assert_eq!(probe_times(&mut probing, 42..60, true), [42]);
+        assert!(probing.has_witness());
+    }
+
+    #[test]
+    fn a_lan_without_a_gateway_is_probed_rarely() {
+        let mut probing = Probing::new(Duration::from_millis(100));
+        assert_eq!(probe_times(&mut probing, 0..61, false), [0, 30, 60]);
     }
 }
