@@ -23,9 +23,6 @@ const AREAS: &[(&str, &str)] = &[
     ("wire", ""),
 ];
 
-/// Imports against that order that remain to be removed.
-const EXCEPTIONS: &[(&str, &str)] = &[("ownership", "announcer")];
-
 /// Modules that must stay free of clocks and sockets.
 const PURE: &[&str] = &[
     "src/announcer/cadence.rs",
@@ -167,9 +164,7 @@ fn areas_import_only_the_areas_below_them() {
         let allowed = table.get(area).unwrap_or_else(|| panic!("{name}: area {area} is not in the table"));
         assert!(!text.contains("use crate::{"), "{name} groups imports, which this test does not read");
         for import in imports(&text) {
-            let is_allowed = import == area
-                || allowed.split_whitespace().any(|name| name == import)
-                || EXCEPTIONS.contains(&(area, &import));
+            let is_allowed = import == area || allowed.split_whitespace().any(|name| name == import);
             if !is_allowed {
                 violations.push(format!("{name} imports crate::{import}"));
             }

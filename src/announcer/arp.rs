@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::backend::{BackendStatus, Recipient};
 use super::cadence::{Cadence, Queue, Reason, Turn};
 use super::responders::Responders;
 use crate::base::clock::{Timer, now};
+use crate::base::observed::{BackendStatus, Recipient};
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Announcement, Tenure, Vip};
 use crate::host::net::lan::ObservedClaim;

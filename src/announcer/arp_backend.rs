@@ -8,7 +8,8 @@ use futures::future::select_all;
 use tokio::sync::watch;
 
 use super::arp::{ArpSettings, LinkAnnouncer};
-use super::backend::{Backend, BackendStatus, Directive, Directives};
+use super::backend::{Backend, Directive, Directives};
+use crate::base::observed::BackendStatus;
 use crate::base::vip::{Announcement, Facts, Interface, Vip};
 
 /// The ARP backend, with one announcer per interface.

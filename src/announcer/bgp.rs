@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 
-use super::backend::{Backend, BackendStatus, Directive, Directives};
+use super::backend::{Backend, Directive, Directives};
+use crate::base::observed::BackendStatus;
 use crate::base::publish;
 use crate::base::vip::Vip;
 use crate::protocols::bgp::{PeerKey, PeerStatus, RouteSet};

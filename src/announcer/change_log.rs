@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::job::{BindFailure, Operation};
+use super::job::Operation;
+use crate::base::observed::BindFailure;
 use crate::base::vip::Vip;
 
 /// Logs new failures.

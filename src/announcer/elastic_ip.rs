@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::backend::{Backend, BackendStatus, Directives};
+use super::backend::{Backend, Directives};
 use super::eip::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssignment};
 use crate::base::clock::{Timer, now, sleep_until};
+use crate::base::observed::BackendStatus;
 use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle};
 use crate::base::vip::Vip;

@@ -1,6 +1,5 @@
 //! Runs the announcer's kernel requests in a background task.
 
-use std::fmt;
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use super::binder::{Binder, Outcomes};
+use crate::base::observed::BindFailure;
 use crate::base::time::Until;
 use crate::base::vip::Vip;
 use crate::host::net::Binding;
@@ -38,27 +38,6 @@ impl fmt::Display for Operation {
             Self::Unbind => "unbind",
             Self::Check => "check",
         })
-    }
-}
-
-/// A failure to bind or unbind an address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BindFailure {
-    /// A fragment that fits after "failed to ".
-    pub text: String,
-    /// Whether every node would fail in the same way.
-    pub is_everywhere: bool,
-}
-
-impl BindFailure {
-    fn local(text: impl Into<String>) -> Self {
-        Self { text: text.into(), is_everywhere: false }
-    }
-}
-
-impl fmt::Display for BindFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

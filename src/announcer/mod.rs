@@ -23,17 +23,16 @@ mod task;
 
 pub(crate) use arp::ArpSettings;
 pub use arp_backend::ArpBackend;
-pub(crate) use backend::{Backend, BackendStatus, Recipient};
+pub(crate) use backend::Backend;
 pub use backend::{Directive, Directives};
 pub use bgp::BgpBackend;
 pub use binder::Binder;
 pub use elastic_ip::{
     ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpStatus, ElasticIpStatuses, ElasticIpSync,
 };
-pub use job::BindFailure;
 pub use schedule::{BoundAddresses, Steps, plan_directives, steps};
 pub use table::{RouteInstaller, TableBackend};
-pub(crate) use task::{Announcer, AnnouncerState};
+pub(crate) use task::Announcer;
 
 #[cfg(test)]
 mod tests;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::AnnouncerState;
 use crate::base::clock::now;
+use crate::base::observed::AnnouncerState;
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
 use crate::base::vip::{Claim, Facts, Mandate, Wish, desired};
@@ -66,7 +66,7 @@ fn is_complete(facts: &Facts, served: &AnnouncerState, routes: &RouteSet, now: I
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::announcer::BindFailure;
+    use crate::base::observed::BindFailure;
     use crate::base::time::Until;
     use crate::base::vip::{Announcement, Leftovers, Nodes, Preference, Tenure, Vip};
 

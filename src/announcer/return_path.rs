@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::AnnouncerState;
 use crate::base::clock::{now, sleep_until};
+use crate::base::observed::AnnouncerState;
 use crate::base::tasks::Tasks;
 use crate::base::vip::Facts;
 use crate::host::net::monitor::{Monitor, Subject};

@@ -107,35 +107,10 @@ async fn warn_of_holds(
     }
 }
 
-/// Publishes the longest time for which any router may keep this node's routes after the node fails.
-pub(crate) async fn follow_stale_bound(
-    mut status: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
-    bound: watch::Sender<Duration>,
-) {
-    let mut longest = None;
-    loop {
-        let hold_times = hold_times(&status.borrow_and_update());
-        // The bound never shrinks, because a router may still have routes from a session that has ended.
-        longest = longest.max(hold_times.into_values().map(stale_bound).max());
-        if let Some(longest) = longest {
-            publish::set(&bound, longest);
-        }
-        if status.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
 /// The negotiated hold time of each established session.
 fn hold_times(statuses: &BTreeMap<PeerKey, PeerStatus>) -> BTreeMap<PeerKey, Option<Duration>> {
     let established = statuses.iter().filter(|(_, status)| status.established());
     established.filter_map(|(peer, status)| Some((peer.clone(), status.negotiated.as_ref()?.hold_time))).collect()
-}
-
-/// How long a router may keep a failed peer's routes. Without a hold time, that is effectively forever.
-pub(crate) fn stale_bound(hold_time: Option<Duration>) -> Duration {
-    let hold = hold_time.filter(|hold| !hold.is_zero());
-    hold.map_or(Duration::from_secs(u32::MAX.into()), |hold| hold * ROUTER_SLACK)
 }
 
 /// Explains why routes can outlast the lease with this hold time, if they can.
@@ -180,12 +155,6 @@ mod tests {
             renew_deadline: Duration::from_secs(3),
             retry_period: Duration::from_secs(1),
         }
-    }
-
-    #[test]
-    fn the_stale_bound_is_twice_the_hold_time_or_unlimited() {
-        let bounds = [Some(9), Some(0), None].map(|hold| stale_bound(hold.map(Duration::from_secs)).as_secs());
-        assert_eq!(bounds, [18, u64::from(u32::MAX), u64::from(u32::MAX)]);
     }
 
     #[test]

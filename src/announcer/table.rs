@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::backend::{Backend, BackendStatus, Directive, Directives, Recipient};
+use super::backend::{Backend, Directive, Directives};
 use super::job::{KERNEL_TIMEOUT, with_timeout};
 use crate::base::clock::{Timer, now};
+use crate::base::observed::{BackendStatus, Recipient};
 use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle};
 use crate::base::vip::{Facts, Vip, VipSet, desired};

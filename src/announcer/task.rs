@@ -15,10 +15,11 @@ use std::time::Duration;
 use futures::{Stream, StreamExt};
 use tokio::sync::watch;
 
-use super::backend::{Backend, BackendStatus};
+use super::backend::Backend;
 use super::binder::Binder;
+use crate::base::observed::{AnnouncerState, BackendStatus, BindFailure};
 
-use super::job::{BindFailure, Job, Operation};
+use super::job::{Job, Operation};
 use super::schedule::{BoundAddresses, Steps, plan_directives, steps};
 use super::sharing::Sharing;
 use crate::base::clock::{Timer, now};
@@ -35,17 +36,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const UNBIND_LEAD: Duration = Duration::from_millis(250);
 /// The address whose lifetime many VIPs share. It is renewed like a VIP, but never reported as one.
 const ANCHOR: Vip = Vip::new(crate::host::net::ANCHOR);
-
-/// The current state of this node's VIPs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct AnnouncerState {
-    /// The bound VIPs.
-    pub(crate) bound: BTreeSet<Vip>,
-    /// The last bind or unbind error of each VIP.
-    pub(crate) failures: BTreeMap<Vip, BindFailure>,
-    /// The advertisement state.
-    pub(crate) backend: BackendStatus,
-}
 
 /// What the kernel should have. It stays valid while only lifetimes are renewed.
 #[derive(Debug)]

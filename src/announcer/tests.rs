@@ -9,8 +9,9 @@ use futures::channel::mpsc;
 use tokio::sync::watch;
 
 use super::binder::Outcomes;
-use super::{Announcer, AnnouncerState, Backend, BackendStatus, BindFailure, Binder, Directive, Directives};
+use super::{Announcer, Backend, Binder, Directive, Directives};
 use crate::base::clock::now;
+use crate::base::observed::{AnnouncerState, BackendStatus, BindFailure};
 use crate::base::time::Until;
 use crate::base::vip::{Claim, Facts, Leftovers, Mandate, Nodes, ObjectName, Owner, Preference, Tenure, Vip};
 use crate::host::net::{Binding, Form};

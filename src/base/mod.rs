@@ -7,6 +7,8 @@ pub(crate) mod clock;
 pub(crate) mod files;
 #[cfg(feature = "daemon")]
 pub(crate) mod memory;
+#[cfg(feature = "daemon")]
+pub(crate) mod observed;
 pub(crate) mod peer;
 #[cfg(feature = "daemon")]
 pub(crate) mod publish;

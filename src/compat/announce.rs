@@ -17,11 +17,12 @@ use crate::base::vip::{Facts, Vip};
 use crate::host::net::Links;
 
 pub use crate::announcer::{
-    ApiFailure as Trouble, ArpBackend as Lans, Assignments, BgpBackend as Bgp, BindFailure as Failure, Binder,
-    BoundAddresses as View, Directive as Order, Directives as Orders, ElasticIpApi as Cloud,
-    ElasticIpBackend as ElasticIps, ElasticIpStatus as Moved, ElasticIpStatuses as Moves, ElasticIpSync as Mover,
-    RouteInstaller as Installer, Steps, TableBackend as Table, plan_directives as orders, steps,
+    ApiFailure as Trouble, ArpBackend as Lans, Assignments, BgpBackend as Bgp, Binder, BoundAddresses as View,
+    Directive as Order, Directives as Orders, ElasticIpApi as Cloud, ElasticIpBackend as ElasticIps,
+    ElasticIpStatus as Moved, ElasticIpStatuses as Moves, ElasticIpSync as Mover, RouteInstaller as Installer, Steps,
+    TableBackend as Table, plan_directives as orders, steps,
 };
+pub use crate::base::observed::BindFailure as Failure;
 
 // The deprecated name of `Cloud`. Rust cannot mark a re-export as deprecated.
 #[doc(hidden)]
@@ -94,8 +95,9 @@ pub struct Told {
 }
 
 impl Told {
-    fn from_status(status: announcer::BackendStatus) -> Self {
-        let convert = |recipient: announcer::Recipient| Audience { whom: recipient.name, since: recipient.since };
+    fn from_status(status: crate::base::observed::BackendStatus) -> Self {
+        let convert =
+            |recipient: crate::base::observed::Recipient| Audience { whom: recipient.name, since: recipient.since };
         Self {
             outstanding: status.outstanding,
             out: status.advertised,
@@ -106,9 +108,10 @@ impl Told {
         }
     }
 
-    fn into_status(self) -> announcer::BackendStatus {
-        let convert = |audience: Audience| announcer::Recipient { name: audience.whom, since: audience.since };
-        announcer::BackendStatus {
+    fn into_status(self) -> crate::base::observed::BackendStatus {
+        let convert =
+            |audience: Audience| crate::base::observed::Recipient { name: audience.whom, since: audience.since };
+        crate::base::observed::BackendStatus {
             outstanding: self.outstanding,
             advertised: self.out,
             contested: self.heard,
@@ -135,7 +138,7 @@ pub struct State {
 }
 
 impl State {
-    fn from_current(state: announcer::AnnouncerState) -> Self {
+    fn from_current(state: crate::base::observed::AnnouncerState) -> Self {
         Self { bound: state.bound, failures: state.failures, told: Told::from_status(state.backend) }
     }
 }
@@ -199,7 +202,7 @@ impl<A: Medium, B: Medium> Medium for (A, B) {
     fn told(&mut self) -> Option<Told> {
         let first = self.0.told().map(Told::into_status);
         let second = self.1.told().map(Told::into_status);
-        announcer::BackendStatus::combine(first, second).map(Told::from_status)
+        crate::base::observed::BackendStatus::combine(first, second).map(Told::from_status)
     }
 
     async fn changed(&mut self) -> bool {
@@ -219,7 +222,7 @@ impl<M: Medium> Backend for MediumBackend<M> {
         self.0.tell(orders);
     }
 
-    fn status(&mut self) -> Option<announcer::BackendStatus> {
+    fn status(&mut self) -> Option<crate::base::observed::BackendStatus> {
         self.0.told().map(Told::into_status)
     }
 
@@ -232,7 +235,7 @@ impl<M: Medium> Backend for MediumBackend<M> {
 #[derive(Debug)]
 pub struct Announcer<B, M, R> {
     inner: announcer::Announcer<B, MediumBackend<M>, R>,
-    current: watch::Receiver<announcer::AnnouncerState>,
+    current: watch::Receiver<crate::base::observed::AnnouncerState>,
     converted: watch::Sender<State>,
 }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures::TryFutureExt as _;
 use tokio::sync::watch;
 
-use crate::announcer::AnnouncerState;
 use crate::base::clock::{now, sleep_until};
+use crate::base::observed::AnnouncerState;
 use crate::base::vip::Vip;
 use crate::controller::reconciled::Reconciled;
 use crate::controller::{DesiredServices, Port};

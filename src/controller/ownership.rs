@@ -9,8 +9,8 @@ use tokio::sync::watch;
 
 use super::needs::{Holder, Needs, Target};
 use super::reconciled::Reconciled;
-use crate::announcer::AnnouncerState;
 use crate::base::clock::sleep_until;
+use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Mandate, Nodes, Vip};
 use crate::ownership::node_state::NodeState;

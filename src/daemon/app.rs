@@ -15,9 +15,10 @@ use tokio::sync::watch;
 
 use crate::announcer::backends::{self, Backends};
 use crate::announcer::return_path;
-use crate::announcer::{Announcer, AnnouncerState, ElasticIpStatuses, restart, speaker};
+use crate::announcer::{Announcer, ElasticIpStatuses, restart, speaker};
 use crate::base::clock::now;
 use crate::base::memory;
+use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Until;

@@ -23,8 +23,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::announcer::{AnnouncerState, backends, speaker};
+use crate::announcer::{backends, speaker};
 use crate::base::clock::{Timer, now};
+use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Error;
 use crate::base::time::Instant;

@@ -15,3 +15,5 @@ pub(crate) mod paxos;
 pub(crate) mod placement;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
 pub(crate) mod session;
+#[cfg(feature = "daemon")]
+pub(crate) mod stale_routes;

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio::sync::watch;
 
-use crate::announcer::AnnouncerState;
+use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::vip::{Facts, Peering};
 use crate::host::net::{Identity, Links};

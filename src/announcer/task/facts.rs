@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Announcer;
-use crate::announcer::BackendStatus;
+use crate::base::observed::BackendStatus;
 use crate::base::vip::{Claim, Facts, Nodes, Vip};
 
 /// The result of comparing newly published facts with the announcer's copy.

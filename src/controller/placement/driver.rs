@@ -21,7 +21,6 @@ use super::log::{self, StateLogger};
 use super::output::{Output, Renderer};
 use super::profile::{self, ProfileInputs};
 use super::proxy::{self, Proxy};
-use crate::announcer::speaker::stale_bound;
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
@@ -50,6 +49,7 @@ use crate::ownership::placement::membership::{RequestFailure, Response};
 use crate::ownership::placement::records::Records;
 use crate::ownership::placement::report::{MemberState, Profile};
 use crate::ownership::placement::shutdown::{ShutdownHandle, ShutdownProgress, ShutdownStage};
+use crate::ownership::stale_routes::stale_bound;
 use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
 
 /// The channels between placement and the rest of the Service controller.

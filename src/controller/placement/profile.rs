@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::proxy::Proxy;
-use crate::announcer::AnnouncerState;
+use crate::base::observed::AnnouncerState;
 use crate::base::vip::{Fitness, Peering, Vip};
 use crate::host::net::{Links, without_carrier};
 use crate::integrations::kube::inventory::{Inventory, NodeInfo};

@@ -7,8 +7,9 @@ use futures::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use crate::announcer::{AnnouncerState, ElasticIpStatuses};
+use crate::announcer::ElasticIpStatuses;
 use crate::base::clock::{now, sleep_until};
+use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Leftovers, Vip};

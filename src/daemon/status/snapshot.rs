@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::announcer::{AnnouncerState, ElasticIpStatuses};
+use crate::announcer::ElasticIpStatuses;
+use crate::base::observed::AnnouncerState;
 use crate::base::publish::get;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts};

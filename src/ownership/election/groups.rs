@@ -13,7 +13,6 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use tokio::sync::watch;
 
-use crate::announcer::speaker;
 use crate::base::tasks::{Error, Tasks};
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts, Fitness, Mandate, Nodes, Peering};
@@ -26,6 +25,7 @@ use crate::ownership::health::monitor::Conditions;
 use crate::ownership::legacy::Census;
 use crate::ownership::liveness::{AnnounceMode, Liveness};
 use crate::ownership::node_state::{NodeState, status_page_url};
+use crate::ownership::stale_routes;
 use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
 pub(crate) use group::Leases;
 use group::{Group, Purpose};
@@ -218,8 +218,8 @@ impl Node {
         outputs: Outputs,
         node_state: &NodeState,
     ) -> Self {
-        let (bound, stale) = watch::channel(speaker::stale_bound(Some(config.bgp.hold_time)));
-        tasks.spawn("stale route timer", speaker::follow_stale_bound(node_state.peers.clone(), bound));
+        let (bound, stale) = watch::channel(stale_routes::stale_bound(Some(config.bgp.hold_time)));
+        tasks.spawn("stale route timer", stale_routes::follow_stale_bound(node_state.peers.clone(), bound));
 
         let (presences, presences_rx) = watch::channel(Presences::new());
         tokio::spawn(presence::follow(node_state.served.clone(), outputs.facts.subscribe(), presences));

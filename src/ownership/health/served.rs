@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::announcer::AnnouncerState;
+use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Owner, Vip, VipSet, Wish, desired};
 use crate::ownership::health::Served;
@@ -118,7 +118,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::announcer::{BackendStatus, BindFailure, Recipient};
+    use crate::base::observed::{BackendStatus, BindFailure, Recipient};
     use crate::base::time::Until;
     use crate::base::vip::{Claim, Mandate, Nodes, Preference, Tenure};
     use crate::protocols::bgp::adj_out::Unsendable;

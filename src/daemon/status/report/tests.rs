@@ -2,8 +2,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::*;
-use crate::announcer::AnnouncerState as Served;
-use crate::announcer::BindFailure;
+use crate::base::observed::{AnnouncerState as Served, BindFailure};
 use crate::base::vip::{Facts, Preference, Tenure};
 use crate::daemon::status::events::{Event, EventKind, Events};
 use crate::ownership::drain::{DrainState, ManualDrain};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::watch;
 
-use crate::announcer::AnnouncerState;
+use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::vip::{Claim, Facts, Interface, Nodes, ObjectName, Vip};
 
@@ -116,7 +116,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::announcer::BackendStatus;
+    use crate::base::observed::BackendStatus;
     use crate::base::time::{Instant, Until};
     use crate::base::vip::{Mandate, Preference, Tenure};
 

@@ -1,0 +1,52 @@
+//! How long routers may keep this node's routes after it fails. A successor's routes must beat them for that long.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::base::publish;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::settings::ROUTER_SLACK;
+
+/// How long a router may keep a failed peer's routes. Without a hold time, that is effectively forever.
+pub(crate) fn stale_bound(hold_time: Option<Duration>) -> Duration {
+    let hold = hold_time.filter(|hold| !hold.is_zero());
+    hold.map_or(Duration::from_secs(u32::MAX.into()), |hold| hold * ROUTER_SLACK)
+}
+
+/// Publishes the longest bound of all sessions that have been established.
+pub(crate) async fn follow_stale_bound(
+    mut peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    bound: watch::Sender<Duration>,
+) {
+    let mut longest = None;
+    loop {
+        let current = longest_bound(&peers.borrow_and_update());
+        // The bound never shrinks, because a router may still have routes from a session that has ended.
+        longest = longest.max(current);
+        if let Some(longest) = longest {
+            publish::set(&bound, longest);
+        }
+        if peers.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn longest_bound(peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<Duration> {
+    let established = peers.values().filter(|status| status.established());
+    let negotiated = established.filter_map(|status| status.negotiated.as_ref());
+    negotiated.map(|session| stale_bound(session.hold_time)).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stale_bound_is_twice_the_hold_time_or_unlimited() {
+        let bounds = [Some(9), Some(0), None].map(|hold| stale_bound(hold.map(Duration::from_secs)).as_secs());
+        assert_eq!(bounds, [18, u64::from(u32::MAX), u64::from(u32::MAX)]);
+    }
+}
