@@ -400,6 +400,11 @@ impl Agent {
 
     /// Derives this node's duties and its progress from the plan.
     fn update_duties(&mut self, now: Instant, inputs: &AgentInputs<'_>) {
+        // A process that starts just after an API outage learns of its replacement together with the plan.
+        if self.duties.all().is_empty() && self.is_reported_replaced(now) {
+            self.membership.begin_absence();
+        }
+
         // If another process holds the member Lease, the plan's assignments to this node are that process's.
         let follows_plan = self.mode == PlacementMode::Placed && !self.membership.is_taken();
         let plan = if follows_plan { self.plan.as_ref() } else { None };

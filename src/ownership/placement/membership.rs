@@ -202,7 +202,7 @@ impl Membership {
     fn inherit_absence(&mut self, now: Instant, previous: &Report) {
         // A successor revokes the epoch as soon as the API returns, but the coordinator then waits for reports.
         let may_be_replaced = self.session.store().is_failing(now) || previous.state == MemberState::Revoked;
-        if !may_be_replaced {
+        if !may_be_replaced || previous.group.is_none() {
             return;
         }
         self.last_group.clone_from(&previous.group);
@@ -212,13 +212,15 @@ impl Membership {
         }
     }
 
-    fn begin_absence(&mut self) {
+    /// Stops serving until it is known that no successor serves this node's addresses.
+    pub(super) fn begin_absence(&mut self) {
         if !self.is_replaceable || self.is_absent() {
             return;
         }
-        let Some(group) = &self.last_group else { return };
-        let successors = group.successors.iter().map(|successor| successor.key).collect();
-        self.absence = Some(Absence::new(successors, self.config.retry_period));
+        // Without successors, the absence lasts only as long as a member reports a takeover.
+        let successors = self.last_group.iter().flat_map(|group| &group.successors);
+        let keys = successors.map(|successor| successor.key).collect();
+        self.absence = Some(Absence::new(keys, self.config.retry_period));
     }
 
     pub(crate) fn failover_deadline(&self, now: Instant) -> Option<Instant> {

@@ -34,13 +34,16 @@ impl Agent {
 
     /// Decides whether this node must stay silent, because a successor may serve its addresses.
     pub(crate) fn update_absence(&mut self, now: Instant) {
-        let reports_this_node =
-            |(_, member): (_, &Member)| member.report.progress.replaces.contains(&self.settings.node);
-        let is_reported_replaced = self.membership.is_absent() && self.roster.alive(now).any(reports_this_node);
+        let is_reported_replaced = self.membership.is_absent() && self.is_reported_replaced(now);
         self.membership.update_absence(now, is_reported_replaced);
         if self.membership.is_absent() != self.progress.is_absent {
             self.is_dirty = true;
         }
+    }
+
+    /// Whether a live member reports that it serves this node's addresses.
+    pub(super) fn is_reported_replaced(&self, now: Instant) -> bool {
+        self.roster.alive(now).any(|(_, member)| member.report.progress.replaces.contains(&self.settings.node))
     }
 
     /// Whether an owner that this node monitors needs it to know if the API works.
