@@ -1,5 +1,6 @@
 //! Runs the announcer's kernel requests in a background task.
 
+use std::fmt;
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::backend::Backend;
 use super::binder::Binder;
-use crate::base::observed::{AnnouncerState, BackendStatus, BindFailure};
+use crate::base::observed::{AnnouncerState, BackendStatus};
 
 use super::job::{Job, Operation};
 use super::schedule::{BoundAddresses, Steps, plan_directives, steps};

@@ -10,7 +10,6 @@ use super::super::eligibility::Candidate;
 use super::super::plan::Node;
 use super::super::planner::SMALL_CLUSTER;
 use super::super::report::{MemberState, Profile};
-use super::super::roster::Member;
 use super::super::succession::{Interim, TakeoverInputs, candidates};
 use super::{Agent, AgentInputs, PlacementMode};
 use crate::base::time::{Instant, Until};
