@@ -4,10 +4,10 @@
 //! if it cannot renew the lease in time. Data flows as follows:
 //!
 //! ```text
-//! inputs                       desired state                                    backends
-//! claims ── Claims ───┐                                                          ┌─► Bgp ────────► bgp ─► wire
-//!                     ├─► vip::desired(&Facts, now) ─► VipSet ─► announce: bind ─┼─► Arp, Table ─► net
-//! election ─ Mandates ┘        (pure)         each with `until`                  └─► ElasticIps ─► provider
+//! inputs                        desired state                                     backends
+//! claims ─── Claims ───┐                                                           ┌─► BGP
+//!                      ├─► vip::desired(&Facts, now) ─► VipSet ─► announcer: bind ─┼─► ARP, routing table
+//! ownership ─ Mandates ┘        (pure)         each with `until`                   └─► Elastic IP
 //! ```
 //!
 //! Start reading at `daemon/app.rs` and `base/vip.rs`; docs/architecture.md follows a Service and a failover through the
