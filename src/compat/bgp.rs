@@ -1,5 +1,7 @@
 //! The BGP speaker.
 
+use std::net::IpAddr;
+
 #[cfg(feature = "daemon")]
 pub use crate::protocols::bgp::{
     Advertised, Counts, Direction, Error, PeerStatus, Reach, Said, Speaker, SpeakerHandle, is_on_our_link,
@@ -58,6 +60,19 @@ pub mod socket {
 #[cfg(feature = "daemon")]
 pub mod watchdog {
     pub use crate::protocols::bgp::watchdog::{GRACE, Guard, Watchdog};
+}
+
+impl next_hops::OwnAddresses {
+    /// Collects addresses from the session's interface only, because the peer may be unable to reach others, such as a
+    /// container bridge. `interface` is the bound interface, if any; `may_be` selects eligible next hops.
+    pub fn beside(
+        (local, peer): (IpAddr, IpAddr),
+        interface: Option<&str>,
+        host: &HostAddresses,
+        may_be: impl Fn(IpAddr) -> bool,
+    ) -> Self {
+        Self::collect(local, peer, interface, host, may_be)
+    }
 }
 
 #[doc(hidden)]

@@ -86,7 +86,10 @@ impl Keeper {
     #[must_use]
     pub fn new(interface: Option<&str>, name: &str, host: &str, is_v6: bool, known: Option<IpAddr>) -> Self {
         let mut mac = [0; 6];
-        mac.iter_mut().zip(digest(&SHA256, name.as_bytes()).as_ref()).for_each(|(octet, hashed)| *octet = *hashed);
+        let hash = digest(&SHA256, name.as_bytes());
+        for (octet, hashed) in mac.iter_mut().zip(hash.as_ref()) {
+            *octet = *hashed;
+        }
         // Unicast and locally administered.
         mac[0] = mac[0] & 0xfc | 2;
         let label = host.split('.').next().unwrap_or_default().chars();
@@ -147,7 +150,8 @@ impl Keeper {
             Some(address) => Ok(address),
             None => {
                 let transport = Transport::open(self.interface.as_deref(), self.is_v6).await?;
-                let (result, interface) = (self.drive(&transport, classify).await?, transport.interface());
+                let result = self.drive(&transport, classify).await?;
+                let interface = transport.interface();
                 if let Err(Failure::Declined(address)) = &result {
                     tracing::warn!(%address, interface, event = "dhcp_declined", "address conflict detected; declined the DHCP lease");
                 }

@@ -154,6 +154,14 @@ impl Remote {
     }
 }
 
+/// A transmitted packet that restarted the transmit timer.
+#[derive(Clone, Copy, Debug)]
+struct Transmission {
+    at: Instant,
+    /// The jitter factor for the next interval, in thousandths (§6.8.7).
+    per_mille: u16,
+}
+
 /// The state machine of a BFD session.
 #[derive(Clone, Debug)]
 pub struct Session {
@@ -163,9 +171,8 @@ pub struct Session {
     remote: Remote,
     /// A Poll Sequence is under way (§6.5).
     polling: bool,
-    /// When the last periodic packet was sent, and the jitter factor for the next one in thousandths. The interval is
-    /// not stored, so that a change takes effect immediately (§6.8.3).
-    sent: Option<(Instant, u16)>,
+    /// The last periodic packet. The interval is not stored, so that a change takes effect immediately (§6.8.3).
+    sent: Option<Transmission>,
     /// When AdminDown will have been signaled for one remote Detection Time.
     told_by: Option<Instant>,
     jitter: Jitter,
@@ -288,12 +295,12 @@ impl Session {
             }
             self.change(state, cause);
         }
-        match (packet.poll, next) {
+        if packet.poll {
             // The Final packet also carries the new state. A local Poll is deferred to the next packet (§6.5).
-            (true, _) => self.answer(),
-            // "… SHOULD be transmitted … in order to more rapidly communicate a change in state" (§6.8.7).
-            (false, Some(_)) => self.send(now),
-            (false, None) => {}
+            self.answer();
+        } else if next.is_some() {
+            // §6.8.7: a state change is sent at once, without waiting for the transmit timer.
+            self.send(now);
         }
     }
 
@@ -311,7 +318,8 @@ impl Session {
     }
 
     fn change(&mut self, to: State, cause: Cause) {
-        let (from, before) = (self.state, self.desired_min_tx());
+        let from = self.state;
+        let before = self.desired_min_tx();
         self.state = to;
         self.actions.push_back(Action::Changed(Change { from, to, cause }));
         // §6.8.3: an interval change starts a Poll Sequence. AdminDown needs no confirmation.
@@ -330,14 +338,17 @@ impl Session {
     /// The transmit interval (§6.8.2), or `None` if the remote system has disabled periodic packets (§6.8.7).
     fn interval(&self) -> Option<Duration> {
         let both_up = self.state == State::Up && self.remote.state == State::Up;
-        let silenced = self.remote.demand && both_up && !self.polling;
-        let wanted = !self.remote.required_min_rx.is_zero() && !silenced;
-        wanted.then(|| self.desired_min_tx().max(self.remote.required_min_rx))
+        let is_on_demand = self.remote.demand && both_up && !self.polling;
+        let is_periodic = !self.remote.required_min_rx.is_zero() && !is_on_demand;
+        is_periodic.then(|| self.desired_min_tx().max(self.remote.required_min_rx))
     }
 
     fn send_at(&self) -> Option<Instant> {
         let interval = self.interval()?;
-        Some(self.sent.map_or(Instant::from_boot(Duration::ZERO), |(at, per_mille)| at + part(interval, per_mille)))
+        match self.sent {
+            Some(sent) => Some(sent.at + part(interval, sent.per_mille)),
+            None => Some(Instant::from_boot(Duration::ZERO)),
+        }
     }
 
     /// §6.8.4. The local receive interval is constant, so no change has to wait for a Poll Sequence.
@@ -346,7 +357,10 @@ impl Session {
     }
 
     fn detect_at(&self) -> Option<Instant> {
-        let last_received = self.remote.last_received.filter(|_| self.state != State::AdminDown)?;
+        if self.state == State::AdminDown {
+            return None;
+        }
+        let last_received = self.remote.last_received?;
         Some(last_received + self.detection_time())
     }
 
@@ -354,7 +368,7 @@ impl Session {
     fn send(&mut self, now: Instant) {
         // §6.8.7: with a multiplier of 1 the next packet must come before the interval is over.
         let highest = if self.config.multiplier == 1 { 900 } else { 1000 };
-        self.sent = Some((now, self.jitter.per_mille(highest)));
+        self.sent = Some(Transmission { at: now, per_mille: self.jitter.per_mille(highest) });
         let packet = Packet { poll: self.polling, ..self.packet() };
         self.actions.push_back(Action::Send(packet));
     }

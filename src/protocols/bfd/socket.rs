@@ -65,7 +65,9 @@ pub struct Path {
 impl Path {
     /// The local endpoint that receives the session's packets.
     pub(super) fn endpoint(&self) -> Endpoint {
-        let (local, scope, interface) = (self.local, self.scope, self.interface.clone());
+        let local = self.local;
+        let scope = self.scope;
+        let interface = self.interface.clone();
         Endpoint { local, scope, interface, port: self.reach.port() }
     }
 

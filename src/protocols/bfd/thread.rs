@@ -35,6 +35,19 @@ const FLOOD_PAUSE: Duration = Duration::from_millis(1);
 /// The poll timeout when no timer is running.
 const IDLE_WAIT: Duration = Duration::from_secs(3600);
 
+/// Why a session cannot send or receive packets.
+#[derive(Debug, thiserror::Error)]
+enum SocketError {
+    #[error("UDP port {port} on {local} is in use; stop the other BFD daemon on this node")]
+    PortInUse { local: IpAddr, port: u16 },
+    #[error("failed to bind UDP port {port} on {local}: {source}")]
+    Bind { local: IpAddr, port: u16, source: io::Error },
+    #[error("failed to open a socket on {local}: {source}")]
+    Open { local: IpAddr, source: io::Error },
+    #[error("failed to send to {remote}: {source}")]
+    Send { remote: IpAddr, source: io::Error },
+}
+
 /// All sessions and their sockets.
 pub(super) struct Thread {
     shared: Arc<Shared>,
@@ -81,9 +94,9 @@ impl Thread {
                 self.make_true(now, number, wanted);
             }
         }
-        let told: Vec<u64> =
-            self.sessions.iter().filter(|(_, running)| running.is_told(now)).map(|(n, _)| *n).collect();
-        for number in told {
+        let finished: Vec<u64> =
+            self.sessions.iter().filter(|(_, running)| running.is_told(now)).map(|(number, _)| *number).collect();
+        for number in finished {
             self.sessions.remove(&number);
             self.shared.look(|table| table.sessions.remove(&number));
             // Another session may be waiting for these endpoints.
@@ -100,33 +113,40 @@ impl Thread {
             self.sessions.remove(&number);
             self.shared.ring();
         }
-        match (wanted.path, wanted.is_over) {
-            (Some(path), false) if !self.sessions.contains_key(&number) => {
-                let endpoint = path.endpoint();
-                // Packets of two sessions with the same endpoints could not be demultiplexed (RFC 5881 §3).
-                if self.sessions.values().any(|other| other.endpoint == endpoint && other.path.remote == path.remote) {
-                    return refuse(&wanted.status, &path);
-                }
-                let session = Session::new(self.config(wanted.settings));
-                let running = Running { session, path, endpoint, sender: None, status: wanted.status };
-                self.sessions.insert(number, running);
-            }
-            (_, true) => match self.sessions.get_mut(&number) {
-                Some(running) => {
-                    running.session.handle(now, Input::AdminDown);
-                    running.act(now, &mut self.listeners);
-                }
-                None => {
-                    // The session never started, so there is no peer to notify. Report AdminDown to release waiters.
-                    wanted.status.send_modify(|status| {
-                        status.view.state = State::AdminDown;
-                        status.since = now;
-                    });
-                    self.shared.look(|table| table.sessions.remove(&number));
-                }
-            },
-            (Some(_) | None, false) => {}
+        if wanted.is_over {
+            self.shut_down(now, number, &wanted.status);
+            return;
         }
+        let Some(path) = wanted.path else { return };
+        if self.sessions.contains_key(&number) {
+            return;
+        }
+
+        let endpoint = path.endpoint();
+        // Packets of two sessions with the same endpoints could not be demultiplexed (RFC 5881 §3).
+        if self.sessions.values().any(|other| other.endpoint == endpoint && other.path.remote == path.remote) {
+            refuse(&wanted.status, &path);
+            return;
+        }
+        let session = Session::new(self.config(wanted.settings));
+        let running = Running { session, path, endpoint, sender: None, status: wanted.status };
+        self.sessions.insert(number, running);
+    }
+
+    /// Moves a session to AdminDown (RFC 5880 §6.8.16).
+    fn shut_down(&mut self, now: Instant, number: u64, status: &watch::Sender<Status>) {
+        if let Some(running) = self.sessions.get_mut(&number) {
+            running.session.handle(now, Input::AdminDown);
+            running.act(now, &mut self.listeners);
+            return;
+        }
+
+        // The session never started, so there is no peer to notify. Report AdminDown to release waiters.
+        status.send_modify(|status| {
+            status.view.state = State::AdminDown;
+            status.since = now;
+        });
+        self.shared.look(|table| table.sessions.remove(&number));
     }
 
     fn config(&self, settings: BfdSettings) -> Config {
@@ -168,6 +188,7 @@ impl Thread {
         let from: IpAddr = datagram.from.ip();
         let here = |running: &&mut Running| running.endpoint == *endpoint && running.path.remote == from;
         let Some(running) = self.sessions.values_mut().find(here) else { return };
+        // RFC 5881 §5: a packet from farther away than the peer is discarded.
         let least = running.path.reach.least_ttl();
         if datagram.hops.is_none_or(|hops| hops < least) {
             let hops = datagram.hops.map_or_else(|| "unknown".to_owned(), |hops| hops.to_string());
@@ -226,70 +247,77 @@ impl Running {
     /// Executes the session's actions and publishes its status.
     fn act(&mut self, now: Instant, listeners: &mut BTreeMap<Endpoint, Listener>) {
         let mut changes = Vec::new();
-        let mut trouble = None;
+        let mut last_send = None;
         while let Some(action) = self.session.poll_action() {
             match action {
-                Action::Send(packet) => trouble = Some(self.send(&packet, listeners).err()),
+                Action::Send(packet) => last_send = Some(self.send(&packet, listeners)),
                 Action::Changed(change) => changes.push(change),
             }
         }
+
         let view = self.session.view();
-        let (before, unchanged) = {
-            let status = self.status.borrow();
-            (status.view, trouble.as_ref().is_none_or(|trouble| *trouble == status.trouble))
+        // Only a send reveals whether the sockets work, so the previous error stays until the next one.
+        let error = match last_send {
+            Some(result) => result.err().map(|error| error.to_string()),
+            None => self.status.borrow().trouble.clone(),
         };
-        if view == before && unchanged && changes.is_empty() {
+        // Check under the read lock first, so that the real-time thread does not wait for readers on every packet.
+        let is_same_view = self.status.borrow().view == view;
+        let is_same_error = self.status.borrow().trouble == error;
+        if is_same_view && is_same_error && changes.is_empty() {
             return;
         }
+
         self.status.send_modify(|status| {
             status.view = view;
-            if let Some(trouble) = trouble {
-                status.trouble = trouble;
+            status.trouble = error;
+            for change in &changes {
+                note(status, now, change);
             }
-            changes.iter().for_each(|change| note(status, now, change));
         });
     }
 
     /// Sends a packet, opening the sockets if needed. A failed send is not retried, as the next packet is due soon.
-    fn send(&mut self, packet: &Packet, listeners: &mut BTreeMap<Endpoint, Listener>) -> Result<(), String> {
+    fn send(&mut self, packet: &Packet, listeners: &mut BTreeMap<Endpoint, Listener>) -> Result<(), SocketError> {
         if !listeners.contains_key(&self.endpoint) {
-            let listener = self.endpoint.listener().map_err(|error| self.no_listener(&error))?;
+            let listener = self.endpoint.listener().map_err(|error| self.bind_error(error))?;
             listeners.insert(self.endpoint.clone(), listener);
         }
-        if self.sender.is_none() {
-            let sender = self.path.sender();
-            self.sender =
-                Some(sender.map_err(|error| format!("failed to open a socket on {}: {error}", self.path.local))?);
-        }
-        let sent = self.sender.as_ref().map_or(Ok(()), |sender| sender.send(&packet.encode()));
-        sent.map_err(|error| {
-            // The interface may have been recreated. While Up, leave failure detection to the timers.
-            if self.session.state() == State::Down {
-                self.sender = None;
-                // Other sessions may share the receive socket. Keep it if this peer is merely unreachable.
-                if !matches!(
-                    error.kind(),
-                    io::ErrorKind::NetworkUnreachable
-                        | io::ErrorKind::HostUnreachable
-                        | io::ErrorKind::PermissionDenied
-                ) {
-                    listeners.remove(&self.endpoint);
-                }
+        let sender = match &self.sender {
+            Some(sender) => sender,
+            None => {
+                let sender =
+                    self.path.sender().map_err(|source| SocketError::Open { local: self.path.local, source })?;
+                self.sender.insert(sender)
             }
-            format!("failed to send to {}: {error}", self.path.remote)
-        })
+        };
+        let Err(source) = sender.send(&packet.encode()) else { return Ok(()) };
+
+        // The interface may have been recreated. While Up, leave failure detection to the timers.
+        if self.session.state() == State::Down {
+            self.sender = None;
+            // Other sessions may share the receive socket. Keep it if this peer is merely unreachable.
+            let is_unreachable = matches!(
+                source.kind(),
+                io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable | io::ErrorKind::PermissionDenied
+            );
+            if !is_unreachable {
+                listeners.remove(&self.endpoint);
+            }
+        }
+        Err(SocketError::Send { remote: self.path.remote, source })
     }
 
-    fn no_listener(&self, error: &io::Error) -> String {
-        let (local, port) = (self.path.local, self.endpoint.port);
-        match error.kind() {
-            io::ErrorKind::AddrInUse => {
-                format!("UDP port {port} on {local} is in use; stop the other BFD daemon on this node")
-            }
-            _ => format!("failed to bind UDP port {port} on {local}: {error}"),
+    fn bind_error(&self, source: io::Error) -> SocketError {
+        let local = self.path.local;
+        let port = self.endpoint.port;
+        match source.kind() {
+            io::ErrorKind::AddrInUse => SocketError::PortInUse { local, port },
+            _ => SocketError::Bind { local, port, source },
         }
     }
 
+    /// Reports the first discarded packet since the last state change.
     fn ignore(&self, why: &str) {
         self.status.send_if_modified(|status| {
             let is_first = status.ignored.is_none();

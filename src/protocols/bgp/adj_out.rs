@@ -119,6 +119,13 @@ struct Withdrawn {
     position: Option<u64>,
 }
 
+/// An inclusive range of stream offsets.
+#[derive(Clone, Copy, Debug)]
+struct Offsets {
+    first: u64,
+    last: u64,
+}
+
 /// The routes of one session.
 #[derive(Clone, Debug)]
 pub struct AdjOut {
@@ -137,7 +144,7 @@ pub struct AdjOut {
     /// Entries of `sent` without a stream offset.
     unplaced_announcements: Vec<IpNetwork>,
     /// The stream offsets of the first and last unacknowledged advertisement.
-    undelivered: Option<(u64, u64)>,
+    undelivered: Option<Offsets>,
     /// The stream offset that the peer has acknowledged at the TCP level.
     acknowledged: u64,
     /// A lower bound on the offsets in `withdrawn`, cached because acknowledgements are polled often.
@@ -189,16 +196,40 @@ impl AdjOut {
     }
 
     /// Sets the next hops for subsequent route sets. Returns whether they changed.
-    pub fn set_next_hops(&mut self, NextHops { v4, v6 }: NextHops) -> bool {
-        let Profile { next_hop_v4, next_hop_v6, .. } = &mut self.profile;
-        let is_other = (*next_hop_v4, *next_hop_v6) != (v4, v6);
-        (*next_hop_v4, *next_hop_v6) = (v4, v6);
-        is_other
+    pub fn set_next_hops(&mut self, hops: NextHops) -> bool {
+        let has_changed = self.profile.next_hop_v4 != hops.v4 || self.profile.next_hop_v6 != hops.v6;
+        self.profile.next_hop_v4 = hops.v4;
+        self.profile.next_hop_v6 = hops.v6;
+        has_changed
     }
 
     /// Replaces the desired routes, ignoring expired ones. A changed `until` needs no UPDATE: the lease covers the
     /// prefix regardless of its current attributes.
     pub fn want(&mut self, now: Instant, routes: &RouteSet) {
+        self.compute_paths(now, routes);
+
+        for (prefix, sent) in &mut self.sent {
+            let Some(wanted) = self.wanted.get(prefix) else { continue };
+            sent.until = wanted.until;
+            // Keep the old term until the changed attributes are advertised.
+            if sent.path == wanted.path {
+                sent.term = wanted.term;
+            }
+        }
+        self.end = self.first_end();
+
+        self.to_withdraw = self.sent.keys().filter(|prefix| !self.wanted.contains_key(prefix)).copied().collect();
+        let pending = self.wanted.iter().filter(|(prefix, route)| self.needs_advertisement(prefix, route));
+        self.to_announce = pending.map(|(prefix, _)| *prefix).collect();
+    }
+
+    /// Whether the route is new, has changed, or is already queued, for example by a route refresh.
+    fn needs_advertisement(&self, prefix: &IpNetwork, route: &Sent) -> bool {
+        self.sent.get(prefix).is_none_or(|sent| sent.path != route.path) || self.to_announce.contains(prefix)
+    }
+
+    /// Sorts the unexpired routes into those that can be advertised, with their attributes, and those that cannot.
+    fn compute_paths(&mut self, now: Instant, routes: &RouteSet) {
         self.wanted.clear();
         self.unsendable.clear();
         // Consecutive routes usually share their attributes.
@@ -212,27 +243,14 @@ impl AdjOut {
                     let path = if self.about_to_go { about_to_go(path) } else { path };
                     let shared = last.filter(|last| **last == path).unwrap_or_else(|| Arc::new(path));
                     last = Some(shared.clone());
-                    let (until, term) = (wish.until, wish.term);
-                    self.wanted.insert(prefix, Sent { path: shared, until, term, position: None });
+                    self.wanted
+                        .insert(prefix, Sent { path: shared, until: wish.until, term: wish.term, position: None });
                 }
                 Err(why) => {
                     self.unsendable.insert(prefix, why);
                 }
             }
         }
-        for (prefix, sent) in &mut self.sent {
-            if let Some(wanted) = self.wanted.get(prefix) {
-                sent.until = wanted.until;
-                // Keep the old term until the changed attributes are advertised.
-                sent.term = if sent.path == wanted.path { wanted.term } else { sent.term };
-            }
-        }
-        self.end = self.first_end();
-        self.to_withdraw = self.sent.keys().filter(|prefix| !self.wanted.contains_key(prefix)).copied().collect();
-        let is_new = |prefix: &IpNetwork, wanted: &Sent| self.sent.get(prefix).map(|s| &s.path) != Some(&wanted.path);
-        let again = |prefix: &IpNetwork| self.to_announce.contains(prefix);
-        self.to_announce =
-            self.wanted.iter().filter(|(p, w)| is_new(p, w) || again(p)).map(|(&prefix, _)| prefix).collect();
     }
 
     /// Handles a ROUTE-REFRESH (RFC 2918): queues the family's routes, followed by an End-of-RIB.
@@ -265,11 +283,17 @@ impl AdjOut {
         }
         while let Some(prefix) = self.to_announce.pop_first() {
             let Some(wanted) = self.wanted.get(&prefix).filter(|wanted| !wanted.until.is_over(now)) else { continue };
-            let (wanted, again) = (wanted.clone(), self.withdrawn.remove(&prefix).is_some());
+            let wanted = wanted.clone();
+            let was_withdrawn = self.withdrawn.remove(&prefix).is_some();
             let before = self.sent.insert(prefix, wanted.clone());
             let is_repeated = before.is_some_and(|before| before.path == wanted.path);
             self.unplaced_announcements.push(prefix);
-            self.end = if again { self.first_end() } else { self.end.into_iter().chain(wanted.until.end()).min() };
+            if was_withdrawn {
+                // The withdrawn route may have had the earliest expiry.
+                self.end = self.first_end();
+            } else {
+                self.end = [self.end, wanted.until.end()].into_iter().flatten().min();
+            }
             return Some(Told { update: Update::Announce(wanted.path.to(prefix)), is_repeated });
         }
         self.to_end.pop_first().map(|family| Update::EndOfRib(family).into())
@@ -293,7 +317,8 @@ impl AdjOut {
             if let Some(sent) = self.sent.get_mut(&prefix) {
                 sent.position.get_or_insert(position);
             }
-            self.undelivered = Some((self.undelivered.map_or(position, |(first, _)| first), position));
+            let first = self.undelivered.map_or(position, |offsets| offsets.first);
+            self.undelivered = Some(Offsets { first, last: position });
         }
         for prefix in self.unplaced.drain(..) {
             if let Some(withdrawn) = self.withdrawn.get_mut(&prefix) {
@@ -307,12 +332,17 @@ impl AdjOut {
     pub fn delivered(&mut self, acknowledged: u64) -> bool {
         let has_come = |position: Option<u64>| position.is_some_and(|position| position <= acknowledged);
         self.acknowledged = self.acknowledged.max(acknowledged);
-        let announced = self.undelivered.is_some_and(|(first, _)| first <= acknowledged);
-        if announced {
-            self.undelivered = self.undelivered.filter(|(_, last)| *last > acknowledged).map(|(_, last)| (last, last));
+        let mut has_delivered_advertisement = false;
+        if let Some(Offsets { first, last }) = self.undelivered
+            && first <= acknowledged
+        {
+            has_delivered_advertisement = true;
+            // The offsets in between are not stored, so the next report waits for the last one.
+            self.undelivered = (last > acknowledged).then_some(Offsets { first: last, last });
         }
+
         if !has_come(self.first_position) {
-            return announced;
+            return has_delivered_advertisement;
         }
         self.withdrawn.retain(|_, withdrawn| !has_come(withdrawn.position));
         self.first_position = self.withdrawn.values().filter_map(|withdrawn| withdrawn.position).min();
@@ -353,10 +383,14 @@ impl AdjOut {
     /// The advertised prefixes not pending withdrawal, each with its term once the desired attributes are delivered.
     #[must_use]
     pub fn announced(&self) -> BTreeMap<IpNetwork, Option<u64>> {
-        let is_known = |sent: &Sent| sent.position.is_some_and(|position| position <= self.acknowledged);
         let kept = self.sent.iter().filter(|(prefix, _)| !self.to_withdraw.contains(prefix));
-        let term = |prefix, sent: &Sent| sent.term.filter(|_| is_known(sent) && !self.to_announce.contains(prefix));
-        kept.map(|(prefix, sent)| (*prefix, term(prefix, sent))).collect()
+        kept.map(|(prefix, sent)| (*prefix, self.delivered_term(prefix, sent))).collect()
+    }
+
+    /// The route's term, if the peer has acknowledged its advertisement and no newer one is pending.
+    fn delivered_term(&self, prefix: &IpNetwork, sent: &Sent) -> Option<u64> {
+        let is_delivered = sent.position.is_some_and(|position| position <= self.acknowledged);
+        if is_delivered && !self.to_announce.contains(prefix) { sent.term } else { None }
     }
 
     /// The desired routes that cannot be advertised to this peer, with the reasons.
@@ -369,7 +403,8 @@ impl AdjOut {
 impl Path {
     fn to(&self, prefix: IpNetwork) -> Route {
         let Self { next_hop, med, local_pref, .. } = *self;
-        let (as_path, communities) = (self.as_path.clone(), self.communities.clone());
+        let as_path = self.as_path.clone();
+        let communities = self.communities.clone();
         Route { prefix, next_hop, as_path, med, local_pref, communities }
     }
 }
@@ -401,6 +436,7 @@ impl Profile {
             next_hop,
             as_path: self.as_path(attributes.prepend.unwrap_or(0), prepend),
             med: attributes.med.or(med),
+            // RFC 4271 §5.1.5: LOCAL_PREF is mandatory for internal peers and forbidden for external ones.
             local_pref: self.ibgp.then(|| attributes.local_pref.or(local_pref).unwrap_or(DEFAULT_LOCAL_PREF)),
             communities: attributes.communities,
         })

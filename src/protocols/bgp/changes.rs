@@ -33,7 +33,7 @@ impl Changes {
         let mut changes = Self::default();
         for peer in &after.peers {
             let former = before.peers.iter().find(|former| former.key() == peer.key());
-            let list = match former.map(|former| effect((before, former), (after, peer))) {
+            let list = match former.map(|former| effect(before, former, after, peer)) {
                 None => &mut changes.added,
                 Some(Effect::Restarted) => &mut changes.restarted,
                 Some(Effect::Adjusted) => &mut changes.adjusted,
@@ -44,7 +44,9 @@ impl Changes {
         let is_gone = |key: &PeerKey| after.peers.iter().all(|peer| peer.key() != *key);
         changes.removed = before.peers.iter().map(PeerSettings::key).filter(is_gone).collect();
         let Self { added, removed, restarted, adjusted } = &mut changes;
-        [added, removed, restarted, adjusted].into_iter().for_each(|list| list.sort());
+        for list in [added, removed, restarted, adjusted] {
+            list.sort();
+        }
         changes
     }
 
@@ -57,19 +59,26 @@ impl Changes {
 }
 
 /// Classifies the change to one peer, given its old and new speaker and peer settings.
-pub(super) fn effect(before: (&SpeakerConfig, &PeerSettings), after: (&SpeakerConfig, &PeerSettings)) -> Effect {
-    let is_same_session = own(before.0) == own(after.0) && before.1.makes_same_session_as(after.1);
-    match is_same_session {
-        false => Effect::Restarted,
-        true if before.1.goes_on_as(after.1) => Effect::Nothing,
-        true => Effect::Adjusted,
+pub(super) fn effect(
+    old_config: &SpeakerConfig,
+    old_peer: &PeerSettings,
+    new_config: &SpeakerConfig,
+    new_peer: &PeerSettings,
+) -> Effect {
+    if !has_same_session_parameters(old_config, new_config) || !old_peer.makes_same_session_as(new_peer) {
+        Effect::Restarted
+    } else if old_peer.goes_on_as(new_peer) {
+        Effect::Nothing
+    } else {
+        Effect::Adjusted
     }
 }
 
-/// The speaker settings that every session depends on. The listen port is not among them.
-fn own(config: &SpeakerConfig) -> impl PartialEq + use<> {
-    let SpeakerConfig { local_as, router_id, hold_time, keepalive, listen_port: _, peers: _ } = config;
-    (*local_as, *router_id, *hold_time, *keepalive)
+/// Whether the speaker settings that every session depends on are equal. The listen port is not among them.
+fn has_same_session_parameters(old: &SpeakerConfig, new: &SpeakerConfig) -> bool {
+    // The pattern is exhaustive, so that a new field does not compile until it is classified.
+    let SpeakerConfig { local_as, router_id, hold_time, keepalive, listen_port: _, peers: _ } = *old;
+    local_as == new.local_as && router_id == new.router_id && hold_time == new.hold_time && keepalive == new.keepalive
 }
 
 #[cfg(test)]
@@ -115,8 +124,9 @@ mod tests {
         let before = PeerSettings { password: Some("old".into()), ..peer(1) };
         let mut after = before.clone();
         change(&mut after);
-        let (before, after) = (config(vec![before]), config(vec![after]));
-        effect((&before, &before.peers[0]), (&after, &after.peers[0]))
+        let before = config(vec![before]);
+        let after = config(vec![after]);
+        effect(&before, &before.peers[0], &after, &after.peers[0])
     }
 
     #[test]

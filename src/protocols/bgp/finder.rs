@@ -128,7 +128,8 @@ struct Open {
 
 impl Watch {
     fn new(interface: String) -> io::Result<Self> {
-        let (lookup, timer) = (Lookup::default(), Timer::new()?);
+        let lookup = Lookup::default();
+        let timer = Timer::new()?;
         Ok(Self { interface, socket: None, lookup, answer: None, advertise_at: now(), advertised_at: None, timer })
     }
 

@@ -17,7 +17,8 @@ pub const fn lowest_ttl(hops: u8) -> u8 {
 #[must_use]
 pub fn dropped(netstat: &str) -> Option<u64> {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("TcpExt: "));
-    let (names, values) = (lines.next()?, lines.next()?);
+    let names = lines.next()?;
+    let values = lines.next()?;
     let mut counters = names.split_whitespace().zip(values.split_whitespace());
     counters.find(|(name, _)| *name == "TCPMinTTLDrop")?.1.parse().ok()
 }

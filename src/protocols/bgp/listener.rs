@@ -66,11 +66,15 @@ struct PeerQueue {
 impl PeerQueue {
     /// Whether a connection matches this peer's address and configured local endpoint.
     fn is_for(&self, remote: SocketAddr, local: SocketAddr) -> bool {
-        let from = match &self.peer.host {
+        let is_from_peer = match &self.peer.host {
             PeerHost::Address(address) => *address == remote.ip(),
             PeerHost::Interface(name) => is_link_local(remote.ip()) && is_scope(remote, name),
         };
-        from && match &self.source {
+        if !is_from_peer {
+            return false;
+        }
+
+        match &self.source {
             LocalEnd::Any => true,
             LocalEnd::Address(address) => *address == local.ip(),
             LocalEnd::Interface(name) if is_link_local(remote.ip()) => is_scope(remote, name),
@@ -147,9 +151,9 @@ impl Listener {
     }
 
     fn tell(&self) {
-        let sockets = lock(&self.sockets);
-        self.addresses
-            .send_replace(sockets.values().filter_map(|socket| socket.local_addr().ok()?.as_socket()).collect());
+        let addresses =
+            lock(&self.sockets).values().filter_map(|socket| socket.local_addr().ok()?.as_socket()).collect();
+        self.addresses.send_replace(addresses);
     }
 
     /// Returns a handle for updating the TCP-MD5 keys.
@@ -196,15 +200,18 @@ impl Listener {
     /// # Errors
     /// Returns the first error, after restoring the previous sockets and keys.
     pub(super) async fn reshape(&mut self, before: &SpeakerConfig, after: &SpeakerConfig) -> Result<(), Error> {
-        let (former, wanted) = (places(before)?, places(after)?);
+        let former = places(before)?;
+        let wanted = places(after)?;
         let new: Vec<SocketAddr> = wanted.keys().filter(|at| !former.contains_key(at)).copied().collect();
         let gone: Vec<SocketAddr> = former.keys().filter(|at| !wanted.contains_key(at)).copied().collect();
         // A wildcard and a specific address cannot listen on the same port.
         let in_the_way: Vec<_> = gone.iter().filter(|at| new.iter().any(|new| overlap(at, new))).copied().collect();
         self.close(&in_the_way).await;
-        let bound = match new.is_empty() {
-            true => Ok(Vec::new()),
-            false => self.listen_at(wanted.iter().filter(|(at, _)| new.contains(at))),
+        // `listen_at` clears the permission error, which still applies if no address is new.
+        let bound = if new.is_empty() {
+            Ok(Vec::new())
+        } else {
+            self.listen_at(wanted.iter().filter(|(at, _)| new.contains(at)))
         };
         let result = bound.and_then(|bound| self.take_in(bound, keyed(before), &wanted));
         match &result {
@@ -238,7 +245,9 @@ impl Listener {
         let sockets = lock(&self.sockets);
         for (at, peers) in places {
             let Some(socket) = sockets.get(at) else { continue };
-            peers.iter().try_for_each(|peer| set_key(socket, peer))?;
+            for peer in peers {
+                set_key(socket, peer)?;
+            }
             let is_keyed = |address: &IpAddr| {
                 let host = PeerHost::Address(*address);
                 peers.iter().any(|peer| peer.host == host && peer.password.is_some())
@@ -329,8 +338,12 @@ impl ListenerKeys {
     /// Returns the error from `setsockopt`.
     pub(super) fn set(&self, peer: IpAddr, password: &SecretString) -> io::Result<()> {
         let sockets = lock(&self.0);
-        let mut of_family = sockets.iter().filter(|(at, _)| at.is_ipv4() == peer.is_ipv4());
-        of_family.try_for_each(|(_, socket)| sockopt::set_md5_key(socket, peer, password))
+        for (at, socket) in sockets.iter() {
+            if at.is_ipv4() == peer.is_ipv4() {
+                sockopt::set_md5_key(socket, peer, password)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -359,22 +372,7 @@ fn listen(at: SocketAddr, peers: &[&PeerSettings]) -> Result<Socket, Error> {
     let domain = Domain::for_address(at);
     let socket = Socket::new(domain, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))
         .map_err(failed("open the listening socket"))?;
-    let prepare = || -> io::Result<()> {
-        socket.set_reuse_address(true)?;
-        // RFC 5082 §3: segments sent before the peer is identified use TTL 255, which every peer accepts.
-        if at.is_ipv4() {
-            socket.set_ttl_v4(u8::MAX.into())?;
-            socket.set_tos_v4(socket::TRAFFIC_CLASS)?;
-            // The address may be assigned later, for example by DHCP; that must not prevent startup.
-            socket.set_freebind_v4(true)
-        } else {
-            socket.set_only_v6(true)?;
-            socket.set_unicast_hops_v6(u8::MAX.into())?;
-            socket.set_tclass_v6(socket::TRAFFIC_CLASS)?;
-            socket.set_freebind_v6(true)
-        }
-    };
-    prepare().map_err(failed("set options on the listening socket"))?;
+    set_options(&socket, at).map_err(failed("set options on the listening socket"))?;
     for peer in peers {
         set_key(&socket, peer)?;
     }
@@ -391,9 +389,26 @@ fn listen(at: SocketAddr, peers: &[&PeerSettings]) -> Result<Socket, Error> {
     Ok(socket)
 }
 
+fn set_options(socket: &Socket, at: SocketAddr) -> io::Result<()> {
+    socket.set_reuse_address(true)?;
+    // RFC 5082 §3: segments sent before the peer is identified use TTL 255, which every peer accepts.
+    if at.is_ipv4() {
+        socket.set_ttl_v4(u8::MAX.into())?;
+        socket.set_tos_v4(socket::TRAFFIC_CLASS)?;
+        // The address may be assigned later, for example by DHCP; that must not prevent startup.
+        socket.set_freebind_v4(true)
+    } else {
+        socket.set_only_v6(true)?;
+        socket.set_unicast_hops_v6(u8::MAX.into())?;
+        socket.set_tclass_v6(socket::TRAFFIC_CLASS)?;
+        socket.set_freebind_v6(true)
+    }
+}
+
 /// The address and the password of a peer that has one.
 fn key_of(peer: &PeerSettings) -> Result<Option<(IpAddr, &SecretString)>, Error> {
-    let (Some(password), key) = (&peer.password, peer.key()) else { return Ok(None) };
+    let Some(password) = &peer.password else { return Ok(None) };
+    let key = peer.key();
     let PeerHost::Address(address) = peer.host else { return Err(Error::AwaitedUnnumbered(key)) };
     let length = password.expose_secret().len();
     if !(1..=sockopt::MAX_KEY_LENGTH).contains(&length) {
@@ -408,12 +423,14 @@ fn set_key(socket: &Socket, peer: &PeerSettings) -> Result<(), Error> {
 }
 
 async fn accept(listener: TcpListener, queues: watch::Receiver<Doors>) {
-    let (mut strangers, mut failing) = (0_u64, false);
+    let mut strangers = 0_u64;
+    let mut failing = false;
     loop {
         match listener.accept().await {
             Ok((stream, remote)) => {
                 failing = false;
-                if let Err(why) = show_in(stream, remote, &queues.borrow()) {
+                let result = show_in(stream, remote, &queues.borrow());
+                if let Err(why) = result {
                     strangers += 1;
                     tracing::debug!(address = %remote, reason = why, total = strangers, event = "bgp_connection_rejected", "rejected an incoming BGP connection");
                 }
@@ -421,7 +438,8 @@ async fn accept(listener: TcpListener, queues: watch::Receiver<Doors>) {
             Err(error) if is_the_connections(&error) => {}
             Err(error) => {
                 // Keep the socket: descriptor or memory exhaustion is transient, but a released port may be lost.
-                if !std::mem::replace(&mut failing, true) {
+                if !failing {
+                    failing = true;
                     tracing::warn!(reason = %error, event = "bgp_accept_failed", "failed to accept a BGP connection; retrying");
                 }
                 sleep_until(now() + ACCEPT_BACKOFF).await;

@@ -144,7 +144,7 @@ impl Lookup {
     pub fn next_deadline(&self) -> Option<Instant> {
         let search = self.search.as_ref()?;
         // With several candidates, the lookup runs until its timeout.
-        let settled_at = search.settled_at.filter(|_| search.best().1.len() == 1);
+        let settled_at = if search.candidates().len() == 1 { search.settled_at } else { None };
         [Some(search.ask_at), settled_at, Some(search.ends_at)].into_iter().flatten().min()
     }
 }
@@ -161,10 +161,10 @@ impl Search {
         }
     }
 
-    /// The highest rank and the neighbours that have it.
-    fn best(&self) -> (Option<Rank>, Vec<Ipv6Addr>) {
-        let best = self.heard.values().max().copied();
-        (best, self.heard.iter().filter(|(_, standing)| Some(**standing) == best).map(|(&from, _)| from).collect())
+    /// The neighbours that have the highest rank.
+    fn candidates(&self) -> Vec<Ipv6Addr> {
+        let highest = self.heard.values().max();
+        self.heard.iter().filter(|(_, standing)| Some(*standing) == highest).map(|(&from, _)| from).collect()
     }
 
     fn outcome(&self, now: Instant) -> Option<Result<Ipv6Addr, Unfound>> {
@@ -173,7 +173,7 @@ impl Search {
         if !is_settled && !is_over {
             return None;
         }
-        match self.best().1.as_slice() {
+        match self.candidates().as_slice() {
             [] => is_over.then_some(Err(Unfound::Nobody)),
             [one] => Some(Ok(*one)),
             // One of them may turn out to be the default router.

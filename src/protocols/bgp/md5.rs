@@ -44,7 +44,8 @@ impl Counters {
     #[must_use]
     pub fn parse(netstat: &str) -> Option<Self> {
         let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("TcpExt: "));
-        let (names, values) = (lines.next()?, lines.next()?);
+        let names = lines.next()?;
+        let values = lines.next()?;
         let mut counters = Self::default();
         for (name, value) in names.split_whitespace().zip(values.split_whitespace()) {
             let counter = match name {
@@ -118,17 +119,22 @@ impl Evidence {
     fn counted(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Counters { failure, not_found, unexpected } = self.counters;
         // Omit counters that cannot apply to this peer.
-        let seen = match self.has_password {
-            true => [(failure, "signed with another password"), (not_found, "without a signature")],
-            false => [(unexpected, "with a signature"), (0, "")],
-        };
-        for (count, what) in seen.into_iter().filter(|(count, _)| *count > 0) {
-            let segments = if count == 1 { "segment" } else { "segments" };
-            write!(f, "{count} {segments} {what} came from ")?;
-            self.suspects(f)?;
-            f.write_str("; ")?;
+        if self.has_password {
+            self.write_counter(f, failure, "signed with another password")?;
+            self.write_counter(f, not_found, "without a signature")
+        } else {
+            self.write_counter(f, unexpected, "with a signature")
         }
-        Ok(())
+    }
+
+    fn write_counter(&self, f: &mut fmt::Formatter<'_>, count: u64, kind: &str) -> fmt::Result {
+        if count == 0 {
+            return Ok(());
+        }
+        let segments = if count == 1 { "segment" } else { "segments" };
+        write!(f, "{count} {segments} {kind} came from ")?;
+        self.suspects(f)?;
+        f.write_str("; ")
     }
 
     /// Lists all possible senders, because the counters cover the whole network namespace.

@@ -26,8 +26,9 @@ pub struct OwnAddresses {
 impl OwnAddresses {
     /// Collects addresses from the session's interface only, because the peer may be unable to reach others, such as a
     /// container bridge. `interface` is the bound interface, if any; `may_be` selects eligible next hops.
-    pub fn beside(
-        (local, peer): (IpAddr, IpAddr),
+    pub(crate) fn collect(
+        local: IpAddr,
+        peer: IpAddr,
         interface: Option<&str>,
         host: &HostAddresses,
         may_be: impl Fn(IpAddr) -> bool,
@@ -64,7 +65,10 @@ fn link_local_beside(local: IpAddr, peer: IpAddr, own: &[IpNetwork]) -> Option<I
     if v6.is_unicast_link_local() {
         return Some(v6);
     }
-    own.iter().find(|network| network.ip() == local && network.contains(peer))?;
+    let is_on_link = own.iter().any(|network| network.ip() == local && network.contains(peer));
+    if !is_on_link {
+        return None;
+    }
     own.iter().find_map(|network| match network.ip() {
         IpAddr::V6(v6) => Some(v6).filter(Ipv6Addr::is_unicast_link_local),
         IpAddr::V4(_) => None,

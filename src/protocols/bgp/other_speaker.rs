@@ -47,7 +47,9 @@ impl Ends {
     fn connections(&self, listen_port: Option<u16>) -> io::Result<Vec<TcpSocket>> {
         let mut sockets = list(Selector::RemotePort(self.remote.port()))?;
         // If both ends have one address, the accepted sockets are the peer's own.
-        if let Some(port) = listen_port.filter(|_| self.local.ip() != self.remote.ip()) {
+        if let Some(port) = listen_port
+            && self.local.ip() != self.remote.ip()
+        {
             sockets.extend(list(Selector::LocalPort(port))?);
         }
         // A closing socket, such as that of a previous vipcast process, is no session.

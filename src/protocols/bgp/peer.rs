@@ -193,7 +193,9 @@ impl Peer {
             self.end_drain(now);
             self.end_deferral();
             self.recheck_conflict(now);
-            self.bfd.iter_mut().for_each(|bfd| bfd.start_if_due(now));
+            if let Some(bfd) = &mut self.bfd {
+                bfd.start_if_due(now);
+            }
             for side in Side::ALL {
                 self.take_routes(now, side);
                 self.write(side);
@@ -335,8 +337,12 @@ impl Peer {
             attributes: self.settings.attributes.clone(),
             loopback_next_hop,
         }));
-        self.restart.iter_mut().for_each(Restart::established);
-        self.bfd.iter_mut().for_each(|bfd| bfd.established(now));
+        if let Some(restart) = &mut self.restart {
+            restart.established();
+        }
+        if let Some(bfd) = &mut self.bfd {
+            bfd.established(now);
+        }
         self.routes_new = true;
     }
 
@@ -349,15 +355,17 @@ impl Peer {
 
     /// Selects a session's next hops from the current local addresses.
     fn next_hops(&self, side: Side, negotiated: &Negotiated) -> Option<NextHops> {
-        let (is_vip, settings) = (self.is_vip(), &self.settings);
+        let is_vip = self.is_vip();
+        let settings = &self.settings;
         let allows_loopback = self.allows_loopback_next_hop(side);
         let may_be = |hop: IpAddr| !is_vip(hop) && (allows_loopback || !hop.is_loopback());
         let interface = match &settings.source {
             LocalEnd::Interface(name) => Some(primary_name(name)),
             LocalEnd::Any | LocalEnd::Address(_) => None,
         };
-        let ends = (self.links[side].local()?.ip(), self.target.peer.ip());
-        let own = OwnAddresses::beside(ends, interface.as_deref(), &self.wiring.addresses.borrow(), may_be);
+        let local = self.links[side].local()?.ip();
+        let peer = self.target.peer.ip();
+        let own = OwnAddresses::collect(local, peer, interface.as_deref(), &self.wiring.addresses.borrow(), may_be);
         Some(NextHops::choose(&own, settings, negotiated))
     }
 
@@ -419,7 +427,8 @@ impl Peer {
             text = format!("{text}; {hint}");
         }
         self.note_password(side, from, to, reason);
-        let (peer, description) = (self.settings.key(), self.settings.description());
+        let peer = self.settings.key();
+        let description = self.settings.description();
         // Log the direction only if both are possible.
         let connection = (self.settings.connect == Connect::Both).then(|| side.to_string());
         let on_purpose = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.stopping.is_some();
@@ -432,10 +441,10 @@ impl Peer {
         } else {
             tracing::info!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
         }
-        self.report_state(now, (from, to), text, failed);
+        self.report_state(now, from, to, text, failed);
     }
 
-    fn report_state(&self, now: Instant, (from, to): (StateName, StateName), text: String, failed: bool) {
+    fn report_state(&self, now: Instant, from: StateName, to: StateName, text: String, failed: bool) {
         let negotiated = match self.fsm.state() {
             State::OpenConfirm { negotiated, .. } | State::Established { negotiated, .. } => Some(negotiated.clone()),
             State::Idle { .. } | State::Active | State::Connect { .. } | State::OpenSent { .. } => None,
@@ -461,19 +470,33 @@ impl Peer {
 
     /// Formats the reason, with any diagnostics for a failed attempt.
     fn explain(&mut self, from: StateName, reason: &Reason) -> String {
+        let mut parts = vec![reason.to_string()];
+
         let ttl = self.ttl_evidence(from, reason);
         // TTL drops already explain the failure, so do not suggest a missing password.
-        let explained = ttl.is_some_and(|ttl| ttl.dropped.is_some_and(|dropped| dropped > 0));
-        let md5 = self.evidence(reason).filter(|md5| md5.has_password || !explained).map(|md5| md5.to_string());
-        let unreached = self.finder.is_none()
+        let has_ttl_drops = ttl.is_some_and(|ttl| ttl.dropped.is_some_and(|dropped| dropped > 0));
+        if let Some(md5) = self.evidence(reason)
+            && (md5.has_password || !has_ttl_drops)
+        {
+            parts.push(md5.to_string());
+        }
+        if let Some(ttl) = ttl {
+            parts.push(ttl.to_string());
+        }
+
+        // An unnumbered peer is always directly connected.
+        let is_unreachable = self.finder.is_none()
             && from == StateName::Connect
             && matches!(reason, Reason::ConnectTimeout | Reason::Down(_));
-        let ttl = ttl.map(|ttl| ttl.to_string());
-        let hops = (unreached && self.target.is_out_of_reach()).then(|| match self.settings.hops {
-            Hops::Security(_) => NOT_ONE_HOP.to_owned(),
-            Hops::Default | Hops::Multihop => OUT_OF_REACH.to_owned(),
-        });
-        [Some(reason.to_string()), md5, ttl, hops].into_iter().flatten().collect::<Vec<_>>().join("; ")
+        if is_unreachable && self.target.is_out_of_reach() {
+            let hint = match self.settings.hops {
+                Hops::Security(_) => NOT_ONE_HOP,
+                Hops::Default | Hops::Multihop => OUT_OF_REACH,
+            };
+            parts.push(hint.to_owned());
+        }
+
+        parts.join("; ")
     }
 
     /// Handles a socket error during the operation `doing`.

@@ -61,7 +61,7 @@ pub async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Duration)
         Err(_) => Reach::Silent,
         Ok(Err(error)) => failed(&error),
         Ok(Ok(())) => match stream.take_error() {
-            Ok(None) => hear(stream).await.unwrap_or_else(|error| failed(&error)),
+            Ok(None) => classify_connection(stream).await.unwrap_or_else(|error| failed(&error)),
             Ok(Some(error)) | Err(error) => failed(&error),
         },
     })
@@ -83,24 +83,29 @@ pub(crate) fn connected_speaker(peer: &PeerSettings, config: &SpeakerConfig) -> 
     Ok(None)
 }
 
-async fn hear(mut stream: TcpStream) -> io::Result<Reach> {
-    let (from, mut inbox, mut buffer) = (stream.local_addr()?, Inbox::default(), [0; MAX_LEN]);
-    let first = async {
-        loop {
-            let frame = inbox.next_frame().ok().flatten();
-            match frame.map(|frame| decode(frame, &Session::default())) {
-                Some(Ok(Message::Open(open))) => return Reach::Answers { from, asn: Some(open.asn) },
-                Some(Ok(Message::Notification(why))) => return Reach::Rejects(why.to_string()),
-                Some(_) => return Reach::Answers { from, asn: None },
-                None => {}
-            }
-            match stream.read(&mut buffer).await {
-                Ok(0) | Err(_) => return Reach::Closes,
-                Ok(count) => inbox.push(buffer.get(..count).unwrap_or_default()),
-            }
+/// Waits for the peer's first message. A peer that sends none may be waiting for the local OPEN.
+async fn classify_connection(stream: TcpStream) -> io::Result<Reach> {
+    let from = stream.local_addr()?;
+    let result = timeout(FIRST_MESSAGE_TIMEOUT, read_first_message(stream, from)).await;
+    Ok(result.unwrap_or(Reach::Answers { from, asn: None }))
+}
+
+async fn read_first_message(mut stream: TcpStream, from: SocketAddr) -> Reach {
+    let mut inbox = Inbox::default();
+    let mut buffer = [0; MAX_LEN];
+    loop {
+        if let Ok(Some(frame)) = inbox.next_frame() {
+            return match decode(frame, &Session::default()) {
+                Ok(Message::Open(open)) => Reach::Answers { from, asn: Some(open.asn) },
+                Ok(Message::Notification(why)) => Reach::Rejects(why.to_string()),
+                Ok(_) | Err(_) => Reach::Answers { from, asn: None },
+            };
         }
-    };
-    Ok(timeout(FIRST_MESSAGE_TIMEOUT, first).await.unwrap_or(Reach::Answers { from, asn: None }))
+        match stream.read(&mut buffer).await {
+            Ok(0) | Err(_) => return Reach::Closes,
+            Ok(count) => inbox.push(buffer.get(..count).unwrap_or_default()),
+        }
+    }
 }
 
 fn failed(error: &io::Error) -> Reach {

@@ -93,7 +93,8 @@ impl Target {
     /// Whether the peer is not directly connected although TTL 1 or GTSM limits the session to one hop.
     #[must_use]
     pub fn is_out_of_reach(&self) -> bool {
-        (self.ttl == 1 || self.lowest_ttl == Some(u8::MAX)) && is_on_our_link(self.peer.ip()).is_ok_and(|is| !is)
+        (self.ttl == 1 || self.lowest_ttl == Some(u8::MAX))
+            && is_on_our_link(self.peer.ip()).is_ok_and(|on_link| !on_link)
     }
 
     /// Applies the session's socket options to an accepted connection, which inherits its key from the listener.
@@ -116,8 +117,9 @@ impl Target {
         }
         self.set_options(&socket)?;
         if let Some(password) = &self.password {
-            let (peer, length) = (PeerKey::from(self.peer), password.expose_secret().len());
-            if !(1..=sockopt::MAX_KEY_LENGTH).contains(&length) {
+            let peer = PeerKey::from(self.peer);
+            let length = password.expose_secret().len();
+            if !(1..=sockopt::LONGEST_KEY).contains(&length) {
                 return Err(Error::PasswordLength(peer, length));
             }
             sockopt::set_md5_key(&socket, self.peer.ip(), password).map_err(|e| Error::Md5Refused(peer, e))?;
@@ -130,8 +132,8 @@ impl Target {
         if let Some(lowest) = self.lowest_ttl {
             sockopt::set_min_ttl(socket, self.peer.ip(), lowest).map_err(|e| Error::TtlRefused(self.peer.into(), e))?;
         }
-        let keepalive = socket.set_tcp_keepalive(&KEEPALIVE);
-        keepalive.and_then(|()| socket.set_tcp_nodelay(true)).map_err(|e| self.failed("set TCP options", e))
+        socket.set_tcp_keepalive(&KEEPALIVE).map_err(|e| self.failed("set TCP options", e))?;
+        socket.set_tcp_nodelay(true).map_err(|e| self.failed("set TCP options", e))
     }
 
     fn set_hops(&self, socket: &Socket) -> io::Result<()> {

@@ -84,7 +84,7 @@ impl SpeakerHandle {
     /// The listen addresses. Empty if no peer accepts incoming connections.
     #[must_use]
     pub fn listens_at(&self) -> Vec<SocketAddr> {
-        self.listens_at.borrow().clone()
+        publish::get(&self.listens_at)
     }
 
     /// Changes a peer's password (1 to 80 bytes). A connection attempt is restarted with it. An existing session
@@ -189,7 +189,7 @@ impl Speaker {
                 biased;
                 // A stop was requested or all handles were dropped. The peers watch the same channel.
                 _ = stop.changed(), if !leaving => leaving = true,
-                ended = supervisor.ended() => supervisor.take_over(ended, leaving),
+                exit = supervisor.next_exit() => supervisor.handle_exit(exit, leaving),
                 Some(Command { config, answer }) = orders.recv(), if !leaving => {
                     // The requester may have been cancelled.
                     let _ = answer.send(supervisor.change(config).await);
@@ -203,6 +203,7 @@ impl Speaker {
 impl SpeakerConfig {
     /// Fills in derived settings and validates the configuration locally.
     fn check(&mut self) -> Result<(), Error> {
+        // RFC 4271 §4.2: the Hold Time is two octets, and either zero or at least three seconds.
         let seconds = self.hold_time.as_secs();
         if matches!(seconds, 1 | 2) || seconds > u16::MAX.into() || self.hold_time.subsec_nanos() != 0 {
             return Err(Error::HoldTime(seconds));
@@ -216,10 +217,12 @@ impl SpeakerConfig {
         let mut keys = BTreeSet::new();
         for peer in &self.peers {
             peer.check(self)?;
-            let has_bfd = |other: &&PeerSettings| other.bfd.is_some() && other.host == peer.host;
-            let twin = self.peers.iter().find(has_bfd).filter(|twin| twin.key() != peer.key());
-            if let (Some(twin), true) = (twin, peer.bfd.is_some()) {
-                return Err(Error::SameHostBfd(twin.key(), peer.key()));
+            // BFD identifies a peer by its address alone (RFC 5881 §3).
+            if peer.bfd.is_some()
+                && let Some(first) = self.peers.iter().find(|other| other.bfd.is_some() && other.host == peer.host)
+                && first.key() != peer.key()
+            {
+                return Err(Error::SameHostBfd(first.key(), peer.key()));
             }
             if !keys.insert(peer.key()) {
                 return Err(Error::Duplicate(peer.key()));

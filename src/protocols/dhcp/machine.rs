@@ -194,7 +194,8 @@ impl Machine {
 
     /// The leased address, if there is nothing to do before the deadline.
     pub(super) fn idle_address(&self, now: Instant) -> Option<IpAddr> {
-        self.known.filter(|_| matches!(self.state, State::Bound(_)) && now < self.deadline)
+        let is_idle = matches!(self.state, State::Bound(_)) && now < self.deadline;
+        if is_idle { self.known } else { None }
     }
 
     /// Starts to release the lease. Returns false if there is none.
@@ -409,7 +410,9 @@ impl Machine {
     /// A DHCPv4 server unicasts the reply to a renewal to the VIP, which may be on another node. The reply to
     /// INIT-REBOOT is broadcast, so this node can learn from it that the renewal succeeded.
     fn read_back(&mut self, now: Instant) {
-        if let (false, State::Renewing(lease) | State::Rebinding(lease)) = (self.is_v6, &self.state) {
+        if !self.is_v6
+            && let State::Renewing(lease) | State::Rebinding(lease) = &self.state
+        {
             let elapsed = now.saturating_since(self.exchange.started);
             self.actions.push_back(Action::Send(Request::Reboot(lease.address), elapsed));
         }
@@ -447,7 +450,10 @@ impl Machine {
 
     /// Ends the attempt and waits in `state` until `deadline`.
     fn report(&mut self, result: Result<IpAddr, Failure>, deadline: Instant, state: State) {
-        (self.state, self.deadline, self.revoked, self.restarts) = (state, deadline, None, 0);
+        self.state = state;
+        self.deadline = deadline;
+        self.revoked = None;
+        self.restarts = 0;
         self.actions.push_back(Action::Report(result));
     }
 

@@ -35,11 +35,13 @@ impl Transport {
         let Some((index, link)) = found else {
             return Err(Error::Link(name, io::Error::from_raw_os_error(libc::ENODEV)));
         };
-        let mut addresses = link.addresses().into_iter().map(|network| network.ip());
-        let source = match addresses.find(|own| matches!(own, IpAddr::V6(v6) if v6.is_unicast_link_local())) {
-            _ if !is_v6 => Ipv4Addr::UNSPECIFIED.into(),
-            Some(link_local) => link_local,
-            None => return Err(Error::NoIpv6(name)),
+        // A DHCPv6 client sends from its link-local address, and a DHCPv4 client from 0.0.0.0 (RFC 2131 §4.1).
+        let source = if is_v6 {
+            let mut addresses = link.addresses().into_iter().map(|network| network.ip());
+            let link_local = addresses.find(|own| matches!(own, IpAddr::V6(v6) if v6.is_unicast_link_local()));
+            link_local.ok_or_else(|| Error::NoIpv6(name.clone()))?
+        } else {
+            Ipv4Addr::UNSPECIFIED.into()
         };
         let datagrams = Datagrams::open(index, is_v6, ports(is_v6).0).map_err(|error| Error::Link(name, error))?;
         Ok(Self { host, index, link, datagrams, source })

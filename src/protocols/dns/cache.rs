@@ -12,7 +12,12 @@ use crate::base::time::Instant;
 const MAX_TTL: Duration = Duration::from_secs(30);
 
 /// Addresses and their expiry, by name. It is shared by all name servers, so a hit never waits for a dead one.
-pub(super) struct Cache(Mutex<BTreeMap<String, (Vec<IpAddr>, Instant)>>);
+pub(super) struct Cache(Mutex<BTreeMap<String, Entry>>);
+
+struct Entry {
+    addresses: Vec<IpAddr>,
+    expiry: Instant,
+}
 
 impl Cache {
     pub(super) const fn new() -> Self {
@@ -21,12 +26,12 @@ impl Cache {
 
     pub(super) fn get(&self, name: &str, now: Instant) -> Option<Vec<IpAddr>> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.retain(|_, (_, expiry)| now < *expiry);
-        entries.get(name).map(|(addresses, _)| addresses.clone())
+        entries.retain(|_, entry| now < entry.expiry);
+        entries.get(name).map(|entry| entry.addresses.clone())
     }
 
     pub(super) fn insert(&self, name: &str, answer: &Answer, now: Instant) {
-        let entry = (answer.addresses.clone(), now + answer.ttl.min(MAX_TTL));
+        let entry = Entry { addresses: answer.addresses.clone(), expiry: now + answer.ttl.min(MAX_TTL) };
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), entry);
     }
 }

@@ -23,7 +23,8 @@ impl Directory {
 
     /// Keeps the names among `hosts` current and calls `on_lookup` after each lookup. Returns only if there are none.
     pub async fn follow(&self, hosts: Vec<String>, on_lookup: impl Fn()) {
-        let (names, on_lookup) = (names(&hosts), &on_lookup);
+        let names = names(&hosts);
+        let on_lookup = &on_lookup;
         // One watch per name, so that a name that times out does not delay the others.
         let watches = names.iter().map(|name| {
             super::watch(slice::from_ref(name), move |results| {

@@ -13,7 +13,10 @@ const MAX_SIZE: u64 = 16 << 20;
 pub(super) fn find(file: impl Read, name: &str) -> io::Result<Vec<IpAddr>> {
     let mut addresses = Vec::new();
     for line in BufReader::new(file.take(MAX_SIZE)).split(b'\n') {
-        addresses.extend(address_in(&String::from_utf8_lossy(&line?), name));
+        let line = line?;
+        if let Some(address) = address_in(&String::from_utf8_lossy(&line), name) {
+            addresses.push(address);
+        }
     }
     Ok(addresses)
 }

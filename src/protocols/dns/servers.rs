@@ -66,8 +66,10 @@ impl NameServers {
     /// queries may still succeed.
     pub(super) async fn query(&self, name: &str) -> io::Result<Answer> {
         let name = Name::from_ascii(name).map_err(|error| io::Error::new(ErrorKind::InvalidInput, error))?;
-        let (mut remaining, mut pending) = (self.servers.iter(), FuturesUnordered::new());
-        let (mut kind, mut failures) = (ErrorKind::Other, Vec::new());
+        let mut remaining = self.servers.iter();
+        let mut pending = FuturesUnordered::new();
+        let mut kind = ErrorKind::Other;
+        let mut failures = Vec::new();
         loop {
             if kind != ErrorKind::NotFound
                 && let Some(server) = remaining.next()

@@ -112,7 +112,8 @@ impl Scripted {
 #[tokio::test]
 async fn a_silence_is_a_failure_and_what_is_not_the_peers_is_ignored() {
     let service = Service::start().unwrap();
-    let (own, theirs) = (own_address(), own_address());
+    let own = own_address();
+    let theirs = own_address();
     let mut peer = Scripted::new(theirs, own);
     let mut handle = handle(&service, path(own, theirs));
     let first = peer.hear();
@@ -142,7 +143,8 @@ async fn a_silence_is_a_failure_and_what_is_not_the_peers_is_ignored() {
 #[tokio::test]
 async fn a_port_that_is_taken_is_named_and_taken_when_it_is_free() {
     let service = Service::start().unwrap();
-    let (own, theirs) = (own_address(), own_address());
+    let own = own_address();
+    let theirs = own_address();
     let other = UdpSocket::bind((own, 3784)).unwrap();
     let mut handle = handle(&service, path(own, theirs));
     let status = wait(&mut handle, "trouble", |status| status.trouble.is_some()).await;
@@ -155,7 +157,8 @@ async fn a_port_that_is_taken_is_named_and_taken_when_it_is_free() {
 #[tokio::test]
 async fn the_thread_ends_with_the_last_handle_when_the_peer_was_told() {
     let service = Service::start().unwrap();
-    let (own, theirs) = (own_address(), own_address());
+    let own = own_address();
+    let theirs = own_address();
     let shared = Arc::downgrade(&service.0.0);
     let handle = handle(&service, path(own, theirs));
     let mut peer = Scripted::new(theirs, own);
@@ -178,7 +181,8 @@ async fn a_session_that_never_began_is_over_all_the_same() {
         // At once, so that the thread sees no session between.
         service.0.0.want(|table| {
             let wanted = table.sessions.get_mut(&handle.number).unwrap();
-            (wanted.path, wanted.is_over) = (path, true);
+            wanted.path = path;
+            wanted.is_over = true;
         });
         let status = wait(&mut handle, "AdminDown", is(State::AdminDown)).await;
         assert_eq!((status.ups, status.failures, handle.is_over()), (0, 0, true));
@@ -188,7 +192,8 @@ async fn a_session_that_never_began_is_over_all_the_same() {
 #[tokio::test]
 async fn two_sessions_between_the_same_ends_are_one_too_many() {
     let service = Service::start().unwrap();
-    let (own, theirs) = (own_address(), own_address());
+    let own = own_address();
+    let theirs = own_address();
     let mut peer = Scripted::new(theirs, own);
     let mut one = handle(&service, path(own, theirs));
     let first = peer.hear();

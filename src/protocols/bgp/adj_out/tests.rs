@@ -102,7 +102,8 @@ fn inside_an_as_the_path_is_empty_and_local_pref_is_sent() {
     let mut adj = AdjOut::new(Profile { ibgp: true, ..ebgp() });
     let unspecified = Announcement { preference: Preference::default(), ..wish(Until::Forever, 0) };
     adj.want(T0, &routes([(A, wish(Until::Forever, 5)), (B, unspecified)]));
-    let (a, b) = (Update::Announce(internal(A, Some(5), 7)), Update::Announce(internal(B, None, 100)));
+    let a = Update::Announce(internal(A, Some(5), 7));
+    let b = Update::Announce(internal(B, None, 100));
     assert_eq!(poll_all(&mut adj, T0), [a, b, V4_END, V6_END]);
 }
 
@@ -136,7 +137,8 @@ fn what_an_operator_gives_a_route_counts_before_the_peers_and_both_before_the_fe
     let none = Attributes::default;
     let external = |attributes| Profile { attributes, ..ebgp() };
     let expected = |med, asns: usize, communities| {
-        let (med, as_path) = (Some(med), vec![65001; asns]);
+        let med = Some(med);
+        let as_path = vec![65001; asns];
         vec![Update::Announce(Route { med, as_path, communities, ..route(A, "10.0.0.1") }), V4_END]
     };
     let both = communities("65000:1 65000:2 no-export 65000:1:1");
@@ -412,11 +414,13 @@ proptest! {
     fn the_peer_ends_up_with_what_is_wanted(
         steps in prop::collection::vec((0_u8..16, 0_u32..3, 1_u64..30, 0_usize..5, 0_u64..4), 1..40),
     ) {
-        let (mut withdrawn, mut acknowledged) = (BTreeMap::new(), 0);
+        let mut withdrawn = BTreeMap::new();
+        let mut acknowledged = 0;
         let mut adj = AdjOut::new(ebgp());
         let mut rib = BTreeMap::new();
         let prefixes = [A, B, C, "10.88.0.42/32"];
-        let (mut now, mut wanted) = (T0, RouteSet::new());
+        let mut now = T0;
+        let mut wanted = RouteSet::new();
         for (position, (mask, med, length, polls, unacknowledged)) in (1..).zip(steps) {
             now = now + Duration::from_secs(1);
             wanted = prefixes

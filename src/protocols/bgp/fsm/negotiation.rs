@@ -46,12 +46,14 @@ impl Config {
     /// Negotiates the session parameters, or returns the NOTIFICATION that rejects the peer's OPEN.
     pub(super) fn negotiate(&self, open: &Open) -> Result<Negotiated, Notification> {
         self.check(open)?;
+        // RFC 4271 §4.2: the smaller Hold Time applies, and zero disables the timers.
         let hold_time = self.hold_time.min(open.hold_time);
         let hold_time = (hold_time != 0).then(|| Duration::from_secs(hold_time.into()));
         let families = families(open).intersection(&self.families).copied().collect();
         let four_octet_as = open.capabilities.iter().any(|c| matches!(c, Capability::FourOctetAs(_)));
         Ok(Negotiated {
             hold_time,
+            // RFC 4271 §4.4: at most a third of the Hold Time.
             keepalive: hold_time.map(|hold| (hold / 3).min(self.keepalive).max(SHORTEST_KEEPALIVE)),
             families,
             extended_next_hop: self.offers_extended_next_hop()
@@ -78,9 +80,11 @@ impl Config {
 
     /// Rejects a peer that lacks a family, if so configured. The Data field lists what is missing (RFC 5492 §5).
     fn check_families(&self, open: &Open) -> Result<(), Notification> {
-        let carried = families(open);
-        let missing = self.families.difference(&carried).copied().map(Capability::Multiprotocol);
-        let missing: Vec<Capability> = missing.filter(|_| self.require_families).collect();
+        if !self.require_families {
+            return Ok(());
+        }
+        let supported = families(open);
+        let missing: Vec<_> = self.families.difference(&supported).copied().map(Capability::Multiprotocol).collect();
         if missing.is_empty() { Ok(()) } else { Err(Notification::unsupported_capability(&missing)) }
     }
 

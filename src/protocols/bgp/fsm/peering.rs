@@ -186,7 +186,8 @@ impl Peering {
     /// Prefers the connection initiated by the speaker with the higher BGP Identifier (RFC 4271 §6.8), or with the
     /// higher AS number if the identifiers are equal (RFC 6286 §2.3).
     fn preferred(&self, open: &Open) -> Side {
-        let (ours, theirs) = ((self.config.router_id, self.config.local_as), (open.id, open.asn));
+        let ours = (self.config.router_id, self.config.local_as);
+        let theirs = (open.id, open.asn);
         if ours > theirs { Side::Outgoing } else { Side::Incoming }
     }
 

@@ -29,7 +29,8 @@ fn chosen(session: &str, beside: Option<&str>, settings: &PeerSettings, extended
 
 #[test]
 fn our_own_addresses_are_next_hops_by_their_family() {
-    let (four, six) = ("10.0.0.1", "2001:db8::1");
+    let four = "10.0.0.1";
+    let six = "2001:db8::1";
     chosen(four, None, &settings(), false, [Some(four), None]);
     chosen(four, Some(six), &settings(), false, [Some(four), Some(six)]);
     chosen(six, None, &settings(), false, [None, Some(six)]);
@@ -53,7 +54,8 @@ fn what_the_operator_gives_counts_before_them_for_its_family() {
 /// RFC 2545 §3.
 #[test]
 fn on_a_shared_link_the_link_local_address_stands_behind_the_global_one_or_alone() {
-    let (global, link_local) = ("2001:db8::1".parse().unwrap(), "fe80::1".parse().unwrap());
+    let global = "2001:db8::1".parse().unwrap();
+    let link_local = "fe80::1".parse().unwrap();
     let own = |session: IpAddr| OwnAddresses { session, beside: None, link_local: Some(link_local) };
     let hops = |own: OwnAddresses, extended| NextHops::choose(&own, &settings(), &negotiated(extended));
     let both = Some(NextHop::V6 { global, link_local: Some(link_local) });
@@ -72,7 +74,8 @@ fn on_a_shared_link_the_link_local_address_stands_behind_the_global_one_or_alone
 /// RFC 8950: where it is agreed, and the session is one over IPv6.
 #[test]
 fn ipv4_routes_have_the_ipv6_next_hop_where_that_is_agreed() {
-    let (four, six) = ("10.0.0.1", "2001:db8::1");
+    let four = "10.0.0.1";
+    let six = "2001:db8::1";
     chosen(six, None, &settings(), true, [Some(six), Some(six)]);
     chosen(six, Some(four), &settings(), true, [Some(six), Some(six)]);
     chosen(four, Some(six), &settings(), true, [Some(four), Some(six)]);

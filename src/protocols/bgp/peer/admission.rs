@@ -1,19 +1,19 @@
 //! Accepts or rejects a peer's incoming connections.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use super::Peer;
-use super::bfd::Bfd;
 use super::connection::Connection;
 use super::link::{Link, Live};
 use crate::base::time::Instant;
 use crate::protocols::bgp::fsm::{Admission, Input, Side};
 use crate::protocols::bgp::listener::refuse;
+use crate::protocols::bgp::watchdog::Guard;
 use crate::wire::bgp::{Notification, error};
 
 /// Waits for the next incoming connection. Never completes if the peer has no open queue.
@@ -30,7 +30,10 @@ pub(super) async fn arrival(incoming: &mut Option<mpsc::Receiver<TcpStream>>) ->
 impl Peer {
     /// Whether an incoming connection can be handled now. Otherwise it stays queued.
     pub(super) fn admits(&mut self, now: Instant) -> bool {
-        self.bfd.iter_mut().for_each(Bfd::rest);
+        // `waits_for_bfd` schedules the refresh again if it is still needed.
+        if let Some(bfd) = &mut self.bfd {
+            bfd.rest();
+        }
         match self.fsm.admission() {
             Admission::Take => {
                 let is_free = matches!(self.links.incoming, Link::None) && self.stopping.is_none();
@@ -67,9 +70,8 @@ impl Peer {
         if let Some(reason) = self.conflict.reason() {
             return self.turn_away(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED), reason);
         }
-        let options = self.target.adopt(&stream).map_err(io::Error::other);
         let connection = Connection::new(stream);
-        match options.and_then(|()| self.recognise(&connection)).and_then(|()| self.vouch(&connection)) {
+        match self.set_up_incoming(&connection) {
             Ok((guard, local)) => {
                 self.links.incoming = Link::Live(Box::new(Live::new(connection, guard, local)));
                 self.fsm.handle(now, Side::Incoming, Input::Connected);
@@ -81,11 +83,21 @@ impl Peer {
         }
     }
 
+    /// Applies the session's socket options and checks to an accepted connection.
+    fn set_up_incoming(&mut self, connection: &Connection) -> io::Result<(Guard, SocketAddr)> {
+        self.target.adopt(connection.stream()).map_err(io::Error::other)?;
+        self.recognise(connection)?;
+        self.vouch(connection)
+    }
+
     /// Learns an unnumbered peer's address, and thus its BFD path, from an incoming connection. In strict mode,
     /// connections are rejected until BFD is Up.
     fn recognise(&mut self, connection: &Connection) -> io::Result<()> {
         let remote = connection.stream().peer_addr()?;
-        let (Some(_), IpAddr::V6(address)) = (self.settings.host.interface(), remote.ip()) else { return Ok(()) };
+        if self.settings.host.interface().is_none() {
+            return Ok(());
+        }
+        let IpAddr::V6(address) = remote.ip() else { return Ok(()) };
         self.found_at(address);
         match self.held_by_bfd() {
             Some(why) => Err(io::Error::other(why)),
@@ -104,11 +116,12 @@ impl Peer {
 
     /// Drops the queued connections, which use the previous password.
     pub(super) fn turn_out(&mut self) {
-        self.waiting().for_each(drop);
+        drop(self.waiting());
     }
 
     fn turn_away(&self, stream: &TcpStream, why: &Notification, reason: &str) {
-        let (peer, description) = (self.settings.key(), self.settings.description());
+        let peer = self.settings.key();
+        let description = self.settings.description();
         tracing::info!(%peer, description, reason, told = %why, event = "bgp_peer_rejected", "rejected an incoming connection from the peer");
         refuse(stream, why);
     }

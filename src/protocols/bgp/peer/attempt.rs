@@ -32,7 +32,8 @@ pub(super) struct Attempt {
 #[derive(Debug)]
 pub(super) struct PasswordProbe {
     probe: Probe,
-    is_told: bool,
+    /// Whether the rejection of this password has been logged.
+    is_logged: bool,
 }
 
 impl PasswordProbe {
@@ -48,7 +49,8 @@ impl PasswordProbe {
 impl Peer {
     /// Returns a predicate that matches VIPs, which must not be used as the source address.
     pub(super) fn is_vip(&self) -> impl Fn(IpAddr) -> bool + Send + Sync + 'static {
-        let (routes, avoided) = (self.wiring.routes.clone(), self.settings.avoid_source.clone());
+        let routes = self.wiring.routes.clone();
+        let avoided = self.settings.avoid_source.clone();
         move |address| avoided.contains(&address) || routes.borrow().contains_key(&IpNetwork::from(address))
     }
 
@@ -66,8 +68,10 @@ impl Peer {
 
     /// Collects TCP-MD5 diagnostics for an attempt that timed out.
     pub(super) fn evidence(&mut self, reason: &Reason) -> Option<Evidence> {
-        let Attempt { began, before, unsigned } =
-            self.attempt.as_mut().filter(|_| *reason == Reason::ConnectTimeout)?;
+        if *reason != Reason::ConnectTimeout {
+            return None;
+        }
+        let Attempt { began, before, unsigned } = self.attempt.as_mut()?;
         let counters = before.zip(Counters::parse(&netstat())).map(|(before, after)| after.since(before));
         let has_password = self.target.password.is_some();
         Some(Evidence {
@@ -133,21 +137,21 @@ impl Peer {
     /// Applies a password change. Without a connection, reconnects immediately. An existing connection keeps its
     /// password until the peer accepts the new one.
     pub(super) fn take_password(&mut self, now: Instant) {
-        let passwords = self.wiring.passwords.borrow_and_update();
-        let Some(password) = passwords.get(&self.settings.key()) else { return };
+        let password = self.wiring.passwords.borrow_and_update().get(&self.settings.key()).cloned();
+        let Some(password) = &password else { return };
         let connected = self.fsm.state().name() >= StateName::OpenSent;
         if !self.keys.change(password, connected) {
             return;
         }
         if let (Some(listener), PeerHost::Address(address)) = (&self.wiring.listener, &self.settings.host) {
-            // The session keeps the key it was made with.
+            // This affects only new connections.
             if let Err(error) = listener.set(*address, password) {
                 tracing::error!(peer = %self.settings.key(), reason = %error, event = "password_install_failed", "failed to set the new TCP-MD5 key on the BGP listener");
             }
         }
-        drop(passwords);
         self.turn_out();
-        let (peer, description) = (self.settings.key(), self.settings.description());
+        let peer = self.settings.key();
+        let description = self.settings.description();
         tracing::info!(%peer, description, event = "password_changed", "TCP-MD5 password changed");
         self.trial = None;
         // In passive mode, the peer reconnects by itself once it has the new password.
@@ -174,7 +178,8 @@ impl Peer {
         if !self.keys.is_former() || self.stopping.is_some() {
             return;
         }
-        let (peer, description) = (self.settings.key(), self.settings.description());
+        let peer = self.settings.key();
+        let description = self.settings.description();
         if answer == Answer::Accepted {
             tracing::info!(%peer, description, event = "password_accepted", "the peer accepts the new password; resetting the session to use it");
             return self.start_anew(now);

@@ -157,7 +157,10 @@ impl Peer {
     /// Returns the reason if strict mode blocks BGP because BFD is not Up. In that case it also refreshes the BFD path,
     /// because either address or the interface may have changed.
     pub(super) fn held_by_bfd(&mut self) -> Option<String> {
-        self.bfd.as_ref().filter(|bfd| bfd.is_strict && !bfd.handle.is_up())?;
+        let bfd = self.bfd.as_ref()?;
+        if !bfd.is_strict || bfd.handle.is_up() {
+            return None;
+        }
         match self.target.ends(&self.is_vip()) {
             Ok((local, remote)) => self.aim_bfd(clock::now(), local, remote),
             Err(error) => return Some(error.to_string()),
@@ -182,8 +185,11 @@ impl Peer {
         let Some(bfd) = &mut self.bfd else { return false };
         if self.settings.connect == Connect::Passive {
             bfd.aim_at = why.as_ref().map(|_| now + PATH_REFRESH_INTERVAL);
-            if let Some(reason) = why.as_ref().filter(|_| bfd.said != why) {
-                let (peer, description) = (self.settings.key(), self.settings.description());
+            if let Some(reason) = &why
+                && bfd.said != why
+            {
+                let peer = self.settings.key();
+                let description = self.settings.description();
                 tracing::warn!(%peer, description, reason, event = "bfd_blocks_session", "rejecting incoming connections until BFD is up");
                 self.wiring.report.update(|status| status.last_error = Some(reason.clone()));
             }
@@ -221,7 +227,8 @@ impl Peer {
     }
 
     fn log_bfd(&self, before: &Status, status: &Status, has_failed: bool) {
-        let (peer, description) = (self.settings.key(), self.settings.description());
+        let peer = self.settings.key();
+        let description = self.settings.description();
         let View { state, interval, detection_time, .. } = status.view;
         // During shutdown, a router that removes BFD with the BGP session signals Down. That is not a failure.
         if has_failed && self.stopping.is_none() {
@@ -231,16 +238,21 @@ impl Peer {
             let reason = status.last_cause.map(|cause| cause.to_string());
             tracing::info!(%peer, description, from = %before.view.state, to = %state, reason, event = "bfd_state", "BFD state changed");
         }
-        let figures = (interval, detection_time);
-        if state == bfd::State::Up && figures != (before.view.interval, before.view.detection_time) {
+        let timers_changed = interval != before.view.interval || detection_time != before.view.detection_time;
+        if state == bfd::State::Up && timers_changed {
             let milliseconds = |d: Option<Duration>| d.map(|d| d.as_secs_f64() * 1000.0);
-            let (interval, detection) = (milliseconds(interval), milliseconds(detection_time));
+            let interval = milliseconds(interval);
+            let detection = milliseconds(detection_time);
             tracing::info!(%peer, description, interval, detection, event = "bfd_timers", "BFD timers negotiated (milliseconds)");
         }
-        if let (Some(trouble), true) = (&status.trouble, status.trouble != before.trouble) {
-            tracing::warn!(%peer, description, reason = trouble, event = "bfd_socket_failed", "BFD socket error");
+        if let Some(error) = &status.trouble
+            && status.trouble != before.trouble
+        {
+            tracing::warn!(%peer, description, reason = error, event = "bfd_socket_failed", "BFD socket error");
         }
-        if let (Some(why), true) = (&status.ignored, status.ignored != before.ignored) {
+        if let Some(why) = &status.ignored
+            && status.ignored != before.ignored
+        {
             tracing::warn!(%peer, description, reason = why, event = "bfd_packet_ignored", "discarding invalid BFD packets from the peer's address");
         }
     }
@@ -271,7 +283,7 @@ fn reach(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> Reach {
 
 /// Whether the address is on a directly connected network.
 fn is_neighbour(address: IpAddr) -> bool {
-    is_link_local(address) || is_on_our_link(address).is_ok_and(|is| is)
+    is_link_local(address) || is_on_our_link(address).unwrap_or(false)
 }
 
 #[cfg(test)]
@@ -291,7 +303,7 @@ mod tests {
     use crate::protocols::bgp::watchdog::Watchdog;
     use crate::protocols::bgp::{HostAddresses, RouteSet, fsm};
 
-    /// A peer on the loopback whose BFD is strict, and that does not answer.
+    /// An unresponsive loopback peer with BFD in strict mode.
     fn strict(connect: Connect, source: LocalEnd) -> (Peer, Arc<Statuses>) {
         let host = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let interval = Duration::from_millis(300);
@@ -365,7 +377,7 @@ mod tests {
             assert_eq!(peer.next_deadline(), Some(now + PATH_REFRESH_INTERVAL));
             assert_eq!((local(&peer), &statuses.borrow()[&key].last_error), (path, &Some(why)));
         }
-        // Nothing waits any more.
+        // A stop cancels the path refresh.
         peer.take_order(false);
         assert!(!peer.admits(clock::now()));
         assert_eq!(peer.bfd.as_ref().unwrap().next_deadline(), None);
@@ -383,7 +395,9 @@ mod tests {
             peer.aim_bfd(at(0), local_end, remote);
             peer.aim_bfd(at(50), local_end, remote);
             let bfd = peer.bfd.as_mut().unwrap();
-            established.into_iter().for_each(|now| bfd.established(now));
+            if let Some(now) = established {
+                bfd.established(now);
+            }
             bfd.start_if_due(at(due - 1));
             assert_eq!((bfd.path.is_some(), bfd.next_deadline()), (false, Some(at(due))));
             bfd.start_if_due(at(due));

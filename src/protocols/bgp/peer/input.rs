@@ -42,7 +42,8 @@ impl Peer {
 
     pub(super) fn found_at(&mut self, address: Ipv6Addr) {
         if self.target.peer.ip() != IpAddr::V6(address) {
-            let (peer, description) = (self.settings.key(), self.settings.description());
+            let peer = self.settings.key();
+            let description = self.settings.description();
             tracing::info!(%peer, description, %address, event = "router_discovered", "router discovered");
             self.target.peer.set_ip(IpAddr::V6(address));
         }
@@ -71,8 +72,8 @@ impl Peer {
             )));
         }
         // A GTSM mismatch drops traffic in one direction, which only this timeout detects promptly.
-        let unheard = self.target.lowest_ttl.map_or(user_timeout(None), |_| GTSM_OPEN_TIMEOUT);
-        socket::set_user_timeout(connection.stream(), unheard)?;
+        let timeout = if self.target.lowest_ttl.is_some() { GTSM_OPEN_TIMEOUT } else { user_timeout(None) };
+        socket::set_user_timeout(connection.stream(), timeout)?;
         let guard = self.wiring.watchdog.guard(connection.stream())?;
         self.aim_bfd(clock::now(), local, connection.stream().peer_addr()?);
         Ok((guard, local))
@@ -96,7 +97,7 @@ impl Peer {
         }
         for side in Side::ALL {
             let is_due = self.fsm.next_deadline().is_some_and(|at| now >= at);
-            if let (true, Link::Live(live)) = (is_due, &mut self.links[side]) {
+            if is_due && let Link::Live(live) = &mut self.links[side] {
                 let read = live.connection.read_arrived();
                 self.take_in(now, side, read);
             }
@@ -115,9 +116,11 @@ impl Peer {
         }
     }
 
+    /// Passes each complete message to the FSM. Its actions run before the next one, as they may close the connection.
     fn hear(&mut self, now: Instant, side: Side) {
         loop {
-            let (state, session) = (self.fsm.side(side).name(), self.fsm.session(side));
+            let state = self.fsm.side(side).name();
+            let session = self.fsm.session(side);
             let Link::Live(live) = &mut self.links[side] else { return };
             if live.closing.is_some() {
                 return live.connection.discard();
@@ -137,7 +140,9 @@ impl Peer {
         match input {
             Input::Received(Message::Open(open)) => {
                 self.traffic.received_open(open.asn);
-                self.restart.iter_mut().for_each(|restart| restart.receive(open, &self.settings));
+                if let Some(restart) = &mut self.restart {
+                    restart.receive(open, &self.settings);
+                }
             }
             Input::Received(Message::Update(update)) => self.note_update(&update.outcome),
             Input::Received(Message::Notification(notification)) => {

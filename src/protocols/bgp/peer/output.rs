@@ -8,7 +8,7 @@ use super::stop::Stopping;
 use crate::base::clock;
 use crate::base::time::Instant;
 use crate::protocols::bgp::RouteSet;
-use crate::protocols::bgp::adj_out::{Told, Unsendable};
+use crate::protocols::bgp::adj_out::{AdjOut, Told, Unsendable};
 use crate::protocols::bgp::fsm::{BySide, Input, Side};
 use crate::protocols::bgp::settings::PeerSettings;
 use crate::wire::bgp::{MessageType, Packer, Route, Update};
@@ -22,16 +22,19 @@ const WATCHDOG: &str = "the lease expired while vipcast was unresponsive: connec
 impl Peer {
     /// Applies the desired routes to the Adj-RIB-Out and queues the resulting UPDATEs.
     pub(super) fn take_routes(&mut self, now: Instant, side: Side) {
-        self.want(now, side);
+        self.refresh_routes(now, side);
         let session = self.fsm.session(side);
         let defers_end_of_rib = self.restart.as_ref().is_some_and(Restart::defers_end_of_rib);
         let Some(live) = self.links[side].open() else { return };
         let Some(adj) = &mut live.adj_out else { return };
-        let (mut messages, mut count, mut more) = (Packer::new(&session), 0_usize, 0_usize);
+        let mut messages = Packer::new(&session);
+        let mut count = 0_usize;
+        let mut unlogged = 0_usize;
         while live.connection.has_room(messages.len()) {
             // Give withdrawals their own offset, so that their delivery does not wait for later advertisements.
             if adj.has_unplaced() && adj.is_withdrawn() {
-                live.connection.queue_packed(std::mem::replace(&mut messages, Packer::new(&session)));
+                let withdrawals = std::mem::replace(&mut messages, Packer::new(&session));
+                live.connection.queue_packed(withdrawals);
                 adj.told_at(live.connection.queued());
             }
             let Some(next) = adj.poll(now) else { break };
@@ -42,46 +45,71 @@ impl Peer {
             if count <= MAX_LOGGED_ROUTES {
                 log(&self.settings, &next);
             } else if next.is_news() {
-                more += 1;
+                unlogged += 1;
             }
             messages.push(next.update);
         }
-        if more > 0 {
-            let (peer, description) = (self.settings.key(), self.settings.description());
-            tracing::info!(%peer, description, count = more, event = "route_log_truncated", "further route changes are not logged individually");
+        if unlogged > 0 {
+            let peer = self.settings.key();
+            let description = self.settings.description();
+            tracing::info!(%peer, description, count = unlogged, event = "route_log_truncated", "further route changes are not logged individually");
         }
-        let told = count > 0;
+
         self.traffic.sent(MessageType::Update, messages.messages());
         live.connection.queue_packed(messages);
         adj.told_at(live.connection.queued());
-        if told {
-            live.delivery.expect();
+        if count == 0 {
+            return;
         }
-        // Outstanding routes were published by `want`. Publish advertised routes once all are queued.
-        if told && adj.is_told() {
+
+        live.delivery.expect();
+        // Outstanding routes were published by `apply_routes`. Publish advertised routes once all are queued.
+        if adj.is_told() {
             report_routes(now, &self.wiring.report, &self.links);
         }
     }
 
-    fn want(&mut self, now: Instant, side: Side) {
-        let Some(live) = self.links[side].open().filter(|_| self.routes_new) else { return };
-        let Some(adj) = &mut live.adj_out else { return };
-        self.routes_new = false;
-        // Holding this borrow blocks the next route set: see `PeerStatus::outstanding`.
-        let routes = self.wiring.routes.borrow_and_update();
-        let unsendable = adj.unsendable().clone();
-        let draining = self.stopping.as_ref().is_some_and(Stopping::is_draining);
-        let marked = self.settings.graceful_shutdown.is_some() && *self.wiring.marked.borrow_and_update();
-        adj.set_about_to_go(draining || marked);
-        let advertises = self.routes_open && self.stopping.as_ref().is_none_or(Stopping::advertises);
-        match &mut self.restart {
-            _ if !advertises => adj.want(now, &RouteSet::new()),
-            Some(restart) => adj.want(now, &restart.without_leased(&routes, &self.settings)),
-            None => adj.want(now, &routes),
+    /// Updates the Adj-RIB-Out of an established session if the desired routes may have changed.
+    fn refresh_routes(&mut self, now: Instant, side: Side) {
+        let is_established = self.links[side].open().is_some_and(|live| live.adj_out.is_some());
+        if !self.routes_new || !is_established {
+            return;
         }
-        let news = adj.unsendable().iter().filter(|(prefix, _)| !unsendable.contains_key(prefix));
-        for (prefix, why) in news.filter(|(_, why)| **why != Unsendable::OtherPeers) {
-            let (peer, description) = (self.settings.key(), self.settings.description());
+        self.routes_new = false;
+        self.wiring.routes.mark_unchanged();
+
+        // Do not apply a copy. The borrow blocks the next route set until this one is listed as outstanding, so that no
+        // address is removed while its route is about to be advertised: see `PeerStatus::outstanding`.
+        let routes = self.wiring.routes.clone();
+        self.apply_routes(now, side, &routes.borrow());
+    }
+
+    /// Replaces the desired routes of the Adj-RIB-Out and publishes the outstanding ones.
+    fn apply_routes(&mut self, now: Instant, side: Side, routes: &RouteSet) {
+        let Some(adj) = self.links[side].adj_out() else { return };
+        let unsendable_before = adj.unsendable().clone();
+
+        let is_stopping = self.stopping.as_ref().is_some_and(Stopping::is_draining);
+        let is_draining = self.settings.graceful_shutdown.is_some() && *self.wiring.marked.borrow_and_update();
+        adj.set_about_to_go(is_stopping || is_draining);
+
+        // Once the channel has closed, nothing maintains the routes.
+        let advertises = self.routes_open && self.stopping.as_ref().is_none_or(Stopping::advertises);
+        if !advertises {
+            adj.want(now, &RouteSet::new());
+        } else if let Some(restart) = &mut self.restart {
+            adj.want(now, &restart.without_leased(routes, &self.settings));
+        } else {
+            adj.want(now, routes);
+        }
+
+        for (prefix, why) in adj.unsendable() {
+            // A restriction to other peers is intended.
+            if unsendable_before.contains_key(prefix) || *why == Unsendable::OtherPeers {
+                continue;
+            }
+            let peer = self.settings.key();
+            let description = self.settings.description();
             tracing::warn!(%peer, description, %prefix, reason = %why, event = "route_not_advertised", "route not advertised");
         }
         report_routes(now, &self.wiring.report, &self.links);
@@ -153,10 +181,11 @@ impl Peer {
 }
 
 /// Logs an update. Re-advertisements use debug level, because a peer can request any number of route refreshes.
-fn log(peer: &PeerSettings, told: &Told) {
-    let (peer, description) = (peer.key(), peer.description());
-    match &told.update {
-        Update::Announce(Route { prefix, .. }) if told.is_repeated => {
+fn log(settings: &PeerSettings, next: &Told) {
+    let peer = settings.key();
+    let description = settings.description();
+    match &next.update {
+        Update::Announce(Route { prefix, .. }) if next.is_repeated => {
             tracing::debug!(%peer, description, %prefix, event = "route_readvertised", "route re-advertised");
         }
         Update::Announce(Route { prefix, next_hop, med, communities, .. }) => {
@@ -174,10 +203,13 @@ fn log(peer: &PeerSettings, told: &Told) {
 
 /// Publishes the routes of both connections. The peer may hold a connection's routes until it closes.
 pub(super) fn report_routes(now: Instant, report: &Report, links: &BySide<Link>) {
-    let mut told = links.iter().filter_map(Link::told);
-    let first = told.next().map(|adj| (adj.outstanding(), adj.announced(), adj.unsendable().clone()));
-    let (mut outstanding, mut announced, mut unsendable) = first.unwrap_or_default();
-    for adj in told {
+    let mut adj_outs = links.iter().filter_map(Link::told);
+    // There is rarely a second one, so the sets of the first are taken whole instead of being merged.
+    let first = adj_outs.next();
+    let mut outstanding = first.map(AdjOut::outstanding).unwrap_or_default();
+    let mut announced = first.map(AdjOut::announced).unwrap_or_default();
+    let mut unsendable = first.map(AdjOut::unsendable).cloned().unwrap_or_default();
+    for adj in adj_outs {
         outstanding.extend(adj.outstanding());
         announced.extend(adj.announced());
         unsendable.extend(adj.unsendable().clone());

@@ -13,6 +13,7 @@ use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 
 use super::Peer;
+use crate::base::publish;
 use crate::base::time::Until;
 use crate::protocols::bgp::RouteSet;
 use crate::protocols::bgp::fsm::{Side, StateName};
@@ -52,8 +53,13 @@ pub(super) struct Restart {
 
 impl Restart {
     pub(super) fn new(settings: GracefulRestart) -> Self {
-        let (state, refused) = (RestartState::Restarted, BTreeSet::new());
-        Self { settings, state, defers_end_of_rib: true, is_unsupported: false, refused }
+        Self {
+            settings,
+            state: RestartState::Restarted,
+            defers_end_of_rib: true,
+            is_unsupported: false,
+            refused: BTreeSet::new(),
+        }
     }
 
     /// Adds the capability to the local OPEN.
@@ -62,10 +68,12 @@ impl Restart {
     }
 
     /// Records whether the peer supports Graceful Restart.
-    pub(super) fn receive(&mut self, open: &Open, peer: &PeerSettings) {
-        let was_unsupported = std::mem::replace(&mut self.is_unsupported, !open.supports_graceful_restart());
+    pub(super) fn receive(&mut self, open: &Open, settings: &PeerSettings) {
+        let was_unsupported = self.is_unsupported;
+        self.is_unsupported = !open.supports_graceful_restart();
         if self.is_unsupported && !was_unsupported {
-            let (peer, description) = (peer.key(), peer.description());
+            let peer = settings.key();
+            let description = settings.description();
             tracing::warn!(%peer, description, event = "graceful_restart_unsupported", "the peer does not support Graceful Restart and will drop the routes when vipcast restarts; enable helper mode on the router");
         }
     }
@@ -80,11 +88,12 @@ impl Restart {
     }
 
     /// Removes the routes that have a deadline. The peer would retain them past it, even after a connection reset.
-    pub(super) fn without_leased<'a>(&mut self, routes: &'a RouteSet, peer: &PeerSettings) -> Cow<'a, RouteSet> {
+    pub(super) fn without_leased<'a>(&mut self, routes: &'a RouteSet, settings: &PeerSettings) -> Cow<'a, RouteSet> {
         let leased = routes.iter().filter(|(_, route)| route.until != Until::Forever).map(|(prefix, _)| *prefix);
         let before = std::mem::replace(&mut self.refused, leased.collect());
         for prefix in self.refused.difference(&before) {
-            let (peer, description) = (peer.key(), peer.description());
+            let peer = settings.key();
+            let description = settings.description();
             let reason = "the route depends on a lease, which --bgpGracefulRestart would outlast";
             tracing::warn!(%peer, description, %prefix, reason, event = "route_not_advertised", "route not advertised");
         }
@@ -112,7 +121,8 @@ impl Peer {
     /// its stale routes must go.
     pub(super) fn end_deferral(&mut self) {
         let Some(restart) = self.restart.as_mut().filter(|restart| restart.defers_end_of_rib) else { return };
-        if *restart.settings.loading.borrow() == Loading::Incomplete && !*self.wiring.marked.borrow() {
+        let is_loading = publish::get(&restart.settings.loading) == Loading::Incomplete;
+        if is_loading && !publish::get(&self.wiring.marked) {
             return;
         }
         restart.defers_end_of_rib = false;

@@ -134,15 +134,18 @@ impl Report {
 
     /// The other peers with the same `has_password` that are still connecting or have failed since `began`.
     pub(super) fn silent_since(&self, began: Instant, has_password: bool) -> Vec<PeerKey> {
-        let statuses = self.statuses.borrow();
         let is_silent = |status: &PeerStatus| match status.state {
             // Failed incoming attempts affect the same counters as outgoing ones.
             StateName::Connect | StateName::Active => true,
             StateName::Idle => status.since >= began,
             StateName::OpenSent | StateName::OpenConfirm | StateName::Established => false,
         };
-        let others = statuses.iter().filter(|(key, status)| **key != self.key && status.has_password == has_password);
-        others.filter(|(_, status)| is_silent(status)).map(|(key, _)| key.clone()).collect()
+        self.statuses
+            .borrow()
+            .iter()
+            .filter(|(key, status)| **key != self.key && status.has_password == has_password && is_silent(status))
+            .map(|(key, _)| key.clone())
+            .collect()
     }
 
     /// Updates the status, notifying watchers only if it changed.

@@ -163,20 +163,27 @@ impl Stage {
 
 impl Peer {
     /// Handles the speaker-wide stop request. Without a session there are no routes to drain, so it stops immediately.
-    pub(super) fn take_order(&mut self, ordered: bool) {
+    pub(super) fn take_order(&mut self, is_requested: bool) {
         let now = clock::now();
         self.is_ordered = true;
         self.routes_new = true;
-        let order = self.wiring.stop.borrow_and_update().clone().filter(|_| ordered);
+        let order = self.wiring.stop.borrow_and_update().clone();
         if let Some(stopping) = &mut self.stopping {
             // This peer was already shutting down individually.
             return stopping.hurry(now);
         }
-        let graceful = self.settings.graceful_shutdown.filter(|_| order.is_some());
-        let deadline = now + DEFAULT_STOP_TIMEOUT;
-        let order = order.unwrap_or(StopOrder { text: String::new(), deadline, routes: Routes::Withdraw });
+        let (order, graceful) = match order {
+            Some(order) if is_requested => (order, self.settings.graceful_shutdown),
+            // The last handle was dropped, so nothing waits for a graceful shutdown period.
+            Some(_) | None => {
+                let deadline = now + DEFAULT_STOP_TIMEOUT;
+                (StopOrder { text: String::new(), deadline, routes: Routes::Withdraw }, None)
+            }
+        };
         let restarts = order.routes == Routes::Retain && self.may_retain_routes();
-        self.say_mark(graceful.filter(|_| !restarts));
+        if !restarts {
+            self.say_mark(graceful);
+        }
         let stopping = Stopping::begin(now, order, self.settings.shutdown_text.as_deref(), graceful);
         self.stopping = Some(if restarts { stopping.for_restart(now) } else { stopping });
     }
@@ -208,8 +215,11 @@ impl Peer {
     }
 
     fn say_mark(&self, graceful: Option<Duration>) {
-        if let Some(time) = graceful.filter(|_| !self.links.iter().all(Link::is_clear)) {
-            let (peer, description) = (self.settings.key(), self.settings.description());
+        if let Some(time) = graceful
+            && !self.links.iter().all(Link::is_clear)
+        {
+            let peer = self.settings.key();
+            let description = self.settings.description();
             let seconds = time.as_secs_f64();
             tracing::info!(
                 %peer,

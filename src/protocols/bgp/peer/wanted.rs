@@ -25,6 +25,7 @@ pub(in crate::protocols::bgp) enum End {
 }
 
 impl Peer {
+    /// Applies new settings to the running session, or starts to close it.
     pub(super) fn take_wanted(&mut self, now: Instant) {
         let Wanted { settings, end } = self.wiring.wanted.borrow_and_update().clone();
         match end {
@@ -37,14 +38,15 @@ impl Peer {
                 adj.set_attributes(attributes.clone());
             }
         }
-        let own = &mut self.settings;
-        (own.description, own.shutdown_text, own.graceful_shutdown) = (description, shutdown_text, graceful_shutdown);
-        (own.avoid_source, own.attributes) = (avoid_source, attributes);
+        self.settings.description = description;
+        self.settings.shutdown_text = shutdown_text;
+        self.settings.graceful_shutdown = graceful_shutdown;
+        self.settings.avoid_source = avoid_source;
+        self.settings.attributes = attributes;
         self.routes_new = true;
         self.follow_addresses();
         let is_vip = self.is_vip();
-        let stays = self.stopping.is_none();
-        if stays && self.links.iter().filter_map(Link::local).any(|local| is_vip(local.ip())) {
+        if self.stopping.is_none() && self.links.iter().filter_map(Link::local).any(|local| is_vip(local.ip())) {
             // The local address has become a VIP, which moves on failover.
             self.fsm.tell(now, &Input::Reset(Reset::ConfigChange));
         }

@@ -48,15 +48,20 @@ pub(super) struct Supervisor {
 #[derive(Debug)]
 struct PeerTask {
     wanted: watch::Sender<Wanted>,
-    /// The configuration that the task started with, against which changes are compared.
-    begun: (SpeakerConfig, PeerSettings),
+    /// The speaker configuration that the task started with, against which changes are compared.
+    initial_config: SpeakerConfig,
+    /// The peer settings that the task started with.
+    initial_settings: PeerSettings,
     task: Option<Id>,
     /// The queue of incoming connections for the replacement task.
     incoming: Option<mpsc::Receiver<TcpStream>>,
 }
 
-/// The ID and result of a finished task.
-pub(super) type Ended = (Id, Result<(), JoinError>);
+/// A finished peer task.
+pub(super) struct TaskExit {
+    id: Id,
+    result: Result<(), JoinError>,
+}
 
 impl Supervisor {
     pub(super) fn new(
@@ -89,12 +94,13 @@ impl Supervisor {
 
     /// Returns the running BFD service, or starts one if any peer uses BFD.
     fn service_for(&self, config: &SpeakerConfig) -> Result<Option<bfd::Service>, Error> {
-        let is_wanted = config.peers.iter().any(|peer| peer.bfd.is_some());
-        match (&self.bfd, is_wanted) {
-            (None, false) => Ok(None),
-            (Some(running), _) => Ok(Some(running.clone())),
-            (None, true) => bfd::Service::start().map(Some).map_err(Error::Bfd),
+        if self.bfd.is_some() {
+            return Ok(self.bfd.clone());
         }
+        if config.peers.iter().all(|peer| peer.bfd.is_none()) {
+            return Ok(None);
+        }
+        bfd::Service::start().map(Some).map_err(Error::Bfd)
     }
 
     /// Spawns a task for each peer, after all of them have been prepared successfully.
@@ -103,7 +109,8 @@ impl Supervisor {
         routes: watch::Receiver<RouteSet>,
         addresses: watch::Receiver<HostAddresses>,
     ) -> Result<(), Error> {
-        (self.routes, self.addresses) = (routes, addresses);
+        self.routes = routes;
+        self.addresses = addresses;
         let config = self.config.borrow().clone();
         let prepared: Vec<(PeerTask, Peer)> = config
             .peers
@@ -111,7 +118,9 @@ impl Supervisor {
             .map(|peer| self.prepare(&config, &self.with_password(peer), None))
             .collect::<Result<_, _>>()?;
         self.listener.accept().map_err(Error::Accept)?;
-        prepared.into_iter().for_each(|(member, peer)| self.spawn(member, peer));
+        for (member, peer) in prepared {
+            self.spawn(member, peer);
+        }
         Ok(())
     }
 
@@ -146,15 +155,22 @@ impl Supervisor {
             listener: settings.is_awaited().then(|| self.listener.keys()),
             graceful_restart: self.graceful_restart.clone(),
         };
-        let peer =
-            Peer::new(settings.machine(config, rand::random()), settings.target(config), settings.clone(), wiring);
-        let peer = peer.map_err(|error| Error::Timer(key, error))?;
-        Ok((PeerTask { wanted, begun: (config.clone(), settings.clone()), task: None, incoming: None }, peer))
+        let machine = settings.machine(config, rand::random());
+        let peer = Peer::new(machine, settings.target(config), settings.clone(), wiring)
+            .map_err(|error| Error::Timer(key, error))?;
+        let member = PeerTask {
+            wanted,
+            initial_config: config.clone(),
+            initial_settings: settings.clone(),
+            task: None,
+            incoming: None,
+        };
+        Ok((member, peer))
     }
 
     fn spawn(&mut self, mut member: PeerTask, peer: Peer) {
-        let settings = member.begun.1.clone();
-        let denied = self.listener.denied().filter(|_| settings.is_awaited());
+        let settings = member.initial_settings.clone();
+        let denied = if settings.is_awaited() { self.listener.denied() } else { None };
         if let Some(why) = denied {
             tracing::error!(peer = %settings.key(), event = "bgp_passive_failed", "incoming connections are unavailable for this peer: {why}");
         }
@@ -162,7 +178,9 @@ impl Supervisor {
             let status = statuses.entry(settings.key()).or_insert_with(|| unknown(&settings));
             status.has_password = settings.password.is_some();
             status.bfd = None;
-            status.last_error = denied.map(str::to_owned).or(status.last_error.take());
+            if let Some(why) = denied {
+                status.last_error = Some(why.to_owned());
+            }
         });
         member.task = Some(self.tasks.spawn(peer.run()).id());
         self.members.insert(settings.key(), member);
@@ -174,23 +192,21 @@ impl Supervisor {
     }
 
     /// Waits for a task to exit. Never completes if none is running. Cancel-safe.
-    pub(super) async fn ended(&mut self) -> Ended {
+    pub(super) async fn next_exit(&mut self) -> TaskExit {
         match self.tasks.join_next_with_id().await {
-            Some(Ok((id, ()))) => (id, Ok(())),
-            Some(Err(error)) => (error.id(), Err(error)),
+            Some(Ok((id, ()))) => TaskExit { id, result: Ok(()) },
+            Some(Err(error)) => TaskExit { id: error.id(), result: Err(error) },
             None => std::future::pending().await,
         }
     }
 
     /// Handles a task exit by forgetting the peer or starting a replacement task.
-    pub(super) fn take_over(&mut self, (id, how): Ended, leaving: bool) {
-        let Some(key) = self.members.iter().find_map(|(key, member)| (member.task == Some(id)).then(|| key.clone()))
-        else {
-            return;
-        };
+    pub(super) fn handle_exit(&mut self, exit: TaskExit, leaving: bool) {
+        let Some((key, _)) = self.members.iter().find(|(_, member)| member.task == Some(exit.id)) else { return };
+        let key = key.clone();
         let Some(member) = self.members.remove(&key) else { return };
         let config = self.config.borrow().clone();
-        match (config.peers.iter().find(|peer| peer.key() == key), how) {
+        match (config.peers.iter().find(|peer| peer.key() == key), exit.result) {
             (None, _) => self.forget(&key),
             (Some(_), Ok(())) if leaving => {}
             (Some(settings), Ok(())) => match self.prepare(&config, &self.with_password(settings), member.incoming) {
@@ -250,44 +266,58 @@ impl Supervisor {
 
     /// Performs the fallible steps of a change, then spawns the new peers.
     async fn prepare_new(&mut self, before: &SpeakerConfig, after: &SpeakerConfig) -> Result<(), Error> {
-        let is_new = |peer: &&PeerSettings| !self.members.contains_key(&peer.key());
-        let prepared: Result<Vec<(PeerTask, Peer)>, Error> =
-            after.peers.iter().filter(is_new).map(|peer| self.prepare(after, peer, None)).collect();
-        let shaped = match &prepared {
-            Ok(_) => {
-                let before = with_passwords(before.clone(), &self.passwords.borrow());
-                self.listener.reshape(&before, after).await
-            }
-            Err(_) => Ok(()),
-        };
-        match (prepared, shaped) {
-            (Ok(prepared), Ok(())) => {
-                prepared.into_iter().for_each(|(member, peer)| self.spawn(member, peer));
-                Ok(())
-            }
-            (Err(error), _) | (_, Err(error)) => {
-                after.peers.iter().filter(|peer| !self.members.contains_key(&peer.key())).for_each(|peer| {
-                    self.listener.shut(&peer.key());
-                });
-                Err(error)
+        let added: Vec<&PeerSettings> =
+            after.peers.iter().filter(|peer| !self.members.contains_key(&peer.key())).collect();
+        let result = self.start_added(before, after, &added).await;
+        if result.is_err() {
+            // Preparing a peer registers its connection queue.
+            for peer in added {
+                self.listener.shut(&peer.key());
             }
         }
+        result
+    }
+
+    async fn start_added(
+        &mut self,
+        before: &SpeakerConfig,
+        after: &SpeakerConfig,
+        added: &[&PeerSettings],
+    ) -> Result<(), Error> {
+        let mut prepared = Vec::new();
+        for settings in added {
+            prepared.push(self.prepare(after, settings, None)?);
+        }
+
+        // After an error the listener restores the keys of `before`, which must be the current ones.
+        let before = with_passwords(before.clone(), &self.passwords.borrow());
+        self.listener.reshape(&before, after).await?;
+
+        for (member, peer) in prepared {
+            self.spawn(member, peer);
+        }
+        Ok(())
     }
 
     /// Publishes the new passwords. Each peer handles its own rotation.
     fn tell_passwords(&self, before: &SpeakerConfig, after: &SpeakerConfig) {
-        let had_one = |key: PeerKey| before.peers.iter().any(|peer| peer.key() == key && peer.password.is_some());
-        let with_one = after.peers.iter().filter(|peer| had_one(peer.key()));
-        let told: Passwords = with_one.filter_map(|peer| Some((peer.key(), peer.password.clone()?))).collect();
+        let mut rotated = Passwords::new();
+        for peer in &after.peers {
+            // A first password resets the session, so only an existing one is rotated.
+            let had_password = before.peers.iter().any(|old| old.key() == peer.key() && old.password.is_some());
+            if had_password && let Some(password) = &peer.password {
+                rotated.insert(peer.key(), password.clone());
+            }
+        }
         // Peers without an entry use the password from their settings, if any.
-        self.passwords.send_modify(|passwords| *passwords = told);
+        self.passwords.send_replace(rotated);
     }
 }
 
 impl PeerTask {
     /// Updates the task's desired state. If it must restart, incoming connections are queued for its replacement.
     fn change(&mut self, config: &SpeakerConfig, settings: &PeerSettings, listener: &Listener) {
-        let is_other = effect((&self.begun.0, &self.begun.1), (config, settings)) == Effect::Restarted;
+        let is_other = effect(&self.initial_config, &self.initial_settings, config, settings) == Effect::Restarted;
         // A task that was asked to exit has lost its connection queue, so it cannot resume.
         let is_to_end = is_other || (self.wanted.borrow().end.is_some() && settings.is_awaited());
         if is_to_end && settings.is_awaited() {
@@ -300,7 +330,7 @@ impl PeerTask {
     }
 
     fn remove(&mut self, listener: &Listener) {
-        let key = self.begun.1.key();
+        let key = self.initial_settings.key();
         listener.shut(&key);
         self.incoming = None;
         self.wanted.send_if_modified(|wanted| {

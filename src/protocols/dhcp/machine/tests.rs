@@ -117,7 +117,8 @@ fn offers_are_ranked_by_preference_then_server() {
 fn an_unanswered_lease_is_renewed_rebound_and_rediscovered_but_not_dropped() {
     for (is_v6, read_back) in [(false, " Reboot(9)"), (true, "")] {
         let mut s = Script::renewing(is_v6);
-        let (renew, rebind) = (format!("Renew(9, [1]){read_back}"), format!("Rebind(9){read_back}"));
+        let renew = format!("Renew(9, [1]){read_back}");
+        let rebind = format!("Rebind(9){read_back}");
         assert_eq!([s.wait(), s.wait(), s.wait()], [&*renew, &renew, "Err(Timeout)"]);
         for (second, next) in [(115, "Err(Timeout)"), (130, "Discover(Some(9))")] {
             assert_eq!((&*s.wait(), s.seconds()), ("Rebind(9)", second));

@@ -139,7 +139,9 @@ fn the_detection_time_is_the_peers_multiplier_times_the_slower_of_its_sending_an
 #[test]
 fn intervals_of_any_size_are_only_long() {
     let mut session = session(State::Up);
-    let (multiplier, desired_min_tx, required_min_rx) = (u8::MAX, u32::MAX, u32::MAX);
+    let multiplier = u8::MAX;
+    let desired_min_tx = u32::MAX;
+    let required_min_rx = u32::MAX;
     let packet = Packet { multiplier, desired_min_tx, required_min_rx, ..theirs(State::Up) };
     session.handle(at(0), Input::Received(packet));
     let hour = Duration::from_micros(u32::MAX.into());

@@ -83,7 +83,9 @@ fn a_stop_ends_both() {
 /// All that can come of a net when what travels arrives in any order: how many sets of states, and how the ends
 /// stand in the last ones.
 fn every_order(net: Net) -> (usize, Vec<Net>) {
-    let (mut seen, mut ends, mut todo) = (HashSet::new(), vec![], vec![net]);
+    let mut seen = HashSet::new();
+    let mut ends = vec![];
+    let mut todo = vec![net];
     while let Some(net) = todo.pop() {
         if !seen.insert(format!("{:?} {:?}", net.ends, net.connections)) {
             continue;

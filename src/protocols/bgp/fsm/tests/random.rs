@@ -71,7 +71,9 @@ proptest! {
         steps in prop::collection::vec((input(), 0_u64..5_000), 1..200),
     ) {
         let side = if incoming { Side::Incoming } else { Side::Outgoing };
-        let (mut fsm, mut model, mut now) = (Fsm::new(config(), side), Model::default(), T0);
+        let mut fsm = Fsm::new(config(), side);
+        let mut model = Model::default();
+        let mut now = T0;
         for (input, wait) in steps {
             let until = now + Duration::from_millis(wait);
             while let Some(at) = fsm.next_deadline().filter(|at| *at <= until) {

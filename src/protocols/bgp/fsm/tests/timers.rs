@@ -202,7 +202,8 @@ fn delay_after_a_session_of(up: Duration) -> Duration {
 fn only_a_stable_session_resets_the_back_off() {
     let mut jitter = Jitter::new(config().seed);
     // Two attempts failed before.
-    let (_, _) = (jitter.of(secs(1)), jitter.of(secs(1)));
+    let _ = jitter.of(secs(1));
+    let _ = jitter.of(secs(1));
     let mut again = jitter.clone();
     assert_eq!(delay_after_a_session_of(STABLE_AFTER.saturating_sub(TICK)), jitter.of(secs(1)));
     assert_eq!(delay_after_a_session_of(STABLE_AFTER), again.of(Duration::from_millis(250)));

@@ -35,8 +35,10 @@ impl Running {
 
 #[test]
 fn a_peer_comes_and_goes_while_another_ones_session_stays() {
-    let (listener, other) = (listen(), listen());
-    let (stays, comes) = (settings(&listener), settings(&other));
+    let listener = listen();
+    let other = listen();
+    let stays = settings(&listener);
+    let comes = settings(&other);
     let running = Running::start(vec![stays.clone()], routes(Until::Forever));
     let script = Script::with_route(&listener);
     let both = vec![stays.clone(), comes.clone()];
@@ -85,10 +87,13 @@ fn communities_change_in_the_running_session() {
 
 #[test]
 fn a_changed_peer_is_made_anew_alone() {
-    let (listener, other) = (listen(), listen());
-    let (changes, stays) = (settings(&listener), settings(&other));
+    let listener = listen();
+    let other = listen();
+    let changes = settings(&listener);
+    let stays = settings(&other);
     let running = Running::start(vec![changes.clone(), stays.clone()], routes(Until::Forever));
-    let (script, untouched) = (Script::with_route(&listener), Script::with_route(&other));
+    let script = Script::with_route(&listener);
+    let untouched = Script::with_route(&other);
     let strict = PeerSettings { require_families: true, ..changes.clone() };
     let restarted = Changes { restarted: vec![changes.key()], ..Changes::default() };
     assert_eq!(running.set(vec![strict, stays.clone()]).unwrap(), restarted);
@@ -127,7 +132,8 @@ fn a_removed_peer_has_its_graceful_shutdown_and_may_come_back_meanwhile() {
 
 #[test]
 fn another_hold_time_makes_all_sessions_anew() {
-    let (listener, other) = (listen(), listen());
+    let listener = listen();
+    let other = listen();
     let peers = vec![settings(&listener), settings(&other)];
     let running = Running::start(peers.clone(), routes(Until::Forever));
     let scripts = [Script::with_route(&listener), Script::with_route(&other)];
@@ -144,7 +150,8 @@ fn another_hold_time_makes_all_sessions_anew() {
 
 #[test]
 fn a_change_that_is_wrong_changes_nothing() {
-    let (listener, other) = (listen(), listen());
+    let listener = listen();
+    let other = listen();
     let peer = settings(&listener);
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     let script = Script::with_route(&listener);
@@ -281,8 +288,10 @@ fn a_changed_password_has_its_own_way() {
 #[test]
 fn a_thousand_changes_leave_no_task_behind() {
     const CHANGES: usize = 1_000;
-    let (listener, other) = (listen(), listen());
-    let (one, two) = (settings(&listener), settings(&other));
+    let listener = listen();
+    let other = listen();
+    let one = settings(&listener);
+    let two = settings(&other);
     let awaited = PeerSettings { connect: Connect::Both, password: Some("GG".into()), ..two.clone() };
     let interval = Duration::from_millis(300);
     let bfd = Some(BfdSettings { tx: interval, rx: interval, multiplier: 3, strict: false });

@@ -321,7 +321,8 @@ fn a_connection_that_ended_while_it_waited_is_not_taken() {
 #[test]
 fn a_port_in_use_and_two_peers_at_one_address_are_errors() {
     let refusal = |config| Speaker::new(config).map(|_| ()).unwrap_err().to_string();
-    let (listener, other) = (listen(), listen());
+    let listener = listen();
+    let other = listen();
     let peer = awaited(Connect::Passive, &listener);
     let port = listener.local_addr().unwrap().port();
     assert_eq!(

@@ -316,7 +316,8 @@ fn next_hops_follow_our_addresses_while_the_session_stands() {
 
 #[test]
 fn a_dead_peer_does_not_disturb_another() {
-    let (alive, dead) = (listen(), listen());
+    let alive = listen();
+    let dead = listen();
     // Connections to the second are made by its kernel, and nobody ever speaks.
     let peers = vec![settings(&dead), settings(&alive)];
     let running = Running::start(peers.clone(), routes(Until::Forever));
