@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn each_peer_comes_goes_or_stays_by_its_key() {
+    fn peers_are_compared_by_key() {
         let before = config(vec![peer(1), peer(2), peer(3), peer(4)]);
         let restarted = PeerSettings { hops: Hops::Multihop, ..peer(2) };
         let adjusted = PeerSettings { description: Some("tor".to_owned()), ..peer(3) };
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_routes_carry_and_what_is_said_at_the_end_needs_no_new_session() {
+    fn attributes_and_shutdown_settings_need_no_reset() {
         use Effect::{Adjusted, Nothing, Restarted};
         let med = Attributes { med: Some(7), ..Attributes::default() };
         assert_eq!(effect_of(|_| {}), Nothing);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn what_all_sessions_are_made_with_restarts_all_and_where_peers_dial_us_none() {
+    fn speaker_settings_reset_all_sessions_except_for_the_listen_port() {
         let before = config(vec![peer(1), peer(2)]);
         let restarted = Changes { restarted: vec![peer(1).key(), peer(2).key()], ..Changes::default() };
         let after = SpeakerConfig { hold_time: Duration::from_secs(90), ..before.clone() };

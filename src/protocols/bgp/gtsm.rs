@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_packet_may_lose_one_hop_less_than_it_may_come_over() {
+    fn the_minimum_ttl_follows_from_the_hop_count() {
         assert_eq!([1, 2, 254, 255].map(lowest_ttl), [255, 254, 2, 1]);
     }
 
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn the_evidence_names_what_to_look_at() {
+    fn the_diagnosis_names_the_likely_causes() {
         let say = |hops, dropped| Evidence { hops, dropped }.to_string();
         assert_eq!(say(1, Some(0)), "ttl-security is on: no segment was received, not even with a TTL below 255");
         assert_eq!(

@@ -91,7 +91,7 @@ mod tests {
         keys.in_use().map(ExposeSecret::expose_secret)
     }
 
-    /// Keys of a connection made with "old", which "new" is to follow.
+    /// The keys after a connection with "old" and a change to "new".
     fn changing(connected: bool) -> Keys {
         let mut keys = Keys::new(Some("old".into()));
         keys.connected();
@@ -103,7 +103,7 @@ mod tests {
     fn a_connection_keeps_its_password_until_the_new_one_is_proven() {
         let mut keys = changing(true);
         assert_eq!((used(&keys), keys.is_former()), (Some("old"), true));
-        // Told again, or a session under the former password that comes up late: nothing changes.
+        // Neither a repeated change nor a late connection with the previous password has an effect.
         assert!(!keys.change(&"new".into(), true));
         keys.connected();
         assert_eq!((used(&keys), keys.is_former()), (Some("old"), true));
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_connection_both_are_tried_in_turn_the_new_one_first() {
+    fn without_a_connection_passwords_alternate_starting_with_the_new_one() {
         let mut keys = changing(false);
         let mut tried = Vec::new();
         for _ in 0..4 {
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_changes_before_a_proof_the_last_counts_and_the_proven_one_stays() {
+    fn a_second_change_replaces_the_first_and_keeps_the_verified_password() {
         let mut keys = changing(true);
         assert!(keys.change(&"newer".into(), true));
         assert_eq!(used(&keys), Some("old"));
@@ -144,13 +144,13 @@ mod tests {
         assert_eq!(used(&keys), Some("newer"));
         keys.silent();
         assert_eq!(used(&keys), Some("old"));
-        // Changed back: there is nothing to change.
+        // Changing back ends the rotation.
         assert!(keys.change(&"old".into(), true));
         assert_eq!((used(&keys), keys.is_former()), (Some("old"), false));
     }
 
     #[test]
-    fn a_peer_that_dials_us_proves_the_wanted_password() {
+    fn an_incoming_connection_verifies_the_configured_password() {
         let mut keys = Keys::new(Some("old".into()));
         keys.dialled_by_peer();
         assert!(keys.change(&"new".into(), true));

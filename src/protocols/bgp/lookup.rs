@@ -196,13 +196,13 @@ mod tests {
         Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, last)
     }
 
-    /// After so many milliseconds, of this neighbour.
+    /// A response: the time in milliseconds, the neighbour and the message.
     type Heard = (u64, u16, Sign);
 
     const ROUTER: Sign = Sign::Advertisement { lifetime: Duration::from_secs(30) };
     const NO_DEFAULT_ROUTER: Sign = Sign::Advertisement { lifetime: Duration::ZERO };
 
-    /// What becomes of a look-up that hears this, and after how many milliseconds.
+    /// Runs a lookup with these responses. Returns its duration in milliseconds and its result.
     fn look(lookup: &mut Lookup, from: Instant, heard: &[Heard]) -> (u64, Result<Ipv6Addr, Unfound>) {
         lookup.begin(from);
         let mut heard = heard.to_vec();
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn the_best_kind_of_answer_counts() {
+    fn the_highest_ranked_neighbour_is_selected() {
         let several = |all: &[u16]| Err(Unfound::Several(all.iter().map(|last| ip(*last)).collect()));
         let cases: [(&[Heard], _); 9] = [
             (&[], (3600, Err(Unfound::Nobody))),
@@ -239,7 +239,7 @@ mod tests {
             (&[(1, 1, Sign::RouterEcho), (1, 2, Sign::RouterEcho), (900, 2, ROUTER)], (900, Ok(ip(2)))),
             (&[(5, 1, NO_DEFAULT_ROUTER), (6, 2, Sign::RouterEcho), (7, 3, ROUTER)], (205, Ok(ip(3)))),
             (&[(5, 1, ROUTER), (6, 2, ROUTER)], (3600, several(&[1, 2]))),
-            // No router answers: a neighbour does, who is the only one.
+            // If no router responds, a single other neighbour is selected.
             (&[(1, 7, Sign::NodeEcho)], (3600, Ok(ip(7)))),
             (&[(1, 7, Sign::NodeEcho), (2, 8, Sign::NodeEcho)], (3600, several(&[7, 8]))),
         ];
@@ -249,14 +249,14 @@ mod tests {
     }
 
     #[test]
-    fn who_advertised_before_is_the_router_as_long_as_that_holds_and_it_answers() {
+    fn a_responding_default_router_is_preferred_for_its_lifetime() {
         let mut lookup = Lookup::default();
         assert!(lookup.hear(START, ip(1), ROUTER));
         assert!(!lookup.hear(at(10), ip(1), ROUTER));
         assert!(!lookup.hear(at(10), ip(2), NO_DEFAULT_ROUTER));
         let both = [(1, 1, Sign::RouterEcho), (1, 2, Sign::RouterEcho)];
         assert_eq!(look(&mut lookup, at(1000), &both), (201, Ok(ip(1))));
-        // Replaced: the old one is silent.
+        // The router was replaced, so the old one does not respond.
         assert_eq!(look(&mut lookup, at(9000), &both[1..]), (201, Ok(ip(2))));
         let several = Err(Unfound::Several(vec![ip(1), ip(2)]));
         assert_eq!(look(&mut lookup, at(40_000), &both), (3600, several.clone()));
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn it_asks_at_once_and_every_second_and_early_calls_do_nothing() {
+    fn probes_are_sent_every_second_and_early_calls_do_nothing() {
         let mut lookup = Lookup::default();
         assert_eq!((lookup.ask(START), lookup.outcome(START), lookup.next_deadline()), (false, None, None));
         lookup.begin(START);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_neighbours_takes_no_more_room_than_those_told_apart() {
+    fn the_number_of_tracked_neighbours_is_bounded() {
         let mut lookup = Lookup::default();
         lookup.begin(START);
         for last in 0..1000 {
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_found_names_the_candidates() {
+    fn errors_list_the_candidates() {
         assert_eq!(
             Unfound::Several(vec![ip(1), ip(2)]).to_string(),
             "several neighbours could be the router: fe80::1, fe80::2; unnumbered peering needs a point-to-point \

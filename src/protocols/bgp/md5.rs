@@ -143,7 +143,10 @@ impl Evidence {
             return f.write_str("the peer");
         }
         f.write_str("this peer")?;
-        self.others.iter().try_for_each(|other| write!(f, " or {other}"))
+        for other in &self.others {
+            write!(f, " or {other}")?;
+        }
+        Ok(())
     }
 }
 
@@ -167,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_since_an_earlier_moment() {
+    fn counters_are_subtracted() {
         let before = Counters { failure: 1, not_found: 1, unexpected: 1 };
         let after = Counters { failure: 3, not_found: 2, unexpected: 1 };
         assert_eq!(after.since(before), Counters { failure: 2, not_found: 1, unexpected: 0 });
@@ -179,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_to_an_unsigned_syn_decides_where_nothing_is_counted() {
+    fn without_counters_the_unsigned_probe_decides_the_diagnosis() {
         assert_eq!(
             [Some(Answer::Accepted), Some(Answer::Refused), Some(Answer::Silence), None].map(|a| said(true, NONE, a)),
             [
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_counted_comes_first_and_only_what_can_be_this_peers() {
+    fn relevant_counters_are_reported_first() {
         let all = Counters { failure: 1, not_found: 2, unexpected: 3 };
         assert_eq!(
             said(true, all, Some(Answer::Silence)),
@@ -222,7 +225,7 @@ mod tests {
             "MD5: 4 segments without a signature came from this peer or 192.0.2.2:179 or [2001:db8::2]:1790; an \
              unsigned SYN was refused: the port is closed, or a firewall rejects the connection"
         );
-        // Where nothing was counted there is nothing to share.
+        // Other peers are not listed if the counters are zero.
         let silent = Evidence { counters: NONE, unsigned: Some(Answer::Silence), ..evidence };
         assert_eq!(silent.to_string(), said(true, NONE, Some(Answer::Silence)));
     }

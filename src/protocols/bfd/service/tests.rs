@@ -9,7 +9,7 @@ use crate::wire::bfd::{Packet, decode};
 const SETTINGS: BfdSettings =
     BfdSettings { tx: Duration::from_millis(50), rx: Duration::from_millis(40), multiplier: 3, strict: false };
 
-/// A loopback address that no other test has, nor another run of this one.
+/// A loopback address that is unique among tests and concurrent runs.
 fn own_address() -> IpAddr {
     Ipv4Addr::from_bits(0x7f00_0000 | rand::random_range(0x10000..0xff_fffe)).into()
 }
@@ -24,7 +24,7 @@ fn handle(service: &Service, path: Path) -> Handle {
     handle
 }
 
-/// Waits until the status is as asked.
+/// Waits until the status satisfies a condition.
 async fn wait(handle: &mut Handle, what: &str, is_it: impl Fn(&Status) -> bool) -> Status {
     let limit = clock::now() + Duration::from_secs(10);
     loop {
@@ -44,7 +44,7 @@ fn is(state: State) -> impl Fn(&Status) -> bool {
 }
 
 #[tokio::test]
-async fn two_ends_come_up_and_one_taken_down_is_no_failure_to_the_other() {
+async fn admin_down_after_up_is_no_failure_for_the_peer() {
     let service = Service::start().unwrap();
     let ends = [own_address(), own_address()];
     let mut one = handle(&service, path(ends[0], ends[1]));
@@ -64,7 +64,7 @@ async fn two_ends_come_up_and_one_taken_down_is_no_failure_to_the_other() {
     assert!(one.is_over() && !two.is_over());
 }
 
-/// A peer that says what the test wants.
+/// A scripted BFD peer.
 struct Scripted {
     socket: UdpSocket,
     to: (IpAddr, u16),
@@ -110,7 +110,7 @@ impl Scripted {
 }
 
 #[tokio::test]
-async fn a_silence_is_a_failure_and_what_is_not_the_peers_is_ignored() {
+async fn a_timeout_is_a_failure_and_foreign_packets_are_discarded() {
     let service = Service::start().unwrap();
     let own = own_address();
     let theirs = own_address();
@@ -119,7 +119,7 @@ async fn a_silence_is_a_failure_and_what_is_not_the_peers_is_ignored() {
     let first = peer.hear();
     assert_eq!((first.state, first.your_discriminator, first.desired_min_tx), (State::Down, None, 1_000_000));
 
-    // From one hop further away: not heard.
+    // A packet from one hop farther away is discarded.
     peer.socket.set_ttl(254).unwrap();
     peer.say(State::Down);
     let status = wait(&mut handle, "ignored packet", |status| status.ignored.is_some()).await;
@@ -127,7 +127,7 @@ async fn a_silence_is_a_failure_and_what_is_not_the_peers_is_ignored() {
     assert_eq!((status.view.state, status.ups), (State::Down, 0));
     peer.socket.set_ttl(255).unwrap();
 
-    // Of another session: not heard.
+    // A packet for another session is discarded.
     let strange = Packet { your_discriminator: NonZeroU32::new(first.my_discriminator.get() ^ 1), ..peer.packet };
     peer.socket.send_to(&strange.encode(), peer.to).unwrap();
     peer.say(State::Init);
@@ -141,7 +141,7 @@ async fn a_silence_is_a_failure_and_what_is_not_the_peers_is_ignored() {
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken_is_named_and_taken_when_it_is_free() {
+async fn a_port_in_use_is_reported_and_bound_once_free() {
     let service = Service::start().unwrap();
     let own = own_address();
     let theirs = own_address();
@@ -155,7 +155,7 @@ async fn a_port_that_is_taken_is_named_and_taken_when_it_is_free() {
 }
 
 #[tokio::test]
-async fn the_thread_ends_with_the_last_handle_when_the_peer_was_told() {
+async fn the_thread_exits_after_the_last_handle_has_signaled_admin_down() {
     let service = Service::start().unwrap();
     let own = own_address();
     let theirs = own_address();
@@ -173,12 +173,12 @@ async fn the_thread_ends_with_the_last_handle_when_the_peer_was_told() {
 }
 
 #[tokio::test]
-async fn a_session_that_never_began_is_over_all_the_same() {
+async fn a_session_that_never_started_reports_admin_down() {
     let service = Service::start().unwrap();
     let path = path(own_address(), own_address());
     for path in [None, Some(path)] {
         let mut handle = service.session(SETTINGS, clock::now());
-        // At once, so that the thread sees no session between.
+        // Change both in one step, so that the thread sees no intermediate state.
         service.0.0.want(|table| {
             let wanted = table.sessions.get_mut(&handle.number).unwrap();
             wanted.path = path;
@@ -190,7 +190,7 @@ async fn a_session_that_never_began_is_over_all_the_same() {
 }
 
 #[tokio::test]
-async fn two_sessions_between_the_same_ends_are_one_too_many() {
+async fn a_second_session_with_the_same_endpoints_is_rejected() {
     let service = Service::start().unwrap();
     let own = own_address();
     let theirs = own_address();
@@ -204,7 +204,7 @@ async fn two_sessions_between_the_same_ends_are_one_too_many() {
     peer.say(State::Init);
     wait(&mut one, "Up", is(State::Up)).await;
     drop(one);
-    // The peer hears the end of the one, then the beginning of the other.
+    // The peer receives the end of the first session, then the start of the second.
     wait(&mut two, "no trouble", |status| status.trouble.is_none()).await;
     let next = std::iter::repeat_with(|| peer.hear()).find(|next| next.my_discriminator != first.my_discriminator);
     assert_eq!(next.unwrap().state, State::Down);

@@ -16,12 +16,12 @@ const fn at(milliseconds: u64) -> Instant {
     Instant::from_boot(ms(milliseconds))
 }
 
-/// 100 ms sent, 200 ms taken, × 3.
+/// TX 100 ms, RX 200 ms, multiplier 3.
 fn config() -> Config {
     Config { tx: ms(100), rx: ms(200), multiplier: 3, discriminator: OURS, seed: 1 }
 }
 
-/// A packet of the remote system: 300 ms sent, 150 ms taken, × 4.
+/// A remote packet: TX 300 ms, RX 150 ms, multiplier 4.
 fn theirs(state: State) -> Packet {
     Packet {
         diagnostic: Diagnostic::NONE,
@@ -39,7 +39,7 @@ fn theirs(state: State) -> Packet {
     }
 }
 
-/// A packet of ours in this state, to a remote system that is heard.
+/// A local packet in this state, after a remote packet was received.
 fn ours(state: State) -> Packet {
     Packet {
         multiplier: 3,
@@ -55,7 +55,7 @@ fn actions(session: &mut Session) -> Vec<Action> {
     std::iter::from_fn(|| session.poll_action()).collect()
 }
 
-/// A session that came to this state on the shortest way, with no poll under way; all at 0 ms.
+/// A session driven to this state at 0 ms by the shortest path, with no Poll Sequence in progress.
 fn session(state: State) -> Session {
     let mut session = Session::new(config());
     let heard: &[State] = match state {

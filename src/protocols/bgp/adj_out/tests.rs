@@ -47,7 +47,7 @@ fn poll_all(adj: &mut AdjOut, now: Instant) -> Vec<Update> {
     std::iter::from_fn(|| adj.poll(now)).map(|told| told.update).collect()
 }
 
-/// An external route with nothing special about it.
+/// An eBGP route with default attributes.
 fn route(prefix: &str, next_hop: &str) -> Route {
     Route {
         prefix: net(prefix),
@@ -63,7 +63,7 @@ fn announce(prefix: &str, next_hop: &str, med: u32) -> Update {
     Update::Announce(Route { med: Some(med), ..route(prefix, next_hop) })
 }
 
-/// A route within our AS.
+/// An iBGP route.
 fn internal(prefix: &str, med: Option<u32>, local_pref: u32) -> Route {
     Route { as_path: vec![], med, local_pref: Some(local_pref), ..route(prefix, "10.0.0.1") }
 }
@@ -98,7 +98,7 @@ fn the_first_set_ends_with_the_end_of_rib_of_each_family() {
 }
 
 #[test]
-fn inside_an_as_the_path_is_empty_and_local_pref_is_sent() {
+fn ibgp_routes_have_an_empty_path_and_local_pref() {
     let mut adj = AdjOut::new(Profile { ibgp: true, ..ebgp() });
     let unspecified = Announcement { preference: Preference::default(), ..wish(Until::Forever, 0) };
     adj.want(T0, &routes([(A, wish(Until::Forever, 5)), (B, unspecified)]));
@@ -111,7 +111,7 @@ fn communities(text: &str) -> Communities {
     text.split(' ').map(|one| one.parse::<Community>().unwrap()).collect()
 }
 
-/// What a peer with these attributes is told of a route with those.
+/// The route that is advertised for these peer and route attributes.
 fn told(profile: Profile, attributes: Attributes) -> Vec<Update> {
     let mut adj = AdjOut::new(Profile { families: [Family::Ipv4Unicast].into(), ..profile });
     adj.want(T0, &routes([(A, Announcement { attributes, ..wish(Until::Forever, 5) })]));
@@ -119,7 +119,7 @@ fn told(profile: Profile, attributes: Attributes) -> Vec<Update> {
 }
 
 #[test]
-fn what_an_operator_gives_a_route_counts_before_the_peers_and_both_before_the_fence() {
+fn route_attributes_override_peer_attributes_and_both_override_the_fence() {
     let of_peer = Attributes {
         communities: communities("65000:2 no-export"),
         med: Some(20),
@@ -146,7 +146,7 @@ fn what_an_operator_gives_a_route_counts_before_the_peers_and_both_before_the_fe
     assert_eq!(told(external(of_peer.clone()), none()), expected(20, 2, of_peer.communities.clone()));
     assert_eq!(told(external(none()), of_route.clone()), expected(10, 4, of_route.communities.clone()));
     assert_eq!(told(external(of_peer.clone()), of_route.clone()), expected(10, 4, both.clone()));
-    // Inside the AS: LOCAL_PREF by the same rule, and nothing is prepended.
+    // For iBGP, LOCAL_PREF follows the same precedence and nothing is prepended.
     let inside = |attributes| Profile { ibgp: true, attributes, ..ebgp() };
     let expected = |med, local_pref, communities| {
         vec![Update::Announce(Route { communities, ..internal(A, Some(med), local_pref) }), V4_END]
@@ -157,7 +157,7 @@ fn what_an_operator_gives_a_route_counts_before_the_peers_and_both_before_the_fe
 }
 
 #[test]
-fn a_route_for_other_peers_is_withdrawn_and_named() {
+fn a_route_for_other_peers_is_withdrawn_and_reported() {
     let peers = |last: u8| Attributes {
         peers: Some([PeerHost::Address([10, 0, 0, last].into())].into_iter().collect::<BTreeSet<_>>().into()),
         ..Attributes::default()
@@ -170,7 +170,7 @@ fn a_route_for_other_peers_is_withdrawn_and_named() {
 }
 
 #[test]
-fn what_a_route_prepends_is_added_to_what_the_operator_does_but_not_inside_the_as() {
+fn prepend_counts_are_added_for_ebgp_only() {
     let attributes = Attributes { prepend: Some(2), ..Attributes::default() };
     let wanted = |prepend| {
         let preference = Preference { med: Some(5), local_pref: Some(7), prepend };
@@ -183,7 +183,7 @@ fn what_a_route_prepends_is_added_to_what_the_operator_does_but_not_inside_the_a
     let mut adj = AdjOut::new(Profile { attributes: attributes.clone(), ..ebgp() });
     adj.want(T0, &wanted(12));
     assert_eq!(poll_all(&mut adj, T0), [external(A, 15), external(B, 15), V4_END, V6_END]);
-    // Alike, so that they go in one message.
+    // The attributes are equal, so the routes share one message.
     let [a, b] = [A, B].map(|prefix| adj.sent[&net(prefix)].path.clone());
     assert!(Arc::ptr_eq(&a, &b));
     adj.want(T0, &wanted(9));
@@ -215,7 +215,7 @@ fn an_ipv4_route_may_have_an_ipv6_next_hop() {
 }
 
 #[test]
-fn routes_that_are_about_to_go_are_announced_again_as_the_last_choice() {
+fn graceful_shutdown_readvertises_routes_with_the_lowest_preference() {
     let mut adj = AdjOut::new(Profile { ibgp: true, ..ebgp() });
     let wanted = routes([(A, wish(Until::At(at(10)), 5))]);
     adj.want(T0, &wanted);
@@ -225,10 +225,10 @@ fn routes_that_are_about_to_go_are_announced_again_as_the_last_choice() {
     let communities = [Community::GRACEFUL_SHUTDOWN].into_iter().collect();
     let last_choice = Update::Announce(Route { communities, ..internal(A, Some(5), 0) });
     assert_eq!((poll_all(&mut adj, T0), adj.end()), (vec![last_choice], Some(at(10))));
-    // The entitlement goes on, and ends, as ever.
+    // Lease expiry is unaffected.
     adj.want(T0, &routes([(A, wish(Until::At(at(20)), 5))]));
     assert_eq!((poll_all(&mut adj, T0), adj.end()), (vec![], Some(at(20))));
-    // Its operator thinks better of it.
+    // The operator cancels the drain.
     adj.set_about_to_go(false);
     adj.want(T0, &routes([(A, wish(Until::At(at(20)), 5))]));
     assert_eq!(poll_all(&mut adj, T0), [Update::Announce(internal(A, Some(5), 7))]);
@@ -244,7 +244,7 @@ fn withdrawals_come_before_announcements() {
 }
 
 #[test]
-fn a_withdrawal_overtakes_what_is_not_told_yet() {
+fn a_withdrawal_overtakes_pending_advertisements() {
     let mut adj = AdjOut::new(ebgp());
     adj.want(T0, &routes([(A, wish(Until::Forever, 5)), (B, wish(Until::Forever, 5))]));
     assert_eq!(adj.poll(T0), Some(announce(A, "10.0.0.1", 5).into()));
@@ -254,14 +254,14 @@ fn a_withdrawal_overtakes_what_is_not_told_yet() {
 }
 
 #[test]
-fn a_later_end_needs_no_update_and_a_changed_metric_does() {
+fn a_later_expiry_needs_no_update_but_a_changed_metric_does() {
     let mut adj = with_a_and_b();
     assert_eq!(adj.end(), Some(at(10)));
     adj.want(T0, &routes([(A, wish(Until::At(at(20)), 5)), (B, wish(Until::At(at(15)), 5))]));
     assert_eq!((poll_all(&mut adj, T0), adj.end()), (vec![], Some(at(15))));
     adj.want(T0, &routes([(A, wish(Until::Forever, 4)), (B, wish(Until::Forever, 5))]));
     assert_eq!((poll_all(&mut adj, T0), adj.end()), (vec![announce(A, "10.0.0.1", 4)], None));
-    // LOCAL_PREF is not sent to another AS, so a change of it is none.
+    // LOCAL_PREF is not sent over eBGP, so changing it needs no UPDATE.
     let preferred = Announcement {
         preference: Preference { med: Some(5), local_pref: Some(9), prepend: 0 },
         ..wish(Until::Forever, 5)
@@ -271,11 +271,11 @@ fn a_later_end_needs_no_update_and_a_changed_metric_does() {
 }
 
 #[test]
-fn what_is_over_counts_as_absent() {
+fn expired_routes_are_ignored() {
     let mut adj = with_a_and_b();
     adj.want(at(10), &routes([(A, wish(Until::At(at(10)), 5)), (B, wish(Until::At(at(11)), 5))]));
     assert_eq!(poll_all(&mut adj, at(10)), [withdraw(A)]);
-    // What ends between the order and the telling is not told.
+    // A route that expires before it is polled is not advertised.
     let mut late = AdjOut::new(ebgp());
     late.want(T0, &routes([(A, wish(Until::At(at(1)), 5))]));
     assert_eq!(poll_all(&mut late, at(1)), [V4_END, V6_END]);
@@ -304,18 +304,18 @@ fn a_refresh_sends_the_family_again() {
         [withdraw(B), announce(A, "10.0.0.1", 5), announce(C, "2001:db8::1", 5), V4_END]
     );
     adj.resend(Family::Ipv6Unicast);
-    // A set that changes nothing does not make the peer's wish forgotten.
+    // An unchanged route set does not cancel the route refresh.
     adj.want(T0, &routes([(A, wish(Until::Forever, 5)), (C, wish(Until::Forever, 5))]));
     assert_eq!(poll_all(&mut adj, T0), [announce(C, "2001:db8::1", 5), V6_END]);
 }
 
 #[test]
-fn a_peer_that_asks_again_and_again_is_answered_once() {
+fn repeated_route_refreshes_are_coalesced() {
     let mut adj = with_a_and_b();
     for _ in 0..1000 {
         adj.resend(Family::Ipv4Unicast);
     }
-    // Asking costs nothing until it is answered.
+    // A refresh does no work until it is polled.
     assert_eq!((&adj.to_announce, &adj.to_end, adj.is_told()), (&BTreeSet::new(), &BTreeSet::new(), false));
     let told: Vec<_> = std::iter::from_fn(|| adj.poll(T0)).collect();
     assert_eq!(told.iter().map(Told::is_news).collect::<Vec<_>>(), [false; 3]);
@@ -325,7 +325,7 @@ fn a_peer_that_asks_again_and_again_is_answered_once() {
 }
 
 #[test]
-fn what_the_peer_asked_for_again_is_no_news_unless_it_changed() {
+fn a_refreshed_route_is_a_change_only_if_its_attributes_differ() {
     let mut adj = with_a_and_b();
     adj.want(T0, &routes([(A, wish(Until::Forever, 5)), (B, wish(Until::Forever, 4))]));
     adj.resend(Family::Ipv4Unicast);
@@ -341,7 +341,7 @@ fn what_the_peer_asked_for_again_is_no_news_unless_it_changed() {
 }
 
 #[test]
-fn what_cannot_be_sent_is_named_with_the_reason() {
+fn unsendable_routes_are_reported_with_the_reason() {
     let set = routes([(A, wish(Until::Forever, 5)), (C, wish(Until::Forever, 5))]);
     let unsendable = |profile| {
         let mut adj = AdjOut::new(profile);
@@ -364,7 +364,7 @@ fn what_cannot_be_sent_is_named_with_the_reason() {
 }
 
 #[test]
-fn a_next_hop_that_is_no_address_of_a_network_is_never_sent() {
+fn a_martian_next_hop_is_never_sent() {
     let set = routes([(A, wish(Until::Forever, 5)), (C, wish(Until::Forever, 5))]);
     let told = |profile| {
         let mut adj = AdjOut::new(profile);
@@ -392,7 +392,7 @@ fn a_next_hop_that_is_no_address_of_a_network_is_never_sent() {
     assert_eq!(told(nowhere).1, [(net(A), Unsendable::MartianNextHop)].into());
 }
 
-/// What a peer makes of the updates it is told.
+/// Applies updates to a model of the peer's Adj-RIB-In.
 fn apply(rib: &mut BTreeMap<IpNetwork, Route>, updates: &[Update]) {
     for update in updates {
         match update {
@@ -408,8 +408,8 @@ fn apply(rib: &mut BTreeMap<IpNetwork, Route>, updates: &[Update]) {
 }
 
 proptest! {
-    /// Whatever is wanted in whatever order, and however little is polled in between: what the peer holds is
-    /// outstanding and covered by an end, and in the end it holds exactly what is wanted.
+    /// For any sequence of route sets and polls, every route that the peer holds is outstanding and covered by an
+    /// expiry, and the peer eventually holds exactly the desired routes.
     #[test]
     fn the_peer_ends_up_with_what_is_wanted(
         steps in prop::collection::vec((0_u8..16, 0_u32..3, 1_u64..30, 0_usize..5, 0_u64..4), 1..40),

@@ -61,7 +61,7 @@ fn peer_open() -> Open {
     Open { asn: 65000, hold_time: 90, id: PEER_ID, capabilities }
 }
 
-/// What [`our_open`] and [`peer_open`] amount to.
+/// The result of negotiating [`our_open`] and [`peer_open`].
 fn negotiated() -> Negotiated {
     Negotiated {
         hold_time: Some(HOLD),
@@ -92,7 +92,7 @@ fn send_notification(notification: Notification) -> Action {
     Action::Send(Outgoing::Notification(notification))
 }
 
-/// A machine driven into a state by the shortest way, all at T0, its actions taken.
+/// A machine driven to a state at T0 by the shortest path, with its actions drained.
 fn in_state(config: Config, state: StateName) -> Fsm {
     on_side(config, if state == StateName::Active { Side::Incoming } else { Side::Outgoing }, state)
 }

@@ -28,7 +28,7 @@ fn chosen(session: &str, beside: Option<&str>, settings: &PeerSettings, extended
 }
 
 #[test]
-fn our_own_addresses_are_next_hops_by_their_family() {
+fn local_addresses_are_the_next_hops_of_their_family() {
     let four = "10.0.0.1";
     let six = "2001:db8::1";
     chosen(four, None, &settings(), false, [Some(four), None]);
@@ -39,7 +39,7 @@ fn our_own_addresses_are_next_hops_by_their_family() {
 }
 
 #[test]
-fn what_the_operator_gives_counts_before_them_for_its_family() {
+fn a_configured_next_hop_takes_precedence_for_its_family() {
     let fixed = PeerSettings {
         next_hop_v4: Some(Ipv4Addr::new(192, 0, 2, 1)),
         next_hop_v6: Some("2001:db8:f::1".parse().unwrap()),
@@ -53,7 +53,7 @@ fn what_the_operator_gives_counts_before_them_for_its_family() {
 
 /// RFC 2545 §3.
 #[test]
-fn on_a_shared_link_the_link_local_address_stands_behind_the_global_one_or_alone() {
+fn the_link_local_next_hop_follows_the_global_one_or_is_sent_alone() {
     let global = "2001:db8::1".parse().unwrap();
     let link_local = "fe80::1".parse().unwrap();
     let own = |session: IpAddr| OwnAddresses { session, beside: None, link_local: Some(link_local) };
@@ -65,15 +65,15 @@ fn on_a_shared_link_the_link_local_address_stands_behind_the_global_one_or_alone
     assert_eq!(hops(own(link_local.into()), false), NextHops { v4: None, v6: alone });
     // An IPv4 route needs no IPv4 address on the link.
     assert_eq!(hops(own(link_local.into()), true), NextHops { v4: alone, v6: alone });
-    // What the operator gives may be anywhere.
+    // A configured next hop need not be on the link.
     let fixed = PeerSettings { next_hop_v6: Some(global), ..settings() };
     let expected = NextHops { v4: None, v6: Some(NextHop::V6 { global, link_local: None }) };
     assert_eq!(NextHops::choose(&own(link_local.into()), &fixed, &negotiated(false)), expected);
 }
 
-/// RFC 8950: where it is agreed, and the session is one over IPv6.
+/// RFC 8950 applies if it was negotiated and the session runs over IPv6.
 #[test]
-fn ipv4_routes_have_the_ipv6_next_hop_where_that_is_agreed() {
+fn ipv4_routes_use_the_ipv6_next_hop_if_negotiated() {
     let four = "10.0.0.1";
     let six = "2001:db8::1";
     chosen(six, None, &settings(), true, [Some(six), Some(six)]);
@@ -98,8 +98,8 @@ fn the_next_hop_of_the_other_family_is_on_the_interface_of_the_session() {
     .collect();
     let vip: IpAddr = "2001:db8:99::1".parse().unwrap();
     let beside = |local: &str, peer: &str, interface| {
-        let ends = (local.parse().unwrap(), peer.parse().unwrap());
-        let own = OwnAddresses::beside(ends, interface, &host, |hop| hop != vip);
+        let own =
+            OwnAddresses::collect(local.parse().unwrap(), peer.parse().unwrap(), interface, &host, |hop| hop != vip);
         (own.beside.map(|hop| hop.to_string()), own.link_local.map(|hop| hop.to_string()))
     };
     let are = |beside: &str, link_local: &str| {
@@ -113,7 +113,7 @@ fn the_next_hop_of_the_other_family_is_on_the_interface_of_the_session() {
     assert_eq!(beside("fe80::7", "fe80::1", Some("eth1.5")), are("198.51.100.7", "fe80::7"));
     assert_eq!(beside("127.0.0.2", "127.0.0.1", None), are("::1", ""));
     assert_eq!(beside("::1", "::1", None), are("127.0.0.1", ""));
-    // No other interface helps out.
+    // Addresses of other interfaces are not used.
     assert_eq!(beside("fd00:17::1", "fd00:17::2", None), are("172.17.0.1", ""));
     assert_eq!(beside("10.0.0.7", "10.0.0.1", None), are("", ""));
     assert_eq!(beside("10.0.0.99", "10.0.0.1", None), are("", ""));

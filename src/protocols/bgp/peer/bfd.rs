@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn strict_bfd_runs_where_bgp_would_now() {
+    async fn strict_bfd_follows_the_bgp_source_address() {
         let [one, two] = [2, 3].map(|n| IpAddr::V4(Ipv4Addr::new(127, 0, 0, n)));
         let (mut peer, _) = strict(Connect::Active, LocalEnd::Address(one));
         assert_eq!(local(&peer), None);
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn strict_bfd_of_a_peer_that_only_dials_us_is_tried_again_and_said() {
+    async fn strict_bfd_of_a_passive_peer_is_retried_and_reported() {
         let [vip, own] = [2, 3].map(|n| IpAddr::V4(Ipv4Addr::new(127, 0, 0, n)));
         let (mut peer, statuses) = strict(Connect::Passive, LocalEnd::Address(vip));
         peer.settings.avoid_source.push(vip);
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn bfd_is_multihop_where_bgp_is() {
+    fn bfd_is_multihop_if_bgp_is() {
         let reach = |hops, ibgp, on_link| reach(hops, ibgp, || on_link);
         assert_eq!(reach(Hops::Default, false, false), Reach::Single);
         assert_eq!(reach(Hops::Default, true, true), Reach::Single);

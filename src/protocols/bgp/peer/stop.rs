@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_graceful_shutdown_comes_first_and_moves_the_rest() {
+    fn a_graceful_shutdown_period_postpones_the_deadlines() {
         let mut stopping = begin(None, Some(3000));
         assert!(stopping.is_draining() && !stopping.is_late(at(2999)) && !stopping.end_drain(at(2999)));
         assert_eq!(stopping.next_deadline(), Some(at(3000)));
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_to_be_made_anew_waits_for_no_withdrawal() {
+    fn a_reset_waits_for_no_withdrawals() {
         let mut stopping = Stopping::of_changed(T0);
         assert!(!stopping.is_draining() && stopping.is_late(T0));
         assert_eq!(stopping.cease(T0), Notification::plain((6, 6)));
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_peer_that_is_waited_for_can_be_hurried() {
+    fn the_graceful_shutdown_of_a_removed_peer_can_be_cut_short() {
         let mut stopping = Stopping::of_removed(T0, Some(Duration::from_secs(60)));
         assert!(stopping.is_draining());
         stopping.hurry(at(5));
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_ends_before_has_no_more_than_the_goodbye() {
+    fn an_early_cease_gets_only_the_close_timeout() {
         let mut stopping = begin(Some("rack 7 is being moved"), Some(3000));
         assert_eq!(stopping.cease(at(100)), Notification::administrative_shutdown("rack 7 is being moved"));
         assert_eq!(stopping.deadline(at(200)), at(1100));

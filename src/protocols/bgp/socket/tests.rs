@@ -3,7 +3,7 @@ use std::net::TcpListener;
 use super::*;
 
 #[tokio::test]
-async fn a_silent_peer_is_asked_whether_it_is_there_and_our_own_limit_governs_the_attempt() {
+async fn tcp_keepalive_is_on_and_no_user_timeout_preempts_the_attempt() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let target = Target {
         peer: listener.local_addr().unwrap(),

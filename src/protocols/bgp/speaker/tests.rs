@@ -25,12 +25,14 @@ mod restart;
 mod sessions;
 mod ttl;
 
-/// A limit for what happens at once, on a machine that may be busy.
+/// The timeout for immediate events, generous enough for a busy machine.
 const AT_LAST: Duration = Duration::from_secs(20);
 
 const KEEPALIVE: [u8; 19] = {
     let mut frame = [0xff; 19];
-    (frame[16], frame[17], frame[18]) = (0, 19, 4);
+    frame[16] = 0;
+    frame[17] = 19;
+    frame[18] = 4;
     frame
 };
 
@@ -46,7 +48,7 @@ fn update(body: &str) -> Vec<u8> {
     frame(2, body)
 }
 
-/// 10.99.0.1/32 from AS 65001 by 127.0.0.1: bgp-requirements' golden bytes, as four routers send them.
+/// 10.99.0.1/32 from AS 65001 with next hop 127.0.0.1, encoded as four routers send it.
 fn announced() -> Vec<u8> {
     update("0000 0014 40010100 4002 06 0201 0000FDE9 4003 04 7F000001 20 0A630001")
 }
@@ -154,7 +156,7 @@ impl Running {
         Self { handle, routes, addresses, runtime: inside, thread }
     }
 
-    /// Waits until the status of a peer is as wanted.
+    /// Waits until the status of a peer satisfies a condition.
     fn wait(&self, peer: &PeerSettings, wanted: impl Fn(&PeerStatus) -> bool) -> PeerStatus {
         let deadline = clock::now() + AT_LAST;
         loop {
@@ -203,7 +205,7 @@ impl Script {
         Ok(frame)
     }
 
-    /// The messages that are there already.
+    /// The messages that have already arrived.
     fn available(&self) -> Vec<Vec<u8>> {
         self.stream.set_nonblocking(true).unwrap();
         let frames = std::iter::from_fn(|| self.recv().ok()).collect();
@@ -215,7 +217,7 @@ impl Script {
         assert_eq!(self.recv().as_deref(), Ok(frame));
     }
 
-    /// Takes part until the session is up.
+    /// Completes the OPEN exchange.
     fn establish(listener: &TcpListener) -> Self {
         let script = Self::accept(listener);
         script.expect(&our_open());
@@ -225,7 +227,7 @@ impl Script {
         script
     }
 
-    /// Takes part until the route and the End-of-RIBs are told.
+    /// Establishes the session and expects the route and the End-of-RIB markers.
     fn with_route(listener: &TcpListener) -> Self {
         let script = Self::establish(listener);
         for frame in [announced(), end_of_rib_v4(), end_of_rib_v6()] {
@@ -234,14 +236,14 @@ impl Script {
         script
     }
 
-    /// The route is withdrawn, the session ended with this text, and the stream too.
+    /// Expects the withdrawal, a Cease with this text, and EOF.
     fn expect_goodbye(&self, text: &str) {
         self.expect(&withdrawn());
         self.expect(&cease(text));
         self.expect_end();
     }
 
-    /// The stream ends in good order: no reset.
+    /// Expects EOF without a reset.
     fn expect_end(&self) {
         assert_eq!((&self.stream).read(&mut [0; 1]).map_err(|error| error.kind()), Ok(0));
     }

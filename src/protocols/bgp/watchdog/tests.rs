@@ -9,20 +9,20 @@ fn loopback() -> (TcpStream, TcpStream) {
     (ours, listener.accept().unwrap().0)
 }
 
-/// Waits until the connection ends, and says how and when.
+/// Waits until the connection ends, and returns how and when.
 fn end_of(mut peer: &TcpStream) -> (Result<usize, ErrorKind>, Instant) {
     let end = peer.read(&mut [0; 1]).map_err(|error| error.kind());
     (end, clock::now())
 }
 
-/// A limit for what happens at once, on a machine that may be busy.
+/// The timeout for immediate events, generous enough for a busy machine.
 const AT_LAST: Duration = Duration::from_secs(10);
 
-/// How long nothing must happen.
+/// How long to wait to show that nothing happens.
 const NOT_AT_ALL: Option<Duration> = Some(Duration::from_millis(400));
 
 #[test]
-fn what_is_over_is_reset_after_the_grace_though_the_session_hangs() {
+fn an_expired_connection_is_reset_after_the_grace_period() {
     let watchdog = Watchdog::start().unwrap();
     let (ours, peer) = loopback();
     let guard = watchdog.guard(&ours).unwrap();
@@ -37,7 +37,7 @@ fn what_is_over_is_reset_after_the_grace_though_the_session_hangs() {
 }
 
 #[test]
-fn what_is_renewed_or_withdrawn_in_time_is_left_alone() {
+fn a_timely_renewal_or_withdrawal_prevents_the_reset() {
     let watchdog = Watchdog::start().unwrap();
     let (renewed, renewed_peer) = loopback();
     let (withdrawn, withdrawn_peer) = loopback();
@@ -56,7 +56,7 @@ fn what_is_renewed_or_withdrawn_in_time_is_left_alone() {
 }
 
 #[test]
-fn an_earlier_end_is_noticed_while_it_sleeps_for_a_later_one() {
+fn an_earlier_deadline_wakes_the_thread() {
     let watchdog = Watchdog::start().unwrap();
     let (late, _late_peer) = loopback();
     let (early, early_peer) = loopback();

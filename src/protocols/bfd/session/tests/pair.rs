@@ -1,17 +1,17 @@
-//! Two sessions on a virtual clock, over a path that loses, delays and is cut.
+//! Two sessions on a virtual clock, over a path with loss, delay and partitions.
 
 use std::collections::BTreeMap;
 
 use super::*;
 
-/// Two systems and what is on its way between them.
+/// Two systems and the packets in flight between them.
 struct World {
     now: Instant,
     ends: [Session; 2],
-    /// When it arrives, a counter, at which end, and what.
+    /// The arrival time, a sequence number, the receiver and the packet.
     travelling: BTreeMap<(Instant, u64), (usize, Packet)>,
     count: u64,
-    /// By whose sender it is: how many packets of a hundred are lost.
+    /// The packet loss in percent, by sender.
     loss: [u16; 2],
     delay: Duration,
     dice: Jitter,
@@ -32,7 +32,7 @@ impl World {
         }
     }
 
-    /// Two of these intervals, with this seed.
+    /// Creates two sessions with these intervals and this seed.
     fn of(tx: u64, rx: u64, multiplier: u8, seed: u64) -> Self {
         let config = |n: u32, seed| {
             let discriminator = NonZeroU32::new(n).unwrap();
@@ -65,7 +65,7 @@ impl World {
         for action in actions(&mut self.ends[end]) {
             match action {
                 Action::Changed(change) => self.changes.push((end, self.now, change)),
-                // The dice show 750 to 849.
+                // The random value is between 750 and 849.
                 Action::Send(_) if self.dice.per_mille(849) - 750 < self.loss[end] => {}
                 Action::Send(packet) => {
                     self.count += 1;
@@ -80,7 +80,7 @@ impl World {
         [self.ends[0].state(), self.ends[1].state()]
     }
 
-    /// The failures since the last call: at which end, how long after `since`, and why.
+    /// The failures since the last call: the system, the time after `since`, and the cause.
     fn failures(&mut self, since: Instant) -> Vec<(usize, Duration, Cause)> {
         let failures = self.changes.drain(..).filter(|(_, _, change)| change.is_failure());
         failures.map(|(end, at, change)| (end, at - since, change.cause)).collect()
@@ -102,20 +102,20 @@ fn a_pair_comes_up_within_two_slow_intervals_and_stays_up() {
 }
 
 #[test]
-fn a_pair_of_different_rates_meets_in_the_slower_ones() {
+fn a_pair_negotiates_the_slower_intervals() {
     let config = |discriminator, tx, rx, multiplier| Config { tx, rx, multiplier, discriminator, seed: 7 };
     let one = config(NonZeroU32::MIN, ms(10), ms(1000), 5);
     let two = config(NonZeroU32::MAX, ms(100), ms(50), 3);
     let mut world = World::new([one, two], 7);
     world.run(5000);
     let negotiated = |session: &Session| (session.view().interval, session.view().detection_time);
-    // One sends as fast as two takes; two sends as slowly as one takes.
+    // Each transmit interval is bounded by the other system's receive interval.
     assert_eq!(negotiated(&world.ends[0]), (Some(ms(50)), Some(ms(3 * 1000))));
     assert_eq!(negotiated(&world.ends[1]), (Some(ms(1000)), Some(ms(5 * 50))));
 }
 
 #[test]
-fn a_cut_is_noticed_by_both_within_the_detection_time() {
+fn both_systems_detect_a_partition_within_the_detection_time() {
     for seed in 0..50 {
         let mut world = World::of(50, 50, 3, seed);
         world.run(3000);
@@ -127,7 +127,7 @@ fn a_cut_is_noticed_by_both_within_the_detection_time() {
         assert_eq!(noticed.len(), 2, "seed {seed}: {noticed:?}");
         for (_, after, cause) in noticed {
             assert_eq!(cause, Cause::Expired(ms(150)));
-            // From the last packet, which was up to an interval before the cut, and may still have been on its way.
+            // Measured from the last packet, which was sent up to an interval before the partition and may have been in flight.
             assert!(after >= ms(100) && after <= ms(151), "seed {seed}: {after:?}");
         }
         world.loss = [0, 0];
@@ -137,7 +137,7 @@ fn a_cut_is_noticed_by_both_within_the_detection_time() {
 }
 
 #[test]
-fn a_cut_of_one_direction_is_noticed_there_and_said_to_the_other() {
+fn a_one_way_partition_is_detected_and_signaled() {
     let mut world = World::of(50, 50, 3, 3);
     world.run(3000);
     world.loss = [100, 0];
@@ -161,7 +161,7 @@ fn lost_packets_fewer_than_the_multiplier_do_no_harm() {
 }
 
 #[test]
-fn packets_that_overtake_each_other_do_no_harm() {
+fn reordered_packets_cause_no_failure() {
     for seed in 0..20 {
         let mut world = World::of(10, 10, 20, seed);
         world.delay = ms(100);
@@ -171,7 +171,7 @@ fn packets_that_overtake_each_other_do_no_harm() {
 }
 
 #[test]
-fn down_on_purpose_is_no_failure_to_the_other_and_keeps_it_down() {
+fn admin_down_keeps_the_remote_down_without_a_failure() {
     let mut world = World::of(50, 50, 3, 5);
     world.run(3000);
     world.ends[0].handle(world.now, Input::AdminDown);
@@ -182,7 +182,7 @@ fn down_on_purpose_is_no_failure_to_the_other_and_keeps_it_down() {
 }
 
 #[test]
-fn a_restarted_system_is_up_again_and_the_other_was_told() {
+fn a_restarted_system_signals_down_and_comes_up_again() {
     let mut world = World::of(50, 50, 3, 9);
     world.run(3000);
     let restart = world.now;

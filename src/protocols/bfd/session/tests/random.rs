@@ -1,4 +1,4 @@
-//! Any packets at any time: what must hold after every step.
+//! Checks invariants under random packets at random times.
 
 use proptest::prelude::*;
 
@@ -39,7 +39,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A session, and what is known of its past.
+/// A session and its observed history.
 struct Watched {
     session: Session,
     now: Instant,
@@ -47,7 +47,7 @@ struct Watched {
 }
 
 impl Watched {
-    /// Looks at what the session wants done after `heard`, or after a timer.
+    /// Checks the session's actions after a received packet or a timeout.
     fn check(&mut self, heard: Option<&Packet>) {
         let mut is_changed = false;
         for action in actions(&mut self.session) {
@@ -83,7 +83,7 @@ impl Watched {
         self.last_periodic = Some(self.now);
     }
 
-    /// Up to `end`, each timer when it is due.
+    /// Runs each timer at its deadline, up to `end`.
     fn wait(&mut self, end: Instant) {
         while let Some(due) = self.session.next_deadline().filter(|due| *due <= end) {
             self.now = self.now.max(due);

@@ -7,7 +7,7 @@ use State::{AdminDown, Down, Init, Up};
 
 const NONE: Diagnostic = Diagnostic::NONE;
 
-/// What a packet of the second state makes of a session in the first.
+/// The transitions, by local state and received state.
 type Row = (State, State, Option<(State, Cause)>);
 
 const TABLE: [Row; 16] = [
@@ -61,7 +61,7 @@ fn each_poll_in_each_state_is_answered_with_the_state_after_it() {
         let diagnostic = expected.map_or(NONE, |(to, _)| diagnostic(to));
         let answer = Packet { is_final: true, diagnostic, ..ours(to) };
         let mut wanted: Vec<Action> = expected.map(|(to, cause)| changed(state, to, cause)).into_iter().collect();
-        // Whoever is down on purpose answers nothing.
+        // A session in AdminDown does not answer a Poll.
         if state != AdminDown {
             wanted.push(Action::Send(answer));
         }
@@ -88,14 +88,14 @@ fn the_detection_time_in_each_state() {
             Init | Up => vec![changed(state, Down, Cause::Expired(ms(1200))), Action::Send(down)],
         };
         assert_eq!(actions(&mut session), expected, "{state}");
-        // Only what is down on purpose never forgets the other: it is forgotten itself.
+        // Only AdminDown keeps the remote state, because the session is about to be removed.
         assert_eq!(session.view().detection_time.is_none(), state != AdminDown, "{state}");
         assert_eq!(session.packet().your_discriminator.is_none(), state != AdminDown, "{state}");
     }
 }
 
 #[test]
-fn down_on_purpose_from_each_state_is_said_at_once_and_for_a_detection_time() {
+fn admin_down_is_signaled_immediately_and_for_a_detection_time() {
     for (state, silence) in [(Down, 3000), (Init, 3000), (Up, 450)] {
         let mut session = session(state);
         session.handle(at(20), Input::AdminDown);
@@ -104,14 +104,14 @@ fn down_on_purpose_from_each_state_is_said_at_once_and_for_a_detection_time() {
         let said = [changed(state, AdminDown, Cause::AdminDown), Action::Send(packet)];
         assert_eq!(actions(&mut session), said, "{state}");
         assert_eq!(session.told_by(), Some(at(20 + silence)), "{state}");
-        // Told again it says nothing new.
+        // A repeated AdminDown has no effect.
         session.handle(at(21), Input::AdminDown);
         assert_eq!((actions(&mut session), session.told_by()), (vec![], Some(at(20 + silence))), "{state}");
     }
 }
 
 #[test]
-fn a_failure_is_what_ends_up_and_nobody_meant() {
+fn only_an_unintended_exit_from_up_is_a_failure() {
     let causes = [Handshake, Cause::Expired(ms(1)), Signaled(NONE), RemoteAdminDown, Cause::AdminDown];
     let failures = |from| causes.map(|cause| Change { from, to: Down, cause }.is_failure());
     assert_eq!(failures(Up), [false, true, true, false, false]);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// When periodic packets go out up to `end`, and whether each is a poll.
+/// The times of periodic packets up to `end`, and whether each has the Poll bit.
 fn sent(session: &mut Session, end: u64) -> Vec<(u64, bool)> {
     let mut sent = vec![];
     while let Some(deadline) = session.next_deadline().filter(|deadline| *deadline <= at(end)) {
@@ -19,13 +19,13 @@ fn sent(session: &mut Session, end: u64) -> Vec<(u64, bool)> {
     sent
 }
 
-/// The shortest and the longest time between two of them, to the millisecond below.
+/// The shortest and longest interval between packets, rounded down to milliseconds.
 fn gaps(sent: &[(u64, bool)]) -> (u64, u64) {
     let gaps = || sent.windows(2).map(|pair| pair[1].0 - pair[0].0);
     (gaps().min().unwrap(), gaps().max().unwrap())
 }
 
-/// Hears this packet every 50 ms from `start` to `end`, and returns what is sent then.
+/// Receives this packet every 50 ms from `start` to `end`, and returns the packets sent.
 fn hearing(session: &mut Session, packet: Packet, (start, end): (u64, u64)) -> Vec<(u64, bool)> {
     let mut all = vec![];
     for now in (start..end).step_by(50) {
@@ -37,7 +37,7 @@ fn hearing(session: &mut Session, packet: Packet, (start, end): (u64, u64)) -> V
 }
 
 #[test]
-fn packets_come_once_a_second_with_jitter_from_the_first_moment_where_nobody_is_heard() {
+fn initial_packets_are_sent_once_a_second_with_jitter() {
     let mut session = Session::new(config());
     let sent = sent(&mut session, 200_000);
     assert_eq!(sent.first(), Some(&(0, false)));
@@ -47,7 +47,7 @@ fn packets_come_once_a_second_with_jitter_from_the_first_moment_where_nobody_is_
 }
 
 #[test]
-fn a_slower_interval_of_our_own_is_kept_before_up() {
+fn a_slower_local_interval_applies_before_up() {
     let mut session = Session::new(Config { tx: ms(5000), ..config() });
     let (shortest, longest) = gaps(&sent(&mut session, 500_000));
     assert!(shortest >= 3750 && longest <= 5000, "{shortest} to {longest} ms");
@@ -61,7 +61,7 @@ fn with_a_multiplier_of_one_the_jitter_ends_at_ninety_percent() {
 }
 
 #[test]
-fn the_slower_of_what_we_send_and_the_peer_takes_is_our_interval() {
+fn the_transmit_interval_is_the_slower_of_local_tx_and_remote_rx() {
     for (required, interval) in [(150_000, 150), (1, 100), (100_000, 100), (2_000_000, 2000)] {
         let mut session = session(State::Up);
         let packet = Packet { required_min_rx: required, ..theirs(State::Up) };
@@ -75,7 +75,7 @@ fn the_slower_of_what_we_send_and_the_peer_takes_is_our_interval() {
 }
 
 #[test]
-fn a_peer_that_takes_more_again_gets_it_at_once() {
+fn a_shorter_remote_rx_interval_applies_immediately() {
     let mut session = session(State::Up);
     session.handle(at(0), Input::Received(Packet { required_min_rx: 60_000_000, ..theirs(State::Up) }));
     session.sent = Some((at(0), 1000));
@@ -85,7 +85,7 @@ fn a_peer_that_takes_more_again_gets_it_at_once() {
 }
 
 #[test]
-fn a_peer_that_takes_no_periodic_packets_gets_none_but_is_answered() {
+fn a_zero_remote_rx_interval_stops_periodic_packets_but_not_finals() {
     let mut session = session(State::Up);
     let deaf = Packet { required_min_rx: 0, ..theirs(State::Up) };
     assert_eq!(hearing(&mut session, deaf, (0, 5000)), vec![]);
@@ -120,7 +120,7 @@ fn a_poll_of_the_peer_while_we_poll_is_answered_without_a_poll_in_the_same_packe
 fn in_demand_mode_periodic_packets_cease_while_both_are_up_and_nothing_is_polled() {
     let demand = Packet { demand: true, ..theirs(State::Up) };
     assert_eq!(hearing(&mut session(State::Up), demand, (0, 1000)), vec![]);
-    // Not confirmed yet: the poll goes on.
+    // The Poll Sequence continues until it is confirmed.
     let mut polling = session(State::Init);
     polling.handle(at(0), Input::Received(demand));
     actions(&mut polling);
@@ -128,7 +128,7 @@ fn in_demand_mode_periodic_packets_cease_while_both_are_up_and_nothing_is_polled
 }
 
 #[test]
-fn the_detection_time_is_the_peers_multiplier_times_the_slower_of_its_sending_and_our_taking() {
+fn the_detection_time_uses_the_remote_multiplier_and_the_slower_interval() {
     for (multiplier, desired, expected) in [(4, 300_000, 1200), (3, 10_000, 600), (255, 1_000_000, 255_000)] {
         let mut session = session(State::Up);
         session.handle(at(0), Input::Received(Packet { multiplier, desired_min_tx: desired, ..theirs(State::Up) }));
@@ -137,7 +137,7 @@ fn the_detection_time_is_the_peers_multiplier_times_the_slower_of_its_sending_an
 }
 
 #[test]
-fn intervals_of_any_size_are_only_long() {
+fn extreme_intervals_do_not_overflow() {
     let mut session = session(State::Up);
     let multiplier = u8::MAX;
     let desired_min_tx = u32::MAX;

@@ -1,4 +1,4 @@
-//! What the peer is known to have, or to have forgotten.
+//! Tracking of acknowledged advertisements and withdrawals.
 
 use super::*;
 
@@ -9,7 +9,7 @@ fn a_withdrawal_is_outstanding_until_it_is_delivered() {
     adj.want(T0, &routes([(B, wish(Until::Forever, 5))]));
     assert_eq!(adj.announced(), [(net(B), None)].into());
     assert_eq!(poll_all(&mut adj, T0), [withdraw(A)]);
-    // Before its position is known nothing acknowledged is it.
+    // No acknowledgement covers a withdrawal whose offset is unknown.
     assert!(adj.has_unplaced() && !adj.delivered(u64::MAX));
     adj.told_at(128);
     assert!(!adj.has_unplaced() && !adj.delivered(127));
@@ -21,7 +21,7 @@ fn a_withdrawal_is_outstanding_until_it_is_delivered() {
 }
 
 #[test]
-fn a_term_is_out_route_by_route_when_its_announcement_is_delivered() {
+fn each_route_reports_its_term_once_delivered() {
     let mut adj = with_a_and_b();
     let terms = |adj: &AdjOut| adj.announced().into_values().collect::<Vec<_>>();
     assert_eq!((terms(&adj), adj.awaits_delivery()), (vec![None, None], false));
@@ -29,7 +29,7 @@ fn a_term_is_out_route_by_route_when_its_announcement_is_delivered() {
     assert_eq!((terms(&adj), adj.awaits_delivery()), (vec![None, None], true));
     assert!(!adj.delivered(99) && adj.delivered(100) && !adj.awaits_delivery());
     assert_eq!(terms(&adj), [Some(9), Some(9)]);
-    // Another entitlement or term of the same needs no UPDATE; another path has to arrive, and holds up no other route.
+    // A new expiry or term needs no UPDATE. A new path must be delivered, but delays no other route.
     let of = |term, until, med| Announcement { term: Some(term), ..wish(Until::At(at(until)), med) };
     adj.want(T0, &routes([(A, of(10, 30, 5)), (B, of(9, 40, 5))]));
     assert_eq!((poll_all(&mut adj, T0), terms(&adj)), (vec![], vec![Some(10), Some(9)]));
@@ -45,7 +45,7 @@ fn a_term_is_out_route_by_route_when_its_announcement_is_delivered() {
 }
 
 #[test]
-fn what_is_told_after_a_withdrawal_does_not_put_off_its_delivery() {
+fn later_updates_do_not_delay_the_delivery_of_a_withdrawal() {
     let mut adj = with_a_and_b();
     adj.want(T0, &routes([(B, wish(Until::At(at(20)), 5))]));
     assert_eq!(poll_all(&mut adj, T0), [withdraw(A)]);
@@ -64,7 +64,7 @@ fn what_is_told_after_a_withdrawal_does_not_put_off_its_delivery() {
 }
 
 #[test]
-fn of_two_withdrawals_of_a_route_the_later_one_counts() {
+fn the_later_of_two_withdrawals_must_be_delivered() {
     let mut adj = with_a_and_b();
     let only_b = routes([(B, wish(Until::At(at(20)), 5))]);
     for (wanted, position, told) in [

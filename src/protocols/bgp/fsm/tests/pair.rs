@@ -1,5 +1,5 @@
-//! Two peers that talk to each other over a network with delay, loss of connections and partition, on a virtual clock;
-//! and every order in which what two of them say at the same time can arrive.
+//! Two peers on a virtual clock, over a network with delay, connection loss and partitions. Also checks every
+//! delivery order of concurrent messages.
 
 use std::collections::HashSet;
 
@@ -13,7 +13,7 @@ use net::{DELAY, Net};
 
 mod net;
 
-/// All modes in which two peers come together.
+/// All combinations of modes that can establish a session.
 const MODES: [[Connect; 2]; 5] = [
     [Connect::Active, Connect::Passive],
     [Connect::Passive, Connect::Active],
@@ -23,7 +23,7 @@ const MODES: [[Connect; 2]; 5] = [
 ];
 
 #[test]
-fn they_come_up_in_a_few_delays_and_stay_up() {
+fn two_peers_establish_a_session_and_keep_it() {
     for mode in MODES {
         let mut net = Net::new(mode);
         // SYN and SYN-ACK, OPEN, KEEPALIVE.
@@ -80,8 +80,8 @@ fn a_stop_ends_both() {
     }
 }
 
-/// All that can come of a net when what travels arrives in any order: how many sets of states, and how the ends
-/// stand in the last ones.
+/// Explores every delivery order of the segments in flight. Returns the number of states visited and the final
+/// states of both peers.
 fn every_order(net: Net) -> (usize, Vec<Net>) {
     let mut seen = HashSet::new();
     let mut ends = vec![];
@@ -105,7 +105,7 @@ fn every_order(net: Net) -> (usize, Vec<Net>) {
     (seen.len(), ends)
 }
 
-/// Where two peers have the same Identifier, the AS numbers decide; we have the higher one.
+/// With equal Identifiers, the higher AS number wins, which is the local one.
 const IDENTIFIERS: [[Ipv4Addr; 2]; 3] = [[OUR_ID, PEER_ID], [PEER_ID, OUR_ID], [OUR_ID, OUR_ID]];
 
 fn with_identifiers([a, b]: [Ipv4Addr; 2], connect: [Connect; 2]) -> Net {
@@ -114,10 +114,10 @@ fn with_identifiers([a, b]: [Ipv4Addr; 2], connect: [Connect; 2]) -> Net {
 }
 
 #[test]
-fn of_two_connections_at_once_one_stays_in_every_order() {
+fn one_of_two_concurrent_connections_survives_in_every_order() {
     for identifiers in IDENTIFIERS {
         let (states, ends) = every_order(with_identifiers(identifiers, [Connect::Both; 2]));
-        // The first connection is that of the first peer. If one is up before the other is made, it stays.
+        // The first peer opens the first connection. A connection that is established before the other opens is kept.
         let kept: Vec<_> = ends.iter().map(Net::agreed).collect();
         println!("    {identifiers:?}: {states} states, kept {kept:?}");
         assert!(states > 1000 && !kept.contains(&None), "{kept:?}");
@@ -126,7 +126,7 @@ fn of_two_connections_at_once_one_stays_in_every_order() {
 }
 
 #[test]
-fn at_the_same_moment_the_one_with_the_higher_identifier_has_its_connection_kept() {
+fn simultaneous_connections_resolve_to_the_higher_identifier() {
     for (identifiers, kept) in IDENTIFIERS.into_iter().zip([1, 0, 0]) {
         // Delays differ a little from segment to segment.
         for seed in 0..200 {
@@ -195,7 +195,7 @@ proptest! {
             net.run(now);
         }
         net.cut = false;
-        // The longest that a machine can hang on to what is gone, and then an attempt that comes through.
+        // The longest time to detect a lost connection, plus one successful attempt.
         now += OPEN_TIMEOUT + HOLD + 2 * (LONGEST + CONNECT_TIMEOUT);
         net.run(now);
         prop_assert!(net.agreed().is_some(), "{:?} {:?}", net.ends, net.connections);

@@ -1,4 +1,4 @@
-//! Two connections with one peer: every pair of states a second OPEN can meet, and who is admitted when.
+//! Connection collisions in every pair of states, and the admission of incoming connections.
 
 use super::*;
 use crate::protocols::bgp::settings::Connect;
@@ -20,7 +20,7 @@ fn taken(peering: &mut Peering) -> Vec<(Side, Action)> {
     std::iter::from_fn(|| peering.poll_action()).collect()
 }
 
-/// Leads one side of a started peering to a state, with a peer of this Identifier.
+/// Drives one side of a started peering to a state, with a peer of this Identifier.
 fn lead(peering: &mut Peering, side: Side, state: StateName, id: Ipv4Addr) {
     let way =
         [(OpenSent, Input::Connected), (OpenConfirm, open_of(id)), (Established, Input::Received(Message::Keepalive))];
@@ -39,13 +39,13 @@ fn started(connect: Connect) -> Peering {
     peering
 }
 
-/// One side in OpenSent when the OPEN comes there, the other in this state.
+/// One side is in OpenSent when the OPEN arrives, and the other is in this state.
 fn meeting(side: Side, other: StateName, id: Ipv4Addr) -> (BySide<StateName>, Vec<(Side, Notification)>) {
     let mut peering = started(Connect::Both);
     if other == Idle {
         peering.handle(T0, side.other(), Input::Down("refused".into()));
     }
-    // We dial nobody whose OPEN we have; the peer may.
+    // No outgoing connection starts once the peer's OPEN has arrived, but an incoming one may.
     let order = if side == Incoming {
         [(side.other(), other), (side, OpenSent)]
     } else {
@@ -67,11 +67,11 @@ fn meeting(side: Side, other: StateName, id: Ipv4Addr) -> (BySide<StateName>, Ve
 }
 
 #[test]
-fn an_open_meets_every_state_of_the_other_connection() {
+fn collisions_are_resolved_in_every_state() {
     use StateName::Connect;
     let both = |outgoing, incoming| BySide { outgoing, incoming };
     let ceases = |side| vec![(side, cease())];
-    // (the OPEN comes on, the other's state, the peer's Identifier) -> (both states, who is told Cease 6/7).
+    // (side of the OPEN, other state, peer's Identifier) -> (both states, side that sends Cease 6/7).
     let table = [
         (Incoming, Idle, PEER_ID, both(Idle, OpenConfirm), vec![]),
         (Incoming, Idle, LOWER, both(Idle, OpenConfirm), vec![]),
@@ -81,14 +81,14 @@ fn an_open_meets_every_state_of_the_other_connection() {
         (Incoming, OpenSent, LOWER, both(OpenSent, OpenConfirm), vec![]),
         (Incoming, OpenConfirm, PEER_ID, both(Idle, OpenConfirm), ceases(Side::Outgoing)),
         (Incoming, OpenConfirm, LOWER, both(OpenConfirm, Active), ceases(Incoming)),
-        // The peer may have decided for it before the session came up.
+        // The peer may have chosen this connection before the session came up.
         (Incoming, Established, PEER_ID, both(Established, OpenConfirm), vec![]),
         (Incoming, Established, LOWER, both(Established, Active), ceases(Incoming)),
         (Side::Outgoing, Active, PEER_ID, both(OpenConfirm, Active), vec![]),
         (Side::Outgoing, Active, LOWER, both(OpenConfirm, Active), vec![]),
         (Side::Outgoing, OpenSent, PEER_ID, both(OpenConfirm, OpenSent), vec![]),
         (Side::Outgoing, OpenSent, LOWER, both(OpenConfirm, Active), ceases(Incoming)),
-        // With a higher Identifier there is no outgoing one any more: see the third to the fifth row.
+        // With a higher Identifier the outgoing connection is already closed: see rows three to five.
         (Side::Outgoing, OpenConfirm, LOWER, both(OpenConfirm, Active), ceases(Incoming)),
         (Side::Outgoing, Established, LOWER, both(OpenConfirm, Established), vec![]),
     ];
@@ -97,7 +97,7 @@ fn an_open_meets_every_state_of_the_other_connection() {
     }
 }
 
-/// A session on the connection that should go, while the peer's OPEN on the one that should stay was under way.
+/// The losing connection is established while the peer's OPEN on the preferred one is in flight.
 fn in_doubt() -> Peering {
     let mut peering = started(Connect::Both);
     lead(&mut peering, Incoming, OpenSent, PEER_ID);
@@ -109,7 +109,7 @@ fn in_doubt() -> Peering {
 }
 
 #[test]
-fn where_decisions_may_have_crossed_the_peers_counts() {
+fn the_peer_decides_a_collision_with_a_new_session() {
     let up = Input::Received(Message::Keepalive);
     let mut chose_incoming = in_doubt();
     chose_incoming.handle(T0, Incoming, up);
@@ -142,7 +142,7 @@ fn between_equal_identifiers_the_higher_as_decides() {
 }
 
 #[test]
-fn an_open_that_is_refused_costs_the_other_connection_nothing() {
+fn a_rejected_open_does_not_affect_the_other_connection() {
     let mut peering = started(Connect::Both);
     for side in Side::ALL {
         lead(&mut peering, side, OpenSent, PEER_ID);
@@ -162,15 +162,15 @@ fn an_open_that_is_refused_costs_the_other_connection_nothing() {
 }
 
 #[test]
-fn who_is_admitted() {
+fn admission_depends_on_the_state() {
     let refused = || Admission::Refuse(cease());
     let admission = |side, state| {
         let mut peering = started(Connect::Both);
         lead(&mut peering, side, state, PEER_ID);
         peering.admission()
     };
-    // Two that are being made may collide; one that is made twice takes the place of the first while nothing was said on
-    // that, and else waits for its end.
+    // An outgoing and an incoming connection may collide. A second incoming one replaces the first if that has received
+    // no OPEN, and otherwise waits for it to close.
     assert_eq!(admission(Side::Outgoing, OpenSent), Admission::Take);
     assert_eq!(admission(Side::Outgoing, OpenConfirm), Admission::Take);
     assert_eq!(admission(Side::Outgoing, Established), refused());
@@ -178,19 +178,19 @@ fn who_is_admitted() {
     assert_eq!(admission(Incoming, OpenSent), Admission::Replace);
     assert_eq!(admission(Incoming, OpenConfirm), Admission::Wait);
     assert_eq!(admission(Incoming, Established), refused());
-    // A failure makes the peer wait as long as we would.
+    // After a failure, the backoff also applies to incoming connections.
     let mut peering = started(Connect::Passive);
     lead(&mut peering, Incoming, OpenSent, PEER_ID);
     peering.handle(T0, Incoming, Input::Down("gone".into()));
     assert_eq!(peering.admission(), Admission::Wait);
     peering.handle_timeout(peering.next_deadline().unwrap());
     assert_eq!(peering.admission(), Admission::Take);
-    // Without a machine for it nobody is.
+    // An active peer admits no connection.
     assert_eq!(started(Connect::Active).admission(), Admission::Wait);
 }
 
 #[test]
-fn each_mode_begins_what_it_may() {
+fn each_mode_starts_only_its_directions() {
     let began = |connect| {
         let mut peering = Peering::new(config(), connect);
         peering.tell(T0, &Input::Start);
@@ -218,7 +218,7 @@ fn no_attempt_is_made_while_the_peer_has_a_connection() {
     let now = peering.next_deadline().unwrap();
     taken(&mut peering);
     peering.handle(now, Incoming, Input::Down("gone".into()));
-    // The attempt that was held back.
+    // The suspended attempt starts.
     assert_eq!(
         taken(&mut peering),
         [
@@ -270,7 +270,7 @@ fn a_stable_session_of_one_side_resets_the_back_off_of_both() {
 }
 
 #[test]
-fn orders_are_for_both() {
+fn stop_and_reset_apply_to_both_connections() {
     let mut peering = started(Connect::Both);
     for side in Side::ALL {
         lead(&mut peering, side, OpenSent, PEER_ID);

@@ -1,4 +1,4 @@
-//! Random inputs at random times: what must hold after each.
+//! Checks invariants under random inputs at random times.
 
 use proptest::prelude::*;
 
@@ -25,7 +25,7 @@ fn input() -> impl Strategy<Value = Input> {
     ]
 }
 
-/// What a driver knows: whether a connection is wanted, and was told to be up.
+/// The driver's view: whether a connection was requested, and whether it was reported as up.
 #[derive(Default)]
 struct Model {
     connection: bool,
@@ -56,7 +56,7 @@ impl Model {
     }
 }
 
-/// `None` where there is none, or it is 0.
+/// `None` if there is no hold time, or it is 0.
 fn hold_time(fsm: &Fsm) -> Option<Duration> {
     match fsm.state() {
         State::OpenConfirm { negotiated, .. } | State::Established { negotiated, .. } => negotiated.hold_time,
@@ -84,7 +84,7 @@ proptest! {
                 model.check(&fsm, at);
             }
             now = until;
-            // A connection that is waited for comes into being with this input.
+            // In passive mode, this input creates the connection.
             model.connection |= input == Input::Connected && *fsm.state() == State::Active;
             fsm.handle(now, input);
             while let Some(action) = fsm.poll_action() {

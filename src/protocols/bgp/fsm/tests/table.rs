@@ -3,7 +3,7 @@
 use super::*;
 use StateName::{Active, Connect, Established, Idle, OpenConfirm, OpenSent};
 
-/// The time of the input: later than T0, so that a timer that moved shows.
+/// The time of the input. It is later than T0, so that a restarted timer is visible.
 const LATER: Duration = Duration::from_secs(2);
 
 /// The inputs, in the order of the tables below.
@@ -33,7 +33,7 @@ fn malformed() -> Notification {
     Notification::with_data(error::BAD_MESSAGE_TYPE, vec![9])
 }
 
-/// What every input does in a state: the state after it and all actions; `None` is nothing at all.
+/// The next state and the actions for each input; `None` means no effect.
 type Effect = Option<(State, Vec<Action>)>;
 
 fn check(state: StateName, effects: Vec<(&'static str, Effect)>) {
@@ -52,7 +52,7 @@ fn check(state: StateName, effects: Vec<(&'static str, Effect)>) {
     }
 }
 
-/// Idle after a failure at LATER: the first back-off, jittered by what the seed gives after the draws before it.
+/// Idle after a failure at LATER: the first backoff, with the seed's jitter after the preceding draws.
 fn retry(draws: usize) -> State {
     let mut jitter = Jitter::new(config().seed);
     for _ in 0..draws {
@@ -63,25 +63,25 @@ fn retry(draws: usize) -> State {
 
 const STOPPED: State = State::Idle { retry_at: None };
 
-/// A session ended by us in good order.
+/// A session closed locally with a Cease.
 fn ceased(from: StateName, cease: Notification) -> Effect {
     let reason = Reason::Sent(cease.clone());
     Some((STOPPED, vec![send_notification(cease), Action::Close(Close::Deliver), changed(from, Idle, reason)]))
 }
 
-/// A session ended by us because of an error.
+/// A session closed locally because of an error.
 fn refused(from: StateName, draws: usize, notification: Notification) -> Effect {
     let reason = Reason::Sent(notification.clone());
     let actions = vec![send_notification(notification), Action::Close(Close::Deliver), changed(from, Idle, reason)];
     Some((retry(draws), actions))
 }
 
-/// A session that ended without a word from us.
+/// A session closed without a local NOTIFICATION.
 fn dropped(from: StateName, draws: usize, reason: Reason) -> Effect {
     Some((retry(draws), vec![Action::Close(Close::Drop), changed(from, Idle, reason)]))
 }
 
-/// A session ended by us in good order, to be made again at once.
+/// A session closed locally with a Cease, followed by an immediate reconnect.
 fn redialled(from: StateName) -> Effect {
     let cease = Notification::plain((6, 6));
     let actions = vec![
@@ -94,7 +94,7 @@ fn redialled(from: StateName) -> Effect {
     Some((State::Connect { deadline: after(LATER) + CONNECT_TIMEOUT }, actions))
 }
 
-/// Idle after a yield at LATER: nothing failed, so the wait is the first one and the back-off stays.
+/// Idle after a yield at LATER. Nothing failed, so the initial delay applies and the backoff is unchanged.
 fn paused(draws: usize) -> State {
     retry(draws)
 }
@@ -139,7 +139,7 @@ fn active() {
     check(Active, effects.collect());
 }
 
-/// Who made the connection matters only where the next one is begun.
+/// The direction of a connection affects only how the next one starts.
 #[test]
 fn incoming() {
     for state in [Idle, OpenSent, OpenConfirm, Established] {
@@ -151,7 +151,10 @@ fn incoming() {
             };
             let (mut next, mut told) = effect(Side::Outgoing);
             match (state, name) {
-                (Idle, "start") => (next, told) = (State::Active, vec![changed(Idle, Active, Reason::Started)]),
+                (Idle, "start") => {
+                    next = State::Active;
+                    told = vec![changed(Idle, Active, Reason::Started)];
+                }
                 (OpenSent | OpenConfirm | Established, "config change") => {
                     next = State::Active;
                     told.truncate(3);
@@ -313,7 +316,7 @@ fn established() {
 }
 
 #[test]
-fn a_type_is_refused_where_a_message_of_it_is() {
+fn unexpected_types_match_the_transitions() {
     let messages = inputs().into_iter().filter_map(|(_, input)| match input {
         Input::Received(message) => Some(message),
         _ => None,
@@ -332,7 +335,7 @@ fn a_type_is_refused_where_a_message_of_it_is() {
 }
 
 #[test]
-fn opens_that_are_refused() {
+fn invalid_opens_are_rejected() {
     let refusal = |config: Config, open: Open| {
         let mut fsm = in_state(config, OpenSent);
         fsm.handle(T0, Input::Received(Message::Open(open)));
@@ -355,21 +358,21 @@ fn opens_that_are_refused() {
 }
 
 #[test]
-fn what_opens_amount_to() {
+fn open_negotiation() {
     let negotiate = |config: Config, open: Open| config.negotiate(&open);
     assert_eq!(negotiate(config(), peer_open()), Ok(negotiated()));
     let bare = Open { capabilities: vec![], ..peer_open() };
     let plain = Negotiated { session: Session::default(), ..negotiated() };
-    // RFC 4760 §8: no multiprotocol capability is IPv4 unicast.
+    // RFC 4760 §8: without a Multiprotocol capability, IPv4 unicast is assumed.
     assert_eq!(negotiate(config(), bare.clone()), Ok(plain.clone()));
-    // One for a family that we do not carry is not.
+    // A capability for an unsupported family disables that default.
     let vpn = Open { capabilities: vec![Capability::Other { code: 1, value: vec![0, 1, 0, 128] }], ..peer_open() };
     assert_eq!(negotiate(config(), vpn), Ok(Negotiated { families: BTreeSet::new(), ..plain.clone() }));
     // Hold time 0 on either side: no timers.
     let none = Negotiated { hold_time: None, keepalive: None, ..plain.clone() };
     assert_eq!(negotiate(config(), Open { hold_time: 0, ..bare.clone() }), Ok(none.clone()));
     assert_eq!(negotiate(Config { hold_time: 0, ..config() }, bare.clone()), Ok(none));
-    // The configured interval, where it is less than a third of the hold time.
+    // The configured interval applies if it is less than a third of the hold time.
     let often = Negotiated { keepalive: Some(secs(2)), ..negotiated() };
     assert_eq!(negotiate(Config { keepalive: secs(2), ..config() }, peer_open()), Ok(often));
     // The shorter hold time, and a third of it.
@@ -391,7 +394,7 @@ fn ipv6_next_hops_of_ipv4_routes_need_both_sides() {
     assert_eq!(offering(both()).open(), Open { capabilities: ours, ..our_open() });
 }
 
-/// RFC 5492 §5: 2/7 with the capability, but only where the operator asked for it.
+/// RFC 5492 §5: NOTIFICATION 2/7 with the capability, but only if the families are required.
 #[test]
 fn a_peer_without_a_required_family_is_refused_with_the_capability_that_it_lacks() {
     let config = Config { require_families: true, ..config() };

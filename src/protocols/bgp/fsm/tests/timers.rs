@@ -1,11 +1,11 @@
-//! Deadlines, exactly.
+//! Exact timer deadlines.
 
 use super::*;
 use StateName::{Connect, Established, Idle, OpenConfirm, OpenSent};
 
 const TICK: Duration = Duration::from_nanos(1);
 
-/// Lets time pass up to `until`, and returns what happened when.
+/// Advances the clock to `until`, and returns the actions with their times.
 fn pass(fsm: &mut Fsm, until: Instant) -> Vec<(Instant, Action)> {
     let mut log = Vec::new();
     while let Some(deadline) = fsm.next_deadline().filter(|deadline| *deadline <= until) {
@@ -25,7 +25,7 @@ fn expired(from: StateName) -> Vec<Action> {
     vec![send_notification(expired.clone()), Action::Close(Close::Deliver), changed(from, Idle, Reason::Sent(expired))]
 }
 
-/// The last thing that happens before a silent peer is given up, and when.
+/// The last actions for an unresponsive peer, and their time.
 fn silence(from: StateName) -> (Instant, Vec<Action>) {
     let mut fsm = in_state(config(), from);
     loop {
@@ -39,20 +39,20 @@ fn silence(from: StateName) -> (Instant, Vec<Action>) {
 }
 
 #[test]
-fn a_silent_peer_is_given_up_at_the_hold_time() {
+fn the_hold_timer_closes_the_session() {
     assert_eq!(silence(OpenSent), (after(secs(240)), expired(OpenSent)));
     assert_eq!(silence(OpenConfirm), (after(HOLD), expired(OpenConfirm)));
     assert_eq!(silence(Established), (after(HOLD), expired(Established)));
 }
 
 #[test]
-fn an_attempt_to_connect_is_given_up() {
+fn a_connection_attempt_times_out() {
     let gone = vec![Action::Close(Close::Drop), changed(Connect, Idle, Reason::ConnectTimeout)];
     assert_eq!(silence(Connect), (after(CONNECT_TIMEOUT), gone));
 }
 
 #[test]
-fn whatever_the_peer_says_restarts_the_hold_timer() {
+fn any_message_restarts_the_hold_timer() {
     for message in [Message::Keepalive, update(), Message::RouteRefresh(None)] {
         let mut fsm = in_state(config(), Established);
         let spoke = after(HOLD.saturating_sub(TICK));
@@ -98,18 +98,18 @@ fn without_a_hold_time_nothing_runs_once_the_session_is_up() {
 }
 
 #[test]
-fn without_a_hold_time_a_peer_that_never_confirms_is_given_up() {
+fn without_a_hold_time_open_confirm_still_times_out() {
     let mut fsm = in_state(Config { hold_time: 0, ..config() }, OpenConfirm);
     let log = pass(&mut fsm, after(OPEN_TIMEOUT));
     assert_eq!(log, expired(OpenConfirm).into_iter().map(|action| (after(OPEN_TIMEOUT), action)).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_peer_that_takes_nothing_is_given_up() {
+fn the_send_hold_timer_closes_the_session() {
     for (hold_time, wait) in [(9, HOLD), (0, SEND_HOLD_WITHOUT_HOLD)] {
         let mut fsm = in_state(Config { hold_time, ..config() }, Established);
         fsm.handle(after(secs(1)), Input::Blocked);
-        // It talks to us all the time, and being still blocked does not move the deadline.
+        // The peer keeps sending, and further blocked writes do not extend the deadline.
         fsm.handle(after(secs(2)), Input::Blocked);
         let mut log = Vec::new();
         for s in 2..=secs(1).as_secs() + wait.as_secs() {
@@ -124,14 +124,14 @@ fn a_peer_that_takes_nothing_is_given_up() {
 }
 
 #[test]
-fn a_peer_that_takes_bytes_again_is_kept() {
+fn write_progress_stops_the_send_hold_timer() {
     let mut fsm = in_state(Config { hold_time: 0, ..config() }, Established);
     fsm.handle(T0, Input::Blocked);
     fsm.handle(after(secs(89)), Input::Unblocked);
     assert_eq!(fsm.next_deadline(), None);
 }
 
-/// The delays between attempts that all fail the same way, in thousandths of what they are without jitter.
+/// The delays between attempts that fail in the same way, in thousandths of their value without jitter.
 fn delays(fsm: &mut Fsm, mut now: Instant, attempts: usize) -> Vec<Duration> {
     let mut delays = Vec::new();
     for _ in 0..attempts {
@@ -160,7 +160,7 @@ fn a_lost_session_is_retried_twice_a_second_for_ten_minutes() {
     let mut fsm = in_state(config(), Established);
     fsm.handle(T0, Input::Down("closed".into()));
     let mut jitter = Jitter::new(config().seed);
-    // The keepalive timer has drawn one.
+    // The keepalive timer has consumed one random value.
     jitter.of(secs(1));
     let mut expected = vec![jitter.of(Duration::from_millis(250))];
     while expected.iter().sum::<Duration>() < secs(600) {
@@ -220,7 +220,7 @@ fn a_stopped_machine_waits_for_nothing_and_starts_again() {
 }
 
 #[test]
-fn a_change_of_the_configuration_ends_the_wait_but_starts_no_stopped_machine() {
+fn a_configuration_change_skips_the_backoff_unless_stopped() {
     let mut fsm = in_state(config(), Connect);
     fsm.handle(T0, Input::Down("refused".into()));
     actions(&mut fsm);

@@ -4,7 +4,7 @@ use crate::host::sockopt;
 use crate::protocols::bgp::fsm::CONNECT_TIMEOUT;
 
 #[tokio::test]
-async fn a_password_that_changes_while_its_peer_is_made_is_not_missed() {
+async fn a_password_change_during_peer_setup_is_not_missed() {
     let listener = listen();
     sockopt::set_md5_key(&listener, listener.local_addr().unwrap().ip(), &"new".into()).unwrap();
     let peer = PeerSettings { password: Some("old".into()), ..settings(&listener) };

@@ -1,4 +1,4 @@
-//! Peers that come, go and change while the speaker runs.
+//! Adding, removing and changing peers at run time.
 
 use std::net::{Ipv6Addr, SocketAddr};
 
@@ -18,7 +18,7 @@ impl Running {
         self.runtime.block_on(self.handle.set_peers(config(peers)))
     }
 
-    /// Waits until the statuses has these peers alone.
+    /// Waits until the status lists exactly these peers.
     fn wait_for_peers(&self, peers: &[&PeerSettings]) {
         let deadline = clock::now() + AT_LAST;
         let wanted: Vec<PeerKey> = peers.iter().map(|peer| peer.key()).collect();
@@ -34,7 +34,7 @@ impl Running {
 }
 
 #[test]
-fn a_peer_comes_and_goes_while_another_ones_session_stays() {
+fn adding_and_removing_a_peer_keeps_other_sessions() {
     let listener = listen();
     let other = listen();
     let stays = settings(&listener);
@@ -52,7 +52,7 @@ fn a_peer_comes_and_goes_while_another_ones_session_stays() {
     new.expect(&withdrawn());
     new.expect(&notification((6, 3)));
     new.expect_end();
-    // It is among the statuses until the router has closed its side: what it holds from us keeps addresses bound.
+    // The peer stays listed until the router closes its side, because its outstanding routes keep addresses bound.
     assert_eq!(running.handle.status().borrow().len(), 2);
     drop(new);
     running.wait_for_peers(&[&stays]);
@@ -74,7 +74,7 @@ fn communities_change_in_the_running_session() {
     let adjusted = Changes { adjusted: vec![peer.key()], ..Changes::default() };
     assert_eq!(running.set(vec![with]).unwrap(), adjusted);
     script.expect(&leaving::marked());
-    // What is said at the end follows too.
+    // The shutdown message is updated too.
     let text = Some("rack 7 moves".to_owned());
     assert_eq!(running.set(vec![PeerSettings { shutdown_text: text, ..peer.clone() }]).unwrap(), adjusted);
     script.expect(&announced());
@@ -86,7 +86,7 @@ fn communities_change_in_the_running_session() {
 }
 
 #[test]
-fn a_changed_peer_is_made_anew_alone() {
+fn only_the_changed_peer_is_reset() {
     let listener = listen();
     let other = listen();
     let changes = settings(&listener);
@@ -119,7 +119,7 @@ fn a_removed_peer_has_its_graceful_shutdown_and_may_come_back_meanwhile() {
     assert_eq!(running.set(vec![peer.clone()]).unwrap(), added);
     script.expect(&announced());
     assert_eq!(running.times_up(&peer), 1);
-    // The end of all of it waits for nothing.
+    // Stopping the speaker skips the rest of the period.
     running.set(vec![]).unwrap();
     script.expect(&leaving::marked());
     running.handle.stop("maintenance", clock::now() + AT_LAST);
@@ -131,7 +131,7 @@ fn a_removed_peer_has_its_graceful_shutdown_and_may_come_back_meanwhile() {
 }
 
 #[test]
-fn another_hold_time_makes_all_sessions_anew() {
+fn a_new_hold_time_resets_all_sessions() {
     let listener = listen();
     let other = listen();
     let peers = vec![settings(&listener), settings(&other)];
@@ -149,7 +149,7 @@ fn another_hold_time_makes_all_sessions_anew() {
 }
 
 #[test]
-fn a_change_that_is_wrong_changes_nothing() {
+fn an_invalid_configuration_changes_nothing() {
     let listener = listen();
     let other = listen();
     let peer = settings(&listener);
@@ -158,7 +158,7 @@ fn a_change_that_is_wrong_changes_nothing() {
     let twice = settings(&other);
     let error = running.set(vec![twice.clone(), twice.clone()]).unwrap_err().to_string();
     assert_eq!(error, format!("peer {} is configured twice: remove one of them", twice.key()));
-    // Somebody else listens there.
+    // Another socket listens on that port.
     let port = listener.local_addr().unwrap().port();
     let awaited = PeerSettings {
         connect: Connect::Passive,
@@ -175,7 +175,7 @@ fn a_change_that_is_wrong_changes_nothing() {
 }
 
 #[test]
-fn a_change_that_is_wrong_leaves_keys_as_they_are() {
+fn an_invalid_configuration_keeps_the_listener_keys() {
     let unused = listen();
     let passive = |peer: PeerSettings| PeerSettings { connect: Connect::Passive, ..peer };
     let awaited = passive(PeerSettings { password: Some("first".into()), ..settings(&unused) });
@@ -222,13 +222,13 @@ fn a_configuration_that_is_sent_again_keeps_newer_passwords() {
     assert_eq!(words(&again), now);
     running.set(again.peers).unwrap();
     assert_eq!(words(&running.handle.config().borrow()), now);
-    // And the speaker has not gone back to the former one.
+    // The speaker has not reverted to the previous password.
     assert_eq!(words(&running.handle.with_passwords_of_now(config(vec![first, open]))), now);
     running.stop("");
 }
 
 #[test]
-fn doors_and_keys_of_those_who_dial_us_come_and_go() {
+fn listeners_and_keys_follow_the_passive_peers() {
     let unused = listen();
     let dialled = settings(&unused);
     let awaited = PeerSettings { connect: Connect::Passive, password: Some("GG".into()), ..settings(&unused) };
@@ -238,9 +238,9 @@ fn doors_and_keys_of_those_who_dial_us_come_and_go() {
     let to = incoming::end_of(&running);
     let script = Script::try_dial(Ipv4Addr::LOCALHOST, to, Some("GG")).unwrap();
     script.come_up();
-    // Without its key nobody gets in; and a new one counts for the next connection.
+    // A connection needs the key, and a new key applies to the next connection.
     assert!(Script::try_dial(Ipv4Addr::LOCALHOST, to, None).is_err());
-    // From now on we dial: the session is another one, nobody listens.
+    // Switching to active mode resets the session and closes the listener.
     running.set(vec![dialled.clone()]).unwrap();
     script.expect(&notification((6, 6)));
     script.expect_end();
@@ -251,7 +251,7 @@ fn doors_and_keys_of_those_who_dial_us_come_and_go() {
     assert_eq!(running.times_up(&dialled), 2);
     running.set(vec![]).unwrap();
     running.wait_for_peers(&[]);
-    // And back, by one address and then by all.
+    // Back to passive mode, first on one address and then on all.
     let source = LocalEnd::Address(Ipv4Addr::LOCALHOST.into());
     running.set(vec![PeerSettings { source, password: None, ..awaited.clone() }]).unwrap();
     assert!(incoming::end_of(&running).ip().is_loopback());
@@ -263,7 +263,7 @@ fn doors_and_keys_of_those_who_dial_us_come_and_go() {
 }
 
 #[test]
-fn a_changed_password_has_its_own_way() {
+fn a_changed_password_is_rotated_in_place() {
     let listener = listen();
     let host = listener.local_addr().unwrap().ip();
     sockopt::set_md5_key(&listener, host, &"old".into()).unwrap();
@@ -273,7 +273,7 @@ fn a_changed_password_has_its_own_way() {
     let new = PeerSettings { password: Some("new".into()), ..old.clone() };
     let adjusted = Changes { adjusted: vec![old.key()], ..Changes::default() };
     assert_eq!(running.set(vec![new]).unwrap(), adjusted);
-    // The session lives until the peer takes the new one.
+    // The session continues until the peer accepts the new password.
     assert_eq!(running.times_up(&old), 1);
     sockopt::set_md5_key(&listener, host, &"new".into()).unwrap();
     let asking = Script::accept(&listener);

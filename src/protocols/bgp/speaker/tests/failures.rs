@@ -1,15 +1,15 @@
-//! Sessions that do not go well: what ends is ended, what is over is cut, and the next attempt comes.
+//! Session failures, lease expiry and reconnection.
 
 use super::*;
 use crate::protocols::bgp::watchdog;
 
-/// How the stream ends for the peer, whatever is still in it.
+/// Discards the remaining data and returns how the stream ends.
 fn end_of(script: &Script) -> Result<u64, ErrorKind> {
     std::io::copy(&mut &script.stream, &mut std::io::sink()).map_err(|error| error.kind())
 }
 
 #[test]
-fn a_route_that_is_over_goes_with_a_reset_and_the_peer_is_dialled_again() {
+fn an_expired_route_causes_a_reset_and_a_reconnect() {
     let listener = listen();
     let peer = settings(&listener);
     let until = clock::now() + Duration::from_millis(500);
@@ -22,7 +22,7 @@ fn a_route_that_is_over_goes_with_a_reset_and_the_peer_is_dialled_again() {
         status.last_error.as_deref(),
         Some("the lease expired before the withdrawal was delivered: connection reset")
     );
-    // The new session is not told what is over.
+    // The new session does not advertise the expired route.
     let again = Script::establish(&listener);
     again.expect(&end_of_rib_v4());
     again.expect(&end_of_rib_v6());
@@ -31,7 +31,7 @@ fn a_route_that_is_over_goes_with_a_reset_and_the_peer_is_dialled_again() {
 }
 
 #[test]
-fn a_peer_that_does_not_read_loses_what_is_over() {
+fn a_peer_that_does_not_read_is_reset_on_lease_expiry() {
     let listener = listen();
     socket2::SockRef::from(&listener).set_recv_buffer_size(4096).unwrap();
     let peer = settings(&listener);
@@ -39,7 +39,7 @@ fn a_peer_that_does_not_read_loses_what_is_over() {
     let script = Script::establish(&listener);
     script.expect(&end_of_rib_v4());
     script.expect(&end_of_rib_v6());
-    // More than the peer's kernel takes: the withdrawals wait behind it.
+    // More data than the peer's receive buffer holds, so the withdrawals are queued behind it.
     let until = clock::now() + Duration::from_secs(1);
     let wish = Announcement::new(Until::At(until));
     let many =
@@ -57,7 +57,7 @@ fn a_peer_that_does_not_read_loses_what_is_over() {
 }
 
 #[test]
-fn the_watchdog_resets_what_is_over_while_the_runtime_hangs() {
+fn the_watchdog_resets_an_expired_session_while_the_runtime_hangs() {
     let listener = listen();
     let peer = settings(&listener);
     let until = clock::now() + Duration::from_secs(2);
@@ -79,7 +79,7 @@ fn the_watchdog_resets_what_is_over_while_the_runtime_hangs() {
 }
 
 #[test]
-fn malformed_bytes_are_answered_and_the_peer_is_dialled_again() {
+fn a_malformed_message_causes_a_notification_and_a_reconnect() {
     let listener = listen();
     let peer = settings(&listener);
     let running = Running::start(vec![peer.clone()], RouteSet::new());
@@ -99,12 +99,12 @@ fn malformed_bytes_are_answered_and_the_peer_is_dialled_again() {
 }
 
 #[test]
-fn a_message_out_of_place_is_refused_whatever_is_wrong_in_it() {
+fn an_unexpected_message_is_an_fsm_error_even_if_malformed() {
     let listener = listen();
     let running = Running::start(vec![settings(&listener)], RouteSet::new());
     let early = Script::accept(&listener);
     early.expect(&our_open());
-    // A prefix of 33 bits: in its place that would be an Invalid Network Field (3/10).
+    // A prefix of 33 bits, which in Established would be an Invalid Network Field (3/10).
     early.send(&update("0000 0000 21 0A63000100"));
     early.expect(&frame(3, "05 01 02"));
     early.expect_end();
@@ -112,7 +112,7 @@ fn a_message_out_of_place_is_refused_whatever_is_wrong_in_it() {
     let late = Script::establish(&listener);
     late.expect(&end_of_rib_v4());
     late.expect(&end_of_rib_v6());
-    // Version 5: in its place that would be an Unsupported Version Number (2/1).
+    // Version 5, which in OpenSent would be an Unsupported Version Number (2/1).
     late.send(&frame(1, "05 FDE8 005A 0A0000FE 00"));
     late.expect(&frame(3, "05 03 01"));
     late.expect_end();
@@ -125,7 +125,7 @@ fn a_retry_that_is_due_while_the_peer_still_closes_waits_for_it() {
     let listener = listen();
     let peer = settings(&listener);
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
-    // The first retry is due within 0.25 s; this peer never ends its side, for which it has 1 s.
+    // The first retry is due within 0.25 s, but this peer uses the whole close timeout of 1 s.
     let lingering = Script::accept(&listener);
     lingering.expect(&our_open());
     lingering.send(&frame(9, ""));
@@ -135,7 +135,7 @@ fn a_retry_that_is_due_while_the_peer_still_closes_waits_for_it() {
     let script = Script::with_route(&listener);
     let up = running.wait(&peer, PeerStatus::established);
     assert!(up.since >= failed.since + Duration::from_millis(990), "{:?} after the error", up.since - failed.since);
-    // The attempt that waited is the one that came up.
+    // The deferred attempt established the session.
     assert_eq!(up.last_error, failed.last_error);
     drop((lingering, script));
     running.stop("");
@@ -154,20 +154,20 @@ fn a_stop_while_a_retry_waits_ends_both() {
     running.stop("");
     lingering.expect(&frame(3, "01 03 09"));
     lingering.expect_end();
-    // Nothing else was dialled.
+    // No other connection was attempted.
     listener.set_nonblocking(true).unwrap();
     assert_eq!(listener.accept().map(|_| ()).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
 }
 
 #[test]
-fn a_peer_that_ignores_our_end_is_left_at_the_deadline() {
+fn a_peer_that_does_not_close_is_dropped_at_the_deadline() {
     let listener = listen();
     let running = Running::start(vec![settings(&listener)], routes(Until::Forever));
     let script = Script::with_route(&listener);
     let deadline = clock::now() + Duration::from_millis(700);
     running.handle.stop("maintenance", deadline);
     script.expect_goodbye("maintenance");
-    // Its own side stays open.
+    // The peer keeps its side open.
     running.join();
     let now = clock::now();
     assert!(now >= deadline && now < deadline + AT_LAST, "{:?} after the deadline", now - deadline);
@@ -194,11 +194,11 @@ fn a_notification_is_shown_and_never_answered() {
 }
 
 #[test]
-fn another_password_is_silence_and_the_counters_say_so() {
+fn a_password_mismatch_times_out_with_a_diagnosis() {
     let listener = listen();
     let peer = PeerSettings { password: Some("ours".to_owned().into()), ..settings(&listener) };
     sockopt::set_md5_key(&listener, listener.local_addr().unwrap().ip(), &"theirs".to_owned().into()).unwrap();
-    // A hold time shorter than the time for an attempt to connect: the kernel must not give it up before we do.
+    // The hold time is shorter than the connect timeout, which the kernel must not preempt.
     let config = SpeakerConfig { hold_time: Duration::from_secs(3), ..config(vec![peer.clone()]) };
     let running = Running::start_with(config, routes(Until::Forever));
     let status = running.wait(&peer, |status| status.last_error.is_some());
@@ -215,7 +215,7 @@ fn another_password_is_silence_and_the_counters_say_so() {
 }
 
 #[test]
-fn a_closed_port_is_named() {
+fn a_closed_port_is_reported() {
     let listener = listen();
     let peer = settings(&listener);
     drop(listener);
@@ -226,7 +226,7 @@ fn a_closed_port_is_named() {
 }
 
 #[test]
-fn routes_nobody_vouches_for_are_withdrawn_and_a_speaker_nobody_holds_stops() {
+fn dropping_the_route_sender_withdraws_and_dropping_the_handle_stops() {
     let listener = listen();
     let running = Running::start(vec![settings(&listener)], routes(Until::Forever));
     let script = Script::with_route(&listener);
@@ -241,7 +241,7 @@ fn routes_nobody_vouches_for_are_withdrawn_and_a_speaker_nobody_holds_stops() {
 }
 
 #[test]
-fn what_cannot_work_is_refused_at_once() {
+fn invalid_configurations_are_rejected_at_startup() {
     let refusal = |config| Speaker::new(config).map(|_| ()).unwrap_err().to_string();
     let with = |peer| config(vec![peer]);
     let peer = settings(&listen());
@@ -280,7 +280,7 @@ fn what_cannot_work_is_refused_at_once() {
     Speaker::new(config(vec![one, PeerSettings { bfd: None, ..other }])).unwrap();
 }
 
-/// The announcements behind a withdrawal in the stream wait for the peer to read; it does not wait for them.
+/// Advertisements behind a withdrawal wait for the peer to read, but do not delay the withdrawal's delivery.
 #[test]
 fn a_withdrawal_is_delivered_though_the_peer_does_not_read_what_follows() {
     let listener = listen();

@@ -1,4 +1,4 @@
-//! Peers that dial us: who is taken, and what is kept where both do.
+//! Incoming connections: admission and collision resolution.
 
 use std::net::SocketAddr;
 
@@ -10,7 +10,7 @@ use super::*;
 use crate::protocols::bgp::settings::Connect;
 use crate::wire::bgp::error;
 
-/// A peer at 127.0.0.1 that may dial us; where it is to be dialled, at this port.
+/// A peer at 127.0.0.1 that may connect to the speaker. Outgoing connections use this port.
 fn awaited(connect: Connect, listener: &TcpListener) -> PeerSettings {
     PeerSettings { connect, ..settings(listener) }
 }
@@ -19,14 +19,14 @@ fn notification(code: (u8, u8)) -> Vec<u8> {
     encode(&Outgoing::Notification(Notification::plain(code)), &Session::default())
 }
 
-/// Where the speaker listens on the loopback.
+/// The speaker's listen address on the loopback interface.
 pub(super) fn end_of(running: &Running) -> SocketAddr {
     let port = running.handle.listens_at()[0].port();
     SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)
 }
 
 impl Script {
-    /// Dials the speaker, from this address and with this key.
+    /// Connects to the speaker from this address with this key.
     pub(super) fn try_dial(from: Ipv4Addr, to: SocketAddr, password: Option<&str>) -> std::io::Result<Self> {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
         if let Some(password) = password {
@@ -43,7 +43,7 @@ impl Script {
         Self::try_dial(Ipv4Addr::LOCALHOST, to, None).unwrap()
     }
 
-    /// Takes part until the session is up and the route told.
+    /// Establishes the session and expects the route.
     pub(super) fn come_up(&self) {
         self.expect(&our_open());
         self.send(&peer_open());
@@ -61,7 +61,7 @@ impl Script {
 }
 
 #[test]
-fn a_peer_that_is_waited_for_dials_and_is_never_dialled() {
+fn a_passive_peer_gets_no_outgoing_connection() {
     let listener = listen();
     let peer = awaited(Connect::Passive, &listener);
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
@@ -80,7 +80,7 @@ fn a_peer_that_is_waited_for_dials_and_is_never_dialled() {
 }
 
 #[test]
-fn a_session_that_the_peer_made_ends_in_good_order() {
+fn an_incoming_session_shuts_down_cleanly() {
     let listener = listen();
     let peer = awaited(Connect::Passive, &listener);
     let running = Running::start(vec![peer], routes(Until::Forever));
@@ -93,7 +93,7 @@ fn a_session_that_the_peer_made_ends_in_good_order() {
 }
 
 #[test]
-fn who_is_no_peer_is_refused() {
+fn an_unknown_host_is_rejected() {
     let listener = listen();
     let running = Running::start(vec![awaited(Connect::Passive, &listener)], RouteSet::new());
     let stranger = Script::try_dial(Ipv4Addr::new(127, 0, 0, 2), end_of(&running), None).unwrap();
@@ -123,9 +123,9 @@ fn a_second_connection_is_refused_while_there_is_a_session() {
     }
 }
 
-/// A port scan from the router's address, say, or a router that died before its OPEN.
+/// For example a port scan from the router's address, or a router that failed before its OPEN.
 #[test]
-fn a_connection_that_says_nothing_does_not_keep_the_peer_out() {
+fn an_idle_connection_does_not_block_the_peer() {
     let listener = listen();
     let peer = awaited(Connect::Passive, &listener);
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
@@ -138,7 +138,7 @@ fn a_connection_that_says_nothing_does_not_keep_the_peer_out() {
     running.stop("");
 }
 
-/// Both ends have dialled; the peer's OPEN comes on our connection first, or on its own.
+/// Both ends have connected. The peer's OPEN arrives first on either connection.
 fn collision(outgoing_first: bool) {
     let listener = listen();
     let peer = awaited(Connect::Both, &listener);
@@ -162,7 +162,7 @@ fn collision(outgoing_first: bool) {
     let status = running.wait(&peer, |status| status.announced.contains_key(&vip()));
     assert_eq!(status.local, Some(theirs.stream.peer_addr().unwrap()));
     assert_eq!((status.established_count, status.last_error), (1, None));
-    // The loser's end takes nothing from the session.
+    // Closing the losing connection does not affect the session.
     drop(ours);
     running.routes.send_replace(RouteSet::new());
     theirs.expect(&withdrawn());
@@ -171,7 +171,7 @@ fn collision(outgoing_first: bool) {
 }
 
 #[test]
-fn of_two_connections_the_one_of_the_higher_identifier_stays() {
+fn the_higher_identifier_keeps_its_connection() {
     collision(true);
     collision(false);
 }
@@ -198,7 +198,7 @@ fn the_lower_identifier_loses_its_connection() {
 }
 
 #[test]
-fn only_our_source_address_is_for_a_peer_that_has_one() {
+fn a_peer_is_accepted_only_on_its_source_address() {
     let listener = listen();
     let other: Ipv4Addr = "127.0.0.3".parse().unwrap();
     let peer = PeerSettings { source: LocalEnd::Address(other.into()), ..awaited(Connect::Passive, &listener) };
@@ -214,7 +214,7 @@ fn only_our_source_address_is_for_a_peer_that_has_one() {
 }
 
 #[test]
-fn a_vip_is_never_our_end() {
+fn a_connection_to_a_vip_is_rejected() {
     let listener = listen();
     let vip: Ipv4Addr = "127.0.0.9".parse().unwrap();
     let peer = PeerSettings { avoid_source: vec![vip.into()], ..awaited(Connect::Passive, &listener) };
@@ -225,7 +225,7 @@ fn a_vip_is_never_our_end() {
 }
 
 #[test]
-fn only_the_right_password_finds_us() {
+fn an_incoming_connection_needs_the_password() {
     let listener = listen();
     let peer = PeerSettings { password: Some("right".into()), ..awaited(Connect::Passive, &listener) };
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
@@ -251,7 +251,7 @@ fn only_the_right_password_finds_us() {
 }
 
 #[test]
-fn a_session_under_the_new_password_has_no_more_to_do_with_the_former() {
+fn an_incoming_session_with_the_new_password_ends_the_rotation() {
     let listener = listen();
     let set_key = |word: &str| sockopt::set_md5_key(&listener, Ipv4Addr::LOCALHOST.into(), &word.into()).unwrap();
     set_key("old");
@@ -263,7 +263,7 @@ fn a_session_under_the_new_password_has_no_more_to_do_with_the_former() {
     theirs.come_up();
     drop(ours);
     change_too_early(&running, &peer);
-    // The peer's next connection comes before it takes ours, which is asked for again every other second.
+    // The peer reconnects before the next probe, which runs every two seconds.
     drop(theirs);
     let theirs = dial("new");
     theirs.come_up();
@@ -275,33 +275,35 @@ fn a_session_under_the_new_password_has_no_more_to_do_with_the_former() {
     running.stop("");
 }
 
-/// One that is taken and goes no further, and as many behind it as may wait.
+/// One connection is accepted and stalls, and further ones fill the queue.
 fn fill(dial: impl Fn() -> Script) -> (Script, [Script; 2]) {
     let taken = dial();
     taken.expect(&our_open());
     taken.send(&peer_open());
     taken.expect(&KEEPALIVE);
     let waiting = [dial(), dial()];
-    // They wait there when the next one finds no room.
+    // The queue is full once another connection is rejected.
     dial().expect_refusal(error::CEASE_CONNECTION_REJECTED);
     (taken, waiting)
 }
 
 #[test]
-fn a_connection_that_waited_proves_no_password_that_came_later() {
+fn a_queued_connection_does_not_verify_a_later_password() {
     let listener = listen();
     let peer = PeerSettings { password: Some("old".into()), ..awaited(Connect::Passive, &listener) };
     let running = Running::start(vec![peer.clone()], RouteSet::new());
     let dial = || Script::try_dial(Ipv4Addr::LOCALHOST, end_of(&running), Some("old")).unwrap();
     let (taken, waiting) = fill(dial);
     running.handle.change_password(&peer.key(), "new".into());
-    waiting.iter().for_each(Script::expect_end);
+    for script in &waiting {
+        script.expect_end();
+    }
     drop(taken);
     running.stop("");
 }
 
 #[test]
-fn a_connection_that_ended_while_it_waited_is_not_taken() {
+fn a_connection_that_closed_in_the_queue_is_skipped() {
     let listener = listen();
     let peer = awaited(Connect::Passive, &listener);
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
@@ -342,7 +344,7 @@ fn a_port_in_use_and_two_peers_at_one_address_are_errors() {
             twin.key()
         )
     );
-    // Without a peer that may dial us nothing listens.
+    // Without a passive peer there is no listener.
     let (_, handle) = Speaker::new(config(vec![settings(&listener)])).unwrap();
     assert_eq!(handle.listens_at(), []);
 }

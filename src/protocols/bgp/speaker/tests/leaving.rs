@@ -1,4 +1,4 @@
-//! Leaving with a graceful shutdown (RFC 8326).
+//! Graceful shutdown (RFC 8326).
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn routes_are_marked_before_they_are_withdrawn() {
     let asked = clock::now();
     running.handle.stop("maintenance", asked + AT_LAST);
     script.expect(&marked());
-    // A peer that asks meanwhile is told the same.
+    // A route refresh during the period returns the same route.
     script.send(&frame(5, "0001 00 01"));
     script.expect(&marked());
     script.expect(&end_of_rib_v4());
@@ -34,7 +34,7 @@ fn routes_are_marked_before_they_are_withdrawn() {
 }
 
 #[test]
-fn routes_that_are_lost_meanwhile_go_at_once() {
+fn routes_removed_during_the_period_are_withdrawn_immediately() {
     let listener = listen();
     let peer = graceful(&listener, AT_LAST * 2);
     let running = Running::start(vec![peer], routes(Until::Forever));
@@ -48,7 +48,7 @@ fn routes_that_are_lost_meanwhile_go_at_once() {
 }
 
 #[test]
-fn an_entitlement_that_ends_meanwhile_cuts_the_session() {
+fn lease_expiry_during_the_period_resets_the_session() {
     let listener = listen();
     let until = clock::now() + Duration::from_secs(2);
     let running = Running::start(vec![graceful(&listener, AT_LAST * 2)], routes(Until::At(until)));
@@ -75,7 +75,7 @@ fn without_routes_there_is_nothing_to_wait_for() {
 }
 
 #[test]
-fn a_mark_comes_and_goes_without_an_end() {
+fn a_drain_adds_and_removes_the_community_without_a_reset() {
     let listener = listen();
     let running = Running::start(vec![graceful(&listener, AT_LAST)], routes(Until::Forever));
     let script = Script::with_route(&listener);
@@ -90,7 +90,7 @@ fn a_mark_comes_and_goes_without_an_end() {
 }
 
 #[test]
-fn the_last_words_of_each_side_are_kept() {
+fn the_last_notification_in_each_direction_is_reported() {
     let listener = listen();
     let peer = settings(&listener);
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
@@ -105,7 +105,7 @@ fn the_last_words_of_each_side_are_kept() {
         (None, Some(received.to_owned()), Some(format!("received NOTIFICATION: {received}")))
     );
     let script = Script::establish(&listener);
-    // An OPEN does not belong into a session that is up.
+    // An OPEN is unexpected in Established.
     script.send(&peer_open());
     let status = running.wait(&peer, |status| status.last_sent.is_some());
     assert_eq!(

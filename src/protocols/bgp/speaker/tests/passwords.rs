@@ -1,4 +1,4 @@
-//! Passwords that change: on our side, on the peer's, on both.
+//! Password changes on either or both ends.
 
 use super::*;
 use crate::protocols::bgp::md5::Counters;
@@ -7,7 +7,7 @@ fn set_key(listener: &TcpListener, word: &str) {
     sockopt::set_md5_key(listener, listener.local_addr().unwrap().ip(), &word.into()).unwrap();
 }
 
-/// A listener with this password, and a peer that has another or the same.
+/// A listener with this password, and the settings of a peer with the same or another one.
 fn keyed(theirs: &str, ours: &str) -> (TcpListener, PeerSettings) {
     let listener = listen();
     set_key(&listener, theirs);
@@ -15,7 +15,7 @@ fn keyed(theirs: &str, ours: &str) -> (TcpListener, PeerSettings) {
     (listener, peer)
 }
 
-/// How many segments came with another signature than the expected one: on the loopback the peer's count is ours.
+/// The number of segments with a wrong signature. On the loopback interface both ends share the counter.
 fn refused() -> u64 {
     Counters::parse(&std::fs::read_to_string("/proc/thread-self/net/netstat").unwrap()).unwrap().failure
 }
@@ -28,7 +28,7 @@ fn wait_refused(before: u64) {
     }
 }
 
-/// Changes the password to one that the peer does not take yet, and waits until it has refused it.
+/// Changes the password to one that the peer does not accept yet, and waits until a probe has failed.
 pub(super) fn change_too_early(running: &Running, peer: &PeerSettings) {
     let before = refused();
     running.handle.change_password(&peer.key(), "new".into());
@@ -36,7 +36,7 @@ pub(super) fn change_too_early(running: &Running, peer: &PeerSettings) {
 }
 
 #[test]
-fn a_session_outlives_a_change_until_the_peer_takes_the_new_password() {
+fn a_session_continues_until_the_peer_accepts_the_new_password() {
     let (listener, peer) = keyed("old", "old");
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     let script = Script::with_route(&listener);
@@ -45,7 +45,7 @@ fn a_session_outlives_a_change_until_the_peer_takes_the_new_password() {
     assert_eq!(running.wait(&peer, |_| true).established_count, 1);
 
     set_key(&listener, "new");
-    // The connection that only asks says nothing.
+    // The probe sends no data.
     let asking = Script::accept(&listener);
     assert_eq!(asking.recv(), Err(ErrorKind::ConnectionReset));
     script.expect(&frame(3, "06 06"));
@@ -56,7 +56,7 @@ fn a_session_outlives_a_change_until_the_peer_takes_the_new_password() {
 }
 
 #[test]
-fn a_change_ends_the_wait_of_an_attempt_with_the_former_password() {
+fn a_password_change_restarts_the_connection_attempt() {
     let (listener, peer) = keyed("new", "old");
     let before = refused();
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
@@ -71,9 +71,9 @@ fn a_change_ends_the_wait_of_an_attempt_with_the_former_password() {
 }
 
 #[test]
-fn a_peer_that_takes_the_new_password_during_a_graceful_shutdown_is_not_hurried() {
+fn an_accepted_password_does_not_interrupt_a_graceful_shutdown() {
     let (listener, peer) = keyed("old", "old");
-    // Longer than the peer goes unasked.
+    // Longer than the probe interval.
     let peer = PeerSettings { graceful_shutdown: Some(Duration::from_secs(5)), ..peer };
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     let script = Script::with_route(&listener);
@@ -93,7 +93,7 @@ fn a_session_lost_during_a_change_comes_back_with_whichever_password_the_peer_ha
     let script = Script::with_route(&listener);
     change_too_early(&running, &peer);
     drop(script);
-    // The new password is tried first and met with silence.
+    // The new password is tried first and times out.
     let script = Script::with_route(&listener);
     drop(script);
     running.stop("");

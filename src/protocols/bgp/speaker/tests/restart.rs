@@ -38,7 +38,9 @@ fn helper(listener: &TcpListener) -> Script {
 }
 
 fn expect_all(script: &Script, frames: &[Vec<u8>]) {
-    frames.iter().for_each(|frame| script.expect(frame));
+    for frame in frames {
+        script.expect(frame);
+    }
 }
 
 /// The stream ends without another message. It is reset if the last one has not been acknowledged yet.

@@ -1,4 +1,4 @@
-//! Sessions that go well.
+//! Sessions without failures.
 
 use super::*;
 use crate::protocols::bgp::adj_out::Unsendable;
@@ -60,7 +60,7 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
 }
 
 #[test]
-fn what_is_not_outstanding_after_the_next_set_was_sent_will_not_be_announced() {
+fn a_route_that_is_not_outstanding_after_the_next_set_is_never_advertised() {
     let listener = listen();
     let peer = settings(&listener);
     let running = Running::start(vec![peer.clone()], RouteSet::new());
@@ -81,7 +81,7 @@ fn what_is_not_outstanding_after_the_next_set_was_sent_will_not_be_announced() {
         let at_once = if over { script.available() } else { vec![] };
         running.wait(&peer, |status| status.outstanding.is_empty());
         let later = script.available();
-        // Never taken up, or announced and withdrawn; and nothing any more once nothing is outstanding.
+        // The route is either never advertised, or advertised and withdrawn. Nothing follows once it is not outstanding.
         let told = [at_once, later.clone()].concat();
         assert!(told == [announced(), withdrawn()] || (told.is_empty() && !is_taken_up), "{told:?}");
         assert!(!over || later.is_empty(), "{later:?}");
@@ -112,7 +112,7 @@ fn a_keepalive_that_came_during_a_pause_keeps_the_session() {
     script.send(&KEEPALIVE);
     script.expect(&end_of_rib_v4());
     script.expect(&end_of_rib_v6());
-    // What follows the pause is a KEEPALIVE of ours (one may have come before it), and no NOTIFICATION.
+    // After the pause the speaker sends a KEEPALIVE (one may have preceded it), and no NOTIFICATION.
     script.expect(&KEEPALIVE);
     script.expect(&KEEPALIVE);
     assert_eq!(running.wait(&peer, |_| true).last_error, None);
@@ -128,7 +128,7 @@ fn a_session_without_hold_time_announces_withdraws_and_ends() {
     let running = Running::start_with(config, routes(Until::Forever));
     let script = Script::accept(&listener);
     let mut open = our_open();
-    (open[22], open[23]) = (0, 0);
+    open[22..24].fill(0);
     script.expect(&open);
     script.send(&peer_open());
     // The one KEEPALIVE that confirms the peer's OPEN; it is the only one.
@@ -173,7 +173,7 @@ fn a_cease_arrives_though_the_peer_floods_us() {
     flooder.join().unwrap();
 }
 
-/// Takes UPDATEs until so many host routes were announced or withdrawn in them.
+/// Reads UPDATEs until they have advertised or withdrawn this many host routes.
 fn prefixes(script: &Script, wanted: u32) -> u32 {
     /// The octets of a /32.
     const EACH: usize = 5;
@@ -189,7 +189,7 @@ fn prefixes(script: &Script, wanted: u32) -> u32 {
 }
 
 #[test]
-fn more_routes_than_the_write_buffer_holds_are_all_told_at_once() {
+fn more_routes_than_the_write_buffer_holds_are_sent_without_delay() {
     const ROUTES: u32 = 10_000;
     let listener = listen();
     let prefix = |i: u32| IpNetwork::from(IpAddr::V4(Ipv4Addr::from_bits(0x0a40_0000 + i)));
@@ -197,7 +197,7 @@ fn more_routes_than_the_write_buffer_holds_are_all_told_at_once() {
     let running = Running::start(vec![settings(&listener)], wanted);
     let script = Script::establish(&listener);
     let start = clock::now();
-    // Nobody sends anything meanwhile, and the first KEEPALIVE is far away.
+    // The peer sends nothing meanwhile, and the first KEEPALIVE is not due.
     assert_eq!(prefixes(&script, ROUTES), ROUTES);
     script.expect(&end_of_rib_v4());
     script.expect(&end_of_rib_v6());
@@ -209,7 +209,7 @@ fn more_routes_than_the_write_buffer_holds_are_all_told_at_once() {
 }
 
 #[test]
-fn a_password_that_both_have_makes_a_session() {
+fn a_session_is_established_with_a_shared_password() {
     let listener = listen();
     let password = SecretString::from("s3cret");
     let peer = PeerSettings { password: Some(password.clone()), ..settings(&listener) };
@@ -221,7 +221,7 @@ fn a_password_that_both_have_makes_a_session() {
 }
 
 #[test]
-fn the_source_address_asked_for_is_our_end_and_the_next_hop() {
+fn the_configured_source_is_the_local_address_and_the_next_hop() {
     let listener = listen();
     let source = "127.0.0.2".parse().unwrap();
     let peer = PeerSettings { source: LocalEnd::Address(source), ..settings(&listener) };
@@ -293,7 +293,7 @@ fn without_an_address_of_its_family_on_the_interface_a_route_is_named_unsendable
 }
 
 #[test]
-fn next_hops_follow_our_addresses_while_the_session_stands() {
+fn next_hops_follow_local_addresses_without_a_reset() {
     let listener = listen();
     let peer = settings(&listener);
     let running = Running::start(vec![peer.clone()], [(vip_v6(), Announcement::new(Until::Forever))].into());
@@ -318,7 +318,7 @@ fn next_hops_follow_our_addresses_while_the_session_stands() {
 fn a_dead_peer_does_not_disturb_another() {
     let alive = listen();
     let dead = listen();
-    // Connections to the second are made by its kernel, and nobody ever speaks.
+    // The second peer's kernel accepts connections, but the peer never sends anything.
     let peers = vec![settings(&dead), settings(&alive)];
     let running = Running::start(peers.clone(), routes(Until::Forever));
     let script = Script::with_route(&alive);
@@ -326,7 +326,7 @@ fn a_dead_peer_does_not_disturb_another() {
     script.expect(&withdrawn());
     assert_eq!(running.wait(&peers[0], |status| status.state == StateName::OpenSent).established_count, 0);
     drop(script);
-    // The dead one never ends its side: the deadline does.
+    // The dead peer never closes its side, so the deadline ends the connection.
     running.handle.stop("", clock::now() + Duration::from_millis(200));
     running.join();
 }

@@ -9,14 +9,14 @@ fn secured(listener: &TcpListener) -> PeerSettings {
 }
 
 #[test]
-fn a_peer_that_sends_255_as_we_do_makes_a_session() {
+fn a_session_is_established_with_ttl_255() {
     for address in ["127.0.0.1:0", "[::1]:0"] {
         let listener = TcpListener::bind(address).unwrap();
         let local = listener.local_addr().unwrap().ip();
         let socket = SockRef::from(&listener);
         if local.is_ipv4() { socket.set_ttl_v4(255) } else { socket.set_unicast_hops_v6(255) }.unwrap();
-        // It takes nothing from farther away either: what we send has 255.
-        sockopt::set_min_ttl(&listener, local, 255).unwrap();
+        // The peer enforces the minimum too, so the speaker must send TTL 255.
+        sockopt::set_lowest_ttl(&listener, local, 255).unwrap();
         let running = Running::start(vec![secured(&listener)], routes(Until::Forever));
         drop(Script::with_route(&listener));
         running.stop("");
@@ -24,7 +24,7 @@ fn a_peer_that_sends_255_as_we_do_makes_a_session() {
 }
 
 #[test]
-fn a_peer_that_sends_less_is_silence_and_the_reason_says_why() {
+fn a_lower_ttl_times_out_with_a_diagnosis() {
     let listener = listen();
     let peer = secured(&listener);
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));

@@ -4,7 +4,7 @@ use super::*;
 
 pub(super) const DELAY: Duration = Duration::from_millis(10);
 
-/// What travels on a connection.
+/// A segment in flight.
 #[derive(Clone, Debug)]
 pub(super) enum Segment {
     Syn,
@@ -13,13 +13,13 @@ pub(super) enum Segment {
     End,
 }
 
-/// A connection: what travels to each end arrives in order.
+/// A connection, which delivers in order in each direction.
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
     pub(super) to: [VecDeque<(Instant, Segment)>; 2],
 }
 
-/// One peer, its connections, and those that wait to be admitted with what came on them.
+/// One peer, its connections, and its accept queue with the data received so far.
 #[derive(Clone, Debug)]
 pub(super) struct End {
     pub(super) peering: Peering,
@@ -33,9 +33,9 @@ pub(super) struct Net {
     pub(super) now: Instant,
     pub(super) ends: [End; 2],
     pub(super) connections: Vec<Connection>,
-    /// In a partition nothing arrives, and nobody is told.
+    /// A partition drops all segments silently.
     pub(super) cut: bool,
-    /// How long a segment travels: this, jittered.
+    /// The one-way delay before jitter.
     pub(super) delay: Jitter,
     pub(super) log: Vec<(Duration, usize, StateName)>,
 }
@@ -102,7 +102,7 @@ impl Net {
         self.admit(end);
     }
 
-    /// What a peer may never do, whatever happens.
+    /// Checks the invariants of a peer.
     pub(super) fn check(&self) {
         for end in &self.ends {
             let names = Side::ALL.map(|side| end.peering.side(side).name());
@@ -116,7 +116,7 @@ impl Net {
             let connection = *connection;
             match self.ends[end].peering.admission() {
                 Admission::Wait => return,
-                // That one is then taken.
+                // The new connection is then accepted.
                 Admission::Replace => self.handle(end, Side::Incoming, Input::Yield),
                 Admission::Refuse(cease) => {
                     self.ends[end].waiting.pop_front();
@@ -135,7 +135,7 @@ impl Net {
         }
     }
 
-    /// Hands the next segment of a channel to its end.
+    /// Delivers the next segment of a channel.
     pub(super) fn deliver(&mut self, connection: usize, end: usize) {
         let (_, segment) = self.connections[connection].to[end].pop_front().unwrap();
         match segment {
@@ -162,7 +162,7 @@ impl Net {
         }
     }
 
-    /// The channels on which something travels.
+    /// The channels with segments in flight.
     pub(super) fn channels(&self) -> Vec<(Instant, usize, usize)> {
         let all = self.connections.iter().enumerate().flat_map(|(number, connection)| {
             [0, 1].map(|end| connection.to[end].front().map(|(at, _)| (*at, number, end)))
@@ -207,7 +207,7 @@ impl Net {
         Side::ALL.into_iter().find(|side| peering.side(*side).name() == Established).and_then(|side| links[side])
     }
 
-    /// The one connection of both, which both say is up.
+    /// The connection that both peers report as Established.
     pub(super) fn agreed(&self) -> Option<usize> {
         let [a, b] = [0, 1].map(|end: usize| &self.ends[end].links);
         let links: Vec<_> = a.iter().chain(b.iter()).flatten().collect();
