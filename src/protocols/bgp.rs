@@ -26,9 +26,9 @@ pub(crate) mod next_hops;
 mod settings;
 
 #[cfg(feature = "daemon")]
-mod error;
+mod discovery;
 #[cfg(feature = "daemon")]
-mod finder;
+mod error;
 #[cfg(feature = "daemon")]
 mod listener;
 #[cfg(feature = "daemon")]

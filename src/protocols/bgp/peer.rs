@@ -13,17 +13,17 @@ mod attempt;
 mod bfd;
 mod conflict;
 mod connection;
+mod desired;
 mod hold_off;
 mod input;
 mod link;
 mod output;
 mod probe;
-mod repeats;
+mod repeated_failure;
 mod restart;
 mod status;
 mod stop;
 mod traffic;
-mod wanted;
 
 use std::io;
 use std::net::IpAddr;
@@ -32,16 +32,16 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 
+pub(super) use desired::{End, Wanted};
 pub(crate) use restart::{GracefulRestart, Loading};
 pub use status::{Advertised, PeerStatus, Said};
 pub(super) use status::{Report, Statuses};
 pub(super) use stop::{Routes, StopOrder};
 pub use traffic::{Counts, Direction, Traffic};
-pub(super) use wanted::{End, Wanted};
 
 use super::RouteSet;
 use super::adj_out::{AdjOut, Profile};
-use super::finder::Finder;
+use super::discovery::Finder;
 use super::fsm::{self, Action, BySide, Close, Input, Negotiated, Peering, Reason, Side, State, StateName};
 use super::keys::Keys;
 use super::listener::ListenerKeys;
@@ -60,7 +60,7 @@ use attempt::{Attempt, PasswordProbe};
 use bfd::Bfd;
 use conflict::Conflict;
 use link::Link;
-use repeats::RepeatedFailure;
+use repeated_failure::RepeatedFailure;
 use restart::Restart;
 use stop::Stopping;
 

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use super::connection::Connection;
 use crate::base::time::Instant;
 use crate::protocols::bgp::adj_out::AdjOut;
-use crate::protocols::bgp::finder::{self, Search};
+use crate::protocols::bgp::discovery::{self, Search};
 use crate::protocols::bgp::watchdog::Guard;
 
 /// The initial interval for polling TCP acknowledgements. It doubles up to [`LONGEST_POLL`].
@@ -61,7 +61,7 @@ impl Delivery {
 /// An I/O event on a link.
 #[derive(Debug)]
 pub(super) enum Event {
-    Found(Result<Ipv6Addr, finder::Error>),
+    Found(Result<Ipv6Addr, discovery::Error>),
     Dialed(io::Result<()>),
     Readable,
     Writable,

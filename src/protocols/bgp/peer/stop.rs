@@ -10,8 +10,8 @@
 use std::time::Duration;
 
 use super::Peer;
+use super::desired::End;
 use super::link::Link;
-use super::wanted::End;
 use crate::base::clock;
 use crate::base::time::Instant;
 use crate::protocols::bgp::fsm::{Input, Side, StateName};

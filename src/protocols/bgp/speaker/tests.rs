@@ -18,8 +18,8 @@ use crate::wire::bgp::{Capability, Family, Notification, Open, Outgoing, Session
 
 mod changes;
 mod failures;
+mod graceful_shutdown;
 mod incoming;
-mod leaving;
 mod passwords;
 mod restart;
 mod sessions;
