@@ -1,10 +1,35 @@
 //! Bidirectional Forwarding Detection (RFC 5880), single hop (RFC 5881) and multihop (RFC 5883).
 
+use crate::base::time::Instant;
 pub use crate::protocols::bfd::BfdSettings;
 #[cfg(feature = "daemon")]
-pub use crate::protocols::bfd::{Handle, Path, Reach, Service, Status};
+pub use crate::protocols::bfd::{HopMode as Reach, Path, Service, SessionHandle as Handle, Status};
 
 /// One BFD session in asynchronous mode (RFC 5880 §6.8), without echo and authentication.
 pub mod session {
-    pub use crate::protocols::bfd::session::{Action, Cause, Change, Config, Input, SLOW, Session, View};
+    pub use crate::protocols::bfd::session::{
+        Action, Cause, Change, Config, Input, SLOW_TX_INTERVAL as SLOW, Session, Snapshot as View,
+    };
+}
+
+impl session::Session {
+    /// When the session may be removed, having signaled AdminDown for one remote Detection Time.
+    #[must_use]
+    pub const fn told_by(&self) -> Option<Instant> {
+        self.remove_at()
+    }
+}
+
+#[cfg(feature = "daemon")]
+impl Handle {
+    /// Sets the session's endpoints. The same path has no effect; a different path replaces the session.
+    pub fn aim(&self, path: Path) {
+        self.set_path(path);
+    }
+
+    /// Whether the session has entered AdminDown.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.is_admin_down()
+    }
 }

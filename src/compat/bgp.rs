@@ -1,6 +1,12 @@
 //! The BGP speaker.
 
-use std::net::IpAddr;
+#[cfg(feature = "daemon")]
+use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv6Addr};
+
+use secrecy::SecretString;
+
+use crate::base::time::Instant;
 
 #[cfg(feature = "daemon")]
 pub use crate::protocols::bgp::{
@@ -14,20 +20,20 @@ pub use crate::protocols::bgp::{
 
 /// The Adj-RIB-Out (RFC 4271 §3.2).
 pub mod adj_out {
-    pub use crate::protocols::bgp::adj_out::{AdjOut, Profile, Told, Unsendable};
+    pub use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate as Told, Profile, Unsendable};
 }
 
 /// The state machine of one peer (RFC 4271 §8).
 pub mod fsm {
     pub use crate::protocols::bgp::fsm::{
         Action, Admission, BySide, CONNECT_TIMEOUT, Close, Config, Fsm, Input, Negotiated, OPEN_TIMEOUT, Peering,
-        Reason, Reset, SEND_HOLD_WITHOUT_HOLD, STABLE_AFTER, Side, State, StateName, Timers,
+        Reason, Reset, SEND_HOLD_WITHOUT_HOLD, STABLE_AFTER, SessionState as State, Side, StateName, Timers,
     };
 }
 
 /// The Generalized TTL Security Mechanism (RFC 5082).
 pub mod gtsm {
-    pub use crate::protocols::bgp::gtsm::{Evidence, dropped, lowest_ttl};
+    pub use crate::protocols::bgp::gtsm::{Diagnosis as Evidence, dropped, lowest_ttl};
 }
 
 /// TCP-MD5 password rotation for one peer.
@@ -37,12 +43,12 @@ pub mod keys {
 
 /// Selects the router of an unnumbered peer from the neighbours on a link.
 pub mod lookup {
-    pub use crate::protocols::bgp::lookup::{LIMIT, Lookup, Sign, Unfound};
+    pub use crate::protocols::bgp::lookup::{Lookup, LookupError as Unfound, Response as Sign, TIMEOUT as LIMIT};
 }
 
 /// Diagnoses connection timeouts caused by TCP-MD5 (RFC 2385), because the kernel drops segments with a wrong key silently.
 pub mod md5 {
-    pub use crate::protocols::bgp::md5::{Answer, Counters, Evidence};
+    pub use crate::protocols::bgp::md5::{Counters, Diagnosis as Evidence, ProbeResult as Answer};
 }
 
 /// Selects the next hops of a session from local addresses or the configuration.
@@ -60,6 +66,108 @@ pub mod socket {
 #[cfg(feature = "daemon")]
 pub mod watchdog {
     pub use crate::protocols::bgp::watchdog::{GRACE, Guard, Watchdog};
+}
+
+impl adj_out::AdjOut {
+    /// Replaces the desired routes, ignoring expired ones. A changed `until` needs no UPDATE: the lease covers the
+    /// prefix regardless of its current attributes.
+    pub fn want(&mut self, now: Instant, routes: &RouteSet) {
+        self.set_routes(now, routes);
+    }
+
+    /// Records the stream offset just past all updates polled so far. The offset must not decrease.
+    pub fn told_at(&mut self, offset: u64) {
+        self.record_offset(offset);
+    }
+
+    /// Whether [`Self::poll`] has no pending updates.
+    #[must_use]
+    pub fn is_told(&self) -> bool {
+        self.is_drained()
+    }
+
+    /// Whether any polled withdrawal still needs an offset from [`Self::told_at`].
+    #[must_use]
+    pub const fn has_unplaced(&self) -> bool {
+        self.has_withdrawals_without_offset()
+    }
+
+    /// Sets whether subsequent route sets carry GRACEFUL_SHUTDOWN (RFC 8326 §4.1), so that the peer moves to another
+    /// path while this one still works.
+    pub const fn set_about_to_go(&mut self, graceful_shutdown: bool) {
+        self.set_graceful_shutdown(graceful_shutdown);
+    }
+
+    /// The earliest lease expiry among routes that the peer may hold. Nothing may be written from then on.
+    #[must_use]
+    pub const fn end(&self) -> Option<Instant> {
+        self.expiry()
+    }
+}
+
+impl adj_out::Told {
+    /// Whether the update changes the peer's routes.
+    #[must_use]
+    pub const fn is_news(&self) -> bool {
+        self.is_change()
+    }
+}
+
+impl fsm::Peering {
+    /// Delivers a start, stop or reset to both state machines.
+    pub fn tell(&mut self, now: Instant, input: &fsm::Input) {
+        self.handle_both(now, input);
+    }
+}
+
+impl keys::Keys {
+    /// The configured password.
+    #[must_use]
+    pub const fn wanted(&self) -> Option<&SecretString> {
+        self.configured()
+    }
+
+    /// Whether the previous password is in use instead of the configured one.
+    #[must_use]
+    pub const fn is_former(&self) -> bool {
+        self.uses_previous()
+    }
+
+    /// Records an incoming connection. It used the configured password, the only one that the listener accepts.
+    pub fn dialled_by_peer(&mut self) {
+        self.accepted();
+    }
+
+    /// Selects the configured password for the next attempt, after a connection closes or is reset.
+    pub const fn renew(&mut self) {
+        self.use_configured();
+    }
+
+    /// Records a timeout with [`Self::in_use`] and switches to the other password, if any.
+    pub fn silent(&mut self) {
+        self.timed_out();
+    }
+}
+
+impl lookup::Lookup {
+    /// Records a message. Returns true for a new default router, which may not have discovered this node yet.
+    pub fn hear(&mut self, now: Instant, from: Ipv6Addr, response: lookup::Sign) -> bool {
+        self.handle_response(now, from, response)
+    }
+
+    /// Returns whether probes are due, and if so schedules the next round.
+    pub fn ask(&mut self, now: Instant) -> bool {
+        self.poll_probe(now)
+    }
+}
+
+#[cfg(feature = "daemon")]
+impl SpeakerHandle {
+    /// The listen addresses. Empty if no peer accepts incoming connections.
+    #[must_use]
+    pub fn listens_at(&self) -> Vec<SocketAddr> {
+        self.listen_addresses()
+    }
 }
 
 impl next_hops::OwnAddresses {

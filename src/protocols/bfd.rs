@@ -1,9 +1,9 @@
 //! Bidirectional Forwarding Detection (RFC 5880), single hop (RFC 5881) and multihop (RFC 5883).
 //!
 //! ```text
-//! peer ─ Handle: aim(path), take_down() ─► Service ─► one plain thread: session ⇄ UDP sockets
-//!   ▲                                                       │
-//!   └──────────────────────── watch<Status> ◄───────────────┘
+//! peer ─ Handle: set_path(), take_down() ─► Service ─► OS thread: session ⇄ UDP sockets
+//!   ▲                                                     │
+//!   └─────────────────────── watch<Status> ◄──────────────┘
 //! ```
 //!
 //! The thread does not share the runtime of the BGP sessions, so a busy runtime causes no false failures. A frozen
@@ -21,8 +21,8 @@ mod socket;
 mod thread;
 
 #[cfg(feature = "daemon")]
-pub use service::{Handle, Service, Status};
+pub use service::{Service, SessionHandle, Status};
 #[cfg(feature = "daemon")]
-pub use socket::{Path, Reach};
+pub use socket::{HopMode, Path};
 
 pub use crate::base::peer::BfdSettings;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::event::{EventfdFlags, eventfd};
 use tokio::sync::watch;
 
-use super::session::{Cause, View};
+use super::session::{Cause, Snapshot};
 use super::socket::Path;
 use super::thread::Thread;
 use crate::base::time::Instant;
@@ -26,7 +26,7 @@ const TIMER_SLACK: Duration = Duration::from_micros(1);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The current state and timers.
-    pub view: View,
+    pub view: Snapshot,
     /// When the session entered its current state.
     pub since: Instant,
     /// The number of transitions to Up.
@@ -47,7 +47,7 @@ impl Status {
     /// The status of a session that has not started.
     pub(super) const fn new(now: Instant) -> Self {
         Self {
-            view: View {
+            view: Snapshot {
                 state: State::Down,
                 diagnostic: Diagnostic::NONE,
                 remote_state: State::Down,
@@ -67,26 +67,26 @@ impl Status {
 
 /// The desired state of a session.
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
+pub(super) struct DesiredSession {
     pub(super) settings: BfdSettings,
     /// `None`: not known yet.
     pub(super) path: Option<Path>,
     /// Shutdown was requested: signal AdminDown to the peer, then remove the session.
-    pub(super) is_over: bool,
+    pub(super) is_stopping: bool,
     pub(super) status: watch::Sender<Status>,
 }
 
 /// State shared between the thread and its handles.
 #[derive(Debug)]
 pub(super) struct Shared {
-    wanted: Mutex<Table>,
-    pub(super) bell: OwnedFd,
+    desired: Mutex<Table>,
+    pub(super) wakeup: OwnedFd,
 }
 
 /// The desired state of all sessions, keyed by handle number.
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    pub(super) sessions: BTreeMap<u64, Wanted>,
+    pub(super) sessions: BTreeMap<u64, DesiredSession>,
     next: u64,
     /// The service and all handles have been dropped.
     pub(super) is_closed: bool,
@@ -94,20 +94,20 @@ pub(super) struct Table {
 
 impl Shared {
     /// Updates the desired state and wakes the thread.
-    fn want<R>(&self, change: impl FnOnce(&mut Table) -> R) -> R {
-        let result = self.look(change);
-        self.ring();
+    fn update<R>(&self, change: impl FnOnce(&mut Table) -> R) -> R {
+        let result = self.with_table(change);
+        self.wake();
         result
     }
 
     /// Wakes the thread to apply the desired state.
-    pub(super) fn ring(&self) {
+    pub(super) fn wake(&self) {
         // Fails only if the counter is full, in which case a wakeup is already pending.
-        let _ = rustix::io::write(&self.bell, &1_u64.to_ne_bytes());
+        let _ = rustix::io::write(&self.wakeup, &1_u64.to_ne_bytes());
     }
 
-    pub(super) fn look<R>(&self, look: impl FnOnce(&mut Table) -> R) -> R {
-        look(&mut self.wanted.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(super) fn with_table<R>(&self, access: impl FnOnce(&mut Table) -> R) -> R {
+        access(&mut self.desired.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -121,7 +121,7 @@ struct Owner(Arc<Shared>);
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        self.0.want(|table| table.is_closed = true);
+        self.0.update(|table| table.is_closed = true);
     }
 }
 
@@ -131,8 +131,8 @@ impl Service {
     /// # Errors
     /// Fails if the eventfd or the thread cannot be created.
     pub fn start() -> io::Result<Self> {
-        let bell = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
-        let shared = Arc::new(Shared { wanted: Mutex::default(), bell });
+        let wakeup = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
+        let shared = Arc::new(Shared { desired: Mutex::default(), wakeup });
         let thread = Thread::new(shared.clone());
         let (scheduled, outcome) = sync_channel(1);
         thread::Builder::new().name("bfd".into()).spawn(move || {
@@ -157,35 +157,35 @@ impl Service {
 
     /// Creates a session, which starts once its path is set.
     #[must_use]
-    pub fn session(&self, settings: BfdSettings, now: Instant) -> Handle {
+    pub fn session(&self, settings: BfdSettings, now: Instant) -> SessionHandle {
         let (status, receiver) = watch::channel(Status::new(now));
-        let number = self.0.0.want(|table| {
+        let number = self.0.0.update(|table| {
             table.next += 1;
-            let wanted = Wanted { settings, path: None, is_over: false, status };
-            table.sessions.insert(table.next, wanted);
+            let desired = DesiredSession { settings, path: None, is_stopping: false, status };
+            table.sessions.insert(table.next, desired);
             table.next
         });
-        Handle { service: self.clone(), number, status: receiver }
+        SessionHandle { service: self.clone(), number, status: receiver }
     }
 }
 
 /// A handle to one peer's session. Dropping it moves the session to AdminDown and then removes it.
 #[derive(Debug)]
-pub struct Handle {
+pub struct SessionHandle {
     service: Service,
     number: u64,
     status: watch::Receiver<Status>,
 }
 
-impl Handle {
+impl SessionHandle {
     /// Sets the session's endpoints. The same path has no effect; a different path replaces the session.
-    pub fn aim(&self, path: Path) {
-        self.change(|wanted| wanted.path = Some(path));
+    pub(crate) fn set_path(&self, path: Path) {
+        self.change(|desired| desired.path = Some(path));
     }
 
     /// Moves the session to AdminDown permanently and notifies the peer immediately.
     pub fn take_down(&self) {
-        self.change(|wanted| wanted.is_over = true);
+        self.change(|desired| desired.is_stopping = true);
     }
 
     /// Returns the current status and marks it as seen.
@@ -202,7 +202,7 @@ impl Handle {
 
     /// Whether the session has entered AdminDown.
     #[must_use]
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_admin_down(&self) -> bool {
         self.status.borrow().view.state == State::AdminDown
     }
 
@@ -214,16 +214,16 @@ impl Handle {
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut Wanted)) {
-        self.service.0.0.want(|table| {
-            if let Some(wanted) = table.sessions.get_mut(&self.number) {
-                change(wanted);
+    fn change(&self, change: impl FnOnce(&mut DesiredSession)) {
+        self.service.0.0.update(|table| {
+            if let Some(desired) = table.sessions.get_mut(&self.number) {
+                change(desired);
             }
         });
     }
 }
 
-impl Drop for Handle {
+impl Drop for SessionHandle {
     fn drop(&mut self) {
         self.take_down();
     }

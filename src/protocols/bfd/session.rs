@@ -16,7 +16,7 @@ use crate::base::time::Instant;
 use crate::wire::bfd::{Diagnostic, Packet, State};
 
 /// The minimum transmit interval while a session is not Up (§6.8.3).
-pub const SLOW: Duration = Duration::from_secs(1);
+pub const SLOW_TX_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Local session parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl fmt::Display for Cause {
 
 /// A snapshot of a session's state and timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct View {
+pub struct Snapshot {
     /// The local session state.
     pub state: State,
     /// The local diagnostic sent to the remote system: why the session last went down.
@@ -174,7 +174,7 @@ pub struct Session {
     /// The last periodic packet. The interval is not stored, so that a change takes effect immediately (§6.8.3).
     sent: Option<Transmission>,
     /// When AdminDown will have been signaled for one remote Detection Time.
-    told_by: Option<Instant>,
+    remove_at: Option<Instant>,
     jitter: Jitter,
     actions: VecDeque<Action>,
 }
@@ -190,7 +190,7 @@ impl Session {
             remote: Remote::INITIAL,
             polling: false,
             sent: None,
-            told_by: None,
+            remove_at: None,
             jitter: Jitter::new(config.seed),
             actions: VecDeque::new(),
         }
@@ -210,8 +210,8 @@ impl Session {
 
     /// Returns a snapshot of the state and timers.
     #[must_use]
-    pub fn view(&self) -> View {
-        View {
+    pub fn view(&self) -> Snapshot {
+        Snapshot {
             state: self.state,
             diagnostic: self.diagnostic,
             remote_state: self.remote.state,
@@ -222,8 +222,8 @@ impl Session {
 
     /// When the session may be removed, having signaled AdminDown for one remote Detection Time.
     #[must_use]
-    pub const fn told_by(&self) -> Option<Instant> {
-        self.told_by
+    pub(crate) const fn remove_at(&self) -> Option<Instant> {
+        self.remove_at
     }
 
     /// Returns the next pending action.
@@ -243,8 +243,8 @@ impl Session {
             Input::Received(packet) => self.received(now, &packet),
             Input::AdminDown if self.state == State::AdminDown => {}
             Input::AdminDown => {
-                let silence = self.interval().unwrap_or(SLOW) * self.config.multiplier.into();
-                self.told_by = Some(now + silence);
+                let remote_detection_time = self.interval().unwrap_or(SLOW_TX_INTERVAL) * self.config.multiplier.into();
+                self.remove_at = Some(now + remote_detection_time);
                 self.diagnostic = Diagnostic::ADMINISTRATIVELY_DOWN;
                 self.change(State::AdminDown, Cause::AdminDown);
                 self.send(now);
@@ -266,15 +266,15 @@ impl Session {
     /// RemoteDiscr), because the next packet may come from a different system.
     fn expire(&mut self, now: Instant) {
         let time = self.detection_time();
-        let was_heard = matches!(self.state, State::Init | State::Up);
+        let was_active = matches!(self.state, State::Init | State::Up);
         self.remote = Remote::INITIAL;
-        if was_heard {
+        if was_active {
             self.diagnostic = Diagnostic::DETECTION_TIME_EXPIRED;
             self.change(State::Down, Cause::Expired(time));
         }
         // No remote system is left to complete a Poll Sequence.
         self.polling = false;
-        if was_heard {
+        if was_active {
             self.send(now);
         }
     }
@@ -288,7 +288,7 @@ impl Session {
         if self.state == State::AdminDown {
             return;
         }
-        let next = self.after(packet);
+        let next = self.next_state(packet);
         if let Some((state, cause)) = next {
             if state == State::Down {
                 self.diagnostic = Diagnostic::NEIGHBOR_SIGNALED_DOWN;
@@ -297,7 +297,7 @@ impl Session {
         }
         if packet.poll {
             // The Final packet also carries the new state. A local Poll is deferred to the next packet (§6.5).
-            self.answer();
+            self.send_final();
         } else if next.is_some() {
             // §6.8.7: a state change is sent at once, without waiting for the transmit timer.
             self.send(now);
@@ -305,7 +305,7 @@ impl Session {
     }
 
     /// Returns the next state and its cause, or `None` if unchanged. Every pair of states is listed explicitly.
-    const fn after(&self, packet: &Packet) -> Option<(State, Cause)> {
+    const fn next_state(&self, packet: &Packet) -> Option<(State, Cause)> {
         match (self.state, packet.state) {
             (State::AdminDown, _) => None,
             (State::Down, State::AdminDown | State::Up) => None,
@@ -331,7 +331,7 @@ impl Session {
     fn desired_min_tx(&self) -> Duration {
         match self.state {
             State::Up => self.config.tx,
-            State::AdminDown | State::Down | State::Init => self.config.tx.max(SLOW),
+            State::AdminDown | State::Down | State::Init => self.config.tx.max(SLOW_TX_INTERVAL),
         }
     }
 
@@ -374,7 +374,7 @@ impl Session {
     }
 
     /// Responds to a Poll immediately, without affecting the transmit timer (§6.8.7).
-    fn answer(&mut self) {
+    fn send_final(&mut self) {
         let packet = Packet { is_final: true, ..self.packet() };
         self.actions.push_back(Action::Send(packet));
     }

@@ -23,16 +23,16 @@ pub(super) const FULL_TTL: u8 = u8::MAX;
 
 /// Whether a session is single hop or multihop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reach {
+pub enum HopMode {
     /// On the same link (RFC 5881): packets arrive with TTL 255.
     Single,
     /// Multihop (RFC 5883), with the minimum TTL of received packets.
     Multihop(u8),
 }
 
-impl Reach {
+impl HopMode {
     /// The minimum TTL or hop limit of received packets.
-    pub(super) const fn least_ttl(self) -> u8 {
+    pub(super) const fn min_ttl(self) -> u8 {
         match self {
             Self::Single => FULL_TTL,
             Self::Multihop(least) => least,
@@ -59,7 +59,7 @@ pub struct Path {
     /// The interface that the BGP session is bound to, if any.
     pub interface: Option<String>,
     /// Single hop or multihop.
-    pub reach: Reach,
+    pub reach: HopMode,
 }
 
 impl Path {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::watch;
 
-use super::service::{Shared, Status, Wanted};
+use super::service::{DesiredSession, Shared, Status};
 use super::session::{Action, Change, Config, Input, Session};
 use super::socket::{Endpoint, Listener, Path, Sender};
 use crate::base::clock;
@@ -70,10 +70,10 @@ impl Thread {
     }
 
     pub(super) fn run(mut self) {
-        while self.obey() {
+        while self.reconcile() {
             let now = clock::now();
             let is_flooded = self.receive(now);
-            self.mind_timers(now);
+            self.run_timers(now);
             if is_flooded {
                 std::thread::sleep(FLOOD_PAUSE);
             } else {
@@ -83,41 +83,41 @@ impl Thread {
     }
 
     /// Applies the desired state. Returns false when the thread should exit.
-    fn obey(&mut self) -> bool {
+    fn reconcile(&mut self) -> bool {
         let now = clock::now();
         // Clear the eventfd before reading the table, so that any later change triggers another wakeup.
         let mut counter = [0; 8];
-        let rung = rustix::io::read(&self.shared.bell, &mut counter).is_ok();
-        if rung {
-            let wanted = self.shared.look(|table| table.sessions.clone());
-            for (number, wanted) in wanted {
-                self.make_true(now, number, wanted);
+        let is_woken = rustix::io::read(&self.shared.wakeup, &mut counter).is_ok();
+        if is_woken {
+            let desired = self.shared.with_table(|table| table.sessions.clone());
+            for (number, desired) in desired {
+                self.reconcile_session(now, number, desired);
             }
         }
         let finished: Vec<u64> =
-            self.sessions.iter().filter(|(_, running)| running.is_told(now)).map(|(number, _)| *number).collect();
+            self.sessions.iter().filter(|(_, running)| running.is_finished(now)).map(|(number, _)| *number).collect();
         for number in finished {
             self.sessions.remove(&number);
-            self.shared.look(|table| table.sessions.remove(&number));
+            self.shared.with_table(|table| table.sessions.remove(&number));
             // Another session may be waiting for these endpoints.
-            self.shared.ring();
+            self.shared.wake();
         }
         let sessions = &self.sessions;
         self.listeners.retain(|endpoint, _| sessions.values().any(|running| running.endpoint == *endpoint));
-        !(self.sessions.is_empty() && self.shared.look(|table| table.is_closed))
+        !(self.sessions.is_empty() && self.shared.with_table(|table| table.is_closed))
     }
 
-    fn make_true(&mut self, now: Instant, number: u64, wanted: Wanted) {
-        if self.sessions.get(&number).is_some_and(|running| wanted.path.as_ref() != Some(&running.path)) {
+    fn reconcile_session(&mut self, now: Instant, number: u64, desired: DesiredSession) {
+        if self.sessions.get(&number).is_some_and(|running| desired.path.as_ref() != Some(&running.path)) {
             // The peer on the old path, if any, will time out.
             self.sessions.remove(&number);
-            self.shared.ring();
+            self.shared.wake();
         }
-        if wanted.is_over {
-            self.shut_down(now, number, &wanted.status);
+        if desired.is_stopping {
+            self.shut_down(now, number, &desired.status);
             return;
         }
-        let Some(path) = wanted.path else { return };
+        let Some(path) = desired.path else { return };
         if self.sessions.contains_key(&number) {
             return;
         }
@@ -125,11 +125,11 @@ impl Thread {
         let endpoint = path.endpoint();
         // Packets of two sessions with the same endpoints could not be demultiplexed (RFC 5881 §3).
         if self.sessions.values().any(|other| other.endpoint == endpoint && other.path.remote == path.remote) {
-            refuse(&wanted.status, &path);
+            refuse(&desired.status, &path);
             return;
         }
-        let session = Session::new(self.config(wanted.settings));
-        let running = Running { session, path, endpoint, sender: None, status: wanted.status };
+        let session = Session::new(self.config(desired.settings));
+        let running = Running { session, path, endpoint, sender: None, status: desired.status };
         self.sessions.insert(number, running);
     }
 
@@ -146,7 +146,7 @@ impl Thread {
             status.view.state = State::AdminDown;
             status.since = now;
         });
-        self.shared.look(|table| table.sessions.remove(&number));
+        self.shared.with_table(|table| table.sessions.remove(&number));
     }
 
     fn config(&self, settings: BfdSettings) -> Config {
@@ -167,32 +167,32 @@ impl Thread {
     /// Processes received packets. Returns true if more may be queued.
     fn receive(&mut self, now: Instant) -> bool {
         let mut is_flooded = false;
-        let mut arrived = Vec::new();
+        let mut received = Vec::new();
         for (endpoint, listener) in &self.listeners {
             for count in 1..=BURST {
                 // A persistent error will recur in the next iteration.
                 let Ok(datagram) = listener.receive() else { break };
-                arrived.push((endpoint.clone(), datagram));
+                received.push((endpoint.clone(), datagram));
                 is_flooded |= count == BURST;
             }
         }
-        for (endpoint, datagram) in arrived {
-            self.take(now, &endpoint, &datagram);
+        for (endpoint, datagram) in received {
+            self.handle_datagram(now, &endpoint, &datagram);
         }
         is_flooded
     }
 
     /// Demultiplexes a packet (RFC 5880 §6.8.6). The session is selected by endpoint and source address; the TTL and
     /// any nonzero Your Discriminator are then checked against it.
-    fn take(&mut self, now: Instant, endpoint: &Endpoint, datagram: &Datagram) {
+    fn handle_datagram(&mut self, now: Instant, endpoint: &Endpoint, datagram: &Datagram) {
         let from: IpAddr = datagram.from.ip();
         let here = |running: &&mut Running| running.endpoint == *endpoint && running.path.remote == from;
         let Some(running) = self.sessions.values_mut().find(here) else { return };
         // RFC 5881 §5: a packet from farther away than the peer is discarded.
-        let least = running.path.reach.least_ttl();
-        if datagram.hops.is_none_or(|hops| hops < least) {
+        let min_ttl = running.path.reach.min_ttl();
+        if datagram.hops.is_none_or(|hops| hops < min_ttl) {
             let hops = datagram.hops.map_or_else(|| "unknown".to_owned(), |hops| hops.to_string());
-            return running.ignore(&format!("TTL {hops}, expected {least} or more"));
+            return running.ignore(&format!("TTL {hops}, expected {min_ttl} or more"));
         }
         let packet = match decode(datagram.bytes()) {
             Ok(packet) => packet,
@@ -209,7 +209,7 @@ impl Thread {
         }
     }
 
-    fn mind_timers(&mut self, now: Instant) {
+    fn run_timers(&mut self, now: Instant) {
         for running in self.sessions.values_mut() {
             running.session.handle_timeout(now);
             running.act(now, &mut self.listeners);
@@ -220,16 +220,14 @@ impl Thread {
         let deadlines = self
             .sessions
             .values()
-            .flat_map(|running| [running.session.next_deadline(), running.session.told_by()].into_iter().flatten());
+            .flat_map(|running| [running.session.next_deadline(), running.session.remove_at()].into_iter().flatten());
         let now = clock::now();
-        let for_time = deadlines.min().map_or(IDLE_WAIT, |deadline| deadline.saturating_since(now).min(IDLE_WAIT));
-        let timeout = Timespec {
-            tv_sec: i64::try_from(for_time.as_secs()).unwrap_or(0),
-            tv_nsec: i64::from(for_time.subsec_nanos()),
-        };
-        let bell = PollFd::new(&self.shared.bell, PollFlags::IN);
+        let wait = deadlines.min().map_or(IDLE_WAIT, |deadline| deadline.saturating_since(now).min(IDLE_WAIT));
+        let timeout =
+            Timespec { tv_sec: i64::try_from(wait.as_secs()).unwrap_or(0), tv_nsec: i64::from(wait.subsec_nanos()) };
+        let wakeup = PollFd::new(&self.shared.wakeup, PollFlags::IN);
         let listeners = self.listeners.values().map(|listener| PollFd::new(listener.socket(), PollFlags::IN));
-        let mut fds: Vec<PollFd<'_>> = std::iter::once(bell).chain(listeners).collect();
+        let mut fds: Vec<PollFd<'_>> = std::iter::once(wakeup).chain(listeners).collect();
         match poll(&mut fds, Some(&timeout)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             // Cannot happen with these arguments; a real-time thread must not spin.
@@ -240,8 +238,8 @@ impl Thread {
 
 impl Running {
     /// Whether AdminDown has been signaled long enough to remove the session.
-    fn is_told(&self, now: Instant) -> bool {
-        self.session.told_by().is_some_and(|at| now >= at)
+    fn is_finished(&self, now: Instant) -> bool {
+        self.session.remove_at().is_some_and(|at| now >= at)
     }
 
     /// Executes the session's actions and publishes its status.
@@ -272,7 +270,7 @@ impl Running {
             status.view = view;
             status.trouble = error;
             for change in &changes {
-                note(status, now, change);
+                record_change(status, now, change);
             }
         });
     }
@@ -342,7 +340,7 @@ fn refuse(status: &watch::Sender<Status>, path: &Path) {
     });
 }
 
-fn note(status: &mut Status, now: Instant, change: &Change) {
+fn record_change(status: &mut Status, now: Instant, change: &Change) {
     status.since = now;
     status.ups += u64::from(change.to == State::Up);
     if change.is_failure() {

@@ -1,6 +1,6 @@
 //! The Adj-RIB-Out (RFC 4271 §3.2): the routes that a peer should have, compared with those sent in this session. Pure.
 //!
-//! Each advertised route records when its lease expires. The caller must check [`AdjOut::end`] before every write.
+//! Each advertised route records when its lease expires. The caller must check [`AdjOut::expiry`] before every write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -70,22 +70,22 @@ impl fmt::Display for Unsendable {
 
 /// An update to send to the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct PendingUpdate {
     /// The advertisement, withdrawal or End-of-RIB marker.
     pub update: Update,
     /// Whether this re-advertises an unchanged route after a ROUTE-REFRESH (RFC 2918).
     pub is_repeated: bool,
 }
 
-impl Told {
+impl PendingUpdate {
     /// Whether the update changes the peer's routes.
     #[must_use]
-    pub const fn is_news(&self) -> bool {
+    pub(crate) const fn is_change(&self) -> bool {
         !self.is_repeated && !matches!(self.update, Update::EndOfRib(_))
     }
 }
 
-impl From<Update> for Told {
+impl From<Update> for PendingUpdate {
     fn from(update: Update) -> Self {
         Self { update, is_repeated: false }
     }
@@ -102,13 +102,13 @@ struct Path {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Sent {
+struct Entry {
     path: Arc<Path>,
     until: Until,
     /// The leadership term that requested these attributes.
     term: Option<u64>,
     /// The stream offset just past the advertisement, once known.
-    position: Option<u64>,
+    offset: Option<u64>,
 }
 
 /// A withdrawn route.
@@ -116,7 +116,7 @@ struct Sent {
 struct Withdrawn {
     until: Until,
     /// The stream offset just past the withdrawal, once known.
-    position: Option<u64>,
+    offset: Option<u64>,
 }
 
 /// An inclusive range of stream offsets.
@@ -130,64 +130,64 @@ struct Offsets {
 #[derive(Clone, Debug)]
 pub struct AdjOut {
     profile: Profile,
-    /// Whether graceful shutdown is active: see [`Self::set_about_to_go`].
-    about_to_go: bool,
+    /// Whether graceful shutdown is active: see [`Self::set_graceful_shutdown`].
+    graceful_shutdown: bool,
     /// The desired routes that can be advertised.
-    wanted: BTreeMap<IpNetwork, Sent>,
+    desired: BTreeMap<IpNetwork, Entry>,
     unsendable: BTreeMap<IpNetwork, Unsendable>,
     /// The routes advertised to the peer.
-    sent: BTreeMap<IpNetwork, Sent>,
+    sent: BTreeMap<IpNetwork, Entry>,
     /// Withdrawals that the peer may not have received yet.
     withdrawn: BTreeMap<IpNetwork, Withdrawn>,
     /// Entries of `withdrawn` without a stream offset.
-    unplaced: Vec<IpNetwork>,
+    withdrawals_without_offset: Vec<IpNetwork>,
     /// Entries of `sent` without a stream offset.
-    unplaced_announcements: Vec<IpNetwork>,
+    advertisements_without_offset: Vec<IpNetwork>,
     /// The stream offsets of the first and last unacknowledged advertisement.
     undelivered: Option<Offsets>,
     /// The stream offset that the peer has acknowledged at the TCP level.
     acknowledged: u64,
     /// A lower bound on the offsets in `withdrawn`, cached because acknowledgements are polled often.
-    first_position: Option<u64>,
+    first_withdrawal_offset: Option<u64>,
     /// Pending updates.
     to_withdraw: BTreeSet<IpNetwork>,
     to_announce: BTreeSet<IpNetwork>,
-    to_end: BTreeSet<Family>,
+    pending_end_of_rib: BTreeSet<Family>,
     /// Families with a pending route refresh. Repeated requests are coalesced.
     to_resend: BTreeSet<Family>,
     /// The earliest lease expiry in `sent` and `withdrawn`, cached because every write checks it.
-    end: Option<Instant>,
+    expiry: Option<Instant>,
 }
 
 impl AdjOut {
     /// Creates an empty Adj-RIB-Out for a new session, with an End-of-RIB pending for each family.
     #[must_use]
     pub fn new(profile: Profile) -> Self {
-        let to_end = profile.families.clone();
+        let pending_end_of_rib = profile.families.clone();
         Self {
             profile,
-            about_to_go: false,
-            wanted: BTreeMap::new(),
+            graceful_shutdown: false,
+            desired: BTreeMap::new(),
             unsendable: BTreeMap::new(),
             sent: BTreeMap::new(),
             withdrawn: BTreeMap::new(),
-            unplaced: Vec::new(),
-            unplaced_announcements: Vec::new(),
+            withdrawals_without_offset: Vec::new(),
+            advertisements_without_offset: Vec::new(),
             undelivered: None,
             acknowledged: 0,
-            first_position: None,
+            first_withdrawal_offset: None,
             to_withdraw: BTreeSet::new(),
             to_announce: BTreeSet::new(),
-            to_end,
+            pending_end_of_rib,
             to_resend: BTreeSet::new(),
-            end: None,
+            expiry: None,
         }
     }
 
     /// Sets whether subsequent route sets carry GRACEFUL_SHUTDOWN (RFC 8326 §4.1), so that the peer moves to another
     /// path while this one still works.
-    pub const fn set_about_to_go(&mut self, about_to_go: bool) {
-        self.about_to_go = about_to_go;
+    pub(crate) const fn set_graceful_shutdown(&mut self, graceful_shutdown: bool) {
+        self.graceful_shutdown = graceful_shutdown;
     }
 
     /// Sets the peer's configured attributes for subsequent route sets.
@@ -205,46 +205,48 @@ impl AdjOut {
 
     /// Replaces the desired routes, ignoring expired ones. A changed `until` needs no UPDATE: the lease covers the
     /// prefix regardless of its current attributes.
-    pub fn want(&mut self, now: Instant, routes: &RouteSet) {
+    pub(crate) fn set_routes(&mut self, now: Instant, routes: &RouteSet) {
         self.compute_paths(now, routes);
 
         for (prefix, sent) in &mut self.sent {
-            let Some(wanted) = self.wanted.get(prefix) else { continue };
-            sent.until = wanted.until;
+            let Some(desired) = self.desired.get(prefix) else { continue };
+            sent.until = desired.until;
             // Keep the old term until the changed attributes are advertised.
-            if sent.path == wanted.path {
-                sent.term = wanted.term;
+            if sent.path == desired.path {
+                sent.term = desired.term;
             }
         }
-        self.end = self.first_end();
+        self.expiry = self.earliest_expiry();
 
-        self.to_withdraw = self.sent.keys().filter(|prefix| !self.wanted.contains_key(prefix)).copied().collect();
-        let pending = self.wanted.iter().filter(|(prefix, route)| self.needs_advertisement(prefix, route));
+        self.to_withdraw = self.sent.keys().filter(|prefix| !self.desired.contains_key(prefix)).copied().collect();
+        let pending = self.desired.iter().filter(|(prefix, route)| self.needs_advertisement(prefix, route));
         self.to_announce = pending.map(|(prefix, _)| *prefix).collect();
     }
 
     /// Whether the route is new, has changed, or is already queued, for example by a route refresh.
-    fn needs_advertisement(&self, prefix: &IpNetwork, route: &Sent) -> bool {
+    fn needs_advertisement(&self, prefix: &IpNetwork, route: &Entry) -> bool {
         self.sent.get(prefix).is_none_or(|sent| sent.path != route.path) || self.to_announce.contains(prefix)
     }
 
     /// Sorts the unexpired routes into those that can be advertised, with their attributes, and those that cannot.
     fn compute_paths(&mut self, now: Instant, routes: &RouteSet) {
-        self.wanted.clear();
+        self.desired.clear();
         self.unsendable.clear();
         // Consecutive routes usually share their attributes.
         let mut last: Option<Arc<Path>> = None;
-        for (&prefix, wish) in routes {
-            if wish.until.is_over(now) {
+        for (&prefix, announcement) in routes {
+            if announcement.until.is_over(now) {
                 continue;
             }
-            match self.profile.path(prefix, wish, routes) {
+            match self.profile.path(prefix, announcement, routes) {
                 Ok(path) => {
-                    let path = if self.about_to_go { about_to_go(path) } else { path };
+                    let path = if self.graceful_shutdown { with_graceful_shutdown(path) } else { path };
                     let shared = last.filter(|last| **last == path).unwrap_or_else(|| Arc::new(path));
                     last = Some(shared.clone());
-                    self.wanted
-                        .insert(prefix, Sent { path: shared, until: wish.until, term: wish.term, position: None });
+                    self.desired.insert(
+                        prefix,
+                        Entry { path: shared, until: announcement.until, term: announcement.term, offset: None },
+                    );
                 }
                 Err(why) => {
                     self.unsendable.insert(prefix, why);
@@ -263,40 +265,42 @@ impl AdjOut {
     /// Queues an End-of-RIB for each family, behind the pending routes.
     #[cfg(feature = "daemon")]
     pub(super) fn queue_end_of_rib(&mut self) {
-        self.to_end.clone_from(&self.profile.families);
+        self.pending_end_of_rib.clone_from(&self.profile.families);
     }
 
     /// Returns the next update: withdrawals first (never delayed, RFC 4271 §9.2.1.1), then advertisements, then
     /// End-of-RIB markers (RFC 4724 §2). A marker covers the routes desired at that moment. If the session comes up
     /// before the addresses are bound, the initial set is empty and the marker precedes the routes.
-    pub fn poll(&mut self, now: Instant) -> Option<Told> {
+    pub fn poll(&mut self, now: Instant) -> Option<PendingUpdate> {
         while let Some(family) = self.to_resend.pop_first() {
-            self.to_announce.extend(self.wanted.keys().filter(|prefix| Family::of(**prefix) == family));
-            self.to_end.insert(family);
+            self.to_announce.extend(self.desired.keys().filter(|prefix| Family::of(**prefix) == family));
+            self.pending_end_of_rib.insert(family);
         }
         if let Some(prefix) = self.to_withdraw.pop_first() {
             if let Some(sent) = self.sent.remove(&prefix) {
-                self.withdrawn.insert(prefix, Withdrawn { until: sent.until, position: None });
-                self.unplaced.push(prefix);
+                self.withdrawn.insert(prefix, Withdrawn { until: sent.until, offset: None });
+                self.withdrawals_without_offset.push(prefix);
             }
             return Some(Update::Withdraw(prefix).into());
         }
         while let Some(prefix) = self.to_announce.pop_first() {
-            let Some(wanted) = self.wanted.get(&prefix).filter(|wanted| !wanted.until.is_over(now)) else { continue };
-            let wanted = wanted.clone();
+            let Some(desired) = self.desired.get(&prefix).filter(|desired| !desired.until.is_over(now)) else {
+                continue;
+            };
+            let desired = desired.clone();
             let was_withdrawn = self.withdrawn.remove(&prefix).is_some();
-            let before = self.sent.insert(prefix, wanted.clone());
-            let is_repeated = before.is_some_and(|before| before.path == wanted.path);
-            self.unplaced_announcements.push(prefix);
+            let before = self.sent.insert(prefix, desired.clone());
+            let is_repeated = before.is_some_and(|before| before.path == desired.path);
+            self.advertisements_without_offset.push(prefix);
             if was_withdrawn {
                 // The withdrawn route may have had the earliest expiry.
-                self.end = self.first_end();
+                self.expiry = self.earliest_expiry();
             } else {
-                self.end = [self.end, wanted.until.end()].into_iter().flatten().min();
+                self.expiry = [self.expiry, desired.until.end()].into_iter().flatten().min();
             }
-            return Some(Told { update: Update::Announce(wanted.path.to(prefix)), is_repeated });
+            return Some(PendingUpdate { update: Update::Announce(desired.path.to_route(prefix)), is_repeated });
         }
-        self.to_end.pop_first().map(|family| Update::EndOfRib(family).into())
+        self.pending_end_of_rib.pop_first().map(|family| Update::EndOfRib(family).into())
     }
 
     /// Whether all pending withdrawals have been polled.
@@ -305,32 +309,32 @@ impl AdjOut {
         self.to_withdraw.is_empty()
     }
 
-    /// Whether any polled withdrawal still needs an offset from [`Self::told_at`].
+    /// Whether any polled withdrawal still needs an offset from [`Self::record_offset`].
     #[must_use]
-    pub const fn has_unplaced(&self) -> bool {
-        !self.unplaced.is_empty()
+    pub(crate) const fn has_withdrawals_without_offset(&self) -> bool {
+        !self.withdrawals_without_offset.is_empty()
     }
 
     /// Records the stream offset just past all updates polled so far. The offset must not decrease.
-    pub fn told_at(&mut self, position: u64) {
-        for prefix in self.unplaced_announcements.drain(..) {
+    pub(crate) fn record_offset(&mut self, offset: u64) {
+        for prefix in self.advertisements_without_offset.drain(..) {
             if let Some(sent) = self.sent.get_mut(&prefix) {
-                sent.position.get_or_insert(position);
+                sent.offset.get_or_insert(offset);
             }
-            let first = self.undelivered.map_or(position, |offsets| offsets.first);
-            self.undelivered = Some(Offsets { first, last: position });
+            let first = self.undelivered.map_or(offset, |offsets| offsets.first);
+            self.undelivered = Some(Offsets { first, last: offset });
         }
-        for prefix in self.unplaced.drain(..) {
+        for prefix in self.withdrawals_without_offset.drain(..) {
             if let Some(withdrawn) = self.withdrawn.get_mut(&prefix) {
-                withdrawn.position.get_or_insert(position);
-                self.first_position.get_or_insert(position);
+                withdrawn.offset.get_or_insert(offset);
+                self.first_withdrawal_offset.get_or_insert(offset);
             }
         }
     }
 
     /// Records the stream offset acknowledged by the peer's TCP. Returns whether any update was newly delivered.
     pub fn delivered(&mut self, acknowledged: u64) -> bool {
-        let has_come = |position: Option<u64>| position.is_some_and(|position| position <= acknowledged);
+        let is_acknowledged = |offset: Option<u64>| offset.is_some_and(|offset| offset <= acknowledged);
         self.acknowledged = self.acknowledged.max(acknowledged);
         let mut has_delivered_advertisement = false;
         if let Some(Offsets { first, last }) = self.undelivered
@@ -341,20 +345,20 @@ impl AdjOut {
             self.undelivered = (last > acknowledged).then_some(Offsets { first: last, last });
         }
 
-        if !has_come(self.first_position) {
+        if !is_acknowledged(self.first_withdrawal_offset) {
             return has_delivered_advertisement;
         }
-        self.withdrawn.retain(|_, withdrawn| !has_come(withdrawn.position));
-        self.first_position = self.withdrawn.values().filter_map(|withdrawn| withdrawn.position).min();
-        self.end = self.first_end();
+        self.withdrawn.retain(|_, withdrawn| !is_acknowledged(withdrawn.offset));
+        self.first_withdrawal_offset = self.withdrawn.values().filter_map(|withdrawn| withdrawn.offset).min();
+        self.expiry = self.earliest_expiry();
         true
     }
 
     /// Whether [`Self::poll`] has no pending updates.
     #[must_use]
-    pub fn is_told(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         let is_announced = self.to_announce.is_empty() && self.to_resend.is_empty();
-        self.to_withdraw.is_empty() && is_announced && self.to_end.is_empty()
+        self.to_withdraw.is_empty() && is_announced && self.pending_end_of_rib.is_empty()
     }
 
     /// Whether any sent update is unacknowledged.
@@ -365,11 +369,11 @@ impl AdjOut {
 
     /// The earliest lease expiry among routes that the peer may hold. Nothing may be written from then on.
     #[must_use]
-    pub const fn end(&self) -> Option<Instant> {
-        self.end
+    pub(crate) const fn expiry(&self) -> Option<Instant> {
+        self.expiry
     }
 
-    fn first_end(&self) -> Option<Instant> {
+    fn earliest_expiry(&self) -> Option<Instant> {
         let sent = self.sent.values().map(|sent| sent.until);
         sent.chain(self.withdrawn.values().map(|withdrawn| withdrawn.until)).filter_map(Until::end).min()
     }
@@ -388,8 +392,8 @@ impl AdjOut {
     }
 
     /// The route's term, if the peer has acknowledged its advertisement and no newer one is pending.
-    fn delivered_term(&self, prefix: &IpNetwork, sent: &Sent) -> Option<u64> {
-        let is_delivered = sent.position.is_some_and(|position| position <= self.acknowledged);
+    fn delivered_term(&self, prefix: &IpNetwork, sent: &Entry) -> Option<u64> {
+        let is_delivered = sent.offset.is_some_and(|offset| offset <= self.acknowledged);
         if is_delivered && !self.to_announce.contains(prefix) { sent.term } else { None }
     }
 
@@ -401,7 +405,7 @@ impl AdjOut {
 }
 
 impl Path {
-    fn to(&self, prefix: IpNetwork) -> Route {
+    fn to_route(&self, prefix: IpNetwork) -> Route {
         let Self { next_hop, med, local_pref, .. } = *self;
         let as_path = self.as_path.clone();
         let communities = self.communities.clone();
@@ -410,8 +414,8 @@ impl Path {
 }
 
 impl Profile {
-    fn path(&self, prefix: IpNetwork, wish: &Announcement, routes: &RouteSet) -> Result<Path, Unsendable> {
-        if !wish.attributes.is_for(&self.peer) {
+    fn path(&self, prefix: IpNetwork, announcement: &Announcement, routes: &RouteSet) -> Result<Path, Unsendable> {
+        if !announcement.attributes.is_for(&self.peer) {
             return Err(Unsendable::OtherPeers);
         }
         let family = Family::of(prefix);
@@ -430,8 +434,8 @@ impl Profile {
         if is_martian(address) && !(self.loopback_next_hop && address.is_loopback()) {
             return Err(Unsendable::MartianNextHop);
         }
-        let attributes = wish.attributes.over(&self.attributes);
-        let Preference { med, local_pref, prepend } = wish.preference;
+        let attributes = announcement.attributes.over(&self.attributes);
+        let Preference { med, local_pref, prepend } = announcement.preference;
         Ok(Path {
             next_hop,
             as_path: self.as_path(attributes.prepend.unwrap_or(0), prepend),
@@ -444,15 +448,15 @@ impl Profile {
 
     /// Builds the AS_PATH (RFC 4271 §5.1.2): empty for iBGP, the local AS for eBGP. The prepend counts of the
     /// configuration and of the route's preference are added together.
-    fn as_path(&self, of_operator: u8, of_preference: u8) -> Vec<u32> {
-        let times = if self.ibgp { 0 } else { 1 + usize::from(of_operator) + usize::from(of_preference) };
+    fn as_path(&self, configured_prepend: u8, fence_prepend: u8) -> Vec<u32> {
+        let times = if self.ibgp { 0 } else { 1 + usize::from(configured_prepend) + usize::from(fence_prepend) };
         vec![self.local_as; times]
     }
 }
 
 /// Adds the GRACEFUL_SHUTDOWN community (RFC 8326 §4.1). For iBGP it also sets LOCAL_PREF to 0, so that the peer needs
 /// no policy.
-fn about_to_go(path: Path) -> Path {
+fn with_graceful_shutdown(path: Path) -> Path {
     let communities = path.communities.with(Community::GRACEFUL_SHUTDOWN);
     Path { local_pref: path.local_pref.map(|_| 0), communities, ..path }
 }

@@ -65,9 +65,9 @@ pub(super) fn effect(
     new_config: &SpeakerConfig,
     new_peer: &PeerSettings,
 ) -> Effect {
-    if !has_same_session_parameters(old_config, new_config) || !old_peer.makes_same_session_as(new_peer) {
+    if !has_same_session_parameters(old_config, new_config) || !old_peer.has_same_session_settings(new_peer) {
         Effect::Restarted
-    } else if old_peer.goes_on_as(new_peer) {
+    } else if old_peer.has_same_live_settings(new_peer) {
         Effect::Nothing
     } else {
         Effect::Adjusted

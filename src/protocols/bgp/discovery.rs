@@ -13,7 +13,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::lookup::{Lookup, Sign, Unfound};
+use super::lookup::{Lookup, LookupError, Response};
 use crate::base::clock::{Timer, now};
 use crate::base::time::Instant;
 use crate::host::net::primary_name;
@@ -43,7 +43,7 @@ pub enum Error {
     NoAddress(String),
     /// There is no candidate router, or more than one.
     #[error("on {0} {1}")]
-    Unfound(String, Unfound),
+    Lookup(String, LookupError),
     /// A socket operation failed.
     #[error("discover the router on {}: {}{}", .0, .1, hint(.1))]
     Socket(String, io::Error),
@@ -56,7 +56,7 @@ fn hint(error: &io::Error) -> &'static str {
     if error.kind() == io::ErrorKind::PermissionDenied { ": unnumbered peers need the capability NET_RAW" } else { "" }
 }
 
-type Answer = oneshot::Sender<Result<Ipv6Addr, Error>>;
+type Reply = oneshot::Sender<Result<Ipv6Addr, Error>>;
 
 /// A lookup in progress.
 #[derive(Debug)]
@@ -77,23 +77,23 @@ impl Search {
 
 /// Discovers the router of one unnumbered peer. Dropping it stops the task.
 #[derive(Debug)]
-pub(super) struct Finder {
+pub(super) struct Discovery {
     interface: String,
-    requests: mpsc::Sender<Answer>,
+    requests: mpsc::Sender<Reply>,
     _task: JoinSet<()>,
 }
 
-impl Finder {
+impl Discovery {
     /// Starts discovery on an interface, which need not exist yet. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// Fails if the timer cannot be created.
     pub(super) fn start(interface: &str) -> io::Result<Self> {
         // Only one request is active at a time; a new one supersedes it.
-        let (requests, asked) = mpsc::channel(1);
-        let watch = Watch::new(interface.to_owned())?;
+        let (requests, request_rx) = mpsc::channel(1);
+        let worker = DiscoveryTask::new(interface.to_owned())?;
         let mut task = JoinSet::new();
-        task.spawn(watch.run(asked));
+        task.spawn(worker.run(request_rx));
         Ok(Self { interface: interface.to_owned(), requests, _task: task })
     }
 
@@ -109,46 +109,46 @@ impl Finder {
 
 /// The discovery state of one interface.
 #[derive(Debug)]
-struct Watch {
+struct DiscoveryTask {
     interface: String,
     /// Open while the interface exists.
-    socket: Option<Open>,
+    socket: Option<IcmpSocket>,
     lookup: Lookup,
-    answer: Option<Answer>,
+    answer: Option<Reply>,
     advertise_at: Instant,
     advertised_at: Option<Instant>,
     timer: Timer,
 }
 
 #[derive(Debug)]
-struct Open {
+struct IcmpSocket {
     socket: AsyncFd<Socket>,
     index: u32,
 }
 
-impl Watch {
+impl DiscoveryTask {
     fn new(interface: String) -> io::Result<Self> {
         let lookup = Lookup::default();
         let timer = Timer::new()?;
         Ok(Self { interface, socket: None, lookup, answer: None, advertise_at: now(), advertised_at: None, timer })
     }
 
-    async fn run(mut self, mut asked: mpsc::Receiver<Answer>) {
+    async fn run(mut self, mut request_rx: mpsc::Receiver<Reply>) {
         loop {
             self.act(now());
             let deadline = self.lookup.next_deadline().into_iter().chain([self.advertise_at]).min();
             tokio::select! {
-                answer = asked.recv() => match answer {
+                answer = request_rx.recv() => match answer {
                     Some(answer) => self.begin(answer),
                     None => return,
                 },
-                heard = Open::heard(self.socket.as_ref()) => self.hear(heard),
+                datagrams = IcmpSocket::receive(self.socket.as_ref()) => self.handle_datagrams(datagrams),
                 () = self.timer.until(deadline) => {}
             }
         }
     }
 
-    fn begin(&mut self, answer: Answer) {
+    fn begin(&mut self, answer: Reply) {
         match self.open() {
             Ok(()) => {
                 let now = now();
@@ -182,36 +182,36 @@ impl Watch {
             prepare(&socket, &name, index).map_err(failed)?;
             #[expect(deprecated, reason = "a Socket owns its descriptor; the replacement is an unsafe function")]
             let socket = AsyncFd::new(socket).map_err(failed)?;
-            self.socket = Some(Open { socket, index });
+            self.socket = Some(IcmpSocket { socket, index });
         }
         Ok(())
     }
 
-    fn hear(&mut self, heard: io::Result<Vec<Datagram>>) {
+    fn handle_datagrams(&mut self, datagrams: io::Result<Vec<Datagram>>) {
         let now = now();
-        let Ok(heard) = heard else {
+        let Ok(datagrams) = datagrams else {
             // The next lookup or advertisement reopens the socket.
             self.socket = None;
             return;
         };
-        for datagram in heard {
+        for datagram in datagrams {
             let SocketAddr::V6(from) = datagram.from else { continue };
             // RFC 4861 §6.1.2: only link-local sources are accepted as neighbours.
             let from = *from.ip();
             if !from.is_unicast_link_local() {
                 continue;
             }
-            let sign = match ndp::decode(datagram.bytes(), datagram.hops) {
-                Some(Message::RouterAdvertisement { lifetime }) => Sign::Advertisement { lifetime },
-                Some(Message::EchoReply { identifier: ECHO, sequence: TO_ROUTERS }) => Sign::RouterEcho,
-                Some(Message::EchoReply { identifier: ECHO, sequence: TO_NODES }) => Sign::NodeEcho,
+            let response = match ndp::decode(datagram.bytes(), datagram.hops) {
+                Some(Message::RouterAdvertisement { lifetime }) => Response::Advertisement { lifetime },
+                Some(Message::EchoReply { identifier: ECHO, sequence: TO_ROUTERS }) => Response::RouterEcho,
+                Some(Message::EchoReply { identifier: ECHO, sequence: TO_NODES }) => Response::NodeEcho,
                 Some(Message::RouterSolicitation) => {
                     self.advertise_soon(now);
                     continue;
                 }
                 Some(Message::EchoReply { .. } | Message::NeighborAdvertisement { .. }) | None => continue,
             };
-            if self.lookup.hear(now, from, sign) {
+            if self.lookup.handle_response(now, from, response) {
                 self.advertise_soon(now);
             }
         }
@@ -231,7 +231,7 @@ impl Watch {
                 self.send(&ndp::router_advertisement(), ndp::ALL_NODES);
             }
         }
-        if self.lookup.ask(now) {
+        if self.lookup.poll_probe(now) {
             self.send(&ndp::router_solicitation(), ndp::ALL_ROUTERS);
             self.send(&ndp::echo_request(ECHO, TO_ROUTERS), ndp::ALL_ROUTERS);
             self.send(&ndp::echo_request(ECHO, TO_NODES), ndp::ALL_NODES);
@@ -241,7 +241,7 @@ impl Watch {
         {
             let interface = self.interface.clone();
             // The requester may have been cancelled.
-            let _ = answer.send(found.map_err(|unfound| Error::Unfound(interface, unfound)));
+            let _ = answer.send(found.map_err(|error| Error::Lookup(interface, error)));
         }
     }
 
@@ -253,19 +253,19 @@ impl Watch {
     }
 }
 
-impl Open {
+impl IcmpSocket {
     /// Waits until the socket is readable and returns a batch of datagrams. Never completes without a socket.
-    async fn heard(open: Option<&Self>) -> io::Result<Vec<Datagram>> {
+    async fn receive(open: Option<&Self>) -> io::Result<Vec<Datagram>> {
         let Some(open) = open else { return std::future::pending().await };
         let mut ready = open.socket.readable().await?;
-        let mut heard = Vec::new();
-        while heard.len() < BATCH {
+        let mut datagrams = Vec::new();
+        while datagrams.len() < BATCH {
             match ready.try_io(|socket| datagram::receive(socket.get_ref(), false)) {
-                Ok(datagram) => heard.push(datagram?),
+                Ok(datagram) => datagrams.push(datagram?),
                 Err(_would_block) => break,
             }
         }
-        Ok(heard)
+        Ok(datagrams)
     }
 }
 

@@ -86,7 +86,7 @@ pub struct Config {
 
 /// The session state and its timers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum SessionState {
     /// No connection.
     Idle {
         /// When the next attempt is due; `None` until started, and after a stop.
@@ -169,7 +169,7 @@ impl fmt::Display for StateName {
     }
 }
 
-impl State {
+impl SessionState {
     /// The name of the state.
     #[must_use]
     pub const fn name(&self) -> StateName {
@@ -184,7 +184,7 @@ impl State {
     }
 }
 
-/// An event for the state machine. Timers are not inputs; they are part of [`State`].
+/// An event for the state machine. Timers are not inputs; they are part of [`SessionState`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
     /// Start immediately.
@@ -309,7 +309,7 @@ impl fmt::Display for Reason {
 pub struct Fsm {
     config: Config,
     side: Side,
-    state: State,
+    state: SessionState,
     backoff: Backoff,
     /// When the last session with the peer was lost.
     lost_at: Option<Instant>,
@@ -323,13 +323,13 @@ impl Fsm {
     #[must_use]
     pub fn new(config: Config, side: Side) -> Self {
         let jitter = Jitter::new(config.seed);
-        let state = State::Idle { retry_at: None };
+        let state = SessionState::Idle { retry_at: None };
         Self { config, side, state, backoff: Backoff::default(), lost_at: None, jitter, actions: VecDeque::new() }
     }
 
     /// The current state.
     #[must_use]
-    pub const fn state(&self) -> &State {
+    pub const fn state(&self) -> &SessionState {
         &self.state
     }
 
@@ -337,11 +337,11 @@ impl Fsm {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.state {
-            State::Idle { retry_at } => *retry_at,
-            State::Active => None,
-            State::Connect { deadline } => Some(*deadline),
-            State::OpenSent { hold } => Some(*hold),
-            State::OpenConfirm { timers, .. } | State::Established { timers, .. } => timers.next(),
+            SessionState::Idle { retry_at } => *retry_at,
+            SessionState::Active => None,
+            SessionState::Connect { deadline } => Some(*deadline),
+            SessionState::OpenSent { hold } => Some(*hold),
+            SessionState::OpenConfirm { timers, .. } | SessionState::Established { timers, .. } => timers.next(),
         }
     }
 
@@ -360,10 +360,13 @@ impl Fsm {
     #[must_use]
     pub fn session(&self) -> Session {
         match &self.state {
-            State::OpenConfirm { negotiated, .. } | State::Established { negotiated, .. } => negotiated.session,
-            State::Idle { .. } | State::Active | State::Connect { .. } | State::OpenSent { .. } => {
-                Session { four_octet_as: false, ibgp: self.config.is_ibgp() }
+            SessionState::OpenConfirm { negotiated, .. } | SessionState::Established { negotiated, .. } => {
+                negotiated.session
             }
+            SessionState::Idle { .. }
+            | SessionState::Active
+            | SessionState::Connect { .. }
+            | SessionState::OpenSent { .. } => Session { four_octet_as: false, ibgp: self.config.is_ibgp() },
         }
     }
 }

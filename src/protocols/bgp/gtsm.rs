@@ -25,7 +25,7 @@ pub fn dropped(netstat: &str) -> Option<u64> {
 
 /// Diagnostic data for a connection attempt that got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Evidence {
+pub struct Diagnosis {
     /// The configured maximum hop count.
     pub hops: u8,
     /// The number of segments dropped for a low TTL during the attempt, if known.
@@ -33,7 +33,7 @@ pub struct Evidence {
 }
 
 /// Formats the diagnosis for the operator.
-impl fmt::Display for Evidence {
+impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lowest = lowest_ttl(self.hops);
         let away =
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn the_diagnosis_names_the_likely_causes() {
-        let say = |hops, dropped| Evidence { hops, dropped }.to_string();
+        let say = |hops, dropped| Diagnosis { hops, dropped }.to_string();
         assert_eq!(say(1, Some(0)), "ttl-security is on: no segment was received, not even with a TTL below 255");
         assert_eq!(
             say(1, Some(1)),

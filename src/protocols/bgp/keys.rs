@@ -9,73 +9,73 @@ use secrecy::{ExposeSecret, SecretString};
 /// The configured password, and the last one that connected successfully.
 #[derive(Clone, Debug, Default)]
 pub struct Keys {
-    wanted: Option<SecretString>,
-    proven: Option<SecretString>,
-    /// Use `proven` instead of `wanted`.
-    former: bool,
+    configured: Option<SecretString>,
+    verified: Option<SecretString>,
+    /// Use `verified` instead of `configured`.
+    uses_previous: bool,
 }
 
 impl Keys {
     /// Starts with a password that has not been verified yet.
     #[must_use]
     pub const fn new(password: Option<SecretString>) -> Self {
-        Self { wanted: password, proven: None, former: false }
+        Self { configured: password, verified: None, uses_previous: false }
     }
 
     /// The password of this connection, or of the next one.
     #[must_use]
     pub const fn in_use(&self) -> Option<&SecretString> {
-        if self.former { self.proven.as_ref() } else { self.wanted.as_ref() }
+        if self.uses_previous { self.verified.as_ref() } else { self.configured.as_ref() }
     }
 
     /// The configured password.
     #[must_use]
-    pub const fn wanted(&self) -> Option<&SecretString> {
-        self.wanted.as_ref()
+    pub(crate) const fn configured(&self) -> Option<&SecretString> {
+        self.configured.as_ref()
     }
 
     /// Sets a new password and returns whether it changed. Has no effect if no password was configured. If `connected`,
     /// the existing connection keeps its password.
     pub fn change(&mut self, password: &SecretString, connected: bool) -> bool {
-        if self.wanted.is_none() || is_same(self.wanted.as_ref(), Some(password)) {
+        if self.configured.is_none() || is_same(self.configured.as_ref(), Some(password)) {
             return false;
         }
-        self.wanted = Some(password.clone());
-        self.former = connected && self.differs();
+        self.configured = Some(password.clone());
+        self.uses_previous = connected && self.differs();
         true
     }
 
     /// Whether the previous password is in use instead of the configured one.
     #[must_use]
-    pub const fn is_former(&self) -> bool {
-        self.former
+    pub(crate) const fn uses_previous(&self) -> bool {
+        self.uses_previous
     }
 
     /// Records a successful connection with [`Self::in_use`].
     pub fn connected(&mut self) {
-        if !self.former {
-            self.proven = self.wanted.clone();
+        if !self.uses_previous {
+            self.verified = self.configured.clone();
         }
     }
 
     /// Records an incoming connection. It used the configured password, the only one that the listener accepts.
-    pub fn dialled_by_peer(&mut self) {
-        self.former = false;
-        self.proven = self.wanted.clone();
+    pub(crate) fn accepted(&mut self) {
+        self.uses_previous = false;
+        self.verified = self.configured.clone();
     }
 
     /// Selects the configured password for the next attempt, after a connection closes or is reset.
-    pub const fn renew(&mut self) {
-        self.former = false;
+    pub(crate) const fn use_configured(&mut self) {
+        self.uses_previous = false;
     }
 
     /// Records a timeout with [`Self::in_use`] and switches to the other password, if any.
-    pub fn silent(&mut self) {
-        self.former = !self.former && self.differs();
+    pub(crate) fn timed_out(&mut self) {
+        self.uses_previous = !self.uses_previous && self.differs();
     }
 
     fn differs(&self) -> bool {
-        self.proven.is_some() && !is_same(self.proven.as_ref(), self.wanted.as_ref())
+        self.verified.is_some() && !is_same(self.verified.as_ref(), self.configured.as_ref())
     }
 }
 
@@ -102,15 +102,15 @@ mod tests {
     #[test]
     fn a_connection_keeps_its_password_until_the_new_one_is_proven() {
         let mut keys = changing(true);
-        assert_eq!((used(&keys), keys.is_former()), (Some("old"), true));
+        assert_eq!((used(&keys), keys.uses_previous()), (Some("old"), true));
         // Neither a repeated change nor a late connection with the previous password has an effect.
         assert!(!keys.change(&"new".into(), true));
         keys.connected();
-        assert_eq!((used(&keys), keys.is_former()), (Some("old"), true));
-        keys.renew();
-        assert_eq!((used(&keys), keys.is_former()), (Some("new"), false));
+        assert_eq!((used(&keys), keys.uses_previous()), (Some("old"), true));
+        keys.use_configured();
+        assert_eq!((used(&keys), keys.uses_previous()), (Some("new"), false));
         keys.connected();
-        keys.silent();
+        keys.timed_out();
         assert_eq!(used(&keys), Some("new"), "the former password is forgotten");
     }
 
@@ -120,7 +120,7 @@ mod tests {
         let mut tried = Vec::new();
         for _ in 0..4 {
             tried.push(used(&keys).unwrap().to_owned());
-            keys.silent();
+            keys.timed_out();
         }
         assert_eq!(tried, ["new", "old", "new", "old"]);
     }
@@ -128,10 +128,10 @@ mod tests {
     #[test]
     fn a_password_that_never_worked_is_not_tried_again() {
         let mut keys = Keys::new(Some("wrong".into()));
-        keys.silent();
+        keys.timed_out();
         assert_eq!(used(&keys), Some("wrong"));
         assert!(keys.change(&"right".into(), false));
-        keys.silent();
+        keys.timed_out();
         assert_eq!(used(&keys), Some("right"));
     }
 
@@ -140,24 +140,24 @@ mod tests {
         let mut keys = changing(true);
         assert!(keys.change(&"newer".into(), true));
         assert_eq!(used(&keys), Some("old"));
-        keys.renew();
+        keys.use_configured();
         assert_eq!(used(&keys), Some("newer"));
-        keys.silent();
+        keys.timed_out();
         assert_eq!(used(&keys), Some("old"));
         // Changing back ends the rotation.
         assert!(keys.change(&"old".into(), true));
-        assert_eq!((used(&keys), keys.is_former()), (Some("old"), false));
+        assert_eq!((used(&keys), keys.uses_previous()), (Some("old"), false));
     }
 
     #[test]
     fn an_incoming_connection_verifies_the_configured_password() {
         let mut keys = Keys::new(Some("old".into()));
-        keys.dialled_by_peer();
+        keys.accepted();
         assert!(keys.change(&"new".into(), true));
-        assert_eq!((used(&keys), keys.is_former()), (Some("old"), true));
-        keys.dialled_by_peer();
-        keys.silent();
-        assert_eq!((used(&keys), keys.is_former()), (Some("new"), false));
+        assert_eq!((used(&keys), keys.uses_previous()), (Some("old"), true));
+        keys.accepted();
+        keys.timed_out();
+        assert_eq!((used(&keys), keys.uses_previous()), (Some("new"), false));
     }
 
     #[test]

@@ -44,7 +44,7 @@ type Sockets = Arc<Mutex<BTreeMap<SocketAddr, Socket>>>;
 #[derive(Debug)]
 pub(super) struct Listener {
     sockets: Sockets,
-    queues: watch::Sender<Doors>,
+    queues: watch::Sender<PeerQueues>,
     /// The accept task of each socket, aborted on drop.
     accepting: BTreeMap<SocketAddr, JoinSet<()>>,
     addresses: watch::Sender<Vec<SocketAddr>>,
@@ -53,7 +53,7 @@ pub(super) struct Listener {
 }
 
 /// The queues of the peers that accept incoming connections.
-type Doors = BTreeMap<PeerKey, PeerQueue>;
+type PeerQueues = BTreeMap<PeerKey, PeerQueue>;
 
 /// The queue of one peer's incoming connections.
 #[derive(Debug)]
@@ -94,7 +94,7 @@ fn is_scope(remote: SocketAddr, name: &str) -> bool {
 
 impl PeerSettings {
     /// Whether incoming connections from this peer are accepted.
-    pub(super) const fn is_awaited(&self) -> bool {
+    pub(super) const fn accepts_incoming(&self) -> bool {
         match self.connect {
             Connect::Active => false,
             Connect::Passive | Connect::Both => true,
@@ -116,21 +116,21 @@ impl Listener {
             addresses: watch::Sender::default(),
             denied: None,
         };
-        let places = places(config)?;
-        let bound = listener.listen_at(places.iter())?;
+        let bindings = bindings(config)?;
+        let bound = listener.listen_at(bindings.iter())?;
         lock(&listener.sockets).extend(bound);
-        listener.tell();
+        listener.publish_addresses();
         Ok(listener)
     }
 
     /// Listens on these addresses, skipping those for which permission is denied.
     fn listen_at<'a>(
         &mut self,
-        places: impl Iterator<Item = (&'a SocketAddr, &'a Vec<&'a PeerSettings>)>,
+        bindings: impl Iterator<Item = (&'a SocketAddr, &'a Vec<&'a PeerSettings>)>,
     ) -> Result<Vec<(SocketAddr, Socket)>, Error> {
         self.denied = None;
         let mut bound = Vec::new();
-        for (at, peers) in places {
+        for (at, peers) in bindings {
             match listen(*at, peers) {
                 Ok(socket) => bound.push((*at, socket)),
                 Err(error @ Error::PortDenied(_)) => self.denied = Some(error.to_string()),
@@ -150,7 +150,7 @@ impl Listener {
         self.addresses.subscribe()
     }
 
-    fn tell(&self) {
+    fn publish_addresses(&self) {
         let addresses =
             lock(&self.sockets).values().filter_map(|socket| socket.local_addr().ok()?.as_socket()).collect();
         self.addresses.send_replace(addresses);
@@ -162,7 +162,7 @@ impl Listener {
     }
 
     /// Registers a peer and returns its queue of incoming connections.
-    pub(super) fn open(&self, peer: &PeerSettings) -> mpsc::Receiver<TcpStream> {
+    pub(super) fn register(&self, peer: &PeerSettings) -> mpsc::Receiver<TcpStream> {
         let (queue, waiting) = mpsc::channel(MAX_PENDING);
         self.queues.send_modify(|queues| {
             queues.insert(peer.key(), PeerQueue { peer: peer.key(), source: peer.source.clone(), queue });
@@ -171,7 +171,7 @@ impl Listener {
     }
 
     /// Unregisters a peer, so that its connections are rejected.
-    pub(super) fn shut(&self, peer: &PeerKey) {
+    pub(super) fn unregister(&self, peer: &PeerKey) {
         self.queues.send_modify(|queues| {
             queues.remove(peer);
         });
@@ -199,51 +199,51 @@ impl Listener {
     ///
     /// # Errors
     /// Returns the first error, after restoring the previous sockets and keys.
-    pub(super) async fn reshape(&mut self, before: &SpeakerConfig, after: &SpeakerConfig) -> Result<(), Error> {
-        let former = places(before)?;
-        let wanted = places(after)?;
-        let new: Vec<SocketAddr> = wanted.keys().filter(|at| !former.contains_key(at)).copied().collect();
-        let gone: Vec<SocketAddr> = former.keys().filter(|at| !wanted.contains_key(at)).copied().collect();
+    pub(super) async fn reconfigure(&mut self, before: &SpeakerConfig, after: &SpeakerConfig) -> Result<(), Error> {
+        let previous = bindings(before)?;
+        let desired = bindings(after)?;
+        let new: Vec<SocketAddr> = desired.keys().filter(|at| !previous.contains_key(at)).copied().collect();
+        let gone: Vec<SocketAddr> = previous.keys().filter(|at| !desired.contains_key(at)).copied().collect();
         // A wildcard and a specific address cannot listen on the same port.
-        let in_the_way: Vec<_> = gone.iter().filter(|at| new.iter().any(|new| overlap(at, new))).copied().collect();
-        self.close(&in_the_way).await;
+        let overlapping: Vec<_> = gone.iter().filter(|at| new.iter().any(|new| overlap(at, new))).copied().collect();
+        self.close(&overlapping).await;
         // `listen_at` clears the permission error, which still applies if no address is new.
         let bound = if new.is_empty() {
             Ok(Vec::new())
         } else {
-            self.listen_at(wanted.iter().filter(|(at, _)| new.contains(at)))
+            self.listen_at(desired.iter().filter(|(at, _)| new.contains(at)))
         };
-        let result = bound.and_then(|bound| self.take_in(bound, keyed(before), &wanted));
+        let result = bound.and_then(|bound| self.activate(bound, keyed_addresses(before), &desired));
         match &result {
             Ok(()) => self.close(&gone).await,
             Err(_) => {
                 self.close(&new).await;
-                if let Err(error) = self.set_keys(&former, &keyed(after)) {
+                if let Err(error) = self.set_keys(&previous, &keyed_addresses(after)) {
                     tracing::error!(reason = %error, event = "bgp_listener_keys_failed", "failed to restore the previous TCP-MD5 keys on the BGP listener");
                 }
-                self.listen_again(&in_the_way, &former);
+                self.reopen(&overlapping, &previous);
             }
         }
-        self.tell();
+        self.publish_addresses();
         result
     }
 
     /// Updates the keys of existing sockets and starts accepting on the new ones.
-    fn take_in(
+    fn activate(
         &mut self,
         bound: Vec<(SocketAddr, Socket)>,
-        former: BTreeSet<IpAddr>,
-        wanted: &Places<'_>,
+        previous: BTreeSet<IpAddr>,
+        desired: &Bindings<'_>,
     ) -> Result<(), Error> {
-        self.set_keys(wanted, &former)?;
+        self.set_keys(desired, &previous)?;
         lock(&self.sockets).extend(bound);
         self.accept().map_err(Error::Accept)
     }
 
     /// Installs the peers' keys on each socket and removes the obsolete keys among `others`.
-    fn set_keys(&self, places: &Places<'_>, others: &BTreeSet<IpAddr>) -> Result<(), Error> {
+    fn set_keys(&self, bindings: &Bindings<'_>, others: &BTreeSet<IpAddr>) -> Result<(), Error> {
         let sockets = lock(&self.sockets);
-        for (at, peers) in places {
+        for (at, peers) in bindings {
             let Some(socket) = sockets.get(at) else { continue };
             for peer in peers {
                 set_key(socket, peer)?;
@@ -260,8 +260,8 @@ impl Listener {
         Ok(())
     }
 
-    async fn close(&mut self, places: &[SocketAddr]) {
-        for at in places {
+    async fn close(&mut self, bindings: &[SocketAddr]) {
+        for at in bindings {
             if let Some(mut task) = self.accepting.remove(at) {
                 // Wait until the task has closed its descriptor.
                 task.shutdown().await;
@@ -271,8 +271,8 @@ impl Listener {
     }
 
     /// Reopens sockets that were closed for a replacement that failed.
-    fn listen_again(&mut self, places: &[SocketAddr], former: &Places<'_>) {
-        for (at, peers) in former.iter().filter(|(at, _)| places.contains(at)) {
+    fn reopen(&mut self, bindings: &[SocketAddr], previous: &Bindings<'_>) {
+        for (at, peers) in previous.iter().filter(|(at, _)| bindings.contains(at)) {
             match listen(*at, peers) {
                 Ok(socket) => {
                     lock(&self.sockets).insert(*at, socket);
@@ -293,31 +293,31 @@ fn lock(sockets: &Sockets) -> MutexGuard<'_, BTreeMap<SocketAddr, Socket>> {
 }
 
 /// The listen addresses and the peers that each serves.
-type Places<'a> = BTreeMap<SocketAddr, Vec<&'a PeerSettings>>;
+type Bindings<'a> = BTreeMap<SocketAddr, Vec<&'a PeerSettings>>;
 
-fn places(config: &SpeakerConfig) -> Result<Places<'_>, Error> {
-    let peers: Vec<_> = config.peers.iter().filter(|peer| peer.is_awaited()).collect();
+fn bindings(config: &SpeakerConfig) -> Result<Bindings<'_>, Error> {
+    let peers: Vec<_> = config.peers.iter().filter(|peer| peer.accepts_incoming()).collect();
     for (number, peer) in peers.iter().enumerate() {
-        let twin = peers.iter().take(number).find(|other| other.host == peer.host);
-        if let Some(twin) = twin {
-            return Err(Error::SameHost(twin.key(), peer.key()));
+        let duplicate = peers.iter().take(number).find(|other| other.host == peer.host);
+        if let Some(duplicate) = duplicate {
+            return Err(Error::SameHost(duplicate.key(), peer.key()));
         }
         // Validate before modifying any socket.
         key_of(peer)?;
     }
-    let mut places = Places::new();
+    let mut bindings = Bindings::new();
     for is_v4 in [true, false] {
-        let family: Vec<_> = peers.iter().copied().filter(|peer| is_of(peer, is_v4)).collect();
-        for address in ends(&family, is_v4) {
-            places.insert(SocketAddr::new(address, config.listen_port), family.clone());
+        let family: Vec<_> = peers.iter().copied().filter(|peer| has_ip_version(peer, is_v4)).collect();
+        for address in listen_ips(&family, is_v4) {
+            bindings.insert(SocketAddr::new(address, config.listen_port), family.clone());
         }
     }
-    Ok(places)
+    Ok(bindings)
 }
 
 /// The peer addresses that have a TCP-MD5 key on the listener.
-fn keyed(config: &SpeakerConfig) -> BTreeSet<IpAddr> {
-    let keyed = config.peers.iter().filter(|peer| peer.is_awaited() && peer.password.is_some());
+fn keyed_addresses(config: &SpeakerConfig) -> BTreeSet<IpAddr> {
+    let keyed = config.peers.iter().filter(|peer| peer.accepts_incoming() && peer.password.is_some());
     keyed.filter_map(|peer| if let PeerHost::Address(address) = peer.host { Some(address) } else { None }).collect()
 }
 
@@ -348,7 +348,7 @@ impl ListenerKeys {
 }
 
 /// Whether the peer connects over the given IP version. Unnumbered peers use IPv6.
-const fn is_of(peer: &PeerSettings, is_v4: bool) -> bool {
+const fn has_ip_version(peer: &PeerSettings, is_v4: bool) -> bool {
     match peer.host {
         PeerHost::Address(address) => address.is_ipv4() == is_v4,
         PeerHost::Interface(_) => !is_v4,
@@ -356,7 +356,7 @@ const fn is_of(peer: &PeerSettings, is_v4: bool) -> bool {
 }
 
 /// The listen addresses for these peers: their source addresses if all have one, otherwise the wildcard address.
-fn ends(peers: &[&PeerSettings], is_v4: bool) -> BTreeSet<IpAddr> {
+fn listen_ips(peers: &[&PeerSettings], is_v4: bool) -> BTreeSet<IpAddr> {
     let named = |peer: &&PeerSettings| match peer.source {
         LocalEnd::Address(address) => Some(address),
         LocalEnd::Any | LocalEnd::Interface(_) => None,
@@ -422,20 +422,20 @@ fn set_key(socket: &Socket, peer: &PeerSettings) -> Result<(), Error> {
     sockopt::set_md5_key(socket, address, password).map_err(|error| Error::Md5Refused(peer.key(), error))
 }
 
-async fn accept(listener: TcpListener, queues: watch::Receiver<Doors>) {
-    let mut strangers = 0_u64;
+async fn accept(listener: TcpListener, queues: watch::Receiver<PeerQueues>) {
+    let mut rejected = 0_u64;
     let mut failing = false;
     loop {
         match listener.accept().await {
             Ok((stream, remote)) => {
                 failing = false;
-                let result = show_in(stream, remote, &queues.borrow());
+                let result = dispatch(stream, remote, &queues.borrow());
                 if let Err(why) = result {
-                    strangers += 1;
-                    tracing::debug!(address = %remote, reason = why, total = strangers, event = "bgp_connection_rejected", "rejected an incoming BGP connection");
+                    rejected += 1;
+                    tracing::debug!(address = %remote, reason = why, total = rejected, event = "bgp_connection_rejected", "rejected an incoming BGP connection");
                 }
             }
-            Err(error) if is_the_connections(&error) => {}
+            Err(error) if is_connection_error(&error) => {}
             Err(error) => {
                 // Keep the socket: descriptor or memory exhaustion is transient, but a released port may be lost.
                 if !failing {
@@ -449,12 +449,12 @@ async fn accept(listener: TcpListener, queues: watch::Receiver<Doors>) {
 }
 
 /// Whether an accept(2) error affects only one connection.
-fn is_the_connections(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, HostUnreachable, Interrupted, NetworkDown};
     matches!(error.kind(), ConnectionAborted | ConnectionReset | HostUnreachable | Interrupted | NetworkDown)
 }
 
-fn show_in(stream: TcpStream, remote: SocketAddr, queues: &Doors) -> Result<(), &'static str> {
+fn dispatch(stream: TcpStream, remote: SocketAddr, queues: &PeerQueues) -> Result<(), &'static str> {
     let local = stream.local_addr().map_err(|_| "the connection is already closed")?;
     let (stream, why) = match queues.values().find(|queue| queue.is_for(remote, local)) {
         None => (stream, "no passive peer is configured for this source and destination address"),

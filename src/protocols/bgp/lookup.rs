@@ -15,7 +15,7 @@ use crate::base::time::Instant;
 /// How long to wait for further responses after the first router responds.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 /// The lookup timeout. A router answers a solicitation within 3.5 s, including rate limiting (RFC 4861 §6.2.6).
-pub const LIMIT: Duration = Duration::from_millis(3600);
+pub const TIMEOUT: Duration = Duration::from_millis(3600);
 /// The interval between probes.
 const SOLICIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of neighbours tracked. Further ones are ignored.
@@ -23,7 +23,7 @@ const MAX_NEIGHBOURS: usize = 32;
 
 /// A message received from a neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sign {
+pub enum Response {
     /// A router advertisement.
     Advertisement {
         /// The Router Lifetime; zero if the sender is not a default router.
@@ -45,14 +45,14 @@ enum Rank {
 
 /// Why no router was selected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unfound {
+pub enum LookupError {
     /// No neighbour responded.
     Nobody,
     /// These neighbours share the highest rank.
     Several(Vec<Ipv6Addr>),
 }
 
-impl fmt::Display for Unfound {
+impl fmt::Display for LookupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nobody => {
@@ -81,32 +81,33 @@ pub struct Lookup {
 
 #[derive(Clone, Debug)]
 struct Search {
-    ask_at: Instant,
+    probe_at: Instant,
     settled_at: Option<Instant>,
     ends_at: Instant,
-    heard: BTreeMap<Ipv6Addr, Rank>,
+    responses: BTreeMap<Ipv6Addr, Rank>,
 }
 
 impl Lookup {
     /// Starts a lookup, cancelling any in progress.
     pub fn begin(&mut self, now: Instant) {
         self.advertised.retain(|_, until| *until > now);
-        self.search = Some(Search { ask_at: now, settled_at: None, ends_at: now + LIMIT, heard: BTreeMap::new() });
+        self.search =
+            Some(Search { probe_at: now, settled_at: None, ends_at: now + TIMEOUT, responses: BTreeMap::new() });
     }
 
     /// Records a message. Returns true for a new default router, which may not have discovered this node yet.
-    pub fn hear(&mut self, now: Instant, from: Ipv6Addr, sign: Sign) -> bool {
-        let is_new = match sign {
-            Sign::Advertisement { lifetime } => self.advertised(now, from, lifetime),
-            Sign::RouterEcho | Sign::NodeEcho => false,
+    pub(crate) fn handle_response(&mut self, now: Instant, from: Ipv6Addr, response: Response) -> bool {
+        let is_new = match response {
+            Response::Advertisement { lifetime } => self.advertised(now, from, lifetime),
+            Response::RouterEcho | Response::NodeEcho => false,
         };
-        let standing = match sign {
+        let rank = match response {
             _ if self.advertised.get(&from).is_some_and(|until| *until > now) => Rank::DefaultRouter,
-            Sign::Advertisement { .. } | Sign::RouterEcho => Rank::Router,
-            Sign::NodeEcho => Rank::Node,
+            Response::Advertisement { .. } | Response::RouterEcho => Rank::Router,
+            Response::NodeEcho => Rank::Node,
         };
         if let Some(search) = &mut self.search {
-            search.hear(now, from, standing);
+            search.handle_response(now, from, rank);
         }
         is_new
     }
@@ -126,14 +127,14 @@ impl Lookup {
     }
 
     /// Returns whether probes are due, and if so schedules the next round.
-    pub fn ask(&mut self, now: Instant) -> bool {
-        let Some(search) = self.search.as_mut().filter(|search| now >= search.ask_at) else { return false };
-        search.ask_at = now + SOLICIT_INTERVAL;
+    pub(crate) fn poll_probe(&mut self, now: Instant) -> bool {
+        let Some(search) = self.search.as_mut().filter(|search| now >= search.probe_at) else { return false };
+        search.probe_at = now + SOLICIT_INTERVAL;
         true
     }
 
     /// Returns the result once it is available, and ends the lookup.
-    pub fn outcome(&mut self, now: Instant) -> Option<Result<Ipv6Addr, Unfound>> {
+    pub fn outcome(&mut self, now: Instant) -> Option<Result<Ipv6Addr, LookupError>> {
         let found = self.search.as_ref()?.outcome(now)?;
         self.search = None;
         Some(found)
@@ -145,39 +146,39 @@ impl Lookup {
         let search = self.search.as_ref()?;
         // With several candidates, the lookup runs until its timeout.
         let settled_at = if search.candidates().len() == 1 { search.settled_at } else { None };
-        [Some(search.ask_at), settled_at, Some(search.ends_at)].into_iter().flatten().min()
+        [Some(search.probe_at), settled_at, Some(search.ends_at)].into_iter().flatten().min()
     }
 }
 
 impl Search {
-    fn hear(&mut self, now: Instant, from: Ipv6Addr, standing: Rank) {
-        if self.heard.len() >= MAX_NEIGHBOURS && !self.heard.contains_key(&from) {
+    fn handle_response(&mut self, now: Instant, from: Ipv6Addr, rank: Rank) {
+        if self.responses.len() >= MAX_NEIGHBOURS && !self.responses.contains_key(&from) {
             return;
         }
-        let known = self.heard.entry(from).or_insert(standing);
-        *known = standing.max(*known);
-        if standing > Rank::Node {
+        let known = self.responses.entry(from).or_insert(rank);
+        *known = rank.max(*known);
+        if rank > Rank::Node {
             self.settled_at.get_or_insert(now + SETTLE_TIME);
         }
     }
 
     /// The neighbours that have the highest rank.
     fn candidates(&self) -> Vec<Ipv6Addr> {
-        let highest = self.heard.values().max();
-        self.heard.iter().filter(|(_, standing)| Some(*standing) == highest).map(|(&from, _)| from).collect()
+        let highest = self.responses.values().max();
+        self.responses.iter().filter(|(_, rank)| Some(*rank) == highest).map(|(&from, _)| from).collect()
     }
 
-    fn outcome(&self, now: Instant) -> Option<Result<Ipv6Addr, Unfound>> {
+    fn outcome(&self, now: Instant) -> Option<Result<Ipv6Addr, LookupError>> {
         let is_settled = self.settled_at.is_some_and(|at| now >= at);
         let is_over = now >= self.ends_at;
         if !is_settled && !is_over {
             return None;
         }
         match self.candidates().as_slice() {
-            [] => is_over.then_some(Err(Unfound::Nobody)),
+            [] => is_over.then_some(Err(LookupError::Nobody)),
             [one] => Some(Ok(*one)),
             // One of them may turn out to be the default router.
-            several => is_over.then(|| Err(Unfound::Several(several.to_vec()))),
+            several => is_over.then(|| Err(LookupError::Several(several.to_vec()))),
         }
     }
 }
@@ -197,85 +198,85 @@ mod tests {
     }
 
     /// A response: the time in milliseconds, the neighbour and the message.
-    type Heard = (u64, u16, Sign);
+    type TimedResponse = (u64, u16, Response);
 
-    const ROUTER: Sign = Sign::Advertisement { lifetime: Duration::from_secs(30) };
-    const NO_DEFAULT_ROUTER: Sign = Sign::Advertisement { lifetime: Duration::ZERO };
+    const ROUTER: Response = Response::Advertisement { lifetime: Duration::from_secs(30) };
+    const NO_DEFAULT_ROUTER: Response = Response::Advertisement { lifetime: Duration::ZERO };
 
     /// Runs a lookup with these responses. Returns its duration in milliseconds and its result.
-    fn look(lookup: &mut Lookup, from: Instant, heard: &[Heard]) -> (u64, Result<Ipv6Addr, Unfound>) {
+    fn run(lookup: &mut Lookup, from: Instant, responses: &[TimedResponse]) -> (u64, Result<Ipv6Addr, LookupError>) {
         lookup.begin(from);
-        let mut heard = heard.to_vec();
+        let mut responses = responses.to_vec();
         loop {
             let deadline = lookup.next_deadline().unwrap();
-            let next = heard.first().map(|(millis, ..)| from + Duration::from_millis(*millis));
+            let next = responses.first().map(|(millis, ..)| from + Duration::from_millis(*millis));
             let now = match next {
                 Some(next) if next <= deadline => {
-                    let (_, neighbour, sign) = heard.remove(0);
-                    lookup.hear(next, ip(neighbour), sign);
+                    let (_, neighbour, response) = responses.remove(0);
+                    lookup.handle_response(next, ip(neighbour), response);
                     next
                 }
                 _ => deadline,
             };
-            lookup.ask(now);
+            lookup.poll_probe(now);
             if let Some(found) = lookup.outcome(now) {
                 return (u64::try_from((now - from).as_millis()).unwrap(), found);
             }
         }
     }
 
-    fn found(heard: &[Heard]) -> (u64, Result<Ipv6Addr, Unfound>) {
-        look(&mut Lookup::default(), START, heard)
+    fn found(responses: &[TimedResponse]) -> (u64, Result<Ipv6Addr, LookupError>) {
+        run(&mut Lookup::default(), START, responses)
     }
 
     #[test]
     fn the_highest_ranked_neighbour_is_selected() {
-        let several = |all: &[u16]| Err(Unfound::Several(all.iter().map(|last| ip(*last)).collect()));
-        let cases: [(&[Heard], _); 9] = [
-            (&[], (3600, Err(Unfound::Nobody))),
-            (&[(1, 1, Sign::RouterEcho)], (201, Ok(ip(1)))),
-            (&[(1, 1, Sign::NodeEcho), (1, 2, Sign::NodeEcho), (2, 1, Sign::RouterEcho)], (202, Ok(ip(1)))),
-            (&[(1, 1, Sign::RouterEcho), (9, 2, Sign::RouterEcho)], (3600, several(&[1, 2]))),
-            (&[(1, 1, Sign::RouterEcho), (1, 2, Sign::RouterEcho), (900, 2, ROUTER)], (900, Ok(ip(2)))),
-            (&[(5, 1, NO_DEFAULT_ROUTER), (6, 2, Sign::RouterEcho), (7, 3, ROUTER)], (205, Ok(ip(3)))),
+        let several = |all: &[u16]| Err(LookupError::Several(all.iter().map(|last| ip(*last)).collect()));
+        let cases: [(&[TimedResponse], _); 9] = [
+            (&[], (3600, Err(LookupError::Nobody))),
+            (&[(1, 1, Response::RouterEcho)], (201, Ok(ip(1)))),
+            (&[(1, 1, Response::NodeEcho), (1, 2, Response::NodeEcho), (2, 1, Response::RouterEcho)], (202, Ok(ip(1)))),
+            (&[(1, 1, Response::RouterEcho), (9, 2, Response::RouterEcho)], (3600, several(&[1, 2]))),
+            (&[(1, 1, Response::RouterEcho), (1, 2, Response::RouterEcho), (900, 2, ROUTER)], (900, Ok(ip(2)))),
+            (&[(5, 1, NO_DEFAULT_ROUTER), (6, 2, Response::RouterEcho), (7, 3, ROUTER)], (205, Ok(ip(3)))),
             (&[(5, 1, ROUTER), (6, 2, ROUTER)], (3600, several(&[1, 2]))),
             // If no router responds, a single other neighbour is selected.
-            (&[(1, 7, Sign::NodeEcho)], (3600, Ok(ip(7)))),
-            (&[(1, 7, Sign::NodeEcho), (2, 8, Sign::NodeEcho)], (3600, several(&[7, 8]))),
+            (&[(1, 7, Response::NodeEcho)], (3600, Ok(ip(7)))),
+            (&[(1, 7, Response::NodeEcho), (2, 8, Response::NodeEcho)], (3600, several(&[7, 8]))),
         ];
-        for (heard, expected) in cases {
-            assert_eq!(found(heard), expected, "{heard:?}");
+        for (responses, expected) in cases {
+            assert_eq!(found(responses), expected, "{responses:?}");
         }
     }
 
     #[test]
     fn a_responding_default_router_is_preferred_for_its_lifetime() {
         let mut lookup = Lookup::default();
-        assert!(lookup.hear(START, ip(1), ROUTER));
-        assert!(!lookup.hear(at(10), ip(1), ROUTER));
-        assert!(!lookup.hear(at(10), ip(2), NO_DEFAULT_ROUTER));
-        let both = [(1, 1, Sign::RouterEcho), (1, 2, Sign::RouterEcho)];
-        assert_eq!(look(&mut lookup, at(1000), &both), (201, Ok(ip(1))));
+        assert!(lookup.handle_response(START, ip(1), ROUTER));
+        assert!(!lookup.handle_response(at(10), ip(1), ROUTER));
+        assert!(!lookup.handle_response(at(10), ip(2), NO_DEFAULT_ROUTER));
+        let both = [(1, 1, Response::RouterEcho), (1, 2, Response::RouterEcho)];
+        assert_eq!(run(&mut lookup, at(1000), &both), (201, Ok(ip(1))));
         // The router was replaced, so the old one does not respond.
-        assert_eq!(look(&mut lookup, at(9000), &both[1..]), (201, Ok(ip(2))));
-        let several = Err(Unfound::Several(vec![ip(1), ip(2)]));
-        assert_eq!(look(&mut lookup, at(40_000), &both), (3600, several.clone()));
-        assert!(lookup.hear(at(50_000), ip(1), ROUTER));
-        assert!(!lookup.hear(at(51_000), ip(1), NO_DEFAULT_ROUTER));
-        assert_eq!(look(&mut lookup, at(52_000), &both), (3600, several));
+        assert_eq!(run(&mut lookup, at(9000), &both[1..]), (201, Ok(ip(2))));
+        let several = Err(LookupError::Several(vec![ip(1), ip(2)]));
+        assert_eq!(run(&mut lookup, at(40_000), &both), (3600, several.clone()));
+        assert!(lookup.handle_response(at(50_000), ip(1), ROUTER));
+        assert!(!lookup.handle_response(at(51_000), ip(1), NO_DEFAULT_ROUTER));
+        assert_eq!(run(&mut lookup, at(52_000), &both), (3600, several));
     }
 
     #[test]
     fn probes_are_sent_every_second_and_early_calls_do_nothing() {
         let mut lookup = Lookup::default();
-        assert_eq!((lookup.ask(START), lookup.outcome(START), lookup.next_deadline()), (false, None, None));
+        assert_eq!((lookup.poll_probe(START), lookup.outcome(START), lookup.next_deadline()), (false, None, None));
         lookup.begin(START);
         assert_eq!(lookup.next_deadline(), Some(START));
-        let asked: Vec<u64> = (0..3600).filter(|millis| lookup.ask(at(*millis))).collect();
-        assert_eq!(asked, [0, 1000, 2000, 3000]);
+        let probed: Vec<u64> = (0..3600).filter(|millis| lookup.poll_probe(at(*millis))).collect();
+        assert_eq!(probed, [0, 1000, 2000, 3000]);
         assert_eq!(lookup.outcome(at(3599)), None);
         assert_eq!(lookup.next_deadline(), Some(at(3600)));
-        assert_eq!(lookup.outcome(at(3600)), Some(Err(Unfound::Nobody)));
+        assert_eq!(lookup.outcome(at(3600)), Some(Err(LookupError::Nobody)));
         assert_eq!((lookup.outcome(at(3601)), lookup.next_deadline()), (None, None));
     }
 
@@ -284,20 +285,20 @@ mod tests {
         let mut lookup = Lookup::default();
         lookup.begin(START);
         for last in 0..1000 {
-            lookup.hear(START, ip(last), ROUTER);
+            lookup.handle_response(START, ip(last), ROUTER);
         }
-        assert_eq!((lookup.advertised.len(), lookup.search.unwrap().heard.len()), (MAX_NEIGHBOURS, MAX_NEIGHBOURS));
+        assert_eq!((lookup.advertised.len(), lookup.search.unwrap().responses.len()), (MAX_NEIGHBOURS, MAX_NEIGHBOURS));
     }
 
     #[test]
     fn errors_list_the_candidates() {
         assert_eq!(
-            Unfound::Several(vec![ip(1), ip(2)]).to_string(),
+            LookupError::Several(vec![ip(1), ip(2)]).to_string(),
             "several neighbours could be the router: fe80::1, fe80::2; unnumbered peering needs a point-to-point \
              link, so configure the router's address instead"
         );
         assert_eq!(
-            Unfound::Nobody.to_string(),
+            LookupError::Nobody.to_string(),
             "no router answered: no router advertisement (RFC 4861) and no echo reply from ff02::2"
         );
     }

@@ -72,7 +72,7 @@ impl Counters {
 
 /// The response to a probe SYN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ProbeResult {
     /// A SYN-ACK.
     Accepted,
     /// A RST from the peer or a firewall.
@@ -83,30 +83,30 @@ pub enum Answer {
 
 /// Diagnostic data for a connection attempt that got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Evidence {
+pub struct Diagnosis {
     /// Whether there is a password for the peer.
     pub has_password: bool,
     /// The increase of the counters during the attempt.
     pub counters: Counters,
     /// The response to an unsigned SYN, or `None` if none was sent or the result is unknown.
-    pub unsigned: Option<Answer>,
+    pub unsigned: Option<ProbeResult>,
     /// Other peers with the same `has_password` that were also unresponsive and may account for the counters.
     pub others: Vec<PeerKey>,
 }
 
 /// Formats the diagnosis for the operator.
-impl fmt::Display for Evidence {
+impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("MD5: ")?;
-        self.counted(f)?;
+        self.write_counters(f)?;
         f.write_str(match (self.has_password, self.unsigned) {
-            (true, Some(Answer::Accepted)) => {
+            (true, Some(ProbeResult::Accepted)) => {
                 "only an unsigned SYN was answered: the peer has no password for this node"
             }
-            (true, Some(Answer::Refused)) => {
+            (true, Some(ProbeResult::Refused)) => {
                 "an unsigned SYN was refused: the port is closed, or a firewall rejects the connection"
             }
-            (true, Some(Answer::Silence)) => {
+            (true, Some(ProbeResult::Silence)) => {
                 "no SYN was answered, signed or not: password mismatch, or the peer is down or filtered"
             }
             (true, None) => "no response: the peer has a different password or none, or is down or filtered",
@@ -115,8 +115,8 @@ impl fmt::Display for Evidence {
     }
 }
 
-impl Evidence {
-    fn counted(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Diagnosis {
+    fn write_counters(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Counters { failure, not_found, unexpected } = self.counters;
         // Omit counters that cannot apply to this peer.
         if self.has_password {
@@ -133,12 +133,12 @@ impl Evidence {
         }
         let segments = if count == 1 { "segment" } else { "segments" };
         write!(f, "{count} {segments} {kind} came from ")?;
-        self.suspects(f)?;
+        self.write_senders(f)?;
         f.write_str("; ")
     }
 
     /// Lists all possible senders, because the counters cover the whole network namespace.
-    fn suspects(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_senders(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.others.is_empty() {
             return f.write_str("the peer");
         }
@@ -177,14 +177,15 @@ mod tests {
         assert_eq!(before.since(after), NONE);
     }
 
-    fn said(has_password: bool, counters: Counters, unsigned: Option<Answer>) -> String {
-        Evidence { has_password, counters, unsigned, others: Vec::new() }.to_string()
+    fn said(has_password: bool, counters: Counters, unsigned: Option<ProbeResult>) -> String {
+        Diagnosis { has_password, counters, unsigned, others: Vec::new() }.to_string()
     }
 
     #[test]
     fn without_counters_the_unsigned_probe_decides_the_diagnosis() {
         assert_eq!(
-            [Some(Answer::Accepted), Some(Answer::Refused), Some(Answer::Silence), None].map(|a| said(true, NONE, a)),
+            [Some(ProbeResult::Accepted), Some(ProbeResult::Refused), Some(ProbeResult::Silence), None]
+                .map(|a| said(true, NONE, a)),
             [
                 "MD5: only an unsigned SYN was answered: the peer has no password for this node",
                 "MD5: an unsigned SYN was refused: the port is closed, or a firewall rejects the connection",
@@ -202,7 +203,7 @@ mod tests {
     fn relevant_counters_are_reported_first() {
         let all = Counters { failure: 1, not_found: 2, unexpected: 3 };
         assert_eq!(
-            said(true, all, Some(Answer::Silence)),
+            said(true, all, Some(ProbeResult::Silence)),
             "MD5: 1 segment signed with another password came from the peer; 2 segments without a signature came \
              from the peer; no SYN was answered, signed or not: password mismatch, or the peer is down or filtered"
         );
@@ -219,14 +220,14 @@ mod tests {
             ["192.0.2.2:179", "[2001:db8::2]:1790"].map(|text| PeerKey::from(text.parse::<SocketAddr>().unwrap()));
         let counters = Counters { not_found: 4, ..NONE };
         let evidence =
-            Evidence { has_password: true, counters, unsigned: Some(Answer::Refused), others: others.to_vec() };
+            Diagnosis { has_password: true, counters, unsigned: Some(ProbeResult::Refused), others: others.to_vec() };
         assert_eq!(
             evidence.to_string(),
             "MD5: 4 segments without a signature came from this peer or 192.0.2.2:179 or [2001:db8::2]:1790; an \
              unsigned SYN was refused: the port is closed, or a firewall rejects the connection"
         );
         // Other peers are not listed if the counters are zero.
-        let silent = Evidence { counters: NONE, unsigned: Some(Answer::Silence), ..evidence };
-        assert_eq!(silent.to_string(), said(true, NONE, Some(Answer::Silence)));
+        let silent = Diagnosis { counters: NONE, unsigned: Some(ProbeResult::Silence), ..evidence };
+        assert_eq!(silent.to_string(), said(true, NONE, Some(ProbeResult::Silence)));
     }
 }

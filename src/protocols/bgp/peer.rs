@@ -32,17 +32,17 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 
-pub(super) use desired::{End, Wanted};
+pub(super) use desired::{DesiredPeer, ExitReason};
 pub(crate) use restart::{GracefulRestart, Loading};
 pub use status::{Advertised, PeerStatus, Said};
-pub(super) use status::{Report, Statuses};
-pub(super) use stop::{Routes, StopOrder};
+pub(super) use status::{StatusWriter, Statuses};
+pub(super) use stop::{Routes, StopRequest};
 pub use traffic::{Counts, Direction, Traffic};
 
 use super::RouteSet;
 use super::adj_out::{AdjOut, Profile};
-use super::discovery::Finder;
-use super::fsm::{self, Action, BySide, Close, Input, Negotiated, Peering, Reason, Side, State, StateName};
+use super::discovery::Discovery;
+use super::fsm::{self, Action, BySide, Close, Input, Negotiated, Peering, Reason, SessionState, Side, StateName};
 use super::keys::Keys;
 use super::listener::ListenerKeys;
 use super::next_hops::{HostAddresses, NextHops, OwnAddresses};
@@ -74,17 +74,17 @@ const NOT_ONE_HOP: &str = "the peer is not directly connected, so it is more tha
 
 /// The channels and shared services of a peer task.
 #[derive(Debug)]
-pub(super) struct Wiring {
+pub(super) struct PeerContext {
     pub(super) routes: watch::Receiver<RouteSet>,
     pub(super) passwords: watch::Receiver<Passwords>,
     /// This host's addresses, VIPs among them.
     pub(super) addresses: watch::Receiver<HostAddresses>,
-    pub(super) stop: watch::Receiver<Option<StopOrder>>,
+    pub(super) stop: watch::Receiver<Option<StopRequest>>,
     /// The desired state of this peer.
-    pub(super) wanted: watch::Receiver<Wanted>,
+    pub(super) desired: watch::Receiver<DesiredPeer>,
     /// Whether routes should carry GRACEFUL_SHUTDOWN, if that is enabled for the peer.
-    pub(super) marked: watch::Receiver<bool>,
-    pub(super) report: Report,
+    pub(super) draining: watch::Receiver<bool>,
+    pub(super) report: StatusWriter,
     pub(super) watchdog: Watchdog,
     /// The BFD service, if any peer uses BFD.
     pub(super) bfd: Option<Service>,
@@ -103,12 +103,12 @@ pub(super) struct Peer {
     settings: PeerSettings,
     local_as: u32,
     ibgp: bool,
-    wiring: Wiring,
+    context: PeerContext,
     links: BySide<Link>,
     /// The FSM requested an outgoing connection while the previous one was still closing.
     dial_pending: bool,
     /// Router discovery, for an unnumbered peer.
-    finder: Option<Finder>,
+    discovery: Option<Discovery>,
     keys: Keys,
     traffic: Traffic,
     /// The connection attempt in progress.
@@ -116,18 +116,18 @@ pub(super) struct Peer {
     /// The TCPMinTTLDrop counter at the start of the last attempt.
     dropped: Option<u64>,
     /// Probes the new password while the session uses the old one.
-    trial: Option<PasswordProbe>,
-    repeats: RepeatedFailure,
+    password_probe: Option<PasswordProbe>,
+    repeated_failure: RepeatedFailure,
     conflict: Conflict,
     bfd: Option<Bfd>,
     restart: Option<Restart>,
     /// The desired routes may have changed since the Adj-RIB-Out was last updated.
-    routes_new: bool,
+    routes_changed: bool,
     /// Whether the route channel is still open.
     routes_open: bool,
     stopping: Option<Stopping>,
     /// Whether the speaker-wide stop request has been received.
-    is_ordered: bool,
+    is_stop_requested: bool,
     timer: Timer,
 }
 
@@ -137,9 +137,9 @@ impl Peer {
         machine: fsm::Config,
         target: Target,
         settings: PeerSettings,
-        wiring: Wiring,
+        context: PeerContext,
     ) -> io::Result<Self> {
-        let bfd = Bfd::new(wiring.bfd.as_ref(), &settings, clock::now());
+        let bfd = Bfd::new(context.bfd.as_ref(), &settings, clock::now());
         Ok(Self {
             local_as: machine.local_as,
             ibgp: machine.is_ibgp(),
@@ -147,29 +147,29 @@ impl Peer {
             fsm: Peering::new(machine, settings.connect),
             keys: Keys::new(settings.password.clone()),
             target,
-            finder: settings.host.interface().map(Finder::start).transpose()?,
+            discovery: settings.host.interface().map(Discovery::start).transpose()?,
             settings,
-            traffic: wiring.report.traffic(),
-            restart: wiring.graceful_restart.clone().map(Restart::new),
-            wiring,
+            traffic: context.report.traffic(),
+            restart: context.graceful_restart.clone().map(Restart::new),
+            context,
             links: BySide::default(),
             dial_pending: false,
             attempt: None,
             dropped: None,
-            trial: None,
-            repeats: RepeatedFailure::default(),
+            password_probe: None,
+            repeated_failure: RepeatedFailure::default(),
             bfd,
-            routes_new: true,
+            routes_changed: true,
             routes_open: true,
             stopping: None,
-            is_ordered: false,
+            is_stop_requested: false,
             timer: Timer::new()?,
         })
     }
 
     /// Runs until a requested shutdown completes.
     pub(super) async fn run(mut self) {
-        self.fsm.tell(clock::now(), &Input::Start);
+        self.fsm.handle_both(clock::now(), &Input::Start);
         loop {
             self.turn();
             if self.is_done() {
@@ -188,8 +188,8 @@ impl Peer {
     fn turn(&mut self) {
         loop {
             let now = clock::now();
-            self.look_at_clock(now);
-            self.act(now);
+            self.check_timers(now);
+            self.run_actions(now);
             self.end_drain(now);
             self.end_deferral();
             self.recheck_conflict(now);
@@ -197,12 +197,12 @@ impl Peer {
                 bfd.start_if_due(now);
             }
             for side in Side::ALL {
-                self.take_routes(now, side);
+                self.queue_updates(now, side);
                 self.write(side);
                 self.check_delivery(side);
                 self.check_closing(side);
             }
-            self.obey(now);
+            self.finish_shutdown(now);
             if !self.fsm.has_actions() {
                 return;
             }
@@ -215,40 +215,40 @@ impl Peer {
         let (side, event) = tokio::select! {
             biased;
             () = self.timer.until(deadline) => return,
-            order = self.wiring.stop.changed(), if !self.is_ordered => {
-                self.take_order(order.is_ok());
+            request = self.context.stop.changed(), if !self.is_stop_requested => {
+                self.on_stop_request(request.is_ok());
                 return;
             }
-            routes = self.wiring.routes.changed(), if self.routes_open => {
+            routes = self.context.routes.changed(), if self.routes_open => {
                 self.routes_open = routes.is_ok();
-                self.routes_new = true;
+                self.routes_changed = true;
                 return;
             }
-            Ok(()) = self.wiring.marked.changed() => {
-                self.routes_new = true;
+            Ok(()) = self.context.draining.changed() => {
+                self.routes_changed = true;
                 return;
             }
-            Ok(()) = self.wiring.wanted.changed() => return self.take_wanted(clock::now()),
-            Ok(()) = self.wiring.passwords.changed() => return self.take_password(clock::now()),
-            Ok(()) = self.wiring.addresses.changed() => return self.follow_addresses(),
+            Ok(()) = self.context.desired.changed() => return self.on_desired_state(clock::now()),
+            Ok(()) = self.context.passwords.changed() => return self.on_password_change(clock::now()),
+            Ok(()) = self.context.addresses.changed() => return self.update_next_hops(),
             () = Restart::changed(&mut self.restart) => return,
-            () = Bfd::changed(&mut self.bfd) => return self.hear_bfd(clock::now()),
-            answer = PasswordProbe::answer(&mut self.trial) => return self.tried(clock::now(), answer),
+            () = Bfd::changed(&mut self.bfd) => return self.on_bfd_change(clock::now()),
+            answer = PasswordProbe::answer(&mut self.password_probe) => return self.on_probe_result(clock::now(), answer),
             attempts = self.conflict.attempts() => return self.on_attempts(clock::now(), attempts),
-            stream = arrival(&mut self.wiring.incoming), if admits => return self.admit(clock::now(), stream),
+            stream = arrival(&mut self.context.incoming), if admits => return self.admit(clock::now(), stream),
             event = self.links.outgoing.event() => (Side::Outgoing, event),
             event = self.links.incoming.event() => (Side::Incoming, event),
             // Queue the next batch of UPDATEs only after other events and tasks have run.
-            () = tokio::task::yield_now(), if self.has_more_to_tell() => return,
+            () = tokio::task::yield_now(), if self.has_pending_updates() => return,
         };
         self.on_event(side, event);
     }
 
     /// Whether UPDATEs are pending and the write buffer has room. If it is full, socket readiness wakes the task.
-    fn has_more_to_tell(&self) -> bool {
+    fn has_pending_updates(&self) -> bool {
         self.links.iter().any(|link| match link {
             Link::Live(live) if live.closing.is_none() && live.connection.has_room(0) => {
-                live.adj_out.as_ref().is_some_and(|adj| !adj.is_told())
+                live.adj_out.as_ref().is_some_and(|adj| !adj.is_drained())
             }
             Link::Live(_) | Link::Finding(_) | Link::Dialing(_) | Link::None => false,
         })
@@ -261,19 +261,19 @@ impl Peer {
         [self.fsm.next_deadline(), links, stopping, bfd, self.conflict.next_deadline()].into_iter().flatten().min()
     }
 
-    fn act(&mut self, now: Instant) {
+    fn run_actions(&mut self, now: Instant) {
         while let Some((side, action)) = self.fsm.poll_action() {
             match action {
                 Action::Dial => self.dial(now),
                 Action::Send(message) => self.send(now, side, message),
-                Action::Up(negotiated) => self.come_up(now, side, &negotiated),
+                Action::Up(negotiated) => self.on_established(now, side, &negotiated),
                 Action::Resend(family) => {
-                    if let Some(adj) = self.links[side].adj_out() {
+                    if let Some(adj) = self.links[side].adj_out_mut() {
                         adj.resend(family);
                     }
                 }
                 Action::Close(how) => self.close(now, side, how),
-                Action::Changed { from, to, reason } => self.changed(now, side, from, to, &reason),
+                Action::Changed { from, to, reason } => self.on_state_change(now, side, from, to, &reason),
             }
         }
     }
@@ -283,14 +283,14 @@ impl Peer {
             self.dial_pending = true;
             return;
         }
-        match &self.finder {
-            Some(finder) => self.links.outgoing = Link::Finding(finder.find()),
+        match &self.discovery {
+            Some(discovery) => self.links.outgoing = Link::Finding(discovery.find()),
             None => self.connect(now),
         }
     }
 
     fn connect(&mut self, now: Instant) {
-        if let Some(why) = self.outgoing_conflict(now).or_else(|| self.held_by_bfd()) {
+        if let Some(why) = self.outgoing_conflict(now).or_else(|| self.blocked_by_bfd()) {
             return self.fsm.handle(now, Side::Outgoing, Input::Down(why));
         }
         self.begin_attempt(now);
@@ -307,14 +307,14 @@ impl Peer {
         let session = self.fsm.session(side);
         let Link::Live(live) = &mut self.links[side] else { return };
         if let Outgoing::Notification(notification) = &message {
-            let said = Said { at: now, text: notification.to_string() };
-            self.wiring.report.update(|status| status.last_sent = Some(said));
+            let record = Said { at: now, text: notification.to_string() };
+            self.context.report.update(|status| status.last_sent = Some(record));
             self.traffic.notified(Direction::Sent, notification);
         }
         // A KEEPALIVE behind pending output is redundant, and skipping it keeps the buffer bounded. Before Established
         // it is always sent, because it confirms the peer's OPEN.
-        let says_nothing = message == Outgoing::Keepalive && live.adj_out.is_some() && !live.connection.is_flushed();
-        if !says_nothing {
+        let is_redundant = message == Outgoing::Keepalive && live.adj_out.is_some() && !live.connection.is_flushed();
+        if !is_redundant {
             live.connection.queue(&message, &session);
             self.traffic.sent(message.kind(), 1);
             tracing::debug!(peer = %self.settings.key(), event = "bgp_sent", "sent {}", message.kind().name());
@@ -322,7 +322,7 @@ impl Peer {
     }
 
     /// Creates the Adj-RIB-Out of a newly established session from the negotiated parameters.
-    fn come_up(&mut self, now: Instant, side: Side, negotiated: &Negotiated) {
+    fn on_established(&mut self, now: Instant, side: Side, negotiated: &Negotiated) {
         let Some(hops) = self.next_hops(side, negotiated) else { return };
         let loopback_next_hop = self.allows_loopback_next_hop(side);
         let Link::Live(live) = &mut self.links[side] else { return };
@@ -343,7 +343,7 @@ impl Peer {
         if let Some(bfd) = &mut self.bfd {
             bfd.established(now);
         }
-        self.routes_new = true;
+        self.routes_changed = true;
     }
 
     /// Whether the next hop may be a loopback address. A session with a loopback address at either end leads to a
@@ -365,17 +365,17 @@ impl Peer {
         };
         let local = self.links[side].local()?.ip();
         let peer = self.target.peer.ip();
-        let own = OwnAddresses::collect(local, peer, interface.as_deref(), &self.wiring.addresses.borrow(), may_be);
+        let own = OwnAddresses::collect(local, peer, interface.as_deref(), &self.context.addresses.borrow(), may_be);
         Some(NextHops::choose(&own, settings, negotiated))
     }
 
     /// Handles a change of local addresses or VIPs. Routes whose next hop changed are re-advertised without a reset.
-    fn follow_addresses(&mut self) {
+    fn update_next_hops(&mut self) {
         for side in Side::ALL {
-            let State::Established { negotiated, .. } = self.fsm.side(side) else { continue };
+            let SessionState::Established { negotiated, .. } = self.fsm.side(side) else { continue };
             let Some(hops) = self.next_hops(side, negotiated) else { continue };
-            if let Some(adj) = self.links[side].adj_out() {
-                self.routes_new |= adj.set_next_hops(hops);
+            if let Some(adj) = self.links[side].adj_out_mut() {
+                self.routes_changed |= adj.set_next_hops(hops);
             }
         }
     }
@@ -411,30 +411,30 @@ impl Peer {
 
     fn forget_link(&mut self, side: Side) {
         self.links[side] = Link::None;
-        output::report_routes(clock::now(), &self.wiring.report, &self.links);
+        output::report_routes(clock::now(), &self.context.report, &self.links);
         self.report_local();
     }
 
     /// Publishes the local address of the connection that is closest to Established.
     fn report_local(&self) {
         let local = self.links[self.fsm.furthest()].local();
-        self.wiring.report.update(|status| status.local = local);
+        self.context.report.update(|status| status.local = local);
     }
 
-    fn changed(&mut self, now: Instant, side: Side, from: StateName, to: StateName, reason: &Reason) {
+    fn on_state_change(&mut self, now: Instant, side: Side, from: StateName, to: StateName, reason: &Reason) {
         let mut text = self.explain(from, reason);
-        if let Some(hint) = self.note_conflict(now, to, reason) {
+        if let Some(hint) = self.track_conflict(now, to, reason) {
             text = format!("{text}; {hint}");
         }
-        self.note_password(side, from, to, reason);
+        self.track_password(side, from, to, reason);
         let peer = self.settings.key();
         let description = self.settings.description();
         // Log the direction only if both are possible.
         let connection = (self.settings.connect == Connect::Both).then(|| side.to_string());
-        let on_purpose = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.stopping.is_some();
+        let is_intended = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.stopping.is_some();
         // Losing collision resolution is not a failure.
-        let failed = to == StateName::Idle && !on_purpose && self.fsm.state().name() < StateName::OpenConfirm;
-        if !self.repeats.should_log(to, failed.then_some(text.as_str())) {
+        let failed = to == StateName::Idle && !is_intended && self.fsm.state().name() < StateName::OpenConfirm;
+        if !self.repeated_failure.should_log(to, failed.then_some(text.as_str())) {
             tracing::debug!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
         } else if failed {
             tracing::warn!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
@@ -446,12 +446,17 @@ impl Peer {
 
     fn report_state(&self, now: Instant, from: StateName, to: StateName, text: String, failed: bool) {
         let negotiated = match self.fsm.state() {
-            State::OpenConfirm { negotiated, .. } | State::Established { negotiated, .. } => Some(negotiated.clone()),
-            State::Idle { .. } | State::Active | State::Connect { .. } | State::OpenSent { .. } => None,
+            SessionState::OpenConfirm { negotiated, .. } | SessionState::Established { negotiated, .. } => {
+                Some(negotiated.clone())
+            }
+            SessionState::Idle { .. }
+            | SessionState::Active
+            | SessionState::Connect { .. }
+            | SessionState::OpenSent { .. } => None,
         };
         let state = self.fsm.state().name();
         let local = self.links[self.fsm.furthest()].local();
-        self.wiring.report.update(|status| {
+        self.context.report.update(|status| {
             if status.state != state || to == StateName::Established {
                 status.since = now;
             }
@@ -472,10 +477,10 @@ impl Peer {
     fn explain(&mut self, from: StateName, reason: &Reason) -> String {
         let mut parts = vec![reason.to_string()];
 
-        let ttl = self.ttl_evidence(from, reason);
+        let ttl = self.ttl_diagnosis(from, reason);
         // TTL drops already explain the failure, so do not suggest a missing password.
         let has_ttl_drops = ttl.is_some_and(|ttl| ttl.dropped.is_some_and(|dropped| dropped > 0));
-        if let Some(md5) = self.evidence(reason)
+        if let Some(md5) = self.md5_diagnosis(reason)
             && (md5.has_password || !has_ttl_drops)
         {
             parts.push(md5.to_string());
@@ -485,7 +490,7 @@ impl Peer {
         }
 
         // An unnumbered peer is always directly connected.
-        let is_unreachable = self.finder.is_none()
+        let is_unreachable = self.discovery.is_none()
             && from == StateName::Connect
             && matches!(reason, Reason::ConnectTimeout | Reason::Down(_));
         if is_unreachable && self.target.is_out_of_reach() {
@@ -500,15 +505,17 @@ impl Peer {
     }
 
     /// Handles a socket error during the operation `doing`.
-    fn broken(&mut self, now: Instant, side: Side, doing: &str, error: &io::Error) {
+    fn on_socket_error(&mut self, now: Instant, side: Side, doing: &str, error: &io::Error) {
         match error.kind() {
-            io::ErrorKind::TimedOut => self.lost(now, side, "timed out waiting for a TCP acknowledgement"),
-            _ => self.lost(now, side, &format!("{doing}: {error}")),
+            io::ErrorKind::TimedOut => {
+                self.on_connection_lost(now, side, "timed out waiting for a TCP acknowledgement")
+            }
+            _ => self.on_connection_lost(now, side, &format!("{doing}: {error}")),
         }
     }
 
     /// Handles a connection that was lost or must be dropped.
-    fn lost(&mut self, now: Instant, side: Side, why: &str) {
+    fn on_connection_lost(&mut self, now: Instant, side: Side, why: &str) {
         if let Link::Live(live) = &self.links[side]
             && live.closing.is_some()
         {

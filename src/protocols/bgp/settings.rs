@@ -30,7 +30,7 @@ pub type Passwords = BTreeMap<PeerKey, SecretString>;
 
 impl PeerSettings {
     /// Whether all settings that require a session reset are equal.
-    pub(super) fn makes_same_session_as(&self, other: &Self) -> bool {
+    pub(super) fn has_same_session_settings(&self, other: &Self) -> bool {
         // The pattern is exhaustive, so that a new field does not compile until it is classified.
         let Self {
             host,
@@ -74,7 +74,7 @@ impl PeerSettings {
     }
 
     /// Whether the settings applied in place are equal. `avoid_source` is ignored, as it is not externally visible.
-    pub(super) fn goes_on_as(&self, other: &Self) -> bool {
+    pub(super) fn has_same_live_settings(&self, other: &Self) -> bool {
         let password = self.password.as_ref().map(ExposeSecret::expose_secret);
         let other_password = other.password.as_ref().map(ExposeSecret::expose_secret);
 

@@ -16,7 +16,7 @@ use super::fsm;
 use super::gtsm;
 use super::listener::Listener;
 use super::next_hops::HostAddresses;
-use super::peer::{GracefulRestart, PeerStatus, Routes, StopOrder};
+use super::peer::{GracefulRestart, PeerStatus, Routes, StopRequest};
 use super::settings::{Hops, LocalEnd, Passwords, PeerKey, PeerSettings, SpeakerConfig};
 use super::socket::Target;
 use super::{RouteSet, fsm::SEND_HOLD_WITHOUT_HOLD};
@@ -38,15 +38,15 @@ const COMMAND_QUEUE: usize = 1;
 #[derive(Debug)]
 pub struct Speaker {
     supervisor: Supervisor,
-    orders: mpsc::Receiver<Command>,
-    stop: watch::Receiver<Option<StopOrder>>,
+    commands: mpsc::Receiver<Command>,
+    stop: watch::Receiver<Option<StopRequest>>,
 }
 
 /// A reconfiguration request and its reply channel.
 #[derive(Debug)]
 struct Command {
     config: SpeakerConfig,
-    answer: oneshot::Sender<Result<Changes, Error>>,
+    reply: oneshot::Sender<Result<Changes, Error>>,
 }
 
 /// A handle to a running speaker. The speaker stops when the last handle is dropped.
@@ -55,10 +55,10 @@ pub struct SpeakerHandle {
     config: watch::Receiver<SpeakerConfig>,
     statuses: Arc<watch::Sender<BTreeMap<PeerKey, PeerStatus>>>,
     passwords: Arc<watch::Sender<Passwords>>,
-    orders: mpsc::Sender<Command>,
-    stop: Arc<watch::Sender<Option<StopOrder>>>,
-    marked: Arc<watch::Sender<bool>>,
-    listens_at: watch::Receiver<Vec<SocketAddr>>,
+    commands: mpsc::Sender<Command>,
+    stop: Arc<watch::Sender<Option<StopRequest>>>,
+    draining: Arc<watch::Sender<bool>>,
+    listen_addresses: watch::Receiver<Vec<SocketAddr>>,
 }
 
 impl SpeakerHandle {
@@ -83,8 +83,8 @@ impl SpeakerHandle {
 
     /// The listen addresses. Empty if no peer accepts incoming connections.
     #[must_use]
-    pub fn listens_at(&self) -> Vec<SocketAddr> {
-        publish::get(&self.listens_at)
+    pub(crate) fn listen_addresses(&self) -> Vec<SocketAddr> {
+        publish::get(&self.listen_addresses)
     }
 
     /// Changes a peer's password (1 to 80 bytes). A connection attempt is restarted with it. An existing session
@@ -110,32 +110,32 @@ impl SpeakerHandle {
     /// # Errors
     /// Fails if the configuration cannot be applied, in which case nothing changes.
     pub async fn set_peers(&self, config: SpeakerConfig) -> Result<Changes, Error> {
-        let (answer, answered) = oneshot::channel();
-        self.orders.send(Command { config, answer }).await.map_err(|_| Error::Ending)?;
-        answered.await.map_err(|_| Error::Ending)?
+        let (reply, reply_rx) = oneshot::channel();
+        self.commands.send(Command { config, reply }).await.map_err(|_| Error::Ending)?;
+        reply_rx.await.map_err(|_| Error::Ending)?
     }
 
     /// Sets whether routes carry GRACEFUL_SHUTDOWN (RFC 8326) for peers that have it enabled, so that they move to
     /// another path while this one still works. The sessions stay up.
-    pub fn mark_about_to_go(&self, marked: bool) {
-        publish::set(&self.marked, marked);
+    pub fn mark_about_to_go(&self, draining: bool) {
+        publish::set(&self.draining, draining);
     }
 
     /// Shuts down all sessions: delivers withdrawals, sends Cease 6/2 with `text` (RFC 9003) and closes. Connections
     /// still open at `deadline` are dropped, and [`Speaker::run`] returns. A peer's [`PeerSettings::graceful_shutdown`]
     /// period runs first and extends its deadline.
     pub fn stop(&self, text: impl Into<String>, deadline: Instant) {
-        self.stop.send_replace(Some(StopOrder { text: text.into(), deadline, routes: Routes::Withdraw }));
+        self.stop.send_replace(Some(StopRequest { text: text.into(), deadline, routes: Routes::Withdraw }));
     }
 
     /// Like [`Self::stop`], but peers that negotiated Graceful Restart get neither withdrawals nor a Cease.
     pub(crate) fn stop_for_restart(&self, text: impl Into<String>, deadline: Instant) {
-        self.stop.send_replace(Some(StopOrder { text: text.into(), deadline, routes: Routes::Retain }));
+        self.stop.send_replace(Some(StopRequest { text: text.into(), deadline, routes: Routes::Retain }));
     }
 
     /// Whether the node is drained or about to be: see [`Self::mark_about_to_go`].
     pub(crate) fn is_about_to_go(&self) -> bool {
-        *self.marked.borrow()
+        *self.draining.borrow()
     }
 }
 
@@ -148,21 +148,21 @@ impl Speaker {
     pub fn new(mut config: SpeakerConfig) -> Result<(Self, SpeakerHandle), Error> {
         config.check()?;
         let listener = Listener::bind(&config)?;
-        let (stop, stopped) = watch::channel(None);
-        let (mark, marked) = watch::channel(false);
-        let (orders, ordered) = mpsc::channel(COMMAND_QUEUE);
-        let listens_at = listener.addresses();
-        let supervisor = Supervisor::new(config, listener, stopped.clone(), marked)?;
+        let (stop, stop_rx) = watch::channel(None);
+        let (draining_tx, draining) = watch::channel(false);
+        let (commands, command_rx) = mpsc::channel(COMMAND_QUEUE);
+        let listen_addresses = listener.addresses();
+        let supervisor = Supervisor::new(config, listener, stop_rx.clone(), draining)?;
         let handle = SpeakerHandle {
             config: supervisor.config.subscribe(),
             statuses: supervisor.statuses.clone(),
             passwords: supervisor.passwords.clone(),
-            orders,
+            commands,
             stop: Arc::new(stop),
-            marked: Arc::new(mark),
-            listens_at,
+            draining: Arc::new(draining_tx),
+            listen_addresses,
         };
-        Ok((Self { supervisor, orders: ordered, stop: stopped }, handle))
+        Ok((Self { supervisor, commands: command_rx, stop: stop_rx }, handle))
     }
 
     /// Offers Graceful Restart (RFC 4724) to all peers. Routes with a deadline are then never advertised.
@@ -181,18 +181,18 @@ impl Speaker {
         routes: watch::Receiver<RouteSet>,
         addresses: watch::Receiver<HostAddresses>,
     ) -> Result<(), Error> {
-        let Self { mut supervisor, mut orders, mut stop } = self;
+        let Self { mut supervisor, mut commands, mut stop } = self;
         supervisor.begin(routes, addresses)?;
-        let mut leaving = false;
-        while !(leaving && supervisor.is_idle()) {
+        let mut is_stopping = false;
+        while !(is_stopping && supervisor.is_idle()) {
             tokio::select! {
                 biased;
                 // A stop was requested or all handles were dropped. The peers watch the same channel.
-                _ = stop.changed(), if !leaving => leaving = true,
-                exit = supervisor.next_exit() => supervisor.handle_exit(exit, leaving),
-                Some(Command { config, answer }) = orders.recv(), if !leaving => {
+                _ = stop.changed(), if !is_stopping => is_stopping = true,
+                exit = supervisor.next_exit() => supervisor.handle_exit(exit, is_stopping),
+                Some(Command { config, reply }) = commands.recv(), if !is_stopping => {
                     // The requester may have been cancelled.
-                    let _ = answer.send(supervisor.change(config).await);
+                    let _ = reply.send(supervisor.change(config).await);
                 }
             }
         }

@@ -40,9 +40,9 @@ const NEVER: u64 = u64::MAX;
 /// A handle to the watchdog thread, which exits once all handles and guards are dropped.
 #[derive(Clone, Debug)]
 pub struct Watchdog {
-    // Drop order matters: `connections` must be gone when `bell` wakes the thread.
+    // Drop order matters: `connections` must be gone when `waker` wakes the thread.
     connections: SyncSender<Weak<Guarded>>,
-    bell: WakeOnDrop,
+    waker: WakeOnDrop,
 }
 
 /// Wakes the thread on drop, so that it can check whether to exit.
@@ -72,7 +72,7 @@ struct Guarded {
 pub struct Guard {
     // Drop order matters, as in `Watchdog`.
     guarded: Arc<Guarded>,
-    bell: WakeOnDrop,
+    waker: WakeOnDrop,
 }
 
 impl Watchdog {
@@ -85,9 +85,9 @@ impl Watchdog {
         let wake = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
         let alarm = Arc::new(Alarm { armed: AtomicU64::new(NEVER), wake });
-        let watch = Watch { new, connections: Vec::new(), alarm: alarm.clone(), timer };
-        thread::Builder::new().name("watchdog".into()).spawn(|| watch.run())?;
-        Ok(Self { connections, bell: WakeOnDrop(alarm) })
+        let worker = WatchdogThread { new, connections: Vec::new(), alarm: alarm.clone(), timer };
+        thread::Builder::new().name("watchdog".into()).spawn(|| worker.run())?;
+        Ok(Self { connections, waker: WakeOnDrop(alarm) })
     }
 
     /// Registers a connection, initially without a deadline.
@@ -101,8 +101,8 @@ impl Watchdog {
             .try_send(Arc::downgrade(&guarded))
             .map_err(|_| io::Error::other("the watchdog has stopped"))?;
         // The thread may be sleeping without a timer. Wake it so that it drains the queue.
-        self.bell.0.wake();
-        Ok(Guard { guarded, bell: self.bell.clone() })
+        self.waker.0.wake();
+        Ok(Guard { guarded, waker: self.waker.clone() })
     }
 }
 
@@ -125,8 +125,8 @@ impl Guard {
     pub fn set(&self, until: Option<Instant>) {
         let until = until.map_or(NEVER, nanos);
         self.guarded.until.store(until, Ordering::SeqCst);
-        if strike_at(until) < self.bell.0.armed.load(Ordering::SeqCst) {
-            self.bell.0.wake();
+        if reset_at(until) < self.waker.0.armed.load(Ordering::SeqCst) {
+            self.waker.0.wake();
         }
     }
 
@@ -141,25 +141,25 @@ fn nanos(instant: Instant) -> u64 {
     u64::try_from(instant.since_boot().as_nanos()).unwrap_or(NEVER)
 }
 
-fn strike_at(until: u64) -> u64 {
+fn reset_at(until: u64) -> u64 {
     until.saturating_add(u64::try_from(GRACE.as_nanos()).unwrap_or(0))
 }
 
 /// The state of the watchdog thread.
-struct Watch {
+struct WatchdogThread {
     new: Receiver<Weak<Guarded>>,
     connections: Vec<Weak<Guarded>>,
     alarm: Arc<Alarm>,
     timer: OwnedFd,
 }
 
-impl Watch {
+impl WatchdogThread {
     fn run(mut self) {
-        while self.take_up() {
-            let earliest = self.strike(nanos(clock::now()));
+        while self.update_connections() {
+            let earliest = self.reset_overdue(nanos(clock::now()));
             self.alarm.armed.store(earliest, Ordering::SeqCst);
             // Check again: an update before the store above saw the old deadline and may have skipped the wakeup.
-            if !self.take_up() || self.strike(nanos(clock::now())) < earliest {
+            if !self.update_connections() || self.reset_overdue(nanos(clock::now())) < earliest {
                 continue;
             }
             self.sleep(earliest);
@@ -167,7 +167,7 @@ impl Watch {
     }
 
     /// Adds new connections and removes closed ones. Returns false once no handles or connections remain.
-    fn take_up(&mut self) -> bool {
+    fn update_connections(&mut self) -> bool {
         let open = loop {
             match self.new.try_recv() {
                 Ok(connection) => self.connections.push(connection),
@@ -179,10 +179,10 @@ impl Watch {
     }
 
     /// Resets expired connections and returns the next deadline.
-    fn strike(&self, now: u64) -> u64 {
+    fn reset_overdue(&self, now: u64) -> u64 {
         let mut earliest = NEVER;
         for guarded in self.connections.iter().filter_map(Weak::upgrade) {
-            let at = strike_at(guarded.until.load(Ordering::SeqCst));
+            let at = reset_at(guarded.until.load(Ordering::SeqCst));
             if guarded.fired.load(Ordering::SeqCst) {
                 continue;
             }

@@ -32,7 +32,7 @@ const COLLECT_V4: Duration = Duration::from_millis(300);
 const COLLECT_V6: Duration = Duration::from_secs(1);
 /// How long the caller probes an address.
 pub(super) const PROBE_TIME: Duration = Duration::from_millis(450);
-/// The allowance for scheduling delays in [`State::Settling`].
+/// The allowance for scheduling delays in [`ClientState::Settling`].
 const SETTLE_MARGIN: Duration = Duration::from_millis(700);
 /// How many times one attempt may start over.
 const MAX_RESTARTS: u8 = 5;
@@ -89,7 +89,7 @@ struct Lease {
 }
 
 #[derive(Clone, Debug)]
-enum State {
+enum ClientState {
     Init,
     Rebooting(IpAddr),
     /// Holds the best offer so far: by preference, then by server identifier, so that all nodes choose the same one.
@@ -143,7 +143,7 @@ struct Exchange {
 #[derive(Debug)]
 pub(super) struct Machine {
     is_v6: bool,
-    state: State,
+    state: ClientState,
     deadline: Instant,
     exchange: Exchange,
     xid: u32,
@@ -161,7 +161,7 @@ impl Machine {
     pub(super) fn new(is_v6: bool, known: Option<IpAddr>, seed: u32, now: Instant) -> Self {
         Self {
             is_v6,
-            state: State::Init,
+            state: ClientState::Init,
             deadline: now,
             exchange: Exchange { started: now, transmissions: 0, refusal: None },
             xid: seed,
@@ -189,32 +189,34 @@ impl Machine {
 
     /// The address for which the machine awaits [`Self::handle_probe`].
     pub(super) const fn address_to_probe(&self) -> Option<IpAddr> {
-        if let State::Probing(offer) = &self.state { Some(offer.address) } else { None }
+        if let ClientState::Probing(offer) = &self.state { Some(offer.address) } else { None }
     }
 
     /// The leased address, if there is nothing to do before the deadline.
     pub(super) fn idle_address(&self, now: Instant) -> Option<IpAddr> {
-        let is_idle = matches!(self.state, State::Bound(_)) && now < self.deadline;
+        let is_idle = matches!(self.state, ClientState::Bound(_)) && now < self.deadline;
         if is_idle { self.known } else { None }
     }
 
     /// Starts to release the lease. Returns false if there is none.
     pub(super) fn release(&mut self, now: Instant) -> bool {
-        let (State::Bound(lease) | State::Checking(lease) | State::Renewing(lease) | State::Rebinding(lease)) =
-            &self.state
+        let (ClientState::Bound(lease)
+        | ClientState::Checking(lease)
+        | ClientState::Renewing(lease)
+        | ClientState::Rebinding(lease)) = &self.state
         else {
             return false;
         };
-        self.begin(State::Releasing(lease.clone()), now);
+        self.begin(ClientState::Releasing(lease.clone()), now);
         true
     }
 
     pub(super) fn handle_probe(&mut self, probe: Probe, now: Instant) {
-        let State::Probing(offer) = self.state.clone() else { return };
+        let ClientState::Probing(offer) = self.state.clone() else { return };
         let next = match probe {
-            Probe::Available => State::Requesting { offer, conflict: false },
-            Probe::InUse => State::Verifying(offer, if self.is_v6 { Query::Discover } else { Query::Reboot }),
-            Probe::Conflict => State::Requesting { offer, conflict: true },
+            Probe::Available => ClientState::Requesting { offer, conflict: false },
+            Probe::InUse => ClientState::Verifying(offer, if self.is_v6 { Query::Discover } else { Query::Reboot }),
+            Probe::Conflict => ClientState::Requesting { offer, conflict: true },
         };
         self.begin(next, now);
     }
@@ -224,46 +226,52 @@ impl Machine {
             return;
         }
         match (self.state.clone(), self.exchange.refusal.take()) {
-            (State::Init, _) => self.begin(self.known.map_or(State::Selecting(None), State::Rebooting), now),
-            (State::Selecting(Some((_, offer))), _) => self.consider(offer, now),
-            (State::Probing(_), _) => {}
-            (State::Settling(lease), _) => self.begin(State::Confirming(lease), now),
-            (State::Bound(lease), _) if now < lease.t1 => self.begin(State::Checking(lease), now),
-            (State::Bound(lease), _) if now < lease.t2 => self.begin(State::Renewing(lease), now),
-            (State::Bound(lease), _) => self.begin(State::Rebinding(lease), now),
+            (ClientState::Init, _) => {
+                self.begin(self.known.map_or(ClientState::Selecting(None), ClientState::Rebooting), now)
+            }
+            (ClientState::Selecting(Some((_, offer))), _) => self.consider(offer, now),
+            (ClientState::Probing(_), _) => {}
+            (ClientState::Settling(lease), _) => self.begin(ClientState::Confirming(lease), now),
+            (ClientState::Bound(lease), _) if now < lease.t1 => self.begin(ClientState::Checking(lease), now),
+            (ClientState::Bound(lease), _) if now < lease.t2 => self.begin(ClientState::Renewing(lease), now),
+            (ClientState::Bound(lease), _) => self.begin(ClientState::Rebinding(lease), now),
 
             // Refused.
-            (State::Selecting(None), Some(text)) => self.fail(Failure::Refused(text), now),
-            (State::Verifying(offer, _), Some(_)) => {
-                self.begin(State::Requesting { offer, conflict: !self.is_v6 }, now)
+            (ClientState::Selecting(None), Some(text)) => self.fail(Failure::Refused(text), now),
+            (ClientState::Verifying(offer, _), Some(_)) => {
+                self.begin(ClientState::Requesting { offer, conflict: !self.is_v6 }, now)
             }
-            (State::Requesting { .. }, Some(text)) if self.restarts > 0 => self.fail(Failure::Refused(text), now),
+            (ClientState::Requesting { .. }, Some(text)) if self.restarts > 0 => self.fail(Failure::Refused(text), now),
             (_, Some(text)) => {
                 self.revoked = Some(text);
                 self.restart(None, now);
             }
 
             // No response so far.
-            (State::Checking(lease), None) => self.finish_check(lease),
-            (State::Renewing(lease), None) if now >= lease.t2 => self.begin(State::Rebinding(lease), now),
+            (ClientState::Checking(lease), None) => self.finish_check(lease),
+            (ClientState::Renewing(lease), None) if now >= lease.t2 => self.begin(ClientState::Rebinding(lease), now),
             (_, None) if self.exchange.transmissions < TIMEOUTS.len() => self.transmit(now),
 
             // No response to any transmission.
-            (State::Rebooting(_), None) => self.begin(State::Selecting(None), now),
-            (State::Verifying(offer, Query::Reboot), None) => self.begin(State::Verifying(offer, Query::Discover), now),
-            (State::Verifying(offer, Query::RebootAgain), None) => {
-                self.begin(State::Requesting { offer, conflict: true }, now)
+            (ClientState::Rebooting(_), None) => self.begin(ClientState::Selecting(None), now),
+            (ClientState::Verifying(offer, Query::Reboot), None) => {
+                self.begin(ClientState::Verifying(offer, Query::Discover), now)
             }
-            (State::Declining(offer), None) => self.fail(Failure::Declined(offer.address), now),
-            (State::Confirming(lease), None) => self.bind(lease, now),
-            (State::Rebinding(lease), None) if now >= lease.expiry => self.begin(State::Selecting(None), now),
-            (State::Renewing(lease), None) => self.pause_renewal(lease.t2, lease, now),
-            (State::Rebinding(lease), None) => self.pause_renewal(lease.expiry, lease, now),
+            (ClientState::Verifying(offer, Query::RebootAgain), None) => {
+                self.begin(ClientState::Requesting { offer, conflict: true }, now)
+            }
+            (ClientState::Declining(offer), None) => self.fail(Failure::Declined(offer.address), now),
+            (ClientState::Confirming(lease), None) => self.bind(lease, now),
+            (ClientState::Rebinding(lease), None) if now >= lease.expiry => {
+                self.begin(ClientState::Selecting(None), now)
+            }
+            (ClientState::Renewing(lease), None) => self.pause_renewal(lease.t2, lease, now),
+            (ClientState::Rebinding(lease), None) => self.pause_renewal(lease.expiry, lease, now),
             (
-                State::Selecting(None)
-                | State::Verifying(_, Query::Discover)
-                | State::Requesting { .. }
-                | State::Releasing(_),
+                ClientState::Selecting(None)
+                | ClientState::Verifying(_, Query::Discover)
+                | ClientState::Requesting { .. }
+                | ClientState::Releasing(_),
                 None,
             ) => {
                 let failure = self.revoked.take().map_or(Failure::Timeout, Failure::Refused);
@@ -275,12 +283,14 @@ impl Machine {
     /// Handles a reply with the current transaction ID.
     pub(super) fn handle_reply(&mut self, Reply { server, kind }: Reply, now: Instant) {
         let (address, expected) = match &self.state {
-            State::Init | State::Probing(_) | State::Settling(_) | State::Bound(_) => return,
-            State::Declining(_) | State::Releasing(_) => return self.finish_notification(now),
-            State::Selecting(_) => (None, None),
-            State::Rebooting(address) | State::Rebinding(Lease { address, .. }) => (Some(*address), None),
-            State::Verifying(offer, _) | State::Requesting { offer, .. } => (Some(offer.address), Some(&offer.server)),
-            State::Confirming(lease) | State::Checking(lease) | State::Renewing(lease) => {
+            ClientState::Init | ClientState::Probing(_) | ClientState::Settling(_) | ClientState::Bound(_) => return,
+            ClientState::Declining(_) | ClientState::Releasing(_) => return self.finish_notification(now),
+            ClientState::Selecting(_) => (None, None),
+            ClientState::Rebooting(address) | ClientState::Rebinding(Lease { address, .. }) => (Some(*address), None),
+            ClientState::Verifying(offer, _) | ClientState::Requesting { offer, .. } => {
+                (Some(offer.address), Some(&offer.server))
+            }
+            ClientState::Confirming(lease) | ClientState::Checking(lease) | ClientState::Renewing(lease) => {
                 (Some(lease.address), Some(&lease.server))
             }
         };
@@ -316,16 +326,16 @@ impl Machine {
 
     fn handle_offer(&mut self, offer: Offer, preference: u8, now: Instant) {
         match self.state.clone() {
-            State::Selecting(best) => {
-                self.state = State::Selecting(best.into_iter().chain([(Reverse(preference), offer)]).min());
+            ClientState::Selecting(best) => {
+                self.state = ClientState::Selecting(best.into_iter().chain([(Reverse(preference), offer)]).min());
                 // RFC 8415 §18.2.1: the highest preference ends the wait.
                 self.deadline = if preference == u8::MAX { now } else { self.deadline.min(now + self.collect_time()) };
             }
-            State::Verifying(first, Query::Discover) if !self.is_v6 && first == offer => {
-                self.begin(State::Verifying(first, Query::RebootAgain), now);
+            ClientState::Verifying(first, Query::Discover) if !self.is_v6 && first == offer => {
+                self.begin(ClientState::Verifying(first, Query::RebootAgain), now);
             }
-            State::Verifying(first, Query::Discover) => {
-                self.begin(State::Requesting { conflict: first != offer, offer: first }, now);
+            ClientState::Verifying(first, Query::Discover) => {
+                self.begin(ClientState::Requesting { conflict: first != offer, offer: first }, now);
             }
             _ => {}
         }
@@ -337,22 +347,22 @@ impl Machine {
         let t1 = grant.t1.min(if self.known == Some(grant.address) { MAX_T1 } else { MAX_FIRST_T1 });
         let lease = Lease { server, address: grant.address, t1: at(t1), t2: at(grant.t2), expiry: at(grant.lifetime) };
         match self.state.clone() {
-            State::Verifying(offer, _) => self.begin(State::Requesting { offer, conflict: false }, now),
-            State::Requesting { offer, conflict: true } => self.begin(State::Declining(offer), now),
-            State::Requesting { conflict: false, .. } => {
-                self.state = State::Settling(lease);
+            ClientState::Verifying(offer, _) => self.begin(ClientState::Requesting { offer, conflict: false }, now),
+            ClientState::Requesting { offer, conflict: true } => self.begin(ClientState::Declining(offer), now),
+            ClientState::Requesting { conflict: false, .. } => {
+                self.state = ClientState::Settling(lease);
                 self.deadline = now + self.collect_time() + PROBE_TIME + SETTLE_MARGIN;
             }
-            State::Checking(current) => self.finish_check(Lease { t1: current.t1.min(lease.t1), ..lease }),
+            ClientState::Checking(current) => self.finish_check(Lease { t1: current.t1.min(lease.t1), ..lease }),
             _ => self.bind(lease, now),
         }
     }
 
     fn consider(&mut self, offer: Offer, now: Instant) {
         if self.known == Some(offer.address) {
-            self.begin(State::Requesting { offer, conflict: false }, now);
+            self.begin(ClientState::Requesting { offer, conflict: false }, now);
         } else {
-            self.state = State::Probing(offer);
+            self.state = ClientState::Probing(offer);
         }
     }
 
@@ -362,14 +372,15 @@ impl Machine {
         match offer {
             _ if self.restarts > MAX_RESTARTS => self.fail(Failure::Unstable, now),
             Some(offer) => self.consider(offer, now),
-            None => self.begin(State::Selecting(None), now),
+            None => self.begin(ClientState::Selecting(None), now),
         }
     }
 
     /// Enters a state and sends its message.
-    fn begin(&mut self, state: State, now: Instant) {
+    fn begin(&mut self, state: ClientState, now: Instant) {
         // RFC 2131, table 5: a DHCPREQUEST continues the transaction of the offer.
-        let follows_offer = matches!(self.state, State::Selecting(_) | State::Probing(_) | State::Verifying(..));
+        let follows_offer =
+            matches!(self.state, ClientState::Selecting(_) | ClientState::Probing(_) | ClientState::Verifying(..));
         if self.is_v6 || !follows_offer {
             self.xid = self.xid.wrapping_add(1);
         }
@@ -383,18 +394,18 @@ impl Machine {
 
     fn transmit(&mut self, now: Instant) {
         let (request, limit) = match self.state.clone() {
-            State::Init | State::Probing(_) | State::Settling(_) | State::Bound(_) => return,
-            State::Rebooting(address) => (Request::Reboot(address), None),
-            State::Selecting(_) => (Request::Discover(self.known), None),
-            State::Verifying(_, Query::Discover) => (Request::Discover(self.known), None),
-            State::Verifying(offer, Query::Reboot | Query::RebootAgain) => (Request::Reboot(offer.address), None),
-            State::Requesting { offer, .. } => (Request::Select(offer.address, offer.server), None),
-            State::Declining(offer) => (Request::Decline(offer.address, offer.server), None),
-            State::Confirming(lease) => (Request::Reboot(lease.address), None),
-            State::Checking(lease) => (Request::Reboot(lease.address), Some(lease.t1)),
-            State::Renewing(lease) => (Request::Renew(lease.address, lease.server), Some(lease.t2)),
-            State::Rebinding(lease) => (Request::Rebind(lease.address), None),
-            State::Releasing(lease) => (Request::Release(lease.address, lease.server), None),
+            ClientState::Init | ClientState::Probing(_) | ClientState::Settling(_) | ClientState::Bound(_) => return,
+            ClientState::Rebooting(address) => (Request::Reboot(address), None),
+            ClientState::Selecting(_) => (Request::Discover(self.known), None),
+            ClientState::Verifying(_, Query::Discover) => (Request::Discover(self.known), None),
+            ClientState::Verifying(offer, Query::Reboot | Query::RebootAgain) => (Request::Reboot(offer.address), None),
+            ClientState::Requesting { offer, .. } => (Request::Select(offer.address, offer.server), None),
+            ClientState::Declining(offer) => (Request::Decline(offer.address, offer.server), None),
+            ClientState::Confirming(lease) => (Request::Reboot(lease.address), None),
+            ClientState::Checking(lease) => (Request::Reboot(lease.address), Some(lease.t1)),
+            ClientState::Renewing(lease) => (Request::Renew(lease.address, lease.server), Some(lease.t2)),
+            ClientState::Rebinding(lease) => (Request::Rebind(lease.address), None),
+            ClientState::Releasing(lease) => (Request::Release(lease.address, lease.server), None),
         };
         self.actions.push_back(Action::Send(request, now.saturating_since(self.exchange.started)));
         if self.exchange.transmissions > 0 {
@@ -411,7 +422,7 @@ impl Machine {
     /// INIT-REBOOT is broadcast, so this node can learn from it that the renewal succeeded.
     fn read_back(&mut self, now: Instant) {
         if !self.is_v6
-            && let State::Renewing(lease) | State::Rebinding(lease) = &self.state
+            && let ClientState::Renewing(lease) | ClientState::Rebinding(lease) = &self.state
         {
             let elapsed = now.saturating_since(self.exchange.started);
             self.actions.push_back(Action::Send(Request::Reboot(lease.address), elapsed));
@@ -420,36 +431,36 @@ impl Machine {
 
     /// Ends a decline or a release, which only DHCPv6 servers acknowledge.
     fn finish_notification(&mut self, now: Instant) {
-        if let State::Declining(offer) = &self.state {
+        if let ClientState::Declining(offer) = &self.state {
             self.fail(Failure::Declined(offer.address), now);
-        } else if let State::Releasing(lease) = &self.state {
-            self.report(Ok(lease.address), now + RETRY_INTERVAL, State::Init);
+        } else if let ClientState::Releasing(lease) = &self.state {
+            self.report(Ok(lease.address), now + RETRY_INTERVAL, ClientState::Init);
         }
     }
 
     fn bind(&mut self, lease: Lease, now: Instant) {
         self.known = Some(lease.address);
         let deadline = if self.is_v6 { lease.t1 } else { now + lease.t1.saturating_since(now) / 2 };
-        self.report(Ok(lease.address), deadline, State::Bound(lease));
+        self.report(Ok(lease.address), deadline, ClientState::Bound(lease));
     }
 
     fn finish_check(&mut self, lease: Lease) {
-        self.report(Ok(lease.address), lease.t1, State::Bound(lease));
+        self.report(Ok(lease.address), lease.t1, ClientState::Bound(lease));
     }
 
     /// Backs off exponentially, but not beyond `limit`. RFC 2131 §4.4.5 suggests half of the remaining time, which could
     /// leave the VIP unprotected for hours on a server that comes back without its leases.
     fn pause_renewal(&mut self, limit: Instant, lease: Lease, now: Instant) {
         let pause = now.saturating_since(lease.t1).clamp(RETRY_INTERVAL, MAX_RENEWAL_PAUSE);
-        self.report(Err(Failure::Timeout), limit.min(now + pause), State::Bound(lease));
+        self.report(Err(Failure::Timeout), limit.min(now + pause), ClientState::Bound(lease));
     }
 
     fn fail(&mut self, failure: Failure, now: Instant) {
-        self.report(Err(failure), now + RETRY_INTERVAL, State::Init);
+        self.report(Err(failure), now + RETRY_INTERVAL, ClientState::Init);
     }
 
     /// Ends the attempt and waits in `state` until `deadline`.
-    fn report(&mut self, result: Result<IpAddr, Failure>, deadline: Instant, state: State) {
+    fn report(&mut self, result: Result<IpAddr, Failure>, deadline: Instant, state: ClientState) {
         self.state = state;
         self.deadline = deadline;
         self.revoked = None;

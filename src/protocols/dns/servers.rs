@@ -108,11 +108,11 @@ impl NameServers {
 /// Parses a `nameserver` line. hickory has no place for the zone of a link-local address, so the connections to such a
 /// server are bound to an address on its link.
 fn name_server(line: &str) -> Option<NameServerConfig> {
-    let mut words = line.split(['#', ';']).next()?.split_whitespace();
-    if words.next()? != "nameserver" {
+    let mut fields = line.split(['#', ';']).next()?.split_whitespace();
+    if fields.next()? != "nameserver" {
         return None;
     }
-    let mut parts = words.next()?.split('%');
+    let mut parts = fields.next()?.split('%');
     let mut server = NameServerConfig::udp_and_tcp(parts.next()?.parse().ok()?);
     if let (IpAddr::V6(address), Some(index)) = (server.ip, parts.next().and_then(interface_index)) {
         let source = crate::host::net::source_towards(SocketAddrV6::new(address, PORT, 0, index).into());

@@ -3,7 +3,7 @@ use std::num::NonZeroU32;
 
 use super::*;
 use crate::base::clock;
-use crate::protocols::bfd::Reach;
+use crate::protocols::bfd::HopMode;
 use crate::wire::bfd::{Packet, decode};
 
 const SETTINGS: BfdSettings =
@@ -15,17 +15,17 @@ fn own_address() -> IpAddr {
 }
 
 fn path(local: IpAddr, remote: IpAddr) -> Path {
-    Path { local, remote, scope: 0, interface: None, reach: Reach::Single }
+    Path { local, remote, scope: 0, interface: None, reach: HopMode::Single }
 }
 
-fn handle(service: &Service, path: Path) -> Handle {
+fn handle(service: &Service, path: Path) -> SessionHandle {
     let handle = service.session(SETTINGS, clock::now());
-    handle.aim(path);
+    handle.set_path(path);
     handle
 }
 
 /// Waits until the status satisfies a condition.
-async fn wait(handle: &mut Handle, what: &str, is_it: impl Fn(&Status) -> bool) -> Status {
+async fn wait(handle: &mut SessionHandle, what: &str, is_it: impl Fn(&Status) -> bool) -> Status {
     let limit = clock::now() + Duration::from_secs(10);
     loop {
         let status = handle.status();
@@ -61,7 +61,7 @@ async fn admin_down_after_up_is_no_failure_for_the_peer() {
     let status = wait(&mut two, "Down", is(State::Down)).await;
     assert_eq!((status.failures, status.last_cause), (0, Some(Cause::RemoteAdminDown)));
     assert!(wait(&mut one, "AdminDown", is(State::AdminDown)).await.trouble.is_none());
-    assert!(one.is_over() && !two.is_over());
+    assert!(one.is_admin_down() && !two.is_admin_down());
 }
 
 /// A scripted BFD peer.
@@ -93,13 +93,13 @@ impl Scripted {
         Self { socket, to: (theirs, 3784), packet }
     }
 
-    fn say(&self, state: State) {
+    fn send(&self, state: State) {
         let packet = Packet { state, ..self.packet };
         self.socket.send_to(&packet.encode(), self.to).unwrap();
     }
 
     /// The next packet.
-    fn hear(&mut self) -> Packet {
+    fn receive(&mut self) -> Packet {
         let mut bytes = [0; 100];
         let (octets, from) = self.socket.recv_from(&mut bytes).unwrap();
         assert!(from.port() >= 49152, "{from}");
@@ -116,12 +116,12 @@ async fn a_timeout_is_a_failure_and_foreign_packets_are_discarded() {
     let theirs = own_address();
     let mut peer = Scripted::new(theirs, own);
     let mut handle = handle(&service, path(own, theirs));
-    let first = peer.hear();
+    let first = peer.receive();
     assert_eq!((first.state, first.your_discriminator, first.desired_min_tx), (State::Down, None, 1_000_000));
 
     // A packet from one hop farther away is discarded.
     peer.socket.set_ttl(254).unwrap();
-    peer.say(State::Down);
+    peer.send(State::Down);
     let status = wait(&mut handle, "ignored packet", |status| status.ignored.is_some()).await;
     assert_eq!(status.ignored.as_deref(), Some("TTL 254, expected 255 or more"));
     assert_eq!((status.view.state, status.ups), (State::Down, 0));
@@ -130,7 +130,7 @@ async fn a_timeout_is_a_failure_and_foreign_packets_are_discarded() {
     // A packet for another session is discarded.
     let strange = Packet { your_discriminator: NonZeroU32::new(first.my_discriminator.get() ^ 1), ..peer.packet };
     peer.socket.send_to(&strange.encode(), peer.to).unwrap();
-    peer.say(State::Init);
+    peer.send(State::Init);
     let status = wait(&mut handle, "Up", is(State::Up)).await;
     assert_eq!(status.ignored, None);
     assert_eq!(status.view.detection_time, Some(Duration::from_millis(300)));
@@ -162,9 +162,9 @@ async fn the_thread_exits_after_the_last_handle_has_signaled_admin_down() {
     let shared = Arc::downgrade(&service.0.0);
     let handle = handle(&service, path(own, theirs));
     let mut peer = Scripted::new(theirs, own);
-    peer.hear();
+    peer.receive();
     drop((service, handle));
-    assert_eq!(peer.hear().state, State::AdminDown);
+    assert_eq!(peer.receive().state, State::AdminDown);
     let limit = clock::now() + Duration::from_secs(10);
     while shared.strong_count() > 0 {
         assert!(clock::now() < limit, "the thread lives");
@@ -179,13 +179,13 @@ async fn a_session_that_never_started_reports_admin_down() {
     for path in [None, Some(path)] {
         let mut handle = service.session(SETTINGS, clock::now());
         // Change both in one step, so that the thread sees no intermediate state.
-        service.0.0.want(|table| {
-            let wanted = table.sessions.get_mut(&handle.number).unwrap();
-            wanted.path = path;
-            wanted.is_over = true;
+        service.0.0.update(|table| {
+            let desired = table.sessions.get_mut(&handle.number).unwrap();
+            desired.path = path;
+            desired.is_stopping = true;
         });
         let status = wait(&mut handle, "AdminDown", is(State::AdminDown)).await;
-        assert_eq!((status.ups, status.failures, handle.is_over()), (0, 0, true));
+        assert_eq!((status.ups, status.failures, handle.is_admin_down()), (0, 0, true));
     }
 }
 
@@ -196,16 +196,16 @@ async fn a_second_session_with_the_same_endpoints_is_rejected() {
     let theirs = own_address();
     let mut peer = Scripted::new(theirs, own);
     let mut one = handle(&service, path(own, theirs));
-    let first = peer.hear();
+    let first = peer.receive();
     let mut two = handle(&service, path(own, theirs));
     let status = wait(&mut two, "trouble", |status| status.trouble.is_some()).await;
     let expected = format!("another peer already uses BFD between {own} and {theirs}; enable BFD for only one of them");
     assert_eq!((status.trouble, status.view.state), (Some(expected), State::Down));
-    peer.say(State::Init);
+    peer.send(State::Init);
     wait(&mut one, "Up", is(State::Up)).await;
     drop(one);
     // The peer receives the end of the first session, then the start of the second.
     wait(&mut two, "no trouble", |status| status.trouble.is_none()).await;
-    let next = std::iter::repeat_with(|| peer.hear()).find(|next| next.my_discriminator != first.my_discriminator);
+    let next = std::iter::repeat_with(|| peer.receive()).find(|next| next.my_discriminator != first.my_discriminator);
     assert_eq!(next.unwrap().state, State::Down);
 }

@@ -34,17 +34,17 @@ fn hop(address: &str) -> Option<NextHop> {
     Some(address.parse::<IpAddr>().unwrap().into())
 }
 
-fn wish(until: Until, med: u32) -> Announcement {
+fn announcement(until: Until, med: u32) -> Announcement {
     let preference = Preference { med: Some(med), local_pref: Some(7), prepend: 0 };
     Announcement { term: Some(9), preference, ..Announcement::new(until) }
 }
 
 fn routes<const N: usize>(routes: [(&str, Announcement); N]) -> RouteSet {
-    routes.into_iter().map(|(prefix, wish)| (net(prefix), wish)).collect()
+    routes.into_iter().map(|(prefix, announcement)| (net(prefix), announcement)).collect()
 }
 
 fn poll_all(adj: &mut AdjOut, now: Instant) -> Vec<Update> {
-    std::iter::from_fn(|| adj.poll(now)).map(|told| told.update).collect()
+    std::iter::from_fn(|| adj.poll(now)).map(|sent| sent.update).collect()
 }
 
 /// An eBGP route with default attributes.
@@ -81,7 +81,7 @@ const C: &str = "2001:db8:88::40/128";
 /// A session over which A and B were announced and confirmed.
 fn with_a_and_b() -> AdjOut {
     let mut adj = AdjOut::new(ebgp());
-    adj.want(T0, &routes([(A, wish(Until::At(at(10)), 5)), (B, wish(Until::At(at(10)), 5))]));
+    adj.set_routes(T0, &routes([(A, announcement(Until::At(at(10)), 5)), (B, announcement(Until::At(at(10)), 5))]));
     assert_eq!(poll_all(&mut adj, T0), [announce(A, "10.0.0.1", 5), announce(B, "10.0.0.1", 5), V4_END, V6_END]);
     adj
 }
@@ -89,7 +89,7 @@ fn with_a_and_b() -> AdjOut {
 #[test]
 fn the_first_set_ends_with_the_end_of_rib_of_each_family() {
     let mut adj = AdjOut::new(ebgp());
-    adj.want(T0, &routes([(A, wish(Until::Forever, 5)), (C, wish(Until::Forever, 6))]));
+    adj.set_routes(T0, &routes([(A, announcement(Until::Forever, 5)), (C, announcement(Until::Forever, 6))]));
     let expected = [announce(A, "10.0.0.1", 5), announce(C, "2001:db8::1", 6), V4_END, V6_END];
     assert_eq!(poll_all(&mut adj, T0), expected);
     assert_eq!(poll_all(&mut adj, T0), []);
@@ -100,8 +100,8 @@ fn the_first_set_ends_with_the_end_of_rib_of_each_family() {
 #[test]
 fn ibgp_routes_have_an_empty_path_and_local_pref() {
     let mut adj = AdjOut::new(Profile { ibgp: true, ..ebgp() });
-    let unspecified = Announcement { preference: Preference::default(), ..wish(Until::Forever, 0) };
-    adj.want(T0, &routes([(A, wish(Until::Forever, 5)), (B, unspecified)]));
+    let unspecified = Announcement { preference: Preference::default(), ..announcement(Until::Forever, 0) };
+    adj.set_routes(T0, &routes([(A, announcement(Until::Forever, 5)), (B, unspecified)]));
     let a = Update::Announce(internal(A, Some(5), 7));
     let b = Update::Announce(internal(B, None, 100));
     assert_eq!(poll_all(&mut adj, T0), [a, b, V4_END, V6_END]);
@@ -112,9 +112,9 @@ fn communities(text: &str) -> Communities {
 }
 
 /// The route that is advertised for these peer and route attributes.
-fn told(profile: Profile, attributes: Attributes) -> Vec<Update> {
+fn sent(profile: Profile, attributes: Attributes) -> Vec<Update> {
     let mut adj = AdjOut::new(Profile { families: [Family::Ipv4Unicast].into(), ..profile });
-    adj.want(T0, &routes([(A, Announcement { attributes, ..wish(Until::Forever, 5) })]));
+    adj.set_routes(T0, &routes([(A, Announcement { attributes, ..announcement(Until::Forever, 5) })]));
     poll_all(&mut adj, T0)
 }
 
@@ -142,18 +142,18 @@ fn route_attributes_override_peer_attributes_and_both_override_the_fence() {
         vec![Update::Announce(Route { med, as_path, communities, ..route(A, "10.0.0.1") }), V4_END]
     };
     let both = communities("65000:1 65000:2 no-export 65000:1:1");
-    assert_eq!(told(external(none()), none()), expected(5, 1, none().communities));
-    assert_eq!(told(external(of_peer.clone()), none()), expected(20, 2, of_peer.communities.clone()));
-    assert_eq!(told(external(none()), of_route.clone()), expected(10, 4, of_route.communities.clone()));
-    assert_eq!(told(external(of_peer.clone()), of_route.clone()), expected(10, 4, both.clone()));
+    assert_eq!(sent(external(none()), none()), expected(5, 1, none().communities));
+    assert_eq!(sent(external(of_peer.clone()), none()), expected(20, 2, of_peer.communities.clone()));
+    assert_eq!(sent(external(none()), of_route.clone()), expected(10, 4, of_route.communities.clone()));
+    assert_eq!(sent(external(of_peer.clone()), of_route.clone()), expected(10, 4, both.clone()));
     // For iBGP, LOCAL_PREF follows the same precedence and nothing is prepended.
     let inside = |attributes| Profile { ibgp: true, attributes, ..ebgp() };
     let expected = |med, local_pref, communities| {
         vec![Update::Announce(Route { communities, ..internal(A, Some(med), local_pref) }), V4_END]
     };
-    assert_eq!(told(inside(none()), none()), expected(5, 7, none().communities));
-    assert_eq!(told(inside(of_peer.clone()), none()), expected(20, 200, of_peer.communities.clone()));
-    assert_eq!(told(inside(of_peer), of_route), expected(10, 100, both));
+    assert_eq!(sent(inside(none()), none()), expected(5, 7, none().communities));
+    assert_eq!(sent(inside(of_peer.clone()), none()), expected(20, 200, of_peer.communities.clone()));
+    assert_eq!(sent(inside(of_peer), of_route), expected(10, 100, both));
 }
 
 #[test]
@@ -163,8 +163,8 @@ fn a_route_for_other_peers_is_withdrawn_and_reported() {
         ..Attributes::default()
     };
     let mut adj = with_a_and_b();
-    let wish = |attributes| Announcement { attributes, ..wish(Until::At(at(10)), 5) };
-    adj.want(T0, &routes([(A, wish(peers(2))), (B, wish(peers(3)))]));
+    let announcement = |attributes| Announcement { attributes, ..announcement(Until::At(at(10)), 5) };
+    adj.set_routes(T0, &routes([(A, announcement(peers(2))), (B, announcement(peers(3)))]));
     assert_eq!(poll_all(&mut adj, T0), [withdraw(B)]);
     assert_eq!(adj.unsendable(), &[(net(B), Unsendable::OtherPeers)].into());
 }
@@ -174,25 +174,25 @@ fn prepend_counts_are_added_for_ebgp_only() {
     let attributes = Attributes { prepend: Some(2), ..Attributes::default() };
     let wanted = |prepend| {
         let preference = Preference { med: Some(5), local_pref: Some(7), prepend };
-        let wish = Announcement { preference, ..Announcement::new(Until::Forever) };
-        routes([A, B].map(|prefix| (prefix, wish.clone())))
+        let announcement = Announcement { preference, ..Announcement::new(Until::Forever) };
+        routes([A, B].map(|prefix| (prefix, announcement.clone())))
     };
     let external = |prefix, asns| {
         Update::Announce(Route { med: Some(5), as_path: vec![65001; asns], ..route(prefix, "10.0.0.1") })
     };
     let mut adj = AdjOut::new(Profile { attributes: attributes.clone(), ..ebgp() });
-    adj.want(T0, &wanted(12));
+    adj.set_routes(T0, &wanted(12));
     assert_eq!(poll_all(&mut adj, T0), [external(A, 15), external(B, 15), V4_END, V6_END]);
     // The attributes are equal, so the routes share one message.
     let [a, b] = [A, B].map(|prefix| adj.sent[&net(prefix)].path.clone());
     assert!(Arc::ptr_eq(&a, &b));
-    adj.want(T0, &wanted(9));
+    adj.set_routes(T0, &wanted(9));
     assert_eq!(poll_all(&mut adj, T0), [external(A, 12), external(B, 12)]);
     let mut inside = AdjOut::new(Profile { ibgp: true, attributes, ..ebgp() });
-    inside.want(T0, &wanted(12));
+    inside.set_routes(T0, &wanted(12));
     let expected = [A, B].map(|prefix| Update::Announce(internal(prefix, Some(5), 7)));
     assert_eq!(poll_all(&mut inside, T0), [&expected[..], &[V4_END, V6_END]].concat());
-    inside.want(T0, &wanted(9));
+    inside.set_routes(T0, &wanted(9));
     assert_eq!(poll_all(&mut inside, T0), []);
 }
 
@@ -200,8 +200,8 @@ fn prepend_counts_are_added_for_ebgp_only() {
 fn attributes_that_changed_are_announced_at_once() {
     let mut adj = with_a_and_b();
     let attributes = Attributes { communities: communities("65000:1"), ..Attributes::default() };
-    let tagged = Announcement { attributes: attributes.clone(), ..wish(Until::At(at(10)), 5) };
-    adj.want(T0, &routes([(A, tagged), (B, wish(Until::At(at(10)), 5))]));
+    let tagged = Announcement { attributes: attributes.clone(), ..announcement(Until::At(at(10)), 5) };
+    adj.set_routes(T0, &routes([(A, tagged), (B, announcement(Until::At(at(10)), 5))]));
     let communities = attributes.communities;
     let expected = Update::Announce(Route { communities, med: Some(5), ..route(A, "10.0.0.1") });
     assert_eq!(poll_all(&mut adj, T0), [expected]);
@@ -211,44 +211,44 @@ fn attributes_that_changed_are_announced_at_once() {
 fn an_ipv4_route_may_have_an_ipv6_next_hop() {
     let next_hop_v4 = hop("2001:db8::1");
     let expected = Update::Announce(Route { med: Some(5), ..route(A, "2001:db8::1") });
-    assert_eq!(told(Profile { next_hop_v4, ..ebgp() }, Attributes::default()), [expected, V4_END]);
+    assert_eq!(sent(Profile { next_hop_v4, ..ebgp() }, Attributes::default()), [expected, V4_END]);
 }
 
 #[test]
 fn graceful_shutdown_readvertises_routes_with_the_lowest_preference() {
     let mut adj = AdjOut::new(Profile { ibgp: true, ..ebgp() });
-    let wanted = routes([(A, wish(Until::At(at(10)), 5))]);
-    adj.want(T0, &wanted);
+    let wanted = routes([(A, announcement(Until::At(at(10)), 5))]);
+    adj.set_routes(T0, &wanted);
     assert_eq!(poll_all(&mut adj, T0), [Update::Announce(internal(A, Some(5), 7)), V4_END, V6_END]);
-    adj.set_about_to_go(true);
-    adj.want(T0, &wanted);
+    adj.set_graceful_shutdown(true);
+    adj.set_routes(T0, &wanted);
     let communities = [Community::GRACEFUL_SHUTDOWN].into_iter().collect();
     let last_choice = Update::Announce(Route { communities, ..internal(A, Some(5), 0) });
-    assert_eq!((poll_all(&mut adj, T0), adj.end()), (vec![last_choice], Some(at(10))));
+    assert_eq!((poll_all(&mut adj, T0), adj.expiry()), (vec![last_choice], Some(at(10))));
     // Lease expiry is unaffected.
-    adj.want(T0, &routes([(A, wish(Until::At(at(20)), 5))]));
-    assert_eq!((poll_all(&mut adj, T0), adj.end()), (vec![], Some(at(20))));
+    adj.set_routes(T0, &routes([(A, announcement(Until::At(at(20)), 5))]));
+    assert_eq!((poll_all(&mut adj, T0), adj.expiry()), (vec![], Some(at(20))));
     // The operator cancels the drain.
-    adj.set_about_to_go(false);
-    adj.want(T0, &routes([(A, wish(Until::At(at(20)), 5))]));
+    adj.set_graceful_shutdown(false);
+    adj.set_routes(T0, &routes([(A, announcement(Until::At(at(20)), 5))]));
     assert_eq!(poll_all(&mut adj, T0), [Update::Announce(internal(A, Some(5), 7))]);
-    adj.want(at(20), &routes([(A, wish(Until::At(at(20)), 5))]));
+    adj.set_routes(at(20), &routes([(A, announcement(Until::At(at(20)), 5))]));
     assert_eq!(poll_all(&mut adj, at(20)), [withdraw(A)]);
 }
 
 #[test]
 fn withdrawals_come_before_announcements() {
     let mut adj = with_a_and_b();
-    adj.want(T0, &routes([(A, wish(Until::At(at(10)), 4)), (C, wish(Until::At(at(10)), 4))]));
+    adj.set_routes(T0, &routes([(A, announcement(Until::At(at(10)), 4)), (C, announcement(Until::At(at(10)), 4))]));
     assert_eq!(poll_all(&mut adj, T0), [withdraw(B), announce(A, "10.0.0.1", 4), announce(C, "2001:db8::1", 4)]);
 }
 
 #[test]
 fn a_withdrawal_overtakes_pending_advertisements() {
     let mut adj = AdjOut::new(ebgp());
-    adj.want(T0, &routes([(A, wish(Until::Forever, 5)), (B, wish(Until::Forever, 5))]));
+    adj.set_routes(T0, &routes([(A, announcement(Until::Forever, 5)), (B, announcement(Until::Forever, 5))]));
     assert_eq!(adj.poll(T0), Some(announce(A, "10.0.0.1", 5).into()));
-    adj.want(T0, &routes([]));
+    adj.set_routes(T0, &routes([]));
     assert_eq!(adj.outstanding(), [net(A)].into());
     assert_eq!(poll_all(&mut adj, T0), [withdraw(A), V4_END, V6_END]);
 }
@@ -256,48 +256,48 @@ fn a_withdrawal_overtakes_pending_advertisements() {
 #[test]
 fn a_later_expiry_needs_no_update_but_a_changed_metric_does() {
     let mut adj = with_a_and_b();
-    assert_eq!(adj.end(), Some(at(10)));
-    adj.want(T0, &routes([(A, wish(Until::At(at(20)), 5)), (B, wish(Until::At(at(15)), 5))]));
-    assert_eq!((poll_all(&mut adj, T0), adj.end()), (vec![], Some(at(15))));
-    adj.want(T0, &routes([(A, wish(Until::Forever, 4)), (B, wish(Until::Forever, 5))]));
-    assert_eq!((poll_all(&mut adj, T0), adj.end()), (vec![announce(A, "10.0.0.1", 4)], None));
+    assert_eq!(adj.expiry(), Some(at(10)));
+    adj.set_routes(T0, &routes([(A, announcement(Until::At(at(20)), 5)), (B, announcement(Until::At(at(15)), 5))]));
+    assert_eq!((poll_all(&mut adj, T0), adj.expiry()), (vec![], Some(at(15))));
+    adj.set_routes(T0, &routes([(A, announcement(Until::Forever, 4)), (B, announcement(Until::Forever, 5))]));
+    assert_eq!((poll_all(&mut adj, T0), adj.expiry()), (vec![announce(A, "10.0.0.1", 4)], None));
     // LOCAL_PREF is not sent over eBGP, so changing it needs no UPDATE.
     let preferred = Announcement {
         preference: Preference { med: Some(5), local_pref: Some(9), prepend: 0 },
-        ..wish(Until::Forever, 5)
+        ..announcement(Until::Forever, 5)
     };
-    adj.want(T0, &routes([(A, wish(Until::Forever, 4)), (B, preferred)]));
+    adj.set_routes(T0, &routes([(A, announcement(Until::Forever, 4)), (B, preferred)]));
     assert_eq!(poll_all(&mut adj, T0), []);
 }
 
 #[test]
 fn expired_routes_are_ignored() {
     let mut adj = with_a_and_b();
-    adj.want(at(10), &routes([(A, wish(Until::At(at(10)), 5)), (B, wish(Until::At(at(11)), 5))]));
+    adj.set_routes(at(10), &routes([(A, announcement(Until::At(at(10)), 5)), (B, announcement(Until::At(at(11)), 5))]));
     assert_eq!(poll_all(&mut adj, at(10)), [withdraw(A)]);
     // A route that expires before it is polled is not advertised.
     let mut late = AdjOut::new(ebgp());
-    late.want(T0, &routes([(A, wish(Until::At(at(1)), 5))]));
+    late.set_routes(T0, &routes([(A, announcement(Until::At(at(1)), 5))]));
     assert_eq!(poll_all(&mut late, at(1)), [V4_END, V6_END]);
-    assert_eq!((late.outstanding(), late.end()), (BTreeSet::new(), None));
+    assert_eq!((late.outstanding(), late.expiry()), (BTreeSet::new(), None));
 }
 
 #[test]
 fn a_route_that_comes_back_before_its_withdrawal_is_delivered_is_announced_again() {
     let mut adj = with_a_and_b();
-    adj.want(T0, &routes([]));
+    adj.set_routes(T0, &routes([]));
     assert_eq!(poll_all(&mut adj, T0), [withdraw(A), withdraw(B)]);
-    adj.want(T0, &routes([(A, wish(Until::At(at(30)), 5))]));
+    adj.set_routes(T0, &routes([(A, announcement(Until::At(at(30)), 5))]));
     assert_eq!(poll_all(&mut adj, T0), [announce(A, "10.0.0.1", 5)]);
-    adj.told_at(200);
+    adj.record_offset(200);
     assert!(adj.delivered(200));
-    assert_eq!((adj.outstanding(), adj.end()), ([net(A)].into(), Some(at(30))));
+    assert_eq!((adj.outstanding(), adj.expiry()), ([net(A)].into(), Some(at(30))));
 }
 
 #[test]
 fn a_refresh_sends_the_family_again() {
     let mut adj = with_a_and_b();
-    adj.want(T0, &routes([(A, wish(Until::Forever, 5)), (C, wish(Until::Forever, 5))]));
+    adj.set_routes(T0, &routes([(A, announcement(Until::Forever, 5)), (C, announcement(Until::Forever, 5))]));
     adj.resend(Family::Ipv4Unicast);
     assert_eq!(
         poll_all(&mut adj, T0),
@@ -305,7 +305,7 @@ fn a_refresh_sends_the_family_again() {
     );
     adj.resend(Family::Ipv6Unicast);
     // An unchanged route set does not cancel the route refresh.
-    adj.want(T0, &routes([(A, wish(Until::Forever, 5)), (C, wish(Until::Forever, 5))]));
+    adj.set_routes(T0, &routes([(A, announcement(Until::Forever, 5)), (C, announcement(Until::Forever, 5))]));
     assert_eq!(poll_all(&mut adj, T0), [announce(C, "2001:db8::1", 5), V6_END]);
 }
 
@@ -316,36 +316,36 @@ fn repeated_route_refreshes_are_coalesced() {
         adj.resend(Family::Ipv4Unicast);
     }
     // A refresh does no work until it is polled.
-    assert_eq!((&adj.to_announce, &adj.to_end, adj.is_told()), (&BTreeSet::new(), &BTreeSet::new(), false));
-    let told: Vec<_> = std::iter::from_fn(|| adj.poll(T0)).collect();
-    assert_eq!(told.iter().map(Told::is_news).collect::<Vec<_>>(), [false; 3]);
-    let told: Vec<_> = told.into_iter().map(|told| told.update).collect();
-    assert_eq!(told, [announce(A, "10.0.0.1", 5), announce(B, "10.0.0.1", 5), V4_END]);
-    assert!(adj.is_told());
+    assert_eq!((&adj.to_announce, &adj.to_end, adj.is_drained()), (&BTreeSet::new(), &BTreeSet::new(), false));
+    let sent: Vec<_> = std::iter::from_fn(|| adj.poll(T0)).collect();
+    assert_eq!(sent.iter().map(PendingUpdate::is_change).collect::<Vec<_>>(), [false; 3]);
+    let sent: Vec<_> = sent.into_iter().map(|sent| sent.update).collect();
+    assert_eq!(sent, [announce(A, "10.0.0.1", 5), announce(B, "10.0.0.1", 5), V4_END]);
+    assert!(adj.is_drained());
 }
 
 #[test]
 fn a_refreshed_route_is_a_change_only_if_its_attributes_differ() {
     let mut adj = with_a_and_b();
-    adj.want(T0, &routes([(A, wish(Until::Forever, 5)), (B, wish(Until::Forever, 4))]));
+    adj.set_routes(T0, &routes([(A, announcement(Until::Forever, 5)), (B, announcement(Until::Forever, 4))]));
     adj.resend(Family::Ipv4Unicast);
-    let told: Vec<_> = std::iter::from_fn(|| adj.poll(T0)).collect();
+    let sent: Vec<_> = std::iter::from_fn(|| adj.poll(T0)).collect();
     assert_eq!(
-        told,
+        sent,
         [
-            Told { update: announce(A, "10.0.0.1", 5), is_repeated: true },
-            Told { update: announce(B, "10.0.0.1", 4), is_repeated: false },
-            Told { update: V4_END, is_repeated: false },
+            PendingUpdate { update: announce(A, "10.0.0.1", 5), is_repeated: true },
+            PendingUpdate { update: announce(B, "10.0.0.1", 4), is_repeated: false },
+            PendingUpdate { update: V4_END, is_repeated: false },
         ]
     );
 }
 
 #[test]
 fn unsendable_routes_are_reported_with_the_reason() {
-    let set = routes([(A, wish(Until::Forever, 5)), (C, wish(Until::Forever, 5))]);
+    let set = routes([(A, announcement(Until::Forever, 5)), (C, announcement(Until::Forever, 5))]);
     let unsendable = |profile| {
         let mut adj = AdjOut::new(profile);
-        adj.want(T0, &set);
+        adj.set_routes(T0, &set);
         (poll_all(&mut adj, T0), adj.unsendable().clone())
     };
     let v4 = [Family::Ipv4Unicast].into();
@@ -365,31 +365,31 @@ fn unsendable_routes_are_reported_with_the_reason() {
 
 #[test]
 fn a_martian_next_hop_is_never_sent() {
-    let set = routes([(A, wish(Until::Forever, 5)), (C, wish(Until::Forever, 5))]);
-    let told = |profile| {
+    let set = routes([(A, announcement(Until::Forever, 5)), (C, announcement(Until::Forever, 5))]);
+    let sent = |profile| {
         let mut adj = AdjOut::new(profile);
-        adj.want(T0, &set);
+        adj.set_routes(T0, &set);
         (poll_all(&mut adj, T0), adj.unsendable().clone())
     };
     for hop in ["0.0.0.0", "0.1.2.3", "127.0.0.1", "127.255.255.255", "224.0.0.5", "240.0.0.1", "255.255.255.255"] {
         assert_eq!(
-            told(Profile { next_hop_v4: self::hop(hop), ..ebgp() }),
+            sent(Profile { next_hop_v4: self::hop(hop), ..ebgp() }),
             (vec![announce(C, "2001:db8::1", 5), V4_END, V6_END], [(net(A), Unsendable::MartianNextHop)].into()),
             "{hop}"
         );
     }
     for hop in ["::", "::1", "ff02::5", "::ffff:10.0.0.1"] {
         assert_eq!(
-            told(Profile { next_hop_v6: self::hop(hop), ..ebgp() }),
+            sent(Profile { next_hop_v6: self::hop(hop), ..ebgp() }),
             (vec![announce(A, "10.0.0.1", 5), V4_END, V6_END], [(net(C), Unsendable::MartianNextHop)].into()),
             "{hop}"
         );
     }
     let local = Profile { next_hop_v4: hop("127.0.0.1"), loopback_next_hop: true, ..ebgp() };
     let expected = vec![announce(A, "127.0.0.1", 5), announce(C, "2001:db8::1", 5), V4_END, V6_END];
-    assert_eq!(told(local.clone()), (expected, BTreeMap::new()));
+    assert_eq!(sent(local.clone()), (expected, BTreeMap::new()));
     let nowhere = Profile { next_hop_v4: hop("0.0.0.0"), ..local };
-    assert_eq!(told(nowhere).1, [(net(A), Unsendable::MartianNextHop)].into());
+    assert_eq!(sent(nowhere).1, [(net(A), Unsendable::MartianNextHop)].into());
 }
 
 /// Applies updates to a model of the peer's Adj-RIB-In.
@@ -427,13 +427,13 @@ proptest! {
                 .iter()
                 .enumerate()
                 .filter(|(i, _)| mask & (1 << i) != 0)
-                .map(|(_, prefix)| (net(prefix), wish(Until::At(now + Duration::from_secs(length)), med)))
+                .map(|(_, prefix)| (net(prefix), announcement(Until::At(now + Duration::from_secs(length)), med)))
                 .collect();
-            adj.want(now, &wanted);
-            let told: Vec<_> = (0..polls).map_while(|_| adj.poll(now)).map(|told| told.update).collect();
-            apply(&mut rib, &told);
-            adj.told_at(position);
-            withdrawn.extend(told.iter().filter_map(|update| match update {
+            adj.set_routes(now, &wanted);
+            let sent: Vec<_> = (0..polls).map_while(|_| adj.poll(now)).map(|sent| sent.update).collect();
+            apply(&mut rib, &sent);
+            adj.record_offset(position);
+            withdrawn.extend(sent.iter().filter_map(|update| match update {
                 Update::Withdraw(prefix) => Some((*prefix, position)),
                 Update::Announce(_) | Update::EndOfRib(_) => None,
             }));
@@ -443,8 +443,8 @@ proptest! {
             let held: BTreeSet<_> = rib.keys().chain(on_its_way).copied().collect();
             prop_assert!(adj.outstanding().is_superset(&held));
             prop_assert_eq!(&adj.outstanding() - &adj.to_announce, &held - &adj.to_announce);
-            prop_assert!(held.is_empty() || adj.end().is_some());
-            prop_assert_eq!(adj.end(), adj.first_end());
+            prop_assert!(held.is_empty() || adj.expiry().is_some());
+            prop_assert_eq!(adj.expiry(), adj.earliest_expiry());
         }
         apply(&mut rib, &poll_all(&mut adj, now));
         let routes: BTreeMap<_, _> = wanted.keys().map(|prefix| (*prefix, wanted[prefix].preference.med)).collect();

@@ -8,12 +8,15 @@ impl StateName {
     /// §8.2.2, RFC 6608 §4). Returns `None` if the type is expected or there is no connection.
     #[must_use]
     pub fn refusal(self, kind: MessageType) -> Option<Notification> {
-        use MessageType::{Keepalive, Notification as Goodbye, Open, RouteRefresh, Update};
+        use MessageType::{Keepalive, Open, RouteRefresh, Update};
         let state = match (self, kind) {
-            (Self::Idle | Self::Active | Self::Connect, Open | Update | Goodbye | Keepalive | RouteRefresh)
-            | (Self::OpenSent, Open | Goodbye)
-            | (Self::OpenConfirm, Keepalive | Goodbye)
-            | (Self::Established, Update | Goodbye | Keepalive | RouteRefresh) => return None,
+            (
+                Self::Idle | Self::Active | Self::Connect,
+                Open | Update | MessageType::Notification | Keepalive | RouteRefresh,
+            )
+            | (Self::OpenSent, Open | MessageType::Notification)
+            | (Self::OpenConfirm, Keepalive | MessageType::Notification)
+            | (Self::Established, Update | MessageType::Notification | Keepalive | RouteRefresh) => return None,
             (Self::OpenSent, Update | Keepalive | RouteRefresh) => error::UNEXPECTED_IN_OPEN_SENT,
             // A collision (RFC 4271 §6.8) is an OPEN on another connection.
             (Self::OpenConfirm, Open | Update | RouteRefresh) => error::UNEXPECTED_IN_OPEN_CONFIRM,

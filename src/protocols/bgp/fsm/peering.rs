@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Action, BySide, Config, Fsm, Input, STABLE_AFTER, Side, State, StateName};
+use super::{Action, BySide, Config, Fsm, Input, STABLE_AFTER, SessionState, Side, StateName};
 use crate::base::time::Instant;
 use crate::protocols::bgp::settings::Connect;
 use crate::wire::bgp::{Message, Notification, Open, Session, error};
@@ -53,7 +53,7 @@ impl Peering {
     }
 
     /// Delivers a peer-wide event to both state machines: [`Input::Start`], [`Input::Stop`] or [`Input::Reset`].
-    pub fn tell(&mut self, now: Instant, input: &Input) {
+    pub(crate) fn handle_both(&mut self, now: Instant, input: &Input) {
         for side in Side::ALL {
             let starts = match (self.connect, side) {
                 (Connect::Active | Connect::Both, Side::Outgoing)
@@ -116,7 +116,7 @@ impl Peering {
 
     /// The state of the connection that is closest to Established.
     #[must_use]
-    pub fn state(&self) -> &State {
+    pub fn state(&self) -> &SessionState {
         self.side(self.furthest())
     }
 
@@ -129,7 +129,7 @@ impl Peering {
 
     /// The state of one connection.
     #[must_use]
-    pub fn side(&self, side: Side) -> &State {
+    pub fn side(&self, side: Side) -> &SessionState {
         self.machines[side].state()
     }
 
@@ -142,7 +142,7 @@ impl Peering {
     /// Whether both state machines are idle until the next [`Input::Start`].
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        self.machines.iter().all(|fsm| matches!(fsm.state(), State::Idle { retry_at: None }))
+        self.machines.iter().all(|fsm| matches!(fsm.state(), SessionState::Idle { retry_at: None }))
     }
 
     /// Decides how to handle a new incoming connection.
@@ -153,10 +153,12 @@ impl Peering {
             return Admission::Refuse(Notification::plain(error::CEASE_COLLISION));
         }
         match self.machines.incoming.state() {
-            State::Active => Admission::Take,
-            State::OpenSent { .. } => Admission::Replace,
-            State::Idle { .. } | State::Connect { .. } | State::OpenConfirm { .. } => Admission::Wait,
-            State::Established { .. } => Admission::Refuse(Notification::plain(error::CEASE_COLLISION)),
+            SessionState::Active => Admission::Take,
+            SessionState::OpenSent { .. } => Admission::Replace,
+            SessionState::Idle { .. } | SessionState::Connect { .. } | SessionState::OpenConfirm { .. } => {
+                Admission::Wait
+            }
+            SessionState::Established { .. } => Admission::Refuse(Notification::plain(error::CEASE_COLLISION)),
         }
     }
 
@@ -167,19 +169,19 @@ impl Peering {
         }
         let preferred = self.preferred(open);
         match self.side(side.other()) {
-            State::Idle { .. } | State::Active => Verdict::Both,
+            SessionState::Idle { .. } | SessionState::Active => Verdict::Both,
             // The other side is not connected yet. Cancelling it avoids a collision.
-            State::Connect { .. } => Verdict::Only(side),
+            SessionState::Connect { .. } => Verdict::Only(side),
             // The RFC allows resolution in OpenSent once the peer's identifier is known. Resolve only in favour of the
             // connection that received the OPEN, because the other may never receive one.
-            State::OpenSent { .. } if preferred == side => Verdict::Only(side),
-            State::OpenSent { .. } => Verdict::Both,
-            State::OpenConfirm { .. } => Verdict::Only(preferred),
+            SessionState::OpenSent { .. } if preferred == side => Verdict::Only(side),
+            SessionState::OpenSent { .. } => Verdict::Both,
+            SessionState::OpenConfirm { .. } => Verdict::Only(preferred),
             // Both connections predate the session, as later ones are rejected. The peer may have chosen this one
             // before reaching Established, or may be about to close it. Closing it now could lose both connections, so
             // wait for the peer's KEEPALIVE or Cease.
-            State::Established { .. } if preferred == side => Verdict::Both,
-            State::Established { .. } => Verdict::Only(side.other()),
+            SessionState::Established { .. } if preferred == side => Verdict::Both,
+            SessionState::Established { .. } => Verdict::Only(side.other()),
         }
     }
 
@@ -203,12 +205,13 @@ impl Peering {
     }
 
     fn step(&mut self, now: Instant, side: Side, input: impl FnOnce(&mut Fsm)) {
-        let was_stable = matches!(self.side(side), State::Established { since, .. } if now - *since >= STABLE_AFTER);
+        let was_stable =
+            matches!(self.side(side), SessionState::Established { since, .. } if now - *since >= STABLE_AFTER);
         let was_held = self.is_held(Side::Outgoing);
         input(&mut self.machines[side]);
         self.collect(side);
         if was_stable && self.side(side).name() != StateName::Established {
-            self.machines[side.other()].forgive();
+            self.machines[side.other()].reset_backoff();
         }
         // The router may have opened the lost session, but only this node retries promptly.
         self.machines.outgoing.lost_at = self.machines.outgoing.lost_at.max(self.machines.incoming.lost_at);

@@ -5,7 +5,7 @@ use std::mem;
 use super::negotiation::SHORTEST_KEEPALIVE;
 use super::{
     Action, CONNECT_TIMEOUT, Close, Fsm, Input, Negotiated, OPEN_TIMEOUT, RECOVERY_INTERVAL, RECOVERY_PERIOD, Reason,
-    Reset, STABLE_AFTER, Side, State, StateName, Timers,
+    Reset, STABLE_AFTER, SessionState, Side, StateName, Timers,
 };
 use crate::base::backoff;
 use crate::base::time::Instant;
@@ -15,12 +15,12 @@ impl Fsm {
     /// Processes an input event.
     pub fn handle(&mut self, now: Instant, input: Input) {
         self.step(|fsm, state| match state {
-            State::Idle { retry_at } => fsm.idle(now, retry_at, input),
-            State::Active => fsm.active(now, input),
-            State::Connect { deadline } => fsm.connect(now, deadline, input),
-            State::OpenSent { hold } => fsm.open_sent(now, hold, input),
-            State::OpenConfirm { negotiated, timers } => fsm.open_confirm(now, negotiated, timers, input),
-            State::Established { negotiated, timers, since } => {
+            SessionState::Idle { retry_at } => fsm.idle(now, retry_at, input),
+            SessionState::Active => fsm.active(now, input),
+            SessionState::Connect { deadline } => fsm.connect(now, deadline, input),
+            SessionState::OpenSent { hold } => fsm.open_sent(now, hold, input),
+            SessionState::OpenConfirm { negotiated, timers } => fsm.open_confirm(now, negotiated, timers, input),
+            SessionState::Established { negotiated, timers, since } => {
                 fsm.established(now, Up { negotiated, timers, since }, input)
             }
         });
@@ -32,37 +32,45 @@ impl Fsm {
             return;
         }
         self.step(|fsm, state| match state {
-            State::Idle { .. } => fsm.begin(now, Reason::RetryDue),
-            State::Active => State::Active,
-            State::Connect { .. } => {
+            SessionState::Idle { .. } => fsm.begin(now, Reason::RetryDue),
+            SessionState::Active => SessionState::Active,
+            SessionState::Connect { .. } => {
                 fsm.act(Action::Close(Close::Drop));
                 fsm.retry(now, StateName::Connect, Reason::ConnectTimeout)
             }
-            State::OpenSent { .. } => fsm.refuse(now, StateName::OpenSent, Notification::hold_timer_expired()),
-            State::OpenConfirm { negotiated, timers } => match fsm.tick(now, &negotiated, timers) {
-                Tick::Goes(timers) => State::OpenConfirm { negotiated, timers },
-                Tick::HoldExpired => fsm.refuse(now, StateName::OpenConfirm, Notification::hold_timer_expired()),
-                Tick::SendHoldExpired => fsm.give_up(now, StateName::OpenConfirm),
-            },
-            State::Established { negotiated, timers, since } => match fsm.tick(now, &negotiated, timers) {
-                Tick::Goes(timers) => State::Established { negotiated, timers, since },
+            SessionState::OpenSent { .. } => {
+                fsm.close_with_error(now, StateName::OpenSent, Notification::hold_timer_expired())
+            }
+            SessionState::OpenConfirm { negotiated, timers } => match fsm.tick(now, &negotiated, timers) {
+                Tick::Running(timers) => SessionState::OpenConfirm { negotiated, timers },
                 Tick::HoldExpired => {
-                    fsm.settle(now, since).refuse(now, StateName::Established, Notification::hold_timer_expired())
+                    fsm.close_with_error(now, StateName::OpenConfirm, Notification::hold_timer_expired())
                 }
-                Tick::SendHoldExpired => fsm.settle(now, since).give_up(now, StateName::Established),
+                Tick::SendHoldExpired => fsm.on_send_hold_expired(now, StateName::OpenConfirm),
+            },
+            SessionState::Established { negotiated, timers, since } => match fsm.tick(now, &negotiated, timers) {
+                Tick::Running(timers) => SessionState::Established { negotiated, timers, since },
+                Tick::HoldExpired => fsm.reset_backoff_if_stable(now, since).close_with_error(
+                    now,
+                    StateName::Established,
+                    Notification::hold_timer_expired(),
+                ),
+                Tick::SendHoldExpired => {
+                    fsm.reset_backoff_if_stable(now, since).on_send_hold_expired(now, StateName::Established)
+                }
             },
         });
     }
 
-    fn step(&mut self, transition: impl FnOnce(&mut Self, State) -> State) {
-        let state = mem::replace(&mut self.state, State::Idle { retry_at: None });
+    fn step(&mut self, transition: impl FnOnce(&mut Self, SessionState) -> SessionState) {
+        let state = mem::replace(&mut self.state, SessionState::Idle { retry_at: None });
         self.state = transition(self, state);
     }
 
-    fn idle(&mut self, now: Instant, retry_at: Option<Instant>, input: Input) -> State {
+    fn idle(&mut self, now: Instant, retry_at: Option<Instant>, input: Input) -> SessionState {
         match input {
             Input::Start => self.begin(now, Reason::Started),
-            Input::Stop(_) => State::Idle { retry_at: None },
+            Input::Stop(_) => SessionState::Idle { retry_at: None },
             // Skip the backoff: the failure occurred with the old configuration.
             Input::Reset(Reset::ConfigChange) if retry_at.is_some() => self.begin(now, Reason::ConfigChanged),
             // There is no connection, so these events are stale.
@@ -73,13 +81,13 @@ impl Fsm {
             | Input::Received(_)
             | Input::Malformed(_)
             | Input::Blocked
-            | Input::Unblocked => State::Idle { retry_at },
+            | Input::Unblocked => SessionState::Idle { retry_at },
         }
     }
 
-    fn active(&mut self, now: Instant, input: Input) -> State {
+    fn active(&mut self, now: Instant, input: Input) -> SessionState {
         match input {
-            Input::Stop(_) => self.enter(StateName::Active, State::Idle { retry_at: None }, Reason::Stopped),
+            Input::Stop(_) => self.enter(StateName::Active, SessionState::Idle { retry_at: None }, Reason::Stopped),
             Input::Connected => self.open(now, StateName::Active),
             // Already started, and the other events require a connection.
             Input::Start
@@ -89,15 +97,15 @@ impl Fsm {
             | Input::Received(_)
             | Input::Malformed(_)
             | Input::Blocked
-            | Input::Unblocked => State::Active,
+            | Input::Unblocked => SessionState::Active,
         }
     }
 
-    fn connect(&mut self, now: Instant, deadline: Instant, input: Input) -> State {
+    fn connect(&mut self, now: Instant, deadline: Instant, input: Input) -> SessionState {
         match input {
             Input::Stop(_) => {
                 self.act(Action::Close(Close::Drop));
-                self.enter(StateName::Connect, State::Idle { retry_at: None }, Reason::Stopped)
+                self.enter(StateName::Connect, SessionState::Idle { retry_at: None }, Reason::Stopped)
             }
             Input::Reset(Reset::ConfigChange) => {
                 self.act(Action::Close(Close::Drop));
@@ -119,82 +127,84 @@ impl Fsm {
             | Input::Received(_)
             | Input::Malformed(_)
             | Input::Blocked
-            | Input::Unblocked => State::Connect { deadline },
+            | Input::Unblocked => SessionState::Connect { deadline },
         }
     }
 
-    fn open_sent(&mut self, now: Instant, hold: Instant, input: Input) -> State {
+    fn open_sent(&mut self, now: Instant, hold: Instant, input: Input) -> SessionState {
         const FROM: StateName = StateName::OpenSent;
         match input {
             Input::Stop(cease) => self.stop(FROM, cease),
             Input::Reset(reset) => self.reset(now, FROM, reset),
-            Input::Yield => self.give_way(now, FROM),
-            Input::Down(why) => self.lost(now, FROM, why),
-            Input::Malformed(notification) => self.refuse(now, FROM, notification),
-            Input::Received(Message::Open(open)) => self.opened(now, &open),
-            Input::Received(Message::Notification(notification)) => self.refused(now, FROM, notification),
+            Input::Yield => self.close_collision(now, FROM),
+            Input::Down(why) => self.on_connection_lost(now, FROM, why),
+            Input::Malformed(notification) => self.close_with_error(now, FROM, notification),
+            Input::Received(Message::Open(open)) => self.on_open(now, &open),
+            Input::Received(Message::Notification(notification)) => self.on_notification(now, FROM, notification),
             Input::Received(message @ (Message::Update(_) | Message::Keepalive | Message::RouteRefresh(_))) => {
-                self.refuse(now, FROM, unexpected(error::UNEXPECTED_IN_OPEN_SENT, &message))
+                self.close_with_error(now, FROM, unexpected(error::UNEXPECTED_IN_OPEN_SENT, &message))
             }
             // The timeout for the peer's OPEN also covers a blocked write of the local OPEN.
-            Input::Start | Input::Connected | Input::Blocked | Input::Unblocked => State::OpenSent { hold },
+            Input::Start | Input::Connected | Input::Blocked | Input::Unblocked => SessionState::OpenSent { hold },
         }
     }
 
-    fn open_confirm(&mut self, now: Instant, negotiated: Negotiated, mut timers: Timers, input: Input) -> State {
+    fn open_confirm(&mut self, now: Instant, negotiated: Negotiated, mut timers: Timers, input: Input) -> SessionState {
         const FROM: StateName = StateName::OpenConfirm;
         match input {
             Input::Stop(cease) => self.stop(FROM, cease),
             Input::Reset(reset) => self.reset(now, FROM, reset),
-            Input::Yield => self.give_way(now, FROM),
-            Input::Down(why) => self.lost(now, FROM, why),
-            Input::Malformed(notification) => self.refuse(now, FROM, notification),
+            Input::Yield => self.close_collision(now, FROM),
+            Input::Down(why) => self.on_connection_lost(now, FROM, why),
+            Input::Malformed(notification) => self.close_with_error(now, FROM, notification),
             Input::Received(Message::Keepalive) => {
                 timers.hold = negotiated.hold_time.map(|hold| now + hold);
                 self.act(Action::Up(negotiated.clone()));
-                let up = State::Established { negotiated, timers, since: now };
+                let up = SessionState::Established { negotiated, timers, since: now };
                 self.enter(FROM, up, Reason::KeepaliveReceived)
             }
-            Input::Received(Message::Notification(notification)) => self.refused(now, FROM, notification),
+            Input::Received(Message::Notification(notification)) => self.on_notification(now, FROM, notification),
             // RFC 6608 §4. A collision (§6.8) is an OPEN on another connection.
             Input::Received(message @ (Message::Open(_) | Message::Update(_) | Message::RouteRefresh(_))) => {
-                self.refuse(now, FROM, unexpected(error::UNEXPECTED_IN_OPEN_CONFIRM, &message))
+                self.close_with_error(now, FROM, unexpected(error::UNEXPECTED_IN_OPEN_CONFIRM, &message))
             }
             Input::Blocked => {
                 timers.send = timers.send.or(Some(now + negotiated.send_hold()));
-                State::OpenConfirm { negotiated, timers }
+                SessionState::OpenConfirm { negotiated, timers }
             }
             Input::Unblocked => {
                 timers.send = None;
-                State::OpenConfirm { negotiated, timers }
+                SessionState::OpenConfirm { negotiated, timers }
             }
-            Input::Start | Input::Connected => State::OpenConfirm { negotiated, timers },
+            Input::Start | Input::Connected => SessionState::OpenConfirm { negotiated, timers },
         }
     }
 
-    fn established(&mut self, now: Instant, mut up: Up, input: Input) -> State {
+    fn established(&mut self, now: Instant, mut up: Up, input: Input) -> SessionState {
         const FROM: StateName = StateName::Established;
         match input {
             Input::Stop(cease) => self.stop(FROM, cease),
-            Input::Reset(reset) => self.settle(now, up.since).reset(now, FROM, reset),
+            Input::Reset(reset) => self.reset_backoff_if_stable(now, up.since).reset(now, FROM, reset),
             // §8.2.2, event 23, with CollisionDetectEstablishedState.
-            Input::Yield => self.give_way(now, FROM),
-            Input::Down(why) => self.settle(now, up.since).lost(now, FROM, why),
-            Input::Malformed(notification) => self.settle(now, up.since).refuse(now, FROM, notification),
-            Input::Received(Message::Keepalive | Message::Update(_)) => up.heard(now),
+            Input::Yield => self.close_collision(now, FROM),
+            Input::Down(why) => self.reset_backoff_if_stable(now, up.since).on_connection_lost(now, FROM, why),
+            Input::Malformed(notification) => {
+                self.reset_backoff_if_stable(now, up.since).close_with_error(now, FROM, notification)
+            }
+            Input::Received(Message::Keepalive | Message::Update(_)) => up.restart_hold_timer(now),
             Input::Received(Message::RouteRefresh(family)) => {
                 // RFC 2918 §4: ignore a request for a family that was not negotiated.
                 if let Some(family) = family.filter(|family| up.negotiated.families.contains(family)) {
                     self.act(Action::Resend(family));
                 }
-                up.heard(now)
+                up.restart_hold_timer(now)
             }
             Input::Received(Message::Notification(notification)) => {
-                self.settle(now, up.since).refused(now, FROM, notification)
+                self.reset_backoff_if_stable(now, up.since).on_notification(now, FROM, notification)
             }
-            Input::Received(message @ Message::Open(_)) => {
-                self.settle(now, up.since).refuse(now, FROM, unexpected(error::UNEXPECTED_IN_ESTABLISHED, &message))
-            }
+            Input::Received(message @ Message::Open(_)) => self
+                .reset_backoff_if_stable(now, up.since)
+                .close_with_error(now, FROM, unexpected(error::UNEXPECTED_IN_ESTABLISHED, &message)),
             Input::Blocked => {
                 up.timers.send = up.timers.send.or(Some(now + up.negotiated.send_hold()));
                 up.into()
@@ -208,28 +218,28 @@ impl Fsm {
     }
 
     /// Leaves Idle, either to connect or to wait for an incoming connection.
-    fn begin(&mut self, now: Instant, reason: Reason) -> State {
+    fn begin(&mut self, now: Instant, reason: Reason) -> SessionState {
         let state = match self.side {
             Side::Outgoing => {
                 self.act(Action::Dial);
-                State::Connect { deadline: now + CONNECT_TIMEOUT }
+                SessionState::Connect { deadline: now + CONNECT_TIMEOUT }
             }
-            Side::Incoming => State::Active,
+            Side::Incoming => SessionState::Active,
         };
         self.enter(StateName::Idle, state, reason)
     }
 
     /// Sends the OPEN on a new connection.
-    fn open(&mut self, now: Instant, from: StateName) -> State {
+    fn open(&mut self, now: Instant, from: StateName) -> SessionState {
         self.act(Action::Send(Outgoing::Open(self.config.open())));
-        self.enter(from, State::OpenSent { hold: now + OPEN_TIMEOUT }, Reason::Connected)
+        self.enter(from, SessionState::OpenSent { hold: now + OPEN_TIMEOUT }, Reason::Connected)
     }
 
     /// Handles the peer's OPEN.
-    fn opened(&mut self, now: Instant, open: &Open) -> State {
+    fn on_open(&mut self, now: Instant, open: &Open) -> SessionState {
         let negotiated = match self.config.negotiate(open) {
             Ok(negotiated) => negotiated,
-            Err(notification) => return self.refuse(now, StateName::OpenSent, notification),
+            Err(notification) => return self.close_with_error(now, StateName::OpenSent, notification),
         };
         self.act(Action::Send(Outgoing::Keepalive));
         let timers = Timers {
@@ -237,7 +247,7 @@ impl Fsm {
             keepalive: self.next_keepalive(now, &negotiated),
             send: None,
         };
-        self.enter(StateName::OpenSent, State::OpenConfirm { negotiated, timers }, Reason::OpenReceived)
+        self.enter(StateName::OpenSent, SessionState::OpenConfirm { negotiated, timers }, Reason::OpenReceived)
     }
 
     /// Processes the session timers. The hold timers are checked first, so that a dead peer gets no KEEPALIVE.
@@ -253,7 +263,7 @@ impl Fsm {
             self.act(Action::Send(Outgoing::Keepalive));
             timers.keepalive = self.next_keepalive(now, negotiated);
         }
-        Tick::Goes(timers)
+        Tick::Running(timers)
     }
 
     fn next_keepalive(&mut self, now: Instant, negotiated: &Negotiated) -> Option<Instant> {
@@ -261,16 +271,16 @@ impl Fsm {
     }
 
     /// Closes the session with a Cease and stays in Idle.
-    fn stop(&mut self, from: StateName, cease: Notification) -> State {
+    fn stop(&mut self, from: StateName, cease: Notification) -> SessionState {
         self.act(Action::Send(Outgoing::Notification(cease.clone())));
         self.act(Action::Close(Close::Deliver));
-        self.enter(from, State::Idle { retry_at: None }, Reason::Sent(cease))
+        self.enter(from, SessionState::Idle { retry_at: None }, Reason::Sent(cease))
     }
 
     /// Closes the session with a Cease and reconnects.
-    fn reset(&mut self, now: Instant, from: StateName, reset: Reset) -> State {
+    fn reset(&mut self, now: Instant, from: StateName, reset: Reset) -> SessionState {
         match reset {
-            Reset::BfdDown => self.refuse(now, from, Notification::plain(error::CEASE_BFD_DOWN)),
+            Reset::BfdDown => self.close_with_error(now, from, Notification::plain(error::CEASE_BFD_DOWN)),
             Reset::ConfigChange => {
                 let cease = Notification::plain(error::CEASE_CONFIGURATION_CHANGE);
                 self.act(Action::Send(Outgoing::Notification(cease.clone())));
@@ -282,7 +292,7 @@ impl Fsm {
     }
 
     /// Closes the connection that lost collision resolution (§6.8).
-    fn give_way(&mut self, now: Instant, from: StateName) -> State {
+    fn close_collision(&mut self, now: Instant, from: StateName) -> SessionState {
         let cease = Notification::plain(error::CEASE_COLLISION);
         self.act(Action::Send(Outgoing::Notification(cease.clone())));
         self.act(Action::Close(Close::Deliver));
@@ -290,52 +300,52 @@ impl Fsm {
     }
 
     /// Closes the session with an error NOTIFICATION.
-    fn refuse(&mut self, now: Instant, from: StateName, notification: Notification) -> State {
+    fn close_with_error(&mut self, now: Instant, from: StateName, notification: Notification) -> SessionState {
         self.act(Action::Send(Outgoing::Notification(notification.clone())));
         self.act(Action::Close(Close::Deliver));
         self.retry(now, from, Reason::Sent(notification))
     }
 
     /// Handles a received NOTIFICATION, which is never answered, even if invalid (RFC 4271 §6.4).
-    fn refused(&mut self, now: Instant, from: StateName, notification: Notification) -> State {
+    fn on_notification(&mut self, now: Instant, from: StateName, notification: Notification) -> SessionState {
         self.act(Action::Close(Close::Drop));
         self.retry(now, from, Reason::Received(notification))
     }
 
-    fn lost(&mut self, now: Instant, from: StateName, why: String) -> State {
+    fn on_connection_lost(&mut self, now: Instant, from: StateName, why: String) -> SessionState {
         self.act(Action::Close(Close::Drop));
         self.retry(now, from, Reason::Down(why))
     }
 
     /// Handles SendHoldTimer expiry. No NOTIFICATION is sent, as the peer is not reading (RFC 9687 §3.2).
-    fn give_up(&mut self, now: Instant, from: StateName) -> State {
+    fn on_send_hold_expired(&mut self, now: Instant, from: StateName) -> SessionState {
         self.act(Action::Close(Close::Drop));
         self.retry(now, from, Reason::SendHoldExpired)
     }
 
     /// Resets the backoff if the session was stable (RFC 4271 §8.1.1, DampPeerOscillations).
-    fn settle(&mut self, now: Instant, since: Instant) -> &mut Self {
+    fn reset_backoff_if_stable(&mut self, now: Instant, since: Instant) -> &mut Self {
         if now - since >= STABLE_AFTER {
-            self.forgive();
+            self.reset_backoff();
         }
         self
     }
 
     /// Resets the backoff after a stable session on either connection.
-    pub(super) fn forgive(&mut self) {
+    pub(super) fn reset_backoff(&mut self) {
         self.backoff.reset();
     }
 
     /// Restarts without increasing the backoff, because nothing failed.
-    fn pause(&mut self, now: Instant, from: StateName, reason: Reason) -> State {
+    fn pause(&mut self, now: Instant, from: StateName, reason: Reason) -> SessionState {
         let state = match self.side {
-            Side::Outgoing => State::Idle { retry_at: Some(now + self.jitter.of(backoff::FIRST)) },
-            Side::Incoming => State::Active,
+            Side::Outgoing => SessionState::Idle { retry_at: Some(now + self.jitter.of(backoff::FIRST)) },
+            Side::Incoming => SessionState::Active,
         };
         self.enter(from, state, reason)
     }
 
-    fn retry(&mut self, now: Instant, from: StateName, reason: Reason) -> State {
+    fn retry(&mut self, now: Instant, from: StateName, reason: Reason) -> SessionState {
         let is_recovering = self.lost_at.is_some_and(|at| now - at < RECOVERY_PERIOD);
         let is_unreachable =
             from != StateName::Established && matches!(reason, Reason::Down(_) | Reason::ConnectTimeout);
@@ -348,10 +358,10 @@ impl Fsm {
         if from == StateName::Established {
             self.lost_at = Some(now);
         }
-        self.enter(from, State::Idle { retry_at: Some(now + delay) }, reason)
+        self.enter(from, SessionState::Idle { retry_at: Some(now + delay) }, reason)
     }
 
-    fn enter(&mut self, from: StateName, state: State, reason: Reason) -> State {
+    fn enter(&mut self, from: StateName, state: SessionState, reason: Reason) -> SessionState {
         self.changed(from, state.name(), reason);
         state
     }
@@ -365,7 +375,7 @@ impl Fsm {
     }
 }
 
-/// The fields of [`State::Established`].
+/// The fields of [`SessionState::Established`].
 struct Up {
     negotiated: Negotiated,
     timers: Timers,
@@ -374,20 +384,20 @@ struct Up {
 
 impl Up {
     /// Restarts the HoldTimer.
-    fn heard(mut self, now: Instant) -> State {
+    fn restart_hold_timer(mut self, now: Instant) -> SessionState {
         self.timers.hold = self.negotiated.hold_time.map(|hold| now + hold);
         self.into()
     }
 }
 
-impl From<Up> for State {
+impl From<Up> for SessionState {
     fn from(Up { negotiated, timers, since }: Up) -> Self {
         Self::Established { negotiated, timers, since }
     }
 }
 
 enum Tick {
-    Goes(Timers),
+    Running(Timers),
     HoldExpired,
     SendHoldExpired,
 }

@@ -32,14 +32,14 @@ impl Peer {
     pub(super) fn admits(&mut self, now: Instant) -> bool {
         // `waits_for_bfd` schedules the refresh again if it is still needed.
         if let Some(bfd) = &mut self.bfd {
-            bfd.rest();
+            bfd.cancel_refresh();
         }
         match self.fsm.admission() {
             Admission::Take => {
                 let is_free = matches!(self.links.incoming, Link::None) && self.stopping.is_none();
                 // Only the connection reveals an unnumbered peer's address, which BFD needs.
-                let tells = self.settings.host.interface().is_some();
-                is_free && self.wiring.incoming.is_some() && (tells || !self.waits_for_bfd(now))
+                let is_unnumbered = self.settings.host.interface().is_some();
+                is_free && self.context.incoming.is_some() && (is_unnumbered || !self.waits_for_bfd(now))
             }
             Admission::Refuse(_) => true,
             Admission::Replace => self.stopping.is_none(),
@@ -54,12 +54,12 @@ impl Peer {
             Admission::Take => self.take_connection(now, stream),
             Admission::Replace => {
                 self.fsm.handle(now, Side::Incoming, Input::Yield);
-                self.act(now);
+                self.run_actions(now);
                 self.write(Side::Incoming);
                 self.drop_link(Side::Incoming);
                 self.take_connection(now, stream);
             }
-            Admission::Refuse(cease) => self.turn_away(&stream, &cease, "the session is already established"),
+            Admission::Refuse(cease) => self.reject(&stream, &cease, "the session is already established"),
             // The queue is not polled in this state.
             Admission::Wait => {}
         }
@@ -68,7 +68,7 @@ impl Peer {
     fn take_connection(&mut self, now: Instant, stream: TcpStream) {
         // A router connects only if it has no session with this address, so a search for other speakers is not needed.
         if let Some(reason) = self.conflict.reason() {
-            return self.turn_away(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED), reason);
+            return self.reject(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED), reason);
         }
         let connection = Connection::new(stream);
         match self.set_up_incoming(&connection) {
@@ -78,7 +78,7 @@ impl Peer {
             }
             Err(error) => {
                 let rejected = Notification::plain(error::CEASE_CONNECTION_REJECTED);
-                self.turn_away(connection.stream(), &rejected, &error.to_string());
+                self.reject(connection.stream(), &rejected, &error.to_string());
             }
         }
     }
@@ -86,20 +86,20 @@ impl Peer {
     /// Applies the session's socket options and checks to an accepted connection.
     fn set_up_incoming(&mut self, connection: &Connection) -> io::Result<(Guard, SocketAddr)> {
         self.target.adopt(connection.stream()).map_err(io::Error::other)?;
-        self.recognise(connection)?;
-        self.vouch(connection)
+        self.identify_unnumbered(connection)?;
+        self.register(connection)
     }
 
     /// Learns an unnumbered peer's address, and thus its BFD path, from an incoming connection. In strict mode,
     /// connections are rejected until BFD is Up.
-    fn recognise(&mut self, connection: &Connection) -> io::Result<()> {
+    fn identify_unnumbered(&mut self, connection: &Connection) -> io::Result<()> {
         let remote = connection.stream().peer_addr()?;
         if self.settings.host.interface().is_none() {
             return Ok(());
         }
         let IpAddr::V6(address) = remote.ip() else { return Ok(()) };
         self.found_at(address);
-        match self.held_by_bfd() {
+        match self.blocked_by_bfd() {
             Some(why) => Err(io::Error::other(why)),
             None => Ok(()),
         }
@@ -108,18 +108,18 @@ impl Peer {
     /// Drains the queued connections, newest first.
     fn waiting(&mut self) -> impl Iterator<Item = TcpStream> + use<> {
         let mut streams = Vec::new();
-        if let Some(queue) = &mut self.wiring.incoming {
+        if let Some(queue) = &mut self.context.incoming {
             streams.extend(std::iter::from_fn(|| queue.try_recv().ok()));
         }
         streams.into_iter().rev()
     }
 
     /// Drops the queued connections, which use the previous password.
-    pub(super) fn turn_out(&mut self) {
+    pub(super) fn drop_queued(&mut self) {
         drop(self.waiting());
     }
 
-    fn turn_away(&self, stream: &TcpStream, why: &Notification, reason: &str) {
+    fn reject(&self, stream: &TcpStream, why: &Notification, reason: &str) {
         let peer = self.settings.key();
         let description = self.settings.description();
         tracing::info!(%peer, description, reason, told = %why, event = "bgp_peer_rejected", "rejected an incoming connection from the peer");

@@ -11,7 +11,7 @@ use crate::base::time::Instant;
 use crate::base::vip::PeerHost;
 use crate::protocols::bgp::fsm::{Input, Reason, Reset, Side, StateName};
 use crate::protocols::bgp::gtsm;
-use crate::protocols::bgp::md5::{Answer, Counters, Evidence};
+use crate::protocols::bgp::md5::{Counters, Diagnosis, ProbeResult};
 use crate::protocols::bgp::settings::{Connect, Hops};
 use crate::protocols::bgp::socket::Target;
 
@@ -38,9 +38,9 @@ pub(super) struct PasswordProbe {
 
 impl PasswordProbe {
     /// Waits for the result. Never completes if no probe is running.
-    pub(super) async fn answer(trial: &mut Option<Self>) -> Answer {
-        match trial {
-            Some(trial) => trial.probe.wait().await,
+    pub(super) async fn answer(password_probe: &mut Option<Self>) -> ProbeResult {
+        match password_probe {
+            Some(password_probe) => password_probe.probe.wait().await,
             None => std::future::pending().await,
         }
     }
@@ -49,7 +49,7 @@ impl PasswordProbe {
 impl Peer {
     /// Returns a predicate that matches VIPs, which must not be used as the source address.
     pub(super) fn is_vip(&self) -> impl Fn(IpAddr) -> bool + Send + Sync + 'static {
-        let routes = self.wiring.routes.clone();
+        let routes = self.context.routes.clone();
         let avoided = self.settings.avoid_source.clone();
         move |address| avoided.contains(&address) || routes.borrow().contains_key(&IpNetwork::from(address))
     }
@@ -67,124 +67,124 @@ impl Peer {
     }
 
     /// Collects TCP-MD5 diagnostics for an attempt that timed out.
-    pub(super) fn evidence(&mut self, reason: &Reason) -> Option<Evidence> {
+    pub(super) fn md5_diagnosis(&mut self, reason: &Reason) -> Option<Diagnosis> {
         if *reason != Reason::ConnectTimeout {
             return None;
         }
         let Attempt { began, before, unsigned } = self.attempt.as_mut()?;
         let counters = before.zip(Counters::parse(&netstat())).map(|(before, after)| after.since(before));
         let has_password = self.target.password.is_some();
-        Some(Evidence {
+        Some(Diagnosis {
             has_password,
             counters: counters.unwrap_or_default(),
             unsigned: unsigned.as_mut().and_then(Probe::answer),
-            others: self.wiring.report.silent_since(*began, has_password),
+            others: self.context.report.unresponsive_since(*began, has_password),
         })
     }
 
     /// Collects GTSM diagnostics. If the router's listener always sends TTL 255 (FRR, OpenBGPD), the TCP handshake
     /// succeeds and only later segments are dropped.
-    pub(super) fn ttl_evidence(&self, from: StateName, reason: &Reason) -> Option<gtsm::Evidence> {
+    pub(super) fn ttl_diagnosis(&self, from: StateName, reason: &Reason) -> Option<gtsm::Diagnosis> {
         let Hops::Security(hops) = self.settings.hops else { return None };
         let dropped = self.dropped.zip(gtsm::dropped(&netstat()));
         let dropped = dropped.map(|(before, after)| after.saturating_sub(before));
-        let is_silence = match from {
+        let is_timeout = match from {
             StateName::Connect => *reason == Reason::ConnectTimeout,
             StateName::OpenSent | StateName::OpenConfirm => dropped.is_some_and(|dropped| dropped > 0),
             StateName::Idle | StateName::Active | StateName::Established => false,
         };
-        is_silence.then_some(gtsm::Evidence { hops, dropped })
+        is_timeout.then_some(gtsm::Diagnosis { hops, dropped })
     }
 
     /// Updates password rotation after a state transition.
-    pub(super) fn note_password(&mut self, side: Side, from: StateName, to: StateName, reason: &Reason) {
+    pub(super) fn track_password(&mut self, side: Side, from: StateName, to: StateName, reason: &Reason) {
         if side == Side::Incoming {
-            return self.note_incoming(from, to);
+            return self.track_incoming(from, to);
         }
         if from == StateName::Connect {
             self.attempt = None;
         }
         match (from, to) {
-            (StateName::Connect, StateName::Idle) if *reason == Reason::ConnectTimeout => self.keys.silent(),
+            (StateName::Connect, StateName::Idle) if *reason == Reason::ConnectTimeout => self.keys.timed_out(),
             (StateName::Connect, StateName::Idle) => {}
             (_, StateName::Idle) => {
-                self.keys.renew();
-                self.trial = None;
+                self.keys.use_configured();
+                self.password_probe = None;
             }
             (_, StateName::OpenSent) => {
                 self.keys.connected();
-                self.ask_for_new(Duration::ZERO, false);
+                self.probe_new_password(Duration::ZERO, false);
             }
             _ => {}
         }
     }
 
     /// Updates password rotation after a transition of the incoming connection.
-    fn note_incoming(&mut self, from: StateName, to: StateName) {
+    fn track_incoming(&mut self, from: StateName, to: StateName) {
         let connected = |state| state >= StateName::OpenSent;
         if to == StateName::OpenSent {
-            self.keys.dialled_by_peer();
-            self.trial = None;
+            self.keys.accepted();
+            self.password_probe = None;
         } else if connected(from) && !connected(to) {
             // An outgoing attempt or connection keeps its key.
             if self.attempt.is_none() && !connected(self.fsm.side(Side::Outgoing).name()) {
-                self.keys.renew();
-                self.trial = None;
+                self.keys.use_configured();
+                self.password_probe = None;
             }
         }
     }
 
     /// Applies a password change. Without a connection, reconnects immediately. An existing connection keeps its
     /// password until the peer accepts the new one.
-    pub(super) fn take_password(&mut self, now: Instant) {
-        let password = self.wiring.passwords.borrow_and_update().get(&self.settings.key()).cloned();
+    pub(super) fn on_password_change(&mut self, now: Instant) {
+        let password = self.context.passwords.borrow_and_update().get(&self.settings.key()).cloned();
         let Some(password) = &password else { return };
         let connected = self.fsm.state().name() >= StateName::OpenSent;
         if !self.keys.change(password, connected) {
             return;
         }
-        if let (Some(listener), PeerHost::Address(address)) = (&self.wiring.listener, &self.settings.host) {
+        if let (Some(listener), PeerHost::Address(address)) = (&self.context.listener, &self.settings.host) {
             // This affects only new connections.
             if let Err(error) = listener.set(*address, password) {
                 tracing::error!(peer = %self.settings.key(), reason = %error, event = "password_install_failed", "failed to set the new TCP-MD5 key on the BGP listener");
             }
         }
-        self.turn_out();
+        self.drop_queued();
         let peer = self.settings.key();
         let description = self.settings.description();
         tracing::info!(%peer, description, event = "password_changed", "TCP-MD5 password changed");
-        self.trial = None;
+        self.password_probe = None;
         // In passive mode, the peer reconnects by itself once it has the new password.
         if self.stopping.is_some() || self.settings.connect == Connect::Passive {
             return;
         }
         if connected {
-            self.ask_for_new(Duration::ZERO, false);
+            self.probe_new_password(Duration::ZERO, false);
         } else {
-            self.start_anew(now);
+            self.reconnect(now);
         }
     }
 
-    fn ask_for_new(&mut self, delay: Duration, is_told: bool) {
-        if self.keys.is_former() {
-            let target = Target { password: self.keys.wanted().cloned(), ..self.target.clone() };
-            self.trial = Some(PasswordProbe { probe: Probe::start(target, delay, self.is_vip()), is_told });
+    fn probe_new_password(&mut self, delay: Duration, is_logged: bool) {
+        if self.keys.uses_previous() {
+            let target = Target { password: self.keys.configured().cloned(), ..self.target.clone() };
+            self.password_probe = Some(PasswordProbe { probe: Probe::start(target, delay, self.is_vip()), is_logged });
         }
     }
 
-    pub(super) fn tried(&mut self, now: Instant, answer: Answer) {
-        let is_told = self.trial.take().is_some_and(|trial| trial.is_told);
+    pub(super) fn on_probe_result(&mut self, now: Instant, answer: ProbeResult) {
+        let is_logged = self.password_probe.take().is_some_and(|password_probe| password_probe.is_logged);
         // The result matters only if the session uses the old password and is not shutting down.
-        if !self.keys.is_former() || self.stopping.is_some() {
+        if !self.keys.uses_previous() || self.stopping.is_some() {
             return;
         }
         let peer = self.settings.key();
         let description = self.settings.description();
-        if answer == Answer::Accepted {
+        if answer == ProbeResult::Accepted {
             tracing::info!(%peer, description, event = "password_accepted", "the peer accepts the new password; resetting the session to use it");
-            return self.start_anew(now);
+            return self.reconnect(now);
         }
-        if !is_told {
+        if !is_logged {
             tracing::warn!(
                 %peer,
                 description,
@@ -192,14 +192,14 @@ impl Peer {
                 "the peer does not accept the new password yet; keeping the session with the previous one"
             );
         }
-        self.ask_for_new(PROBE_INTERVAL, true);
+        self.probe_new_password(PROBE_INTERVAL, true);
     }
 
     /// Resets the session and reconnects immediately. An open connection cannot be rekeyed: the kernel would accept the
     /// key and then drop every incoming segment.
-    fn start_anew(&mut self, now: Instant) {
-        self.keys.renew();
-        self.fsm.tell(now, &Input::Reset(Reset::ConfigChange));
+    fn reconnect(&mut self, now: Instant) {
+        self.keys.use_configured();
+        self.fsm.handle_both(now, &Input::Reset(Reset::ConfigChange));
     }
 }
 

@@ -7,9 +7,9 @@ use super::Peer;
 use crate::base::clock;
 use crate::base::time::Instant;
 use crate::host::net::primary_name;
-use crate::protocols::bfd::session::View;
-use crate::protocols::bfd::{Handle, Path, Reach, Service, Status};
-use crate::protocols::bgp::fsm::{Input, Reset, STABLE_AFTER, Side, State};
+use crate::protocols::bfd::session::Snapshot;
+use crate::protocols::bfd::{HopMode, Path, Service, SessionHandle, Status};
+use crate::protocols::bgp::fsm::{Input, Reset, STABLE_AFTER, SessionState, Side};
 use crate::protocols::bgp::next_hops::is_link_local;
 use crate::protocols::bgp::settings::{Connect, Hops, LocalEnd, PeerSettings};
 use crate::protocols::bgp::socket::is_on_our_link;
@@ -46,7 +46,7 @@ struct PendingStart {
 /// A peer's BFD session.
 #[derive(Debug)]
 pub(super) struct Bfd {
-    handle: Handle,
+    handle: SessionHandle,
     is_strict: bool,
     /// The most recently set path.
     path: Option<Path>,
@@ -55,34 +55,34 @@ pub(super) struct Bfd {
     /// subject to the normal reconnect backoff.
     is_steady: bool,
     /// The last reported status.
-    told: Status,
+    reported: Status,
     /// The last logged reason for blocking incoming connections.
-    said: Option<String>,
+    logged_reason: Option<String>,
     /// When to refresh the path while incoming connections are blocked.
-    aim_at: Option<Instant>,
+    refresh_at: Option<Instant>,
 }
 
 impl Bfd {
     pub(super) fn new(service: Option<&Service>, settings: &PeerSettings, now: Instant) -> Option<Self> {
-        let wanted = settings.bfd?;
-        let mut handle = service?.session(wanted, now);
-        let told = handle.status();
+        let desired = settings.bfd?;
+        let mut handle = service?.session(desired, now);
+        let reported = handle.status();
         Some(Self {
             handle,
-            is_strict: wanted.strict,
+            is_strict: desired.strict,
             path: None,
             pending: None,
             is_steady: true,
-            told,
-            said: None,
-            aim_at: None,
+            reported,
+            logged_reason: None,
+            refresh_at: None,
         })
     }
 
     /// When the next path refresh or the pending start is due.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let start = self.pending.as_ref().map(|pending| pending.at);
-        [self.aim_at, start].into_iter().flatten().min()
+        [self.refresh_at, start].into_iter().flatten().min()
     }
 
     /// Whether BFD is running or about to start.
@@ -94,7 +94,7 @@ impl Bfd {
     fn start(&mut self, path: Path) {
         self.pending = None;
         if self.path.as_ref() != Some(&path) {
-            self.handle.aim(path.clone());
+            self.handle.set_path(path.clone());
             self.path = Some(path);
         }
     }
@@ -124,8 +124,8 @@ impl Bfd {
     }
 
     /// Cancels the path refresh.
-    pub(super) const fn rest(&mut self) {
-        self.aim_at = None;
+    pub(super) const fn cancel_refresh(&mut self) {
+        self.refresh_at = None;
     }
 
     /// Waits for a status change. Never completes if BFD is disabled. Cancel-safe.
@@ -139,7 +139,7 @@ impl Bfd {
 
 impl Peer {
     /// Sets the BFD path to a connection's endpoints. BFD keeps running there if the connection is lost.
-    pub(super) fn aim_bfd(&mut self, now: Instant, local: SocketAddr, remote: SocketAddr) {
+    pub(super) fn set_bfd_path(&mut self, now: Instant, local: SocketAddr, remote: SocketAddr) {
         let Some(bfd) = &mut self.bfd else { return };
         let scope = match local {
             SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() => v6.scope_id(),
@@ -156,22 +156,22 @@ impl Peer {
 
     /// Returns the reason if strict mode blocks BGP because BFD is not Up. In that case it also refreshes the BFD path,
     /// because either address or the interface may have changed.
-    pub(super) fn held_by_bfd(&mut self) -> Option<String> {
+    pub(super) fn blocked_by_bfd(&mut self) -> Option<String> {
         let bfd = self.bfd.as_ref()?;
         if !bfd.is_strict || bfd.handle.is_up() {
             return None;
         }
         match self.target.ends(&self.is_vip()) {
-            Ok((local, remote)) => self.aim_bfd(clock::now(), local, remote),
+            Ok((local, remote)) => self.set_bfd_path(clock::now(), local, remote),
             Err(error) => return Some(error.to_string()),
         }
-        let told = &self.bfd.as_ref()?.told;
-        let why = match (&told.trouble, told.last_cause) {
+        let reported = &self.bfd.as_ref()?.reported;
+        let why = match (&reported.trouble, reported.last_cause) {
             (Some(trouble), _) => trouble.clone(),
             (None, Some(cause)) => cause.to_string(),
             (None, None) => "no packets received from the peer".to_owned(),
         };
-        Some(format!("BFD is {} in strict mode: {why}", told.view.state))
+        Some(format!("BFD is {} in strict mode: {why}", reported.view.state))
     }
 
     /// Whether strict mode blocks incoming connections. A passive peer has no outgoing attempts to log the reason and
@@ -181,28 +181,28 @@ impl Peer {
         if self.conflict.is_blocked() {
             return false;
         }
-        let why = self.held_by_bfd();
+        let why = self.blocked_by_bfd();
         let Some(bfd) = &mut self.bfd else { return false };
         if self.settings.connect == Connect::Passive {
-            bfd.aim_at = why.as_ref().map(|_| now + PATH_REFRESH_INTERVAL);
+            bfd.refresh_at = why.as_ref().map(|_| now + PATH_REFRESH_INTERVAL);
             if let Some(reason) = &why
-                && bfd.said != why
+                && bfd.logged_reason != why
             {
                 let peer = self.settings.key();
                 let description = self.settings.description();
                 tracing::warn!(%peer, description, reason, event = "bfd_blocks_session", "rejecting incoming connections until BFD is up");
-                self.wiring.report.update(|status| status.last_error = Some(reason.clone()));
+                self.context.report.update(|status| status.last_error = Some(reason.clone()));
             }
-            bfd.said.clone_from(&why);
+            bfd.logged_reason.clone_from(&why);
         }
         why.is_some()
     }
 
     /// Handles a BFD status change.
-    pub(super) fn hear_bfd(&mut self, now: Instant) {
+    pub(super) fn on_bfd_change(&mut self, now: Instant) {
         let Some(bfd) = &mut self.bfd else { return };
         let status = bfd.handle.status();
-        let before = std::mem::replace(&mut bfd.told, status.clone());
+        let before = std::mem::replace(&mut bfd.reported, status.clone());
         let has_failed = status.failures > before.failures;
         if has_failed {
             let was_up = before.view.state == bfd::State::Up;
@@ -211,16 +211,16 @@ impl Peer {
         let is_steady = bfd.is_steady;
         self.log_bfd(&before, &status, has_failed);
         let has_come_up = status.ups > before.ups && status.view.state == bfd::State::Up;
-        self.wiring.report.update(|of_peer| of_peer.bfd = Some(status));
+        self.context.report.update(|peer_status| peer_status.bfd = Some(status));
         if has_failed {
-            self.fsm.tell(now, &Input::Reset(Reset::BfdDown));
-            self.act(now);
+            self.fsm.handle_both(now, &Input::Reset(Reset::BfdDown));
+            self.run_actions(now);
             for side in Side::ALL {
                 self.links[side].close_by(now + CEASE_TIMEOUT);
             }
         }
         // The peer is reachable again, so skip the remaining backoff.
-        let waits = matches!(self.fsm.side(Side::Outgoing), State::Idle { retry_at: Some(_) });
+        let waits = matches!(self.fsm.side(Side::Outgoing), SessionState::Idle { retry_at: Some(_) });
         if has_come_up && is_steady && waits {
             self.fsm.handle(now, Side::Outgoing, Input::Start);
         }
@@ -229,7 +229,7 @@ impl Peer {
     fn log_bfd(&self, before: &Status, status: &Status, has_failed: bool) {
         let peer = self.settings.key();
         let description = self.settings.description();
-        let View { state, interval, detection_time, .. } = status.view;
+        let Snapshot { state, interval, detection_time, .. } = status.view;
         // During shutdown, a router that removes BFD with the BGP session signals Down. That is not a failure.
         if has_failed && self.stopping.is_none() {
             let reason = status.last_failure.map(|cause| cause.to_string());
@@ -264,20 +264,20 @@ impl Peer {
     pub(super) fn take_down_bfd(&self) -> bool {
         let Some(bfd) = self.bfd.as_ref().filter(|bfd| bfd.path.is_some()) else { return true };
         bfd.handle.take_down();
-        bfd.handle.is_over()
+        bfd.handle.is_admin_down()
     }
 }
 
 /// Selects single hop BFD for a single hop BGP session (RFC 5881 §1), otherwise multihop with a minimum TTL derived
 /// from the hop count. RFC 5883 specifies no initial TTL and BIRD uses 64, so 255 is assumed only with GTSM.
-fn reach(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> Reach {
-    let least = |first: u8, hops: u8| Reach::Multihop(first.saturating_sub(hops.saturating_sub(1)).max(1));
+fn reach(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> HopMode {
+    let least = |first: u8, hops: u8| HopMode::Multihop(first.saturating_sub(hops.saturating_sub(1)).max(1));
     match hops {
         Hops::Multihop => least(DEFAULT_TTL, TTL_MULTIHOP),
-        Hops::Security(0 | 1) => Reach::Single,
+        Hops::Security(0 | 1) => HopMode::Single,
         Hops::Security(hops) => least(u8::MAX, hops),
         Hops::Default if ibgp && !is_on_link() => least(DEFAULT_TTL, IBGP_HOPS),
-        Hops::Default => Reach::Single,
+        Hops::Default => HopMode::Single,
     }
 }
 
@@ -297,7 +297,7 @@ mod tests {
     use crate::base::vip::PeerHost;
     use crate::protocols::bfd::BfdSettings;
     use crate::protocols::bgp::peer::status::Statuses;
-    use crate::protocols::bgp::peer::{PeerStatus, Report, Wanted, Wiring};
+    use crate::protocols::bgp::peer::{DesiredPeer, PeerContext, PeerStatus, StatusWriter};
     use crate::protocols::bgp::settings::Passwords;
     use crate::protocols::bgp::socket::Target;
     use crate::protocols::bgp::watchdog::Watchdog;
@@ -312,14 +312,14 @@ mod tests {
             PeerSettings { bfd: Some(bfd), connect, ..PeerSettings::new(PeerHost::Address(host), 179, Some(65000)) };
         let key = settings.key();
         let statuses = Arc::new(watch::Sender::new([(key.clone(), PeerStatus::unknown(clock::now(), false))].into()));
-        let wiring = Wiring {
+        let context = PeerContext {
             routes: watch::channel(RouteSet::new()).1,
             passwords: watch::channel(Passwords::new()).1,
             addresses: watch::channel(HostAddresses::new()).1,
             stop: watch::channel(None).1,
-            wanted: watch::channel(Wanted { settings: settings.clone(), end: None }).1,
-            marked: watch::channel(false).1,
-            report: Report::new(statuses.clone(), key),
+            desired: watch::channel(DesiredPeer { settings: settings.clone(), end: None }).1,
+            draining: watch::channel(false).1,
+            report: StatusWriter::new(statuses.clone(), key),
             watchdog: Watchdog::start().unwrap(),
             bfd: Some(Service::start().unwrap()),
             incoming: (connect != Connect::Active).then(|| tokio::sync::mpsc::channel(1).1),
@@ -338,7 +338,7 @@ mod tests {
             seed: 1,
         };
         let target = Target { peer: SocketAddr::new(host, 179), password: None, ttl: 1, lowest_ttl: None, source };
-        (Peer::new(machine, target, settings, wiring).unwrap(), statuses)
+        (Peer::new(machine, target, settings, context).unwrap(), statuses)
     }
 
     fn local(peer: &Peer) -> Option<IpAddr> {
@@ -351,9 +351,9 @@ mod tests {
         let (mut peer, _) = strict(Connect::Active, LocalEnd::Address(one));
         assert_eq!(local(&peer), None);
         let waits = Some("BFD is Down in strict mode: no packets received from the peer".to_owned());
-        assert_eq!((peer.held_by_bfd(), local(&peer)), (waits.clone(), Some(one)));
+        assert_eq!((peer.blocked_by_bfd(), local(&peer)), (waits.clone(), Some(one)));
         peer.target.source = LocalEnd::Address(two);
-        assert_eq!((peer.held_by_bfd(), local(&peer)), (waits, Some(two)));
+        assert_eq!((peer.blocked_by_bfd(), local(&peer)), (waits, Some(two)));
     }
 
     #[tokio::test]
@@ -362,15 +362,15 @@ mod tests {
         let (mut peer, statuses) = strict(Connect::Passive, LocalEnd::Address(vip));
         peer.settings.avoid_source.push(vip);
         let key = peer.settings.key();
-        peer.fsm.tell(clock::now(), &Input::Start);
+        peer.fsm.handle_both(clock::now(), &Input::Start);
         peer.turn();
         assert_eq!(peer.next_deadline(), None);
         let no_end = format!(
             "source address {vip} for peer {key} is a VIP, which moves on failover; use one of the node's own \
              addresses"
         );
-        let unheard = "BFD is Down in strict mode: no packets received from the peer".to_owned();
-        for (source, path, why) in [(vip, None, no_end), (own, Some(own), unheard)] {
+        let no_packets = "BFD is Down in strict mode: no packets received from the peer".to_owned();
+        for (source, path, why) in [(vip, None, no_end), (own, Some(own), no_packets)] {
             peer.target.source = LocalEnd::Address(source);
             let now = clock::now();
             assert!(!peer.admits(now));
@@ -378,7 +378,7 @@ mod tests {
             assert_eq!((local(&peer), &statuses.borrow()[&key].last_error), (path, &Some(why)));
         }
         // A stop cancels the path refresh.
-        peer.take_order(false);
+        peer.on_stop_request(false);
         assert!(!peer.admits(clock::now()));
         assert_eq!(peer.bfd.as_ref().unwrap().next_deadline(), None);
     }
@@ -392,8 +392,8 @@ mod tests {
         for (established, due) in [(Some(at(100)), 1100), (Some(at(2900)), 3900), (None, 3000)] {
             let (mut peer, _) = strict(Connect::Active, LocalEnd::Any);
             peer.bfd.as_mut().unwrap().is_strict = false;
-            peer.aim_bfd(at(0), local_end, remote);
-            peer.aim_bfd(at(50), local_end, remote);
+            peer.set_bfd_path(at(0), local_end, remote);
+            peer.set_bfd_path(at(50), local_end, remote);
             let bfd = peer.bfd.as_mut().unwrap();
             if let Some(now) = established {
                 bfd.established(now);
@@ -402,7 +402,7 @@ mod tests {
             assert_eq!((bfd.path.is_some(), bfd.next_deadline()), (false, Some(at(due))));
             bfd.start_if_due(at(due));
             // A reconnect on the same path does not interrupt BFD.
-            peer.aim_bfd(at(5000), local_end, remote);
+            peer.set_bfd_path(at(5000), local_end, remote);
             assert_eq!((local(&peer), peer.bfd.as_ref().unwrap().next_deadline()), (Some(local_end.ip()), None));
         }
     }
@@ -410,11 +410,11 @@ mod tests {
     #[test]
     fn bfd_is_multihop_if_bgp_is() {
         let reach = |hops, ibgp, on_link| reach(hops, ibgp, || on_link);
-        assert_eq!(reach(Hops::Default, false, false), Reach::Single);
-        assert_eq!(reach(Hops::Default, true, true), Reach::Single);
-        assert_eq!(reach(Hops::Default, true, false), Reach::Multihop(1));
-        assert_eq!(reach(Hops::Security(1), false, true), Reach::Single);
-        assert_eq!(reach(Hops::Security(2), false, true), Reach::Multihop(254));
-        assert_eq!(reach(Hops::Multihop, false, true), Reach::Multihop(15));
+        assert_eq!(reach(Hops::Default, false, false), HopMode::Single);
+        assert_eq!(reach(Hops::Default, true, true), HopMode::Single);
+        assert_eq!(reach(Hops::Default, true, false), HopMode::Multihop(1));
+        assert_eq!(reach(Hops::Security(1), false, true), HopMode::Single);
+        assert_eq!(reach(Hops::Security(2), false, true), HopMode::Multihop(254));
+        assert_eq!(reach(Hops::Multihop, false, true), HopMode::Multihop(15));
     }
 }

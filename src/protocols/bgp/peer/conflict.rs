@@ -8,11 +8,11 @@ use tokio::task::JoinSet;
 
 use super::Peer;
 use super::bfd::Bfd;
-use super::hold_off::{HoldOff, Sighting};
+use super::hold_off::{HoldOff, SearchResult};
 use crate::base::clock::{self, sleep_until};
 use crate::base::time::Instant;
 use crate::protocols::bgp::BGP_PORT;
-use crate::protocols::bgp::fsm::{Input, Reason, Reset, Side, State, StateName};
+use crate::protocols::bgp::fsm::{Input, Reason, Reset, SessionState, Side, StateName};
 use crate::protocols::bgp::other_speaker::{self, Ends, REMEDY};
 use crate::wire::bgp::error;
 
@@ -114,24 +114,24 @@ impl Peer {
     /// Returns the reason if another speaker rules out a session between `ends`.
     fn check_conflict(&mut self, now: Instant, ends: Ends) -> Option<String> {
         let sighting = match other_speaker::find(ends, BGP_PORT) {
-            Ok(Some(other)) if other.is_routing_daemon => Sighting::RoutingDaemon,
-            Ok(Some(_)) => Sighting::Speaker,
-            Ok(None) => Sighting::None,
+            Ok(Some(other)) if other.is_routing_daemon => SearchResult::RoutingDaemon,
+            Ok(Some(_)) => SearchResult::Speaker,
+            Ok(None) => SearchResult::None,
             Err(error) => {
                 self.log_search_failure(&error);
-                Sighting::None
+                SearchResult::None
             }
         };
         self.conflict.hold_off.observe(now, sighting);
         let local = ends.local.ip();
         let finding = match sighting {
-            Sighting::Speaker | Sighting::RoutingDaemon => {
+            SearchResult::Speaker | SearchResult::RoutingDaemon => {
                 format!("another BGP speaker on this node is connected to this router from {local}")
             }
-            Sighting::None if self.conflict.hold_off.is_running(now) => {
+            SearchResult::None if self.conflict.hold_off.is_running(now) => {
                 format!("waiting for another BGP speaker to reconnect to this router from {local}")
             }
-            Sighting::None => {
+            SearchResult::None => {
                 self.conflict.blocked = None;
                 return None;
             }
@@ -147,13 +147,13 @@ impl Peer {
             let peer = self.settings.key();
             let description = self.settings.description();
             tracing::warn!(%peer, description, reason, event = "bgp_speaker_conflict", "keeping the session down for another BGP speaker");
-            self.wiring.report.update(|status| status.last_error = Some(reason.clone()));
+            self.context.report.update(|status| status.last_error = Some(reason.clone()));
         }
         // The other speaker needs the BFD port as well. Dropping the handle releases it.
         let is_connected = self.fsm.state().name() >= StateName::OpenSent;
         if !is_connected && self.bfd.as_ref().is_some_and(Bfd::has_path) {
-            self.bfd = Bfd::new(self.wiring.bfd.as_ref(), &self.settings, clock::now());
-            self.wiring.report.update(|status| status.bfd = None);
+            self.bfd = Bfd::new(self.context.bfd.as_ref(), &self.settings, clock::now());
+            self.context.report.update(|status| status.bfd = None);
         }
         self.conflict.blocked = Some(blocked);
     }
@@ -163,13 +163,13 @@ impl Peer {
         let due = self.conflict.blocked.as_ref().filter(|blocked| now >= blocked.recheck_at);
         let Some(ends) = due.map(|blocked| blocked.ends) else { return };
         let is_clear = self.check_conflict(now, ends).is_none();
-        if is_clear && matches!(self.fsm.side(Side::Outgoing), State::Idle { retry_at: Some(_) }) {
+        if is_clear && matches!(self.fsm.side(Side::Outgoing), SessionState::Idle { retry_at: Some(_) }) {
             self.fsm.handle(now, Side::Outgoing, Input::Start);
         }
     }
 
     /// Tracks a state transition. Returns a hint if it is a failure that points to another speaker.
-    pub(super) fn note_conflict(&mut self, now: Instant, to: StateName, reason: &Reason) -> Option<String> {
+    pub(super) fn track_conflict(&mut self, now: Instant, to: StateName, reason: &Reason) -> Option<String> {
         let state = self.fsm.state().name();
         if to == StateName::Established {
             self.conflict.hold_off.end_collisions();
@@ -214,8 +214,8 @@ impl Peer {
             Ok(Attempts::Rejected(_)) if self.stopping.is_some() => {}
             Ok(Attempts::Rejected(ends)) => {
                 self.conflict.hold_off.start(now);
-                self.fsm.tell(now, &Input::Reset(Reset::ConfigChange));
-                self.act(now);
+                self.fsm.handle_both(now, &Input::Reset(Reset::ConfigChange));
+                self.run_actions(now);
                 self.check_conflict(now, ends);
             }
             Ok(Attempts::None) => self.conflict.hold_off = HoldOff::default(),

@@ -30,10 +30,10 @@ pub(super) struct Connection {
 
 /// The result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Read {
+pub(super) enum ReadOutcome {
     Some,
     Nothing,
-    End,
+    Eof,
 }
 
 impl Connection {
@@ -102,27 +102,27 @@ impl Connection {
     }
 
     /// Reads once.
-    pub(super) fn read(&mut self) -> io::Result<Read> {
+    pub(super) fn read(&mut self) -> io::Result<ReadOutcome> {
         let mut chunk = [0; READ_CHUNK];
         let result = self.stream.try_read(&mut chunk);
-        self.take_in(result, &chunk)
+        self.handle_read(result, &chunk)
     }
 
     /// Reads once, bypassing the runtime's readiness state, which may be stale.
-    pub(super) fn read_arrived(&mut self) -> io::Result<Read> {
+    pub(super) fn read_arrived(&mut self) -> io::Result<ReadOutcome> {
         let mut chunk = [0; READ_CHUNK];
         let result = rustix::net::recv(&self.stream, &mut chunk, RecvFlags::DONTWAIT);
-        self.take_in(result.map(|(n, _)| n).map_err(io::Error::from), &chunk)
+        self.handle_read(result.map(|(n, _)| n).map_err(io::Error::from), &chunk)
     }
 
-    fn take_in(&mut self, result: io::Result<usize>, chunk: &[u8]) -> io::Result<Read> {
+    fn handle_read(&mut self, result: io::Result<usize>, chunk: &[u8]) -> io::Result<ReadOutcome> {
         match result {
-            Ok(0) => Ok(Read::End),
+            Ok(0) => Ok(ReadOutcome::Eof),
             Ok(n) => {
                 self.inbox.push(chunk.get(..n).unwrap_or_default());
-                Ok(Read::Some)
+                Ok(ReadOutcome::Some)
             }
-            Err(e) if is_transient(&e) => Ok(Read::Nothing),
+            Err(e) if is_transient(&e) => Ok(ReadOutcome::Nothing),
             Err(e) => Err(e),
         }
     }

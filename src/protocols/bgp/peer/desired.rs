@@ -8,16 +8,16 @@ use crate::protocols::bgp::settings::PeerSettings;
 
 /// The desired state of a peer task.
 #[derive(Clone, Debug)]
-pub(in crate::protocols::bgp) struct Wanted {
+pub(in crate::protocols::bgp) struct DesiredPeer {
     /// The desired settings. Only those that need no session reset are applied.
     pub(in crate::protocols::bgp) settings: PeerSettings,
     /// Set if the task should exit.
-    pub(in crate::protocols::bgp) end: Option<End>,
+    pub(in crate::protocols::bgp) end: Option<ExitReason>,
 }
 
 /// Why a single peer task should exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::protocols::bgp) enum End {
+pub(in crate::protocols::bgp) enum ExitReason {
     /// The peer was removed from the configuration.
     Removed,
     /// A session parameter changed, so a new task will replace this one.
@@ -26,15 +26,15 @@ pub(in crate::protocols::bgp) enum End {
 
 impl Peer {
     /// Applies new settings to the running session, or starts to close it.
-    pub(super) fn take_wanted(&mut self, now: Instant) {
-        let Wanted { settings, end } = self.wiring.wanted.borrow_and_update().clone();
+    pub(super) fn on_desired_state(&mut self, now: Instant) {
+        let DesiredPeer { settings, end } = self.context.desired.borrow_and_update().clone();
         match end {
-            Some(end) => return self.leave(now, end),
-            None => self.stay(),
+            Some(end) => return self.stop_peer(now, end),
+            None => self.cancel_removal(),
         }
         let PeerSettings { description, avoid_source, attributes, shutdown_text, graceful_shutdown, .. } = settings;
         for side in Side::ALL {
-            if let Some(adj) = self.links[side].adj_out() {
+            if let Some(adj) = self.links[side].adj_out_mut() {
                 adj.set_attributes(attributes.clone());
             }
         }
@@ -43,12 +43,12 @@ impl Peer {
         self.settings.graceful_shutdown = graceful_shutdown;
         self.settings.avoid_source = avoid_source;
         self.settings.attributes = attributes;
-        self.routes_new = true;
-        self.follow_addresses();
+        self.routes_changed = true;
+        self.update_next_hops();
         let is_vip = self.is_vip();
         if self.stopping.is_none() && self.links.iter().filter_map(Link::local).any(|local| is_vip(local.ip())) {
             // The local address has become a VIP, which moves on failover.
-            self.fsm.tell(now, &Input::Reset(Reset::ConfigChange));
+            self.fsm.handle_both(now, &Input::Reset(Reset::ConfigChange));
         }
     }
 }

@@ -11,7 +11,7 @@ const LONGEST: Duration = Duration::from_secs(150);
 
 /// The result of a search for another speaker's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sighting {
+pub(super) enum SearchResult {
     None,
     /// A speaker that may be vipcast's predecessor, for which no time must be lost.
     Speaker,
@@ -33,15 +33,15 @@ pub(super) struct HoldOff {
 
 impl HoldOff {
     /// Records the result of a search.
-    pub(super) fn observe(&mut self, now: Instant, sighting: Sighting) {
-        if sighting == Sighting::RoutingDaemon {
+    pub(super) fn observe(&mut self, now: Instant, sighting: SearchResult) {
+        if sighting == SearchResult::RoutingDaemon {
             self.first_seen.get_or_insert(now);
         }
-        let has_left = self.is_present && sighting == Sighting::None;
+        let has_left = self.is_present && sighting == SearchResult::None;
         if has_left && self.first_seen.is_some() {
             self.start(now);
         }
-        self.is_present = sighting != Sighting::None;
+        self.is_present = sighting != SearchResult::None;
     }
 
     /// Starts the hold-off for a speaker that has no connection at the moment.
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_routing_daemon_is_awaited_for_as_long_as_it_was_seen_and_a_predecessor_is_not() {
-        use Sighting::{RoutingDaemon, Speaker};
+        use SearchResult::{RoutingDaemon, Speaker};
         for (sighting, left, expected) in
             [(Speaker, 500, 500), (RoutingDaemon, 1, 11), (RoutingDaemon, 40, 80), (RoutingDaemon, 500, 650)]
         {
@@ -92,8 +92,8 @@ mod tests {
             hold_off.observe(at(0), sighting);
             // A daemon that shuts down may close its listener first.
             hold_off.observe(at(left), Speaker);
-            hold_off.observe(at(left), Sighting::None);
-            hold_off.observe(at(left + 1), Sighting::None);
+            hold_off.observe(at(left), SearchResult::None);
+            hold_off.observe(at(left + 1), SearchResult::None);
             assert_eq!(end(&hold_off, left), expected);
         }
     }

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use super::connection::{Connection, Read};
+use super::connection::{Connection, ReadOutcome};
 use super::link::{Event, Link, Live};
 use super::{Direction, Peer, Said};
 use crate::base::clock;
@@ -29,7 +29,7 @@ impl Peer {
             Event::Dialed(Err(error)) => self.fsm.handle(now, side, Input::Down(format!("connect: {error}"))),
             Event::Readable => self.read(now, side),
             Event::Writable => {}
-            Event::Failed(error) => self.lost(now, side, &error.to_string()),
+            Event::Failed(error) => self.on_connection_lost(now, side, &error.to_string()),
         }
     }
 
@@ -47,13 +47,13 @@ impl Peer {
             tracing::info!(%peer, description, %address, event = "router_discovered", "router discovered");
             self.target.peer.set_ip(IpAddr::V6(address));
         }
-        self.wiring.report.update(|status| status.found = Some(address));
+        self.context.report.update(|status| status.found = Some(address));
     }
 
     fn connected(&mut self, now: Instant) {
         let Link::Dialing(stream) = std::mem::take(&mut self.links.outgoing) else { return };
         let connection = Connection::new(stream);
-        match self.vouch(&connection) {
+        match self.register(&connection) {
             Ok((guard, local)) => {
                 self.links.outgoing = Link::Live(Box::new(Live::new(connection, guard, local)));
                 self.fsm.handle(now, Side::Outgoing, Input::Connected);
@@ -63,7 +63,7 @@ impl Peer {
     }
 
     /// Checks that the local address is not a VIP, registers the connection with the watchdog and sets the BFD path.
-    pub(super) fn vouch(&mut self, connection: &Connection) -> io::Result<(Guard, SocketAddr)> {
+    pub(super) fn register(&mut self, connection: &Connection) -> io::Result<(Guard, SocketAddr)> {
         let local: SocketAddr = connection.local()?;
         if self.is_vip()(local.ip()) {
             return Err(io::Error::other(format!(
@@ -74,50 +74,50 @@ impl Peer {
         // A GTSM mismatch drops traffic in one direction, which only this timeout detects promptly.
         let timeout = if self.target.lowest_ttl.is_some() { GTSM_OPEN_TIMEOUT } else { user_timeout(None) };
         socket::set_user_timeout(connection.stream(), timeout)?;
-        let guard = self.wiring.watchdog.guard(connection.stream())?;
-        self.aim_bfd(clock::now(), local, connection.stream().peer_addr()?);
+        let guard = self.context.watchdog.guard(connection.stream())?;
+        self.set_bfd_path(clock::now(), local, connection.stream().peer_addr()?);
         Ok((guard, local))
     }
 
     /// Reads once and processes the result.
     fn read(&mut self, now: Instant, side: Side) {
         // The process may have been paused, so check for expiry before responding to any message.
-        self.look_at_clock(now);
-        self.act(now);
+        self.check_timers(now);
+        self.run_actions(now);
         let Link::Live(live) = &mut self.links[side] else { return };
         let read = live.connection.read();
-        self.take_in(now, side, read);
+        self.handle_read(now, side, read);
     }
 
     /// Resets connections with expired routes and runs the FSM timers. If a timer is due, pending input is read first:
     /// after a process pause, the socket may hold a KEEPALIVE that arrived on time.
-    pub(super) fn look_at_clock(&mut self, now: Instant) {
+    pub(super) fn check_timers(&mut self, now: Instant) {
         for side in Side::ALL {
-            self.cut_if_over(now, side);
+            self.reset_if_expired(now, side);
         }
         for side in Side::ALL {
             let is_due = self.fsm.next_deadline().is_some_and(|at| now >= at);
             if is_due && let Link::Live(live) = &mut self.links[side] {
                 let read = live.connection.read_arrived();
-                self.take_in(now, side, read);
+                self.handle_read(now, side, read);
             }
         }
         self.fsm.handle_timeout(now);
     }
 
-    fn take_in(&mut self, now: Instant, side: Side, read: io::Result<Read>) {
+    fn handle_read(&mut self, now: Instant, side: Side, read: io::Result<ReadOutcome>) {
         let Link::Live(live) = &mut self.links[side] else { return };
         match read {
-            Ok(Read::Some) if live.closing.is_some() => live.connection.discard(),
-            Ok(Read::Some) => self.hear(now, side),
-            Ok(Read::Nothing) => {}
-            Ok(Read::End) => self.lost(now, side, "the peer closed the connection"),
-            Err(error) => self.broken(now, side, "read", &error),
+            Ok(ReadOutcome::Some) if live.closing.is_some() => live.connection.discard(),
+            Ok(ReadOutcome::Some) => self.handle_messages(now, side),
+            Ok(ReadOutcome::Nothing) => {}
+            Ok(ReadOutcome::Eof) => self.on_connection_lost(now, side, "the peer closed the connection"),
+            Err(error) => self.on_socket_error(now, side, "read", &error),
         }
     }
 
     /// Passes each complete message to the FSM. Its actions run before the next one, as they may close the connection.
-    fn hear(&mut self, now: Instant, side: Side) {
+    fn handle_messages(&mut self, now: Instant, side: Side) {
         loop {
             let state = self.fsm.side(side).name();
             let session = self.fsm.session(side);
@@ -126,13 +126,13 @@ impl Peer {
                 return live.connection.discard();
             }
             let Some(input) = live.connection.message(state, &session) else { return };
-            self.note(now, &input);
+            self.record_received(now, &input);
             self.fsm.handle(now, side, input);
-            self.act(now);
+            self.run_actions(now);
         }
     }
 
-    fn note(&mut self, now: Instant, input: &Input) {
+    fn record_received(&mut self, now: Instant, input: &Input) {
         if let Input::Received(message) = input {
             self.traffic.received(now, message.kind());
             tracing::debug!(peer = %self.settings.key(), event = "bgp_received", "received {}", message.kind().name());
@@ -144,10 +144,10 @@ impl Peer {
                     restart.receive(open, &self.settings);
                 }
             }
-            Input::Received(Message::Update(update)) => self.note_update(&update.outcome),
+            Input::Received(Message::Update(update)) => self.log_malformed_update(&update.outcome),
             Input::Received(Message::Notification(notification)) => {
-                let said = Said { at: now, text: notification.to_string() };
-                self.wiring.report.update(|status| status.last_received = Some(said));
+                let record = Said { at: now, text: notification.to_string() };
+                self.context.report.update(|status| status.last_received = Some(record));
                 self.traffic.notified(Direction::Received, notification);
             }
             _ => {}
@@ -155,7 +155,7 @@ impl Peer {
     }
 
     /// Logs a malformed UPDATE for troubleshooting. Received routes are otherwise ignored.
-    fn note_update(&self, outcome: &Outcome) {
+    fn log_malformed_update(&self, outcome: &Outcome) {
         let (outcome, what) = match outcome {
             Outcome::Accepted => return,
             Outcome::AttributeDiscard(what) => ("attribute discard", what),

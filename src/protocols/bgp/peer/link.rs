@@ -47,14 +47,14 @@ pub(super) struct Live {
 /// The schedule for polling TCP acknowledgements.
 #[derive(Debug, Default)]
 pub(super) struct Delivery {
-    ask_at: Option<Instant>,
+    poll_at: Option<Instant>,
     wait: Duration,
 }
 
 impl Delivery {
     /// Restarts polling after an update is queued.
     pub(super) fn expect(&mut self) {
-        *self = Self { ask_at: None, wait: FIRST_POLL };
+        *self = Self { poll_at: None, wait: FIRST_POLL };
     }
 }
 
@@ -83,7 +83,7 @@ impl Link {
         }
     }
 
-    pub(super) fn adj_out(&mut self) -> Option<&mut AdjOut> {
+    pub(super) fn adj_out_mut(&mut self) -> Option<&mut AdjOut> {
         let Self::Live(live) = self else { return None };
         live.adj_out.as_mut()
     }
@@ -101,7 +101,7 @@ impl Link {
     }
 
     /// The Adj-RIB-Out of this connection.
-    pub(super) fn told(&self) -> Option<&AdjOut> {
+    pub(super) fn adj_out(&self) -> Option<&AdjOut> {
         let Self::Live(live) = self else { return None };
         live.adj_out.as_ref()
     }
@@ -118,7 +118,7 @@ impl Link {
     /// Whether the peer has acknowledged all updates, or the connection is closing.
     pub(super) fn is_synchronized(&self) -> bool {
         let Self::Live(live) = self else { return true };
-        live.closing.is_some() || live.adj_out.as_ref().is_none_or(|adj| adj.is_told() && !adj.awaits_delivery())
+        live.closing.is_some() || live.adj_out.as_ref().is_none_or(|adj| adj.is_drained() && !adj.awaits_delivery())
     }
 
     /// Limits a close in progress to `deadline`.
@@ -130,7 +130,7 @@ impl Link {
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let Self::Live(live) = self else { return None };
-        [live.end(), live.delivery.ask_at, live.closing].into_iter().flatten().min()
+        [live.expiry(), live.delivery.poll_at, live.closing].into_iter().flatten().min()
     }
 }
 
@@ -141,39 +141,39 @@ impl Live {
     }
 
     /// The earliest lease expiry among routes that the peer may hold.
-    pub(super) fn end(&self) -> Option<Instant> {
-        self.adj_out.as_ref().and_then(AdjOut::end)
+    pub(super) fn expiry(&self) -> Option<Instant> {
+        self.adj_out.as_ref().and_then(AdjOut::expiry)
     }
 
-    pub(super) fn is_over(&self, now: Instant) -> bool {
-        self.end().is_some_and(|end| now >= end)
+    pub(super) fn is_expired(&self, now: Instant) -> bool {
+        self.expiry().is_some_and(|expiry| now >= expiry)
     }
 
     /// Arms the watchdog with the earliest lease expiry. Must be called before the routes are written.
     pub(super) fn arm(&mut self) {
-        let end = self.end();
-        if end != self.armed {
-            self.guard.set(end);
-            self.armed = end;
+        let expiry = self.expiry();
+        if expiry != self.armed {
+            self.guard.set(expiry);
+            self.armed = expiry;
         }
     }
 
     /// Polls TCP acknowledgements if due. Returns whether any update was newly delivered.
     pub(super) fn check_delivery(&mut self, now: Instant) -> bool {
         let Some(adj) = self.adj_out.as_mut().filter(|adj| adj.awaits_delivery()) else {
-            self.delivery.ask_at = None;
+            self.delivery.poll_at = None;
             return false;
         };
-        if self.delivery.ask_at.is_some_and(|at| now < at) {
+        if self.delivery.poll_at.is_some_and(|at| now < at) {
             return false;
         }
-        let has_arrived = self.connection.acknowledged().is_ok_and(|acknowledged| adj.delivered(acknowledged));
-        self.delivery.ask_at = adj.awaits_delivery().then(|| now + self.delivery.wait);
+        let is_delivered = self.connection.acknowledged().is_ok_and(|acknowledged| adj.delivered(acknowledged));
+        self.delivery.poll_at = adj.awaits_delivery().then(|| now + self.delivery.wait);
         self.delivery.wait = (self.delivery.wait * 2).min(LONGEST_POLL);
-        if has_arrived {
+        if is_delivered {
             self.arm();
         }
-        has_arrived
+        is_delivered
     }
 }
 

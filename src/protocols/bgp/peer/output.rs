@@ -3,12 +3,12 @@
 use super::Peer;
 use super::link::Link;
 use super::restart::Restart;
-use super::status::{Advertised, Report};
+use super::status::{Advertised, StatusWriter};
 use super::stop::Stopping;
 use crate::base::clock;
 use crate::base::time::Instant;
 use crate::protocols::bgp::RouteSet;
-use crate::protocols::bgp::adj_out::{AdjOut, Told, Unsendable};
+use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate, Unsendable};
 use crate::protocols::bgp::fsm::{BySide, Input, Side};
 use crate::protocols::bgp::settings::PeerSettings;
 use crate::wire::bgp::{MessageType, Packer, Route, Update};
@@ -21,7 +21,7 @@ const WATCHDOG: &str = "the lease expired while vipcast was unresponsive: connec
 
 impl Peer {
     /// Applies the desired routes to the Adj-RIB-Out and queues the resulting UPDATEs.
-    pub(super) fn take_routes(&mut self, now: Instant, side: Side) {
+    pub(super) fn queue_updates(&mut self, now: Instant, side: Side) {
         self.refresh_routes(now, side);
         let session = self.fsm.session(side);
         let defers_end_of_rib = self.restart.as_ref().is_some_and(Restart::defers_end_of_rib);
@@ -32,10 +32,10 @@ impl Peer {
         let mut unlogged = 0_usize;
         while live.connection.has_room(messages.len()) {
             // Give withdrawals their own offset, so that their delivery does not wait for later advertisements.
-            if adj.has_unplaced() && adj.is_withdrawn() {
+            if adj.has_withdrawals_without_offset() && adj.is_withdrawn() {
                 let withdrawals = std::mem::replace(&mut messages, Packer::new(&session));
                 live.connection.queue_packed(withdrawals);
-                adj.told_at(live.connection.queued());
+                adj.record_offset(live.connection.queued());
             }
             let Some(next) = adj.poll(now) else { break };
             if defers_end_of_rib && matches!(next.update, Update::EndOfRib(_)) {
@@ -44,7 +44,7 @@ impl Peer {
             count += 1;
             if count <= MAX_LOGGED_ROUTES {
                 log(&self.settings, &next);
-            } else if next.is_news() {
+            } else if next.is_change() {
                 unlogged += 1;
             }
             messages.push(next.update);
@@ -57,50 +57,50 @@ impl Peer {
 
         self.traffic.sent(MessageType::Update, messages.messages());
         live.connection.queue_packed(messages);
-        adj.told_at(live.connection.queued());
+        adj.record_offset(live.connection.queued());
         if count == 0 {
             return;
         }
 
         live.delivery.expect();
         // Outstanding routes were published by `apply_routes`. Publish advertised routes once all are queued.
-        if adj.is_told() {
-            report_routes(now, &self.wiring.report, &self.links);
+        if adj.is_drained() {
+            report_routes(now, &self.context.report, &self.links);
         }
     }
 
     /// Updates the Adj-RIB-Out of an established session if the desired routes may have changed.
     fn refresh_routes(&mut self, now: Instant, side: Side) {
         let is_established = self.links[side].open().is_some_and(|live| live.adj_out.is_some());
-        if !self.routes_new || !is_established {
+        if !self.routes_changed || !is_established {
             return;
         }
-        self.routes_new = false;
-        self.wiring.routes.mark_unchanged();
+        self.routes_changed = false;
+        self.context.routes.mark_unchanged();
 
         // Do not apply a copy. The borrow blocks the next route set until this one is listed as outstanding, so that no
         // address is removed while its route is about to be advertised: see `PeerStatus::outstanding`.
-        let routes = self.wiring.routes.clone();
+        let routes = self.context.routes.clone();
         self.apply_routes(now, side, &routes.borrow());
     }
 
     /// Replaces the desired routes of the Adj-RIB-Out and publishes the outstanding ones.
     fn apply_routes(&mut self, now: Instant, side: Side, routes: &RouteSet) {
-        let Some(adj) = self.links[side].adj_out() else { return };
+        let Some(adj) = self.links[side].adj_out_mut() else { return };
         let unsendable_before = adj.unsendable().clone();
 
         let is_stopping = self.stopping.as_ref().is_some_and(Stopping::is_draining);
-        let is_draining = self.settings.graceful_shutdown.is_some() && *self.wiring.marked.borrow_and_update();
-        adj.set_about_to_go(is_stopping || is_draining);
+        let is_draining = self.settings.graceful_shutdown.is_some() && *self.context.draining.borrow_and_update();
+        adj.set_graceful_shutdown(is_stopping || is_draining);
 
         // Once the channel has closed, nothing maintains the routes.
         let advertises = self.routes_open && self.stopping.as_ref().is_none_or(Stopping::advertises);
         if !advertises {
-            adj.want(now, &RouteSet::new());
+            adj.set_routes(now, &RouteSet::new());
         } else if let Some(restart) = &mut self.restart {
-            adj.want(now, &restart.without_leased(routes, &self.settings));
+            adj.set_routes(now, &restart.without_leased(routes, &self.settings));
         } else {
-            adj.want(now, routes);
+            adj.set_routes(now, routes);
         }
 
         for (prefix, why) in adj.unsendable() {
@@ -112,7 +112,7 @@ impl Peer {
             let description = self.settings.description();
             tracing::warn!(%peer, description, %prefix, reason = %why, event = "route_not_advertised", "route not advertised");
         }
-        report_routes(now, &self.wiring.report, &self.links);
+        report_routes(now, &self.context.report, &self.links);
     }
 
     /// Writes until the buffer is empty or the socket would block, checking lease expiry before each write.
@@ -124,35 +124,35 @@ impl Peer {
                 return;
             }
             let now = clock::now();
-            if live.is_over(now) {
-                return self.cut_if_over(now, side);
+            if live.is_expired(now) {
+                return self.reset_if_expired(now, side);
             }
             match live.connection.write() {
                 Ok(true) => self.fsm.handle(now, side, Input::Unblocked),
                 Ok(false) => return self.fsm.handle(now, side, Input::Blocked),
-                Err(error) => return self.broken(now, side, "write", &error),
+                Err(error) => return self.on_socket_error(now, side, "write", &error),
             }
         }
     }
 
     /// Resets the connection if a route expired before its withdrawal was delivered, so that the peer drops it.
-    pub(super) fn cut_if_over(&mut self, now: Instant, side: Side) {
+    pub(super) fn reset_if_expired(&mut self, now: Instant, side: Side) {
         let why = match &self.links[side] {
             Link::Live(live) if live.guard.fired() => WATCHDOG,
-            Link::Live(live) if live.is_over(now) => EXPIRED,
+            Link::Live(live) if live.is_expired(now) => EXPIRED,
             Link::Live(_) | Link::Finding(_) | Link::Dialing(_) | Link::None => return,
         };
         let is_closing = matches!(&self.links[side], Link::Live(live) if live.closing.is_some());
         self.reset_link(side);
         // If the connection was closing, the FSM may already have started the next attempt.
-        if is_closing { self.closed(now, side) } else { self.lost(now, side, why) }
+        if is_closing { self.closed(now, side) } else { self.on_connection_lost(now, side, why) }
     }
 
     pub(super) fn check_delivery(&mut self, side: Side) {
         let Link::Live(live) = &mut self.links[side] else { return };
         let now = clock::now();
         if live.check_delivery(now) {
-            report_routes(now, &self.wiring.report, &self.links);
+            report_routes(now, &self.context.report, &self.links);
         }
     }
 
@@ -181,7 +181,7 @@ impl Peer {
 }
 
 /// Logs an update. Re-advertisements use debug level, because a peer can request any number of route refreshes.
-fn log(settings: &PeerSettings, next: &Told) {
+fn log(settings: &PeerSettings, next: &PendingUpdate) {
     let peer = settings.key();
     let description = settings.description();
     match &next.update {
@@ -202,8 +202,8 @@ fn log(settings: &PeerSettings, next: &Told) {
 }
 
 /// Publishes the routes of both connections. The peer may hold a connection's routes until it closes.
-pub(super) fn report_routes(now: Instant, report: &Report, links: &BySide<Link>) {
-    let mut adj_outs = links.iter().filter_map(Link::told);
+pub(super) fn report_routes(now: Instant, report: &StatusWriter, links: &BySide<Link>) {
+    let mut adj_outs = links.iter().filter_map(Link::adj_out);
     // There is rarely a second one, so the sets of the first are taken whole instead of being merged.
     let first = adj_outs.next();
     let mut outstanding = first.map(AdjOut::outstanding).unwrap_or_default();

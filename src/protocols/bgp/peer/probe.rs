@@ -10,7 +10,7 @@ use super::link::outcome;
 use crate::base::clock::{now, sleep_until};
 use crate::host::sockopt;
 use crate::protocols::bgp::fsm::CONNECT_TIMEOUT;
-use crate::protocols::bgp::md5::Answer;
+use crate::protocols::bgp::md5::ProbeResult;
 use crate::protocols::bgp::socket::Target;
 
 /// The probe timeout, which allows one SYN retransmission after a second.
@@ -22,7 +22,7 @@ const _: () = assert!(PROBE_DELAY.as_millis() + TIMEOUT.as_millis() < CONNECT_TI
 
 /// A probe in progress, cancelled on drop.
 #[derive(Debug)]
-pub(super) struct Probe(JoinSet<Answer>);
+pub(super) struct Probe(JoinSet<ProbeResult>);
 
 impl Probe {
     /// Starts a probe after `delay`. `is_vip` matches addresses that must not be used as the source.
@@ -35,37 +35,37 @@ impl Probe {
         task.spawn(async move {
             sleep_until(now() + delay).await;
             tokio::select! {
-                answer = ask(target, is_vip) => answer,
-                () = sleep_until(now() + TIMEOUT) => Answer::Silence,
+                answer = connect(target, is_vip) => answer,
+                () = sleep_until(now() + TIMEOUT) => ProbeResult::Silence,
             }
         });
         Self(task)
     }
 
     /// Takes the result, if available.
-    pub(super) fn answer(&mut self) -> Option<Answer> {
+    pub(super) fn answer(&mut self) -> Option<ProbeResult> {
         self.0.try_join_next()?.ok()
     }
 
     /// Waits for the result. Cancel-safe. Never completes once the result has been taken.
-    pub(super) async fn wait(&mut self) -> Answer {
+    pub(super) async fn wait(&mut self) -> ProbeResult {
         match self.0.join_next().await {
             Some(Ok(answer)) => answer,
-            Some(Err(_)) => Answer::Silence,
+            Some(Err(_)) => ProbeResult::Silence,
             None => std::future::pending().await,
         }
     }
 }
 
-async fn ask(target: Target, is_vip: impl Fn(IpAddr) -> bool + Send + Sync) -> Answer {
-    let Ok(stream) = target.connect(&is_vip) else { return Answer::Silence };
+async fn connect(target: Target, is_vip: impl Fn(IpAddr) -> bool + Send + Sync) -> ProbeResult {
+    let Ok(stream) = target.connect(&is_vip) else { return ProbeResult::Silence };
     match outcome(&stream).await {
         Ok(()) => {
             // After a FIN, the connection would remain in the peer's accept queue and look like a real attempt.
             let _ = sockopt::reset(&stream);
-            Answer::Accepted
+            ProbeResult::Accepted
         }
-        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Answer::Refused,
-        Err(_) => Answer::Silence,
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => ProbeResult::Refused,
+        Err(_) => ProbeResult::Silence,
     }
 }

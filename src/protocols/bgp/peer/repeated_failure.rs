@@ -33,15 +33,18 @@ mod tests {
 
     #[test]
     fn attempts_are_logged_three_times_per_reason_and_again_after_a_session() {
-        let mut repeats = RepeatedFailure::default();
-        let attempt = |repeats: &mut RepeatedFailure, reason| {
-            [repeats.should_log(StateName::Connect, None), repeats.should_log(StateName::Idle, Some(reason))]
+        let mut repeated_failure = RepeatedFailure::default();
+        let attempt = |repeated_failure: &mut RepeatedFailure, reason| {
+            [
+                repeated_failure.should_log(StateName::Connect, None),
+                repeated_failure.should_log(StateName::Idle, Some(reason)),
+            ]
         };
-        let logged = ["refused"; 5].map(|reason| attempt(&mut repeats, reason));
+        let logged = ["refused"; 5].map(|reason| attempt(&mut repeated_failure, reason));
         assert_eq!(logged, [[true; 2], [true; 2], [true; 2], [false; 2], [false; 2]]);
-        let logged = ["timed out"; 4].map(|reason| attempt(&mut repeats, reason));
+        let logged = ["timed out"; 4].map(|reason| attempt(&mut repeated_failure, reason));
         assert_eq!(logged, [[false, true], [true; 2], [true; 2], [false; 2]]);
-        assert!(repeats.should_log(StateName::Established, None));
-        assert_eq!(attempt(&mut repeats, "timed out"), [true; 2]);
+        assert!(repeated_failure.should_log(StateName::Established, None));
+        assert_eq!(attempt(&mut repeated_failure, "timed out"), [true; 2]);
     }
 }

@@ -122,14 +122,14 @@ impl Peer {
     pub(super) fn end_deferral(&mut self) {
         let Some(restart) = self.restart.as_mut().filter(|restart| restart.defers_end_of_rib) else { return };
         let is_loading = publish::get(&restart.settings.loading) == Loading::Incomplete;
-        if is_loading && !publish::get(&self.wiring.marked) {
+        if is_loading && !publish::get(&self.context.draining) {
             return;
         }
         restart.defers_end_of_rib = false;
         // The last route set may not have been read yet, and must precede the marker.
-        self.routes_new = true;
+        self.routes_changed = true;
         for side in Side::ALL {
-            if let Some(adj) = self.links[side].adj_out() {
+            if let Some(adj) = self.links[side].adj_out_mut() {
                 adj.queue_end_of_rib();
             }
         }

@@ -117,12 +117,12 @@ pub(in crate::protocols::bgp) type Statuses = watch::Sender<BTreeMap<PeerKey, Pe
 
 /// A handle for updating one peer's status.
 #[derive(Debug)]
-pub(in crate::protocols::bgp) struct Report {
+pub(in crate::protocols::bgp) struct StatusWriter {
     statuses: Arc<Statuses>,
     key: PeerKey,
 }
 
-impl Report {
+impl StatusWriter {
     pub(in crate::protocols::bgp) const fn new(statuses: Arc<Statuses>, key: PeerKey) -> Self {
         Self { statuses, key }
     }
@@ -133,8 +133,8 @@ impl Report {
     }
 
     /// The other peers with the same `has_password` that are still connecting or have failed since `began`.
-    pub(super) fn silent_since(&self, began: Instant, has_password: bool) -> Vec<PeerKey> {
-        let is_silent = |status: &PeerStatus| match status.state {
+    pub(super) fn unresponsive_since(&self, began: Instant, has_password: bool) -> Vec<PeerKey> {
+        let is_unresponsive = |status: &PeerStatus| match status.state {
             // Failed incoming attempts affect the same counters as outgoing ones.
             StateName::Connect | StateName::Active => true,
             StateName::Idle => status.since >= began,
@@ -143,7 +143,7 @@ impl Report {
         self.statuses
             .borrow()
             .iter()
-            .filter(|(key, status)| **key != self.key && status.has_password == has_password && is_silent(status))
+            .filter(|(key, status)| **key != self.key && status.has_password == has_password && is_unresponsive(status))
             .map(|(key, _)| key.clone())
             .collect()
     }

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use super::Peer;
-use super::desired::End;
+use super::desired::ExitReason;
 use super::link::Link;
 use crate::base::clock;
 use crate::base::time::Instant;
@@ -25,7 +25,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A request for an orderly shutdown.
 #[derive(Clone, Debug)]
-pub(in crate::protocols::bgp) struct StopOrder {
+pub(in crate::protocols::bgp) struct StopRequest {
     /// The Shutdown Communication, unless one is configured for the peer.
     pub(in crate::protocols::bgp) text: String,
     /// When remaining connections are dropped. A graceful shutdown period extends this deadline.
@@ -46,7 +46,7 @@ pub(in crate::protocols::bgp) enum Routes {
 pub(super) struct Stopping {
     cease: Notification,
     /// How long withdrawals and the Cease may take together.
-    goodbye: Duration,
+    timeout: Duration,
     stage: Stage,
 }
 
@@ -65,36 +65,36 @@ enum Stage {
 
 impl Stopping {
     /// Starts an administrative shutdown, beginning with the graceful shutdown period if configured.
-    fn begin(now: Instant, order: StopOrder, text: Option<&str>, graceful: Option<Duration>) -> Self {
-        let cease = Notification::administrative_shutdown(text.unwrap_or(&order.text));
-        Self::with(now, cease, order.deadline - now, graceful)
+    fn begin(now: Instant, request: StopRequest, text: Option<&str>, graceful: Option<Duration>) -> Self {
+        let cease = Notification::administrative_shutdown(text.unwrap_or(&request.text));
+        Self::with(now, cease, request.deadline - now, graceful)
     }
 
     /// Turns a shutdown that has just begun into a Graceful Restart.
     fn for_restart(self, now: Instant) -> Self {
-        Self { stage: Stage::Restarting { close_by: now + self.goodbye / 2 }, ..self }
+        Self { stage: Stage::Restarting { close_by: now + self.timeout / 2 }, ..self }
     }
 
     /// Starts the shutdown of a removed peer, ending with Cease, Peer De-configured.
-    fn of_removed(now: Instant, graceful: Option<Duration>) -> Self {
+    fn for_removal(now: Instant, graceful: Option<Duration>) -> Self {
         Self::with(now, Notification::plain(error::CEASE_PEER_DECONFIGURED), CLOSE_TIMEOUT, graceful)
     }
 
     /// Starts a reset after a configuration change. Routes are not withdrawn first, as they will be re-advertised.
-    fn of_changed(now: Instant) -> Self {
+    fn for_reset(now: Instant) -> Self {
         let stage = Stage::Withdrawing { cease_by: now, deadline: now + CLOSE_TIMEOUT };
-        Self { cease: Notification::plain(error::CEASE_CONFIGURATION_CHANGE), goodbye: CLOSE_TIMEOUT, stage }
+        Self { cease: Notification::plain(error::CEASE_CONFIGURATION_CHANGE), timeout: CLOSE_TIMEOUT, stage }
     }
 
-    fn with(now: Instant, cease: Notification, goodbye: Duration, graceful: Option<Duration>) -> Self {
-        let stage = graceful.map_or_else(|| Stage::withdrawing(now, goodbye), |time| Stage::Draining(now + time));
-        Self { cease, goodbye, stage }
+    fn with(now: Instant, cease: Notification, timeout: Duration, graceful: Option<Duration>) -> Self {
+        let stage = graceful.map_or_else(|| Stage::withdrawing(now, timeout), |time| Stage::Draining(now + time));
+        Self { cease, timeout, stage }
     }
 
     /// Skips the rest of the graceful shutdown period.
-    fn hurry(&mut self, now: Instant) {
+    fn skip_drain(&mut self, now: Instant) {
         if self.is_draining() {
-            self.stage = Stage::withdrawing(now, self.goodbye);
+            self.stage = Stage::withdrawing(now, self.timeout);
         }
     }
 
@@ -116,7 +116,7 @@ impl Stopping {
     fn end_drain(&mut self, now: Instant) -> bool {
         let is_over = matches!(self.stage, Stage::Draining(until) if now >= until);
         if is_over {
-            self.stage = Stage::withdrawing(now, self.goodbye);
+            self.stage = Stage::withdrawing(now, self.timeout);
         }
         is_over
     }
@@ -140,7 +140,7 @@ impl Stopping {
     /// The deadline for a connection that starts closing now.
     pub(super) fn deadline(&self, now: Instant) -> Instant {
         match self.stage {
-            Stage::Draining(_) => now + self.goodbye,
+            Stage::Draining(_) => now + self.timeout,
             Stage::Restarting { close_by } => close_by,
             Stage::Withdrawing { deadline, .. } | Stage::Ceased { deadline } => deadline,
         }
@@ -156,65 +156,65 @@ impl Stopping {
 }
 
 impl Stage {
-    fn withdrawing(now: Instant, goodbye: Duration) -> Self {
-        Self::Withdrawing { cease_by: now + goodbye / 2, deadline: now + goodbye }
+    fn withdrawing(now: Instant, timeout: Duration) -> Self {
+        Self::Withdrawing { cease_by: now + timeout / 2, deadline: now + timeout }
     }
 }
 
 impl Peer {
     /// Handles the speaker-wide stop request. Without a session there are no routes to drain, so it stops immediately.
-    pub(super) fn take_order(&mut self, is_requested: bool) {
+    pub(super) fn on_stop_request(&mut self, is_requested: bool) {
         let now = clock::now();
-        self.is_ordered = true;
-        self.routes_new = true;
-        let order = self.wiring.stop.borrow_and_update().clone();
+        self.is_stop_requested = true;
+        self.routes_changed = true;
+        let request = self.context.stop.borrow_and_update().clone();
         if let Some(stopping) = &mut self.stopping {
             // This peer was already shutting down individually.
-            return stopping.hurry(now);
+            return stopping.skip_drain(now);
         }
-        let (order, graceful) = match order {
-            Some(order) if is_requested => (order, self.settings.graceful_shutdown),
+        let (request, graceful) = match request {
+            Some(request) if is_requested => (request, self.settings.graceful_shutdown),
             // The last handle was dropped, so nothing waits for a graceful shutdown period.
             Some(_) | None => {
                 let deadline = now + DEFAULT_STOP_TIMEOUT;
-                (StopOrder { text: String::new(), deadline, routes: Routes::Withdraw }, None)
+                (StopRequest { text: String::new(), deadline, routes: Routes::Withdraw }, None)
             }
         };
-        let restarts = order.routes == Routes::Retain && self.may_retain_routes();
+        let restarts = request.routes == Routes::Retain && self.may_retain_routes();
         if !restarts {
-            self.say_mark(graceful);
+            self.log_graceful_shutdown(graceful);
         }
-        let stopping = Stopping::begin(now, order, self.settings.shutdown_text.as_deref(), graceful);
+        let stopping = Stopping::begin(now, request, self.settings.shutdown_text.as_deref(), graceful);
         self.stopping = Some(if restarts { stopping.for_restart(now) } else { stopping });
     }
 
     /// Stops only this peer, for removal or restart.
-    pub(super) fn leave(&mut self, now: Instant, end: End) {
+    pub(super) fn stop_peer(&mut self, now: Instant, end: ExitReason) {
         match (end, &mut self.stopping) {
-            (End::Removed, None) => {
+            (ExitReason::Removed, None) => {
                 let graceful = self.settings.graceful_shutdown;
-                self.say_mark(graceful);
-                self.stopping = Some(Stopping::of_removed(now, graceful));
-                self.routes_new = true;
+                self.log_graceful_shutdown(graceful);
+                self.stopping = Some(Stopping::for_removal(now, graceful));
+                self.routes_changed = true;
             }
-            (End::Changed, None) => self.stopping = Some(Stopping::of_changed(now)),
-            (End::Changed, Some(stopping)) => {
-                stopping.hurry(now);
-                self.routes_new = true;
+            (ExitReason::Changed, None) => self.stopping = Some(Stopping::for_reset(now)),
+            (ExitReason::Changed, Some(stopping)) => {
+                stopping.skip_drain(now);
+                self.routes_changed = true;
             }
-            (End::Removed, Some(_)) => {}
+            (ExitReason::Removed, Some(_)) => {}
         }
     }
 
     /// Cancels the peer's removal, unless withdrawal has already started.
-    pub(super) fn stay(&mut self) {
-        if self.stopping.as_ref().is_some_and(Stopping::is_draining) && !self.is_ordered {
+    pub(super) fn cancel_removal(&mut self) {
+        if self.stopping.as_ref().is_some_and(Stopping::is_draining) && !self.is_stop_requested {
             self.stopping = None;
-            self.routes_new = true;
+            self.routes_changed = true;
         }
     }
 
-    fn say_mark(&self, graceful: Option<Duration>) {
+    fn log_graceful_shutdown(&self, graceful: Option<Duration>) {
         if let Some(time) = graceful
             && !self.links.iter().all(Link::is_clear)
         {
@@ -234,17 +234,17 @@ impl Peer {
     /// Starts withdrawing routes once the graceful shutdown period has elapsed.
     pub(super) fn end_drain(&mut self, now: Instant) {
         if self.stopping.as_mut().is_some_and(|stopping| stopping.end_drain(now)) {
-            self.routes_new = true;
+            self.routes_changed = true;
         }
     }
 
     /// Sends the Cease once the withdrawals are delivered or time out, or immediately if no session is established.
     /// A Graceful Restart closes the connection instead, because a NOTIFICATION makes the peer remove the routes.
-    pub(super) fn obey(&mut self, now: Instant) {
+    pub(super) fn finish_shutdown(&mut self, now: Instant) {
         let Some(stopping) = self.stopping.as_mut().filter(|stopping| stopping.is_pending()) else { return };
         let restarts = stopping.is_restarting();
         let is_settled = if restarts { Link::is_synchronized } else { Link::is_clear };
-        let delivered = self.links.iter().all(is_settled) && !self.routes_new;
+        let delivered = self.links.iter().all(is_settled) && !self.routes_changed;
         if delivered || stopping.is_late(now) || self.fsm.state().name() != StateName::Established {
             let cease = stopping.cease(now);
             let deadline = stopping.deadline(now);
@@ -253,9 +253,9 @@ impl Peer {
             }
             if restarts {
                 // Without a connection, the stop that follows sends nothing.
-                self.fsm.tell(now, &Input::Down("closed for a graceful restart".to_owned()));
+                self.fsm.handle_both(now, &Input::Down("closed for a graceful restart".to_owned()));
             }
-            self.fsm.tell(now, &Input::Stop(cease));
+            self.fsm.handle_both(now, &Input::Stop(cease));
         }
     }
 }
@@ -271,8 +271,8 @@ mod tests {
     }
 
     fn begin(own_text: Option<&str>, graceful: Option<u64>) -> Stopping {
-        let order = StopOrder { text: "leaving".to_owned(), deadline: at(1000), routes: Routes::Withdraw };
-        Stopping::begin(T0, order, own_text, graceful.map(Duration::from_millis))
+        let request = StopRequest { text: "leaving".to_owned(), deadline: at(1000), routes: Routes::Withdraw };
+        Stopping::begin(T0, request, own_text, graceful.map(Duration::from_millis))
     }
 
     #[test]
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_reset_waits_for_no_withdrawals() {
-        let mut stopping = Stopping::of_changed(T0);
+        let mut stopping = Stopping::for_reset(T0);
         assert!(!stopping.is_draining() && stopping.is_late(T0));
         assert_eq!(stopping.cease(T0), Notification::plain((6, 6)));
         assert_eq!(stopping.deadline(T0), T0 + CLOSE_TIMEOUT);
@@ -306,9 +306,9 @@ mod tests {
 
     #[test]
     fn the_graceful_shutdown_of_a_removed_peer_can_be_cut_short() {
-        let mut stopping = Stopping::of_removed(T0, Some(Duration::from_secs(60)));
+        let mut stopping = Stopping::for_removal(T0, Some(Duration::from_secs(60)));
         assert!(stopping.is_draining());
-        stopping.hurry(at(5));
+        stopping.skip_drain(at(5));
         assert_eq!((stopping.is_draining(), stopping.deadline(at(5))), (false, at(5) + CLOSE_TIMEOUT));
         assert_eq!(stopping.cease(at(6)), Notification::plain((6, 3)));
     }

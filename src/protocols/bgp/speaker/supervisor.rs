@@ -20,7 +20,7 @@ use crate::protocols::bgp::error::Error;
 use crate::protocols::bgp::listener::Listener;
 use crate::protocols::bgp::next_hops::HostAddresses;
 use crate::protocols::bgp::peer::{
-    End, GracefulRestart, Peer, PeerStatus, Report, Statuses, StopOrder, Wanted, Wiring,
+    DesiredPeer, ExitReason, GracefulRestart, Peer, PeerContext, PeerStatus, StatusWriter, Statuses, StopRequest,
 };
 use crate::protocols::bgp::settings::{Passwords, PeerKey, PeerSettings, SpeakerConfig};
 use crate::protocols::bgp::watchdog::Watchdog;
@@ -36,8 +36,8 @@ pub(super) struct Supervisor {
     pub(super) statuses: Arc<Statuses>,
     pub(super) passwords: Arc<watch::Sender<Passwords>>,
     pub(super) graceful_restart: Option<GracefulRestart>,
-    stop: watch::Receiver<Option<StopOrder>>,
-    marked: watch::Receiver<bool>,
+    stop: watch::Receiver<Option<StopRequest>>,
+    draining: watch::Receiver<bool>,
     routes: watch::Receiver<RouteSet>,
     addresses: watch::Receiver<HostAddresses>,
     members: BTreeMap<PeerKey, PeerTask>,
@@ -47,7 +47,7 @@ pub(super) struct Supervisor {
 /// A running or prepared peer task.
 #[derive(Debug)]
 struct PeerTask {
-    wanted: watch::Sender<Wanted>,
+    desired: watch::Sender<DesiredPeer>,
     /// The speaker configuration that the task started with, against which changes are compared.
     initial_config: SpeakerConfig,
     /// The peer settings that the task started with.
@@ -67,8 +67,8 @@ impl Supervisor {
     pub(super) fn new(
         config: SpeakerConfig,
         listener: Listener,
-        stop: watch::Receiver<Option<StopOrder>>,
-        marked: watch::Receiver<bool>,
+        stop: watch::Receiver<Option<StopRequest>>,
+        draining: watch::Receiver<bool>,
     ) -> Result<Self, Error> {
         let watchdog = Watchdog::start().map_err(Error::Watchdog)?;
         let statuses = config.peers.iter().map(|peer| (peer.key(), unknown(peer))).collect();
@@ -81,7 +81,7 @@ impl Supervisor {
             passwords: Arc::default(),
             graceful_restart: None,
             stop,
-            marked,
+            draining,
             // Placeholders until `begin` supplies the real channels.
             routes: watch::channel(RouteSet::new()).1,
             addresses: watch::channel(HostAddresses::new()).1,
@@ -137,29 +137,29 @@ impl Supervisor {
         incoming: Option<mpsc::Receiver<TcpStream>>,
     ) -> Result<(PeerTask, Peer), Error> {
         let key = settings.key();
-        let (wanted, wanted_rx) = watch::channel(Wanted { settings: settings.clone(), end: None });
+        let (desired, desired_rx) = watch::channel(DesiredPeer { settings: settings.clone(), end: None });
         let mut passwords = self.passwords.subscribe();
         // Pick up any password change made after the settings were built.
         passwords.mark_changed();
-        let wiring = Wiring {
+        let context = PeerContext {
             routes: self.routes.clone(),
             passwords,
             addresses: self.addresses.clone(),
             stop: self.stop.clone(),
-            wanted: wanted_rx,
-            marked: self.marked.clone(),
-            report: Report::new(self.statuses.clone(), key.clone()),
+            desired: desired_rx,
+            draining: self.draining.clone(),
+            report: StatusWriter::new(self.statuses.clone(), key.clone()),
             watchdog: self.watchdog.clone(),
             bfd: self.bfd.clone(),
-            incoming: incoming.or_else(|| settings.is_awaited().then(|| self.listener.open(settings))),
-            listener: settings.is_awaited().then(|| self.listener.keys()),
+            incoming: incoming.or_else(|| settings.accepts_incoming().then(|| self.listener.register(settings))),
+            listener: settings.accepts_incoming().then(|| self.listener.keys()),
             graceful_restart: self.graceful_restart.clone(),
         };
         let machine = settings.machine(config, rand::random());
-        let peer = Peer::new(machine, settings.target(config), settings.clone(), wiring)
+        let peer = Peer::new(machine, settings.target(config), settings.clone(), context)
             .map_err(|error| Error::Timer(key, error))?;
         let member = PeerTask {
-            wanted,
+            desired,
             initial_config: config.clone(),
             initial_settings: settings.clone(),
             task: None,
@@ -170,7 +170,7 @@ impl Supervisor {
 
     fn spawn(&mut self, mut member: PeerTask, peer: Peer) {
         let settings = member.initial_settings.clone();
-        let denied = if settings.is_awaited() { self.listener.denied() } else { None };
+        let denied = if settings.accepts_incoming() { self.listener.denied() } else { None };
         if let Some(why) = denied {
             tracing::error!(peer = %settings.key(), event = "bgp_passive_failed", "incoming connections are unavailable for this peer: {why}");
         }
@@ -201,14 +201,14 @@ impl Supervisor {
     }
 
     /// Handles a task exit by forgetting the peer or starting a replacement task.
-    pub(super) fn handle_exit(&mut self, exit: TaskExit, leaving: bool) {
+    pub(super) fn handle_exit(&mut self, exit: TaskExit, is_stopping: bool) {
         let Some((key, _)) = self.members.iter().find(|(_, member)| member.task == Some(exit.id)) else { return };
         let key = key.clone();
         let Some(member) = self.members.remove(&key) else { return };
         let config = self.config.borrow().clone();
         match (config.peers.iter().find(|peer| peer.key() == key), exit.result) {
             (None, _) => self.forget(&key),
-            (Some(_), Ok(())) if leaving => {}
+            (Some(_), Ok(())) if is_stopping => {}
             (Some(settings), Ok(())) => match self.prepare(&config, &self.with_password(settings), member.incoming) {
                 Ok((member, peer)) => self.spawn(member, peer),
                 Err(error) => self.fail(&key, &error.to_string()),
@@ -252,7 +252,7 @@ impl Supervisor {
                 None => member.remove(&self.listener),
             }
         }
-        self.tell_passwords(&before, &after);
+        self.publish_passwords(&before, &after);
         let members = &self.members;
         // A removed peer whose task had failed has only its status left to clean up.
         self.statuses.send_if_modified(|statuses| {
@@ -272,7 +272,7 @@ impl Supervisor {
         if result.is_err() {
             // Preparing a peer registers its connection queue.
             for peer in added {
-                self.listener.shut(&peer.key());
+                self.listener.unregister(&peer.key());
             }
         }
         result
@@ -291,7 +291,7 @@ impl Supervisor {
 
         // After an error the listener restores the keys of `before`, which must be the current ones.
         let before = with_passwords(before.clone(), &self.passwords.borrow());
-        self.listener.reshape(&before, after).await?;
+        self.listener.reconfigure(&before, after).await?;
 
         for (member, peer) in prepared {
             self.spawn(member, peer);
@@ -300,7 +300,7 @@ impl Supervisor {
     }
 
     /// Publishes the new passwords. Each peer handles its own rotation.
-    fn tell_passwords(&self, before: &SpeakerConfig, after: &SpeakerConfig) {
+    fn publish_passwords(&self, before: &SpeakerConfig, after: &SpeakerConfig) {
         let mut rotated = Passwords::new();
         for peer in &after.peers {
             // A first password resets the session, so only an existing one is rotated.
@@ -317,26 +317,27 @@ impl Supervisor {
 impl PeerTask {
     /// Updates the task's desired state. If it must restart, incoming connections are queued for its replacement.
     fn change(&mut self, config: &SpeakerConfig, settings: &PeerSettings, listener: &Listener) {
-        let is_other = effect(&self.initial_config, &self.initial_settings, config, settings) == Effect::Restarted;
+        let needs_reset = effect(&self.initial_config, &self.initial_settings, config, settings) == Effect::Restarted;
         // A task that was asked to exit has lost its connection queue, so it cannot resume.
-        let is_to_end = is_other || (self.wanted.borrow().end.is_some() && settings.is_awaited());
-        if is_to_end && settings.is_awaited() {
-            self.incoming = Some(listener.open(settings));
-        } else if is_to_end {
-            listener.shut(&settings.key());
+        let must_exit = needs_reset || (self.desired.borrow().end.is_some() && settings.accepts_incoming());
+        if must_exit && settings.accepts_incoming() {
+            self.incoming = Some(listener.register(settings));
+        } else if must_exit {
+            listener.unregister(&settings.key());
             self.incoming = None;
         }
-        self.wanted.send_replace(Wanted { settings: settings.clone(), end: is_to_end.then_some(End::Changed) });
+        self.desired
+            .send_replace(DesiredPeer { settings: settings.clone(), end: must_exit.then_some(ExitReason::Changed) });
     }
 
     fn remove(&mut self, listener: &Listener) {
         let key = self.initial_settings.key();
-        listener.shut(&key);
+        listener.unregister(&key);
         self.incoming = None;
-        self.wanted.send_if_modified(|wanted| {
-            let is_news = wanted.end != Some(End::Removed);
-            wanted.end = Some(End::Removed);
-            is_news
+        self.desired.send_if_modified(|desired| {
+            let has_changed = desired.end != Some(ExitReason::Removed);
+            desired.end = Some(ExitReason::Removed);
+            has_changed
         });
     }
 }

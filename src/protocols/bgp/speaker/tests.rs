@@ -26,7 +26,7 @@ mod sessions;
 mod ttl;
 
 /// The timeout for immediate events, generous enough for a busy machine.
-const AT_LAST: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 const KEEPALIVE: [u8; 19] = {
     let mut frame = [0xff; 19];
@@ -158,7 +158,7 @@ impl Running {
 
     /// Waits until the status of a peer satisfies a condition.
     fn wait(&self, peer: &PeerSettings, wanted: impl Fn(&PeerStatus) -> bool) -> PeerStatus {
-        let deadline = clock::now() + AT_LAST;
+        let deadline = clock::now() + TIMEOUT;
         loop {
             let status = self.handle.status().borrow()[&peer.key()].clone();
             if wanted(&status) {
@@ -170,7 +170,7 @@ impl Running {
     }
 
     fn stop(self, text: &str) {
-        self.handle.stop(text, clock::now() + AT_LAST);
+        self.handle.stop(text, clock::now() + TIMEOUT);
         self.join();
     }
 
@@ -187,7 +187,7 @@ struct Script {
 impl Script {
     fn accept(listener: &TcpListener) -> Self {
         let (stream, _) = listener.accept().unwrap();
-        stream.set_read_timeout(Some(AT_LAST)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self { stream }
     }
 
@@ -237,7 +237,7 @@ impl Script {
     }
 
     /// Expects the withdrawal, a Cease with this text, and EOF.
-    fn expect_goodbye(&self, text: &str) {
+    fn expect_shutdown(&self, text: &str) {
         self.expect(&withdrawn());
         self.expect(&cease(text));
         self.expect_end();

@@ -16,10 +16,10 @@ fn end_of(mut peer: &TcpStream) -> (Result<usize, ErrorKind>, Instant) {
 }
 
 /// The timeout for immediate events, generous enough for a busy machine.
-const AT_LAST: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait to show that nothing happens.
-const NOT_AT_ALL: Option<Duration> = Some(Duration::from_millis(400));
+const QUIET_PERIOD: Option<Duration> = Some(Duration::from_millis(400));
 
 #[test]
 fn an_expired_connection_is_reset_after_the_grace_period() {
@@ -30,7 +30,7 @@ fn an_expired_connection_is_reset_after_the_grace_period() {
     guard.set(Some(until));
     let (end, at) = end_of(&peer);
     assert_eq!(end, Err(ErrorKind::ConnectionReset));
-    assert!(at >= until + GRACE && at < until + AT_LAST, "{:?} after the end", at - until);
+    assert!(at >= until + GRACE && at < until + TIMEOUT, "{:?} after the end", at - until);
     // The session's own descriptor was open all the time.
     assert_eq!(ours.peer_addr().map_err(|error| error.kind()), Err(ErrorKind::NotConnected));
     assert!(guard.fired());
@@ -49,7 +49,7 @@ fn a_timely_renewal_or_withdrawal_prevents_the_reset() {
     guards[0].set(Some(soon + Duration::from_secs(3600)));
     guards[1].set(None);
     for peer in [renewed_peer, withdrawn_peer] {
-        peer.set_read_timeout(NOT_AT_ALL).unwrap();
+        peer.set_read_timeout(QUIET_PERIOD).unwrap();
         assert_eq!(end_of(&peer).0, Err(ErrorKind::WouldBlock));
     }
     assert_eq!(guards.map(|guard| guard.fired()), [false, false]);
@@ -64,7 +64,7 @@ fn an_earlier_deadline_wakes_the_thread() {
     guard.set(Some(clock::now() + Duration::from_secs(3600)));
     let second = watchdog.guard(&early).unwrap();
     second.set(Some(clock::now() + Duration::from_millis(20)));
-    early_peer.set_read_timeout(Some(AT_LAST)).unwrap();
+    early_peer.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(end_of(&early_peer).0, Err(ErrorKind::ConnectionReset));
     assert!(!guard.fired());
 }
@@ -75,7 +75,7 @@ fn a_guard_that_is_dropped_keeps_no_connection_open() {
     let (ours, peer) = loopback();
     let guard = watchdog.guard(&ours).unwrap();
     drop((guard, ours));
-    peer.set_read_timeout(Some(AT_LAST)).unwrap();
+    peer.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(end_of(&peer).0, Ok(0));
 }
 
@@ -83,7 +83,7 @@ fn a_guard_that_is_dropped_keeps_no_connection_open() {
 fn connections_that_announce_nothing_do_not_fill_the_queue() {
     let watchdog = Watchdog::start().unwrap();
     let (ours, _peer) = loopback();
-    let deadline = clock::now() + AT_LAST;
+    let deadline = clock::now() + TIMEOUT;
     let mut guards = Vec::new();
     while guards.len() < 3 * NEW_CONNECTIONS {
         match watchdog.guard(&ours) {
@@ -97,14 +97,14 @@ fn connections_that_announce_nothing_do_not_fill_the_queue() {
 #[test]
 fn the_thread_ends_with_the_last_handle() {
     let watchdog = Watchdog::start().unwrap();
-    let alarm = Arc::downgrade(&watchdog.bell.0);
+    let alarm = Arc::downgrade(&watchdog.waker.0);
     let (ours, peer) = loopback();
     let guard = watchdog.guard(&ours).unwrap();
     drop(watchdog);
     guard.set(Some(clock::now() + Duration::from_millis(20)));
     assert_eq!(end_of(&peer).0, Err(ErrorKind::ConnectionReset), "a guard outlives the handle");
     drop(guard);
-    let deadline = clock::now() + AT_LAST;
+    let deadline = clock::now() + TIMEOUT;
     while alarm.strong_count() > 0 {
         assert!(clock::now() < deadline, "the thread is still there");
         thread::yield_now();

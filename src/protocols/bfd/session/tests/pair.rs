@@ -127,7 +127,7 @@ fn both_systems_detect_a_partition_within_the_detection_time() {
         assert_eq!(noticed.len(), 2, "seed {seed}: {noticed:?}");
         for (_, after, cause) in noticed {
             assert_eq!(cause, Cause::Expired(ms(150)));
-            // Measured from the last packet, which was sent up to an interval before the partition and may have been in flight.
+            // The last packet was sent up to an interval before the partition, and may have been in flight.
             assert!(after >= ms(100) && after <= ms(151), "seed {seed}: {after:?}");
         }
         world.loss = [0, 0];

@@ -48,7 +48,7 @@ struct Watched {
 
 impl Watched {
     /// Checks the session's actions after a received packet or a timeout.
-    fn check(&mut self, heard: Option<&Packet>) {
+    fn check(&mut self, received: Option<&Packet>) {
         let mut is_changed = false;
         for action in actions(&mut self.session) {
             match action {
@@ -57,7 +57,7 @@ impl Watched {
                     assert_eq!(change.to, self.session.state());
                     is_changed = true;
                 }
-                Action::Send(packet) => self.check_packet(&packet, heard, is_changed),
+                Action::Send(packet) => self.check_packet(&packet, received, is_changed),
             }
         }
         let detect_at = self.session.detect_at();
@@ -65,18 +65,18 @@ impl Watched {
         assert!(detect_at.is_some() || !matches!(self.session.state(), State::Init | State::Up), "for ever");
     }
 
-    fn check_packet(&mut self, packet: &Packet, heard: Option<&Packet>, is_changed: bool) {
+    fn check_packet(&mut self, packet: &Packet, received: Option<&Packet>, is_changed: bool) {
         assert_eq!((packet.my_discriminator, packet.multiplier, packet.required_min_rx), (OURS, 3, 200_000));
         assert_eq!(packet.state, self.session.state());
         assert!(packet.state == State::Up || packet.desired_min_tx >= 1_000_000, "{packet:?}");
         let knows = packet.your_discriminator.is_some();
         assert!(knows || matches!(packet.state, State::Down | State::AdminDown), "{packet:?}");
         assert!(!(packet.poll && packet.is_final), "{packet:?}");
-        assert_eq!(packet.is_final, heard.is_some_and(|heard| heard.poll), "{packet:?} after {heard:?}");
+        assert_eq!(packet.is_final, received.is_some_and(|received| received.poll), "{packet:?} after {received:?}");
         if packet.is_final {
             return;
         }
-        assert!(is_changed || heard.is_none(), "{packet:?} out of turn");
+        assert!(is_changed || received.is_none(), "{packet:?} out of turn");
         let least = Duration::from_micros(packet.desired_min_tx.into()).max(self.session.remote.required_min_rx);
         let since = self.last_periodic.map(|last| self.now - last);
         assert!(is_changed || since.is_none_or(|since| since >= part(least, 750)), "{packet:?} after {since:?}");

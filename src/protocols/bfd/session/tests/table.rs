@@ -35,9 +35,9 @@ fn diagnostic(to: State) -> Diagnostic {
 
 #[test]
 fn each_packet_in_each_state() {
-    for (state, heard, expected) in TABLE {
+    for (state, received, expected) in TABLE {
         let mut session = session(state);
-        session.handle(at(50), Input::Received(theirs(heard)));
+        session.handle(at(50), Input::Received(theirs(received)));
         let wanted = match expected {
             None => vec![],
             Some((to, cause)) => {
@@ -47,16 +47,16 @@ fn each_packet_in_each_state() {
                 vec![changed(state, to, cause), Action::Send(packet)]
             }
         };
-        assert_eq!(actions(&mut session), wanted, "{heard} in {state}");
-        assert_eq!(session.state(), expected.map_or(state, |(to, _)| to), "{heard} in {state}");
+        assert_eq!(actions(&mut session), wanted, "{received} in {state}");
+        assert_eq!(session.state(), expected.map_or(state, |(to, _)| to), "{received} in {state}");
     }
 }
 
 #[test]
 fn each_poll_in_each_state_is_answered_with_the_state_after_it() {
-    for (state, heard, expected) in TABLE {
+    for (state, received, expected) in TABLE {
         let mut session = session(state);
-        session.handle(at(50), Input::Received(Packet { poll: true, ..theirs(heard) }));
+        session.handle(at(50), Input::Received(Packet { poll: true, ..theirs(received) }));
         let to = expected.map_or(state, |(to, _)| to);
         let diagnostic = expected.map_or(NONE, |(to, _)| diagnostic(to));
         let answer = Packet { is_final: true, diagnostic, ..ours(to) };
@@ -65,16 +65,16 @@ fn each_poll_in_each_state_is_answered_with_the_state_after_it() {
         if state != AdminDown {
             wanted.push(Action::Send(answer));
         }
-        assert_eq!(actions(&mut session), wanted, "{heard} in {state}");
+        assert_eq!(actions(&mut session), wanted, "{received} in {state}");
     }
 }
 
 #[test]
 fn the_detection_time_in_each_state() {
     // 4 × max(200 ms, 300 ms) after the last packet, which came at 10 ms.
-    for (state, heard) in [(AdminDown, Up), (Down, AdminDown), (Init, Down), (Up, Up)] {
+    for (state, received) in [(AdminDown, Up), (Down, AdminDown), (Init, Down), (Up, Up)] {
         let mut session = session(state);
-        session.handle(at(10), Input::Received(theirs(heard)));
+        session.handle(at(10), Input::Received(theirs(received)));
         let before = session.view();
         assert_eq!(actions(&mut session), vec![], "{state}");
         session.sent = Some((at(1200), 1000));
@@ -103,10 +103,10 @@ fn admin_down_is_signaled_immediately_and_for_a_detection_time() {
         let packet = Packet { diagnostic: Diagnostic::ADMINISTRATIVELY_DOWN, your_discriminator, ..ours(AdminDown) };
         let said = [changed(state, AdminDown, Cause::AdminDown), Action::Send(packet)];
         assert_eq!(actions(&mut session), said, "{state}");
-        assert_eq!(session.told_by(), Some(at(20 + silence)), "{state}");
+        assert_eq!(session.remove_at(), Some(at(20 + silence)), "{state}");
         // A repeated AdminDown has no effect.
         session.handle(at(21), Input::AdminDown);
-        assert_eq!((actions(&mut session), session.told_by()), (vec![], Some(at(20 + silence))), "{state}");
+        assert_eq!((actions(&mut session), session.remove_at()), (vec![], Some(at(20 + silence))), "{state}");
     }
 }
 

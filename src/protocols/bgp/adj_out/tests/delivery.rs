@@ -6,17 +6,17 @@ use super::*;
 fn a_withdrawal_is_outstanding_until_it_is_delivered() {
     let mut adj = with_a_and_b();
     assert!(!adj.delivered(100));
-    adj.want(T0, &routes([(B, wish(Until::Forever, 5))]));
+    adj.set_routes(T0, &routes([(B, announcement(Until::Forever, 5))]));
     assert_eq!(adj.announced(), [(net(B), None)].into());
     assert_eq!(poll_all(&mut adj, T0), [withdraw(A)]);
     // No acknowledgement covers a withdrawal whose offset is unknown.
-    assert!(adj.has_unplaced() && !adj.delivered(u64::MAX));
-    adj.told_at(128);
-    assert!(!adj.has_unplaced() && !adj.delivered(127));
-    assert_eq!((adj.outstanding(), adj.end()), ([net(A), net(B)].into(), Some(at(10))));
+    assert!(adj.has_withdrawals_without_offset() && !adj.delivered(u64::MAX));
+    adj.record_offset(128);
+    assert!(!adj.has_withdrawals_without_offset() && !adj.delivered(127));
+    assert_eq!((adj.outstanding(), adj.expiry()), ([net(A), net(B)].into(), Some(at(10))));
     assert!(adj.awaits_delivery());
     assert!(adj.delivered(128));
-    assert_eq!((adj.outstanding(), adj.end()), ([net(B)].into(), None));
+    assert_eq!((adj.outstanding(), adj.expiry()), ([net(B)].into(), None));
     assert!(!adj.awaits_delivery());
 }
 
@@ -25,59 +25,63 @@ fn each_route_reports_its_term_once_delivered() {
     let mut adj = with_a_and_b();
     let terms = |adj: &AdjOut| adj.announced().into_values().collect::<Vec<_>>();
     assert_eq!((terms(&adj), adj.awaits_delivery()), (vec![None, None], false));
-    adj.told_at(100);
+    adj.record_offset(100);
     assert_eq!((terms(&adj), adj.awaits_delivery()), (vec![None, None], true));
     assert!(!adj.delivered(99) && adj.delivered(100) && !adj.awaits_delivery());
     assert_eq!(terms(&adj), [Some(9), Some(9)]);
     // A new expiry or term needs no UPDATE. A new path must be delivered, but delays no other route.
-    let of = |term, until, med| Announcement { term: Some(term), ..wish(Until::At(at(until)), med) };
-    adj.want(T0, &routes([(A, of(10, 30, 5)), (B, of(9, 40, 5))]));
+    let of = |term, until, med| Announcement { term: Some(term), ..announcement(Until::At(at(until)), med) };
+    adj.set_routes(T0, &routes([(A, of(10, 30, 5)), (B, of(9, 40, 5))]));
     assert_eq!((poll_all(&mut adj, T0), terms(&adj)), (vec![], vec![Some(10), Some(9)]));
-    adj.want(T0, &routes([(A, of(11, 30, 4)), (B, of(9, 40, 5))]));
+    adj.set_routes(T0, &routes([(A, of(11, 30, 4)), (B, of(9, 40, 5))]));
     assert_eq!(terms(&adj), [None, Some(9)]);
     assert_eq!(poll_all(&mut adj, T0), [announce(A, "10.0.0.1", 4)]);
     assert_eq!(terms(&adj), [None, Some(9)]);
-    adj.told_at(150);
+    adj.record_offset(150);
     assert!(!adj.delivered(149) && terms(&adj) == [None, Some(9)] && adj.delivered(150));
     assert_eq!(terms(&adj), [Some(11), Some(9)]);
-    adj.want(T0, &routes([]));
+    adj.set_routes(T0, &routes([]));
     assert_eq!((poll_all(&mut adj, T0).len(), terms(&adj)), (2, vec![]));
 }
 
 #[test]
 fn later_updates_do_not_delay_the_delivery_of_a_withdrawal() {
     let mut adj = with_a_and_b();
-    adj.want(T0, &routes([(B, wish(Until::At(at(20)), 5))]));
+    adj.set_routes(T0, &routes([(B, announcement(Until::At(at(20)), 5))]));
     assert_eq!(poll_all(&mut adj, T0), [withdraw(A)]);
-    adj.told_at(128);
-    adj.want(T0, &routes([(B, wish(Until::At(at(20)), 4))]));
+    adj.record_offset(128);
+    adj.set_routes(T0, &routes([(B, announcement(Until::At(at(20)), 4))]));
     assert_eq!(poll_all(&mut adj, T0), [announce(B, "10.0.0.1", 4)]);
-    adj.told_at(180);
-    adj.want(T0, &routes([]));
+    adj.record_offset(180);
+    adj.set_routes(T0, &routes([]));
     assert_eq!(poll_all(&mut adj, T0), [withdraw(B)]);
-    adj.told_at(208);
-    assert_eq!((adj.outstanding(), adj.end()), ([net(A), net(B)].into(), Some(at(10))));
+    adj.record_offset(208);
+    assert_eq!((adj.outstanding(), adj.expiry()), ([net(A), net(B)].into(), Some(at(10))));
     assert!(adj.delivered(207) && adj.awaits_delivery());
-    assert_eq!((adj.outstanding(), adj.end()), ([net(B)].into(), Some(at(20))));
+    assert_eq!((adj.outstanding(), adj.expiry()), ([net(B)].into(), Some(at(20))));
     assert!(adj.delivered(208) && !adj.awaits_delivery());
-    assert_eq!((adj.outstanding(), adj.end()), (BTreeSet::new(), None));
+    assert_eq!((adj.outstanding(), adj.expiry()), (BTreeSet::new(), None));
 }
 
 #[test]
 fn the_later_of_two_withdrawals_must_be_delivered() {
     let mut adj = with_a_and_b();
-    let only_b = routes([(B, wish(Until::At(at(20)), 5))]);
-    for (wanted, position, told) in [
+    let only_b = routes([(B, announcement(Until::At(at(20)), 5))]);
+    for (wanted, position, sent) in [
         (only_b.clone(), 128, withdraw(A)),
-        (routes([(A, wish(Until::At(at(15)), 5)), (B, wish(Until::At(at(20)), 5))]), 180, announce(A, "10.0.0.1", 5)),
+        (
+            routes([(A, announcement(Until::At(at(15)), 5)), (B, announcement(Until::At(at(20)), 5))]),
+            180,
+            announce(A, "10.0.0.1", 5),
+        ),
         (only_b, 208, withdraw(A)),
     ] {
-        adj.want(T0, &wanted);
-        assert_eq!(poll_all(&mut adj, T0), [told]);
-        adj.told_at(position);
+        adj.set_routes(T0, &wanted);
+        assert_eq!(poll_all(&mut adj, T0), [sent]);
+        adj.record_offset(position);
     }
     adj.delivered(207);
-    assert_eq!((adj.outstanding(), adj.end()), ([net(A), net(B)].into(), Some(at(15))));
+    assert_eq!((adj.outstanding(), adj.expiry()), ([net(A), net(B)].into(), Some(at(15))));
     assert!(adj.delivered(208));
-    assert_eq!((adj.outstanding(), adj.end()), ([net(B)].into(), Some(at(20))));
+    assert_eq!((adj.outstanding(), adj.expiry()), ([net(B)].into(), Some(at(20))));
 }

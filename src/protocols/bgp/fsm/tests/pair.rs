@@ -71,7 +71,7 @@ fn a_stop_ends_both() {
         let mut net = Net::new(mode);
         net.run(secs(100));
         net.log.clear();
-        net.tell(0, &Input::Stop(Notification::administrative_shutdown("bye")));
+        net.handle_both(0, &Input::Stop(Notification::administrative_shutdown("bye")));
         assert_eq!(net.names()[0], Idle, "{mode:?}");
         net.run(secs(100) + DELAY);
         assert!(net.log.iter().any(|(_, end, to)| (*end, *to) == (1, Idle)), "{mode:?}: {:?}", net.log);
@@ -139,7 +139,7 @@ fn simultaneous_connections_resolve_to_the_higher_identifier() {
 }
 
 #[derive(Clone, Debug)]
-enum Mishap {
+enum Fault {
     Nothing,
     Partition,
     Heal,
@@ -148,31 +148,31 @@ enum Mishap {
     Reset(usize, Reset),
 }
 
-fn mishap() -> impl Strategy<Value = Mishap> {
+fn fault() -> impl Strategy<Value = Fault> {
     prop_oneof![
-        3 => Just(Mishap::Nothing),
-        1 => Just(Mishap::Partition),
-        2 => Just(Mishap::Heal),
-        2 => Just(Mishap::Lost),
-        1 => (0_usize..2).prop_map(|end| Mishap::Reset(end, Reset::ConfigChange)),
-        1 => (0_usize..2).prop_map(|end| Mishap::Reset(end, Reset::BfdDown)),
+        3 => Just(Fault::Nothing),
+        1 => Just(Fault::Partition),
+        2 => Just(Fault::Heal),
+        2 => Just(Fault::Lost),
+        1 => (0_usize..2).prop_map(|end| Fault::Reset(end, Reset::ConfigChange)),
+        1 => (0_usize..2).prop_map(|end| Fault::Reset(end, Reset::BfdDown)),
     ]
 }
 
 impl Net {
-    fn befall(&mut self, mishap: &Mishap) {
-        match mishap {
-            Mishap::Nothing => {}
-            Mishap::Partition => self.partition(),
-            Mishap::Heal => self.cut = false,
-            Mishap::Lost => {
+    fn inject(&mut self, fault: &Fault) {
+        match fault {
+            Fault::Nothing => {}
+            Fault::Partition => self.partition(),
+            Fault::Heal => self.cut = false,
+            Fault::Lost => {
                 let Some(last) = self.connections.len().checked_sub(1) else { return };
                 self.connections[last].to = Default::default();
                 for end in 0..2 {
                     self.input(last, end, Input::Down("lost".into()));
                 }
             }
-            Mishap::Reset(end, reset) => self.tell(*end, &Input::Reset(*reset)),
+            Fault::Reset(end, reset) => self.handle_both(*end, &Input::Reset(*reset)),
         }
     }
 }
@@ -184,13 +184,13 @@ proptest! {
     fn whatever_befalls_the_network_one_session_comes_of_it(
         mode in prop::sample::select(MODES.to_vec()),
         seed in any::<u64>(),
-        mishaps in prop::collection::vec((mishap(), 0_u64..30_000), 0..30),
+        mishaps in prop::collection::vec((fault(), 0_u64..30_000), 0..30),
     ) {
         let mut net = Net::new(mode);
         net.delay = Jitter::new(seed);
         let mut now = Duration::ZERO;
-        for (mishap, wait) in mishaps {
-            net.befall(&mishap);
+        for (fault, wait) in mishaps {
+            net.inject(&fault);
             now += Duration::from_millis(wait);
             net.run(now);
         }

@@ -34,7 +34,7 @@ fn lead(peering: &mut Peering, side: Side, state: StateName, id: Ipv4Addr) {
 
 fn started(connect: Connect) -> Peering {
     let mut peering = Peering::new(config(), connect);
-    peering.tell(T0, &Input::Start);
+    peering.handle_both(T0, &Input::Start);
     taken(&mut peering);
     peering
 }
@@ -57,13 +57,13 @@ fn meeting(side: Side, other: StateName, id: Ipv4Addr) -> (BySide<StateName>, Ve
     assert_eq!((peering.side(side).name(), peering.side(side.other()).name()), (OpenSent, other));
     taken(&mut peering);
     peering.handle(T0, side, open_of(id));
-    let told = taken(&mut peering).into_iter().filter_map(|(side, action)| match action {
+    let emitted = taken(&mut peering).into_iter().filter_map(|(side, action)| match action {
         Action::Send(Outgoing::Notification(notification)) => Some((side, notification)),
         _ => None,
     });
-    let told = told.collect();
+    let emitted = emitted.collect();
     let states = BySide { outgoing: peering.side(Side::Outgoing).name(), incoming: peering.side(Incoming).name() };
-    (states, told)
+    (states, emitted)
 }
 
 #[test]
@@ -92,8 +92,8 @@ fn collisions_are_resolved_in_every_state() {
         (Side::Outgoing, OpenConfirm, LOWER, both(OpenConfirm, Active), ceases(Incoming)),
         (Side::Outgoing, Established, LOWER, both(OpenConfirm, Established), vec![]),
     ];
-    for (side, other, id, states, told) in table {
-        assert_eq!(meeting(side, other, id), (states, told), "OPEN of {id} {side}, the other in {other}");
+    for (side, other, id, states, emitted) in table {
+        assert_eq!(meeting(side, other, id), (states, emitted), "OPEN of {id} {side}, the other in {other}");
     }
 }
 
@@ -128,7 +128,7 @@ fn between_equal_identifiers_the_higher_as_decides() {
     // RFC 6286 §2.3. We are AS 65001.
     for (asn, kept) in [(65000, Side::Outgoing), (65002, Incoming)] {
         let mut peering = Peering::new(Config { peer_as: Some(asn), ..config() }, Connect::Both);
-        peering.tell(T0, &Input::Start);
+        peering.handle_both(T0, &Input::Start);
         for side in Side::ALL {
             peering.handle(T0, side, Input::Connected);
         }
@@ -193,7 +193,7 @@ fn admission_depends_on_the_state() {
 fn each_mode_starts_only_its_directions() {
     let began = |connect| {
         let mut peering = Peering::new(config(), connect);
-        peering.tell(T0, &Input::Start);
+        peering.handle_both(T0, &Input::Start);
         taken(&mut peering)
     };
     let dials = [(Side::Outgoing, Action::Dial), (Side::Outgoing, changed(Idle, StateName::Connect, Reason::Started))];
@@ -264,7 +264,7 @@ fn a_stable_session_of_one_side_resets_the_back_off_of_both() {
         let full = Duration::from_millis(full);
         peering.handle(now, Side::Outgoing, Input::Connected);
         peering.handle(now, Side::Outgoing, failure);
-        let State::Idle { retry_at: Some(at) } = *peering.side(Side::Outgoing) else { panic!("not waiting") };
+        let SessionState::Idle { retry_at: Some(at) } = *peering.side(Side::Outgoing) else { panic!("not waiting") };
         assert!(at - now >= full * 3 / 4 && at - now <= full, "{:?}", at - now);
     }
 }
@@ -277,7 +277,7 @@ fn stop_and_reset_apply_to_both_connections() {
     }
     assert!(!peering.is_stopped());
     taken(&mut peering);
-    peering.tell(T0, &Input::Stop(Notification::administrative_shutdown("")));
+    peering.handle_both(T0, &Input::Stop(Notification::administrative_shutdown("")));
     let ends = |side| {
         let cease = Notification::administrative_shutdown("");
         [

@@ -51,7 +51,8 @@ impl Model {
         assert_eq!(name, self.state.unwrap_or(StateName::Idle), "a change that was not reported");
         assert_eq!(self.connection, !matches!(name, StateName::Idle | StateName::Active));
         assert!(fsm.next_deadline().is_none_or(|at| at > now), "a deadline in the past");
-        let endless = matches!(fsm.state(), State::Idle { retry_at: None } | State::Active) || hold_time(fsm).is_none();
+        let endless = matches!(fsm.state(), SessionState::Idle { retry_at: None } | SessionState::Active)
+            || hold_time(fsm).is_none();
         assert!(endless || fsm.next_deadline().is_some(), "{name} without a timer");
     }
 }
@@ -59,8 +60,13 @@ impl Model {
 /// `None` if there is no hold time, or it is 0.
 fn hold_time(fsm: &Fsm) -> Option<Duration> {
     match fsm.state() {
-        State::OpenConfirm { negotiated, .. } | State::Established { negotiated, .. } => negotiated.hold_time,
-        State::Idle { .. } | State::Active | State::Connect { .. } | State::OpenSent { .. } => Some(OPEN_TIMEOUT),
+        SessionState::OpenConfirm { negotiated, .. } | SessionState::Established { negotiated, .. } => {
+            negotiated.hold_time
+        }
+        SessionState::Idle { .. }
+        | SessionState::Active
+        | SessionState::Connect { .. }
+        | SessionState::OpenSent { .. } => Some(OPEN_TIMEOUT),
     }
 }
 
@@ -85,7 +91,7 @@ proptest! {
             }
             now = until;
             // In passive mode, this input creates the connection.
-            model.connection |= input == Input::Connected && *fsm.state() == State::Active;
+            model.connection |= input == Input::Connected && *fsm.state() == SessionState::Active;
             fsm.handle(now, input);
             while let Some(action) = fsm.poll_action() {
                 model.take(&action);

@@ -34,7 +34,7 @@ fn malformed() -> Notification {
 }
 
 /// The next state and the actions for each input; `None` means no effect.
-type Effect = Option<(State, Vec<Action>)>;
+type Effect = Option<(SessionState, Vec<Action>)>;
 
 fn check(state: StateName, effects: Vec<(&'static str, Effect)>) {
     let inputs = inputs();
@@ -53,15 +53,15 @@ fn check(state: StateName, effects: Vec<(&'static str, Effect)>) {
 }
 
 /// Idle after a failure at LATER: the first backoff, with the seed's jitter after the preceding draws.
-fn retry(draws: usize) -> State {
+fn retry(draws: usize) -> SessionState {
     let mut jitter = Jitter::new(config().seed);
     for _ in 0..draws {
         jitter.of(secs(1));
     }
-    State::Idle { retry_at: Some(after(LATER) + jitter.of(Duration::from_millis(250))) }
+    SessionState::Idle { retry_at: Some(after(LATER) + jitter.of(Duration::from_millis(250))) }
 }
 
-const STOPPED: State = State::Idle { retry_at: None };
+const STOPPED: SessionState = SessionState::Idle { retry_at: None };
 
 /// A session closed locally with a Cease.
 fn ceased(from: StateName, cease: Notification) -> Effect {
@@ -91,11 +91,11 @@ fn redialled(from: StateName) -> Effect {
         Action::Dial,
         changed(Idle, Connect, Reason::RetryDue),
     ];
-    Some((State::Connect { deadline: after(LATER) + CONNECT_TIMEOUT }, actions))
+    Some((SessionState::Connect { deadline: after(LATER) + CONNECT_TIMEOUT }, actions))
 }
 
 /// Idle after a yield at LATER. Nothing failed, so the initial delay applies and the backoff is unchanged.
-fn paused(draws: usize) -> State {
+fn paused(draws: usize) -> SessionState {
     retry(draws)
 }
 
@@ -115,7 +115,7 @@ fn shutdown() -> Notification {
 fn idle() {
     let dial = vec![Action::Dial, changed(Idle, Connect, Reason::Started)];
     let effects = inputs().into_iter().map(|(name, _)| {
-        let started = (State::Connect { deadline: after(LATER) + CONNECT_TIMEOUT }, dial.clone());
+        let started = (SessionState::Connect { deadline: after(LATER) + CONNECT_TIMEOUT }, dial.clone());
         (name, (name == "start").then_some(started))
     });
     check(Idle, effects.collect());
@@ -125,7 +125,7 @@ fn idle() {
 fn active() {
     let stopped = Some((STOPPED, vec![changed(Active, Idle, Reason::Stopped)]));
     let opened = (
-        State::OpenSent { hold: after(LATER) + OPEN_TIMEOUT },
+        SessionState::OpenSent { hold: after(LATER) + OPEN_TIMEOUT },
         vec![Action::Send(Outgoing::Open(our_open())), changed(Active, OpenSent, Reason::Connected)],
     );
     let effects = inputs().into_iter().map(|(name, _)| {
@@ -149,25 +149,25 @@ fn incoming() {
                 fsm.handle(after(LATER), input.clone());
                 (fsm.state().clone(), actions(&mut fsm))
             };
-            let (mut next, mut told) = effect(Side::Outgoing);
+            let (mut next, mut emitted) = effect(Side::Outgoing);
             match (state, name) {
                 (Idle, "start") => {
-                    next = State::Active;
-                    told = vec![changed(Idle, Active, Reason::Started)];
+                    next = SessionState::Active;
+                    emitted = vec![changed(Idle, Active, Reason::Started)];
                 }
                 (OpenSent | OpenConfirm | Established, "config change") => {
-                    next = State::Active;
-                    told.truncate(3);
-                    told.push(changed(Idle, Active, Reason::RetryDue));
+                    next = SessionState::Active;
+                    emitted.truncate(3);
+                    emitted.push(changed(Idle, Active, Reason::RetryDue));
                 }
                 (OpenSent | OpenConfirm | Established, "yield") => {
-                    next = State::Active;
-                    told.pop();
-                    told.push(changed(state, Active, Reason::Sent(Notification::plain((6, 7)))));
+                    next = SessionState::Active;
+                    emitted.pop();
+                    emitted.push(changed(state, Active, Reason::Sent(Notification::plain((6, 7)))));
                 }
                 _ => {}
             }
-            assert_eq!(effect(Side::Incoming), (next, told), "{state} with {name}");
+            assert_eq!(effect(Side::Incoming), (next, emitted), "{state} with {name}");
         }
     }
 }
@@ -176,7 +176,7 @@ fn incoming() {
 fn connect() {
     let stopped = Some((STOPPED, vec![Action::Close(Close::Drop), changed(Connect, Idle, Reason::Stopped)]));
     let changed_config = Some((
-        State::Connect { deadline: after(LATER) + CONNECT_TIMEOUT },
+        SessionState::Connect { deadline: after(LATER) + CONNECT_TIMEOUT },
         vec![
             Action::Close(Close::Drop),
             changed(Connect, Idle, Reason::ConfigChanged),
@@ -185,7 +185,7 @@ fn connect() {
         ],
     ));
     let opened = (
-        State::OpenSent { hold: after(LATER) + OPEN_TIMEOUT },
+        SessionState::OpenSent { hold: after(LATER) + OPEN_TIMEOUT },
         vec![Action::Send(Outgoing::Open(our_open())), changed(Connect, OpenSent, Reason::Connected)],
     );
     check(
@@ -216,7 +216,7 @@ fn connect() {
 fn open_sent() {
     let unexpected = |kind| refused(OpenSent, 0, Notification { code: 5, subcode: 1, data: vec![kind] });
     let mut jitter = Jitter::new(config().seed);
-    let confirm = State::OpenConfirm {
+    let confirm = SessionState::OpenConfirm {
         negotiated: negotiated(),
         timers: Timers {
             hold: Some(after(LATER) + HOLD),
@@ -259,7 +259,7 @@ fn timers() -> Timers {
 fn open_confirm() {
     let unexpected = |kind| refused(OpenConfirm, 1, Notification { code: 5, subcode: 2, data: vec![kind] });
     let heard = Timers { hold: Some(after(LATER) + HOLD), ..timers() };
-    let up = State::Established { negotiated: negotiated(), timers: heard, since: after(LATER) };
+    let up = SessionState::Established { negotiated: negotiated(), timers: heard, since: after(LATER) };
     let came_up = vec![Action::Up(negotiated()), changed(OpenConfirm, Established, Reason::KeepaliveReceived)];
     let blocked = Timers { send: Some(after(LATER) + HOLD), ..timers() };
     check(
@@ -280,7 +280,7 @@ fn open_confirm() {
             ("refresh v6", unexpected(5)),
             ("refresh other", unexpected(5)),
             ("malformed", refused(OpenConfirm, 1, malformed())),
-            ("blocked", Some((State::OpenConfirm { negotiated: negotiated(), timers: blocked }, vec![]))),
+            ("blocked", Some((SessionState::OpenConfirm { negotiated: negotiated(), timers: blocked }, vec![]))),
             ("unblocked", None),
         ],
     );
@@ -288,7 +288,7 @@ fn open_confirm() {
 
 #[test]
 fn established() {
-    let with = |timers| State::Established { negotiated: negotiated(), timers, since: T0 };
+    let with = |timers| SessionState::Established { negotiated: negotiated(), timers, since: T0 };
     let heard = || with(Timers { hold: Some(after(LATER) + HOLD), ..timers() });
     let blocked = with(Timers { send: Some(after(LATER) + HOLD), ..timers() });
     check(
@@ -325,11 +325,11 @@ fn unexpected_types_match_the_transitions() {
         for state in [Idle, Active, Connect, OpenSent, OpenConfirm, Established] {
             let mut fsm = in_state(config(), state);
             fsm.handle(T0, Input::Received(message.clone()));
-            let told = actions(&mut fsm).into_iter().find_map(|action| match action {
+            let emitted = actions(&mut fsm).into_iter().find_map(|action| match action {
                 Action::Send(Outgoing::Notification(notification)) => Some(notification),
                 _ => None,
             });
-            assert_eq!(state.refusal(message.kind()), told, "{state} with {message:?}");
+            assert_eq!(state.refusal(message.kind()), emitted, "{state} with {message:?}");
         }
     }
 }

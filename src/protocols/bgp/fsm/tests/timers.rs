@@ -135,7 +135,7 @@ fn write_progress_stops_the_send_hold_timer() {
 fn delays(fsm: &mut Fsm, mut now: Instant, attempts: usize) -> Vec<Duration> {
     let mut delays = Vec::new();
     for _ in 0..attempts {
-        let State::Idle { retry_at: Some(at) } = *fsm.state() else { panic!("not waiting: {:?}", fsm.state()) };
+        let SessionState::Idle { retry_at: Some(at) } = *fsm.state() else { panic!("not waiting: {:?}", fsm.state()) };
         delays.push(at - now);
         fsm.handle_timeout(at);
         fsm.handle(at, Input::Down("refused".into()));
@@ -231,5 +231,5 @@ fn a_configuration_change_skips_the_backoff_unless_stopped() {
     fsm.handle(T0, Input::Stop(Notification::administrative_shutdown("")));
     actions(&mut fsm);
     fsm.handle(T0, Input::Reset(Reset::ConfigChange));
-    assert_eq!((fsm.state().clone(), actions(&mut fsm)), (State::Idle { retry_at: None }, vec![]));
+    assert_eq!((fsm.state().clone(), actions(&mut fsm)), (SessionState::Idle { retry_at: None }, vec![]));
 }

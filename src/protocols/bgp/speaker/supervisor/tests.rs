@@ -10,8 +10,8 @@ async fn a_password_change_during_peer_setup_is_not_missed() {
     let peer = PeerSettings { password: Some("old".into()), ..settings(&listener) };
     let config = config(vec![peer.clone()]);
     let (_stop, stopped) = watch::channel(None);
-    let (_mark, marked) = watch::channel(false);
-    let mut supervisor = Supervisor::new(config.clone(), Listener::bind(&config).unwrap(), stopped, marked).unwrap();
+    let (_mark, draining) = watch::channel(false);
+    let mut supervisor = Supervisor::new(config.clone(), Listener::bind(&config).unwrap(), stopped, draining).unwrap();
     supervisor.passwords.send_modify(|passwords| drop(passwords.insert(peer.key(), "new".into())));
     let (member, task) = supervisor.prepare(&config, &peer, None).unwrap();
     supervisor.spawn(member, task);

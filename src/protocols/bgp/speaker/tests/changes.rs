@@ -20,7 +20,7 @@ impl Running {
 
     /// Waits until the status lists exactly these peers.
     fn wait_for_peers(&self, peers: &[&PeerSettings]) {
-        let deadline = clock::now() + AT_LAST;
+        let deadline = clock::now() + TIMEOUT;
         let wanted: Vec<PeerKey> = peers.iter().map(|peer| peer.key()).collect();
         while !self.handle.status().borrow().keys().eq(&wanted) {
             assert!(clock::now() < deadline, "still {:?}", self.handle.status().borrow().keys());
@@ -57,8 +57,8 @@ fn adding_and_removing_a_peer_keeps_other_sessions() {
     drop(new);
     running.wait_for_peers(&[&stays]);
     assert_eq!((script.available(), running.times_up(&stays)), (Vec::<Vec<u8>>::new(), 1));
-    running.handle.stop("maintenance", clock::now() + AT_LAST);
-    script.expect_goodbye("maintenance");
+    running.handle.stop("maintenance", clock::now() + TIMEOUT);
+    script.expect_shutdown("maintenance");
     drop(script);
     running.join();
 }
@@ -79,8 +79,8 @@ fn communities_change_in_the_running_session() {
     assert_eq!(running.set(vec![PeerSettings { shutdown_text: text, ..peer.clone() }]).unwrap(), adjusted);
     script.expect(&announced());
     assert_eq!(running.times_up(&peer), 1);
-    running.handle.stop("maintenance", clock::now() + AT_LAST);
-    script.expect_goodbye("rack 7 moves");
+    running.handle.stop("maintenance", clock::now() + TIMEOUT);
+    script.expect_shutdown("rack 7 moves");
     drop(script);
     running.join();
 }
@@ -110,7 +110,7 @@ fn only_the_changed_peer_is_reset() {
 #[test]
 fn a_removed_peer_has_its_graceful_shutdown_and_may_come_back_meanwhile() {
     let listener = listen();
-    let peer = PeerSettings { graceful_shutdown: Some(AT_LAST * 2), ..settings(&listener) };
+    let peer = PeerSettings { graceful_shutdown: Some(TIMEOUT * 2), ..settings(&listener) };
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     let script = Script::with_route(&listener);
     running.set(vec![]).unwrap();
@@ -122,7 +122,7 @@ fn a_removed_peer_has_its_graceful_shutdown_and_may_come_back_meanwhile() {
     // Stopping the speaker skips the rest of the period.
     running.set(vec![]).unwrap();
     script.expect(&leaving::marked());
-    running.handle.stop("maintenance", clock::now() + AT_LAST);
+    running.handle.stop("maintenance", clock::now() + TIMEOUT);
     script.expect(&withdrawn());
     script.expect(&notification((6, 3)));
     script.expect_end();
@@ -185,7 +185,7 @@ fn an_invalid_configuration_keeps_the_listener_keys() {
     let script = dial("first").unwrap();
     script.come_up();
     running.handle.change_password(&awaited.key(), "now".into());
-    let deadline = clock::now() + AT_LAST;
+    let deadline = clock::now() + TIMEOUT;
     while dial("now").is_err() {
         assert!(clock::now() < deadline, "the new password is not taken");
     }
@@ -201,7 +201,7 @@ fn an_invalid_configuration_keeps_the_listener_keys() {
 }
 
 fn end_v4(running: &Running) -> SocketAddr {
-    let end = running.handle.listens_at().into_iter().find(SocketAddr::is_ipv4).unwrap();
+    let end = running.handle.listen_addresses().into_iter().find(SocketAddr::is_ipv4).unwrap();
     SocketAddr::new(Ipv4Addr::LOCALHOST.into(), end.port())
 }
 
@@ -233,7 +233,7 @@ fn listeners_and_keys_follow_the_passive_peers() {
     let dialled = settings(&unused);
     let awaited = PeerSettings { connect: Connect::Passive, password: Some("GG".into()), ..settings(&unused) };
     let running = Running::start(vec![], routes(Until::Forever));
-    assert_eq!(running.handle.listens_at(), []);
+    assert_eq!(running.handle.listen_addresses(), []);
     running.set(vec![awaited.clone()]).unwrap();
     let to = incoming::end_of(&running);
     let script = Script::try_dial(Ipv4Addr::LOCALHOST, to, Some("GG")).unwrap();
@@ -245,7 +245,7 @@ fn listeners_and_keys_follow_the_passive_peers() {
     script.expect(&notification((6, 6)));
     script.expect_end();
     drop(script);
-    assert_eq!(running.handle.listens_at(), []);
+    assert_eq!(running.handle.listen_addresses(), []);
     assert!(Script::try_dial(Ipv4Addr::LOCALHOST, to, None).is_err());
     drop(Script::with_route(&unused));
     assert_eq!(running.times_up(&dialled), 2);
@@ -312,7 +312,7 @@ fn a_thousand_changes_leave_no_task_behind() {
     }
     running.set(vec![]).unwrap();
     running.wait_for_peers(&[]);
-    let deadline = clock::now() + AT_LAST;
+    let deadline = clock::now() + TIMEOUT;
     while tasks() != before {
         assert!(clock::now() < deadline, "{} tasks, {before} before", tasks());
         thread::yield_now();

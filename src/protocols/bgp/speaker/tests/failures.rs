@@ -41,9 +41,9 @@ fn a_peer_that_does_not_read_is_reset_on_lease_expiry() {
     script.expect(&end_of_rib_v6());
     // More data than the peer's receive buffer holds, so the withdrawals are queued behind it.
     let until = clock::now() + Duration::from_secs(1);
-    let wish = Announcement::new(Until::At(until));
-    let many =
-        (0..10_000_u32).map(|i| (IpNetwork::from(IpAddr::V4(Ipv4Addr::from_bits(0x0a40_0000 + i))), wish.clone()));
+    let announcement = Announcement::new(Until::At(until));
+    let many = (0..10_000_u32)
+        .map(|i| (IpNetwork::from(IpAddr::V4(Ipv4Addr::from_bits(0x0a40_0000 + i))), announcement.clone()));
     running.routes.send_replace(many.collect());
     while rustix::io::ioctl_fionread(&script.stream).unwrap() == 0 {
         assert!(clock::now() < until, "nothing was told");
@@ -166,11 +166,11 @@ fn a_peer_that_does_not_close_is_dropped_at_the_deadline() {
     let script = Script::with_route(&listener);
     let deadline = clock::now() + Duration::from_millis(700);
     running.handle.stop("maintenance", deadline);
-    script.expect_goodbye("maintenance");
+    script.expect_shutdown("maintenance");
     // The peer keeps its side open.
     running.join();
     let now = clock::now();
-    assert!(now >= deadline && now < deadline + AT_LAST, "{:?} after the deadline", now - deadline);
+    assert!(now >= deadline && now < deadline + TIMEOUT, "{:?} after the deadline", now - deadline);
     drop(script);
 }
 

@@ -19,7 +19,7 @@ fn routes_are_marked_before_they_are_withdrawn() {
     let running = Running::start(vec![peer], routes(Until::Forever));
     let script = Script::with_route(&listener);
     let asked = clock::now();
-    running.handle.stop("maintenance", asked + AT_LAST);
+    running.handle.stop("maintenance", asked + TIMEOUT);
     script.expect(&marked());
     // A route refresh during the period returns the same route.
     script.send(&frame(5, "0001 00 01"));
@@ -36,13 +36,13 @@ fn routes_are_marked_before_they_are_withdrawn() {
 #[test]
 fn routes_removed_during_the_period_are_withdrawn_immediately() {
     let listener = listen();
-    let peer = graceful(&listener, AT_LAST * 2);
+    let peer = graceful(&listener, TIMEOUT * 2);
     let running = Running::start(vec![peer], routes(Until::Forever));
     let script = Script::with_route(&listener);
-    running.handle.stop("maintenance", clock::now() + AT_LAST);
+    running.handle.stop("maintenance", clock::now() + TIMEOUT);
     script.expect(&marked());
     running.routes.send_replace(RouteSet::new());
-    script.expect_goodbye("maintenance");
+    script.expect_shutdown("maintenance");
     drop(script);
     running.join();
 }
@@ -51,9 +51,9 @@ fn routes_removed_during_the_period_are_withdrawn_immediately() {
 fn lease_expiry_during_the_period_resets_the_session() {
     let listener = listen();
     let until = clock::now() + Duration::from_secs(2);
-    let running = Running::start(vec![graceful(&listener, AT_LAST * 2)], routes(Until::At(until)));
+    let running = Running::start(vec![graceful(&listener, TIMEOUT * 2)], routes(Until::At(until)));
     let script = Script::with_route(&listener);
-    running.handle.stop("maintenance", clock::now() + AT_LAST);
+    running.handle.stop("maintenance", clock::now() + TIMEOUT);
     script.expect(&marked());
     assert_eq!(script.recv(), Err(ErrorKind::ConnectionReset));
     assert!(clock::now() >= until);
@@ -63,11 +63,11 @@ fn lease_expiry_during_the_period_resets_the_session() {
 #[test]
 fn without_routes_there_is_nothing_to_wait_for() {
     let listener = listen();
-    let running = Running::start(vec![graceful(&listener, AT_LAST * 2)], RouteSet::new());
+    let running = Running::start(vec![graceful(&listener, TIMEOUT * 2)], RouteSet::new());
     let script = Script::establish(&listener);
     script.expect(&end_of_rib_v4());
     script.expect(&end_of_rib_v6());
-    running.handle.stop("maintenance", clock::now() + AT_LAST);
+    running.handle.stop("maintenance", clock::now() + TIMEOUT);
     script.expect(&cease("maintenance"));
     script.expect_end();
     drop(script);
@@ -77,7 +77,7 @@ fn without_routes_there_is_nothing_to_wait_for() {
 #[test]
 fn a_drain_adds_and_removes_the_community_without_a_reset() {
     let listener = listen();
-    let running = Running::start(vec![graceful(&listener, AT_LAST)], routes(Until::Forever));
+    let running = Running::start(vec![graceful(&listener, TIMEOUT)], routes(Until::Forever));
     let script = Script::with_route(&listener);
     for (about_to_go, update) in [(true, marked()), (false, announced()), (true, marked())] {
         running.handle.mark_about_to_go(about_to_go);

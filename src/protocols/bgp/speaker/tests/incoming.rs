@@ -21,7 +21,7 @@ fn notification(code: (u8, u8)) -> Vec<u8> {
 
 /// The speaker's listen address on the loopback interface.
 pub(super) fn end_of(running: &Running) -> SocketAddr {
-    let port = running.handle.listens_at()[0].port();
+    let port = running.handle.listen_addresses()[0].port();
     SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)
 }
 
@@ -35,7 +35,7 @@ impl Script {
         socket.bind(&SocketAddr::new(from.into(), 0).into())?;
         socket.connect_timeout(&to.into(), Duration::from_millis(1500))?;
         let stream = TcpStream::from(socket);
-        stream.set_read_timeout(Some(AT_LAST))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(Self { stream })
     }
 
@@ -86,8 +86,8 @@ fn an_incoming_session_shuts_down_cleanly() {
     let running = Running::start(vec![peer], routes(Until::Forever));
     let script = Script::dial(end_of(&running));
     script.come_up();
-    running.handle.stop("maintenance", clock::now() + AT_LAST);
-    script.expect_goodbye("maintenance");
+    running.handle.stop("maintenance", clock::now() + TIMEOUT);
+    script.expect_shutdown("maintenance");
     drop(script);
     running.join();
 }
@@ -203,7 +203,7 @@ fn a_peer_is_accepted_only_on_its_source_address() {
     let other: Ipv4Addr = "127.0.0.3".parse().unwrap();
     let peer = PeerSettings { source: LocalEnd::Address(other.into()), ..awaited(Connect::Passive, &listener) };
     let running = Running::start(vec![peer], routes(Until::Forever));
-    let end = running.handle.listens_at()[0];
+    let end = running.handle.listen_addresses()[0];
     assert_eq!(end.ip(), IpAddr::V4(other));
     let elsewhere = Script::try_dial(Ipv4Addr::LOCALHOST, end_of(&running), None).map(|_| ()).unwrap_err();
     assert_eq!(elsewhere.kind(), ErrorKind::ConnectionRefused);
@@ -238,7 +238,7 @@ fn an_incoming_connection_needs_the_password() {
     // The session keeps its password; the next connection has the new one.
     running.handle.change_password(&peer.key(), "new".into());
     running.wait(&peer, PeerStatus::established);
-    let deadline = clock::now() + AT_LAST;
+    let deadline = clock::now() + TIMEOUT;
     while dial(Some("new")).map(|second| second.expect_refusal(error::CEASE_COLLISION)).is_err() {
         assert!(clock::now() < deadline, "the new password is not taken");
     }
@@ -346,5 +346,5 @@ fn a_port_in_use_and_two_peers_at_one_address_are_errors() {
     );
     // Without a passive peer there is no listener.
     let (_, handle) = Speaker::new(config(vec![settings(&listener)])).unwrap();
-    assert_eq!(handle.listens_at(), []);
+    assert_eq!(handle.listen_addresses(), []);
 }

@@ -21,7 +21,7 @@ fn refused() -> u64 {
 }
 
 fn wait_refused(before: u64) {
-    let deadline = clock::now() + AT_LAST;
+    let deadline = clock::now() + TIMEOUT;
     while refused() == before {
         assert!(clock::now() < deadline, "no segment with the wrong password came");
         thread::yield_now();
@@ -78,10 +78,10 @@ fn an_accepted_password_does_not_interrupt_a_graceful_shutdown() {
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     let script = Script::with_route(&listener);
     change_too_early(&running, &peer);
-    running.handle.stop("maintenance", clock::now() + AT_LAST);
+    running.handle.stop("maintenance", clock::now() + TIMEOUT);
     script.expect(&leaving::marked());
     set_key(&listener, "new");
-    script.expect_goodbye("maintenance");
+    script.expect_shutdown("maintenance");
     drop(script);
     running.join();
 }

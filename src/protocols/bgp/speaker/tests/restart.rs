@@ -50,7 +50,7 @@ fn expect_closed(script: &Script) {
 }
 
 fn restart(running: &Running) {
-    running.handle.stop_for_restart("maintenance", clock::now() + AT_LAST);
+    running.handle.stop_for_restart("maintenance", clock::now() + TIMEOUT);
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn a_peer_without_the_capability_gets_withdrawals_and_a_cease() {
     let script = establish(&listener, &RESTARTED, &peer_open());
     expect_all(&script, &[announced(), end_of_rib_v4(), end_of_rib_v6()]);
     restart(&running);
-    script.expect_goodbye("maintenance");
+    script.expect_shutdown("maintenance");
     drop(script);
     running.join();
 }
@@ -118,8 +118,8 @@ fn a_drain_ends_the_deferral_and_an_ordinary_stop_withdraws() {
     script.expect(&announced());
     running.handle.mark_about_to_go(true);
     expect_all(&script, &[end_of_rib_v4(), end_of_rib_v6()]);
-    running.handle.stop("maintenance", clock::now() + AT_LAST);
-    script.expect_goodbye("maintenance");
+    running.handle.stop("maintenance", clock::now() + TIMEOUT);
+    script.expect_shutdown("maintenance");
     drop(script);
     running.join();
 }
@@ -139,7 +139,7 @@ fn a_removed_peer_gets_withdrawals_and_a_cease() {
 #[test]
 fn a_route_with_a_deadline_is_never_advertised() {
     let listener = listen();
-    let leased = || routes(Until::At(clock::now() + AT_LAST * 10));
+    let leased = || routes(Until::At(clock::now() + TIMEOUT * 10));
     let (running, _loading) = start(&listener, leased(), Loading::Complete);
     let script = helper(&listener);
     expect_all(&script, &[end_of_rib_v4(), end_of_rib_v6()]);

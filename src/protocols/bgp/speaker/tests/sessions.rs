@@ -53,8 +53,8 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
     script.expect(&announced());
     script.expect(&end_of_rib_v4());
 
-    running.handle.stop("maintenance", clock::now() + AT_LAST);
-    script.expect_goodbye("maintenance");
+    running.handle.stop("maintenance", clock::now() + TIMEOUT);
+    script.expect_shutdown("maintenance");
     drop(script);
     running.join();
 }
@@ -81,7 +81,7 @@ fn a_route_that_is_not_outstanding_after_the_next_set_is_never_advertised() {
         let at_once = if over { script.available() } else { vec![] };
         running.wait(&peer, |status| status.outstanding.is_empty());
         let later = script.available();
-        // The route is either never advertised, or advertised and withdrawn. Nothing follows once it is not outstanding.
+        // The route is never advertised, or is withdrawn again. Nothing follows once it is not outstanding.
         let told = [at_once, later.clone()].concat();
         assert!(told == [announced(), withdrawn()] || (told.is_empty() && !is_taken_up), "{told:?}");
         assert!(!over || later.is_empty(), "{later:?}");
@@ -141,10 +141,10 @@ fn a_session_without_hold_time_announces_withdraws_and_ends() {
     assert_eq!((negotiated.hold_time, negotiated.keepalive), (None, None));
     script.stream.set_read_timeout(Some(Duration::from_millis(1500))).unwrap();
     assert_eq!(script.recv(), Err(ErrorKind::WouldBlock));
-    script.stream.set_read_timeout(Some(AT_LAST)).unwrap();
+    script.stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     running.routes.send_replace(RouteSet::new());
     script.expect(&withdrawn());
-    running.handle.stop("", clock::now() + AT_LAST);
+    running.handle.stop("", clock::now() + TIMEOUT);
     script.expect(&cease(""));
     script.expect_end();
     drop(script);
@@ -165,7 +165,7 @@ fn a_cease_arrives_though_the_peer_floods_us() {
     running.routes.send_replace(RouteSet::new());
     script.expect(&withdrawn());
     running.wait(&peer, |status| status.outstanding.is_empty());
-    running.handle.stop("maintenance", clock::now() + AT_LAST);
+    running.handle.stop("maintenance", clock::now() + TIMEOUT);
     script.expect(&cease("maintenance"));
     script.expect_end();
     script.stream.shutdown(std::net::Shutdown::Both).unwrap();
@@ -262,8 +262,8 @@ fn an_ipv6_vip_is_announced_and_withdrawn_over_sessions_of_both_families() {
     for address in ["[::1]:0", "127.0.0.1:0"] {
         let listener = TcpListener::bind(address).unwrap();
         let peer = settings(&listener);
-        let wish = Announcement::new(Until::Forever);
-        let running = Running::start(vec![peer.clone()], [(vip_v6(), wish)].into());
+        let announcement = Announcement::new(Until::Forever);
+        let running = Running::start(vec![peer.clone()], [(vip_v6(), announcement)].into());
         let script = Script::establish(&listener);
         for frame in [announced_v6(), end_of_rib_v4(), end_of_rib_v6()] {
             script.expect(&frame);
@@ -281,8 +281,8 @@ fn an_ipv6_vip_is_announced_and_withdrawn_over_sessions_of_both_families() {
 fn without_an_address_of_its_family_on_the_interface_a_route_is_named_unsendable() {
     let listener = listen();
     let peer = PeerSettings { avoid_source: vec!["::1".parse().unwrap()], ..settings(&listener) };
-    let wish = Announcement::new(Until::Forever);
-    let running = Running::start(vec![peer.clone()], [(vip_v6(), wish)].into());
+    let announcement = Announcement::new(Until::Forever);
+    let running = Running::start(vec![peer.clone()], [(vip_v6(), announcement)].into());
     let script = Script::establish(&listener);
     script.expect(&end_of_rib_v4());
     script.expect(&end_of_rib_v6());

@@ -56,13 +56,13 @@ impl Net {
         let ends = [end(a, connect[0]), end(b, connect[1])];
         let mut net = Self { now: T0, ends, connections: vec![], cut: false, delay: Jitter::new(0), log: vec![] };
         for end in 0..2 {
-            net.tell(end, &Input::Start);
+            net.handle_both(end, &Input::Start);
         }
         net
     }
 
-    pub(super) fn tell(&mut self, end: usize, input: &Input) {
-        self.ends[end].peering.tell(self.now, input);
+    pub(super) fn handle_both(&mut self, end: usize, input: &Input) {
+        self.ends[end].peering.handle_both(self.now, input);
         self.act(end);
     }
 
