@@ -90,10 +90,12 @@ impl Keeper {
         for (octet, hashed) in mac.iter_mut().zip(hash.as_ref()) {
             *octet = *hashed;
         }
+
         // Unicast and locally administered.
         mac[0] = mac[0] & 0xfc | 2;
         let label = host.split('.').next().unwrap_or_default().chars();
         let label = label.filter(|c| c.is_ascii_alphanumeric() || *c == '-').collect();
+
         // BGP mode binds VIPs to the loopback interface, which has no DHCP server.
         let interface = interface.filter(|name| *name != "lo").map(str::to_owned);
         let machine = Machine::new(is_v6, known, rand::random(), now());
@@ -158,6 +160,7 @@ impl Keeper {
                 result.map_err(|failure| Error::from_failure(failure, interface))
             }
         };
+
         self.rest = self.machine.deadline().saturating_since(now());
         result
     }

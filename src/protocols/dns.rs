@@ -90,12 +90,14 @@ async fn lookup_name(name: &str) -> io::Result<Vec<IpAddr>> {
     if !listed.is_empty() {
         return Ok(listed);
     }
+
     if local::is_localhost(name) {
         return Ok(local::LOOPBACK.into());
     }
     if let Some(cached) = CACHE.get(name, now()) {
         return Ok(cached);
     }
+
     let answer = NameServers::parse(&read(RESOLV_CONF).await?)?.query(name).await?;
     CACHE.insert(name, &answer, now());
     Ok(answer.addresses)

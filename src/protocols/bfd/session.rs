@@ -285,6 +285,7 @@ impl Session {
         if packet.is_final {
             self.polling = false;
         }
+
         if self.state == State::AdminDown {
             return;
         }
@@ -295,6 +296,7 @@ impl Session {
             }
             self.change(state, cause);
         }
+
         if packet.poll {
             // The Final packet also carries the new state. A local Poll is deferred to the next packet (§6.5).
             self.send_final();

@@ -82,6 +82,7 @@ impl Path {
             socket.set_unicast_hops_v6(FULL_TTL.into())?;
             socket.set_tclass_v6(TRAFFIC_CLASS)?;
         }
+
         let mut taken = io::Error::from(io::ErrorKind::AddrInUse);
         for _ in 0..TRIES {
             match socket.bind(&address(self.local, rand::random_range(SOURCE_PORTS), self.scope)) {

@@ -94,6 +94,7 @@ impl Thread {
                 self.reconcile_session(now, number, desired);
             }
         }
+
         let finished: Vec<u64> =
             self.sessions.iter().filter(|(_, running)| running.is_finished(now)).map(|(number, _)| *number).collect();
         for number in finished {
@@ -102,6 +103,7 @@ impl Thread {
             // Another session may be waiting for these endpoints.
             self.shared.wake();
         }
+
         let sessions = &self.sessions;
         self.listeners.retain(|endpoint, _| sessions.values().any(|running| running.endpoint == *endpoint));
         !(self.sessions.is_empty() && self.shared.with_table(|table| table.is_closed))
@@ -113,10 +115,12 @@ impl Thread {
             self.sessions.remove(&number);
             self.shared.wake();
         }
+
         if desired.is_stopping {
             self.shut_down(now, number, &desired.status);
             return;
         }
+
         let Some(path) = desired.path else { return };
         if self.sessions.contains_key(&number) {
             return;
@@ -128,6 +132,7 @@ impl Thread {
             refuse(&desired.status, &path);
             return;
         }
+
         let session = Session::new(self.config(desired.settings));
         let running = Running { session, path, endpoint, sender: None, status: desired.status };
         self.sessions.insert(number, running);
@@ -176,6 +181,7 @@ impl Thread {
                 is_flooded |= count == BURST;
             }
         }
+
         for (endpoint, datagram) in received {
             self.handle_datagram(now, &endpoint, &datagram);
         }
@@ -188,16 +194,19 @@ impl Thread {
         let from: IpAddr = datagram.from.ip();
         let here = |running: &&mut Running| running.endpoint == *endpoint && running.path.remote == from;
         let Some(running) = self.sessions.values_mut().find(here) else { return };
+
         // RFC 5881 §5: a packet from farther away than the peer is discarded.
         let min_ttl = running.path.reach.min_ttl();
         if datagram.hops.is_none_or(|hops| hops < min_ttl) {
             let hops = datagram.hops.map_or_else(|| "unknown".to_owned(), |hops| hops.to_string());
             return running.ignore(&format!("TTL {hops}, expected {min_ttl} or more"));
         }
+
         let packet = match decode(datagram.bytes()) {
             Ok(packet) => packet,
             Err(why) => return running.ignore(&why.to_string()),
         };
+
         match packet.your_discriminator {
             Some(number) if number != running.session.discriminator() => {
                 running.ignore("Your Discriminator matches no session with this peer");
@@ -259,6 +268,7 @@ impl Running {
             Some(result) => result.err().map(|error| error.to_string()),
             None => self.status.borrow().trouble.clone(),
         };
+
         // Check under the read lock first, so that the real-time thread does not wait for readers on every packet.
         let is_same_view = self.status.borrow().view == view;
         let is_same_error = self.status.borrow().trouble == error;
@@ -281,6 +291,7 @@ impl Running {
             let listener = self.endpoint.listener().map_err(|error| self.bind_error(error))?;
             listeners.insert(self.endpoint.clone(), listener);
         }
+
         let sender = match &self.sender {
             Some(sender) => sender,
             None => {
@@ -289,6 +300,7 @@ impl Running {
                 self.sender.insert(sender)
             }
         };
+
         let Err(source) = sender.send(&packet.encode()) else { return Ok(()) };
 
         // The interface may have been recreated. While Up, leave failure detection to the timers.

@@ -216,6 +216,7 @@ impl AdjOut {
                 sent.term = desired.term;
             }
         }
+
         self.expiry = self.earliest_expiry();
 
         self.to_withdraw = self.sent.keys().filter(|prefix| !self.desired.contains_key(prefix)).copied().collect();
@@ -232,6 +233,7 @@ impl AdjOut {
     fn compute_paths(&mut self, now: Instant, routes: &RouteSet) {
         self.desired.clear();
         self.unsendable.clear();
+
         // Consecutive routes usually share their attributes.
         let mut last: Option<Arc<Path>> = None;
         for (&prefix, announcement) in routes {
@@ -276,6 +278,7 @@ impl AdjOut {
             self.to_announce.extend(self.desired.keys().filter(|prefix| Family::of(**prefix) == family));
             self.pending_end_of_rib.insert(family);
         }
+
         if let Some(prefix) = self.to_withdraw.pop_first() {
             if let Some(sent) = self.sent.remove(&prefix) {
                 self.withdrawn.insert(prefix, Withdrawn { until: sent.until, offset: None });
@@ -283,6 +286,7 @@ impl AdjOut {
             }
             return Some(Update::Withdraw(prefix).into());
         }
+
         while let Some(prefix) = self.to_announce.pop_first() {
             let Some(desired) = self.desired.get(&prefix).filter(|desired| !desired.until.is_over(now)) else {
                 continue;
@@ -324,6 +328,7 @@ impl AdjOut {
             let first = self.undelivered.map_or(offset, |offsets| offsets.first);
             self.undelivered = Some(Offsets { first, last: offset });
         }
+
         for prefix in self.withdrawals_without_offset.drain(..) {
             if let Some(withdrawn) = self.withdrawn.get_mut(&prefix) {
                 withdrawn.offset.get_or_insert(offset);
@@ -348,6 +353,7 @@ impl AdjOut {
         if !is_acknowledged(self.first_withdrawal_offset) {
             return has_delivered_advertisement;
         }
+
         self.withdrawn.retain(|_, withdrawn| !is_acknowledged(withdrawn.offset));
         self.first_withdrawal_offset = self.withdrawn.values().filter_map(|withdrawn| withdrawn.offset).min();
         self.expiry = self.earliest_expiry();
@@ -418,19 +424,23 @@ impl Profile {
         if !announcement.attributes.is_for(&self.peer) {
             return Err(Unsendable::OtherPeers);
         }
+
         let family = Family::of(prefix);
         if !self.families.contains(&family) {
             return Err(Unsendable::FamilyNotNegotiated);
         }
+
         let next_hop = match family {
             Family::Ipv4Unicast => self.next_hop_v4,
             Family::Ipv6Unicast => self.next_hop_v6,
         };
+
         let next_hop = next_hop.ok_or(Unsendable::NoNextHop)?;
         let address = next_hop.address();
         if routes.contains_key(&IpNetwork::from(address)) {
             return Err(Unsendable::NextHopIsVip);
         }
+
         if is_martian(address) && !(self.loopback_next_hop && address.is_loopback()) {
             return Err(Unsendable::MartianNextHop);
         }

@@ -41,6 +41,7 @@ impl Changes {
             };
             list.push(peer.key());
         }
+
         let is_gone = |key: &PeerKey| after.peers.iter().all(|peer| peer.key() != *key);
         changes.removed = before.peers.iter().map(PeerSettings::key).filter(is_gone).collect();
         let Self { added, removed, restarted, adjusted } = &mut changes;

@@ -173,11 +173,13 @@ impl DiscoveryTask {
             self.socket = None;
             return Err(Error::NoInterface(self.interface.clone()));
         };
+
         let addresses = sockopt::local_addresses().map_err(failed)?;
         let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
         if !addresses.iter().any(|own| own.interface == name && is_link_local(own.address)) {
             return Err(Error::NoAddress(self.interface.clone()));
         }
+
         if self.socket.as_ref().is_none_or(|open| open.index != index) {
             prepare(&socket, &name, index).map_err(failed)?;
             #[expect(deprecated, reason = "a Socket owns its descriptor; the replacement is an unsafe function")]
@@ -194,6 +196,7 @@ impl DiscoveryTask {
             self.socket = None;
             return;
         };
+
         for datagram in datagrams {
             let SocketAddr::V6(from) = datagram.from else { continue };
             // RFC 4861 §6.1.2: only link-local sources are accepted as neighbours.
@@ -231,11 +234,13 @@ impl DiscoveryTask {
                 self.send(&ndp::router_advertisement(), ndp::ALL_NODES);
             }
         }
+
         if self.lookup.poll_probe(now) {
             self.send(&ndp::router_solicitation(), ndp::ALL_ROUTERS);
             self.send(&ndp::echo_request(ECHO, TO_ROUTERS), ndp::ALL_ROUTERS);
             self.send(&ndp::echo_request(ECHO, TO_NODES), ndp::ALL_NODES);
         }
+
         if let Some(found) = self.lookup.outcome(now)
             && let Some(answer) = self.answer.take()
         {

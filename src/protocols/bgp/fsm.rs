@@ -78,7 +78,7 @@ pub struct Config {
     pub families: BTreeSet<Family>,
     /// Whether to reject a peer that does not support all of `families` (RFC 5492 §5).
     pub require_families: bool,
-    /// Whether we offer IPv4 routes with an IPv6 next hop (RFC 8950).
+    /// Whether to offer IPv4 routes with an IPv6 next hop (RFC 8950).
     pub extended_next_hop: bool,
     /// The seed for timer jitter.
     pub seed: u64,
@@ -264,7 +264,7 @@ pub enum Reason {
     Connected,
     /// An acceptable OPEN was received.
     OpenReceived,
-    /// The peer confirmed our OPEN.
+    /// The peer confirmed the local OPEN.
     KeepaliveReceived,
     /// No connection within [`CONNECT_TIMEOUT`].
     ConnectTimeout,

@@ -76,20 +76,20 @@ mod tests {
 
     #[test]
     fn the_diagnosis_names_the_likely_causes() {
-        let say = |hops, dropped| Diagnosis { hops, dropped }.to_string();
-        assert_eq!(say(1, Some(0)), "ttl-security is on: no segment was received, not even with a TTL below 255");
+        let diagnose = |hops, dropped| Diagnosis { hops, dropped }.to_string();
+        assert_eq!(diagnose(1, Some(0)), "ttl-security is on: no segment was received, not even with a TTL below 255");
         assert_eq!(
-            say(1, Some(1)),
+            diagnose(1, Some(1)),
             "ttl-security is on: 1 segment with a TTL below 255 was dropped: the peer does not use ttl-security, or \
              is not directly connected, or its port is closed (a reset has the default TTL)"
         );
         assert_eq!(
-            say(2, Some(3)),
+            diagnose(2, Some(3)),
             "ttl-security is on: 3 segments with a TTL below 254 were dropped: the peer does not use ttl-security, \
              or is over 2 hops away, or its port is closed (a reset has the default TTL)"
         );
         assert_eq!(
-            say(2, None),
+            diagnose(2, None),
             "ttl-security is on: segments with a TTL below 254 are dropped, which happens if the peer does not use \
              ttl-security or is over 2 hops away"
         );

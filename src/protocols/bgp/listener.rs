@@ -70,6 +70,7 @@ impl PeerQueue {
             PeerHost::Address(address) => *address == remote.ip(),
             PeerHost::Interface(name) => is_link_local(remote.ip()) && is_scope(remote, name),
         };
+
         if !is_from_peer {
             return false;
         }
@@ -204,6 +205,7 @@ impl Listener {
         let desired = bindings(after)?;
         let new: Vec<SocketAddr> = desired.keys().filter(|at| !previous.contains_key(at)).copied().collect();
         let gone: Vec<SocketAddr> = previous.keys().filter(|at| !desired.contains_key(at)).copied().collect();
+
         // A wildcard and a specific address cannot listen on the same port.
         let overlapping: Vec<_> = gone.iter().filter(|at| new.iter().any(|new| overlap(at, new))).copied().collect();
         self.close(&overlapping).await;
@@ -213,6 +215,7 @@ impl Listener {
         } else {
             self.listen_at(desired.iter().filter(|(at, _)| new.contains(at)))
         };
+
         let result = bound.and_then(|bound| self.activate(bound, keyed_addresses(before), &desired));
         match &result {
             Ok(()) => self.close(&gone).await,
@@ -224,6 +227,7 @@ impl Listener {
                 self.reopen(&overlapping, &previous);
             }
         }
+
         self.publish_addresses();
         result
     }
@@ -282,6 +286,7 @@ impl Listener {
                 }
             }
         }
+
         if let Err(error) = self.accept() {
             tracing::error!(reason = %error, event = "bgp_listen_failed", "failed to resume accepting BGP connections");
         }
@@ -305,6 +310,7 @@ fn bindings(config: &SpeakerConfig) -> Result<Bindings<'_>, Error> {
         // Validate before modifying any socket.
         key_of(peer)?;
     }
+
     let mut bindings = Bindings::new();
     for is_v4 in [true, false] {
         let family: Vec<_> = peers.iter().copied().filter(|peer| has_ip_version(peer, is_v4)).collect();
@@ -376,6 +382,7 @@ fn listen(at: SocketAddr, peers: &[&PeerSettings]) -> Result<Socket, Error> {
     for peer in peers {
         set_key(&socket, peer)?;
     }
+
     socket.bind(&at.into()).map_err(|source| match source.kind() {
         io::ErrorKind::AddrInUse => Error::PortInUse(at),
         io::ErrorKind::PermissionDenied => Error::PortDenied(at),

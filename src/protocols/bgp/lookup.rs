@@ -101,11 +101,13 @@ impl Lookup {
             Response::Advertisement { lifetime } => self.advertised(now, from, lifetime),
             Response::RouterEcho | Response::NodeEcho => false,
         };
+
         let rank = match response {
             _ if self.advertised.get(&from).is_some_and(|until| *until > now) => Rank::DefaultRouter,
             Response::Advertisement { .. } | Response::RouterEcho => Rank::Router,
             Response::NodeEcho => Rank::Node,
         };
+
         if let Some(search) = &mut self.search {
             search.handle_response(now, from, rank);
         }

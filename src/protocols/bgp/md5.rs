@@ -33,9 +33,9 @@ use super::settings::PeerKey;
 pub struct Counters {
     /// TCPMD5Failure: signed with another key.
     pub failure: u64,
-    /// TCPMD5NotFound: not signed, though we have a key for the peer.
+    /// TCPMD5NotFound: unsigned, although the peer has a key on this node.
     pub not_found: u64,
-    /// TCPMD5Unexpected: signed, though we have no key for the peer.
+    /// TCPMD5Unexpected: signed, although the peer has no key on this node.
     pub unexpected: u64,
 }
 
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(before.since(after), NONE);
     }
 
-    fn said(has_password: bool, counters: Counters, unsigned: Option<ProbeResult>) -> String {
+    fn diagnose(has_password: bool, counters: Counters, unsigned: Option<ProbeResult>) -> String {
         Diagnosis { has_password, counters, unsigned, others: Vec::new() }.to_string()
     }
 
@@ -185,7 +185,7 @@ mod tests {
     fn without_counters_the_unsigned_probe_decides_the_diagnosis() {
         assert_eq!(
             [Some(ProbeResult::Accepted), Some(ProbeResult::Refused), Some(ProbeResult::Silence), None]
-                .map(|a| said(true, NONE, a)),
+                .map(|a| diagnose(true, NONE, a)),
             [
                 "MD5: only an unsigned SYN was answered: the peer has no password for this node",
                 "MD5: an unsigned SYN was refused: the port is closed, or a firewall rejects the connection",
@@ -194,7 +194,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            said(false, NONE, None),
+            diagnose(false, NONE, None),
             "MD5: no password is configured: the peer requires one, or is down or filtered"
         );
     }
@@ -203,12 +203,12 @@ mod tests {
     fn relevant_counters_are_reported_first() {
         let all = Counters { failure: 1, not_found: 2, unexpected: 3 };
         assert_eq!(
-            said(true, all, Some(ProbeResult::Silence)),
+            diagnose(true, all, Some(ProbeResult::Silence)),
             "MD5: 1 segment signed with another password came from the peer; 2 segments without a signature came \
              from the peer; no SYN was answered, signed or not: password mismatch, or the peer is down or filtered"
         );
         assert_eq!(
-            said(false, all, None),
+            diagnose(false, all, None),
             "MD5: 3 segments with a signature came from the peer; no password is configured: the peer requires one, \
              or is down or filtered"
         );
@@ -228,6 +228,6 @@ mod tests {
         );
         // Other peers are not listed if the counters are zero.
         let silent = Diagnosis { counters: NONE, unsigned: Some(ProbeResult::Silence), ..evidence };
-        assert_eq!(silent.to_string(), said(true, NONE, Some(ProbeResult::Silence)));
+        assert_eq!(silent.to_string(), diagnose(true, NONE, Some(ProbeResult::Silence)));
     }
 }

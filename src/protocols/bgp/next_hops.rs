@@ -35,6 +35,7 @@ impl OwnAddresses {
     ) -> Self {
         // Several interfaces may have one link-local address: VLANs share that of their device.
         let is_link = |name: &str| interface.is_none_or(|bound| bound == name || !is_link_local(local));
+
         // All of 127.0.0.0/8 is local, although the interface lists only 127.0.0.1.
         let is_local = |own: &IpNetwork| own.ip() == local || (local.is_loopback() && own.ip().is_loopback());
         let links = host.iter().filter(|(name, own)| is_link(name) && own.iter().any(is_local));
@@ -100,6 +101,7 @@ impl NextHops {
             Some(global) => Some(NextHop::V6 { global, link_local: None }),
             None => own.v6(),
         };
+
         let over_v6 = negotiated.extended_next_hop && own.session.is_ipv6();
         let v4 = match settings.next_hop_v4 {
             Some(address) => Some(NextHop::V4(address)),

@@ -66,6 +66,7 @@ pub(super) fn find(ends: Ends, listen_port: u16) -> io::Result<Option<OtherSpeak
     if before.is_empty() {
         return Ok(None);
     }
+
     // A socket that is listed both before and after the descriptors was open while they were read.
     let own = own_sockets()?;
     let mut others = ends.connections(listen_port)?;
@@ -73,6 +74,7 @@ pub(super) fn find(ends: Ends, listen_port: u16) -> io::Result<Option<OtherSpeak
     let Some(socket) = others.iter().max_by_key(|socket| socket.state == TcpState::Established) else {
         return Ok(None);
     };
+
     let is_its_listener = |listener: &TcpSocket| listener.cgroup == socket.cgroup && !own.contains(&listener.inode);
     Ok(Some(OtherSpeaker {
         inode: socket.inode,

@@ -304,6 +304,7 @@ impl Peer {
         if let (Outgoing::Open(open), Some(restart)) = (&mut message, &self.restart) {
             restart.offer(open);
         }
+
         let session = self.fsm.session(side);
         let Link::Live(live) = &mut self.links[side] else { return };
         if let Outgoing::Notification(notification) = &message {
@@ -311,6 +312,7 @@ impl Peer {
             self.context.report.update(|status| status.last_sent = Some(record));
             self.traffic.notified(Direction::Sent, notification);
         }
+
         // A KEEPALIVE behind pending output is redundant, and skipping it keeps the buffer bounded. Before Established
         // it is always sent, because it confirms the peer's OPEN.
         let is_redundant = message == Outgoing::Keepalive && live.adj_out.is_some() && !live.connection.is_flushed();
@@ -340,6 +342,7 @@ impl Peer {
         if let Some(restart) = &mut self.restart {
             restart.established();
         }
+
         if let Some(bfd) = &mut self.bfd {
             bfd.established(now);
         }
@@ -426,12 +429,14 @@ impl Peer {
         if let Some(hint) = self.track_conflict(now, to, reason) {
             text = format!("{text}; {hint}");
         }
+
         self.track_password(side, from, to, reason);
         let peer = self.settings.key();
         let description = self.settings.description();
         // Log the direction only if both are possible.
         let connection = (self.settings.connect == Connect::Both).then(|| side.to_string());
         let is_intended = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.stopping.is_some();
+
         // Losing collision resolution is not a failure.
         let failed = to == StateName::Idle && !is_intended && self.fsm.state().name() < StateName::OpenConfirm;
         if !self.repeated_failure.should_log(to, failed.then_some(text.as_str())) {
@@ -454,6 +459,7 @@ impl Peer {
             | SessionState::Connect { .. }
             | SessionState::OpenSent { .. } => None,
         };
+
         let state = self.fsm.state().name();
         let local = self.links[self.fsm.furthest()].local();
         self.context.report.update(|status| {
@@ -485,6 +491,7 @@ impl Peer {
         {
             parts.push(md5.to_string());
         }
+
         if let Some(ttl) = ttl {
             parts.push(ttl.to_string());
         }

@@ -51,12 +51,14 @@ pub async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Duration)
     if target.is_out_of_reach() {
         return Ok(Reach::OutOfReach);
     }
+
     let stream = match target.connect(&|address| peer.avoid_source.contains(&address)) {
         Err(Error::Socket { step: "find a route" | "connect", source, .. }) => {
             return Ok(Reach::Failed(source.to_string()));
         }
         stream => stream?,
     };
+
     Ok(match timeout(limit, stream.writable()).await {
         Err(_) => Reach::Silent,
         Ok(Err(error)) => failed(&error),

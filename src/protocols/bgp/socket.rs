@@ -52,11 +52,13 @@ impl Target {
                 .bind_device(Some(primary_name(name).as_bytes()))
                 .map_err(|e| self.failed("bind to the source interface", e))?;
         }
+
         if let Some(source) = self.source_address(is_vip)? {
             socket
                 .bind(&SocketAddr::new(source, 0).into())
                 .map_err(|e| self.failed("bind to the source address", e))?;
         }
+
         match socket.connect(&self.remote()?) {
             Ok(()) => {}
             Err(e) if e.raw_os_error() == Some(rustix::io::Errno::INPROGRESS.raw_os_error()) => {}
@@ -115,6 +117,7 @@ impl Target {
             // An IPv4-mapped peer address would bypass the key, which is set for the native address.
             socket.set_only_v6(true).map_err(|e| self.failed("set IPv6 only", e))?;
         }
+
         self.set_options(&socket)?;
         if let Some(password) = &self.password {
             let peer = PeerKey::from(self.peer);
@@ -169,11 +172,13 @@ impl Target {
                 Ok(Some(address))
             };
         }
+
         let vip = match self.route_from(None) {
             Ok(address) if is_vip(address) => address,
             Ok(_) => return Ok(None),
             Err(e) => return Err(self.failed("find a route", e)),
         };
+
         let addresses = sockopt::local_addresses().map_err(|e| self.failed("list the addresses of this node", e))?;
         let mut others: Vec<_> = addresses.into_iter().filter(|local| self.may_use(local, is_vip)).collect();
         // Prefer the peer's subnet, where it needs no route to the next hop. Addresses on `lo` come last.

@@ -208,12 +208,14 @@ impl SpeakerConfig {
         if matches!(seconds, 1 | 2) || seconds > u16::MAX.into() || self.hold_time.subsec_nanos() != 0 {
             return Err(Error::HoldTime(seconds));
         }
+
         for peer in &mut self.peers {
             // An unnumbered peer's interface is also the source interface.
             if let PeerHost::Interface(name) = &peer.host {
                 peer.source = LocalEnd::Interface(name.clone());
             }
         }
+
         let mut keys = BTreeSet::new();
         for peer in &self.peers {
             peer.check(self)?;
@@ -248,12 +250,14 @@ impl PeerSettings {
             // A placeholder until discovery, with the right family and scope for validation.
             PeerHost::Interface(_) => IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)),
         };
+
         let ttl = match self.hops {
             Hops::Default if self.asn == Some(config.local_as) => TTL_IBGP,
             Hops::Default => TTL_EBGP,
             Hops::Multihop => TTL_MULTIHOP,
             Hops::Security(_) => u8::MAX,
         };
+
         let peer = SocketAddr::new(address, self.port);
         let lowest_ttl = match self.hops {
             Hops::Security(hops) => Some(gtsm::lowest_ttl(hops)),

@@ -225,6 +225,7 @@ impl Machine {
         if now < self.deadline {
             return;
         }
+
         match (self.state.clone(), self.exchange.refusal.take()) {
             (ClientState::Init, _) => {
                 self.begin(self.known.map_or(ClientState::Selecting(None), ClientState::Rebooting), now)
@@ -294,12 +295,14 @@ impl Machine {
                 (Some(lease.address), Some(&lease.server))
             }
         };
+
         // Any server may confirm the address, as a failover partner does. Only the chosen one may refuse or replace it.
         if let ReplyKind::Ack(grants) = &kind
             && let Some(grant) = grants.iter().find(|grant| Some(grant.address) == address)
         {
             return self.handle_ack(server, *grant, now);
         }
+
         if !server.is_empty() && expected.is_some_and(|expected| *expected != server) {
             return;
         }
@@ -407,10 +410,12 @@ impl Machine {
             ClientState::Rebinding(lease) => (Request::Rebind(lease.address), None),
             ClientState::Releasing(lease) => (Request::Release(lease.address, lease.server), None),
         };
+
         self.actions.push_back(Action::Send(request, now.saturating_since(self.exchange.started)));
         if self.exchange.transmissions > 0 {
             self.read_back(now);
         }
+
         // The jitter factor is between 0.75 and 1; this centres it on 1.
         let timeout = TIMEOUTS.get(self.exchange.transmissions).copied().unwrap_or_default();
         let deadline = now + self.jitter.of(timeout) + timeout / 8;

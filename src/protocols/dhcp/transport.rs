@@ -35,6 +35,7 @@ impl Transport {
         let Some((index, link)) = found else {
             return Err(Error::Link(name, io::Error::from_raw_os_error(libc::ENODEV)));
         };
+
         // A DHCPv6 client sends from its link-local address, and a DHCPv4 client from 0.0.0.0 (RFC 2131 §4.1).
         let source = if is_v6 {
             let mut addresses = link.addresses().into_iter().map(|network| network.ip());
@@ -43,6 +44,7 @@ impl Transport {
         } else {
             Ipv4Addr::UNSPECIFIED.into()
         };
+
         let datagrams = Datagrams::open(index, is_v6, ports(is_v6).0).map_err(|error| Error::Link(name, error))?;
         Ok(Self { host, index, link, datagrams, source })
     }
@@ -63,6 +65,7 @@ impl Transport {
             }
             _ => self.source,
         };
+
         let to =
             |server: IpAddr| Datagram { from: (source, client_port).into(), to: (server, server_port).into(), payload };
         // If there is no route to the server or the host firewall rejects the packet, a broadcast still reaches it.
@@ -73,6 +76,7 @@ impl Transport {
         {
             return Ok(());
         }
+
         let all = if source.is_ipv6() { ALL_DHCP_RELAY_AGENTS_AND_SERVERS.into() } else { Ipv4Addr::BROADCAST.into() };
         self.datagrams.send(&to(all)).map_err(|error| self.error(error))
     }
@@ -91,6 +95,7 @@ impl Transport {
         if self.link.has(address) {
             return Ok(self.link.own().any(|own| own == address));
         }
+
         let Some(mac) = self.link.mac else { return Ok(false) };
         let lan = Lan::on_link(self.index, mac)?;
         lan.listen_for(&[address])?;

@@ -43,20 +43,24 @@ impl NameServers {
         let (config, mut options) = parse_resolv_conf(format!("nameserver 127.0.0.1\n{resolv_conf}"))
             .map_err(|error| io::Error::other(format!("cannot use {RESOLV_CONF}: {error}")))?;
         let (local_domain, mut search, _) = config.into_parts();
+
         // resolv.conf(5): the local domain is the default search list, not an addition to it.
         if search.is_empty() {
             search.extend(local_domain);
         }
+
         let mut servers: Vec<_> = resolv_conf.lines().filter_map(name_server).take(MAX_SERVERS).collect();
         // resolv.conf(5): the default is the name server on the local machine.
         if servers.is_empty() {
             servers.push(NameServerConfig::udp_and_tcp(Ipv4Addr::LOCALHOST.into()));
         }
+
         options.timeout = QUERY_TIMEOUT;
         options.attempts = 0;
         options.cache_size = 0;
         options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
         options.use_hosts_file = ResolveHosts::Never;
+
         // hickory's own choice of source port could fall into the NodePort range or on a BFD port.
         options.os_port_selection = true;
         Ok(Self { servers, search, options })
@@ -88,6 +92,7 @@ impl NameServers {
                 None => break,
             }
         }
+
         // Callers log an error again when its text changes.
         failures.sort_unstable();
         Err(io::Error::new(kind, failures.join(", ")))
@@ -112,6 +117,7 @@ fn name_server(line: &str) -> Option<NameServerConfig> {
     if fields.next()? != "nameserver" {
         return None;
     }
+
     let mut parts = fields.next()?.split('%');
     let mut server = NameServerConfig::udp_and_tcp(parts.next()?.parse().ok()?);
     if let (IpAddr::V6(address), Some(index)) = (server.ip, parts.next().and_then(interface_index)) {

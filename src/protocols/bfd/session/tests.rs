@@ -58,13 +58,13 @@ fn actions(session: &mut Session) -> Vec<Action> {
 /// A session driven to this state at 0 ms by the shortest path, with no Poll Sequence in progress.
 fn session(state: State) -> Session {
     let mut session = Session::new(config());
-    let heard: &[State] = match state {
+    let received: &[State] = match state {
         State::Down | State::AdminDown => &[],
         State::Init => &[State::Down],
         State::Up => &[State::Down, State::Up],
     };
     session.handle_timeout(at(0));
-    for state in heard {
+    for state in received {
         session.handle(at(0), Input::Received(theirs(*state)));
     }
     if state == State::Up {

@@ -400,7 +400,7 @@ fn apply(rib: &mut BTreeMap<IpNetwork, Route>, updates: &[Update]) {
                 rib.insert(route.prefix, route.clone());
             }
             Update::Withdraw(prefix) => {
-                assert!(rib.remove(prefix).is_some(), "withdrew {prefix}, which was never told");
+                assert!(rib.remove(prefix).is_some(), "withdrew {prefix}, which was never sent");
             }
             Update::EndOfRib(_) => {}
         }

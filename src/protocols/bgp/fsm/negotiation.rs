@@ -32,7 +32,7 @@ impl Negotiated {
 }
 
 impl Config {
-    /// The OPEN we send.
+    /// The local OPEN.
     pub(super) fn open(&self) -> Open {
         let mut capabilities: Vec<_> = self.families.iter().copied().map(Capability::Multiprotocol).collect();
         capabilities.push(Capability::RouteRefresh);
@@ -67,10 +67,12 @@ impl Config {
         if self.peer_as.map_or(open.asn == self.local_as, |asn| open.asn != asn) {
             return Err(Notification::plain(error::BAD_PEER_AS));
         }
+
         // RFC 6286 §2.2: a BGP Identifier equal to the local one is an error only for iBGP.
         if open.id.is_unspecified() || (self.is_ibgp() && open.id == self.router_id) {
             return Err(Notification::plain(error::BAD_IDENTIFIER));
         }
+
         // RFC 4271 §6.2.
         if matches!(open.hold_time, 1 | 2) {
             return Err(Notification::plain(error::UNACCEPTABLE_HOLD_TIME));
@@ -100,6 +102,7 @@ fn families(open: &Open) -> BTreeSet<Family> {
         Capability::Other { code, .. } => *code == MULTIPROTOCOL,
         Capability::RouteRefresh | Capability::FourOctetAs(_) | Capability::ExtendedNextHop => false,
     };
+
     if !open.capabilities.iter().any(is_multiprotocol) {
         return BTreeSet::from([Family::Ipv4Unicast]);
     }

@@ -75,11 +75,13 @@ impl Peering {
                 Verdict::Only(_) => return self.yield_side(now, side),
             }
         }
+
         // The peer has chosen this connection and abandoned the session on the other one.
         let confirms = input == Input::Received(Message::Keepalive) && self.side(side).name() == StateName::OpenConfirm;
         if confirms && self.side(side.other()).name() == StateName::Established {
             self.yield_side(now, side.other());
         }
+
         // Do not connect while the incoming connection is in use. The retry timer resumes when it closes.
         if input == Input::Start && self.is_held(side) {
             return;
@@ -167,6 +169,7 @@ impl Peering {
         if self.side(side).name() != StateName::OpenSent || self.config.negotiate(open).is_err() {
             return Verdict::Both;
         }
+
         let preferred = self.preferred(open);
         match self.side(side.other()) {
             SessionState::Idle { .. } | SessionState::Active => Verdict::Both,
@@ -213,6 +216,7 @@ impl Peering {
         if was_stable && self.side(side).name() != StateName::Established {
             self.machines[side.other()].reset_backoff();
         }
+
         // The router may have opened the lost session, but only this node retries promptly.
         self.machines.outgoing.lost_at = self.machines.outgoing.lost_at.max(self.machines.incoming.lost_at);
         if was_held && !self.is_held(Side::Outgoing) {

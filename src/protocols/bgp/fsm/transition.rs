@@ -31,6 +31,7 @@ impl Fsm {
         if self.next_deadline().is_none_or(|deadline| now < deadline) {
             return;
         }
+
         self.step(|fsm, state| match state {
             SessionState::Idle { .. } => fsm.begin(now, Reason::RetryDue),
             SessionState::Active => SessionState::Active,
@@ -349,12 +350,14 @@ impl Fsm {
         let is_recovering = self.lost_at.is_some_and(|at| now - at < RECOVERY_PERIOD);
         let is_unreachable =
             from != StateName::Established && matches!(reason, Reason::Down(_) | Reason::ConnectTimeout);
+
         // Flapping sessions and NOTIFICATIONs always back off.
         let delay = if is_recovering && is_unreachable {
             self.jitter.of(RECOVERY_INTERVAL)
         } else {
             self.backoff.delay(&mut self.jitter)
         };
+
         if from == StateName::Established {
             self.lost_at = Some(now);
         }

@@ -34,6 +34,7 @@ impl Peer {
         if let Some(bfd) = &mut self.bfd {
             bfd.cancel_refresh();
         }
+
         match self.fsm.admission() {
             Admission::Take => {
                 let is_free = matches!(self.links.incoming, Link::None) && self.stopping.is_none();
@@ -70,6 +71,7 @@ impl Peer {
         if let Some(reason) = self.conflict.reason() {
             return self.reject(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED), reason);
         }
+
         let connection = Connection::new(stream);
         match self.set_up_incoming(&connection) {
             Ok((guard, local)) => {

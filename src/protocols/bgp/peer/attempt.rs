@@ -101,6 +101,7 @@ impl Peer {
         if side == Side::Incoming {
             return self.track_incoming(from, to);
         }
+
         if from == StateName::Connect {
             self.attempt = None;
         }
@@ -143,21 +144,25 @@ impl Peer {
         if !self.keys.change(password, connected) {
             return;
         }
+
         if let (Some(listener), PeerHost::Address(address)) = (&self.context.listener, &self.settings.host) {
             // This affects only new connections.
             if let Err(error) = listener.set(*address, password) {
                 tracing::error!(peer = %self.settings.key(), reason = %error, event = "password_install_failed", "failed to set the new TCP-MD5 key on the BGP listener");
             }
         }
+
         self.drop_queued();
         let peer = self.settings.key();
         let description = self.settings.description();
         tracing::info!(%peer, description, event = "password_changed", "TCP-MD5 password changed");
         self.password_probe = None;
+
         // In passive mode, the peer reconnects by itself once it has the new password.
         if self.stopping.is_some() || self.settings.connect == Connect::Passive {
             return;
         }
+
         if connected {
             self.probe_new_password(Duration::ZERO, false);
         } else {
@@ -178,12 +183,14 @@ impl Peer {
         if !self.keys.uses_previous() || self.stopping.is_some() {
             return;
         }
+
         let peer = self.settings.key();
         let description = self.settings.description();
         if answer == ProbeResult::Accepted {
             tracing::info!(%peer, description, event = "password_accepted", "the peer accepts the new password; resetting the session to use it");
             return self.reconnect(now);
         }
+
         if !is_logged {
             tracing::warn!(
                 %peer,

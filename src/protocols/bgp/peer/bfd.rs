@@ -161,10 +161,12 @@ impl Peer {
         if !bfd.is_strict || bfd.handle.is_up() {
             return None;
         }
+
         match self.target.ends(&self.is_vip()) {
             Ok((local, remote)) => self.set_bfd_path(clock::now(), local, remote),
             Err(error) => return Some(error.to_string()),
         }
+
         let reported = &self.bfd.as_ref()?.reported;
         let why = match (&reported.trouble, reported.last_cause) {
             (Some(trouble), _) => trouble.clone(),
@@ -181,6 +183,7 @@ impl Peer {
         if self.conflict.is_blocked() {
             return false;
         }
+
         let why = self.blocked_by_bfd();
         let Some(bfd) = &mut self.bfd else { return false };
         if self.settings.connect == Connect::Passive {
@@ -208,6 +211,7 @@ impl Peer {
             let was_up = before.view.state == bfd::State::Up;
             bfd.is_steady = was_up && status.since - before.since >= STABLE_AFTER;
         }
+
         let is_steady = bfd.is_steady;
         self.log_bfd(&before, &status, has_failed);
         let has_come_up = status.ups > before.ups && status.view.state == bfd::State::Up;
@@ -219,6 +223,7 @@ impl Peer {
                 self.links[side].close_by(now + CEASE_TIMEOUT);
             }
         }
+
         // The peer is reachable again, so skip the remaining backoff.
         let waits = matches!(self.fsm.side(Side::Outgoing), SessionState::Idle { retry_at: Some(_) });
         if has_come_up && is_steady && waits {
@@ -230,6 +235,7 @@ impl Peer {
         let peer = self.settings.key();
         let description = self.settings.description();
         let Snapshot { state, interval, detection_time, .. } = status.view;
+
         // During shutdown, a router that removes BFD with the BGP session signals Down. That is not a failure.
         if has_failed && self.stopping.is_none() {
             let reason = status.last_failure.map(|cause| cause.to_string());
@@ -238,6 +244,7 @@ impl Peer {
             let reason = status.last_cause.map(|cause| cause.to_string());
             tracing::info!(%peer, description, from = %before.view.state, to = %state, reason, event = "bfd_state", "BFD state changed");
         }
+
         let timers_changed = interval != before.view.interval || detection_time != before.view.detection_time;
         if state == bfd::State::Up && timers_changed {
             let milliseconds = |d: Option<Duration>| d.map(|d| d.as_secs_f64() * 1000.0);
@@ -245,11 +252,13 @@ impl Peer {
             let detection = milliseconds(detection_time);
             tracing::info!(%peer, description, interval, detection, event = "bfd_timers", "BFD timers negotiated (milliseconds)");
         }
+
         if let Some(error) = &status.trouble
             && status.trouble != before.trouble
         {
             tracing::warn!(%peer, description, reason = error, event = "bfd_socket_failed", "BFD socket error");
         }
+
         if let Some(why) = &status.ignored
             && status.ignored != before.ignored
         {

@@ -122,6 +122,7 @@ impl Peer {
                 SearchResult::None
             }
         };
+
         self.conflict.hold_off.observe(now, sighting);
         let local = ends.local.ip();
         let finding = match sighting {
@@ -136,6 +137,7 @@ impl Peer {
                 return None;
             }
         };
+
         let reason = format!("{finding}, and a router accepts one session per address; {REMEDY}");
         self.block(Blocked { ends, reason: reason.clone(), recheck_at: now + RECHECK_INTERVAL });
         Some(reason)
@@ -149,6 +151,7 @@ impl Peer {
             tracing::warn!(%peer, description, reason, event = "bgp_speaker_conflict", "keeping the session down for another BGP speaker");
             self.context.report.update(|status| status.last_error = Some(reason.clone()));
         }
+
         // The other speaker needs the BFD port as well. Dropping the handle releases it.
         let is_connected = self.fsm.state().name() >= StateName::OpenSent;
         if !is_connected && self.bfd.as_ref().is_some_and(Bfd::has_path) {
@@ -178,14 +181,17 @@ impl Peer {
         } else if state != StateName::Established {
             self.conflict.watch = JoinSet::new();
         }
+
         // A collision with this peer's other connection is normal, and a blocked attempt has not reached the router.
         if to != StateName::Idle || state >= StateName::OpenSent || self.conflict.is_blocked() {
             return None;
         }
+
         if !is_collision(reason) {
             self.conflict.hold_off.end_collisions();
             return None;
         }
+
         self.conflict.hold_off.collided(now, self.conflict.stale_for);
         Some(format!(
             "the router has another session with this address; if that persists, it is another BGP speaker's: {REMEDY}"

@@ -143,6 +143,7 @@ impl Connection {
             }
             Err(notification) => Err(notification),
         };
+
         let is_notification = kind == Some(MessageType::Notification);
         Some(match message {
             Ok(message) => Input::Received(message),

@@ -32,12 +32,14 @@ impl Peer {
             Some(end) => return self.stop_peer(now, end),
             None => self.cancel_removal(),
         }
+
         let PeerSettings { description, avoid_source, attributes, shutdown_text, graceful_shutdown, .. } = settings;
         for side in Side::ALL {
             if let Some(adj) = self.links[side].adj_out_mut() {
                 adj.set_attributes(attributes.clone());
             }
         }
+
         self.settings.description = description;
         self.settings.shutdown_text = shutdown_text;
         self.settings.graceful_shutdown = graceful_shutdown;

@@ -71,6 +71,7 @@ impl Peer {
                 local.ip()
             )));
         }
+
         // A GTSM mismatch drops traffic in one direction, which only this timeout detects promptly.
         let timeout = if self.target.lowest_ttl.is_some() { GTSM_OPEN_TIMEOUT } else { user_timeout(None) };
         socket::set_user_timeout(connection.stream(), timeout)?;
@@ -137,6 +138,7 @@ impl Peer {
             self.traffic.received(now, message.kind());
             tracing::debug!(peer = %self.settings.key(), event = "bgp_received", "received {}", message.kind().name());
         }
+
         match input {
             Input::Received(Message::Open(open)) => {
                 self.traffic.received_open(open.asn);

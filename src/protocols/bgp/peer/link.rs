@@ -164,6 +164,7 @@ impl Live {
             self.delivery.poll_at = None;
             return false;
         };
+
         if self.delivery.poll_at.is_some_and(|at| now < at) {
             return false;
         }

@@ -49,6 +49,7 @@ impl Peer {
             }
             messages.push(next.update);
         }
+
         if unlogged > 0 {
             let peer = self.settings.key();
             let description = self.settings.description();
@@ -214,6 +215,7 @@ pub(super) fn report_routes(now: Instant, report: &StatusWriter, links: &BySide<
         announced.extend(adj.announced());
         unsendable.extend(adj.unsendable().clone());
     }
+
     report.update(|status| {
         status.outstanding = outstanding;
         // A route keeps its timestamp while it is continuously advertised.

@@ -97,6 +97,7 @@ impl Restart {
             let reason = "the route depends on a lease, which --bgpGracefulRestart would outlast";
             tracing::warn!(%peer, description, %prefix, reason, event = "route_not_advertised", "route not advertised");
         }
+
         if self.refused.is_empty() {
             return Cow::Borrowed(routes);
         }
@@ -125,6 +126,7 @@ impl Peer {
         if is_loading && !publish::get(&self.context.draining) {
             return;
         }
+
         restart.defers_end_of_rib = false;
         // The last route set may not have been read yet, and must precede the marker.
         self.routes_changed = true;

@@ -172,6 +172,7 @@ impl Peer {
             // This peer was already shutting down individually.
             return stopping.skip_drain(now);
         }
+
         let (request, graceful) = match request {
             Some(request) if is_requested => (request, self.settings.graceful_shutdown),
             // The last handle was dropped, so nothing waits for a graceful shutdown period.
@@ -180,10 +181,12 @@ impl Peer {
                 (StopRequest { text: String::new(), deadline, routes: Routes::Withdraw }, None)
             }
         };
+
         let restarts = request.routes == Routes::Retain && self.may_retain_routes();
         if !restarts {
             self.log_graceful_shutdown(graceful);
         }
+
         let stopping = Stopping::begin(now, request, self.settings.shutdown_text.as_deref(), graceful);
         self.stopping = Some(if restarts { stopping.for_restart(now) } else { stopping });
     }

@@ -88,6 +88,7 @@ impl Supervisor {
             members: BTreeMap::new(),
             tasks: JoinSet::new(),
         };
+
         supervisor.bfd = supervisor.service_for(&config)?;
         Ok(supervisor)
     }
@@ -139,6 +140,7 @@ impl Supervisor {
         let key = settings.key();
         let (desired, desired_rx) = watch::channel(DesiredPeer { settings: settings.clone(), end: None });
         let mut passwords = self.passwords.subscribe();
+
         // Pick up any password change made after the settings were built.
         passwords.mark_changed();
         let context = PeerContext {
@@ -155,6 +157,7 @@ impl Supervisor {
             listener: settings.accepts_incoming().then(|| self.listener.keys()),
             graceful_restart: self.graceful_restart.clone(),
         };
+
         let machine = settings.machine(config, rand::random());
         let peer = Peer::new(machine, settings.target(config), settings.clone(), context)
             .map_err(|error| Error::Timer(key, error))?;
@@ -174,6 +177,7 @@ impl Supervisor {
         if let Some(why) = denied {
             tracing::error!(peer = %settings.key(), event = "bgp_passive_failed", "incoming connections are unavailable for this peer: {why}");
         }
+
         self.statuses.send_modify(|statuses| {
             let status = statuses.entry(settings.key()).or_insert_with(|| unknown(&settings));
             status.has_password = settings.password.is_some();
@@ -246,12 +250,14 @@ impl Supervisor {
             self.bfd = bfd;
             return Err(error);
         }
+
         for (key, member) in &mut self.members {
             match after.peers.iter().find(|peer| peer.key() == *key) {
                 Some(settings) => member.change(&after, settings, &self.listener),
                 None => member.remove(&self.listener),
             }
         }
+
         self.publish_passwords(&before, &after);
         let members = &self.members;
         // A removed peer whose task had failed has only its status left to clean up.

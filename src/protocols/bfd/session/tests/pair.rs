@@ -147,7 +147,7 @@ fn a_one_way_partition_is_detected_and_signaled() {
     let causes: Vec<_> = noticed.iter().map(|(end, _, cause)| (*end, *cause)).collect();
     let signaled = Cause::Signaled(Diagnostic::DETECTION_TIME_EXPIRED);
     assert_eq!(causes, [(1, Cause::Expired(ms(150))), (0, signaled)]);
-    assert!(noticed[1].1 - noticed[0].1 <= ms(1), "said at once: {noticed:?}");
+    assert!(noticed[1].1 - noticed[0].1 <= ms(1), "signaled immediately: {noticed:?}");
 }
 
 #[test]

@@ -101,8 +101,8 @@ fn admin_down_is_signaled_immediately_and_for_a_detection_time() {
         session.handle(at(20), Input::AdminDown);
         let your_discriminator = (state != Down).then_some(THEIRS);
         let packet = Packet { diagnostic: Diagnostic::ADMINISTRATIVELY_DOWN, your_discriminator, ..ours(AdminDown) };
-        let said = [changed(state, AdminDown, Cause::AdminDown), Action::Send(packet)];
-        assert_eq!(actions(&mut session), said, "{state}");
+        let expected = [changed(state, AdminDown, Cause::AdminDown), Action::Send(packet)];
+        assert_eq!(actions(&mut session), expected, "{state}");
         assert_eq!(session.remove_at(), Some(at(20 + silence)), "{state}");
         // A repeated AdminDown has no effect.
         session.handle(at(21), Input::AdminDown);

@@ -68,7 +68,7 @@ fn the_transmit_interval_is_the_slower_of_local_tx_and_remote_rx() {
         let (shortest, longest) = gaps(&receiving(&mut session, packet, (0, 100_000)));
         assert!(
             shortest + 1 >= interval * 3 / 4 && longest <= interval,
-            "{shortest} to {longest} ms where the peer takes one in {required} us"
+            "{shortest} to {longest} ms with a remote RX interval of {required} us"
         );
         assert_eq!(session.view().interval, Some(ms(interval)));
     }

@@ -125,7 +125,7 @@ fn the_peer_decides_a_collision_with_a_new_session() {
 
 #[test]
 fn between_equal_identifiers_the_higher_as_decides() {
-    // RFC 6286 §2.3. We are AS 65001.
+    // RFC 6286 §2.3. The local AS is 65001.
     for (asn, kept) in [(65000, Side::Outgoing), (65002, Incoming)] {
         let mut peering = Peering::new(Config { peer_as: Some(asn), ..config() }, Connect::Both);
         peering.handle_both(T0, &Input::Start);

@@ -258,8 +258,8 @@ fn timers() -> Timers {
 #[test]
 fn open_confirm() {
     let unexpected = |kind| refused(OpenConfirm, 1, Notification { code: 5, subcode: 2, data: vec![kind] });
-    let heard = Timers { hold: Some(after(LATER) + HOLD), ..timers() };
-    let up = SessionState::Established { negotiated: negotiated(), timers: heard, since: after(LATER) };
+    let restarted = Timers { hold: Some(after(LATER) + HOLD), ..timers() };
+    let up = SessionState::Established { negotiated: negotiated(), timers: restarted, since: after(LATER) };
     let came_up = vec![Action::Up(negotiated()), changed(OpenConfirm, Established, Reason::KeepaliveReceived)];
     let blocked = Timers { send: Some(after(LATER) + HOLD), ..timers() };
     check(
@@ -289,7 +289,7 @@ fn open_confirm() {
 #[test]
 fn established() {
     let with = |timers| SessionState::Established { negotiated: negotiated(), timers, since: T0 };
-    let heard = || with(Timers { hold: Some(after(LATER) + HOLD), ..timers() });
+    let restarted = || with(Timers { hold: Some(after(LATER) + HOLD), ..timers() });
     let blocked = with(Timers { send: Some(after(LATER) + HOLD), ..timers() });
     check(
         Established,
@@ -302,12 +302,12 @@ fn established() {
             ("connected", None),
             ("down", dropped(Established, 1, Reason::Down("refused".into()))),
             ("open", refused(Established, 1, Notification { code: 5, subcode: 3, data: vec![1] })),
-            ("update", Some((heard(), vec![]))),
+            ("update", Some((restarted(), vec![]))),
             ("notification", dropped(Established, 1, Reason::Received(peer_cease()))),
-            ("keepalive", Some((heard(), vec![]))),
-            ("refresh v4", Some((heard(), vec![Action::Resend(Family::Ipv4Unicast)]))),
-            ("refresh v6", Some((heard(), vec![]))),
-            ("refresh other", Some((heard(), vec![]))),
+            ("keepalive", Some((restarted(), vec![]))),
+            ("refresh v4", Some((restarted(), vec![Action::Resend(Family::Ipv4Unicast)]))),
+            ("refresh v6", Some((restarted(), vec![]))),
+            ("refresh other", Some((restarted(), vec![]))),
             ("malformed", refused(Established, 1, malformed())),
             ("blocked", Some((blocked, vec![]))),
             ("unblocked", None),

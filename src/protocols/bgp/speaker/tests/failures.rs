@@ -46,7 +46,7 @@ fn a_peer_that_does_not_read_is_reset_on_lease_expiry() {
         .map(|i| (IpNetwork::from(IpAddr::V4(Ipv4Addr::from_bits(0x0a40_0000 + i))), announcement.clone()));
     running.routes.send_replace(many.collect());
     while rustix::io::ioctl_fionread(&script.stream).unwrap() == 0 {
-        assert!(clock::now() < until, "nothing was told");
+        assert!(clock::now() < until, "nothing was sent");
     }
     running.routes.send_replace(RouteSet::new());
     let status = running.wait(&peer, |status| !status.established());
@@ -203,7 +203,7 @@ fn a_password_mismatch_times_out_with_a_diagnosis() {
     let running = Running::start_with(config, routes(Until::Forever));
     let status = running.wait(&peer, |status| status.last_error.is_some());
     let error = status.last_error.unwrap();
-    // On the loopback the SYN arrives in our own network namespace, so its counter is ours.
+    // On the loopback the SYN arrives in this network namespace, so the local counter sees it.
     let words: Vec<&str> = error.split(' ').filter(|word| word.parse::<u32>().is_err()).collect();
     assert_eq!(
         words.join(" "),

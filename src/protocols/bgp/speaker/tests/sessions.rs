@@ -36,11 +36,11 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
     );
     let since: Vec<_> = status.announced.into_iter().collect();
     assert!(
-        matches!(since.as_slice(), [(prefix, told)] if *prefix == vip() && told.since >= status.since),
+        matches!(since.as_slice(), [(prefix, sent)] if *prefix == vip() && sent.since >= status.since),
         "{since:?}"
     );
 
-    running.wait(&peer, |status| status.announced.get(&vip()).is_some_and(|told| told.term == Some(7)));
+    running.wait(&peer, |status| status.announced.get(&vip()).is_some_and(|sent| sent.term == Some(7)));
 
     running.routes.send_replace(RouteSet::new());
     script.expect(&withdrawn());
@@ -82,8 +82,8 @@ fn a_route_that_is_not_outstanding_after_the_next_set_is_never_advertised() {
         running.wait(&peer, |status| status.outstanding.is_empty());
         let later = script.available();
         // The route is never advertised, or is withdrawn again. Nothing follows once it is not outstanding.
-        let told = [at_once, later.clone()].concat();
-        assert!(told == [announced(), withdrawn()] || (told.is_empty() && !is_taken_up), "{told:?}");
+        let sent = [at_once, later.clone()].concat();
+        assert!(sent == [announced(), withdrawn()] || (sent.is_empty() && !is_taken_up), "{sent:?}");
         assert!(!over || later.is_empty(), "{later:?}");
     }
     drop(script);
