@@ -1,0 +1,115 @@
+//! Logs and publishes the state transitions of a peer, with a diagnosis of failed attempts.
+
+use super::Peer;
+use super::status::Said;
+use crate::base::time::Instant;
+use crate::protocols::bgp::fsm::{Reason, SessionState, Side, StateName};
+use crate::protocols::bgp::settings::{Connect, Hops};
+
+/// The hint for an eBGP peer that is not directly connected (RFC 4271 §5.1.3).
+const OUT_OF_REACH: &str = "the peer is not directly connected, and multihop is off";
+/// The hint for a peer that is farther away than ttl-security allows.
+const NOT_ONE_HOP: &str = "the peer is not directly connected, so it is more than 1 hop away";
+
+impl Peer {
+    /// Publishes the local address of the connection that is closest to Established.
+    pub(super) fn report_local(&self) {
+        let local = self.links[self.fsm.furthest()].local();
+        self.context.report.update(|status| status.local = local);
+    }
+
+    /// Updates conflict detection and password rotation, and then logs and publishes the transition.
+    pub(super) fn on_state_change(
+        &mut self,
+        now: Instant,
+        side: Side,
+        from: StateName,
+        to: StateName,
+        reason: &Reason,
+    ) {
+        let mut text = self.explain(from, reason);
+        if let Some(hint) = self.track_conflict(now, to, reason) {
+            text = format!("{text}; {hint}");
+        }
+
+        self.track_password(side, from, to, reason);
+        let peer = self.settings.key();
+        let description = self.settings.description();
+        // Log the direction only if both are possible.
+        let connection = (self.settings.connect == Connect::Both).then(|| side.to_string());
+        let is_intended = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.stopping.is_some();
+
+        // Losing collision resolution is not a failure.
+        let failed = to == StateName::Idle && !is_intended && self.fsm.state().name() < StateName::OpenConfirm;
+        if !self.repeated_failure.should_log(to, failed.then_some(text.as_str())) {
+            tracing::debug!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
+        } else if failed {
+            tracing::warn!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
+        } else {
+            tracing::info!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
+        }
+        self.report_state(now, from, to, text, failed);
+    }
+
+    fn report_state(&self, now: Instant, from: StateName, to: StateName, text: String, failed: bool) {
+        let negotiated = match self.fsm.state() {
+            SessionState::OpenConfirm { negotiated, .. } | SessionState::Established { negotiated, .. } => {
+                Some(negotiated.clone())
+            }
+            SessionState::Idle { .. }
+            | SessionState::Active
+            | SessionState::Connect { .. }
+            | SessionState::OpenSent { .. } => None,
+        };
+
+        let state = self.fsm.state().name();
+        let local = self.links[self.fsm.furthest()].local();
+        self.context.report.update(|status| {
+            if status.state != state || to == StateName::Established {
+                status.since = now;
+            }
+            status.state = state;
+            status.local = local;
+            status.negotiated = negotiated;
+            status.established_count += u64::from(to == StateName::Established);
+            if from == StateName::Established && state != StateName::Established {
+                status.last_down = Some(Said { at: now, text: text.clone() });
+            }
+            if failed {
+                status.last_error = Some(text);
+            }
+        });
+    }
+
+    /// Formats the reason, with any diagnostics for a failed attempt.
+    fn explain(&mut self, from: StateName, reason: &Reason) -> String {
+        let mut parts = vec![reason.to_string()];
+
+        let ttl = self.ttl_diagnosis(from, reason);
+        // TTL drops already explain the failure, so do not suggest a missing password.
+        let has_ttl_drops = ttl.is_some_and(|ttl| ttl.dropped.is_some_and(|dropped| dropped > 0));
+        if let Some(md5) = self.md5_diagnosis(reason)
+            && (md5.has_password || !has_ttl_drops)
+        {
+            parts.push(md5.to_string());
+        }
+
+        if let Some(ttl) = ttl {
+            parts.push(ttl.to_string());
+        }
+
+        // An unnumbered peer is always directly connected.
+        let is_unreachable = self.discovery.is_none()
+            && from == StateName::Connect
+            && matches!(reason, Reason::ConnectTimeout | Reason::Down(_));
+        if is_unreachable && self.target.is_out_of_reach() {
+            let hint = match self.settings.hops {
+                Hops::Security(_) => NOT_ONE_HOP,
+                Hops::Default | Hops::Multihop => OUT_OF_REACH,
+            };
+            parts.push(hint.to_owned());
+        }
+
+        parts.join("; ")
+    }
+}
