@@ -122,7 +122,7 @@ impl Target {
         if let Some(password) = &self.password {
             let peer = PeerKey::from(self.peer);
             let length = password.expose_secret().len();
-            if !(1..=sockopt::LONGEST_KEY).contains(&length) {
+            if !(1..=sockopt::MAX_KEY_LENGTH).contains(&length) {
                 return Err(Error::PasswordLength(peer, length));
             }
             sockopt::set_md5_key(&socket, self.peer.ip(), password).map_err(|e| Error::Md5Refused(peer, e))?;

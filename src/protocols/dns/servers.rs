@@ -18,6 +18,7 @@ use hickory_resolver::system_conf::parse_resolv_conf;
 use tokio::time::timeout;
 
 use super::{Answer, RESOLV_CONF};
+use crate::host::net::source_towards;
 
 /// How long a server has to answer before the next one is queried too.
 const FAILOVER_DELAY: Duration = Duration::from_millis(400);
@@ -121,7 +122,7 @@ fn name_server(line: &str) -> Option<NameServerConfig> {
     let mut parts = fields.next()?.split('%');
     let mut server = NameServerConfig::udp_and_tcp(parts.next()?.parse().ok()?);
     if let (IpAddr::V6(address), Some(index)) = (server.ip, parts.next().and_then(interface_index)) {
-        let source = crate::host::net::source_towards(SocketAddrV6::new(address, PORT, 0, index).into());
+        let source = source_towards(SocketAddrV6::new(address, PORT, 0, index).into());
         for connection in &mut server.connections {
             connection.bind_addr = source;
         }

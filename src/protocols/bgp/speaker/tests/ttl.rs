@@ -16,7 +16,7 @@ fn a_session_is_established_with_ttl_255() {
         let socket = SockRef::from(&listener);
         if local.is_ipv4() { socket.set_ttl_v4(255) } else { socket.set_unicast_hops_v6(255) }.unwrap();
         // The peer enforces the minimum too, so the speaker must send TTL 255.
-        sockopt::set_lowest_ttl(&listener, local, 255).unwrap();
+        sockopt::set_min_ttl(&listener, local, 255).unwrap();
         let running = Running::start(vec![secured(&listener)], routes(Until::Forever));
         drop(Script::with_route(&listener));
         running.stop("");
