@@ -316,7 +316,10 @@ fn repeated_route_refreshes_are_coalesced() {
         adj.resend(Family::Ipv4Unicast);
     }
     // A refresh does no work until it is polled.
-    assert_eq!((&adj.to_announce, &adj.to_end, adj.is_drained()), (&BTreeSet::new(), &BTreeSet::new(), false));
+    assert_eq!(
+        (&adj.to_announce, &adj.pending_end_of_rib, adj.is_drained()),
+        (&BTreeSet::new(), &BTreeSet::new(), false)
+    );
     let sent: Vec<_> = std::iter::from_fn(|| adj.poll(T0)).collect();
     assert_eq!(sent.iter().map(PendingUpdate::is_change).collect::<Vec<_>>(), [false; 3]);
     let sent: Vec<_> = sent.into_iter().map(|sent| sent.update).collect();

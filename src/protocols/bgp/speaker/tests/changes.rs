@@ -73,7 +73,7 @@ fn communities_change_in_the_running_session() {
     let with = PeerSettings { attributes: Attributes { communities, ..Attributes::default() }, ..peer.clone() };
     let adjusted = Changes { adjusted: vec![peer.key()], ..Changes::default() };
     assert_eq!(running.set(vec![with]).unwrap(), adjusted);
-    script.expect(&leaving::marked());
+    script.expect(&graceful_shutdown::marked());
     // The shutdown message is updated too.
     let text = Some("rack 7 moves".to_owned());
     assert_eq!(running.set(vec![PeerSettings { shutdown_text: text, ..peer.clone() }]).unwrap(), adjusted);
@@ -114,14 +114,14 @@ fn a_removed_peer_has_its_graceful_shutdown_and_may_come_back_meanwhile() {
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     let script = Script::with_route(&listener);
     running.set(vec![]).unwrap();
-    script.expect(&leaving::marked());
+    script.expect(&graceful_shutdown::marked());
     let added = Changes { added: vec![peer.key()], ..Changes::default() };
     assert_eq!(running.set(vec![peer.clone()]).unwrap(), added);
     script.expect(&announced());
     assert_eq!(running.times_up(&peer), 1);
     // Stopping the speaker skips the rest of the period.
     running.set(vec![]).unwrap();
-    script.expect(&leaving::marked());
+    script.expect(&graceful_shutdown::marked());
     running.handle.stop("maintenance", clock::now() + TIMEOUT);
     script.expect(&withdrawn());
     script.expect(&notification((6, 3)));

@@ -79,7 +79,7 @@ fn an_accepted_password_does_not_interrupt_a_graceful_shutdown() {
     let script = Script::with_route(&listener);
     change_too_early(&running, &peer);
     running.handle.stop("maintenance", clock::now() + TIMEOUT);
-    script.expect(&leaving::marked());
+    script.expect(&graceful_shutdown::marked());
     set_key(&listener, "new");
     script.expect_shutdown("maintenance");
     drop(script);
