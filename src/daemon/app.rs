@@ -301,23 +301,15 @@ async fn build(
 ) -> Result<Daemon, Error> {
     vips_tx.send_replace(config.vip_addresses());
     let (facts, facts_rx) = watch::channel(initial_facts(&config));
-    let AnnouncerHandles { id, interface, speaker: handle, links, served, moves, is_clean, fenced } =
-        announce(tasks, &config, features, &config.vip_addresses(), facts_rx).await?;
-    let targets = ReloadTargets::new(&config, handle.clone(), facts.clone(), vips_tx.clone(), served.clone());
-    tasks.spawn("password file watcher", passwords::follow(targets.current.subscribe(), handle.clone()));
+    let announcer = announce(tasks, &config, features, &config.vip_addresses(), facts_rx).await?;
 
     let switch = DrainControl::new(config.control_socket.as_deref());
     let drained = watch::Sender::new(publish::get(&switch.drains().subscribe()).is_effective);
     let kubernetes = Kubernetes::connect(tasks, &config, vips_tx.subscribe());
-    let node_state = NodeState {
-        liveness: liveness::start(tasks, &config, features, &interface, links.clone(), handle.status(), fenced),
-        facts: facts.subscribe(),
-        served: served.clone(),
-        links,
-        peers: handle.status(),
-        vips: vips_tx.subscribe(),
-        drained: drained.subscribe(),
-    };
+    let node_state = node_state(tasks, &config, features, &announcer, &facts, &vips_tx, &drained);
+    let AnnouncerHandles { id, interface, speaker, served, moves, is_clean, .. } = announcer;
+    let targets = ReloadTargets::new(&config, speaker.clone(), facts.clone(), vips_tx, served.clone());
+    tasks.spawn("password file watcher", passwords::follow(targets.current.subscribe(), speaker.clone()));
 
     let settings = (&config, features);
     let api = kubernetes.as_ref();
@@ -326,22 +318,21 @@ async fn build(
         .symmetric_return_path
         .then(|| return_path::start(tasks, return_path_inputs(&node_state), &interface, features.egress.fwmark_mask));
     let conditions = health::monitor::watch(tasks, &config, services.listed(), &node_state, &interface);
-    tasks.spawn("draining", drain::run(switch.drains(), handle.clone(), drained.clone()));
+    tasks.spawn("draining", drain::run(switch.drains(), speaker.clone(), drained.clone()));
     let (register, member) = store::open(tasks, &config, api, &node_state.vips, is_clean)
         .map_err(|error| Error::Register(error.to_string()))?;
     cordon::watch(tasks, &config, api, nodes, switch.drains());
     let labels_removed = node_labels::watch(tasks, &config, api, &node_state, services.asked.clone());
     let store = register.map(|store| services.with_owners(&config, store));
-    let elections_handle =
-        ElectionsHandle::start(tasks, settings, &facts, store, services.leases, &conditions, &node_state);
-    let placement = services.placement.map(|it| it.start(tasks, conditions.for_services.clone(), &elections_handle));
+    let elections = ElectionsHandle::start(tasks, settings, &facts, store, services.leases, &conditions, &node_state);
+    let placement = services.placement.map(|it| it.start(tasks, conditions.for_services.clone(), &elections));
     let liveness = node_state.liveness.clone();
 
     let hooks = features.hooks.as_ref().map(|hooks| hooks::start(tasks, hooks, &config.node_name, &node_state));
     let sources = Sources {
         hooks: hooks.as_ref().map(|hooks| hooks.progress.clone()),
-        elections: elections_handle.elections.clone(),
-        neighbours: services.neighbours.unwrap_or_else(|| elections_handle.other_nodes.clone()),
+        elections: elections.elections.clone(),
+        neighbours: services.neighbours.unwrap_or_else(|| elections.other_nodes.clone()),
         member,
         balancers: balance::setup::start(tasks, &config, api, &node_state),
         services: services.asked,
@@ -356,24 +347,36 @@ async fn build(
         failover: liveness.summary(),
         node_state,
     };
-    serve_status(tasks, &config, features, sources, kubernetes, handle.clone(), switch);
+    serve_status(tasks, &config, features, sources, kubernetes, speaker.clone(), switch);
 
     let reloader = tasks.spawn("configuration reloader", Reloader::new(reload_inputs, config, id, targets).run());
     let cleanup = Cleanup { moves, labels_removed, hooks };
-    let speaker = handle;
     let may_restart = features.graceful_restart.is_some();
-    Ok(Daemon {
-        facts,
-        served,
-        speaker,
-        reloader,
-        elections_handle,
-        liveness,
-        placement,
-        may_restart,
-        return_path,
-        cleanup,
-    })
+    Ok(Daemon { facts, served, speaker, reloader, elections, liveness, placement, may_restart, return_path, cleanup })
+}
+
+/// Starts the failure detector, and collects the subscriptions that most parts need.
+fn node_state(
+    tasks: &mut Tasks,
+    config: &Config,
+    features: &Features,
+    announcer: &AnnouncerHandles,
+    facts: &watch::Sender<Facts>,
+    vips: &watch::Sender<Vec<IpAddr>>,
+    drained: &watch::Sender<bool>,
+) -> NodeState {
+    let links = announcer.links.clone();
+    let peers = announcer.speaker.status();
+    let fenced = announcer.fenced.clone();
+    NodeState {
+        liveness: liveness::start(tasks, config, features, &announcer.interface, links.clone(), peers.clone(), fenced),
+        facts: facts.subscribe(),
+        served: announcer.served.clone(),
+        links,
+        peers,
+        vips: vips.subscribe(),
+        drained: drained.subscribe(),
+    }
 }
 
 /// Starts the event history and the status endpoints.

@@ -49,7 +49,7 @@ pub(super) struct Daemon {
     pub(super) speaker: SpeakerHandle,
     /// Stops configuration reloads.
     pub(super) reloader: AbortHandle,
-    pub(super) elections_handle: ElectionsHandle,
+    pub(super) elections: ElectionsHandle,
     pub(super) liveness: Liveness,
     pub(super) placement: Option<placement::ShutdownHandle>,
     /// Whether BGP Graceful Restart is enabled.
@@ -81,18 +81,18 @@ impl Daemon {
         self.close_sessions(tasks, is_restarting).await;
         if is_restarting {
             // The routers still send traffic here, so the addresses and Node labels stay.
-            return self.elections_handle.release(now() + RELEASE_TIMEOUT).await;
+            return self.elections.release(now() + RELEASE_TIMEOUT).await;
         }
 
         if OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::stop)).await == Some(true) {
-            self.elections_handle.keep_services();
+            self.elections.keep_services();
             self.placement = None;
         }
         // Unbind before releasing, so that the next owner never shares an address with this node.
         self.facts.send_modify(|facts| facts.is_leaving = true);
         self.wait_unbound().await;
         let placed = OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::release));
-        tokio::join!(self.elections_handle.release(now() + RELEASE_TIMEOUT), placed);
+        tokio::join!(self.elections.release(now() + RELEASE_TIMEOUT), placed);
         self.cleanup.wait().await;
     }
 
@@ -100,7 +100,7 @@ impl Daemon {
     async fn hand_over(&mut self) {
         let placed = OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::hand_over));
         tokio::select! {
-            () = self.elections_handle.hand_over(placed) => {}
+            () = self.elections.hand_over(placed) => {}
             () = sleep_until(now() + HANDOVER_TIMEOUT) => {
                 tracing::warn!(event = "shutdown_handover_timeout", "handover timed out; shutting down without a successor");
             }
