@@ -3,7 +3,7 @@
 use crate::base::time::Instant;
 pub use crate::protocols::bfd::BfdSettings;
 #[cfg(feature = "daemon")]
-pub use crate::protocols::bfd::{HopMode as Reach, Path, Service, SessionHandle as Handle, Status};
+pub use crate::protocols::bfd::{HopMode as Reach, Path, Service, SessionHandle as Handle, SessionStatus as Status};
 
 /// One BFD session in asynchronous mode (RFC 5880 §6.8), without echo and authentication.
 pub mod session {

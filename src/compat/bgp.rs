@@ -10,8 +10,8 @@ use crate::base::time::Instant;
 
 #[cfg(feature = "daemon")]
 pub use crate::protocols::bgp::{
-    Advertised, Counts, Direction, Error, PeerStatus, Reach, Said, Speaker, SpeakerHandle, is_on_our_link,
-    local_addresses, reach,
+    Advertised, Counts, Direction, Error, PeerStatus, Reach, Speaker, SpeakerHandle, StatusMessage as Said,
+    is_directly_connected as is_on_our_link, local_addresses, reach,
 };
 pub use crate::protocols::bgp::{
     Attributes, BfdSettings, Changes, Connect, Family, Hops, HostAddresses, LocalEnd, Passwords, PeerHost, PeerKey,
@@ -59,7 +59,7 @@ pub mod next_hops {
 /// Creates, configures and connects the TCP socket of a session.
 #[cfg(feature = "daemon")]
 pub mod socket {
-    pub use crate::protocols::bgp::socket::{Target, is_on_our_link, set_user_timeout};
+    pub use crate::protocols::bgp::socket::{Target, is_directly_connected as is_on_our_link, set_user_timeout};
 }
 
 /// The watchdog.
@@ -163,6 +163,17 @@ impl lookup::Lookup {
 
 #[cfg(feature = "daemon")]
 impl SpeakerHandle {
+    /// Sets whether routes carry GRACEFUL_SHUTDOWN (RFC 8326) for peers that have it enabled. The sessions stay up.
+    pub fn mark_about_to_go(&self, marked: bool) {
+        self.set_draining(marked);
+    }
+
+    /// Copies the passwords set by [`SpeakerHandle::change_password`] into `config`, so that applying it keeps them.
+    #[must_use]
+    pub fn with_passwords_of_now(&self, config: SpeakerConfig) -> SpeakerConfig {
+        self.with_current_passwords(config)
+    }
+
     /// The listen addresses. Empty if no peer accepts incoming connections.
     #[must_use]
     pub fn listens_at(&self) -> Vec<SocketAddr> {

@@ -382,7 +382,7 @@ impl Reloader {
         if !self.removed_vips.is_empty() {
             return;
         }
-        let settings = self.targets.speaker.with_passwords_of_now(self.settings(&self.running));
+        let settings = self.targets.speaker.with_current_passwords(self.settings(&self.running));
         if let Err(error) = self.targets.speaker.set_peers(settings).await {
             tracing::debug!(reason = %error, event = "reload_speaker_failed", "failed to notify the BGP speaker of removed VIPs");
         }

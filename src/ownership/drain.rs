@@ -172,7 +172,7 @@ pub(crate) async fn run(
     let mut timer = Timer::new()?;
     loop {
         let current = requests.borrow_and_update().clone();
-        speaker.mark_about_to_go(current.is_wanted());
+        speaker.set_draining(current.is_wanted());
         publish::set(&drained, current.is_effective);
 
         // Without advertised routes no traffic has to move first.

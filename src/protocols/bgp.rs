@@ -57,13 +57,13 @@ pub use crate::host::sockopt::local_addresses;
 #[cfg(feature = "daemon")]
 pub use error::Error;
 #[cfg(feature = "daemon")]
-pub use peer::{Advertised, Counts, Direction, PeerStatus, Said};
+pub use peer::{Advertised, Counts, Direction, PeerStatus, StatusMessage};
 #[cfg(feature = "daemon")]
 pub(crate) use peer::{GracefulRestart, Loading};
 #[cfg(feature = "daemon")]
 pub use reach::{Reach, reach};
 #[cfg(feature = "daemon")]
-pub use socket::is_on_our_link;
+pub use socket::is_directly_connected;
 #[cfg(feature = "daemon")]
 pub use speaker::{Speaker, SpeakerHandle};
 #[cfg(feature = "daemon")]

@@ -49,7 +49,7 @@ pub enum Error {
 impl Error {
     /// Whether the caller must stop using the previous address.
     #[must_use]
-    pub const fn takes_away(&self) -> bool {
+    pub(crate) const fn revokes_address(&self) -> bool {
         matches!(self, Self::Refused(_) | Self::Unsettled(_))
     }
 
@@ -70,17 +70,17 @@ impl Error {
 
 /// Obtains and renews the lease of one address.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct DhcpClient {
     /// `None` selects the interface of the default route.
     interface: Option<String>,
     client: Client,
     is_v6: bool,
     machine: Machine,
-    rest: Duration,
+    next_attempt_in: Duration,
     dns_name: Option<String>,
 }
 
-impl Keeper {
+impl DhcpClient {
     /// `name` determines the client identity, and the first label of `host` is sent as the host name. `known` is the
     /// address that the VIP already has or should get.
     #[must_use]
@@ -100,7 +100,7 @@ impl Keeper {
         let interface = interface.filter(|name| *name != "lo").map(str::to_owned);
         let machine = Machine::new(is_v6, known, rand::random(), now());
         let client = Client { name: label, mac: Mac(mac) };
-        Self { interface, client, is_v6, machine, rest: RETRY_INTERVAL, dns_name: None }
+        Self { interface, client, is_v6, machine, next_attempt_in: RETRY_INTERVAL, dns_name: None }
     }
 
     /// Overrides the MAC address, for example to match a reservation on the server.
@@ -119,35 +119,35 @@ impl Keeper {
     /// Returns the leased address, after obtaining or renewing the lease if that is due.
     ///
     /// # Errors
-    /// If the attempt fails. The previous address stays usable unless [`Error::takes_away`] is true.
-    pub async fn ask(&mut self) -> Result<IpAddr, Error> {
+    /// If the attempt fails. The previous address stays usable unless [`Error::revokes_address`] is true.
+    pub(crate) async fn ensure_lease(&mut self) -> Result<IpAddr, Error> {
         self.attempt(&|_| Probe::InUse).await
     }
 
-    /// Like [`Self::ask`], for a VIP whose address is recorded where all nodes can read it. An address that is in use
+    /// Like [`Self::ensure_lease`], for a VIP whose address is recorded where all nodes can read it. An address that is in use
     /// but is not the `recorded` one is a conflict, without consulting the server.
-    pub(crate) async fn ask_with_record(
+    pub(crate) async fn ensure_recorded_lease(
         &mut self,
         recorded: impl Fn() -> Option<IpAddr> + Sync,
     ) -> Result<IpAddr, Error> {
         self.attempt(&|address| if recorded() == Some(address) { Probe::Available } else { Probe::Conflict }).await
     }
 
-    /// How long to wait before the next call to [`Self::ask`].
+    /// How long to wait before the next call to [`Self::ensure_lease`].
     #[must_use]
-    pub const fn rest(&self) -> Duration {
-        self.rest
+    pub(crate) const fn next_attempt_in(&self) -> Duration {
+        self.next_attempt_in
     }
 
     /// Releases the lease. If that fails, the lease expires on the server.
     pub async fn release(mut self) {
         if self.machine.release(now()) {
-            let _ = self.ask().await;
+            let _ = self.ensure_lease().await;
         }
     }
 
     async fn attempt(&mut self, classify: &Classify<'_>) -> Result<IpAddr, Error> {
-        self.rest = RETRY_INTERVAL;
+        self.next_attempt_in = RETRY_INTERVAL;
         let result = match self.machine.idle_address(now()) {
             Some(address) => Ok(address),
             None => {
@@ -161,7 +161,7 @@ impl Keeper {
             }
         };
 
-        self.rest = self.machine.deadline().saturating_since(now());
+        self.next_attempt_in = self.machine.deadline().saturating_since(now());
         result
     }
 
@@ -215,7 +215,8 @@ mod tests {
     /// Existing leases and reservations depend on these values.
     #[test]
     fn the_client_identity_is_stable() {
-        let Client { name, mac } = Keeper::new(None, "api.cluster.example", "api.cluster.example", false, None).client;
+        let Client { name, mac } =
+            DhcpClient::new(None, "api.cluster.example", "api.cluster.example", false, None).client;
         assert_eq!((&*name, &*mac.to_string()), ("api", "46:77:d0:65:7e:48"));
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::Check;
 use crate::announcer::backends;
 use crate::host::net::Addresses;
-use crate::protocols::bgp::is_on_our_link;
+use crate::protocols::bgp::is_directly_connected;
 use crate::settings::Config;
 
 /// How long to wait for another host to respond at the VIP.
@@ -48,7 +48,7 @@ async fn check_vip(config: &Config, addresses: &Addresses, vip: IpAddr, is_local
              (vip_interface), or add --bgp",
         );
     }
-    if config.arp.is_none() && is_on_our_link(vip).unwrap_or_default() {
+    if config.arp.is_none() && is_directly_connected(vip).unwrap_or_default() {
         return Check::warning(check, "is in a directly connected subnet, where hosts resolve it by ARP or NDP")
             .remedy("choose an address outside this host's subnets, because BGP routes do not reach on-link hosts");
     }

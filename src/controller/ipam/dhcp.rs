@@ -18,7 +18,7 @@ use crate::controller::writer::{self, ServiceWriter, terms};
 use crate::controller::{DhcpRequest, ServiceVerdict};
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::{CallError, Rejection, Route};
-use crate::protocols::dhcp::Keeper;
+use crate::protocols::dhcp::DhcpClient;
 
 /// The retry delays after a failed Service update and after an update conflict.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -129,11 +129,11 @@ async fn maintain_lease(
     let mut last_error = None;
     // The UID distinguishes Services of the same name in other clusters on this LAN.
     let name = format!("{} {}", spec.service, spec.uid);
-    let keeper = Keeper::new(Some(&spec.interface), &name, &spec.host, spec.is_v6, known);
-    let mut keeper = keeper.with_mac(spec.mac);
+    let dhcp_client = DhcpClient::new(Some(&spec.interface), &name, &spec.host, spec.is_v6, known);
+    let mut dhcp_client = dhcp_client.with_mac(spec.mac);
     loop {
         let mut retry_delay = None;
-        match keeper.ask_with_record(|| recorded(&writer, &spec)).await {
+        match dhcp_client.ensure_recorded_lease(|| recorded(&writer, &spec)).await {
             Ok(address) => match write(&mut route, &spec, Some(address)).await {
                 Ok(changed) => {
                     last_error = None;
@@ -150,7 +150,7 @@ async fn maintain_lease(
                 }
             },
             Err(error) => {
-                if error.takes_away() {
+                if error.revokes_address() {
                     let _ = write(&mut route, &spec, None).await;
                 }
                 let error = format!("Failed to obtain or renew the DHCP lease: {error}");
@@ -161,7 +161,7 @@ async fn maintain_lease(
             }
         }
         tokio::select! {
-            () = sleep_until(now() + retry_delay.unwrap_or_else(|| keeper.rest())) => {}
+            () = sleep_until(now() + retry_delay.unwrap_or_else(|| dhcp_client.next_attempt_in())) => {}
             _ = &mut removed => break,
         }
     }
@@ -169,7 +169,7 @@ async fn maintain_lease(
     // If the Service still exists, it no longer requests DHCP.
     let _ = write(&mut route, &spec, None).await;
     sleep(RELEASE_DELAY).await;
-    keeper.release().await;
+    dhcp_client.release().await;
 }
 
 /// The address in the Service's annotations, which another node may have written.

@@ -77,7 +77,7 @@ impl Daemon {
         self.reloader.abort();
         self.hand_over().await;
 
-        let is_restarting = self.may_restart && !self.speaker.is_about_to_go();
+        let is_restarting = self.may_restart && !self.speaker.is_draining();
         self.close_sessions(tasks, is_restarting).await;
         if is_restarting {
             // The routers still send traffic here, so the addresses and Node labels stay.

@@ -268,7 +268,7 @@ mod tests {
     use crate::ownership::drain::ManualDrain;
     use crate::ownership::election::groups::Elections;
     use crate::protocols::bgp::fsm::StateName;
-    use crate::protocols::bgp::{Advertised, Said};
+    use crate::protocols::bgp::{Advertised, StatusMessage};
 
     fn at(seconds: u64) -> Instant {
         Instant::from_boot(Duration::from_secs(seconds))
@@ -307,7 +307,7 @@ mod tests {
         let mut status = PeerStatus::unknown(at(0), false);
         status.state = if routes.is_empty() { StateName::Idle } else { StateName::Established };
         status.established_count = count;
-        status.last_down = down.map(|text| Said { at: at(count), text: text.to_owned() });
+        status.last_down = down.map(|text| StatusMessage { at: at(count), text: text.to_owned() });
         let route = |last: &u8| (vip(*last).network(), Advertised { since: at(count), term: None });
         status.announced = routes.iter().map(route).collect();
         status

@@ -21,7 +21,7 @@ use crate::ownership::election::{self, Leadership, candidates};
 use crate::ownership::health::HealthState;
 use crate::protocols::bfd;
 use crate::protocols::bgp::adj_out::Unsendable;
-use crate::protocols::bgp::{Direction, PeerKey, PeerStatus, Said};
+use crate::protocols::bgp::{Direction, PeerKey, PeerStatus, StatusMessage};
 
 /// Why a VIP is not announced under the bootstrap rule.
 const BOOTSTRAP: &str = "access to the lease is forbidden, so the VIP is bound for local use only (bootstrap)";
@@ -354,7 +354,8 @@ impl Report<'_> {
 
     fn peer(&self, key: &PeerKey, peer: &PeerStatus) -> document::Peer {
         let negotiated = if peer.established() { peer.negotiated.as_ref() } else { None };
-        let message = |message: &Option<Said>| message.as_ref().map(|message| timed_message(message, &self.moment));
+        let message =
+            |message: &Option<StatusMessage>| message.as_ref().map(|message| timed_message(message, &self.moment));
         let traffic = peer.traffic.counts();
         let unsendable = peer.unsendable.iter().filter(|(_, why)| **why != Unsendable::OtherPeers);
         document::Peer {
@@ -433,11 +434,11 @@ fn handover(leadership: &Leadership, history: &History) -> Option<String> {
     }
 }
 
-fn timed_message(message: &Said, moment: &Moment) -> document::TimedMessage {
+fn timed_message(message: &StatusMessage, moment: &Moment) -> document::TimedMessage {
     document::TimedMessage { at: Since::new(message.at, moment), text: message.text.clone() }
 }
 
-fn bfd_session(bfd: &bfd::Status, moment: &Moment) -> document::Bfd {
+fn bfd_session(bfd: &bfd::SessionStatus, moment: &Moment) -> document::Bfd {
     document::Bfd {
         state: bfd.view.state.to_string(),
         since: Since::new(bfd.since, moment),

@@ -6,7 +6,7 @@ use futures::future::join_all;
 
 use super::publisher::Publisher;
 use crate::base::clock::{now, sleep_until};
-use crate::protocols::dhcp::Keeper;
+use crate::protocols::dhcp::DhcpClient;
 use crate::settings::NamesConfig;
 
 /// Maintains one lease per name and address family on `interface`. Never returns.
@@ -16,18 +16,18 @@ pub(super) async fn run(config: NamesConfig, interface: Option<String>, publishe
     for name in &config.names {
         for family in families.into_iter().filter(|family| config.mode.has(*family)) {
             let is_v6 = family.is_ipv6();
-            let keeper = Keeper::new(interface.as_deref(), name, name, is_v6, None).with_dns_name(name);
-            leases.push(maintain_lease(name, keeper, is_v6, publisher.clone()));
+            let dhcp_client = DhcpClient::new(interface.as_deref(), name, name, is_v6, None).with_dns_name(name);
+            leases.push(maintain_lease(name, dhcp_client, is_v6, publisher.clone()));
         }
     }
     join_all(leases).await;
 }
 
 /// Publishes the address of one lease. It stays published while no server responds.
-async fn maintain_lease(name: &str, mut keeper: Keeper, is_v6: bool, publisher: Publisher) {
+async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, is_v6: bool, publisher: Publisher) {
     let family = if is_v6 { "IPv6" } else { "IPv4" };
     loop {
-        let outcome = keeper.ask().await;
+        let outcome = dhcp_client.ensure_lease().await;
         publisher.change(|reported| {
             let problem = match outcome {
                 Ok(address) => {
@@ -38,7 +38,7 @@ async fn maintain_lease(name: &str, mut keeper: Keeper, is_v6: bool, publisher: 
                     None
                 }
                 Err(error) => {
-                    if error.takes_away()
+                    if error.revokes_address()
                         && let Some(addresses) = reported.learned.names.get_mut(name)
                     {
                         addresses.retain(|known| known.is_ipv6() != is_v6);
@@ -48,6 +48,6 @@ async fn maintain_lease(name: &str, mut keeper: Keeper, is_v6: bool, publisher: 
             };
             reported.set_errors(&format!("{family} by DHCP for {name}"), problem.into_iter().collect());
         });
-        sleep_until(now() + keeper.rest()).await;
+        sleep_until(now() + dhcp_client.next_attempt_in()).await;
     }
 }

@@ -24,7 +24,7 @@ const TIMER_SLACK: Duration = Duration::from_micros(1);
 
 /// The status of a BFD session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
+pub struct SessionStatus {
     /// The current state and timers.
     pub view: Snapshot,
     /// When the session entered its current state.
@@ -43,7 +43,7 @@ pub struct Status {
     pub ignored: Option<String>,
 }
 
-impl Status {
+impl SessionStatus {
     /// The status of a session that has not started.
     pub(super) const fn new(now: Instant) -> Self {
         Self {
@@ -73,7 +73,7 @@ pub(super) struct DesiredSession {
     pub(super) path: Option<Path>,
     /// Shutdown was requested: signal AdminDown to the peer, then remove the session.
     pub(super) is_stopping: bool,
-    pub(super) status: watch::Sender<Status>,
+    pub(super) status: watch::Sender<SessionStatus>,
 }
 
 /// State shared between the thread and its handles.
@@ -158,7 +158,7 @@ impl Service {
     /// Creates a session, which starts once its path is set.
     #[must_use]
     pub fn session(&self, settings: BfdSettings, now: Instant) -> SessionHandle {
-        let (status, receiver) = watch::channel(Status::new(now));
+        let (status, receiver) = watch::channel(SessionStatus::new(now));
         let number = self.0.0.update(|table| {
             table.next += 1;
             let desired = DesiredSession { settings, path: None, is_stopping: false, status };
@@ -174,7 +174,7 @@ impl Service {
 pub struct SessionHandle {
     service: Service,
     number: u64,
-    status: watch::Receiver<Status>,
+    status: watch::Receiver<SessionStatus>,
 }
 
 impl SessionHandle {
@@ -190,7 +190,7 @@ impl SessionHandle {
 
     /// Returns the current status and marks it as seen.
     #[must_use]
-    pub fn status(&mut self) -> Status {
+    pub fn status(&mut self) -> SessionStatus {
         self.status.borrow_and_update().clone()
     }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::watch;
 
-use super::service::{DesiredSession, Shared, Status};
+use super::service::{DesiredSession, SessionStatus, Shared};
 use super::session::{Action, Change, Config, Input, Session};
 use super::socket::{Endpoint, Listener, Path, Sender};
 use crate::base::clock;
@@ -61,7 +61,7 @@ struct Running {
     path: Path,
     endpoint: Endpoint,
     sender: Option<Sender>,
-    status: watch::Sender<Status>,
+    status: watch::Sender<SessionStatus>,
 }
 
 impl Thread {
@@ -139,7 +139,7 @@ impl Thread {
     }
 
     /// Moves a session to AdminDown (RFC 5880 §6.8.16).
-    fn shut_down(&mut self, now: Instant, number: u64, status: &watch::Sender<Status>) {
+    fn shut_down(&mut self, now: Instant, number: u64, status: &watch::Sender<SessionStatus>) {
         if let Some(running) = self.sessions.get_mut(&number) {
             running.session.handle(now, Input::AdminDown);
             running.act(now, &mut self.listeners);
@@ -340,7 +340,7 @@ impl Running {
 }
 
 /// Reports that another session already uses these endpoints.
-fn refuse(status: &watch::Sender<Status>, path: &Path) {
+fn refuse(status: &watch::Sender<SessionStatus>, path: &Path) {
     let trouble = format!(
         "another peer already uses BFD between {} and {}; enable BFD for only one of them",
         path.local, path.remote
@@ -352,7 +352,7 @@ fn refuse(status: &watch::Sender<Status>, path: &Path) {
     });
 }
 
-fn record_change(status: &mut Status, now: Instant, change: &Change) {
+fn record_change(status: &mut SessionStatus, now: Instant, change: &Change) {
     status.since = now;
     status.ups += u64::from(change.to == State::Up);
     if change.is_failure() {

@@ -35,7 +35,7 @@ use tokio::sync::{mpsc, watch};
 
 pub(super) use desired::{DesiredPeer, ExitReason};
 pub(crate) use restart::{GracefulRestart, Loading};
-pub use status::{Advertised, PeerStatus, Said};
+pub use status::{Advertised, PeerStatus, StatusMessage};
 pub(super) use status::{StatusWriter, Statuses};
 pub(super) use stop::{Routes, StopRequest};
 pub use traffic::{Counts, Direction, Traffic};
@@ -304,7 +304,7 @@ impl Peer {
         let session = self.fsm.session(side);
         let Link::Live(live) = &mut self.links[side] else { return };
         if let Outgoing::Notification(notification) = &message {
-            let record = Said { at: now, text: notification.to_string() };
+            let record = StatusMessage { at: now, text: notification.to_string() };
             self.context.report.update(|status| status.last_sent = Some(record));
             self.traffic.notified(Direction::Sent, notification);
         }

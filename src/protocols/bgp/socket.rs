@@ -96,7 +96,7 @@ impl Target {
     #[must_use]
     pub fn is_out_of_reach(&self) -> bool {
         (self.ttl == 1 || self.lowest_ttl == Some(u8::MAX))
-            && is_on_our_link(self.peer.ip()).is_ok_and(|on_link| !on_link)
+            && is_directly_connected(self.peer.ip()).is_ok_and(|on_link| !on_link)
     }
 
     /// Applies the session's socket options to an accepted connection, which inherits its key from the listener.
@@ -225,7 +225,7 @@ impl Target {
 ///
 /// # Errors
 /// Fails if the local addresses cannot be listed.
-pub fn is_on_our_link(address: IpAddr) -> io::Result<bool> {
+pub fn is_directly_connected(address: IpAddr) -> io::Result<bool> {
     Ok(sockopt::local_addresses()?.iter().any(|local| is_on_link(local, address)))
 }
 

@@ -98,7 +98,7 @@ impl SpeakerHandle {
 
     /// Copies the passwords set by [`SpeakerHandle::change_password`] into `config`, so that applying it keeps them.
     #[must_use]
-    pub fn with_passwords_of_now(&self, config: SpeakerConfig) -> SpeakerConfig {
+    pub(crate) fn with_current_passwords(&self, config: SpeakerConfig) -> SpeakerConfig {
         supervisor::with_passwords(config, &self.passwords.borrow())
     }
 
@@ -117,7 +117,7 @@ impl SpeakerHandle {
 
     /// Sets whether routes carry GRACEFUL_SHUTDOWN (RFC 8326) for peers that have it enabled, so that they move to
     /// another path while this one still works. The sessions stay up.
-    pub fn mark_about_to_go(&self, draining: bool) {
+    pub(crate) fn set_draining(&self, draining: bool) {
         publish::set(&self.draining, draining);
     }
 
@@ -133,8 +133,8 @@ impl SpeakerHandle {
         self.stop.send_replace(Some(StopRequest { text: text.into(), deadline, routes: Routes::Retain }));
     }
 
-    /// Whether the node is drained or about to be: see [`Self::mark_about_to_go`].
-    pub(crate) fn is_about_to_go(&self) -> bool {
+    /// Whether the node is drained or about to be: see [`Self::set_draining`].
+    pub(crate) fn is_draining(&self) -> bool {
         *self.draining.borrow()
     }
 }

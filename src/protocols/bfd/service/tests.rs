@@ -25,7 +25,7 @@ fn handle(service: &Service, path: Path) -> SessionHandle {
 }
 
 /// Waits until the status satisfies a condition.
-async fn wait(handle: &mut SessionHandle, what: &str, is_it: impl Fn(&Status) -> bool) -> Status {
+async fn wait(handle: &mut SessionHandle, what: &str, is_it: impl Fn(&SessionStatus) -> bool) -> SessionStatus {
     let limit = clock::now() + Duration::from_secs(10);
     loop {
         let status = handle.status();
@@ -39,7 +39,7 @@ async fn wait(handle: &mut SessionHandle, what: &str, is_it: impl Fn(&Status) ->
     }
 }
 
-fn is(state: State) -> impl Fn(&Status) -> bool {
+fn is(state: State) -> impl Fn(&SessionStatus) -> bool {
     move |status| status.view.state == state
 }
 
@@ -50,10 +50,10 @@ async fn admin_down_after_up_is_no_failure_for_the_peer() {
     let mut one = handle(&service, path(ends[0], ends[1]));
     let mut two = handle(&service, path(ends[1], ends[0]));
     for end in [&mut one, &mut two] {
-        let up = |status: &Status| status.view.state == State::Up && status.view.remote_state == State::Up;
+        let up = |status: &SessionStatus| status.view.state == State::Up && status.view.remote_state == State::Up;
         let status = wait(end, "Up", up).await;
         assert_eq!((status.ups, status.failures, status.last_cause), (1, 0, Some(Cause::Handshake)));
-        let slow = |status: &Status| status.view.detection_time == Some(Duration::from_millis(150));
+        let slow = |status: &SessionStatus| status.view.detection_time == Some(Duration::from_millis(150));
         let status = wait(end, "fast packets", slow).await;
         assert_eq!(status.view.interval, Some(Duration::from_millis(50)));
     }

@@ -8,11 +8,11 @@ use crate::base::clock;
 use crate::base::time::Instant;
 use crate::host::net::primary_name;
 use crate::protocols::bfd::session::Snapshot;
-use crate::protocols::bfd::{HopMode, Path, Service, SessionHandle, Status};
+use crate::protocols::bfd::{HopMode, Path, Service, SessionHandle, SessionStatus};
 use crate::protocols::bgp::fsm::{Input, Reset, STABLE_AFTER, SessionState, Side};
 use crate::protocols::bgp::next_hops::is_link_local;
 use crate::protocols::bgp::settings::{Connect, Hops, LocalEnd, PeerSettings};
-use crate::protocols::bgp::socket::is_on_our_link;
+use crate::protocols::bgp::socket::is_directly_connected;
 use crate::protocols::bgp::speaker::TTL_MULTIHOP;
 use crate::wire::bfd;
 
@@ -55,7 +55,7 @@ pub(super) struct Bfd {
     /// subject to the normal reconnect backoff.
     is_steady: bool,
     /// The last reported status.
-    reported: Status,
+    reported: SessionStatus,
     /// The last logged reason for blocking incoming connections.
     logged_reason: Option<String>,
     /// When to refresh the path while incoming connections are blocked.
@@ -231,7 +231,7 @@ impl Peer {
         }
     }
 
-    fn log_bfd(&self, before: &Status, status: &Status, has_failed: bool) {
+    fn log_bfd(&self, before: &SessionStatus, status: &SessionStatus, has_failed: bool) {
         let peer = self.settings.key();
         let description = self.settings.description();
         let Snapshot { state, interval, detection_time, .. } = status.view;
@@ -292,7 +292,7 @@ fn reach(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> HopMode {
 
 /// Whether the address is on a directly connected network.
 fn is_neighbour(address: IpAddr) -> bool {
-    is_link_local(address) || is_on_our_link(address).unwrap_or(false)
+    is_link_local(address) || is_directly_connected(address).unwrap_or(false)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::connection::{Connection, ReadOutcome};
 use super::link::{Event, Link, Live};
-use super::{Direction, Peer, Said};
+use super::{Direction, Peer, StatusMessage};
 use crate::base::clock;
 use crate::base::time::Instant;
 use crate::protocols::bgp::fsm::{Input, Side};
@@ -148,7 +148,7 @@ impl Peer {
             }
             Input::Received(Message::Update(update)) => self.log_malformed_update(&update.outcome),
             Input::Received(Message::Notification(notification)) => {
-                let record = Said { at: now, text: notification.to_string() };
+                let record = StatusMessage { at: now, text: notification.to_string() };
                 self.context.report.update(|status| status.last_received = Some(record));
                 self.traffic.notified(Direction::Received, notification);
             }

@@ -41,15 +41,15 @@ pub struct PeerStatus {
     /// The number of transitions to Established.
     pub established_count: u64,
     /// The BFD session status, if BFD is enabled.
-    pub bfd: Option<bfd::Status>,
+    pub bfd: Option<bfd::SessionStatus>,
     /// Why the last session or attempt ended.
     pub last_error: Option<String>,
     /// Why the last established session ended.
-    pub last_down: Option<Said>,
+    pub last_down: Option<StatusMessage>,
     /// The last NOTIFICATION to the peer.
-    pub last_sent: Option<Said>,
+    pub last_sent: Option<StatusMessage>,
     /// The last NOTIFICATION from it.
-    pub last_received: Option<Said>,
+    pub last_received: Option<StatusMessage>,
     /// Message counters across all sessions with the peer.
     pub traffic: Traffic,
 }
@@ -66,7 +66,7 @@ pub struct Advertised {
 
 /// A timestamped message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct StatusMessage {
     /// When the event occurred.
     pub at: Instant,
     /// A single-line description.

@@ -1,7 +1,7 @@
 //! Logs and publishes the state transitions of a peer, with a diagnosis of failed attempts.
 
 use super::Peer;
-use super::status::Said;
+use super::status::StatusMessage;
 use crate::base::time::Instant;
 use crate::protocols::bgp::fsm::{Reason, SessionState, Side, StateName};
 use crate::protocols::bgp::settings::{Connect, Hops};
@@ -73,7 +73,7 @@ impl Peer {
             status.negotiated = negotiated;
             status.established_count += u64::from(to == StateName::Established);
             if from == StateName::Established && state != StateName::Established {
-                status.last_down = Some(Said { at: now, text: text.clone() });
+                status.last_down = Some(StatusMessage { at: now, text: text.clone() });
             }
             if failed {
                 status.last_error = Some(text);

@@ -218,12 +218,12 @@ fn a_configuration_that_is_sent_again_keeps_newer_passwords() {
         config.peers.iter().map(word).collect()
     };
     let now = [Some("now".to_owned()), None];
-    let again = running.handle.with_passwords_of_now(config(vec![first.clone(), open.clone()]));
+    let again = running.handle.with_current_passwords(config(vec![first.clone(), open.clone()]));
     assert_eq!(words(&again), now);
     running.set(again.peers).unwrap();
     assert_eq!(words(&running.handle.config().borrow()), now);
     // The speaker has not reverted to the previous password.
-    assert_eq!(words(&running.handle.with_passwords_of_now(config(vec![first, open]))), now);
+    assert_eq!(words(&running.handle.with_current_passwords(config(vec![first, open]))), now);
     running.stop("");
 }
 

@@ -80,7 +80,7 @@ fn a_drain_adds_and_removes_the_community_without_a_reset() {
     let running = Running::start(vec![graceful(&listener, TIMEOUT)], routes(Until::Forever));
     let script = Script::with_route(&listener);
     for (about_to_go, update) in [(true, marked()), (false, announced()), (true, marked())] {
-        running.handle.mark_about_to_go(about_to_go);
+        running.handle.set_draining(about_to_go);
         script.expect(&update);
     }
     running.routes.send_replace(RouteSet::new());
@@ -98,7 +98,7 @@ fn the_last_notification_in_each_direction_is_reported() {
     // Cease, Administrative Shutdown, "bye".
     script.send(&frame(3, "06 02 03 627965"));
     let status = running.wait(&peer, |status| status.last_down.is_some());
-    let text = |message: Option<crate::protocols::bgp::Said>| message.map(|message| message.text);
+    let text = |message: Option<crate::protocols::bgp::StatusMessage>| message.map(|message| message.text);
     let received = "Cease/Administrative Shutdown (6/2): \"bye\"";
     assert_eq!(
         (text(status.last_sent), text(status.last_received), text(status.last_down)),

@@ -116,7 +116,7 @@ fn a_drain_ends_the_deferral_and_an_ordinary_stop_withdraws() {
     let (running, _loading) = start(&listener, routes(Until::Forever), Loading::Incomplete);
     let script = helper(&listener);
     script.expect(&announced());
-    running.handle.mark_about_to_go(true);
+    running.handle.set_draining(true);
     expect_all(&script, &[end_of_rib_v4(), end_of_rib_v6()]);
     running.handle.stop("maintenance", clock::now() + TIMEOUT);
     script.expect_shutdown("maintenance");
