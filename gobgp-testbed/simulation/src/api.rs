@@ -3,7 +3,7 @@
 use vipcast::election::elector::WriteError;
 use vipcast::election::record::{Record, Version};
 
-/// What a candidate asks for.
+/// A request of a candidate.
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
     Get,
@@ -11,14 +11,14 @@ pub(crate) enum Request {
     Update(Record),
 }
 
-/// What it is told.
+/// The server's response.
 #[derive(Clone, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Got(Option<Record>),
     Wrote(Result<Record, WriteError>),
 }
 
-/// The one Lease.
+/// The state of the only Lease.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Api {
     pub object: Option<Record>,
@@ -27,23 +27,23 @@ pub(crate) struct Api {
     restored: u64,
 }
 
-/// More than a run has restores.
+/// An upper bound on the number of restores in a run.
 const RESTORES: u64 = 64;
 
 impl Api {
-    pub(crate) fn perform(&mut self, request: Request) -> Answer {
+    pub(crate) fn perform(&mut self, request: Request) -> Response {
         match (request, &self.object) {
-            (Request::Get, object) => Answer::Got(object.clone()),
-            (Request::Create(_), Some(_)) => Answer::Wrote(Err(WriteError::AlreadyExists)),
-            (Request::Update(_), None) => Answer::Wrote(Err(WriteError::NotFound)),
+            (Request::Get, object) => Response::Got(object.clone()),
+            (Request::Create(_), Some(_)) => Response::Wrote(Err(WriteError::AlreadyExists)),
+            (Request::Update(_), None) => Response::Wrote(Err(WriteError::NotFound)),
             (Request::Update(record), Some(object)) if record.version != object.version => {
-                Answer::Wrote(Err(WriteError::Conflict))
+                Response::Wrote(Err(WriteError::Conflict))
             }
             (Request::Create(record), None) => {
                 let uid = format!("uid-{}", self.revision);
-                Answer::Wrote(Ok(self.store(Record { uid, ..record })))
+                Response::Wrote(Ok(self.store(Record { uid, ..record })))
             }
-            (Request::Update(record), Some(_)) => Answer::Wrote(Ok(self.store(record))),
+            (Request::Update(record), Some(_)) => Response::Wrote(Ok(self.store(record))),
         }
     }
 
@@ -59,7 +59,7 @@ impl Api {
         self.object = None;
     }
 
-    /// Goes back to what `snapshot` is, and counts from there.
+    /// Reverts to `snapshot`, and continues from its revision.
     pub(crate) fn restore(&mut self, snapshot: &Self) {
         *self = Self { restored: self.restored + 1, ..snapshot.clone() };
     }
@@ -69,8 +69,8 @@ impl Api {
         self.revision
     }
 
-    /// The version of everything that is there. A restored etcd counts from the snapshot again. That it gives a number
-    /// to the Lease which the Lease had before is left out: compare-and-swap itself would take one for the other.
+    /// The current resourceVersion. A restored etcd counts from the snapshot again. The model never reuses a version,
+    /// because compare-and-swap cannot detect that.
     pub(crate) fn version(&self) -> Version {
         Version((self.revision * RESTORES + self.restored % RESTORES).to_string())
     }

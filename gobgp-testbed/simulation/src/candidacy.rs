@@ -7,175 +7,183 @@ use vipcast::election::record::Version;
 use vipcast::election::{Candidate, instance};
 use vipcast::vip::Fitness;
 
-use crate::Broken;
+use crate::Defect;
 use crate::clock::Ms;
 use crate::plan::{Fabric, NODES, millis};
 use crate::world::{Event, World, name};
 
-/// How long a node that was heard may be unheard before it says so.
+/// How long a node may be without sessions before it reports that.
 const BLIP: Ms = 1000;
-/// How long a process has until it is heard.
+/// How long a new process has to establish its first session.
 const GRACE: Ms = 10_000;
 /// The delay before a failed write is retried.
 const RETRY_INTERVAL: Ms = 1000;
 
 impl World {
-    /// A process begins as a candidate.
-    pub(crate) fn stand(&mut self, node: usize, life: u32) {
-        let it = &mut self.nodes[node];
-        it.table = Table::new(it.clock.now(self.now), &name(node));
-        let first_check = 1 + it.random.below(500);
-        self.after(first_check, Event::Assess { node, life });
-        self.after(GRACE + 1, Event::Assess { node, life });
+    /// Schedules a new process's health checks and the first write of its candidate Lease.
+    pub(crate) fn start_candidacy(&mut self, node: usize, incarnation: u32) {
+        let host = &mut self.nodes[node];
+        host.table = Table::new(host.clock.now(self.now), &name(node));
+        let first_check = 1 + host.random.below(500);
+        self.after(first_check, Event::CheckHealth { node, incarnation });
+        self.after(GRACE + 1, Event::CheckHealth { node, incarnation });
         for end in [self.nodes[node].unfit_until, self.nodes[node].drained_until] {
-            self.at(end.max(self.now), Event::Assess { node, life });
+            self.at(end.max(self.now), Event::CheckHealth { node, incarnation });
         }
-        self.after(first_check, Event::Publish { node, life, again: true });
+        self.after(first_check, Event::Publish { node, incarnation, again: true });
         self.list_candidates(node);
     }
 
-    /// The first of a process's sessions came up, or the last one went down.
-    pub(crate) fn heard_changed(&mut self, node: usize) {
-        let it = &mut self.nodes[node];
-        let life = it.life;
-        it.heard_at = self.now;
-        self.after(0, Event::Assess { node, life });
-        self.after(BLIP + 1, Event::Assess { node, life });
+    /// Notes that a session was established or has ended.
+    pub(crate) fn note_session_change(&mut self, node: usize) {
+        let host = &mut self.nodes[node];
+        let incarnation = host.incarnation;
+        host.session_changed_at = self.now;
+        self.after(0, Event::CheckHealth { node, incarnation });
+        self.after(BLIP + 1, Event::CheckHealth { node, incarnation });
     }
 
-    pub(crate) fn assess(&mut self, node: usize, life: u32) {
-        let (now, is_cut) = (self.now, self.cut(node));
-        let it = &mut self.nodes[node];
-        if it.life != life || it.elector.is_none() {
+    pub(crate) fn check_health(&mut self, node: usize, incarnation: u32) {
+        let now = self.now;
+        let is_cut = self.cut(node);
+        let host = &mut self.nodes[node];
+        if host.incarnation != incarnation || host.elector.is_none() {
             return;
         }
-        let up = it.sessions.iter().any(|session| session.up.is_some());
-        let heard = match self.setting.fabric {
+        let up = host.sessions.iter().any(|session| session.up.is_some());
+        let is_connected = match self.scenario.fabric {
             Fabric::Lan => !is_cut,
-            _ => up || now <= it.heard_at + BLIP || now <= it.started + GRACE,
+            _ => up || now <= host.session_changed_at + BLIP || now <= host.started + GRACE,
         };
-        let fitness = match (now < it.drained_until, now < it.unfit_until, heard) {
+        let fitness = match (now < host.drained_until, now < host.unfit_until, is_connected) {
             (_, true, _) => Fitness::Unfit,
             (true, _, _) => Fitness::Drained,
             (_, _, false) => Fitness::Unheard,
             (false, false, true) => Fitness::Fit,
         };
-        if it.fitness != fitness {
-            it.fitness = fitness;
+        if host.fitness != fitness {
+            host.fitness = fitness;
             self.note(|| format!("node-{node} is {fitness:?}"));
-            // Who is drained does not wait.
-            let hasty = fitness == Fitness::Unfit && self.broken == Some(Broken::NoDwell);
-            let told = if hasty { Fitness::Drained } else { fitness };
-            self.with(node, life, |elector, at| elector.set_fitness(at, told));
-            self.publish(node, life, false);
-            self.speak_soon(node);
+            // A drained leader skips the dwell time.
+            let skips_dwell = fitness == Fitness::Unfit && self.defect == Some(Defect::NoDwell);
+            let reported = if skips_dwell { Fitness::Drained } else { fitness };
+            self.with(node, incarnation, |elector, at| elector.set_fitness(at, reported));
+            self.publish(node, incarnation, false);
+            self.reconcile_soon(node);
         }
     }
 
-    /// Writes the note of this node; `again`: and the next one later.
-    pub(crate) fn publish(&mut self, node: usize, life: u32, again: bool) {
-        let it = &mut self.nodes[node];
-        if it.life != life || it.elector.is_none() {
+    /// Writes this node's candidate Lease. With `again`, it also schedules the next write.
+    pub(crate) fn publish(&mut self, node: usize, incarnation: u32, again: bool) {
+        let host = &mut self.nodes[node];
+        if host.incarnation != incarnation || host.elector.is_none() {
             return;
         }
-        let stormy = self.now < it.api.storm_until && it.random.chance(it.api.lost * 2);
-        let reached = self.now >= it.api.cut_until && !stormy && !self.setting.mute;
+        let is_degraded = self.now < host.api.degraded_until && host.random.chance(host.api.lost * 2);
+        let reached = self.now >= host.api.cut_until && !is_degraded && !self.scenario.denies_candidate_leases;
         if reached {
-            let candidate = Candidate { node: name(node), instance: instance(&name(node), &life.to_string()) };
-            let renewed = Some(it.clock.wall(self.now));
-            let (reason, version) = (String::new(), Version::default());
-            let note = Note { candidate, fitness: it.fitness, reason, heard_by: 0, page: None, renewed, version };
+            let candidate = Candidate { node: name(node), instance: instance(&name(node), &incarnation.to_string()) };
+            let renewed = Some(host.clock.wall(self.now));
+            let reason = String::new();
+            let version = Version::default();
+            let note = Note { candidate, fitness: host.fitness, reason, heard_by: 0, page: None, renewed, version };
             self.notes.insert(node, note.clone());
             for to in (0..NODES).filter(|&to| to != node) {
-                self.tell_note(to, note.clone());
+                self.send_note(to, note.clone());
             }
         }
         if again || !reached {
             let delay = if reached { millis(PERIOD) } else { RETRY_INTERVAL };
-            self.after(delay, Event::Publish { node, life, again });
+            self.after(delay, Event::Publish { node, incarnation, again });
         }
     }
 
-    fn tell_note(&mut self, to: usize, note: Note) {
-        let it = &mut self.nodes[to];
-        if it.elector.is_some() && self.now >= it.stalled_until {
-            let (delay, life) = (1 + it.random.below(20), it.life);
-            // In order: by no more than what one process says at a time.
-            it.noted_at = it.noted_at.max(self.now + delay);
-            let at = it.noted_at;
-            self.at(at, Event::Noted { node: to, life, note: Box::new(note) });
+    fn send_note(&mut self, to: usize, note: Note) {
+        let host = &mut self.nodes[to];
+        if host.elector.is_some() && self.now >= host.stalled_until {
+            let delay = 1 + host.random.below(20);
+            let incarnation = host.incarnation;
+            // A watch delivers its events in order.
+            host.candidate_watch_until = host.candidate_watch_until.max(self.now + delay);
+            let at = host.candidate_watch_until;
+            self.at(at, Event::CandidateSeen { node: to, incarnation, note: Box::new(note) });
         }
     }
 
-    pub(crate) fn noted(&mut self, node: usize, life: u32, note: Note) {
-        let it = &mut self.nodes[node];
-        if it.life == life && it.elector.is_some() {
-            it.table.set(it.clock.now(self.now), note);
-            self.candidates(node, life);
+    pub(crate) fn see_candidate(&mut self, node: usize, incarnation: u32, note: Note) {
+        let host = &mut self.nodes[node];
+        if host.incarnation == incarnation && host.elector.is_some() {
+            host.table.set(host.clock.now(self.now), note);
+            self.candidates(node, incarnation);
         }
     }
 
-    /// A list of all notes, with which a watch begins.
+    /// Delivers the list of candidate Leases with which a watch begins.
     pub(crate) fn list_candidates(&mut self, node: usize) {
         let notes: BTreeMap<usize, Note> = self.notes.clone();
-        let it = &mut self.nodes[node];
-        if it.elector.is_some() {
-            it.table.replace(it.clock.now(self.now), &Version::default(), notes.into_values().collect());
-            let life = it.life;
-            self.after(1, Event::Candidates { node, life });
+        let host = &mut self.nodes[node];
+        if host.elector.is_some() {
+            host.table.replace(host.clock.now(self.now), &Version::default(), notes.into_values().collect());
+            let incarnation = host.incarnation;
+            self.after(1, Event::Candidates { node, incarnation });
         }
     }
 
-    /// Tells the elector who else is fit.
-    pub(crate) fn candidates(&mut self, node: usize, life: u32) {
-        let it = &mut self.nodes[node];
-        if it.life != life || it.elector.is_none() {
+    /// Passes the other healthy candidates to the elector.
+    pub(crate) fn candidates(&mut self, node: usize, incarnation: u32) {
+        let host = &mut self.nodes[node];
+        if host.incarnation != incarnation || host.elector.is_none() {
             return;
         }
-        let now = it.clock.now(self.now);
-        let (others, next) = (it.table.others(now), it.table.next_deadline(now));
-        self.with(node, life, |elector, at| elector.set_others(at, others));
-        if let Some(next) = next.filter(|next| self.nodes[node].aging_at.is_none_or(|at| *next < at || at <= now)) {
-            let it = &mut self.nodes[node];
-            it.aging_at = Some(next);
-            let at = it.clock.when(next, self.now);
-            self.at(at, Event::Candidates { node, life });
+        let now = host.clock.now(self.now);
+        let others = host.table.others(now);
+        let next = host.table.next_deadline(now);
+        self.with(node, incarnation, |elector, at| elector.set_others(at, others));
+        if let Some(next) =
+            next.filter(|next| self.nodes[node].candidates_expire_at.is_none_or(|at| *next < at || at <= now))
+        {
+            let host = &mut self.nodes[node];
+            host.candidates_expire_at = Some(next);
+            let at = host.clock.when(next, self.now);
+            self.at(at, Event::Candidates { node, incarnation });
         }
     }
 
-    /// Says to the elector that its routes are out: bound, and told on every session, one at least.
-    pub(crate) fn tell_announced(&mut self, node: usize, term: u64) {
-        let it = &mut self.nodes[node];
-        let mut up = it.sessions.iter().filter(|session| session.up.is_some()).peekable();
-        let is_told = up.peek().is_some() && up.all(|session| session.sent.is_some_and(|(said, _)| said.term == term));
-        let is_out = is_told || it.lan.speaks();
-        if is_out && it.bound && it.told != Some(term) {
-            it.told = Some(term);
-            let life = it.life;
-            self.with(node, life, |elector, at| elector.announced(at, term));
+    /// Reports to the elector that the VIP is bound and advertised on every session, of which there is at least one.
+    pub(crate) fn report_announced(&mut self, node: usize, term: u64) {
+        let host = &mut self.nodes[node];
+        let mut up = host.sessions.iter().filter(|session| session.up.is_some()).peekable();
+        let is_advertised = up.peek().is_some()
+            && up.all(|session| session.sent.is_some_and(|(announcement, _)| announcement.term == term));
+        let is_out = is_advertised || host.lan.is_announcing();
+        if is_out && host.bound && host.announced_term != Some(term) {
+            host.announced_term = Some(term);
+            let incarnation = host.incarnation;
+            self.with(node, incarnation, |elector, at| elector.announced(at, term));
         }
     }
 
-    /// Whether this node's API server is well, or its operator wants it empty, changes for a while.
-    pub(crate) fn spoil(&mut self, node: usize, lasts: Ms, drained: bool) {
-        let it = &mut self.nodes[node];
-        let life = it.life;
-        // Three checks must fail, one a second; two must pass.
-        let (notice, recover) = if drained { (0, 0) } else { (it.random.below(3000), 2000) };
+    /// Drains the node, or makes its API server fail, for this long.
+    pub(crate) fn impair(&mut self, node: usize, duration: Ms, drained: bool) {
+        let host = &mut self.nodes[node];
+        let incarnation = host.incarnation;
+        // With one check per second, three must fail and two must pass.
+        let notice = if drained { 0 } else { host.random.below(3000) };
+        let recover = if drained { 0 } else { 2000 };
         let from = self.now + notice;
-        let until = self.now + lasts.max(notice) + recover;
-        let end = if drained { &mut it.drained_until } else { &mut it.unfit_until };
+        let until = self.now + duration.max(notice) + recover;
+        let end = if drained { &mut host.drained_until } else { &mut host.unfit_until };
         *end = until.max(*end);
-        self.at(from, Event::Assess { node, life });
-        self.at(until, Event::Assess { node, life });
+        self.at(from, Event::CheckHealth { node, incarnation });
+        self.at(until, Event::CheckHealth { node, incarnation });
     }
 
-    /// Its gate is closed for just so long.
-    pub(crate) fn sicken(&mut self, node: usize, lasts: Ms) {
-        let it = &mut self.nodes[node];
-        it.unfit_until = self.now + lasts;
-        let life = it.life;
-        self.after(0, Event::Assess { node, life });
-        self.after(lasts, Event::Assess { node, life });
+    /// Makes the node unhealthy for exactly this long.
+    pub(crate) fn fail_checks(&mut self, node: usize, duration: Ms) {
+        let host = &mut self.nodes[node];
+        host.unfit_until = self.now + duration;
+        let incarnation = host.incarnation;
+        self.after(0, Event::CheckHealth { node, incarnation });
+        self.after(duration, Event::CheckHealth { node, incarnation });
     }
 }

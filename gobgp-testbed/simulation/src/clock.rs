@@ -9,18 +9,18 @@ use vipcast::time::Instant;
 /// Simulated time, in milliseconds since the start.
 pub(crate) type Ms = i64;
 
-/// When the simulation starts, for those who look at a wall.
+/// The wall clock at the start of the simulation, in Unix microseconds.
 const EPOCH: i64 = 1_700_000_000_000_000;
 
 /// CLOCK_BOOTTIME and the wall clock of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
-    /// The node's own time (in microseconds since its boot) at `since`, from when on it runs at its rate.
+    /// The node's time in microseconds since boot at `since`. From then on it advances at its own rate.
     local: i64,
     since: Ms,
-    /// How much faster than true it runs, in parts per million.
+    /// Its drift, in parts per million.
     ppm: i64,
-    /// What its wall clock is ahead, in microseconds.
+    /// The offset of its wall clock, in microseconds.
     pub wall: i64,
 }
 
@@ -47,7 +47,7 @@ impl Clock {
         MicroTime(EPOCH + now * 1000 + self.wall)
     }
 
-    /// When its own time will be `local`, if nothing happens to it.
+    /// The simulated time at which this clock shows `local`, unless it stops.
     pub(crate) fn when(&self, local: Instant, now: Ms) -> Ms {
         let local = i64::try_from(local.since_boot().as_micros()).unwrap_or(i64::MAX);
         let missing = local - self.local;
@@ -55,12 +55,13 @@ impl Clock {
         now.max(self.since + passed)
     }
 
-    /// It stands still until `end`.
+    /// Stops the clock until `end`.
     pub(crate) fn stop(&mut self, now: Ms, end: Ms) {
-        (self.local, self.since) = (self.local(now), self.since.max(end));
+        self.local = self.local(now);
+        self.since = self.since.max(end);
     }
 
-    /// Whether it ran all the time since `since`.
+    /// Whether it has run without interruption since `since`.
     pub(crate) fn ran_since(&self, since: Ms) -> bool {
         self.since <= since
     }

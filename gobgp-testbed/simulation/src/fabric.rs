@@ -12,26 +12,26 @@ use crate::clock::Ms;
 use crate::node::{Announcement, Leaving, Session};
 use crate::plan::{Fabric, NODES};
 use crate::router::{Route, Slot};
-use crate::speaking::VIP;
+use crate::speaker::VIP;
 use crate::world::{Event, NODES_AS, World};
 
-/// How often a KEEPALIVE comes, as a part of the hold time.
+/// The number of KEEPALIVEs per hold time.
 const KEEPALIVES: Ms = 3;
-/// After a router's restart: until it speaks again.
+/// How long a router takes to restart.
 const RESTART: Ms = 1000;
 
-/// Where a packet to the VIP ends.
+/// The destination of a packet to the VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reached {
     /// A node that has the address.
     Node(usize),
-    /// Nothing.
+    /// The packet is dropped.
     Nowhere,
 }
 
-/// The route as `bgp::adj_out` tells it a router.
-fn as_told(node: usize, asn: u32, internal: bool, said: Announcement) -> Option<Route> {
-    let Announcement { term, preference, standby } = said;
+/// The route as `bgp::adj_out` advertises it to a router.
+fn as_advertised(node: usize, asn: u32, internal: bool, announcement: Announcement) -> Option<Route> {
+    let Announcement { term, preference, standby } = announcement;
     let profile = Profile {
         peer: PeerHost::Address(Ipv4Addr::new(198, 51, 100, 2).into()),
         local_as: asn,
@@ -42,20 +42,20 @@ fn as_told(node: usize, asn: u32, internal: bool, said: Announcement) -> Option<
         attributes: Attributes::default(),
         loopback_next_hop: false,
     };
-    let wish = vip::Announcement { preference, ..vip::Announcement::new(Until::Forever) };
+    let wanted = vip::Announcement { preference, ..vip::Announcement::new(Until::Forever) };
     let at = Instant::from_boot(Duration::ZERO);
     let mut routes = AdjOut::new(profile);
-    routes.want(at, &[(VIP.network(), wish)].into());
-    let Update::Announce(told) = routes.poll(at)?.update else { return None };
+    routes.want(at, &[(VIP.network(), wanted)].into());
+    let Update::Announce(update) = routes.poll(at)?.update else { return None };
     Some(Route {
         node,
         term,
         standby,
-        med: told.med,
-        // What every router gives a route that comes from another AS.
-        local_pref: told.local_pref.unwrap_or(100),
-        hops: u32::try_from(told.as_path.len()).unwrap_or(u32::MAX),
-        neighbour_as: asn,
+        med: update.med,
+        // The default for routes from another AS.
+        local_pref: update.local_pref.unwrap_or(100),
+        hops: u32::try_from(update.as_path.len()).unwrap_or(u32::MAX),
+        neighbor_as: asn,
         passed: 0,
         internal,
     })
@@ -63,74 +63,75 @@ fn as_told(node: usize, asn: u32, internal: bool, said: Announcement) -> Option<
 
 impl World {
     pub(crate) fn cut(&self, node: usize) -> bool {
-        let it = &self.nodes[node];
-        !it.powered || self.now < it.uplink_cut_until
+        let host = &self.nodes[node];
+        !host.powered || self.now < host.uplink_cut_until
     }
 
-    pub(crate) fn connect(&mut self, node: usize, life: u32, router: usize) {
-        let it = &self.nodes[node];
-        if it.life != life || it.elector.is_none() || it.leaving == Leaving::Releasing {
+    pub(crate) fn connect(&mut self, node: usize, incarnation: u32, router: usize) {
+        let host = &self.nodes[node];
+        if host.incarnation != incarnation || host.elector.is_none() || host.leaving == Leaving::Releasing {
             return;
         }
-        if it.sessions[router].up.is_some() {
+        if host.sessions[router].up.is_some() {
             return;
         }
         let peer = &self.routers[router];
-        let refused = peer.flavour.refuses_second && peer.neighbours[node].session.is_some();
+        let refused = peer.implementation.refuses_second && peer.neighbors[node].session.is_some();
         if self.cut(node) || refused {
             return self.reconnect(node, router);
         }
         self.sessions += 1;
         let number = self.sessions;
         self.nodes[node].sessions[router] = Session { up: Some(number), ..Session::default() };
-        let neighbour = &mut self.routers[router].neighbours[node];
-        neighbour.session = Some(number);
-        neighbour.silent = false;
-        neighbour.watch += 1;
+        let neighbor = &mut self.routers[router].neighbors[node];
+        neighbor.session = Some(number);
+        neighbor.silent = false;
+        neighbor.watch += 1;
         self.note(|| format!("node-{node} and router {router}: Established"));
         self.take_route(router, node, None);
-        self.weigh(node);
-        self.heard_changed(node);
-        self.speak_soon(node);
+        self.update_liveness(node);
+        self.note_session_change(node);
+        self.reconcile_soon(node);
     }
 
     fn reconnect(&mut self, node: usize, router: usize) {
-        let it = &mut self.nodes[node];
-        if it.elector.is_some() {
-            let (delay, life) = (it.random.between(300, 1300), it.life);
-            self.after(delay, Event::Connect { node, life, router });
+        let host = &mut self.nodes[node];
+        if host.elector.is_some() {
+            let delay = host.random.between(300, 1300);
+            let incarnation = host.incarnation;
+            self.after(delay, Event::Connect { node, incarnation, router });
         }
     }
 
-    /// The node ends a session, without delay: the router hears of it if it hears anything.
-    pub(crate) fn hang_up(&mut self, node: usize, router: usize) {
+    /// Closes a session at the node. The router notices only if the link works.
+    pub(crate) fn close_session(&mut self, node: usize, router: usize) {
         let ended = std::mem::take(&mut self.nodes[node].sessions[router]);
         if let Some(session) = ended.up {
-            self.heard_changed(node);
+            self.note_session_change(node);
             let delay = 1 + self.nodes[node].random.below(5);
-            self.after(delay, Event::Gone { node, router, session });
-            self.weigh(node);
+            self.after(delay, Event::RouterSeesClose { node, router, session });
+            self.update_liveness(node);
             self.reconnect(node, router);
         }
     }
 
-    pub(crate) fn gone(&mut self, node: usize, router: usize, session: u32) {
+    pub(crate) fn handle_close_at_router(&mut self, node: usize, router: usize, session: u32) {
         if !self.cut(node) {
             self.router_drops(node, router, session);
         }
     }
 
     fn router_drops(&mut self, node: usize, router: usize, session: u32) {
-        let neighbour = &mut self.routers[router].neighbours[node];
-        if neighbour.session == Some(session) {
-            neighbour.session = None;
-            neighbour.watch += 1;
+        let neighbor = &mut self.routers[router].neighbors[node];
+        if neighbor.session == Some(session) {
+            neighbor.session = None;
+            neighbor.watch += 1;
             self.note(|| format!("router {router} drops node-{node}"));
             self.take_route(router, node, None);
         }
     }
 
-    pub(crate) fn peer_gone(&mut self, node: usize, router: usize, session: u32) {
+    pub(crate) fn handle_close_at_node(&mut self, node: usize, router: usize, session: u32) {
         if self.nodes[node].sessions[router].up == Some(session) && !self.cut(node) {
             self.session_ended(node, router);
         }
@@ -138,26 +139,27 @@ impl World {
 
     fn session_ended(&mut self, node: usize, router: usize) {
         self.nodes[node].sessions[router] = Session::default();
-        self.heard_changed(node);
+        self.note_session_change(node);
         self.reconnect(node, router);
-        self.speak_soon(node);
+        self.reconcile_soon(node);
     }
 
-    /// A message reaches the router, or waits for the link if its sender's kernel still has it.
-    pub(crate) fn deliver(&mut self, node: usize, router: usize, session: u32, said: Option<Announcement>) {
+    /// Delivers a message to the router. While the link is down, the sender's kernel retransmits it.
+    pub(crate) fn deliver(&mut self, node: usize, router: usize, session: u32, announcement: Option<Announcement>) {
         if self.cut(node) {
             if self.nodes[node].powered && self.nodes[node].sessions[router].up == Some(session) {
-                // In order, for each is put off to the same moment.
+                // The order is kept, because all messages are postponed to the same time.
                 let later = self.nodes[node].uplink_cut_until;
-                self.at(later, Event::Deliver { node, router, session, said });
+                self.at(later, Event::Deliver { node, router, session, announcement });
             }
             return;
         }
-        if self.routers[router].neighbours[node].session != Some(session) {
+        if self.routers[router].neighbors[node].session != Some(session) {
             return;
         }
-        let (asn, internal) = (self.setting.asn(node), self.routers[router].asn == NODES_AS);
-        let route = said.and_then(|said| as_told(node, asn, internal, said));
+        let asn = self.scenario.asn(node);
+        let internal = self.routers[router].asn == NODES_AS;
+        let route = announcement.and_then(|announcement| as_advertised(node, asn, internal, announcement));
         self.take_route(router, node, route);
         self.acknowledge(node, router, session);
     }
@@ -172,21 +174,21 @@ impl World {
             med: None,
             local_pref: 100,
             hops,
-            neighbour_as: NODES_AS,
+            neighbor_as: NODES_AS,
             passed: 0,
             internal,
         });
         self.take_route(router, NODES, route);
     }
 
-    /// A router hears a route, or that there is none any more, and decides.
+    /// Applies an update or a withdrawal at a router, and selects the best path.
     pub(crate) fn take_route(&mut self, router: usize, slot: Slot, route: Option<Route>) {
         let now = self.now;
         let bit = 1 << router;
-        let it = &mut self.routers[router];
-        it.hear(slot, route.filter(|route| route.passed & bit == 0), now);
-        if it.decide() {
-            let best = it.best.and_then(|slot| it.route(slot));
+        let receiver = &mut self.routers[router];
+        receiver.receive(slot, route.filter(|route| route.passed & bit == 0), now);
+        if receiver.decide() {
+            let best = receiver.best.and_then(|slot| receiver.route(slot));
             self.note(|| match best {
                 Some(best) => format!("router {router}: best path is from node {} in term {}", best.node, best.term),
                 None => format!("router {router}: no route"),
@@ -197,10 +199,10 @@ impl World {
         self.propagate(router);
     }
 
-    /// Tells the other routers the best route.
+    /// Advertises the best route to the other routers.
     fn propagate(&mut self, router: usize) {
         for to in 0..self.routers.len() {
-            if self.setting.fabric.joined(router, to) {
+            if self.scenario.fabric.joined(router, to) {
                 let delay = 1 + self.random.below(30);
                 self.propagate_to(router, to, delay);
             }
@@ -208,14 +210,14 @@ impl World {
     }
 
     fn propagate_to(&mut self, from: usize, to: usize, delay: Ms) {
-        let it = &self.routers[from];
-        let learned_there = it.best == Some(NODES + 1 + to);
-        let best = it.best.filter(|_| !learned_there).and_then(|slot| it.route(slot));
+        let sender = &self.routers[from];
+        let learned_there = sender.best == Some(NODES + 1 + to);
+        let best = if learned_there { None } else { sender.best.and_then(|slot| sender.route(slot)) };
         let route = best.map(|best| Route {
             med: None,
             local_pref: 100,
             hops: best.hops + 1,
-            neighbour_as: it.asn,
+            neighbor_as: sender.asn,
             passed: best.passed | 1 << from,
             ..best
         });
@@ -224,55 +226,58 @@ impl World {
         self.at(arrives, Event::Propagate { from, to, route });
     }
 
-    /// Who hears whom may have changed: timers of those that hear nothing run, of others do not.
-    pub(crate) fn weigh(&mut self, node: usize) {
-        if self.setting.fabric == Fabric::Lan {
-            return self.look_at_link(node);
+    /// Starts the routers' timers for a node that has stopped sending, and cancels them for one that has resumed.
+    pub(crate) fn update_liveness(&mut self, node: usize) {
+        if self.scenario.fabric == Fabric::Lan {
+            return self.handle_link_change(node);
         }
         for router in 0..self.routers.len() {
-            let it = &self.nodes[node];
-            let Some(session) = self.routers[router].neighbours[node].session else { continue };
-            let speaks = it.runs(self.now) && !self.cut(node) && it.sessions[router].up == Some(session);
-            let hung = it.powered && self.now >= it.frozen_until && self.now < it.hung_until;
-            let neighbour = &mut self.routers[router].neighbours[node];
-            if speaks != neighbour.silent {
+            let host = &self.nodes[node];
+            let Some(session) = self.routers[router].neighbors[node].session else { continue };
+            let sends_keepalives = host.runs(self.now) && !self.cut(node) && host.sessions[router].up == Some(session);
+            let hung = host.powered && self.now >= host.frozen_until && self.now < host.hung_until;
+            let neighbor = &mut self.routers[router].neighbors[node];
+            if sends_keepalives != neighbor.silent {
                 continue;
             }
-            neighbour.silent = !speaks;
-            neighbour.watch += 1;
-            let watch = neighbour.watch;
-            if neighbour.silent {
-                // BFD has a thread of its own, which runs when all tasks hang.
-                let bfd = self.setting.bfd.filter(|_| !hung || self.cut(node));
+            neighbor.silent = !sends_keepalives;
+            neighbor.watch += 1;
+            let watch = neighbor.watch;
+            if neighbor.silent {
+                // BFD has its own thread, which keeps running when all tasks hang.
+                let bfd = if hung && !self.cut(node) { None } else { self.scenario.bfd };
                 let delay = bfd.unwrap_or_else(|| self.hold_time(node));
                 self.after(delay, Event::Silent { node, router, watch });
             }
         }
     }
 
-    /// How long a router waits: since the last KEEPALIVE, and as BIRD has it up to twice as long.
+    /// How long a router waits. The hold time counts from the last KEEPALIVE, and BIRD takes up to twice as long.
     fn hold_time(&mut self, node: usize) -> Ms {
-        let hold = self.setting.hold;
+        let hold = self.scenario.hold;
         self.nodes[node].random.between(hold - hold / KEEPALIVES, hold * 2)
     }
 
     pub(crate) fn silent(&mut self, node: usize, router: usize, watch: u32) {
-        let neighbour = &self.routers[router].neighbours[node];
-        if let (Some(session), true) = (neighbour.session, neighbour.watch == watch && neighbour.silent) {
+        let neighbor = &self.routers[router].neighbors[node];
+        if let Some(session) = neighbor.session
+            && neighbor.watch == watch
+            && neighbor.silent
+        {
             self.router_drops(node, router, session);
-            self.after(5, Event::PeerGone { node, router, session });
-            // Where that is lost, the node's own hold time tells it.
-            self.after(self.setting.hold, Event::NothingHeard { node, router, session });
+            self.after(5, Event::NodeSeesClose { node, router, session });
+            // If the close is lost, the node's own hold timer expires.
+            self.after(self.scenario.hold, Event::NodeHoldTimer { node, router, session });
         }
     }
 
-    pub(crate) fn nothing_heard(&mut self, node: usize, router: usize, session: u32) {
-        let it = &mut self.nodes[node];
-        let other = self.routers[router].neighbours[node].session != Some(session);
-        if it.sessions[router].up == Some(session) && (other || self.now < it.uplink_cut_until) {
-            if !it.runs(self.now) {
-                let later = it.frozen_until.max(it.hung_until);
-                return self.at(later, Event::NothingHeard { node, router, session });
+    pub(crate) fn expire_node_hold_timer(&mut self, node: usize, router: usize, session: u32) {
+        let host = &mut self.nodes[node];
+        let other = self.routers[router].neighbors[node].session != Some(session);
+        if host.sessions[router].up == Some(session) && (other || self.now < host.uplink_cut_until) {
+            if !host.runs(self.now) {
+                let later = host.frozen_until.max(host.hung_until);
+                return self.at(later, Event::NodeHoldTimer { node, router, session });
             }
             self.note(|| format!("node-{node} receives nothing from router {router}"));
             self.session_ended(node, router);
@@ -284,10 +289,10 @@ impl World {
             return;
         }
         for node in 0..NODES {
-            if let Some(session) = self.routers[router].neighbours[node].session {
+            if let Some(session) = self.routers[router].neighbors[node].session {
                 self.router_drops(node, router, session);
-                self.after(5, Event::PeerGone { node, router, session });
-                self.after(self.setting.hold, Event::NothingHeard { node, router, session });
+                self.after(5, Event::NodeSeesClose { node, router, session });
+                self.after(self.scenario.hold, Event::NodeHoldTimer { node, router, session });
             }
         }
         if self.routers[router].route(NODES).is_some() {
@@ -295,7 +300,7 @@ impl World {
             self.after(RESTART, Event::KubeVipRoute { router, announced: true });
         }
         for other in 0..self.routers.len() {
-            if self.setting.fabric.joined(router, other) {
+            if self.scenario.fabric.joined(router, other) {
                 self.take_route(router, NODES + 1 + other, None);
                 self.take_route(other, NODES + 1 + router, None);
                 self.propagate_to(other, router, RESTART);
@@ -304,18 +309,18 @@ impl World {
         }
     }
 
-    /// Where a packet that comes to this router ends; in a LAN, a neighbour's.
+    /// The destination of a packet that arrives at this router or, in ARP mode, that a neighbor sends.
     pub(crate) fn probe(&self, router: usize) -> Reached {
-        if self.setting.fabric == Fabric::Lan {
-            return self.ask_neighbours();
+        if self.scenario.fabric == Fabric::Lan {
+            return self.arp_target();
         }
         let mut at = router;
         for _ in 0..=self.routers.len() {
             match self.routers[at].best {
                 Some(NODES) => return Reached::Node(NODES),
                 Some(node) if node < NODES => {
-                    let it = &self.nodes[node];
-                    return if it.bound && !self.cut(node) { Reached::Node(node) } else { Reached::Nowhere };
+                    let host = &self.nodes[node];
+                    return if host.bound && !self.cut(node) { Reached::Node(node) } else { Reached::Nowhere };
                 }
                 Some(next) => at = next - NODES - 1,
                 None => return Reached::Nowhere,

@@ -6,154 +6,165 @@ use vipcast::election::elector::Elector;
 use vipcast::time::{Instant, LATE, Until, lifetime};
 use vipcast::vip::{self, Lifetimes, VipSet, Wish};
 
-use crate::Broken;
+use crate::Defect;
 use crate::clock::Ms;
 use crate::fabric::Reached;
 use crate::node::Announcement;
 use crate::plan::{Fabric, NODES, millis};
-use crate::speaking::{Target, VIP};
+use crate::speaker::{Target, VIP};
 use crate::world::{Event, World};
 
-/// How soon another machine is contradicted.
-const CONTRADICTED: Ms = 50;
-/// How often it is said again.
-const EVERY: Ms = 3000;
+/// The delay before an address is defended.
+const DEFEND_DELAY: Ms = 50;
+/// The interval of periodic gratuitous ARP.
+const GARP_INTERVAL: Ms = 3000;
 
-/// What a node is to its neighbours.
+/// A node's state in ARP mode.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Neighbour {
-    /// When its kernel lets go of the address by itself, on its own clock. This outlives the process.
+pub(crate) struct Neighbor {
+    /// When the kernel expires the address, on the node's clock. This outlives the process.
     expires: Option<Instant>,
-    /// The process that had it bound, and when that last asked for what entitles it.
+    /// The process that bound the address, and when it sent the write that entitled it.
     pub bound_by: u32,
     pub entitled_at: Ms,
-    /// What the process knows of that.
+    /// The lifetimes that the process has set.
     lifetimes: Lifetimes,
-    /// Until when.
-    said: Option<(Announcement, Option<Instant>)>,
-    says_at: Ms,
-    /// The next holder was heard: the address is left to it.
-    is_gone: bool,
+    /// What the process announces, and until when.
+    announcement: Option<(Announcement, Option<Instant>)>,
+    next_garp_at: Ms,
+    /// Whether the successor has announced the address, so that this node has given it up.
+    has_yielded: bool,
 }
 
-impl Neighbour {
-    /// Ends what belonged to the process.
+impl Neighbor {
+    /// Clears the state of the process.
     pub(crate) fn forget(&mut self) {
-        (self.lifetimes, self.said, self.is_gone) = (Lifetimes::default(), None, false);
+        self.lifetimes = Lifetimes::default();
+        self.announcement = None;
+        self.has_yielded = false;
     }
 
-    /// Whether its process says that it has the address.
-    pub(crate) fn speaks(&self) -> bool {
-        self.said.is_some()
+    /// Whether the process announces the address.
+    pub(crate) fn is_announcing(&self) -> bool {
+        self.announcement.is_some()
     }
 }
 
 impl World {
     /// Whether this node's kernel answers for the address.
     pub(crate) fn has_address(&self, node: usize) -> bool {
-        let it = &self.nodes[node];
-        it.bound && it.lan.expires.is_none_or(|end| it.clock.now(self.now) < end)
+        let host = &self.nodes[node];
+        host.bound && host.lan.expires.is_none_or(|end| host.clock.now(self.now) < end)
     }
 
-    /// Binds the address for as long as the process may have it; in a LAN the kernel lets go by itself.
+    /// Binds the address. In ARP mode it gets a lifetime that ends by `until`.
     pub(crate) fn hold(&mut self, node: usize, until: Option<Instant>) {
-        let it = &mut self.nodes[node];
-        if self.setting.fabric != Fabric::Lan || self.broken == Some(Broken::NoLifetime) {
-            return it.bound = true;
+        let host = &mut self.nodes[node];
+        if self.scenario.fabric != Fabric::Lan || self.defect == Some(Defect::NoLifetime) {
+            host.bound = true;
+            return;
         }
-        let (now, until) = (it.clock.now(self.now), until.map_or(Until::Forever, Until::At));
+        let now = host.clock.now(self.now);
+        let until = until.map_or(Until::Forever, Until::At);
         let Some(seconds) = lifetime(until, now) else { return };
-        let late = Duration::from_millis(it.random.below(millis(LATE)).unsigned_abs());
+        let late = Duration::from_millis(host.random.below(millis(LATE)).unsigned_abs());
         let end = now + Duration::from_secs(seconds.into()) + late;
-        it.lan.lifetimes.tell(VIP, until, now);
-        (it.bound, it.lan.expires, it.lan.bound_by) = (true, Some(end), it.life);
-        it.lan.entitled_at = it.grant.map_or(self.now, |grant| grant.sent);
-        let at = it.clock.when(end, self.now) + 1;
-        self.at(at, Event::Look);
+        host.lan.lifetimes.tell(VIP, until, now);
+        host.bound = true;
+        host.lan.expires = Some(end);
+        host.lan.bound_by = host.incarnation;
+        host.lan.entitled_at = host.grant.map_or(self.now, |grant| grant.sent);
+        let at = host.clock.when(end, self.now) + 1;
+        self.at(at, Event::Check);
     }
 
-    /// What is left of what this process wants when the next holder was heard: nothing.
-    pub(crate) fn unless_gone(&mut self, node: usize, target: Target) -> Target {
-        let it = &mut self.nodes[node];
-        it.lan.is_gone &= it.elector.as_ref().is_some_and(Elector::is_ending);
-        target.filter(|_| !it.lan.is_gone)
+    /// Returns `target`, unless the node has yielded the address to its successor.
+    pub(crate) fn unless_yielded(&mut self, node: usize, target: Target) -> Target {
+        let host = &mut self.nodes[node];
+        host.lan.has_yielded &= host.elector.as_ref().is_some_and(Elector::is_ending);
+        if host.lan.has_yielded { None } else { target }
     }
 
-    /// Brings the kernel and the neighbours up to date; returns when the kernel is to hear of it next.
-    pub(crate) fn tell_neighbours(&mut self, node: usize, target: Target) -> Option<Instant> {
-        let life = self.nodes[node].life;
-        let Some((said, until)) = target.filter(|_| self.setting.fabric == Fabric::Lan) else {
-            self.nodes[node].lan.said = None;
+    /// Renews the address and announces a new term. Returns when the lifetime must be extended next.
+    pub(crate) fn update_arp(&mut self, node: usize, target: Target) -> Option<Instant> {
+        let incarnation = self.nodes[node].incarnation;
+        if self.scenario.fabric != Fabric::Lan {
+            return None;
+        }
+        let Some((announcement, until)) = target else {
+            self.nodes[node].lan.announcement = None;
             return None;
         };
-        let announcement = vip::Announcement::new(until.map_or(Until::Forever, Until::At));
-        let wanted = VipSet::from([(VIP, Wish::Announce(announcement))]);
+        let renewal = vip::Announcement::new(until.map_or(Until::Forever, Until::At));
+        let wanted = VipSet::from([(VIP, Wish::Announce(renewal))]);
         let now = self.nodes[node].clock.now(self.now);
         if !self.nodes[node].lan.lifetimes.due(&wanted, now).is_empty() {
             self.hold(node, until);
         }
         let lan = &mut self.nodes[node].lan;
-        if lan.said.replace((said, until)).is_none_or(|(before, _)| before.term != said.term) {
-            lan.says_at = self.now;
-            self.say_to_neighbours(node, life);
+        if lan.announcement.replace((announcement, until)).is_none_or(|(before, _)| before.term != announcement.term) {
+            lan.next_garp_at = self.now;
+            self.send_garp(node, incarnation);
         }
         self.nodes[node].lan.lifetimes.next(&wanted, now)
     }
 
-    /// A gratuitous ARP, and the next one later.
-    pub(crate) fn say_to_neighbours(&mut self, node: usize, life: u32) {
-        let it = &mut self.nodes[node];
-        let is_due = it.life == life && self.now >= it.lan.says_at;
-        let Some((said, until)) = it.lan.said.filter(|_| is_due) else { return };
-        let is_ending = it.elector.as_ref().is_some_and(Elector::is_ending);
-        // It may have slept; and the last word is to be the next holder's.
-        if until.is_some_and(|until| it.clock.now(self.now) >= until) || is_ending {
-            return self.after(EVERY, Event::Say { node, life });
+    /// Sends a gratuitous ARP, and schedules the next one.
+    pub(crate) fn send_garp(&mut self, node: usize, incarnation: u32) {
+        let host = &mut self.nodes[node];
+        if host.incarnation != incarnation || self.now < host.lan.next_garp_at {
+            return;
         }
-        it.lan.says_at = self.now + EVERY;
-        let delay = 1 + it.random.below(5);
-        self.after(EVERY, Event::Say { node, life });
+        let Some((announcement, until)) = host.lan.announcement else { return };
+        let is_ending = host.elector.as_ref().is_some_and(Elector::is_ending);
+        // The entitlement may have ended during a pause, and the successor must be the last to announce.
+        if until.is_some_and(|until| host.clock.now(self.now) >= until) || is_ending {
+            return self.after(GARP_INTERVAL, Event::SendGarp { node, incarnation });
+        }
+        host.lan.next_garp_at = self.now + GARP_INTERVAL;
+        let delay = 1 + host.random.below(5);
+        self.after(GARP_INTERVAL, Event::SendGarp { node, incarnation });
         if self.cut(node) {
             return;
         }
-        self.note(|| format!("node-{node} sends gratuitous ARP, term {}", said.term));
-        self.wrote_route(node, said);
-        self.after(delay, Event::Turn { to: node });
+        self.note(|| format!("node-{node} sends gratuitous ARP, term {}", announcement.term));
+        self.check_advertisement(node, announcement);
+        self.after(delay, Event::ArpCacheUpdate { to: node });
         for other in 0..NODES {
             if other != node && !self.cut(other) {
-                let life = self.nodes[other].life;
-                self.after(delay, Event::Heard { node: other, life });
+                let incarnation = self.nodes[other].incarnation;
+                self.after(delay, Event::GarpReceived { node: other, incarnation });
             }
         }
     }
 
-    /// Another machine has the address: the next holder, or somebody who is to hear that it is here.
-    pub(crate) fn hear_neighbour(&mut self, node: usize, life: u32) {
-        let it = &mut self.nodes[node];
-        if it.life != life || !it.lan.speaks() {
+    /// Yields the address during a handover, and defends it otherwise.
+    pub(crate) fn receive_garp(&mut self, node: usize, incarnation: u32) {
+        let host = &mut self.nodes[node];
+        if host.incarnation != incarnation || !host.lan.is_announcing() {
             return;
         }
-        if it.elector.as_ref().is_some_and(Elector::is_ending) {
-            it.lan.is_gone = true;
-            return self.speak(node, life);
+        if host.elector.as_ref().is_some_and(Elector::is_ending) {
+            host.lan.has_yielded = true;
+            return self.reconcile(node, incarnation);
         }
-        it.lan.says_at = it.lan.says_at.min(self.now + CONTRADICTED);
-        let at = it.lan.says_at.max(self.now);
-        self.at(at, Event::Say { node, life });
+        host.lan.next_garp_at = host.lan.next_garp_at.min(self.now + DEFEND_DELAY);
+        let at = host.lan.next_garp_at.max(self.now);
+        self.at(at, Event::SendGarp { node, incarnation });
     }
 
-    /// The link went or came: that counts at once, and who has the address says so again.
-    pub(crate) fn look_at_link(&mut self, node: usize) {
-        let it = &mut self.nodes[node];
-        let life = it.life;
-        it.lan.says_at = self.now;
-        self.after(0, Event::Say { node, life });
-        self.after(0, Event::Assess { node, life });
+    /// A change of the link affects the node's health at once, and makes an owner announce again.
+    pub(crate) fn handle_link_change(&mut self, node: usize) {
+        let host = &mut self.nodes[node];
+        let incarnation = host.incarnation;
+        host.lan.next_garp_at = self.now;
+        self.after(0, Event::SendGarp { node, incarnation });
+        self.after(0, Event::CheckHealth { node, incarnation });
     }
 
-    /// Where a packet of a neighbour ends.
-    pub(crate) fn ask_neighbours(&self) -> Reached {
-        let reached = self.turned_to.filter(|&node| self.has_address(node) && !self.cut(node));
+    /// The destination of a neighbor's packet.
+    pub(crate) fn arp_target(&self) -> Reached {
+        let reached = self.arp_cache.filter(|&node| self.has_address(node) && !self.cut(node));
         reached.map_or(Reached::Nowhere, Reached::Node)
     }
 }

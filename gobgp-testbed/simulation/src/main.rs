@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use vipcast_simulation::{Broken, explain, play, tell};
+use vipcast_simulation::{Defect, explain, run_seed, trace};
 
 const HELP: &str = "\
 simulate: vipcast's failover on a simulated clock
@@ -23,42 +23,42 @@ Exit code: 0 all invariants held, 1 an invariant was violated, 2 usage error.";
 const BATCH: u64 = 50;
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    match parse(&words) {
-        Ok(Order::Tell(seed)) => {
-            println!("{}", tell(seed));
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    match parse(&args) {
+        Ok(Command::Trace(seed)) => {
+            println!("{}", trace(seed));
             ExitCode::SUCCESS
         }
-        Ok(Order::Play(seeds, broken)) => match first_failure(&seeds, broken) {
+        Ok(Command::Run(seeds, defect)) => match first_failure(&seeds, defect) {
             Ok(events) => {
                 println!("{} seeds, {events} events: all invariants held", seeds.end - seeds.start);
                 ExitCode::SUCCESS
             }
             Err(seed) => {
-                println!("{}", explain(seed, broken).unwrap_or_default());
+                println!("{}", explain(seed, defect).unwrap_or_default());
                 ExitCode::FAILURE
             }
         },
         Err(text) => {
-            // Whoever reads it may be gone.
+            // The reader may have closed the pipe.
             let _ = writeln!(std::io::stderr(), "simulate: {text}\n\n{HELP}");
             ExitCode::from(2)
         }
     }
 }
 
-/// What is asked for.
-enum Order {
-    Play(Range<u64>, Option<Broken>),
-    Tell(u64),
+/// The parsed command line.
+enum Command {
+    Run(Range<u64>, Option<Defect>),
+    Trace(u64),
 }
 
-fn parse(words: &[String]) -> Result<Order, String> {
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    match words.as_slice() {
-        ["tell", seed] => Ok(Order::Tell(number(seed)?)),
-        [seeds] => Ok(Order::Play(range(seeds)?, None)),
-        [seeds, "--broken", kind] => Ok(Order::Play(range(seeds)?, Some(kind.parse()?))),
+fn parse(args: &[String]) -> Result<Command, String> {
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    match args.as_slice() {
+        ["tell", seed] => Ok(Command::Trace(number(seed)?)),
+        [seeds] => Ok(Command::Run(range(seeds)?, None)),
+        [seeds, "--broken", kind] => Ok(Command::Run(range(seeds)?, Some(kind.parse()?))),
         _ => Err("expected a seed or a range of seeds".to_owned()),
     }
 }
@@ -79,8 +79,10 @@ fn range(text: &str) -> Result<Range<u64>, String> {
 }
 
 /// The number of events, or the lowest seed that fails.
-fn first_failure(seeds: &Range<u64>, broken: Option<Broken>) -> Result<u64, u64> {
-    let (next, failed, events) = (AtomicU64::new(seeds.start), AtomicU64::new(u64::MAX), AtomicU64::new(0));
+fn first_failure(seeds: &Range<u64>, defect: Option<Defect>) -> Result<u64, u64> {
+    let next = AtomicU64::new(seeds.start);
+    let failed = AtomicU64::new(u64::MAX);
+    let events = AtomicU64::new(0);
     let work = || {
         loop {
             let first = next.fetch_add(BATCH, Ordering::Relaxed);
@@ -88,7 +90,7 @@ fn first_failure(seeds: &Range<u64>, broken: Option<Broken>) -> Result<u64, u64>
                 return;
             }
             for seed in first..seeds.end.min(first + BATCH) {
-                match play(seed, broken) {
+                match run_seed(seed, defect) {
                     Ok(count) => {
                         events.fetch_add(count, Ordering::Relaxed);
                     }
@@ -101,7 +103,11 @@ fn first_failure(seeds: &Range<u64>, broken: Option<Broken>) -> Result<u64, u64>
         }
     };
     let threads = thread::available_parallelism().map_or(1, usize::from);
-    thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(work);
+        }
+    });
     match failed.into_inner() {
         u64::MAX => Ok(events.into_inner()),
         seed => Err(seed),

@@ -9,9 +9,9 @@ use vipcast::election::record::Spec;
 use vipcast::time::Instant;
 use vipcast::vip::{Fitness, Preference};
 
+use crate::client_go::GoCandidate;
 use crate::clock::{Clock, Ms};
-use crate::gocandidate::GoCandidate;
-use crate::lan::Neighbour;
+use crate::lan::Neighbor;
 use crate::members::Member;
 use crate::plan::NODES;
 use crate::random::Random;
@@ -19,7 +19,7 @@ use crate::random::Random;
 /// The route as a node announces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Announcement {
-    /// Zero for a standby's.
+    /// Zero for a standby route.
     pub term: u64,
     pub preference: Preference,
     pub standby: bool,
@@ -28,44 +28,44 @@ pub(crate) struct Announcement {
 /// One session, seen from the node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Session {
-    /// Its number; `None`: down.
+    /// Its number, or `None` if it is down.
     pub up: Option<u32>,
-    /// What the router has of us, and until when it may.
+    /// The advertised route and its deadline.
     pub sent: Option<(Announcement, Option<Instant>)>,
-    /// A withdrawal that is not acknowledged: when what it withdraws ends.
+    /// The deadline of a route whose withdrawal is not acknowledged.
     pub withdrawn: Option<Option<Instant>>,
     /// Messages that are not acknowledged.
     pub unacknowledged: u32,
-    /// When the last of them arrives: in order.
+    /// When the last of them arrives. They arrive in order.
     pub arrives: Ms,
 }
 
-/// What goes wrong between a node and the API.
+/// The faults between a node and the API.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ApiLink {
-    /// Nothing that it sends is answered until then …
+    /// No request gets a response until then.
     pub cut_until: Ms,
-    /// … though it may arrive.
-    pub heard: bool,
-    pub storm_until: Ms,
+    /// Whether requests still arrive meanwhile.
+    pub requests_arrive: bool,
+    pub degraded_until: Ms,
     pub lost: i64,
     pub late: i64,
 }
 
-/// How a process stands that was told to leave.
+/// The shutdown phase of a process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Leaving {
     #[default]
     No,
-    /// Another is to take the lease before it falls silent.
+    /// It waits for a successor before it withdraws.
     HandingOver,
     /// It withdraws.
     Quiet,
-    /// It gives the lease back.
+    /// It releases the lease.
     Releasing,
 }
 
-/// What the API's history entitles a process to: the independent account.
+/// A process's entitlement, derived from the API's history without the elector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Grant {
     /// On the node's clock.
@@ -78,39 +78,39 @@ pub(crate) struct Node {
     pub clock: Clock,
     pub random: Random,
     pub powered: bool,
-    /// The process; `None`: there is none.
+    /// The process, if one runs.
     pub elector: Option<Elector>,
     /// Counts processes.
-    pub life: u32,
+    pub incarnation: u32,
     pub frozen_until: Ms,
     pub hung_until: Ms,
     pub leaving: Leaving,
-    /// When a process that leaves has left: how long until the next one comes.
-    pub back: Ms,
+    /// The delay between the end of a graceful shutdown and the next process.
+    pub restart_after: Ms,
 
     pub fitness: Fitness,
     pub started: Ms,
-    /// When its first session came up or its last one went down.
-    pub heard_at: Ms,
+    /// When a session was last established or closed.
+    pub session_changed_at: Ms,
     pub unfit_until: Ms,
     pub drained_until: Ms,
-    /// What it knows of the others.
+    /// The other candidates.
     pub table: Table,
-    pub noted_at: Ms,
-    /// When some of that is too old.
-    pub aging_at: Option<Instant>,
-    /// The term in which its routes are out, as the elector was told.
-    pub told: Option<u64>,
+    pub candidate_watch_until: Ms,
+    /// When the next of them expires.
+    pub candidates_expire_at: Option<Instant>,
+    /// The term that was reported to the elector as advertised.
+    pub announced_term: Option<u64>,
 
     pub api: ApiLink,
     pub member: Member,
-    /// The attempt that is awaited.
+    /// The request in flight.
     pub awaits: Option<u64>,
-    /// The last attempt for which two servers were asked.
+    /// The last request that was hedged.
     pub doubled: Option<u64>,
-    /// What the speaker was last told.
+    /// The leadership that the speaker last received.
     pub published: Leadership,
-    /// When the elector has something to do, on its own clock and on the simulation's.
+    /// The elector's deadline, on its own clock and on the simulation's.
     pub due: Option<(Instant, Ms)>,
     pub watch_until: Ms,
     pub stalled_until: Ms,
@@ -122,25 +122,26 @@ pub(crate) struct Node {
     pub late: Ms,
     pub bound: bool,
     pub binding: bool,
-    /// What the LAN has to do with it, where there is one.
-    pub lan: Neighbour,
+    /// The state in ARP mode.
+    pub lan: Neighbor,
     /// By router.
     pub sessions: Vec<Session>,
-    pub speaks_at: Option<Ms>,
+    pub next_reconcile_at: Option<Ms>,
     pub watchdog_at: Option<Ms>,
     pub grant: Option<Grant>,
-    /// The same for a standby, and the record by which it was, with when it came first.
+    /// The deadline of a standby route. `seen_record` is the record behind it, with the time of its first arrival.
     pub standby_grant: Option<Instant>,
-    pub informed: Option<(Spec, Ms)>,
-    /// For a defect that is made on purpose: how long the last successful write took, and what it believes by that.
-    pub stretched: Option<(Instant, u64)>,
-    pub took: Ms,
+    pub seen_record: Option<(Spec, Ms)>,
+    /// The entitlement and term that a defect makes the process assume. `last_write_time` is the duration of its last
+    /// write.
+    pub defective_grant: Option<(Instant, u64)>,
+    pub last_write_time: Ms,
 }
 
 impl Node {
     pub(crate) fn new(index: usize, seed: u64, routers: usize) -> Self {
         let mut random = Random::new(seed, 10 + u64::try_from(index).unwrap_or(0));
-        // Up to 1 % of drift and half a minute on the wall.
+        // Up to 1 % of drift, and a wall clock that is off by up to 30 s.
         let clock = Clock::new(
             random.below(1_000_000_000),
             random.between(-10_000, 10_000),
@@ -151,20 +152,20 @@ impl Node {
             random,
             powered: true,
             elector: None,
-            life: 0,
+            incarnation: 0,
             frozen_until: 0,
             hung_until: 0,
             leaving: Leaving::No,
-            back: 0,
+            restart_after: 0,
             fitness: Fitness::Unknown,
             started: 0,
-            heard_at: 0,
+            session_changed_at: 0,
             unfit_until: 0,
             drained_until: 0,
             table: Table::new(Instant::from_boot(Duration::ZERO), ""),
-            noted_at: 0,
-            aging_at: None,
-            told: None,
+            candidate_watch_until: 0,
+            candidates_expire_at: None,
+            announced_term: None,
             api: ApiLink::default(),
             member: Member::default(),
             awaits: None,
@@ -180,46 +181,55 @@ impl Node {
             late: 0,
             bound: false,
             binding: false,
-            lan: Neighbour::default(),
+            lan: Neighbor::default(),
             sessions: vec![Session::default(); routers],
-            speaks_at: None,
+            next_reconcile_at: None,
             watchdog_at: None,
             grant: None,
             standby_grant: None,
-            informed: None,
-            stretched: None,
-            took: 0,
+            seen_record: None,
+            defective_grant: None,
+            last_write_time: 0,
         }
     }
 
-    /// Whether any router or neighbour may turn to this process, as far as the process knows.
+    /// Whether the process advertises the VIP as a leader, to a router or on the LAN.
     pub(crate) fn leads(&self) -> bool {
-        let leads = |(said, _): (Announcement, _)| !said.standby;
-        let is_told = |session: &Session| session.up.is_some() && session.sent.is_some_and(leads);
-        self.lan.speaks() || self.sessions.iter().any(is_told)
+        let leads = |(announcement, _): (Announcement, _)| !announcement.standby;
+        let has_leader_route = |session: &Session| session.up.is_some() && session.sent.is_some_and(leads);
+        self.lan.is_announcing() || self.sessions.iter().any(has_leader_route)
     }
 
-    /// The same for a standby's route.
+    /// Whether it advertises a standby route.
     pub(crate) fn stands_by(&self) -> bool {
-        let stands_by = |(said, _): (Announcement, _)| said.standby;
+        let stands_by = |(announcement, _): (Announcement, _)| announcement.standby;
         self.sessions.iter().any(|session| session.up.is_some() && session.sent.is_some_and(stands_by))
     }
 
-    /// Whether its process runs, and runs freely.
+    /// Whether its process exists and is neither frozen nor hung.
     pub(crate) fn runs(&self, now: Ms) -> bool {
         self.elector.is_some() && now >= self.frozen_until && now >= self.hung_until
     }
 
-    /// Ends whatever belonged to its process.
+    /// Clears the state of the process.
     pub(crate) fn clear(&mut self) {
         self.elector = None;
         self.published = Leadership::UNKNOWN;
-        (self.frozen_until, self.hung_until, self.leaving) = (0, 0, Leaving::No);
-        (self.awaits, self.doubled, self.due) = (None, None, None);
-        (self.speaks_at, self.watchdog_at) = (None, None);
-        (self.aging_at, self.told) = (None, None);
-        (self.binding, self.grant, self.stretched) = (false, None, None);
-        (self.standby_grant, self.informed) = (None, None);
+        self.frozen_until = 0;
+        self.hung_until = 0;
+        self.leaving = Leaving::No;
+        self.awaits = None;
+        self.doubled = None;
+        self.due = None;
+        self.next_reconcile_at = None;
+        self.watchdog_at = None;
+        self.candidates_expire_at = None;
+        self.announced_term = None;
+        self.binding = false;
+        self.grant = None;
+        self.defective_grant = None;
+        self.standby_grant = None;
+        self.seen_record = None;
         self.sessions.fill(Session::default());
         self.lan.forget();
     }
@@ -229,7 +239,7 @@ impl Node {
 pub(crate) struct KubeVip {
     pub candidate: GoCandidate,
     pub attempt: u64,
-    /// In microseconds.
+    /// The offset of its wall clock, in microseconds.
     pub wall: i64,
     pub announces: bool,
     pub api: ApiLink,

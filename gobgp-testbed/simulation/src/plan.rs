@@ -7,34 +7,34 @@ use vipcast::config::{LeaseConfig, ROUTER_SLACK};
 use vipcast::election::fence::DEFAULT_STEP;
 
 use crate::clock::Ms;
-use crate::process::LEAVES;
+use crate::process::SHUTDOWN_TIME;
 use crate::random::Random;
 use crate::world::NODES_AS;
 
 /// Nodes that run vipcast.
 pub(crate) const NODES: usize = 3;
-/// The first node's AS, where that is another.
+/// The first node's AS, if it differs from that of the others.
 const FOREIGN_AS: u32 = 65_001;
-/// No mishap begins later.
-const LAST_MISHAP: Ms = 60_000;
-/// The first one, when everybody has started.
-const FIRST_MISHAP: Ms = 5000;
-/// The longest time that anything lasts.
-const LONGEST: Ms = 25_000;
-/// How long an API server that was unfit is after its end.
-const RECOVERS: Ms = 5000;
+/// No fault begins later.
+const LAST_FAULT_AT: Ms = 60_000;
+/// The earliest fault, after all nodes have started.
+const FIRST_FAULT_AT: Ms = 5000;
+/// The longest duration of a fault.
+const MAX_FAULT_DURATION: Ms = 25_000;
+/// How long a node may stay unhealthy after its API server has recovered.
+const RECOVERY_TIME: Ms = 5000;
 
-/// Which mishaps may happen.
+/// The kinds of faults in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Faults {
+pub enum FaultProfile {
     /// Networks, processes, machines and clocks.
     Network,
-    /// Also the Lease object: it is deleted and restored.
+    /// Also deletions and restores of the Lease.
     Object,
-    /// None: one node after the other leaves, is drained, or has an API server that fails.
-    Orderly,
-    /// API servers that answer every other check for ten minutes: one node's, or everybody's.
-    Unsteady,
+    /// One node after another shuts down, is drained, or has a failing API server.
+    Planned,
+    /// The API server of one node or of all fails every other check for ten minutes.
+    Flapping,
 }
 
 /// How routers and nodes are wired.
@@ -48,12 +48,12 @@ pub(crate) enum Fabric {
     Pair,
     /// The first node behind one leaf, the others behind another, a spine above: three ASes.
     LeafSpine,
-    /// No router: nodes and clients are neighbours, and hear of the VIP by ARP.
+    /// No router: nodes and clients share a LAN, and the VIP is announced by ARP.
     Lan,
 }
 
 impl Fabric {
-    /// How many routers there are; the last is the one that clients come by.
+    /// The number of routers. Clients enter through the last one.
     pub(crate) fn routers(self) -> usize {
         match self {
             Self::One | Self::Internal => 1,
@@ -63,7 +63,7 @@ impl Fabric {
         }
     }
 
-    /// From how many places clients come.
+    /// The number of points from which traffic is checked.
     pub(crate) fn places(self) -> usize {
         self.routers().max(1)
     }
@@ -83,34 +83,34 @@ impl Fabric {
     }
 }
 
-/// What stays the same in a run.
+/// What stays the same throughout a run.
 #[derive(Clone, Debug)]
-pub(crate) struct Setting {
-    pub faults: Faults,
+pub(crate) struct Scenario {
+    pub faults: FaultProfile,
     pub lease: LeaseConfig,
     pub fabric: Fabric,
     /// The hold time of all sessions.
     pub hold: Ms,
-    /// How long BFD needs to notice silence, where it runs.
+    /// The BFD detection time, if BFD is on.
     pub bfd: Option<Ms>,
-    /// kube-vip stands for election too.
+    /// Whether kube-vip is a candidate too.
     pub kube_vip: bool,
-    /// Every fit node that does not hold the lease stands by.
+    /// Whether healthy followers advertise standby routes.
     pub standby: bool,
-    /// The step of the AS-path fence, where it is configured.
+    /// The step of the AS-path fence, if it is configured.
     pub step: Option<u8>,
-    /// The first node is in another AS than the others.
-    pub foreign: bool,
-    /// Nobody may write candidates' Leases.
-    pub mute: bool,
-    /// The nodes keep the Lease themselves.
+    /// Whether the first node is in another AS than the others.
+    pub has_mixed_as: bool,
+    /// Whether the API denies writes to candidate Leases.
+    pub denies_candidate_leases: bool,
+    /// Whether the nodes store the Lease themselves.
     pub members: bool,
 }
 
-impl Setting {
-    pub(crate) fn of(seed: u64, faults: Faults) -> Self {
+impl Scenario {
+    pub(crate) fn of(seed: u64, faults: FaultProfile) -> Self {
         let mut random = Random::new(seed, 1);
-        let (duration, renew, retry) = if random.chance(50) { (15, 10, 2) } else { (5, 3, 1) };
+        let [duration, renew, retry] = if random.chance(50) { [15, 10, 2] } else { [5, 3, 1] };
         let lease = LeaseConfig {
             name: "plndr-cp-lock".to_owned(),
             namespace: "kube-system".to_owned(),
@@ -121,39 +121,54 @@ impl Setting {
         let fabric = [Fabric::One, Fabric::Internal, Fabric::Pair, Fabric::LeafSpine][random.index(4)];
         let hold = [3000, 9000, 15_000][random.index(3)];
         let bfd = random.chance(30).then(|| random.between(150, 900));
-        let kube_vip = random.chance(30) && matches!(faults, Faults::Network | Faults::Object);
-        // A stream of its own: what came before it was drawn stays as it was.
+        let kube_vip = random.chance(30) && matches!(faults, FaultProfile::Network | FaultProfile::Object);
+        // A separate stream keeps the earlier values of each seed unchanged.
         let mut random = Random::new(seed, 4);
         let standby = random.chance(35);
         let step = random.chance(if fabric == Fabric::LeafSpine { 60 } else { 20 }).then_some(DEFAULT_STEP);
-        let foreign = random.chance(20) && fabric != Fabric::Internal;
-        let mute = random.chance(10) && matches!(faults, Faults::Network | Faults::Object);
-        let setting = Self { faults, lease, fabric, hold, bfd, kube_vip, standby, step, foreign, mute, members: false };
-        let setting = if Random::new(seed, 5).chance(25) { setting.in_a_lan() } else { setting };
-        // Their Lease is neither deleted nor restored, and no kube-vip knows of it.
-        let members = Random::new(seed, 6).chance(20) && faults != Faults::Object;
+        let has_mixed_as = random.chance(20) && fabric != Fabric::Internal;
+        let denies_candidate_leases =
+            random.chance(10) && matches!(faults, FaultProfile::Network | FaultProfile::Object);
+        let scenario = Self {
+            faults,
+            lease,
+            fabric,
+            hold,
+            bfd,
+            kube_vip,
+            standby,
+            step,
+            has_mixed_as,
+            denies_candidate_leases,
+            members: false,
+        };
+        let scenario = if Random::new(seed, 5).chance(25) { scenario.with_arp() } else { scenario };
+        // The members' Lease is never deleted or restored, and kube-vip cannot use it.
+        let members = Random::new(seed, 6).chance(20) && faults != FaultProfile::Object;
         if !members {
-            return setting;
+            return scenario;
         }
-        let lease = if setting.fabric == Fabric::Lan { of_members(setting.lease) } else { setting.lease };
-        Self { members, lease, kube_vip: false, mute: false, ..setting }
+        let lease = if scenario.fabric == Fabric::Lan { member_lease_times(scenario.lease) } else { scenario.lease };
+        Self { members, lease, kube_vip: false, denies_candidate_leases: false, ..scenario }
     }
 
-    /// The same without routers, and so without what is for them. A holder has the address for nearly all of its lease, as
-    /// `config` has it.
-    fn in_a_lan(self) -> Self {
+    /// The same scenario without routers and their options. The renew deadline is raised, as `config` does in ARP mode.
+    fn with_arp(self) -> Self {
         let LeaseConfig { duration, renew_deadline, retry_period, .. } = self.lease;
         let lease = LeaseConfig { renew_deadline: renew_deadline.max(duration - retry_period), ..self.lease };
-        let (fabric, hold, bfd, kube_vip) = (Fabric::Lan, 0, None, false);
-        Self { lease, fabric, hold, bfd, kube_vip, standby: false, step: None, foreign: false, ..self }
+        let fabric = Fabric::Lan;
+        let hold = 0;
+        let bfd = None;
+        let kube_vip = false;
+        Self { lease, fabric, hold, bfd, kube_vip, standby: false, step: None, has_mixed_as: false, ..self }
     }
 
-    /// The AS of a node; of kube-vip's, too.
+    /// The AS of a node, including kube-vip's.
     pub(crate) fn asn(&self, node: usize) -> u32 {
-        if self.foreign && node == 0 { FOREIGN_AS } else { NODES_AS }
+        if self.has_mixed_as && node == 0 { FOREIGN_AS } else { NODES_AS }
     }
 
-    /// For how long routers keep the route of who falls silent, as a node reckons it.
+    /// How long a node assumes that routers keep a failed node's route.
     pub(crate) fn stale(&self) -> Duration {
         Duration::from_millis(u64::try_from(self.hold).unwrap_or(0)) * ROUTER_SLACK
     }
@@ -171,8 +186,8 @@ impl Setting {
     }
 }
 
-/// With the times that `config` gives them in a LAN if nobody says others.
-fn of_members(lease: LeaseConfig) -> LeaseConfig {
+/// The lease with the member election's default times in ARP mode.
+fn member_lease_times(lease: LeaseConfig) -> LeaseConfig {
     let [duration, renew_deadline, retry_period] = [2000, 1600, 400].map(Duration::from_millis);
     LeaseConfig { duration, renew_deadline, retry_period, ..lease }
 }
@@ -181,232 +196,247 @@ pub(crate) fn millis(duration: Duration) -> Ms {
     Ms::try_from(duration.as_millis()).unwrap_or(Ms::MAX)
 }
 
-/// Whom a mishap befalls.
+/// The nodes that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Whom {
-    /// `NODES`: kube-vip, which in any case loses the API.
+pub(crate) enum FaultTarget {
+    /// `NODES` stands for kube-vip, for which every fault is a loss of the API.
     Node(usize),
-    /// Whoever holds the lease at that moment; nobody: nothing happens.
+    /// The leader at that moment, if there is one.
     Holder,
-    /// Everybody else.
+    /// All nodes but the leader.
     Others,
 }
 
-/// What goes wrong. `lasts` is how long.
+/// What fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum What {
-    /// The process is killed and comes back.
+pub(crate) enum FaultKind {
+    /// The process is killed and restarted.
     Kill {
-        back: Ms,
+        restart_after: Ms,
     },
-    /// The machine loses power and comes back.
+    /// The machine loses power and reboots.
     PowerLoss {
-        back: Ms,
+        restart_after: Ms,
     },
-    /// SIGTERM; a new process comes.
+    /// SIGTERM, followed by a new process.
     Leave {
-        back: Ms,
+        restart_after: Ms,
     },
     /// Its API server fails.
     Unfit {
-        lasts: Ms,
+        duration: Ms,
     },
-    /// The same, to the millisecond.
-    Sick {
-        lasts: Ms,
+    /// The node is unhealthy for exactly this long.
+    FailedChecks {
+        duration: Ms,
     },
-    /// Its operator wants it empty.
+    /// The operator drains the node.
     Drain {
-        lasts: Ms,
+        duration: Ms,
     },
     /// SIGSTOP: all threads of the process.
     Freeze {
-        lasts: Ms,
+        duration: Ms,
     },
     /// All tasks hang; the watchdog's thread runs.
     Hang {
-        lasts: Ms,
+        duration: Ms,
     },
-    /// CLOCK_BOOTTIME stands still, the process does not.
+    /// CLOCK_BOOTTIME stops, while the process keeps running.
     StopClock {
-        lasts: Ms,
+        duration: Ms,
     },
     StepWallBack {
         by: Ms,
     },
-    /// Nothing comes from the watch, and it does not end.
+    /// The watch stays open and delivers nothing.
     StallWatch {
-        lasts: Ms,
+        duration: Ms,
     },
     LagWatch {
-        lasts: Ms,
+        duration: Ms,
         lag: Ms,
     },
-    /// API requests and answers are lost and late.
-    Storm {
-        lasts: Ms,
+    /// API requests and responses are lost or delayed, with these probabilities in percent.
+    DegradeApi {
+        duration: Ms,
         lost: i64,
         late: i64,
     },
-    /// No API; `heard`: requests arrive, answers do not.
+    /// No request gets a response, although it may arrive.
     CutApi {
-        lasts: Ms,
-        heard: bool,
+        duration: Ms,
+        requests_arrive: bool,
     },
-    /// No routers, and no clients.
+    /// The node reaches neither routers nor clients.
     CutUplink {
-        lasts: Ms,
+        duration: Ms,
     },
     CutBoth {
-        lasts: Ms,
+        duration: Ms,
     },
-    /// Segments to the routers come late.
+    /// TCP segments to the routers are delayed.
     SlowUplink {
-        lasts: Ms,
+        duration: Ms,
         late: Ms,
     },
     RestartRouter {
         router: usize,
     },
-    /// Somebody annotates the Lease.
+    /// Another client annotates the Lease.
     Annotate,
     Snapshot,
     Restore,
     Delete,
 }
 
-/// One mishap.
+/// A fault and its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Mishap {
+pub(crate) struct Fault {
     pub at: Ms,
-    pub whom: Whom,
-    pub what: What,
+    pub target: FaultTarget,
+    pub kind: FaultKind,
 }
 
-impl fmt::Display for Mishap {
+impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { at, whom, what } = self;
-        match whom {
-            Whom::Node(node) => write!(f, "at {at} ms, node-{node}: {what:?}"),
-            Whom::Holder => write!(f, "at {at} ms, the leader: {what:?}"),
-            Whom::Others => write!(f, "at {at} ms, all followers: {what:?}"),
+        let Self { at, target, kind } = self;
+        match target {
+            FaultTarget::Node(node) => write!(f, "at {at} ms, node-{node}: {kind:?}"),
+            FaultTarget::Holder => write!(f, "at {at} ms, the leader: {kind:?}"),
+            FaultTarget::Others => write!(f, "at {at} ms, all followers: {kind:?}"),
         }
     }
 }
 
-/// The mishaps of this seed, in order.
-pub(crate) fn mishaps(seed: u64, setting: &Setting) -> Vec<Mishap> {
+/// The faults of this seed, ordered by time.
+pub(crate) fn faults(seed: u64, scenario: &Scenario) -> Vec<Fault> {
     let mut random = Random::new(seed, 2);
-    match setting.faults {
-        Faults::Network | Faults::Object => wild(&mut random, setting),
-        Faults::Orderly => orderly(&mut random),
-        Faults::Unsteady => unsteady(&mut random),
+    match scenario.faults {
+        FaultProfile::Network | FaultProfile::Object => random_faults(&mut random, scenario),
+        FaultProfile::Planned => planned(&mut random),
+        FaultProfile::Flapping => flapping(&mut random),
     }
 }
 
-/// Anything at any time.
-fn wild(random: &mut Random, setting: &Setting) -> Vec<Mishap> {
-    let mut at = FIRST_MISHAP;
+/// Faults of any kind, which may overlap.
+fn random_faults(random: &mut Random, scenario: &Scenario) -> Vec<Fault> {
+    let mut at = FIRST_FAULT_AT;
     let mut plan = Vec::new();
-    while at < LAST_MISHAP {
-        let whom = match random.chance(40) {
-            true => Whom::Holder,
-            false if setting.kube_vip && random.chance(30) => Whom::Node(NODES),
-            false => Whom::Node(random.index(NODES)),
+    while at < LAST_FAULT_AT {
+        let target = if random.chance(40) {
+            FaultTarget::Holder
+        } else if scenario.kube_vip && random.chance(30) {
+            FaultTarget::Node(NODES)
+        } else {
+            FaultTarget::Node(random.index(NODES))
         };
-        let what = what(random, setting);
-        plan.push(Mishap { at, whom, what });
-        if matches!(what, What::Leave { .. } | What::Unfit { .. } | What::Drain { .. }) && random.chance(30) {
-            disturb(&mut plan, random, at);
+        let kind = random_kind(random, scenario);
+        plan.push(Fault { at, target, kind });
+        if matches!(kind, FaultKind::Leave { .. } | FaultKind::Unfit { .. } | FaultKind::Drain { .. })
+            && random.chance(30)
+        {
+            disturb_handover(&mut plan, random, at);
         }
         at += random.below(8000);
     }
-    plan.sort_by_key(|mishap| mishap.at);
+    plan.sort_by_key(|fault| fault.at);
     plan
 }
 
-/// One after the other, each with time to end.
-fn orderly(random: &mut Random) -> Vec<Mishap> {
-    const BETWEEN: Ms = 20_000;
-    let mut at = BETWEEN;
+/// Planned moves, each with time to finish before the next.
+fn planned(random: &mut Random) -> Vec<Fault> {
+    const PAUSE: Ms = 20_000;
+    let mut at = PAUSE;
     let plan = (0..4).map(|_| {
-        let whom = if random.chance(70) { Whom::Holder } else { Whom::Node(random.index(NODES)) };
-        let lasts = random.between(3000, 20_000);
-        let what = match random.below(8) {
-            0..3 => What::Leave { back: random.between(100, 5000) },
-            3 | 4 => What::Drain { lasts },
-            5 | 6 => What::Unfit { lasts },
-            _ => What::StepWallBack { by: random.below(20_000) },
+        let target = if random.chance(70) { FaultTarget::Holder } else { FaultTarget::Node(random.index(NODES)) };
+        let duration = random.between(3000, 20_000);
+        let kind = match random.below(8) {
+            0..3 => FaultKind::Leave { restart_after: random.between(100, 5000) },
+            3 | 4 => FaultKind::Drain { duration },
+            5 | 6 => FaultKind::Unfit { duration },
+            _ => FaultKind::StepWallBack { by: random.below(20_000) },
         };
-        let mishap = Mishap { at, whom, what };
-        at += what.lasts() + BETWEEN;
-        mishap
+        let fault = Fault { at, target, kind };
+        at += kind.duration() + PAUSE;
+        fault
     });
     plan.collect()
 }
 
-/// Every check fails or not by a coin; three failures in a row make a node unfit, two successes fit again.
-fn unsteady(random: &mut Random) -> Vec<Mishap> {
-    const FROM: Ms = 25_000;
-    const LASTS: Ms = 600_000;
+/// Half of the checks fail. Three consecutive failures make a node unhealthy, and two successes healthy again.
+fn flapping(random: &mut Random) -> Vec<Fault> {
+    const START: Ms = 25_000;
+    const DURATION: Ms = 600_000;
     const PERIOD: Ms = 1000;
     let nodes = if random.chance(50) { 1 } else { NODES };
     let mut plan = Vec::new();
     for node in 0..nodes {
-        let (mut fit, mut row, mut since) = (true, 0, 0);
-        let mut at = FROM + random.below(PERIOD);
-        while at < FROM + LASTS || !fit {
-            let good = at >= FROM + LASTS || random.chance(50);
-            row = if good == fit { 0 } else { row + 1 };
-            if row == if fit { 3 } else { 2 } {
+        let mut fit = true;
+        let mut streak = 0;
+        let mut since = 0;
+        let mut at = START + random.below(PERIOD);
+        while at < START + DURATION || !fit {
+            let good = at >= START + DURATION || random.chance(50);
+            streak = if good == fit { 0 } else { streak + 1 };
+            if streak == if fit { 3 } else { 2 } {
                 if fit {
                     since = at;
                 } else {
-                    plan.push(Mishap { at: since, whom: Whom::Node(node), what: What::Sick { lasts: at - since } });
+                    plan.push(Fault {
+                        at: since,
+                        target: FaultTarget::Node(node),
+                        kind: FaultKind::FailedChecks { duration: at - since },
+                    });
                 }
-                (fit, row) = (!fit, 0);
+                fit = !fit;
+                streak = 0;
             }
             at += PERIOD;
         }
     }
-    plan.sort_by_key(|mishap| mishap.at);
+    plan.sort_by_key(|fault| fault.at);
     plan
 }
 
-/// What may come between an offer and its end: who offers dies, who is offered sleeps.
-fn disturb(plan: &mut Vec<Mishap>, random: &mut Random, at: Ms) {
-    let lasts = random.between(1000, LONGEST);
-    let sleeper = if random.chance(50) { Whom::Others } else { Whom::Node(random.index(NODES)) };
-    plan.push(Mishap { at: at - random.below(200), whom: sleeper, what: What::Freeze { lasts } });
-    let back = random.between(2000, 20_000);
-    plan.push(Mishap { at: at + random.below(1500), whom: Whom::Holder, what: What::PowerLoss { back } });
+/// Adds faults between an offer and its completion: the leader loses power, and candidates freeze.
+fn disturb_handover(plan: &mut Vec<Fault>, random: &mut Random, at: Ms) {
+    let duration = random.between(1000, MAX_FAULT_DURATION);
+    let frozen = if random.chance(50) { FaultTarget::Others } else { FaultTarget::Node(random.index(NODES)) };
+    plan.push(Fault { at: at - random.below(200), target: frozen, kind: FaultKind::Freeze { duration } });
+    let restart_after = random.between(2000, 20_000);
+    plan.push(Fault {
+        at: at + random.below(1500),
+        target: FaultTarget::Holder,
+        kind: FaultKind::PowerLoss { restart_after },
+    });
 }
 
-/// When everything that these mishaps bring has ended.
-pub(crate) fn calm(plan: &[Mishap]) -> Ms {
-    let end = |mishap: &Mishap| mishap.at + mishap.what.lasts();
-    plan.iter().map(end).max().unwrap_or(0).max(FIRST_MISHAP)
+/// When the last of these faults has ended.
+pub(crate) fn faults_end(plan: &[Fault]) -> Ms {
+    let end = |fault: &Fault| fault.at + fault.kind.duration();
+    plan.iter().map(end).max().unwrap_or(0).max(FIRST_FAULT_AT)
 }
 
-impl What {
-    pub(crate) fn lasts(self) -> Ms {
+impl FaultKind {
+    pub(crate) fn duration(self) -> Ms {
         match self {
-            Self::Kill { back: lasts }
-            | Self::PowerLoss { back: lasts }
-            | Self::Freeze { lasts }
-            | Self::Drain { lasts }
-            | Self::Sick { lasts }
-            | Self::Hang { lasts }
-            | Self::StopClock { lasts }
-            | Self::StallWatch { lasts }
-            | Self::LagWatch { lasts, .. }
-            | Self::Storm { lasts, .. }
-            | Self::CutApi { lasts, .. }
-            | Self::CutUplink { lasts }
-            | Self::CutBoth { lasts }
-            | Self::SlowUplink { lasts, .. } => lasts,
-            Self::Leave { back } => LEAVES + back,
-            Self::Unfit { lasts } => lasts + RECOVERS,
+            Self::Kill { restart_after: duration }
+            | Self::PowerLoss { restart_after: duration }
+            | Self::Freeze { duration }
+            | Self::Drain { duration }
+            | Self::FailedChecks { duration }
+            | Self::Hang { duration }
+            | Self::StopClock { duration }
+            | Self::StallWatch { duration }
+            | Self::LagWatch { duration, .. }
+            | Self::DegradeApi { duration, .. }
+            | Self::CutApi { duration, .. }
+            | Self::CutUplink { duration }
+            | Self::CutBoth { duration }
+            | Self::SlowUplink { duration, .. } => duration,
+            Self::Leave { restart_after } => SHUTDOWN_TIME + restart_after,
+            Self::Unfit { duration } => duration + RECOVERY_TIME,
             Self::StepWallBack { .. }
             | Self::RestartRouter { .. }
             | Self::Annotate
@@ -417,30 +447,30 @@ impl What {
     }
 }
 
-fn what(random: &mut Random, setting: &Setting) -> What {
-    let lasts = random.below(LONGEST);
-    let kinds = if setting.faults == Faults::Object { 26 } else { 22 };
+fn random_kind(random: &mut Random, scenario: &Scenario) -> FaultKind {
+    let duration = random.below(MAX_FAULT_DURATION);
+    let kinds = if scenario.faults == FaultProfile::Object { 26 } else { 22 };
     match random.below(kinds) {
-        0 | 1 => What::Kill { back: random.between(100, 8000) },
-        2 => What::PowerLoss { back: random.between(2000, 20_000) },
-        3 | 20 => What::Leave { back: random.between(500, 8000) },
-        18 | 21 => What::Unfit { lasts },
-        19 => What::Drain { lasts },
-        4 | 5 => What::Freeze { lasts },
-        6 => What::Hang { lasts },
-        7 => What::StopClock { lasts },
-        8 => What::StepWallBack { by: random.below(20_000) },
-        9 => What::StallWatch { lasts },
-        10 => What::LagWatch { lasts, lag: random.below(1500) },
-        11 => What::Storm { lasts, lost: random.below(30), late: random.below(30) },
-        12 => What::CutApi { lasts, heard: random.chance(50) },
-        13 => What::CutUplink { lasts },
-        14 => What::CutBoth { lasts },
-        15 => What::SlowUplink { lasts, late: random.below(400) },
-        16 => What::RestartRouter { router: random.index(setting.fabric.routers()) },
-        17 => What::Annotate,
-        22 => What::Snapshot,
-        23 | 24 => What::Restore,
-        _ => What::Delete,
+        0 | 1 => FaultKind::Kill { restart_after: random.between(100, 8000) },
+        2 => FaultKind::PowerLoss { restart_after: random.between(2000, 20_000) },
+        3 | 20 => FaultKind::Leave { restart_after: random.between(500, 8000) },
+        18 | 21 => FaultKind::Unfit { duration },
+        19 => FaultKind::Drain { duration },
+        4 | 5 => FaultKind::Freeze { duration },
+        6 => FaultKind::Hang { duration },
+        7 => FaultKind::StopClock { duration },
+        8 => FaultKind::StepWallBack { by: random.below(20_000) },
+        9 => FaultKind::StallWatch { duration },
+        10 => FaultKind::LagWatch { duration, lag: random.below(1500) },
+        11 => FaultKind::DegradeApi { duration, lost: random.below(30), late: random.below(30) },
+        12 => FaultKind::CutApi { duration, requests_arrive: random.chance(50) },
+        13 => FaultKind::CutUplink { duration },
+        14 => FaultKind::CutBoth { duration },
+        15 => FaultKind::SlowUplink { duration, late: random.below(400) },
+        16 => FaultKind::RestartRouter { router: random.index(scenario.fabric.routers()) },
+        17 => FaultKind::Annotate,
+        22 => FaultKind::Snapshot,
+        23 | 24 => FaultKind::Restore,
+        _ => FaultKind::Delete,
     }
 }

@@ -36,7 +36,7 @@ impl Random {
         usize::try_from(self.below(i64::try_from(len).unwrap_or(1))).unwrap_or(0)
     }
 
-    /// Whether something happens that does so in `percent` of all cases.
+    /// True with this probability.
     pub(crate) fn chance(&mut self, percent: i64) -> bool {
         self.below(100) < percent
     }

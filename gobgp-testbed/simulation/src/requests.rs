@@ -4,15 +4,15 @@ use vipcast::election::elector::{Attempt, Input, WriteError};
 use vipcast::election::record::{INSTANCE, OFFER, Record, Version};
 use vipcast::time::Instant;
 
-use crate::Broken;
-use crate::api::{Answer, Request};
+use crate::Defect;
+use crate::api::{Request, Response};
+use crate::client_go::NAME;
 use crate::clock::{Clock, Ms};
-use crate::gocandidate::NAME;
 use crate::plan::NODES;
 use crate::random::Random;
-use crate::world::{Asker, Event, World};
+use crate::world::{Caller, Event, World};
 
-/// A record with an old offer in it, as if its holder had made that offer in this very record.
+/// Rewrites an old offer as if the holder had made it in this record.
 #[must_use]
 pub fn as_if_offered(mut record: Record) -> Record {
     let Some(offer) = record.annotations.get(OFFER) else { return record };
@@ -20,131 +20,139 @@ pub fn as_if_offered(mut record: Record) -> Record {
     let stamp = record.term().zip(record.spec.renew_time).zip(record.spec.holder());
     let Some(((term, renewed), holder)) = stamp else { return record };
     let offer = format!("{term} {} {to}", renewed.0);
-    let stranger = (!record.is_of_vipcast()).then(|| format!("{holder}/stale"));
+    let foreign_instance = (!record.is_of_vipcast()).then(|| format!("{holder}/stale"));
     record.annotations.insert(OFFER.to_owned(), offer);
-    if let Some(instance) = stranger {
+    if let Some(instance) = foreign_instance {
         record.annotations.insert(INSTANCE.to_owned(), instance);
     }
     record
 }
 
 impl World {
-    /// Asks the API, and once more where it is silent, as `kube::Route` does.
-    pub(crate) fn ask(&mut self, from: Asker, request: Request) {
-        let limit = self.setting.renew_deadline();
+    /// Sends a request, and hedges it if no response arrives, as `kube::Route` does.
+    pub(crate) fn send_request(&mut self, from: Caller, request: Request) {
+        let limit = self.scenario.renew_deadline();
         self.after(limit, Event::Timeout { from, get: matches!(request, Request::Get) });
-        if self.setting.members {
-            return self.ask_members(from, request);
+        if self.scenario.members {
+            return self.send_to_members(from, request);
         }
         if from.node < NODES {
-            let patience = if self.nodes[from.node].random.chance(50) { limit / 9 } else { limit / 3 };
-            self.after(patience, Event::AskAgain { from, request: Box::new(request.clone()) });
+            let hedge_delay = if self.nodes[from.node].random.chance(50) { limit / 9 } else { limit / 3 };
+            self.after(hedge_delay, Event::Hedge { from, request: Box::new(request.clone()) });
         }
         self.send(from, request);
     }
 
-    pub(crate) fn ask_again(&mut self, from: Asker, request: Request) {
-        let it = &mut self.nodes[from.node];
-        if it.life == from.life && it.awaits == Some(from.attempt) {
-            it.doubled = it.awaits;
+    pub(crate) fn hedge(&mut self, from: Caller, request: Request) {
+        let host = &mut self.nodes[from.node];
+        if host.incarnation == from.incarnation && host.awaits == Some(from.attempt) {
+            host.doubled = host.awaits;
             self.send(from, request);
         }
     }
 
-    /// Sends a request through the network: it may be lost, take long, land after its caller gave up.
-    fn send(&mut self, from: Asker, request: Request) {
-        let limit = self.setting.renew_deadline();
+    /// Sends a request over the network. It may be lost or delayed, and may arrive after its caller has given up.
+    fn send(&mut self, from: Caller, request: Request) {
+        let limit = self.scenario.renew_deadline();
         let now = self.now;
         let (random, api) = match self.nodes.get_mut(from.node) {
             Some(node) => (&mut node.random, node.api),
             None => (&mut self.kube_vip.random, self.kube_vip.api),
         };
-        let (stormy, cut) = (now < api.storm_until, now < api.cut_until);
-        let lost = |random: &mut Random| stormy && random.chance(api.lost);
-        if (cut && !api.heard) || lost(random) {
+        let is_degraded = now < api.degraded_until;
+        let cut = now < api.cut_until;
+        let lost = |random: &mut Random| is_degraded && random.chance(api.lost);
+        if (cut && !api.requests_arrive) || lost(random) {
             return;
         }
-        let there = if stormy && random.chance(api.late) { random.below(limit * 3) } else { random.below(20) };
+        let request_delay =
+            if is_degraded && random.chance(api.late) { random.below(limit * 3) } else { random.below(20) };
         let silent = cut || lost(random);
-        let back = if stormy && random.chance(api.late) { random.below(limit) } else { random.below(20) };
-        self.after(there, Event::Arrive { from, request: Box::new(request), back: (!silent).then_some(back) });
+        let response_delay =
+            if is_degraded && random.chance(api.late) { random.below(limit) } else { random.below(20) };
+        self.after(
+            request_delay,
+            Event::Arrive { from, request: Box::new(request), response_delay: (!silent).then_some(response_delay) },
+        );
     }
 
-    pub(crate) fn arrive(&mut self, from: Asker, request: Request, back: Option<Ms>) {
+    pub(crate) fn arrive(&mut self, from: Caller, request: Request, response_delay: Option<Ms>) {
         let before = self.api.revision();
         let old = self.api.object.clone();
-        let answer = self.api.perform(request);
+        let response = self.api.perform(request);
         if self.api.revision() != before {
             self.written(from, old.as_ref());
-            self.announce();
+            self.notify_watches();
         }
-        if let Some(back) = back {
-            self.after(back, Event::Answer { from, answer: Box::new(answer) });
+        if let Some(response_delay) = response_delay {
+            self.after(response_delay, Event::Response { from, response: Box::new(response) });
         }
     }
 
-    /// Tells every watch, each after its own lag, in order.
-    pub(crate) fn announce(&mut self) {
-        self.look_up_newest();
+    /// Sends the current Lease to every watch, in order and with each node's lag.
+    pub(crate) fn notify_watches(&mut self) {
+        self.update_newest();
         for node in 0..NODES {
             if self.now < self.nodes[node].stalled_until {
                 continue;
             }
-            let it = &mut self.nodes[node];
-            let lag = if self.now < it.lag_until { it.random.below(it.lag) } else { it.random.below(10) };
-            let (version, record) = (self.api.version(), self.api.object.clone());
-            self.tell(node, lag, version, record);
+            let host = &mut self.nodes[node];
+            let lag = if self.now < host.lag_until { host.random.below(host.lag) } else { host.random.below(10) };
+            let version = self.api.version();
+            let record = self.api.object.clone();
+            self.send_watch_event(node, lag, version, record);
         }
     }
 
-    pub(crate) fn see(&mut self, node: usize, life: u32, version: Version, record: Option<Record>) {
-        let record = record.map(|record| self.shown(record));
-        if self.nodes[node].life == life {
-            self.inform(node, record.as_ref());
+    pub(crate) fn see(&mut self, node: usize, incarnation: u32, version: Version, record: Option<Record>) {
+        let record = record.map(|record| self.presented(record));
+        if self.nodes[node].incarnation == incarnation {
+            self.note_record_seen(node, record.as_ref());
         }
-        self.with(node, life, |elector, at| elector.handle(at, Input::Seen { version, record }));
+        self.with(node, incarnation, |elector, at| elector.handle(at, Input::Seen { version, record }));
     }
 
-    /// The record as an elector is shown it. The defect: what it offers always stands.
-    fn shown(&self, record: Record) -> Record {
-        if self.broken == Some(Broken::StaleOffer) { as_if_offered(record) } else { record }
+    /// The record that an elector receives. With the defect, any offer in it is current.
+    fn presented(&self, record: Record) -> Record {
+        if self.defect == Some(Defect::StaleOffer) { as_if_offered(record) } else { record }
     }
 
-    /// A watch begins with a list; it has the object's own version.
+    /// Delivers the list with which a watch begins. It has the object's own version.
     pub(crate) fn list(&mut self, node: usize) {
-        if self.setting.members {
+        if self.scenario.members {
             return self.list_of_members(node);
         }
         let record = self.api.object.clone();
         let version = record.as_ref().map_or_else(|| self.api.version(), |record| record.version.clone());
         let lag = self.nodes[node].random.below(50);
-        self.tell(node, lag, version, record);
+        self.send_watch_event(node, lag, version, record);
     }
 
-    fn tell(&mut self, node: usize, lag: Ms, version: Version, record: Option<Record>) {
-        let it = &mut self.nodes[node];
-        if it.elector.is_some() {
-            it.watch_until = it.watch_until.max(self.now + lag);
-            let (at, life) = (it.watch_until, it.life);
-            self.at(at, Event::Watch { node, life, version, record: record.map(Box::new) });
+    fn send_watch_event(&mut self, node: usize, lag: Ms, version: Version, record: Option<Record>) {
+        let host = &mut self.nodes[node];
+        if host.elector.is_some() {
+            host.watch_until = host.watch_until.max(self.now + lag);
+            let at = host.watch_until;
+            let incarnation = host.incarnation;
+            self.at(at, Event::Watch { node, incarnation, version, record: record.map(Box::new) });
         }
     }
 
-    pub(crate) fn answer(&mut self, from: Asker, answer: Answer) {
+    pub(crate) fn deliver_response(&mut self, from: Caller, response: Response) {
         if from.node == NODES {
-            return self.kube_vip_answer(from, &answer);
+            return self.handle_kube_vip_response(from, &response);
         }
         let attempt = Attempt(from.attempt);
-        let input = match answer {
-            Answer::Got(record) => {
-                let record = record.map(|record| self.shown(record));
-                if self.nodes[from.node].life == from.life {
-                    self.inform(from.node, record.as_ref());
+        let input = match response {
+            Response::Got(record) => {
+                let record = record.map(|record| self.presented(record));
+                if self.nodes[from.node].incarnation == from.incarnation {
+                    self.note_record_seen(from.node, record.as_ref());
                 }
                 Input::Got { attempt, result: Ok(record) }
             }
-            Answer::Wrote(result) => {
-                self.nodes[from.node].took = self.now - from.sent;
+            Response::Wrote(result) => {
+                self.nodes[from.node].last_write_time = self.now - from.sent;
                 let is_doubled = self.nodes[from.node].doubled == Some(from.attempt);
                 let result = result.map_err(|error| match error {
                     WriteError::Conflict | WriteError::AlreadyExists if is_doubled => WriteError::Doubled,
@@ -153,60 +161,63 @@ impl World {
                 Input::Wrote { attempt, result }
             }
         };
-        self.conclude(from, input);
+        self.complete_request(from, input);
     }
 
-    pub(crate) fn time_out(&mut self, from: Asker, get: bool) {
-        let (attempt, text) = (Attempt(from.attempt), "no answer".to_owned());
+    pub(crate) fn time_out(&mut self, from: Caller, get: bool) {
+        let attempt = Attempt(from.attempt);
+        let text = "no answer".to_owned();
         if from.node < NODES {
-            let input = match get {
-                true => Input::Got { attempt, result: Err(text) },
-                false => Input::Wrote { attempt, result: Err(WriteError::Failed(text)) },
+            let input = if get {
+                Input::Got { attempt, result: Err(text) }
+            } else {
+                Input::Wrote { attempt, result: Err(WriteError::Failed(text)) }
             };
-            self.conclude(from, input);
+            self.complete_request(from, input);
         }
     }
 
-    fn conclude(&mut self, from: Asker, input: Input) {
-        let it = &mut self.nodes[from.node];
-        if it.life == from.life && it.awaits == Some(from.attempt) {
-            it.awaits = None;
-            self.with(from.node, from.life, |elector, at| elector.handle(at, input));
+    fn complete_request(&mut self, from: Caller, input: Input) {
+        let host = &mut self.nodes[from.node];
+        if host.incarnation == from.incarnation && host.awaits == Some(from.attempt) {
+            host.awaits = None;
+            self.with(from.node, from.incarnation, |elector, at| elector.handle(at, input));
         }
     }
 
     pub(crate) fn poll(&mut self) {
         self.kube_vip.attempt += 1;
-        let from = Asker {
+        let from = Caller {
             node: NODES,
-            life: 0,
+            incarnation: 0,
             attempt: self.kube_vip.attempt,
             sent: self.now,
             sent_local: Instant::from_boot(std::time::Duration::ZERO),
         };
-        self.ask(from, Request::Get);
-        self.after(self.setting.retry_period(), Event::Poll);
+        self.send_request(from, Request::Get);
+        self.after(self.scenario.retry_period(), Event::Poll);
     }
 
-    fn kube_vip_answer(&mut self, from: Asker, answer: &Answer) {
+    fn handle_kube_vip_response(&mut self, from: Caller, response: &Response) {
         if from.attempt != self.kube_vip.attempt {
             return;
         }
-        let (duration, deadline) = (self.setting.duration(), self.setting.renew_deadline());
+        let duration = self.scenario.duration();
+        let deadline = self.scenario.renew_deadline();
         let wall = Clock::new(0, 0, self.kube_vip.wall).wall(self.now);
-        match answer {
-            Answer::Got(object) => {
+        match response {
+            Response::Got(object) => {
                 if let Some(request) = self.kube_vip.candidate.got(self.now, wall, object.as_ref(), duration) {
-                    self.ask(from, request);
+                    self.send_request(from, request);
                 }
             }
-            Answer::Wrote(result) => {
-                self.kube_vip.candidate.wrote(self.now, answer, deadline);
+            Response::Wrote(result) => {
+                self.kube_vip.candidate.wrote(self.now, response, deadline);
                 if result.as_ref().is_ok_and(|record| record.spec.holder() == Some(NAME)) {
                     self.at(self.kube_vip.candidate.leads_until, Event::KubeVip);
                 }
             }
         }
-        self.kube_vip_speaks();
+        self.update_kube_vip_routes();
     }
 }

@@ -2,71 +2,71 @@
 
 use crate::clock::Ms;
 
-/// Who a route was learned from: a node by its index (the last of them is kube-vip), or a router after them.
+/// The source of a route: the index of a node, of which kube-vip is the last, or of a router after them.
 pub(crate) type Slot = usize;
 
 /// A route to the VIP as a router holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Route {
-    /// Who originated it, and in which term: for the judge, no router sees that.
+    /// The originating node and its term. Only the checker reads them.
     pub node: usize,
     pub term: u64,
     pub standby: bool,
     pub med: Option<u32>,
-    /// As sent on iBGP; on eBGP what every router gives a route: 100.
+    /// As received on iBGP, and the default of 100 on eBGP.
     pub local_pref: u32,
     /// The length of the AS path.
     pub hops: u32,
-    /// The first AS of the path: among its routes alone MED counts.
-    pub neighbour_as: u32,
-    /// The routers in the path, one bit each: a route that comes back is not taken.
+    /// The first AS of the path. MED is compared only among routes with the same one.
+    pub neighbor_as: u32,
+    /// The routers in the path, one bit each, for loop detection.
     pub passed: u8,
     pub internal: bool,
 }
 
-/// How this router's software decides where the rules leave it a choice.
+/// The choices that RFC 4271 leaves to a router's software.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Flavour {
-    /// FRR and GoBGP stay with the older of two eBGP routes; BIRD and OpenBGPD go by the router-ID.
+pub(crate) struct Implementation {
+    /// FRR and GoBGP keep the older of two eBGP routes. BIRD and OpenBGPD compare router IDs.
     pub oldest_wins: bool,
-    /// A new connection of a neighbour that is still held to be Established is refused, not taken in its place.
+    /// Whether a new connection is refused while the neighbor's old session is Established, rather than replacing it.
     pub refuses_second: bool,
 }
 
-/// A neighbour as the router sees it.
+/// A router's state for one neighbor.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Neighbour {
-    /// The session's number; `None`: down.
+pub(crate) struct Neighbor {
+    /// The session's number, or `None` if it is down.
     pub session: Option<u32>,
     pub route: Option<(Route, Ms)>,
-    /// Counts changes between heard and silent, so that an old deadline means nothing.
+    /// Counts the changes of `silent`, so that an outdated timer is ignored.
     pub watch: u32,
     pub silent: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Router {
-    pub flavour: Flavour,
+    pub implementation: Implementation,
     pub asn: u32,
     /// By slot.
-    pub neighbours: Vec<Neighbour>,
+    pub neighbors: Vec<Neighbor>,
     pub best: Option<Slot>,
 }
 
 impl Router {
     pub(crate) fn route(&self, slot: Slot) -> Option<Route> {
-        self.neighbours.get(slot)?.route.map(|(route, _)| route)
+        self.neighbors.get(slot)?.route.map(|(route, _)| route)
     }
 
-    /// Puts in or takes out what a neighbour announces; an unchanged route keeps its age.
-    pub(crate) fn hear(&mut self, slot: Slot, route: Option<Route>, now: Ms) {
-        let neighbour = &mut self.neighbours[slot];
-        if neighbour.route.map(|(known, _)| known) != route {
-            neighbour.route = route.map(|route| (route, now));
+    /// Stores or removes a neighbor's route. An unchanged route keeps its age.
+    pub(crate) fn receive(&mut self, slot: Slot, route: Option<Route>, now: Ms) {
+        let neighbor = &mut self.neighbors[slot];
+        if neighbor.route.map(|(known, _)| known) != route {
+            neighbor.route = route.map(|route| (route, now));
         }
     }
 
-    /// Decides anew; whether the best route is another now.
+    /// Selects the best route, and returns whether it has changed.
     pub(crate) fn decide(&mut self) -> bool {
         let best = self.choose();
         let changed = best != self.best;
@@ -76,21 +76,20 @@ impl Router {
 
     fn choose(&self) -> Option<Slot> {
         let routes = || {
-            let known =
-                |(slot, neighbour): (Slot, &Neighbour)| neighbour.route.map(|(route, since)| (slot, route, since));
-            self.neighbours.iter().enumerate().filter_map(known)
+            let known = |(slot, neighbor): (Slot, &Neighbor)| neighbor.route.map(|(route, since)| (slot, route, since));
+            self.neighbors.iter().enumerate().filter_map(known)
         };
-        // Step c is no order: a route is out if one of the same neighbour AS has a lower MED.
+        // Step c is not a total order: a route is removed if one from the same neighbor AS has a lower MED.
         let rank = |route: &Route| (u32::MAX - route.local_pref, route.hops);
         let first = routes().map(|(_, route, _)| rank(&route)).min()?;
         let equal = || routes().filter(|(_, route, _)| rank(route) == first);
         let beaten = |route: &Route| {
             equal().any(|(_, other, _)| {
-                other.neighbour_as == route.neighbour_as && other.med.unwrap_or(0) < route.med.unwrap_or(0)
+                other.neighbor_as == route.neighbor_as && other.med.unwrap_or(0) < route.med.unwrap_or(0)
             })
         };
-        let age = |since: Ms| if self.flavour.oldest_wins { since } else { 0 };
-        // The router-ID grows with the slot.
+        let age = |since: Ms| if self.implementation.oldest_wins { since } else { 0 };
+        // The router ID increases with the slot.
         equal()
             .filter(|(_, route, _)| !beaten(route))
             .min_by_key(|(slot, route, since)| (route.internal, age(*since), *slot))
@@ -110,21 +109,21 @@ mod tests {
             med: Some(med),
             local_pref: 100,
             hops: 1,
-            neighbour_as: 65000,
+            neighbor_as: 65000,
             passed: 0,
             internal: false,
         }
     }
 
-    /// The best of these, which came in this order, for a router that keeps the oldest and for one that does not.
+    /// The best route for a router that prefers the oldest, and for one that does not.
     fn best(routes: &[Route]) -> [Option<Slot>; 2] {
         [true, false].map(|oldest_wins| {
-            let neighbours = vec![Neighbour::default(); routes.len()];
-            let flavour = Flavour { oldest_wins, refuses_second: false };
-            let mut router = Router { flavour, asn: 65100, neighbours, best: None };
+            let neighbors = vec![Neighbor::default(); routes.len()];
+            let implementation = Implementation { oldest_wins, refuses_second: false };
+            let mut router = Router { implementation, asn: 65100, neighbors, best: None };
             // The highest slot is the oldest.
             for (now, (slot, route)) in (0..).zip(routes.iter().enumerate().rev()) {
-                router.hear(slot, Some(*route), now);
+                router.receive(slot, Some(*route), now);
             }
             router.decide();
             router.best
@@ -137,12 +136,12 @@ mod tests {
     }
 
     #[test]
-    fn the_lower_med_wins_within_one_neighbour_as_only() {
+    fn the_lower_med_wins_within_one_neighbor_as_only() {
         assert_eq!(best(&[route(5), route(4)]), [Some(1), Some(1)]);
-        let other = Route { neighbour_as: 65001, ..route(4) };
+        let other = Route { neighbor_as: 65001, ..route(4) };
         assert_eq!(best(&[route(5), other]), [Some(1), Some(0)]);
-        // A route that another neighbour's MED puts out does not beat a third one.
-        assert_eq!(best(&[Route { neighbour_as: 65001, ..route(9) }, route(8), route(7)]), [Some(2), Some(0)]);
+        // A route that loses on MED within its AS does not beat a third one.
+        assert_eq!(best(&[Route { neighbor_as: 65001, ..route(9) }, route(8), route(7)]), [Some(2), Some(0)]);
     }
 
     #[test]

@@ -1,40 +1,44 @@
 //! Shrinks a failing seed to a minimal list of faults that reproduces the failure.
 
-use crate::Broken;
-use crate::judge::{Promise, Violation};
-use crate::plan::{Mishap, Setting};
+use crate::Defect;
+use crate::checker::{Invariant, Violation};
+use crate::plan::{Fault, Scenario};
 use crate::world::World;
 
-/// Whether these mishaps break this promise, and how.
-fn breaks(
+/// The violation of this invariant that these faults cause, if any.
+fn reproduce(
     seed: u64,
-    setting: &Setting,
-    plan: &[Mishap],
-    broken: Option<Broken>,
-    promise: Promise,
+    scenario: &Scenario,
+    plan: &[Fault],
+    defect: Option<Defect>,
+    invariant: Invariant,
 ) -> Option<Violation> {
-    World::new(seed, setting, plan, broken, false).run().err().filter(|found| found.promise == promise)
+    World::new(seed, scenario, plan, defect, false).run().err().filter(|violation| violation.invariant == invariant)
 }
 
-/// Takes out one mishap after the other, as long as one can be.
+/// Removes one fault after another, for as long as the violation remains.
 pub(crate) fn shrink(
     seed: u64,
-    setting: &Setting,
-    plan: &[Mishap],
-    broken: Option<Broken>,
-    found: Violation,
-) -> (Vec<Mishap>, Violation) {
-    let mut plan: Vec<Mishap> = plan.iter().filter(|mishap| mishap.at <= found.at).copied().collect();
-    let mut found = found;
+    scenario: &Scenario,
+    plan: &[Fault],
+    defect: Option<Defect>,
+    violation: Violation,
+) -> (Vec<Fault>, Violation) {
+    let mut plan: Vec<Fault> = plan.iter().filter(|fault| fault.at <= violation.at).copied().collect();
+    let mut violation = violation;
     let mut index = 0;
     while index < plan.len() {
         let mut fewer = plan.clone();
         fewer.remove(index);
-        match breaks(seed, setting, &fewer, broken, found.promise) {
-            // What could not be spared before may be now.
-            Some(same) => (plan, found, index) = (fewer, same, 0),
+        match reproduce(seed, scenario, &fewer, defect, violation.invariant) {
+            // A fault that was needed before may be unnecessary now.
+            Some(same) => {
+                plan = fewer;
+                violation = same;
+                index = 0;
+            }
             None => index += 1,
         }
     }
-    (plan, found)
+    (plan, violation)
 }

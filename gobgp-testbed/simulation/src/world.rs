@@ -7,164 +7,163 @@ use vipcast::election::candidates::Note;
 use vipcast::election::record::{Record, Version};
 use vipcast::time::Instant;
 
-use crate::Broken;
-use crate::api::{Answer, Api, Request};
+use crate::Defect;
+use crate::api::{Api, Request, Response};
+use crate::checker::{Checker, Violation};
+use crate::client_go::NAME;
 use crate::clock::Ms;
-use crate::gocandidate::NAME;
-use crate::judge::{Judge, Violation};
-use crate::members::{Ballots, Happens};
+use crate::members::{Ballots, MemberEvent};
 use crate::node::{Announcement, KubeVip, Node};
-use crate::plan::{self, Mishap, NODES, Setting};
+use crate::plan::{self, Fault, NODES, Scenario};
 use crate::random::Random;
-use crate::router::{Flavour, Neighbour, Route, Router, Slot};
+use crate::router::{Implementation, Neighbor, Route, Router, Slot};
 
-/// How long after the calm the run goes on beyond the bound within which all must be well.
-const REST: Ms = 3000;
+/// How long a run continues after the cluster must have converged.
+const EXTRA_RUN_TIME: Ms = 3000;
 
-/// Who asked the API: a life of a node, or kube-vip (`node` beyond the nodes).
+/// The sender of an API request: a process, or kube-vip if `node` is `NODES`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Asker {
+pub(crate) struct Caller {
     pub node: usize,
-    pub life: u32,
+    pub incarnation: u32,
     pub attempt: u64,
     pub sent: Ms,
-    /// The same on its own clock.
+    /// The same time on its own clock.
     pub sent_local: Instant,
 }
 
-/// Something that happens at its time. What belongs to a process has its `life`, what belongs to a session its number:
-/// of another one it means nothing.
+/// A scheduled event. One that names an `incarnation` or a `session` is ignored once that has ended.
 #[derive(Debug)]
 pub(crate) enum Event {
     Start {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
     Due {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
     Arrive {
-        from: Asker,
+        from: Caller,
         request: Box<Request>,
-        back: Option<Ms>,
+        response_delay: Option<Ms>,
     },
-    /// Where there is no answer yet.
-    AskAgain {
-        from: Asker,
+    /// Repeats a request that has no response yet.
+    Hedge {
+        from: Caller,
         request: Box<Request>,
     },
-    Answer {
-        from: Asker,
-        answer: Box<Answer>,
+    Response {
+        from: Caller,
+        response: Box<Response>,
     },
     Timeout {
-        from: Asker,
+        from: Caller,
         get: bool,
     },
     Watch {
         node: usize,
-        life: u32,
+        incarnation: u32,
         version: Version,
         record: Option<Box<Record>>,
     },
     Relist {
         node: usize,
     },
-    Mishap(usize),
-    /// A node looks at its own fitness.
-    Assess {
+    Fault(usize),
+    /// A node evaluates its health.
+    CheckHealth {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
     Publish {
         node: usize,
-        life: u32,
+        incarnation: u32,
         again: bool,
     },
-    /// A node hears what another says of itself.
-    Noted {
+    /// A node receives another node's candidate Lease.
+    CandidateSeen {
         node: usize,
-        life: u32,
+        incarnation: u32,
         note: Box<Note>,
     },
     Candidates {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
-    /// SIGTERM's next step.
+    /// The next step of a graceful shutdown.
     Leave {
         node: usize,
-        life: u32,
+        incarnation: u32,
         step: Leave,
     },
-    Speak {
+    Reconcile {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
     Bound {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
     Watchdog {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
     Connect {
         node: usize,
-        life: u32,
+        incarnation: u32,
         router: usize,
     },
-    /// A node tells its neighbours that it has the address.
-    Say {
+    /// A node sends a gratuitous ARP.
+    SendGarp {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
-    /// Everybody else in the LAN has heard it: from now on they turn to that node.
-    Turn {
+    /// The clients receive it, and send to that node from now on.
+    ArpCacheUpdate {
         to: usize,
     },
-    /// And so has another process that has the address.
-    Heard {
+    /// Another process receives it.
+    GarpReceived {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
-    /// What a node wrote reaches the router.
+    /// A node's message reaches the router.
     Deliver {
         node: usize,
         router: usize,
         session: u32,
-        said: Option<Announcement>,
+        announcement: Option<Announcement>,
     },
-    /// The router hears that the session ended.
-    Gone {
+    /// The router notices that the session was closed.
+    RouterSeesClose {
         node: usize,
         router: usize,
         session: u32,
     },
-    /// The node hears that it did.
-    PeerGone {
+    /// The node notices that it was.
+    NodeSeesClose {
         node: usize,
         router: usize,
         session: u32,
     },
-    /// Hold time or BFD at the router.
+    /// The router's hold timer or BFD timer expires.
     Silent {
         node: usize,
         router: usize,
         watch: u32,
     },
-    /// Hold time at the node.
-    NothingHeard {
+    /// The node's hold timer expires.
+    NodeHoldTimer {
         node: usize,
         router: usize,
         session: u32,
     },
-    /// A link, a process or a machine came back: who is heard may have changed.
-    Weigh {
+    /// A link, a process or a machine has recovered, so the routers' timers may change.
+    UpdateLiveness {
         node: usize,
     },
-    /// A router tells another one.
+    /// A router's update reaches another router.
     Propagate {
         from: usize,
         to: usize,
@@ -177,17 +176,17 @@ pub(crate) enum Event {
         router: usize,
         announced: bool,
     },
-    /// The same of a node as a member of the election.
+    /// An event for a node as a member of the election.
     Member {
         node: usize,
-        life: u32,
-        what: Box<Happens>,
+        incarnation: u32,
+        event: Box<MemberEvent>,
     },
-    /// Looks at everything.
-    Look,
+    /// Only triggers the checks.
+    Check,
 }
 
-/// The steps of a process that was told to leave.
+/// The steps of a graceful shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Leave {
     Begin,
@@ -224,39 +223,39 @@ pub(crate) struct World {
     queue: BinaryHeap<Reverse<Entry>>,
     sequence: u64,
     pub sessions: u32,
-    pub setting: Setting,
-    pub broken: Option<Broken>,
-    pub plan: Vec<Mishap>,
+    pub scenario: Scenario,
+    pub defect: Option<Defect>,
+    pub plan: Vec<Fault>,
     pub api: Api,
     pub snapshot: Api,
-    /// What the nodes do where they keep the Lease.
+    /// The ballots, if the nodes store the Lease.
     pub ballots: Ballots,
     /// The candidates' own Leases, by node.
     pub notes: BTreeMap<usize, Note>,
     pub nodes: Vec<Node>,
     pub kube_vip: KubeVip,
     pub routers: Vec<Router>,
-    /// Whom the clients in a LAN turn to.
-    pub turned_to: Option<usize>,
-    /// When what one router tells another arrives: in order.
+    /// The node to which the clients on the LAN send.
+    pub arp_cache: Option<usize>,
+    /// When the last update from one router reaches another. Updates arrive in order.
     pub propagated: Vec<Vec<Ms>>,
     pub random: Random,
-    pub judge: Judge,
+    pub checker: Checker,
     log: Option<Vec<String>>,
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, setting: &Setting, plan: &[Mishap], broken: Option<Broken>, log: bool) -> Self {
+    pub(crate) fn new(seed: u64, scenario: &Scenario, plan: &[Fault], defect: Option<Defect>, log: bool) -> Self {
         let mut random = Random::new(seed, 3);
-        let routers = (0..setting.fabric.routers()).map(|router| make_router(setting, router, &mut random)).collect();
-        let count = setting.fabric.routers();
+        let routers = (0..scenario.fabric.routers()).map(|router| make_router(scenario, router, &mut random)).collect();
+        let count = scenario.fabric.routers();
         let mut world = Self {
             now: 0,
             queue: BinaryHeap::new(),
             sequence: 0,
             sessions: 0,
-            setting: setting.clone(),
-            broken,
+            scenario: scenario.clone(),
+            defect,
             plan: plan.to_vec(),
             api: Api::default(),
             snapshot: Api::default(),
@@ -265,10 +264,10 @@ impl World {
             nodes: (0..NODES).map(|node| Node::new(node, seed, count)).collect(),
             kube_vip: KubeVip::new(seed),
             routers,
-            turned_to: None,
+            arp_cache: None,
             propagated: vec![vec![0; count]; count],
             random,
-            judge: Judge::new(setting, plan::calm(plan)),
+            checker: Checker::new(scenario, plan::faults_end(plan)),
             log: log.then(Vec::new),
         };
         world.begin();
@@ -277,26 +276,26 @@ impl World {
 
     fn begin(&mut self) {
         for node in 0..NODES {
-            if self.setting.members {
-                // They need clocks that differ by less than a lease: the shortest has 3 s.
+            if self.scenario.members {
+                // Members need clocks that differ by less than the shortest lease duration.
                 self.nodes[node].clock.wall /= 21;
             }
             let start = self.nodes[node].random.below(3000);
-            self.at(start, Event::Start { node, life: 0 });
+            self.at(start, Event::Start { node, incarnation: 0 });
         }
-        if self.setting.kube_vip {
+        if self.scenario.kube_vip {
             let first = self.kube_vip.random.below(2) * self.kube_vip.random.below(20_000);
             self.at(first, Event::Poll);
         }
         for index in 0..self.plan.len() {
-            self.at(self.plan[index].at, Event::Mishap(index));
+            self.at(self.plan[index].at, Event::Fault(index));
         }
-        self.at(self.judge.settled, Event::Look);
+        self.at(self.checker.settled, Event::Check);
     }
 
-    /// Plays it to its end, or to the first thing that must not be; gives the number of events.
+    /// Runs to the end or to the first violation, and returns the number of events.
     pub(crate) fn run(&mut self) -> Result<u64, Violation> {
-        let end = self.judge.settled + REST;
+        let end = self.checker.settled + EXTRA_RUN_TIME;
         let mut events = 0;
         while let Some(Reverse(Entry(time, _, event))) = self.queue.pop() {
             if time > end {
@@ -305,96 +304,98 @@ impl World {
             self.now = time;
             events += 1;
             self.step(event);
-            self.examine()?;
+            self.check_invariants()?;
         }
         Ok(events)
     }
 
-    /// What was noted, if that was asked for.
+    /// The trace, if it is enabled.
     pub(crate) fn history(&self) -> &[String] {
         self.log.as_deref().unwrap_or_default()
     }
 
     fn step(&mut self, event: Event) {
-        if let Some(later) = self.held_up(&event) {
+        if let Some(later) = self.postponed_until(&event) {
             return self.at(later, event);
         }
         match event {
-            Event::Start { node, life } => self.start(node, life),
-            Event::Due { node, life } => self.due(node, life),
-            Event::Arrive { from, request, back } => self.arrive(from, *request, back),
-            Event::AskAgain { from, request } => self.ask_again(from, *request),
-            Event::Answer { from, answer } => self.answer(from, *answer),
+            Event::Start { node, incarnation } => self.start(node, incarnation),
+            Event::Due { node, incarnation } => self.due(node, incarnation),
+            Event::Arrive { from, request, response_delay } => self.arrive(from, *request, response_delay),
+            Event::Hedge { from, request } => self.hedge(from, *request),
+            Event::Response { from, response } => self.deliver_response(from, *response),
             Event::Timeout { from, get } => self.time_out(from, get),
-            Event::Watch { node, life, version, record } => self.see(node, life, version, record.map(|record| *record)),
+            Event::Watch { node, incarnation, version, record } => {
+                self.see(node, incarnation, version, record.map(|record| *record))
+            }
             Event::Relist { node } => {
                 self.list(node);
                 self.list_candidates(node);
             }
-            Event::Mishap(index) => self.mishap(self.plan[index]),
-            Event::Assess { node, life } => self.assess(node, life),
-            Event::Publish { node, life, again } => self.publish(node, life, again),
-            Event::Noted { node, life, note } => self.noted(node, life, *note),
-            Event::Candidates { node, life } => self.candidates(node, life),
-            Event::Leave { node, life, step } => self.leave(node, life, step),
-            Event::Speak { node, life } => self.speak(node, life),
-            Event::Bound { node, life } => self.bound(node, life),
-            Event::Watchdog { node, life } => self.watchdog(node, life),
-            Event::Connect { node, life, router } => self.connect(node, life, router),
-            Event::Deliver { node, router, session, said } => self.deliver(node, router, session, said),
-            Event::Say { node, life } => self.say_to_neighbours(node, life),
-            Event::Turn { to } => self.turned_to = Some(to),
-            Event::Heard { node, life } => self.hear_neighbour(node, life),
-            Event::Gone { node, router, session } => self.gone(node, router, session),
-            Event::PeerGone { node, router, session } => self.peer_gone(node, router, session),
+            Event::Fault(index) => self.fault(self.plan[index]),
+            Event::CheckHealth { node, incarnation } => self.check_health(node, incarnation),
+            Event::Publish { node, incarnation, again } => self.publish(node, incarnation, again),
+            Event::CandidateSeen { node, incarnation, note } => self.see_candidate(node, incarnation, *note),
+            Event::Candidates { node, incarnation } => self.candidates(node, incarnation),
+            Event::Leave { node, incarnation, step } => self.leave(node, incarnation, step),
+            Event::Reconcile { node, incarnation } => self.reconcile(node, incarnation),
+            Event::Bound { node, incarnation } => self.bound(node, incarnation),
+            Event::Watchdog { node, incarnation } => self.watchdog(node, incarnation),
+            Event::Connect { node, incarnation, router } => self.connect(node, incarnation, router),
+            Event::Deliver { node, router, session, announcement } => self.deliver(node, router, session, announcement),
+            Event::SendGarp { node, incarnation } => self.send_garp(node, incarnation),
+            Event::ArpCacheUpdate { to } => self.arp_cache = Some(to),
+            Event::GarpReceived { node, incarnation } => self.receive_garp(node, incarnation),
+            Event::RouterSeesClose { node, router, session } => self.handle_close_at_router(node, router, session),
+            Event::NodeSeesClose { node, router, session } => self.handle_close_at_node(node, router, session),
             Event::Silent { node, router, watch } => self.silent(node, router, watch),
-            Event::NothingHeard { node, router, session } => self.nothing_heard(node, router, session),
-            Event::Weigh { node } => self.weigh(node),
+            Event::NodeHoldTimer { node, router, session } => self.expire_node_hold_timer(node, router, session),
+            Event::UpdateLiveness { node } => self.update_liveness(node),
             Event::Propagate { from, to, route } => self.take_route(to, NODES + 1 + from, route),
             Event::Poll => self.poll(),
-            Event::KubeVip => self.kube_vip_speaks(),
+            Event::KubeVip => self.update_kube_vip_routes(),
             Event::KubeVipRoute { router, announced } => self.kube_vip_route(router, announced),
-            Event::Member { node, life, what } => self.member(node, life, *what),
-            Event::Look => {}
+            Event::Member { node, incarnation, event } => self.member(node, incarnation, *event),
+            Event::Check => {}
         }
     }
 
-    /// When the process that this is for goes on, if it does not run.
-    fn held_up(&self, event: &Event) -> Option<Ms> {
+    /// When the event's process resumes, if it is frozen or hung.
+    fn postponed_until(&self, event: &Event) -> Option<Ms> {
         let (node, watchdog) = match event {
             Event::Due { node, .. }
             | Event::Watch { node, .. }
-            | Event::Assess { node, .. }
+            | Event::CheckHealth { node, .. }
             | Event::Publish { node, .. }
-            | Event::Noted { node, .. }
+            | Event::CandidateSeen { node, .. }
             | Event::Candidates { node, .. }
             | Event::Leave { node, .. }
-            | Event::Speak { node, .. }
+            | Event::Reconcile { node, .. }
             | Event::Bound { node, .. }
-            | Event::Say { node, .. }
-            | Event::Heard { node, .. }
+            | Event::SendGarp { node, .. }
+            | Event::GarpReceived { node, .. }
             | Event::Member { node, .. }
             | Event::Connect { node, .. } => (*node, false),
-            Event::AskAgain { from, .. } | Event::Answer { from, .. } | Event::Timeout { from, .. } => {
+            Event::Hedge { from, .. } | Event::Response { from, .. } | Event::Timeout { from, .. } => {
                 (from.node, false)
             }
             Event::Watchdog { node, .. } => (*node, true),
             Event::Start { .. }
             | Event::Arrive { .. }
             | Event::Relist { .. }
-            | Event::Mishap(_)
-            | Event::Turn { .. }
+            | Event::Fault(_)
+            | Event::ArpCacheUpdate { .. }
             | Event::Deliver { .. }
-            | Event::Gone { .. }
-            | Event::PeerGone { .. }
+            | Event::RouterSeesClose { .. }
+            | Event::NodeSeesClose { .. }
             | Event::Silent { .. }
-            | Event::NothingHeard { .. }
-            | Event::Weigh { .. }
+            | Event::NodeHoldTimer { .. }
+            | Event::UpdateLiveness { .. }
             | Event::Propagate { .. }
             | Event::Poll
             | Event::KubeVip
             | Event::KubeVipRoute { .. }
-            | Event::Look => return None,
+            | Event::Check => return None,
         };
         let node = self.nodes.get(node)?;
         let until = if watchdog { node.frozen_until } else { node.frozen_until.max(node.hung_until) };
@@ -410,10 +411,10 @@ impl World {
         self.at(self.now + delay, event);
     }
 
-    pub(crate) fn note(&mut self, what: impl FnOnce() -> String) {
+    pub(crate) fn note(&mut self, message: impl FnOnce() -> String) {
         let now = self.now;
         if let Some(log) = &mut self.log {
-            log.push(format!("{now:>7} {}", what()));
+            log.push(format!("{now:>7} {}", message()));
         }
     }
 }
@@ -423,12 +424,12 @@ pub(crate) fn name(node: usize) -> String {
     if node == NODES { NAME.to_owned() } else { format!("node-{node}") }
 }
 
-fn make_router(setting: &Setting, router: usize, random: &mut Random) -> Router {
-    let flavour = Flavour { oldest_wins: random.chance(50), refuses_second: random.chance(50) };
-    let slots: Slot = NODES + 1 + setting.fabric.routers();
+fn make_router(scenario: &Scenario, router: usize, random: &mut Random) -> Router {
+    let implementation = Implementation { oldest_wins: random.chance(50), refuses_second: random.chance(50) };
+    let slots: Slot = NODES + 1 + scenario.fabric.routers();
     let asn =
-        if setting.fabric == plan::Fabric::Internal { NODES_AS } else { 65_101 + u32::try_from(router).unwrap_or(0) };
-    Router { flavour, asn, neighbours: vec![Neighbour::default(); slots], best: None }
+        if scenario.fabric == plan::Fabric::Internal { NODES_AS } else { 65_101 + u32::try_from(router).unwrap_or(0) };
+    Router { implementation, asn, neighbors: vec![Neighbor::default(); slots], best: None }
 }
 
 /// The nodes' AS.

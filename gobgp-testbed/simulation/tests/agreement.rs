@@ -1,6 +1,6 @@
-//! Every history of three members that keep one value, by a model checker: two who write it over nothing, and one who reads
-//! when one of them has succeeded; requests and answers come in any order, or never. And with a member that is restarted and has
-//! forgotten everything: then a value is a lease, which ends.
+//! Model-checks three members that store one value. Two clients create it, and a third reads it after one has
+//! succeeded. Requests and replies arrive in any order, or never. In one configuration a member restarts and loses its
+//! state, and the value is a lease that expires.
 
 #![expect(clippy::indexing_slicing, reason = "a test may panic, and says where")]
 
@@ -10,115 +10,121 @@ use stateright::{Checker, Model, Property};
 use vipcast::paxos::{Acceptor, Ballot, Numbered, Proposer, Reply, Request, Step, Wish};
 
 const MEMBERS: usize = 3;
-/// How long a lease lasts, from when it was asked for; and how long a restarted member does not vote.
+/// The lease duration, counted from the request. A restarted member abstains for as long.
 const LEASE: u8 = 2;
-/// The last moment that is looked at.
+/// The last point in time that is explored.
 const END: u8 = 4;
 
-const ONE: &str = "one alone writes over nothing";
-const SEEN: &str = "what was written is read";
-const WRITTEN: &str = "somebody writes";
+const SINGLE_WRITER: &str = "at most one client creates the value";
+const READ_SEES_WRITE: &str = "a read returns the written value";
+const WRITE_SUCCEEDS: &str = "a write succeeds";
 
-/// Who proposes.
+/// A proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct One {
+struct Client {
     wish: Wish<u8>,
     attempt: u8,
     /// When it began.
     since: u8,
-    /// How many questions all members were asked.
-    asked: u8,
+    /// The number of requests that it has sent to all members.
+    request_count: u8,
     proposer: Proposer<u8>,
     end: Option<Step<u8>>,
 }
 
-/// Of whose question, in which place of them, and by which member.
-type Place = (usize, u8, usize);
+/// The client, the number of its request, and the receiving member.
+type MessageId = (usize, u8, usize);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct State {
+struct ModelState {
     acceptors: [Acceptor<u8>; MEMBERS],
-    all: Vec<One>,
-    /// Requests that have not arrived. Whoever asked again still may have earlier ones there.
-    on_their_way: BTreeSet<Place>,
-    questions: BTreeMap<(usize, u8), Request<u8>>,
+    clients: Vec<Client>,
+    /// The requests that have not arrived, including earlier ones of a client that has sent another.
+    in_flight: BTreeSet<MessageId>,
+    requests: BTreeMap<(usize, u8), Request<u8>>,
     now: u8,
     /// The member that was restarted, and when it votes again.
     restarted: Option<(usize, u8)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Happens {
-    /// A request arrives, and its answer is heard: when makes no difference to anybody else. One that is lost never does.
-    Arrives(Place),
-    TriesAgain(usize),
-    Begins(usize),
-    Restarts(usize),
-    Passes,
-    Reads,
+enum Action {
+    /// A request arrives and its reply is received at once, because a delay would affect no other party. A lost request
+    /// never arrives.
+    Deliver(MessageId),
+    Retry(usize),
+    BeginWrite(usize),
+    Restart(usize),
+    Tick,
+    Read,
 }
 
-impl State {
-    fn begin(&mut self, who: usize, wish: Wish<u8>, attempt: u8) {
-        let ballot = Ballot { round: u64::from(attempt), by: who as u64 };
+impl ModelState {
+    fn begin(&mut self, index: usize, wish: Wish<u8>, attempt: u8) {
+        let ballot = Ballot { round: u64::from(attempt), by: index as u64 };
         let (proposer, request) = Proposer::new(MEMBERS, ballot, wish.clone());
-        let asked = self.all.get(who).map_or(0, |one| one.asked);
-        let one = One { wish, attempt, since: self.now, asked, proposer, end: None };
-        if who == self.all.len() {
-            self.all.push(one)
+        let request_count = self.clients.get(index).map_or(0, |client| client.request_count);
+        let client = Client { wish, attempt, since: self.now, request_count, proposer, end: None };
+        if index == self.clients.len() {
+            self.clients.push(client)
         } else {
-            self.all[who] = one
+            self.clients[index] = client
         }
-        self.ask(who, &request);
+        self.broadcast(index, &request);
     }
 
-    fn ask(&mut self, who: usize, request: &Request<u8>) {
-        self.all[who].asked += 1;
-        let asked = self.all[who].asked;
-        self.questions.insert((who, asked), request.clone());
-        self.on_their_way.extend((0..MEMBERS).map(|member| (who, asked, member)));
+    fn broadcast(&mut self, index: usize, request: &Request<u8>) {
+        self.clients[index].request_count += 1;
+        let request_count = self.clients[index].request_count;
+        self.requests.insert((index, request_count), request.clone());
+        self.in_flight.extend((0..MEMBERS).map(|member| (index, request_count, member)));
     }
 
-    /// What a member answers to what arrives; `None`: it does not vote.
-    fn answer(&mut self, place: Place) -> Option<Reply<u8>> {
-        let (who, asked, member) = place;
-        self.on_their_way.remove(&place);
+    /// A member's reply to a request, or `None` if it abstains.
+    fn answer(&mut self, id: MessageId) -> Option<Reply<u8>> {
+        let (index, request_count, member) = id;
+        self.in_flight.remove(&id);
         let is_silent = self.restarted.is_some_and(|(silent, until)| silent == member && self.now < until);
-        (!is_silent).then(|| self.acceptors[member].answer(self.questions[&(who, asked)].clone()))
+        (!is_silent).then(|| self.acceptors[member].answer(self.requests[&(index, request_count)].clone()))
     }
 
-    fn write(&mut self, who: usize) {
-        let value = u8::try_from(who).unwrap_or_default();
-        self.begin(who, Wish::Replace(None, Numbered { number: u64::from(value) + 1, value }), 1);
+    fn write(&mut self, index: usize) {
+        let value = u8::try_from(index).unwrap_or_default();
+        self.begin(index, Wish::Replace(None, Numbered { number: u64::from(value) + 1, value }), 1);
     }
 
-    /// What somebody has written and may still rely on.
+    /// The written values on which their writers may still rely.
     fn written(&self) -> Vec<u8> {
-        let is_valid = |one: &&One| matches!(one.wish, Wish::Replace(..)) && self.now < one.since + LEASE;
-        let writers = self.all.iter().filter(is_valid);
+        let is_valid = |client: &&Client| matches!(client.wish, Wish::Replace(..)) && self.now < client.since + LEASE;
+        let writers = self.clients.iter().filter(is_valid);
         writers
-            .filter_map(|one| if let Some(Step::Is(Some(value))) = &one.end { Some(value.value) } else { None })
+            .filter_map(|client| if let Some(Step::Is(Some(value))) = &client.end { Some(value.value) } else { None })
             .collect()
     }
 }
 
 struct Instance {
-    /// So often the first writer may try, whom the second one overtakes.
+    /// How often the first writer may try, if the second one overtakes it.
     attempts: u8,
-    /// Whether somebody reads.
+    /// Whether a client reads.
     has_reader: bool,
     /// Whether time passes and a member is restarted.
     restarts: bool,
 }
 
 impl Model for Instance {
-    type State = State;
-    type Action = Happens;
+    type State = ModelState;
+    type Action = Action;
 
-    fn init_states(&self) -> Vec<State> {
-        let (acceptors, all) = (Default::default(), Vec::new());
-        let (on_their_way, questions) = Default::default();
-        let mut state = State { acceptors, all, on_their_way, questions, now: 0, restarted: None };
+    fn init_states(&self) -> Vec<ModelState> {
+        let mut state = ModelState {
+            acceptors: Default::default(),
+            clients: Vec::new(),
+            in_flight: BTreeSet::new(),
+            requests: BTreeMap::new(),
+            now: 0,
+            restarted: None,
+        };
         state.write(0);
         if !self.restarts {
             state.write(1);
@@ -126,59 +132,73 @@ impl Model for Instance {
         vec![state]
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Happens>) {
-        actions.extend(state.on_their_way.iter().copied().map(Happens::Arrives));
-        let late =
-            state.all.first().is_some_and(|one| matches!(one.end, Some(Step::Late(_))) && one.attempt < self.attempts);
-        actions.extend(late.then_some(Happens::TriesAgain(0)));
-        if self.has_reader && state.all.len() == 2 && !state.written().is_empty() {
-            actions.push(Happens::Reads);
+    fn actions(&self, state: &ModelState, actions: &mut Vec<Action>) {
+        actions.extend(state.in_flight.iter().copied().map(Action::Deliver));
+        let late = state
+            .clients
+            .first()
+            .is_some_and(|client| matches!(client.end, Some(Step::Late(_))) && client.attempt < self.attempts);
+        if late {
+            actions.push(Action::Retry(0));
+        }
+        if self.has_reader && state.clients.len() == 2 && !state.written().is_empty() {
+            actions.push(Action::Read);
         }
         if self.restarts {
-            actions.extend((state.all.len() == 1).then_some(Happens::Begins(1)));
-            actions.extend((state.now < END).then_some(Happens::Passes));
-            actions.extend((0..MEMBERS).filter(|_| state.restarted.is_none()).map(Happens::Restarts));
+            if state.clients.len() == 1 {
+                actions.push(Action::BeginWrite(1));
+            }
+            if state.now < END {
+                actions.push(Action::Tick);
+            }
+            if state.restarted.is_none() {
+                actions.extend((0..MEMBERS).map(Action::Restart));
+            }
         }
     }
 
-    fn next_state(&self, last: &State, action: Happens) -> Option<State> {
+    fn next_state(&self, last: &ModelState, action: Action) -> Option<ModelState> {
         let mut state = last.clone();
         match action {
-            Happens::Arrives(place) => {
-                let (reply, (who, asked, _)) = (state.answer(place), place);
+            Action::Deliver(id) => {
+                let reply = state.answer(id);
+                let (index, request_count, _) = id;
                 if let Some(reply) = reply
-                    && state.all[who].asked == asked
-                    && state.all[who].end.is_none()
+                    && state.clients[index].request_count == request_count
+                    && state.clients[index].end.is_none()
                 {
-                    match state.all[who].proposer.hear(reply) {
-                        Some(Step::Ask(next)) => state.ask(who, &next),
-                        end => state.all[who].end = end,
+                    match state.clients[index].proposer.hear(reply) {
+                        Some(Step::Ask(next)) => state.broadcast(index, &next),
+                        end => state.clients[index].end = end,
                     }
                 }
             }
-            Happens::TriesAgain(who) => {
-                let (wish, attempt) = (state.all[who].wish.clone(), state.all[who].attempt + 1);
-                state.begin(who, wish, attempt);
+            Action::Retry(index) => {
+                let wish = state.clients[index].wish.clone();
+                let attempt = state.clients[index].attempt + 1;
+                state.begin(index, wish, attempt);
             }
-            Happens::Begins(who) => state.write(who),
-            Happens::Restarts(member) => {
+            Action::BeginWrite(index) => state.write(index),
+            Action::Restart(member) => {
                 state.acceptors[member] = Acceptor::default();
                 state.restarted = Some((member, state.now + LEASE));
             }
-            Happens::Passes => state.now += 1,
-            Happens::Reads => state.begin(2, Wish::Read, self.attempts + 1),
+            Action::Tick => state.now += 1,
+            Action::Read => state.begin(2, Wish::Read, self.attempts + 1),
         }
         Some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(ONE, |_, state: &State| state.written().len() < 2),
-            Property::always(SEEN, |_, state: &State| match state.all.get(2).and_then(|one| one.end.as_ref()) {
-                Some(Step::Is(read)) => read.as_ref().map(|read| read.value) == state.written().first().copied(),
-                _ => true,
+            Property::always(SINGLE_WRITER, |_, state: &ModelState| state.written().len() < 2),
+            Property::always(READ_SEES_WRITE, |_, state: &ModelState| {
+                match state.clients.get(2).and_then(|client| client.end.as_ref()) {
+                    Some(Step::Is(read)) => read.as_ref().map(|read| read.value) == state.written().first().copied(),
+                    _ => true,
+                }
             }),
-            Property::sometimes(WRITTEN, |_, state: &State| !state.written().is_empty()),
+            Property::sometimes(WRITE_SUCCEEDS, |_, state: &ModelState| !state.written().is_empty()),
         ]
     }
 }

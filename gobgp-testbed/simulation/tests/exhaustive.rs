@@ -1,9 +1,9 @@
-//! Every history of a small instance, by a model checker: two of vipcast's own electors, an API, a client-go stranger, a
-//! few steps of time, and a few of each fault. What the simulation draws by luck is enumerated here: in which order
-//! requests, answers and watch events come, what is lost, who dies when.
+//! Model-checks two shipped electors, an API and a client-go candidate, for a few steps of time and a few faults of
+//! each kind. It enumerates what the simulation samples: the order of requests, responses and watch events, their loss,
+//! and crashes.
 //!
-//! Time goes by in steps of one second, or of a whole lease: it lasts 3 s, renewals are due each second and count for
-//! 2 s. It begins with one that holds the lease and one that knows.
+//! Time advances by one second or by a whole lease. The lease lasts 3 s, and renewals are due every second and are
+//! valid for 2 s. At the start, one elector holds the lease and the other has seen it.
 
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test may panic, and says where")]
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use stateright::{Checker, Model, Property};
 use vipcast::config::LeaseConfig;
-use vipcast::election::elector::{Action as Want, Attempt, Elector, Input, Moment, WriteError};
+use vipcast::election::elector::{Action as ElectorAction, Attempt, Elector, Input, Moment, WriteError};
 use vipcast::election::record::{MicroTime, OFFER, Record, Spec, Version};
 use vipcast::election::{Candidate, Leadership, Others, instance};
 use vipcast::time::Instant;
@@ -20,37 +20,37 @@ use vipcast_simulation::as_if_offered;
 
 const NODES: usize = 2;
 const DURATION: u64 = 3;
-const STRANGER: &str = "go";
+const CLIENT_GO: &str = "go";
 
-const ALONE: &str = "at most one is entitled but for who handed over";
-const NAMED: &str = "who handed over names who took it";
-const NOT_STOLEN: &str = "no lease is taken within its time but by an offer";
-const HANDED_OVER: &str = "a lease goes from hand to hand";
-const STRANGE: &str = "the stranger holds it";
+const SINGLE_LEADER: &str = "at most one node is entitled, apart from one that has handed over";
+const SUCCESSOR_IS_NAMED: &str = "a node that has handed over names its successor";
+const NOT_STOLEN: &str = "an unexpired lease is taken only by an offer";
+const HANDED_OVER: &str = "a handover occurs";
+const CLIENT_GO_HOLDS: &str = "client-go holds the lease";
 
-/// How much may happen.
+/// The remaining number of steps of each kind.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Budget {
     seconds: u8,
-    /// Leaps over a whole lease.
+    /// Jumps of a whole lease duration.
     leaps: u8,
-    /// Requests or answers that are lost.
+    /// Lost requests or responses.
     losses: u8,
-    /// Processes that are killed and come back.
+    /// Processes that are killed and restarted.
     kills: u8,
-    /// Processes that are told to leave.
+    /// Graceful shutdowns.
     leaves: u8,
-    /// The stranger's claims of an expired lease.
+    /// Claims of an expired lease by client-go.
     claims: u8,
-    /// A defect made on purpose: candidates are shown old offers as if they stood in this record.
+    /// A deliberate defect: candidates see old offers as if they were made in the current record.
     stale_offers_stand: bool,
 }
 
 /// A request between a candidate and the API.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Flight {
-    Asked(Attempt, Request),
-    Answered(Input),
+enum InFlight {
+    Request(Attempt, Request),
+    Response(Input),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -63,18 +63,18 @@ enum Request {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Node {
     elector: Elector,
-    life: u8,
-    flight: Option<Flight>,
+    incarnation: u8,
+    in_flight: Option<InFlight>,
     /// The version that its watch showed last.
     seen: u64,
-    told: Option<u64>,
+    announced_term: Option<u64>,
     left: bool,
-    /// It handed the lease over, as the record shows, and speaks until it hears that the other one does.
-    parted: bool,
+    /// The record shows that it has handed the lease over. It advertises until its successor does.
+    has_handed_over: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct State {
+struct ModelState {
     now: u64,
     nodes: Vec<Node>,
     object: Option<Record>,
@@ -82,34 +82,34 @@ struct State {
     /// When the object's spec last changed.
     changed: u64,
     /// Requests whose callers gave up; they may still arrive.
-    astray: Vec<Request>,
+    late_requests: Vec<Request>,
     budget: Budget,
-    /// A process took a lease that was neither free, nor waited out, nor offered to it, nor its node's.
+    /// Whether a process took a lease that was not free, expired, offered to it, or held by its own node.
     stolen: bool,
-    /// A lease went from hand to hand.
+    /// Whether a handover has occurred.
     handed_over: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Step {
-    /// A second goes by.
+    /// A second passes.
     Tick,
-    /// A lease goes by.
+    /// A lease duration passes.
     Leap,
-    /// What is due at a node is done.
+    /// A node handles its deadline.
     Wake(usize),
     Arrive(usize),
-    Answer(usize),
-    /// The caller gives up; the request, or its answer, is lost or late.
+    Respond(usize),
+    /// The caller gives up, because the request or its response is lost or late.
     Lose(usize),
     /// A late request arrives.
-    Stray,
+    ArriveLate,
     /// The watch shows the object as it is now.
     Watch(usize),
     Announced(usize),
     Kill(usize),
     Leave(usize),
-    /// The stranger takes the lease, and keeps its annotations.
+    /// client-go takes the lease, and preserves its annotations.
     Claim,
 }
 
@@ -131,20 +131,28 @@ fn name(node: usize) -> String {
     format!("n{node}")
 }
 
-impl State {
+impl ModelState {
     fn moment(&self) -> Moment {
         let wall = MicroTime(i64::try_from((1_000 + self.now) * 1_000_000).expect("small"));
         Moment { now: Instant::from_boot(Duration::from_secs(100 + self.now)), wall }
     }
 
-    /// A process; it knows of the other that is there at the start, and of no later one.
-    fn start(&self, node: usize, life: u8) -> Node {
-        let mut elector = Elector::new(config(), &name(node), instance(&name(node), &life.to_string()));
+    /// A new process. It knows the other node's first process, and no later one.
+    fn start(&self, node: usize, incarnation: u8) -> Node {
+        let mut elector = Elector::new(config(), &name(node), instance(&name(node), &incarnation.to_string()));
         let other = 1 - node;
         let known = Candidate { node: name(other), instance: instance(&name(other), "0") };
         elector.set_others(self.moment(), Others { fit: vec![known], ..Others::default() });
         elector.set_fitness(self.moment(), Fitness::Fit);
-        let mut node = Node { elector, life, flight: None, seen: 0, told: None, left: false, parted: false };
+        let mut node = Node {
+            elector,
+            incarnation,
+            in_flight: None,
+            seen: 0,
+            announced_term: None,
+            left: false,
+            has_handed_over: false,
+        };
         node.send();
         node
     }
@@ -153,7 +161,7 @@ impl State {
         self.nodes[node].elector.leadership(self.moment().now)
     }
 
-    /// What a request does at the API.
+    /// Executes a request in the API.
     fn perform(&mut self, by: Option<usize>, request: Request) -> Result<Option<Record>, WriteError> {
         let record = match (request, &self.object) {
             (Request::Get, object) => return Ok(object.clone()),
@@ -164,7 +172,7 @@ impl State {
             }
             (Request::Create(record) | Request::Update(record), _) => record,
         };
-        self.judge(by, &record);
+        self.check_write(by, &record);
         self.version += 1;
         if self.object.as_ref().map(|object| &object.spec) != Some(&record.spec) {
             self.changed = self.now;
@@ -174,7 +182,7 @@ impl State {
         Ok(Some(stored))
     }
 
-    fn judge(&mut self, by: Option<usize>, record: &Record) {
+    fn check_write(&mut self, by: Option<usize>, record: &Record) {
         let Some(before) = self.object.as_ref() else { return };
         let (Some(was), Some(_)) = (before.spec.holder(), record.spec.holder()) else { return };
         if before.instance() == record.instance() && before.spec.holder() == record.spec.holder() {
@@ -187,16 +195,17 @@ impl State {
             });
         let waited_out = self.now >= self.changed + DURATION;
         let resumes = by.is_some_and(|node| name(node) == was) && !before.is_resumed();
-        let stray = by.is_none() && record.spec.holder() != Some(STRANGER) && record.spec.holder() == Some(was);
+        let is_late_request =
+            by.is_none() && record.spec.holder() != Some(CLIENT_GO) && record.spec.holder() == Some(was);
         for (index, node) in self.nodes.iter_mut().enumerate() {
             let is_new = record.spec.holder() == Some(&name(index));
-            node.parted = !is_new && (node.parted || (offered && was == name(index)));
+            node.has_handed_over = !is_new && (node.has_handed_over || (offered && was == name(index)));
         }
         self.handed_over |= offered;
-        self.stolen |= !offered && !waited_out && !resumes && !stray;
+        self.stolen |= !offered && !waited_out && !resumes && !is_late_request;
     }
 
-    /// Whether this step can be taken; taken it is here.
+    /// Takes a step. Returns `None` if it is not possible.
     fn take(&mut self, step: &Step) -> Option<()> {
         let at = self.moment();
         match *step {
@@ -210,39 +219,40 @@ impl State {
             }
             Step::Wake(node) => self.nodes[node].act(|elector| elector.handle_timeout(at)),
             Step::Arrive(node) => {
-                let Flight::Asked(attempt, request) = self.nodes[node].flight.clone()? else { return None };
+                let InFlight::Request(attempt, request) = self.nodes[node].in_flight.clone()? else { return None };
                 let get = request == Request::Get;
-                let answer = self.perform(Some(node), request);
-                let input = match (get, answer) {
-                    (true, answer) => Input::Got { attempt, result: Ok(answer.ok()?) },
-                    (false, answer) => Input::Wrote { attempt, result: answer.map(Option::unwrap_or_default) },
+                let response = self.perform(Some(node), request);
+                let input = match (get, response) {
+                    (true, response) => Input::Got { attempt, result: Ok(response.ok()?) },
+                    (false, response) => Input::Wrote { attempt, result: response.map(Option::unwrap_or_default) },
                 };
-                self.nodes[node].flight = Some(Flight::Answered(input));
+                self.nodes[node].in_flight = Some(InFlight::Response(input));
             }
-            Step::Answer(node) => {
-                let Flight::Answered(input) = self.nodes[node].flight.take()? else { return None };
+            Step::Respond(node) => {
+                let InFlight::Response(input) = self.nodes[node].in_flight.take()? else { return None };
                 self.nodes[node].act(|elector| elector.handle(at, input));
             }
             Step::Lose(node) => self.lose(node)?,
-            Step::Stray => {
-                let request = self.astray.pop()?;
+            Step::ArriveLate => {
+                let request = self.late_requests.pop()?;
                 let _ = self.perform(None, request);
             }
             Step::Watch(node) => {
-                let (version, record) = (Version(self.version.to_string()), self.object.clone());
+                let version = Version(self.version.to_string());
+                let record = self.object.clone();
                 let version = record.as_ref().map_or(version, |record| record.version.clone());
-                let record = record.map(|record| self.shown(record));
+                let record = record.map(|record| self.presented(record));
                 self.nodes[node].seen = self.version;
                 self.nodes[node].act(|elector| elector.handle(at, Input::Seen { version, record }));
             }
             Step::Announced(node) => {
                 let Leadership::Held { term, .. } = self.leadership(node) else { return None };
-                self.nodes[node].told = Some(term);
+                self.nodes[node].announced_term = Some(term);
                 self.nodes[node].act(|elector| elector.announced(at, term));
             }
             Step::Kill(node) => {
                 self.budget.kills -= 1;
-                self.nodes[node] = self.start(node, self.nodes[node].life + 1);
+                self.nodes[node] = self.start(node, self.nodes[node].incarnation + 1);
             }
             Step::Leave(node) => {
                 self.budget.leaves -= 1;
@@ -254,7 +264,7 @@ impl State {
         Some(())
     }
 
-    fn shown(&self, record: Record) -> Record {
+    fn presented(&self, record: Record) -> Record {
         if self.budget.stale_offers_stand { as_if_offered(record) } else { record }
     }
 
@@ -262,16 +272,16 @@ impl State {
         self.budget.losses -= 1;
         let at = self.moment();
         let failed = |attempt: Attempt| Input::Wrote { attempt, result: Err(WriteError::Failed(String::new())) };
-        let input = match self.nodes[node].flight.take()? {
-            Flight::Asked(attempt, Request::Get) | Flight::Answered(Input::Got { attempt, .. }) => {
+        let input = match self.nodes[node].in_flight.take()? {
+            InFlight::Request(attempt, Request::Get) | InFlight::Response(Input::Got { attempt, .. }) => {
                 Input::Got { attempt, result: Err(String::new()) }
             }
-            Flight::Asked(attempt, request) => {
-                self.astray.push(request);
+            InFlight::Request(attempt, request) => {
+                self.late_requests.push(request);
                 failed(attempt)
             }
-            Flight::Answered(Input::Wrote { attempt, .. }) => failed(attempt),
-            Flight::Answered(Input::Seen { .. }) => return None,
+            InFlight::Response(Input::Wrote { attempt, .. }) => failed(attempt),
+            InFlight::Response(Input::Seen { .. }) => return None,
         };
         self.nodes[node].act(|elector| elector.handle(at, input));
         Some(())
@@ -282,7 +292,7 @@ impl State {
         let known = self.object.clone()?;
         let wall = Some(self.moment().wall);
         let spec = Spec {
-            holder: Some(STRANGER.to_owned()),
+            holder: Some(CLIENT_GO.to_owned()),
             duration_seconds: i32::try_from(DURATION).ok(),
             acquire_time: wall,
             renew_time: wall,
@@ -300,53 +310,54 @@ impl Node {
     }
 
     fn send(&mut self) {
-        while let Some(want) = self.elector.poll_action() {
-            let (attempt, request) = match want {
-                Want::Get { attempt } => (attempt, Request::Get),
-                Want::Create { attempt, record } => (attempt, Request::Create(record)),
-                Want::Update { attempt, record } => (attempt, Request::Update(record)),
-                Want::Report(_) => continue,
+        while let Some(action) = self.elector.poll_action() {
+            let (attempt, request) = match action {
+                ElectorAction::Get { attempt } => (attempt, Request::Get),
+                ElectorAction::Create { attempt, record } => (attempt, Request::Create(record)),
+                ElectorAction::Update { attempt, record } => (attempt, Request::Update(record)),
+                ElectorAction::Report(_) => continue,
             };
-            self.flight = Some(Flight::Asked(attempt, request));
+            self.in_flight = Some(InFlight::Request(attempt, request));
         }
     }
 }
 
 impl Model for Instance {
-    type State = State;
+    type State = ModelState;
     type Action = Step;
 
-    fn init_states(&self) -> Vec<State> {
-        let mut state = State {
+    fn init_states(&self) -> Vec<ModelState> {
+        let mut state = ModelState {
             now: 0,
             nodes: Vec::new(),
             object: None,
             version: 0,
             changed: 0,
-            astray: Vec::new(),
+            late_requests: Vec::new(),
             budget: self.budget.clone(),
             stolen: false,
             handed_over: false,
         };
         state.nodes = (0..NODES).map(|node| state.start(node, 0)).collect();
-        // The first holds it, and both know.
-        let read_then_create = [Step::Arrive(0), Step::Answer(0), Step::Arrive(0), Step::Answer(0), Step::Announced(0)];
-        let the_other_reads = [Step::Arrive(1), Step::Answer(1), Step::Watch(0), Step::Watch(1)];
+        // The first node acquires the lease, and both see that.
+        let read_then_create =
+            [Step::Arrive(0), Step::Respond(0), Step::Arrive(0), Step::Respond(0), Step::Announced(0)];
+        let the_other_reads = [Step::Arrive(1), Step::Respond(1), Step::Watch(0), Step::Watch(1)];
         for step in read_then_create.into_iter().chain(the_other_reads) {
-            state.take(&step).expect("nothing is in its way");
+            state.take(&step).expect("the initial steps are possible");
         }
         vec![state]
     }
 
-    fn actions(&self, state: &State, steps: &mut Vec<Step>) {
+    fn actions(&self, state: &ModelState, steps: &mut Vec<Step>) {
         let now = state.moment().now;
         for (index, node) in state.nodes.iter().enumerate() {
-            match &node.flight {
-                Some(Flight::Asked(..)) => steps.push(Step::Arrive(index)),
-                Some(Flight::Answered(_)) => steps.push(Step::Answer(index)),
+            match &node.in_flight {
+                Some(InFlight::Request(..)) => steps.push(Step::Arrive(index)),
+                Some(InFlight::Response(_)) => steps.push(Step::Respond(index)),
                 None => {}
             }
-            if node.flight.is_some() && state.budget.losses > 0 {
+            if node.in_flight.is_some() && state.budget.losses > 0 {
                 steps.push(Step::Lose(index));
             }
             if node.elector.next_deadline().is_some_and(|due| due <= now) {
@@ -356,7 +367,7 @@ impl Model for Instance {
                 steps.push(Step::Watch(index));
             }
             if let Leadership::Held { term, successor: None, .. } = state.leadership(index)
-                && node.told != Some(term)
+                && node.announced_term != Some(term)
             {
                 steps.push(Step::Announced(index));
             }
@@ -367,11 +378,11 @@ impl Model for Instance {
                 steps.push(Step::Leave(index));
             }
         }
-        if !state.astray.is_empty() {
-            steps.push(Step::Stray);
+        if !state.late_requests.is_empty() {
+            steps.push(Step::ArriveLate);
         }
         let holder = state.object.as_ref().and_then(|object| object.spec.holder());
-        let expired = state.now >= state.changed + DURATION && holder.is_some_and(|holder| holder != STRANGER);
+        let expired = state.now >= state.changed + DURATION && holder.is_some_and(|holder| holder != CLIENT_GO);
         if expired && state.budget.claims > 0 {
             steps.push(Step::Claim);
         }
@@ -383,7 +394,7 @@ impl Model for Instance {
         }
     }
 
-    fn next_state(&self, last: &State, step: Step) -> Option<State> {
+    fn next_state(&self, last: &ModelState, step: Step) -> Option<ModelState> {
         let mut state = last.clone();
         state.take(&step)?;
         Some(state)
@@ -391,39 +402,39 @@ impl Model for Instance {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(ALONE, |_, state: &State| {
+            Property::always(SINGLE_LEADER, |_, state: &ModelState| {
                 let alone = |node: usize| {
-                    !state.nodes[node].parted && matches!(state.leadership(node), Leadership::Held { .. })
+                    !state.nodes[node].has_handed_over && matches!(state.leadership(node), Leadership::Held { .. })
                 };
                 !(alone(0) && alone(1))
             }),
-            Property::always(NAMED, |_, state: &State| {
+            Property::always(SUCCESSOR_IS_NAMED, |_, state: &ModelState| {
                 (0..NODES).all(|node| match state.leadership(node) {
                     Leadership::Held { successor: Some(to), .. } => to == name(1 - node),
                     Leadership::Held { .. } | Leadership::Follower { .. } => true,
                 })
             }),
-            Property::always(NOT_STOLEN, |_, state: &State| !state.stolen),
-            Property::sometimes(HANDED_OVER, |_, state: &State| state.handed_over),
-            Property::sometimes(STRANGE, |_, state: &State| {
-                state.object.as_ref().and_then(|object| object.spec.holder()) == Some(STRANGER)
+            Property::always(NOT_STOLEN, |_, state: &ModelState| !state.stolen),
+            Property::sometimes(HANDED_OVER, |_, state: &ModelState| state.handed_over),
+            Property::sometimes(CLIENT_GO_HOLDS, |_, state: &ModelState| {
+                state.object.as_ref().and_then(|object| object.spec.holder()) == Some(CLIENT_GO)
             }),
         ]
     }
 }
 
-/// All states within this budget, and how many they are.
-fn exhaust(what: &str, budget: Budget) -> impl Checker<Instance> {
+/// Explores all states within this budget, and prints their number.
+fn exhaust(label: &str, budget: Budget) -> impl Checker<Instance> {
     let checker = Instance { budget }.checker().threads(2).spawn_bfs().join();
-    println!("{what}: {} states, the longest history has {} steps", checker.unique_state_count(), checker.max_depth());
+    println!("{label}: {} states, the longest history has {} steps", checker.unique_state_count(), checker.max_depth());
     checker
 }
 
-/// Every property holds, and what may happen within the budget does.
-fn holds(what: &str, budget: Budget) {
-    let happens = [(HANDED_OVER, budget.leaves > 0), (STRANGE, budget.claims > 0)];
-    let checker = exhaust(what, budget);
-    for property in [ALONE, NAMED, NOT_STOLEN] {
+/// Asserts that every property holds, and that the budget's handover or claim occurs.
+fn holds(label: &str, budget: Budget) {
+    let happens = [(HANDED_OVER, budget.leaves > 0), (CLIENT_GO_HOLDS, budget.claims > 0)];
+    let checker = exhaust(label, budget);
+    for property in [SINGLE_LEADER, SUCCESSOR_IS_NAMED, NOT_STOLEN] {
         checker.assert_no_discovery(property);
     }
     for (property, expected) in happens {
@@ -435,27 +446,27 @@ const NOTHING: Budget =
     Budget { seconds: 0, leaps: 0, losses: 0, kills: 0, leaves: 0, claims: 0, stale_offers_stand: false };
 
 #[test]
-fn a_holder_leaves_and_a_second_goes_by() {
+fn shutdown_with_a_tick() {
     holds("leave", Budget { seconds: 1, leaves: 1, ..NOTHING });
 }
 
 #[test]
-fn a_holder_leaves_and_any_process_is_killed() {
+fn shutdown_with_a_crash() {
     holds("leave, kill", Budget { kills: 1, leaves: 1, ..NOTHING });
 }
 
 #[test]
-fn a_holder_is_killed_an_answer_lost_and_a_stranger_takes_the_lease() {
+fn crash_with_a_lost_response_and_a_claim_by_client_go() {
     holds("kill, lose, expire, claim", Budget { leaps: 1, losses: 1, kills: 1, claims: 1, ..NOTHING });
 }
 
 #[test]
-fn a_holder_leaves_and_a_stranger_takes_the_lease() {
+fn shutdown_with_a_claim_by_client_go() {
     holds("leave, expire, claim", Budget { leaps: 1, leaves: 1, claims: 1, ..NOTHING });
 }
 
 #[test]
-fn an_offer_that_stands_for_ever_is_found_to_steal() {
+fn a_stale_offer_is_found_to_steal_the_lease() {
     let budget = Budget { leaps: 1, leaves: 1, claims: 1, stale_offers_stand: true, ..NOTHING };
     exhaust("stale offer", budget).assert_any_discovery(NOT_STOLEN);
 }

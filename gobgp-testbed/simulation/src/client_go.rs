@@ -2,7 +2,7 @@
 
 use vipcast::election::record::{MicroTime, Record, Spec};
 
-use crate::api::{Answer, Request};
+use crate::api::{Request, Response};
 use crate::clock::Ms;
 
 pub(crate) const NAME: &str = "go";
@@ -11,7 +11,7 @@ pub(crate) const NAME: &str = "go";
 #[derive(Debug, Default)]
 pub(crate) struct GoCandidate {
     observed: Option<(Spec, Ms)>,
-    /// When it sent what it wrote last.
+    /// When it sent its last write.
     wrote_at: Option<Ms>,
     pub leads_until: Ms,
 }
@@ -21,14 +21,14 @@ impl GoCandidate {
         now < self.leads_until
     }
 
-    /// The answer to its GET; gives the write that follows, if any. Durations are in milliseconds.
+    /// Applies the response to a GET, and returns the write that follows, if any. Durations are in milliseconds.
     pub(crate) fn got(&mut self, now: Ms, wall: MicroTime, object: Option<&Record>, duration: Ms) -> Option<Request> {
         let Some(object) = object else {
-            // client-go creates at once, whatever it knew.
+            // client-go creates a missing Lease at once, even if it knew a holder.
             self.wrote_at = Some(now);
             return Some(Request::Create(Record { spec: spec(None, wall, duration), ..Record::default() }));
         };
-        let raw = cut(object.spec.clone());
+        let raw = truncate(object.spec.clone());
         if self.observed.as_ref().map(|(spec, _)| spec) != Some(&raw) {
             self.observed = Some((raw, now));
         }
@@ -45,30 +45,31 @@ impl GoCandidate {
         Some(Request::Update(Record { spec: spec(Some(&object.spec), wall, duration), ..object.clone() }))
     }
 
-    /// The answer to its write.
-    pub(crate) fn wrote(&mut self, now: Ms, answer: &Answer, renew_deadline: Ms) {
-        if let (Answer::Wrote(Ok(record)), Some(sent)) = (answer, self.wrote_at) {
-            self.observed = Some((cut(record.spec.clone()), now));
+    /// Applies the response to a write.
+    pub(crate) fn wrote(&mut self, now: Ms, response: &Response, renew_deadline: Ms) {
+        if let (Response::Wrote(Ok(record)), Some(sent)) = (response, self.wrote_at) {
+            self.observed = Some((truncate(record.spec.clone()), now));
             self.leads_until = sent + renew_deadline;
         }
     }
 }
 
 fn spec(old: Option<&Spec>, wall: MicroTime, duration: Ms) -> Spec {
-    let same = old.and_then(Spec::holder) == Some(NAME);
+    let is_renewal = old.and_then(Spec::holder) == Some(NAME);
+    let acquired = if is_renewal { old.and_then(|spec| spec.acquire_time) } else { None };
     let transitions = old.and_then(|spec| spec.transitions).unwrap_or(0);
     Spec {
         holder: Some(NAME.to_owned()),
         duration_seconds: i32::try_from(duration / 1000).ok(),
-        acquire_time: old.filter(|_| same).and_then(|spec| spec.acquire_time).or(Some(wall)),
+        acquire_time: acquired.or(Some(wall)),
         renew_time: Some(wall),
-        transitions: Some(if same || old.is_none() { transitions } else { transitions + 1 }),
+        transitions: Some(if is_renewal || old.is_none() { transitions } else { transitions + 1 }),
         ..Spec::default()
     }
 }
 
 /// client-go compares the record as JSON, where times have whole seconds.
-fn cut(mut spec: Spec) -> Spec {
+fn truncate(mut spec: Spec) -> Spec {
     let seconds = |time: MicroTime| MicroTime(time.0 / 1_000_000);
     spec.renew_time = spec.renew_time.map(seconds);
     spec.acquire_time = spec.acquire_time.map(seconds);
