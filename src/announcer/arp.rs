@@ -31,7 +31,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const HANDOVER_GRACE: Duration = Duration::from_millis(30);
 /// How long an owner in holdover may be off the LAN and still keep its addresses. Linux can report a restored carrier up
 /// to 1 s late. The owner then announces them again, and yields if a successor defends them.
-const MAX_FLAP: Duration = Duration::from_secs(2);
+pub(crate) const MAX_FLAP: Duration = Duration::from_secs(2);
 
 /// The settings and inputs that the announcers of all interfaces share.
 #[derive(Clone, Debug)]

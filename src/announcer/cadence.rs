@@ -23,7 +23,7 @@ const PERIODIC_PAUSE: Duration = Duration::from_millis(167);
 
 /// Why a VIP is announced, from most to least urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Reason {
+pub(crate) enum Reason {
     /// The term or the link is new.
     First,
     /// Another host claimed the address.
@@ -36,16 +36,16 @@ pub(super) enum Reason {
 
 /// An announcement that is waiting to be sent. Turns sort by urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Turn {
-    pub(super) reason: Reason,
-    pub(super) is_service: bool,
+pub(crate) struct Turn {
+    pub(crate) reason: Reason,
+    pub(crate) is_service: bool,
     at: Instant,
-    pub(super) vip: Vip,
+    pub(crate) vip: Vip,
 }
 
 /// The announcement schedule of one VIP.
 #[derive(Clone, Debug)]
-pub(super) struct Cadence {
+pub(crate) struct Cadence {
     /// Announcements sent since the last change of term or link.
     count: usize,
     next_reason: Reason,
@@ -55,30 +55,30 @@ pub(super) struct Cadence {
 }
 
 impl Cadence {
-    pub(super) const fn new(now: Instant) -> Self {
+    pub(crate) const fn new(now: Instant) -> Self {
         Self { count: 0, next_reason: Reason::First, next_at: now, defend_at: None, defended_at: None }
     }
 
     /// Whether the first announcement has been sent.
-    pub(super) const fn has_begun(&self) -> bool {
+    pub(crate) const fn has_begun(&self) -> bool {
         self.count > 0
     }
 
     /// The next regular announcement, and the defense if one is scheduled.
-    pub(super) fn turns(&self, vip: Vip, is_service: bool) -> impl Iterator<Item = Turn> {
+    pub(crate) fn turns(&self, vip: Vip, is_service: bool) -> impl Iterator<Item = Turn> {
         let defense = self.defend_at.map(|at| (Reason::Defense, at));
         let regular = (self.next_reason, self.next_at);
         defense.into_iter().chain([regular]).map(move |(reason, at)| Turn { reason, is_service, at, vip })
     }
 
     /// Schedules a defense, because another host claimed the address.
-    pub(super) fn contest(&mut self, now: Instant) {
+    pub(crate) fn contest(&mut self, now: Instant) {
         let allowed_at = self.defended_at.map_or(now, |last| last + DEFEND_INTERVAL);
         self.defend_at.get_or_insert(allowed_at.max(now + DEFEND_DELAY));
     }
 
     /// Records an announcement. `interval` is the interval of periodic announcements.
-    pub(super) fn sent(&mut self, now: Instant, interval: Duration) {
+    pub(crate) fn sent(&mut self, now: Instant, interval: Duration) {
         if let Some(delay) = INITIAL_INTERVALS.get(self.count) {
             self.next_reason = Reason::Repeat;
             self.next_at = now + *delay;
@@ -95,7 +95,7 @@ impl Cadence {
     }
 
     /// Records a send error. The retry does not wait behind periodic announcements.
-    pub(super) fn failed(&mut self, now: Instant) {
+    pub(crate) fn failed(&mut self, now: Instant) {
         self.next_reason = self.next_reason.min(Reason::Repeat);
         self.next_at = now + RETRY_INTERVAL;
         self.defend_at = None;
@@ -104,7 +104,7 @@ impl Cadence {
 
 /// Orders the announcements of one interface, and spaces the periodic ones.
 #[derive(Debug)]
-pub(super) struct Queue {
+pub(crate) struct Queue {
     /// The earliest time for the next periodic announcement.
     periodic_at: Instant,
     /// Whether the last periodic announcement was for a Service. Control-plane VIPs take at most every other turn
@@ -113,12 +113,12 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    pub(super) const fn new(now: Instant) -> Self {
+    pub(crate) const fn new(now: Instant) -> Self {
         Self { periodic_at: now, was_service: true }
     }
 
     /// The turns that are due, most urgent first. At most one is periodic. A VIP can appear twice.
-    pub(super) fn due(&self, turns: impl Iterator<Item = Turn>, now: Instant) -> impl Iterator<Item = Turn> + 'static {
+    pub(crate) fn due(&self, turns: impl Iterator<Item = Turn>, now: Instant) -> impl Iterator<Item = Turn> + 'static {
         let (periodic, urgent): (Vec<Turn>, Vec<Turn>) =
             turns.filter(|turn| self.start(turn) <= now).partition(|turn| turn.reason == Reason::Periodic);
         let periodic = periodic.into_iter().min_by_key(|turn| (turn.is_service == self.was_service, turn.at));
@@ -128,12 +128,12 @@ impl Queue {
     }
 
     /// When the earliest turn is due.
-    pub(super) fn next(&self, turns: impl Iterator<Item = Turn>) -> Option<Instant> {
+    pub(crate) fn next(&self, turns: impl Iterator<Item = Turn>) -> Option<Instant> {
         turns.map(|turn| self.start(&turn)).min()
     }
 
     /// Records the packets of a turn. Any packet postpones periodic announcements.
-    pub(super) fn sent(&mut self, turn: Turn, packets: u32, now: Instant) {
+    pub(crate) fn sent(&mut self, turn: Turn, packets: u32, now: Instant) {
         self.periodic_at = self.periodic_at.max(now + PERIODIC_PAUSE * packets);
         if turn.reason == Reason::Periodic {
             self.was_service = turn.is_service;

@@ -1,12 +1,12 @@
 //! Binds and advertises the desired VIPs: bind → verify → advertise, and withdraw → confirm delivery → unbind.
 
-mod arp;
+pub(crate) mod arp;
 mod arp_backend;
 mod backend;
 pub(crate) mod backends;
 mod bgp;
 mod binder;
-mod cadence;
+pub(crate) mod cadence;
 mod change_log;
 pub(crate) mod eip;
 mod elastic_ip;

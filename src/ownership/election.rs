@@ -18,9 +18,9 @@ pub(crate) mod names;
 mod priority;
 pub(crate) mod record;
 #[cfg(feature = "daemon")]
-mod recovery;
+pub(crate) mod recovery;
 #[cfg(feature = "daemon")]
-mod rivalry;
+pub(crate) mod rivalry;
 #[cfg(feature = "daemon")]
 pub(crate) mod store;
 

@@ -18,11 +18,11 @@ mod auth;
 #[cfg(feature = "daemon")]
 mod client;
 mod contact;
-mod detector;
+pub(crate) mod detector;
 mod evidence;
 mod guard;
 mod holdover;
-mod message;
+pub(crate) mod message;
 #[cfg(feature = "daemon")]
 mod path;
 mod rack;

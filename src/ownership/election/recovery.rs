@@ -17,9 +17,9 @@ const CHECK_TIME: Duration = Duration::from_secs(5);
 
 /// What a node reports about itself.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Health {
-    pub(super) fitness: Fitness,
-    pub(super) sessions: usize,
+pub(crate) struct Health {
+    pub(crate) fitness: Fitness,
+    pub(crate) sessions: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,7 +58,7 @@ impl FaultHistory {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Recovery {
+pub(crate) struct Recovery {
     own: FaultHistory,
     grace: Duration,
     /// By instance ID, because a restarted process may have another configuration.
@@ -66,7 +66,7 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    pub(super) fn update<'a>(&mut self, now: Instant, own: Health, others: impl Iterator<Item = (&'a String, Health)>) {
+    pub(crate) fn update<'a>(&mut self, now: Instant, own: Health, others: impl Iterator<Item = (&'a String, Health)>) {
         self.own.update(now, own);
         self.grace = if own.fitness == Fitness::Unfit { CHECK_TIME } else { RECONNECT_TIME };
         let mut known = std::mem::take(&mut self.others);
@@ -82,12 +82,12 @@ impl Recovery {
     }
 
     /// Whether a candidate cannot serve, even if it still reports that it is healthy.
-    pub(super) fn is_failing(&self, instance: &str) -> bool {
+    pub(crate) fn is_failing(&self, instance: &str) -> bool {
         matches!(self.state_of(instance), FaultState::FailingSince(_))
     }
 
     /// Until when this node keeps the lease despite its fault. `None` if one of `successors` did not share the fault.
-    pub(super) fn grace_until<'a>(&self, successors: impl Iterator<Item = &'a str>) -> Option<Instant> {
+    pub(crate) fn grace_until<'a>(&self, successors: impl Iterator<Item = &'a str>) -> Option<Instant> {
         let FaultState::FailingSince(failed_at) = self.own.state else { return None };
         let mut recoveries = Vec::new();
         for instance in successors {

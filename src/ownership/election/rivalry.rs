@@ -10,7 +10,7 @@ const DELAY: Duration = Duration::from_millis(3500);
 const SHARED_DELAY: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Rivalry {
+pub(crate) struct Rivalry {
     /// The most sessions that this node has had.
     peak: usize,
     /// Whether the best other candidate has been no better at some time since this node lost a session.
@@ -20,7 +20,7 @@ pub(super) struct Rivalry {
 
 impl Rivalry {
     /// Takes the numbers of sessions of this node and of the best other candidate. Returns when to hand over.
-    pub(super) fn update(&mut self, now: Instant, own: usize, rival: usize) -> Option<Instant> {
+    pub(crate) fn update(&mut self, now: Instant, own: usize, rival: usize) -> Option<Instant> {
         self.peak = self.peak.max(own);
         let is_degraded = own < self.peak;
         let is_behind = own < rival;

@@ -52,7 +52,7 @@ pub(crate) struct Contact {
 }
 
 impl Contact {
-    pub(super) fn new(node: String, address: SocketAddr, key: Key) -> Self {
+    pub(crate) fn new(node: String, address: SocketAddr, key: Key) -> Self {
         Self { node, address, key, other_addresses: Vec::new(), rack: Rack::default(), uplink: None }
     }
 

@@ -15,8 +15,8 @@ use super::evidence::{Evidence, Interest, Path, Silence, Unreachable};
 use super::message::{Body, Message};
 use crate::base::time::Instant;
 #[cfg(feature = "daemon")]
-pub(super) use probing::Reachability;
-pub(super) use probing::{Probe, ProbeResult};
+pub(crate) use probing::Reachability;
+pub(crate) use probing::{Probe, ProbeResult};
 use probing::{Probing, Schedule};
 use sender::Sender;
 use uplink::UplinkMonitor;
@@ -35,7 +35,7 @@ const RECOVERY: Duration = Duration::from_millis(2500);
 
 /// On which pairs of addresses a request is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Paths {
+pub(crate) enum Paths {
     /// The one that carried the last response.
     Working,
     All,
@@ -43,22 +43,22 @@ pub(super) enum Paths {
 
 /// A heartbeat or a query.
 #[derive(Debug)]
-pub(super) struct Request {
-    pub(super) to: Key,
-    pub(super) paths: Paths,
-    pub(super) message: Message,
+pub(crate) struct Request {
+    pub(crate) to: Key,
+    pub(crate) paths: Paths,
+    pub(crate) message: Message,
 }
 
 /// What to do next.
 #[derive(Debug, Default)]
-pub(super) struct Actions {
-    pub(super) requests: Vec<Request>,
-    pub(super) probe: Option<Probe>,
-    pub(super) deadline: Option<Instant>,
+pub(crate) struct Actions {
+    pub(crate) requests: Vec<Request>,
+    pub(crate) probe: Option<Probe>,
+    pub(crate) deadline: Option<Instant>,
 }
 
 #[derive(Debug)]
-pub(super) struct Detector {
+pub(crate) struct Detector {
     key: Key,
     interval: Duration,
     /// This process, or why it cannot receive heartbeats.
@@ -84,7 +84,7 @@ pub(super) struct Detector {
 }
 
 impl Detector {
-    pub(super) fn new(key: Key, interval: Duration) -> Self {
+    pub(crate) fn new(key: Key, interval: Duration) -> Self {
         Self {
             key,
             interval,
@@ -104,7 +104,7 @@ impl Detector {
         }
     }
 
-    pub(super) fn set_own(&mut self, now: Instant, own: Result<Contact, Unreachable>) {
+    pub(crate) fn set_own(&mut self, now: Instant, own: Result<Contact, Unreachable>) {
         if own.is_ok() {
             // Without an address this node received nothing, which says nothing about the leaders.
             if self.lost_at.take().is_some() {
@@ -123,7 +123,7 @@ impl Detector {
         }
     }
 
-    pub(super) fn set_interest(&mut self, now: Instant, mut interest: Interest) {
+    pub(crate) fn set_interest(&mut self, now: Instant, mut interest: Interest) {
         interest.groups.retain(|group| group.rank(self.key).is_some());
         self.addresses = interest.contacts().map(|contact| (contact.key, contact.addresses())).collect();
         self.addresses.remove(&self.key);
@@ -156,12 +156,12 @@ impl Detector {
     }
 
     /// The addresses of a process whose packets are accepted.
-    pub(super) fn addresses(&self, key: Key) -> Option<&[SocketAddr]> {
+    pub(crate) fn addresses(&self, key: Key) -> Option<&[SocketAddr]> {
         self.addresses.get(&key).map(Vec::as_slice)
     }
 
     /// Handles an authenticated message, and returns the response.
-    pub(super) fn handle(&mut self, now: Instant, from: Key, message: Message) -> Option<Message> {
+    pub(crate) fn handle(&mut self, now: Instant, from: Key, message: Message) -> Option<Message> {
         self.uplink.record_contact(from);
         let body = match message.body {
             Body::Heartbeat { interval } => {
@@ -193,11 +193,11 @@ impl Detector {
         Some(Message { body, stamp: message.stamp, is_store_failing: self.interest.is_store_failing })
     }
 
-    pub(super) fn handle_probe(&mut self, probed: &ProbeResult) {
+    pub(crate) fn handle_probe(&mut self, probed: &ProbeResult) {
         self.probing.finish(probed);
     }
 
-    pub(super) fn poll(&mut self, now: Instant) -> Actions {
+    pub(crate) fn poll(&mut self, now: Instant) -> Actions {
         let mut requests = Vec::new();
         self.follow_path(now);
         self.send_heartbeats(now, &mut requests);
@@ -333,7 +333,7 @@ impl Detector {
         self.probing.poll(now, leaders, peers.take(PROBED_PEERS))
     }
 
-    pub(super) fn evidence(&self, now: Instant) -> Evidence {
+    pub(crate) fn evidence(&self, now: Instant) -> Evidence {
         let is_follower = !self.was_owner && self.senders.is_empty();
         let is_unaddressed = self.unaddressed_at().is_some_and(|at| now >= at);
         // A successor doubts its path by another leader's heartbeats, and so up to one interval before its own promises

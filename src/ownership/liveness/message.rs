@@ -23,7 +23,7 @@ const BODY_FLAG: u8 = 2;
 pub(super) const STAMP_RESOLUTION: Duration = Duration::from_micros(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Message {
+pub(crate) struct Message {
     pub(super) body: Body,
     /// When the heartbeat or query was sent. A response echoes it.
     pub(super) stamp: Instant,

@@ -23,16 +23,16 @@ const WITNESS_PROBES: u8 = 120;
 
 /// A request to probe these hosts and the witnesses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::ownership::liveness) struct Probe {
-    pub(in crate::ownership::liveness) started: Instant,
-    pub(in crate::ownership::liveness) hosts: BTreeSet<IpAddr>,
-    pub(in crate::ownership::liveness) timeout: Duration,
+pub(crate) struct Probe {
+    pub(crate) started: Instant,
+    pub(crate) hosts: BTreeSet<IpAddr>,
+    pub(crate) timeout: Duration,
     /// Whether to probe a neighbor again while the kernel still awaits its answer.
-    pub(in crate::ownership::liveness) is_urgent: bool,
+    pub(crate) is_urgent: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::ownership::liveness) enum Reachability {
+pub(crate) enum Reachability {
     Answered,
     Silent,
     /// The host is behind a router, or its neighbor entry is static.
@@ -41,11 +41,11 @@ pub(in crate::ownership::liveness) enum Reachability {
 
 /// The result of a [`Probe`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::ownership::liveness) struct ProbeResult {
-    pub(in crate::ownership::liveness) started: Instant,
-    pub(in crate::ownership::liveness) hosts: BTreeMap<IpAddr, Reachability>,
+pub(crate) struct ProbeResult {
+    pub(crate) started: Instant,
+    pub(crate) hosts: BTreeMap<IpAddr, Reachability>,
     /// Whether a gateway or router answered.
-    pub(in crate::ownership::liveness) is_witnessed: bool,
+    pub(crate) is_witnessed: bool,
 }
 
 /// When the next probe starts.
