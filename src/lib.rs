@@ -29,6 +29,9 @@ mod integrations;
 mod ownership;
 mod protocols;
 mod settings;
+#[cfg(test)]
+#[cfg(feature = "daemon")]
+mod simulation;
 pub mod wire;
 
 pub use compat::*;

@@ -1,0 +1,182 @@
+//! The documented limits and exceptions for one address, with the default lease of 5, 3 and 1 s.
+
+use std::time::Duration;
+
+use crate::simulation::fault::{DeletedLease, Fault, FaultKind};
+use crate::simulation::scenario::{CONTROL_PLANE, Protocol, Topology};
+
+const LEASE_DURATION: Duration = Duration::from_secs(5);
+const RENEW_DEADLINE: Duration = Duration::from_secs(3);
+const RETRY_PERIOD: Duration = Duration::from_secs(1);
+
+/// docs/design/testing.md: a shorter pause or loss of frames justifies no move.
+const MIN_PATH_FAULT: Duration = Duration::from_millis(400);
+/// docs/design/testing.md: a shorter API partition justifies no move.
+const MIN_API_PARTITION: Duration = Duration::from_millis(1400);
+
+const fn millis(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+pub(super) struct Rules<'a> {
+    pub(super) topology: &'a Topology,
+    /// The faults that have begun.
+    pub(super) faults: &'a [Fault],
+    pub(super) address: usize,
+}
+
+impl Rules<'_> {
+    pub(super) fn is_control_plane(&self) -> bool {
+        self.address == CONTROL_PLANE
+    }
+
+    fn is_arp(&self) -> bool {
+        self.topology.protocol == Protocol::Arp
+    }
+
+    /// The longest round-trip time of an API request so far.
+    fn api_latency(&self) -> Duration {
+        let latency = |fault: &Fault| match fault.kind {
+            FaultKind::SlowApi { latency } => latency,
+            _ => Duration::ZERO,
+        };
+        self.faults.iter().map(latency).fold(self.topology.api_latency, Duration::max)
+    }
+
+    /// When the last of the faults that pass `test` ends. Zero if there is none.
+    fn end_of(&self, test: impl Fn(FaultKind) -> bool) -> Duration {
+        self.faults.iter().filter(|fault| test(fault.kind)).map(Fault::end).max().unwrap_or_default()
+    }
+
+    /// Whether the fault keeps some node from the API.
+    fn blocks_api(&self, kind: FaultKind) -> bool {
+        let breaks_link = kind.broken_link().is_some() || kind == FaultKind::AllLinksDead;
+        let is_partition = matches!(kind, FaultKind::ApiPartition(_));
+        kind.is_api_outage() || is_partition || (breaks_link && self.topology.is_api_in_band)
+    }
+
+    /// After its Lease is deleted, leaders can overlap for a renew deadline, two retry periods and the watch lag.
+    pub(super) fn allows_two_lease_holders(&self, now: Duration) -> bool {
+        let deleted_at = self.end_of(|kind| kind == FaultKind::Deletion(DeletedLease::ControlPlane));
+        self.is_control_plane() && now < deleted_at + RENEW_DEADLINE + RETRY_PERIOD * 2 + self.api_latency()
+    }
+
+    /// When all but one of `responders`, which have overlapped from `since`, must have stopped.
+    pub(super) fn single_responder_deadline(&self, since: Duration, responders: &[usize]) -> Duration {
+        if !self.is_arp() {
+            // The old owner withdraws 0.75 s after the API has shown it the successor's confirmation.
+            let confirmed_from = since.max(self.end_of(|kind| self.blocks_api(kind)));
+            return confirmed_from + millis(1500) + self.api_latency() * 4;
+        }
+
+        // Two nodes that are partitioned from each other may both answer until the partition heals.
+        let healed_at = self.end_of(|kind| match kind {
+            FaultKind::OneWayPartition { from, to } => responders.contains(&from) && responders.contains(&to),
+            _ => false,
+        });
+        let stops_process = |fault: &Fault| matches!(fault.kind, FaultKind::Kill(_) | FaultKind::Pause(_));
+        let is_lenient = self.faults.len() > 1 || self.faults.iter().any(stops_process);
+        since.max(healed_at) + if is_lenient { millis(1300) } else { millis(300) }
+    }
+
+    /// When an address that has been unserved from `since` must be served again. `owner` served it last.
+    pub(super) fn recovery_deadline(&self, since: Duration, owner: Option<usize>) -> Duration {
+        let Some(owner) = owner else { return since + LEASE_DURATION };
+        match self.faults {
+            [] => since,
+            [fault] => self.deadline_for_one_fault(since, owner, fault),
+            [first, second] if self.is_flap_in_holdover(first, second) => since.max(second.end()) + millis(100),
+            _ => self.deadline_for_any_faults(since),
+        }
+    }
+
+    /// docs/failover.md gives a bound for each single fault.
+    fn deadline_for_one_fault(&self, since: Duration, owner: usize, fault: &Fault) -> Duration {
+        let requests = self.api_latency() * 8;
+        let early_takeover = since + millis(700) + requests;
+        let lease_expiry = fault.start + LEASE_DURATION + RETRY_PERIOD + requests;
+        match fault.kind {
+            FaultKind::PowerLoss(node)
+            | FaultKind::CarrierLoss(node)
+            | FaultKind::DeadLink(node)
+            | FaultKind::OutboundLoss(node)
+                if node == owner =>
+            {
+                early_takeover
+            }
+            // The leader's heartbeats still arrive.
+            FaultKind::InboundLoss(node) if node == owner && self.topology.is_api_in_band => lease_expiry,
+            FaultKind::InboundLoss(node) if node == owner => since + millis(2400) + requests,
+            // With ARP, the kernel keeps answering until the address expires.
+            FaultKind::Kill(node) | FaultKind::Pause(node) if node == owner && self.is_arp() => lease_expiry,
+            FaultKind::Kill(node) | FaultKind::Pause(node) if node == owner => early_takeover,
+            FaultKind::ApiPartition(node) if node == owner => lease_expiry,
+            FaultKind::Deletion(DeletedLease::ControlPlane) if self.is_control_plane() => lease_expiry,
+            FaultKind::Deletion(DeletedLease::Member(node)) if node == owner && !self.is_control_plane() => {
+                lease_expiry
+            }
+            FaultKind::RouterRestart { .. } => fault.end() + RETRY_PERIOD,
+            // An owner probes its path once a second, and waits two retry periods for a successor that does not answer.
+            FaultKind::AllLinksDead => fault.end() + RETRY_PERIOD * 3 + requests,
+            // Only Services have holdover.
+            kind if kind.is_api_outage() && self.is_control_plane() => fault.end() + RETRY_PERIOD * 2 + requests,
+            _ => since,
+        }
+    }
+
+    /// docs/arp.md: during an API outage, an owner keeps its addresses through a carrier loss.
+    fn is_flap_in_holdover(&self, first: &Fault, second: &Fault) -> bool {
+        let is_flap = matches!(second.kind, FaultKind::CarrierLoss(_)) && second.duration < millis(300);
+        self.is_arp() && !self.is_control_plane() && first.kind == FaultKind::ApiStall && is_flap
+    }
+
+    /// The bound that always applies, from when a failover is possible.
+    fn deadline_for_any_faults(&self, since: Duration) -> Duration {
+        let last_start = self.faults.iter().map(|fault| fault.start).fold(since, Duration::max);
+        let stops_all = |kind| matches!(kind, FaultKind::AllLinksDead | FaultKind::RouterRestart { .. });
+        let possible_from = last_start.max(self.end_of(|kind| kind.is_api_outage() || stops_all(kind)));
+
+        // The Services lease and then the owner's epoch expire, and each node gets two retry periods after an outage.
+        // A slow API adds five renewals of the coordinator, and the requests of both takeovers.
+        possible_from + LEASE_DURATION * 2 + RETRY_PERIOD * 2 + self.api_latency() * 12
+    }
+
+    /// The table of the soak test in docs/design/testing.md.
+    pub(super) fn justifies_move(&self, from: usize) -> bool {
+        // Nodes start in any order, and the first one back does not keep all Services.
+        if self.faults.is_empty() {
+            return true;
+        }
+
+        let is_cut_from = |other: usize| {
+            let directions =
+                [FaultKind::OneWayPartition { from, to: other }, FaultKind::OneWayPartition { from: other, to: from }];
+            self.faults.iter().any(|fault| directions.contains(&fault.kind))
+        };
+        let is_cut_from_two = (0..self.topology.nodes).filter(|other| is_cut_from(*other)).count() >= 2;
+        is_cut_from_two || self.faults.iter().any(|fault| self.is_cause(fault, from))
+    }
+
+    fn is_cause(&self, fault: &Fault, from: usize) -> bool {
+        match fault.kind {
+            // A node knows of its lost carrier at once, and cannot know for how long.
+            FaultKind::PowerLoss(node) | FaultKind::Kill(node) | FaultKind::CarrierLoss(node) => node == from,
+            FaultKind::Pause(node)
+            | FaultKind::DeadLink(node)
+            | FaultKind::InboundLoss(node)
+            | FaultKind::OutboundLoss(node) => node == from && fault.duration >= MIN_PATH_FAULT,
+            FaultKind::ApiPartition(node) => node == from && fault.duration >= MIN_API_PARTITION,
+            FaultKind::LocalApiRestart(node) => node == from && self.is_control_plane(),
+            FaultKind::Deletion(DeletedLease::ControlPlane) => self.is_control_plane(),
+            FaultKind::Deletion(DeletedLease::Member(node)) => node == from && !self.is_control_plane(),
+            FaultKind::Deletion(DeletedLease::Services | DeletedLease::Plan | DeletedLease::Candidate(_))
+            | FaultKind::OneWayPartition { .. }
+            | FaultKind::AllLinksDead
+            | FaultKind::HeartbeatsBlocked
+            | FaultKind::ApiStall
+            | FaultKind::ApiRestart { .. }
+            | FaultKind::SlowApi { .. }
+            | FaultKind::RouterRestart { .. } => false,
+        }
+    }
+}

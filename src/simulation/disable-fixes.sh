@@ -1,0 +1,37 @@
+#!/bin/bash
+# Shows that the simulation finds known faults again. Makes each fix switchable in the working tree, builds once, runs
+# the seeds without one fix at a time, and restores the sources. Fails unless each run breaks the expected property.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+
+# Name | property that must break | file | function | what the function returns without the fix
+fixes=(
+    'slow-api|ServedAgain|src/ownership/placement/grace.rs|note_renewal|'
+    'carrier-flap|ServedAgain|src/simulation/process/arp.rs|is_cut_off|self.lost_at.is_some()'
+    'api-restart|ServedAgain|src/ownership/placement/membership.rs|is_denied_briefly|false'
+    'router-restart|NoMoveWithoutCause|src/ownership/election/recovery.rs|grace_until|None'
+    'router-restart-services|NoMoveWithoutCause|src/ownership/placement/recovery.rs|shared|BTreeSet::new()'
+)
+
+backup=$(mktemp -d)
+trap 'cp -r "$backup/src" . && rm -r "$backup"' EXIT
+
+for fix in "${fixes[@]}"; do
+    IFS='|' read -r name _ file function value <<<"$fix"
+    cp --parents --no-clobber "$file" "$backup"
+    switch="if std::env::var(\"DISABLED_FIX\").is_ok_and(|name| name == \"$name\") { return $value; }"
+    FUNCTION=$function SWITCH=$switch \
+        perl -0pi -e 's/(\bfn $ENV{FUNCTION}\b[^{]*\{)/$1 $ENV{SWITCH}/ or die "no fn $ENV{FUNCTION} in $ARGV\n"' "$file"
+done
+
+cargo test --locked -p vipcast --lib --no-run
+
+status=0
+for fix in "${fixes[@]}"; do
+    IFS='|' read -r name property _ <<<"$fix"
+    output=$(DISABLED_FIX=$name cargo test --locked -p vipcast --lib simulation::clusters 2>&1 || true)
+    count=$(grep -c "^  $property at " <<<"$output" || true)
+    echo "$name: $count seeds break $property"
+    [ "$count" -gt 0 ] || status=1
+done
+exit $status

@@ -1,0 +1,101 @@
+//! The faults that the simulation injects. The checker reads them, so this module uses nothing of the product.
+
+use std::fmt;
+use std::time::Duration;
+
+/// The longest API latency that leaves a leader time for its next renewal.
+const MAX_USABLE_LATENCY: Duration = Duration::from_secs(2);
+
+/// A Lease that an operator can delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DeletedLease {
+    ControlPlane,
+    Services,
+    Plan,
+    Member(usize),
+    Candidate(usize),
+}
+
+/// What fails. A `usize` is the index of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FaultKind {
+    PowerLoss(usize),
+    /// SIGKILL. The process restarts when the fault ends.
+    Kill(usize),
+    /// SIGSTOP. The kernel keeps running.
+    Pause(usize),
+    CarrierLoss(usize),
+    /// The link drops all frames and keeps its carrier.
+    DeadLink(usize),
+    InboundLoss(usize),
+    OutboundLoss(usize),
+    /// Frames from one node to another are dropped. The other direction works.
+    OneWayPartition {
+        from: usize,
+        to: usize,
+    },
+    AllLinksDead,
+    /// A firewall drops all heartbeats, so that failover falls back to the lease timer.
+    HeartbeatsBlocked,
+    /// The node reaches no API server.
+    ApiPartition(usize),
+    /// The node's own API server restarts, and its requests go to another one.
+    LocalApiRestart(usize),
+    /// etcd is frozen. It applies the waiting requests when it resumes.
+    ApiStall,
+    /// The only API server restarts. It refuses connections, and answers 403 for the last part of the fault.
+    ApiRestart {
+        forbidden_for: Duration,
+        /// Whether callers see the 403. Otherwise the client recognizes the starting server, and reports an outage.
+        is_denial_exposed: bool,
+    },
+    SlowApi {
+        latency: Duration,
+    },
+    /// The router's BGP daemon restarts. It accepts node `last` when the fault ends, and the others in turn before.
+    RouterRestart {
+        last: usize,
+        stagger: Duration,
+    },
+    Deletion(DeletedLease),
+}
+
+impl FaultKind {
+    /// Whether no node can rely on the API.
+    pub(super) fn is_api_outage(self) -> bool {
+        match self {
+            Self::SlowApi { latency } => latency > MAX_USABLE_LATENCY,
+            other => matches!(other, Self::ApiStall | Self::ApiRestart { .. }),
+        }
+    }
+
+    /// The node whose link drops frames in at least one direction.
+    pub(super) const fn broken_link(self) -> Option<usize> {
+        match self {
+            Self::CarrierLoss(node) | Self::DeadLink(node) | Self::InboundLoss(node) | Self::OutboundLoss(node) => {
+                Some(node)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A fault and its period on the simulation's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Fault {
+    pub(super) kind: FaultKind,
+    pub(super) start: Duration,
+    pub(super) duration: Duration,
+}
+
+impl Fault {
+    pub(super) fn end(&self) -> Duration {
+        self.start + self.duration
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.3} to {:.3}: {:?}", self.start.as_secs_f64(), self.end().as_secs_f64(), self.kind)
+    }
+}

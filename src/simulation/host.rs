@@ -1,0 +1,126 @@
+//! A node's kernel: its addresses, its carrier, and both ends of its BGP session.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+
+use crate::base::time::Instant;
+use crate::base::vip::Vip;
+
+/// The delays between the speaker's attempts to restore a session, in milliseconds.
+const RECONNECT_DELAYS: std::ops::Range<u64> = 375..500;
+
+pub(super) struct Host {
+    /// The bound addresses, each with the end of its lifetime, if it has one.
+    pub(super) addresses: BTreeMap<Vip, Option<Instant>>,
+    pub(super) has_carrier: bool,
+    /// How late an expired address is removed.
+    expiry_delay: Duration,
+    pub(super) session: Session,
+}
+
+impl Host {
+    pub(super) fn new(expiry_delay: Duration) -> Self {
+        Self { addresses: BTreeMap::new(), has_carrier: true, expiry_delay, session: Session::default() }
+    }
+
+    /// Binds an address or renews it. `lifetime` is in seconds.
+    pub(super) fn bind(&mut self, now: Instant, vip: Vip, lifetime: Option<u32>) {
+        let expiry = lifetime.map(|seconds| now + Duration::from_secs(seconds.into()) + self.expiry_delay);
+        self.addresses.insert(vip, expiry);
+    }
+
+    /// Removes the expired addresses. Returns whether there were any.
+    pub(super) fn expire(&mut self, now: Instant) -> bool {
+        let before = self.addresses.len();
+        self.addresses.retain(|_, expiry| expiry.is_none_or(|expiry| now < expiry));
+        self.addresses.len() != before
+    }
+
+    /// When [`Self::expire`] or [`Session::update`] next has something to do.
+    pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
+        let expiries = self.addresses.values().flatten().copied();
+        let timers = [self.session.connect_at, self.session.withdrawal_deadline()];
+        expiries.chain(timers.into_iter().flatten()).filter(|at| now < *at).min()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Route {
+    pub(super) prepend: u8,
+    pub(super) med: Option<u32>,
+    pub(super) term: Option<u64>,
+    /// When the node's ownership ends. The router does not know it.
+    pub(super) until: Option<Instant>,
+}
+
+/// What a session depends on.
+#[derive(Clone, Copy)]
+pub(super) struct SessionPath {
+    /// Whether TCP works between the node and the router.
+    pub(super) is_connected: bool,
+    pub(super) router_accepts: bool,
+    pub(super) is_process_running: bool,
+}
+
+/// The BGP session between a node and the router. It has no hold timer, so a failed node's routes stay until it returns.
+#[derive(Default)]
+pub(super) struct Session {
+    /// The state at the node's end.
+    pub(super) is_established: bool,
+    connect_at: Option<Instant>,
+    /// The routes that the process wants to advertise.
+    pub(super) sent: BTreeMap<Vip, Route>,
+    /// The routes that the router has.
+    pub(super) received: BTreeMap<Vip, Route>,
+}
+
+impl Session {
+    /// Closes the node's end. `connect_at` is `None` if no process is left.
+    pub(super) const fn close(&mut self, connect_at: Option<Instant>) {
+        self.is_established = false;
+        self.connect_at = connect_at;
+    }
+
+    /// When the speaker resets the session, because the router has not acknowledged a withdrawal.
+    fn withdrawal_deadline(&self) -> Option<Instant> {
+        if !self.is_established {
+            return None;
+        }
+        let withdrawn = self.received.iter().filter(|(vip, _)| !self.sent.contains_key(vip));
+        withdrawn.filter_map(|(_, route)| route.until).min()
+    }
+
+    /// Connects, and delivers the routes. Returns whether either end has changed.
+    pub(super) fn update(&mut self, now: Instant, path: SessionPath, random: &mut StdRng) -> bool {
+        let was_established = self.is_established;
+        if path.is_process_running {
+            self.run_timers(now, path, random);
+        }
+
+        let mut is_changed = self.is_established != was_established;
+        if path.is_connected && self.is_established && self.received != self.sent {
+            self.received.clone_from(&self.sent);
+            is_changed = true;
+        }
+        // The node's kernel resets a connection that no process has open.
+        if path.is_connected && !self.is_established && !self.received.is_empty() {
+            self.received.clear();
+            is_changed = true;
+        }
+        is_changed
+    }
+
+    fn run_timers(&mut self, now: Instant, path: SessionPath, random: &mut StdRng) {
+        let is_overdue = !path.is_connected && self.withdrawal_deadline().is_some_and(|at| now >= at);
+        let is_attempt_due = self.connect_at.is_some_and(|at| now >= at);
+        if is_attempt_due && path.is_connected && path.router_accepts {
+            self.is_established = true;
+            self.connect_at = None;
+        } else if is_attempt_due || is_overdue {
+            self.close(Some(now + Duration::from_millis(random.random_range(RECONNECT_DELAYS))));
+        }
+    }
+}

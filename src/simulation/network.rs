@@ -1,0 +1,93 @@
+//! What the current faults mean for frames, API requests and BGP connections. All nodes are on one LAN.
+
+use std::time::Duration;
+
+use super::fault::{Fault, FaultKind};
+use super::scenario::Topology;
+use crate::base::time::Instant;
+
+/// The index of the gateway. It is also the BGP router, and the clients are behind it.
+pub(super) const GATEWAY: usize = usize::MAX;
+
+/// How the API treats a node's request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ApiState {
+    Available,
+    /// The request is lost on its way.
+    Unreachable,
+    /// The request waits in the server.
+    Stalled,
+    Refusing,
+    /// The server has not loaded its RBAC rules yet.
+    Starting {
+        is_denial_exposed: bool,
+    },
+}
+
+pub(super) struct Network {
+    topology: Topology,
+    /// The faults in force.
+    pub(super) faults: Vec<Fault>,
+}
+
+impl Network {
+    pub(super) const fn new(topology: Topology) -> Self {
+        Self { topology, faults: Vec::new() }
+    }
+
+    pub(super) fn has(&self, kind: FaultKind) -> bool {
+        self.faults.iter().any(|fault| fault.kind == kind)
+    }
+
+    /// Whether a frame gets from one host to the other.
+    pub(super) fn passes(&self, from: usize, to: usize) -> bool {
+        !self.faults.iter().any(|fault| match fault.kind {
+            FaultKind::PowerLoss(node) | FaultKind::CarrierLoss(node) | FaultKind::DeadLink(node) => {
+                node == from || node == to
+            }
+            FaultKind::InboundLoss(node) => node == to,
+            FaultKind::OutboundLoss(node) => node == from,
+            FaultKind::AllLinksDead => true,
+            other => other == FaultKind::OneWayPartition { from, to },
+        })
+    }
+
+    /// Whether a request and its response get through.
+    pub(super) fn connects(&self, one: usize, other: usize) -> bool {
+        self.passes(one, other) && self.passes(other, one)
+    }
+
+    pub(super) fn api_state(&self, now: Instant, node: usize) -> ApiState {
+        let has_path = !self.topology.is_api_in_band || self.connects(node, GATEWAY);
+        if !has_path || self.has(FaultKind::ApiPartition(node)) {
+            return ApiState::Unreachable;
+        }
+
+        for fault in &self.faults {
+            if let FaultKind::ApiRestart { forbidden_for, is_denial_exposed } = fault.kind {
+                let is_listening = now.since_boot() + forbidden_for >= fault.end();
+                return if is_listening { ApiState::Starting { is_denial_exposed } } else { ApiState::Refusing };
+            }
+        }
+        if self.has(FaultKind::ApiStall) { ApiState::Stalled } else { ApiState::Available }
+    }
+
+    /// The mean round-trip time of an API request.
+    pub(super) fn api_latency(&self) -> Duration {
+        for fault in &self.faults {
+            if let FaultKind::SlowApi { latency } = fault.kind {
+                return latency;
+            }
+        }
+        self.topology.api_latency
+    }
+
+    /// Whether the router's BGP daemon accepts a connection from the node.
+    pub(super) fn router_accepts(&self, now: Instant, node: usize) -> bool {
+        self.faults.iter().all(|fault| {
+            let FaultKind::RouterRestart { last, stagger } = fault.kind else { return true };
+            let turns_before_last = (node + self.topology.nodes - last) % self.topology.nodes;
+            now.since_boot() + stagger * u32::try_from(turns_before_last).unwrap() >= fault.end()
+        })
+    }
+}

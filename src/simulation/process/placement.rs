@@ -1,0 +1,327 @@
+//! Runs the shipped placement agent and renders its claims and mandates, as `controller::placement` does.
+//!
+//! kube-proxy is always healthy, and the account cannot list Nodes, so that none is NotReady.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::election::Role;
+use super::heartbeats::{Client, Heartbeats};
+use super::settings::{INTERFACE, SUBNET, Settings, node_index, node_name};
+use super::{Caller, Context, Identity, Output};
+use crate::base::observed::AnnouncerState;
+use crate::base::time::Instant;
+use crate::base::vip::{Condition, Facts, Leftovers, Mandate, Nodes, Owner};
+use crate::controller::placement::output::{self, Renderer};
+use crate::controller::placement::profile::{self, ProfileInputs};
+use crate::controller::placement::proxy::Proxy;
+use crate::host::net::Links;
+use crate::integrations::kube::inventory::Inventory;
+use crate::ownership::election::record::MicroTime;
+use crate::ownership::liveness::Evidence;
+use crate::ownership::placement::agent::{self, Agent, AgentInputs, AgentSettings, Command, WatchScope};
+use crate::ownership::placement::choice::Strategy;
+use crate::ownership::placement::membership::{self, RequestFailure};
+use crate::ownership::placement::plan::Plan;
+use crate::ownership::placement::report::{Attachment, Profile, Report, Stored};
+use crate::ownership::placement::roster::ObservedLease;
+use crate::ownership::stale_routes::stale_bound;
+use crate::settings::Election;
+use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector, WatchEvent};
+use crate::simulation::trace::Level;
+
+#[derive(Debug)]
+pub(in crate::simulation) struct MemberLease {
+    pub(in crate::simulation) report: Report,
+    renewed: MicroTime,
+}
+
+/// The state of the other parts of the process.
+pub(super) struct NodeInputs<'a> {
+    pub(super) condition: &'a Condition,
+    pub(super) role: Role,
+    pub(super) served: &'a AnnouncerState,
+}
+
+/// The step of a command that is in flight.
+enum CommandStep {
+    /// A revocation first reads the member's Lease, and then sends this write.
+    Reading(Request),
+    Writing,
+    /// A conflict is followed by a read of the plan's labels.
+    CheckingLabels,
+}
+
+pub(super) struct Placement {
+    settings: Rc<Settings>,
+    agent: Agent,
+    profile: Option<Profile>,
+    is_reading_member: bool,
+    command: Option<CommandStep>,
+    output: output::Output,
+    /// Whether the claims in the facts are older than `output`.
+    has_new_output: bool,
+    is_outdated: bool,
+    pub(super) deadline: Option<Instant>,
+}
+
+impl Placement {
+    pub(super) fn new(now: Instant, identity: Identity, settings: &Rc<Settings>) -> Self {
+        let is_spread = settings.services().election == Election::Each;
+        let agent = Agent::new(AgentSettings {
+            lease: settings.lease(Purpose::Services).clone(),
+            node: node_name(identity.node),
+            instance: identity.instance(Purpose::Services),
+            strategy: Some(if is_spread { Strategy::Spread } else { Strategy::Pack }),
+            fence: settings.config.bgp.as_path_fence,
+            announce_mode: settings.announce_mode,
+            has_holdover: settings.features.services_holdover,
+        });
+        Self {
+            settings: settings.clone(),
+            agent,
+            profile: None,
+            is_reading_member: false,
+            command: None,
+            output: output::Output::default(),
+            has_new_output: false,
+            is_outdated: true,
+            deadline: Some(now),
+        }
+    }
+
+    pub(super) const fn invalidate(&mut self, now: Instant) {
+        self.is_outdated = true;
+        self.deadline = Some(now);
+    }
+
+    pub(super) fn is_holding_over(&self, now: Instant) -> bool {
+        self.agent.protection(now).is_some_and(|protection| protection.is_holding_over)
+    }
+
+    pub(super) fn handle_watch_event(&mut self, context: &Context<'_>, event: &WatchEvent) {
+        let event = match event {
+            WatchEvent::List { leases, .. } => {
+                let members = leases.iter().filter_map(observed_lease).collect();
+                agent::WatchEvent::List { scope: WatchScope::All, plan: leases.iter().find_map(stored_plan), members }
+            }
+            WatchEvent::Changed(lease) => match observed_lease(lease) {
+                Some(member) => agent::WatchEvent::Member(Box::new(member)),
+                None => agent::WatchEvent::Plan(stored_plan(lease)),
+            },
+            WatchEvent::Deleted { name: LeaseName::Member(node), .. } => {
+                agent::WatchEvent::MemberGone(node_name(*node))
+            }
+            WatchEvent::Deleted { .. } => agent::WatchEvent::Plan(None),
+        };
+        self.agent.handle_event(context.moment(), event);
+        self.deadline = Some(context.now);
+    }
+
+    pub(super) fn handle_member_response(&mut self, context: &Context<'_>, evidence: &Arc<Evidence>, result: Response) {
+        let response = match result {
+            Ok(lease) if self.is_reading_member => {
+                let report = lease.as_ref().and_then(observed_lease).map(|observed| observed.report);
+                let stored = report.map(|Stored { version, value }| Stored { version, value: Some(Box::new(value)) });
+                membership::Response::Read(stored)
+            }
+            Ok(lease) => membership::Response::Wrote(lease.unwrap().version),
+            Err(error) => membership::Response::Failed(failure(error)),
+        };
+        self.agent.set_evidence(context.now, evidence.clone());
+        self.agent.handle_response(context.moment(), response);
+        self.deadline = Some(context.now);
+    }
+
+    pub(super) fn handle_command_response(&mut self, context: &mut Context<'_>, response: Response) {
+        let result = match (self.command.take().unwrap(), response) {
+            (CommandStep::Reading(write), Ok(Some(_))) => return self.send_step(context, CommandStep::Writing, write),
+            (CommandStep::Writing, Err(ApiError::Conflict)) => {
+                return self.send_step(context, CommandStep::CheckingLabels, Request::Get(LeaseName::Plan));
+            }
+            (CommandStep::Writing, Ok(_)) => Ok(()),
+            (CommandStep::Reading(_) | CommandStep::CheckingLabels, Ok(_)) => Err(RequestFailure::Conflict),
+            (_, Err(error)) => Err(failure(error)),
+        };
+        self.agent.handle_result(context.now, result);
+        self.deadline = Some(context.now);
+    }
+
+    pub(super) fn poll(&mut self, context: &mut Context<'_>, node: &NodeInputs<'_>, heartbeats: &mut Heartbeats) {
+        let now = context.now;
+        let inventory = Inventory::new();
+        self.agent.set_evidence(now, heartbeats.evidence.clone());
+        let was_outdated = std::mem::take(&mut self.is_outdated);
+        if was_outdated {
+            self.profile = self.observe(context, node.condition, &inventory);
+            self.agent.invalidate();
+        }
+
+        let demands = &self.settings.reconciled.demands;
+        let inputs = AgentInputs {
+            profile: self.profile.as_ref(),
+            demands,
+            inventory: &inventory,
+            holder: node.role.holder,
+            term: node.role.term,
+            census: node.role.census,
+            local: &|address| {
+                profile::local_state(
+                    address,
+                    demands.iter().find(|demand| demand.address == address),
+                    node.served,
+                    &BTreeMap::new(),
+                )
+            },
+            lease_holder: &|_| None,
+        };
+        let actions = self.agent.poll(context.moment(), &inputs);
+        self.deadline = actions.deadline;
+
+        if let Some(request) = actions.request {
+            self.send_request(context, request);
+        }
+        if let Some(command) = actions.command {
+            self.send_command(context, command);
+        }
+        if actions.is_watch_stale {
+            self.agent.restart_watch(Some(WatchScope::All));
+            context.outputs.push(Output::RestartWatch(Selector::Placement));
+        }
+
+        heartbeats.set_interest(now, Client::Member, self.agent.interest(now));
+        if was_outdated || actions.is_changed {
+            heartbeats.set_interest(now, Client::Directory, self.agent.directory());
+            self.render(context, &inventory);
+        }
+    }
+
+    fn observe(&self, context: &Context<'_>, condition: &Condition, inventory: &Inventory) -> Option<Profile> {
+        let bgp = &self.settings.config.bgp;
+        let mut fixed = Profile::default();
+        if bgp.is_on {
+            fixed.asn = Some(bgp.local_as);
+            fixed.stale_seconds = stale_bound(Some(bgp.hold_time)).as_secs();
+        }
+        let observed = ProfileInputs {
+            fitness: condition.fitness,
+            sessions: condition.heard_by,
+            peering: None,
+            proxy: Proxy::Healthy,
+            node: &self.agent.settings().node,
+            inventory,
+            honors_exclude_label: false,
+            is_leaving: false,
+            links: &Links::new(),
+            demands: &self.settings.reconciled.demands,
+        };
+        let mut profile = observed.profile(&fixed)?;
+
+        if self.settings.announce_mode.uses_arp() {
+            let names = vec![INTERFACE.to_owned()];
+            let subnets = [(SUBNET.into(), 24)].into();
+            profile.interface = INTERFACE.to_owned();
+            profile.links = vec![Attachment { names, has_carrier: context.host.has_carrier, subnets }];
+        }
+        Some(profile)
+    }
+
+    fn render(&mut self, context: &mut Context<'_>, inventory: &Inventory) {
+        // There is no profile before the Services are listed.
+        if self.profile.is_none() {
+            return;
+        }
+        let renderer = Renderer {
+            now: context.now,
+            agent: &self.agent,
+            reconciled: &self.settings.reconciled,
+            inventory,
+            profile: self.profile.as_ref(),
+            is_placed: &|nodes: &Nodes| nodes.lease().is_some(),
+        };
+        let output = renderer.render();
+        if output.roles != self.output.roles {
+            context.log(Level::Events, format_args!("{:?}: {:?}", self.agent.mode(), output.roles.values()));
+        }
+        self.output = output;
+        self.has_new_output = true;
+    }
+
+    /// Updates the claims and mandates of Services. Returns whether they have changed.
+    pub(super) fn publish(&mut self, now: Instant, facts: &mut Facts) -> bool {
+        let mut is_changed = false;
+        if std::mem::take(&mut self.has_new_output)
+            && facts.replace(Owner::is_service, self.output.desired.claims.clone())
+        {
+            facts.is_incomplete = false;
+            facts.mandates.retain(|nodes, _| !nodes.is_placed());
+            is_changed = true;
+        }
+        for (nodes, role) in &self.output.roles {
+            let mandate = if self.agent.membership().is_taken() {
+                Mandate::Silent(Leftovers::Remove)
+            } else {
+                role.mandate(now, &self.agent, None)
+            };
+            is_changed |= facts.mandates.insert(nodes.clone(), mandate) != Some(mandate);
+        }
+        is_changed
+    }
+
+    fn send_request(&mut self, context: &mut Context<'_>, request: membership::Request) {
+        let name = LeaseName::Member(context.node);
+        self.is_reading_member = request == membership::Request::Read;
+        let request = match request {
+            membership::Request::Read => Request::Get(name),
+            membership::Request::Write { version, report } => {
+                Request::Put { name, version, content: member_lease(context, *report) }
+            }
+        };
+        context.outputs.push(Output::Request(Caller::Member, request));
+    }
+
+    fn send_command(&mut self, context: &mut Context<'_>, command: Command) {
+        match command {
+            Command::Plan { version, plan } => {
+                context.log(Level::Events, format_args!("writes the plan {:?}", plan.entries.values()));
+                let write = Request::Put { name: LeaseName::Plan, version, content: Rc::new(Content::Plan(plan)) };
+                self.send_step(context, CommandStep::Writing, write);
+            }
+            Command::Revoke { version, report } => {
+                context.log(Level::Events, format_args!("revokes the epoch of {}", report.node));
+                let name = LeaseName::Member(node_index(&report.node));
+                let write = Request::Put { name, version: Some(version), content: member_lease(context, *report) };
+                self.send_step(context, CommandStep::Reading(write), Request::Get(name));
+            }
+        }
+    }
+
+    fn send_step(&mut self, context: &mut Context<'_>, step: CommandStep, request: Request) {
+        self.command = Some(step);
+        context.outputs.push(Output::Request(Caller::Coordinator, request));
+    }
+}
+
+fn member_lease(context: &Context<'_>, report: Report) -> Rc<Content> {
+    Rc::new(Content::Member(MemberLease { report, renewed: context.moment().wall }))
+}
+
+fn observed_lease(lease: &Lease) -> Option<ObservedLease> {
+    let Content::Member(member) = &*lease.content else { return None };
+    let report = Stored { version: lease.version.clone(), value: member.report.clone() };
+    Some(ObservedLease { report, renewed: Some(member.renewed) })
+}
+
+fn stored_plan(lease: &Lease) -> Option<Stored<Option<Plan>>> {
+    let Content::Plan(plan) = &*lease.content else { return None };
+    Some(Stored { version: lease.version.clone(), value: Some(plan.clone()) })
+}
+
+fn failure(error: ApiError) -> RequestFailure {
+    match error {
+        ApiError::Conflict => RequestFailure::Conflict,
+        ApiError::Forbidden => RequestFailure::Denied("forbidden".to_owned()),
+        ApiError::Unavailable => RequestFailure::Unavailable("unavailable".to_owned()),
+    }
+}

@@ -1,0 +1,123 @@
+//! The configuration and the Services that all nodes share. The shipped parser supplies the defaults.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::base::vip::{Claim, Nodes, Vip};
+use crate::controller::reconciled::Reconciled;
+use crate::controller::{HostState, Readiness, ServiceCache, ServiceObject};
+use crate::ownership::liveness::AnnounceMode;
+use crate::settings::{self, Command, Config, Features, LeaseConfig, RawConfig, ServicesConfig, options};
+use crate::simulation::api::Purpose;
+use crate::simulation::scenario::{ADDRESSES, CONTROL_PLANE, Protocol, Topology};
+
+pub(super) const INTERFACE: &str = "eth0";
+/// The LAN, a /24.
+pub(super) const SUBNET: [u8; 4] = [10, 0, 0, 0];
+const FIRST_VIP: usize = 100;
+
+pub(in crate::simulation) struct Settings {
+    pub(super) config: Config,
+    pub(super) features: Features,
+    pub(super) announce_mode: AnnounceMode,
+    /// The Services, which never change.
+    pub(super) reconciled: Reconciled,
+}
+
+impl Settings {
+    pub(in crate::simulation) fn of(topology: &Topology) -> Rc<Self> {
+        let vip = Self::vip(CONTROL_PLANE).address().to_string();
+        let mut flags =
+            vec![("controlplane", "true"), ("leaderElection", "true"), ("services", "true"), ("address", &vip)];
+        match topology.protocol {
+            Protocol::Arp => flags.extend([("arp", "true"), ("interface", INTERFACE)]),
+            Protocol::Bgp => flags.extend([("bgp", "true"), ("bgppeers", "10.0.0.254:65001")]),
+        }
+        if topology.spreads_services {
+            flags.push(("servicesElection", "true"));
+        }
+
+        let flags = flags.into_iter().map(|(name, value)| (options::named(name).unwrap(), value.to_owned()));
+        let raw = RawConfig::new(flags, []);
+        let config = settings::check(&raw, Command::Manager, &settings::HostFacts::elsewhere(&raw)).unwrap().config;
+        let features = Features::read(&raw, &config);
+        let reconciled = reconcile(config.services.clone().unwrap());
+        Rc::new(Self { announce_mode: AnnounceMode::of(&config), config, features, reconciled })
+    }
+
+    pub(in crate::simulation) fn vip(index: usize) -> Vip {
+        Vip::new(host_address(FIRST_VIP + index))
+    }
+
+    pub(in crate::simulation) fn index_of(vip: Vip) -> usize {
+        (0..ADDRESSES).position(|index| Self::vip(index) == vip).unwrap()
+    }
+
+    pub(in crate::simulation) fn request_timeout(&self) -> Duration {
+        self.lease(Purpose::ControlPlane).renew_deadline
+    }
+
+    pub(super) fn services(&self) -> &ServicesConfig {
+        self.config.services.as_ref().unwrap()
+    }
+
+    pub(super) fn lease(&self, purpose: Purpose) -> &LeaseConfig {
+        match purpose {
+            Purpose::ControlPlane => self.config.election.as_ref().unwrap(),
+            Purpose::Services => self.services().lease.as_ref().unwrap(),
+        }
+    }
+
+    pub(super) fn control_plane_claim(&self) -> Claim {
+        Claim::new(Self::vip(CONTROL_PLANE), Nodes::Holder(self.lease(Purpose::ControlPlane).lease()))
+    }
+}
+
+pub(super) fn node_name(node: usize) -> String {
+    format!("n{node}")
+}
+
+pub(super) fn node_index(name: &str) -> usize {
+    name.trim_start_matches('n').parse().unwrap()
+}
+
+pub(super) fn node_address(node: usize) -> IpAddr {
+    host_address(node + 1)
+}
+
+fn host_address(number: usize) -> IpAddr {
+    let mut octets = SUBNET;
+    octets[3] = u8::try_from(number).unwrap();
+    octets.into()
+}
+
+fn reconcile(config: ServicesConfig) -> Reconciled {
+    let services: Vec<ServiceObject> = (1..ADDRESSES).map(service).collect();
+    let mut readiness = Readiness::default();
+    readiness.add_endpoint(Some("n0"), true, true);
+
+    let mut cache = ServiceCache::new(config);
+    cache.replace(services.iter().cloned());
+    cache.replace_endpoints(services.iter().map(|one| (one.full_name(), "slice".to_owned(), readiness.clone())));
+    let interfaces = [INTERFACE.to_owned()].into();
+    cache.reconcile(&HostState { nodes: Some(BTreeSet::new()), interfaces, ..HostState::default() })
+}
+
+/// A Service that has been served before, so that its address is not probed.
+fn service(index: usize) -> ServiceObject {
+    let address = Settings::vip(index).address();
+    let spec = json!({"type": "LoadBalancer", "loadBalancerIP": address, "ports": [{"protocol": "TCP", "port": 80}]});
+    ServiceObject {
+        name: format!("web-{index}"),
+        namespace: "default".to_owned(),
+        uid: index.to_string(),
+        annotations: [("kube-vip.io/vipHost".to_owned(), node_name(0))].into(),
+        spec: serde_json::from_value(spec).unwrap(),
+        status: serde_json::from_value(json!({"loadBalancer": {"ingress": [{"ip": address}]}})).unwrap(),
+        ..ServiceObject::default()
+    }
+}

@@ -1,0 +1,182 @@
+//! Derives a cluster and its faults from a seed.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::fault::{DeletedLease, Fault, FaultKind};
+
+/// The number of addresses. The first is the control-plane VIP, and the others belong to one Service each.
+pub(super) const ADDRESSES: usize = 3;
+/// The index of the control-plane VIP.
+pub(super) const CONTROL_PLANE: usize = 0;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protocol {
+    Arp,
+    Bgp,
+}
+
+/// What stays the same throughout a run.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Topology {
+    pub(super) protocol: Protocol,
+    pub(super) nodes: usize,
+    /// `--servicesElection`. It is always set with BGP, which elects no owner without it.
+    pub(super) spreads_services: bool,
+    /// Whether the API is reached over the data link. Otherwise there is a management network.
+    pub(super) is_api_in_band: bool,
+    /// The round-trip time of an API request without a fault.
+    pub(super) api_latency: Duration,
+    /// How late the kernels remove an expired address.
+    pub(super) expiry_delay: Duration,
+}
+
+pub(super) struct Scenario {
+    pub(super) topology: Topology,
+    random: StdRng,
+}
+
+impl Scenario {
+    pub(super) fn new(seed: u64) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let protocol = if seed.is_multiple_of(2) { Protocol::Arp } else { Protocol::Bgp };
+        let topology = Topology {
+            protocol,
+            nodes: random.random_range(3..=5),
+            spreads_services: protocol == Protocol::Bgp || random.random_bool(0.5),
+            is_api_in_band: random.random_bool(0.5),
+            api_latency: Duration::from_millis(random.random_range(2..40)),
+            expiry_delay: Duration::from_millis(random.random_range(0..400)),
+        };
+        Self { topology, random }
+    }
+
+    /// One round, as in the soak test: one fault or two overlapping ones. Most of them hit one of `owners`.
+    pub(super) fn faults(&mut self, now: Duration, owners: &[usize]) -> Vec<Fault> {
+        let start = now + self.millis(0..1000);
+        match self.random.random_range(0..10) {
+            0..=2 => vec![self.node_fault(start, owners)],
+            3..=4 => {
+                let mut fault = self.shared_fault(start, owners);
+                // Owners must survive a restart even if the client fails to recognize it.
+                if let FaultKind::ApiRestart { is_denial_exposed, .. } = &mut fault.kind {
+                    *is_denial_exposed = true;
+                }
+                vec![fault]
+            }
+            5..=6 => {
+                let first = self.node_fault(start, owners);
+                let second_start = self.during(&first);
+                vec![first, self.node_fault(second_start, owners)]
+            }
+            7..=8 => {
+                let first = self.shared_fault(start, owners);
+                let second_start = self.during(&first);
+                vec![first, self.node_fault(second_start, owners)]
+            }
+            _ => self.api_fault_with_owner_fault(start, owners),
+        }
+    }
+
+    /// The cases that random durations would rarely produce: a flap in holdover, and a dead owner under a slow API.
+    fn api_fault_with_owner_fault(&mut self, start: Duration, owners: &[usize]) -> Vec<Fault> {
+        let node = self.node(owners);
+        if self.random.random_bool(0.6) {
+            let outage = Fault { kind: FaultKind::ApiStall, start, duration: self.millis(11_000..14_000) };
+            let flap_start = start + self.millis(4000..7000);
+            let flap = Fault { kind: FaultKind::CarrierLoss(node), start: flap_start, duration: self.millis(50..300) };
+            return vec![outage, flap];
+        }
+
+        let duration = Duration::from_secs(40);
+        let slow_start = start + Duration::from_secs(1);
+        let slow = Fault { kind: FaultKind::SlowApi { latency: self.millis(1000..1700) }, start: slow_start, duration };
+        let kill = Fault { kind: FaultKind::Kill(node), start: slow_start + self.millis(1000..4000), duration };
+        // The firewall comes first, so that the owners can remove their successors while the API is still fast.
+        let firewall = Fault { kind: FaultKind::HeartbeatsBlocked, start, duration };
+        vec![firewall, slow, kill]
+    }
+
+    fn node_fault(&mut self, start: Duration, owners: &[usize]) -> Fault {
+        let node = self.node(owners);
+        let other = (node + self.random.random_range(1..self.topology.nodes)) % self.topology.nodes;
+        let kind = match self.random.random_range(0..11) {
+            0 => FaultKind::PowerLoss(node),
+            1 => FaultKind::Kill(node),
+            2 => FaultKind::Pause(node),
+            3 => FaultKind::CarrierLoss(node),
+            4 => FaultKind::DeadLink(node),
+            5 => FaultKind::InboundLoss(node),
+            6 => FaultKind::OutboundLoss(node),
+            7 => FaultKind::OneWayPartition { from: node, to: other },
+            8 => FaultKind::OneWayPartition { from: other, to: node },
+            9 => FaultKind::ApiPartition(node),
+            _ => FaultKind::LocalApiRestart(node),
+        };
+        Fault { kind, start, duration: self.duration() }
+    }
+
+    fn shared_fault(&mut self, start: Duration, owners: &[usize]) -> Fault {
+        let mut duration = self.duration();
+        let kind = match self.random.random_range(0..9) {
+            0 => FaultKind::ApiStall,
+            1 => FaultKind::SlowApi { latency: self.millis(200..3000) },
+            2 | 3 => {
+                let forbidden_for = self.millis(200..1500);
+                duration += forbidden_for;
+                FaultKind::ApiRestart { forbidden_for, is_denial_exposed: false }
+            }
+            4 | 5 => {
+                duration = Duration::ZERO;
+                FaultKind::Deletion(self.lease(owners))
+            }
+            6 | 7 if self.topology.protocol == Protocol::Bgp => {
+                let stagger = self.millis(0..1000);
+                duration += stagger * u32::try_from(self.topology.nodes).unwrap();
+                FaultKind::RouterRestart { last: self.node(owners), stagger }
+            }
+            _ => FaultKind::AllLinksDead,
+        };
+        Fault { kind, start, duration }
+    }
+
+    fn lease(&mut self, owners: &[usize]) -> DeletedLease {
+        match self.random.random_range(0..5) {
+            0 => DeletedLease::ControlPlane,
+            1 => DeletedLease::Services,
+            2 => DeletedLease::Plan,
+            3 => DeletedLease::Member(self.node(owners)),
+            _ => DeletedLease::Candidate(self.node(owners)),
+        }
+    }
+
+    fn node(&mut self, owners: &[usize]) -> usize {
+        if owners.is_empty() || self.random.random_bool(0.3) {
+            return self.random.random_range(0..self.topology.nodes);
+        }
+        owners[self.random.random_range(0..owners.len())]
+    }
+
+    /// A duration around the heartbeat timeout, the renew deadline or the lease duration, or well beyond them.
+    fn duration(&mut self) -> Duration {
+        match self.random.random_range(0..4) {
+            0 => self.millis(50..700),
+            1 => self.millis(700..3000),
+            2 => self.millis(3000..7000),
+            _ => self.millis(7000..13_500),
+        }
+    }
+
+    /// A time while the fault lasts, or within a second of its end.
+    fn during(&mut self, fault: &Fault) -> Duration {
+        let period = fault.duration + Duration::from_secs(1);
+        fault.start + period.mul_f64(self.random.random())
+    }
+
+    fn millis(&mut self, range: Range<u64>) -> Duration {
+        Duration::from_millis(self.random.random_range(range))
+    }
+}

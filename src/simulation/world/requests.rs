@@ -1,0 +1,151 @@
+//! Carries API requests, responses and watch events. It stands in for the Kubernetes client.
+
+use std::time::Duration;
+
+use rand::RngExt as _;
+
+use super::{Event, World};
+use crate::simulation::api::{ApiError, LeaseName, Request, Response, Selector};
+use crate::simulation::network::ApiState;
+use crate::simulation::process::{Caller, Identity, Input};
+use crate::simulation::trace::Level;
+
+/// The delays in milliseconds after which TCP or a watch tries again.
+const RETRY_DELAYS: std::ops::Range<u64> = 125..250;
+
+#[derive(Clone)]
+pub(super) struct Call {
+    id: u64,
+    sender: Identity,
+    caller: Caller,
+    request: Request,
+    /// Whether the request has reached the server, which then executes it even if the caller has given up.
+    has_arrived: bool,
+}
+
+pub(super) struct Watch {
+    /// The last revision that was delivered. `None` until the list.
+    revision: Option<usize>,
+    /// Whether an event is scheduled that delivers everything that is outstanding.
+    is_catching_up: bool,
+}
+
+impl World {
+    /// The time for one direction of a request.
+    fn api_delay(&mut self) -> Duration {
+        self.network.api_latency().mul_f64(self.random.random_range(0.45..0.55))
+    }
+
+    fn retry_delay(&mut self) -> Duration {
+        Duration::from_millis(self.random.random_range(RETRY_DELAYS))
+    }
+
+    pub(super) fn send_request(&mut self, sender: Identity, caller: Caller, request: Request) {
+        let call = Call { id: self.new_id(), sender, caller, request, has_arrived: false };
+        self.open_calls.insert(call.id);
+
+        let timeout = self.now + self.settings.request_timeout();
+        self.schedule(timeout, Event::Response(call.clone(), Err(ApiError::Unavailable)));
+        let arrival = self.now + self.api_delay();
+        self.schedule(arrival, Event::Request(call));
+    }
+
+    pub(super) fn receive_request(&mut self, mut call: Call) {
+        let is_awaited =
+            self.open_calls.contains(&call.id) && self.process_id(call.sender.node) == Some(call.sender.id);
+        let response = match self.network.api_state(self.now, call.sender.node) {
+            ApiState::Available => self.execute(&call),
+            ApiState::Refusing | ApiState::Starting { is_denial_exposed: false } => Err(ApiError::Unavailable),
+            ApiState::Starting { is_denial_exposed: true } => Err(ApiError::Forbidden),
+            ApiState::Unreachable if !is_awaited && !call.has_arrived => return,
+            state @ (ApiState::Unreachable | ApiState::Stalled) => {
+                call.has_arrived |= state == ApiState::Stalled;
+                let retry_at = self.now + self.retry_delay();
+                return self.schedule(retry_at, Event::Request(call));
+            }
+        };
+        let arrival = self.now + self.api_delay();
+        self.schedule(arrival, Event::Response(call, response));
+    }
+
+    fn execute(&mut self, call: &Call) -> Response {
+        let response = self.store.execute(call.request.clone());
+        if let (Request::Put { name, content, .. }, Ok(_)) = (&call.request, &response) {
+            let node = call.sender.node;
+            self.trace.write(Level::Details, self.now, format_args!("api: n{node} wrote {name:?}: {content}"));
+            self.notify_watches(name.selector());
+        }
+        response
+    }
+
+    pub(super) fn receive_response(&mut self, call: Call, response: Response) {
+        if !self.open_calls.contains(&call.id) {
+            return;
+        }
+        let node = call.sender.node;
+        let is_timeout = matches!(response, Err(ApiError::Unavailable));
+        if !is_timeout && self.network.api_state(self.now, node) == ApiState::Unreachable {
+            let retry_at = self.now + self.retry_delay();
+            return self.schedule(retry_at, Event::Response(call, response));
+        }
+
+        if let Err(error) = &response {
+            self.trace.write(Level::Details, self.now, format_args!("n{node} {:?}: {error:?}", call.caller));
+        }
+        self.open_calls.remove(&call.id);
+        self.deliver(node, call.sender.id, Input::Response(call.caller, response));
+    }
+
+    pub(super) fn delete(&mut self, name: LeaseName) {
+        self.store.delete(name);
+        self.notify_watches(name.selector());
+    }
+
+    fn notify_watches(&mut self, selector: Selector) {
+        for node in 0..self.nodes.len() {
+            let arrival = self.now + self.api_delay();
+            self.schedule(arrival, Event::Watch { node, selector, revision: Some(self.store.revision()) });
+        }
+    }
+
+    /// Replaces a watch by a new one, which starts with a list.
+    pub(super) fn restart_watch(&mut self, node: usize, selector: Selector) {
+        self.nodes[node].watches.insert(selector, Watch { revision: None, is_catching_up: true });
+        let arrival = self.now + self.network.api_latency();
+        self.schedule(arrival, Event::Watch { node, selector, revision: None });
+    }
+
+    pub(super) fn restart_all_watches(&mut self) {
+        for node in 0..self.nodes.len() {
+            if self.nodes[node].process.is_none() {
+                continue;
+            }
+            for selector in Selector::ALL {
+                self.restart_watch(node, selector);
+            }
+        }
+    }
+
+    pub(super) fn advance_watch(&mut self, index: usize, selector: Selector, revision: Option<usize>) {
+        let is_available = self.network.api_state(self.now, index) == ApiState::Available;
+        let node = &mut self.nodes[index];
+        let Some(watch) = node.watches.get_mut(&selector) else { return };
+        if watch.is_catching_up && revision.is_some() {
+            return;
+        }
+
+        watch.is_catching_up = !is_available;
+        if !is_available {
+            let retry_at = self.now + self.retry_delay();
+            return self.schedule(retry_at, Event::Watch { node: index, selector, revision: None });
+        }
+
+        let to = revision.unwrap_or(self.store.revision());
+        let events = match watch.revision {
+            Some(from) => self.store.changes(selector, from, to),
+            None => vec![self.store.list(selector)],
+        };
+        watch.revision = watch.revision.max(Some(to));
+        node.inbox.extend(events.into_iter().map(|event| Input::Watch(selector, event)));
+    }
+}
