@@ -9,7 +9,7 @@ use crate::base::clock::now;
 use crate::base::observed::AnnouncerState;
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
-use crate::base::vip::{Claim, Facts, Mandate, Wish, desired};
+use crate::base::vip::{Claim, DesiredVip, Facts, Mandate, desired};
 use crate::protocols::bgp::{GracefulRestart, Loading, RouteSet, Speaker};
 
 /// Enables Graceful Restart on the speaker if it has a restart time.
@@ -59,7 +59,7 @@ fn is_complete(facts: &Facts, served: &AnnouncerState, routes: &RouteSet, now: I
         return false;
     }
     let (wanted, _) = desired(facts, now);
-    let mut announced = wanted.iter().filter(|(_, desired)| matches!(desired, Wish::Announce(_)));
+    let mut announced = wanted.iter().filter(|(_, desired)| matches!(desired, DesiredVip::Announce(_)));
     announced.all(|(vip, _)| routes.contains_key(&vip.network()) || served.failures.contains_key(vip))
 }
 

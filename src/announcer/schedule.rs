@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::backend::{Directive, Directives};
-use crate::base::vip::{Facts, Leftovers, Vip, VipSet, Wish};
+use crate::base::vip::{DesiredVip, Facts, Leftovers, Vip, VipSet};
 
 /// The observed address state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,10 +37,12 @@ pub fn plan_directives(facts: &Facts, wanted: &VipSet, addresses: &BoundAddresse
     let mut directives = Directives::new();
     for claim in &facts.claims {
         let directive = match wanted.get(&claim.vip) {
-            Some(desired @ Wish::Announce(announcement)) if !desired.is_bound() || addresses.is_ours(&claim.vip) => {
+            Some(desired @ DesiredVip::Announce(announcement))
+                if !desired.is_bound() || addresses.is_ours(&claim.vip) =>
+            {
                 Directive::Announce(announcement.clone())
             }
-            Some(Wish::Announce(_) | Wish::Bind { .. }) => Directive::HandsOff,
+            Some(DesiredVip::Announce(_) | DesiredVip::Bind { .. }) => Directive::HandsOff,
             None => match facts.leftovers(claim) {
                 Leftovers::Remove => continue,
                 Leftovers::Keep => Directive::KeepLeftover,

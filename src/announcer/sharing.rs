@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::base::time::{Instant, LATE, Until, lifetime};
-use crate::base::vip::{Claim, Vip, VipSet, Wish};
+use crate::base::vip::{Claim, DesiredVip, Vip, VipSet};
 
 /// With up to this many Service addresses, each has its own lifetime and `ip address` shows it.
 const MAX_SEPARATE: usize = 64;
@@ -53,7 +53,7 @@ impl Sharing {
     }
 
     /// Whether the VIP should have the shared lifetime.
-    pub(super) fn is_for(&self, vip: &Vip, desired: &Wish, control_plane: &BTreeSet<Vip>) -> bool {
+    pub(super) fn is_for(&self, vip: &Vip, desired: &DesiredVip, control_plane: &BTreeSet<Vip>) -> bool {
         self.is_above_threshold && can_share(vip, desired, control_plane) && !self.refused.contains(vip)
     }
 
@@ -108,7 +108,7 @@ impl Sharing {
     }
 }
 
-fn can_share(vip: &Vip, desired: &Wish, control_plane: &BTreeSet<Vip>) -> bool {
+fn can_share(vip: &Vip, desired: &DesiredVip, control_plane: &BTreeSet<Vip>) -> bool {
     desired.is_bound() && desired.until() != Until::Forever && !control_plane.contains(vip)
 }
 
@@ -125,8 +125,8 @@ mod tests {
         Vip::new([192, 0, 2, last].into())
     }
 
-    fn desired_until(millis: u64) -> Wish {
-        Wish::Announce(Announcement::new(Until::At(at(millis))))
+    fn desired_until(millis: u64) -> DesiredVip {
+        DesiredVip::Announce(Announcement::new(Until::At(at(millis))))
     }
 
     #[test]

@@ -24,7 +24,7 @@ use super::schedule::{BoundAddresses, Steps, plan_directives, steps};
 use super::sharing::Sharing;
 use crate::base::clock::{Timer, now};
 use crate::base::time::Instant;
-use crate::base::vip::{Announcement, Facts, Lifetimes, Tenure, Vip, VipSet, Wish, desired};
+use crate::base::vip::{Announcement, DesiredVip, Facts, Lifetimes, Tenure, Vip, VipSet, desired};
 
 /// How often bound addresses are verified, in case a removal notification was lost.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(15);
@@ -282,7 +282,7 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
             expiring.extend(separate.map(|(vip, desired)| (*vip, desired.clone())));
         }
         if let Some(until) = self.sharing.deadline() {
-            expiring.insert(ANCHOR, Wish::Bind { until });
+            expiring.insert(ANCHOR, DesiredVip::Bind { until });
         }
         expiring
     }
@@ -329,6 +329,6 @@ impl<B, M, R> Announcer<B, M, R> {
 }
 
 /// Whether a handover is in progress, so that another host with the address is the successor.
-const fn is_ending(desired: &Wish) -> bool {
-    matches!(desired, Wish::Announce(Announcement { tenure: Tenure::Ending, .. }))
+const fn is_ending(desired: &DesiredVip) -> bool {
+    matches!(desired, DesiredVip::Announce(Announcement { tenure: Tenure::Ending, .. }))
 }

@@ -8,7 +8,7 @@ mod lifetimes;
 mod peering;
 
 pub use attributes::{Attributes, PeerHost, Preference};
-pub use condition::{Condition, Fitness};
+pub use condition::{Condition, NodeHealth};
 pub use desired::{Facts, WITHDRAW_LEAD, desired, desired_of};
 pub use lifetimes::Lifetimes;
 #[cfg(feature = "daemon")]
@@ -291,7 +291,7 @@ impl Announcement {
 
 /// What this node should do with one VIP.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum DesiredVip {
     /// Bind it without advertising it.
     Bind {
         /// When the binding expires.
@@ -302,4 +302,4 @@ pub enum Wish {
 }
 
 /// The complete desired state of this node's VIPs.
-pub type VipSet = BTreeMap<Vip, Wish>;
+pub type VipSet = BTreeMap<Vip, DesiredVip>;

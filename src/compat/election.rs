@@ -7,7 +7,7 @@ mod methods;
 
 // Deprecated paths of types that moved to `vip`.
 #[doc(hidden)]
-pub use crate::base::vip::{Condition, Fitness};
+pub use crate::base::vip::{Condition, NodeHealth as Fitness};
 pub use crate::ownership::election::{
     AnnounceRule as Rule, Candidate, Leadership, OtherNode as Neighbour, Others, instance, without_election,
 };

@@ -5,7 +5,7 @@ mod deprecated;
 use crate::base::time::Instant;
 use crate::base::vip::Condition;
 #[doc(hidden)]
-pub use crate::base::vip::Fitness;
+pub use crate::base::vip::NodeHealth as Fitness;
 use crate::ownership::health::{self, Connectivity};
 pub use crate::ownership::health::{
     CheckPolicy as Rules, CheckResult as Outcome, ConnectivityTracker as Heard, FAILURE_GRACE as MOMENT, Failure, Gate,

@@ -6,6 +6,7 @@ mod deprecated;
 #[allow(deprecated, reason = "re-exports deprecated items")]
 pub use self::deprecated::{Holder, Standing};
 pub use crate::base::vip::{
-    Announcement, Attributes, Claim, Condition, Facts, Fitness, Interface, Leftovers, Lifetimes, Mandate, Nodes,
-    ObjectName, Owner, PeerHost, Preference, Tenure, Vip, VipSet, WITHDRAW_LEAD, Wish, desired, desired_of,
+    Announcement, Attributes, Claim, Condition, DesiredVip as Wish, Facts, Interface, Leftovers, Lifetimes, Mandate,
+    NodeHealth as Fitness, Nodes, ObjectName, Owner, PeerHost, Preference, Tenure, Vip, VipSet, WITHDRAW_LEAD, desired,
+    desired_of,
 };

@@ -12,7 +12,7 @@ use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, Fitness, Nodes, ObjectName};
+use crate::base::vip::{Condition, Facts, NodeHealth, Nodes, ObjectName};
 use crate::controller::effects::{Effects, Reporter};
 use crate::controller::follow::run_reconciler;
 use crate::controller::ipam::pool::Pool;
@@ -274,7 +274,7 @@ fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> wat
     let neighbour = move |(node, addresses): (String, Vec<IpAddr>)| {
         let reason = "leader election is disabled; see the node's status page".to_owned();
         let page = addresses.first().zip(port).map(|(ip, port)| status_page_at(SocketAddr::new(*ip, port)));
-        OtherNode { node, condition: Condition { fitness: Fitness::Unknown, reason, ..Condition::default() }, page }
+        OtherNode { node, condition: Condition { fitness: NodeHealth::Unknown, reason, ..Condition::default() }, page }
     };
     tokio::spawn(async move {
         while nodes.changed().await.is_ok() {

@@ -29,7 +29,7 @@ pub(crate) use probe::{HealthCheck, probe};
 pub(crate) use serving::Ability;
 pub use serving::{FAILURE_GRACE, INITIAL_PENALTY, Served, ServingTracker};
 
-use crate::base::vip::{Condition, Fitness};
+use crate::base::vip::{Condition, NodeHealth};
 
 /// Combines the inputs. In order of precedence: the health check, draining, the ability to serve VIPs, connectivity.
 #[must_use]
@@ -37,23 +37,25 @@ pub(crate) fn condition(health: &Health, ability: Ability, connectivity: Connect
     let error = health.last_error.as_ref().map(|error| error.text.clone());
     let (fitness, reason) = match (health.state, ability, connectivity) {
         (HealthState::Unknown, _, _) => {
-            (Fitness::Unknown, error.unwrap_or_else(|| "waiting for the first health check".to_owned()))
+            (NodeHealth::Unknown, error.unwrap_or_else(|| "waiting for the first health check".to_owned()))
         }
-        (HealthState::Bad, _, _) => (Fitness::Unfit, error.unwrap_or_default()),
+        (HealthState::Bad, _, _) => (NodeHealth::Unfit, error.unwrap_or_default()),
         (HealthState::Off | HealthState::Good, _, _) if drained => {
-            (Fitness::Drained, "drained by the operator".to_owned())
+            (NodeHealth::Drained, "drained by the operator".to_owned())
         }
         (HealthState::Off | HealthState::Good, Ability::Unable(reason), _) => {
-            (Fitness::Unfit, format!("failed to {reason}"))
+            (NodeHealth::Unfit, format!("failed to {reason}"))
         }
-        (HealthState::Off | HealthState::Good, _, Connectivity::Disconnected(reason)) => (Fitness::Unheard, reason),
+        (HealthState::Off | HealthState::Good, _, Connectivity::Disconnected(reason)) => (NodeHealth::Unheard, reason),
         (HealthState::Off | HealthState::Good, Ability::Degraded(reason), _) => {
-            (Fitness::Unheard, format!("failed to {reason}"))
+            (NodeHealth::Unheard, format!("failed to {reason}"))
         }
         (HealthState::Off | HealthState::Good, Ability::Able, Connectivity::Starting) => {
-            (Fitness::Starting, "waiting for the first BGP session".to_owned())
+            (NodeHealth::Starting, "waiting for the first BGP session".to_owned())
         }
-        (HealthState::Off | HealthState::Good, Ability::Able, Connectivity::Connected) => (Fitness::Fit, String::new()),
+        (HealthState::Off | HealthState::Good, Ability::Able, Connectivity::Connected) => {
+            (NodeHealth::Fit, String::new())
+        }
     };
     Condition { fitness, reason, ..Condition::default() }
 }
@@ -76,30 +78,30 @@ mod tests {
         let disconnected = || Connectivity::Disconnected("no session".to_owned());
         let expected = |fitness, reason: &str| Condition { fitness, reason: reason.to_owned(), ..Condition::default() };
         let combine = |state, connectivity, drained| condition(&health(state), Ability::Able, connectivity, drained);
-        assert_eq!(combine(HealthState::Bad, disconnected(), true), expected(Fitness::Unfit, "500"));
-        assert_eq!(combine(HealthState::Unknown, disconnected(), true), expected(Fitness::Unknown, "500"));
+        assert_eq!(combine(HealthState::Bad, disconnected(), true), expected(NodeHealth::Unfit, "500"));
+        assert_eq!(combine(HealthState::Unknown, disconnected(), true), expected(NodeHealth::Unknown, "500"));
         let first = condition(&Health::UNKNOWN, Ability::Able, disconnected(), false);
-        assert_eq!(first, expected(Fitness::Unknown, "waiting for the first health check"));
+        assert_eq!(first, expected(NodeHealth::Unknown, "waiting for the first health check"));
         assert_eq!(
             combine(HealthState::Good, disconnected(), true),
-            expected(Fitness::Drained, "drained by the operator")
+            expected(NodeHealth::Drained, "drained by the operator")
         );
-        assert_eq!(combine(HealthState::Bad, disconnected(), false), expected(Fitness::Unfit, "500"));
-        assert_eq!(combine(HealthState::Unknown, disconnected(), false), expected(Fitness::Unknown, "500"));
-        assert_eq!(combine(HealthState::Good, disconnected(), false), expected(Fitness::Unheard, "no session"));
-        assert_eq!(combine(HealthState::Off, disconnected(), false), expected(Fitness::Unheard, "no session"));
+        assert_eq!(combine(HealthState::Bad, disconnected(), false), expected(NodeHealth::Unfit, "500"));
+        assert_eq!(combine(HealthState::Unknown, disconnected(), false), expected(NodeHealth::Unknown, "500"));
+        assert_eq!(combine(HealthState::Good, disconnected(), false), expected(NodeHealth::Unheard, "no session"));
+        assert_eq!(combine(HealthState::Off, disconnected(), false), expected(NodeHealth::Unheard, "no session"));
         assert_eq!(
             combine(HealthState::Good, Connectivity::Starting, false),
-            expected(Fitness::Starting, "waiting for the first BGP session")
+            expected(NodeHealth::Starting, "waiting for the first BGP session")
         );
-        assert_eq!(combine(HealthState::Bad, Connectivity::Starting, false), expected(Fitness::Unfit, "500"));
-        assert_eq!(combine(HealthState::Good, Connectivity::Connected, false), expected(Fitness::Fit, ""));
-        assert_eq!(combine(HealthState::Off, Connectivity::Connected, false), expected(Fitness::Fit, ""));
+        assert_eq!(combine(HealthState::Bad, Connectivity::Starting, false), expected(NodeHealth::Unfit, "500"));
+        assert_eq!(combine(HealthState::Good, Connectivity::Connected, false), expected(NodeHealth::Fit, ""));
+        assert_eq!(combine(HealthState::Off, Connectivity::Connected, false), expected(NodeHealth::Fit, ""));
         let serves = |ability, connectivity| condition(&health(HealthState::Good), ability, connectivity, false);
         let unable = Ability::Unable("all".to_owned());
         let degraded = Ability::Degraded("some".to_owned());
-        assert_eq!(serves(unable, disconnected()), expected(Fitness::Unfit, "failed to all"));
-        assert_eq!(serves(degraded.clone(), disconnected()), expected(Fitness::Unheard, "no session"));
-        assert_eq!(serves(degraded, Connectivity::Starting), expected(Fitness::Unheard, "failed to some"));
+        assert_eq!(serves(unable, disconnected()), expected(NodeHealth::Unfit, "failed to all"));
+        assert_eq!(serves(degraded.clone(), disconnected()), expected(NodeHealth::Unheard, "no session"));
+        assert_eq!(serves(degraded, Connectivity::Starting), expected(NodeHealth::Unheard, "failed to some"));
     }
 }

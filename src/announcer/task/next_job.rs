@@ -6,7 +6,7 @@ use crate::announcer::job::{Job, Operation};
 use crate::announcer::schedule::Steps;
 use crate::base::clock::now;
 use crate::base::time::{Until, lifetime};
-use crate::base::vip::{Announcement, Interface, Leftovers, Tenure, Vip, VipSet, Wish};
+use crate::base::vip::{Announcement, DesiredVip, Interface, Leftovers, Tenure, Vip, VipSet};
 use crate::host::net::Binding;
 
 /// The maximum number of addresses per job. The desired state is re-evaluated between jobs.
@@ -165,7 +165,7 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
 
     /// Gives these VIPs the shared lifetime, unless that is about to end.
     fn share(&self, vips: Vec<Vip>, wanted: &VipSet) -> Option<NextJob> {
-        let earliest = vips.iter().filter_map(|vip| wanted.get(vip)).map(Wish::until).min()?;
+        let earliest = vips.iter().filter_map(|vip| wanted.get(vip)).map(DesiredVip::until).min()?;
         // The shared lifetime must not outlast any member, old or new.
         let until = self.sharing.deadline().map_or(earliest, |deadline| earliest.min(Until::At(deadline)));
         lifetime(until, now())?;
@@ -229,29 +229,29 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
     }
 
     /// Whether the address would have a lifetime of at least one second.
-    fn has_lifetime_left(&self, desired: &Wish) -> bool {
+    fn has_lifetime_left(&self, desired: &DesiredVip) -> bool {
         !self.binder.form().expires || lifetime(desired.until(), now()).is_some()
     }
 
     /// Whether the LAN is probed for another user of the address before it is bound.
-    fn needs_probe(&self, vip: Vip, desired: &Wish) -> bool {
+    fn needs_probe(&self, vip: Vip, desired: &DesiredVip) -> bool {
         if !self.detects_conflicts || self.ever_bound.contains(&vip) {
             return false;
         }
         match desired {
             // A previous leader would answer the probe, so only a VIP that cannot have one is probed. A detected
             // conflict is checked again.
-            Wish::Announce(Announcement { tenure, term, .. }) => {
+            DesiredVip::Announce(Announcement { tenure, term, .. }) => {
                 let was_added_in_term = term.is_some() && self.added.get(&vip) == term.as_ref();
                 *tenure == Tenure::First || was_added_in_term || self.has_conflict(&vip)
             }
             // Other nodes may be bootstrapping too.
-            Wish::Bind { .. } => true,
+            DesiredVip::Bind { .. } => true,
         }
     }
 
     /// Builds the bind request and records its lifetime.
-    fn binding(&mut self, vip: Vip, desired: &Wish) -> Binding {
+    fn binding(&mut self, vip: Vip, desired: &DesiredVip) -> Binding {
         let until = desired.until();
         if self.binder.form().expires {
             self.lifetimes.tell(vip, until, now());

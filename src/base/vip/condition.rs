@@ -2,7 +2,7 @@
 
 /// The node's health, which decides whether it may advertise VIPs or hold a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Fitness {
+pub enum NodeHealth {
     /// Not checked yet. The node neither acquires nor releases anything.
     #[default]
     Unknown,
@@ -24,7 +24,7 @@ pub enum Fitness {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Condition {
     /// The health state.
-    pub fitness: Fitness,
+    pub fitness: NodeHealth,
     /// Why the node is unhealthy; empty if it is healthy.
     pub reason: String,
     /// The number of connected routers.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Announcement, Claim, Interface, Leftovers, Mandate, Nodes, Owner, Tenure, VipSet, Wish};
+use super::{Announcement, Claim, DesiredVip, Interface, Leftovers, Mandate, Nodes, Owner, Tenure, VipSet};
 use crate::base::time::{Instant, Until};
 
 /// The inputs that determine which VIPs are bound and advertised.
@@ -78,7 +78,7 @@ pub fn desired_of(facts: &Facts, owners: fn(&Owner) -> bool, now: Instant) -> (V
     (wanted, next)
 }
 
-impl Wish {
+impl DesiredVip {
     /// When ownership expires.
     #[must_use]
     pub const fn until(&self) -> Until {
@@ -119,7 +119,7 @@ impl Mandate {
         }
     }
 
-    fn wish(&self, claim: &Claim, now: Instant) -> Option<Wish> {
+    fn wish(&self, claim: &Claim, now: Instant) -> Option<DesiredVip> {
         if self.end().is_some_and(|end| now >= end) {
             return None;
         }
@@ -130,9 +130,9 @@ impl Mandate {
                 let attributes = claim.attributes.clone();
                 // An address that nobody has served before must not be taken from a host that already uses it.
                 let tenure = if claim.is_new && tenure == Tenure::Settled { Tenure::First } else { tenure };
-                Some(Wish::Announce(Announcement { until, term, tenure, preference, interface, attributes }))
+                Some(DesiredVip::Announce(Announcement { until, term, tenure, preference, interface, attributes }))
             }
-            Self::Bind { until } => Some(Wish::Bind { until }),
+            Self::Bind { until } => Some(DesiredVip::Bind { until }),
             Self::Silent(_) => None,
         }
     }
@@ -165,8 +165,8 @@ mod tests {
         Mandate::Speak { until, term: Some(term), tenure: Tenure::Settled, preference: PREFERENCE }
     }
 
-    fn announce(until: Until, term: u64) -> Wish {
-        Wish::Announce(Announcement { term: Some(term), preference: PREFERENCE, ..Announcement::new(until) })
+    fn announce(until: Until, term: u64) -> DesiredVip {
+        DesiredVip::Announce(Announcement { term: Some(term), preference: PREFERENCE, ..Announcement::new(until) })
     }
 
     fn facts(mandate: Mandate) -> Facts {
@@ -197,7 +197,7 @@ mod tests {
         let tenures = [Tenure::First, Tenure::Settled, Tenure::Ending].map(|tenure| {
             facts.mandates.insert(lease("a"), speak(Until::Forever, 7).at(tenure));
             match desired(&facts, at(0)).0.remove(&vip(1)) {
-                Some(Wish::Announce(announcement)) => announcement.tenure,
+                Some(DesiredVip::Announce(announcement)) => announcement.tenure,
                 other => panic!("{other:?}"),
             }
         });
@@ -209,7 +209,7 @@ mod tests {
         let facts = facts(Mandate::Bind { until: at(10_000) });
         assert_eq!(
             desired(&facts, at(9_999)),
-            (VipSet::from([(vip(1), Wish::Bind { until: at(10_000) })]), Some(at(10_000)))
+            (VipSet::from([(vip(1), DesiredVip::Bind { until: at(10_000) })]), Some(at(10_000)))
         );
         assert_eq!(desired(&facts, at(10_000)), (VipSet::new(), None));
     }
@@ -281,7 +281,7 @@ mod tests {
                 ..Facts::default()
             };
             assert_eq!(desired(&facts, at(0)).0, VipSet::from([(vip(1), announce(late, 8))]));
-            assert_eq!(desired(&facts, at(5_750)).0, VipSet::from([(vip(1), Wish::Bind { until: at(9_000) })]));
+            assert_eq!(desired(&facts, at(5_750)).0, VipSet::from([(vip(1), DesiredVip::Bind { until: at(9_000) })]));
         }
     }
 
@@ -295,7 +295,7 @@ mod tests {
             preference: Preference::default(),
         });
         facts.claims[0].attributes = attributes.clone();
-        let expected = Wish::Announce(Announcement { attributes, ..Announcement::new(Until::Forever) });
+        let expected = DesiredVip::Announce(Announcement { attributes, ..Announcement::new(Until::Forever) });
         assert_eq!(desired(&facts, at(0)), (VipSet::from([(vip(1), expected)]), None));
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Vip, VipSet, Wish};
+use super::{DesiredVip, Vip, VipSet};
 use crate::base::time::{Instant, LATE, Until, lifetime};
 
 /// The smallest extension that is worth a kernel request.
@@ -45,7 +45,7 @@ impl Lifetimes {
         }
 
         // Each lease has its own expiry time.
-        let leases: BTreeSet<Until> = wanted.values().map(Wish::until).collect();
+        let leases: BTreeSet<Until> = wanted.values().map(DesiredVip::until).collect();
         if leases.len() > MAX_ALIGNED_LEASES { due } else { self.extendable(wanted, now, EXPIRY_TOLERANCE) }
     }
 
@@ -90,7 +90,7 @@ mod tests {
     fn lifetimes_are_extended_on_renewal_and_once_before_expiry() {
         let at = |millis| Instant::from_boot(Duration::from_millis(millis));
         let vip = Vip::new([192, 0, 2, 1].into());
-        let wanted = |until| VipSet::from([(vip, Wish::Announce(Announcement::new(Until::At(at(until)))))]);
+        let wanted = |until| VipSet::from([(vip, DesiredVip::Announce(Announcement::new(Until::At(at(until)))))]);
         let mut lifetimes = Lifetimes::default();
         let see = |lifetimes: &Lifetimes, until, now| {
             (lifetimes.due(&wanted(until), at(now)).len(), lifetimes.next(&wanted(until), at(now)))
@@ -112,7 +112,7 @@ mod tests {
         let at = |millis| Instant::from_boot(Duration::from_millis(millis));
         let vip = |last| Vip::new([192, 0, 2, last].into());
         let due = |lifetimes: &Lifetimes, untils: &[u64], now| {
-            let wish = |until: &u64| Wish::Announce(Announcement::new(Until::At(at(*until))));
+            let wish = |until: &u64| DesiredVip::Announce(Announcement::new(Until::At(at(*until))));
             let wanted: VipSet = (1..).zip(untils).map(|(last, until)| (vip(last), wish(until))).collect();
             lifetimes.due(&wanted, at(now))
         };

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use super::proxy::Proxy;
 use crate::base::observed::AnnouncerState;
-use crate::base::vip::{Fitness, Peering, Vip};
+use crate::base::vip::{NodeHealth, Peering, Vip};
 use crate::host::net::{Links, without_carrier};
 use crate::integrations::kube::inventory::{Inventory, NodeInfo};
 use crate::ownership::placement::demand::Demand;
@@ -21,7 +21,7 @@ const MAX_LINKS: usize = 64;
 
 /// The inputs of a profile that change at run time.
 pub(crate) struct ProfileInputs<'a> {
-    pub(crate) fitness: Fitness,
+    pub(crate) fitness: NodeHealth,
     /// The number of established BGP sessions whose router is not silent.
     pub(crate) sessions: usize,
     pub(crate) peering: Option<Peering>,
@@ -43,10 +43,12 @@ impl ProfileInputs<'_> {
         }
 
         let mut impairments = match self.fitness {
-            Fitness::Unknown => return None,
-            Fitness::Fit => BTreeSet::new(),
-            Fitness::Starting | Fitness::Unheard | Fitness::Unfit => BTreeSet::from([Impairment::Disconnected]),
-            Fitness::Drained => BTreeSet::from([Impairment::Drained]),
+            NodeHealth::Unknown => return None,
+            NodeHealth::Fit => BTreeSet::new(),
+            NodeHealth::Starting | NodeHealth::Unheard | NodeHealth::Unfit => {
+                BTreeSet::from([Impairment::Disconnected])
+            }
+            NodeHealth::Drained => BTreeSet::from([Impairment::Drained]),
         };
         let is_labelled = self.inventory.get(self.node).is_some_and(|node| node.labels.contains_key(EXCLUDE_LABEL));
         if self.honors_exclude_label && is_labelled {
@@ -66,7 +68,7 @@ impl ProfileInputs<'_> {
         if self.proxy == Proxy::Suspect {
             suspected.insert(Impairment::NoProxy);
         }
-        if self.fitness == Fitness::Fit && fixed.asn.is_some() && self.sessions == 0 {
+        if self.fitness == NodeHealth::Fit && fixed.asn.is_some() && self.sessions == 0 {
             suspected.insert(Impairment::Disconnected);
         }
 

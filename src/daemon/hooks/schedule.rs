@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::base::time::{Instant, Until};
-use crate::base::vip::{Facts, Owner, Vip, Wish, desired};
+use crate::base::vip::{DesiredVip, Facts, Owner, Vip, desired};
 use crate::settings::hooks::{Hook, Hooks, Placeholder};
 
 /// The number of hooks for Service addresses that run at a time. Those for the control plane never wait for them.
@@ -87,7 +87,7 @@ pub(super) fn owned(
     let (wanted, next) = desired(facts, now);
     let mut owned = BTreeMap::new();
     for (vip, wish) in wanted {
-        let Wish::Announce(announcement) = &wish else { continue };
+        let DesiredVip::Announce(announcement) = &wish else { continue };
         // A standby has a deadline but no term.
         let is_owner = announcement.term.is_some() || announcement.until == Until::Forever;
         let is_serving = bound.contains(&vip) || !wish.is_bound();

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use crate::base::clock::{Timer, now};
 use crate::base::tasks::Error;
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Fitness, ObjectName, Vip};
+use crate::base::vip::{Condition, NodeHealth, ObjectName, Vip};
 use crate::daemon::status::events::{Event, EventKind, Events};
 use crate::daemon::status::kube_events::EventRecorder;
 use crate::daemon::status::snapshot::{Snapshot, Sources};
@@ -153,11 +153,11 @@ pub(crate) fn health_message(before: &Condition, after: &Condition) -> Option<St
     }
     let reason = &after.reason;
     match after.fitness {
-        Fitness::Fit => Some("this node is healthy".to_owned()),
-        Fitness::Unheard => Some(format!("this node is degraded and yields to any healthy node: {reason}")),
-        Fitness::Unfit => Some(format!("this node is unhealthy: {reason}")),
+        NodeHealth::Fit => Some("this node is healthy".to_owned()),
+        NodeHealth::Unheard => Some(format!("this node is degraded and yields to any healthy node: {reason}")),
+        NodeHealth::Unfit => Some(format!("this node is unhealthy: {reason}")),
         // The first two are initial states, and a drain has its own event.
-        Fitness::Unknown | Fitness::Starting | Fitness::Drained => None,
+        NodeHealth::Unknown | NodeHealth::Starting | NodeHealth::Drained => None,
     }
 }
 
@@ -411,14 +411,14 @@ mod tests {
             ..Snapshot::empty(at(0))
         };
         let unknown = Snapshot::empty(at(0));
-        assert_eq!(messages(&unknown, &snapshot(Fitness::Fit, "")), ["this node is healthy"]);
-        assert_eq!(messages(&unknown, &snapshot(Fitness::Unfit, "503")), ["this node is unhealthy: 503"]);
+        assert_eq!(messages(&unknown, &snapshot(NodeHealth::Fit, "")), ["this node is healthy"]);
+        assert_eq!(messages(&unknown, &snapshot(NodeHealth::Unfit, "503")), ["this node is unhealthy: 503"]);
         assert_eq!(
-            messages(&snapshot(Fitness::Unfit, "503"), &snapshot(Fitness::Unfit, "timeout")),
+            messages(&snapshot(NodeHealth::Unfit, "503"), &snapshot(NodeHealth::Unfit, "timeout")),
             Vec::<String>::new()
         );
         assert_eq!(
-            messages(&snapshot(Fitness::Fit, ""), &snapshot(Fitness::Unheard, "no session is up")),
+            messages(&snapshot(NodeHealth::Fit, ""), &snapshot(NodeHealth::Unheard, "no session is up")),
             ["this node is degraded and yields to any healthy node: no session is up"]
         );
     }

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use crate::base::clock::now;
 use crate::base::time::Instant;
-use crate::base::vip::{Fitness, ObjectName, Vip};
+use crate::base::vip::{NodeHealth, ObjectName, Vip};
 use crate::daemon::status::history::{SessionMessages, address_problems, health_message, leadership_message};
 use crate::daemon::status::snapshot::Snapshot;
 use crate::integrations::kube::events::{Notice, Subject};
@@ -72,7 +72,7 @@ fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notic
     let mut notices = lease_notices(before, after, node);
     let about = || Subject::node(node);
     if let Some(text) = health_message(&before.condition, &after.condition) {
-        let notice = if after.condition.fitness == Fitness::Fit {
+        let notice = if after.condition.fitness == NodeHealth::Fit {
             Notice::normal(about(), "Fit", text)
         } else {
             Notice::warning(about(), "Unfit", text)
@@ -207,8 +207,8 @@ mod tests {
             ..Snapshot::empty(at(0))
         };
         let notice = Notice::warning(Subject::node("n1"), "Unfit", "this node is unhealthy: 503".to_owned());
-        let fit = snapshot(Fitness::Fit, "");
-        let unfit = snapshot(Fitness::Unfit, "503");
+        let fit = snapshot(NodeHealth::Fit, "");
+        let unfit = snapshot(NodeHealth::Unfit, "503");
         assert_eq!(notices(&fit, &unfit, "n1"), [(Topic::Health, notice)]);
     }
 

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::clock::{now, wall};
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{
-    Announcement, Claim, Condition, Fitness, Leftovers, Mandate, Nodes, ObjectName, Owner, Vip, VipSet, Wish, desired,
+    Announcement, Claim, Condition, DesiredVip, Leftovers, Mandate, NodeHealth, Nodes, ObjectName, Owner, Vip, VipSet,
+    desired,
 };
 use crate::controller::ServiceVerdict;
 use crate::daemon::balance::Backend;
@@ -161,8 +162,8 @@ impl Report<'_> {
             announced_to: advertised.chain(others).collect(),
             withdrawing_from: withdrawing.map(|(key, _)| key.to_string()).collect(),
             why_not: match (wish, claim) {
-                (Some(Wish::Bind { .. }), _) => Some(BOOTSTRAP.to_owned()),
-                (Some(wish @ Wish::Announce(announcement)), _) => {
+                (Some(DesiredVip::Bind { .. }), _) => Some(BOOTSTRAP.to_owned()),
+                (Some(wish @ DesiredVip::Announce(announcement)), _) => {
                     self.why_incomplete(vip, announcement, bound || !wish.is_bound())
                 }
                 (None, None) if self.snapshot.facts.is_incomplete => {
@@ -200,7 +201,9 @@ impl Report<'_> {
                 "another process on this node holds the lease under this node's name".to_owned()
             }
             (Mandate::Silent(Leftovers::Remove), Some(holder)) => format!("{holder} holds the lease"),
-            (Mandate::Silent(Leftovers::Remove), None) if claim.nodes == Nodes::Fit && *fitness == Fitness::Unfit => {
+            (Mandate::Silent(Leftovers::Remove), None)
+                if claim.nodes == Nodes::Fit && *fitness == NodeHealth::Unfit =>
+            {
                 format!("this node is unhealthy: {reason}")
             }
             (Mandate::Silent(Leftovers::Remove), None) => "this node is shutting down".to_owned(),
@@ -304,13 +307,13 @@ impl Report<'_> {
         let health = &self.snapshot.health;
         // A node on which no API server has run since startup is a worker.
         let is_worker = !health.was_good && health.last_error.as_ref().is_some_and(|error| error.is_refused);
-        let serves_services = self.snapshot.for_services.fitness == Fitness::Fit;
+        let serves_services = self.snapshot.for_services.fitness == NodeHealth::Fit;
         let is_not_voting = self.snapshot.is_not_voting;
         let state = match (fitness, health.state) {
             // Not ready, because restarting another member now could break the quorum.
             _ if is_not_voting => "waiting",
-            (Fitness::Fit, HealthState::Off) => "unchecked",
-            (Fitness::Unfit, _) if is_worker && serves_services => "services-only",
+            (NodeHealth::Fit, HealthState::Off) => "unchecked",
+            (NodeHealth::Unfit, _) if is_worker && serves_services => "services-only",
             (fitness, _) => candidates::encode_health(*fitness),
         };
 

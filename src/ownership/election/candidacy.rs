@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::base::clock::{self, Timer};
 use crate::base::publish;
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Fitness, Peering};
+use crate::base::vip::{Condition, NodeHealth, Peering};
 use crate::integrations::kube::{Selector, WatchScope, WatchUpdate};
 use crate::ownership::election::candidates::{
     self, CandidateRecord, CandidateTable, FITNESS, GONE_AFTER, HEARD_BY, LEASE, PAGE, PERIOD, REASON,
@@ -39,7 +39,7 @@ pub(crate) struct Rival {
     pub(crate) instance: String,
     pub(crate) contact: Option<Contact>,
     pub(crate) peering: Option<Peering>,
-    pub(crate) fitness: Fitness,
+    pub(crate) fitness: NodeHealth,
     /// The number of its BGP sessions.
     pub(crate) sessions: usize,
     pub(crate) priority: Priority,

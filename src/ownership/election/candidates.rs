@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Fitness};
+use crate::base::vip::{Condition, NodeHealth};
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
 use crate::ownership::election::{Candidate, OtherNode, Others};
@@ -34,25 +34,31 @@ pub const PERIOD: Duration = Duration::from_secs(12);
 pub const GONE_AFTER: Duration = Duration::from_secs(25);
 
 /// All health states, for parsing.
-const ALL: [Fitness; 6] =
-    [Fitness::Unknown, Fitness::Fit, Fitness::Starting, Fitness::Unheard, Fitness::Unfit, Fitness::Drained];
+const ALL: [NodeHealth; 6] = [
+    NodeHealth::Unknown,
+    NodeHealth::Fit,
+    NodeHealth::Starting,
+    NodeHealth::Unheard,
+    NodeHealth::Unfit,
+    NodeHealth::Drained,
+];
 
 /// Encodes a health state for the [`FITNESS`] annotation.
 #[must_use]
-pub const fn encode_health(fitness: Fitness) -> &'static str {
+pub const fn encode_health(fitness: NodeHealth) -> &'static str {
     match fitness {
-        Fitness::Unknown => "unknown",
-        Fitness::Fit => "fit",
-        Fitness::Starting => "starting",
-        Fitness::Unheard => "unheard",
-        Fitness::Unfit => "unfit",
-        Fitness::Drained => "drained",
+        NodeHealth::Unknown => "unknown",
+        NodeHealth::Fit => "fit",
+        NodeHealth::Starting => "starting",
+        NodeHealth::Unheard => "unheard",
+        NodeHealth::Unfit => "unfit",
+        NodeHealth::Drained => "drained",
     }
 }
 
 /// Parses a health state. An unrecognized value means `Unknown`.
 #[must_use]
-pub fn parse_health(text: &str) -> Fitness {
+pub fn parse_health(text: &str) -> NodeHealth {
     ALL.into_iter().find(|fitness| encode_health(*fitness) == text).unwrap_or_default()
 }
 
@@ -62,7 +68,7 @@ pub struct CandidateRecord {
     /// The candidate's identity.
     pub candidate: Candidate,
     /// The candidate's health.
-    pub fitness: Fitness,
+    pub fitness: NodeHealth,
     /// Why the candidate is unhealthy.
     pub reason: String,
     /// The number of routers that it has a session with.
@@ -178,7 +184,7 @@ impl CandidateTable {
 
         let same_process = known.filter(|entry| entry.record.candidate.instance == record.candidate.instance);
         let was_healthy_since = same_process.and_then(|entry| entry.healthy_since);
-        let healthy_since = (record.fitness == Fitness::Fit).then(|| was_healthy_since.unwrap_or(now));
+        let healthy_since = (record.fitness == NodeHealth::Fit).then(|| was_healthy_since.unwrap_or(now));
 
         self.entries.insert(record.candidate.node.clone(), Entry { record, changed: now, is_alive, healthy_since });
         self.updated_at = now;

@@ -36,7 +36,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::base::vip::Fitness;
+use crate::base::vip::NodeHealth;
 use crate::ownership::election::Others;
 use crate::ownership::election::fence::Fence;
 use crate::ownership::election::priority::Ranking;
@@ -124,7 +124,7 @@ pub struct Elector {
     /// Whether `BecameHolder` has been reported without a subsequent `Lost`.
     is_leader: bool,
     shutdown: Shutdown,
-    fitness: Fitness,
+    fitness: NodeHealth,
     /// Whether this node runs no API server for the VIP's clients.
     is_worker: bool,
     others: Others,
@@ -176,7 +176,7 @@ impl Elector {
             view: View::Unknown,
             is_leader: false,
             shutdown: Shutdown::Running,
-            fitness: Fitness::Unknown,
+            fitness: NodeHealth::Unknown,
             is_worker: false,
             others: Others::default(),
             offers: Offers::default(),

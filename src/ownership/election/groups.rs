@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::base::tasks::{Error, Tasks};
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, Fitness, Mandate, Nodes, Peering};
+use crate::base::vip::{Condition, Facts, Mandate, NodeHealth, Nodes, Peering};
 use crate::ownership::claims;
 use crate::ownership::election::candidacy::CensusChannels;
 use crate::ownership::election::fence::{Fence, standby_prepend};
@@ -263,7 +263,7 @@ async fn advertise_while_healthy(
 /// Without an election, every node that is not drained advertises Service addresses.
 async fn advertise_unless_drained(mut drained: watch::Receiver<bool>, facts: watch::Sender<Facts>) {
     loop {
-        let fitness = if *drained.borrow_and_update() { Fitness::Drained } else { Fitness::Fit };
+        let fitness = if *drained.borrow_and_update() { NodeHealth::Drained } else { NodeHealth::Fit };
         publish_mandate(&facts, Nodes::All, without_election(fitness, false));
         if drained.changed().await.is_err() {
             return;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Leadership;
 use super::access::Access;
 use crate::base::time::{Instant, Until};
-use crate::base::vip::{Fitness, Leftovers, Mandate, Preference, Tenure};
+use crate::base::vip::{Leftovers, Mandate, NodeHealth, Preference, Tenure};
 use crate::ownership::session::{term_preference, worst_preference};
 
 /// The prepend count of last-resort routes. It exceeds the difference in path length between two nodes of a fabric.
@@ -43,7 +43,7 @@ impl AnnounceRule {
     }
 
     /// What this node may do.
-    pub fn mandate(&mut self, now: Instant, leadership: &Leadership, fitness: Fitness, access: Access) -> Mandate {
+    pub fn mandate(&mut self, now: Instant, leadership: &Leadership, fitness: NodeHealth, access: Access) -> Mandate {
         let bootstrap = self.bootstrap(now, fitness, access);
         match leadership {
             Leadership::Held { until, term, prepend, .. } => Mandate::Speak {
@@ -70,8 +70,8 @@ impl AnnounceRule {
     }
 
     /// The mandate for standby routes, if they are enabled and this node could serve.
-    fn standby_mandate(&self, fitness: Fitness, until: Option<Instant>) -> Option<Mandate> {
-        if fitness != Fitness::Fit {
+    fn standby_mandate(&self, fitness: NodeHealth, until: Option<Instant>) -> Option<Mandate> {
+        if fitness != NodeHealth::Fit {
             return None;
         }
         let preference = worst_preference(self.standby?);
@@ -80,8 +80,8 @@ impl AnnounceRule {
 
     /// When the bootstrap rule expires. Once the lease is readable the last expiry is kept, which leaves time to
     /// acquire it. The rule does not depend on BGP sessions.
-    fn bootstrap(&mut self, now: Instant, fitness: Fitness, access: Access) -> Option<Instant> {
-        let serves = matches!(fitness, Fitness::Fit | Fitness::Starting | Fitness::Unheard);
+    fn bootstrap(&mut self, now: Instant, fitness: NodeHealth, access: Access) -> Option<Instant> {
+        let serves = matches!(fitness, NodeHealth::Fit | NodeHealth::Starting | NodeHealth::Unheard);
         self.serves_since = serves.then(|| self.serves_since.unwrap_or(now));
         if access != Access::Granted {
             let applies = |since| access.bootstrap(since, self.renew_deadline);
@@ -98,12 +98,14 @@ impl AnnounceRule {
 /// Without an election, all healthy nodes advertise equal routes (anycast, ECMP), regardless of session state. Leftover
 /// VIPs are kept until the first health check. With `fail_open`, an unhealthy node advertises a last-resort route.
 #[must_use]
-pub const fn without_election(fitness: Fitness, fail_open: bool) -> Mandate {
+pub const fn without_election(fitness: NodeHealth, fail_open: bool) -> Mandate {
     let preference = match fitness {
-        Fitness::Unknown => return Mandate::UNKNOWN,
-        Fitness::Fit | Fitness::Starting | Fitness::Unheard => Preference { med: None, local_pref: None, prepend: 0 },
-        Fitness::Unfit if fail_open => worst_preference(LAST_RESORT),
-        Fitness::Unfit | Fitness::Drained => return Mandate::Silent(Leftovers::Remove),
+        NodeHealth::Unknown => return Mandate::UNKNOWN,
+        NodeHealth::Fit | NodeHealth::Starting | NodeHealth::Unheard => {
+            Preference { med: None, local_pref: None, prepend: 0 }
+        }
+        NodeHealth::Unfit if fail_open => worst_preference(LAST_RESORT),
+        NodeHealth::Unfit | NodeHealth::Drained => return Mandate::Silent(Leftovers::Remove),
     };
     // There is no former holder to take an address from.
     Mandate::Speak { until: Until::Forever, term: None, tenure: Tenure::First, preference }
@@ -113,8 +115,14 @@ pub const fn without_election(fitness: Fitness, fail_open: bool) -> Mandate {
 mod tests {
     use super::*;
 
-    const EVERY: [Fitness; 6] =
-        [Fitness::Unknown, Fitness::Fit, Fitness::Starting, Fitness::Unheard, Fitness::Unfit, Fitness::Drained];
+    const EVERY: [NodeHealth; 6] = [
+        NodeHealth::Unknown,
+        NodeHealth::Fit,
+        NodeHealth::Starting,
+        NodeHealth::Unheard,
+        NodeHealth::Unfit,
+        NodeHealth::Drained,
+    ];
 
     fn at(seconds: u64) -> Instant {
         Instant::from_boot(Duration::from_secs(seconds))
@@ -135,7 +143,7 @@ mod tests {
     #[test]
     fn leader_announces_in_its_term_and_a_follower_does_not() {
         let held = Leadership::Held { until: at(9), term: 7, prepend: 2, successor: None };
-        let mandate = |leadership: &Leadership| rule(None).mandate(at(0), leadership, Fitness::Fit, Access::Granted);
+        let mandate = |leadership: &Leadership| rule(None).mandate(at(0), leadership, NodeHealth::Fit, Access::Granted);
         let speaks = Mandate::Speak {
             until: Until::At(at(9)),
             term: Some(7),
@@ -159,10 +167,10 @@ mod tests {
             preference: worst_preference(15),
         };
         // Without a holder, the lease has just been released or deleted.
-        let all = [None, Some("n1"), Some("n2")].map(|holder| standby(holder, Some(at(5)), Fitness::Fit));
+        let all = [None, Some("n1"), Some("n2")].map(|holder| standby(holder, Some(at(5)), NodeHealth::Fit));
         assert_eq!(all, [speaks, silent(Leftovers::Foreign), speaks]);
-        assert_eq!(standby(Some("n2"), None, Fitness::Fit), silent(Leftovers::Remove));
-        for fitness in EVERY.into_iter().filter(|fitness| *fitness != Fitness::Fit) {
+        assert_eq!(standby(Some("n2"), None, NodeHealth::Fit), silent(Leftovers::Remove));
+        for fitness in EVERY.into_iter().filter(|fitness| *fitness != NodeHealth::Fit) {
             assert_eq!(standby(Some("n2"), Some(at(5)), fitness), silent(Leftovers::Remove));
         }
     }
@@ -175,14 +183,14 @@ mod tests {
             |now, holder, fitness, access| rule.mandate(at(now), &follower(holder, None), fitness, access);
         let binds = |until| Mandate::Bind { until: at(until) };
         let keeps = silent(Leftovers::Keep);
-        assert_eq!(mandate(10, None, Fitness::Unfit, denied(10)), keeps);
-        assert_eq!(mandate(11, None, Fitness::Starting, denied(10)), keeps);
-        assert_eq!(mandate(12, None, Fitness::Fit, denied(12)), binds(15));
-        assert_eq!(mandate(12, Some("n2"), Fitness::Fit, denied(12)), silent(Leftovers::Remove));
-        assert_eq!(mandate(13, None, Fitness::Fit, Access::Granted), binds(15));
-        assert_eq!(mandate(15, None, Fitness::Fit, Access::Granted), keeps);
-        assert_eq!(mandate(16, None, Fitness::Fit, denied(16)), binds(19));
-        assert_eq!(mandate(17, None, Fitness::Drained, denied(17)), keeps);
+        assert_eq!(mandate(10, None, NodeHealth::Unfit, denied(10)), keeps);
+        assert_eq!(mandate(11, None, NodeHealth::Starting, denied(10)), keeps);
+        assert_eq!(mandate(12, None, NodeHealth::Fit, denied(12)), binds(15));
+        assert_eq!(mandate(12, Some("n2"), NodeHealth::Fit, denied(12)), silent(Leftovers::Remove));
+        assert_eq!(mandate(13, None, NodeHealth::Fit, Access::Granted), binds(15));
+        assert_eq!(mandate(15, None, NodeHealth::Fit, Access::Granted), keeps);
+        assert_eq!(mandate(16, None, NodeHealth::Fit, denied(16)), binds(19));
+        assert_eq!(mandate(17, None, NodeHealth::Drained, denied(17)), keeps);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::base::backoff;
 use crate::base::time::Instant;
-use crate::base::vip::Fitness;
+use crate::base::vip::NodeHealth;
 
 /// How long the leader may need after another node to reconnect to a router. It covers the longest backoff.
 const RECONNECT_TIME: Duration = backoff::LONGEST.saturating_add(Duration::from_secs(2));
@@ -18,7 +18,7 @@ const CHECK_TIME: Duration = Duration::from_secs(5);
 /// What a node reports about itself.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Health {
-    pub(crate) fitness: Fitness,
+    pub(crate) fitness: NodeHealth,
     pub(crate) sessions: usize,
 }
 
@@ -42,10 +42,10 @@ impl FaultHistory {
             self.had_sessions = true;
         }
         let is_failing = match health.fitness {
-            Fitness::Unheard | Fitness::Unfit => true,
+            NodeHealth::Unheard | NodeHealth::Unfit => true,
             // A node still counts as healthy for a second after its last session has ended.
-            Fitness::Fit => self.had_sessions && health.sessions == 0,
-            Fitness::Unknown | Fitness::Starting | Fitness::Drained => false,
+            NodeHealth::Fit => self.had_sessions && health.sessions == 0,
+            NodeHealth::Unknown | NodeHealth::Starting | NodeHealth::Drained => false,
         };
 
         let was_failing = matches!(self.state, FaultState::FailingSince(_));
@@ -68,7 +68,7 @@ pub(crate) struct Recovery {
 impl Recovery {
     pub(crate) fn update<'a>(&mut self, now: Instant, own: Health, others: impl Iterator<Item = (&'a String, Health)>) {
         self.own.update(now, own);
-        self.grace = if own.fitness == Fitness::Unfit { CHECK_TIME } else { RECONNECT_TIME };
+        self.grace = if own.fitness == NodeHealth::Unfit { CHECK_TIME } else { RECONNECT_TIME };
         let mut known = std::mem::take(&mut self.others);
         for (instance, health) in others {
             let mut history = known.remove(instance).unwrap_or_default();
@@ -106,10 +106,10 @@ impl Recovery {
 mod tests {
     use super::*;
 
-    const UP: Health = Health { fitness: Fitness::Fit, sessions: 1 };
-    const JUST_LOST: Health = Health { fitness: Fitness::Fit, sessions: 0 };
-    const DOWN: Health = Health { fitness: Fitness::Unheard, sessions: 0 };
-    const UNHEALTHY: Health = Health { fitness: Fitness::Unfit, sessions: 1 };
+    const UP: Health = Health { fitness: NodeHealth::Fit, sessions: 1 };
+    const JUST_LOST: Health = Health { fitness: NodeHealth::Fit, sessions: 0 };
+    const DOWN: Health = Health { fitness: NodeHealth::Unheard, sessions: 0 };
+    const UNHEALTHY: Health = Health { fitness: NodeHealth::Unfit, sessions: 1 };
 
     /// Applies the health of the leader and of two candidates, one step per second. Returns the end of the grace.
     fn grace_after(steps: &[[Health; 3]]) -> Option<u64> {

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use crate::base::clock::{Timer, now};
 use crate::base::tasks::Tasks;
 use crate::base::time::{Instant, LogThrottle};
-use crate::base::vip::{Condition, Fitness, Interface, Owner};
+use crate::base::vip::{Condition, Interface, NodeHealth, Owner};
 use crate::host::net::{Links, without_carrier};
 use crate::integrations::kube::local::is_loopback_api;
 use crate::integrations::kube::{HttpProber, ProbeError, ProbeTarget, Vips};
@@ -256,10 +256,10 @@ impl Monitor {
         }
         match (before.fitness, condition.fitness) {
             _ if !self.scope.logs_changes => {}
-            (_, Fitness::Unheard) => {
+            (_, NodeHealth::Unheard) => {
                 tracing::warn!(reason = condition.reason, event = "serving_degraded", "node is degraded")
             }
-            (Fitness::Unheard, Fitness::Fit) => {
+            (NodeHealth::Unheard, NodeHealth::Fit) => {
                 tracing::info!(event = "serving_recovered", "node is no longer degraded")
             }
             _ => {}
@@ -382,14 +382,14 @@ mod tests {
             }
             is_published
         };
-        assert!(!publish(0, Fitness::Unknown, ""));
-        assert!(publish(1, Fitness::Unfit, "expired 1 seconds ago"));
-        assert!(!publish(2, Fitness::Unfit, "expired 2 seconds ago"));
-        assert!(!publish(3, Fitness::Unfit, "no answer"));
-        assert!(publish(61, Fitness::Unfit, "no answer"));
-        assert!(!publish(62, Fitness::Unfit, "500"));
-        assert!(publish(63, Fitness::Fit, ""));
-        assert!(publish(64, Fitness::Unfit, "500"));
+        assert!(!publish(0, NodeHealth::Unknown, ""));
+        assert!(publish(1, NodeHealth::Unfit, "expired 1 seconds ago"));
+        assert!(!publish(2, NodeHealth::Unfit, "expired 2 seconds ago"));
+        assert!(!publish(3, NodeHealth::Unfit, "no answer"));
+        assert!(publish(61, NodeHealth::Unfit, "no answer"));
+        assert!(!publish(62, NodeHealth::Unfit, "500"));
+        assert!(publish(63, NodeHealth::Fit, ""));
+        assert!(publish(64, NodeHealth::Unfit, "500"));
     }
 
     #[test]

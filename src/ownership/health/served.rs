@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
-use crate::base::vip::{Facts, Owner, Vip, VipSet, Wish, desired};
+use crate::base::vip::{DesiredVip, Facts, Owner, Vip, VipSet, desired};
 use crate::ownership::health::Served;
 use crate::ownership::node_state::NodeState;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
@@ -28,7 +28,7 @@ fn owned_facts(facts: &Facts, owners: fn(&Owner) -> bool) -> Facts {
 
 /// Leaves out the addresses that are only bound locally, because no other node can take them over.
 fn to_advertise(mut wanted: VipSet) -> VipSet {
-    wanted.retain(|_, wish| matches!(wish, Wish::Announce(_)));
+    wanted.retain(|_, wish| matches!(wish, DesiredVip::Announce(_)));
     wanted
 }
 
@@ -72,7 +72,7 @@ impl LocalStatus {
         wanted.iter().map(|(vip, wish)| Self::new(vip, wish, state)).collect()
     }
 
-    fn new(vip: &Vip, wish: &Wish, state: &AnnouncerState) -> Self {
+    fn new(vip: &Vip, wish: &DesiredVip, state: &AnnouncerState) -> Self {
         let is_bound = state.bound.contains(vip);
         let bind_error = match state.failures.get(vip) {
             // A failure that every node shares is no reason for a handover.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::vip::{Condition, Fitness, ObjectName};
+use crate::base::vip::{Condition, NodeHealth, ObjectName};
 use crate::ownership::election::{Candidate, Others};
 
 const NO_ENDPOINT: &str = "the Services of this lease have no endpoint on this node";
@@ -35,17 +35,17 @@ impl LeaseSpread<'_> {
         let degraded = |fitness, reason| Condition { fitness, reason, ..Condition::default() };
         let condition = match (condition.fitness, others.fit.first()) {
             // A node without an endpoint never claims the lease.
-            _ if !is_eligible(self.node) && !self.is_held => degraded(Fitness::Unknown, NO_ENDPOINT.to_owned()),
+            _ if !is_eligible(self.node) && !self.is_held => degraded(NodeHealth::Unknown, NO_ENDPOINT.to_owned()),
             // A holder without an endpoint hands over immediately, like a drained node.
-            (Fitness::Fit | Fitness::Starting | Fitness::Unheard, _) if !is_eligible(self.node) => {
-                degraded(Fitness::Drained, NO_ENDPOINT.to_owned())
+            (NodeHealth::Fit | NodeHealth::Starting | NodeHealth::Unheard, _) if !is_eligible(self.node) => {
+                degraded(NodeHealth::Drained, NO_ENDPOINT.to_owned())
             }
-            (Fitness::Fit, Some(first)) if self.is_held && self.rank(&first.node) > own => {
+            (NodeHealth::Fit, Some(first)) if self.is_held && self.rank(&first.node) > own => {
                 let reason = format!("{} is the preferred holder of this lease", first.node);
                 // Do not fall back to a lower-ranked node if the preferred one has just failed.
                 others.fit.retain(|other| self.rank(&other.node) > own);
                 // This state makes the elector hand over, and still lets it claim if no other node does.
-                degraded(Fitness::Unheard, reason)
+                degraded(NodeHealth::Unheard, reason)
             }
             _ => condition.clone(),
         };
@@ -69,7 +69,7 @@ mod tests {
     }
 
     fn fit() -> Condition {
-        Condition { fitness: Fitness::Fit, reason: String::new(), ..Condition::default() }
+        Condition { fitness: NodeHealth::Fit, reason: String::new(), ..Condition::default() }
     }
 
     /// The preferred holder of each lease.
@@ -105,6 +105,6 @@ mod tests {
             LeaseSpread { lease: &lease, able: Some(&able), node, is_held: false }.adjust(&fit(), others)
         };
         assert_eq!(adjust("n1", &others(&["n2", "n3"])), (fit(), others(&["n2"])));
-        assert_eq!(adjust("n3", &others(&["n2"])).0.fitness, Fitness::Unknown);
+        assert_eq!(adjust("n3", &others(&["n2"])).0.fitness, NodeHealth::Unknown);
     }
 }

@@ -10,7 +10,7 @@ use super::{Context, Output};
 use crate::announcer::{BoundAddresses, Directive, Directives, plan_directives, steps};
 use crate::base::observed::{AnnouncerState, BackendStatus};
 use crate::base::time::{Instant, lifetime};
-use crate::base::vip::{Announcement, Facts, Lifetimes, Nodes, Tenure, Vip, VipSet, Wish, desired};
+use crate::base::vip::{Announcement, DesiredVip, Facts, Lifetimes, Nodes, Tenure, Vip, VipSet, desired};
 use crate::simulation::host::{Host, Route, Session};
 use crate::simulation::trace::Level;
 use crate::simulation::world::earliest;
@@ -127,8 +127,8 @@ impl Announcer {
     }
 }
 
-const fn is_ending(wish: &Wish) -> bool {
-    matches!(wish, Wish::Announce(Announcement { tenure: Tenure::Ending, .. }))
+const fn is_ending(wish: &DesiredVip) -> bool {
+    matches!(wish, DesiredVip::Announce(Announcement { tenure: Tenure::Ending, .. }))
 }
 
 /// Holdover has the worst preference, whereas a planned handover keeps that of its term.

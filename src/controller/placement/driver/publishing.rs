@@ -8,7 +8,7 @@ use super::{Channels, Driver};
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::Instant;
-use crate::base::vip::{Fitness, Leftovers, Mandate, Nodes, Owner, Tenure};
+use crate::base::vip::{Leftovers, Mandate, NodeHealth, Nodes, Owner, Tenure};
 use crate::ownership::election::groups::Leases;
 use crate::ownership::placement::report::MemberState;
 use crate::ownership::placement::role::Role;
@@ -89,7 +89,7 @@ impl Driver {
     /// The mandate for standby routes. They last as long as those of the Services lease would.
     fn standby(&self) -> Option<Mandate> {
         let prepend = self.setup.standby?;
-        if self.condition.borrow().fitness != Fitness::Fit {
+        if self.condition.borrow().fitness != NodeHealth::Fit {
             return None;
         }
         let main = self.setup.channels.facts.borrow().mandate(&Nodes::Holder(self.agent.settings().lease.lease()));

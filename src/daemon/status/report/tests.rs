@@ -57,7 +57,7 @@ fn node(mandate: Mandate, leadership: Option<Leadership>) -> Snapshot {
         },
         served: Served { bound: [vip()].into(), ..Served::default() },
         elections: Elections { is_enabled: lease.is_some(), main: lease, all },
-        condition: Condition { fitness: Fitness::Fit, reason: String::new(), ..Condition::default() },
+        condition: Condition { fitness: NodeHealth::Fit, reason: String::new(), ..Condition::default() },
         peers: [(key(1), advertised())].into(),
         ..Snapshot::empty(at(100))
     }
@@ -225,9 +225,9 @@ fn an_unwanted_vip_has_a_reason() {
         let condition = Condition { fitness, reason: reason.to_owned(), ..Condition::default() };
         Snapshot { condition, ..node(Mandate::Silent(leftovers), None) }.why_not()
     };
-    assert_eq!(anycast(Fitness::Unfit, "503", Leftovers::Remove).as_deref(), Some("this node is unhealthy: 503"));
-    assert_eq!(anycast(Fitness::Fit, "", Leftovers::Remove).as_deref(), Some("this node is shutting down"));
-    let unchecked = anycast(Fitness::Unknown, "no health check is over yet", Leftovers::Keep);
+    assert_eq!(anycast(NodeHealth::Unfit, "503", Leftovers::Remove).as_deref(), Some("this node is unhealthy: 503"));
+    assert_eq!(anycast(NodeHealth::Fit, "", Leftovers::Remove).as_deref(), Some("this node is shutting down"));
+    let unchecked = anycast(NodeHealth::Unknown, "no health check is over yet", Leftovers::Keep);
     assert_eq!(unchecked.as_deref(), Some("no health check is over yet"));
     let mut late = holder();
     late.facts.mandates.insert(Nodes::Holder(lease()), speak(Until::At(at(500)), Some(7)));
@@ -303,7 +303,7 @@ fn a_drain_is_done_when_no_peer_holds_anything_and_nothing_is_bound() {
         peers: [(key(1), peer)].into(),
         drains: drains.clone(),
         condition: Condition {
-            fitness: Fitness::Drained,
+            fitness: NodeHealth::Drained,
             reason: "drained by its operator".to_owned(),
             ..Condition::default()
         },

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::base::vip::Fitness;
+use crate::base::vip::NodeHealth;
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::mock::{Etcd, ServerMode};
 use crate::ownership::election::instance;
@@ -45,7 +45,7 @@ impl Node {
         Self { condition, others }
     }
 
-    fn says(&self, fitness: Fitness, reason: &str) {
+    fn says(&self, fitness: NodeHealth, reason: &str) {
         self.condition.send_replace(Condition { fitness, reason: reason.to_owned(), ..Condition::default() });
     }
 
@@ -84,11 +84,11 @@ async fn nodes_publish_their_health_and_see_the_healthy_candidates() {
         "seconds": 25,
     });
     assert_eq!(note(&etcd, "node-a", "unknown").await, unknown);
-    one.says(Fitness::Fit, "");
-    two.says(Fitness::Fit, "");
+    one.says(NodeHealth::Fit, "");
+    two.says(NodeHealth::Fit, "");
     one.knows(&["node-b"]).await;
     two.knows(&["node-a"]).await;
-    one.says(Fitness::Unfit, "the API server said 500");
+    one.says(NodeHealth::Unfit, "the API server said 500");
     two.knows(&[]).await;
     let unfit = json!({
         "labels": { "vipcast.io/lease": "plndr-cp-lock" },
@@ -131,13 +131,13 @@ async fn candidate_lease_survives_conflicts_deletion_and_an_api_outage() {
     let mut stored = etcd.until("plndr-cp-lock.node-a", |_| true).await;
     stored["metadata"]["annotations"]["note"] = json!("theirs");
     etcd.put(stored);
-    node.says(Fitness::Fit, "");
+    node.says(NodeHealth::Fit, "");
     assert_eq!(note(&etcd, "node-a", "fit").await["annotations"]["note"], "theirs");
     etcd.delete_named("plndr-cp-lock.node-a");
-    node.says(Fitness::Unheard, "no router");
+    node.says(NodeHealth::Unheard, "no router");
     note(&etcd, "node-a", "unheard").await;
     mode.send_replace(ServerMode::Unavailable);
-    node.says(Fitness::Drained, "by hand");
+    node.says(NodeHealth::Drained, "by hand");
     mode.send_replace(ServerMode::Serves);
     note(&etcd, "node-a", "drained").await;
 }

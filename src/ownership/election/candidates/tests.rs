@@ -9,7 +9,7 @@ fn candidate(node: &str, process: u32) -> Candidate {
 }
 
 /// The `count`-th write of this node's process.
-fn record(node: &str, process: u32, fitness: Fitness, count: i64) -> CandidateRecord {
+fn record(node: &str, process: u32, fitness: NodeHealth, count: i64) -> CandidateRecord {
     let reason = String::new();
     let renewed = Some(MicroTime(count));
     CandidateRecord {
@@ -24,7 +24,7 @@ fn record(node: &str, process: u32, fitness: Fitness, count: i64) -> CandidateRe
 }
 
 fn fit(node: &str, count: i64) -> CandidateRecord {
-    record(node, 1, Fitness::Fit, count)
+    record(node, 1, NodeHealth::Fit, count)
 }
 
 fn nodes(table: &CandidateTable, seconds: u64) -> Vec<String> {
@@ -43,7 +43,7 @@ fn health_states_round_trip_and_other_values_are_unknown() {
     let words = ALL.map(encode_health);
     assert_eq!(words, ["unknown", "fit", "starting", "unheard", "unfit", "drained"]);
     assert_eq!(words.map(parse_health), ALL);
-    assert_eq!(["", "FIT", "splendid"].map(parse_health), [Fitness::Unknown; 3]);
+    assert_eq!(["", "FIT", "splendid"].map(parse_health), [NodeHealth::Unknown; 3]);
 }
 
 #[test]
@@ -57,11 +57,11 @@ fn own_node_is_not_a_candidate() {
 #[test]
 fn longest_healthy_candidate_is_first_and_unhealthy_ones_are_left_out() {
     let mut table = table();
-    table.set(at(1), record("n2", 1, Fitness::Unfit, 1));
+    table.set(at(1), record("n2", 1, NodeHealth::Unfit, 1));
     table.set(at(2), fit("n3", 1));
     table.set(at(3), fit("n4", 1));
     assert_eq!(nodes(&table, 3), ["n3", "n4"]);
-    table.set(at(4), record("n3", 1, Fitness::Unheard, 2));
+    table.set(at(4), record("n3", 1, NodeHealth::Unheard, 2));
     table.set(at(5), fit("n3", 3));
     assert_eq!(nodes(&table, 5), ["n4", "n3"]);
     // Renewals change nothing.
@@ -86,7 +86,7 @@ fn restart_resets_the_time_healthy() {
     let mut table = table();
     table.set(at(1), fit("n2", 1));
     table.set(at(2), fit("n3", 1));
-    table.set(at(3), record("n2", 2, Fitness::Fit, 2));
+    table.set(at(3), record("n2", 2, NodeHealth::Fit, 2));
     assert_eq!(table.others(at(3)).fit, [candidate("n3", 1), candidate("n2", 2)]);
 }
 
@@ -140,13 +140,13 @@ fn candidates_are_unknown_after_a_period_without_any_update() {
     let unknown =
         |table: &CandidateTable, seconds| (table.others(at(seconds)).are_unknown, table.next_deadline(at(seconds)));
     assert_eq!([unknown(&table, 24), unknown(&table, 25)], [(false, Some(at(25))), (true, None)]);
-    table.replace(at(30), &Version::default(), vec![record("n2", 1, Fitness::Unfit, 7), fit("n1", 3)]);
+    table.replace(at(30), &Version::default(), vec![record("n2", 1, NodeHealth::Unfit, 7), fit("n1", 3)]);
     assert_eq!([unknown(&table, 54), unknown(&table, 55)], [(false, Some(at(55))), (true, None)]);
     // Neither an unchanged entry nor this node's own counts as an update.
-    table.replace(at(60), &Version::default(), vec![record("n2", 1, Fitness::Unfit, 7)]);
+    table.replace(at(60), &Version::default(), vec![record("n2", 1, NodeHealth::Unfit, 7)]);
     table.set(at(60), fit("n1", 4));
     assert_eq!(unknown(&table, 60), (true, None));
-    table.set(at(61), record("n2", 1, Fitness::Drained, 8));
+    table.set(at(61), record("n2", 1, NodeHealth::Drained, 8));
     // A deleted Lease does not prove that its node is gone.
     table.remove("n2");
     assert_eq!([unknown(&table, 85), unknown(&table, 86)], [(false, Some(at(86))), (true, None)]);
@@ -200,7 +200,7 @@ fn priority_ranks_below_health_and_sessions_and_above_seniority() {
     table.replace(at(0), &Version::default(), vec![fit("n5", 1)]);
     table.set(at(1), fit("n2", 1));
     table.set(at(2), CandidateRecord { heard_by: fit("n3", 1).heard_by + 1, ..fit("n3", 1) });
-    table.set(at(3), record("n4", 1, Fitness::Unfit, 1));
+    table.set(at(3), record("n4", 1, NodeHealth::Unfit, 1));
     let priority = |node: &str| Priority { value: if node >= "n4" { 200 } else { 100 }, failback: None };
     let ranked: Vec<String> = table.by_priority(at(3), priority).fit.into_iter().map(|one| one.node).collect();
     assert_eq!(ranked, ["n3", "n5", "n2"]);

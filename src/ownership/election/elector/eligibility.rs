@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::types::{Holding, Moment};
 use super::{Elector, Provenance, View};
 use crate::base::time::Instant;
-use crate::base::vip::Fitness;
+use crate::base::vip::NodeHealth;
 use crate::ownership::election::Leadership;
 use crate::ownership::election::record::Record;
 
@@ -20,11 +20,11 @@ const PRIORITY_STEPS: u32 = 3;
 
 impl Elector {
     /// Updates this node's health. The elector claims nothing before the first call.
-    pub fn set_fitness(&mut self, at: Moment, fitness: Fitness) {
+    pub fn set_fitness(&mut self, at: Moment, fitness: NodeHealth) {
         self.expire(at.now);
         self.fitness = fitness;
         if let View::Ours(held) = &mut self.view
-            && fitness != Fitness::Unfit
+            && fitness != NodeHealth::Unfit
         {
             held.is_last_resort = false;
         }
@@ -103,14 +103,14 @@ impl Elector {
     pub(super) fn claim_at(&self, free_at: Instant) -> Option<Instant> {
         let period = self.config.retry_period;
         let delay = match self.fitness {
-            Fitness::Fit | Fitness::Starting => self.priority_delay(),
-            Fitness::Unknown => return None,
+            NodeHealth::Fit | NodeHealth::Starting => self.priority_delay(),
+            NodeHealth::Unknown => return None,
             // The remaining states are last resorts.
             _ if !self.others.fit.is_empty() => return None,
-            Fitness::Unheard => period * DISCONNECTED_PERIODS,
-            Fitness::Drained => period * DRAINED_PERIODS,
+            NodeHealth::Unheard => period * DISCONNECTED_PERIODS,
+            NodeHealth::Drained => period * DRAINED_PERIODS,
             // With a long retry period, an unhealthy node must still rank behind a drained one.
-            Fitness::Unfit => UNHEALTHY_DELAY.max(period * (DRAINED_PERIODS + 1)),
+            NodeHealth::Unfit => UNHEALTHY_DELAY.max(period * (DRAINED_PERIODS + 1)),
         };
         Some(free_at + delay)
     }

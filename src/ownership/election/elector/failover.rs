@@ -9,7 +9,7 @@ use super::requests::Request;
 use super::types::{Loss, Moment, Write, WriteKind};
 use super::{Elector, Provenance, Shutdown, View};
 use crate::base::time::Instant;
-use crate::base::vip::{Fitness, Mandate, Tenure};
+use crate::base::vip::{Mandate, NodeHealth, Tenure};
 use crate::ownership::election::record::Record;
 use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Group, Interest, Protection};
 use crate::ownership::session::{Announcement, HoldoverPolicy, Session};
@@ -234,7 +234,7 @@ impl Elector {
         } else {
             ClaimGate::Open
         };
-        let was_failing = matches!(self.fitness, Fitness::Unheard | Fitness::Unfit);
+        let was_failing = matches!(self.fitness, NodeHealth::Unheard | NodeHealth::Unfit);
         self.failover.watched = Some(WatchedLeader { seen_at: now, group, gate, was_failing });
 
         self.session.forget_writes();

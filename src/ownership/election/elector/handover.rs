@@ -11,7 +11,7 @@ use super::damping::STALL;
 use super::types::{Event, Holding, Loss, Moment, Write, WriteKind};
 use super::{Elector, Provenance, Shutdown, View};
 use crate::base::time::Instant;
-use crate::base::vip::Fitness;
+use crate::base::vip::NodeHealth;
 use crate::ownership::election::priority::Failback;
 use crate::ownership::election::record::Record;
 use crate::ownership::election::{Candidate, Others};
@@ -101,7 +101,7 @@ impl Elector {
     }
 
     fn is_healthy_and_running(&self) -> bool {
-        self.shutdown == Shutdown::Running && self.fitness == Fitness::Fit
+        self.shutdown == Shutdown::Running && self.fitness == NodeHealth::Fit
     }
 
     /// The candidates that may receive an offer, most preferred first.
@@ -180,13 +180,13 @@ impl Elector {
     /// When to make the next offer, if a handover is needed and a candidate exists.
     fn offer_at(&self, held: &Holding) -> Option<Instant> {
         let from = match (self.shutdown, self.fitness) {
-            (Shutdown::HandingOver, _) | (Shutdown::Running, Fitness::Drained) => held.taken_at,
-            (Shutdown::Running, Fitness::Unfit | Fitness::Unheard) => self.damping.unhealthy_handover_at(held),
-            (Shutdown::Running, Fitness::Fit) => match self.outranked_at {
+            (Shutdown::HandingOver, _) | (Shutdown::Running, NodeHealth::Drained) => held.taken_at,
+            (Shutdown::Running, NodeHealth::Unfit | NodeHealth::Unheard) => self.damping.unhealthy_handover_at(held),
+            (Shutdown::Running, NodeHealth::Fit) => match self.outranked_at {
                 Some(at) => at.max(self.damping.movable_at(held)),
                 None => self.failback()?.at,
             },
-            (Shutdown::Running, Fitness::Unknown | Fitness::Starting)
+            (Shutdown::Running, NodeHealth::Unknown | NodeHealth::Starting)
             | (Shutdown::HandedOver | Shutdown::Releasing | Shutdown::Done, _) => return None,
         };
         if self.next_successor().is_some() {
@@ -205,7 +205,8 @@ impl Elector {
         let View::Ours(held) = &self.view else { return None };
 
         // A stalled store fails the health check on every node, and the candidates cannot report it.
-        let has_fault = self.shutdown == Shutdown::Running && matches!(self.fitness, Fitness::Unfit | Fitness::Unheard);
+        let has_fault =
+            self.shutdown == Shutdown::Running && matches!(self.fitness, NodeHealth::Unfit | NodeHealth::Unheard);
         if !self.is_leader || (has_fault && self.session.store().waited(now) >= STALL) {
             return None;
         }
@@ -232,7 +233,7 @@ impl Elector {
         match &self.view {
             View::Theirs { provenance: Provenance::RolledBack, .. } => false,
             View::Theirs { record, .. } => {
-                let can_accept = self.fitness == Fitness::Fit && !self.was_failing_when_seen();
+                let can_accept = self.fitness == NodeHealth::Fit && !self.was_failing_when_seen();
                 can_accept && record.offered_to() == Some(&self.author.instance)
             }
             View::Unknown | View::Absent { .. } | View::Ours(_) => false,

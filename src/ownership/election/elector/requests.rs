@@ -4,7 +4,7 @@ use super::draft::{Author, Origin, later};
 use super::types::{Action, Attempt, Moment, Write, WriteKind};
 use super::{Elector, InFlight, MAX_UNCONFIRMED, Provenance, Shutdown, View};
 use crate::base::time::Instant;
-use crate::base::vip::Fitness;
+use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::{LAST_TERM, MicroTime, Record};
 
 /// The kind of request to send.
@@ -156,7 +156,7 @@ impl Elector {
         }
 
         let record = self.author.claim(known, term, wall, &origin);
-        let is_last_resort = self.fitness == Fitness::Unfit;
+        let is_last_resort = self.fitness == NodeHealth::Unfit;
         (record, WriteKind::Claim { term, origin, is_last_resort })
     }
 

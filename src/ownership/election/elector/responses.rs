@@ -4,7 +4,7 @@ use super::draft::Origin;
 use super::types::{Attempt, Event, Freshness, Holding, Loss, Write, WriteError, WriteKind};
 use super::{Elector, IMMEDIATE_RETRIES, InFlight, Provenance, View, damping, handover};
 use crate::base::time::Instant;
-use crate::base::vip::Fitness;
+use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::{Record, Version};
 use crate::ownership::session::Relation;
 
@@ -306,7 +306,7 @@ impl Elector {
 
         match (&write.kind, &self.view) {
             (WriteKind::Claim { origin, is_last_resort, .. }, _) => {
-                held.is_last_resort = *is_last_resort && self.fitness == Fitness::Unfit;
+                held.is_last_resort = *is_last_resort && self.fitness == NodeHealth::Unfit;
                 if matches!(origin, Origin::Offer { .. }) {
                     held.ack_pending = true;
                     held.settled_at = now + damping::SETTLE;

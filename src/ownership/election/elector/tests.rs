@@ -56,7 +56,7 @@ fn elector() -> Elector {
 
 fn elector_with(config: LeaseConfig) -> Elector {
     let mut elector = Elector::new(config, "Node-A", "a1".to_owned());
-    elector.fitness = Fitness::Fit;
+    elector.fitness = NodeHealth::Fit;
     elector
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::types::{Event, Holding, Loss, Moment};
 use super::{DWELL, Elector, Shutdown, View};
 use crate::base::time::Instant;
-use crate::base::vip::Fitness;
+use crate::base::vip::NodeHealth;
 
 /// How long to wait for withdrawal and unbinding before releasing the lease anyway.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ impl Elector {
     /// they get the dwell time to reappear.
     pub(super) fn yield_at(&self) -> Option<Instant> {
         let View::Ours(held) = &self.view else { return None };
-        if !self.is_leader || self.shutdown != Shutdown::Running || self.fitness != Fitness::Unfit {
+        if !self.is_leader || self.shutdown != Shutdown::Running || self.fitness != NodeHealth::Unfit {
             return None;
         }
         // A known candidate gets an offer instead. A last resort stays, because no other node wanted the lease.

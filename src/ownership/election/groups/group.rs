@@ -14,7 +14,7 @@ use super::publisher::MandatePublisher;
 use super::{Error, Node, Tasks, presence};
 use crate::base::clock::{now, sleep_until};
 use crate::base::publish;
-use crate::base::vip::{Condition, Fitness, Nodes, ObjectName};
+use crate::base::vip::{Condition, NodeHealth, Nodes, ObjectName};
 use crate::ownership::election::candidacy::{CensusChannels, Rivals};
 use crate::ownership::election::lease::failover::Policy;
 use crate::ownership::election::{
@@ -290,7 +290,7 @@ async fn publish_condition(
         let own = match *command.borrow_and_update() {
             ShutdownCommand::Stand => own,
             ShutdownCommand::HandOver | ShutdownCommand::Release(_) => Condition {
-                fitness: Fitness::Drained,
+                fitness: NodeHealth::Drained,
                 reason: "vipcast is shutting down".to_owned(),
                 ..Condition::default()
             },

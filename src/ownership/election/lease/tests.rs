@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::base::vip::Fitness;
+use crate::base::vip::NodeHealth;
 use crate::integrations::kube::Endpoint;
 use crate::integrations::kube::mock::{Etcd, ServerMode};
 use crate::ownership::election::store::kubernetes::KubernetesStore;
@@ -35,7 +35,7 @@ impl Candidate {
         let endpoints = Endpoints::fixed(endpoints);
         let inputs = ElectionInputs {
             condition: watch::channel(Condition {
-                fitness: Fitness::Fit,
+                fitness: NodeHealth::Fit,
                 reason: String::new(),
                 ..Condition::default()
             })

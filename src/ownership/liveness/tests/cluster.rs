@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::super::{AnnounceMode, Evidence, Interest};
 use super::network::{GATEWAY, Network};
 use crate::base::time::Instant;
-use crate::base::vip::{Fitness, Mandate, Tenure};
+use crate::base::vip::{Mandate, NodeHealth, Tenure};
 use crate::ownership::election::Leadership;
 use crate::ownership::election::elector::{Action, Elector, Input, Moment, WriteError};
 use crate::ownership::election::record::{MicroTime, Record, Version};
@@ -110,7 +110,7 @@ impl Cluster {
             LeaseConfig { name: "lock".into(), namespace: "ns".into(), duration, renew_deadline, retry_period };
         let mut elector = Elector::new(config, &format!("n{index}"), format!("n{index}/{:?}", self.now));
         elector.set_announce_mode(self.announce_mode, true);
-        elector.set_fitness(self.moment(), Fitness::Fit);
+        elector.set_fitness(self.moment(), NodeHealth::Fit);
         self.nodes[index] =
             Node { elector: Some(elector), is_cut_off: self.nodes[index].is_cut_off, ..Node::default() };
         self.network.start(self.now, index);

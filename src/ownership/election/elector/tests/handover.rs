@@ -165,7 +165,7 @@ fn an_unhealthy_leader_hands_over_at_once_unless_the_lease_store_has_stalled() {
         assert_eq!(timeout(&mut e, 3000), [update(3, renewal.clone())]);
         let mut pending = handle(&mut e, response, wrote(3, with_version(renewal, 11)));
         e.set_others(at(response), fit(&[candidate("node-b", "b1")]));
-        e.set_fitness(at(response + 100), Fitness::Unfit);
+        e.set_fitness(at(response + 100), NodeHealth::Unfit);
         let offered_at = (response + 100..12_000).step_by(100).find(|now| {
             pending.extend(timeout(&mut e, *now));
             for action in std::mem::take(&mut pending) {
@@ -185,7 +185,7 @@ fn after_repeated_moves_an_unhealthy_leader_waits_for_its_dwell_time_and_for_a_h
     for node in ["node-b", "node-c", "node-a"] {
         e.damping.record_holder(ms(1200), node);
     }
-    e.set_fitness(at(1500), Fitness::Unfit);
+    e.set_fitness(at(1500), NodeHealth::Unfit);
     assert_eq!(e.next_deadline(), Some(ms(3000)));
     assert_eq!(e.leadership(ms(1500)), held(11_000, TERM_A));
     e.set_others(at(1600), fit(&[candidate("node-b", "b1")]));
@@ -214,7 +214,7 @@ fn after_repeated_moves_an_unhealthy_leader_waits_for_its_dwell_time_and_for_a_h
 fn a_drained_holder_hands_over_at_once_and_claims_nothing_after() {
     let mut e = holder();
     e.set_others(at(1500), fit(&[candidate("node-b", "b1")]));
-    e.set_fitness(at(1600), Fitness::Drained);
+    e.set_fitness(at(1600), NodeHealth::Drained);
     assert_eq!(actions(&mut e), [update(3, offering(10, 2600, "b1"))]);
     handle(&mut e, 1700, wrote(3, offering(11, 2600, "b1")));
     handle(&mut e, 1800, seen(taken(12, 1750, true)));
@@ -223,7 +223,7 @@ fn a_drained_holder_hands_over_at_once_and_claims_nothing_after() {
     assert_eq!(timeout(&mut e, 60_000), []);
     assert_eq!(e.next_deadline(), None);
     // It claims again once the drain ends.
-    e.set_fitness(at(60_000), Fitness::Fit);
+    e.set_fitness(at(60_000), NodeHealth::Fit);
     let mut claim = ours(12, EPOCH + 60, 60_000, 60_000, 4);
     claim.annotations.retain(|key, _| key != ACKNOWLEDGED && key != FROM);
     assert_eq!(actions(&mut e), [update(4, claim)]);
@@ -281,7 +281,7 @@ fn an_unhealthy_new_leader_hands_over_once_its_predecessor_has_stopped() {
             handle(&mut e, now, wrote(3, with_version(record.clone(), 13)));
         }
         e.set_others(at(now), fit(&[candidate("node-c", "c1")]));
-        e.set_fitness(at(now), Fitness::Unfit);
+        e.set_fitness(at(now), NodeHealth::Unfit);
         assert_eq!((actions(&mut e), e.next_deadline()), (vec![], Some(ms(expected))));
     }
 }
@@ -320,12 +320,12 @@ fn an_offer_that_the_watch_showed_first_is_reported_once() {
 fn lease_can_return_before_the_handover_ends() {
     let mut e = holder();
     e.set_others(at(1500), fit(&[candidate("node-b", "b1")]));
-    e.set_fitness(at(1600), Fitness::Drained);
+    e.set_fitness(at(1600), NodeHealth::Drained);
     actions(&mut e);
     handle(&mut e, 1700, wrote(3, offering(11, 2000, "b1")));
     handle(&mut e, 1800, seen(taken(12, 1750, true)));
     assert_eq!(e.leadership(ms(1800)), ending(2550));
-    e.set_fitness(at(1900), Fitness::Fit);
+    e.set_fitness(at(1900), NodeHealth::Fit);
     let back = noted(taken(13, 1950, true), &[(OFFER, format!("{} {} a1", TERM_A + 5, wall(1950).0))]);
     let asked = handle(&mut e, 2000, seen(back));
     let [Action::Update { attempt: Attempt(4), record: claim }] = &asked[..] else { panic!("{asked:?}") };
@@ -366,7 +366,8 @@ fn offer_in_a_restored_record_is_ignored() {
 
 #[test]
 fn unhealthy_node_declines_an_offer() {
-    let unfit = [Fitness::Unknown, Fitness::Starting, Fitness::Unheard, Fitness::Unfit, Fitness::Drained];
+    let unfit =
+        [NodeHealth::Unknown, NodeHealth::Starting, NodeHealth::Unheard, NodeHealth::Unfit, NodeHealth::Drained];
     for fitness in unfit {
         let mut e = elector();
         e.set_fitness(at(0), fitness);
@@ -378,7 +379,7 @@ fn unhealthy_node_declines_an_offer() {
 
 #[test]
 fn last_resorts_claim_in_order_disconnected_drained_unhealthy() {
-    for (fitness, from) in [(Fitness::Unheard, 19_000), (Fitness::Drained, 23_000), (Fitness::Unfit, 45_000)] {
+    for (fitness, from) in [(NodeHealth::Unheard, 19_000), (NodeHealth::Drained, 23_000), (NodeHealth::Unfit, 45_000)] {
         let mut e = elector();
         e.set_fitness(at(0), fitness);
         actions(&mut e);
@@ -397,7 +398,7 @@ fn a_worker_claims_one_lease_duration_after_an_unhealthy_control_plane_node() {
     for (is_worker, from) in [(false, 45_000), (true, 60_000)] {
         let mut e = elector();
         e.set_worker(is_worker);
-        e.set_fitness(at(0), Fitness::Unfit);
+        e.set_fitness(at(0), NodeHealth::Unfit);
         actions(&mut e);
         handle(&mut e, 0, got(1, Some(record(10, "node-b", 15, 0))));
         assert_eq!(e.next_deadline(), Some(ms(from)));
@@ -409,11 +410,11 @@ fn a_worker_claims_one_lease_duration_after_an_unhealthy_control_plane_node() {
 #[test]
 fn nothing_is_claimed_before_the_first_check() {
     let mut e = elector();
-    e.set_fitness(at(0), Fitness::Unknown);
+    e.set_fitness(at(0), NodeHealth::Unknown);
     actions(&mut e);
     assert_eq!(handle(&mut e, 0, got(1, None)), []);
     assert_eq!(e.next_deadline(), None);
-    e.set_fitness(at(500), Fitness::Fit);
+    e.set_fitness(at(500), NodeHealth::Fit);
     assert_eq!(actions(&mut e), [create(2, ours(0, EPOCH, 500, 500, 0))]);
 }
 

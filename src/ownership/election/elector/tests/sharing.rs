@@ -49,7 +49,7 @@ fn a_shared_lease_is_not_released() {
 fn an_unhealthy_process_leaves_the_lease_to_its_sibling_and_joins_again() {
     let mut e = joined();
     e.set_others(at(2100), Others { are_unknown: true, ..Others::default() });
-    e.set_fitness(at(2100), Fitness::Unfit);
+    e.set_fitness(at(2100), NodeHealth::Unfit);
     assert_eq!(timeout(&mut e, 10_000), [update(3, written_by(OWN, 11, 10_000))]);
     handle(&mut e, 10_000, wrote(3, written_by(OWN, 12, 10_000)));
     assert_eq!(timeout(&mut e, 11_200), [report(Event::Lost(Loss::GivesWay))]);
@@ -57,7 +57,7 @@ fn an_unhealthy_process_leaves_the_lease_to_its_sibling_and_joins_again() {
     assert_eq!((actions(&mut e), e.next_deadline()), (vec![], Some(ms(41_200))));
     assert_eq!(handle(&mut e, 13_000, seen(written_by(SIBLING, 13, 13_000))), []);
     assert_eq!(e.leadership(ms(13_000)), nobody());
-    e.set_fitness(at(14_000), Fitness::Fit);
+    e.set_fitness(at(14_000), NodeHealth::Fit);
     assert_eq!(actions(&mut e), [update(4, written_by(OWN, 13, 14_000))]);
 }
 
@@ -114,6 +114,6 @@ fn losing_to_another_host_with_the_same_name_unbinds_at_once() {
     let twin = Event::Twin { instance: Some(REMOTE.to_owned()) };
     assert_eq!(handle(&mut e, 2500, seen(written_by(REMOTE, 12, 2500))), [lost, twin].map(report));
     let mut rule = AnnounceRule::new("node-a".to_owned(), None, Duration::from_secs(8));
-    let mandate = rule.mandate(ms(2500), &e.leadership(ms(2500)), Fitness::Fit, Access::Granted);
+    let mandate = rule.mandate(ms(2500), &e.leadership(ms(2500)), NodeHealth::Fit, Access::Granted);
     assert_eq!(mandate, Mandate::Silent(Leftovers::Remove));
 }

@@ -8,7 +8,7 @@ const TERM: u64 = EPOCH + 1;
 fn unhealthy_leader() -> Elector {
     let mut e = holder();
     e.set_others(at(1500), Others { are_unknown: true, ..Others::default() });
-    e.set_fitness(at(2000), Fitness::Unfit);
+    e.set_fitness(at(2000), NodeHealth::Unfit);
     assert_eq!(actions(&mut e), []);
     for (attempt, sent) in (3..).zip([3000, 5000, 7000, 9000, 11_000]) {
         let renewal = ours(7 + attempt, TERM, 1000, sent, 0);
@@ -48,7 +48,7 @@ fn unhealthy_leader_withdraws_releases_and_campaigns_after_recovery() {
     let [Action::Update { record, .. }] = &claim[..] else { panic!("{claim:?}") };
     handle(&mut last, 41_350, wrote(9, with_version(record.clone(), 17)));
     assert_eq!((last.yield_at(), last.next_deadline()), (None, Some(ms(43_350))));
-    e.set_fitness(at(20_000), Fitness::Fit);
+    e.set_fitness(at(20_000), NodeHealth::Fit);
     let mut claim = ours(16, EPOCH + 20, 20_000, 20_000, 1);
     claim.spec.acquire_time = Some(wall(20_000));
     assert_eq!(actions(&mut e), [update(9, claim)]);
@@ -95,7 +95,9 @@ fn leader_does_not_yield_with_a_known_candidate_or_another_fault() {
     e.set_others(at(11_100), Others { are_unknown: false, ..Others::default() });
     let renewal = |attempt| update(attempt, ours(15, TERM, 1000, 13_000, 0));
     assert_eq!((timeout(&mut e, 13_000), e.leadership(ms(13_000))), (vec![renewal(8)], held(21_000, TERM)));
-    for fitness in [Fitness::Unknown, Fitness::Fit, Fitness::Starting, Fitness::Unheard, Fitness::Drained] {
+    for fitness in
+        [NodeHealth::Unknown, NodeHealth::Fit, NodeHealth::Starting, NodeHealth::Unheard, NodeHealth::Drained]
+    {
         let mut e = unhealthy_leader();
         e.set_fitness(at(11_100), fitness);
         assert_eq!((timeout(&mut e, 13_000), e.leadership(ms(13_000))), (vec![renewal(8)], held(21_000, TERM)));
@@ -119,7 +121,7 @@ fn shutdown_while_yielding_releases_the_lease_once() {
 #[test]
 fn after_an_outage_of_the_store_the_other_candidates_get_time_to_reappear() {
     let mut e = holder();
-    e.set_fitness(at(2000), Fitness::Unfit);
+    e.set_fitness(at(2000), NodeHealth::Unfit);
     timeout(&mut e, 3000);
     assert_eq!(timeout(&mut e, 11_000), [report(Event::Lost(Loss::Expired))]);
     e.set_others(at(27_000), Others { are_unknown: true, ..Others::default() });
