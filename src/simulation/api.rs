@@ -55,6 +55,7 @@ impl LeaseName {
 
 /// The content of a Lease. It is stored as a value, because the encodings have their own tests.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a simulated API holds only a few of these")]
 pub(super) enum Content {
     Election(Record),
     Candidate(CandidateLease),

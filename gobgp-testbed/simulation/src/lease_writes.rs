@@ -112,7 +112,7 @@ impl World {
         // The dwell time applies after three moves within 45 s. Nodes observe them late and on drifting clocks.
         let since = self.now - last;
         let is_repeated = self.checker.moves >= 3 && last - first < 40_000;
-        self.checker.moves = self.checker.moves + 1;
+        self.checker.moves += 1;
         self.checker.moved = [second, last, self.now];
         let least = millis(DWELL) * (1000 - MAX_DRIFT_PER_MILLE) / 1000;
         let flapping = self.scenario.faults == FaultProfile::Flapping;
