@@ -126,8 +126,7 @@ impl Runner {
             // Read the flag first, so that the state below is at least as new as the request to finish.
             let is_finishing = *finishing.borrow_and_update();
             let bound = served.borrow_and_update().bound.clone();
-            let current = facts.borrow_and_update().clone();
-            let (owned, expiry) = schedule::owned(&current, &bound, &self.hooks, at);
+            let (owned, expiry) = schedule::owned(&facts.borrow_and_update(), &bound, &self.hooks, at);
             for action in schedule.update(at, owned) {
                 match action {
                     Action::Start(call) => {

@@ -338,9 +338,8 @@ impl Driver {
         }
 
         let inventory = inventory.unwrap_or_default();
-        let elections = publish::get(&self.elections);
-        let lease = self.services_lease(&elections);
-        let actions = self.poll(&reconciled, &inventory, &elections, lease);
+        let lease = self.services_lease(&self.elections.borrow());
+        let actions = self.poll(&reconciled, &inventory, lease);
         let deadline = actions.deadline;
         let is_changed = are_inputs_changed || actions.is_changed;
         let is_holder = lease.term.is_some();
@@ -408,18 +407,13 @@ impl Driver {
         elections.all.get(&name).map_or(ServicesLease::UNKNOWN, ServicesLease::of)
     }
 
-    fn poll(
-        &mut self,
-        reconciled: &Reconciled,
-        inventory: &Inventory,
-        elections: &Elections,
-        lease: ServicesLease,
-    ) -> Actions {
+    fn poll(&mut self, reconciled: &Reconciled, inventory: &Inventory, lease: ServicesLease) -> Actions {
         let setup = &self.setup;
 
         // A planning pass can be long, so it works on copies and blocks no publisher. Most polls need none of them.
         let served = LazyCell::new(|| publish::get(&setup.channels.node_state.served));
-        let peers = LazyCell::new(|| publish::get(&setup.channels.node_state.peers));
+        let unsendable = LazyCell::new(|| profile::advertisement_failures(&setup.channels.node_state.peers.borrow()));
+        let elections = LazyCell::new(|| publish::get(&self.elections));
         let nodes: LazyCell<BTreeMap<_, _>, _> = LazyCell::new(|| {
             reconciled.desired.verdicts.iter().map(|verdict| (&verdict.name, &verdict.nodes)).collect()
         });
@@ -439,7 +433,7 @@ impl Driver {
             holder: lease.holder,
             term: lease.term,
             census: publish::get(&self.census),
-            local: &|address| profile::local_state(address, demands.get(&address).copied(), &served, &peers),
+            local: &|address| profile::local_state(address, demands.get(&address).copied(), &served, &unsendable),
             lease_holder: &|demand| {
                 let lease = nodes.get(&demand.service)?.lease()?;
                 match &elections.all.get(lease)?.leadership {

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use ipnetwork::IpNetwork;
+
 use super::proxy::Proxy;
 use crate::base::observed::AnnouncerState;
 use crate::base::vip::{NodeHealth, Peering, Vip};
@@ -129,7 +131,7 @@ pub(crate) fn local_state(
     address: IpAddr,
     demand: Option<&Demand>,
     state: &AnnouncerState,
-    peers: &BTreeMap<PeerKey, PeerStatus>,
+    unsendable: &BTreeMap<IpNetwork, String>,
 ) -> LocalState {
     if let Some(problem) = demand.and_then(|demand| demand.local_problem.as_ref()) {
         return LocalState::Failed(problem.clone());
@@ -144,8 +146,8 @@ pub(crate) fn local_state(
     if let Some(reason) = state.backend.lan_errors.get(&vip) {
         return LocalState::Failed(format!("failed to announce by ARP or NDP: {reason}"));
     }
-    if let Some(reason) = advertisement_failure(vip, peers) {
-        return LocalState::Failed(reason);
+    if let Some(reason) = unsendable.get(&vip.network()) {
+        return LocalState::Failed(reason.clone());
     }
 
     match state.backend.advertised.get(&vip) {
@@ -156,12 +158,17 @@ pub(crate) fn local_state(
     }
 }
 
-/// Why the route cannot be sent, if that is so for every established session.
-fn advertisement_failure(vip: Vip, peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<String> {
-    let mut sessions = peers.values().filter(|peer| peer.established());
-    let reason = sessions.next()?.unsendable.get(&vip.network())?;
-    let fails_everywhere = sessions.all(|peer| peer.unsendable.contains_key(&vip.network()));
-    fails_everywhere.then(|| format!("failed to advertise to any peer: {reason}"))
+/// The routes that no established session can carry, each with the reason.
+pub(crate) fn advertisement_failures(peers: &BTreeMap<PeerKey, PeerStatus>) -> BTreeMap<IpNetwork, String> {
+    let sessions: Vec<&PeerStatus> = peers.values().filter(|peer| peer.established()).collect();
+    let mut failures = BTreeMap::new();
+    let Some((first, others)) = sessions.split_first() else { return failures };
+    for (prefix, reason) in &first.unsendable {
+        if others.iter().all(|peer| peer.unsendable.contains_key(prefix)) {
+            failures.insert(*prefix, format!("failed to advertise to any peer: {reason}"));
+        }
+    }
+    failures
 }
 
 #[cfg(test)]
