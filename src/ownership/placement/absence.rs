@@ -57,8 +57,11 @@ impl Absence {
         if is_replaced || observation.is_reported_replaced {
             // The coordinator gives the addresses to the successor, which then stops reporting that it replaces this node.
             self.answer_deadline = None;
-            if !has_store {
+            // A slow request does not restart the wait, or a slow API could prolong it forever.
+            if observation.is_fenced {
                 self.plan_deadline = None;
+            }
+            if !has_store {
                 return false;
             }
             return now >= *self.plan_deadline.get_or_insert(now + self.retry_period * PLAN_PERIODS);
@@ -83,5 +86,23 @@ impl Absence {
     /// When to call [`Self::is_over`] again.
     pub(crate) const fn deadlines(&self) -> [Option<Instant>; 2] {
         [self.answer_deadline, self.plan_deadline]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_owner_resumes_after_six_retry_periods_even_if_some_requests_are_slow() {
+        let evidence = Evidence::default();
+        let mut absence = Absence::new(Vec::new(), Duration::from_secs(1));
+        let resumed_at = (0..20).find(|second| {
+            let is_store_failing = second % 2 == 1;
+            let observation =
+                Observation { evidence: &evidence, is_fenced: false, is_store_failing, is_reported_replaced: true };
+            absence.is_over(Instant::from_boot(Duration::from_secs(*second)), &observation)
+        });
+        assert_eq!(resumed_at, Some(6));
     }
 }

@@ -112,6 +112,8 @@ pub(crate) struct Membership {
     /// The last group that this node has named.
     last_group: Option<Group>,
     absence: Option<Absence>,
+    /// Whether a write of this process has been confirmed.
+    has_written: bool,
 }
 
 impl Membership {
@@ -140,6 +142,7 @@ impl Membership {
             is_replaceable: has_holdover && announce_mode == AnnounceMode::Arp,
             last_group: None,
             absence: None,
+            has_written: false,
         }
     }
 
@@ -185,6 +188,10 @@ impl Membership {
         let has_stopped = is_fenced && self.session.extension(now).is_none();
         if has_stopped {
             self.begin_absence();
+        }
+        // Successors learn a new process's key from its first write, and cannot answer before.
+        if !self.has_written {
+            return;
         }
         let Some(absence) = &mut self.absence else { return };
         let observation = Observation {
@@ -347,6 +354,7 @@ impl Membership {
     }
 
     fn handle_write(&mut self, now: Instant, sent: Instant, version: Version, report: Box<Report>) {
+        self.has_written = true;
         self.session.confirm(now, sent, report.group.clone());
         // The epoch may have been renewed while the write was in flight.
         let is_active = report.state == MemberState::Active;
