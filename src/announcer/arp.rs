@@ -137,8 +137,7 @@ impl AnnouncedVip {
         }
         self.until = announcement.until;
         self.is_ending = is_ending;
-        // Holdover has the worst preference, whereas a planned handover keeps that of its term.
-        self.is_held_over = is_ending && announcement.preference.med == Some(u32::MAX);
+        self.is_held_over = is_ending && is_unleased(announcement);
     }
 
     /// Nothing is announced after expiry, and nothing is repeated during a handover.
@@ -433,6 +432,12 @@ async fn receive_claims(lan: &Result<Lan, LinkError>) -> std::io::Result<Vec<Obs
         Ok(lan) => lan.receive_claims().await,
         Err(_) => std::future::pending().await,
     }
+}
+
+/// Whether no Lease protects the announcement. Holdover has the worst preference, whereas a planned handover keeps that
+/// of its term.
+pub(crate) fn is_unleased(announcement: &Announcement) -> bool {
+    announcement.preference.med == Some(u32::MAX)
 }
 
 #[cfg(test)]

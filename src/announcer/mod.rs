@@ -19,7 +19,7 @@ mod schedule;
 mod sharing;
 pub(crate) mod speaker;
 mod table;
-mod task;
+pub(crate) mod task;
 
 pub(crate) use arp::ArpSettings;
 pub use arp_backend::ArpBackend;

@@ -33,7 +33,7 @@ const MIN_VERIFY_INTERVAL: Duration = Duration::from_millis(100);
 /// When a failed binding is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// An expiring address is unbound this much early, so that its connections can still be reset.
-const UNBIND_LEAD: Duration = Duration::from_millis(250);
+pub(crate) const UNBIND_LEAD: Duration = Duration::from_millis(250);
 /// The address whose lifetime many VIPs share. It is renewed like a VIP, but never reported as one.
 const ANCHOR: Vip = Vip::new(crate::host::net::ANCHOR);
 
@@ -329,6 +329,6 @@ impl<B, M, R> Announcer<B, M, R> {
 }
 
 /// Whether a handover is in progress, so that another host with the address is the successor.
-const fn is_ending(desired: &DesiredVip) -> bool {
+pub(crate) const fn is_ending(desired: &DesiredVip) -> bool {
     matches!(desired, DesiredVip::Announce(Announcement { tenure: Tenure::Ending, .. }))
 }

@@ -7,16 +7,15 @@ use std::time::Duration;
 use super::arp::Arp;
 use super::settings::Settings;
 use super::{Context, Output};
+use crate::announcer::arp::is_unleased;
+use crate::announcer::task::{UNBIND_LEAD, is_ending};
 use crate::announcer::{BoundAddresses, Directive, Directives, plan_directives, steps};
 use crate::base::observed::{AnnouncerState, BackendStatus};
 use crate::base::time::{Instant, lifetime};
-use crate::base::vip::{Announcement, DesiredVip, Facts, Lifetimes, Nodes, Tenure, Vip, VipSet, desired};
+use crate::base::vip::{Announcement, Facts, Lifetimes, Nodes, Tenure, Vip, VipSet, desired};
 use crate::simulation::host::{Host, Route, Session};
 use crate::simulation::trace::Level;
 use crate::simulation::world::earliest;
-
-/// An expiring address is unbound this much early.
-const UNBIND_LEAD: Duration = Duration::from_millis(250);
 
 pub(super) struct Announcer {
     /// `None` with BGP, where addresses have no lifetime either.
@@ -125,15 +124,6 @@ impl Announcer {
             self.leftover.remove(vip);
         }
     }
-}
-
-const fn is_ending(wish: &DesiredVip) -> bool {
-    matches!(wish, DesiredVip::Announce(Announcement { tenure: Tenure::Ending, .. }))
-}
-
-/// Holdover has the worst preference, whereas a planned handover keeps that of its term.
-pub(super) fn is_unleased(announcement: &Announcement) -> bool {
-    announcement.preference.med == Some(u32::MAX)
 }
 
 /// Passes the routes to the BGP session, and reports which of them the router has.

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::announcer::is_unleased;
 use super::settings::Settings;
 use super::{Context, Output};
-use crate::announcer::arp::MAX_FLAP;
+use crate::announcer::arp::{MAX_FLAP, is_unleased};
 use crate::announcer::cadence::{Cadence, Queue, Turn};
 use crate::announcer::{Directive, Directives};
 use crate::base::observed::BackendStatus;
