@@ -109,8 +109,7 @@ async fn warn_of_holds(
 
 /// The negotiated hold time of each established session.
 fn hold_times(statuses: &BTreeMap<PeerKey, PeerStatus>) -> BTreeMap<PeerKey, Option<Duration>> {
-    let established = statuses.iter().filter(|(_, status)| status.established());
-    established.filter_map(|(peer, status)| Some((peer.clone(), status.negotiated.as_ref()?.hold_time))).collect()
+    statuses.iter().filter_map(|(peer, status)| Some((peer.clone(), status.session()?.hold_time))).collect()
 }
 
 /// Explains why routes can outlast the lease with this hold time, if they can.

@@ -35,9 +35,8 @@ pub(crate) async fn follow_stale_bound(
 }
 
 fn longest_bound(peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<Duration> {
-    let established = peers.values().filter(|status| status.established());
-    let negotiated = established.filter_map(|status| status.negotiated.as_ref());
-    negotiated.map(|session| stale_bound(session.hold_time)).max()
+    let sessions = peers.values().filter_map(PeerStatus::session);
+    sessions.map(|session| stale_bound(session.hold_time)).max()
 }
 
 #[cfg(test)]

@@ -356,7 +356,7 @@ impl Report<'_> {
     }
 
     fn peer(&self, key: &PeerKey, peer: &PeerStatus) -> document::Peer {
-        let negotiated = if peer.established() { peer.negotiated.as_ref() } else { None };
+        let negotiated = peer.session();
         let message =
             |message: &Option<StatusMessage>| message.as_ref().map(|message| timed_message(message, &self.moment));
         let traffic = peer.traffic.counts();

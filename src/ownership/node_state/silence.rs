@@ -19,10 +19,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When the router has missed two KEEPALIVEs. No other node's hold timer expires earlier.
 fn silent_at(status: &PeerStatus) -> Option<Instant> {
-    if !status.established() {
-        return None;
-    }
-    let hold_time = status.negotiated.as_ref()?.hold_time?;
+    let hold_time = status.session()?.hold_time?;
     let last_message = status.traffic.counts().heard?;
     Some(last_message + hold_time * 2 / 3)
 }

@@ -103,6 +103,11 @@ impl PeerStatus {
         matches!(self.state, StateName::Established)
     }
 
+    /// The negotiated parameters, if the session is up.
+    pub(crate) const fn session(&self) -> Option<&Negotiated> {
+        if self.established() { self.negotiated.as_ref() } else { None }
+    }
+
     /// The router's AS number, once a session has been established.
     pub(crate) fn remote_as(&self) -> Option<u32> {
         if self.established_count == 0 {
