@@ -171,7 +171,7 @@ impl RouteInstaller {
             return None;
         }
         // Until all claims are known, any route may belong to a Service that is not listed yet.
-        let facts = publish::get(&self.facts);
+        let facts = self.facts.borrow();
         if facts.is_incomplete {
             return None;
         }

@@ -223,9 +223,11 @@ impl Monitor {
 
     /// The state of the links and sessions that advertise the VIPs.
     fn sessions(&mut self) -> Sessions {
-        let links = self.node_state.links.borrow_and_update().clone();
+        // The links are read twice, so that no lock is held while another channel is read. A change in between wakes
+        // the monitor again.
+        self.node_state.links.mark_unchanged();
         if self.needs_carrier
-            && let Some(error) = interface_error(&links, &self.scope.interface)
+            && let Some(error) = interface_error(&self.node_state.links.borrow(), &self.scope.interface)
         {
             return Sessions::LinkDown(format!("{error}; cannot advertise the virtual IPs by ARP or NDP"));
         }
@@ -235,7 +237,10 @@ impl Monitor {
         }
 
         let established = established(&self.node_state.peers.borrow_and_update());
-        if self.needs_session { self.session_links.sessions(&established, &links) } else { Sessions::Established }
+        if !self.needs_session {
+            return Sessions::Established;
+        }
+        self.session_links.sessions(&established, &self.node_state.links.borrow())
     }
 
     fn ability(&mut self, serving: &mut ServingTracker) -> Ability {
