@@ -18,10 +18,10 @@ ARG VIPCAST_COMMIT
 ARG TARGET
 ENV RUSTFLAGS="-C target-feature=+crt-static"
 RUN target="${TARGET:-$(rustc -vV | sed -n 's/^host: //p')}" \
-    && cargo rustc --locked --profile dist --package vipcast --bin vipcast --target "$target" -- \
+    && cargo rustc --locked --release --package vipcast --bin vipcast --target "$target" -- \
         -C link-arg=-Wl,-z,pack-relative-relocs \
     && mkdir /image \
-    && cp "target/$target/dist/vipcast" /image/vipcast \
+    && cp "target/$target/release/vipcast" /image/vipcast \
     && ln /image/vipcast /image/kube-vip
 
 FROM scratch

@@ -83,7 +83,8 @@ mod reading {
 
     #[divan::bench(args = PREFIXES)]
     fn zettabgp(bencher: Bencher<'_, '_>, prefixes: u32) {
-        let (bytes, peer) = (ours(prefixes), zettabgp_peer());
+        let bytes = ours(prefixes);
+        let peer = zettabgp_peer();
         bencher.counter(BytesCount::of_slice(&bytes)).bench(|| zettabgp_decode(&peer, black_box(&bytes)));
     }
 
@@ -106,7 +107,8 @@ mod writing {
 
     #[divan::bench(args = PREFIXES)]
     fn zettabgp(bencher: Bencher<'_, '_>, prefixes: u32) {
-        let (bytes, peer) = (ours(prefixes), zettabgp_peer());
+        let bytes = ours(prefixes);
+        let peer = zettabgp_peer();
         let update = zettabgp_decode(&peer, &bytes);
         bencher.counter(BytesCount::of_slice(&bytes)).bench(|| zettabgp_encode(&peer, black_box(&update)));
     }
@@ -154,9 +156,11 @@ mod ratios {
     /// How much longer the others take, medians of this run.
     pub(super) fn print() {
         for prefixes in PREFIXES {
-            let (bytes, peer) = (Bytes::from(ours(prefixes)), zettabgp_peer());
+            let bytes = Bytes::from(ours(prefixes));
+            let peer = zettabgp_peer();
             let updates: Vec<Update> = (0..prefixes).map(route).collect();
-            let (update, parsed) = (zettabgp_decode(&peer, &bytes), rustbgpd_decode(&bytes));
+            let update = zettabgp_decode(&peer, &bytes);
+            let parsed = rustbgpd_decode(&bytes);
             let reading = median(|| decode(black_box(&bytes), &SESSION));
             let writing = median(|| pack(black_box(&updates)));
             let ratio = |theirs: Duration, own: Duration| theirs.as_secs_f64() / own.as_secs_f64();

@@ -11,7 +11,7 @@ groups:
           summary: "vipcast on {{ $labels.instance }} is unreachable"
           description: 'Check that the node is up, then check the pod and its log: `kubectl -n kube-system get pods -o wide`.'
       - alert: VipcastVirtualIPDown
-        # Suppressed if the followers report a leader that Prometheus cannot scrape.
+        # For a control-plane VIP, suppressed if the followers report a leader that Prometheus cannot scrape.
         expr: >-
           max by (cluster, address) (vipcast_virtual_ip_served) == 0
           unless on (cluster, address) (
@@ -97,6 +97,30 @@ groups:
         annotations:
           summary: "a hook keeps failing on {{ $labels.instance }}"
           description: 'A floating IP may point at another node. See the hooks lines of `sudo vipcast status`.'
+      - alert: VipcastEgressBlocked
+        expr: vipcast_egress_pods{state="blocked"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "pods of {{ $labels.service }} on {{ $labels.instance }} cannot leave with {{ $labels.address }}"
+          description: 'The owner does not answer through the egress tunnel. Allow its UDP port, 7480 by default, between the nodes.'
+      - alert: VipcastPoolExhausted
+        # A pool of one address is meant for one Service.
+        expr: >-
+          max by (cluster, pool, family) (vipcast_pool_addresses_assigned / (vipcast_pool_addresses > 1)) >= 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the pool {{ $labels.pool }} has no free {{ $labels.family }} address"
+          description: 'New Services get no address from it. Extend the pool, or delete unused Services.'
+      - alert: VipcastPoolNearlyFull
+        expr: >-
+          max by (cluster, pool, family) (vipcast_pool_addresses_assigned / vipcast_pool_addresses) >= 0.9 < 1
+        for: 10m
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the {{ $labels.family }} addresses in the pool {{ $labels.pool }} are assigned"
+          description: 'Extend the pool before it runs out. `vipcast status --cluster` shows its usage.'
       - alert: VipcastConfigurationRefused
         expr: vipcast_configuration_refused == 1
         for: 1m

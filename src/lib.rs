@@ -4,10 +4,10 @@
 //! if it cannot renew the lease in time. Data flows as follows:
 //!
 //! ```text
-//! inputs                        desired state                                     backends
-//! claims ─── Claims ───┐                                                           ┌─► BGP
-//!                      ├─► vip::desired(&Facts, now) ─► VipSet ─► announcer: bind ─┼─► ARP, routing table
-//! ownership ─ Mandates ┘        (pure)         each with `until`                   └─► Elastic IP
+//! inputs                     desired state                                  backends
+//! claims ─── Claims ─┐                                                       ┌─► BGP
+//!                    ├─► Facts ─► VipSet (pure) ──── ─► announcer: bind ─────┼─► ARP, routing table
+//! ownership ─ Grants ┘            each with a deadline                       └─► Elastic IP
 //! ```
 //!
 //! Start reading at `daemon/app.rs` and `base/vip.rs`; docs/architecture.md follows a Service and a failover through the

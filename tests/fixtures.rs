@@ -36,20 +36,20 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Said of a route whose next hop is a loopback address, as OpenBGPD 7.7 sends for IPv6 over IPv4: it is checked and
 /// counts as withdrawn (RFC 4271 §6.3, RFC 7606 §7.11).
-const NOBODY: &str = " by way of nobody";
+const NO_NEXT_HOP: &str = " by way of nobody";
 
 /// A message in the fixtures' own notation. Of an UPDATE we keep how many routes there are, not which.
-fn said(message: &Message) -> String {
+fn describe(message: &Message) -> String {
     match message {
         Message::Open(open) => {
-            let words: Vec<String> = open.capabilities.iter().map(capability).collect();
-            let words = words.join(" ");
-            format!("OPEN as {} hold {} id {} capabilities [{words}]", open.asn, open.hold_time, open.id)
+            let capabilities: Vec<String> = open.capabilities.iter().map(capability).collect();
+            let capabilities = capabilities.join(" ");
+            format!("OPEN as {} hold {} id {} capabilities [{capabilities}]", open.asn, open.hold_time, open.id)
         }
         Message::Update(ReceivedUpdate { announced, withdrawn, outcome }) => {
             let way = match outcome {
                 Outcome::Accepted => "",
-                Outcome::TreatAsWithdraw(why) if why == "MP_REACH_NLRI (14) has no usable next hop" => NOBODY,
+                Outcome::TreatAsWithdraw(why) if why == "MP_REACH_NLRI (14) has no usable next hop" => NO_NEXT_HOP,
                 other => panic!("{other:?}"),
             };
             format!("UPDATE announces {announced} withdraws {withdrawn}{way}")
@@ -86,11 +86,11 @@ fn listed(means: &str, word: &str) -> Vec<String> {
     list.map(|(list, _)| list.split_whitespace().map(str::to_owned).collect()).unwrap_or_default()
 }
 
-/// What `means` says, with routes counted.
+/// The text of `means`, with routes counted.
 fn counted(means: &str) -> String {
     if means.starts_with("UPDATE") {
         let count = |word| listed(means, word).len();
-        let way = if means.ends_with(NOBODY) { NOBODY } else { "" };
+        let way = if means.ends_with(NO_NEXT_HOP) { NO_NEXT_HOP } else { "" };
         format!("UPDATE announces {} withdraws {}{way}", count("announces"), count("withdraws"))
     } else {
         means.to_owned()
@@ -98,13 +98,13 @@ fn counted(means: &str) -> String {
 }
 
 #[test]
-fn every_message_is_read_as_it_was_meant() {
+fn every_message_decodes_as_documented() {
     let messages = fixtures("message");
     for fixture in &messages {
         let bytes = &fixture.bytes;
         assert_eq!(frame_len(bytes), Ok(Some(bytes.len())), "{}", fixture.name);
         let message = decode(bytes, &session(fixture)).unwrap_or_else(|error| panic!("{}: {error}", fixture.name));
-        assert_eq!(said(&message), counted(fixture.one("means")), "{}", fixture.name);
+        assert_eq!(describe(&message), counted(fixture.one("means")), "{}", fixture.name);
     }
     let mut routers: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (router, name) in messages.iter().filter_map(|fixture| fixture.name.split_once('/')) {
@@ -129,7 +129,7 @@ const EVERY_ROUTER: &[&str] = &[
     "bad-peer-as",
 ];
 
-/// What some say besides: gobgpd cannot be told to ask again, and not all mark the end of their routes.
+/// Messages that only some routers send: gobgpd cannot request a route refresh, and not all send End-of-RIB.
 const MORE: [(&str, &[&str]); 5] = [
     ("bird", &["route-refresh", "end-of-rib-ipv4", "end-of-rib-ipv6"]),
     ("exabgp", &["route-refresh", "end-of-rib-ipv4"]),
@@ -139,7 +139,7 @@ const MORE: [(&str, &[&str]); 5] = [
 ];
 
 #[test]
-fn what_is_no_update_is_written_again_as_the_same() {
+fn messages_other_than_updates_round_trip() {
     for fixture in fixtures("message") {
         let session = session(&fixture);
         let again = match decode(&fixture.bytes, &session).unwrap() {
@@ -154,7 +154,7 @@ fn what_is_no_update_is_written_again_as_the_same() {
         if !matches!(again, Outgoing::Open(_)) {
             assert_eq!(bytes, fixture.bytes, "{}", fixture.name);
         }
-        assert_eq!(said(&decode(&bytes, &session).unwrap()), fixture.one("means"), "{}", fixture.name);
+        assert_eq!(describe(&decode(&bytes, &session).unwrap()), fixture.one("means"), "{}", fixture.name);
     }
 }
 
@@ -190,8 +190,11 @@ fn update(parsed: &ParsedUpdate) -> Update {
         ([], [one]) => return Update::Withdraw(prefix(one)),
         other => panic!("{other:?}"),
     };
-    let (mut as_path, mut med, mut local_pref) = (Vec::new(), None, None);
-    let (mut next_hop, mut communities) = (None, Vec::new());
+    let mut as_path = Vec::new();
+    let mut med = None;
+    let mut local_pref = None;
+    let mut next_hop = None;
+    let mut communities = Vec::new();
     for attribute in &parsed.attributes {
         match attribute {
             PathAttribute::Origin(rustbgpd_wire::Origin::Igp) => {}
@@ -222,7 +225,7 @@ fn update(parsed: &ParsedUpdate) -> Update {
 }
 
 #[test]
-fn every_route_is_written_again_as_another_codec_reads_it() {
+fn reencoded_routes_match_an_independent_codec() {
     let mut seen = 0;
     for fixture in fixtures("message").iter().filter(|fixture| fixture.one("means").starts_with("UPDATE announces")) {
         let theirs = third_party(&fixture.bytes);
@@ -248,7 +251,8 @@ fn digests(fixture: &Fixture, key: &str) -> ([u8; 16], [u8; 16]) {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
     };
-    let (source, destination) = (octets("source"), octets("destination"));
+    let source = octets("source");
+    let destination = octets("destination");
     let mut text = [source.as_slice(), &destination].concat();
     // The pseudo-header: RFC 793 §3.1, RFC 8200 §8.1.
     if source.len() == 4 {
@@ -281,11 +285,12 @@ fn option(mut options: &[u8]) -> [u8; 16] {
 }
 
 #[test]
-fn the_right_key_verifies_and_every_other_is_proven_wrong() {
+fn only_the_correct_md5_key_verifies() {
     let segments = fixtures("segment");
     let mut wrong = 0;
     for fixture in &segments {
-        let (key, signed_with) = (fixture.one("key"), fixture.one("signed-with"));
+        let key = fixture.one("key");
+        let signed_with = fixture.one("signed-with");
         for tried in [key, signed_with, "correct-hors", "correct-horse ", "Correct-horse", ""] {
             let (computed, carried) = digests(fixture, tried);
             assert_eq!(computed == carried, tried == signed_with, "{} under {tried:?}", fixture.name);

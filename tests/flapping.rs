@@ -1,5 +1,5 @@
-//! Gates, candidates' notes and electors of three nodes on a virtual clock, with an API that never fails: how often the
-//! lease moves while health checks come and go for ten minutes.
+//! Measures how often the lease moves while health checks flap for ten minutes. Three nodes run their health gates and
+//! electors on a virtual clock, against an API that never fails.
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test may panic, and says where")]
 
@@ -12,20 +12,20 @@ use vipcast::election::record::{MicroTime, Record, Version};
 use vipcast::election::{Candidate, Leadership, instance};
 use vipcast::health::{Gate, Outcome, Rules, State};
 use vipcast::time::Instant;
-use vipcast::vip::Fitness;
+use vipcast::vip::Fitness as NodeHealth;
 
 const STEP: u64 = 20;
-/// All are fit until then.
-const CALM: u64 = 30_000;
-const END: u64 = CALM + 600_000;
+/// All nodes are healthy until then.
+const WARM_UP: u64 = 30_000;
+const END: u64 = WARM_UP + 600_000;
 const RULES: Rules = Rules { period: Duration::from_secs(1), fall: 3, rise: 2 };
 const SEEDS: u64 = 20;
 
 /// SplitMix64.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn throw(&mut self) -> u64 {
+impl Rng {
+    fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -38,12 +38,12 @@ struct Node {
     gate: Gate,
     elector: Elector,
     others: Table,
-    fitness: Fitness,
-    said: u64,
+    health: NodeHealth,
+    published_at: u64,
 }
 
 struct World {
-    dice: Dice,
+    rng: Rng,
     now: u64,
     nodes: Vec<Node>,
     object: Option<Record>,
@@ -74,24 +74,24 @@ impl World {
             gate: Gate::new(RULES, at(0).now),
             elector: Elector::new(config.clone(), name, instance(name, "x")),
             others: Table::new(at(0).now, name),
-            fitness: Fitness::Unknown,
-            said: 0,
+            health: NodeHealth::Unknown,
+            published_at: 0,
         };
         let nodes = ["n1", "n2", "n3"].map(node).into();
-        Self { dice: Dice(seed), now: 0, nodes, object: None, revision: 1, holders: Vec::new(), flaps }
+        Self { rng: Rng(seed), now: 0, nodes, object: None, revision: 1, holders: Vec::new(), flaps }
     }
 
     fn run(&mut self) {
         for node in &mut self.nodes {
             node.others.replace(at(0).now, &Version::default(), Vec::new());
         }
-        self.tell();
+        self.notify_watches();
         while self.now < END {
             self.now += STEP;
-            (0..3).for_each(|n| self.live(n));
-            if self.now > CALM {
+            (0..3).for_each(|n| self.step(n));
+            if self.now > WARM_UP {
                 let entitled = (0..3).any(|n| self.term(n).is_some());
-                assert!(entitled, "nobody may speak at {} ms, {:?}", self.now, self.holders);
+                assert!(entitled, "no node is entitled to announce at {} ms, {:?}", self.now, self.holders);
             }
         }
     }
@@ -100,24 +100,26 @@ impl World {
         self.holders.len() - 1
     }
 
-    fn live(&mut self, n: usize) {
-        let (now, moment) = (self.now, at(self.now));
+    fn step(&mut self, n: usize) {
+        let now = self.now;
+        let moment = at(self.now);
         if self.nodes[n].gate.next_check() <= moment.now {
-            let fails = self.flaps[n] && now > CALM && self.dice.throw().is_multiple_of(2);
+            let fails = self.flaps[n] && now > WARM_UP && self.rng.next_u64().is_multiple_of(2);
             let outcome = if fails { Outcome::Failed("500".to_owned()) } else { Outcome::Good };
-            let dice = self.dice.throw();
-            self.nodes[n].gate.take(moment.now, moment.now, outcome, dice);
+            let jitter = self.rng.next_u64();
+            self.nodes[n].gate.take(moment.now, moment.now, outcome, jitter);
         }
-        let fitness = match self.nodes[n].gate.health().state {
-            State::Good => Fitness::Fit,
-            State::Bad => Fitness::Unfit,
-            State::Off | State::Unknown => Fitness::Unknown,
+        let health = match self.nodes[n].gate.health().state {
+            State::Good => NodeHealth::Fit,
+            State::Bad => NodeHealth::Unfit,
+            State::Off | State::Unknown => NodeHealth::Unknown,
         };
-        let due = now >= self.nodes[n].said + u64::try_from(PERIOD.as_millis()).unwrap();
-        if due || self.nodes[n].fitness != fitness {
-            (self.nodes[n].fitness, self.nodes[n].said) = (fitness, now);
-            self.nodes[n].elector.set_fitness(moment, fitness);
-            self.say(n);
+        let due = now >= self.nodes[n].published_at + u64::try_from(PERIOD.as_millis()).unwrap();
+        if due || self.nodes[n].health != health {
+            self.nodes[n].health = health;
+            self.nodes[n].published_at = now;
+            self.nodes[n].elector.set_fitness(moment, health);
+            self.publish(n);
         }
         self.nodes[n].elector.handle_timeout(moment);
         if let Some(term) = self.term(n) {
@@ -126,14 +128,15 @@ impl World {
         self.serve(n);
     }
 
-    /// Writes the node's note, which all others read at once.
-    fn say(&mut self, n: usize) {
-        let (moment, name) = (at(self.now), self.nodes[n].name.clone());
+    /// Writes the node's candidate Lease, which all others read at once.
+    fn publish(&mut self, n: usize) {
+        let moment = at(self.now);
+        let name = self.nodes[n].name.clone();
         let note = Note {
             heard_by: 0,
             page: None,
             candidate: Candidate { instance: instance(&name, "x"), node: name },
-            fitness: self.nodes[n].fitness,
+            fitness: self.nodes[n].health,
             reason: String::new(),
             renewed: Some(moment.wall),
             version: Version::default(),
@@ -151,7 +154,7 @@ impl World {
         }
     }
 
-    /// Answers what the node asks of the API.
+    /// Answers the node's API requests.
     fn serve(&mut self, n: usize) {
         let moment = at(self.now);
         while let Some(action) = self.nodes[n].elector.poll_action() {
@@ -172,14 +175,15 @@ impl World {
             let wrote = matches!(input, Input::Wrote { result: Ok(_), .. });
             self.nodes[n].elector.handle(moment, input);
             if wrote {
-                self.tell();
+                self.notify_watches();
             }
         }
     }
 
     fn put(&mut self, mut record: Record) -> Record {
         self.revision += 1;
-        (record.version, record.uid) = (Version(self.revision.to_string()), "uid".to_owned());
+        record.version = Version(self.revision.to_string());
+        record.uid = "uid".to_owned();
         let holder = record.spec.holder().unwrap_or_default().to_owned();
         if self.holders.last().is_none_or(|(_, last)| *last != holder) {
             self.holders.push((self.now, holder));
@@ -188,8 +192,8 @@ impl World {
         record
     }
 
-    /// Tells all watches.
-    fn tell(&mut self) {
+    /// Delivers the stored Lease to all watches.
+    fn notify_watches(&mut self) {
         let moment = at(self.now);
         for node in &mut self.nodes {
             let seen = Input::Seen { version: Version(self.revision.to_string()), record: self.object.clone() };
@@ -199,7 +203,7 @@ impl World {
 }
 
 #[test]
-fn one_that_flaps_costs_one_move_whoever_it_is() {
+fn one_flapping_node_causes_at_most_one_move() {
     for seed in 0..SEEDS {
         let place = usize::try_from(seed % 3).unwrap();
         let mut world = World::new(seed, [0, 1, 2].map(|n| n == place));
@@ -209,7 +213,7 @@ fn one_that_flaps_costs_one_move_whoever_it_is() {
 }
 
 #[test]
-fn all_that_flap_move_no_more_often_than_the_dwell_time_allows_and_somebody_always_speaks() {
+fn dwell_time_limits_moves_without_outage_when_all_nodes_flap() {
     let mut most = 0;
     for seed in 0..SEEDS {
         let mut world = World::new(seed, [true; 3]);
@@ -220,5 +224,5 @@ fn all_that_flap_move_no_more_often_than_the_dwell_time_allows_and_somebody_alwa
         assert!(apart, "seed {seed}: {:?}", world.holders);
         most = most.max(world.moves());
     }
-    assert!(most > 5, "they hardly moved: {most}");
+    assert!(most > 5, "too few moves to test the dwell time: {most}");
 }

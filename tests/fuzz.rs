@@ -59,7 +59,7 @@ impl Numbers {
 }
 
 #[test]
-fn every_target_stands_its_seeds_and_mutations_of_them() {
+fn every_target_survives_its_seeds_and_their_mutations() {
     let seeds = seeds(Path::new("bgp-fixtures"));
     let play = |name: &str, target: &fn(&[u8])| {
         let own: Vec<&Vec<u8>> = seeds.iter().filter(|(of, ..)| *of == name).map(|(.., bytes)| bytes).collect();
@@ -68,7 +68,8 @@ fn every_target_stands_its_seeds_and_mutations_of_them() {
         own.iter().for_each(|bytes| target(bytes));
         let rounds = if name == "stream" { MUTATIONS / 100 } else { MUTATIONS };
         for _ in 0..rounds {
-            let (first, other) = (own[numbers.below(own.len())], own[numbers.below(own.len())]);
+            let first = own[numbers.below(own.len())];
+            let other = own[numbers.below(own.len())];
             let mut bytes = first.clone();
             bytes.truncate(LONGEST);
             numbers.mutate(&mut bytes, other);

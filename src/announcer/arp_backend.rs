@@ -5,22 +5,29 @@ use std::io;
 use std::sync::Arc;
 
 use futures::future::select_all;
-use tokio::sync::watch;
 
 use super::arp::{ArpSettings, LinkAnnouncer};
-use super::backend::{Backend, Directive, Directives};
-use crate::base::observed::BackendStatus;
+use super::backend::{Backend, Directives};
+use crate::base::observed::{Agreement, BackendStatus, CombinedStatus};
+use crate::base::publish;
 use crate::base::vip::{Announcement, Facts, Interface, Vip};
 
 /// The ARP backend, with one announcer per interface.
 #[derive(Debug)]
-pub struct ArpBackend {
+pub(crate) struct ArpBackend {
     default_interface: Arc<str>,
     settings: ArpSettings,
-    /// The announcers by interface. The default interface's is never removed.
+    /// Whether the default interface's announcer exists even without VIPs.
+    keeps_default: bool,
+    /// The announcers by interface.
     announcers: BTreeMap<Arc<str>, LinkAnnouncer>,
     /// Identifies the control-plane VIPs, which are announced first.
-    facts: watch::Receiver<Facts>,
+    facts: publish::Receiver<Facts>,
+    /// The directives as last applied.
+    applied: Directives,
+    /// The VIPs whose interface has no announcer, because it could not be created.
+    unannounced: BTreeSet<Vip>,
+    status: CombinedStatus,
 }
 
 impl ArpBackend {
@@ -28,11 +35,24 @@ impl ArpBackend {
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub(crate) fn open(interface: &str, settings: ArpSettings, facts: watch::Receiver<Facts>) -> io::Result<Self> {
+    pub(crate) fn open(interface: &str, settings: ArpSettings, facts: publish::Receiver<Facts>) -> io::Result<Self> {
         let announcer = LinkAnnouncer::new(interface, true, settings.clone())?;
-        let default_interface: Arc<str> = interface.into();
-        let announcers = BTreeMap::from([(default_interface.clone(), announcer)]);
-        Ok(Self { default_interface, settings, announcers, facts })
+        let announcers = BTreeMap::from([(interface.into(), announcer)]);
+        Ok(Self { keeps_default: true, announcers, ..Self::on_demand(interface, settings, facts) })
+    }
+
+    /// Creates the backend without announcers. It opens no socket before a VIP needs one.
+    fn on_demand(interface: &str, settings: ArpSettings, facts: publish::Receiver<Facts>) -> Self {
+        Self {
+            default_interface: interface.into(),
+            settings,
+            keeps_default: false,
+            announcers: BTreeMap::new(),
+            facts,
+            applied: Directives::default(),
+            unannounced: BTreeSet::new(),
+            status: CombinedStatus::new(Agreement::Any),
+        }
     }
 
     /// Creates the announcer for an interface that a Service selects, unless it exists.
@@ -49,55 +69,93 @@ impl ArpBackend {
             }
         }
     }
-}
 
-fn control_plane(facts: &Facts) -> BTreeSet<Vip> {
-    facts.claims.iter().filter(|claim| claim.owner.is_control_plane()).map(|claim| claim.vip).collect()
+    fn interface_of(&self, announcement: &Announcement) -> Arc<str> {
+        match &announcement.interface {
+            Interface::Named(name) => name.clone(),
+            Interface::Usual | Interface::None => self.default_interface.clone(),
+        }
+    }
+
+    /// Passes the change of one VIP to the announcers of its old and its new interface.
+    fn update(&mut self, vip: Vip, announcement: Option<&Announcement>, is_service: bool) {
+        let interface = announcement.map(|announcement| self.interface_of(announcement));
+        let previous = self.applied.announcement(&vip).map(|announcement| self.interface_of(announcement));
+        if previous != interface
+            && let Some(announcer) = previous.and_then(|name| self.announcers.get_mut(&name))
+        {
+            announcer.remove(vip);
+        }
+
+        let Some((announcement, interface)) = announcement.zip(interface) else { return };
+        self.add_interface(&interface);
+        if let Some(announcer) = self.announcers.get_mut(&interface) {
+            announcer.insert(vip, announcement, is_service);
+        } else {
+            self.unannounced.insert(vip);
+        }
+    }
+
+    fn remove_idle_interfaces(&mut self) {
+        let kept = self.keeps_default.then_some(&self.default_interface);
+        self.announcers.retain(|name, announcer| Some(name) == kept || !announcer.is_idle());
+    }
 }
 
 impl Backend for ArpBackend {
     fn apply(&mut self, directives: &Directives) {
-        let default_interface = self.default_interface.clone();
-        let mut by_interface: BTreeMap<&Arc<str>, Vec<(Vip, &Announcement)>> = BTreeMap::new();
-        for (vip, directive) in directives {
-            let Directive::Announce(announcement) = directive else { continue };
-            let name = match &announcement.interface {
-                Interface::Named(name) => name,
-                Interface::Usual | Interface::None => &default_interface,
-            };
-            by_interface.entry(name).or_default().push((*vip, announcement));
+        let facts = self.facts.get();
+        let mut changed = std::mem::take(&mut self.unannounced);
+        changed.extend(directives.vips.changed_keys(&self.applied.vips));
+        for vip in changed {
+            self.update(vip, directives.announcement(&vip), !facts.control_plane.has(&vip));
         }
-        for name in by_interface.keys() {
-            self.add_interface(name);
-        }
+        self.applied = directives.clone();
 
-        let control_plane = control_plane(&self.facts.borrow());
-        for (name, announcer) in &mut self.announcers {
-            let wanted = by_interface.get(name).map_or(&[][..], Vec::as_slice);
-            announcer.apply(wanted, &control_plane);
+        for announcer in self.announcers.values_mut() {
+            announcer.flush(&directives.deadlines);
         }
-        self.announcers.retain(|name, announcer| *name == default_interface || !announcer.is_idle());
+        self.remove_idle_interfaces();
     }
 
     fn status(&mut self) -> Option<BackendStatus> {
-        // Each VIP is announced on one interface, so the result is a plain union.
-        let mut status = BackendStatus::default();
-        for announcer in self.announcers.values() {
-            let mut link_status = announcer.status();
-            status.outstanding.append(&mut link_status.outstanding);
-            status.advertised.append(&mut link_status.advertised);
-            status.contested.append(&mut link_status.contested);
-            status.recipients.append(&mut link_status.recipients);
-            status.lan_errors.append(&mut link_status.lan_errors);
-            status.warnings.append(&mut link_status.warnings);
-        }
-        Some(status)
+        // The last grace period of an interface may have ended since.
+        self.remove_idle_interfaces();
+        self.status.update(self.announcers.values().map(LinkAnnouncer::status))
     }
 
     async fn changed(&mut self) -> bool {
+        if self.announcers.is_empty() {
+            return std::future::pending().await;
+        }
         let changes = self.announcers.values_mut().map(|announcer| Box::pin(announcer.changed()));
         let (is_running, ..) = select_all(changes).await;
         is_running
+    }
+}
+
+/// The ARP backend for the VIPs that use ARP and NDP alone, whatever the flags enable.
+#[derive(Debug)]
+pub(super) struct LanBackend(ArpBackend);
+
+impl LanBackend {
+    pub(super) fn new(interface: &str, settings: ArpSettings, facts: publish::Receiver<Facts>) -> Self {
+        Self(ArpBackend::on_demand(interface, settings, facts))
+    }
+}
+
+impl Backend for LanBackend {
+    fn apply(&mut self, directives: &Directives) {
+        let deadlines = directives.deadlines.clone();
+        self.0.apply(&Directives { vips: directives.lan.clone(), deadlines, ..Directives::default() });
+    }
+
+    fn status(&mut self) -> Option<BackendStatus> {
+        self.0.status()
+    }
+
+    async fn changed(&mut self) -> bool {
+        self.0.changed().await
     }
 }
 
@@ -106,23 +164,25 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::announcer::Directive;
     use crate::base::time::Until;
     use crate::host::net::{Link, Links};
 
     #[tokio::test]
     async fn carrier_loss_is_reported_only_for_interfaces_without_a_health_check() {
         let links = [(1, "eth0"), (2, "eth1")].map(|(index, name)| (index, Link::new(name, false, &[])));
-        let (_links, links) = watch::channel(Links::from(links));
+        let (_links, links) = publish::channel(Links::from(links));
         let settings = ArpSettings::new(Duration::from_secs(3), Duration::from_secs(5), links);
-        let (_facts, facts) = watch::channel(Facts::default());
+        let (_facts, facts) = publish::channel(Facts::default());
         let mut backend = ArpBackend::open("eth0", settings, facts).unwrap();
         let vip = |last| Vip::new([192, 0, 2, last].into());
         let plain = Announcement::new(Until::Forever);
         let named = Announcement { interface: Interface::Named("eth1".into()), ..plain.clone() };
-        backend.apply(&[(vip(1), Directive::Announce(plain)), (vip(2), Directive::Announce(named))].into());
-        let errors = BTreeMap::from([(vip(2), "no carrier on eth1".to_owned())]);
+        let vips = [(vip(1), Directive::Announce(plain)), (vip(2), Directive::Announce(named))].into();
+        backend.apply(&Directives { vips, ..Directives::default() });
+        let errors = [(vip(2), "no carrier on eth1".to_owned())].into();
         assert_eq!(backend.status().map(|status| status.lan_errors), Some(errors));
-        backend.apply(&Directives::new());
+        backend.apply(&Directives::default());
         assert_eq!(backend.announcers.keys().map(|name| &**name).collect::<Vec<_>>(), ["eth0"]);
     }
 }

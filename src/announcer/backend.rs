@@ -1,15 +1,16 @@
 //! The interface of advertisement backends. The announcer calls them directly, so it always knows which VIPs may still
 //! attract traffic.
 
-use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::Arc;
 
-use crate::base::observed::BackendStatus;
-use crate::base::vip::{Announcement, Vip};
+use crate::base::keyed::Map;
+use crate::base::observed::{Agreement, BackendStatus, CombinedStatus};
+use crate::base::vip::{Announcement, Claim, Deadlines, Via, Vip};
 
 /// The instruction for one VIP. A VIP without a directive is withdrawn completely.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Directive {
+pub(crate) enum Directive {
     /// Advertise the VIP.
     Announce(Announcement),
     /// Withdraw this process's advertisement. One from a previous run may stay, because no other owner is known.
@@ -19,8 +20,37 @@ pub enum Directive {
     HandsOff,
 }
 
-/// The instructions for all VIPs.
-pub type Directives = BTreeMap<Vip, Directive>;
+/// The instructions for all VIPs. A backend keeps a copy, which is cheap, and acts on the differences.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Directives {
+    /// For the backends that the flags enable.
+    pub(crate) vips: Map<Vip, Directive>,
+    /// The announcements of the VIPs that use ARP and NDP alone.
+    pub(crate) lan: Map<Vip, Directive>,
+    /// The claims that yield BGP routes alone. They do not depend on the other directives for their address.
+    pub(crate) routed: Map<Vip, Arc<[Claim]>>,
+    /// When the announcements expire. A renewal changes nothing else.
+    pub(crate) deadlines: Deadlines,
+}
+
+impl Directives {
+    /// Sets or removes the directive of a VIP, for the backends that it is meant for.
+    pub(super) fn put(&mut self, vip: Vip, directive: Option<Directive>) {
+        let is_lan_only = matches!(directive, Some(Directive::Announce(Announcement { via: Via::Lan, .. })));
+        let (used, unused) =
+            if is_lan_only { (&mut self.lan, &mut self.vips) } else { (&mut self.vips, &mut self.lan) };
+        used.put(vip, directive);
+        unused.put(vip, None);
+    }
+
+    /// How the VIP is to be advertised, if it is.
+    pub(crate) fn announcement(&self, vip: &Vip) -> Option<&Announcement> {
+        match self.vips.get(vip)? {
+            Directive::Announce(announcement) => Some(announcement),
+            Directive::KeepLeftover | Directive::HandsOff => None,
+        }
+    }
+}
 
 /// A backend that advertises VIPs.
 pub(crate) trait Backend: Send + 'static {
@@ -51,21 +81,40 @@ impl<M: Backend> Backend for Option<M> {
     }
 }
 
-/// Combines two backends.
-impl<A: Backend, B: Backend> Backend for (A, B) {
+/// Two backends that act as one.
+#[derive(Debug)]
+pub(super) struct Pair<A, B> {
+    first: A,
+    second: B,
+    status: CombinedStatus,
+}
+
+impl<A, B> Pair<A, B> {
+    /// Both backends handle every VIP.
+    pub(super) fn new(first: A, second: B) -> Self {
+        Self { first, second, status: CombinedStatus::new(Agreement::All) }
+    }
+
+    /// Each VIP is handled by one of the backends.
+    pub(super) fn disjoint(first: A, second: B) -> Self {
+        Self { first, second, status: CombinedStatus::new(Agreement::Any) }
+    }
+}
+
+impl<A: Backend, B: Backend> Backend for Pair<A, B> {
     fn apply(&mut self, directives: &Directives) {
-        self.0.apply(directives);
-        self.1.apply(directives);
+        self.first.apply(directives);
+        self.second.apply(directives);
     }
 
     fn status(&mut self) -> Option<BackendStatus> {
-        BackendStatus::combine(self.0.status(), self.1.status())
+        self.status.update(self.first.status().into_iter().chain(self.second.status()))
     }
 
     async fn changed(&mut self) -> bool {
         tokio::select! {
-            is_running = self.0.changed() => is_running,
-            is_running = self.1.changed() => is_running,
+            is_running = self.first.changed() => is_running,
+            is_running = self.second.changed() => is_running,
         }
     }
 }

@@ -2,16 +2,30 @@
 
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use crate::announcer::arp::ArpSettings;
+use crate::announcer::arp_backend::LanBackend;
+use crate::announcer::backend::Pair;
 use crate::announcer::metal;
+use crate::announcer::reconciler::BindPolicy;
 use crate::announcer::{ArpBackend, Backend, BgpBackend, ElasticIpStatuses, TableBackend};
+use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Vip};
 use crate::host::net::{self, Addresses, Form, Links};
 use crate::protocols::bgp::{RouteSet, SpeakerHandle};
-use crate::settings::{Config, Features, RouteKind};
+use crate::settings::{Config, RouteKind};
+
+/// The interval of periodic announcements if only API objects enable ARP: the default of `vip_arpRate`.
+const DEFAULT_ARP_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How the announcer binds addresses.
+pub(crate) fn bind_policy(config: &Config) -> BindPolicy {
+    BindPolicy {
+        expires: config.arp.is_some(),
+        detects_conflicts: config.arp.as_ref().is_some_and(|arp| !arp.take_address),
+        has_lan_claims: config.metallb_namespace.is_some(),
+    }
+}
 
 /// Selects the interface and address form. In ARP mode, addresses expire with the lease.
 pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> {
@@ -21,46 +35,49 @@ pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> 
     // Only ARP needs the interface to be in the VIPs' subnet.
     let lan_vips: &[Vip] = if config.arp.is_some() { &config.vips } else { &[] };
     let lan_addresses: Vec<_> = lan_vips.iter().map(|vip| vip.address()).collect();
-    let addresses = Addresses::new(config.interface.as_deref(), &lan_addresses).await?;
-    Ok(addresses.in_form(form))
+    let addresses = Addresses::open(config.interface.as_deref(), &lan_addresses).await?;
+    let addresses = addresses.in_form(form);
+    Ok(if config.metallb_namespace.is_some() { addresses.following_deadlines() } else { addresses })
 }
 
 /// The enabled backends and their outputs.
 pub(crate) struct Backends<M> {
     pub(crate) backend: M,
     /// The routes for the BGP speaker.
-    pub(crate) routes: watch::Receiver<RouteSet>,
+    pub(crate) routes: publish::Receiver<RouteSet>,
     /// The Elastic IP state, if that backend is enabled.
-    pub(crate) moves: Option<watch::Receiver<ElasticIpStatuses>>,
+    pub(crate) moves: Option<publish::Receiver<ElasticIpStatuses>>,
 }
 
 /// Starts all enabled backends.
 pub(crate) fn all(
     tasks: &mut Tasks,
     config: &Config,
-    features: &Features,
     addresses: &Addresses,
     speaker: &SpeakerHandle,
-    links: watch::Receiver<Links>,
-    facts: watch::Receiver<Facts>,
+    links: publish::Receiver<Links>,
+    facts: publish::Receiver<Facts>,
 ) -> Result<Backends<impl Backend>, net::Error> {
     tokio::spawn(net::remove_abandoned());
     let (elastic, moves) = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips)).unzip();
+    let has_objects = config.metallb_namespace.is_some();
     let (bgp, routes) = BgpBackend::new(speaker.status());
+    let bgp = if config.bgp.is_on { Some(bgp) } else { has_objects.then(|| bgp.for_routed_claims_only()) };
 
     let pacer = addresses.pacer().clone();
-    pacer.set_rate(features.arp_burst_rate);
+    pacer.set_rate(config.arp_burst_rate);
+    let interval = config.arp.as_ref().map_or(DEFAULT_ARP_INTERVAL, |arp| arp.every);
+    let relocated = addresses.relocated();
+    let settings = ArpSettings { interval, lease: lease_duration(config), links, relocated, pacer };
     let mut arp = None;
-    if let Some(arp_config) = &config.arp {
-        let lease = lease_duration(config);
-        let settings =
-            ArpSettings { interval: arp_config.every, lease, links, relocated: addresses.relocated(), pacer };
-        arp = Some(ArpBackend::open(addresses.interface(), settings, facts.clone())?);
+    if config.arp.is_some() {
+        arp = Some(ArpBackend::open(addresses.interface(), settings.clone(), facts.clone())?);
     }
+    let lan = has_objects.then(|| LanBackend::new(addresses.interface(), settings, facts.clone()));
 
     let table = table(tasks, config, addresses, facts)?;
-    let backend = ((config.bgp.is_on.then_some(bgp), elastic), (arp, table));
-    Ok(Backends { backend, routes, moves })
+    let of_flags = Pair::new(Pair::new(bgp, elastic), Pair::new(arp, table));
+    Ok(Backends { backend: Pair::disjoint(of_flags, lan), routes, moves })
 }
 
 /// How long a previous leader may still answer for an address. Without an election there is none.
@@ -73,11 +90,12 @@ fn table(
     tasks: &mut Tasks,
     config: &Config,
     addresses: &Addresses,
-    facts: watch::Receiver<Facts>,
+    facts: publish::Receiver<Facts>,
 ) -> Result<Option<TableBackend>, net::Error> {
     let Some(wanted) = &config.table else { return Ok(None) };
     let is_local = wanted.kind == RouteKind::Local;
     let table = net::Table { id: wanted.id, protocol: wanted.protocol, is_local };
+
     let vips: &[Vip] = &config.vips;
     let (table, installer) = TableBackend::new(table, wanted.clean, addresses.reopened()?, vips, facts);
     tasks.spawn("routing table sync", installer.run());

@@ -79,7 +79,7 @@ impl Binder for crate::host::net::Addresses {
     }
 
     async fn left(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
-        let left = self.reopened()?.leftovers(&addresses.iter().copied().collect()).await?;
+        let left = self.leftovers_among(&addresses.iter().copied().collect()).await?;
         Ok(addresses.iter().map(|address| Ok(left.contains(address))).collect())
     }
 

@@ -5,6 +5,7 @@
 
 use super::backend::Directive;
 use crate::base::time::{Instant, Until};
+use crate::base::vip::Deadlines;
 
 /// The assignment of an address, as reported by the provider.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,10 +44,9 @@ pub enum DesiredAssignment {
 
 impl DesiredAssignment {
     /// Derives the desired assignment from a directive. `touched` is set if this process may have assigned the address.
-    #[must_use]
-    pub fn new(directive: Option<&Directive>, now: Instant, touched: bool) -> Self {
+    pub(crate) fn of(directive: Option<&Directive>, deadlines: &Deadlines, now: Instant, touched: bool) -> Self {
         match directive {
-            Some(Directive::Announce(announcement)) => match (announcement.term, announcement.until) {
+            Some(Directive::Announce(announcement)) => match (announcement.term, announcement.until(deadlines)) {
                 (Some(term), Until::At(until)) if now < until => Self::Have { term, until },
                 // Leader election is disabled.
                 (_, Until::Forever) => Self::HandsOff,
@@ -214,8 +214,9 @@ mod tests {
     #[test]
     fn only_an_unexpired_leader_wants_the_address() {
         let announce = |term, until| Some(Directive::Announce(Announcement { term, ..Announcement::new(until) }));
-        let desired =
-            |directive: &Option<Directive>, touched| DesiredAssignment::new(directive.as_ref(), at(9), touched);
+        let desired = |directive: &Option<Directive>, touched| {
+            DesiredAssignment::of(directive.as_ref(), &Deadlines::default(), at(9), touched)
+        };
         let both = |directive: Option<Directive>| [false, true].map(|touched| desired(&directive, touched));
         assert_eq!(both(announce(Some(7), Until::At(at(10)))), [have(7, 10); 2]);
         assert_eq!(both(announce(Some(7), Until::At(at(9)))), [DesiredAssignment::GiveUp; 2]);

@@ -6,8 +6,6 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use super::backend::{Backend, Directives};
 use super::eip::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssignment};
 use crate::base::clock::{Timer, now, sleep_until};
@@ -100,25 +98,25 @@ type DesiredAssignments = BTreeMap<Vip, DesiredAssignment>;
 
 /// The announcer's handle to the Elastic IP task.
 #[derive(Debug)]
-pub struct ElasticIpBackend {
-    directives: watch::Sender<Directives>,
-    moves: watch::Receiver<ElasticIpStatuses>,
+pub(crate) struct ElasticIpBackend {
+    directives: publish::Sender<Directives>,
+    moves: publish::Receiver<ElasticIpStatuses>,
 }
 
 impl Backend for ElasticIpBackend {
     fn apply(&mut self, directives: &Directives) {
-        publish::set(&self.directives, directives.clone());
+        self.directives.set(directives.clone());
     }
 
     /// Nothing is reported as outstanding, because the next leader reassigns the address without waiting for a release.
     fn status(&mut self) -> Option<BackendStatus> {
         let mut status = BackendStatus::default();
-        let addresses = self.moves.borrow_and_update().clone();
-        for (vip, address) in addresses {
+        let addresses = self.moves.get_and_update();
+        for (vip, address) in addresses.iter() {
             if address.here == Some(true)
                 && let Some(term) = address.seen_in
             {
-                status.advertised.insert(vip, term);
+                status.advertised.insert(*vip, term);
             }
         }
         Some(status)
@@ -131,10 +129,10 @@ impl Backend for ElasticIpBackend {
 
 /// The task that reconciles Elastic IP assignments.
 #[derive(Debug)]
-pub struct ElasticIpSync<C> {
+pub(crate) struct ElasticIpSync<C> {
     api: C,
-    directives: watch::Receiver<Directives>,
-    state: watch::Sender<ElasticIpStatuses>,
+    directives: publish::Receiver<Directives>,
+    state: publish::Sender<ElasticIpStatuses>,
     histories: BTreeMap<Vip, AssignmentHistory>,
     /// Addresses that this process may have assigned and has not released.
     touched: BTreeSet<Vip>,
@@ -151,9 +149,11 @@ pub struct ElasticIpSync<C> {
 
 impl<C: ElasticIpApi> ElasticIpSync<C> {
     /// Creates the task, its backend and a receiver for its state. Sends no requests.
-    pub fn new(api: C, vips: &[Vip]) -> (Self, ElasticIpBackend, watch::Receiver<ElasticIpStatuses>) {
-        let (state, known) = watch::channel(vips.iter().map(|vip| (*vip, ElasticIpStatus::default())).collect());
-        let (directives, directives_rx) = watch::channel(Directives::new());
+    pub(crate) fn new(api: C, vips: &[Vip]) -> (Self, ElasticIpBackend, publish::Receiver<ElasticIpStatuses>) {
+        let unknown = vips.iter().map(|vip| (*vip, ElasticIpStatus::default()));
+        let (state, known) = publish::channel(unknown.collect());
+        let (directives, directives_rx) = publish::channel(Directives::default());
+
         let at = now();
         let sync = Self {
             api,
@@ -175,7 +175,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub async fn run(mut self) -> std::io::Result<()> {
+    pub(crate) async fn run(mut self) -> std::io::Result<()> {
         let mut timer = Timer::new()?;
         loop {
             let deadline = self.reconcile().await;
@@ -220,12 +220,20 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
 
     /// The desired assignment of every known address.
     fn desired(&mut self) -> DesiredAssignments {
-        let directives = self.directives.borrow_and_update().clone();
-        let known: Vec<Vip> = self.state.borrow().keys().copied().collect();
+        let directives = self.directives.get_and_update();
+        let known: Vec<Vip> = self.state.get().keys().copied().collect();
 
         let mut desired = DesiredAssignments::new();
-        for vip in directives.keys().chain(&known) {
-            desired.insert(*vip, DesiredAssignment::new(directives.get(vip), now(), self.touched.contains(vip)));
+        for vip in directives.vips.keys().chain(&known) {
+            desired.insert(
+                *vip,
+                DesiredAssignment::of(
+                    directives.vips.get(vip),
+                    &directives.deadlines,
+                    now(),
+                    self.touched.contains(vip),
+                ),
+            );
         }
         desired
     }
@@ -234,7 +242,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     fn is_due(&self, vip: &Vip, desired: DesiredAssignment) -> bool {
         match desired {
             DesiredAssignment::Have { .. } => true,
-            DesiredAssignment::GiveUp => self.state.borrow().get(vip).is_none_or(|status| status.here != Some(false)),
+            DesiredAssignment::GiveUp => self.state.get().get(vip).is_none_or(|status| status.here != Some(false)),
             DesiredAssignment::HandsOff => false,
         }
     }
@@ -245,6 +253,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         let guard = RequestGuard { directives: self.directives.clone(), desired, touched: self.touched.clone() };
         let result =
             if is_read_only { self.read_all(&vips, guard).await } else { self.reconcile_all(&vips, guard).await };
+
         let pause = match result {
             Ok(pause) => {
                 self.has_responded = true;
@@ -273,7 +282,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     /// Logs the current errors, rate-limited.
     fn log_failures(&mut self) {
         let failures: BTreeSet<String> =
-            self.state.borrow().values().filter_map(|status| status.failure.clone()).collect();
+            self.state.get().values().filter_map(|status| status.failure.clone()).collect();
         let text = Vec::from_iter(failures).join("; ");
         if text.is_empty() {
             self.log_throttle = LogThrottle::default();
@@ -351,23 +360,16 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     ) -> Result<Option<Duration>, RoundError> {
         let subject = BTreeSet::from([vip]);
         let mut from = None;
+
         for _ in 0..MAX_STEPS {
             let desired = guard.desired(vip)?;
             match self.histories.entry(vip).or_default().next(desired, &assignee) {
                 AssignmentStep::Nothing => {
-                    let here = matches!(assignee, Assignee::Here { .. });
-                    if !here {
-                        self.touched.remove(&vip);
-                    }
-                    self.publish(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(here, desired.term()));
+                    self.record_settled(vip, &assignee, desired);
                     return Ok(None);
                 }
                 AssignmentStep::Wait => {
-                    if self.state.borrow().get(&vip).is_some_and(|status| status.here == Some(true)) {
-                        let to = device(&assignee);
-                        tracing::warn!(%vip, to, event = "elastic_ip_lost", "Elastic IP was unassigned from this device by another client");
-                    }
-                    self.publish(|state| state.entry(vip).or_default().here = Some(false));
+                    self.record_lost(vip, &assignee);
                     return Ok(Some(RECHECK_DELAY));
                 }
                 AssignmentStep::Detach { id } => {
@@ -382,6 +384,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                     self.touched.insert(vip);
                     self.publish(|state| state.entry(vip).or_default().here = None);
                     guard.call(&subject, self.api.attach(vip.address())).await?;
+
                     let from = from.take();
                     tracing::info!(%vip, from, event = "elastic_ip_assigned", "Elastic IP assigned to this device");
                     self.histories.entry(vip).or_default().record_assigned(desired);
@@ -390,17 +393,41 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 }
             }
         }
+
         Ok(Some(MIN_VERIFY_INTERVAL))
     }
 
+    /// Records an assignment that needs no change.
+    fn record_settled(&mut self, vip: Vip, assignee: &Assignee, desired: DesiredAssignment) {
+        let is_here = matches!(assignee, Assignee::Here { .. });
+        if !is_here {
+            self.touched.remove(&vip);
+        }
+        self.publish(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(is_here, desired.term()));
+    }
+
+    /// Records that the address is not on this device, and warns if it was before.
+    fn record_lost(&self, vip: Vip, assignee: &Assignee) {
+        let was_here = self.state.get().get(&vip).is_some_and(|status| status.here == Some(true));
+        if was_here {
+            tracing::warn!(
+                %vip,
+                to = device(assignee),
+                event = "elastic_ip_lost",
+                "Elastic IP was unassigned from this device by another client"
+            );
+        }
+        self.publish(|state| state.entry(vip).or_default().here = Some(false));
+    }
+
     fn publish(&self, change: impl FnOnce(&mut ElasticIpStatuses)) {
-        publish::change(&self.state, change);
+        self.state.update(change);
     }
 }
 
 /// Cancels API requests when the desired assignment changes or ownership expires.
 struct RequestGuard {
-    directives: watch::Receiver<Directives>,
+    directives: publish::Receiver<Directives>,
     /// The desired assignments at the start of the round.
     desired: DesiredAssignments,
     touched: BTreeSet<Vip>,
@@ -409,8 +436,9 @@ struct RequestGuard {
 impl RequestGuard {
     /// The current desired assignment, including the latest renewal.
     fn desired(&mut self, vip: Vip) -> Result<DesiredAssignment, RoundError> {
+        let directives = self.directives.get_and_update();
         let desired =
-            DesiredAssignment::new(self.directives.borrow_and_update().get(&vip), now(), self.touched.contains(&vip));
+            DesiredAssignment::of(directives.vips.get(&vip), &directives.deadlines, now(), self.touched.contains(&vip));
         if desired.differs_from(self.desired.get(&vip)) { Err(RoundError::Changed) } else { Ok(desired) }
     }
 

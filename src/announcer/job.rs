@@ -1,6 +1,5 @@
 //! Runs the announcer's kernel requests in a background task.
 
-use std::fmt;
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,47 +8,12 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use super::binder::{Binder, Outcomes};
+use super::operation::{FinishedJob, JobError, Operation, Request};
 use crate::base::observed::BindFailure;
-use crate::base::time::Until;
 use crate::base::vip::Vip;
-use crate::host::net::Binding;
 
 /// The timeout for kernel requests. They take milliseconds unless another program holds the RTNL lock.
 pub(super) const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The operation that a job performs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Operation {
-    /// Bind addresses, or verify that they are bound.
-    Bind,
-    /// Bind or verify addresses that share one lifetime, which ends by this deadline.
-    Share(Until),
-    /// Extend their lifetimes.
-    Renew,
-    /// Remove them.
-    Unbind,
-    /// Check whether they are present.
-    Check,
-}
-
-impl fmt::Display for Operation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Bind | Self::Share(_) | Self::Renew => "bind",
-            Self::Unbind => "unbind",
-            Self::Check => "check",
-        })
-    }
-}
-
-/// How a job failed for one address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum JobError {
-    /// The request was rejected.
-    Refused(BindFailure),
-    /// The state of the address is unknown.
-    Unknown(BindFailure),
-}
 
 /// One result per address, or a failure that affects all of them.
 type JobResult = Result<Vec<Result<bool, BindFailure>>, BindFailure>;
@@ -57,51 +21,26 @@ type JobResult = Result<Vec<Result<bool, BindFailure>>, BindFailure>;
 /// A running job.
 #[derive(Debug)]
 pub(super) struct Job {
-    pub(super) operation: Operation,
-    pub(super) vips: Vec<Vip>,
+    operation: Operation,
+    vips: Vec<Vip>,
     task: JoinHandle<JobResult>,
 }
 
-/// A finished job.
-#[derive(Debug)]
-pub(super) struct FinishedJob {
-    pub(super) operation: Operation,
-    pub(super) vips: Vec<Vip>,
-    /// One result per VIP; `true` if something changed.
-    pub(super) outcomes: Vec<Result<bool, JobError>>,
-}
-
 impl Job {
-    /// Starts a bind or renew job. `bindings` is in the order of `vips`.
-    pub(super) fn bind<B: Binder>(
-        binder: &Arc<B>,
-        operation: Operation,
-        vips: Vec<Vip>,
-        bindings: Vec<Binding>,
-    ) -> Self {
+    pub(super) fn start<B: Binder>(binder: &Arc<B>, request: Request) -> Self {
+        let Request { operation, vips, bindings } = request;
         let binder = binder.clone();
+        let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
         let task = tokio::spawn(async move {
             match operation {
-                Operation::Renew => run::<B>(binder.renew(&bindings)).await,
+                Operation::Bind => run::<B>(binder.bind(&bindings)).await,
                 Operation::Share(until) => run::<B>(binder.bind_shared(&bindings, until)).await,
-                Operation::Bind | Operation::Unbind | Operation::Check => run::<B>(binder.bind(&bindings)).await,
+                Operation::Renew => run::<B>(binder.renew(&bindings)).await,
+                Operation::Unbind => run::<B>(binder.unbind(&addresses)).await,
+                Operation::Check => run::<B>(binder.left(&addresses)).await,
             }
         });
         Self { operation, vips, task }
-    }
-
-    pub(super) fn unbind<B: Binder>(binder: &Arc<B>, vips: Vec<Vip>) -> Self {
-        let binder = binder.clone();
-        let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
-        let task = tokio::spawn(async move { run::<B>(binder.unbind(&addresses)).await });
-        Self { operation: Operation::Unbind, vips, task }
-    }
-
-    pub(super) fn check<B: Binder>(binder: &Arc<B>, vips: Vec<Vip>) -> Self {
-        let binder = binder.clone();
-        let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
-        let task = tokio::spawn(async move { run::<B>(binder.left(&addresses)).await });
-        Self { operation: Operation::Check, vips, task }
     }
 
     /// Waits for the job to finish, or forever if there is none. Cancel-safe.

@@ -2,10 +2,9 @@
 
 use std::net::IpAddr;
 
-use tokio::sync::watch;
-
 use crate::announcer::eip::Assignee;
 use crate::announcer::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpStatuses, ElasticIpSync};
+use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::Vip;
 use crate::integrations::provider::metal::{Assignment, Metal, MetalError, Retry, retry_delay};
@@ -16,7 +15,7 @@ pub(crate) fn start(
     tasks: &mut Tasks,
     metal: MetalConfig,
     vips: &[Vip],
-) -> (ElasticIpBackend, watch::Receiver<ElasticIpStatuses>) {
+) -> (ElasticIpBackend, publish::Receiver<ElasticIpStatuses>) {
     let (sync, backend, moves) = ElasticIpSync::new(Equinix::new(metal), vips);
     tasks.spawn("Elastic IP sync", sync.run());
     (backend, moves)
@@ -51,13 +50,18 @@ impl Equinix {
 
     async fn find(&mut self, addresses: &[IpAddr]) -> Result<Assignments, MetalError> {
         let own = self.metal.device().await?.id;
-        let found = self.metal.assignments(addresses).await?;
-        let assignee = |assignment: Option<Assignment>| match assignment {
-            None => Assignee::Nobody,
-            Some(Assignment { id, device }) if device == own => Assignee::Here { id },
-            Some(Assignment { id, device }) => Assignee::Elsewhere { id, device },
-        };
-        Ok(found.into_iter().map(|(address, assignment)| (address, assignment.map(assignee))).collect())
+        let found = self.metal.look_up(addresses).await?;
+
+        let mut assignments = Assignments::new();
+        for (address, lookup) in found {
+            let assignee = lookup.map(|assignment| match assignment {
+                None => Assignee::Nobody,
+                Some(Assignment { id, device }) if device == own => Assignee::Here { id },
+                Some(Assignment { id, device }) => Assignee::Elsewhere { id, device },
+            });
+            assignments.insert(address, assignee.map_err(|error| error.to_string()));
+        }
+        Ok(assignments)
     }
 }
 

@@ -6,32 +6,32 @@ mod backend;
 pub(crate) mod backends;
 mod bgp;
 mod binder;
-pub(crate) mod cadence;
 mod change_log;
+pub(crate) mod desired;
 pub(crate) mod eip;
 mod elastic_ip;
 mod job;
 mod metal;
-mod responders;
+pub(crate) mod operation;
+pub(crate) mod reconciler;
 pub(crate) mod restart;
 pub(crate) mod return_path;
 mod schedule;
 mod sharing;
 pub(crate) mod speaker;
 mod table;
-pub(crate) mod task;
+mod task;
 
 pub(crate) use arp::ArpSettings;
-pub use arp_backend::ArpBackend;
-pub(crate) use backend::Backend;
-pub use backend::{Directive, Directives};
-pub use bgp::BgpBackend;
+pub(crate) use arp_backend::ArpBackend;
+pub(crate) use backend::{Backend, Directive, Directives};
+pub(crate) use bgp::BgpBackend;
 pub use binder::Binder;
-pub use elastic_ip::{
-    ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpStatus, ElasticIpStatuses, ElasticIpSync,
-};
-pub use schedule::{BoundAddresses, Steps, plan_directives, steps};
-pub use table::{RouteInstaller, TableBackend};
+pub use elastic_ip::{ApiFailure, Assignments, ElasticIpApi, ElasticIpStatus, ElasticIpStatuses};
+pub(crate) use elastic_ip::{ElasticIpBackend, ElasticIpSync};
+pub use schedule::Steps;
+pub(crate) use schedule::{BoundAddresses, plan_directives, steps};
+pub(crate) use table::{RouteInstaller, TableBackend};
 pub(crate) use task::Announcer;
 
 #[cfg(test)]

@@ -3,92 +3,185 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use crate::base::clock::now;
 use crate::base::observed::AnnouncerState;
+use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
-use crate::base::vip::{Claim, DesiredVip, Facts, Mandate, desired};
+use crate::base::vip::{Announcement, DesiredVip, Facts, Grant, Nodes, ServiceClaims, Via, Vip};
 use crate::protocols::bgp::{GracefulRestart, Loading, RouteSet, Speaker};
+use crate::settings::Config;
 
-/// Enables Graceful Restart on the speaker if it has a restart time.
+/// How long a declared peer retains the routes: the default of FRR, which MetalLB does not change.
+const DECLARED_RESTART_TIME: Duration = Duration::from_secs(120);
+
+/// Whether declared peers may have Graceful Restart. A shutdown unbinds the control-plane VIP unless the flags enable
+/// Graceful Restart too, so its route must not stay.
+pub(crate) fn is_allowed_for_declared_peers(config: &Config) -> bool {
+    let has_control_plane_routes = config.bgp.is_on && !config.vips.is_empty();
+    config.metallb_namespace.is_some() && (!has_control_plane_routes || config.graceful_restart.is_some())
+}
+
+/// Enables Graceful Restart on the speaker, for the peers that may have it.
 pub(crate) fn enable(
     tasks: &mut Tasks,
-    speaker: Speaker,
-    restart_time: Option<Duration>,
-    facts: &watch::Receiver<Facts>,
-    served: &watch::Receiver<AnnouncerState>,
-    routes: &watch::Receiver<RouteSet>,
+    mut speaker: Speaker,
+    config: &Config,
+    facts: &publish::Receiver<Facts>,
+    announcer: &publish::Receiver<AnnouncerState>,
+    routes: &publish::Receiver<RouteSet>,
 ) -> Speaker {
-    let Some(time) = restart_time else { return speaker };
-    let (complete, loading) = watch::channel(Loading::Incomplete);
-    tasks.spawn("End-of-RIB deferral", await_routes(facts.clone(), served.clone(), routes.clone(), complete));
-    speaker.with_graceful_restart(GracefulRestart { time, loading })
+    let is_for_declared = is_allowed_for_declared_peers(config);
+    if config.graceful_restart.is_none() && !is_for_declared {
+        return speaker;
+    }
+    let (complete, loading) = publish::channel(Loading::Incomplete);
+    let search = Search { ignores_flags: !config.bgp.is_on, resume_at: None };
+    tasks
+        .spawn("End-of-RIB deferral", await_routes(search, facts.clone(), announcer.clone(), routes.clone(), complete));
+
+    if is_for_declared {
+        speaker =
+            speaker.with_declared_restart(GracefulRestart { time: DECLARED_RESTART_TIME, loading: loading.clone() });
+    }
+    match config.graceful_restart {
+        Some(time) => speaker.with_graceful_restart(GracefulRestart { time, loading }),
+        None => speaker,
+    }
 }
 
 /// Sets `loading` to complete once, and then does nothing.
 async fn await_routes(
-    mut facts: watch::Receiver<Facts>,
-    mut served: watch::Receiver<AnnouncerState>,
-    mut routes: watch::Receiver<RouteSet>,
-    loading: watch::Sender<Loading>,
+    mut search: Search,
+    mut facts: publish::Receiver<Facts>,
+    mut announcer: publish::Receiver<AnnouncerState>,
+    mut routes: publish::Receiver<RouteSet>,
+    loading: publish::Sender<Loading>,
 ) -> Infallible {
     loop {
-        // Cloned, because the announcer writes these channels and must not wait for a reader of the others.
-        let known = facts.borrow_and_update().clone();
-        let state = served.borrow_and_update().clone();
-        if is_complete(&known, &state, &routes.borrow_and_update(), now()) {
-            loading.send_replace(Loading::Complete);
+        if search.is_complete(&facts.get_and_update(), &announcer.get_and_update(), &routes.get_and_update(), now()) {
+            loading.send(Loading::Complete);
             tracing::info!(event = "graceful_restart_complete", "all Services are loaded; sending End-of-RIB");
             return std::future::pending().await;
         }
+
         tokio::select! {
             Ok(()) = facts.changed() => {}
-            Ok(()) = served.changed() => {}
+            Ok(()) = announcer.changed() => {}
             Ok(()) = routes.changed() => {}
             else => std::future::pending().await,
         }
     }
 }
 
-/// Whether all Services are known, and each address that this node serves has a route or has failed to bind.
-fn is_complete(facts: &Facts, served: &AnnouncerState, routes: &RouteSet, now: Instant) -> bool {
-    let is_undecided = |claim: &Claim| claim.nodes.lease().is_none() && facts.mandate(&claim.nodes) == Mandate::UNKNOWN;
-    if facts.is_incomplete || facts.claims.iter().any(is_undecided) {
-        return false;
+/// Searches for an address that keeps the route set incomplete.
+#[derive(Debug, Default)]
+struct Search {
+    /// Whether the VIPs that follow the flags get no routes.
+    ignores_flags: bool,
+    /// The Service address at which the last search stopped. Resuming there avoids a full pass for each route that loads.
+    resume_at: Option<Vip>,
+}
+
+impl Search {
+    /// Whether all Services are known, and each address that this node serves has a route or has failed to bind.
+    fn is_complete(&mut self, facts: &Facts, announcer: &AnnouncerState, set: &RouteSet, now: Instant) -> bool {
+        let has_route_or_error =
+            |vip: Vip| set.routes.contains_key(&vip.network()) || announcer.failures.contains_key(&vip);
+        let ignores_flags = self.ignores_flags;
+        let lacks_host_route = |vip: Vip| !ignores_flags && is_announced(facts, vip, now) && !has_route_or_error(vip);
+        let is_pending = |vip: Vip| is_undecided(facts, vip) || lacks_host_route(vip) || lacks_prefix(facts, vip, set);
+
+        if facts.is_incomplete || facts.control_plane.iter().any(|claim| is_pending(claim.vip)) {
+            return false;
+        }
+        !self.finds(&facts.services, is_pending)
     }
-    let (wanted, _) = desired(facts, now);
-    let mut announced = wanted.iter().filter(|(_, desired)| matches!(desired, DesiredVip::Announce(_)));
-    announced.all(|(vip, _)| routes.contains_key(&vip.network()) || served.failures.contains_key(vip))
+
+    /// Whether any address is pending. Visits all of them before it reports that none is.
+    fn finds(&mut self, services: &ServiceClaims, is_pending: impl Fn(Vip) -> bool) -> bool {
+        let rest = self.resume_at.into_iter().flat_map(|from| services.range(from..));
+        self.resume_at = rest.chain(services).map(|(vip, _)| *vip).find(|vip| is_pending(*vip));
+        self.resume_at.is_some()
+    }
+}
+
+/// Whether the address depends on a health check that has no result yet.
+fn is_undecided(facts: &Facts, vip: Vip) -> bool {
+    let mut unelected = facts.claims_of(vip).filter(|claim| matches!(claim.nodes, Nodes::Healthy | Nodes::All));
+    unelected.any(|claim| facts.grant(&claim.nodes) == Grant::UNKNOWN)
+}
+
+fn is_announced(facts: &Facts, vip: Vip, now: Instant) -> bool {
+    matches!(facts.desired(vip, now), Some(DesiredVip::Announce(Announcement { via: Via::Flags, .. })))
+}
+
+/// Whether a route that a claim names has yet to reach the route set.
+fn lacks_prefix(facts: &Facts, vip: Vip, set: &RouteSet) -> bool {
+    let mut routes = facts.routed(vip).flat_map(|claim| claim.via.routes());
+    routes.any(|route| !set.routes.contains_key(&route.prefix(vip)))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+    use std::collections::BTreeSet;
+    use std::sync::Arc;
+
     use super::*;
     use crate::base::observed::BindFailure;
     use crate::base::time::Until;
-    use crate::base::vip::{Announcement, Leftovers, Nodes, Preference, Tenure, Vip};
+    use crate::base::vip::{Claim, Leftovers, Preference, Tenure};
 
     #[test]
     fn routes_are_complete_when_every_served_address_is_advertised_or_has_failed() {
         let [one, two] = [1, 2].map(|last| Vip::new([192, 0, 2, last].into()));
-        let check = |is_incomplete, mandate, advertised: &[Vip], failed: &[Vip]| {
-            let claims = [one, two].map(|vip| Claim::new(vip, Nodes::All)).to_vec();
-            let facts = Facts { claims, mandates: [(Nodes::All, mandate)].into(), is_incomplete, ..Facts::default() };
+        let check = |is_incomplete, grant, advertised: &[Vip], failed: &[Vip]| {
+            let control_plane = vec![Claim::new(one, Nodes::All)].into();
+            let services = [(two, [Claim::new(two, Nodes::All)].into())].into();
+            let facts = Facts {
+                control_plane,
+                services,
+                grants: [(Nodes::All, grant)].into(),
+                is_incomplete,
+                ..Facts::default()
+            };
             let routes = advertised.iter().map(|vip| (vip.network(), Announcement::new(Until::Forever))).collect();
             let failure = |vip: &Vip| (*vip, BindFailure { text: "bind".to_owned(), is_everywhere: false });
-            let served = AnnouncerState { failures: failed.iter().map(failure).collect(), ..AnnouncerState::default() };
-            is_complete(&facts, &served, &routes, now())
+            let announcer =
+                AnnouncerState { failures: failed.iter().map(failure).collect(), ..AnnouncerState::default() };
+            Search::default().is_complete(&facts, &announcer, &routes, now())
         };
         let until = Until::Forever;
         let preference = Preference::default();
-        let advertise = Mandate::Speak { until, term: None, tenure: Tenure::First, preference };
+        let advertise = Grant::Advertise { until, term: None, tenure: Tenure::First, preference };
         assert!(!check(true, advertise, &[one, two], &[]));
-        assert!(!check(false, Mandate::UNKNOWN, &[], &[]));
+        assert!(!check(false, Grant::UNKNOWN, &[], &[]));
         assert!(!check(false, advertise, &[one], &[]));
+        assert!(!check(false, advertise, &[two], &[]));
         assert!(check(false, advertise, &[one], &[two]));
         assert!(check(false, advertise, &[one, two], &[]));
-        assert!(check(false, Mandate::Silent(Leftovers::Remove), &[], &[]));
+        assert!(check(false, Grant::Withdraw(Leftovers::Remove), &[], &[]));
+    }
+
+    #[test]
+    fn the_search_resumes_where_it_stopped_and_misses_no_earlier_address() {
+        let vips: Vec<Vip> =
+            (0..2000_u32).map(|number| Vip::new((0x0a40_0000 + number).to_be_bytes().into())).collect();
+        let services: ServiceClaims = vips.iter().map(|vip| (*vip, Arc::from([]))).collect();
+        let mut pending: BTreeSet<Vip> = vips.iter().copied().collect();
+        let mut search = Search::default();
+        for vip in &vips {
+            let visits = Cell::new(0);
+            let is_pending = |vip| {
+                visits.set(visits.get() + 1);
+                pending.contains(&vip)
+            };
+            assert!(search.finds(&services, is_pending));
+            assert!(visits.get() <= 2, "{} addresses were visited", visits.get());
+            pending.remove(vip);
+        }
+        assert!(search.finds(&services, |vip| vip == vips[5]));
+        assert!(!search.finds(&services, |_| false));
     }
 }

@@ -1,15 +1,15 @@
 //! `--symmetricReturnPath`: sends replies from a VIP out of the network on which the request arrived.
 
 mod plan;
+mod vips;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use crate::base::clock::{now, sleep_until};
 use crate::base::observed::AnnouncerState;
+use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::Facts;
 use crate::host::net::monitor::{Monitor, Subject};
@@ -17,6 +17,7 @@ use crate::host::net::return_path::{Network, ReturnPath, default_routes};
 use crate::host::net::{Links, MarkMask};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use plan::Demand;
+use vips::Vips;
 
 /// How often gateways are read and the kernel state is verified, for changes that cause no notification.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
@@ -27,18 +28,18 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state from which the return paths are derived.
 pub(crate) struct Subscriptions {
-    pub(crate) facts: watch::Receiver<Facts>,
-    pub(crate) served: watch::Receiver<AnnouncerState>,
-    pub(crate) links: watch::Receiver<Links>,
-    pub(crate) peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    pub(crate) facts: publish::Receiver<Facts>,
+    pub(crate) announcer: publish::Receiver<AnnouncerState>,
+    pub(crate) links: publish::Receiver<Links>,
+    pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
 }
 
 /// Removes the kernel state on request.
-pub(crate) struct Handle(watch::Sender<()>);
+pub(crate) struct Handle(publish::Sender<()>);
 
 impl Handle {
     pub(crate) async fn remove(self) {
-        self.0.send_replace(());
+        self.0.send(());
         tokio::select! {
             () = self.0.closed() => {}
             () = sleep_until(now() + REMOVE_TIMEOUT) => tracing::warn!(event = "shutdown_return_path_timeout", "timed out removing the return path's policy rules"),
@@ -48,7 +49,7 @@ impl Handle {
 
 /// Starts the task. `interface` is the default interface of VIPs.
 pub(crate) fn start(tasks: &mut Tasks, node: Subscriptions, interface: &str, fwmark_mask: u32) -> Handle {
-    let (stop, stopped) = watch::channel(());
+    let (stop, stopped) = publish::channel(());
     tasks.spawn("return path", run(node, interface.to_owned(), MarkMask::new(fwmark_mask), stopped));
     Handle(stop)
 }
@@ -57,15 +58,17 @@ async fn run(
     mut node: Subscriptions,
     interface: String,
     mask: MarkMask,
-    mut stop: watch::Receiver<()>,
+    mut stop: publish::Receiver<()>,
 ) -> io::Result<()> {
     let mut reconciler =
         Reconciler { mask, kernel: ReturnPath::new(mask), active: Vec::new(), problems: BTreeSet::new() };
     let mut monitor = Monitor::open(Subject::ReturnPath);
+    let mut vips = Vips::new(&interface);
     let mut applied = None;
     let mut resync_at = now();
+
     loop {
-        let demand = demand(&mut node, &interface);
+        let demand = demand(&mut node, &mut vips);
         if applied.as_ref() != Some(&demand) || now() >= resync_at {
             reconciler.reconcile(&demand).await?;
             applied = Some(demand);
@@ -78,23 +81,17 @@ async fn run(
             () = sleep_until(resync_at) => {}
             () = monitor.changed() => resync_at = now(),
             Ok(()) = node.facts.changed() => {}
-            Ok(()) = node.served.changed() => {}
+            Ok(()) = node.announcer.changed() => {}
             Ok(()) = node.links.changed() => {}
             Ok(()) = node.peers.changed() => {}
         }
     }
 }
 
-/// Holds one borrow at a time, so that it cannot deadlock with the publishers.
-fn demand(node: &mut Subscriptions, interface: &str) -> Demand {
-    let mut vips = plan::vips(&node.facts.borrow_and_update(), interface);
-    // An address that is no longer claimed attracts traffic until it is withdrawn.
-    let served = node.served.borrow_and_update().clone();
-    for vip in served.bound.union(&served.backend.outstanding) {
-        vips.entry(vip.address()).or_insert(None);
-    }
-    let routers = plan::routers(&node.peers.borrow_and_update());
-    Demand::new(&vips, &routers, &node.links.borrow_and_update())
+fn demand(node: &mut Subscriptions, vips: &mut Vips) -> Demand {
+    vips.update(&node.facts.get_and_update(), &node.announcer.get_and_update());
+    let routers = plan::routers(&node.peers.get_and_update());
+    Demand::new(vips, &routers, &node.links.get_and_update())
 }
 
 /// The kernel state and what was last logged about it.
@@ -135,7 +132,7 @@ impl Reconciler {
         // The requests block, so the kernel state moves to a thread and back.
         let mut kernel = std::mem::replace(&mut self.kernel, ReturnPath::new(self.mask));
         let wanted = networks.clone();
-        let vips = demand.vips.clone();
+        let vips = demand.vips.iter().copied().collect();
         let task = tokio::task::spawn_blocking(move || {
             let errors = kernel.apply(&wanted, &vips);
             (kernel, errors)

@@ -1,10 +1,11 @@
 //! Decides which VIPs share one kernel lifetime, and when that ends. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::time::Duration;
 
 use crate::base::time::{Instant, LATE, Until, lifetime};
-use crate::base::vip::{Claim, DesiredVip, Vip, VipSet};
+use crate::base::vip::{Deadline, Deadlines, DesiredVip, GrantKey, Vip};
 
 /// With up to this many Service addresses, each has its own lifetime and `ip address` shows it.
 const MAX_SEPARATE: usize = 64;
@@ -13,48 +14,60 @@ const TOLERANCE: Duration = Duration::from_millis(200);
 /// How long before its deadline a member no longer has room for a lifetime of one second.
 const LAST_SECOND: Duration = LATE.saturating_add(Duration::from_millis(999));
 
+/// What determines a member's deadline.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Basis {
+    /// The VIP is wanted, and has the deadline of its grant.
+    Wanted(Deadline),
+    /// The VIP is claimed but not wanted. It keeps its last deadline, because another node may take it over then.
+    Kept(Instant),
+    /// Nothing claims the VIP. It has no next owner, so it does not hold up the others.
+    Unclaimed,
+}
+
+/// The members with one [`Basis`]. A renewal changes their deadline in one step.
+#[derive(Debug)]
+struct Cohort {
+    deadline: Instant,
+    vips: BTreeSet<Vip>,
+}
+
 /// The VIPs that share one lifetime. It ends by the earliest of their deadlines.
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
-    /// The VIPs that may have the shared lifetime in the kernel, each with its last known deadline.
-    members: BTreeMap<Vip, Instant>,
+    /// The VIPs that may have the shared lifetime in the kernel.
+    members: BTreeMap<Vip, Basis>,
+    cohorts: BTreeMap<Basis, Cohort>,
+    by_deadline: BTreeMap<Instant, BTreeSet<Basis>>,
+    /// The wanted Service addresses that expire.
+    eligible: BTreeSet<Vip>,
     /// Bound VIPs that the kernel could not give the shared lifetime.
     refused: BTreeSet<Vip>,
-    /// Whether there are too many Service addresses to renew each one.
-    is_above_threshold: bool,
 }
 
 impl Sharing {
-    /// Follows the wanted VIPs and their deadlines. An unwanted member keeps its last deadline, because another node may
-    /// take it over then. One that nothing claims any more has no next owner, so it does not hold up the others.
-    pub(super) fn follow(&mut self, wanted: &VipSet, control_plane: &BTreeSet<Vip>, claims: &[Claim]) {
-        let mut services = wanted.iter().filter(|(vip, desired)| can_share(vip, desired, control_plane));
-        self.is_above_threshold = services.nth(MAX_SEPARATE).is_some();
-
-        let mut unclaimed = BTreeMap::new();
-        let mut latest = None;
-        for (vip, deadline) in &mut self.members {
-            if let Some(end) = wanted.get(vip).and_then(|desired| desired.until().end()) {
-                *deadline = end;
-                latest = latest.max(Some(end));
-            } else {
-                unclaimed.insert(*vip, deadline);
-            }
-        }
-        for claim in claims {
-            unclaimed.remove(&claim.vip);
-        }
-
-        if let Some(latest) = latest {
-            for deadline in unclaimed.into_values() {
-                *deadline = latest;
-            }
+    /// Records whether a VIP may have the shared lifetime, which a control-plane VIP never does.
+    pub(super) fn set_eligible(&mut self, vip: Vip, service: Option<&DesiredVip>) {
+        let expires = |desired: &DesiredVip| deadline_of(desired) != Deadline::Fixed(Until::Forever);
+        if service.is_some_and(|desired| desired.is_bound() && expires(desired)) {
+            self.eligible.insert(vip);
+        } else {
+            self.eligible.remove(&vip);
         }
     }
 
+    pub(super) const fn eligible(&self) -> &BTreeSet<Vip> {
+        &self.eligible
+    }
+
+    /// Whether there are too many Service addresses to renew each one.
+    pub(super) fn is_above_threshold(&self) -> bool {
+        self.eligible.len() > MAX_SEPARATE
+    }
+
     /// Whether the VIP should have the shared lifetime.
-    pub(super) fn is_for(&self, vip: &Vip, desired: &DesiredVip, control_plane: &BTreeSet<Vip>) -> bool {
-        self.is_above_threshold && can_share(vip, desired, control_plane) && !self.refused.contains(vip)
+    pub(super) fn is_for(&self, vip: &Vip) -> bool {
+        self.is_above_threshold() && self.eligible.contains(vip) && !self.refused.contains(vip)
     }
 
     pub(super) fn contains(&self, vip: &Vip) -> bool {
@@ -65,19 +78,58 @@ impl Sharing {
         self.members.is_empty()
     }
 
-    /// Records that the VIP is being given the shared lifetime.
-    pub(super) fn join(&mut self, vip: Vip, until: Until) {
-        if let Some(deadline) = until.end() {
-            self.members.insert(vip, deadline);
+    /// Follows a change of one VIP. It must precede [`Self::renew`], so that a VIP that is no longer wanted does not
+    /// gain from the renewal of its former grant.
+    pub(super) fn follow(&mut self, vip: Vip, desired: Option<&DesiredVip>, is_claimed: bool, deadlines: &Deadlines) {
+        let Some(cohort) = self.members.get(&vip).and_then(|basis| self.cohorts.get(basis)) else { return };
+        let last = cohort.deadline;
+        match desired {
+            Some(desired) if desired.until(deadlines) != Until::Forever => self.join(vip, desired, deadlines),
+            Some(_) | None if is_claimed => self.insert(vip, Basis::Kept(last), last),
+            Some(_) | None => {
+                let deadline = self.cohorts.get(&Basis::Unclaimed).map_or(last, |others| others.deadline.min(last));
+                self.insert(vip, Basis::Unclaimed, deadline);
+                self.set_deadline(&Basis::Unclaimed, deadline);
+            }
         }
     }
 
-    /// Records that the VIP does not have the shared lifetime. A refused VIP is not offered it again while it is bound.
-    pub(super) fn leave(&mut self, vip: Vip, is_refused: bool) {
-        self.members.remove(&vip);
-        if is_refused {
-            self.refused.insert(vip);
+    /// Follows the new deadlines of these grants.
+    pub(super) fn renew(&mut self, grants: Vec<GrantKey>, deadlines: &Deadlines) {
+        for deadline in grants.into_iter().map(Deadline::Shared) {
+            if let Some(end) = deadlines.resolve(&deadline).end() {
+                self.set_deadline(&Basis::Wanted(deadline), end);
+            }
         }
+
+        let is_wanted = |basis: &Basis| matches!(basis, Basis::Wanted(_));
+        if let Some((&latest, _)) = self.by_deadline.iter().rfind(|(_, bases)| bases.iter().any(is_wanted)) {
+            self.set_deadline(&Basis::Unclaimed, latest);
+        }
+    }
+
+    /// Records that the VIP is being given the shared lifetime.
+    pub(super) fn join(&mut self, vip: Vip, desired: &DesiredVip, deadlines: &Deadlines) {
+        if let Some(end) = desired.until(deadlines).end() {
+            self.insert(vip, Basis::Wanted(deadline_of(desired)), end);
+        }
+    }
+
+    /// Records that the VIP does not have the shared lifetime.
+    pub(super) fn leave(&mut self, vip: &Vip) {
+        let Some(basis) = self.members.remove(vip) else { return };
+        let Some(cohort) = self.cohorts.get_mut(&basis) else { return };
+        cohort.vips.remove(vip);
+        if cohort.vips.is_empty() {
+            let deadline = cohort.deadline;
+            self.cohorts.remove(&basis);
+            self.unlist(deadline, &basis);
+        }
+    }
+
+    /// Records that the kernel could not give the VIP the shared lifetime. It is not offered again while it is bound.
+    pub(super) fn refuse(&mut self, vip: Vip) {
+        self.refused.insert(vip);
     }
 
     /// Forgets the refusal of a VIP that was unbound.
@@ -87,35 +139,72 @@ impl Sharing {
 
     /// When the shared lifetime must end.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.members.values().copied().min()
+        self.by_deadline.keys().next().copied()
     }
 
     /// The members that must be unbound now: those that would keep the others from being renewed, and those whose
     /// lifetime has ended.
-    pub(super) fn overdue(&self, now: Instant) -> Vec<Vip> {
-        let Some(latest) = self.members.values().copied().max() else { return Vec::new() };
-        let is_overdue = |deadline: Instant| {
+    pub(super) fn overdue(&self, now: Instant) -> BTreeSet<Vip> {
+        let Some((&latest, _)) = self.by_deadline.last_key_value() else { return BTreeSet::new() };
+        let overdue = self.by_deadline.iter().take_while(|&(&deadline, _)| {
             let blocks_renewal = deadline + TOLERANCE < latest && lifetime(Until::At(deadline), now).is_none();
             blocks_renewal || deadline <= now + LATE
-        };
-        self.members.iter().filter(|(_, deadline)| is_overdue(**deadline)).map(|(vip, _)| *vip).collect()
+        });
+        let cohorts = overdue.flat_map(|(_, bases)| bases).filter_map(|basis| self.cohorts.get(basis));
+        cohorts.flat_map(|cohort| cohort.vips.iter().copied()).collect()
     }
 
     /// When a member may next become overdue.
     pub(super) fn next(&self, now: Instant) -> Option<Instant> {
-        let times = |deadline: &Instant| [LAST_SECOND, LATE].map(|lead| deadline.saturating_sub(lead));
-        self.members.values().flat_map(times).filter(|at| now < *at).min()
+        [LAST_SECOND, LATE].into_iter().filter_map(|lead| self.before_next_deadline(now, lead)).min()
+    }
+
+    /// The first time after `now` that precedes a deadline by `lead`.
+    fn before_next_deadline(&self, now: Instant, lead: Duration) -> Option<Instant> {
+        let later = (Bound::Excluded(now + lead), Bound::Unbounded);
+        let (deadline, _) = self.by_deadline.range(later).next()?;
+        Some(deadline.saturating_sub(lead))
+    }
+
+    /// Moves a VIP to the cohort of `basis`. `deadline` applies only if that cohort is new.
+    fn insert(&mut self, vip: Vip, basis: Basis, deadline: Instant) {
+        if self.members.get(&vip) == Some(&basis) {
+            return;
+        }
+        self.leave(&vip);
+        let cohort = self.cohorts.entry(basis.clone()).or_insert(Cohort { deadline, vips: BTreeSet::new() });
+        cohort.vips.insert(vip);
+        self.by_deadline.entry(cohort.deadline).or_default().insert(basis.clone());
+        self.members.insert(vip, basis);
+    }
+
+    fn set_deadline(&mut self, basis: &Basis, deadline: Instant) {
+        let Some(cohort) = self.cohorts.get_mut(basis) else { return };
+        let previous = std::mem::replace(&mut cohort.deadline, deadline);
+        self.unlist(previous, basis);
+        self.by_deadline.entry(deadline).or_default().insert(basis.clone());
+    }
+
+    fn unlist(&mut self, deadline: Instant, basis: &Basis) {
+        let Some(bases) = self.by_deadline.get_mut(&deadline) else { return };
+        bases.remove(basis);
+        if bases.is_empty() {
+            self.by_deadline.remove(&deadline);
+        }
     }
 }
 
-fn can_share(vip: &Vip, desired: &DesiredVip, control_plane: &BTreeSet<Vip>) -> bool {
-    desired.is_bound() && desired.until() != Until::Forever && !control_plane.contains(vip)
+fn deadline_of(desired: &DesiredVip) -> Deadline {
+    match desired {
+        DesiredVip::Bind { until } => Deadline::Fixed(Until::At(*until)),
+        DesiredVip::Announce(announcement) => announcement.deadline.clone(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::vip::{Announcement, Nodes};
+    use crate::base::vip::Announcement;
 
     fn at(millis: u64) -> Instant {
         Instant::from_boot(Duration::from_millis(millis))
@@ -132,12 +221,13 @@ mod tests {
     #[test]
     fn only_service_addresses_share_and_only_above_the_threshold() {
         let mut sharing = Sharing::default();
-        let control_plane = BTreeSet::from([vip(0)]);
-        sharing.leave(vip(1), true);
+        let desired = desired_until(5000);
+        sharing.refuse(vip(1));
         let mut shares = |services| {
-            let wanted: VipSet = (0..=services).map(|last| (vip(last), desired_until(5000))).collect();
-            sharing.follow(&wanted, &control_plane, &[]);
-            [0, 1, 2].map(|last| sharing.is_for(&vip(last), &desired_until(5000), &control_plane))
+            for last in 0..=100 {
+                sharing.set_eligible(vip(last), (1..=services).contains(&last).then_some(&desired));
+            }
+            [0, 1, 2].map(|last| sharing.is_for(&vip(last)))
         };
         assert_eq!([64, 65, 64].map(&mut shares), [[false; 3], [false, false, true], [false; 3]]);
     }
@@ -145,20 +235,19 @@ mod tests {
     #[test]
     fn an_unrenewed_member_is_unbound_before_it_expires_the_others() {
         let mut sharing = Sharing::default();
+        let deadlines = Deadlines::default();
         for last in [1, 2, 3, 4] {
-            sharing.join(vip(last), Until::At(at(5000)));
+            sharing.join(vip(last), &desired_until(5000), &deadlines);
         }
         // The first is not renewed, the second is left in place for another process, and the fourth was deleted.
-        let claims = [1, 2, 3].map(|last| Claim::new(vip(last), Nodes::Fit));
-        sharing.follow(
-            &[(vip(1), desired_until(5000)), (vip(3), desired_until(8000))].into(),
-            &BTreeSet::new(),
-            &claims,
-        );
+        sharing.follow(vip(2), None, true, &deadlines);
+        sharing.follow(vip(3), Some(&desired_until(8000)), true, &deadlines);
+        sharing.follow(vip(4), None, false, &deadlines);
+        sharing.renew(Vec::new(), &deadlines);
         assert_eq!((sharing.deadline(), sharing.next(at(0))), (Some(at(5000)), Some(at(3601))));
-        assert_eq!([3600, 3601].map(|now| sharing.overdue(at(now))), [vec![], vec![vip(1), vip(2)]]);
+        assert_eq!([3600, 3601].map(|now| sharing.overdue(at(now))), [[].into(), [vip(1), vip(2)].into()]);
         for last in [1, 2] {
-            sharing.leave(vip(last), false);
+            sharing.leave(&vip(last));
         }
         assert_eq!(sharing.deadline(), Some(at(8000)));
     }
@@ -166,9 +255,26 @@ mod tests {
     #[test]
     fn members_with_about_the_same_deadline_stay_until_the_lifetime_ends() {
         let mut sharing = Sharing::default();
-        sharing.join(vip(1), Until::At(at(5000)));
-        sharing.join(vip(2), Until::At(at(5100)));
+        sharing.join(vip(1), &desired_until(5000), &Deadlines::default());
+        sharing.join(vip(2), &desired_until(5100), &Deadlines::default());
         assert_eq!(sharing.next(at(4000)), Some(at(4600)));
-        assert_eq!([4599, 4600].map(|now| sharing.overdue(at(now))), [vec![], vec![vip(1)]]);
+        assert_eq!([4599, 4600].map(|now| sharing.overdue(at(now))), [[].into(), [vip(1)].into()]);
+    }
+
+    #[test]
+    fn a_member_that_is_given_up_does_not_gain_from_the_renewal_of_its_grant() {
+        let mut sharing = Sharing::default();
+        let deadlines = |millis| Deadlines::from_iter([(GrantKey::All, Until::At(at(millis)))]);
+        let deadline = Deadline::Shared(GrantKey::All);
+        let desired = DesiredVip::Announce(Announcement { deadline, ..Announcement::new(Until::Forever) });
+        for last in [1, 2] {
+            sharing.join(vip(last), &desired, &deadlines(5000));
+        }
+        sharing.follow(vip(1), Some(&desired), true, &deadlines(6000));
+        sharing.follow(vip(2), None, true, &deadlines(6000));
+        sharing.renew(vec![GrantKey::All], &deadlines(6000));
+        assert_eq!(sharing.deadline(), Some(at(5000)));
+        sharing.leave(&vip(2));
+        assert_eq!(sharing.deadline(), Some(at(6000)));
     }
 }

@@ -1,18 +1,19 @@
 //! Configures the BGP speaker and checks negotiated hold times against the lease duration.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::base::clock::now;
+use crate::base::peer::DeclaredPeer;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::LogThrottle;
 use crate::host::net::{LinkWatch, Links};
-use crate::protocols::bgp::{HostAddresses, PeerKey, PeerSettings, PeerStatus, SpeakerConfig};
+use crate::protocols::bgp::{HostAddresses, PeerKey, PeerSettings, PeerStatus, SpeakerConfig, SpeakerHandle};
 use crate::settings::{Config, LeaseConfig, ROUTER_SLACK};
 
 /// The pause after the kernel did not list the links.
@@ -34,8 +35,32 @@ pub(crate) fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
     }
 }
 
+/// Passes the declared peers to the speaker. `vips` are those of the control plane, which no session may use as source.
+pub(crate) async fn follow_declared_peers(
+    mut declared: publish::Receiver<Vec<DeclaredPeer>>,
+    mut vips: publish::Receiver<Vec<IpAddr>>,
+    speaker: SpeakerHandle,
+) -> Infallible {
+    loop {
+        let vips_now = vips.get_and_update();
+        let mut peers = declared.get_and_update().to_vec();
+        for peer in &mut peers {
+            peer.settings.avoid_source = vips_now.to_vec();
+        }
+        // The speaker stops before the process does.
+        if speaker.declare(peers).await.is_err() {
+            return std::future::pending().await;
+        }
+        tokio::select! {
+            Ok(()) = declared.changed() => {}
+            Ok(()) = vips.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+}
+
 /// Starts the link watch, retrying until it succeeds, and publishes the host's addresses for the speaker.
-pub(crate) async fn watch_links(tasks: &mut Tasks) -> (watch::Receiver<Links>, watch::Receiver<HostAddresses>) {
+pub(crate) async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>, publish::Receiver<HostAddresses>) {
     let mut log_throttle = LogThrottle::default();
     let (watch, all) = loop {
         match LinkWatch::new().await {
@@ -50,25 +75,28 @@ pub(crate) async fn watch_links(tasks: &mut Tasks) -> (watch::Receiver<Links>, w
     tasks.spawn("link watch", watch.run());
 
     let mut links = all.clone();
-    let (sender, addresses) = watch::channel(host_addresses(&links.borrow_and_update()));
+    let (sender, addresses) = publish::channel(host_addresses(&links.get_and_update()));
     tasks.spawn("address watch", async move {
         while links.changed().await.is_ok() {
-            let current = host_addresses(&links.borrow_and_update());
-            publish::set(&sender, current);
+            let current = host_addresses(&links.get_and_update());
+            sender.set(current);
         }
     });
     (all, addresses)
 }
 
+/// The addresses that may be next hops. `links` does not list this node's VIPs. In IPVS mode, kube-proxy binds every
+/// Service address to one interface, which is left out so that a new Service does not make each peer reselect its next hops.
 fn host_addresses(links: &Links) -> HostAddresses {
-    links.values().map(|link| (link.name.clone(), link.addresses())).collect()
+    let eligible = links.values().filter(|link| !link.is_for_ipvs());
+    eligible.map(|link| (link.name.clone(), link.addresses())).collect()
 }
 
 /// Logs once per peer if its hold time outlasts the lease, so that failover depends on the router comparing MED.
 ///
 /// With the default lease that is true of every hold time, so it is a warning only if routes never expire (hold time 0).
 pub(crate) fn warn_of_long_holds(
-    status: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    status: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     lease: LeaseConfig,
     config: &Config,
 ) -> impl Future<Output = ()> + Send + use<> {
@@ -83,18 +111,19 @@ pub(crate) fn warn_of_long_holds(
 }
 
 async fn warn_of_holds(
-    mut status: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    mut status: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     warning: impl Fn(Option<Duration>) -> Option<String> + Send,
 ) {
     let mut warned: BTreeSet<PeerKey> = BTreeSet::new();
     loop {
-        warned.retain(|peer| status.borrow().contains_key(peer));
-        let hold_times = hold_times(&status.borrow_and_update());
+        let hold_times = hold_times(&status.get_and_update());
+        warned.retain(|peer| status.get().contains_key(peer));
         for (peer, hold_time) in hold_times {
-            let Some(text) = warning(hold_time) else { continue };
-            if !warned.insert(peer.clone()) {
+            if warned.contains(&peer) {
                 continue;
             }
+            let Some(text) = warning(hold_time) else { continue };
+            warned.insert(peer.clone());
             if hold_time.is_some() {
                 tracing::info!(%peer, event = "hold_time_long", "{text}");
             } else {
@@ -145,6 +174,7 @@ fn hold_time_warning(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::net::Link;
 
     fn lease() -> LeaseConfig {
         LeaseConfig {
@@ -154,6 +184,14 @@ mod tests {
             renew_deadline: Duration::from_secs(3),
             retry_period: Duration::from_secs(1),
         }
+    }
+
+    #[test]
+    fn the_service_addresses_of_ipvs_are_no_host_addresses() {
+        let own = "10.0.0.1/24".parse().unwrap();
+        let ipvs = Link::new("kube-ipvs0", false, &["10.96.0.1/32".parse().unwrap()]);
+        let links = [(1, Link::new("eth0", true, &[own])), (2, ipvs)].into();
+        assert_eq!(host_addresses(&links), [("eth0".to_owned(), vec![own])].into());
     }
 
     #[test]

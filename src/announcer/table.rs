@@ -2,19 +2,18 @@
 //!
 //! Routes are changed in a separate task, so that a slow kernel does not block the announcer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
-use super::backend::{Backend, Directive, Directives};
+use super::backend::{Backend, Directives};
 use super::job::{KERNEL_TIMEOUT, with_timeout};
 use crate::base::clock::{Timer, now};
+use crate::base::keyed::{Map, Set};
 use crate::base::observed::{BackendStatus, Recipient};
 use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle};
-use crate::base::vip::{Facts, Vip, VipSet, desired};
+use crate::base::vip::{Facts, Vip};
 use crate::host::net::monitor::{Monitor, Subject};
 use crate::host::net::{self, Addresses};
 
@@ -25,97 +24,131 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The announcer's handle to the routing table task.
 #[derive(Debug)]
-pub struct TableBackend {
+pub(crate) struct TableBackend {
     name: String,
-    wanted: watch::Sender<BTreeSet<Vip>>,
-    /// The term of each wanted route.
-    terms: BTreeMap<Vip, u64>,
-    routes: watch::Receiver<InstalledRoutes>,
+    wanted: publish::Sender<Set<Vip>>,
+    routes: publish::Receiver<InstalledRoutes>,
+    /// The directives as last applied.
+    applied: Directives,
+    /// The routes as last read.
+    known: InstalledRoutes,
+    status: BackendStatus,
 }
 
 /// The observed routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct InstalledRoutes {
     /// The installed routes, each with its installation time.
-    installed: BTreeMap<Vip, Instant>,
+    installed: Map<Vip, Instant>,
     /// The wanted routes at the last reconciliation.
-    wanted: BTreeSet<Vip>,
+    wanted: Set<Vip>,
     /// The last error.
     failure: Option<String>,
 }
 
+/// The routes that a reconciliation considers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    /// Those that have changed since the last one. The table is not listed.
+    Changed,
+    All,
+}
+
 /// The task that adds and removes routes.
 #[derive(Debug)]
-pub struct RouteInstaller {
+pub(crate) struct RouteInstaller {
     table: net::Table,
     host: Addresses,
     /// Whether every route of our protocol is ours.
     clean: bool,
     /// Used to postpone cleaning until all claims are known.
-    facts: watch::Receiver<Facts>,
+    facts: publish::Receiver<Facts>,
     /// VIPs whose routes this process manages, even if a previous run added them.
     managed: BTreeSet<Vip>,
-    wanted: watch::Receiver<BTreeSet<Vip>>,
-    routes: watch::Sender<InstalledRoutes>,
+    /// VIPs that have a route with our protocol, but are not wanted and were left in place.
+    strays: BTreeSet<Vip>,
+    wanted: publish::Receiver<Set<Vip>>,
+    routes: publish::Sender<InstalledRoutes>,
     log_throttle: LogThrottle,
 }
 
 impl TableBackend {
     /// Creates the backend and its task. Stale routes to `vips` from a previous run are removed.
-    #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         table: net::Table,
         clean: bool,
         host: Addresses,
         vips: &[Vip],
-        facts: watch::Receiver<Facts>,
+        facts: publish::Receiver<Facts>,
     ) -> (Self, RouteInstaller) {
-        let (wanted, wanted_rx) = watch::channel(BTreeSet::new());
-        let (routes, routes_rx) = watch::channel(InstalledRoutes::default());
-        let backend = Self { name: format!("table {}", table.id), wanted, terms: BTreeMap::new(), routes: routes_rx };
-        let managed = vips.iter().copied().collect();
-        let log_throttle = LogThrottle::default();
-        (backend, RouteInstaller { table, host, clean, facts, managed, wanted: wanted_rx, routes, log_throttle })
+        let (wanted, wanted_rx) = publish::channel(Set::new());
+        let (routes, routes_rx) = publish::channel(InstalledRoutes::default());
+        let backend = Self::with_channels(table.id, wanted, routes_rx);
+
+        let installer = RouteInstaller {
+            table,
+            host,
+            clean,
+            facts,
+            managed: vips.iter().copied().collect(),
+            strays: BTreeSet::new(),
+            wanted: wanted_rx,
+            routes,
+            log_throttle: LogThrottle::default(),
+        };
+        (backend, installer)
+    }
+
+    fn with_channels(id: u32, wanted: publish::Sender<Set<Vip>>, routes: publish::Receiver<InstalledRoutes>) -> Self {
+        Self {
+            name: format!("table {id}"),
+            wanted,
+            routes,
+            applied: Directives::default(),
+            known: InstalledRoutes::default(),
+            status: BackendStatus::default(),
+        }
+    }
+
+    /// Updates the status of one VIP.
+    fn report(&mut self, vip: Vip) {
+        let announcement = self.applied.announcement(&vip);
+        let since = self.known.installed.get(&vip);
+        // The task may be adding the route right now.
+        let is_in_flight = announcement.is_some() != self.known.wanted.contains(&vip);
+        let is_missing = announcement.is_some() && since.is_none();
+        let failure = if is_missing { self.known.failure.as_ref() } else { None };
+
+        self.status.outstanding.put(vip, since.is_some() || is_in_flight);
+        self.status.advertised.put(vip, since.and(announcement).and_then(|announcement| announcement.term));
+        self.status.recipients.put(vip, since.map(|since| vec![Recipient { name: self.name.clone(), since: *since }]));
+        self.status.warnings.put(vip, failure.map(|failure| format!("failed to {failure}")));
     }
 }
 
 impl Backend for TableBackend {
     fn apply(&mut self, directives: &Directives) {
-        self.terms.clear();
-        let mut wanted = BTreeSet::new();
-        for (vip, directive) in directives {
-            if let Directive::Announce(announcement) = directive {
-                wanted.insert(*vip);
-                if let Some(term) = announcement.term {
-                    self.terms.insert(*vip, term);
-                }
-            }
+        let previous = std::mem::replace(&mut self.applied, directives.clone());
+        let mut wanted = Set::clone(&self.wanted.get());
+        for &vip in directives.vips.changed_keys(&previous.vips) {
+            wanted.put(vip, directives.announcement(&vip).is_some());
+            self.report(vip);
         }
-        publish::set(&self.wanted, wanted);
+        self.wanted.set(wanted);
     }
 
     fn status(&mut self) -> Option<BackendStatus> {
-        let routes = self.routes.borrow_and_update().clone();
-        let wanted = self.wanted.borrow().clone();
-        let mut status = BackendStatus::default();
-
-        for (vip, since) in &routes.installed {
-            status.outstanding.insert(*vip);
-            status.recipients.insert(*vip, vec![Recipient { name: self.name.clone(), since: *since }]);
-            if let Some(term) = self.terms.get(vip) {
-                status.advertised.insert(*vip, *term);
-            }
+        let routes = self.routes.get_and_update();
+        let previous = std::mem::replace(&mut self.known, InstalledRoutes::clone(&routes));
+        let mut changed: BTreeSet<Vip> = routes.installed.changed_keys(&previous.installed).copied().collect();
+        changed.extend(routes.wanted.changed_keys(&previous.wanted));
+        if routes.failure != previous.failure {
+            changed.extend(self.applied.vips.keys());
         }
-        if routes.wanted != wanted {
-            // The task may be adding a route right now.
-            status.outstanding.extend(routes.wanted.union(&wanted));
+        for vip in changed {
+            self.report(vip);
         }
-        if let Some(failure) = &routes.failure {
-            for vip in wanted.iter().filter(|vip| !routes.installed.contains_key(vip)) {
-                status.warnings.insert(*vip, format!("failed to {failure}"));
-            }
-        }
-        Some(status)
+        Some(self.status.clone())
     }
 
     async fn changed(&mut self) -> bool {
@@ -128,17 +161,22 @@ impl RouteInstaller {
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub async fn run(mut self) -> std::io::Result<()> {
+    pub(crate) async fn run(mut self) -> std::io::Result<()> {
         let mut timer = Timer::new()?;
         let mut monitor = Monitor::open(Subject::Routes { protocol: self.table.protocol });
+        let mut verify_at = now();
         loop {
-            let wanted = self.wanted.borrow_and_update().clone();
-            self.managed.extend(&wanted);
-            let failure = match with_timeout(KERNEL_TIMEOUT, self.reconcile(&wanted)).await {
-                Ok(Ok(())) => None,
-                Ok(Err(error)) => Some(error.to_string()),
-                Err(timeout) => Some(timeout.to_string()),
-            };
+            let wanted = Set::clone(&self.wanted.get_and_update());
+            self.managed.extend(wanted.changed_keys(&self.routes.get().wanted));
+            let mut scope =
+                if now() < verify_at && self.routes.get().failure.is_none() { Scope::Changed } else { Scope::All };
+            let mut failure = self.attempt(&wanted, scope).await;
+            // Another program may have changed the table since it was listed.
+            if failure.is_some() && scope == Scope::Changed {
+                scope = Scope::All;
+                failure = self.attempt(&wanted, scope).await;
+            }
+
             if let Some(reason) = &failure
                 && self.log_throttle.should_log(now(), reason)
             {
@@ -150,47 +188,69 @@ impl RouteInstaller {
                 );
             }
 
-            let pause = if failure.is_some() { RETRY_INTERVAL } else { VERIFY_INTERVAL };
-            let next = now() + pause;
-            publish::change(&self.routes, |routes| {
+            if scope == Scope::All {
+                verify_at = now() + if failure.is_some() { RETRY_INTERVAL } else { VERIFY_INTERVAL };
+            }
+            self.routes.update(|routes| {
                 routes.wanted = wanted;
                 routes.failure = failure;
             });
 
             tokio::select! {
                 changed = self.wanted.changed() => if changed.is_err() { return Ok(()) },
-                () = monitor.changed() => {}
-                () = timer.until(Some(next)) => {}
+                () = monitor.changed() => verify_at = now(),
+                () = timer.until(Some(verify_at)) => {}
             }
         }
     }
 
-    /// The VIPs whose routes survive cleaning, or `None` if the table is not to be cleaned now.
-    fn kept(&self) -> Option<VipSet> {
-        if !self.clean {
-            return None;
+    /// Returns the failure, as a fragment that fits after "failed to ".
+    async fn attempt(&mut self, wanted: &Set<Vip>, scope: Scope) -> Option<String> {
+        match with_timeout(KERNEL_TIMEOUT, self.reconcile(wanted, scope)).await {
+            Ok(Ok(())) => None,
+            Ok(Err(error)) => Some(error.to_string()),
+            Err(timeout) => Some(timeout.to_string()),
         }
-        // Until all claims are known, any route may belong to a Service that is not listed yet.
-        let facts = self.facts.borrow();
-        if facts.is_incomplete {
-            return None;
-        }
-        let (kept, _) = desired(&facts, now());
-        Some(kept)
     }
 
-    async fn reconcile(&self, wanted: &BTreeSet<Vip>) -> Result<(), net::Error> {
-        let installed = self.installed().await?;
-        let kept = self.kept();
-        let is_orphan = |vip: &Vip| kept.as_ref().is_some_and(|kept| !kept.contains_key(vip));
-        let unwanted = installed.difference(wanted);
-        let removed = addresses(unwanted.filter(|vip| self.managed.contains(vip) || is_orphan(vip)));
-        let mut added = addresses(wanted.difference(&installed));
+    /// Whether cleaning removes the route of a VIP that this process has never wanted.
+    fn is_orphan(&self, vip: Vip) -> bool {
+        let facts = self.facts.get();
+        // Until all claims are known, any route may belong to a Service that is not listed yet.
+        self.clean && !facts.is_incomplete && facts.desired(vip, now()).is_none()
+    }
+
+    /// The VIPs in this scope, and those of them that have a route.
+    async fn survey(&self, wanted: &Set<Vip>, scope: Scope) -> Result<(BTreeSet<Vip>, BTreeSet<Vip>), net::Error> {
+        let last = self.routes.get();
+        if scope == Scope::All {
+            let present = self.installed().await?;
+            let vips = present.iter().chain(wanted).chain(last.installed.keys()).copied().collect();
+            return Ok((vips, present));
+        }
+
+        let vips: BTreeSet<Vip> = wanted.changed_keys(&last.wanted).chain(&self.strays).copied().collect();
+        let has_route = |vip: &Vip| last.installed.contains_key(vip) || self.strays.contains(vip);
+        let present = vips.iter().copied().filter(has_route).collect();
+        Ok((vips, present))
+    }
+
+    async fn reconcile(&mut self, wanted: &Set<Vip>, scope: Scope) -> Result<(), net::Error> {
+        let (vips, present) = self.survey(wanted, scope).await?;
+        let (mut installed, unwanted): (BTreeSet<Vip>, BTreeSet<Vip>) =
+            vips.iter().partition(|vip| wanted.contains(*vip));
+        let (removed, strays): (BTreeSet<Vip>, BTreeSet<Vip>) =
+            unwanted.intersection(&present).partition(|vip| self.managed.contains(*vip) || self.is_orphan(**vip));
+        self.strays = strays;
+        let removed = addresses(removed.iter());
+        let mut added = addresses(installed.difference(&present));
 
         self.table.remove(&self.host, &removed).await?;
         let outcome = self.table.add(&self.host, &added).await;
         // After an error, only the kernel knows which routes were added.
-        let installed = if outcome.is_ok() { wanted.clone() } else { &self.installed().await? & wanted };
+        if outcome.is_err() {
+            installed = &self.installed().await? & &installed;
+        }
         added.retain(|address| installed.contains(&Vip::new(*address)));
 
         for address in &removed {
@@ -201,10 +261,10 @@ impl RouteInstaller {
         }
 
         let now = now();
-        publish::change(&self.routes, |routes| {
-            routes.installed.retain(|vip, _| installed.contains(vip));
-            for vip in installed {
-                routes.installed.entry(vip).or_insert(now);
+        self.routes.update(|routes| {
+            for vip in vips {
+                let since = routes.installed.get(&vip).copied().unwrap_or(now);
+                routes.installed.put(vip, installed.contains(&vip).then_some(since));
             }
         });
         outcome
@@ -218,4 +278,46 @@ impl RouteInstaller {
 
 fn addresses<'a>(vips: impl Iterator<Item = &'a Vip>) -> Vec<IpAddr> {
     vips.map(|vip| vip.address()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+    use crate::announcer::Directive;
+    use crate::base::time::Until;
+    use crate::base::vip::Announcement;
+
+    #[test]
+    fn the_status_agrees_with_that_of_a_new_backend() {
+        let mut random = rand::rngs::StdRng::seed_from_u64(1);
+        let routes = publish::Sender::new(InstalledRoutes::default());
+        let new_backend = || TableBackend::with_channels(198, publish::Sender::default(), routes.subscribe());
+        let mut backend = new_backend();
+        let mut directives = Directives::default();
+        for step in 0..1000 {
+            let vip = Vip::new([192, 0, 2, random.random_range(0..4)].into());
+            let announcement =
+                Announcement { term: Some(random.random_range(1..3)), ..Announcement::new(Until::Forever) };
+            let mut observed = InstalledRoutes::clone(&routes.get());
+            match random.random_range(0..4) {
+                0 => _ = directives.vips.put(vip, random.random_bool(0.5).then_some(Directive::Announce(announcement))),
+                1 => {
+                    _ = observed
+                        .installed
+                        .put(vip, random.random_bool(0.5).then_some(Instant::from_boot(Duration::ZERO)))
+                }
+                2 => observed.wanted = Set::clone(&backend.wanted.get()),
+                _ => observed.failure = random.random_bool(0.3).then(|| "add".to_owned()),
+            }
+            routes.set(observed);
+
+            let mut fresh = new_backend();
+            fresh.apply(&directives);
+            backend.apply(&directives);
+            assert_eq!(backend.status(), fresh.status(), "step {step}");
+            assert_eq!(backend.wanted.get(), fresh.wanted.get(), "step {step}");
+        }
+    }
 }

@@ -1,19 +1,20 @@
 //! Runs the announcer against a fake kernel that records its calls.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::channel::mpsc;
-use tokio::sync::watch;
 
 use super::binder::Outcomes;
 use super::{Announcer, Backend, Binder, Directive, Directives};
 use crate::base::clock::now;
+use crate::base::keyed::Map;
 use crate::base::observed::{AnnouncerState, BackendStatus, BindFailure};
+use crate::base::publish;
 use crate::base::time::Until;
-use crate::base::vip::{Claim, Facts, Leftovers, Mandate, Nodes, ObjectName, Owner, Preference, Tenure, Vip};
+use crate::base::vip::{Claim, Facts, Grant, Leftovers, Nodes, ObjectName, Owner, Preference, Tenure, Vip, by_address};
 use crate::host::net::{Binding, Form};
 
 /// A binder that records its calls in order.
@@ -22,7 +23,7 @@ struct FakeKernel {
     calls: Arc<Mutex<Vec<String>>>,
     refuse: bool,
     /// Bind calls return only while this is set.
-    answers: watch::Sender<bool>,
+    answers: publish::Sender<bool>,
     /// The results of leftover checks, last first. Further checks find nothing.
     left: Arc<Mutex<Vec<Result<bool, &'static str>>>>,
     sharing: Sharing,
@@ -103,17 +104,17 @@ impl Binder for FakeKernel {
 
 /// A backend that exposes its directives, and reports the status that the test sets.
 struct FakeBackend {
-    routes: watch::Sender<Directives>,
-    status: watch::Receiver<BackendStatus>,
+    routes: publish::Sender<Directives>,
+    status: publish::Receiver<BackendStatus>,
 }
 
 impl Backend for FakeBackend {
     fn apply(&mut self, directives: &Directives) {
-        self.routes.send_replace(directives.clone());
+        self.routes.send(directives.clone());
     }
 
     fn status(&mut self) -> Option<BackendStatus> {
-        Some(self.status.borrow_and_update().clone())
+        Some(BackendStatus::clone(&self.status.get_and_update()))
     }
 
     async fn changed(&mut self) -> bool {
@@ -125,29 +126,29 @@ fn vip() -> Vip {
     Vip::new("192.0.2.1".parse().unwrap())
 }
 
-fn facts(mandate: Mandate) -> Facts {
-    let claims = vec![Claim::new(vip(), Nodes::Fit)];
-    Facts { claims, mandates: [(Nodes::Fit, mandate)].into(), ..Facts::default() }
+fn facts(grant: Grant) -> Facts {
+    let claims = vec![Claim::new(vip(), Nodes::Healthy)];
+    Facts { control_plane: claims.into(), grants: [(Nodes::Healthy, grant)].into(), ..Facts::default() }
 }
 
 fn advertise(until: Until) -> Facts {
-    facts(Mandate::Speak { until, term: None, tenure: Tenure::Settled, preference: Preference::default() })
+    facts(Grant::Advertise { until, term: None, tenure: Tenure::Settled, preference: Preference::default() })
 }
 
 fn holder(lasting: Duration) -> Facts {
     advertise(Until::At(now() + lasting))
 }
 
-fn silent(leftovers: Leftovers) -> Facts {
-    facts(Mandate::Silent(leftovers))
+fn withdraw(leftovers: Leftovers) -> Facts {
+    facts(Grant::Withdraw(leftovers))
 }
 
 struct Harness {
     kernel: FakeKernel,
-    facts: watch::Sender<Facts>,
-    status: watch::Sender<BackendStatus>,
-    routes: watch::Receiver<Directives>,
-    state: watch::Receiver<AnnouncerState>,
+    facts: publish::Sender<Facts>,
+    status: publish::Sender<BackendStatus>,
+    routes: publish::Receiver<Directives>,
+    state: publish::Receiver<AnnouncerState>,
     removals: mpsc::UnboundedSender<Option<IpAddr>>,
 }
 
@@ -157,11 +158,11 @@ fn start(first: Facts, leftover: BTreeSet<Vip>, refuse: bool) -> Harness {
 
 fn start_with(first: Facts, leftover: BTreeSet<Vip>, refuse: bool, sharing: Sharing) -> Harness {
     let (calls, left, shared) = Default::default();
-    let kernel = FakeKernel { calls, refuse, answers: watch::Sender::new(true), left, sharing, shared };
+    let kernel = FakeKernel { calls, refuse, answers: publish::Sender::new(true), left, sharing, shared };
     let (removals, removals_rx) = mpsc::unbounded();
-    let (facts, facts_rx) = watch::channel(first);
-    let (status, status_rx) = watch::channel(BackendStatus::default());
-    let (directives, routes) = watch::channel(Directives::new());
+    let (facts, facts_rx) = publish::channel(first);
+    let (status, status_rx) = publish::channel(BackendStatus::default());
+    let (directives, routes) = publish::channel(Directives::default());
     let backend = FakeBackend { routes: directives, status: status_rx };
     let (announcer, state) = Announcer::new(kernel.clone(), leftover, true, facts_rx, backend, removals_rx);
     tokio::spawn(announcer.run());
@@ -170,8 +171,8 @@ fn start_with(first: Facts, leftover: BTreeSet<Vip>, refuse: bool, sharing: Shar
 
 /// The deadline with which the VIP is advertised.
 fn until(routes: &Directives) -> Option<Until> {
-    match routes.get(&vip())? {
-        Directive::Announce(announcement) => Some(announcement.until),
+    match routes.vips.get(&vip())? {
+        Directive::Announce(announcement) => Some(announcement.until(&routes.deadlines)),
         Directive::KeepLeftover | Directive::HandsOff => None,
     }
 }
@@ -196,17 +197,17 @@ impl Harness {
 
 #[tokio::test]
 async fn binds_then_announces_and_unbinds_only_after_delivery() {
-    let mut harness = start(silent(Leftovers::Keep), BTreeSet::new(), false);
-    harness.facts.send_replace(holder(Duration::from_secs(60)));
+    let mut harness = start(withdraw(Leftovers::Keep), BTreeSet::new(), false);
+    harness.facts.send(holder(Duration::from_secs(60)));
     harness.announced(true).await;
     assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1"]);
 
-    harness.status.send_replace(BackendStatus { outstanding: [vip()].into(), ..BackendStatus::default() });
-    harness.facts.send_replace(silent(Leftovers::Remove));
+    harness.status.send(BackendStatus { outstanding: [vip()].into(), ..BackendStatus::default() });
+    harness.facts.send(withdraw(Leftovers::Remove));
     harness.announced(false).await;
     assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1"]);
 
-    harness.status.send_replace(BackendStatus::default());
+    harness.status.send(BackendStatus::default());
     harness.bound(false).await;
     assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1", "unbind 192.0.2.1"]);
 }
@@ -229,18 +230,18 @@ async fn an_address_that_cannot_be_bound_is_never_announced() {
         }
     })
     .await;
-    let refused = BTreeMap::from([(vip(), BindFailure { text: "refused".to_owned(), is_everywhere: false })]);
+    let refused = Map::from([(vip(), BindFailure { text: "refused".to_owned(), is_everywhere: false })]);
     within_deadline("reason", harness.state.wait_for(|state| state.failures == refused)).await.unwrap();
-    harness.facts.send_replace(silent(Leftovers::Remove));
+    harness.facts.send(withdraw(Leftovers::Remove));
     harness.bound(false).await;
-    assert_eq!(until(&harness.routes.borrow_and_update()), None);
+    assert_eq!(until(&harness.routes.get_and_update()), None);
 }
 
 #[tokio::test]
 async fn a_leftover_is_removed_for_another_node_but_not_for_another_process() {
-    let mut harness = start(silent(Leftovers::Foreign), BTreeSet::from([vip()]), false);
-    harness.facts.send_replace(silent(Leftovers::Keep));
-    harness.facts.send_replace(silent(Leftovers::Remove));
+    let mut harness = start(withdraw(Leftovers::Foreign), BTreeSet::from([vip()]), false);
+    harness.facts.send(withdraw(Leftovers::Keep));
+    harness.facts.send(withdraw(Leftovers::Remove));
     harness.bound(false).await;
     assert_eq!(harness.kernel.calls(), ["unbind 192.0.2.1"]);
 }
@@ -249,9 +250,9 @@ async fn a_leftover_is_removed_for_another_node_but_not_for_another_process() {
 async fn a_leftover_is_found_when_its_vip_is_claimed() {
     let mut harness = start(Facts::default(), BTreeSet::new(), false);
     *harness.kernel.left.lock().unwrap() = vec![Ok(true), Err("no answer")];
-    harness.facts.send_replace(silent(Leftovers::Keep));
+    harness.facts.send(withdraw(Leftovers::Keep));
     harness.bound(true).await;
-    harness.facts.send_replace(silent(Leftovers::Remove));
+    harness.facts.send(withdraw(Leftovers::Remove));
     harness.bound(false).await;
     assert_eq!(harness.kernel.calls(), ["unbind 192.0.2.1"]);
 }
@@ -260,7 +261,7 @@ async fn a_leftover_is_found_when_its_vip_is_claimed() {
 async fn a_blocked_kernel_delays_neither_renewal_nor_withdrawal() {
     let mut harness = start(holder(Duration::from_secs(60)), BTreeSet::new(), false);
     harness.announced(true).await;
-    harness.kernel.answers.send_replace(false);
+    harness.kernel.answers.send(false);
     harness.removals.unbounded_send(Some(vip().address())).unwrap();
     within_deadline("verification", async {
         while harness.kernel.calls().len() < 2 {
@@ -270,13 +271,13 @@ async fn a_blocked_kernel_delays_neither_renewal_nor_withdrawal() {
     .await;
     for seconds in [70, 80] {
         let end = Until::At(now() + Duration::from_secs(seconds));
-        harness.facts.send_replace(advertise(end));
+        harness.facts.send(advertise(end));
         within_deadline("renewal", harness.routes.wait_for(|routes| until(routes) == Some(end))).await.unwrap();
     }
-    harness.facts.send_replace(silent(Leftovers::Remove));
+    harness.facts.send(withdraw(Leftovers::Remove));
     harness.announced(false).await;
     assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1", "bind 192.0.2.1"]);
-    harness.kernel.answers.send_replace(true);
+    harness.kernel.answers.send(true);
     harness.bound(false).await;
     assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1", "bind 192.0.2.1", "unbind 192.0.2.1"]);
 }
@@ -285,7 +286,7 @@ async fn a_blocked_kernel_delays_neither_renewal_nor_withdrawal() {
 async fn only_the_first_bind_in_a_new_cluster_is_probed() {
     let until = Until::At(now() + Duration::from_secs(60));
     let preference = Preference::default();
-    let first = Mandate::Speak { until, term: Some(7), tenure: Tenure::First, preference };
+    let first = Grant::Advertise { until, term: Some(7), tenure: Tenure::First, preference };
     let mut harness = start(facts(first), BTreeSet::new(), false);
     harness.bound(true).await;
     // Notifications were lost, so the address may be missing.
@@ -303,18 +304,18 @@ async fn only_the_first_bind_in_a_new_cluster_is_probed() {
 async fn a_successors_announcement_completes_a_handover() {
     let advertise = |tenure| {
         let until = Until::At(now() + Duration::from_secs(60));
-        facts(Mandate::Speak { until, term: Some(7), tenure, preference: Preference::default() })
+        facts(Grant::Advertise { until, term: Some(7), tenure, preference: Preference::default() })
     };
     let mut harness = start(advertise(Tenure::Settled), BTreeSet::new(), false);
     harness.announced(true).await;
     // A previous leader or an unknown host claims it: the address stays.
-    harness.status.send_replace(BackendStatus { contested: [vip()].into(), ..BackendStatus::default() });
-    harness.facts.send_replace(advertise(Tenure::Ending));
+    harness.status.send(BackendStatus { contested: [vip()].into(), ..BackendStatus::default() });
+    harness.facts.send(advertise(Tenure::Ending));
     harness.bound(false).await;
     harness.announced(false).await;
-    harness.status.send_replace(BackendStatus::default());
+    harness.status.send(BackendStatus::default());
     // The handover is cancelled.
-    harness.facts.send_replace(advertise(Tenure::Settled));
+    harness.facts.send(advertise(Tenure::Settled));
     harness.announced(true).await;
     assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1", "unbind 192.0.2.1", "bind 192.0.2.1"]);
 }
@@ -323,7 +324,7 @@ async fn a_successors_announcement_completes_a_handover() {
 async fn an_address_that_expires_while_another_process_holds_the_lease_is_reported_as_unbound() {
     let mut harness = start(holder(Duration::from_secs(60)), BTreeSet::new(), false);
     harness.announced(true).await;
-    harness.facts.send_replace(silent(Leftovers::Foreign));
+    harness.facts.send(withdraw(Leftovers::Foreign));
     harness.announced(false).await;
     harness.removals.unbounded_send(Some(vip().address())).unwrap();
     harness.bound(false).await;
@@ -335,14 +336,21 @@ fn numbered(number: u32) -> Vip {
 }
 
 fn service(number: u32) -> Claim {
-    Claim { owner: Owner::Service(ObjectName::new("default", "web")), ..Claim::new(numbered(number), Nodes::Fit) }
+    Claim { owner: Owner::Service(ObjectName::new("default", "web")), ..Claim::new(numbered(number), Nodes::Healthy) }
 }
 
 /// The facts of a leader in term 7.
 fn leader(claims: Vec<Claim>) -> Facts {
     let until = Until::At(now() + Duration::from_secs(60));
     let preference = Preference::default();
-    Facts { claims, ..facts(Mandate::Speak { until, term: Some(7), tenure: Tenure::Settled, preference }) }
+    with_claims(claims, facts(Grant::Advertise { until, term: Some(7), tenure: Tenure::Settled, preference }))
+}
+
+/// Replaces the claims of `facts`.
+fn with_claims(claims: Vec<Claim>, facts: Facts) -> Facts {
+    let (control_plane, services): (Vec<Claim>, Vec<Claim>) =
+        claims.into_iter().partition(|claim| claim.owner.is_control_plane());
+    Facts { control_plane: control_plane.into(), services: by_address(services), ..facts }
 }
 
 impl Harness {
@@ -357,15 +365,15 @@ impl Harness {
 
 #[tokio::test]
 async fn a_takeover_probes_no_batch_and_later_claims_are_probed_only_if_new() {
-    let control_plane = |number| Claim::new(numbered(number), Nodes::Fit);
+    let control_plane = |number| Claim::new(numbered(number), Nodes::Healthy);
     let mut claims: Vec<Claim> = (0..1100).map(control_plane).chain((1100..2200).map(service)).collect();
     let mut harness = start(leader(claims.clone()), BTreeSet::new(), false);
-    harness.status.send_replace(BackendStatus { advertised: [(numbered(0), 7)].into(), ..BackendStatus::default() });
+    harness.status.send(BackendStatus { advertised: [(numbered(0), 7)].into(), ..BackendStatus::default() });
     harness.bound_count(2200).await;
     assert_eq!(harness.probed(), [""; 0]);
 
     claims.extend([control_plane(2560), service(2561), Claim { is_new: true, ..service(2562) }]);
-    harness.facts.send_replace(leader(claims));
+    harness.facts.send(leader(claims));
     harness.bound_count(2203).await;
     assert_eq!(harness.probed(), ["bind 10.0.10.0 if it is free", "bind 10.0.10.2 if it is free"]);
 }
@@ -374,9 +382,9 @@ async fn a_takeover_probes_no_batch_and_later_claims_are_probed_only_if_new() {
 async fn an_address_is_probed_again_for_a_later_service() {
     let mut harness = start(leader(Vec::new()), BTreeSet::new(), false);
     for _ in 0..2 {
-        harness.facts.send_replace(leader(vec![Claim { is_new: true, ..service(2562) }]));
+        harness.facts.send(leader(vec![Claim { is_new: true, ..service(2562) }]));
         harness.bound_count(1).await;
-        harness.facts.send_replace(leader(Vec::new()));
+        harness.facts.send(leader(Vec::new()));
         harness.bound_count(0).await;
     }
     assert_eq!(harness.probed(), ["bind 10.0.10.2 if it is free"; 2]);
@@ -384,8 +392,8 @@ async fn an_address_is_probed_again_for_a_later_service() {
 
 /// A control-plane VIP and `services` Services, whose lease lasts this long.
 fn with_services(services: u32, lasting: Duration) -> Facts {
-    let claims = [Claim::new(vip(), Nodes::Fit)].into_iter().chain((0..services).map(service)).collect();
-    Facts { claims, ..holder(lasting) }
+    let claims = [Claim::new(vip(), Nodes::Healthy)].into_iter().chain((0..services).map(service)).collect();
+    with_claims(claims, holder(lasting))
 }
 
 impl Harness {
@@ -409,7 +417,7 @@ async fn many_services_cost_one_renewal_and_the_control_plane_is_bound_first() {
     let mut harness =
         start_with(with_services(1500, Duration::from_secs(60)), BTreeSet::new(), false, Sharing::Supported);
     harness.bound_count(1501).await;
-    harness.facts.send_replace(with_services(1500, Duration::from_secs(120)));
+    harness.facts.send(with_services(1500, Duration::from_secs(120)));
     harness.called("renew 2").await;
     let mut calls = harness.kernel.calls();
     // On a slow machine, rounding can make further renewals worthwhile.
@@ -423,11 +431,11 @@ async fn crossing_the_threshold_moves_addresses_without_unbinding_them() {
     let mut harness = start_with(with_services(64, minute), BTreeSet::new(), false, Sharing::Supported);
     harness.bound_count(65).await;
     assert_eq!(harness.count("share"), 0);
-    harness.facts.send_replace(with_services(65, minute));
+    harness.facts.send(with_services(65, minute));
     harness.bound_count(66).await;
     assert_eq!(harness.kernel.shared.lock().unwrap().len(), 65);
     harness.kernel.calls.lock().unwrap().clear();
-    harness.facts.send_replace(with_services(64, minute));
+    harness.facts.send(with_services(64, minute));
     harness.called("bind 10.0.0.63").await;
     assert_eq!((harness.count("bind"), harness.count("unbind"), harness.count("unbind 10.0.0.64")), (64, 1, 1));
 }
@@ -437,7 +445,7 @@ async fn addresses_that_cannot_share_a_lifetime_are_renewed_separately() {
     let mut harness =
         start_with(with_services(100, Duration::from_secs(60)), BTreeSet::new(), false, Sharing::Unsupported);
     harness.bound_count(101).await;
-    harness.facts.send_replace(with_services(100, Duration::from_secs(120)));
+    harness.facts.send(with_services(100, Duration::from_secs(120)));
     harness.called("renew 101").await;
     assert_eq!(harness.count("share"), 1);
 }
@@ -445,11 +453,10 @@ async fn addresses_that_cannot_share_a_lifetime_are_renewed_separately() {
 #[tokio::test]
 async fn shared_addresses_that_are_left_in_place_stay_until_their_lifetime_ends() {
     let first = with_services(100, Duration::from_secs(4));
-    let end =
-        first.mandates.values().find_map(|m| if let Mandate::Speak { until, .. } = m { until.end() } else { None });
+    let end = first.grants.values().find_map(|grant| grant.until()?.end());
     let mut harness = start_with(first.clone(), BTreeSet::new(), false, Sharing::Supported);
     harness.bound_count(101).await;
-    harness.facts.send_replace(Facts { claims: first.claims, ..silent(Leftovers::Foreign) });
+    harness.facts.send(Facts { grants: withdraw(Leftovers::Foreign).grants, ..first });
     harness.bound_count(1).await;
     assert!(Some(now() + crate::base::time::LATE) >= end);
 }
@@ -459,25 +466,25 @@ async fn a_slow_job_does_not_delay_the_renewal_of_the_shared_lifetime() {
     let mut harness =
         start_with(with_services(100, Duration::from_secs(60)), BTreeSet::new(), false, Sharing::Supported);
     harness.bound_count(101).await;
-    harness.kernel.answers.send_replace(false);
+    harness.kernel.answers.send(false);
     harness.kernel.calls.lock().unwrap().clear();
     harness.removals.unbounded_send(None).unwrap();
     harness.called("bind 192.0.2.1").await;
     harness.kernel.calls.lock().unwrap().clear();
-    harness.facts.send_replace(with_services(100, Duration::from_secs(120)));
+    harness.facts.send(with_services(100, Duration::from_secs(120)));
     harness.called("renew 1").await;
 }
 
 #[tokio::test]
 async fn an_unmarked_address_is_removed_if_its_service_is_deleted_before_the_check() {
     let mut first = holder(Duration::from_secs(60));
-    first.claims.push(Claim { nodes: Nodes::All, ..service(1) });
+    first.services.insert(numbered(1), [Claim { nodes: Nodes::All, ..service(1) }].into());
     let harness = start(first, BTreeSet::new(), false);
-    harness.kernel.answers.send_replace(false);
+    harness.kernel.answers.send(false);
     harness.kernel.left.lock().unwrap().push(Ok(true));
     harness.called("bind 192.0.2.1").await;
-    harness.facts.send_replace(holder(Duration::from_secs(60)));
-    harness.kernel.answers.send_replace(true);
+    harness.facts.send(holder(Duration::from_secs(60)));
+    harness.kernel.answers.send(true);
     harness.called("unbind 10.0.0.1").await;
 }
 
@@ -485,7 +492,7 @@ async fn an_unmarked_address_is_removed_if_its_service_is_deleted_before_the_che
 async fn the_renewal_of_a_lease_without_claims_is_not_passed_to_the_backends() {
     let mut harness = start(holder(Duration::from_secs(60)), BTreeSet::new(), false);
     harness.announced(true).await;
-    harness.facts.send_modify(|facts| facts.mandates.extend([(Nodes::All, Mandate::Silent(Leftovers::Remove))]));
+    harness.facts.update(|facts| facts.grants.extend([(Nodes::All, Grant::Withdraw(Leftovers::Remove))]));
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }

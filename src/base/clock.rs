@@ -35,6 +35,8 @@ pub fn wall() -> Duration {
 #[derive(Debug)]
 pub struct Timer {
     fd: AsyncFd<rustix::fd::OwnedFd>,
+    /// The deadline that the kernel has. A loop mostly waits for the same one again, which then needs no system call.
+    armed: Option<Instant>,
 }
 
 impl Timer {
@@ -46,12 +48,13 @@ impl Timer {
         let fd = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
         #[expect(deprecated, reason = "an OwnedFd is the sound case; the replacement is an unsafe function")]
         let fd = AsyncFd::new(fd)?;
-        Ok(Self { fd })
+        Ok(Self { fd, armed: None })
     }
 
     /// Waits until `deadline`, or forever if it is `None`. Cancel-safe; the next call may use any deadline.
     pub async fn until(&mut self, deadline: Option<Instant>) {
         let Some(deadline) = deadline else {
+            self.disarm();
             return std::future::pending().await;
         };
         while now() < deadline {
@@ -64,8 +67,24 @@ impl Timer {
         }
     }
 
-    fn arm(&self, deadline: Instant) -> io::Result<()> {
-        let at = deadline.since_boot();
+    fn arm(&mut self, deadline: Instant) -> io::Result<()> {
+        if self.armed != Some(deadline) {
+            self.set(deadline.since_boot())?;
+            self.armed = Some(deadline);
+        }
+        Ok(())
+    }
+
+    /// Prevents a wakeup for a deadline that nobody waits for any more.
+    fn disarm(&mut self) {
+        if self.armed.take().is_some_and(|deadline| now() < deadline) {
+            // If this fails, the timer only fires once more.
+            let _ = self.set(Duration::ZERO);
+        }
+    }
+
+    /// Sets the expiry. Zero disarms the timer.
+    fn set(&self, at: Duration) -> io::Result<()> {
         let spec = Itimerspec {
             it_interval: Timespec { tv_sec: 0, tv_nsec: 0 },
             it_value: Timespec {

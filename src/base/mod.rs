@@ -5,6 +5,8 @@ pub(crate) mod backoff;
 pub(crate) mod clock;
 #[cfg(feature = "daemon")]
 pub(crate) mod files;
+#[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon follows changes"))]
+pub(crate) mod keyed;
 #[cfg(feature = "daemon")]
 pub(crate) mod memory;
 #[cfg(feature = "daemon")]
@@ -16,4 +18,5 @@ pub(crate) mod publish;
 pub(crate) mod tasks;
 pub(crate) mod text;
 pub(crate) mod time;
+#[cfg_attr(not(feature = "daemon"), allow(dead_code, unused_imports, reason = "only the daemon places and announces"))]
 pub(crate) mod vip;

@@ -1,9 +1,10 @@
 //! The settings of a BGP peer, which the configuration produces and the BGP and BFD implementations consume.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use secrecy::SecretString;
@@ -107,6 +108,36 @@ impl PeerSettings {
     pub fn description(&self) -> Option<&str> {
         self.description.as_deref()
     }
+}
+
+/// The name of the API object that declares a peer.
+pub(crate) type PeerName = Arc<str>;
+
+/// The names by which routes select one session. Peers that only flags configure have none.
+pub(crate) type PeerNames = Arc<BTreeSet<PeerName>>;
+
+/// Why the speaker has rejected a declared peer, or does not honour all of its settings.
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reads BGPPeers"))]
+pub(crate) type PeerProblems = BTreeMap<PeerName, String>;
+
+/// A peer of this node that an API object declares. It has its own values for what flags set for all peers.
+#[derive(Clone, Debug)]
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reads BGPPeers"))]
+pub(crate) struct DeclaredPeer {
+    pub(crate) name: PeerName,
+    pub(crate) settings: PeerSettings,
+    pub(crate) local_as: u32,
+    /// `None` uses the speaker's.
+    pub(crate) router_id: Option<Ipv4Addr>,
+    /// Whole seconds: 0 or at least 3.
+    pub(crate) hold_time: Duration,
+    pub(crate) keepalive: Duration,
+    /// The pause between connection attempts. `None` uses the usual backoff.
+    pub(crate) connect_retry: Option<Duration>,
+    /// The VRF device to which the session is bound.
+    pub(crate) vrf: Option<String>,
+    /// Whether Graceful Restart (RFC 4724) is offered.
+    pub(crate) graceful_restart: bool,
 }
 
 /// Identifies a peer by host and port.

@@ -2,26 +2,34 @@
 
 mod attributes;
 mod condition;
+mod deadline;
 mod desired;
+mod facts;
+mod grant;
 mod lifetimes;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon has BGP sessions"))]
 mod peering;
+mod role;
+mod via;
 
 pub use attributes::{Attributes, PeerHost, Preference};
-pub use condition::{Condition, NodeHealth};
-pub use desired::{Facts, WITHDRAW_LEAD, desired, desired_of};
-pub use lifetimes::Lifetimes;
+pub(crate) use condition::{Condition, NodeHealth};
+pub(crate) use deadline::{Deadline, Deadlines, GrantKey};
+pub(crate) use desired::{Announcement, DesiredVip, VipSet, desired_of};
+pub(crate) use facts::{Facts, ServiceClaims, by_address};
+pub(crate) use grant::{Grant, Tenure};
+pub use grant::{Leftovers, WITHDRAW_LEAD};
+pub(crate) use lifetimes::Lifetimes;
 #[cfg(feature = "daemon")]
 pub(crate) use peering::Peering;
+pub(crate) use role::{Assignment, Rank, Role, RoleGrant};
+pub(crate) use via::{Route, Via};
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-
-use crate::base::time::{Instant, Until};
 
 /// A virtual IP: announced as a host route, /32 or /128.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -91,29 +99,32 @@ impl fmt::Display for ObjectName {
 
 /// A request to serve an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub(crate) struct Claim {
     /// The address.
-    pub vip: Vip,
+    pub(crate) vip: Vip,
     /// The source of the request.
-    pub owner: Owner,
+    pub(crate) owner: Owner,
     /// Which nodes serve it.
-    pub nodes: Nodes,
+    pub(crate) nodes: Nodes,
     /// The interface to bind on.
-    pub interface: Interface,
+    pub(crate) interface: Interface,
     /// The configured route attributes.
-    pub attributes: Attributes,
+    pub(crate) attributes: Attributes,
     /// Whether no node is known to have served the address before.
-    pub is_new: bool,
+    pub(crate) is_new: bool,
+    /// How it attracts traffic.
+    pub(crate) via: Via,
+    /// This node's share of the traffic in a weighted ECMP group: its number of ready endpoints.
+    pub(crate) weight: Option<NonZeroU32>,
 }
 
 impl Claim {
     /// A control-plane claim with default settings.
-    #[must_use]
-    pub fn new(vip: Vip, nodes: Nodes) -> Self {
+    pub(crate) fn new(vip: Vip, nodes: Nodes) -> Self {
         let owner = Owner::ControlPlane;
         let interface = Interface::Usual;
         let attributes = Attributes::default();
-        Self { vip, owner, nodes, interface, attributes, is_new: false }
+        Self { vip, owner, nodes, interface, attributes, is_new: false, via: Via::Flags, weight: None }
     }
 }
 
@@ -142,34 +153,38 @@ impl Owner {
 
 /// Which nodes serve a claim.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Nodes {
+pub(crate) enum Nodes {
     /// The holder of this lease.
     Holder(ObjectName),
     /// Every node with a healthy API server.
-    Fit,
+    Healthy,
     /// Every node that is not drained.
     All,
+    /// The node that the plan names. This node's part is in the assignment.
+    Placed(Assignment),
 }
 
 impl Nodes {
-    /// The key of a mandate that comes from Service placement. No Lease has this name, because it has no namespace.
-    #[cfg(feature = "daemon")]
-    pub(crate) fn placed(name: &str) -> Self {
-        Self::Holder(ObjectName::new("", name))
-    }
-
-    /// Whether this is a key of [`Self::placed`].
-    #[cfg(feature = "daemon")]
-    pub(crate) fn is_placed(&self) -> bool {
-        self.lease().is_some_and(|lease| lease.0.starts_with('/'))
+    /// Whether the plan decides.
+    pub(crate) const fn is_placed(&self) -> bool {
+        matches!(self, Self::Placed(_))
     }
 
     /// The lease, if there is one.
-    #[must_use]
-    pub const fn lease(&self) -> Option<&ObjectName> {
+    pub(crate) const fn lease(&self) -> Option<&ObjectName> {
         match self {
             Self::Holder(lease) => Some(lease),
-            Self::Fit | Self::All => None,
+            Self::Healthy | Self::All | Self::Placed(_) => None,
+        }
+    }
+
+    /// The grant that governs these claims. All placed addresses with one role share a grant.
+    pub(crate) fn grant_key(&self) -> GrantKey {
+        match self {
+            Self::Holder(lease) => GrantKey::Lease(lease.clone()),
+            Self::Healthy => GrantKey::Healthy,
+            Self::All => GrantKey::All,
+            Self::Placed(assignment) => GrantKey::Role(assignment.role),
         }
     }
 }
@@ -185,121 +200,3 @@ pub enum Interface {
     /// The named interface.
     Named(Arc<str>),
 }
-
-/// What this node may do, according to an election or, without one, its health.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mandate {
-    /// Bind and advertise.
-    Speak {
-        /// When the mandate expires unless it is renewed.
-        until: Until,
-        /// The leader's term, which increases with each new leader; `None` if this node is not an elected leader.
-        term: Option<u64>,
-        /// The phase of the leadership.
-        tenure: Tenure,
-        /// The path attributes by which routers choose between nodes.
-        preference: Preference,
-    },
-    /// Bind without advertising. Used during `kubeadm init`, while the API still denies access to the Lease.
-    Bind {
-        /// When the mandate expires unless it is renewed.
-        until: Instant,
-    },
-    /// Neither bind nor advertise.
-    Silent(Leftovers),
-}
-
-impl Mandate {
-    /// Before anything is known.
-    pub const UNKNOWN: Self = Self::Silent(Leftovers::Keep);
-
-    /// The term, if this node is the leader.
-    #[must_use]
-    pub const fn term(self) -> Option<u64> {
-        match self {
-            Self::Speak { term, .. } => term,
-            Self::Bind { .. } | Self::Silent(_) => None,
-        }
-    }
-
-    /// Sets the phase of a leader's mandate.
-    #[must_use]
-    pub const fn at(self, tenure: Tenure) -> Self {
-        match self {
-            Self::Speak { until, term: term @ Some(_), preference, .. } => {
-                Self::Speak { until, term, tenure, preference }
-            }
-            Self::Speak { .. } | Self::Bind { .. } | Self::Silent(_) => self,
-        }
-    }
-}
-
-/// The phase of a leadership, which decides how an address conflict on the LAN is handled.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Tenure {
-    /// The cluster has never owned the address, so a conflicting host keeps it.
-    First,
-    /// The address is defended against previous leaders and unknown hosts.
-    #[default]
-    Settled,
-    /// A handover is in progress, so the address is yielded to the successor.
-    Ending,
-}
-
-/// What to do with addresses that are bound but not wanted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Leftovers {
-    /// Remove them.
-    Remove,
-    /// Keep those from a previous run, because no other owner is known.
-    Keep,
-    /// Keep all of them, because another vipcast or kube-vip on this node holds the lease.
-    Foreign,
-}
-
-/// The advertisement of a VIP.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Announcement {
-    /// When ownership expires. Nothing may refresh the advertisement after that.
-    pub until: Until,
-    /// The leader's term, or `None` if this node is not an elected leader.
-    pub term: Option<u64>,
-    /// The phase of the leadership.
-    pub tenure: Tenure,
-    /// The path attributes to use unless `attributes` overrides them.
-    pub preference: Preference,
-    /// The interface to bind on.
-    pub interface: Interface,
-    /// The configured route attributes.
-    pub attributes: Attributes,
-}
-
-impl Announcement {
-    /// An advertisement with default settings.
-    #[must_use]
-    pub fn new(until: Until) -> Self {
-        Self {
-            until,
-            term: None,
-            tenure: Tenure::default(),
-            preference: Preference::default(),
-            interface: Interface::default(),
-            attributes: Attributes::default(),
-        }
-    }
-}
-
-/// What this node should do with one VIP.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DesiredVip {
-    /// Bind it without advertising it.
-    Bind {
-        /// When the binding expires.
-        until: Instant,
-    },
-    /// Bind it, then announce it.
-    Announce(Announcement),
-}
-
-/// The complete desired state of this node's VIPs.
-pub type VipSet = BTreeMap<Vip, DesiredVip>;

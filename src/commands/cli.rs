@@ -9,6 +9,7 @@ pub(crate) mod control;
 mod facts;
 mod file;
 pub(crate) mod manifest;
+mod processes;
 
 use std::ffi::OsString;
 use std::io::{Write as _, stderr, stdout};
@@ -17,16 +18,18 @@ use std::process::ExitCode;
 
 use crate::base::text::escape;
 use crate::commands::preflight::PreflightReport;
-use crate::daemon::reload::{ConfigLoader, LoadedConfig};
+use crate::daemon::reload::ConfigLoader;
 use crate::daemon::status::document::BUILD;
 use crate::daemon::{app, telemetry};
+use crate::integrations::kube::local::parse_kubernetes_addr;
 use crate::settings::options::{KUBERNETES_ADDRESS, OPTIONS, Spec, named};
 use crate::settings::{
-    Checked, Command, ConfigErrors, Features, Finding, HostFacts, RawConfig, RuntimeInputs, check, describe_outages,
+    Checked, Command, ConfigErrors, Finding, HostFacts, RawConfig, RuntimeInputs, check, describe_outages,
     intended_variable, schema,
 };
 
 use args::{Action, CheckFlags, DaemonArgs, Flags};
+use control::{Caller, ControlRequest, Outcome};
 use manifest::{Manifest, ManifestRequest};
 
 /// The program's entry point. Exits with 1 for invalid options and with 0 for help.
@@ -43,14 +46,28 @@ pub fn main() -> ExitCode {
         Action::Version => print(&version()),
         Action::Schema => print(&schema()),
         Action::Run(args) => run_daemon(args).unwrap_or_else(|errors| report_errors(&errors)),
-        Action::Check(args, flags) => run_preflight(args, flags),
+        Action::Check(args, flags) => run_preflight(args_to_check(args), flags),
         Action::Manifest(request, flags) => print_manifest(&request, flags),
         Action::Cluster(request) => cluster::run(request),
-        Action::Control(request) => match control::send(&request, socket_variable().as_deref()) {
-            Ok(text) => print(&text),
-            Err(error) => fail(error),
-        },
+        Action::Control(request) => run_control(&request),
     }
+}
+
+fn run_control(request: &ControlRequest) -> ExitCode {
+    let caller = Caller { variable: socket_variable(), is_in_image: is_in_image() };
+    let Outcome { text, notes, errors } = match control::send(request, &caller) {
+        Ok(outcome) => outcome,
+        Err(error) => return fail(error),
+    };
+    let code = print(&text);
+    for message in notes.iter().chain(&errors) {
+        report(message);
+    }
+    if errors.is_empty() { code } else { ExitCode::FAILURE }
+}
+
+fn is_in_image() -> bool {
+    std::env::args_os().next().is_some_and(|program| processes::is_in_image(&program))
 }
 
 /// The daemon's control socket path, if the pod's environment sets it.
@@ -71,7 +88,8 @@ fn fail(error: impl std::fmt::Display) -> ExitCode {
 }
 
 fn print(text: &str) -> ExitCode {
-    match stdout().write_all(text.as_bytes()).and_then(|()| stdout().flush()) {
+    let mut stdout = stdout();
+    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }
@@ -102,9 +120,7 @@ fn print_manifest(request: &ManifestRequest, flags: Flags) -> ExitCode {
 
 fn run_daemon(args: DaemonArgs) -> Result<ExitCode, ConfigErrors> {
     let invocation = Invocation::new(args)?;
-    let (checked, raw) = invocation.read(&RuntimeInputs::default())?;
-    let Checked { config, warnings, notes } = checked;
-    let features = Features::read(&raw, &config);
+    let Checked { config, warnings, notes } = invocation.read(&RuntimeInputs::default())?;
 
     telemetry::init(config.log);
     if let Err(error) = telemetry::write_in_background() {
@@ -118,10 +134,7 @@ fn run_daemon(args: DaemonArgs) -> Result<ExitCode, ConfigErrors> {
     }
 
     let file = invocation.raw.file_path().map(Path::to_path_buf);
-    let loader = ConfigLoader::from_source(features, move |learned| {
-        let (checked, options) = invocation.read(learned)?;
-        Ok(LoadedConfig { checked, options: Some(options) })
-    });
+    let loader = ConfigLoader::new(move |learned| invocation.read(learned));
     let code = app::run(config, loader.with_file(file));
     telemetry::flush();
     Ok(code)
@@ -146,50 +159,64 @@ impl Invocation {
         Ok(Self { command, raw })
     }
 
-    /// Builds the configuration from the current file and host state, with the options that it came from.
-    fn read(&self, learned: &RuntimeInputs) -> Result<(Checked, RawConfig), ConfigErrors> {
+    /// Builds the configuration from the current file and host state.
+    fn read(&self, learned: &RuntimeInputs) -> Result<Checked, ConfigErrors> {
         let raw = file::merge(&self.raw, learned)?;
         let facts = facts::read(&raw, learned);
-        let checked = self.check(&raw, &facts)?;
-        Ok((checked, raw))
+        self.check(&raw, &facts)
     }
 
-    /// Builds the configuration for `check`, with the options that it came from. If `offline`, it is for another host,
+    /// Builds the configuration for `check`. If `offline`, it is for another host,
     /// and only the configuration file must exist locally.
-    fn read_for_check(&self, offline: bool) -> Result<(Checked, RawConfig), ConfigErrors> {
+    fn read_for_check(&self, offline: bool) -> Result<Checked, ConfigErrors> {
         let learned = RuntimeInputs::default();
         let raw = file::merge(&self.raw, &learned)?;
         let facts = if offline { HostFacts::elsewhere(&raw) } else { facts::read(&raw, &learned) };
-        let checked = self.check(&raw, &facts)?;
-        Ok((checked, raw))
+        self.check(&raw, &facts)
     }
 
     fn check(&self, raw: &RawConfig, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
-        check(raw, self.command, facts).map(|checked| apply_kubernetes_addr(raw, checked))
+        check(raw, self.command, facts).map(|checked| check_kubernetes_addr(raw, checked))
     }
 }
 
-/// Passes `kubernetes_addr` to the Kubernetes client, and adds a warning if it cannot take effect.
-fn apply_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
-    if let Err(error) = crate::integrations::kube::local::set_kubernetes_addr(raw.get(&KUBERNETES_ADDRESS).text) {
+/// Adds a warning if the Kubernetes client cannot use `kubernetes_addr`.
+fn check_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
+    if let Err(error) = parse_kubernetes_addr(&checked.config.kubernetes_addr) {
         checked.warnings.push(Finding { subject: raw.name(&KUBERNETES_ADDRESS), text: error.to_string() });
     }
     checked
 }
 
+/// Inside a daemon's container, `check` without options checks that daemon. `kubectl exec` passes on the daemon's
+/// environment, but not its arguments.
+fn args_to_check(given: DaemonArgs) -> DaemonArgs {
+    if !given.flags.is_empty() || !is_in_image() {
+        return given;
+    }
+    let Some(running) = processes::daemon_in_container(Path::new("/proc")) else { return given };
+    report("checking the arguments of the daemon in this container");
+    running
+}
+
 /// Runs `check`: prints the findings and, for a valid configuration, the outage estimates.
 fn run_preflight(args: DaemonArgs, flags: CheckFlags) -> ExitCode {
     let checked = Invocation::new(args).and_then(|invocation| invocation.read_for_check(flags.offline));
-    let (report, outages) = match checked {
-        Ok((Checked { config, warnings, notes }, raw)) => {
-            let features = Features::read(&raw, &config);
-            let mut report = PreflightReport::from_findings(&warnings, &notes).with_features(&features, flags.offline);
+    let mut outages = String::new();
+    let report = match checked {
+        Ok(Checked { config, warnings, notes }) => {
+            let mut report =
+                PreflightReport::from_findings(&warnings, &notes).with_priority_and_hooks(&config, flags.offline);
             if !flags.offline {
                 report = report.run_checks(&config);
             }
-            (report, format!("\n{}", describe_outages(&config, &features)))
+            // The estimates follow from the mode flags, which say nothing about MetalLB's objects.
+            if config.metallb_namespace.is_none() || !config.vips.is_empty() {
+                outages = format!("\n{}", describe_outages(&config));
+            }
+            report
         }
-        Err(errors) if flags.json => (PreflightReport::from_errors(&errors), String::new()),
+        Err(errors) if flags.json => PreflightReport::from_errors(&errors),
         Err(errors) => return report_errors(&errors),
     };
 
@@ -220,11 +247,13 @@ fn variables(all: impl Iterator<Item = (OsString, OsString)>) -> Result<Vec<(Str
     let mut errors = Vec::new();
     for (name, value) in all {
         let Some(name) = name.to_str() else { continue };
-        if !OPTIONS.iter().any(|spec| spec.variables.contains(&name)) && intended_variable(name).is_none() {
+        let is_known = OPTIONS.iter().any(|spec| spec.variables.contains(&name));
+        if !is_known && intended_variable(name).is_none() {
             continue;
         }
         match value.into_string() {
             Ok(value) => variables.push((name.to_owned(), value)),
+            // The value of an option that has no effect must not prevent startup.
             Err(value) if !named(name).is_some_and(Spec::is_shown) => {
                 variables.push((name.to_owned(), value.to_string_lossy().into_owned()));
             }

@@ -9,6 +9,7 @@
 
 mod api;
 mod discovery;
+mod nodes;
 mod overview;
 mod pools;
 mod table;
@@ -18,26 +19,19 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::{StreamExt as _, stream};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
 
 use crate::base::clock::wall;
-use crate::daemon::status::document::NodeStatus;
-use crate::integrations::http::Client;
 use crate::integrations::kube::workstation::Selection;
-use api::{Api, get};
+use api::Api;
 pub(crate) use discovery::Address;
 use discovery::{Instance, Pod};
-use overview::{ClusterData, NodeResponse, Overview, Service};
+use nodes::query_all;
+pub(crate) use overview::Overview;
+use overview::{ClusterData, NodeResponse, Service};
 pub(crate) use table::render;
 
-/// The number of nodes that are queried at a time.
-const CONCURRENCY: usize = 32;
-/// How long a direct request may take before the API server's proxy is tried as well.
-const PROXY_DELAY: Duration = Duration::from_millis(500);
-/// Bounds how far the nodes' references to other nodes are followed.
-const ROUNDS: usize = 3;
 /// The pools of kube-vip-cloud-provider, shown if no node allocates addresses itself.
 const DEFAULT_POOL: &str = "kube-system/kubevip";
 
@@ -58,8 +52,6 @@ pub(crate) enum Source {
 /// Why no node could be found.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("failed to start: {0}")]
-    Runtime(#[from] std::io::Error),
     #[error(transparent)]
     Connect(api::Error),
     #[error("failed to list leases and pods in {namespace} at {server}: {source}{}", list_remedy(.source))]
@@ -78,43 +70,41 @@ fn list_remedy(error: &api::Error) -> &'static str {
     "; if the VIP is down, use --server https://NODE:6443, or --node NODE without the API"
 }
 
-/// Why the status of one process could not be read.
-#[derive(Debug, thiserror::Error)]
-enum NodeError {
-    #[error("no status address is known; see --prometheusHTTPServer")]
-    NoAddress,
-    #[error(transparent)]
-    Client(api::Error),
-    #[error("{address}: {source}")]
-    Direct { address: Address, source: api::Error },
-    #[error("{address} belongs to {node}")]
-    OtherNode { address: Address, node: String },
-    #[error("through the API server: {0}")]
-    Proxy(api::Error),
-    #[error("{direct}; {proxied}")]
-    Both { direct: Box<Self>, proxied: Box<Self> },
+/// Reads the state of a cluster. It logs in once, however often it reads.
+pub(crate) struct ClusterReader {
+    target: Target,
+    timeout: Duration,
 }
 
-/// Queries the cluster. Anything that cannot be read becomes a warning in the result, unless no node can be found.
-pub(crate) fn gather(query: &Query) -> Result<Overview, Error> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let cluster = runtime.block_on(read(query));
-    // A hung DNS query must not block exit.
-    runtime.shutdown_background();
-    Ok(Overview::new(&cluster?, wall()))
+enum Target {
+    Api { api: Api, namespace: String },
+    Nodes(Vec<Address>),
 }
 
-async fn read(query: &Query) -> Result<ClusterData, Error> {
-    match &query.source {
-        Source::Api { selection, namespace } => {
-            let (client, server) = selection.connect().await.map_err(api::Error::transport).map_err(Error::Connect)?;
-            through_api(&Api { client, server, timeout: query.timeout }, namespace).await
-        }
-        Source::Nodes(addresses) => {
-            let instances = addresses.iter().cloned().map(Instance::at).collect();
-            let responses = query_all(instances, None, query.timeout).await;
-            Ok(ClusterData { responses, ..ClusterData::default() })
-        }
+impl ClusterReader {
+    pub(crate) async fn connect(Query { source, timeout }: Query) -> Result<Self, Error> {
+        let target = match source {
+            Source::Api { selection, namespace } => {
+                let (client, server) =
+                    selection.connect().await.map_err(api::Error::transport).map_err(Error::Connect)?;
+                Target::Api { api: Api { client, server, timeout }, namespace }
+            }
+            Source::Nodes(addresses) => Target::Nodes(addresses),
+        };
+        Ok(Self { target, timeout })
+    }
+
+    /// Anything that cannot be read becomes a warning in the result, unless no node can be found.
+    pub(crate) async fn read(&self) -> Result<Overview, Error> {
+        let cluster = match &self.target {
+            Target::Api { api, namespace } => through_api(api, namespace).await?,
+            Target::Nodes(addresses) => {
+                let instances = addresses.iter().cloned().map(Instance::at).collect();
+                let responses = query_all(instances, None, self.timeout).await;
+                ClusterData { responses, ..ClusterData::default() }
+            }
+        };
+        Ok(Overview::new(&cluster, wall()))
     }
 }
 
@@ -142,12 +132,22 @@ async fn through_api(api: &Api, namespace: &str) -> Result<ClusterData, Error> {
 
     let responses = query_all(instances, Some(api), api.timeout).await;
     let services = services.map(|all| all.into_iter().filter(Service::is_load_balancer).collect::<Vec<_>>());
+    let namespaces: BTreeSet<&str> =
+        responses.iter().filter_map(|it| it.status.as_ref().ok()?.metallb_namespace.as_deref()).collect();
+    let mut pool_objects = Vec::new();
+    for namespace in &namespaces {
+        let path = format!("/apis/metallb.io/v1beta1/namespaces/{}/ipaddresspools", api::encoded(namespace));
+        pool_objects.extend(or_warn(api.list(&path).await, "IPAddressPools", &mut warnings).unwrap_or_default());
+    }
+
     let pools = match &services {
-        Some(services) => read_pools(api, &responses, !services.is_empty(), &mut warnings).await,
+        Some(services) => {
+            read_pools(api, &responses, !services.is_empty() && namespaces.is_empty(), &mut warnings).await
+        }
         // The usage would be wrong.
         None => BTreeMap::new(),
     };
-    Ok(ClusterData { responses, leases, services: services.unwrap_or_default(), pools, warnings })
+    Ok(ClusterData { responses, leases, services: services.unwrap_or_default(), pools, pool_objects, warnings })
 }
 
 fn or_warn<T>(list: Result<Vec<T>, api::Error>, what: &str, warnings: &mut Vec<String>) -> Option<Vec<T>> {
@@ -158,12 +158,14 @@ fn or_warn<T>(list: Result<Vec<T>, api::Error>, what: &str, warnings: &mut Vec<S
 async fn read_pools(
     api: &Api,
     responses: &[NodeResponse],
-    has_services: bool,
+    tries_default: bool,
     warnings: &mut Vec<String>,
 ) -> BTreeMap<String, BTreeMap<String, String>> {
-    let named: BTreeSet<&str> = responses.iter().filter_map(|it| it.status.as_ref().ok()?.pool.as_deref()).collect();
+    let statuses = responses.iter().filter_map(|response| response.status.as_ref().ok());
+    let named: BTreeSet<&str> = statuses.filter_map(|status| status.pool.as_deref()).collect();
+
     let mut pools = BTreeMap::new();
-    let uses_default = named.is_empty() && has_services;
+    let uses_default = named.is_empty() && tries_default;
     let names = if uses_default { BTreeSet::from([DEFAULT_POOL]) } else { named };
     for pool in names {
         let (namespace, name) = pool.split_once('/').unwrap_or_default();
@@ -178,74 +180,4 @@ async fn read_pools(
         }
     }
     pools
-}
-
-/// Queries the instances, and then the candidates that only they know, as with an election outside Kubernetes.
-async fn query_all(mut instances: Vec<Instance>, api: Option<&Api>, timeout: Duration) -> Vec<NodeResponse> {
-    let mut responses: Vec<NodeResponse> = Vec::new();
-    for _ in 0..ROUNDS {
-        let queries = stream::iter(instances).map(|instance| query_node(instance, api, timeout));
-        responses.extend(queries.buffer_unordered(CONCURRENCY).collect::<Vec<_>>().await);
-        instances = discovery::referred(&responses);
-    }
-    // Two addresses may lead to one process.
-    let mut seen = BTreeSet::new();
-    responses.retain(|response| {
-        response.status.is_err() || seen.insert((response.node().to_owned(), response.instance.port()))
-    });
-    responses
-}
-
-async fn query_node(instance: Instance, api: Option<&Api>, timeout: Duration) -> NodeResponse {
-    let direct = query_directly(&instance, timeout);
-    let status = match api.zip(instance.proxy_path()) {
-        None => direct.await,
-        Some((api, path)) => {
-            let proxied = async { api.get(&path).await.map_err(NodeError::Proxy) };
-            let status = hedged(direct, proxied).await;
-            status.map_err(|(direct, proxied)| NodeError::Both { direct: Box::new(direct), proxied: Box::new(proxied) })
-        }
-    };
-    NodeResponse { instance, status }
-}
-
-async fn query_directly(instance: &Instance, timeout: Duration) -> Result<NodeStatus, NodeError> {
-    let address = instance.address.clone().ok_or(NodeError::NoAddress)?;
-    let client = Client::for_origin(&format!("http://{address}"), None)
-        .map_err(api::Error::transport)
-        .map_err(NodeError::Client)?;
-    let status: NodeStatus = match get(&client, "/status", timeout).await {
-        Ok(status) => status,
-        Err(error) => return Err(NodeError::Direct { address, source: error.for_direct_request() }),
-    };
-
-    // The address may have passed to another host. A pod alone does not show which name its vipcast uses.
-    let is_name_reliable = instance.pod.is_none() || instance.report.is_some();
-    if is_name_reliable && instance.node.as_ref().is_some_and(|node| *node != status.node) {
-        return Err(NodeError::OtherNode { address, node: status.node });
-    }
-    Ok(status)
-}
-
-/// The first success, or both errors. `second` starts when `first` has failed or is slow.
-async fn hedged<T, E>(
-    first: impl Future<Output = Result<T, E>>,
-    second: impl Future<Output = Result<T, E>>,
-) -> Result<T, (E, E)> {
-    let mut first = std::pin::pin!(first);
-    let mut second = std::pin::pin!(second);
-    let early = match tokio::time::timeout(PROXY_DELAY, &mut first).await {
-        Ok(result) => result,
-        Err(_) => tokio::select! {
-            result = &mut first => result,
-            result = &mut second => return match result {
-                Ok(value) => Ok(value),
-                Err(other) => first.await.map_err(|error| (error, other)),
-            },
-        },
-    };
-    match early {
-        Ok(value) => Ok(value),
-        Err(error) => second.await.map_err(|other| (error, other)),
-    }
 }

@@ -5,11 +5,12 @@
 
 mod api;
 mod document;
-mod features;
 mod host;
 mod lan;
+mod metallb;
 mod peers;
 mod permissions;
+mod priority_and_hooks;
 mod service_features;
 mod store;
 mod vips;

@@ -1,6 +1,9 @@
 //! The composition root.
 
-pub use crate::daemon::app::run;
+use std::process::ExitCode;
+
+use super::config::Config;
+use super::convert::Released as _;
 
 // Deprecated paths of items that moved. Rust cannot mark a re-export as deprecated.
 #[doc(hidden)]
@@ -9,3 +12,9 @@ pub use {
     super::reload::{Remake, read_password_file},
     crate::host::sockopt::local_addresses,
 };
+
+/// Runs the daemon until a signal stops it. `remake` rebuilds the configuration on reload.
+#[must_use]
+pub fn run(config: Config, remake: Remake) -> ExitCode {
+    crate::daemon::app::run(config.to_internal(), remake.into_loader())
+}

@@ -1,5 +1,16 @@
 //! A TCP load balancer that proxies connections to healthy backends, typically the cluster's API servers.
 
-pub use crate::daemon::balance::{
-    Backend as Server, Backends as Servers, ProbeProtocol as Dialect, follow, listen, serve,
-};
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::channel;
+use super::kube::Vips;
+pub use crate::daemon::balance::{Backend as Server, Backends as Servers, ProbeProtocol as Dialect, listen, serve};
+
+/// Keeps `servers` in sync with the `wanted` addresses and runs a health check for each. Never returns.
+pub async fn follow(servers: Arc<Servers>, wanted: watch::Receiver<Vec<String>>, protocol: Dialect, vips: Vips) {
+    let wanted = channel::import(wanted, Clone::clone);
+    let vips = channel::import(vips, Clone::clone);
+    crate::daemon::balance::follow(servers, wanted, protocol, vips).await;
+}

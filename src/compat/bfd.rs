@@ -1,9 +1,14 @@
 //! Bidirectional Forwarding Detection (RFC 5880), single hop (RFC 5881) and multihop (RFC 5883).
 
+#[cfg(feature = "daemon")]
+mod service;
+
+#[cfg(feature = "daemon")]
+pub use self::service::{Handle, Service, Status};
 use crate::base::time::Instant;
 pub use crate::protocols::bfd::BfdSettings;
 #[cfg(feature = "daemon")]
-pub use crate::protocols::bfd::{HopMode as Reach, Path, Service, SessionHandle as Handle, SessionStatus as Status};
+pub use crate::protocols::bfd::{HopMode as Reach, Path};
 
 /// One BFD session in asynchronous mode (RFC 5880 §6.8), without echo and authentication.
 pub mod session {
@@ -17,19 +22,5 @@ impl session::Session {
     #[must_use]
     pub const fn told_by(&self) -> Option<Instant> {
         self.remove_at()
-    }
-}
-
-#[cfg(feature = "daemon")]
-impl Handle {
-    /// Sets the session's endpoints. The same path has no effect; a different path replaces the session.
-    pub fn aim(&self, path: Path) {
-        self.set_path(path);
-    }
-
-    /// Whether the session has entered AdminDown.
-    #[must_use]
-    pub fn is_over(&self) -> bool {
-        self.is_admin_down()
     }
 }

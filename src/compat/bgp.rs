@@ -1,26 +1,46 @@
 //! The BGP speaker.
 
+pub mod adj_out;
 #[cfg(feature = "daemon")]
-use std::net::SocketAddr;
+pub(super) mod backend;
+#[cfg(feature = "daemon")]
+mod reach;
+#[cfg(feature = "daemon")]
+mod speaker;
+#[cfg(feature = "daemon")]
+mod status;
+
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
+use ipnetwork::IpNetwork;
 use secrecy::SecretString;
 
+use super::convert::Released;
+use super::vip::Announcement;
 use crate::base::time::Instant;
+use crate::protocols::bgp;
 
 #[cfg(feature = "daemon")]
+pub use self::{
+    reach::{Reach, reach},
+    speaker::{Speaker, SpeakerHandle},
+    status::{Counts, PeerStatus},
+};
+#[cfg(feature = "daemon")]
 pub use crate::protocols::bgp::{
-    Advertised, Counts, Direction, Error, PeerStatus, Reach, Speaker, SpeakerHandle, StatusMessage as Said,
-    is_directly_connected as is_on_our_link, local_addresses, reach,
+    Advertised, Direction, Error, StatusMessage as Said, is_directly_connected as is_on_our_link, local_addresses,
 };
 pub use crate::protocols::bgp::{
     Attributes, BfdSettings, Changes, Connect, Family, Hops, HostAddresses, LocalEnd, Passwords, PeerHost, PeerKey,
-    PeerSettings, RouteSet, SpeakerConfig,
+    PeerSettings, SpeakerConfig,
 };
 
-/// The Adj-RIB-Out (RFC 4271 §3.2).
-pub mod adj_out {
-    pub use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate as Told, Profile, Unsendable};
+/// The complete set of routes to advertise.
+pub type RouteSet = BTreeMap<IpNetwork, Announcement>;
+
+fn import_routes(routes: &RouteSet) -> bgp::RouteSet {
+    routes.iter().map(|(prefix, route)| (*prefix, route.to_internal())).collect()
 }
 
 /// The state machine of one peer (RFC 4271 §8).
@@ -66,51 +86,6 @@ pub mod socket {
 #[cfg(feature = "daemon")]
 pub mod watchdog {
     pub use crate::protocols::bgp::watchdog::{GRACE, Guard, Watchdog};
-}
-
-impl adj_out::AdjOut {
-    /// Replaces the desired routes, ignoring expired ones. A changed `until` needs no UPDATE: the lease covers the
-    /// prefix regardless of its current attributes.
-    pub fn want(&mut self, now: Instant, routes: &RouteSet) {
-        self.set_routes(now, routes);
-    }
-
-    /// Records the stream offset just past all updates polled so far. The offset must not decrease.
-    pub fn told_at(&mut self, offset: u64) {
-        self.record_offset(offset);
-    }
-
-    /// Whether [`Self::poll`] has no pending updates.
-    #[must_use]
-    pub fn is_told(&self) -> bool {
-        self.is_drained()
-    }
-
-    /// Whether any polled withdrawal still needs an offset from [`Self::told_at`].
-    #[must_use]
-    pub const fn has_unplaced(&self) -> bool {
-        self.has_withdrawals_without_offset()
-    }
-
-    /// Sets whether subsequent route sets carry GRACEFUL_SHUTDOWN (RFC 8326 §4.1), so that the peer moves to another
-    /// path while this one still works.
-    pub const fn set_about_to_go(&mut self, graceful_shutdown: bool) {
-        self.set_graceful_shutdown(graceful_shutdown);
-    }
-
-    /// The earliest lease expiry among routes that the peer may hold. Nothing may be written from then on.
-    #[must_use]
-    pub const fn end(&self) -> Option<Instant> {
-        self.expiry()
-    }
-}
-
-impl adj_out::Told {
-    /// Whether the update changes the peer's routes.
-    #[must_use]
-    pub const fn is_news(&self) -> bool {
-        self.is_change()
-    }
 }
 
 impl fsm::Peering {
@@ -161,26 +136,6 @@ impl lookup::Lookup {
     }
 }
 
-#[cfg(feature = "daemon")]
-impl SpeakerHandle {
-    /// Sets whether routes carry GRACEFUL_SHUTDOWN (RFC 8326) for peers that have it enabled. The sessions stay up.
-    pub fn mark_about_to_go(&self, marked: bool) {
-        self.set_draining(marked);
-    }
-
-    /// Copies the passwords set by [`SpeakerHandle::change_password`] into `config`, so that applying it keeps them.
-    #[must_use]
-    pub fn with_passwords_of_now(&self, config: SpeakerConfig) -> SpeakerConfig {
-        self.with_current_passwords(config)
-    }
-
-    /// The listen addresses. Empty if no peer accepts incoming connections.
-    #[must_use]
-    pub fn listens_at(&self) -> Vec<SocketAddr> {
-        self.listen_addresses()
-    }
-}
-
 impl next_hops::OwnAddresses {
     /// Collects addresses from the session's interface only, because the peer may be unable to reach others, such as a
     /// container bridge. `interface` is the bound interface, if any; `may_be` selects eligible next hops.
@@ -208,7 +163,7 @@ pub mod bfd {
 
 #[doc(hidden)]
 #[deprecated(note = "use `Announcement`")]
-pub type RouteWish = crate::base::vip::Announcement;
+pub type RouteWish = Announcement;
 
 // Deprecated: `PeerSettings` takes next hops as an `Option`, into which this converts.
 #[doc(hidden)]

@@ -1,18 +1,40 @@
 //! Configuration parsing and validation.
 
+mod facts;
+mod validated;
+
 use std::collections::BTreeMap;
 
+pub use facts::HostFacts as Facts;
+pub use validated::{Checked, Config};
+
+use super::convert::Released as _;
 pub use crate::settings::{
-    ArpConfig, Attributes, BalancerConfig, BfdSettings, BgpConfig, Capability, Checked, Class, Command, Config,
+    ArpConfig, Attributes, BalancerConfig, BfdSettings, BgpConfig, Capability, Class, Command,
     ConfigErrors as Mistakes, Connect, DnsMode, Election, EtcdConfig, Failure, File, FileOptions as FileWords,
-    FilePassword, Finding, GRACE_PERIOD, HealthConfig, HealthTarget, Hops, HostFacts as Facts, LeaseConfig,
-    LeaseStoreKind as Register, LocalEnd, LogConfig, LogFormat, LogLevel, MemberConfig, MembersConfig, MetalConfig,
-    MetalDevice, MetalProject, NamesConfig, OptionValue as Given, Origin, Outage, OutageEstimate, PeerHost,
-    PeerSettings, Place, PoolName, PrefixLengths, Provided, ProvidedPeer, ProviderConfig, ROUTER_SLACK, RawConfig,
-    Redacted, RouteKind, RuntimeInputs as Learned, SHUTDOWN_ALLOWANCE as LEAVING, ServicesConfig, TableConfig, asn,
-    attributes, check, compatibility, intended_variable as meant_by, outage_table, outages, password_files, reference,
-    schema, with_password_file, without_passwords,
+    FilePassword, Finding, GRACE_PERIOD, HealthConfig, HealthTarget, Hops, LeaseConfig, LeaseStoreKind as Register,
+    LocalEnd, LogConfig, LogFormat, LogLevel, MemberConfig, MembersConfig, MetalConfig, MetalDevice, MetalProject,
+    NamesConfig, OptionValue as Given, Origin, Outage, OutageEstimate, PeerHost, PeerSettings, Place, PoolName,
+    PrefixLengths, Provided, ProvidedPeer, ProviderConfig, ROUTER_SLACK, RawConfig, Redacted, RouteKind,
+    RuntimeInputs as Learned, SHUTDOWN_ALLOWANCE as LEAVING, ServicesConfig, TableConfig, asn, attributes,
+    compatibility, intended_variable as meant_by, outage_table, password_files, reference, schema, with_password_file,
+    without_passwords,
 };
+
+/// Validates raw options and builds the configuration.
+///
+/// # Errors
+/// All errors, each with the option's names, its value and the expected form. Passwords are never included.
+pub fn check(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Checked, Mistakes> {
+    let checked = crate::settings::check(raw, command, &facts.to_internal())?;
+    Ok(Checked::from_internal(&checked))
+}
+
+/// The estimates without heartbeats and holdover, for the applicable failures, in the order of [`Failure`]'s variants.
+#[must_use]
+pub fn outages(config: &Config) -> Vec<OutageEstimate> {
+    crate::settings::outages(&config.to_internal())
+}
 
 /// Validates a TCP-MD5 key: at most 80 bytes (`TCP_MD5SIG_MAXKEYLEN`), without NUL. Empty means no key.
 ///
@@ -29,15 +51,6 @@ impl FilePassword {
     /// If the password is invalid. The text follows the file name and a colon, and never quotes the content.
     pub fn read(content: &[u8]) -> Result<Self, String> {
         Self::parse(content).map_err(|error| error.to_string())
-    }
-}
-
-impl Config {
-    /// Applies the reloadable settings of `new`. Returns the result and the names of the changed options that require a
-    /// restart.
-    #[must_use]
-    pub fn taking_up(&self, new: Self) -> (Self, Vec<String>) {
-        self.apply_reload(new)
     }
 }
 

@@ -1,46 +1,28 @@
 //! Leader election on a Lease, compatible with client-go.
 
-#[cfg(feature = "daemon")]
-mod constructors;
+pub mod candidates;
 mod deprecated;
+#[cfg(feature = "daemon")]
+mod driver;
+pub mod elector;
+pub mod fence;
 mod methods;
+mod others;
+mod rule;
+
+#[cfg(feature = "daemon")]
+pub use driver::{Candidacy, Circumstances, Heard, LeaseElection, Order, Releaser};
+pub use others::{Neighbour, Others, Share};
+pub use rule::{Rule, without_election};
 
 // Deprecated paths of types that moved to `vip`.
 #[doc(hidden)]
-pub use crate::base::vip::{Condition, NodeHealth as Fitness};
-pub use crate::ownership::election::{
-    AnnounceRule as Rule, Candidate, Leadership, OtherNode as Neighbour, Others, instance, without_election,
-};
-#[cfg(feature = "daemon")]
-pub use crate::ownership::election::{
-    Candidacy, CandidateOutputs as Heard, ElectionInputs as Circumstances, LeaseElection, Releaser,
-    ShutdownCommand as Order,
-};
-pub use crate::ownership::legacy::LeaseSpread as Share;
+pub use crate::compat::vip::{Condition, Fitness};
+pub use crate::ownership::election::{Candidate, Leadership, instance};
 
 /// Tracks whether the account may read the lease, and decides when the kubeadm bootstrap rule applies.
 pub mod access {
     pub use crate::ownership::election::access::Access;
-}
-
-/// The table of other candidates, built from their per-node Leases, and the expiry of its entries.
-pub mod candidates {
-    pub use crate::ownership::election::candidates::{
-        CandidateRecord as Note, CandidateTable as Table, FITNESS, GONE_AFTER, HEARD_BY, LEASE, PAGE, PERIOD, REASON,
-        encode_health as word, parse_health as of_word,
-    };
-}
-
-/// The leader election state machine.
-pub mod elector {
-    pub use crate::ownership::election::elector::{
-        Action, Attempt, DWELL, Elector, Event, Input, Loss, Moment, WriteError,
-    };
-}
-
-/// AS path fencing.
-pub mod fence {
-    pub use crate::ownership::election::fence::{DEFAULT_STEP, Fence, LONGEST_STEP, MARGIN, Notice, standby_prepend};
 }
 
 /// The observed history of a lease, for status output and Events.

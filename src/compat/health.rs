@@ -3,14 +3,15 @@
 mod deprecated;
 
 use crate::base::time::Instant;
-use crate::base::vip::Condition;
+use crate::compat::convert::Released;
+use crate::compat::vip::Condition;
 #[doc(hidden)]
-pub use crate::base::vip::NodeHealth as Fitness;
-use crate::ownership::health::{self, Connectivity};
+pub use crate::compat::vip::Fitness;
+use crate::ownership::health::{self, Connectivity, Coverage};
 pub use crate::ownership::health::{
     CheckPolicy as Rules, CheckResult as Outcome, ConnectivityTracker as Heard, FAILURE_GRACE as MOMENT, Failure, Gate,
     Health, HealthState as State, INITIAL_PENALTY as REMEMBERED, SESSION_LOSS_GRACE as BLIP, STARTUP_GRACE as GRACE,
-    Served, ServingTracker as Serving,
+    ServingTracker as Serving,
 };
 
 /// The combined state of the BGP sessions and their links.
@@ -33,6 +34,19 @@ pub enum Hearing {
     NotYet,
     /// They do not, for this reason.
     Unheard(String),
+}
+
+/// How many of its assigned VIPs this node serves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Served {
+    /// It has no VIPs assigned.
+    Nothing,
+    /// All of them, as far as the node can tell.
+    All,
+    /// Some are missing, for this reason.
+    Part(String),
+    /// None is served, for this reason.
+    None(String),
 }
 
 /// Whether this node can serve its VIPs.
@@ -59,7 +73,7 @@ pub fn condition(health: &Health, ability: Ability, hearing: Hearing, drained: b
         Hearing::NotYet => Connectivity::Starting,
         Hearing::Unheard(reason) => Connectivity::Disconnected(reason),
     };
-    health::condition(health, ability, connectivity, drained)
+    Condition::from_internal(&health::condition(health, ability, connectivity, drained))
 }
 
 /// A health check.
@@ -70,9 +84,9 @@ pub trait Ask: Send + 'static {
 }
 
 #[cfg(feature = "daemon")]
-impl Ask for crate::integrations::kube::HttpProber {
+impl Ask for crate::compat::kube::Asker {
     async fn ask(&mut self) -> Outcome {
-        health::HealthCheck::run(self).await
+        health::HealthCheck::run(&mut self.0).await
     }
 }
 
@@ -99,6 +113,7 @@ pub async fn probe(
     tx: tokio::sync::watch::Sender<Health>,
     subject: Option<String>,
 ) -> std::io::Result<()> {
+    let tx = crate::compat::channel::publish_to(tx, Clone::clone, Clone::clone);
     health::probe(rules, timeout, Adapter(ask), tx, subject).await
 }
 
@@ -134,7 +149,13 @@ impl Heard {
 impl Serving {
     /// Records what is currently served.
     pub fn see(&mut self, now: Instant, served: Served) {
-        self.update(now, served);
+        let coverage = match served {
+            Served::Nothing => Coverage::Idle,
+            Served::All => Coverage::Complete,
+            Served::Part(reason) => Coverage::Partial(reason),
+            Served::None(reason) => Coverage::Failed(reason),
+        };
+        self.update(now, coverage);
     }
 
     /// The node's ability at `now`.

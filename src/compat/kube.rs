@@ -3,18 +3,24 @@
 pub(super) mod adapter;
 mod etcd;
 pub mod leases;
+mod probes;
 
+use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub use etcd::Etcd;
+pub use probes::{Asker, Pulse, Question};
+use tokio::sync::watch;
 
+use super::channel;
 pub use crate::integrations::http::json::{
     JsonClient as Https, JsonError as HttpsError, JsonRequest as HttpsRequest, JsonResponse as HttpsAnswer,
 };
+use crate::integrations::kube::EndpointSettings;
 pub use crate::integrations::kube::{
-    BackendProber as Pulse, CallError, CredentialsError, Endpoint, EndpointSettings as Settings,
-    EndpointUpdater as Keeper, Endpoints, HttpProber as Asker, ProbeError as Trouble, ProbeTarget as Question,
-    Rejection as Refusal, Route, Selector as Select, Validity, Vips, WATCH_IDLE_TIMEOUT as QUIET, WatchScope as Scope,
+    CallError, CredentialsError, Endpoint, EndpointUpdater as Keeper, Endpoints, ProbeError as Trouble,
+    Rejection as Refusal, Route, Selector as Select, Validity, WATCH_IDLE_TIMEOUT as QUIET, WatchScope as Scope,
     WatchUpdate as Seen, Watcher as Follow, validity,
 };
 
@@ -36,12 +42,47 @@ pub mod rights {
     }
 }
 
+/// The current VIPs. No API call or health check goes to a VIP, because it would reach the leader's node.
+pub type Vips = watch::Receiver<Vec<IpAddr>>;
+
+/// Settings for API server discovery.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The kubeconfig file. If it does not exist, the service account is used.
+    pub kubeconfig: PathBuf,
+    /// The port of the local API server.
+    pub api_port: u16,
+    /// The current VIPs, which are never used as endpoints.
+    pub vips: Vips,
+    /// The timeout of discovery calls.
+    pub call_limit: Duration,
+    /// The namespace of the Lease. Until the kubeconfig may write Leases there, a `super-admin.conf` next to it is
+    /// used. `None` disables this fallback.
+    pub leases_in: Option<String>,
+}
+
+impl Settings {
+    fn into_internal(self) -> EndpointSettings {
+        let Self { kubeconfig, api_port, vips, call_limit, leases_in } = self;
+        let vips = channel::import(vips, Clone::clone);
+        EndpointSettings { kubeconfig, api_port, kubernetes_addr: None, vips, call_limit, leases_in }
+    }
+}
+
+impl Endpoints {
+    /// Returns the handle and the task that maintains the list. The list is empty until that task runs.
+    #[must_use]
+    pub fn new(settings: Settings) -> (Self, Keeper) {
+        Keeper::new(settings.into_internal())
+    }
+}
+
 /// The initial endpoint list, without discovery.
 ///
 /// # Errors
 /// If the credentials cannot be loaded.
 pub async fn endpoints_now(settings: Settings) -> Result<Vec<Endpoint>, String> {
-    crate::integrations::kube::initial_endpoints(settings).await.map_err(|error| error.to_string())
+    crate::integrations::kube::initial_endpoints(settings.into_internal()).await.map_err(|error| error.to_string())
 }
 
 impl Route {
@@ -58,25 +99,5 @@ impl Https {
     /// If there is no response. An error status is a response.
     pub async fn ask(&self, request: HttpsRequest<'_>, limit: Duration) -> Result<HttpsAnswer, HttpsError> {
         self.request(request, limit).await
-    }
-}
-
-impl Asker {
-    /// Runs one check. Cancel-safe.
-    ///
-    /// # Errors
-    /// If the status is not 200.
-    pub async fn ask(&mut self) -> Result<(), Trouble> {
-        self.check().await
-    }
-}
-
-impl Pulse {
-    /// Requests `path` and returns the status.
-    ///
-    /// # Errors
-    /// If there is no HTTP response.
-    pub async fn take(&self, path: &str) -> Result<http::StatusCode, Trouble> {
-        self.status(path).await
     }
 }

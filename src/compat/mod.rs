@@ -3,6 +3,11 @@
 //! An item is re-exported if its shape still fits, and wrapped in a thin conversion if it does not. Only `lib.rs` imports
 //! this module, and nothing here is a second implementation. See docs/compatibility-policy.md.
 
+#![cfg_attr(
+    feature = "daemon",
+    expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "released signatures use tokio's `watch`")
+)]
+
 #[cfg(feature = "daemon")]
 pub mod announce;
 #[cfg(feature = "daemon")]
@@ -12,6 +17,8 @@ pub mod backoff;
 pub mod balance;
 pub mod bfd;
 pub mod bgp;
+#[cfg(feature = "daemon")]
+mod channel;
 pub mod claims;
 #[cfg(feature = "daemon")]
 pub mod cli;
@@ -19,6 +26,7 @@ pub mod cli;
 pub mod clock;
 pub mod config;
 pub mod control;
+mod convert;
 #[cfg(feature = "daemon")]
 pub mod dhcp;
 #[cfg(feature = "daemon")]

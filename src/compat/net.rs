@@ -1,9 +1,56 @@
 //! Host networking.
 
+use std::net::IpAddr;
+use std::sync::LazyLock;
+
+use tokio::sync::watch;
+
+use super::channel;
+use crate::host::net;
 pub use crate::host::net::{
-    Addresses, Allowed, Binding, Datagrams, Error, Firewall, Form, Identity, Lan, Link, LinkWatch, Links, Mac, Table,
-    failures, gateways, removals, router_id, without_carrier,
+    Addresses, Allowed, Binding, Datagrams, Error, Firewall, Form, Identity, Lan, Link, Links, Mac, Table, gateways,
+    removals, router_id, without_carrier,
 };
+
+/// [`failures`] takes no argument, so everything from [`Addresses::new`] counts here.
+static FAILURES: LazyLock<net::FailureCount> = LazyLock::new(net::FailureCount::default);
+
+/// The number of failed netlink requests since startup, over all values from [`Addresses::new`].
+#[must_use]
+pub fn failures() -> u64 {
+    FAILURES.get()
+}
+
+impl Addresses {
+    /// Opens a netlink socket and selects the interface: the named one, else the one in the subnet of `in_lan`, else
+    /// the default route's, else `lo`. Must be called inside a tokio runtime.
+    ///
+    /// # Errors
+    /// If a netlink socket cannot be opened, or if the interface does not exist.
+    pub async fn new(interface: Option<&str>, in_lan: &[IpAddr]) -> Result<Self, Error> {
+        Ok(Self::open(interface, in_lan).await?.counting(FAILURES.clone()))
+    }
+}
+
+/// Watches all links.
+#[derive(Debug)]
+pub struct LinkWatch(net::LinkWatch);
+
+impl LinkWatch {
+    /// Lists the links and returns a receiver that [`Self::run`] keeps current. Must be called inside a tokio runtime.
+    ///
+    /// # Errors
+    /// If a netlink socket cannot be opened, or if the kernel does not list them.
+    pub async fn new() -> Result<(Self, watch::Receiver<Links>), Error> {
+        let (inner, links) = net::LinkWatch::new().await?;
+        Ok((Self(inner), channel::export(links, Links::clone)))
+    }
+
+    /// Publishes changes forever. While listing fails, the last known state is kept.
+    pub async fn run(self) {
+        self.0.run().await;
+    }
+}
 
 /// Sends and receives ARP and NDP packets on one link.
 pub mod lan {

@@ -1,7 +1,9 @@
 //! `vipcast check`.
 
+use super::config::Config;
+use super::convert::Released as _;
 pub use crate::commands::preflight::{Check, PreflightReport as Inspection, Verdict};
-use crate::settings::{Config, ConfigErrors, Finding};
+use crate::settings::{ConfigErrors, Finding};
 
 impl Inspection {
     /// The results for an invalid configuration, for which no other checks run.
@@ -19,7 +21,7 @@ impl Inspection {
     /// Runs all checks that apply to `config`.
     #[must_use]
     pub fn look(self, config: &Config) -> Self {
-        self.run_checks(config)
+        self.run_checks(&config.to_internal())
     }
 
     /// The exit code: 0 if all checks passed, 1 for errors, 2 for warnings or unknown results.

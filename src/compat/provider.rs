@@ -4,8 +4,8 @@
 pub use crate::integrations::provider::Reported;
 #[cfg(feature = "daemon")]
 use {
-    crate::integrations::kube::nodes::NodeWatch, crate::integrations::provider, crate::settings::Config,
-    std::net::IpAddr, tokio::sync::watch,
+    super::channel, super::config::Config, super::convert::Released as _, crate::integrations::kube::nodes::NodeWatch,
+    crate::integrations::provider, std::net::IpAddr, tokio::sync::watch,
 };
 
 /// Returns the task that runs the configured providers, and their output. API requests never go through `vips`.
@@ -15,11 +15,11 @@ pub fn watch(
     vips: watch::Receiver<Vec<IpAddr>>,
 ) -> (impl Future<Output = ()> + Send + use<>, watch::Receiver<Reported>) {
     let (nodes, node_watch) = NodeWatch::new(config.node_name.clone());
-    let (providers, reported) = provider::watch(config, vips, &nodes);
+    let (providers, reported) = provider::watch(&config.to_internal(), channel::import(vips, Clone::clone), &nodes);
     let run = async {
         tokio::join!(node_watch, providers);
     };
-    (run, reported)
+    (run, channel::export(reported, Clone::clone))
 }
 
 #[cfg(feature = "daemon")]
@@ -40,11 +40,32 @@ pub mod annotations {
 pub mod metal {
     use std::time::Duration;
 
+    #[cfg(feature = "daemon")]
+    pub use crate::integrations::provider::metal::Metal;
     pub use crate::integrations::provider::metal::{
         Assignment, Device, MetalError as Fault, Retry as Again, retry_delay as pause,
     };
     #[cfg(feature = "daemon")]
-    pub use crate::integrations::provider::metal::{Assignments, Metal};
+    use std::{collections::BTreeMap, net::IpAddr};
+
+    /// For each address, its assignment, if any, or the lookup error.
+    #[cfg(feature = "daemon")]
+    pub type Assignments = BTreeMap<IpAddr, Result<Option<Assignment>, String>>;
+
+    #[cfg(feature = "daemon")]
+    impl Metal {
+        /// Looks up the assignment of each address.
+        ///
+        /// # Errors
+        /// If a failure affects all addresses.
+        pub async fn assignments(&mut self, addresses: &[IpAddr]) -> Result<Assignments, Fault> {
+            let found = self.look_up(addresses).await?;
+            Ok(found
+                .into_iter()
+                .map(|(address, result)| (address, result.map_err(|error| error.to_string())))
+                .collect())
+        }
+    }
 
     impl Fault {
         /// An error that requires operator action.

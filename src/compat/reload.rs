@@ -1,19 +1,40 @@
 //! Configuration reload.
 
-use std::path::Path;
+use std::fmt;
+use std::path::{Path, PathBuf};
 
 use secrecy::SecretSlice;
 
-pub use crate::daemon::reload::ConfigLoader as Remake;
-use crate::daemon::reload::{LoadedConfig, passwords};
-use crate::settings::{Checked, ConfigErrors, Features, RuntimeInputs};
+use super::config::Checked;
+use super::convert::Released as _;
+use crate::daemon::reload::{ConfigLoader, passwords};
+use crate::settings::{ConfigErrors, RuntimeInputs};
+
+/// Rebuilds the configuration from the original flags and environment, re-reading the files that they name.
+pub struct Remake {
+    make: Box<Make>,
+    file: Option<PathBuf>,
+}
+
+type Make = dyn Fn(&RuntimeInputs) -> Result<Checked, ConfigErrors> + Send + Sync;
+
+impl fmt::Debug for Remake {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Remake").field("file", &self.file).finish_non_exhaustive()
+    }
+}
 
 impl Remake {
     /// Wraps `make`, which reads files and may block.
     #[must_use]
     pub fn new(make: impl Fn(&RuntimeInputs) -> Result<Checked, ConfigErrors> + Send + Sync + 'static) -> Self {
-        let read = move |learned: &RuntimeInputs| Ok(LoadedConfig { checked: make(learned)?, options: None });
-        Self::from_source(Features::default(), read)
+        Self { make: Box::new(make), file: None }
+    }
+
+    /// Sets the configuration file whose changes trigger a reload.
+    #[must_use]
+    pub fn with_file(self, file: Option<PathBuf>) -> Self {
+        Self { file, ..self }
     }
 
     /// Builds the configuration from the current inputs.
@@ -21,7 +42,13 @@ impl Remake {
     /// # Errors
     /// All validation errors.
     pub fn make(&self, learned: &RuntimeInputs) -> Result<Checked, ConfigErrors> {
-        self.load(learned)
+        (self.make)(learned)
+    }
+
+    pub(super) fn into_loader(self) -> ConfigLoader {
+        let Self { make, file } = self;
+        let read = move |learned: &RuntimeInputs| Ok(make(learned)?.to_internal());
+        ConfigLoader::new(read).with_file(file)
     }
 }
 

@@ -1,12 +1,22 @@
 //! The desired state.
 
+mod claim;
+mod condition;
 mod deprecated;
+mod desired;
+mod lifetimes;
+mod mandate;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "re-exports deprecated items")]
 pub use self::deprecated::{Holder, Standing};
+pub use self::{
+    claim::{Claim, Nodes},
+    condition::{Condition, Fitness},
+    desired::{Announcement, Facts, VipSet, Wish, desired, desired_of},
+    lifetimes::Lifetimes,
+    mandate::{Mandate, Tenure},
+};
 pub use crate::base::vip::{
-    Announcement, Attributes, Claim, Condition, DesiredVip as Wish, Facts, Interface, Leftovers, Lifetimes, Mandate,
-    NodeHealth as Fitness, Nodes, ObjectName, Owner, PeerHost, Preference, Tenure, Vip, VipSet, WITHDRAW_LEAD, desired,
-    desired_of,
+    Attributes, Interface, Leftovers, ObjectName, Owner, PeerHost, Preference, Vip, WITHDRAW_LEAD,
 };

@@ -5,13 +5,14 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
+use super::index::AddressIndex;
 use super::ipam::pool::Pool;
 use super::request::{ServiceObject, ServiceRequest};
 use crate::base::vip::ObjectName;
 use crate::settings::listed;
 
 /// The namespaces that may share a Service's addresses in strict mode, separated by commas, or `*`.
-const SHARE_WITH: &str = "vipcast.io/share-with";
+pub(super) const SHARE_WITH: &str = "vipcast.io/share-with";
 
 /// The cluster and host state that restricts addresses.
 #[derive(Clone, Debug, Default)]
@@ -27,27 +28,23 @@ pub(super) struct Admission {
     /// The [`SHARE_WITH`] annotations.
     consents: BTreeMap<ObjectName, String>,
     /// The status addresses of Services that vipcast does not manage.
-    foreign: BTreeMap<ObjectName, Vec<IpAddr>>,
+    foreign: AddressIndex,
 }
 
 impl Admission {
-    /// Adds or updates a Service.
-    pub(super) fn apply(&mut self, object: &ServiceObject, is_managed: bool) {
-        let name = object.full_name();
-        self.remove(&name);
-        if let Some(namespaces) = object.annotations.get(SHARE_WITH) {
-            self.consents.insert(name.clone(), namespaces.clone());
-        }
-        let ingress = &object.status.load_balancer.ingress;
-        if !is_managed && !ingress.is_empty() {
-            self.foreign.insert(name, ingress.iter().filter_map(|one| one.ip.as_ref()?.parse().ok()).collect());
-        }
+    /// Adds or updates a Service. Returns the addresses that another load balancer has gained or lost.
+    pub(super) fn apply(&mut self, name: &ObjectName, object: &ServiceObject, is_managed: bool) -> Vec<IpAddr> {
+        match object.annotations.get(SHARE_WITH) {
+            Some(namespaces) => self.consents.insert(name.clone(), namespaces.clone()),
+            None => self.consents.remove(name),
+        };
+        self.foreign.put(name, if is_managed { Vec::new() } else { object.ingress() })
     }
 
-    /// Removes a Service.
-    pub(super) fn remove(&mut self, name: &ObjectName) {
-        self.foreign.remove(name);
+    /// Removes a Service. Returns the addresses that another load balancer has lost.
+    pub(super) fn remove(&mut self, name: &ObjectName) -> Vec<IpAddr> {
         self.consents.remove(name);
+        self.foreign.put(name, Vec::new())
     }
 
     /// The subnets that have reserved addresses. Point-to-point subnets have none (RFC 3021, RFC 6164).
@@ -62,7 +59,12 @@ impl Admission {
 
     /// The addresses that are not assigned to any further Service.
     pub(super) fn unavailable(&self) -> impl Iterator<Item = IpAddr> {
-        self.lans().map(|subnet| subnet.network()).chain(self.foreign.values().flatten().copied())
+        self.lans().map(|subnet| subnet.network()).chain(self.foreign.by_address.keys().copied())
+    }
+
+    /// Whether an address is among [`Self::unavailable`].
+    pub(super) fn is_unavailable(&self, address: IpAddr) -> bool {
+        self.lans().any(|subnet| subnet.network() == address) || self.foreign.by_address.contains(&address)
     }
 
     /// Why strict mode denies a Service a new address that `users` have, as a phrase that follows the address.
@@ -127,7 +129,7 @@ impl Admission {
         if self.lans().any(|subnet| subnet.network() == address) {
             return Some("is the network address of a node's subnet".to_owned());
         }
-        let (other, _) = self.foreign.iter().find(|(_, addresses)| addresses.contains(&address))?;
+        let other = self.foreign.by_address.get(&address).first()?;
         Some(format!("is assigned to {other} by another load balancer"))
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use super::needs::ServiceRef;
 use crate::base::publish;
@@ -42,6 +42,8 @@ pub(crate) struct EgressState {
 pub(crate) enum Treatment {
     Translated,
     Forwarded,
+    /// They are sent into the tunnel, but the owner does not answer.
+    Blocked,
     Dropped,
     /// They leave as the CNI plugin decides.
     Untranslated,
@@ -52,6 +54,7 @@ impl Treatment {
         match self {
             Self::Translated => "translated",
             Self::Forwarded => "forwarded",
+            Self::Blocked => "blocked",
             Self::Dropped => "dropped",
             Self::Untranslated => "untranslated",
         }
@@ -82,18 +85,18 @@ impl Problem {
 #[derive(Clone, Debug)]
 pub(super) struct Reporter {
     node: String,
-    effects: watch::Sender<Effects>,
+    effects: publish::Sender<Effects>,
     notices: mpsc::Sender<Notice>,
     reported: Vec<Problem>,
 }
 
 impl Reporter {
-    pub(super) const fn new(node: String, effects: watch::Sender<Effects>, notices: mpsc::Sender<Notice>) -> Self {
+    pub(super) const fn new(node: String, effects: publish::Sender<Effects>, notices: mpsc::Sender<Notice>) -> Self {
         Self { node, effects, notices, reported: Vec::new() }
     }
 
     pub(super) fn change(&self, change: impl FnOnce(&mut Effects)) {
-        publish::change(&self.effects, change);
+        self.effects.update(change);
     }
 
     pub(super) fn flushed(&self, count: usize) {

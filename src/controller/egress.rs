@@ -3,6 +3,8 @@
 #[cfg(feature = "daemon")]
 mod plan;
 #[cfg(feature = "daemon")]
+mod reachability;
+#[cfg(feature = "daemon")]
 pub(super) mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +26,8 @@ const ALLOWED: &str = "kube-vip.io/egress-allowed-networks";
 const DENIED: &str = "kube-vip.io/egress-denied-networks";
 /// Despite its name, this makes kube-vip translate connections within the cluster too.
 const INCLUDES_CLUSTER: &str = "kube-vip.io/egress-no-internal-traffic";
+pub(super) const ANNOTATIONS: [&str; 7] =
+    [EGRESS, ALL_NODES, IPV6, DESTINATION_PORTS, ALLOWED, DENIED, INCLUDES_CLUSTER];
 
 /// The egress annotations of one Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

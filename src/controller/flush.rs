@@ -7,7 +7,7 @@ use super::annotations::{Annotations, Ports};
 use super::egress::DESTINATION_PORTS;
 
 pub(super) const FLUSH: &str = "kube-vip.io/flush-conntrack";
-const SOURCE_PORTS: &str = "kube-vip.io/egress-source-ports";
+pub(super) const SOURCE_PORTS: &str = "kube-vip.io/egress-source-ports";
 
 /// The destination ports of the connections to delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

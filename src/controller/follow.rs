@@ -9,31 +9,30 @@ use std::time::Duration;
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipnetwork::IpNetwork;
 use k8s_openapi::api::core::v1::ConfigMap;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::egress::Pods;
 use super::ipam::pool::Pool;
+use super::ipam::source::PoolSource;
 use super::metrics::Metrics;
 use super::names::Lookup;
-use super::needs::PodCache;
-use super::pacer::Pacer;
+use super::objects::{EndpointObject, WatchedService};
 use super::reconciled::Reconciled;
-use super::{HostState, Readiness, Service, ServiceCache, Slice, object, objects, ready_of_endpoints, ready_of_slice};
+use super::{HostState, Service, ServiceCache};
 use crate::base::clock::{Timer, now};
 use crate::base::memory;
 use crate::base::publish;
-use crate::base::vip::ObjectName;
-use crate::host::net::{Link, Links};
+use crate::host::net::Links;
 use crate::integrations::kube::follow::{Fallback, ListError, Source, Updates};
 
 use crate::integrations::kube::{Endpoints, Selector, WatchScope, WatchUpdate, Watcher};
 use crate::protocols::dns;
-use crate::settings::{PoolName, ServicesConfig};
+use crate::settings::PoolName;
 
 /// Time after which an unresponsive API server is given up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum interval between two reconciliations.
+/// Minimum interval between two results of watch updates, so that a series shares BGP updates and writes of the plan.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// The time from a list until its memory is released. By then other tasks have processed the result.
 const RELEASE_DELAY: Duration = Duration::from_secs(3);
@@ -42,9 +41,9 @@ const QUEUE_DEPTH: usize = 256;
 
 /// An update from one of the watches.
 enum Update {
-    Services(Box<WatchUpdate<Service>>),
-    Slices(WatchUpdate<Slice>),
-    Endpoints(WatchUpdate<objects::Endpoints>),
+    Services(Box<WatchUpdate<WatchedService>>),
+    /// `None` stands for an object that belongs to no Service.
+    Endpoints(WatchUpdate<Option<EndpointObject>>),
     /// The account can list neither EndpointSlices nor Endpoints.
     EndpointsDenied,
     /// A round of DNS lookups.
@@ -55,7 +54,6 @@ impl Update {
     fn is_list(&self) -> bool {
         match self {
             Self::Services(seen) => matches!(**seen, WatchUpdate::All { .. }),
-            Self::Slices(seen) => matches!(seen, WatchUpdate::All { .. }),
             Self::Endpoints(seen) => matches!(seen, WatchUpdate::All { .. }),
             Self::EndpointsDenied | Self::Names(_) => false,
         }
@@ -66,68 +64,69 @@ impl Update {
 pub(crate) async fn run_reconciler(
     mut services: ServiceCache,
     api: Endpoints,
-    mut host: watch::Receiver<HostState>,
-    mut links: watch::Receiver<Links>,
-    pool: Option<watch::Receiver<Pool>>,
-    reconciled: watch::Sender<Arc<Reconciled>>,
+    mut host: publish::Receiver<HostState>,
+    mut links: publish::Receiver<Links>,
+    pools: Option<PoolSource>,
+    reconciled: publish::Sender<Reconciled>,
 ) -> io::Result<()> {
     let (queue_tx, mut queue) = mpsc::channel(QUEUE_DEPTH);
-    let relist = watch::Sender::new(());
-    let names = watch::Sender::new(Vec::new());
+    let relist = publish::Sender::new(());
+    let names = publish::Sender::new(Vec::new());
     // Dropping the set stops the watches.
-    let mut watches = watches(services.config(), &api, &queue_tx, relist.subscribe());
+    let mut watches = watches(&services, &api, &queue_tx, relist.subscribe());
     watches.spawn(watch_names(names.subscribe(), queue_tx.clone()));
 
     let mut timer = Timer::new()?;
     let mut release_timer = Timer::new()?;
     let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
     let mut last = now();
-    let mut pacer = Pacer::new();
-    let mut due = None;
+    let mut due = Some(now());
     let mut release_at = None;
-    services.admission.awaits_pool = pool.is_some();
-    let mut pool = pool.unwrap_or_else(|| watch::channel(Pool::default()).1);
-    attach(&mut services, &links.borrow_and_update());
+    services.admission.awaits_pool = pools.is_some();
+    let mut pools = pools.unwrap_or_else(|| PoolSource::ConfigMap(publish::channel(Pool::default()).1));
+    services.set_attachments(attachments(&links.get_and_update()));
 
     loop {
         tokio::select! {
             Some(one) = queue.recv() => {
                 if let Update::Services(seen) = &one {
                     metrics.count_event(seen);
+                    // Even an event without an effect has to leave the list of those that await reconciliation.
+                    due = due.or(Some(last + BATCH_INTERVAL));
                 }
                 if release_at.is_none() && one.is_list() {
                     release_at = Some(now() + RELEASE_DELAY);
                 }
-                if apply(&mut services, one) {
+                apply(&mut services, one);
+                if services.is_dirty() {
                     // Later updates do not postpone a reconciliation that is already scheduled.
                     due = due.or(Some(last + BATCH_INTERVAL));
                 }
             }
             Ok(()) = host.changed() => due = Some(now()),
-            Ok(()) = pool.changed() => {
-                services.admission.pool = pool.borrow_and_update().clone();
-                services.admission.awaits_pool = false;
+            Ok(()) = pools.changed() => {
+                apply_pools(&mut services, &mut pools);
                 due = Some(now());
             }
             Ok(()) = links.changed() => {
-                if attach(&mut services, &links.borrow_and_update()) {
-                    due = Some(now());
-                }
+                services.set_attachments(attachments(&links.get_and_update()));
+                due = Some(now());
             }
             () = release_timer.until(release_at) => {
                 release_at = None;
                 memory::release();
             }
-            () = timer.until(due.map(|due| pacer.end().max(due))) => {
-                last = now();
+            () = timer.until(due) => {
                 due = None;
                 if services.update_pod_cache() {
-                    relist.send_replace(());
+                    relist.send(());
                 }
-                publish::set(&names, services.names.all());
-                let host = host.borrow_and_update().clone();
-                publish_result(services.reconcile(&host), &mut metrics, &reconciled);
-                pacer.record(last, now());
+                names.set(services.names.all());
+                let result = services.reconcile(&host.get_and_update());
+                metrics.reconciled(&reconciled.get().desired, &result.desired);
+                if reconciled.set(result) {
+                    last = now();
+                }
                 // A task whose inputs are always ready keeps its worker, and with it the task that it woke last.
                 tokio::task::yield_now().await;
             }
@@ -135,41 +134,32 @@ pub(crate) async fn run_reconciler(
     }
 }
 
-fn publish_result(result: Reconciled, metrics: &mut Metrics, reconciled: &watch::Sender<Arc<Reconciled>>) {
-    let before = reconciled.borrow().desired.clone();
-    metrics.reconciled(&before, &result.desired);
-    publish::set(reconciled, Arc::new(result));
-}
-
-/// Records the subnets that this host is attached to, and returns whether they changed. Host addresses and prefixes on
-/// the loopback interface are not subnets.
-fn attach(services: &mut ServiceCache, links: &Links) -> bool {
-    let of = |link: &Link| {
-        let name: Arc<str> = link.name.as_str().into();
-        link.addresses().into_iter().map(move |address| (address, name.clone()))
-    };
-    let addresses = links.values().filter(|link| link.name != "lo").flat_map(of);
-    let attachments: BTreeMap<_, _> =
-        addresses.filter(|(address, _)| *address != IpNetwork::from(address.ip())).collect();
-
-    if attachments == services.attachments {
-        return false;
+/// The interface that is attached to each of this host's subnets.
+fn attachments(links: &Links) -> BTreeMap<IpNetwork, Arc<str>> {
+    let mut attachments = BTreeMap::new();
+    for link in links.values().filter(|link| link.name != "lo" && !link.is_for_ipvs()) {
+        // The interface of each new pod has a link-local subnet, which must not affect all Services.
+        let is_link_local = |subnet: &IpNetwork| matches!(subnet.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local());
+        let is_subnet = |subnet: &IpNetwork| *subnet != IpNetwork::from(subnet.ip()) && !is_link_local(subnet);
+        for subnet in link.addresses().into_iter().filter(is_subnet) {
+            attachments.insert(subnet, link.name.as_str().into());
+        }
     }
-    services.admission.subnets = attachments.keys().copied().collect();
-    services.attachments = attachments;
-    true
+    attachments
 }
 
 /// A change of `relist` restarts the watch of the endpoints.
 fn watches(
-    config: &ServicesConfig,
+    services: &ServiceCache,
     api: &Endpoints,
     queue: &mpsc::Sender<Update>,
-    mut relist: watch::Receiver<()>,
+    mut relist: publish::Receiver<()>,
 ) -> JoinSet<()> {
+    let config = services.config();
     let mut tasks = JoinSet::new();
     let scope = |select| WatchScope { namespace: config.namespace.clone().unwrap_or_default(), select };
-    tasks.spawn(watch_services(api.clone(), scope(Selector::All), queue.clone()));
+    let convert = if services.needs_labels() { WatchedService::with_labels } else { WatchedService::without_labels };
+    tasks.spawn(watch_services(api.clone(), scope(Selector::All), convert, queue.clone()));
     // Headless Services have no load balancer, and account for most endpoints in some clusters.
     let scope = scope(Selector::Labels("!service.kubernetes.io/headless".to_owned()));
     let order = if config.reads_endpoints {
@@ -191,9 +181,9 @@ fn watches(
 }
 
 /// Resolves the DNS names of Services, while there are any.
-async fn watch_names(mut names: watch::Receiver<Vec<String>>, queue: mpsc::Sender<Update>) {
+async fn watch_names(mut names: publish::Receiver<Vec<String>>, queue: mpsc::Sender<Update>) {
     loop {
-        let all = names.borrow_and_update().clone();
+        let all = names.get_and_update();
         let report = |results: Vec<io::Result<Vec<IpAddr>>>| {
             // If the queue is full, the next round delivers the answers.
             let _ = queue.try_send(Update::Names(all.iter().cloned().zip(results).collect()));
@@ -205,9 +195,14 @@ async fn watch_names(mut names: watch::Receiver<Vec<String>>, queue: mpsc::Sende
     }
 }
 
-async fn watch_services(api: Endpoints, scope: WatchScope, queue: mpsc::Sender<Update>) {
+async fn watch_services(
+    api: Endpoints,
+    scope: WatchScope,
+    convert: fn(Service) -> WatchedService,
+    queue: mpsc::Sender<Update>,
+) {
     let services = Watcher::new(api.route("services"), scope, REQUEST_TIMEOUT);
-    let mut updates = services.into_updates(Some("LoadBalancer Services are not reconciled"));
+    let mut updates = services.into_converted(Some("LoadBalancer Services are not reconciled"), convert);
     while let Some(update) = updates.next().await {
         if let Ok(seen) = update
             && queue.send(Update::Services(Box::new(seen))).await.is_err()
@@ -235,14 +230,13 @@ impl EndpointApi {
     fn watch(self, api: &Endpoints, scope: &WatchScope) -> Updates<Update> {
         let route = api.route(self.resource());
         let scope = scope.clone();
-        match self {
-            Self::Slices => {
-                Watcher::new(route, scope, REQUEST_TIMEOUT).into_updates(None).map_ok(Update::Slices).boxed()
-            }
+        let updates = match self {
+            Self::Slices => Watcher::new(route, scope, REQUEST_TIMEOUT).into_converted(None, EndpointObject::of_slice),
             Self::Endpoints => {
-                Watcher::new(route, scope, REQUEST_TIMEOUT).into_updates(None).map_ok(Update::Endpoints).boxed()
+                Watcher::new(route, scope, REQUEST_TIMEOUT).into_converted(None, EndpointObject::of_endpoints)
             }
-        }
+        };
+        updates.map_ok(Update::Endpoints).boxed()
     }
 }
 
@@ -296,67 +290,70 @@ async fn watch_endpoints(
     }
 }
 
-/// Applies an update, and returns whether it can change the result of reconciliation.
-fn apply(services: &mut ServiceCache, update: Update) -> bool {
+fn apply(services: &mut ServiceCache, update: Update) {
     match update {
         Update::Services(seen) => match *seen {
-            WatchUpdate::All { items, .. } => services.replace(items.into_iter().map(object)),
-            WatchUpdate::New(one) | WatchUpdate::Changed(one) => services.apply(&object(one)),
-            WatchUpdate::Gone(one) => services.remove(&object(one).full_name()),
+            WatchUpdate::All { items, .. } => {
+                services.replace_labelled(items.into_iter().map(|one| (one.object, one.labels)));
+            }
+            WatchUpdate::New(one) | WatchUpdate::Changed(one) => services.apply_labelled(&one.object, one.labels),
+            WatchUpdate::Gone(one) => services.remove(&one.object.full_name()),
         },
-        Update::Slices(seen) => return apply_endpoints(services, seen, ready_of_slice, objects::pods_of_slice),
-        Update::Endpoints(seen) => {
-            return apply_endpoints(services, seen, ready_of_endpoints, objects::pods_of_endpoints);
-        }
+        Update::Endpoints(seen) => apply_endpoints(services, seen),
         Update::EndpointsDenied => services.mark_endpoints_denied(),
         Update::Names(lookups) => {
-            let outdated = services.names.update(now(), lookups);
-            for object in &outdated {
-                services.apply(object);
+            for object in services.names.update(now(), lookups) {
+                services.apply(&object);
             }
-            return !outdated.is_empty();
         }
     }
-    true
 }
 
-/// Most endpoint changes affect no address, so their cost does not depend on the number of Services.
-fn apply_endpoints<K>(
-    services: &mut ServiceCache,
-    seen: WatchUpdate<K>,
-    read: fn(&K) -> Option<(ObjectName, String, Readiness)>,
-    pods: fn(&K) -> Pods,
-) -> bool {
-    let exists = !matches!(seen, WatchUpdate::Gone(_));
-    let one = match seen {
-        WatchUpdate::All { items, .. } => {
-            let mut cache = std::mem::replace(&mut services.pods, PodCache::new());
-            cache.clear();
-            let note = |item| read(item).inspect(|(service, name, _)| cache.apply(service, name, || pods(item)));
-            services.replace_endpoints(items.iter().filter_map(note));
-            services.pods = cache;
-            return true;
-        }
-        WatchUpdate::New(one) | WatchUpdate::Changed(one) | WatchUpdate::Gone(one) => one,
-    };
+fn apply_pools(services: &mut ServiceCache, source: &mut PoolSource) {
+    if let Some(pools) = source.get_and_update() {
+        services.set_pools(&pools);
+    }
+}
 
-    let Some((service, name, readiness)) = read(&one) else { return false };
-    let before = services.endpoint_summary(&service);
-    services.pods.apply(&service, &name, || if exists { pods(&one) } else { Pods::new() });
-    services.apply_endpoints(service.clone(), name, exists.then_some(readiness));
-    before != services.endpoint_summary(&service)
+fn apply_endpoints(services: &mut ServiceCache, seen: WatchUpdate<Option<EndpointObject>>) {
+    let existing = match seen {
+        WatchUpdate::All { items, .. } => {
+            services.clear_pods();
+            services.replace_endpoints(std::iter::empty());
+            items
+        }
+        WatchUpdate::New(one) | WatchUpdate::Changed(one) => vec![one],
+        WatchUpdate::Gone(one) => {
+            if let Some(EndpointObject { service, summary, .. }) = one {
+                services.apply_pods(&service, &summary.name, Pods::new);
+                services.apply_endpoints(service, summary.name.into(), None);
+            }
+            return;
+        }
+    };
+    for EndpointObject { service, summary, pods } in existing.into_iter().flatten() {
+        services.apply_pods(&service, &summary.name, || pods.into_iter().collect());
+        services.apply_slice(service, summary);
+    }
 }
 
 /// Watches the pool ConfigMap. A missing ConfigMap is an empty pool.
-pub async fn watch_pool(name: PoolName, api: Endpoints, pool: watch::Sender<Pool>) {
+pub(crate) async fn watch_pool(name: PoolName, api: Endpoints, pool: publish::Sender<Pool>) {
     let scope = WatchScope { namespace: name.namespace, select: Selector::Named(name.name) };
     let maps = Watcher::<ConfigMap>::new(api.route("pool"), scope, REQUEST_TIMEOUT);
     let mut updates = maps.into_updates(Some("the address pool cannot be read"));
     while let Some(update) = updates.next().await {
         // Notify even if nothing changed: reconciliation waits for the first result.
         match update {
-            Ok(seen) => drop(pool.send_replace(Pool::new(seen.only().and_then(|map| map.data).unwrap_or_default()))),
-            Err(ListError::Denied(_)) => pool.send_modify(|_| {}),
+            Ok(seen) => {
+                let current = Pool::new(seen.only().and_then(|map| map.data).unwrap_or_default());
+                let known = pool.get().warnings();
+                for warning in current.warnings().iter().filter(|warning| !known.contains(warning)) {
+                    tracing::warn!(event = "service_warning", "{warning}");
+                }
+                pool.send(current);
+            }
+            Err(ListError::Denied(_)) => pool.send(Pool::clone(&pool.get())),
             Err(ListError::Transient(_)) => {}
         }
     }

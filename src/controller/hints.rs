@@ -8,27 +8,37 @@ use crate::ownership::placement::hints::{Hints, INTERFACE, MAX_ITEMS, NODE_SELEC
 use crate::settings::{is_dns_subdomain, listed};
 
 /// Comma-separated node names, most preferred first.
-const PREFERRED_NODES: &str = "vipcast.io/preferred-nodes";
+pub(super) const PREFERRED_NODES: &str = "vipcast.io/preferred-nodes";
 /// Moves the Service back when a more preferred node returns.
-const FAIL_BACK: &str = "vipcast.io/fail-back";
+pub(super) const FAIL_BACK: &str = "vipcast.io/fail-back";
 
 /// Parses the annotations. An invalid one adds to `errors` and keeps its value from `previous`.
 pub(super) fn read(object: &ServiceObject, previous: &Hints, errors: &mut Vec<String>) -> Hints {
     let mut annotations = Annotations { object, errors };
-    let selector = annotations.text(NODE_SELECTOR);
-    let nodes = annotations.text(PREFERRED_NODES);
-    let selector = Selector::parse(selector)
-        .or_else(|| annotations.invalid(NODE_SELECTOR, selector, "a label selector such as rack=a,edge"));
-    let preferred = Some(listed(nodes).map(str::to_lowercase).collect::<Vec<_>>())
-        .filter(|all| all.len() <= MAX_ITEMS && all.iter().all(|node| is_dns_subdomain(node)))
-        .or_else(|| annotations.invalid(PREFERRED_NODES, nodes, "up to 32 node names, separated by commas"));
+    let selector = selector(&mut annotations);
+    let preferred = preferred_nodes(&mut annotations);
     Hints {
         selector: selector.unwrap_or_else(|| previous.selector.clone()),
         preferred: preferred.unwrap_or_else(|| previous.preferred.clone()),
         fails_back: annotations.switch(FAIL_BACK).unwrap_or(previous.fails_back),
         near: BTreeSet::new(),
         selects_interface: annotations.text(INTERFACE) == "auto",
+        groups: None,
     }
+}
+
+fn selector(annotations: &mut Annotations<'_>) -> Option<Selector> {
+    let text = annotations.text(NODE_SELECTOR);
+    Selector::parse(text).or_else(|| annotations.invalid(NODE_SELECTOR, text, "a label selector such as rack=a,edge"))
+}
+
+fn preferred_nodes(annotations: &mut Annotations<'_>) -> Option<Vec<String>> {
+    let text = annotations.text(PREFERRED_NODES);
+    let nodes: Vec<String> = listed(text).map(str::to_lowercase).collect();
+    if nodes.len() > MAX_ITEMS || !nodes.iter().all(|node| is_dns_subdomain(node)) {
+        return annotations.invalid(PREFERRED_NODES, text, "up to 32 node names, separated by commas");
+    }
+    Some(nodes)
 }
 
 #[cfg(test)]

@@ -2,10 +2,21 @@
 
 #[cfg(feature = "daemon")]
 mod allocator;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon allocates"))]
+pub(super) mod choice;
 #[cfg(feature = "daemon")]
 mod dhcp;
+#[cfg(feature = "daemon")]
+mod ledger;
 pub(crate) mod pool;
+pub(crate) mod pools;
 pub(super) mod record;
+#[cfg(feature = "daemon")]
+mod recording;
+#[cfg(feature = "daemon")]
+pub(crate) mod source;
+#[cfg(feature = "daemon")]
+pub(crate) mod usage;
 
 #[cfg(feature = "daemon")]
-pub use {allocator::Allocator, dhcp::DhcpLeaser};
+pub(crate) use {allocator::Allocator, dhcp::DhcpLeaser};

@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kube::ResourceExt as _;
 use prometheus::{CounterVec, GaugeVec, HistogramOpts, HistogramVec, Opts, Registry, Result};
 
-use super::{DesiredServices, Service, ServiceVerdict};
+use super::objects::WatchedService;
+use super::{DesiredServices, ServiceVerdict};
 use crate::base::clock::now;
+use crate::base::keyed::Change;
 use crate::base::time::Instant;
-use crate::base::vip::{Nodes, ObjectName};
+use crate::base::vip::Nodes;
 use crate::integrations::kube::WatchUpdate;
+use crate::ownership::placement::demand::Age;
 
 /// Maximum number of Services with their own series, oldest first.
 const MAX_SERIES: usize = 1000;
@@ -23,6 +25,10 @@ pub(super) struct Metrics {
     attempts: CounterVec,
     /// The namespace and arrival time of each event that awaits reconciliation.
     waiting: Vec<(String, Instant)>,
+    /// The number of managed Services in each namespace.
+    namespaces: BTreeMap<String, usize>,
+    /// The Services beyond [`MAX_SERIES`].
+    without_series: BTreeSet<Age>,
 }
 
 impl Metrics {
@@ -45,11 +51,20 @@ impl Metrics {
         let durations = HistogramOpts::new("kube_vip_service_reconcile_duration_seconds", help);
         let durations = HistogramVec::new(durations, &["namespace"])?;
         registry.register(Box::new(durations.clone()))?;
-        Ok(Self { events, durations, errors, elections, attempts, waiting: Vec::new() })
+        Ok(Self {
+            events,
+            durations,
+            errors,
+            elections,
+            attempts,
+            waiting: Vec::new(),
+            namespaces: BTreeMap::new(),
+            without_series: BTreeSet::new(),
+        })
     }
 
     /// Counts a watch event.
-    pub(super) fn count_event(&mut self, seen: &WatchUpdate<Service>) {
+    pub(super) fn count_event(&mut self, seen: &WatchUpdate<WatchedService>) {
         let (kind, service) = match seen {
             WatchUpdate::All { .. } => return,
             WatchUpdate::New(service) => ("ADDED", service),
@@ -57,40 +72,60 @@ impl Metrics {
             WatchUpdate::Gone(service) => ("DELETED", service),
         };
         self.events.with_label_values(&[kind]).inc();
-        self.waiting.push((service.namespace().unwrap_or_default(), now()));
+        self.waiting.push((service.object.namespace.clone(), now()));
     }
 
-    /// Records a reconciliation that changed the desired state from `before` to `asked`.
+    /// Records a reconciliation that changed the desired state from `before` to `desired`.
     pub(super) fn reconciled(&mut self, before: &DesiredServices, desired: &DesiredServices) {
-        let is_same = |(one, other): (&ServiceVerdict, &ServiceVerdict)| {
-            one.name == other.name && one.nodes == other.nodes && one.refusals == other.refusals
-        };
-        let has_same_count = before.verdicts.len() == desired.verdicts.len();
-        if self.waiting.is_empty() && has_same_count && before.verdicts.iter().zip(&desired.verdicts).all(is_same) {
-            return;
+        for Change { old, new, .. } in desired.verdicts.changes_since(&before.verdicts) {
+            match (old, new) {
+                (Some(old), Some(new)) if old.age() == new.age() => {
+                    if !self.without_series.contains(&new.age()) {
+                        self.compare(Some(old), new);
+                    }
+                }
+                _ => {
+                    new.into_iter().for_each(|verdict| self.add(verdict));
+                    old.into_iter().for_each(|verdict| self.remove(verdict));
+                }
+            }
+        }
+        while desired.verdicts.len() < MAX_SERIES + self.without_series.len()
+            && let Some(oldest) = self.without_series.pop_first()
+        {
+            if let Some(verdict) = desired.verdicts.get(&oldest.service) {
+                self.compare(None, verdict);
+            }
         }
 
         let now = now();
-        let mut former = by_name(before);
-        let namespaces: BTreeSet<&str> = desired.verdicts.iter().map(|verdict| verdict.name.parts().0).collect();
-        // Skip namespaces without load balancers to bound the cardinality.
-        for (namespace, at) in self.waiting.drain(..).filter(|(namespace, _)| namespaces.contains(&**namespace)) {
-            self.durations.with_label_values(&[namespace]).observe((now - at).as_secs_f64());
-        }
-        for verdict in desired.verdicts.iter().take(MAX_SERIES) {
-            self.compare(former.get(&verdict.name).copied(), verdict);
-        }
-
-        let current = by_name(desired);
-        former.retain(|name, _| !current.contains_key(name));
-        for (namespace, name) in former.into_keys().map(ObjectName::parts) {
-            if !namespaces.contains(namespace) {
-                let _ = self.durations.remove_label_values(&[namespace]);
+        for (namespace, at) in self.waiting.drain(..) {
+            // Skip namespaces without load balancers to bound the cardinality.
+            if self.namespaces.contains_key(&namespace) {
+                self.durations.with_label_values(&[namespace]).observe((now - at).as_secs_f64());
             }
-            // The series may not exist.
-            let _ = self.errors.remove_label_values(&[namespace, name, INVALID]);
-            let _ = self.elections.remove_label_values(&[namespace, name]);
-            let _ = self.attempts.remove_label_values(&[namespace, name]);
+        }
+    }
+
+    fn add(&mut self, verdict: &ServiceVerdict) {
+        let (namespace, _) = verdict.name.parts();
+        *self.namespaces.entry(namespace.to_owned()).or_default() += 1;
+        self.without_series.insert(verdict.age());
+    }
+
+    fn remove(&mut self, verdict: &ServiceVerdict) {
+        self.without_series.remove(&verdict.age());
+        let (namespace, name) = verdict.name.parts();
+        // The series may not exist.
+        let _ = self.errors.remove_label_values(&[namespace, name, INVALID]);
+        let _ = self.elections.remove_label_values(&[namespace, name]);
+        let _ = self.attempts.remove_label_values(&[namespace, name]);
+
+        let Some(count) = self.namespaces.get_mut(namespace) else { return };
+        *count -= 1;
+        if *count == 0 {
+            self.namespaces.remove(namespace);
+            let _ = self.durations.remove_label_values(&[namespace]);
         }
     }
 
@@ -110,10 +145,6 @@ impl Metrics {
 /// kube-vip's `reason` label for a misconfigured Service.
 const INVALID: &str = "invalid_config";
 
-fn by_name(desired: &DesiredServices) -> BTreeMap<&ObjectName, &ServiceVerdict> {
-    desired.verdicts.iter().map(|verdict| (&verdict.name, verdict)).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use prometheus::TextEncoder;
@@ -127,12 +158,13 @@ mod tests {
         let registry = Registry::new();
         let mut metrics = Metrics::new(&registry).unwrap();
         let mut desired = DesiredServices::default();
-        metrics.count_event(&WatchUpdate::Gone(serde_json::from_str(r#"{"metadata": {"namespace": "a"}}"#).unwrap()));
+        let gone = WatchedService { object: object("gone", 0, 1, 80, "Cluster"), labels: BTreeMap::new() };
+        metrics.count_event(&WatchUpdate::Gone(gone));
         // The address of the second is a router's.
         let objects = [object("good", 1, 1, 80, "Cluster"), object("wrong", 2, 99, 80, "Cluster")];
         let mut services = services(Election::One, &objects, &[("good", &["n1"]), ("wrong", &["n1"])]);
         for _ in 0..2 {
-            let now = services.desired_for(&host());
+            let now = services.reconcile(&host()).desired;
             metrics.reconciled(&desired, &now);
             desired = now;
         }
@@ -154,7 +186,7 @@ mod tests {
         ];
         assert_eq!(samples(), expected);
         services.remove(&name("good"));
-        metrics.reconciled(&desired, &services.desired_for(&host()));
+        metrics.reconciled(&desired, &services.reconcile(&host()).desired);
         assert_eq!(samples(), expected.into_iter().filter(|line| !line.contains(good)).collect::<Vec<_>>());
         let documents = include_str!("../../docs/monitoring.md");
         for family in registry.gather() {

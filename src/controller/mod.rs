@@ -18,9 +18,15 @@ mod flush;
 #[cfg(feature = "daemon")]
 mod follow;
 mod hints;
+#[cfg(feature = "daemon")]
+mod host;
+mod index;
 pub(crate) mod ipam;
 #[cfg(feature = "daemon")]
+pub(crate) mod metallb;
+#[cfg(feature = "daemon")]
 mod metrics;
+pub(crate) mod model;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon resolves names"))]
 mod names;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon watches endpoints"))]
@@ -32,17 +38,19 @@ mod owners;
 #[cfg(feature = "daemon")]
 mod ownership;
 #[cfg(feature = "daemon")]
-mod pacer;
-#[cfg(feature = "daemon")]
 pub(crate) mod placement;
 mod readiness;
 mod reconcile;
 pub(crate) mod reconciled;
 mod request;
 #[cfg(feature = "daemon")]
+mod schedule;
+#[cfg(feature = "daemon")]
 mod status;
 #[cfg(feature = "daemon")]
 pub(crate) mod task;
+#[cfg(feature = "daemon")]
+mod unannounced;
 #[cfg(feature = "daemon")]
 pub(crate) mod usage;
 mod vlan;
@@ -50,19 +58,19 @@ mod vlan;
 mod writer;
 
 #[cfg(feature = "daemon")]
-use objects::{Service, Slice, object, ready_of_endpoints, ready_of_slice};
+use objects::{Service, object};
 pub use readiness::Readiness;
-pub use reconcile::{DesiredServices, HostState, ReservedBy, ServiceCache, ServiceVerdict};
+pub(crate) use reconcile::HostState;
+pub use reconcile::ServiceCache;
+pub use reconciled::ReservedBy;
+pub(crate) use reconciled::{DesiredServices, ServiceVerdict};
 pub use request::{
     DhcpRequest, Ingress, LoadBalancer, Origin, Port, ServiceObject, ServiceRequest, ServiceSpec, ServiceStatus,
     StatusCondition, read,
 };
 #[cfg(feature = "daemon")]
-pub use {
-    follow::watch_pool,
+pub(crate) use {
+    follow::{run_reconciler, watch_pool},
     ipam::{Allocator, DhcpLeaser},
-    writer::ServiceWriter,
+    writer::{Reporting, ServiceWriter},
 };
-
-#[cfg(feature = "daemon")]
-pub(crate) use {follow::run_reconciler, writer::Reporting};

@@ -60,13 +60,9 @@ impl Names {
             }
             return None;
         }
-        let is_known = |address: &IpAddr| {
-            items(object).any(|item| item.parse() == Ok(*address))
-                || names(object).any(|name| self.answers.get(&name).is_some_and(|one| one.addresses.contains(address)))
-        };
         let adoption = match previous.filter(|(before, _)| items(before).eq(items(object))) {
-            Some((before, adoption)) if ingress(&before) == ingress(object) => adoption,
-            Some(_) if !ingress(object).iter().all(is_known) => Adoption::Started,
+            Some((before, adoption)) if before.ingress() == object.ingress() => adoption,
+            Some(_) if !object.ingress().iter().all(|address| self.is_known(object, *address)) => Adoption::Started,
             Some(_) | None => Adoption::None,
         };
 
@@ -83,22 +79,17 @@ impl Names {
     fn resolve(&self, object: &ServiceObject, adoption: Adoption) -> (ServiceObject, Vec<String>) {
         let mut texts = Vec::new();
         let mut warnings = Vec::new();
-        let mut unused = ingress(object);
-        unused.retain(|address| items(object).all(|item| item.parse() != Ok(*address)));
-        let has_family = |family: &&str| {
-            object.spec.ip_families.is_empty() || object.spec.ip_families.iter().any(|own| own == family)
-        };
-        let families: Vec<&str> = ["IPv4", "IPv6"].into_iter().filter(has_family).collect();
+        let mut unused = object.ingress();
+        unused.retain(|address| !is_listed(object, *address));
+        let families = family_names(object);
 
         for item in items(object) {
             let Some(name) = as_name(item) else {
                 texts.push(item.to_owned());
                 continue;
             };
-            let refused = Answer {
-                state: LookupState::Failed(format!("more than {MAX_NAMES} names are in use")),
-                ..Answer::default()
-            };
+
+            let refused = Answer::beyond_limit();
             let answer = self.answers.get(&name).unwrap_or(&refused);
             let count = texts.len();
             for is_v6 in families.iter().map(|family| *family == "IPv6") {
@@ -106,6 +97,7 @@ impl Names {
                 unused.retain(|address| Some(*address) != chosen);
                 texts.extend(chosen.map(|address| address.to_string()));
             }
+
             let problem = match &answer.state {
                 LookupState::Failed(reason) => format!("cannot be resolved: {reason}"),
                 LookupState::Resolved if texts.len() == count => {
@@ -147,20 +139,45 @@ impl Names {
             }
         }
 
-        let outdated = self.services.values_mut().filter_map(|(object, adoption)| {
-            let has_ended = matches!(*adoption, Adoption::Until(end) if end <= now);
-            *adoption = match *adoption {
-                Adoption::Started => Adoption::Until(now + ADOPTION_TIME),
-                _ if has_ended => Adoption::None,
-                unchanged => unchanged,
-            };
-            (has_ended || names(object).any(|name| changed.contains(&name))).then(|| object.clone())
-        });
-        outdated.collect()
+        let mut outdated = Vec::new();
+        for (object, adoption) in self.services.values_mut() {
+            let has_ended = adoption.advance(now);
+            if has_ended || names(object).any(|name| changed.contains(&name)) {
+                outdated.push(object.clone());
+            }
+        }
+        outdated
+    }
+
+    /// Whether a Service lists an address, or one of its names has it.
+    fn is_known(&self, object: &ServiceObject, address: IpAddr) -> bool {
+        let mut answers = names(object).filter_map(|name| self.answers.get(&name));
+        is_listed(object, address) || answers.any(|answer| answer.addresses.contains(&address))
+    }
+}
+
+impl Adoption {
+    /// Starts or ends the time limit. Returns whether the adoption has just ended.
+    fn advance(&mut self, now: Instant) -> bool {
+        match *self {
+            Self::Started => *self = Self::Until(now + ADOPTION_TIME),
+            Self::Until(end) if end <= now => {
+                *self = Self::None;
+                return true;
+            }
+            Self::Until(_) | Self::None => {}
+        }
+        false
     }
 }
 
 impl Answer {
+    /// Stands for a name that is not resolved, because there are too many.
+    fn beyond_limit() -> Self {
+        let state = LookupState::Failed(format!("more than {MAX_NAMES} names are in use"));
+        Self { state, ..Self::default() }
+    }
+
     /// The address of one family for this name. `in_status` are the addresses in the status that are not used yet.
     fn choose(&self, is_v6: bool, in_status: &[IpAddr], adoption: Adoption) -> Option<IpAddr> {
         let mut in_status = in_status.iter().copied().filter(|address| address.is_ipv6() == is_v6);
@@ -193,8 +210,22 @@ impl Answer {
     }
 }
 
+/// The IP families of a Service, IPv4 first. One that lists none has both.
+fn family_names(object: &ServiceObject) -> Vec<&'static str> {
+    let listed = &object.spec.ip_families;
+    let mut families = vec!["IPv4", "IPv6"];
+    if !listed.is_empty() {
+        families.retain(|family| listed.iter().any(|own| own == *family));
+    }
+    families
+}
+
 fn items(object: &ServiceObject) -> impl Iterator<Item = &str> {
     object.annotations.get(ADDRESSES).into_iter().flat_map(|text| listed(text)).take(MAX_ADDRESSES + 1)
+}
+
+fn is_listed(object: &ServiceObject, address: IpAddr) -> bool {
+    items(object).any(|item| item.parse() == Ok(address))
 }
 
 fn names(object: &ServiceObject) -> impl Iterator<Item = String> {
@@ -206,10 +237,6 @@ fn as_name(item: &str) -> Option<String> {
     let name = item.strip_suffix('.').unwrap_or(item);
     let starts_with_letter = name.rsplit('.').next()?.starts_with(|c: char| c.is_ascii_alphabetic());
     (starts_with_letter && is_dns_subdomain(&name.to_lowercase())).then(|| item.to_lowercase())
-}
-
-fn ingress(object: &ServiceObject) -> Vec<IpAddr> {
-    object.status.load_balancer.ingress.iter().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect()
 }
 
 #[cfg(test)]

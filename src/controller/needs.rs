@@ -10,6 +10,7 @@ use super::flush::Flush;
 use super::request::{ServiceObject, ServiceRequest};
 use super::vlan::{MAX_VLANS, VLAN, Vlan};
 use crate::base::vip::{Interface, ObjectName};
+use crate::ownership::placement::demand::Age;
 use crate::settings::{Election, ServicesConfig};
 
 /// The needs of all Services, oldest first. They are the same on every node.
@@ -19,6 +20,88 @@ pub(super) struct Needs {
     pub(super) flushes: Vec<(Target, Flush)>,
     /// Each VLAN with the oldest Service that requests it.
     pub(super) vlans: Vec<(Vlan, ServiceRef)>,
+}
+
+/// The needs of one Service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ServiceNeeds {
+    egress: Vec<Assignment>,
+    flushes: Vec<(Target, Flush)>,
+    vlan: Option<(Vlan, ServiceRef)>,
+}
+
+/// Collects the needs of all Services.
+#[derive(Clone, Debug, Default)]
+pub(super) struct NeedsTable {
+    /// The Services with egress or a flush.
+    rules: BTreeMap<Age, ServiceNeeds>,
+    vlan_of: BTreeMap<Age, (Vlan, ServiceRef)>,
+    vlan_users: BTreeMap<Vlan, BTreeSet<Age>>,
+    /// The requested VLANs beyond [`MAX_VLANS`].
+    excess: BTreeSet<Vlan>,
+    is_changed: bool,
+}
+
+impl NeedsTable {
+    pub(super) fn put(&mut self, age: &Age, mut needs: ServiceNeeds) {
+        self.put_vlan(age, needs.vlan.take());
+        let is_empty = needs == ServiceNeeds::default();
+        if is_empty {
+            self.is_changed |= self.rules.remove(age).is_some();
+        } else if self.rules.get(age) != Some(&needs) {
+            self.rules.insert(age.clone(), needs);
+            self.is_changed = true;
+        }
+    }
+
+    fn put_vlan(&mut self, age: &Age, vlan: Option<(Vlan, ServiceRef)>) {
+        if self.vlan_of.get(age) == vlan.as_ref() {
+            return;
+        }
+        self.is_changed = true;
+        if let Some((former, _)) = self.vlan_of.remove(age)
+            && let Some(users) = self.vlan_users.get_mut(&former)
+        {
+            users.remove(age);
+            if users.is_empty() {
+                self.vlan_users.remove(&former);
+            }
+        }
+        if let Some((vlan, service)) = vlan {
+            self.vlan_users.entry(vlan.clone()).or_default().insert(age.clone());
+            self.vlan_of.insert(age.clone(), (vlan, service));
+        }
+    }
+
+    /// Brings `needs` up to date. Returns the Services whose VLAN has crossed the limit in either direction.
+    pub(super) fn merge_into(&mut self, needs: &mut Arc<Needs>) -> Vec<ObjectName> {
+        if !std::mem::take(&mut self.is_changed) {
+            return Vec::new();
+        }
+        let oldest: BTreeSet<&Age> = self.vlan_users.values().filter_map(BTreeSet::first).collect();
+        let mut vlans = oldest.into_iter().filter_map(|age| self.vlan_of.get(age)).cloned();
+        let merged = Needs {
+            egress: self.rules.values().flat_map(|needs| &needs.egress).cloned().collect(),
+            flushes: self.rules.values().flat_map(|needs| &needs.flushes).cloned().collect(),
+            vlans: vlans.by_ref().take(MAX_VLANS).collect(),
+        };
+        if merged != **needs {
+            *needs = Arc::new(merged);
+        }
+
+        let excess = vlans.map(|(vlan, _)| vlan).collect();
+        let former = std::mem::replace(&mut self.excess, excess);
+        let crossed = former.symmetric_difference(&self.excess).filter_map(|vlan| self.vlan_users.get(vlan));
+        crossed.flatten().map(|age| age.service.clone()).collect()
+    }
+
+    /// A warning if the VLAN of a Service is beyond the limit.
+    pub(super) fn vlan_warning(&self, needs: &ServiceNeeds) -> Option<String> {
+        let (vlan, _) = needs.vlan.as_ref()?;
+        let remedy = "create the interface on the nodes";
+        let is_excess = self.excess.contains(vlan);
+        is_excess.then(|| format!("{VLAN}: {} would exceed the limit of {MAX_VLANS} VLANs; {remedy}", vlan.name()))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +135,8 @@ pub(super) struct Requests {
     pub(super) egress: Option<Arc<egress::EgressRequest>>,
     flush: Option<Flush>,
     vlan: Option<Vlan>,
+    /// Whether the Service names a VLAN, but no valid one is known.
+    pub(super) has_invalid_vlan: bool,
 }
 
 impl Requests {
@@ -67,14 +152,21 @@ impl Requests {
             egress: egress::EgressRequest::read(&mut annotations, previous.egress),
             flush: Flush::read(&mut annotations, previous.flush),
             vlan: Vlan::read(&mut annotations, previous.vlan),
+            has_invalid_vlan: false,
         };
-        if config.interface == Interface::None && requests.vlan.take().is_some() {
+
+        // The default interface is on another network than the one that the Service asks for.
+        let binds_addresses = config.interface != Interface::None;
+        let names_vlan = !annotations.text(VLAN).is_empty();
+        requests.has_invalid_vlan = binds_addresses && names_vlan && requests.vlan.is_none();
+        if !binds_addresses && requests.vlan.take().is_some() {
             let remedy = "set --bgpAttachIPToInterface, or remove the annotation";
             wanted.refusals.push(format!("{VLAN} has no effect because Service addresses are not bound; {remedy}"));
         }
         if let Some(vlan) = &requests.vlan {
             wanted.interface = Some(Interface::Named(vlan.name()));
         }
+
         // Replies must reach the node that translated the connection.
         wanted.own_election |= requests.egress.is_some() && config.election == Election::None;
         requests
@@ -83,7 +175,7 @@ impl Requests {
     /// Adds the needs of a Service that has these `addresses`, and returns warnings.
     pub(super) fn add_to(
         &self,
-        needs: &mut Needs,
+        needs: &mut ServiceNeeds,
         name: &ObjectName,
         wanted: &ServiceRequest,
         addresses: &[IpAddr],
@@ -99,18 +191,8 @@ impl Requests {
 
         // A Service whose addresses were all refused gets no interface. One that waits for DHCP needs it first.
         let is_refused = addresses.is_empty() && !wanted.addresses.is_empty();
-        if let Some(vlan) = &self.vlan
-            && !is_refused
-            && needs.vlans.iter().all(|(known, _)| known != vlan)
-        {
-            if needs.vlans.len() < MAX_VLANS {
-                needs.vlans.push((vlan.clone(), service.clone()));
-            } else {
-                warnings.push(format!(
-                    "{VLAN}: {} would exceed the limit of {MAX_VLANS} VLANs; create the interface on the nodes",
-                    vlan.name()
-                ));
-            }
+        if !is_refused {
+            needs.vlan = self.vlan.clone().map(|vlan| (vlan, service.clone()));
         }
 
         let Some(request) = &self.egress else { return warnings };
@@ -122,11 +204,12 @@ impl Requests {
 
         let mut is_shared = false;
         for is_v6 in families.into_iter().filter(|is_v6| request.covers(*is_v6)) {
-            let unspecified = if is_v6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-            let target = target(addresses.iter().copied().find(|one| one.is_ipv6() == is_v6).unwrap_or(unspecified));
+            let target = target(egress_address(addresses, is_v6));
             is_shared |= target.holder == Holder::Several;
-            let pods = pods.iter().filter(|(pod, _)| pod.is_ipv6() == is_v6).map(|(pod, node)| (*pod, node.clone()));
-            needs.egress.push(Assignment { target, request: request.clone(), pods: pods.collect() });
+
+            let mut pods = pods.clone();
+            pods.retain(|pod, _| pod.is_ipv6() == is_v6);
+            needs.egress.push(Assignment { target, request: request.clone(), pods });
         }
         if is_shared {
             let remedy = "set --servicesElection or --perServiceElectionOnDemand";
@@ -134,6 +217,12 @@ impl Requests {
         }
         warnings
     }
+}
+
+/// The first address of a family, or the unspecified one if the Service has none yet.
+fn egress_address(addresses: &[IpAddr], is_v6: bool) -> IpAddr {
+    let unspecified = if is_v6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    addresses.iter().copied().find(|address| address.is_ipv6() == is_v6).unwrap_or(unspecified)
 }
 
 /// The addresses of endpoints. Only egress needs them, so they are kept only while a Service uses it.

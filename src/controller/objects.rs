@@ -1,13 +1,18 @@
 //! Partial Service, EndpointSlice and Endpoints types, and their conversion to the Service model.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
 use kube::api::ObjectMeta;
 use serde::Deserialize;
 
 use super::egress::Pods;
+use super::reconcile::SliceSummary;
 use super::request::or_default;
 use super::{Readiness, ServiceObject, ServiceSpec, ServiceStatus};
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::partial::{metadata, resource};
+use crate::ownership::placement::hints::Labels;
 
 /// The label of a slice that names its Service.
 const SERVICE: &str = "kubernetes.io/service-name";
@@ -98,9 +103,74 @@ pub fn object(Service { metadata, spec, status }: Service) -> ServiceObject {
     }
 }
 
+/// Like [`object`], but without the parts that have no effect on this Service. A list holds all Services at once.
+fn trimmed_object(service: Service) -> ServiceObject {
+    let mut object = object(service);
+    let is_load_balancer = object.spec.kind == "LoadBalancer";
+    if !is_load_balancer {
+        object.annotations.clear();
+        object.spec.ports = Vec::new();
+    }
+    if !is_load_balancer || object.spec.external_traffic_policy.as_deref() != Some("Local") {
+        object.spec.selector.clear();
+    }
+    object
+}
+
+/// What reconciliation reads from a Service.
+pub(super) struct WatchedService {
+    pub(super) object: ServiceObject,
+    pub(super) labels: Labels,
+}
+
+impl WatchedService {
+    pub(super) fn without_labels(service: Service) -> Self {
+        Self { object: trimmed_object(service), labels: Labels::new() }
+    }
+
+    /// Keeps the labels of a load balancer, by which pool objects and advertisements select it.
+    pub(super) fn with_labels(mut service: Service) -> Self {
+        let labels = if service.spec.kind == "LoadBalancer" { service.metadata.labels.take() } else { None };
+        Self { object: trimmed_object(service), labels: labels.unwrap_or_default() }
+    }
+}
+
+/// What reconciliation reads from an EndpointSlice or Endpoints object.
+pub(super) struct EndpointObject {
+    pub(super) service: ObjectName,
+    pub(super) summary: SliceSummary,
+    /// The address and the node of each endpoint.
+    pub(super) pods: Vec<(IpAddr, String)>,
+}
+
+impl EndpointObject {
+    pub(super) fn of_slice(slice: Slice) -> Option<Self> {
+        let (service, name, readiness) = ready_of_slice(&slice)?;
+        let ready = slice.endpoints.iter().filter(|endpoint| endpoint.conditions.ready.unwrap_or(true));
+        let summary = summary(name, &readiness, ready.filter_map(|endpoint| endpoint.node_name.as_ref()));
+        Some(Self { service, summary, pods: Vec::from_iter(pods_of_slice(&slice)) })
+    }
+
+    pub(super) fn of_endpoints(endpoints: Endpoints) -> Option<Self> {
+        let (service, name, readiness) = ready_of_endpoints(&endpoints)?;
+        let pods = Vec::from_iter(pods_of_endpoints(&endpoints));
+        let ready = endpoints.subsets.iter().flat_map(|subset| &subset.addresses);
+        let summary = summary(name, &readiness, ready.filter_map(|address| address.node_name.as_ref()));
+        Some(Self { service, summary, pods })
+    }
+}
+
+/// `ready_nodes` has the node of each ready endpoint.
+fn summary<'a>(name: String, readiness: &Readiness, ready_nodes: impl Iterator<Item = &'a String>) -> SliceSummary {
+    let mut counts = BTreeMap::<String, u32>::new();
+    for node in ready_nodes {
+        *counts.entry(node.to_lowercase()).or_default() += 1;
+    }
+    SliceSummary::counted(name, readiness, |node| counts.get(node).copied().unwrap_or_default())
+}
+
 /// The Service, name and readiness of a slice; `None` if it belongs to no Service.
-#[must_use]
-pub fn ready_of_slice(slice: &Slice) -> Option<(ObjectName, String, Readiness)> {
+fn ready_of_slice(slice: &Slice) -> Option<(ObjectName, String, Readiness)> {
     let meta = &slice.metadata;
     let service = meta.labels.as_ref()?.get(SERVICE)?;
     let mut readiness = Readiness { is_v6: Some(slice.address_type == "IPv6"), ..Readiness::default() };
@@ -119,8 +189,7 @@ pub fn ready_of_slice(slice: &Slice) -> Option<(ObjectName, String, Readiness)> 
 }
 
 /// The Service, name and readiness of an Endpoints object.
-#[must_use]
-pub fn ready_of_endpoints(endpoints: &Endpoints) -> Option<(ObjectName, String, Readiness)> {
+fn ready_of_endpoints(endpoints: &Endpoints) -> Option<(ObjectName, String, Readiness)> {
     let namespace = endpoints.metadata.namespace.as_deref()?;
     let name = endpoints.metadata.name.as_deref()?;
     let mut readiness = Readiness::default();
@@ -134,7 +203,7 @@ pub fn ready_of_endpoints(endpoints: &Endpoints) -> Option<(ObjectName, String, 
 }
 
 /// The endpoints of a slice that are on a node, ready or not.
-pub(super) fn pods_of_slice(slice: &Slice) -> Pods {
+fn pods_of_slice(slice: &Slice) -> Pods {
     slice
         .endpoints
         .iter()
@@ -143,12 +212,12 @@ pub(super) fn pods_of_slice(slice: &Slice) -> Pods {
 }
 
 /// The same for an Endpoints object.
-pub(super) fn pods_of_endpoints(endpoints: &Endpoints) -> Pods {
+fn pods_of_endpoints(endpoints: &Endpoints) -> Pods {
     let all = endpoints.subsets.iter().flat_map(|subset| subset.addresses.iter().chain(&subset.not_ready));
     all.filter_map(|address| pod(&address.ip, address.node_name.as_ref())).collect()
 }
 
-fn pod(address: &str, node: Option<&String>) -> Option<(std::net::IpAddr, String)> {
+fn pod(address: &str, node: Option<&String>) -> Option<(IpAddr, String)> {
     Some((address.parse().ok()?, node?.to_lowercase()))
 }
 
@@ -167,6 +236,20 @@ mod tests {
         let deleted = r#""deletionTimestamp": "2026-01-01T00:00:00Z""#;
         assert_eq!([of(&finalizers), of(deleted)], [(false, false), (true, false)]);
         assert_eq!(of(&format!("{finalizers}, {deleted}")), (true, true));
+    }
+
+    #[test]
+    fn trimming_a_service_does_not_change_its_request() {
+        let config = crate::controller::reconcile::tests::config(crate::settings::Election::None);
+        for (kind, policy) in [("LoadBalancer", "Local"), ("LoadBalancer", "Cluster"), ("NodePort", "Local")] {
+            let service: Service = serde_json::from_value(serde_json::json!({
+                "metadata": {"annotations": {"kube-vip.io/loadbalancerIPs": "10.0.0.1"}},
+                "spec": {"type": kind, "externalTrafficPolicy": policy, "selector": {"app": "web"}, "ports": [{"port": 80}]},
+            }))
+            .unwrap();
+            let [full, trimmed] = [object(service.clone()), trimmed_object(service)];
+            assert_eq!(crate::controller::read(&trimmed, &config), crate::controller::read(&full, &config));
+        }
     }
 
     #[test]

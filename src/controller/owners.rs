@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use tokio::sync::watch;
 
 use super::{DesiredServices, ServiceVerdict};
+use crate::base::keyed::Map;
 use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::inventory::Inventory;
@@ -17,24 +17,32 @@ use crate::settings::Config;
 pub(super) fn follow(
     config: &Config,
     member: ObjectName,
-    mut inventory: watch::Receiver<Option<Arc<Inventory>>>,
-    mut desired: watch::Receiver<Arc<DesiredServices>>,
-    owners: watch::Sender<Owners>,
+    mut inventory: publish::Receiver<Option<Arc<Inventory>>>,
+    mut desired: publish::Receiver<DesiredServices>,
+    owners: publish::Sender<Owners>,
 ) -> impl Future<Output = ()> + use<> {
     let node = config.node_name.clone();
-    let elections = config.election.iter().chain(config.services.iter().flat_map(|services| &services.lease));
-    let candidacies = elections.map(|lease| ObjectName::new(&lease.namespace, &candidate_lease(&lease.name, &node)));
-    let own: Vec<ObjectName> = candidacies.chain([member]).collect();
+    let mut node_leases = candidate_leases(config);
+    node_leases.push(member);
     async move {
+        let mut all = Owners::new();
+        let mut verdicts = Map::new();
         loop {
-            let uid = inventory.borrow_and_update().as_ref().and_then(|all| Some(all.get(&node)?.uid.clone()));
-            let current = desired.borrow_and_update().clone();
-            let mut all = Owners::new();
-            if let Some(uid) = uid {
-                all.extend(own.iter().map(|lease| (lease.clone(), reference("Node", &node, &uid))));
+            let owner = node_reference(inventory.get_and_update().as_deref(), &node);
+            for lease in &node_leases {
+                all.put(lease.clone(), owner.clone());
             }
-            all.extend(current.verdicts.iter().filter_map(dedicated_lease));
-            publish::set(&owners, all);
+
+            let current = desired.get_and_update().verdicts.clone();
+            for change in current.changes_since(&verdicts) {
+                if let Some((lease, _)) = change.old.and_then(|verdict| dedicated_lease(verdict)) {
+                    all.remove(&lease);
+                }
+                all.extend(change.new.and_then(|verdict| dedicated_lease(verdict)));
+            }
+            verdicts = current;
+            owners.set(all.clone());
+
             tokio::select! {
                 Ok(()) = inventory.changed() => {}
                 Ok(()) = desired.changed() => {}
@@ -44,12 +52,26 @@ pub(super) fn follow(
     }
 }
 
+/// The Leases by which this node stands in its elections.
+fn candidate_leases(config: &Config) -> Vec<ObjectName> {
+    let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    let elections = config.election.iter().chain(services_lease);
+    elections.map(|lease| ObjectName::new(&lease.namespace, &candidate_lease(&lease.name, &config.node_name))).collect()
+}
+
+/// `None` if the Node is unknown.
+fn node_reference(inventory: Option<&Inventory>, node: &str) -> Option<OwnerReference> {
+    let info = inventory?.get(node)?;
+    Some(reference("Node", node, &info.uid))
+}
+
 /// The lease that is named after a Service, if the Service uses it.
 fn dedicated_lease(verdict: &ServiceVerdict) -> Option<(ObjectName, OwnerReference)> {
     let lease = verdict.nodes.lease()?;
     let (namespace, name) = verdict.name.parts();
-    let is_own = lease.parts().0 == namespace && lease.parts().1.strip_prefix("kubevip-") == Some(name);
-    is_own.then(|| (lease.clone(), reference("Service", name, &verdict.wanted.uid)))
+    let (lease_namespace, lease_name) = lease.parts();
+    let is_own = lease_namespace == namespace && lease_name.strip_prefix("kubevip-") == Some(name);
+    is_own.then(|| (lease.clone(), reference("Service", name, &verdict.request.uid)))
 }
 
 fn reference(kind: &str, name: &str, uid: &str) -> OwnerReference {

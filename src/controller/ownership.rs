@@ -5,16 +5,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::OptionFuture;
-use tokio::sync::watch;
 
+use super::ReservedBy;
 use super::needs::{Holder, Needs, Target};
 use super::reconciled::Reconciled;
 use crate::base::clock::sleep_until;
+use crate::base::keyed::{Map, Set};
 use crate::base::observed::AnnouncerState;
+use crate::base::publish;
 use crate::base::time::Instant;
-use crate::base::vip::{Facts, Mandate, Nodes, Vip};
-use crate::ownership::node_state::NodeState;
+use crate::base::vip::{Assignment, Facts, Grant, Nodes, Vip};
 use crate::ownership::placement::Placements;
+use crate::ownership::placement::plan::Node;
 
 /// Where an address is announced.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,22 +30,42 @@ pub(super) enum Location {
 #[derive(Clone, Debug)]
 pub(super) struct Ownership {
     node: String,
-    pub(super) reconciled: watch::Receiver<Arc<Reconciled>>,
-    placements: watch::Receiver<Arc<Placements>>,
-    facts: watch::Receiver<Facts>,
-    served: watch::Receiver<AnnouncerState>,
+    reconciled: publish::Receiver<Reconciled>,
+    placements: publish::Receiver<Placements>,
+    facts: publish::Receiver<Facts>,
+    announcer: publish::Receiver<AnnouncerState>,
+
+    /// The values that were last read from the channels.
+    needs: Arc<Needs>,
+    reserved: Map<IpAddr, ReservedBy>,
+    owners: Owners,
+    control_plane: BTreeSet<IpAddr>,
+    /// The addresses of the last call of [`Self::locate`].
+    located: BTreeSet<IpAddr>,
 }
 
 impl Ownership {
     pub(super) fn new(
         node: &str,
-        reconciled: &watch::Receiver<Arc<Reconciled>>,
-        placements: &watch::Receiver<Arc<Placements>>,
-        NodeState { facts, served, .. }: &NodeState,
+        reconciled: &publish::Receiver<Reconciled>,
+        placements: &publish::Receiver<Placements>,
+        facts: publish::Receiver<Facts>,
+        announcer: publish::Receiver<AnnouncerState>,
     ) -> Self {
         let reconciled = reconciled.clone();
         let placements = placements.clone();
-        Self { node: node.to_owned(), reconciled, placements, facts: facts.clone(), served: served.clone() }
+        Self {
+            node: node.to_owned(),
+            reconciled,
+            placements,
+            facts,
+            announcer,
+            needs: Arc::default(),
+            reserved: Map::new(),
+            owners: Owners::default(),
+            control_plane: BTreeSet::new(),
+            located: BTreeSet::new(),
+        }
     }
 
     pub(super) fn node(&self) -> &str {
@@ -52,22 +74,23 @@ impl Ownership {
 
     /// Waits for the first complete lists, before which nothing may be removed.
     pub(super) async fn needs(&mut self) -> Arc<Needs> {
-        let needs = self.reconciled.wait_for(|all| !all.desired.is_incomplete).await.map(|all| all.needs.clone());
-        match needs {
-            Ok(needs) => needs,
-            Err(_) => std::future::pending().await,
+        if self.reconciled.wait_for(|all| !all.desired.is_incomplete).await.is_err() {
+            return std::future::pending().await;
         }
+        self.take_reconciled();
+        self.needs.clone()
     }
 
     /// Where each of the addresses is announced.
     pub(super) fn locate<'a>(&mut self, targets: impl Iterator<Item = &'a Target>) -> BTreeMap<IpAddr, Location> {
         let targets: BTreeMap<IpAddr, &Holder> = targets.map(|target| (target.address, &target.holder)).collect();
-        if targets.is_empty() {
-            return BTreeMap::new();
+        self.located = targets.keys().copied().collect();
+        if self.located.is_empty() {
+            // A copy that is not followed would keep outdated claims in memory.
+            self.owners = Owners::default();
+        } else {
+            self.take_owners();
         }
-        let mut here = entitled(&self.facts.borrow_and_update(), |address| targets.contains_key(&address));
-        retain_active(&mut here, &self.served.borrow_and_update());
-        let placements = self.placements.borrow_and_update().clone();
 
         let mut locations = BTreeMap::new();
         for (address, holder) in targets {
@@ -77,9 +100,9 @@ impl Ownership {
                 Holder::Several => None,
             };
             // The plan takes precedence over the annotation, which follows it with a delay.
-            let owner = placements.owners.get(&address).map(|node| &**node).or(named);
+            let owner = self.owners.planned.get(&address).map(|node| &**node).or(named);
             let location = match owner {
-                _ if here.contains(&Vip::new(address)) => Location::Here,
+                _ if self.owners.is_here(Vip::new(address)) => Location::Here,
                 Some(node) if node != self.node => Location::On(node.to_owned()),
                 Some(_) | None => Location::Nowhere,
             };
@@ -88,30 +111,123 @@ impl Ownership {
         locations
     }
 
-    /// Waits for new needs, for `deadline` and, if the caller `follows_owners`, for any change of ownership.
-    pub(super) async fn changed(&mut self, follows_owners: bool, deadline: Option<Instant>) {
-        tokio::select! {
-            Ok(()) = self.reconciled.changed() => {}
-            Ok(()) = self.placements.changed(), if follows_owners => {}
-            Ok(()) = self.facts.changed(), if follows_owners => {}
-            Ok(()) = self.served.changed(), if follows_owners => {}
-            Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {}
-            else => std::future::pending().await,
+    /// The addresses of the API servers and of the control plane.
+    pub(super) const fn control_plane(&self) -> &BTreeSet<IpAddr> {
+        &self.control_plane
+    }
+
+    /// Waits for new needs, for `deadline`, or for a change that may move one of the addresses that were last located.
+    /// Neither a renewal nor a change of another address ends the wait. Cancel safe.
+    pub(super) async fn changed(&mut self, deadline: Option<Instant>) {
+        loop {
+            let follows_owners = !self.located.is_empty();
+            if self.take_reconciled() || (follows_owners && self.take_owners()) {
+                return;
+            }
+            tokio::select! {
+                Ok(()) = self.reconciled.changed() => {}
+                Ok(()) = self.placements.changed(), if follows_owners => {}
+                Ok(()) = self.facts.changed(), if follows_owners => {}
+                Ok(()) = self.announcer.changed(), if follows_owners => {}
+                Some(()) = OptionFuture::from(deadline.map(sleep_until)) => return,
+                else => std::future::pending().await,
+            }
         }
+    }
+
+    /// Adopts the latest reconciliation. Returns whether the needs or the control plane have changed.
+    fn take_reconciled(&mut self) -> bool {
+        let current = self.reconciled.get_and_update();
+        let mut is_changed = !Arc::ptr_eq(&current.needs, &self.needs);
+        for change in current.desired.reserved.changes_since(&self.reserved) {
+            is_changed |= match change.new {
+                Some(ReservedBy::ApiServer | ReservedBy::ControlPlane) => self.control_plane.insert(*change.key),
+                Some(_) | None => self.control_plane.remove(change.key),
+            };
+        }
+        self.needs = current.needs.clone();
+        self.reserved = current.desired.reserved.clone();
+        is_changed
+    }
+
+    /// Adopts the latest state of ownership. Returns whether it may differ for an address that was last located.
+    fn take_owners(&mut self) -> bool {
+        let announcer = self.announcer.get_and_update();
+        let current = Owners {
+            facts: Facts::clone(&self.facts.get_and_update()),
+            bound: announcer.bound.clone(),
+            outstanding: announcer.backend.outstanding.clone(),
+            planned: self.placements.get_and_update().owners.clone(),
+        };
+        let is_changed = current.differs_from(&self.owners, &self.located);
+        self.owners = current;
+        is_changed
     }
 }
 
-/// The selected addresses that this node may announce. A standby route does not count.
-fn entitled(facts: &Facts, is_selected: impl Fn(IpAddr) -> bool) -> BTreeSet<Vip> {
-    let claims = facts.claims.iter().filter(|claim| is_selected(claim.vip.address()));
-    let may_announce = |nodes: &Nodes| match facts.mandate(nodes) {
-        Mandate::Speak { term, .. } => term.is_some() || *nodes == Nodes::All,
-        Mandate::Bind { .. } | Mandate::Silent(_) => false,
-    };
-    claims.filter(|claim| may_announce(&claim.nodes)).map(|claim| claim.vip).collect()
+/// What decides where addresses are announced.
+#[derive(Clone, Debug, Default)]
+struct Owners {
+    facts: Facts,
+    bound: Set<Vip>,
+    /// The VIPs that may still attract traffic.
+    outstanding: Set<Vip>,
+    planned: Map<IpAddr, Node>,
 }
 
-/// Keeps the addresses that are bound, or that may still attract traffic.
-fn retain_active(vips: &mut BTreeSet<Vip>, served: &AnnouncerState) {
-    vips.retain(|vip| served.bound.contains(vip) || served.backend.outstanding.contains(vip));
+impl Owners {
+    /// Whether this node announces an address. A standby route does not count.
+    fn is_here(&self, vip: Vip) -> bool {
+        let is_active = self.bound.contains(&vip) || self.outstanding.contains(&vip);
+        is_active && self.facts.claims_of(vip).any(|claim| may_announce(&self.facts, &claim.nodes))
+    }
+
+    /// Whether one of `addresses` may be announced elsewhere than `earlier`.
+    fn differs_from(&self, earlier: &Self, addresses: &BTreeSet<IpAddr>) -> bool {
+        let leases = self.facts.grants.changed_keys(&earlier.facts.grants).cloned();
+        let roles = self.facts.roles.changed_keys(&earlier.facts.roles);
+        let mut groups = leases.chain(roles.map(|role| Nodes::Placed(Assignment::passive(*role))));
+        if self.facts.is_leaving != earlier.facts.is_leaving
+            || self.facts.control_plane != earlier.facts.control_plane
+            || groups.any(|nodes| may_announce(&self.facts, &nodes) != may_announce(&earlier.facts, &nodes))
+        {
+            return true;
+        }
+
+        let claims = self.facts.services.changed_keys(&earlier.facts.services);
+        let bound = self.bound.changed_keys(&earlier.bound);
+        let vips = claims.chain(bound).chain(self.outstanding.changed_keys(&earlier.outstanding));
+        let mut changed = vips.map(|vip| vip.address()).chain(self.planned.changed_keys(&earlier.planned).copied());
+        changed.any(|address| addresses.contains(&address))
+    }
+}
+
+fn may_announce(facts: &Facts, nodes: &Nodes) -> bool {
+    match facts.grant(nodes) {
+        Grant::Advertise { term, .. } => term.is_some() || *nodes == Nodes::All,
+        Grant::Bind { .. } | Grant::Withdraw(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::base::vip::{Rank, Role, RoleGrant, Tenure};
+
+    #[test]
+    fn neither_a_renewal_nor_another_address_moves_an_address() {
+        let role = Role::Serve { tenure: Tenure::Settled, limit: None };
+        let renewed = |second| {
+            let until = Instant::from_boot(Duration::from_secs(second));
+            let roles = [(role, RoleGrant::Own { until, tenure: Tenure::Settled, rank: Rank::Term })].into();
+            Owners { facts: Facts { roles, ..Facts::default() }, ..Owners::default() }
+        };
+        let [located, other] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
+        let binding = |address| Owners { bound: [Vip::new(address)].into(), ..renewed(1) };
+        let differs = |owners: Owners| owners.differs_from(&renewed(1), &[located].into());
+        assert_eq!([renewed(2), binding(other)].map(differs), [false, false]);
+        assert_eq!([Owners::default(), binding(located)].map(differs), [true, true]);
+    }
 }

@@ -1,8 +1,10 @@
 //! Connects the placement agent to the Services, this node's state and the announcer.
 
 mod driver;
+mod local;
 mod log;
 pub(crate) mod output;
+pub(crate) mod placer;
 pub(crate) mod profile;
 pub(crate) mod proxy;
 

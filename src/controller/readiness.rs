@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+/// The maximum number of nodes that a message names.
+const MAX_NAMED_NODES: usize = 3;
+
 /// A summary of one EndpointSlice or Endpoints object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
@@ -58,6 +61,13 @@ impl Readiness {
     pub const fn nodes(&self) -> &BTreeSet<String> {
         if self.is_ready { &self.ready } else { &self.serving }
     }
+}
+
+/// Says that only these nodes can serve a Service with policy Local.
+pub(super) fn local_policy_reason(nodes: &BTreeSet<String>) -> String {
+    let named: Vec<&str> = nodes.iter().take(MAX_NAMED_NODES).map(String::as_str).collect();
+    let more = if nodes.len() > MAX_NAMED_NODES { " and others" } else { "" };
+    format!("externalTrafficPolicy is Local and the endpoints are on {}{more}", named.join(", "))
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! Parses and validates the spec and annotations of one Service.
 
 mod object;
+pub(crate) mod pooled;
+pub(super) mod spelling;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -8,6 +10,7 @@ use std::net::IpAddr;
 #[cfg(feature = "daemon")]
 pub(super) use self::object::or_default;
 pub use self::object::{Ingress, LoadBalancer, Port, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
+use super::annotations::Annotations;
 use super::ipam::record::{ALLOCATED, Record};
 use crate::base::vip::{Attributes, Interface, ObjectName};
 use crate::ownership::placement::hints::INTERFACE;
@@ -24,18 +27,20 @@ const OWN_ELECTION: &str = "kube-vip.io/forcePerServiceElection";
 /// Announces the Service even without endpoints.
 const WITHOUT_ENDPOINTS: &str = "kube-vip.io/allow-reconcile-without-endpoints";
 /// Exempts the Service from port filtering.
-const OPEN: &str = "kube-vip.io/ignore-service-security";
+const SKIP_PORT_FILTER: &str = "kube-vip.io/ignore-service-security";
 /// BGP attributes in the syntax of `--vipOptions`.
 pub(super) const OPTIONS: &str = "vipcast.io/options";
+/// Weights the route of each node by its number of ready endpoints.
+pub(super) const WEIGHTED: &str = "vipcast.io/weighted-ecmp";
 /// The node that owns the addresses, written by that node.
-pub(super) const HOST: &str = "kube-vip.io/vipHost";
+pub(super) const VIP_HOST: &str = "kube-vip.io/vipHost";
 /// The IPv4 and the IPv6 address that were leased by DHCP.
 pub(super) const LEASED: [&str; 2] = ["vipcast.io/dhcp-ipv4", "vipcast.io/dhcp-ipv6"];
 /// The address to request by DHCP. kube-vip also stores the leased address here.
-const REQUESTED: &str = "kube-vip.io/requestedIP";
+const REQUESTED_IP: &str = "kube-vip.io/requestedIP";
 /// The DHCP hostname and MAC address.
-const HOST_NAME: &str = "kube-vip.io/loadbalancerHostname";
-const HARDWARE: &str = "kube-vip.io/hwaddr";
+const DHCP_HOSTNAME: &str = "kube-vip.io/loadbalancerHostname";
+const MAC_ADDRESS: &str = "kube-vip.io/hwaddr";
 /// The status condition that marks ingress addresses as written by vipcast at the Service's request.
 pub const ASSIGNED: &str = "vipcast.io/Assigned";
 
@@ -149,9 +154,8 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
         return released(object, is_assigned);
     }
 
-    let mut refusals = unsupported(annotations);
-    let ingress: Vec<IpAddr> =
-        status.load_balancer.ingress.iter().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect();
+    let mut refusals = ineffective(object);
+    let ingress = object.ingress();
     let (mut texts, origin) = requested_addresses(annotations.get(ADDRESSES), spec, &ingress, is_assigned);
     let families: Vec<bool> = spec.ip_families.iter().map(|family| family == "IPv6").collect();
     let record = Record::of(object);
@@ -195,8 +199,8 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
         ingress,
         is_assigned,
         awaits_cleanup: false,
-        vip_host: annotations.get(HOST).cloned(),
-        is_open: is_on(OPEN),
+        vip_host: annotations.get(VIP_HOST).cloned(),
+        is_open: is_on(SKIP_PORT_FILTER),
         refusals,
     })
 }
@@ -220,6 +224,17 @@ fn overridden_request(object: &ServiceObject, effective: &[String]) -> Option<St
     let is_known = effective.iter().map(String::as_str).chain(listed(allocated)).any(is_same);
     let shown = shortened(requested);
     (!is_known).then(|| format!("spec.loadBalancerIP {shown} is overridden by {ADDRESSES}; remove one of them"))
+}
+
+/// A warning for each annotation that is unsupported, misspelled, or a switch that is neither on nor off.
+fn ineffective(object: &ServiceObject) -> Vec<String> {
+    let mut errors = unsupported(&object.annotations);
+    errors.extend(spelling::misspelled(&object.annotations));
+    let mut annotations = Annotations { object, errors: &mut errors };
+    for key in [IGNORE, OWN_ELECTION, WITHOUT_ENDPOINTS, SKIP_PORT_FILTER] {
+        annotations.switch(key);
+    }
+    errors
 }
 
 /// A warning for each unsupported annotation.
@@ -279,19 +294,25 @@ fn by_dhcp(texts: &mut Vec<String>, object: &ServiceObject, refusals: &mut Vec<S
         }
 
         texts.extend(annotation(leased).map(str::to_owned));
-        let mut known = annotation(leased).into_iter().chain(annotation(REQUESTED).into_iter().flat_map(listed));
-        let mac = annotation(HARDWARE).and_then(|text| {
-            let mac = mac(text);
-            if mac.is_none() {
-                refusals
-                    .push(format!("{HARDWARE}: {} is not a valid MAC address; using a generated one", shortened(text)));
-            }
-            mac
-        });
+        let mut known = annotation(leased).into_iter().chain(annotation(REQUESTED_IP).into_iter().flat_map(listed));
+        let mac = annotation(MAC_ADDRESS).and_then(|text| configured_mac(text, refusals));
         let known = known.find_map(|text| text.parse().ok().filter(|address: &IpAddr| address.is_ipv6() == is_v6));
-        wanted.push(DhcpRequest { is_v6, host: annotation(HOST_NAME).unwrap_or(&object.name).to_owned(), mac, known });
+        wanted.push(DhcpRequest {
+            is_v6,
+            host: annotation(DHCP_HOSTNAME).unwrap_or(&object.name).to_owned(),
+            mac,
+            known,
+        });
     }
     wanted
+}
+
+fn configured_mac(text: &str, refusals: &mut Vec<String>) -> Option<[u8; 6]> {
+    let mac = mac(text);
+    if mac.is_none() {
+        refusals.push(format!("{MAC_ADDRESS}: {} is not a valid MAC address; using a generated one", shortened(text)));
+    }
+    mac
 }
 
 fn mac(text: &str) -> Option<[u8; 6]> {

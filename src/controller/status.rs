@@ -1,6 +1,7 @@
 //! Writes the load balancer status and the `vipHost` annotation of Services.
 
-use std::collections::BTreeMap;
+mod queue;
+
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -12,12 +13,13 @@ use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, PostParams};
 use serde_json::{Value, json};
 
+use self::queue::{Outcome, Write, WriteQueue};
+use super::Service;
 use super::objects::CLEANUP;
-use super::request::{ASSIGNED, HOST};
-use super::writer::{self, Reporting, ServiceWriter, Terms};
-use super::{Service, ServiceVerdict};
+use super::request::{ASSIGNED, VIP_HOST};
+use super::writer::{Reporting, ServiceWriter};
 use crate::base::clock::{Timer, now};
-use crate::base::time::{Instant, LogThrottle};
+use crate::base::time::LogThrottle;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, Rejection, Route};
 
@@ -25,149 +27,58 @@ use crate::integrations::kube::{CallError, Rejection, Route};
 const CONCURRENCY: usize = 8;
 /// Timeout of one write.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Minimum interval between identical writes, in case another controller reverts them.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Delay before a failed write is retried on another API server.
-const FAILOVER_DELAY: Duration = Duration::from_millis(500);
-/// Delay before a forbidden write is retried.
-const DENIED_FOR: Duration = Duration::from_secs(60);
-
-/// A pending write and its earliest time.
-struct PendingWrite {
-    at: Instant,
-    verdict: ServiceVerdict,
-    /// The sole owner of the addresses, for the `vipHost` annotation.
-    host: Option<String>,
-}
-
-/// The last write to a Service.
-struct LastWrite {
-    repeat_at: Instant,
-    addresses: Vec<IpAddr>,
-    host: Option<String>,
-}
-
-/// By Service UID.
-type Written = BTreeMap<String, LastWrite>;
 
 /// A write that has finished.
 struct Completion {
     route: Route,
     service: ObjectName,
-    uid: String,
     result: Result<(), CallError>,
 }
 
 impl ServiceWriter {
     /// Updates Service statuses until the process exits.
-    pub(crate) async fn write_statuses(mut self, reporting: Reporting) -> io::Result<()> {
+    pub(crate) async fn write_statuses(self, reporting: Reporting) -> io::Result<()> {
         let mut idle: Vec<Route> = (0..CONCURRENCY).map(|_| self.api.route("status of Services")).collect();
         let mut busy = FuturesUnordered::new();
         let mut timer = Timer::new()?;
-        let mut tasks = Vec::new();
-        let mut written = Written::new();
-        let mut terms = Terms::new();
-        let mut not_before = now();
+        let mut inputs = self.watch_view(&reporting);
+        let mut queue = WriteQueue::default();
         let mut logged = LogThrottle::default();
-        let mut is_stale = true;
         loop {
-            if is_stale {
-                terms = writer::terms(&self.facts.borrow());
-                written.retain(|_, last| now() < last.repeat_at);
-                tasks = self.tasks(&terms, &reporting, &written, &tasks);
-                is_stale = false;
+            for service in inputs.update() {
+                queue.update(now(), &inputs.view, &service);
             }
-
-            while let Some(due) = tasks.iter().position(|task| task.at.max(not_before) <= now()) {
-                let Some(route) = idle.pop() else { break };
-                let PendingWrite { verdict, host, .. } = tasks.swap_remove(due);
-                let last = LastWrite {
-                    repeat_at: now() + RETRY_INTERVAL,
-                    addresses: verdict.addresses.clone(),
-                    host: host.clone(),
+            while let Some(route) = idle.pop() {
+                let Some(due) = queue.start(now(), &inputs.view) else {
+                    idle.push(route);
+                    break;
                 };
-                written.insert(verdict.wanted.uid.clone(), last);
-                busy.push(write(route, verdict, host));
+                busy.push(write(route, due));
             }
 
             // An overdue write waits for an idle route.
-            let next = if idle.is_empty() { None } else { tasks.iter().map(|task| task.at.max(not_before)).min() };
+            let next = if idle.is_empty() { None } else { queue.next() };
             tokio::select! {
-                Ok(()) = self.asked.changed() => is_stale = true,
-                Ok(_) = self.facts.wait_for(|facts| writer::terms(facts) != terms) => is_stale = true,
-                Some(Completion { route, service, uid, result }) = busy.next() => {
+                () = inputs.changed() => {}
+                Some(Completion { route, service, result }) = busy.next() => {
                     idle.push(route);
+                    queue.finish(now(), &inputs.view, &service, outcome(&result));
                     match result {
                         Ok(()) => reporting.note_write(),
-                        Err(error) => {
-                            schedule_retry(&error, &uid, &mut written, &mut not_before);
-                            log_failure(&service, &error, &mut logged);
-                            // A failed write produces no watch event, so schedule it again.
-                            is_stale = true;
-                        }
+                        Err(error) => log_failure(&service, &error, &mut logged),
                     }
                 }
                 () = timer.until(next) => {}
             }
         }
     }
-
-    /// The writes that this node is responsible for.
-    fn tasks(
-        &mut self,
-        terms: &Terms,
-        reporting: &Reporting,
-        written: &Written,
-        before: &[PendingWrite],
-    ) -> Vec<PendingWrite> {
-        let before: BTreeMap<&str, Instant> =
-            before.iter().map(|task| (task.verdict.wanted.uid.as_str(), task.at)).collect();
-        let desired = self.asked.borrow_and_update().clone();
-        let placements = reporting.placements();
-
-        let mut tasks = Vec::new();
-        for verdict in &desired.verdicts {
-            let Some(delay) = self.delay(verdict, terms, placements.turn) else { continue };
-            let host = match placements.services.get(&verdict.name) {
-                Some(owner) => owner.as_ref().map(|(node, _)| node.to_string()),
-                None => is_sole_owner(verdict, terms).then(|| self.node.clone()),
-            };
-            let is_host_outdated = host.is_some() && verdict.wanted.vip_host != host;
-            if !verdict.is_status_wrong && !is_host_outdated && !verdict.awaits_cleanup {
-                continue;
-            }
-
-            let uid = verdict.wanted.uid.as_str();
-            let at = match written.get(uid) {
-                Some(last) if last.addresses == verdict.addresses && last.host == host => last.repeat_at,
-                // A write that is already waiting is not postponed.
-                Some(_) | None => before.get(uid).copied().unwrap_or_else(|| now() + delay),
-            };
-            tasks.push(PendingWrite { at, verdict: verdict.clone(), host });
-        }
-        tasks
-    }
 }
 
-/// Whether this node alone announces the Service's addresses.
-fn is_sole_owner(verdict: &ServiceVerdict, terms: &Terms) -> bool {
-    verdict.is_here && matches!(terms.get(&verdict.nodes), Some(Some(_)))
-}
-
-/// Decides when a failed write is repeated. `not_before` delays the writes to all Services.
-fn schedule_retry(error: &CallError, uid: &str, written: &mut Written, not_before: &mut Instant) {
-    match error {
-        // A denial may concern one namespace, object or field, so other writes continue.
-        CallError::Denied(_) => {
-            if let Some(last) = written.get_mut(uid) {
-                last.repeat_at = now() + DENIED_FOR;
-            }
-        }
-        CallError::Failed(_) => {
-            *not_before = now() + FAILOVER_DELAY;
-            written.remove(uid);
-        }
-        CallError::Answer(_) => {}
+const fn outcome(result: &Result<(), CallError>) -> Outcome {
+    match result {
+        Ok(()) | Err(CallError::Answer(_)) => Outcome::Answered,
+        Err(CallError::Denied(_)) => Outcome::Denied,
+        Err(CallError::Failed(_)) => Outcome::Failed,
     }
 }
 
@@ -185,12 +96,20 @@ fn dynamic_api(client: Client, namespace: &str) -> Api<DynamicObject> {
     Api::namespaced_with(client, namespace, &ApiResource::erase::<Service>(&()))
 }
 
+/// The part of a Service that a write replaces. Both include the annotations.
+#[derive(Clone, Copy)]
+pub(super) enum Part {
+    Object,
+    Status,
+}
+
 /// Applies `change` to a Service if it still has this UID. Returns whether the Service was updated.
 pub(super) async fn revise(
     route: &mut Route,
     limit: Duration,
     object: &ObjectName,
     uid: &str,
+    part: Part,
     change: impl Fn(&mut DynamicObject) -> bool + Clone + Send + 'static,
 ) -> Result<bool, CallError> {
     let revised = route.call(limit, |client| {
@@ -204,7 +123,11 @@ pub(super) async fn revise(
             if service.metadata.uid.as_ref() != Some(&uid) || !change(&mut service) {
                 return Ok(false);
             }
-            api.replace(name, &PostParams::default(), &service).await.map(|_| true)
+            match part {
+                Part::Object => api.replace(name, &PostParams::default(), &service).await?,
+                Part::Status => api.replace_status(name, &PostParams::default(), &service).await?,
+            };
+            Ok(true)
         }
     });
     match revised.await {
@@ -213,62 +136,53 @@ pub(super) async fn revise(
     }
 }
 
-/// Updates one Service. `host` is the sole owner of its addresses, if there is one.
-async fn write(
-    mut route: Route,
-    ServiceVerdict { name, wanted, addresses, is_status_wrong, awaits_cleanup, .. }: ServiceVerdict,
-    host: Option<String>,
-) -> Completion {
-    let written = route.call(REQUEST_TIMEOUT, |client| {
-        let object = name.clone();
-        let wanted = wanted.clone();
-        let addresses = addresses.clone();
-        let host = host.clone();
-        async move {
-            let (namespace, name) = object.parts();
-            let api = dynamic_api(client, namespace);
-            let mut service = api.get(name).await?;
-            if service.metadata.uid.as_ref() != Some(&wanted.uid) {
-                return Ok(());
-            }
-            if awaits_cleanup {
-                // Remove the finalizer of the cloud provider that vipcast replaces.
-                service.metadata.finalizers.get_or_insert_default().retain(|one| one != CLEANUP);
-                return api.replace(name, &PostParams::default(), &service).await.map(drop);
-            }
-
-            // The annotation does not carry over to a new address.
-            let is_moved = addresses.iter().any(|address| !wanted.ingress.contains(address));
-            let annotations = service.metadata.annotations.get_or_insert_default();
-            let before = annotations.get(HOST).cloned();
-            let kept = if is_moved { None } else { before.clone() };
-            match host.or(kept) {
-                Some(host) => annotations.insert(HOST.to_owned(), host),
-                None => annotations.remove(HOST),
-            };
-            let mut annotated = Ok(());
-            if annotations.get(HOST) != before.as_ref() {
-                match api.replace(name, &PostParams::default(), &service).await {
-                    // The status has a permission of its own.
-                    Err(kube::Error::Api(status)) if status.code == 403 => annotated = Err(kube::Error::Api(status)),
-                    result => service = result?,
-                }
-            }
-
-            // Another node may have been faster.
-            if is_status_wrong && !has_ingress(&service.data, &addresses) {
-                set_ingress(&mut service.data, &addresses);
-                api.replace_status(name, &PostParams::default(), &service).await?;
-            }
-            annotated
-        }
-    });
+async fn write(mut route: Route, write: Write) -> Completion {
+    let written = route.call(REQUEST_TIMEOUT, |client| update_service(client, write.clone()));
     let result = match written.await {
         // The Service was updated or deleted.
         Ok(()) | Err(CallError::Answer(Rejection::Doubled | Rejection::NotFound(_))) => Ok(()),
         Err(error) => Err(error),
     };
-    Completion { route, service: name, uid: wanted.uid.clone(), result }
+    Completion { route, service: write.verdict.name.clone(), result }
+}
+
+async fn update_service(client: Client, Write { verdict, host }: Write) -> kube::Result<()> {
+    let (namespace, name) = verdict.name.parts();
+    let api = dynamic_api(client, namespace);
+    let mut service = api.get(name).await?;
+    if service.metadata.uid.as_ref() != Some(&verdict.request.uid) {
+        return Ok(());
+    }
+    if verdict.awaits_cleanup {
+        // Remove the finalizer of the cloud provider that vipcast replaces.
+        service.metadata.finalizers.get_or_insert_default().retain(|one| one != CLEANUP);
+        return api.replace(name, &PostParams::default(), &service).await.map(drop);
+    }
+
+    // The annotation does not carry over to a new address.
+    let is_moved = verdict.addresses.iter().any(|address| !verdict.request.ingress.contains(address));
+    let annotations = service.metadata.annotations.get_or_insert_default();
+    let before = annotations.get(VIP_HOST).cloned();
+    let kept = if is_moved { None } else { before.clone() };
+    match host.or(kept) {
+        Some(host) => annotations.insert(VIP_HOST.to_owned(), host),
+        None => annotations.remove(VIP_HOST),
+    };
+    let mut annotated = Ok(());
+    if annotations.get(VIP_HOST) != before.as_ref() {
+        match api.replace(name, &PostParams::default(), &service).await {
+            // The status has a permission of its own.
+            Err(kube::Error::Api(status)) if status.code == 403 => annotated = Err(kube::Error::Api(status)),
+            result => service = result?,
+        }
+    }
+
+    // Another node may have been faster.
+    if verdict.is_status_wrong && !has_ingress(&service.data, &verdict.addresses) {
+        set_ingress(&mut service.data, &verdict.addresses);
+        api.replace_status(name, &PostParams::default(), &service).await?;
+    }
+    annotated
 }
 
 /// Whether the status already has these addresses and the matching condition.

@@ -1,68 +1,84 @@
-//! Starts the tasks of the Service controller and supplies them with the state of this host.
+//! Starts the tasks of the Service controller.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::mpsc;
 
-use crate::base::clock::{now, sleep_until};
 use crate::base::observed::AnnouncerState;
+use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
-use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, NodeHealth, Nodes, ObjectName};
+use crate::base::vip::{Condition, Facts, Interface, NodeHealth, Nodes, ObjectName};
 use crate::controller::effects::{Effects, Reporter};
 use crate::controller::follow::run_reconciler;
+use crate::controller::host::HostWatch;
 use crate::controller::ipam::pool::Pool;
+use crate::controller::ipam::source::PoolSource;
+use crate::controller::ipam::usage;
 use crate::controller::ownership::Ownership;
 use crate::controller::placement::{Channels, PlacementSetup};
 use crate::controller::reconciled::Reconciled;
+use crate::controller::unannounced::{Members, UnannouncedCheck};
 use crate::controller::writer::Reporting;
 use crate::controller::{
-    Allocator, DesiredServices, DhcpLeaser, HostState, ReservedBy, ServiceCache, ServiceWriter, egress, firewall,
-    flush, owners, vlan, watch_pool,
+    Allocator, DesiredServices, DhcpLeaser, HostState, ServiceCache, ServiceWriter, egress, firewall, flush, metallb,
+    owners, vlan, watch_pool,
 };
-use crate::host::net::{Link, Links, gateways};
+use crate::host::net::Links;
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::context::Kubernetes;
+use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::nodes::{NodeAddresses, NodeWatch};
 use crate::ownership::election::OtherNode;
 use crate::ownership::election::groups::Leases;
-use crate::ownership::election::store::SharedStore;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 use crate::ownership::election::store::owned::{OwnedStore, Owners};
-use crate::ownership::node_state::{NodeState, status_page_at};
+use crate::ownership::election::store::{LeaseStore as _, SharedStore};
+use crate::ownership::liveness::Liveness;
 use crate::ownership::placement::Placements;
-use crate::protocols::bgp::PeerHost;
+use crate::ownership::placement::records::Records;
+use crate::ownership::status_page::status_page_at;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::options::SERVICES_LEASE;
-use crate::settings::{Config, Features, LeaseConfig, LeaseStoreKind, ServicesConfig};
+use crate::settings::{Config, Election, LeaseConfig, LeaseStoreKind, ServicesConfig};
 
-/// Interval between reads of the default routes.
-const GATEWAY_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// An address conflict that lasts this long is not caused by a handover.
-const CONFLICT_GRACE: Duration = Duration::from_secs(5);
+/// The state of this node that the Service controller reads, and the facts that it adds to.
+pub(crate) struct ControllerInputs {
+    pub(crate) facts: publish::Sender<Facts>,
+    pub(crate) announcer: publish::Receiver<AnnouncerState>,
+    pub(crate) links: publish::Receiver<Links>,
+    pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    /// The peers of this node that API objects declare.
+    pub(crate) declared_peers: publish::Sender<Vec<DeclaredPeer>>,
+    /// What the speaker does not honour of them.
+    pub(crate) peer_problems: publish::Receiver<PeerProblems>,
+    /// The virtual IPs of the control plane.
+    pub(crate) vips: publish::Receiver<Vec<IpAddr>>,
+    pub(crate) liveness: Liveness,
+}
 
 /// The outputs of the Service controller.
 pub(crate) struct ControllerOutputs {
-    pub(crate) asked: watch::Receiver<Arc<DesiredServices>>,
-    pub(crate) placements: watch::Receiver<Arc<Placements>>,
-    pub(crate) effects: watch::Receiver<Effects>,
+    pub(crate) desired: publish::Receiver<DesiredServices>,
+    pub(crate) placements: publish::Receiver<Placements>,
+    pub(crate) effects: publish::Receiver<Effects>,
     /// The leases that Services need.
-    pub(crate) leases: watch::Receiver<Leases>,
+    pub(crate) leases: publish::Receiver<Leases>,
     /// The other nodes, if no election reports them.
-    pub(crate) neighbours: Option<watch::Receiver<Vec<OtherNode>>>,
+    pub(crate) neighbours: Option<publish::Receiver<Vec<OtherNode>>>,
     /// Placement, which starts after the elections. It adds the claims of Services to the facts.
     pub(crate) placement: Option<PlacementSetup>,
     /// The owners of this node's Leases and of per-Service leases.
-    owners: watch::Receiver<Owners>,
+    owners: publish::Receiver<Owners>,
 }
 
 impl ControllerOutputs {
     /// Completes once the first lists have been reconciled.
     pub(crate) fn listed(&self) -> impl Future<Output = ()> + use<> {
-        let mut desired = self.asked.clone();
+        let mut desired = self.desired.clone();
         async move {
             let _ = desired.wait_for(|desired| !desired.is_incomplete).await;
         }
@@ -70,7 +86,7 @@ impl ControllerOutputs {
 
     /// Makes `store` set owner references if it is the Kubernetes API.
     pub(crate) fn with_owners(&self, config: &Config, store: SharedStore) -> SharedStore {
-        if config.register != LeaseStoreKind::Kubernetes || self.placement.is_none() {
+        if config.lease_store != LeaseStoreKind::Kubernetes || self.placement.is_none() {
             return store;
         }
         Arc::new(OwnedStore::new(store.session("lease"), self.owners.clone()))
@@ -80,25 +96,24 @@ impl ControllerOutputs {
 /// Starts the controller if Services are enabled. `interface` is the default interface.
 pub(crate) fn start(
     tasks: &mut Tasks,
-    (config, features): (&Config, &Features),
+    config: &Config,
     kubernetes: Option<&Kubernetes>,
     nodes: &NodeWatch,
-    facts: &watch::Sender<Facts>,
-    node_state: &NodeState,
+    inputs: ControllerInputs,
     interface: &str,
 ) -> ControllerOutputs {
-    let initial = Arc::new(DesiredServices {
+    let initial = DesiredServices {
         is_incomplete: config.services.is_some() && kubernetes.is_some(),
         ..DesiredServices::default()
-    });
-    let desired = watch::Sender::new(initial.clone());
-    let placements = watch::Sender::default();
-    let leases = watch::Sender::default();
-    let (owners, owners_rx) = watch::channel(Owners::new());
-    let effects = watch::Sender::new(Effects::default());
+    };
+    let desired = publish::Sender::new(initial.clone());
+    let placements = publish::Sender::default();
+    let leases = publish::Sender::default();
+    let (owners, owners_rx) = publish::channel(Owners::new());
+    let effects = publish::Sender::new(Effects::default());
     let mut outputs = ControllerOutputs {
         effects: effects.subscribe(),
-        asked: desired.subscribe(),
+        desired: desired.subscribe(),
         placements: placements.subscribe(),
         leases: leases.subscribe(),
         neighbours: None,
@@ -111,113 +126,139 @@ pub(crate) fn start(
 
     let is_elected = config.election.is_some() || services.lease.is_some();
     outputs.neighbours = (!is_elected).then(|| neighbours(config, nodes.addresses(&api)));
-    let controller = Controller { config, features, services, api: &api, nodes, node_state, interface };
-    let pool = controller.watch_pool(tasks);
+    let controller = Controller { config, services, api: &api, nodes, inputs: &inputs, interface };
+    let pool = controller.watch_pools(tasks, &notices);
     let reconciled = controller.reconcile(tasks, initial, pool.clone(), &outputs.placements);
 
-    if services.closes_ports {
-        let filter = firewall::guard(outputs.asked.clone(), reconciled.clone(), node_state.served.clone());
-        tasks.spawn("Service firewall", filter);
-    }
-    let ownership = Ownership::new(&config.node_name, &reconciled, &outputs.placements, node_state);
     let reporter = Reporter::new(config.node_name.clone(), effects, notices.clone());
-    controller.fulfil_needs(tasks, ownership, reporter);
+    controller.fulfil_needs(tasks, &reconciled, &outputs, reporter);
+
+    let lease = services.lease.clone().or_else(|| config.services_lease.clone()).unwrap_or_else(default_lease);
+    controller.write(tasks, pool, notices, &reconciled, &outputs, &lease);
 
     let inventory = nodes.inventory(&api);
     let store = Arc::new(OwnedStore::new(Box::new(KubernetesStore::new(api.clone())), outputs.owners.clone()));
-    let lease = services.lease.clone().or_else(|| features.services_lease.clone()).unwrap_or_else(default_lease);
     let channels = Channels {
         reconciled,
         inventory: inventory.clone(),
         desired,
         placements,
         leases,
-        facts: facts.clone(),
-        node_state: node_state.clone(),
+        facts: inputs.facts.clone(),
+        announcer: inputs.announcer.clone(),
+        links: inputs.links.clone(),
+        peers: inputs.peers.clone(),
+        liveness: inputs.liveness.clone(),
     };
-    let setup = PlacementSetup::new(config, features, services, &lease, interface, store, channels);
-    tasks.spawn("Lease owners", owners::follow(config, setup.member_lease(), inventory, outputs.asked.clone(), owners));
+    let setup = PlacementSetup::new(config, services, &lease, interface, store, channels);
+    tasks.spawn(
+        "Lease owners",
+        owners::follow(config, setup.member_lease(), inventory, outputs.desired.clone(), owners),
+    );
     outputs.placement = Some(setup);
-
-    let writer = ServiceWriter {
-        api: api.clone(),
-        node: config.node_name.clone(),
-        asked: outputs.asked.clone(),
-        facts: facts.subscribe(),
-        notices,
-    };
-    controller.write(tasks, pool, writer, &outputs.placements);
     outputs
 }
 
 /// What the controller's tasks are built from.
 struct Controller<'a> {
     config: &'a Config,
-    features: &'a Features,
     services: &'a ServicesConfig,
     api: &'a Endpoints,
     nodes: &'a NodeWatch,
-    node_state: &'a NodeState,
+    inputs: &'a ControllerInputs,
     /// The default interface.
     interface: &'a str,
 }
 
 impl Controller<'_> {
-    /// Starts the watch of the address pool, if there is one.
-    fn watch_pool(&self, tasks: &mut Tasks) -> Option<watch::Receiver<Pool>> {
+    /// Starts the watch of the address pools, if there are any.
+    fn watch_pools(&self, tasks: &mut Tasks, notices: &mpsc::Sender<Notice>) -> Option<PoolSource> {
+        if let Some(namespace) = &self.config.metallb_namespace {
+            let inputs = metallb::Inputs {
+                namespace: namespace.clone(),
+                honors_exclude_label: self.config.honors_exclude_label,
+                api: self.api.clone(),
+                nodes: self.nodes.clone(),
+                notices: notices.clone(),
+                peers: self.inputs.declared_peers.clone(),
+                peer_problems: self.inputs.peer_problems.clone(),
+            };
+            return Some(PoolSource::Objects(metallb::start(tasks, inputs)));
+        }
+
         let name = self.services.pool.clone()?;
-        let (pool_tx, pool) = watch::channel(Pool::default());
+        let (pool_tx, pool) = publish::channel(Pool::default());
         tasks.spawn("address pool watch", watch_pool(name, self.api.clone(), pool_tx));
-        Some(pool)
+        Some(PoolSource::ConfigMap(pool))
     }
 
     /// Starts reconciliation and the watch of this host's state.
     fn reconcile(
         &self,
         tasks: &mut Tasks,
-        initial: Arc<DesiredServices>,
-        pool: Option<watch::Receiver<Pool>>,
-        placements: &watch::Receiver<Arc<Placements>>,
-    ) -> watch::Receiver<Arc<Reconciled>> {
-        let (host_tx, host) = watch::channel(HostState::default());
-        let node = self.config.node_name.clone();
-        let nodes = self.nodes.addresses(self.api);
-        let host_watch =
-            watch_host(node, self.api.clone(), nodes, placements.clone(), self.node_state.clone(), host_tx);
-        tasks.spawn("host address watch", host_watch);
+        initial: DesiredServices,
+        pool: Option<PoolSource>,
+        placements: &publish::Receiver<Placements>,
+    ) -> publish::Receiver<Reconciled> {
+        let (host_tx, host) = publish::channel(HostState::default());
+        let host_watch = HostWatch {
+            api: self.api.clone(),
+            nodes: self.nodes.addresses(self.api),
+            placements: placements.clone(),
+            announcer: self.inputs.announcer.clone(),
+            links: self.inputs.links.clone(),
+            peers: self.inputs.peers.clone(),
+            vips: self.inputs.vips.clone(),
+        };
+        tasks.spawn("host address watch", host_watch.run(self.config.node_name.clone(), host_tx));
 
-        let (reconciled_tx, reconciled) =
-            watch::channel(Arc::new(Reconciled { desired: initial, ..Reconciled::default() }));
-        let links = self.node_state.links.clone();
+        let (reconciled_tx, reconciled) = publish::channel(Reconciled { desired: initial, ..Reconciled::default() });
+        let links = self.inputs.links.clone();
         tasks.spawn("Service watch", run_reconciler(self.cache(), self.api.clone(), host, links, pool, reconciled_tx));
         reconciled
     }
 
     /// An empty cache with the optional features applied.
     fn cache(&self) -> ServiceCache {
-        let Self { config, features, services, .. } = *self;
+        let Self { config, services, .. } = *self;
         let mut cache = ServiceCache::new(services.clone());
-        cache.selects_interface = features.selects_interface;
+        cache.selects_interface = config.selects_interface;
+        if config.metallb_namespace.is_some() {
+            cache.use_pool_objects();
+        }
         let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
-        cache.admission.control_plane_ports = features.shares_control_plane_vip.then(|| ports.collect());
+        cache.admission.control_plane_ports = config.shares_control_plane_vip.then(|| ports.collect());
         cache
     }
 
-    /// Starts the tasks for egress, conntrack flushes and VLANs. They sleep until a Service requests one.
-    fn fulfil_needs(&self, tasks: &mut Tasks, ownership: Ownership, reporter: Reporter) {
-        let Self { features, services, api, nodes, node_state, .. } = *self;
+    /// Starts the port filter, and the tasks for egress, conntrack flushes and VLANs. They sleep until a Service requests one.
+    fn fulfil_needs(
+        &self,
+        tasks: &mut Tasks,
+        reconciled: &publish::Receiver<Reconciled>,
+        outputs: &ControllerOutputs,
+        reporter: Reporter,
+    ) {
+        let Self { config, services, api, nodes, inputs, .. } = *self;
+        if services.closes_ports {
+            let filter = firewall::guard(outputs.desired.clone(), reconciled.clone(), inputs.announcer.clone());
+            tasks.spawn("Service firewall", filter);
+        }
+
+        let facts = inputs.facts.subscribe();
+        let ownership =
+            Ownership::new(&config.node_name, reconciled, &outputs.placements, facts, inputs.announcer.clone());
         let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
-        let vlans =
-            vlan::task::run(selection.hash_with(""), ownership.clone(), node_state.links.clone(), reporter.clone());
+        let vlans = vlan::task::run(selection.hash_with(""), ownership.clone(), inputs.links.clone(), reporter.clone());
         tasks.spawn("VLANs", vlans);
         tasks.spawn("conntrack flush", flush::task::run(ownership.clone(), reporter.clone()));
 
         let egress = egress::task::EgressTask {
-            config: features.egress.clone(),
+            config: config.egress.clone(),
             ownership,
             inventory: nodes.inventory(api),
             nodes: nodes.addresses(api),
-            links: node_state.links.clone(),
+            links: inputs.links.clone(),
             reporter,
         };
         tasks.spawn("egress", egress.run());
@@ -227,28 +268,67 @@ impl Controller<'_> {
     fn write(
         &self,
         tasks: &mut Tasks,
-        pool: Option<watch::Receiver<Pool>>,
-        writer: ServiceWriter,
-        placements: &watch::Receiver<Arc<Placements>>,
+        pool: Option<PoolSource>,
+        notices: mpsc::Sender<Notice>,
+        reconciled: &publish::Receiver<Reconciled>,
+        outputs: &ControllerOutputs,
+        lease: &LeaseConfig,
     ) {
+        let writer = ServiceWriter {
+            api: self.api.clone(),
+            node: self.config.node_name.clone(),
+            desired: outputs.desired.clone(),
+            facts: self.inputs.facts.subscribe(),
+            notices,
+        };
         let services = self.services;
         let nodes = services.for_all().map_or(Nodes::All, |lease| Nodes::Holder(lease.lease()));
         let leaser = DhcpLeaser { nodes, interface: self.interface.into(), writer: writer.clone() };
         tasks.spawn("Service DHCP client", leaser.run());
 
-        if let (Some(pool), Some(lease)) = (pool, &services.lease) {
+        if let (Some(source), Some(lease)) = (pool, &services.lease) {
+            let (usage, usage_rx) = publish::channel(BTreeMap::new());
+            if let Some(namespace) = &self.config.metallb_namespace {
+                let statuses = metallb::StatusWriter {
+                    namespace: namespace.clone(),
+                    lease: lease.lease(),
+                    writer: writer.clone(),
+                    announcer: self.inputs.announcer.clone(),
+                    peers: self.inputs.declared_peers.subscribe(),
+                    usage: usage_rx,
+                    inventory: self.nodes.inventory(self.api),
+                };
+                tasks.spawn("MetalLB status writer", statuses.run());
+            }
+            tasks.spawn("pool usage", usage::task::run(source.clone(), writer.clone(), lease.lease(), usage));
             let allocator = Allocator {
                 lease: lease.lease(),
                 config: services.clone(),
-                pool,
+                source,
                 writer: writer.clone(),
                 refused: BTreeMap::new(),
             };
             tasks.spawn("IP allocator", allocator.run());
         }
 
-        let reporting = Reporting::new(placements.clone());
+        let reporting = Reporting::new(outputs.placements.clone());
         tasks.spawn("Service Event recorder", writer.clone().record_events(reporting.clone()));
+        if services.election == Election::None && self.config.bgp.is_on {
+            let check = UnannouncedCheck {
+                writer: writer.clone(),
+                reporting: reporting.clone(),
+                reconciled: reconciled.clone(),
+                placements: outputs.placements.clone(),
+                peers: self.inputs.peers.clone(),
+                nodes: self.nodes.addresses(self.api),
+                binds_addresses: services.interface != Interface::None,
+                members: Members::new(
+                    KubernetesStore::new(self.api.clone()).session("Events"),
+                    Records::new(lease, services),
+                ),
+            };
+            tasks.spawn("check of unannounced Services", check.run());
+        }
         if services.writes_status {
             tasks.spawn("Service status writer", writer.write_statuses(reporting));
         }
@@ -267,103 +347,24 @@ fn default_lease() -> LeaseConfig {
 }
 
 /// The other nodes with their status page URLs, assuming that they use the same port as this node.
-fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> watch::Receiver<Vec<OtherNode>> {
-    let (neighbours, neighbours_rx) = watch::channel(Vec::new());
+fn neighbours(config: &Config, mut nodes: publish::Receiver<NodeAddresses>) -> publish::Receiver<Vec<OtherNode>> {
+    let (neighbours, neighbours_rx) = publish::channel(Vec::new());
     let own = config.node_name.clone();
     let port = config.http.filter(|http| !http.ip().is_loopback()).map(|http| http.port());
-    let neighbour = move |(node, addresses): (String, Vec<IpAddr>)| {
-        let reason = "leader election is disabled; see the node's status page".to_owned();
-        let page = addresses.first().zip(port).map(|(ip, port)| status_page_at(SocketAddr::new(*ip, port)));
-        OtherNode { node, condition: Condition { fitness: NodeHealth::Unknown, reason, ..Condition::default() }, page }
-    };
     tokio::spawn(async move {
         while nodes.changed().await.is_ok() {
-            let others = nodes.borrow_and_update().clone().unwrap_or_default();
-            publish::set(&neighbours, others.into_iter().filter(|(node, _)| *node != own).map(&neighbour).collect());
+            let others = Option::clone(&nodes.get_and_update()).unwrap_or_default();
+            let others = others.into_iter().filter(|(node, _)| *node != own);
+            neighbours.set(others.map(|(node, addresses)| neighbour(node, &addresses, port)).collect());
         }
     });
     neighbours_rx
 }
 
-/// Publishes the host state, including the addresses that Services must not use.
-async fn watch_host(
-    node: String,
-    mut api: Endpoints,
-    mut nodes: watch::Receiver<NodeAddresses>,
-    mut placements: watch::Receiver<Arc<Placements>>,
-    NodeState { mut links, mut served, vips: mut own, mut peers, .. }: NodeState,
-    host: watch::Sender<HostState>,
-) {
-    let mut routes = BTreeSet::new();
-    let mut poll_at = now();
-    let mut since = BTreeMap::new();
-    loop {
-        if now() >= poll_at {
-            // If the gateways cannot be read, they are not reserved.
-            routes = gateways().await.unwrap_or_default();
-            poll_at = now() + GATEWAY_POLL_INTERVAL;
-        }
-
-        let mut state = link_state(&links.borrow_and_update());
-        state.node.clone_from(&node);
-        state.nodes = nodes.borrow_and_update().as_ref().map(|nodes| nodes.values().flatten().copied().collect());
-        state.peers = peers.borrow_and_update().keys().map(|key| key.host.clone()).collect();
-        let remote = placements.borrow_and_update().conflicts.clone();
-        (state.bound, state.answered_elsewhere) =
-            bindings_and_conflicts(&served.borrow_and_update(), remote, &mut since);
-
-        // A namespaced endpoint watch does not include the API servers.
-        let servers = api.servers().into_iter().filter_map(|server| server.parse::<SocketAddr>().ok());
-        state.reserved.extend(servers.map(|server| (server.ip(), ReservedBy::ApiServer)));
-        let routers = state.peers.iter().filter_map(PeerHost::address).chain(routes.iter().copied());
-        state.reserved.extend(routers.map(|router| (router, ReservedBy::Router)));
-        state.reserved.extend(own.borrow_and_update().iter().map(|vip| (*vip, ReservedBy::ControlPlane)));
-        publish::set(&host, state);
-
-        let next = since.values().map(|since| *since + CONFLICT_GRACE).filter(|at| *at > now()).min();
-        let more = tokio::select! {
-            more = links.changed() => {
-                poll_at = now();
-                more
-            }
-            more = served.changed() => more,
-            more = nodes.changed() => more,
-            more = placements.changed() => more,
-            more = own.changed() => more,
-            more = peers.changed() => more,
-            more = api.changed() => more,
-            () = sleep_until(next.map_or(poll_at, |next| next.min(poll_at))) => Ok(()),
-        };
-        if more.is_err() {
-            return;
-        }
-    }
-}
-
-/// The part of the host state that comes from the interfaces.
-fn link_state(links: &Links) -> HostState {
-    HostState {
-        addresses: links.values().flat_map(Link::own).collect(),
-        floating: links.values().flat_map(Link::floating).collect(),
-        interfaces: links.values().flat_map(Link::names).cloned().collect(),
-        ..HostState::default()
-    }
-}
-
-/// Returns the bound addresses and the lasting address conflicts. `all` holds the conflicts that other nodes have
-/// detected, and `since` tracks when each conflict began.
-fn bindings_and_conflicts(
-    served: &AnnouncerState,
-    mut all: BTreeMap<IpAddr, String>,
-    since: &mut BTreeMap<IpAddr, Instant>,
-) -> (BTreeSet<IpAddr>, BTreeMap<IpAddr, String>) {
-    let local = served.failures.iter().filter(|(_, why)| why.is_everywhere);
-    all.extend(local.map(|(vip, why)| (vip.address(), format!("failed to {why}"))));
-    since.retain(|address, _| all.contains_key(address));
-    for address in all.keys() {
-        since.entry(*address).or_insert_with(now);
-    }
-    let is_lasting = |address: &IpAddr| since.get(address).is_some_and(|since| now() >= *since + CONFLICT_GRACE);
-    let elsewhere = all.into_iter().filter(|(address, _)| is_lasting(address)).collect();
-    (served.bound.iter().map(|vip| vip.address()).collect(), elsewhere)
+/// A node whose health is unknown. `port` is that of its status page.
+fn neighbour(node: String, addresses: &[IpAddr], port: Option<u16>) -> OtherNode {
+    let reason = "leader election is disabled; see the node's status page".to_owned();
+    let condition = Condition { health: NodeHealth::Unknown, reason, ..Condition::default() };
+    let page = addresses.first().zip(port).map(|(ip, port)| status_page_at(SocketAddr::new(*ip, port)));
+    OtherNode { node, condition, page }
 }

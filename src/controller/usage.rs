@@ -1,7 +1,5 @@
 //! Which optional features the existing Services use, for `vipcast check`.
 
-use std::collections::BTreeSet;
-
 use kube::Client;
 use kube::api::{Api, ListParams};
 
@@ -9,6 +7,7 @@ use super::egress::{ALL_NODES, EGRESS};
 use super::flush::FLUSH;
 use super::vlan::VLAN;
 use super::{HostState, Service, ServiceCache, object};
+use crate::base::keyed::Set;
 use crate::settings::ServicesConfig;
 
 #[derive(Debug)]
@@ -34,19 +33,26 @@ impl Usage {
         let mut services = ServiceCache::new(config.clone());
         services.replace(api.list(&ListParams::default()).await?.into_iter().map(object));
         services.replace_endpoints(std::iter::empty());
-        let all = services.reconcile(&HostState { nodes: Some(BTreeSet::new()), ..HostState::default() });
+        let all = services.reconcile(&HostState { nodes: Some(Set::new()), ..HostState::default() });
 
-        let is_relevant = |text: &&String| [EGRESS, ALL_NODES, FLUSH, VLAN].iter().any(|key| text.starts_with(key));
-        let warnings = all.desired.verdicts.iter().flat_map(|verdict| {
-            verdict.refusals.iter().filter(is_relevant).map(|text| format!("{}: {text}", verdict.name))
-        });
+        let mut warnings = Vec::new();
+        for verdict in all.desired.by_age() {
+            let relevant = verdict.refusals.iter().filter(|text| concerns_feature(text));
+            warnings.extend(relevant.map(|text| format!("{}: {text}", verdict.name)));
+        }
+
         Ok(Self {
             has_egress: !all.needs.egress.is_empty(),
             forwards: all.needs.egress.iter().any(|one| one.request.covers_all_nodes),
             has_flush: !all.needs.flushes.is_empty(),
             vlans: all.needs.vlans.iter().map(|(vlan, _)| (vlan.name().to_string(), vlan.parent.clone())).collect(),
             names: services.names.all(),
-            warnings: warnings.collect(),
+            warnings,
         })
     }
+}
+
+/// Whether a refusal is about the annotation of an optional feature.
+fn concerns_feature(refusal: &str) -> bool {
+    [EGRESS, ALL_NODES, FLUSH, VLAN].iter().any(|key| refusal.starts_with(key))
 }

@@ -3,6 +3,7 @@
 #[cfg(feature = "daemon")]
 pub(super) mod task;
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::annotations::Annotations;
@@ -11,6 +12,8 @@ use crate::settings::is_interface_name;
 pub(super) const VLAN: &str = "kube-vip.io/serviceVLAN";
 /// The maximum number of VLANs. A node's placement profile lists at most 64 interfaces.
 pub(super) const MAX_VLANS: usize = 32;
+/// IEEE 802.1Q reserves 0 and 4095.
+const TAGS: RangeInclusive<u16> = 1..=4094;
 /// The kernel's limit.
 const MAX_NAME_LENGTH: usize = 15;
 
@@ -23,14 +26,20 @@ pub(super) struct Vlan {
 impl Vlan {
     /// `None` without the annotation. An invalid one keeps the `previous` VLAN.
     pub(super) fn read(annotations: &mut Annotations<'_>, previous: Option<Self>) -> Option<Self> {
-        let text = Some(annotations.text(VLAN)).filter(|text| !text.is_empty())?;
+        let text = annotations.text(VLAN);
+        if text.is_empty() {
+            return None;
+        }
+
         let expected = "PARENT.TAG such as eth0.100, with a tag from 1 to 4094 and at most 15 characters";
         Self::parse(text).or_else(|| annotations.invalid(VLAN, text, expected)).or(previous)
     }
 
     fn parse(text: &str) -> Option<Self> {
         let (parent, tag) = text.split_once('.')?;
-        let vlan = Self { parent: parent.to_owned(), tag: tag.parse().ok().filter(|tag| (1..=4094).contains(tag))? };
+        let tag = tag.parse().ok().filter(|tag| TAGS.contains(tag))?;
+        let vlan = Self { parent: parent.to_owned(), tag };
+
         // The kernel treats a percent sign in a name as a template.
         let is_valid = is_interface_name(parent) && !parent.contains('%') && text.len() <= MAX_NAME_LENGTH;
         (is_valid && *vlan.name() == *text).then_some(vlan)

@@ -1,48 +1,43 @@
 //! State shared by the tasks that write to Services, and the choice of the node that writes.
 
-use std::collections::BTreeMap;
+pub(super) mod terms;
+pub(super) mod view;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
-use super::{DesiredServices, ServiceVerdict};
-use crate::base::vip::{Facts, Mandate, Nodes};
+use self::terms::{TermTracker, Terms};
+use self::view::View;
+use super::DesiredServices;
+use crate::base::publish;
+use crate::base::vip::{Facts, ObjectName};
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::events::Notice;
 use crate::ownership::placement::Placements;
 
-/// Without a leader and a list of Nodes, each node delays its write by a different part of this, so that usually only one writes.
-const SPREAD_MILLIS: u64 = 100;
-
-/// The delay between successive groups of nodes. Each group is four times as large as the previous one, so one node
-/// writes if the first is running, and few do after a short delay if it is not.
-const TURN: Duration = Duration::from_millis(300);
 /// Up to this position, nodes record Events even if they have never written a status.
 const EVENT_RECORDERS: usize = 8;
 
 /// Decides, beyond the leases, what this node writes.
 #[derive(Clone, Debug)]
 pub(crate) struct Reporting {
-    placements: watch::Receiver<Arc<Placements>>,
+    placements: publish::Receiver<Placements>,
     /// Whether this node has written a status, which shows that the nodes before it do not.
     has_written: Arc<AtomicBool>,
 }
 
 impl Default for Reporting {
     fn default() -> Self {
-        Self::new(watch::channel(Arc::default()).1)
+        Self::new(publish::channel(Placements::default()).1)
     }
 }
 
 impl Reporting {
-    pub(super) fn new(placements: watch::Receiver<Arc<Placements>>) -> Self {
+    pub(super) fn new(placements: publish::Receiver<Placements>) -> Self {
         Self { placements, has_written: Arc::default() }
-    }
-
-    pub(super) fn placements(&self) -> Arc<Placements> {
-        self.placements.borrow().clone()
     }
 
     pub(super) fn note_write(&self) {
@@ -51,61 +46,87 @@ impl Reporting {
 
     /// Whether this node records the Events of Services that all nodes announce.
     pub(super) fn records_shared_events(&self) -> bool {
-        let is_early = self.placements.borrow().turn.is_none_or(|position| position < EVENT_RECORDERS);
+        let is_early = self.placements.get().turn.is_none_or(|position| position < EVENT_RECORDERS);
         is_early || self.has_written.load(Ordering::Relaxed)
-    }
-}
-
-/// The delay before the node at position `turn` writes to a Service that all nodes announce. `hash` separates the
-/// nodes of a group.
-fn shared_delay(turn: Option<usize>, hash: u64) -> Duration {
-    match turn {
-        None => Duration::from_millis(hash % SPREAD_MILLIS),
-        Some(0) => Duration::ZERO,
-        Some(position) => {
-            let group = position.ilog(4) + 1;
-            let offset = TURN * u32::try_from(hash % 256).unwrap_or_default() / 256;
-            TURN * group + offset
-        }
     }
 }
 
 /// The inputs of the tasks that write to Services.
 #[derive(Clone, Debug)]
-pub struct ServiceWriter {
+pub(crate) struct ServiceWriter {
     /// The API servers.
-    pub api: Endpoints,
+    pub(crate) api: Endpoints,
     /// This node's name.
-    pub node: String,
+    pub(crate) node: String,
     /// The reconciled Services.
-    pub asked: watch::Receiver<Arc<DesiredServices>>,
+    pub(crate) desired: publish::Receiver<DesiredServices>,
     /// The election state.
-    pub facts: watch::Receiver<Facts>,
+    pub(crate) facts: publish::Receiver<Facts>,
     /// The Event queue.
-    pub notices: mpsc::Sender<Notice>,
+    pub(crate) notices: mpsc::Sender<Notice>,
 }
 
-/// The groups that this node serves, with their lease terms. Unlike the facts, this does not change on each renewal.
-pub(super) type Terms = BTreeMap<Nodes, Option<u64>>;
+/// Follows the inputs of a task that writes to Services.
+pub(super) struct ViewWatch {
+    pub(super) view: View,
+    desired: publish::Receiver<DesiredServices>,
+    placements: publish::Receiver<Placements>,
+    terms: TermWatch,
+}
 
-pub(super) fn terms(facts: &Facts) -> Terms {
-    let mut terms = Terms::new();
-    for (nodes, mandate) in facts.mandates.iter().filter(|(nodes, _)| !nodes.is_placed()) {
-        // Under a lease, a route without a term is a standby route.
-        if let Mandate::Speak { term, .. } = mandate
-            && (term.is_some() || *nodes == Nodes::All)
-        {
-            terms.insert(nodes.clone(), *term);
+impl ViewWatch {
+    /// Brings the view up to date, and returns the Services that the changes affect.
+    pub(super) fn update(&mut self) -> BTreeSet<ObjectName> {
+        // The placements are published first, so in this order they are never older than the verdicts.
+        let desired = self.desired.get_and_update();
+        let placements = self.placements.get_and_update();
+        self.view.update(&desired, &placements, self.terms.current())
+    }
+
+    /// Waits for a change. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.desired.changed() => {}
+            Ok(()) = self.placements.changed() => {}
+            Ok(()) = self.terms.changed() => {}
+            else => std::future::pending().await,
         }
     }
-    terms
+}
+
+/// Follows the terms of this node.
+pub(super) struct TermWatch {
+    facts: publish::Receiver<Facts>,
+    tracker: TermTracker,
+}
+
+impl TermWatch {
+    pub(super) fn current(&mut self) -> &Terms {
+        self.tracker.update(&self.facts.get_and_update().grants);
+        self.tracker.terms()
+    }
+
+    /// Waits until the terms change, which a renewal does not cause. Cancel safe.
+    pub(super) async fn changed(&mut self) -> Result<(), publish::Closed> {
+        while !self.tracker.update(&self.facts.get_and_update().grants) {
+            self.facts.changed().await?;
+        }
+        Ok(())
+    }
 }
 
 impl ServiceWriter {
-    /// The delay before this node writes to a Service; `None` if it is drained or another node is the leader.
-    pub(super) fn delay(&self, verdict: &ServiceVerdict, terms: &Terms, turn: Option<usize>) -> Option<Duration> {
-        let is_leader = terms.get(&verdict.nodes)?.is_some();
-        Some(if is_leader { Duration::ZERO } else { shared_delay(turn, verdict.name.hash_with(&self.node)) })
+    pub(super) fn watch_terms(&self) -> TermWatch {
+        TermWatch { facts: self.facts.clone(), tracker: TermTracker::default() }
+    }
+
+    pub(super) fn watch_view(&self, reporting: &Reporting) -> ViewWatch {
+        ViewWatch {
+            view: View::new(self.node.clone()),
+            desired: self.desired.clone(),
+            placements: reporting.placements.clone(),
+            terms: self.watch_terms(),
+        }
     }
 
     /// Queues an Event, and logs it if it is a warning.
@@ -115,24 +136,5 @@ impl ServiceWriter {
         }
         // Drop the Event if the queue is full.
         let _ = self.notices.try_send(notice);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::vip::ObjectName;
-
-    #[test]
-    fn few_of_500_nodes_write_before_they_see_the_first_write() {
-        let writers = |first: usize| {
-            let delay =
-                |position| shared_delay(Some(position), ObjectName::new("a", "web").hash_with(&format!("n{position}")));
-            let earliest = (first..500).map(delay).min().unwrap();
-            (first..500).filter(|position| delay(*position) < earliest + Duration::from_millis(50)).count()
-        };
-        assert_eq!(writers(0), 1);
-        // The control-plane nodes come first and do not run vipcast.
-        assert!(writers(3) <= 3 && writers(5) <= 5, "{} {}", writers(3), writers(5));
     }
 }

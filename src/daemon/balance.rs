@@ -6,7 +6,8 @@ mod relay;
 mod servers;
 pub(crate) mod setup;
 
-pub use servers::{Backend, Backends, ProbeProtocol, follow};
+pub(crate) use servers::follow;
+pub use servers::{Backend, Backends, ProbeProtocol};
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -76,8 +77,8 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 /// # Errors
 /// When a thread cannot be started.
 pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Backends>, redirected_only: bool) -> io::Result<()> {
-    let (relays, queues): (Vec<_>, Vec<_>) =
-        (0..cpus().max(listeners.len())).map(|_| mpsc::channel(RELAY_QUEUE)).unzip();
+    let relay_count = cpus().max(listeners.len());
+    let (relays, queues): (Vec<_>, Vec<_>) = (0..relay_count).map(|_| mpsc::channel(RELAY_QUEUE)).unzip();
     let mut listeners = listeners.into_iter();
     for pairs in queues {
         let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -117,8 +118,9 @@ async fn accept(listener: TcpListener, redirected_only: bool, servers: Arc<Backe
 fn was_redirected(client: &TcpStream) -> bool {
     let socket = SockRef::from(client);
     let original = socket.original_dst_v4().or_else(|_| socket.original_dst_v6());
-    let original = original.ok().and_then(|address| address.as_socket()).map(|address| address.port());
-    original.is_some() && original != client.local_addr().ok().map(|address| address.port())
+    let Some(original) = original.ok().and_then(|address| address.as_socket()) else { return false };
+    let local_port = client.local_addr().ok().map(|address| address.port());
+    local_port != Some(original.port())
 }
 
 /// Connects a client to a backend and hands the pair to a relay thread.

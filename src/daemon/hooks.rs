@@ -4,6 +4,7 @@
 //! shutdown, so a slow or failing hook cannot delay a failover.
 
 mod command;
+mod owned;
 mod request;
 mod schedule;
 
@@ -12,16 +13,17 @@ use std::io;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
-use futures::future::{AbortHandle, abortable};
+use futures::future::{AbortHandle, Aborted, abortable};
 use futures::stream::FuturesUnordered;
-use tokio::sync::watch;
 
 use crate::base::clock::{Timer, now, sleep_until};
+use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
-use crate::base::vip::Vip;
-use crate::ownership::node_state::NodeState;
+use crate::base::vip::{Facts, Vip};
+use crate::settings::Config;
 use crate::settings::hooks::{Hook, Hooks};
+use owned::OwnedVips;
 use schedule::{Action, AttemptResult, Call, Schedule};
 pub(crate) use schedule::{Event, Outcome, Progress};
 
@@ -48,8 +50,10 @@ impl Failure {
         let mut secrets: Vec<&String> = secrets.iter().filter(|secret| !secret.is_empty()).collect();
         // One secret may contain another.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        let text = String::from_utf8_lossy(output).trim().to_owned();
-        let text = secrets.into_iter().fold(text, |text, secret| text.replace(secret, "***"));
+        let mut text = String::from_utf8_lossy(output).trim().to_owned();
+        for secret in secrets {
+            text = text.replace(secret, "***");
+        }
         Self { reason, output: text.chars().take(MAX_OUTPUT / 2).collect() }
     }
 }
@@ -61,26 +65,33 @@ fn secret_parts(text: &str) -> impl Iterator<Item = String> {
 
 /// The daemon's handle on the hooks.
 pub(crate) struct Handle {
-    pub(crate) progress: watch::Receiver<Progress>,
+    pub(crate) progress: publish::Receiver<Progress>,
     /// Asks the task to close this channel once no hook is pending.
-    finish: watch::Sender<bool>,
+    finish: publish::Sender<bool>,
 }
 
 impl Handle {
     /// Waits until the hooks for the current state of the VIPs have ended.
     pub(crate) async fn finish(self) {
-        self.finish.send_replace(true);
+        self.finish.send(true);
         self.finish.closed().await;
     }
 }
 
-pub(crate) fn start(tasks: &mut Tasks, hooks: &Hooks, node: &str, state: &NodeState) -> Handle {
-    let progress = watch::Sender::default();
-    let (finish, finishing) = watch::channel(false);
+/// Starts the task, if a hook is configured.
+pub(crate) fn start(
+    tasks: &mut Tasks,
+    config: &Config,
+    facts: publish::Receiver<Facts>,
+    announcer: publish::Receiver<AnnouncerState>,
+) -> Option<Handle> {
+    let hooks = config.hooks.clone()?;
+    let progress = publish::Sender::default();
+    let (finish, finishing) = publish::channel(false);
     let handle = Handle { progress: progress.subscribe(), finish };
-    let runner = Arc::new(Runner { hooks: hooks.clone(), node: node.to_owned() });
-    tasks.spawn("hooks", runner.run(state.clone(), progress, finishing));
-    handle
+    let runner = Arc::new(Runner { hooks, node: config.node_name.clone() });
+    tasks.spawn("hooks", runner.run(facts, announcer, progress, finishing));
+    Some(handle)
 }
 
 /// Why a hook cannot run.
@@ -109,25 +120,30 @@ struct Runner {
 impl Runner {
     async fn run(
         self: Arc<Self>,
-        NodeState { mut facts, mut served, .. }: NodeState,
-        progress: watch::Sender<Progress>,
-        mut finishing: watch::Receiver<bool>,
+        mut facts: publish::Receiver<Facts>,
+        mut announcer: publish::Receiver<AnnouncerState>,
+        progress: publish::Sender<Progress>,
+        mut finishing: publish::Receiver<bool>,
     ) -> io::Result<()> {
         tokio::task::spawn_blocking({
             let runner = self.clone();
             move || runner.warn_of_problems()
         });
+
         let mut schedule = Schedule::new(&self.hooks);
+        let mut owned = OwnedVips::default();
         let mut timer = Timer::new()?;
         let mut running = FuturesUnordered::new();
         let mut aborts = BTreeMap::<Vip, AbortHandle>::new();
+
         loop {
             let at = now();
             // Read the flag first, so that the state below is at least as new as the request to finish.
-            let is_finishing = *finishing.borrow_and_update();
-            let bound = served.borrow_and_update().bound.clone();
-            let (owned, expiry) = schedule::owned(&facts.borrow_and_update(), &bound, &self.hooks, at);
-            for action in schedule.update(at, owned) {
+            let is_finishing = *finishing.get_and_update();
+            let bound = announcer.get_and_update().bound.clone();
+            owned.update(at, &facts.get_and_update(), &bound, &self.hooks);
+
+            for action in schedule.update(at, owned.all()) {
                 match action {
                     Action::Start(call) => {
                         let vip = call.vip;
@@ -142,30 +158,24 @@ impl Runner {
                     }
                 }
             }
-            publish::set(&progress, schedule.progress());
+
+            progress.set(schedule.progress());
             if is_finishing && schedule.is_idle() {
                 // Closing the channel releases `Handle::finish`. Returning would count as a task failure.
                 drop(finishing);
                 return std::future::pending().await;
             }
+
+            let wake_at = owned.next_end().into_iter().chain(schedule.next_retry(at)).min();
             tokio::select! {
                 Some((vip, result)) = running.next() => {
                     aborts.remove(&vip);
-                    let result = match result {
-                        Ok(Ok(())) => AttemptResult::Success,
-                        Ok(Err(failure)) => AttemptResult::Failure(failure.reason),
-                        Err(_) => AttemptResult::Cancelled,
-                    };
-                    if let Some(event) = schedule.finish(now(), vip, result) {
-                        let hook = event.name();
-                        let vip = vip.address().to_string();
-                        tracing::error!(hook, vip, event = "hook_abandoned", "giving up on the hook; no retries are left");
-                    }
+                    record_result(&mut schedule, vip, result);
                 }
                 Ok(()) = facts.changed() => {}
-                Ok(()) = served.changed() => {}
+                Ok(()) = announcer.changed() => {}
                 Ok(()) = finishing.changed() => {}
-                () = timer.until(expiry.into_iter().chain(schedule.next_retry(at)).min()) => {}
+                () = timer.until(wake_at) => {}
             }
         }
     }
@@ -209,5 +219,19 @@ impl Runner {
             }
         }
         result
+    }
+}
+
+/// Passes the result of an attempt to the schedule, which decides on a retry.
+fn record_result(schedule: &mut Schedule, vip: Vip, result: Result<Result<(), Failure>, Aborted>) {
+    let result = match result {
+        Ok(Ok(())) => AttemptResult::Success,
+        Ok(Err(failure)) => AttemptResult::Failure(failure.reason),
+        Err(Aborted) => AttemptResult::Cancelled,
+    };
+    if let Some(event) = schedule.finish(now(), vip, result) {
+        let hook = event.name();
+        let vip = vip.address().to_string();
+        tracing::error!(hook, vip, event = "hook_abandoned", "giving up on the hook; no retries are left");
     }
 }

@@ -21,15 +21,13 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use crate::announcer::{backends, speaker};
 use crate::base::clock::{Timer, now};
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Error;
 use crate::base::time::Instant;
-use crate::base::vip::{Facts, Owner, Vip};
+use crate::base::vip::{Facts, Vip};
 use crate::daemon::shutdown::SignalStream;
 use crate::daemon::telemetry;
 use crate::host::net;
@@ -38,8 +36,7 @@ use crate::ownership::claims;
 use crate::protocols::bgp::{Changes, PeerKey, SpeakerConfig, SpeakerHandle};
 use crate::settings::{Checked, Config, ConfigErrors, Finding};
 use file::WatchedFile;
-pub use loader::ConfigLoader;
-pub(crate) use loader::LoadedConfig;
+pub(crate) use loader::ConfigLoader;
 
 /// The interval between reads of the configuration file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,6 +46,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Provider data that the new configuration needs would never arrive, because providers start only once.
 const PROVIDERS_CHANGED: &str = "a change to --annotations, --metal, VIP host names or node label overrides requires a \
                                  restart; restart vipcast to apply the new configuration";
+
+/// The warning about each changed option that is read only at startup.
+const NEEDS_RESTART: &str = "cannot change while vipcast runs; restart it to apply the new value";
 
 /// The reload state, for status output.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,33 +93,33 @@ impl ReloadStatus {
 pub(crate) struct ReloadInputs {
     pub(crate) loader: ConfigLoader,
     /// The data of the configuration providers.
-    pub(crate) reported: watch::Receiver<Reported>,
+    pub(crate) reported: publish::Receiver<Reported>,
     pub(crate) reload_signal: SignalStream,
 }
 
 /// The channels through which other components receive changes.
 pub(crate) struct ReloadTargets {
     pub(crate) speaker: SpeakerHandle,
-    pub(crate) facts: watch::Sender<Facts>,
+    pub(crate) facts: publish::Sender<Facts>,
     /// Publishes the VIPs to clients that must not connect through them.
-    pub(crate) vips: watch::Sender<Vec<IpAddr>>,
-    pub(crate) served: watch::Receiver<AnnouncerState>,
+    pub(crate) vips: publish::Sender<Vec<IpAddr>>,
+    pub(crate) announcer: publish::Receiver<AnnouncerState>,
     /// The configuration whose password files are watched.
-    pub(crate) current: watch::Sender<Config>,
-    pub(crate) status: watch::Sender<ReloadStatus>,
+    pub(crate) current: publish::Sender<Config>,
+    pub(crate) status: publish::Sender<ReloadStatus>,
 }
 
 impl ReloadTargets {
     pub(crate) fn new(
         config: &Config,
         speaker: SpeakerHandle,
-        facts: watch::Sender<Facts>,
-        vips: watch::Sender<Vec<IpAddr>>,
-        served: watch::Receiver<AnnouncerState>,
+        facts: publish::Sender<Facts>,
+        vips: publish::Sender<Vec<IpAddr>>,
+        announcer: publish::Receiver<AnnouncerState>,
     ) -> Self {
-        let current = watch::Sender::new(config.clone());
-        let status = watch::Sender::new(ReloadStatus::initial(now()));
-        Self { speaker, facts, vips, served, current, status }
+        let current = publish::Sender::new(config.clone());
+        let status = publish::Sender::new(ReloadStatus::initial(now()));
+        Self { speaker, facts, vips, announcer, current, status }
     }
 }
 
@@ -127,7 +127,7 @@ impl ReloadTargets {
 pub(crate) struct Reloader {
     loader: Arc<ConfigLoader>,
     file: Option<WatchedFile>,
-    reported: watch::Receiver<Reported>,
+    reported: publish::Receiver<Reported>,
     reload_signal: SignalStream,
     running: Config,
     router_id: Ipv4Addr,
@@ -198,7 +198,7 @@ impl Reloader {
                     }
                     Trigger::Provider
                 }
-                Ok(()) = self.targets.served.changed(), if !self.removed_vips.is_empty() => {
+                Ok(()) = self.targets.announcer.changed(), if !self.removed_vips.is_empty() => {
                     self.release_removed_vips().await;
                     continue;
                 }
@@ -240,12 +240,12 @@ impl Reloader {
     /// Reloads the configuration. Returns the retry time if it was rejected.
     async fn reload(&mut self, cause: Trigger) -> Option<Instant> {
         self.load_and_apply(cause).await;
-        let is_rejected = self.targets.status.borrow().rejected.is_some();
+        let is_rejected = self.targets.status.get().rejected.is_some();
         is_rejected.then(|| now() + RETRY_INTERVAL)
     }
 
     async fn load_and_apply(&mut self, cause: Trigger) {
-        let reported = self.reported.borrow_and_update().clone();
+        let reported = self.reported.get_and_update();
         let learned = reported.learned.clone();
         let loader = self.loader.clone();
         let mut file = self.file.take();
@@ -268,7 +268,7 @@ impl Reloader {
             Ok(checked) if checked.config.is_complete(&reported.learned) => {
                 self.apply(cause, checked, provider_errors).await
             }
-            Ok(checked) if !checked.config.learns_as(&self.running) => {
+            Ok(checked) if !checked.config.has_same_providers(&self.running) => {
                 self.reject(cause, vec![PROVIDERS_CHANGED.to_owned()])
             }
             // Provider data is incomplete, so keep the running configuration.
@@ -311,17 +311,17 @@ impl Reloader {
         };
         status.record_event(format!("reload failed: {first}{more}"));
         status.rejected = Some(Rejection { since: now(), errors });
-        publish::set(&self.targets.status, status);
+        self.targets.status.set(status);
     }
 
     /// A copy of the published status. Only this task changes it.
     fn status(&self) -> ReloadStatus {
-        self.targets.status.borrow().clone()
+        ReloadStatus::clone(&self.targets.status.get())
     }
 
     /// Applies a valid configuration. If there are `provider_errors`, it has the last valid provider data.
     async fn apply(&mut self, cause: Trigger, checked: Checked, provider_errors: Vec<String>) {
-        let Checked { config, warnings, .. } = checked;
+        let Checked { config, mut warnings, .. } = checked;
         let (next, needs_restart) = self.running.apply_reload(config);
 
         // The steps that can fail come first, so that a rejected configuration changes nothing.
@@ -334,17 +334,20 @@ impl Reloader {
             Err(error) => return self.reject(cause, vec![error.to_string()]),
         };
 
+        warnings.extend(
+            needs_restart.iter().map(|option| Finding { subject: option.clone(), text: NEEDS_RESTART.to_owned() }),
+        );
         self.warn(cause, warnings);
         let differences = describe_changes(&self.running, &next, &changes);
         self.removed_vips.extend(without(&self.running.vips, &next.vips));
         let claims = claims::of_control_plane(&next);
-        self.targets.facts.send_if_modified(|facts| facts.replace(Owner::is_control_plane, claims));
-        publish::set(&self.targets.vips, next.vip_addresses());
+        self.targets.facts.update(|facts| facts.control_plane = claims.into());
+        self.targets.vips.set(next.vip_addresses());
         // Preserve a level set through the control socket unless the configured one changed.
         if next.log.level != self.running.log.level {
             telemetry::set_level(next.log.level);
         }
-        self.targets.current.send_replace(next.clone());
+        self.targets.current.send(next.clone());
         self.running = next;
         self.report_applied(cause, &differences, needs_restart, provider_errors.is_empty());
         if !provider_errors.is_empty() {
@@ -366,7 +369,7 @@ impl Reloader {
     /// The speaker configuration. Bound VIPs are also excluded as source addresses.
     fn settings(&self, next: &Config) -> SpeakerConfig {
         let mut settings = speaker::settings(next, next.bgp.router_id.unwrap_or(self.router_id));
-        let bound: Vec<Vip> = publish::get(&self.targets.served).bound.into_iter().collect();
+        let bound: Vec<Vip> = self.targets.announcer.get().bound.iter().copied().collect();
         let more: Vec<IpAddr> = without(&bound, &next.vips).map(Vip::address).collect();
         for peer in &mut settings.peers {
             peer.avoid_source.extend(&more);
@@ -377,8 +380,11 @@ impl Reloader {
     /// Allows removed VIPs as source addresses once they are unbound. Keeps the current passwords, because password
     /// files may be newer than the configuration.
     async fn release_removed_vips(&mut self) {
-        let served = self.targets.served.borrow_and_update().clone();
-        self.removed_vips.retain(|vip| served.bound.contains(vip));
+        let announcer = self.targets.announcer.get_and_update();
+        // One VIP that is still bound is enough to keep waiting, so the others are checked later.
+        while self.removed_vips.first().is_some_and(|vip| !announcer.bound.contains(vip)) {
+            self.removed_vips.pop_first();
+        }
         if !self.removed_vips.is_empty() {
             return;
         }
@@ -387,7 +393,7 @@ impl Reloader {
             tracing::debug!(reason = %error, event = "reload_speaker_failed", "failed to notify the BGP speaker of removed VIPs");
         }
         // Make the password watcher reapply any change that raced with this update.
-        self.targets.current.send_replace(self.running.clone());
+        self.targets.current.send(self.running.clone());
     }
 
     /// Logs new warnings.
@@ -432,7 +438,7 @@ impl Reloader {
             status.record_event(events.join("; "));
         }
         status.needs_restart = needs_restart;
-        publish::set(&self.targets.status, status);
+        self.targets.status.set(status);
     }
 }
 

@@ -89,13 +89,16 @@ async fn wait_for_fault_signal(kind: SignalKind) {
 pub async fn hang_on_demand() {
     wait_for_fault_signal(SignalKind::user_defined2()).await;
     tracing::warn!(event = "fault_hang", "fault injection: hanging the runtime");
-    let hang = || loop {
-        std::thread::park();
-    };
     for _ in 0..16 {
-        tokio::spawn(async move { hang() });
+        tokio::spawn(async { hang() });
     }
-    hang()
+    hang();
+}
+
+fn hang() {
+    loop {
+        std::thread::park();
+    }
 }
 
 /// Fault injection for test builds: returns on SIGALRM, which requests an exit when this node next leads. Never returns

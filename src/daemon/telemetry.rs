@@ -45,21 +45,24 @@ pub(crate) fn write_in_background() -> io::Result<()> {
     if LEVEL.get().is_none() || QUEUE.get().is_some() {
         return Ok(());
     }
-    let report = |count: u64| {
-        tracing::warn!(count, event = "log_lines_dropped", "dropped log lines because stderr was not writable");
-    };
-    let _ = QUEUE.set(Queue::start(QUEUE_BYTES, io::stderr(), report)?);
+    let _ = QUEUE.set(Queue::start(QUEUE_BYTES, io::stderr(), log_dropped_lines)?);
     // The default hook writes to stderr directly: it would lose the queued lines, or hang instead of aborting.
-    std::panic::set_hook(Box::new(|panic| {
-        let Some(queue) = QUEUE.get() else { return };
-        queue.push(&escape(&format!("vipcast {panic}")));
-        let backtrace = Backtrace::capture();
-        if backtrace.status() == BacktraceStatus::Captured {
-            queue.push(&backtrace.to_string());
-        }
-        flush();
-    }));
+    std::panic::set_hook(Box::new(log_panic));
     Ok(())
+}
+
+fn log_dropped_lines(count: u64) {
+    tracing::warn!(count, event = "log_lines_dropped", "dropped log lines because stderr was not writable");
+}
+
+fn log_panic(panic: &std::panic::PanicHookInfo<'_>) {
+    let Some(queue) = QUEUE.get() else { return };
+    queue.push(&escape(&format!("vipcast {panic}")));
+    let backtrace = Backtrace::capture();
+    if backtrace.status() == BacktraceStatus::Captured {
+        queue.push(&backtrace.to_string());
+    }
+    flush();
 }
 
 /// Waits briefly for queued lines to be written.

@@ -33,19 +33,24 @@ pub async fn bind_with_retry<T>(
             }
             bound => bound,
         };
+
         match bound {
             Ok(listener) => return listener,
             Err(error) => {
                 let reason = error.to_string();
                 if log_throttle.should_log(now(), &reason) {
-                    let remedy = match error.kind() {
-                        ErrorKind::AddrNotAvailable => "configure an address that is assigned to this node",
-                        _ => "free the port or configure a different one",
-                    };
-                    tracing::error!(%address, reason, event = "listen_failed", "failed to listen for {purpose}; {remedy}; retrying every second");
+                    log_bind_failure(address, purpose, error.kind(), &reason);
                 }
             }
         }
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+fn log_bind_failure(address: SocketAddr, purpose: &str, kind: ErrorKind, reason: &str) {
+    let remedy = match kind {
+        ErrorKind::AddrNotAvailable => "configure an address that is assigned to this node",
+        _ => "free the port or configure a different one",
+    };
+    tracing::error!(%address, reason, event = "listen_failed", "failed to listen for {purpose}; {remedy}; retrying every second");
 }

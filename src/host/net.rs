@@ -4,6 +4,7 @@
 //! configured interface.
 
 mod address;
+mod address_cache;
 mod anchor;
 mod arp_responder;
 mod connections;
@@ -40,7 +41,8 @@ pub(crate) use anchor::{ANCHOR, remove_abandoned};
 pub(crate) use arp_responder::ArpResponder;
 pub use datagrams::Datagrams;
 pub(crate) use dump::altnames;
-pub use error::{Error, failures};
+pub use error::Error;
+pub(crate) use error::FailureCount;
 pub use firewall::{Allowed, Firewall};
 pub(crate) use fwmark::MarkMask;
 pub(crate) use identity::source_towards;
@@ -48,8 +50,8 @@ pub use identity::{Identity, router_id};
 pub use interface::gateways;
 pub(crate) use interface::{BEYOND_THE_GATEWAY, primary_name};
 pub use lan::Lan;
-pub(crate) use links::is_routable;
-pub use links::{Link, LinkWatch, Links, without_carrier};
+pub use links::{Link, Links, without_carrier};
+pub(crate) use links::{LinkWatch, is_routable};
 pub(crate) use ndp_responder::NdpResponder;
 pub(crate) use pacer::Pacer;
 pub use removals::removals;

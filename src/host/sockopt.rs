@@ -176,6 +176,7 @@ fn list_addresses() -> io::Result<Vec<LocalAddress>> {
     if unsafe { libc::getifaddrs(&raw mut head) } != 0 {
         return Err(io::Error::last_os_error());
     }
+
     let mut found = Vec::new();
     let mut next = head;
     // SAFETY: getifaddrs made this list; each entry is valid until freeifaddrs below, and the list ends in null.
@@ -192,6 +193,7 @@ fn list_addresses() -> io::Result<Vec<LocalAddress>> {
             found.push(LocalAddress { interface, address, netmask });
         }
     }
+
     // SAFETY: `head` came from getifaddrs, is freed once, and nothing borrowed from it is left.
     unsafe { libc::freeifaddrs(head) };
     Ok(found)

@@ -14,6 +14,7 @@ pub(super) mod url;
 
 pub(crate) use client::Client;
 pub(super) use client::ClientOptions;
-pub use connector::Vips;
+pub(crate) use connector::Vips;
 pub(crate) use error::{RequestError, SetupError};
 pub(super) use error::{error_chain, is_certificate_error};
+pub(crate) use url::BaseUrl;

@@ -1,6 +1,6 @@
 //! The Kubernetes client: credentials, API server discovery and failover, watches and Events.
 //!
-//! [`Endpoints::new`] returns the server list and the [`EndpointUpdater`] that maintains it. Each caller uses its own [`Route`],
+//! [`EndpointUpdater::new`] returns the server list and the [`EndpointUpdater`] that maintains it. Each caller uses its own [`Route`],
 //! which bounds a call by a timeout and fails over to the next server. One call may send its request more than once: to
 //! further servers if the first is slow, and again to confirm a 401 or 403. Writes must therefore be
 //! idempotent or conditional; see [`Rejection::Doubled`]. Retrying a failed call is up to the caller.
@@ -31,14 +31,15 @@ mod throttle;
 mod validity;
 pub(crate) mod workstation;
 
-pub use backend_probe::BackendProber;
+pub(crate) use backend_probe::BackendProber;
 pub use credentials::CredentialsError;
-pub(crate) use endpoints::initial_endpoints;
-pub use endpoints::{Endpoint, EndpointSettings, EndpointUpdater, Endpoints};
+pub use endpoints::{Endpoint, EndpointUpdater, Endpoints};
+pub(crate) use endpoints::{EndpointSettings, initial_endpoints};
 pub use fault::{CallError, Rejection};
 pub use follow::{Selector, WATCH_IDLE_TIMEOUT, WatchScope, WatchUpdate, Watcher};
-pub use health_check::{HttpProber, ProbeError, ProbeTarget};
+pub use health_check::ProbeError;
+pub(crate) use health_check::{HttpProber, ProbeTarget};
 pub use route::Route;
 pub use validity::{Validity, validity};
 
-pub use super::http::Vips;
+pub(crate) use super::http::Vips;

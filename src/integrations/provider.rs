@@ -18,59 +18,36 @@ pub use publisher::Reported;
 
 #[cfg(feature = "daemon")]
 use {
-    crate::integrations::kube::nodes::NodeWatch,
-    crate::settings::{Config, NamesConfig},
-    metal::MetalProvider,
-    node::NodeProvider,
-    publisher::Publisher,
-    std::future::Future,
+    crate::base::publish, crate::integrations::kube::nodes::NodeWatch, crate::settings::Config,
+    futures::FutureExt as _, metal::MetalProvider, node::NodeProvider, publisher::Publisher, std::future::Future,
     std::net::IpAddr,
-    tokio::sync::watch,
 };
-
-/// A source of run-time settings.
-#[cfg(feature = "daemon")]
-#[derive(Debug)]
-enum Provider {
-    /// This node's Node object: its annotations, its labels or both.
-    Node(NodeProvider),
-    /// The API of Equinix Metal.
-    Metal(MetalProvider),
-    /// VIP names, resolved by DNS.
-    Dns(NamesConfig),
-    /// VIP names, leased by DHCP on this interface.
-    Dhcp(NamesConfig, Option<String>),
-}
-
-#[cfg(feature = "daemon")]
-impl Provider {
-    async fn run(self, publisher: Publisher) {
-        match self {
-            Self::Node(provider) => provider.run(publisher).await,
-            Self::Metal(provider) => provider.run(publisher).await,
-            Self::Dns(names) => names::run(names, publisher).await,
-            Self::Dhcp(names, interface) => dhcp::run(names, interface, publisher).await,
-        }
-    }
-}
 
 /// Returns the task that runs the configured providers, and their output. API requests never go through `vips`.
 #[cfg(feature = "daemon")]
 pub(crate) fn watch(
     config: &Config,
-    vips: watch::Receiver<Vec<IpAddr>>,
+    vips: publish::Receiver<Vec<IpAddr>>,
     nodes: &NodeWatch,
-) -> (impl Future<Output = ()> + Send + use<>, watch::Receiver<Reported>) {
+) -> (impl Future<Output = ()> + Send + use<>, publish::Receiver<Reported>) {
     let (publisher, reported) = Publisher::new();
-    let node = NodeProvider::new(config, vips, nodes).map(Provider::Node);
-    let metal = MetalProvider::new(config).map(Provider::Metal);
-    let names = config.names.clone().map(|names| {
-        if names.by_dhcp { Provider::Dhcp(names, config.interface.clone()) } else { Provider::Dns(names) }
-    });
-    let providers = [node, metal, names].into_iter().flatten();
-    let running = futures::future::join_all(providers.map(|provider| provider.run(publisher.clone())));
+    let mut providers = Vec::new();
+    if let Some(node) = NodeProvider::new(config, vips, nodes) {
+        providers.push(node.run(publisher.clone()).boxed());
+    }
+    if let Some(metal) = MetalProvider::new(config) {
+        providers.push(metal.run(publisher.clone()).boxed());
+    }
+    match config.names.clone() {
+        Some(names) if names.by_dhcp => {
+            providers.push(dhcp::run(names, config.interface.clone(), publisher.clone()).boxed())
+        }
+        Some(names) => providers.push(names::run(names, publisher.clone()).boxed()),
+        None => {}
+    }
+
     let run = async {
-        running.await;
+        futures::future::join_all(providers).await;
         std::future::pending().await
     };
     (run, reported)

@@ -9,8 +9,6 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use tokio::sync::watch;
-
 use crate::base::clock::{Timer, now};
 use crate::base::publish;
 use crate::base::tasks::Error;
@@ -69,7 +67,7 @@ impl DrainState {
 /// The handle behind `vipcast drain` and `vipcast undrain`.
 #[derive(Debug)]
 pub(crate) struct DrainControl {
-    drains: watch::Sender<DrainState>,
+    drains: publish::Sender<DrainState>,
     /// The persistent drain marker; `None` without a control socket.
     file: Option<PathBuf>,
 }
@@ -84,11 +82,11 @@ impl DrainControl {
             // No routes are advertised yet, so there is no graceful shutdown to wait for.
             drains.is_effective = true;
         }
-        Self { drains: watch::Sender::new(drains), file }
+        Self { drains: publish::Sender::new(drains), file }
     }
 
     /// The channel of drain requests.
-    pub(crate) fn drains(&self) -> watch::Sender<DrainState> {
+    pub(crate) fn drains(&self) -> publish::Sender<DrainState> {
         self.drains.clone()
     }
 
@@ -122,7 +120,7 @@ impl DrainControl {
     }
 
     fn set(&self, change: impl FnOnce(&mut DrainState)) {
-        self.drains.send_if_modified(|drains| drains.change(now(), change));
+        self.drains.update_if(|drains| drains.change(now(), change));
     }
 }
 
@@ -158,31 +156,31 @@ fn create_marker(file: &Path) -> io::Result<()> {
 }
 
 /// Records whether the Node is cordoned.
-pub(crate) fn set_cordoned(drains: &watch::Sender<DrainState>, cordoned: bool) {
-    drains.send_if_modified(|drains| drains.change(now(), |drains| drains.cordoned = cordoned));
+pub(crate) fn set_cordoned(drains: &publish::Sender<DrainState>, cordoned: bool) {
+    drains.update_if(|drains| drains.change(now(), |drains| drains.cordoned = cordoned));
 }
 
 /// Executes drains: marks routes for graceful shutdown, waits for the configured period, then sets `drained`.
 pub(crate) async fn run(
-    drains: watch::Sender<DrainState>,
+    drains: publish::Sender<DrainState>,
     speaker: SpeakerHandle,
-    drained: watch::Sender<bool>,
+    drained: publish::Sender<bool>,
 ) -> Result<(), Error> {
     let mut requests = drains.subscribe();
     let mut timer = Timer::new()?;
     loop {
-        let current = requests.borrow_and_update().clone();
+        let current = requests.get_and_update();
         speaker.set_draining(current.is_wanted());
-        publish::set(&drained, current.is_effective);
+        drained.set(current.is_effective);
 
         // Without advertised routes no traffic has to move first.
-        let announces = speaker.status().borrow().values().any(|status| !status.announced.is_empty());
+        let announces = speaker.status().get().values().any(|status| !status.announced.is_empty());
         let since = if current.is_effective { None } else { current.since };
         let due = since.map(|since| if announces { since + speaker.graceful_shutdown() } else { since });
         tokio::select! {
             changed = requests.changed() => if changed.is_err() { return Ok(()) },
             () = timer.until(due) => {
-                drains.send_if_modified(|drains| {
+                drains.update_if(|drains| {
                     // The drain may have been cancelled in the meantime.
                     let is_due = drains.since == since && !drains.is_effective;
                     if is_due {
@@ -222,14 +220,14 @@ mod tests {
     }
 
     fn manual(switch: &DrainControl) -> Option<bool> {
-        switch.drains.borrow().manual.map(|manual| manual.persistent)
+        switch.drains.get().manual.map(|manual| manual.persistent)
     }
 
     #[test]
     fn only_a_persistent_drain_survives_a_restart() {
         let dir = Dir::new("restart");
         let switch = dir.switch();
-        assert_eq!((manual(&switch), switch.drains.borrow().since), (None, None));
+        assert_eq!((manual(&switch), switch.drains.get().since), (None, None));
         switch.drain(false).unwrap();
         assert_eq!((manual(&switch), manual(&dir.switch())), (Some(false), None));
         switch.drain(true).unwrap();
@@ -237,7 +235,7 @@ mod tests {
         switch.drain(false).unwrap();
         let restarted = dir.switch();
         assert_eq!((manual(&switch), manual(&restarted)), (Some(true), Some(true)));
-        assert!(restarted.drains.borrow().is_effective, "a restored drain must take effect before any advertisement");
+        assert!(restarted.drains.get().is_effective, "a restored drain must take effect before any advertisement");
         switch.undrain().unwrap();
         switch.undrain().unwrap();
         assert_eq!((manual(&switch), manual(&dir.switch())), (None, None));

@@ -4,33 +4,39 @@ pub(crate) mod access;
 #[cfg(feature = "daemon")]
 mod candidacy;
 pub(crate) mod candidates;
+#[cfg(feature = "daemon")]
+pub(crate) mod directory;
 pub(crate) mod elector;
 pub(crate) mod fence;
+mod grant;
 #[cfg(feature = "daemon")]
 pub(crate) mod groups;
 pub(crate) mod history;
 #[cfg(feature = "daemon")]
 mod lease;
-mod mandate;
 #[cfg(feature = "daemon")]
 pub(crate) mod names;
+#[cfg(feature = "daemon")]
+pub(crate) mod participant;
+#[cfg(feature = "daemon")]
+pub(crate) mod presence;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon has priorities"))]
 mod priority;
 pub(crate) mod record;
 #[cfg(feature = "daemon")]
-pub(crate) mod recovery;
+mod recovery;
 #[cfg(feature = "daemon")]
-pub(crate) mod rivalry;
+mod rivalry;
+#[cfg(feature = "daemon")]
+mod state;
 #[cfg(feature = "daemon")]
 pub(crate) mod store;
 
 #[cfg(feature = "daemon")]
-pub use candidacy::{Candidacy, CandidateOutputs};
+pub(crate) use candidacy::{Candidacy, CandidateOutputs};
+pub(crate) use grant::{AnnounceRule, without_election};
 #[cfg(feature = "daemon")]
-pub(crate) use lease::moment;
-#[cfg(feature = "daemon")]
-pub use lease::{ElectionInputs, LeaseElection, Releaser, ShutdownCommand};
-pub use mandate::{AnnounceRule, without_election};
+pub(crate) use lease::{ElectionInputs, LeaseElection, Releaser, Report, ShutdownCommand, Withdrawal, moment};
 
 use crate::base::time::Instant;
 use crate::base::vip::Condition;
@@ -52,22 +58,22 @@ pub struct Candidate {
 
 /// The other candidates for the lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Others {
+pub(crate) struct OtherCandidates {
     /// The healthy candidates, most preferred first.
-    pub fit: Vec<Candidate>,
+    pub(crate) healthy: Vec<Candidate>,
     /// No candidate has sent a heartbeat recently. Any that exist can take over only after a release.
-    pub are_unknown: bool,
+    pub(crate) are_unknown: bool,
 }
 
 /// The self-reported state of another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OtherNode {
+pub(crate) struct OtherNode {
     /// The node's name.
-    pub node: String,
+    pub(crate) node: String,
     /// Its health.
-    pub condition: Condition,
+    pub(crate) condition: Condition,
     /// The URL of its status page, if any.
-    pub page: Option<String>,
+    pub(crate) page: Option<String>,
 }
 
 /// This node's role in an election. It carries its expiry, so it ends even if no further update arrives.

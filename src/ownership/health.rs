@@ -1,23 +1,27 @@
 //! Node health: whether the API server responds, the routers are reachable and the VIPs can be served.
 //!
 //! ```text
-//!   probe ─ Outcome ─► Gate ─► Health ──────┐
-//!   sessions, links ─► ConnectivityTracker ─┼─► Condition
-//!   VIPs bound, sent ─► ServingTracker ─────┤
-//!   drained ────────────────────────────────┘
+//!   probe ─► Gate ─► Health ─────────────────────────────────┐
+//!   sessions, links ─► PathTracker ─► ConnectivityTracker ───┼─► ConditionTracker ─► Condition
+//!   VIPs bound, sent ─► CoverageTracker ─► ServingTracker ───┤
+//!   drained ─────────────────────────────────────────────────┘
 //! ```
 //!
 //! `Gate`, the trackers and [`condition`] perform no I/O; [`probe`] runs the checks.
 
 mod connectivity;
+#[cfg(feature = "daemon")]
+mod coverage;
 mod gate;
 #[cfg(feature = "daemon")]
 pub(crate) mod monitor;
 #[cfg(feature = "daemon")]
-mod probe;
+mod path;
 #[cfg(feature = "daemon")]
-mod served;
+mod probe;
 mod serving;
+#[cfg(feature = "daemon")]
+mod tracker;
 #[cfg(feature = "daemon")]
 pub(crate) mod vip_port;
 
@@ -26,8 +30,10 @@ pub use connectivity::{ConnectivityTracker, SESSION_LOSS_GRACE, STARTUP_GRACE};
 pub use gate::{CheckPolicy, CheckResult, Failure, Gate, Health, HealthState};
 #[cfg(feature = "daemon")]
 pub(crate) use probe::{HealthCheck, probe};
-pub(crate) use serving::Ability;
-pub use serving::{FAILURE_GRACE, INITIAL_PENALTY, Served, ServingTracker};
+pub(crate) use serving::{Ability, Coverage};
+pub use serving::{FAILURE_GRACE, INITIAL_PENALTY, ServingTracker};
+#[cfg(feature = "daemon")]
+pub(crate) use tracker::{ConditionTracker, Observation, PathState};
 
 use crate::base::vip::{Condition, NodeHealth};
 
@@ -35,29 +41,31 @@ use crate::base::vip::{Condition, NodeHealth};
 #[must_use]
 pub(crate) fn condition(health: &Health, ability: Ability, connectivity: Connectivity, drained: bool) -> Condition {
     let error = health.last_error.as_ref().map(|error| error.text.clone());
-    let (fitness, reason) = match (health.state, ability, connectivity) {
+    let (state, reason) = match (health.state, ability, connectivity) {
         (HealthState::Unknown, _, _) => {
             (NodeHealth::Unknown, error.unwrap_or_else(|| "waiting for the first health check".to_owned()))
         }
-        (HealthState::Bad, _, _) => (NodeHealth::Unfit, error.unwrap_or_default()),
+        (HealthState::Bad, _, _) => (NodeHealth::Unhealthy, error.unwrap_or_default()),
         (HealthState::Off | HealthState::Good, _, _) if drained => {
             (NodeHealth::Drained, "drained by the operator".to_owned())
         }
         (HealthState::Off | HealthState::Good, Ability::Unable(reason), _) => {
-            (NodeHealth::Unfit, format!("failed to {reason}"))
+            (NodeHealth::Unhealthy, format!("failed to {reason}"))
         }
-        (HealthState::Off | HealthState::Good, _, Connectivity::Disconnected(reason)) => (NodeHealth::Unheard, reason),
+        (HealthState::Off | HealthState::Good, _, Connectivity::Disconnected(reason)) => {
+            (NodeHealth::Disconnected, reason)
+        }
         (HealthState::Off | HealthState::Good, Ability::Degraded(reason), _) => {
-            (NodeHealth::Unheard, format!("failed to {reason}"))
+            (NodeHealth::Disconnected, format!("failed to {reason}"))
         }
         (HealthState::Off | HealthState::Good, Ability::Able, Connectivity::Starting) => {
             (NodeHealth::Starting, "waiting for the first BGP session".to_owned())
         }
         (HealthState::Off | HealthState::Good, Ability::Able, Connectivity::Connected) => {
-            (NodeHealth::Fit, String::new())
+            (NodeHealth::Healthy, String::new())
         }
     };
-    Condition { fitness, reason, ..Condition::default() }
+    Condition { health: state, reason, ..Condition::default() }
 }
 
 #[cfg(test)]
@@ -76,9 +84,9 @@ mod tests {
             last_error: Some(Failure { at, text: "500".to_owned(), is_refused: false }),
         };
         let disconnected = || Connectivity::Disconnected("no session".to_owned());
-        let expected = |fitness, reason: &str| Condition { fitness, reason: reason.to_owned(), ..Condition::default() };
+        let expected = |health, reason: &str| Condition { health, reason: reason.to_owned(), ..Condition::default() };
         let combine = |state, connectivity, drained| condition(&health(state), Ability::Able, connectivity, drained);
-        assert_eq!(combine(HealthState::Bad, disconnected(), true), expected(NodeHealth::Unfit, "500"));
+        assert_eq!(combine(HealthState::Bad, disconnected(), true), expected(NodeHealth::Unhealthy, "500"));
         assert_eq!(combine(HealthState::Unknown, disconnected(), true), expected(NodeHealth::Unknown, "500"));
         let first = condition(&Health::UNKNOWN, Ability::Able, disconnected(), false);
         assert_eq!(first, expected(NodeHealth::Unknown, "waiting for the first health check"));
@@ -86,22 +94,22 @@ mod tests {
             combine(HealthState::Good, disconnected(), true),
             expected(NodeHealth::Drained, "drained by the operator")
         );
-        assert_eq!(combine(HealthState::Bad, disconnected(), false), expected(NodeHealth::Unfit, "500"));
+        assert_eq!(combine(HealthState::Bad, disconnected(), false), expected(NodeHealth::Unhealthy, "500"));
         assert_eq!(combine(HealthState::Unknown, disconnected(), false), expected(NodeHealth::Unknown, "500"));
-        assert_eq!(combine(HealthState::Good, disconnected(), false), expected(NodeHealth::Unheard, "no session"));
-        assert_eq!(combine(HealthState::Off, disconnected(), false), expected(NodeHealth::Unheard, "no session"));
+        assert_eq!(combine(HealthState::Good, disconnected(), false), expected(NodeHealth::Disconnected, "no session"));
+        assert_eq!(combine(HealthState::Off, disconnected(), false), expected(NodeHealth::Disconnected, "no session"));
         assert_eq!(
             combine(HealthState::Good, Connectivity::Starting, false),
             expected(NodeHealth::Starting, "waiting for the first BGP session")
         );
-        assert_eq!(combine(HealthState::Bad, Connectivity::Starting, false), expected(NodeHealth::Unfit, "500"));
-        assert_eq!(combine(HealthState::Good, Connectivity::Connected, false), expected(NodeHealth::Fit, ""));
-        assert_eq!(combine(HealthState::Off, Connectivity::Connected, false), expected(NodeHealth::Fit, ""));
+        assert_eq!(combine(HealthState::Bad, Connectivity::Starting, false), expected(NodeHealth::Unhealthy, "500"));
+        assert_eq!(combine(HealthState::Good, Connectivity::Connected, false), expected(NodeHealth::Healthy, ""));
+        assert_eq!(combine(HealthState::Off, Connectivity::Connected, false), expected(NodeHealth::Healthy, ""));
         let serves = |ability, connectivity| condition(&health(HealthState::Good), ability, connectivity, false);
         let unable = Ability::Unable("all".to_owned());
         let degraded = Ability::Degraded("some".to_owned());
-        assert_eq!(serves(unable, disconnected()), expected(NodeHealth::Unfit, "failed to all"));
-        assert_eq!(serves(degraded.clone(), disconnected()), expected(NodeHealth::Unheard, "no session"));
-        assert_eq!(serves(degraded, Connectivity::Starting), expected(NodeHealth::Unheard, "failed to some"));
+        assert_eq!(serves(unable, disconnected()), expected(NodeHealth::Unhealthy, "failed to all"));
+        assert_eq!(serves(degraded.clone(), disconnected()), expected(NodeHealth::Disconnected, "no session"));
+        assert_eq!(serves(degraded, Connectivity::Starting), expected(NodeHealth::Disconnected, "failed to some"));
     }
 }

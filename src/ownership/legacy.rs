@@ -21,4 +21,4 @@ pub(super) use etcd_interlock::Interlock;
 pub(crate) use releases::{Census, Holder};
 #[cfg(feature = "daemon")]
 pub(super) use service_lease::ServiceLease;
-pub use spread::LeaseSpread;
+pub(crate) use spread::LeaseSpread;

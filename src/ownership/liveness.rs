@@ -36,12 +36,10 @@ mod thread;
 
 #[cfg(feature = "daemon")]
 pub(crate) use client::{Client, Incident, Liveness, Summary};
+pub(crate) use contact::{Contact, Group, Key};
 #[cfg(feature = "daemon")]
-pub(crate) use contact::Key;
-pub(crate) use contact::{Contact, Group};
-pub(crate) use evidence::{Evidence, Interest};
-#[cfg(feature = "daemon")]
-pub(crate) use evidence::{Opinion, Path};
+pub(crate) use evidence::Opinion;
+pub(crate) use evidence::{Evidence, Interest, Path};
 pub(crate) use guard::{Guard, Protection};
 pub(crate) use holdover::{AnnounceMode, Extension, Holdover, StoreHealth};
 #[cfg(feature = "daemon")]

@@ -8,12 +8,14 @@ pub(crate) mod health;
 pub(crate) mod legacy;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
 pub(crate) mod liveness;
-#[cfg(feature = "daemon")]
-pub(crate) mod node_state;
 pub(crate) mod paxos;
+#[cfg(feature = "daemon")]
+pub(crate) mod peering;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
 pub(crate) mod placement;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
 pub(crate) mod session;
 #[cfg(feature = "daemon")]
 pub(crate) mod stale_routes;
+#[cfg(feature = "daemon")]
+pub(crate) mod status_page;

@@ -18,7 +18,9 @@ mod server;
 pub(crate) mod voting;
 
 #[cfg(feature = "daemon")]
-pub use member::{Learned, Member, ProposalError};
+pub use member::Learned;
+#[cfg(feature = "daemon")]
+pub(crate) use member::{Member, ProposalError};
 
 use serde::{Deserialize, Serialize};
 
@@ -56,9 +58,10 @@ pub enum Request<V> {
 
 /// An acceptor's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Reply<V> {
+pub(crate) enum Reply<V> {
     /// The accepted value.
-    Has(Accepted<V>),
+    #[serde(rename = "Has")]
+    Current(Accepted<V>),
     /// The value was accepted.
     Accepted,
     /// Rejected: the acceptor has promised this higher ballot.
@@ -82,13 +85,13 @@ impl<V: Clone> Acceptor<V> {
     /// Responds to a proposer.
     pub(crate) fn handle(&mut self, request: Request<V>) -> Reply<V> {
         match request {
-            Request::Read => Reply::Has(self.accepted.clone()),
+            Request::Read => Reply::Current(self.accepted.clone()),
             Request::Prepare(ballot) | Request::Accept(ballot, _) if ballot < self.promised => {
                 Reply::Promised(self.promised)
             }
             Request::Prepare(ballot) => {
                 self.promised = ballot;
-                Reply::Has(self.accepted.clone())
+                Reply::Current(self.accepted.clone())
             }
             Request::Accept(ballot, value) => {
                 self.promised = ballot;
@@ -96,6 +99,12 @@ impl<V: Clone> Acceptor<V> {
                 Reply::Accepted
             }
         }
+    }
+
+    /// The ballot of the accepted value.
+    #[cfg(feature = "daemon")]
+    fn accepted_ballot(&self) -> Option<Ballot> {
+        self.accepted.as_ref().map(|(ballot, _)| *ballot)
     }
 
     /// Adopts a chosen value if the local one is older.
@@ -164,7 +173,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
     pub(crate) fn handle_reply(&mut self, reply: Reply<V>) -> Option<Step<V>> {
         match (&mut self.phase, reply) {
             (_, Reply::Promised(higher)) => Some(Step::Preempted(higher)),
-            (Phase::Reading(replies) | Phase::Preparing(replies), Reply::Has(accepted)) => {
+            (Phase::Reading(replies) | Phase::Preparing(replies), Reply::Current(accepted)) => {
                 replies.push(accepted);
                 (replies.len() == self.majority).then(|| self.decide())
             }
@@ -173,7 +182,9 @@ impl<V: Clone + PartialEq> Proposer<V> {
                 (*count == self.majority).then(|| Step::Done(Some(value.clone())))
             }
             // The reply belongs to another request.
-            (Phase::Reading(_) | Phase::Preparing(_), Reply::Accepted) | (Phase::Accepting(..), Reply::Has(_)) => None,
+            (Phase::Reading(_) | Phase::Preparing(_), Reply::Accepted) | (Phase::Accepting(..), Reply::Current(_)) => {
+                None
+            }
         }
     }
 
@@ -183,7 +194,8 @@ impl<V: Clone + PartialEq> Proposer<V> {
         let newest = replies.iter().flatten().max_by_key(|(ballot, _)| *ballot);
         let newest_ballot = newest.map(|(ballot, _)| *ballot);
         // A value is chosen once a majority has accepted it with the same ballot.
-        let is_chosen = replies.iter().all(|reply| reply.as_ref().map(|(ballot, _)| *ballot) == newest_ballot);
+        let mut ballots = replies.iter().map(|reply| reply.as_ref().map(|(ballot, _)| *ballot));
+        let is_chosen = ballots.all(|ballot| ballot == newest_ballot);
         let current = newest.map(|(_, value)| value.clone());
 
         match &self.operation {

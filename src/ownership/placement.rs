@@ -1,9 +1,9 @@
-//! Places each Service address on one node that can serve it. See docs/design/services.md.
+//! Places each Service address on one node that can serve it. See docs/design/placement.md.
 //!
 //! ```text
 //! every node:   Profile, progress ─► Membership ─► its member Lease ─┐
 //! coordinator:  Demands, Roster of members ─► Planner ─► the Plan ◄──┘
-//! every node:   Plan, own epoch ─► Duties ─► claims and mandates
+//! every node:   Plan, own epoch ─► Duties ─► claims and grants
 //! ```
 //!
 //! A node serves an address while the plan assigns it to the node's current epoch and the node's last renewal is recent.
@@ -12,8 +12,6 @@
 //!
 //! [`agent::Agent`] makes all decisions without I/O; the Services controller connects it to the API and the announcer.
 
-#[cfg(feature = "daemon")]
-pub(crate) mod absence;
 #[cfg(feature = "daemon")]
 pub(crate) mod agent;
 #[cfg(feature = "daemon")]
@@ -37,17 +35,21 @@ pub(crate) mod plan;
 #[cfg(feature = "daemon")]
 pub(crate) mod planner;
 #[cfg(feature = "daemon")]
+pub(crate) mod progress;
+#[cfg(feature = "daemon")]
 pub(crate) mod records;
 #[cfg(feature = "daemon")]
 pub(crate) mod recovery;
 #[cfg(feature = "daemon")]
 pub(crate) mod report;
 #[cfg(feature = "daemon")]
-pub(crate) mod role;
-#[cfg(feature = "daemon")]
 pub(crate) mod roster;
 #[cfg(feature = "daemon")]
+mod schedule;
+#[cfg(feature = "daemon")]
 pub(crate) mod shutdown;
+#[cfg(feature = "daemon")]
+pub(crate) mod storage;
 #[cfg(feature = "daemon")]
 pub(crate) mod succession;
 #[cfg(feature = "daemon")]
@@ -55,6 +57,8 @@ pub(crate) mod summary;
 #[cfg(test)]
 #[cfg(feature = "daemon")]
 mod tests;
+#[cfg(feature = "daemon")]
+mod units;
 
 #[cfg(feature = "daemon")]
 pub(crate) use {shutdown::ShutdownHandle, summary::Placements};

@@ -7,33 +7,41 @@
 //! - A write with an unknown outcome grants nothing, but the successors that it names may act on it.
 //! - The entitlement is void while the owner is fenced, that is, while a named successor may take over.
 //! - Holdover extends ownership beyond the entitlement, but only if no successor could go unnoticed.
+//! - An owner that may have been replaced during an outage is *absent*, and serves nothing until it knows.
 //!
 //! ```text
-//! sending_write ─► confirm ─► renew ─► until, mandate
+//! sending_write ─► confirm ─► renew ─► until, role_grant
 //!       │             │         │
 //!       ▼             ▼         ▼
-//!      Guard, StoreHealth ─► Holdover ─► holdover_mandate
+//!      Guard, StoreHealth ─► Holdover ─► holdover_grant
 //! ```
+//!
+//! Both callers also share the rules in `fence`, `handover` and `instance`.
 //!
 //! The session performs no I/O and reads no clock.
 
+mod absence;
+mod fence;
+mod handover;
 mod instance;
-mod preference;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::time::{Instant, Until};
-use crate::base::vip::{Mandate, Preference, Tenure};
+use crate::base::time::Instant;
+use crate::base::vip::{Assignment, Grant, Rank, Role, RoleGrant, Tenure};
 use crate::ownership::liveness::{
     AnnounceMode, Contact, Evidence, Extension, Group, Guard, Holdover, Interest, Protection, StoreHealth,
 };
 use crate::settings::LeaseConfig;
 
+use absence::Replaceable;
+pub(crate) use fence::FenceStep;
+pub use fence::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
+pub(crate) use handover::overlap_end;
 #[cfg(feature = "daemon")]
 pub(crate) use instance::is_same_host;
 pub(crate) use instance::{Relation, is_same_holder};
-pub(crate) use preference::{term_preference, worst_preference};
 
 /// The number of requests per retry period while the lease store fails.
 const RETRIES_PER_PERIOD: u32 = 4;
@@ -50,30 +58,25 @@ pub(crate) enum HoldoverPolicy {
     AnyMode,
 }
 
-/// How an owner announces one address, or the addresses of one lease.
+/// What the grant for a set of addresses depends on, apart from the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Announcement {
-    pub(crate) term: u64,
     pub(crate) tenure: Tenure,
-    /// The prepend count that the AS-path fence gives this term.
-    pub(crate) prepend: u8,
     /// The prepend count once the Lease no longer protects the owner.
     pub(crate) holdover_prepend: u8,
-    /// Until when routers may have the route of a failed predecessor.
-    pub(crate) stale_until: Option<Instant>,
     /// When the announcement ends, even if the session lasts longer.
     pub(crate) limit: Option<Instant>,
 }
 
 impl Announcement {
-    fn mandate(&self, until: Instant, tenure: Tenure, preference: Preference) -> Mandate {
+    fn grant(&self, until: Instant, tenure: Tenure, rank: Rank) -> RoleGrant {
         let until = self.limit.map_or(until, |limit| limit.min(until));
-        Mandate::Speak { until: Until::At(until), term: Some(self.term), tenure, preference }
+        RoleGrant::Own { until, tenure, rank }
     }
 
-    /// The mandate with the term's own preference.
-    fn regular_mandate(&self, until: Instant) -> Mandate {
-        self.mandate(until, self.tenure, term_preference(self.term, self.prepend))
+    /// The grant with the term's own preference.
+    fn regular_grant(&self, until: Instant) -> RoleGrant {
+        self.grant(until, self.tenure, Rank::Term)
     }
 }
 
@@ -88,11 +91,15 @@ pub(crate) struct Session {
     guard: Guard,
     store: StoreHealth,
     holdover: Holdover,
+    /// `None` if only a write to the lease store can replace the owner.
+    replaceable: Option<Replaceable>,
 }
 
 // Requests and their outcomes.
 impl Session {
     pub(crate) fn new(config: LeaseConfig, mode: AnnounceMode, policy: HoldoverPolicy) -> Self {
+        // Only ARP addresses of members are taken over during an outage.
+        let is_replaceable = policy == HoldoverPolicy::AnyMode && mode == AnnounceMode::Arp;
         Self {
             config,
             mode,
@@ -101,6 +108,7 @@ impl Session {
             guard: Guard::new(mode),
             store: StoreHealth::default(),
             holdover: Holdover::default(),
+            replaceable: is_replaceable.then(Replaceable::default),
         }
     }
 
@@ -113,6 +121,11 @@ impl Session {
     /// the promises of `group` from now on.
     pub(crate) fn sending_write(&mut self, now: Instant, group: Option<Group>) {
         self.store.sending(now);
+        if let Some(replaceable) = &mut self.replaceable
+            && let Some(group) = &group
+        {
+            replaceable.record_group(group);
+        }
         self.guard.sending(now, group);
     }
 
@@ -120,6 +133,9 @@ impl Session {
     ///
     /// This grants nothing, because the write may have released the Lease. See [`Self::renew`].
     pub(crate) fn confirm(&mut self, now: Instant, sent: Instant, group: Option<Group>) -> Duration {
+        if let Some(replaceable) = &mut self.replaceable {
+            replaceable.record_write();
+        }
         self.guard.confirmed(now, sent, group);
         self.store.succeeded(now)
     }
@@ -168,9 +184,9 @@ impl Session {
 
 // The entitlement.
 impl Session {
-    /// When the entitlement ends, unless it is renewed. `None` if there is none, or if the owner is fenced.
+    /// When the entitlement ends, unless it is renewed. `None` if there is none, or if the owner is fenced or absent.
     pub(crate) const fn until(&self) -> Option<Instant> {
-        if self.is_fenced() { None } else { self.until }
+        if self.is_fenced() || self.is_absent() { None } else { self.until }
     }
 
     pub(crate) fn is_entitled(&self, now: Instant) -> bool {
@@ -193,11 +209,11 @@ impl Session {
     }
 
     /// What the owner may announce, in holdover or under the Lease. `None` without an entitlement.
-    pub(crate) fn mandate(&self, now: Instant, announcement: &Announcement) -> Option<Mandate> {
-        if let Some(mandate) = self.holdover_mandate(now, announcement) {
-            return Some(mandate);
+    pub(crate) fn role_grant(&self, now: Instant, announcement: &Announcement) -> Option<RoleGrant> {
+        if let Some(grant) = self.holdover_role_grant(now, announcement) {
+            return Some(grant);
         }
-        Some(announcement.regular_mandate(self.until()?))
+        Some(announcement.regular_grant(self.until()?))
     }
 }
 
@@ -265,41 +281,54 @@ impl Session {
 
     /// The ownership at `now`, if the Lease alone does not grant it.
     pub(crate) fn extension(&self, now: Instant) -> Option<Extension> {
+        if self.is_absent() { None } else { self.extension_if_present(now) }
+    }
+
+    fn extension_if_present(&self, now: Instant) -> Option<Extension> {
         if !self.allows_holdover() {
             return None;
         }
         self.holdover.extension(now, &self.guard)
     }
 
-    /// What the owner may announce in holdover. `None` if it is not in holdover.
-    pub(crate) fn holdover_mandate(&self, now: Instant, announcement: &Announcement) -> Option<Mandate> {
+    /// What the leader of an election may announce in holdover. `None` if it is not in holdover.
+    pub(crate) fn holdover_grant(&self, now: Instant, tenure: Tenure, term: u64, prepend: u8) -> Option<Grant> {
+        // An election holds over only with ARP alone, so there are no routes to rank.
+        let announcement = Announcement { tenure, holdover_prepend: 0, limit: None };
+        let assignment = Assignment { role: Role::Serve { tenure, limit: None }, term, prepend, stale_until: None };
+        let grant = self.holdover_role_grant(now, &announcement)?;
+        Some(grant.of(&assignment))
+    }
+
+    fn holdover_role_grant(&self, now: Instant, announcement: &Announcement) -> Option<RoleGrant> {
         // An address that no node has served yet may belong to another host.
         if announcement.tenure == Tenure::First {
             return None;
         }
 
         let extension = self.extension(now)?;
-        if !extension.is_unleased || self.has_stale_rival(now, announcement) {
-            return Some(announcement.regular_mandate(extension.until));
+        if !extension.is_unleased {
+            return Some(announcement.regular_grant(extension.until));
         }
 
         // Without the Lease the owner must lose to any successor. With ARP it yields to the first other host that
         // announces the address, and routers prefer any other route to its own.
-        let tenure = if self.mode.uses_arp() { Tenure::Ending } else { announcement.tenure };
-        Some(announcement.mandate(extension.until, tenure, worst_preference(announcement.holdover_prepend)))
+        let prepend = announcement.holdover_prepend;
+        if self.mode.uses_arp() || announcement.tenure.yields() {
+            return Some(announcement.grant(extension.until, Tenure::Holdover, Rank::Worst { prepend }));
+        }
+        // Routers may still have a failed predecessor's route, which would beat the worst preference. That is judged
+        // once per extension, because each change of the grant makes its readers evaluate all addresses.
+        let rank = Rank::WorstUnlessStale { prepend, at: extension.since };
+        Some(announcement.grant(extension.until, announcement.tenure, rank))
     }
 
-    /// Whether routers may still have a failed predecessor's route, which would beat the worst preference. This term's
-    /// own preference beats it, and still loses to that of any later term.
-    fn has_stale_rival(&self, now: Instant, announcement: &Announcement) -> bool {
-        let is_recent = announcement.stale_until.is_some_and(|until| now < until);
-        self.mode == AnnounceMode::Bgp && announcement.tenure == Tenure::Settled && is_recent
-    }
-
-    /// When [`Self::interest`] or [`Self::extension`] next changes, if [`Self::hold_over`] is called then.
+    /// When [`Self::interest`] or [`Self::extension`] next changes, if [`Self::hold_over`] and
+    /// [`Self::update_absence`] are called then.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        let store_fails_at = self.store.fails_at().filter(|at| now < *at);
-        store_fails_at.into_iter().chain(self.holdover.deadline(now)).min()
+        let of_absence = self.replaceable.iter().flat_map(Replaceable::deadlines);
+        let deadlines = of_absence.chain(self.store.fails_at()).chain(self.holdover.deadline(now));
+        deadlines.filter(|at| now < *at).min()
     }
 }
 

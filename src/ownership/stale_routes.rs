@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
-use crate::base::publish;
+use crate::base::publish::{Receiver, Sender};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::ROUTER_SLACK;
 
@@ -16,17 +14,14 @@ pub(crate) fn stale_bound(hold_time: Option<Duration>) -> Duration {
 }
 
 /// Publishes the longest bound of all sessions that have been established.
-pub(crate) async fn follow_stale_bound(
-    mut peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
-    bound: watch::Sender<Duration>,
-) {
+pub(crate) async fn follow_stale_bound(mut peers: Receiver<BTreeMap<PeerKey, PeerStatus>>, bound: Sender<Duration>) {
     let mut longest = None;
     loop {
-        let current = longest_bound(&peers.borrow_and_update());
+        let current = longest_bound(&peers.get_and_update());
         // The bound never shrinks, because a router may still have routes from a session that has ended.
         longest = longest.max(current);
         if let Some(longest) = longest {
-            publish::set(&bound, longest);
+            bound.set(longest);
         }
         if peers.changed().await.is_err() {
             return;

@@ -3,7 +3,7 @@
 //! ```text
 //! peer ─ Handle: set_path(), take_down() ─► Service ─► OS thread: session ⇄ UDP sockets
 //!   ▲                                                     │
-//!   └──────────────── watch<SessionStatus> ◄──────────────┘
+//!   └─────────────────── SessionStatus ◄──────────────────┘
 //! ```
 //!
 //! The thread does not share the runtime of the BGP sessions, so a busy runtime causes no false failures. A frozen
@@ -21,7 +21,7 @@ mod socket;
 mod thread;
 
 #[cfg(feature = "daemon")]
-pub use service::{Service, SessionHandle, SessionStatus};
+pub(crate) use service::{Service, SessionHandle, SessionStatus};
 #[cfg(feature = "daemon")]
 pub use socket::{HopMode, Path};
 

@@ -1,19 +1,13 @@
 //! The BGP speaker: a pure state machine and an Adj-RIB-Out per peer, driven over a socket.
 //!
 //! ```text
-//! watch<RouteSet> ─► Speaker ─┬─► peer ─► adj_out ─► fsm ─► socket      one task per peer
+//!        RouteSet ─► Speaker ─┬─► peer ─► adj_out ─► fsm ─► socket      one task per peer
 //!                             └─► …         │
 //!                                           └─► watchdog               one OS thread; resets on lease expiry
 //! ```
 //!
 //! The speaker stores no received routes and does not manage leases. Each route carries an expiry time, after which
 //! nothing is sent that would keep the route alive.
-
-use std::collections::BTreeMap;
-
-use ipnetwork::IpNetwork;
-
-use crate::base::vip::Announcement;
 
 pub(crate) mod adj_out;
 mod changes;
@@ -23,8 +17,11 @@ pub(crate) mod keys;
 pub(crate) mod lookup;
 pub(crate) mod md5;
 pub(crate) mod next_hops;
+mod route_set;
 mod settings;
 
+#[cfg(feature = "daemon")]
+mod declared;
 #[cfg(feature = "daemon")]
 mod discovery;
 #[cfg(feature = "daemon")]
@@ -46,6 +43,7 @@ pub(crate) mod watchdog;
 
 pub use changes::Changes;
 pub use next_hops::HostAddresses;
+pub(crate) use route_set::RouteSet;
 pub use settings::{Connect, Hops, LocalEnd, Passwords, PeerKey, PeerSettings, SpeakerConfig};
 
 pub use crate::base::vip::{Attributes, PeerHost};
@@ -55,22 +53,21 @@ pub use crate::wire::bgp::Family;
 #[cfg(feature = "daemon")]
 pub use crate::host::sockopt::local_addresses;
 #[cfg(feature = "daemon")]
+pub use adj_out::Advertised;
+#[cfg(feature = "daemon")]
 pub use error::Error;
 #[cfg(feature = "daemon")]
-pub use peer::{Advertised, Counts, Direction, PeerStatus, StatusMessage};
+pub use peer::{Direction, StatusMessage};
 #[cfg(feature = "daemon")]
-pub(crate) use peer::{GracefulRestart, Loading};
+pub(crate) use peer::{GracefulRestart, Loading, PeerStatus, Traffic};
 #[cfg(feature = "daemon")]
-pub use reach::{Reach, reach};
+pub(crate) use reach::{Reach, reach};
 #[cfg(feature = "daemon")]
 pub use socket::is_directly_connected;
 #[cfg(feature = "daemon")]
-pub use speaker::{Speaker, SpeakerHandle};
+pub(crate) use speaker::{Speaker, SpeakerHandle};
 #[cfg(feature = "daemon")]
 pub(crate) use {other_speaker::REMEDY as CONFLICT_REMEDY, reach::connected_speaker};
 
 #[cfg(feature = "daemon")]
 pub(crate) use crate::base::peer::BGP_PORT;
-
-/// The complete set of routes to advertise.
-pub type RouteSet = BTreeMap<IpNetwork, Announcement>;

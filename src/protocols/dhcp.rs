@@ -176,11 +176,13 @@ impl DhcpClient {
             while let Some(action) = machine.next_action() {
                 match action {
                     Action::Send(request, elapsed) => {
-                        transport.send(&request, &request.encode(client, *is_v6, machine.xid(), elapsed)).await?;
+                        let bytes = request.encode(client, *is_v6, machine.xid(), elapsed);
+                        transport.send(&request, &bytes).await?;
                     }
                     Action::Report(result) => return Ok(result),
                 }
             }
+
             if let Some(address) = machine.address_to_probe() {
                 let is_suspect =
                     transport.is_in_use(address).await? && !resolves_to(dns_name.as_deref(), address).await;
@@ -188,6 +190,7 @@ impl DhcpClient {
                 machine.handle_probe(probe, now());
                 continue;
             }
+
             tokio::select! {
                 messages = transport.receive() => for bytes in messages? {
                     if let Some(reply) = Reply::decode(client, *is_v6, machine.xid(), &bytes) {

@@ -35,6 +35,9 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(3);
 /// The first retry delay for a watched name that does not resolve; it doubles up to [`WATCH_INTERVAL`].
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 
+/// Shared by the whole process, as `resolv.conf` is. It holds no settings,
+/// and only saves queries. A handle would have to pass through every client that takes a host name, including the released
+/// constructors, which have no parameter for it.
 static CACHE: Cache = Cache::new();
 
 /// Resolves a host name or an IP literal, with or without brackets, to at least one address. IPv4 addresses come first.

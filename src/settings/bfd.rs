@@ -7,14 +7,15 @@ use super::BfdSettings;
 use super::scalar::{decimal, go_bool};
 
 /// The valid intervals, in milliseconds.
-pub(super) const INTERVALS: RangeInclusive<u64> = MIN_INTERVAL..=MAX_INTERVAL;
+pub(crate) const INTERVALS: RangeInclusive<u64> = MIN_INTERVAL..=MAX_INTERVAL;
 /// The valid multipliers. Below 3, one lost and one late packet would end the session.
-pub(super) const MULTIPLIERS: RangeInclusive<u8> = 3..=255;
+pub(crate) const MULTIPLIERS: RangeInclusive<u8> = 3..=255;
 const MIN_INTERVAL: u64 = 10;
 const MAX_INTERVAL: u64 = 1000;
 /// Values from this threshold up are read as microseconds. kube-vip documents milliseconds but uses the values as
 /// microseconds, so such configurations exist, including its own sample with 300000.
 const MICROSECONDS_FROM: u64 = 10_000;
+const MAX_MICROSECONDS: u64 = MAX_INTERVAL * 1000;
 
 const SYNTAX_ERROR: &str = "bfd is not \"enabled;rx;tx;multiplier\", as in true;300;300;3";
 
@@ -40,7 +41,9 @@ pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Ve
     let parts: Vec<&str> = text.split(';').map(str::trim).collect();
     let [enabled, rx, tx, multiplier, more @ ..] = parts.as_slice() else { return Err(vec![SYNTAX_ERROR.to_owned()]) };
     let Some(enabled) = go_bool(enabled) else { return Err(vec![SYNTAX_ERROR.to_owned()]) };
-    if ![rx, tx, multiplier].iter().all(|n| n.is_empty() || decimal(n).is_some()) {
+
+    let are_numbers = [rx, tx, multiplier].iter().all(|field| field.is_empty() || decimal(field).is_some());
+    if !are_numbers {
         return Err(vec!["bfd has a value that is not a number; expected true;300;300;3".to_owned()]);
     }
     if !enabled {
@@ -48,9 +51,10 @@ pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Ve
     }
 
     let mut notes = Vec::new();
-    let rx = interval("rx", rx, hidden, &mut notes);
-    let tx = interval("tx", tx, hidden, &mut notes);
-    let multiplier = self::multiplier(multiplier, hidden);
+    let rx = parse_interval("rx", rx, hidden, &mut notes);
+    let tx = parse_interval("tx", tx, hidden, &mut notes);
+    let multiplier = parse_multiplier(multiplier, hidden);
+
     let strict = more.contains(&"strict");
     if more.iter().any(|part| !part.is_empty() && *part != "strict") {
         notes.push("bfd fields after enabled;rx;tx;multiplier;strict are ignored".to_owned());
@@ -59,16 +63,17 @@ pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Ve
     match (rx, tx, multiplier) {
         (Ok(rx), Ok(tx), Ok(multiplier)) => Ok((Some(BfdSettings { tx, rx, multiplier, strict }), notes)),
         (rx, tx, multiplier) => {
-            Err([rx.err(), tx.err(), multiplier.err()].iter().flatten().map(RangeError::to_string).collect())
+            let errors = [rx.err(), tx.err(), multiplier.err()];
+            Err(errors.iter().flatten().map(RangeError::to_string).collect())
         }
     }
 }
 
-fn shown(text: &str, hidden: bool) -> &str {
+fn redact_if_hidden(text: &str, hidden: bool) -> &str {
     if hidden { "(not shown)" } else { text }
 }
 
-fn interval<'a>(
+fn parse_interval<'a>(
     name: &'static str,
     text: &'a str,
     hidden: bool,
@@ -80,7 +85,7 @@ fn interval<'a>(
 
     match decimal(text) {
         Some(milliseconds @ MIN_INTERVAL..=MAX_INTERVAL) => Ok(Duration::from_millis(milliseconds)),
-        Some(microseconds @ MICROSECONDS_FROM..) if microseconds <= MAX_INTERVAL * 1000 => {
+        Some(microseconds @ MICROSECONDS_FROM..) if microseconds <= MAX_MICROSECONDS => {
             let interval = Duration::from_micros(microseconds);
             let reading = if hidden {
                 "is interpreted as microseconds".to_owned()
@@ -90,17 +95,18 @@ fn interval<'a>(
             notes.push(format!("bfd {name} {reading}; specify it in milliseconds"));
             Ok(interval)
         }
-        _ => Err(RangeError::Interval { name, value: shown(text, hidden) }),
+        _ => Err(RangeError::Interval { name, value: redact_if_hidden(text, hidden) }),
     }
 }
 
-fn multiplier(text: &str, hidden: bool) -> Result<u8, RangeError<'_>> {
+fn parse_multiplier(text: &str, hidden: bool) -> Result<u8, RangeError<'_>> {
     if text.is_empty() {
         return Ok(BfdSettings::default().multiplier);
     }
+
     match decimal(text).map(u8::try_from) {
         Some(Ok(n)) if MULTIPLIERS.contains(&n) => Ok(n),
-        _ => Err(RangeError::Multiplier(shown(text, hidden))),
+        _ => Err(RangeError::Multiplier(redact_if_hidden(text, hidden))),
     }
 }
 

@@ -31,8 +31,7 @@ impl Capability {
 
 impl Config {
     /// The required capabilities, with one entry per purpose.
-    #[must_use]
-    pub fn capabilities(&self) -> Vec<Capability> {
+    pub(crate) fn capabilities(&self) -> Vec<Capability> {
         let peers = &self.bgp.peers;
         let accepts_connections = peers.iter().any(|peer| peer.connect != Connect::Active);
         let is_unnumbered = peers.iter().any(|peer| matches!(peer.host, PeerHost::Interface(_)));
@@ -51,13 +50,15 @@ impl Config {
         if is_unnumbered {
             needed.push(NET_RAW.needed_for("unnumbered peers"));
         }
-        if self.arp.is_some() {
+
+        let has_objects = self.metallb_namespace.is_some();
+        if self.arp.is_some() || has_objects {
             needed.push(NET_RAW.needed_for("ARP and NDP"));
         }
         if by_dhcp {
             needed.push(NET_RAW.needed_for("DHCP"));
         }
-        if peers.iter().any(|peer| peer.bfd.is_some()) {
+        if has_objects || peers.iter().any(|peer| peer.bfd.is_some()) {
             needed.push(SYS_NICE.needed_for("real-time scheduling for BFD"));
         }
         needed

@@ -6,8 +6,8 @@ mod control;
 mod effects;
 mod egress;
 mod enabled;
+mod failover;
 mod fallback;
-mod features;
 mod fences;
 mod health;
 mod hooks;
@@ -17,8 +17,10 @@ mod lease_store;
 mod local_modes;
 mod members;
 mod metal;
+mod metallb;
 mod modes;
 mod next_hops;
+mod node_names;
 mod passwords;
 mod peers;
 mod priority;
@@ -38,13 +40,15 @@ use std::path::PathBuf;
 use secrecy::SecretSlice;
 
 use super::options::{
-    DRAIN_ON_CORDON, KUBECONFIG, LOCAL_PEER, LOG, LOG_FORMAT, METAL_AUTH_TOKEN, METAL_KEY, METAL_KEY_FILE,
-    METAL_PROJECT_ID, NODE_LABELING, NODE_NAME, PORT, PROVIDER_CONFIG,
+    ARP_BURST_RATE, AS_PATH_FENCE, DRAIN_ON_CORDON, EXCLUDE_LABEL, HEARTBEAT_PORT, INTERFACE, KUBECONFIG,
+    KUBERNETES_ADDRESS, LOCAL_PEER, LOG, LOG_FORMAT, METAL_AUTH_TOKEN, METAL_KEY, METAL_KEY_FILE, METAL_PROJECT_ID,
+    NODE_LABELING, NODE_NAME, PORT, PRESERVE, PROVIDER_CONFIG, RETURN_PATH, SERVICES_HOLDOVER, SERVICES_INTERFACE,
+    SHARE_VIP,
 };
 use super::scalar::is_dns_subdomain;
 use super::{
-    Config, ConfigErrors, Features, Finding, LogConfig, LogFormat, LogLevel, MetalConfig, Provided, ProviderConfig,
-    RawConfig, password_files,
+    Config, ConfigErrors, Finding, LogConfig, LogFormat, LogLevel, MetalConfig, Provided, ProviderConfig, RawConfig,
+    password_files,
 };
 use reader::Reader;
 
@@ -59,15 +63,18 @@ pub enum Command {
     Service,
 }
 
+/// Why a file could not be read. The caller does the I/O, so it chooses the error type.
+pub(crate) type ReadError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Information about the host, collected by the caller so that validation needs no I/O.
 #[derive(Debug, Default)]
-pub struct HostFacts {
+pub(crate) struct HostFacts {
     /// The host's name.
     pub host_name: Option<String>,
     /// The namespace of the pod's service account, if any.
     pub service_account_namespace: Option<String>,
     /// The content of each file of [`super::password_files`], or why it could not be read.
-    pub password_files: BTreeMap<PathBuf, Result<SecretSlice<u8>, String>>,
+    pub password_files: BTreeMap<PathBuf, Result<SecretSlice<u8>, ReadError>>,
     /// The host's interface names. If `None`, names are not checked for existence.
     pub interfaces: Option<Vec<String>>,
     /// The host's known addresses.
@@ -83,8 +90,7 @@ pub struct HostFacts {
 impl HostFacts {
     /// Placeholder facts for validating a configuration meant for another host. All named files and interfaces are
     /// assumed to exist.
-    #[must_use]
-    pub fn elsewhere(raw: &RawConfig) -> Self {
+    pub(crate) fn elsewhere(raw: &RawConfig) -> Self {
         // The placeholders agree with the other options, so that they cause no conflict warnings.
         let given = |spec| Some(raw.get(spec).text).filter(|text| !text.is_empty());
         let token = given(&METAL_KEY).or(given(&METAL_AUTH_TOKEN)).unwrap_or("token");
@@ -107,20 +113,20 @@ impl HostFacts {
 
 /// A valid configuration.
 #[derive(Clone, Debug)]
-pub struct Checked {
+pub(crate) struct Checked {
     /// The configuration.
-    pub config: Config,
+    pub(crate) config: Config,
     /// Warnings about questionable settings.
-    pub warnings: Vec<Finding>,
+    pub(crate) warnings: Vec<Finding>,
     /// Notes about options that have no effect, as in kube-vip.
-    pub notes: Vec<Finding>,
+    pub(crate) notes: Vec<Finding>,
 }
 
 /// Validates raw options and builds the configuration.
 ///
 /// # Errors
 /// All errors, each with the option's names, its value and the expected form. Passwords are never included.
-pub fn check(raw: &RawConfig, command: Command, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
+pub(crate) fn check(raw: &RawConfig, command: Command, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
     let mut raw = raw.clone();
     // The loop ends because each pass removes at least one invalid setting.
     loop {
@@ -128,18 +134,6 @@ pub fn check(raw: &RawConfig, command: Command, facts: &HostFacts) -> Result<Che
             Ok(checked) => return Ok(checked),
             Err(errors) => raw = fallback::without_tolerated(&Reader::new(&raw, facts), &errors).ok_or(errors)?,
         }
-    }
-}
-
-impl Features {
-    /// Reads the features from options that [`check`] has accepted as `config`.
-    #[cfg_attr(not(any(feature = "daemon", test)), expect(dead_code, reason = "only the daemon has features"))]
-    pub(crate) fn read(raw: &RawConfig, config: &Config) -> Self {
-        let facts = HostFacts::default();
-        let mut reader = Reader::new(raw, &facts);
-        // Without an election, invalid lease settings are no error.
-        let services_lease = lease::named(&mut reader, &super::options::SERVICES_LEASE);
-        Self { services_lease, ..features::features(&mut reader, config).unwrap_or_default() }
     }
 }
 
@@ -155,30 +149,35 @@ fn validate(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
     if !enabled::check_mode_switches(reader) || !modes::modes(reader, command) {
         return None;
     }
-    let config = assemble(reader, command)?;
+    let mut config = assemble(reader, command)?;
 
     // These checks combine several options, so they need a complete configuration.
     timings::timings(reader, &config);
     fences::fences(reader, &config);
-    features::features(reader, &config)?;
+    failover::check_graceful_restart(reader, &config);
+    failover::restrict_holdover(reader, &mut config);
+    priority::restrict(reader, &mut config);
+    hooks::warn_of_pitfalls(reader, &config);
     Some(config)
 }
 
 /// Runs every validator before it gives up, so that all errors are reported at once. A validator that returns `None` has
 /// recorded its error.
+#[expect(clippy::too_many_lines, reason = "two lines for each field, without logic")]
 fn assemble(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
     let has_control_plane = enabled::has_control_plane(reader, command);
     let (vips, names) = if has_control_plane { vips::vips(reader) } else { (Some(Vec::new()), None) };
     let prefix_lengths = local_modes::prefix_lengths(reader);
-    let interface = reader.interface(&super::options::INTERFACE);
+    let interface = reader.interface(&INTERFACE);
     let api_port = reader.number(&PORT);
     let arp = local_modes::arp(reader);
     let table = local_modes::table(reader);
 
     let election = if has_control_plane { lease::lease(reader) } else { Some(None) };
-    let register = lease_store::lease_store(reader);
-    let balancers = balancers::balancers(reader, register.as_ref());
-    let services = services::services(reader, election.as_ref().and_then(Option::as_ref), has_control_plane);
+    let store = lease_store::lease_store(reader);
+    let balancers = balancers::balancers(reader, store.as_ref());
+    let valid_election = election.as_ref().and_then(Option::as_ref);
+    let services = services::services(reader, valid_election, has_control_plane);
     let valid_vips = vips.as_deref().unwrap_or_default();
     let health = if has_control_plane { health::health(reader, api_port, valid_vips) } else { Some(None) };
 
@@ -188,6 +187,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
     let bgp = bgp::bgp(reader, valid_vips, vip_options.as_ref());
 
     let node_name = node_name(reader);
+    node_names::check_overrides(reader, node_name.as_deref().unwrap_or_default());
     let metal = metal::metal(reader, node_name.as_deref());
     let eip = metal::eip(reader, metal.as_ref(), election.as_ref());
     let kubeconfig = PathBuf::from(reader.text(&KUBECONFIG)?);
@@ -197,6 +197,23 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
     let labels_node = reader.switch(&NODE_LABELING);
     let drain_on_cordon = reader.switch(&DRAIN_ON_CORDON);
     let log = log(reader);
+
+    let arp_burst_rate = reader.number(&ARP_BURST_RATE);
+    let graceful_restart = failover::graceful_restart(reader);
+    let kube_proxy_health = services::kube_proxy_health(reader);
+    let symmetric_return_path = reader.switch(&RETURN_PATH);
+    let honors_exclude_label = metallb::implied_switch(reader, &EXCLUDE_LABEL);
+    let metallb_namespace = metallb::namespace(reader, store.as_ref());
+    let shares_control_plane_vip = reader.switch(&SHARE_VIP);
+    let valid_services = services.as_ref().and_then(Option::as_ref);
+    let heartbeat_interval = failover::heartbeat_interval(reader, valid_election, valid_services);
+    let heartbeat_port = reader.number(&HEARTBEAT_PORT);
+    let preserves_vip = reader.switch(&PRESERVE);
+    let services_holdover = reader.switch(&SERVICES_HOLDOVER);
+    let services_lease = valid_services.and_then(|services| services::member_lease(reader, services));
+    let priority = priority::priority(reader, node_name.as_deref().unwrap_or_default());
+    let hooks = hooks::hooks(reader);
+    let egress = egress::egress(reader);
 
     Some(Config {
         node_name: node_name?,
@@ -214,17 +231,35 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
         eip,
         depends_on_labels: reader.raw.file().is_some_and(|file| file.depends_on_labels),
         election: election?,
-        register: register?,
+        lease_store: store?,
         balancers: balancers?,
         services: services?,
         health: health?,
         kubeconfig,
+        kubernetes_addr: reader.raw.get(&KUBERNETES_ADDRESS).text.to_owned(),
         control_socket: control_socket?,
         health_port: health_port?,
         http: http?,
         labels_node: labels_node?,
         drain_on_cordon: drain_on_cordon?,
         log: log?,
+        arp_burst_rate: arp_burst_rate?,
+        graceful_restart: graceful_restart?,
+        detects_path_fence: reader.text(&AS_PATH_FENCE).is_none(),
+        symmetric_return_path: symmetric_return_path?,
+        selects_interface: reader.text(&SERVICES_INTERFACE).map_or(enabled::has_metallb(reader), |name| name == "auto"),
+        honors_exclude_label: honors_exclude_label?,
+        shares_control_plane_vip: shares_control_plane_vip?,
+        metallb_namespace: metallb_namespace?,
+        kube_proxy_health: kube_proxy_health?,
+        heartbeat_interval: heartbeat_interval?,
+        heartbeat_port: heartbeat_port?,
+        preserves_vip: preserves_vip?,
+        services_holdover: services_holdover?,
+        services_lease,
+        priority: priority?,
+        hooks: hooks?,
+        egress: egress?,
     })
 }
 
@@ -284,6 +319,7 @@ fn level(reader: &mut Reader<'_>) -> Option<LogLevel> {
         let expected = "expected -4 (debug), 0 (info), 4 (warn) or 8 (error)";
         return reader.reject(&LOG, format!("{text:?} is not a log level; {expected}"));
     };
+
     let (level, name) = match number {
         ..=-4 => (LogLevel::Debug, "-4 (debug)"),
         -3..=0 => (LogLevel::Info, "0 (info)"),

@@ -10,6 +10,7 @@ mod layout;
 mod place;
 mod reference;
 mod schema;
+mod selection;
 mod tree;
 mod typed;
 mod value_type;
@@ -27,6 +28,7 @@ pub use place::Place;
 use place::Source;
 pub(super) use reference::rows;
 pub use schema::schema;
+use selection::Selection;
 use tree::{Entry, Node, Position, SyntaxError, Value};
 use value_type::SchemaError;
 pub(super) use value_type::ValueType;
@@ -68,18 +70,14 @@ impl File {
     pub fn parse(name: &str, text: &str) -> Result<Self, ConfigErrors> {
         let text = text.trim_start_matches('\u{feff}');
         let source = Source(Arc::from(name));
-        let to_errors = |errors: Vec<SyntaxError>| {
-            let finding = |SyntaxError { at, text }| Finding { subject: source.at(at, "").to_string(), text };
-            ConfigErrors(errors.into_iter().map(finding).collect())
-        };
         if Path::new(name).extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json")) {
-            strict_json(text).map_err(|error| to_errors(vec![error]))?;
+            strict_json(text).map_err(|error| syntax_errors(&source, vec![error]))?;
         }
 
-        let root = tree::parse(text).map_err(to_errors)?;
+        let root = tree::parse(text).map_err(|errors| syntax_errors(&source, errors))?;
         if !matches!(root.value, Value::Map(_)) {
             let text = "is not a mapping of keys to values".to_owned();
-            return Err(to_errors(vec![SyntaxError { at: root.at, text }]));
+            return Err(syntax_errors(&source, vec![SyntaxError { at: root.at, text }]));
         }
 
         // kube-vip has neither key.
@@ -105,17 +103,25 @@ impl File {
     /// are skipped if `labels` is `None`.
     #[must_use]
     pub(crate) fn options_for(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileOptions {
-        self.with_overrides(|_, item| selects_node(item, node, labels), labels.is_some())
+        let selection = Selection { node, labels };
+        let mut options = self.with_overrides(|_, item| selection.includes(item), labels.is_some());
+        for item in self.overrides() {
+            selection.record_misses(item, &self.source, &mut options);
+        }
+        options
     }
 
     /// The settings without overrides, then with each override alone, then with all of them.
     #[cfg(feature = "daemon")]
     pub(crate) fn variants(&self) -> Vec<FileOptions> {
         let count = self.overrides().count();
-        let mut variants = vec![self.with_overrides(|_, _| false, true)];
-        variants.extend((0..count).map(|chosen| self.with_overrides(|index, _| index == chosen, true)));
+        let has_labels = true;
+        let mut variants = vec![self.with_overrides(|_, _| false, has_labels)];
+        for chosen in 0..count {
+            variants.push(self.with_overrides(|index, _| index == chosen, has_labels));
+        }
         if count > 1 {
-            variants.push(self.with_overrides(|_, _| true, true));
+            variants.push(self.with_overrides(|_, _| true, has_labels));
         }
         variants
     }
@@ -131,17 +137,16 @@ impl File {
         // Convert the rest of the document, so that one type error does not hide all other errors.
         let well_typed = without_invalid(&self.root, &type_errors).unwrap_or_else(|| self.root.clone());
 
-        let overrides = well_typed.get("overrides").map(Node::items).unwrap_or_default();
-        let chosen = overrides.iter().enumerate().filter(|(index, item)| applies(*index, item));
-        let merged = chosen.fold(well_typed.clone(), |base, (_, item)| merge(Some(base), item));
+        let merged = merge_overrides(&well_typed, applies);
         let mut options = typed::convert(&merged, &self.source);
         options.depends_on_labels = self.wants_labels();
         options.awaits_labels = options.depends_on_labels && !has_labels;
 
         // A removed value causes follow-up errors at its own path and above, which would only confuse.
-        let is_new =
-            |(place, _): &(Place, String)| !type_errors.iter().any(|(other, _)| are_nested(&other.key, &place.key));
-        options.errors.retain(is_new);
+        options.errors.retain(|(place, _)| {
+            let is_follow_up = type_errors.iter().any(|(other, _)| are_nested(&other.key, &place.key));
+            !is_follow_up
+        });
         options.errors.splice(0..0, type_errors);
 
         for item in self.overrides() {
@@ -187,11 +192,13 @@ fn strict_json(text: &str) -> Result<(), SyntaxError> {
 /// Whether one key path contains the other. The root does not count, because a missing top-level key causes no other
 /// errors.
 fn are_nested(one: &str, other: &str) -> bool {
-    let part = |whole: &str, part: &str| {
-        part.strip_prefix(whole)
-            .is_some_and(|rest| rest.is_empty() || (!whole.is_empty() && rest.starts_with(['.', '['])))
-    };
-    part(one, other) || part(other, one)
+    is_within(one, other) || is_within(other, one)
+}
+
+/// Whether `path` is `parent`, or a key or an item below it.
+fn is_within(path: &str, parent: &str) -> bool {
+    let Some(rest) = path.strip_prefix(parent) else { return false };
+    rest.is_empty() || (!parent.is_empty() && rest.starts_with(['.', '[']))
 }
 
 /// The tree without its invalid values. `None` if `node` itself is removed.
@@ -205,26 +212,33 @@ fn without_invalid(node: &Node, errors: &[(Place, String)]) -> Option<Node> {
     let value = match &node.value {
         Value::List(items) => Value::List(items.iter().filter_map(|item| without_invalid(item, errors)).collect()),
         Value::Map(entries) => {
-            let kept = |entry: &Entry| Some(Entry { value: without_invalid(&entry.value, errors)?, ..entry.clone() });
-            Value::Map(entries.iter().filter_map(kept).collect())
+            let kept = entries.iter().filter_map(|entry| {
+                let value = without_invalid(&entry.value, errors)?;
+                Some(Entry { value, ..entry.clone() })
+            });
+            Value::Map(kept.collect())
         }
         value => value.clone(),
     };
     Some(Node { value, ..node.clone() })
 }
 
-/// Whether an override is for this node.
-fn selects_node(item: &Node, node: &str, labels: Option<&BTreeMap<String, String>>) -> bool {
-    let is_text = |node: &Node, wanted: &str| matches!(&node.value, Value::Scalar { text, .. } if text == wanted);
-    let named = item.get("nodes").is_none_or(|names| {
-        let all = if names.items().is_empty() { std::slice::from_ref(names) } else { names.items() };
-        all.iter().any(|name| matches!(&name.value, Value::Scalar { text, .. } if text.to_lowercase() == node))
-    });
-    let labelled = item.get("nodeSelector").is_none_or(|selector| {
-        let has = |entry: &Entry| labels?.get(&entry.key).map(|value| is_text(&entry.value, value));
-        selector.entries().iter().all(|entry| has(entry) == Some(true))
-    });
-    named && labelled
+fn syntax_errors(source: &Source, errors: Vec<SyntaxError>) -> ConfigErrors {
+    let findings =
+        errors.into_iter().map(|error| Finding { subject: source.at(error.at, "").to_string(), text: error.text });
+    ConfigErrors(findings.collect())
+}
+
+/// Merges the overrides that apply over the document, in order.
+fn merge_overrides(root: &Node, applies: impl Fn(usize, &Node) -> bool) -> Node {
+    let overrides = root.get("overrides").map(Node::items).unwrap_or_default();
+    let mut merged = root.clone();
+    for (index, item) in overrides.iter().enumerate() {
+        if applies(index, item) {
+            merged = merge(Some(merged), item);
+        }
+    }
+    merged
 }
 
 /// Applies a merge patch (RFC 7396): mappings are merged, `null` deletes a key, and other values are replaced.

@@ -13,6 +13,9 @@ const ARRAY_EXAMPLE: &str = r#"["/opt/hook", "an argument"]"#;
 /// A hook's command line is not passed to a shell, so these characters would not do what the operator expects.
 const SHELL_CHARACTERS: &str = "'\"\\|&;<>$`";
 
+/// A query parameter whose name contains one of these is taken for a credential.
+const CREDENTIAL_NAMES: [&str; 6] = ["auth", "key", "pass", "secret", "sig", "token"];
+
 /// Why a command, URL or body is invalid. The message never quotes it, because it may hold credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HookError {
@@ -150,7 +153,8 @@ impl Url {
         let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let (login, address) = authority.rsplit_once('@').unwrap_or(("", authority));
         // With a slash in the password, the user name would be taken for the host and displayed.
-        if authority.contains("{{") || !is_address(address) || (login.is_empty() && target.contains('@')) {
+        let has_split_login = login.is_empty() && target.contains('@');
+        if has_split_login || authority.contains("{{") || !is_address(address) {
             return Err(HookError::UrlAuthority);
         }
 
@@ -167,11 +171,11 @@ impl Url {
 
     /// Whether the URL has a password, or a query parameter that is named like a credential.
     pub(crate) fn has_credentials(&self) -> bool {
-        let query = self.target.0.split_once('?').unwrap_or_default().1.to_ascii_lowercase();
+        let (_path, query) = self.target.0.split_once('?').unwrap_or_default();
+        let query = query.to_ascii_lowercase();
         let mut names = query.split('&').filter_map(|pair| pair.split('=').next());
-        let is_credential =
-            |name: &str| ["auth", "key", "pass", "secret", "sig", "token"].iter().any(|it| name.contains(it));
-        self.login.is_some() || names.any(is_credential)
+        let has_credential_parameter = names.any(|name| CREDENTIAL_NAMES.iter().any(|part| name.contains(part)));
+        self.login.is_some() || has_credential_parameter
     }
 }
 
@@ -184,7 +188,10 @@ fn is_address(text: &str) -> bool {
     };
 
     let literal = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let is_host = literal.map_or_else(|| is_host_name(host), |ip| ip.parse::<std::net::Ipv6Addr>().is_ok());
+    let is_host = match literal {
+        Some(ip) => ip.parse::<std::net::Ipv6Addr>().is_ok(),
+        None => is_host_name(host),
+    };
     is_host && port.is_none_or(|port| matches!(decimal(port), Some(1..=65_535)))
 }
 
@@ -239,8 +246,12 @@ impl Template {
     /// Replaces the placeholders. Their values are not expanded again.
     pub(crate) fn expand(&self, value: impl Fn(Placeholder) -> String) -> String {
         let mut parts = self.0.split("{{");
-        let first = parts.next().unwrap_or_default().to_owned();
-        parts.filter_map(Placeholder::strip).fold(first, |text, (placeholder, rest)| text + &value(placeholder) + rest)
+        let mut text = parts.next().unwrap_or_default().to_owned();
+        for (placeholder, rest) in parts.filter_map(Placeholder::strip) {
+            text.push_str(&value(placeholder));
+            text.push_str(rest);
+        }
+        text
     }
 
     pub(crate) fn names_vip(&self) -> bool {

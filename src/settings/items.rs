@@ -107,15 +107,21 @@ fn parse_item<'a>(number: usize, text: &'a str, scope: Scope, hidden: &mut bool)
             Err(error) => errors.push(format!("{label}: {error}")),
         }
     }
+
     if !has_settings {
-        let shape = match scope {
-            Scope::Peers => "PEER;key=value",
-            Scope::Vips => "VIP;key=value",
-            Scope::Services => "key=value;key=value",
-        };
+        let shape = expected_syntax(scope);
         errors.push(format!("{label} sets nothing; expected {shape}, and no comma or semicolon in a value"));
     }
     if errors.is_empty() { Ok(Item { selector, label, settings }) } else { Err(errors) }
+}
+
+/// The syntax of an item, for error messages.
+fn expected_syntax(scope: Scope) -> &'static str {
+    match scope {
+        Scope::Peers => "PEER;key=value",
+        Scope::Vips => "VIP;key=value",
+        Scope::Services => "key=value;key=value",
+    }
 }
 
 /// Whether a selector is safe to quote: `*`, an address with an optional port or prefix length, or
@@ -142,7 +148,7 @@ fn parse_setting(piece: &str, scope: Scope, hidden: &mut bool) -> Result<(&'stat
         return Err(error);
     };
 
-    let value = value.or(key.bare).unwrap_or_default();
+    let value = value.or(key.implied).unwrap_or_default();
     if value.is_empty() {
         return Err(SettingError::NoValue { key: key.name, placeholder: key.value });
     }

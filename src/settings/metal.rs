@@ -40,7 +40,10 @@ pub enum MetalDevice {
 impl PartialEq for MetalConfig {
     fn eq(&self, other: &Self) -> bool {
         let Self { api, token, project, device, authority } = self;
-        (api, project, device, authority) == (&other.api, &other.project, &other.device, &other.authority)
+        *api == other.api
+            && *project == other.project
+            && *device == other.device
+            && *authority == other.authority
             && token.expose_secret() == other.token.expose_secret()
     }
 }

@@ -7,7 +7,6 @@ mod bfd;
 mod capabilities;
 mod check;
 mod egress;
-mod features;
 mod file;
 mod finding;
 mod health;
@@ -32,18 +31,20 @@ mod types;
 mod typo;
 
 pub use crate::base::vip::Attributes;
+#[cfg(feature = "daemon")]
+pub(crate) use bfd::{INTERVALS as BFD_INTERVALS, MULTIPLIERS as BFD_MULTIPLIERS};
 pub use capabilities::Capability;
-pub(crate) use check::virtual_ip;
-pub use check::{Checked, Command, HostFacts, check};
+pub use check::Command;
+pub(crate) use check::{Checked, HostFacts, check, virtual_ip};
 pub(crate) use egress::EgressConfig;
-pub(crate) use features::{Features, Priority};
 pub use file::{File, FileOptions, Place, schema};
 pub use finding::{ConfigErrors, Finding};
 pub use health::{HealthConfig, HealthTarget};
 pub use metal::{MetalConfig, MetalDevice, MetalProject};
 #[cfg(feature = "daemon")]
 pub(crate) use outages::describe_outages;
-pub use outages::{Failure, Outage, OutageEstimate, ROUTER_SLACK, outage_table, outages};
+pub(crate) use outages::outages;
+pub use outages::{Failure, Outage, OutageEstimate, ROUTER_SLACK, outage_table};
 pub(crate) use password::password_rules;
 pub use password::{FilePassword, password_files};
 pub use peer::asn;
@@ -57,11 +58,11 @@ pub(crate) use scalar::{go_bool, split_host_port};
 pub(crate) use scalar::{is_dns_subdomain, is_interface_name, listed, shortened};
 pub use services::{Class, Election, PoolName, ServicesConfig, attributes};
 pub use types::{
-    ArpConfig, BalancerConfig, BgpConfig, Config, DnsMode, EtcdConfig, GRACE_PERIOD, LeaseConfig, LeaseStoreKind,
-    LogConfig, LogFormat, LogLevel, MemberConfig, MembersConfig, NamesConfig, PrefixLengths, RouteKind,
-    SHUTDOWN_ALLOWANCE, TableConfig,
+    ArpConfig, BalancerConfig, BgpConfig, DnsMode, EtcdConfig, GRACE_PERIOD, LeaseConfig, LeaseStoreKind, LogConfig,
+    LogFormat, LogLevel, MemberConfig, MembersConfig, NamesConfig, PrefixLengths, RouteKind, SHUTDOWN_ALLOWANCE,
+    TableConfig,
 };
-#[cfg(feature = "daemon")]
+pub(crate) use types::{Config, Priority};
 pub(crate) use typo::distance;
 
 pub use crate::base::peer::{BfdSettings, Connect, Hops, LocalEnd, PeerSettings};

@@ -82,12 +82,12 @@ pub(super) struct Key {
     /// Whether the key applies to VIPs.
     pub for_vips: bool,
     /// The value implied if the key has no `=value`.
-    pub bare: Option<&'static str>,
+    pub implied: Option<&'static str>,
     pub parse: fn(&str) -> Result<Setting, ValueError>,
 }
 
 const fn both(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
-    Key { name, value, help: "", for_peers: true, for_vips: true, bare: None, parse }
+    Key { name, value, help: "", for_peers: true, for_vips: true, implied: None, parse }
 }
 
 const fn peer(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
@@ -99,8 +99,8 @@ const fn vip(name: &'static str, value: &'static str, parse: fn(&str) -> Result<
 }
 
 impl Key {
-    const fn bare(self, text: &'static str) -> Self {
-        Self { bare: Some(text), ..self }
+    const fn implied(self, text: &'static str) -> Self {
+        Self { implied: Some(text), ..self }
     }
 
     const fn help(self, help: &'static str) -> Self {
@@ -121,16 +121,16 @@ pub(super) static KEYS: &[Key] = &[
     both("prepend", "0-25", |text| number(text, 0..=25).map(Setting::Prepend))
         .help("number of times to prepend the local AS for eBGP peers"),
     peer("ttl-security", "1-254", |text| number(text, 1..=254).map(Setting::TtlSecurity))
-        .bare("1")
+        .implied("1")
         .help("GTSM (RFC 5082): maximum number of hops to the peer; 1 if no value is given"),
     peer("next-hop", "self or ADDRESS …", next_hop)
         .help("next hop, at most one address per family; `self` is the session's local address"),
     peer("families", "ipv4 ipv6", families).help("address families to offer; both by default"),
     peer("require-families", "BOOL", |text| switch(text).map(Setting::RequireFamilies))
-        .bare("true")
+        .implied("true")
         .help("reject a peer that does not support all offered families (RFC 5492)"),
     peer("extended-next-hop", "BOOL", |text| switch(text).map(Setting::ExtendedNextHop))
-        .bare("true")
+        .implied("true")
         .help("IPv4 routes with an IPv6 next hop over a session over IPv6 (RFC 8950); on for unnumbered peers"),
     peer("connect", "active, passive or both", connect).help("which side opens the connection; active by default"),
     peer("description", "TEXT", |text| free_text(text).map(Setting::Description))
@@ -142,7 +142,7 @@ pub(super) static KEYS: &[Key] = &[
     peer("password-file", "PATH", |text| Ok(Setting::PasswordFile(PathBuf::from(text))))
         .help("file with the TCP-MD5 password; reloaded when it changes"),
     peer("bfd", "BOOL", |text| switch(text).map(Setting::Bfd))
-        .bare("true")
+        .implied("true")
         .help("enable BFD (RFC 5880); 300 ms × 3 by default"),
     peer("bfd-rx", "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdRx))
         .help("minimum receive interval in milliseconds"),
@@ -150,7 +150,7 @@ pub(super) static KEYS: &[Key] = &[
         .help("minimum transmit interval in milliseconds"),
     peer("bfd-multiplier", "3-255", multiplier).help("detection time multiplier"),
     peer("bfd-strict", "BOOL", |text| switch(text).map(Setting::BfdStrict))
-        .bare("true")
+        .implied("true")
         .help("keep the BGP session down until BFD is up"),
     vip("peers", "PEER …", peers)
         .help("advertise only to these peers: addresses, or `unnumbered:eth0`; all peers by default"),
@@ -175,7 +175,8 @@ impl Setting {
 
 /// Parses an IP address with optional brackets.
 pub(super) fn bracketed(text: &str) -> Option<IpAddr> {
-    text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text).parse().ok()
+    let inner = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    inner.unwrap_or(text).parse().ok()
 }
 
 fn peers(text: &str) -> Result<Setting, ValueError> {
@@ -202,7 +203,8 @@ const MAX_TEXT_LENGTH: usize = 255;
 
 /// Parses a number within `range`, which must fit in `N`.
 fn number<N: TryFrom<u64>>(text: &str, range: RangeInclusive<u64>) -> Result<N, ValueError> {
-    let number = decimal(text).filter(|n| range.contains(n)).and_then(|n| N::try_from(n).ok());
+    let in_range = decimal(text).filter(|number| range.contains(number));
+    let number = in_range.and_then(|number| N::try_from(number).ok());
     number.ok_or(ValueError::Number(range))
 }
 
@@ -231,8 +233,12 @@ fn free_text(text: &str) -> Result<String, ValueError> {
 }
 
 fn communities(text: &str) -> Result<Setting, ValueError> {
-    let parse = |item: &str| item.parse::<Community>().map_err(|error| ValueError::Community(item.to_owned(), error));
-    let communities: Communities = text.split_whitespace().map(parse).collect::<Result<_, _>>()?;
+    let items = text.split_whitespace().map(|item| {
+        let community = item.parse::<Community>();
+        community.map_err(|error| ValueError::Community(item.to_owned(), error))
+    });
+    let communities: Communities = items.collect::<Result<_, _>>()?;
+
     let len = communities.encoded_len();
     if len > Communities::MAX_LEN {
         return Err(ValueError::CommunitiesTooLong(len));
@@ -261,12 +267,12 @@ fn next_hop(text: &str) -> Result<Setting, ValueError> {
 }
 
 fn families(text: &str) -> Result<Setting, ValueError> {
-    let family = |item: &str| match item {
+    let families = text.split_whitespace().map(|item| match item {
         "ipv4" => Ok(Family::Ipv4Unicast),
         "ipv6" => Ok(Family::Ipv6Unicast),
         _ => Err(ValueError::Family(item.to_owned())),
-    };
-    text.split_whitespace().map(family).collect::<Result<_, _>>().map(Setting::Families)
+    });
+    Ok(Setting::Families(families.collect::<Result<_, _>>()?))
 }
 
 fn connect(text: &str) -> Result<Setting, ValueError> {

@@ -1,5 +1,6 @@
-//! The option table. One row declares an option's flag, variables, default, range and file keys (see [`Declaration`]).
-//! Parsing, both file formats, the JSON schema, help, completions and the reference pages are derived from it.
+//! The option table. One row declares an option's flag, variables, default, range, file keys and reload class (see
+//! [`Declaration`]). Parsing, both file formats, the JSON schema, help, completions, the reference pages and reloads are
+//! derived from it.
 //!
 //! It lists every current and former kube-vip flag and variable with its support status ([`Class`]).
 
@@ -8,8 +9,14 @@ mod balancer;
 mod bgp;
 mod control_plane;
 mod declaration;
+mod election;
+mod health;
 mod hooks;
 mod ignored;
+mod logging;
+mod metal;
+mod node;
+mod reload;
 mod services;
 
 pub(crate) use announce::*;
@@ -18,8 +25,13 @@ pub(crate) use bgp::*;
 pub(crate) use control_plane::*;
 use declaration::Declaration;
 pub(super) use declaration::{NumberRange, Row, Rules, Tolerated};
+pub(crate) use election::*;
+pub(crate) use health::*;
 pub(crate) use hooks::*;
 pub(crate) use ignored::*;
+pub(crate) use logging::*;
+pub(crate) use metal::*;
+pub(crate) use node::*;
 pub(crate) use services::*;
 
 /// What a value looks like on the command line.
@@ -226,22 +238,39 @@ impl Spec {
 
 /// Defines a [`Spec`] static for each row, and a table that pairs them with their [`Rules`].
 macro_rules! options {
-    ($table:ident: $($group:ident { $($name:ident = $kind:ident($($arg:expr),*)$(.$set:ident($($val:expr),*))*;)* })*) => {
+    (
+        $table:ident:
+        $($group:ident {
+            $($name:ident = $kind:ident($($arg:expr),* $(,)?) $(.$set:ident($($val:expr),* $(,)?))*;)*
+        })*
+    ) => {
         use super::{Declaration, Group, Row, Spec};
 
         $($(pub(crate) static $name: Spec = Declaration::$kind(Group::$group, $($arg),*)$(.$set($($val),*))*.spec;)*)*
 
         /// All options in this table.
         pub(super) static $table: &[Row] = &[$($(
-            Row { spec: &$name, rules: Declaration::$kind(Group::$group, $($arg),*)$(.$set($($val),*))*.rules }
+            Row { spec: &$name, rules: Declaration::$kind(Group::$group, $($arg),*)$(.$set($($val),*))*.into_rules() }
         ),*),*];
     };
 }
 use options;
 
 /// The tables, each in a file of its own.
-static TABLES: [&[Row]; 7] =
-    [CONTROL_PLANE_ROWS, HOOK_ROWS, BGP_ROWS, ANNOUNCE_ROWS, SERVICE_ROWS, BALANCER_ROWS, IGNORED_ROWS];
+static TABLES: [&[Row]; 12] = [
+    CONTROL_PLANE_ROWS,
+    ELECTION_ROWS,
+    HEALTH_ROWS,
+    NODE_ROWS,
+    METAL_ROWS,
+    LOG_ROWS,
+    HOOK_ROWS,
+    BGP_ROWS,
+    ANNOUNCE_ROWS,
+    SERVICE_ROWS,
+    BALANCER_ROWS,
+    IGNORED_ROWS,
+];
 
 /// All options.
 pub static OPTIONS: &[&Spec] = &ALL;

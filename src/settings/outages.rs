@@ -26,6 +26,7 @@ const ROUTER_SWITCH: Duration = Duration::from_millis(100);
 const HANDOVER: Duration = Duration::from_millis(600);
 /// How long a lost session is tolerated while the link has carrier.
 const SESSION_GRACE: Duration = Duration::from_secs(1);
+const STANDBY_RECOVERY: &str = "routers switch to a standby route";
 
 /// A failure of the node that serves the VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,42 +143,56 @@ fn fastest(bfd: Option<Detection>, hold_timer: Detection) -> Detection {
 
 /// Whether this peer prefers a new leader's route over a stale one, for every VIP.
 fn is_fenced(config: &Config, peer: &PeerSettings) -> bool {
-    let given = || config.vip_attributes.values().chain([&peer.attributes]);
-    let med = given().any(|attributes| attributes.med.is_some());
-    let local_pref = given().any(|attributes| attributes.local_pref.is_some());
+    let mut has_fixed_med = false;
+    let mut has_fixed_local_pref = false;
+    for attributes in config.vip_attributes.values().chain([&peer.attributes]) {
+        has_fixed_med |= attributes.med.is_some();
+        has_fixed_local_pref |= attributes.local_pref.is_some();
+    }
+    if !has_fixed_med {
+        return true;
+    }
+
     // iBGP also has an increasing LOCAL_PREF, but no prepending.
-    if peer.asn == Some(config.bgp.local_as) { !med || !local_pref } else { !med || config.bgp.as_path_fence.is_some() }
+    let is_ibgp = peer.asn == Some(config.bgp.local_as);
+    if is_ibgp { !has_fixed_local_pref } else { config.bgp.as_path_fence.is_some() }
 }
 
 /// The estimates without heartbeats and holdover, for the applicable failures, in the order of [`Failure`]'s variants.
-#[must_use]
-pub fn outages(config: &Config) -> Vec<OutageEstimate> {
+pub(crate) fn outages(config: &Config) -> Vec<OutageEstimate> {
     let hold = config.bgp.hold_time;
-    let router = |peer: &PeerSettings| Router {
+    let routers = config.bgp.peers.iter().map(|peer| Router {
         name: peer.name(),
         is_fenced: is_fenced(config, peer),
         detection: router_detection(peer, hold),
-    };
-    let routers: Vec<Router> = config.bgp.peers.iter().map(router).collect();
-    let local_detection =
-        config.bgp.peers.iter().map(|peer| node_detection(peer, hold)).max_by_key(|detection| detection.after);
+    });
+    let routers: Vec<Router> = routers.collect();
+    let detections = config.bgp.peers.iter().map(|peer| node_detection(peer, hold));
+    let local_detection = detections.max_by_key(|detection| detection.after);
+
     let lease = lease(config);
-    let mut rows = match (lease, local_detection) {
-        (Some(lease), Some(local_detection)) => {
-            ElectedBgp { lease, local_detection, standby: config.bgp.standby, routers }.outages()
-        }
-        (None, None) if config.table.is_some() => table_mode(),
-        (None, _) => routers.iter().max_by_key(|router| router.detection.after).map(anycast).unwrap_or_default(),
-        (Some(lease), None) if config.arp.is_some() => lan::outages(lease, !config.balancers.is_empty()),
-        // The outage depends on a cloud provider or an external routing daemon.
-        (Some(_), None) => return Vec::new(),
+    let mut rows = match lease {
+        Some(lease) => match local_detection {
+            Some(local_detection) => {
+                ElectedBgp { lease, local_detection, standby: config.bgp.standby, routers }.outages()
+            }
+            None if config.arp.is_some() => lan::outages(lease, !config.balancers.is_empty()),
+            // The outage depends on a cloud provider or an external routing daemon.
+            None => return Vec::new(),
+        },
+        None => match routers.iter().max_by_key(|router| router.detection.after) {
+            Some(slowest) => anycast(slowest),
+            None if config.table.is_some() => table_mode(),
+            None => Vec::new(),
+        },
     };
+
     if has_control_plane(config) {
-        let (more, then) = match lease {
-            Some(_) => (HANDOVER, "the lease is handed to a healthy node"),
-            None => (ROUTER_SWITCH, "its route is withdrawn"),
-        };
-        rows.push(server_dead(config.health.as_ref(), more, then));
+        let health = config.health.as_ref();
+        rows.push(match lease {
+            Some(_) => server_dead(health, HANDOVER, "the lease is handed to a healthy node"),
+            None => server_dead(health, ROUTER_SWITCH, "its route is withdrawn"),
+        });
     }
     rows
 }
@@ -195,19 +210,24 @@ fn has_control_plane(config: &Config) -> bool {
 
 /// The worst-case time to detect a hung server: up to 1.1 periods before each check, plus the timeout of the last one.
 pub(super) fn health_detection_time(health: &HealthConfig) -> Duration {
-    health.period * 11 / 10 * health.fall + health.timeout
+    const JITTER_PERCENT: u32 = 110;
+    let longest_period = health.period * JITTER_PERCENT / 100;
+    longest_period * health.fall + health.timeout
 }
 
 fn server_dead(health: Option<&HealthConfig>, more: Duration, then: &str) -> OutageEstimate {
-    let (worst, how) = match health {
-        None => (Outage::Unbounded, "undetected (the health check is off)".to_owned()),
-        Some(health) => {
-            let HealthConfig { period, timeout, fall, .. } = health;
-            let checks = format!("{fall} checks fail, one every {} for {} each", seconds(*period), seconds(*timeout));
-            (Outage::AtMost(health_detection_time(health) + more), format!("{checks}, then {then}"))
-        }
+    let failure = Failure::ServerDead;
+    let Some(health) = health else {
+        return OutageEstimate {
+            failure,
+            worst: Outage::Unbounded,
+            how: "undetected (the health check is off)".to_owned(),
+        };
     };
-    OutageEstimate { failure: Failure::ServerDead, worst, how }
+    let HealthConfig { period, timeout, fall, .. } = health;
+    let checks = format!("{fall} checks fail, one every {} for {} each", seconds(*period), seconds(*timeout));
+    let worst = Outage::AtMost(health_detection_time(health) + more);
+    OutageEstimate { failure, worst, how: format!("{checks}, then {then}") }
 }
 
 /// How a peer handles a stale route.
@@ -267,6 +287,7 @@ impl ElectedBgp<'_> {
             how: "make-before-break handover, if another vipcast node is healthy".to_owned(),
         };
         let detected = format!("detected by {}, then {handover}", self.local_detection.by);
+
         vec![
             stopped,
             self.killed(expiry, &lease),
@@ -279,21 +300,16 @@ impl ElectedBgp<'_> {
     }
 
     fn killed(&self, expiry: Outage, lease: &str) -> OutageEstimate {
-        let (worst, next) = if self.standby {
-            (Outage::AtMost(ROUTER_SWITCH), "routers switch to a standby route")
-        } else {
-            (expiry, lease)
-        };
+        let worst = if self.standby { Outage::AtMost(ROUTER_SWITCH) } else { expiry };
+        let next = if self.standby { STANDBY_RECOVERY } else { lease };
         OutageEstimate { failure: Failure::Killed, worst, how: format!("its sessions close immediately; {next}") }
     }
 
     fn api_lost(&self, lease: &str) -> OutageEstimate {
         let valid_for = self.lease.entitlement(Duration::ZERO);
-        let (worst, next) = if self.standby {
-            (ROUTER_SWITCH, "routers switch to a standby route")
-        } else {
-            (self.lease.duration.saturating_sub(valid_for) + WITHDRAW_LEAD + TAKEOVER, lease)
-        };
+        let until_takeover = self.lease.duration.saturating_sub(valid_for) + WITHDRAW_LEAD + TAKEOVER;
+        let worst = if self.standby { ROUTER_SWITCH } else { until_takeover };
+        let next = if self.standby { STANDBY_RECOVERY } else { lease };
         let how = format!("it withdraws {} after its last renewal; {next}", seconds(valid_for));
         OutageEstimate { failure: Failure::ApiLost, worst: Outage::AtMost(worst), how }
     }
@@ -349,7 +365,8 @@ pub fn outage_table(rows: &[OutageEstimate], has_routers: bool) -> String {
 
 /// Formats seconds with up to three decimals.
 pub(super) fn seconds(time: Duration) -> String {
-    format!("{} s", f64::from(u32::try_from(time.as_millis()).unwrap_or(u32::MAX)) / 1000.0)
+    let millis = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+    format!("{} s", f64::from(millis) / 1000.0)
 }
 
 #[cfg(test)]

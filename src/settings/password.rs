@@ -88,7 +88,7 @@ impl FilePassword {
     }
 }
 
-/// The configured password and token files, for [`super::HostFacts::password_files`].
+/// The configured password and token files, which the caller reads for validation.
 #[must_use]
 pub fn password_files(raw: &RawConfig) -> Vec<PathBuf> {
     let mut paths = Vec::new();

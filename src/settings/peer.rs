@@ -17,6 +17,8 @@ pub(super) use crate::base::peer::BGP_PORT;
 /// The warning for peer AS 0, which turns off the AS check in kube-vip.
 pub(super) const ANY_AS: &str = "AS 0 accepts a peer in any external AS; set the router's AS number";
 
+/// The placeholder for a 4-octet AS number in a 2-octet field (RFC 6793 §9).
+const AS_TRANS: u32 = 23_456;
 const BRACKETS: &str = "enclose an IPv6 address in brackets: [2001:db8::1]:65001";
 
 /// Why a field of a peer is invalid. Values are already quoted or hidden by [`Quote`].
@@ -69,14 +71,17 @@ pub(super) fn parse_list(text: &str) -> Vec<Result<ParsedPeer, Vec<String>>> {
     let mut peers = Vec::new();
     for piece in text.split(',').map(str::trim_start).filter(|piece| !piece.is_empty()) {
         peers.push(parse(piece, hidden));
-        hidden |= has_password(piece);
+        if has_password(piece) {
+            hidden = true;
+        }
     }
     peers
 }
 
 /// Whether the password field is set. Assumed if the host cannot be parsed.
 fn has_password(piece: &str) -> bool {
-    host(piece, true).map_or(true, |(_, rest)| rest.split(':').nth(1).is_some_and(|field| !field.is_empty()))
+    let Ok((_, rest)) = host(piece, true) else { return true };
+    rest.split(':').nth(1).is_some_and(|password| !password.is_empty())
 }
 
 /// The fields after the host. Missing ones are empty.
@@ -129,11 +134,7 @@ impl<'a> Fields<'a> {
 
 /// Parses one peer. `hidden` means that it follows a password and may be a fragment of it.
 fn parse(piece: &str, hidden: bool) -> Result<ParsedPeer, Vec<String>> {
-    // v0.8.10 to v1.2.1 put the MP-BGP options behind a slash; IPv6 values have colons there.
-    let (piece, legacy_mpbgp) = match piece.split_once("/mpbgp_") {
-        Some((before, _)) => (before, piece.get(before.len() + 1..).unwrap_or_default()),
-        None => (piece, ""),
-    };
+    let (piece, legacy_mpbgp) = split_legacy_mpbgp(piece);
     let (host, rest) = host(piece, hidden).map_err(|error| vec![error.to_string()])?;
     let fields = Fields::new(rest);
     let has_password = !fields.password.is_empty();
@@ -169,6 +170,14 @@ fn parse(piece: &str, hidden: bool) -> Result<ParsedPeer, Vec<String>> {
     Ok(ParsedPeer { peer, mpbgp, notes })
 }
 
+/// Splits off the MP-BGP options that v0.8.10 to v1.2.1 put behind a slash. IPv6 values have colons there.
+fn split_legacy_mpbgp(piece: &str) -> (&str, &str) {
+    match piece.split_once("/mpbgp_") {
+        Some((before, _)) => (before, piece.get(before.len() + 1..).unwrap_or_default()),
+        None => (piece, ""),
+    }
+}
+
 /// Records an error and returns a placeholder, so that the remaining fields are validated too.
 fn or_record<T: Default>(result: Result<T, impl Display>, errors: &mut Vec<String>) -> T {
     result.unwrap_or_else(|error| {
@@ -201,8 +210,9 @@ impl Quote {
     /// it.
     fn field(&self, text: &str) -> String {
         let number = text.strip_prefix("AS").unwrap_or(text);
-        let is_number = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-        let is_boolean = ["yes", "no", "on", "off", "true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word));
+        let has_only_digits = number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+        let is_number = !number.is_empty() && has_only_digits;
+        let is_boolean = matches!(text.to_ascii_lowercase().as_str(), "yes" | "no" | "on" | "off" | "true" | "false");
         Self { hidden: self.hidden || !(is_number || is_boolean) }.value(text)
     }
 }
@@ -217,12 +227,16 @@ fn split_fields(rest: &str) -> Vec<&str> {
         fields.extend(last.split(':'));
         return fields;
     }
-    let is_bfd = |text: &&str| text.contains(';') && !text.contains('=');
-    match last.rsplit_once(':').filter(|(_, bfd)| is_bfd(bfd) || bfd.is_empty()) {
-        Some((options, bfd)) => fields.extend([options, bfd]),
-        None => fields.push(last),
+
+    match last.rsplit_once(':') {
+        Some((options, bfd)) if bfd.is_empty() || has_bfd_syntax(bfd) => fields.extend([options, bfd]),
+        Some(_) | None => fields.push(last),
     }
     fields
+}
+
+fn has_bfd_syntax(text: &str) -> bool {
+    text.contains(';') && !text.contains('=')
 }
 
 /// The host and what follows its colon.
@@ -288,7 +302,7 @@ pub(super) fn is_ipv6_group(text: &str) -> bool {
 pub fn asn(text: &str) -> Result<u32, &'static str> {
     match decimal(text.trim_end()).map(u32::try_from) {
         Some(Ok(0)) => Err("is reserved (RFC 7607); expected 1 to 4294967295"),
-        Some(Ok(23456)) => Err("is AS_TRANS, a stand-in for 4-octet numbers (RFC 6793 §9); give the real number"),
+        Some(Ok(AS_TRANS)) => Err("is AS_TRANS, a stand-in for 4-octet numbers (RFC 6793 §9); give the real number"),
         Some(Ok(n)) => Ok(n),
         Some(Err(_)) | None => Err("is invalid; expected 1 to 4294967295, in plain decimal"),
     }
@@ -353,11 +367,16 @@ pub(super) fn parse_address(text: &str) -> Option<(IpAddr, u16)> {
     if let Ok(ip) = text.parse() {
         return Some((ip, BGP_PORT));
     }
+
     // Zones are refused: a link-local peer is reached through --sourceIF.
     if text.contains('%') {
         return None;
     }
-    text.parse::<SocketAddr>().ok().filter(|at| at.port() != 0).map(|at| (at.ip(), at.port()))
+    let address: SocketAddr = text.parse().ok()?;
+    if address.port() == 0 {
+        return None;
+    }
+    Some((address.ip(), address.port()))
 }
 
 #[cfg(test)]

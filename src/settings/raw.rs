@@ -5,7 +5,9 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::options::{ADDRESS, CONFIG_FILE, CONTROL_PLANE, Group, Kind, OPTIONS, SERVICES, Spec, VIP};
+use super::options::{
+    ADDRESS, CONFIG_FILE, CONTROL_PLANE, Group, Kind, METALLB_NAMESPACE, OPTIONS, SERVICES, Spec, VIP,
+};
 use super::scalar::go_bool;
 use super::typo::distance;
 use super::{FileOptions, Finding, Place};
@@ -67,6 +69,9 @@ pub struct RawConfig {
     pub(super) discarded: Vec<Finding>,
 }
 
+/// The length, without underscores, from which a variable name may differ in one letter.
+const MIN_LENGTH_FOR_TYPO: usize = 8;
+
 /// The known variable that differs from `name` only in case, underscores or one letter.
 #[must_use]
 pub fn intended_variable(name: &str) -> Option<&'static str> {
@@ -75,15 +80,15 @@ pub fn intended_variable(name: &str) -> Option<&'static str> {
         return None;
     }
 
-    let normalize = |name: &str| name.replace('_', "").to_lowercase();
-    let given = normalize(name);
+    let given = normalize_variable(name);
     // In a short name, one different letter is probably not a typo.
-    let max_edits = usize::from(given.len() > 7);
+    let max_edits = usize::from(given.len() >= MIN_LENGTH_FOR_TYPO);
 
     let mut candidates = Vec::new();
     for &variable in OPTIONS.iter().flat_map(|spec| spec.variables) {
-        let known = normalize(variable);
-        if !variable.contains('_') || variable == name || known.len().abs_diff(given.len()) > max_edits {
+        let known = normalize_variable(variable);
+        let is_too_different = known.len().abs_diff(given.len()) > max_edits;
+        if !variable.contains('_') || variable == name || is_too_different {
             continue;
         }
         let edits = distance(&known, &given);
@@ -92,6 +97,10 @@ pub fn intended_variable(name: &str) -> Option<&'static str> {
         }
     }
     candidates.into_iter().min().map(|(_, variable)| variable)
+}
+
+fn normalize_variable(name: &str) -> String {
+    name.replace('_', "").to_lowercase()
 }
 
 impl RawConfig {
@@ -193,9 +202,15 @@ impl RawConfig {
     /// is unset, and Services are off. `start` always implies it.
     #[must_use]
     pub fn implies_control_plane(&self) -> bool {
-        let is_given = |spec| self.get(spec).origin != Origin::Default && !self.get(spec).text.is_empty();
-        let has_services = go_bool(self.get(&SERVICES).text) == Some(true);
-        (is_given(&ADDRESS) || is_given(&VIP)) && !is_given(&CONTROL_PLANE) && !has_services
+        let has_vip = self.is_set(&ADDRESS) || self.is_set(&VIP);
+        let has_services = go_bool(self.get(&SERVICES).text) == Some(true) || self.is_set(&METALLB_NAMESPACE);
+        has_vip && !self.is_set(&CONTROL_PLANE) && !has_services
+    }
+
+    /// Whether the option has a non-empty value that is not its default.
+    fn is_set(&self, spec: &'static Spec) -> bool {
+        let value = self.get(spec);
+        value.origin != Origin::Default && !value.text.is_empty()
     }
 
     /// One finding for each value that a different value overrides.
@@ -214,11 +229,10 @@ impl RawConfig {
 
     /// One finding for each misspelled variable.
     pub(super) fn misspelled(&self) -> impl Iterator<Item = Finding> {
-        let finding = |(name, meant): &(String, &str)| Finding {
+        self.misspelled.iter().map(|(name, meant)| Finding {
             subject: name.clone(),
             text: format!("unknown variable; did you mean {meant}?"),
-        };
-        self.misspelled.iter().map(finding)
+        })
     }
 
     fn all(&self, spec: &'static Spec) -> impl Iterator<Item = OptionValue<'_>> {
@@ -228,8 +242,8 @@ impl RawConfig {
         let flag = self.flags.get(spec.flag).map(|text| OptionValue { text, origin: Origin::Flag });
         let file = self.file.as_ref().and_then(|file| file.get(spec));
         let file = file.map(|(text, place)| OptionValue { text, origin: Origin::File(place.clone()) });
-        let (second, third) = if self.is_file_first { (file, flag) } else { (flag, file) };
-        variables.chain(second).chain(third)
+        let others = if self.is_file_first { [file, flag] } else { [flag, file] };
+        variables.chain(others.into_iter().flatten())
     }
 }
 
@@ -240,8 +254,12 @@ fn is_same_value(kind: Kind, a: &str, b: &str) -> bool {
 /// Whether `text` may contain a password: a secret option, a URL with user information, or `address:AS:password` in a
 /// BGP option.
 fn may_hold_password(spec: &Spec, text: &str) -> bool {
-    let is_plain = |part: &str| !part.contains(':') || part.trim().parse::<IpAddr>().is_ok();
-    spec.kind.is_secret() || text.contains('@') || (spec.group == Group::Bgp && !text.split(',').all(is_plain))
+    let has_fields = text.split(',').any(|part| {
+        let is_address = part.trim().parse::<IpAddr>().is_ok();
+        part.contains(':') && !is_address
+    });
+    let may_be_peer = spec.group == Group::Bgp && has_fields;
+    spec.kind.is_secret() || text.contains('@') || may_be_peer
 }
 
 fn conflict(spec: &'static Spec, winner: &OptionValue<'_>, loser: &OptionValue<'_>) -> Finding {

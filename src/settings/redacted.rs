@@ -57,9 +57,10 @@ fn without_password(piece: &str) -> String {
     let head = body.strip_suffix(rest).unwrap_or_default();
     let mut fields = rest.splitn(3, ':');
     let asn = fields.next().unwrap_or_default();
-    match (fields.next(), fields.next()) {
-        (_, Some(others)) => format!("{head}{asn}::{others}{options}"),
-        (_, None) => format!("{head}{asn}{options}"),
+    let _password = fields.next();
+    match fields.next() {
+        Some(others) => format!("{head}{asn}::{others}{options}"),
+        None => format!("{head}{asn}{options}"),
     }
 }
 
@@ -67,8 +68,11 @@ fn without_password(piece: &str) -> String {
 #[must_use]
 pub fn with_password_file(options: &str, selector: &str, file: &str) -> String {
     let mut items: Vec<String> = listed(options).map(str::to_owned).collect();
-    let is_selected = |item: &&mut String| canonical(item.split(';').next().unwrap_or_default()) == canonical(selector);
-    match items.iter_mut().find(is_selected) {
+    let selected = items.iter_mut().find(|item| {
+        let own_selector = item.split(';').next().unwrap_or_default();
+        canonical(own_selector) == canonical(selector)
+    });
+    match selected {
         Some(item) => item.push_str(&format!(";password-file={file}")),
         None => items.push(format!("{selector};password-file={file}")),
     }

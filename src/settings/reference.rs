@@ -1,116 +1,161 @@
 //! The tables of `docs/configuration.md` and `docs/compatibility.md`, from the table of options.
 
+use std::ops::Range;
+
 use super::file;
 use super::option_keys::{KEYS, Key};
 use super::options::{Class, Group, Kind, Life, Mode, OPTIONS, Spec};
 
+/// A generated table, and the heading under which it stands.
+struct Section {
+    heading: String,
+    /// Empty if there are no rows.
+    table: String,
+}
+
+impl Section {
+    fn new(heading: String, columns: &[&str], rows: impl Iterator<Item = String>) -> Self {
+        let rows: String = rows.collect();
+        if rows.is_empty() {
+            return Self { heading, table: rows };
+        }
+        let header = columns.join(" | ");
+        let rule = "---|".repeat(columns.len());
+        Self { heading, table: format!("| {header} |\n|{rule}\n{rows}") }
+    }
+}
+
 /// The page `docs/configuration.md`.
 #[must_use]
 pub fn reference() -> String {
-    let groups = Group::ALL.map(|group| {
-        let rows = OPTIONS.iter().filter(|spec| spec.group == group && spec.is_shown()).map(|spec| row(spec));
-        (format!("## {}", group.title()), table("| flag | variable | default | description |", rows))
-    });
-    let keys = table("| key | value | applies to | description |", KEYS.iter().map(key_row));
-    let file_keys = table("| key | value | description |", file::rows());
-    let others = [("## Per-peer and per-VIP options", keys), ("### vipcast's format", file_keys)];
-    let others = others.map(|(title, table)| (title.to_owned(), table));
-    with_tables(include_str!("../../docs/configuration.md"), groups.into_iter().chain(others))
+    let mut sections = Vec::from(Group::ALL.map(group_section));
+    sections.push(Section::new(
+        "## Per-peer and per-VIP options".to_owned(),
+        &["key", "value", "applies to", "description"],
+        KEYS.iter().map(key_row),
+    ));
+    sections.push(Section::new("### vipcast's format".to_owned(), &["key", "value", "description"], file::rows()));
+    with_tables(include_str!("../../docs/configuration.md"), &sections)
+}
+
+fn group_section(group: Group) -> Section {
+    let specs = OPTIONS.iter().copied().filter(|spec| spec.group == group && spec.is_shown());
+    let columns = ["flag", "variable", "default", "description"];
+    Section::new(format!("## {}", group.title()), &columns, specs.map(option_row))
 }
 
 /// The page `docs/compatibility.md`.
 #[must_use]
 pub fn compatibility() -> String {
-    let section = |title: &str, includes: &dyn Fn(&Spec) -> bool| {
-        let rows = OPTIONS.iter().filter(|spec| includes(spec)).map(|spec| compatibility_row(spec));
-        (format!("## {title}"), table("| flag | variable | kube-vip | purpose | in vipcast |", rows))
-    };
-    let supported = section("Supported options", &|spec| spec.class == Class::Works && spec.life != Life::Ours);
-    let modes = Mode::ALL.map(|mode| {
-        section(&format!("Not supported: {}", mode.title()), &|spec| {
-            [Class::Turns(mode), Class::Of(mode)].contains(&spec.class)
-        })
-    });
-    let others = [
-        section("Built-in behaviour", &|spec| matches!(spec.class, Class::Anyway(_))),
-        section("Ignored options", &|spec| matches!(spec.class, Class::Ignored(_))),
-        section("vipcast extensions", &|spec| spec.life == Life::Ours),
-    ];
-    with_tables(include_str!("../../docs/compatibility.md"), [supported].into_iter().chain(modes).chain(others))
+    let is_supported = |spec: &Spec| spec.class == Class::Works && spec.life != Life::Ours;
+    let mut sections = vec![compatibility_section("Supported options", is_supported)];
+    sections.extend(Mode::ALL.map(unsupported_mode_section));
+    sections.extend([
+        compatibility_section("Built-in behaviour", |spec| matches!(spec.class, Class::Anyway(_))),
+        compatibility_section("Ignored options", |spec| matches!(spec.class, Class::Ignored(_))),
+        compatibility_section("vipcast extensions", |spec| spec.life == Life::Ours),
+    ]);
+    with_tables(include_str!("../../docs/compatibility.md"), &sections)
 }
 
-/// Replaces the first table under each heading.
-fn with_tables(page: &str, tables: impl Iterator<Item = (String, String)>) -> String {
+fn unsupported_mode_section(mode: Mode) -> Section {
+    let title = format!("Not supported: {}", mode.title());
+    compatibility_section(&title, |spec| spec.class == Class::Turns(mode) || spec.class == Class::Of(mode))
+}
+
+fn compatibility_section(title: &str, includes: impl Fn(&Spec) -> bool) -> Section {
+    let specs = OPTIONS.iter().copied().filter(|spec| includes(spec));
+    let columns = ["flag", "variable", "kube-vip", "purpose", "in vipcast"];
+    Section::new(format!("## {title}"), &columns, specs.map(compatibility_row))
+}
+
+/// Replaces the first table under each heading, and keeps the handwritten text around it.
+fn with_tables(page: &str, sections: &[Section]) -> String {
     let mut page = page.to_owned();
-    for (title, table) in tables.filter(|(_, table)| !table.is_empty()) {
-        let start = page.find(&format!("\n{title}\n")).and_then(|at| Some(at + page.get(at..)?.find("\n|")? + 1));
-        match start {
-            Some(start) => {
-                let lines = page.get(start..).unwrap_or_default().split_inclusive('\n');
-                let length: usize = lines.take_while(|line| line.starts_with('|')).map(str::len).sum();
-                page.replace_range(start..start + length, &table);
-            }
+    for Section { heading, table } in sections {
+        if table.is_empty() {
+            continue;
+        }
+        match find_table(&page, heading) {
+            Some(range) => page.replace_range(range, table),
             // Append a missing section, for the author to move.
-            None => page.push_str(&format!("\n{title}\n\n{table}")),
+            None => page.push_str(&format!("\n{heading}\n\n{table}")),
         }
     }
     page
 }
 
-/// A Markdown table, or an empty string if there are no rows.
-fn table(head: &str, rows: impl Iterator<Item = String>) -> String {
-    let rows: String = rows.collect();
-    let line = "---|".repeat(head.matches('|').count() - 1);
-    if rows.is_empty() { rows } else { format!("{head}\n|{line}\n{rows}") }
+/// The bytes of the first table after `heading`.
+fn find_table(page: &str, heading: &str) -> Option<Range<usize>> {
+    let heading_start = page.find(&format!("\n{heading}\n"))?;
+    let line_break = page.get(heading_start..)?.find("\n|")?;
+    let start = heading_start + line_break + 1;
+
+    let lines = page.get(start..)?.split_inclusive('\n');
+    let length: usize = lines.take_while(|line| line.starts_with('|')).map(str::len).sum();
+    Some(start..start + length)
 }
 
 fn key_row(key: &Key) -> String {
-    let value = match key.bare {
+    let value = match key.implied {
         Some(_) => format!("[={}]", key.value),
         None => format!("={}", key.value),
     };
-    let scope = match (key.for_peers, key.for_vips) {
-        (true, true) => "peer, VIP",
-        (false, _) => "VIP",
-        (true, false) => "peer",
+    let scope = if !key.for_peers {
+        "VIP"
+    } else if key.for_vips {
+        "peer, VIP"
+    } else {
+        "peer"
     };
     format!("| `{}` | `{value}` | {scope} | {} |\n", key.name, key.help)
 }
 
-fn row(spec: &Spec) -> String {
-    let short = spec.short.map(|letter| format!("`-{letter}` ")).unwrap_or_default();
-    let value = if spec.kind == Kind::Switch { String::new() } else { format!(" {}", spec.value) };
-    let aliases: String = spec.aliases.iter().map(|alias| format!(" `--{alias}`")).collect();
-    let flag = if spec.is_flag { format!("{short}`--{}{value}`{aliases}", spec.flag) } else { String::new() };
-    let default = if spec.default.is_empty() { String::new() } else { format!("`{}`", spec.default) };
-    let variables = code(spec.variables);
-    format!("| {flag} | {variables} | {default} | {} |\n", spec.help)
+fn option_row(spec: &Spec) -> String {
+    let flags = if spec.is_flag { code(&global_flags(spec, &placeholder(spec))) } else { String::new() };
+    let default = if spec.default.is_empty() { String::new() } else { code(&[spec.default]) };
+    format!("| {flags} | {} | {default} | {} |\n", code(spec.variables), spec.help)
 }
 
-fn code(names: &[&str]) -> String {
-    names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(" ")
+/// What follows the flag on the command line.
+fn placeholder(spec: &Spec) -> String {
+    if spec.kind == Kind::Switch { String::new() } else { format!(" {}", spec.value) }
+}
+
+/// The shorthand, the flag with its `placeholder`, and the aliases.
+fn global_flags(spec: &Spec, placeholder: &str) -> Vec<String> {
+    let mut flags = Vec::from_iter(spec.short.map(|letter| format!("-{letter}")));
+    flags.push(format!("--{}{placeholder}", spec.flag));
+    flags.extend(spec.aliases.iter().map(|alias| format!("--{alias}")));
+    flags
+}
+
+/// The global spellings, and those that only one subcommand accepts.
+fn all_flags(spec: &Spec) -> Vec<String> {
+    let mut flags = global_flags(spec, "");
+    for (command, spelling) in spec.local {
+        let dashes = if spelling.len() == 1 { "-" } else { "--" };
+        flags.push(format!("{command} {dashes}{spelling}"));
+    }
+    flags
+}
+
+/// Formats each item as Markdown code.
+fn code(items: &[impl AsRef<str>]) -> String {
+    let spans: Vec<String> = items.iter().map(|item| format!("`{}`", item.as_ref())).collect();
+    spans.join(" ")
 }
 
 /// An option's row in the compatibility table.
 fn compatibility_row(spec: &Spec) -> String {
-    let local = spec.local.iter().map(|(command, spelling)| {
-        let dashes = if spelling.len() == 1 { "-" } else { "--" };
-        format!(" `{command} {dashes}{spelling}`")
-    });
-    let flag = if spec.is_flag {
-        let short = spec.short.map(|letter| format!("`-{letter}` ")).unwrap_or_default();
-        let aliases = spec.aliases.iter().map(|alias| format!(" `--{alias}`"));
-        format!("{short}`--{}`{}", spec.flag, aliases.chain(local).collect::<String>())
-    } else {
-        String::new()
-    };
+    let flags = if spec.is_flag { code(&all_flags(spec)) } else { String::new() };
     let versions = match spec.life {
         Life::Ours => "–".to_owned(),
         Life::Since("") => "in v1.2.3".to_owned(),
         Life::Since(first) => format!("since {first}"),
         Life::Lived(first, last) => format!("{first} to {last}"),
     };
-    format!("| {flag} | {} | {versions} | {} | {} |\n", code(spec.variables), spec.help, support_status(spec))
+    format!("| {flags} | {} | {versions} | {} | {} |\n", code(spec.variables), spec.help, support_status(spec))
 }
 
 /// The option's support status and differences from kube-vip.

@@ -1,130 +1,98 @@
 //! Splits a configuration change into settings that can be reloaded and settings that need a restart.
 
-use super::options::{
-    ADDRESS, AS_PATH_FENCE, CONTROL_SOCKET, DRAIN_ON_CORDON, HEALTH_ADDRESS, HEALTH_PORT, HTTP, INTERFACE, KUBECONFIG,
-    LEADER_ELECTION, LOCAL_AS, LOG_FORMAT, NODE_LABELING, NODE_NAME, PORT, SERVICES, STANDBY, Spec,
-};
-use super::{BgpConfig, Config, LogConfig, Origin};
+use super::options::rows;
+use super::{Config, Origin};
 
 impl Config {
-    /// Applies the reloadable settings of `new`. Returns the result and the names of the changed options that require a
-    /// restart.
-    ///
-    /// The reloadable settings are the VIPs and their route attributes, the peers and their options, the router ID,
-    /// timers, listen port and log level. The local AS is reloadable only without an election, because the lease
-    /// records it.
-    #[must_use]
+    /// Applies the reloadable settings of `new`, as the option table declares them. Returns the result and the names of
+    /// the changed settings that require a restart.
     pub(crate) fn apply_reload(&self, new: Self) -> (Self, Vec<String>) {
-        let mut pending = self.startup_differences(&new);
-        let bgp = self.reloaded_bgp(new.bgp, &mut pending);
-        // Elastic IPs are fixed at startup.
-        let vips = if self.eip.is_some() { self.vips.clone() } else { new.vips };
-        let log = LogConfig { level: new.log.level, ..self.log };
-
-        (Self { vips, vip_attributes: new.vip_attributes, bgp, log, ..self.clone() }, pending.0)
-    }
-
-    /// The differences in the settings that are read only at startup.
-    fn startup_differences(&self, new: &Self) -> PendingRestart {
-        // The pattern is exhaustive, so that a new field does not compile until it is classified.
-        let Self {
-            node_name,
-            vips,
-            names,
-            vip_attributes: _,
-            vip_leases,
-            prefix_lengths,
-            interface,
-            api_port,
-            bgp,
-            arp,
-            table,
-            election,
-            register,
-            balancers,
-            services,
-            health,
-            kubeconfig,
-            control_socket,
-            health_port,
-            http,
-            labels_node,
-            drain_on_cordon,
-            provider,
-            eip,
-            depends_on_labels,
-            log,
-        } = new;
-        let modes_differ = *arp != self.arp || *table != self.table || bgp.is_on != self.bgp.is_on;
-        let election_differs = *election != self.election || *register != self.register;
-        let providers_differ = *provider != self.provider || *eip != self.eip;
-        let lookups_differ = *names != self.names || *depends_on_labels != self.depends_on_labels;
-
-        let mut pending = PendingRestart::default();
-        pending.add_if(self.eip.is_some() && *vips != self.vips, name(&ADDRESS));
-        pending.add_if(*node_name != self.node_name, name(&NODE_NAME));
-        pending.add_if(*interface != self.interface, name(&INTERFACE));
-        pending.add_if(modes_differ || *prefix_lengths != self.prefix_lengths, "--bgp, --arp, --table and --vipSubnet");
-        pending.add_if(election_differs, name(&LEADER_ELECTION) + " and the lease settings");
-        pending.add_if(*vip_leases != self.vip_leases, "the assignment of VIPs to leases");
-        pending.add_if(*balancers != self.balancers, "load balancers");
-        pending.add_if(*services != self.services, name(&SERVICES) + " and its related settings");
-        pending.add_if(*health != self.health, name(&HEALTH_ADDRESS) + " and the other health check settings");
-        pending.add_if(*kubeconfig != self.kubeconfig, name(&KUBECONFIG));
-        pending.add_if(*control_socket != self.control_socket, name(&CONTROL_SOCKET));
-        pending.add_if(*health_port != self.health_port, name(&HEALTH_PORT));
-        pending.add_if(*http != self.http, name(&HTTP));
-        pending.add_if(*api_port != self.api_port, name(&PORT));
-        pending.add_if(*labels_node != self.labels_node, name(&NODE_LABELING));
-        pending.add_if(*drain_on_cordon != self.drain_on_cordon, name(&DRAIN_ON_CORDON));
-        pending.add_if(
-            providers_differ || lookups_differ,
-            "--annotations, --metal, VIP host names and node label overrides",
-        );
-        pending.add_if(log.format != self.log.format, name(&LOG_FORMAT));
-        pending
-    }
-
-    fn reloaded_bgp(&self, new: BgpConfig, pending: &mut PendingRestart) -> BgpConfig {
-        let BgpConfig { is_on, standby, as_path_fence, .. } = self.bgp;
-        pending.add_if(new.standby != standby, name(&STANDBY));
-        pending.add_if(new.as_path_fence != as_path_fence, name(&AS_PATH_FENCE));
-
-        // The lease records the holder's AS, and AS path fencing depends on it.
-        if self.election.is_some() && new.local_as != self.bgp.local_as {
-            pending.0.push(name(&LOCAL_AS) + ", and therefore all BGP settings");
-            return self.bgp.clone();
+        let mut reloaded = self.clone();
+        for apply in rows().filter_map(|row| row.rules.reload) {
+            apply(&mut reloaded, &new);
         }
-
-        // A reload cannot enable or disable BGP.
-        if new.is_on != is_on {
-            return self.bgp.clone();
-        }
-        BgpConfig { standby, as_path_fence, ..new }
+        (reloaded, self.pending_restart(&new))
     }
-}
 
-/// The names of the changed settings that take effect only after a restart.
-#[derive(Default)]
-struct PendingRestart(Vec<String>);
-
-impl PendingRestart {
-    fn add_if(&mut self, has_changed: bool, name: impl Into<String>) {
-        if has_changed {
-            self.0.push(name.into());
+    /// The names of the changes that a reload cannot apply, in the order of the option table.
+    fn pending_restart(&self, new: &Self) -> Vec<String> {
+        let mut names = Vec::new();
+        for row in rows() {
+            let Some(restart) = row.rules.restart else { continue };
+            if !(restart.has_changed)(self, new) {
+                continue;
+            }
+            let name = restart.name.map_or_else(|| Origin::Default.name(row.spec), str::to_owned);
+            // Related options share a name.
+            if !names.contains(&name) {
+                names.push(name);
+            }
         }
+        names
     }
-}
-
-fn name(spec: &'static Spec) -> String {
-    Origin::Default.name(spec)
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use super::super::tests::config;
+    use super::*;
+    use crate::settings::options::{Class, Kind, OPTIONS, Spec, named};
+    use crate::settings::tests::config;
+    use crate::settings::{Command, HostFacts, RawConfig, check};
+
+    /// Configurations that together use most options.
+    const BASES: [&str; 3] = [
+        "bgp=true controlplane=true leaderElection=true address=10.88.0.40 peerAddress=10.0.0.1 services=true \
+         gainHookURL=https://a lossHookURL=https://b",
+        "arp=true table=true controlplane=true address=vip.example enableLoadBalancer=true lbPort=8443",
+        "metal=true metalKey=k metalProject=p controlplane=true leaderElection=true address=10.88.0.40 \
+         leaderElectionType=etcd etcdEndpoints=http://e:2379",
+    ];
+
+    fn with_option(base: &str, more: Option<(&'static Spec, &str)>) -> Option<Config> {
+        let flags = base.split_whitespace().filter_map(|flag| flag.split_once('='));
+        let flags = flags.map(|(name, value)| (named(name).unwrap(), value)).chain(more);
+        let raw = RawConfig::new(flags.map(|(spec, value)| (spec, value.to_owned())), []);
+        check(&raw, Command::Manager, &HostFacts::elsewhere(&raw)).ok().map(|checked| checked.config)
+    }
+
+    /// Values of which one is likely to be valid and to differ from the default.
+    fn samples(spec: &Spec) -> &'static [&'static str] {
+        match spec.value {
+            _ if spec.kind == Kind::Switch => &["true", "false"],
+            _ if spec.rules().range.is_some() => &["2", "4", "2000"],
+            "PATH" | "COMMAND" => &["/a/b"],
+            "URL" => &["https://h:1"],
+            "IP" | "IPV4" | "CIDR" | "IP|CIDR" => &["10.0.0.7"],
+            _ => &["24", "3", "dual", "json", "PUT", "0xf0", "10.0.0.7:7"],
+        }
+    }
+
+    /// The first configuration pair that differs by a sample value of `spec`.
+    fn changed_by<'a>(spec: &'static Spec, running: &'a [Config]) -> Option<(&'a Config, Config)> {
+        for (base, old) in BASES.into_iter().zip(running) {
+            let mut valid = samples(spec).iter().filter_map(|value| with_option(base, Some((spec, value))));
+            if let Some(new) = valid.find(|new| format!("{new:?}") != format!("{old:?}")) {
+                return Some((old, new));
+            }
+        }
+        None
+    }
+
+    #[test]
+    fn a_changed_option_is_applied_or_reported() {
+        let running = BASES.map(|base| with_option(base, None).unwrap());
+        let mut tested = 0;
+        for &spec in OPTIONS.iter().filter(|spec| spec.class == Class::Works) {
+            let Some((old, new)) = changed_by(spec, &running) else { continue };
+            let (reloaded, pending) = old.apply_reload(new.clone());
+            let is_applied = format!("{reloaded:?}") == format!("{new:?}");
+            assert_eq!(is_applied, pending.is_empty(), "{}: {pending:?}", spec.flag);
+            tested += 1;
+        }
+        assert!(tested >= 85, "the samples change only {tested} options");
+    }
 
     #[test]
     fn reloadable_settings_are_applied() {

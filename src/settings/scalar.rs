@@ -2,6 +2,10 @@
 
 use std::fmt::Display;
 
+const MAX_INTERFACE_NAME: usize = 127;
+const MAX_DNS_LABEL: usize = 63;
+const MAX_DNS_NAME: usize = 253;
+
 /// Parses a boolean like Go's `strconv.ParseBool`.
 pub(crate) fn go_bool(text: &str) -> Option<bool> {
     match text {
@@ -34,7 +38,10 @@ pub(super) fn decimal(text: &str) -> Option<u64> {
 
 /// A decimal number, or one with the `+` or `0x` prefix that Go's parsers accept.
 pub(super) fn go_integer(text: &str) -> Option<u64> {
-    text.strip_prefix("0x").map_or_else(|| text.parse(), |digits| u64::from_str_radix(digits, 16)).ok()
+    match text.strip_prefix("0x") {
+        Some(digits) => u64::from_str_radix(digits, 16).ok(),
+        None => text.parse().ok(),
+    }
 }
 
 /// A name that resolvers accept: unlike a Kubernetes name, it may have capitals, underscores and a final dot.
@@ -44,19 +51,19 @@ pub(super) fn is_host_name(text: &str) -> bool {
 
 /// An interface name or altname; the kernel allows 127 bytes for the latter (`ALTIFNAMSIZ`).
 pub(crate) fn is_interface_name(text: &str) -> bool {
-    (1..=127).contains(&text.len())
-        && !matches!(text, "." | "..")
-        && !text.chars().any(|c| matches!(c, '/' | ':') || c.is_whitespace() || c.is_control())
+    let has_invalid_character = text.contains(|c: char| matches!(c, '/' | ':') || c.is_whitespace() || c.is_control());
+    let is_reserved = matches!(text, "." | "..");
+    (1..=MAX_INTERFACE_NAME).contains(&text.len()) && !is_reserved && !has_invalid_character
 }
 
 /// An RFC 1123 label as Kubernetes defines it: 1 to 63 of `a-z 0-9 -`, alphanumeric at both ends.
 pub(super) fn is_dns_label(text: &str) -> bool {
-    text.len() <= 63 && is_label(text)
+    text.len() <= MAX_DNS_LABEL && is_label(text)
 }
 
 /// An RFC 1123 subdomain as Kubernetes defines it: labels joined by dots, at most 253 bytes.
 pub(crate) fn is_dns_subdomain(text: &str) -> bool {
-    text.len() <= 253 && text.split('.').all(is_label)
+    text.len() <= MAX_DNS_NAME && text.split('.').all(is_label)
 }
 
 fn is_label(text: &str) -> bool {

@@ -23,6 +23,8 @@ mod kube_vip_manifests;
 mod lease_store;
 mod local_modes;
 mod metal;
+mod metallb;
+mod node_names;
 mod priority;
 mod provided;
 mod timings;
@@ -59,15 +61,11 @@ pub(super) fn config(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Conf
     checked(flags, variables, &facts()).unwrap().config
 }
 
-fn features(flags: &[(&str, &str)]) -> Features {
-    Features::read(&raw(flags, &[]), &config(flags, &[]))
-}
-
-/// The features of `BASE` and a file with these sections.
-fn features_of_file(sections: &str) -> Features {
+/// The configuration of `BASE` and a file with these sections.
+fn config_of_file(sections: &str) -> Config {
     let file = File::parse("c.yaml", &format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\n{sections}")).unwrap();
     let raw = raw(BASE, &[]).with_file(file.options_for("node-1", None));
-    Features::read(&raw, &check(&raw, Command::Manager, &facts()).unwrap().config)
+    check(&raw, Command::Manager, &facts()).unwrap().config
 }
 
 fn warnings(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Vec<String> {
@@ -296,7 +294,7 @@ fn the_lease_namespace_follows_kube_vip() {
 #[test]
 fn the_password_file() {
     let read = |content: Result<&[u8], &str>| {
-        let content = content.map(|bytes| SecretSlice::from(bytes.to_vec())).map_err(str::to_owned);
+        let content = content.map(|bytes| SecretSlice::from(bytes.to_vec())).map_err(Into::into);
         let facts = HostFacts { password_files: [("/p".into(), content)].into(), ..facts() };
         let flags = [("bgppeers", ""), ("peerAddress", "10.0.0.2"), ("peerPassFile", "/p")];
         match checked(&flags, &[], &facts) {
@@ -376,13 +374,13 @@ proptest! {
     /// Any options yield a configuration or errors, and no message contains a password.
     #[test]
     fn arbitrary_options_never_panic_or_leak_a_password(
-        words in prop::collection::vec((0..OPTIONS.len(), any::<bool>(), "[a-f0-9:.,/\\[\\] -]{0,20}|true|\\PC{0,9}"), 0..12),
+        inputs in prop::collection::vec((0..OPTIONS.len(), any::<bool>(), "[a-f0-9:.,/\\[\\] -]{0,20}|true|\\PC{0,9}"), 0..12),
         password in "[G-Z]{9}",
         address in any::<bool>(),
     ) {
         let mut flags: Vec<(&'static Spec, String)> = Vec::new();
         let mut variables = vec![("bgp_peerpass".to_owned(), format!("{password}\0"))];
-        for (n, variable, text) in words {
+        for (n, variable, text) in inputs {
             match OPTIONS[n].variables.first() {
                 Some(name) if variable => variables.push(((*name).to_owned(), text)),
                 _ => flags.push((OPTIONS[n], text)),

@@ -6,72 +6,107 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::hooks::Hooks;
 use super::scalar::host_port;
-use super::{HealthConfig, MetalConfig, ProviderConfig, RuntimeInputs, ServicesConfig};
+use super::{EgressConfig, HealthConfig, MetalConfig, ProviderConfig, RuntimeInputs, ServicesConfig};
 use crate::base::peer::PeerSettings;
 use crate::base::vip::{Attributes, ObjectName, Vip};
 
 /// The validated configuration of the daemon.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub(crate) struct Config {
     /// This node's name: the identity in the lease, lower case.
-    pub node_name: String,
+    pub(crate) node_name: String,
     /// The control-plane VIPs. Empty only if just Services are enabled or host names are unresolved.
-    pub vips: Vec<Vip>,
+    pub(crate) vips: Vec<Vip>,
     /// The VIP host names, if any.
-    pub names: Option<NamesConfig>,
+    pub(crate) names: Option<NamesConfig>,
     /// The per-VIP route attributes.
-    pub vip_attributes: BTreeMap<Vip, Attributes>,
+    pub(crate) vip_attributes: BTreeMap<Vip, Attributes>,
     /// The Lease names of the VIPs that do not use the control-plane lease.
-    pub vip_leases: BTreeMap<Vip, String>,
+    pub(crate) vip_leases: BTreeMap<Vip, String>,
     /// The prefix lengths with which VIPs are bound.
-    pub prefix_lengths: PrefixLengths,
+    pub(crate) prefix_lengths: PrefixLengths,
     /// The interface to bind the VIPs to. If `None`, that of their subnet or the default route is used, or else `lo`.
-    pub interface: Option<String>,
+    pub(crate) interface: Option<String>,
     /// The API server's port behind the VIP, and on 127.0.0.1.
-    pub api_port: u16,
+    pub(crate) api_port: u16,
     /// The BGP speaker.
-    pub bgp: BgpConfig,
+    pub(crate) bgp: BgpConfig,
     /// ARP mode, if enabled.
-    pub arp: Option<ArpConfig>,
+    pub(crate) arp: Option<ArpConfig>,
     /// Routing-table mode, if enabled.
-    pub table: Option<TableConfig>,
+    pub(crate) table: Option<TableConfig>,
     /// The provider that supplies the peers at run time, if any.
-    pub provider: Option<ProviderConfig>,
+    pub(crate) provider: Option<ProviderConfig>,
     /// The API that assigns Elastic IPs to the leader instead of BGP. Implies an election and no peers.
-    pub eip: Option<MetalConfig>,
+    pub(crate) eip: Option<MetalConfig>,
     /// Whether the configuration depends on this node's labels.
-    pub depends_on_labels: bool,
+    pub(crate) depends_on_labels: bool,
     /// The election; `None`: every node announces.
-    pub election: Option<LeaseConfig>,
+    pub(crate) election: Option<LeaseConfig>,
     /// The lease store.
-    pub register: LeaseStoreKind,
+    pub(crate) lease_store: LeaseStoreKind,
     /// The load balancers.
-    pub balancers: Vec<BalancerConfig>,
+    pub(crate) balancers: Vec<BalancerConfig>,
     /// LoadBalancer Services, if enabled.
-    pub services: Option<ServicesConfig>,
+    pub(crate) services: Option<ServicesConfig>,
+    /// The namespace of the MetalLB objects from which Services are served, if any. `arp` and `bgp` then describe only
+    /// the control plane and the peers from flags.
+    pub(crate) metallb_namespace: Option<String>,
     /// The health check of the VIPs' backend, if enabled.
-    pub health: Option<HealthConfig>,
+    pub(crate) health: Option<HealthConfig>,
     /// The kubeconfig path. If the file is missing, the service account is used.
-    pub kubeconfig: PathBuf,
+    pub(crate) kubeconfig: PathBuf,
+    /// The API server to try before that of the kubeconfig, as given. Empty if unset. The Kubernetes client parses it.
+    pub(crate) kubernetes_addr: String,
     /// The control socket's absolute path, if enabled.
-    pub control_socket: Option<PathBuf>,
+    pub(crate) control_socket: Option<PathBuf>,
     /// The port that serves `/healthz` on all addresses, if enabled.
-    pub health_port: Option<u16>,
+    pub(crate) health_port: Option<u16>,
     /// The listen address for metrics and status, if enabled.
-    pub http: Option<SocketAddr>,
+    pub(crate) http: Option<SocketAddr>,
     /// Whether the Node is labelled with the VIPs that it holds.
-    pub labels_node: bool,
+    pub(crate) labels_node: bool,
     /// Whether this node is drained while it is cordoned.
-    pub drain_on_cordon: bool,
+    pub(crate) drain_on_cordon: bool,
     /// What is logged, and how.
-    pub log: LogConfig,
+    pub(crate) log: LogConfig,
+    /// The maximum rate of gratuitous ARP and Neighbor Advertisements after a takeover, per second and interface.
+    pub(crate) arp_burst_rate: u32,
+    /// The restart time of BGP Graceful Restart (RFC 4724), if it is enabled.
+    pub(crate) graceful_restart: Option<Duration>,
+    /// Whether the AS-path fence turns on when it is needed. False if `--bgpASPathFence` is set, to a step or to `off`.
+    pub(crate) detects_path_fence: bool,
+    /// Whether replies leave through the network on which the request arrived.
+    pub(crate) symmetric_return_path: bool,
+    /// Whether Service addresses go on the interface that is attached to their subnet.
+    pub(crate) selects_interface: bool,
+    /// Whether nodes labelled `node.kubernetes.io/exclude-from-external-load-balancers` yield their Services.
+    pub(crate) honors_exclude_label: bool,
+    /// Whether a Service may use a control-plane VIP on another port.
+    pub(crate) shares_control_plane_vip: bool,
+    /// The health endpoint of kube-proxy, unless the check is off.
+    pub(crate) kube_proxy_health: Option<SocketAddr>,
+    /// The interval of heartbeats for early takeover, unless they are off.
+    pub(crate) heartbeat_interval: Option<Duration>,
+    /// The first UDP port to try for heartbeats.
+    pub(crate) heartbeat_port: u16,
+    /// Whether the control-plane VIP stays in ARP mode while the lease store is down.
+    pub(crate) preserves_vip: bool,
+    /// Whether elected Service addresses stay while the lease store is down.
+    pub(crate) services_holdover: bool,
+    /// The settings that name the member Leases if Services have no lease of their own in `services`.
+    pub(crate) services_lease: Option<LeaseConfig>,
+    pub(crate) priority: Priority,
+    /// `None` without a hook.
+    pub(crate) hooks: Option<Hooks>,
+    pub(crate) egress: EgressConfig,
 }
 
 impl Config {
     /// The addresses of the control plane's virtual IPs.
-    #[must_use]
-    pub fn vip_addresses(&self) -> Vec<IpAddr> {
+    pub(crate) fn vip_addresses(&self) -> Vec<IpAddr> {
         self.vips.iter().map(|vip| vip.address()).collect()
     }
 
@@ -79,44 +114,62 @@ impl Config {
     #[cfg(feature = "daemon")]
     pub(crate) fn places_services(&self) -> bool {
         let is_elected = self.services.as_ref().is_some_and(|services| services.election != super::Election::None);
-        is_elected && self.register == LeaseStoreKind::Kubernetes
+        is_elected && self.lease_store == LeaseStoreKind::Kubernetes
+    }
+
+    /// Whether VIPs attract traffic by other means than ARP and NDP, so that nodes cannot see each other's announcements.
+    pub(crate) const fn has_routes(&self) -> bool {
+        self.bgp.is_on || self.table.is_some() || self.eip.is_some()
     }
 
     /// The control-plane lease, if it is stored in Kubernetes.
-    #[must_use]
-    pub fn lease_in_kubernetes(&self) -> Option<&LeaseConfig> {
-        if self.register == LeaseStoreKind::Kubernetes { self.election.as_ref() } else { None }
+    pub(crate) fn lease_in_kubernetes(&self) -> Option<&LeaseConfig> {
+        if self.lease_store == LeaseStoreKind::Kubernetes { self.election.as_ref() } else { None }
     }
 
     /// Whether any feature other than providers and the health check uses the Kubernetes API.
-    #[must_use]
-    pub fn needs_kubernetes(&self) -> bool {
+    pub(crate) fn needs_kubernetes(&self) -> bool {
         let discovers_api_servers = self.balancers.iter().any(|balancer| balancer.servers.is_empty());
         let is_needed = self.lease_in_kubernetes().is_some() || self.services.is_some() || discovers_api_servers;
         is_needed || self.drain_on_cordon || self.labels_node
     }
 
     /// Whether the configuration depends on run-time data: a provider, Node labels or VIP host names.
-    #[must_use]
-    pub const fn is_learned(&self) -> bool {
+    #[cfg_attr(not(any(feature = "daemon", test)), expect(dead_code, reason = "only the daemon starts providers"))]
+    pub(crate) const fn is_learned(&self) -> bool {
         self.provider.is_some() || self.depends_on_labels || self.names.is_some()
     }
 
     /// Whether `other` depends on the same run-time data.
-    #[must_use]
-    pub fn learns_as(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_providers(&self, other: &Self) -> bool {
         self.provider == other.provider
             && self.names == other.names
             && self.depends_on_labels == other.depends_on_labels
     }
 
     /// Whether `learned` has all the run-time data that the configuration needs.
-    #[must_use]
-    pub fn is_complete(&self, learned: &RuntimeInputs) -> bool {
+    pub(crate) fn is_complete(&self, learned: &RuntimeInputs) -> bool {
         let are_known = |names: &NamesConfig| names.names.iter().all(|name| learned.names.contains_key(name));
-        self.names.as_ref().is_none_or(are_known)
-            && (self.provider.is_none() || learned.provided.is_some())
-            && (!self.depends_on_labels || learned.node_labels.is_some())
+        let has_names = self.names.as_ref().is_none_or(are_known);
+        let has_provided = self.provider.is_none() || learned.provided.is_some();
+        let has_labels = !self.depends_on_labels || learned.node_labels.is_some();
+        has_names && has_provided && has_labels
+    }
+}
+
+/// A node's claim to the control-plane VIP, compared with equally healthy nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Priority {
+    /// Higher is preferred.
+    pub(crate) value: u8,
+    /// How long the node must be healthy before a leader with a lower priority hands over. `None`: never.
+    pub(crate) failback: Option<Duration>,
+}
+
+impl Default for Priority {
+    /// keepalived's default priority, which also applies to older releases.
+    fn default() -> Self {
+        Self { value: 100, failback: None }
     }
 }
 
@@ -262,7 +315,10 @@ impl LeaseConfig {
     /// and withdrawal.
     #[must_use]
     pub fn entitlement(&self, took: Duration) -> Duration {
-        (self.retry_period.max(took) + self.renew_deadline).min(self.duration - self.duration / 20)
+        const MARGIN_DIVISOR: u32 = 20;
+        let deadline = self.retry_period.max(took) + self.renew_deadline;
+        let margin = self.duration / MARGIN_DIVISOR;
+        deadline.min(self.duration - margin)
     }
 }
 

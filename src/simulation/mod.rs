@@ -15,6 +15,7 @@ mod fault;
 mod host;
 mod network;
 mod process;
+mod regressions;
 mod scenario;
 mod trace;
 mod world;
@@ -25,12 +26,14 @@ use std::time::Duration;
 
 use checker::Violation;
 use fault::Fault;
-use scenario::Scenario;
+use scenario::{Scenario, Topology};
 use trace::Level;
 use world::World;
 
 /// The seeds of `cargo test`.
 const DEFAULT_SEEDS: Range<u64> = 0..120;
+/// Further seeds of `cargo test`, which have found a fault.
+const REGRESSION_SEEDS: [u64; 2] = [244, 360];
 /// Long enough for all owners to name their successors.
 const WARM_UP: Duration = Duration::from_secs(4);
 /// How long a run continues after its last fault: a lease duration and two retry periods.
@@ -48,14 +51,22 @@ struct Run {
 /// Simulates one seed until the first violation. `omitted` is the index of a fault to leave out.
 fn run(seed: u64, omitted: Option<usize>, level: Level) -> Run {
     let mut scenario = Scenario::new(seed);
-    let mut world = World::new(seed, scenario.topology, level);
+    simulate(seed, scenario.topology, level, |now, owners| {
+        let mut faults = scenario.faults(now, owners);
+        if let Some(index) = omitted {
+            faults.remove(index);
+        }
+        faults
+    })
+}
+
+/// Starts a cluster and injects `faults`, which gets the time and the node of each address.
+fn simulate(seed: u64, topology: Topology, level: Level, faults: impl FnOnce(Duration, &[usize]) -> Vec<Fault>) -> Run {
+    let mut world = World::new(seed, topology, level);
     world.checker.accepts_known_faults = variable("SIMULATION_STRICT").is_none();
     world.run_for(WARM_UP);
 
-    let mut faults = scenario.faults(world.now.since_boot(), &world.checker.owners());
-    if let Some(index) = omitted {
-        faults.remove(index);
-    }
+    let faults = faults(world.now.since_boot(), &world.checker.owners());
     for fault in &faults {
         world.add_fault(*fault);
     }
@@ -91,16 +102,17 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// `SIMULATION_SEEDS=FIRST..END` selects other seeds.
+/// `SIMULATION_SEEDS=FIRST..END` selects other seeds than the default ones.
+fn seeds() -> Vec<u64> {
+    let Some(text) = variable("SIMULATION_SEEDS") else { return DEFAULT_SEEDS.chain(REGRESSION_SEEDS).collect() };
+    let (first, end) = text.split_once("..").expect("SIMULATION_SEEDS is FIRST..END");
+    (first.parse().unwrap()..end.parse().unwrap()).collect()
+}
+
 #[test]
 fn clusters_keep_one_owner_recover_in_time_and_move_only_with_cause() {
-    let seeds = variable("SIMULATION_SEEDS").map_or(DEFAULT_SEEDS, |text| {
-        let (first, end) = text.split_once("..").expect("SIMULATION_SEEDS is FIRST..END");
-        first.parse().unwrap()..end.parse().unwrap()
-    });
-
     let mut failed_seeds = Vec::new();
-    for seed in seeds {
+    for seed in seeds() {
         let failed = run(seed, None, Level::Off);
         if failed.violation.is_none() {
             continue;
@@ -127,5 +139,17 @@ fn trace_one_seed() {
 fn a_seed_repeats_exactly() {
     for seed in 0..2 {
         assert_eq!(run(seed, None, Level::Details).trace, run(seed, None, Level::Details).trace);
+    }
+}
+
+#[test]
+fn the_script_that_disables_fixes_names_functions_that_exist() {
+    let fixes = include_str!("disable-fixes.sh").lines().filter(|line| line.contains("|src/"));
+    let fixes: Vec<Vec<&str>> = fixes.map(|line| line.split('|').collect()).collect();
+    assert_eq!(fixes.len(), 5);
+    for fix in fixes {
+        let [_, _, file, function, _] = fix[..] else { panic!("{fix:?}") };
+        let source = std::fs::read_to_string(format!("{}/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        assert!(source.contains(&format!("fn {function}")), "{file} has no fn {function}");
     }
 }

@@ -142,7 +142,11 @@ impl Process {
             control_plane: Election::new(now, identity, Purpose::ControlPlane, settings),
             services: Election::new(now, identity, Purpose::Services, settings),
             placement: Placement::new(now, identity, settings),
-            facts: Facts { claims: vec![settings.control_plane_claim()], is_incomplete: true, ..Facts::default() },
+            facts: Facts {
+                control_plane: vec![settings.control_plane_claim()].into(),
+                is_incomplete: true,
+                ..Facts::default()
+            },
             announcer: Announcer::new(now, settings, host),
         }
     }
@@ -245,8 +249,8 @@ impl Process {
             if !context.is_due(election.deadline()) {
                 continue;
             }
-            let mandate = election.poll(context, &self.health, &mut self.heartbeats, &self.announcer.state);
-            if self.facts.mandates.insert(election.nodes.clone(), mandate) != Some(mandate) {
+            let grant = election.poll(context, &self.health, &mut self.heartbeats, &self.facts, &self.announcer.state);
+            if self.facts.grants.insert(election.nodes.clone(), grant) != Some(grant) {
                 self.announcer.invalidate_for(context.now, &self.facts, &election.nodes);
             }
         }

@@ -36,6 +36,7 @@ pub(super) struct Topology {
 
 pub(super) struct Scenario {
     pub(super) topology: Topology,
+    seed: u64,
     random: StdRng,
 }
 
@@ -51,12 +52,22 @@ impl Scenario {
             api_latency: Duration::from_millis(random.random_range(2..40)),
             expiry_delay: Duration::from_millis(random.random_range(0..400)),
         };
-        Self { topology, random }
+        Self { topology, seed, random }
     }
 
-    /// One round, as in the soak test: one fault or two overlapping ones. Most of them hit one of `owners`.
+    /// One round, as in the soak test: one fault or two overlapping ones. Most of them hit one of `owners`, which has
+    /// the node of each address.
     pub(super) fn faults(&mut self, now: Duration, owners: &[usize]) -> Vec<Fault> {
         let start = now + self.millis(0..1000);
+        // Random faults would rarely combine like these, so every range of seeds has its share.
+        match self.seed % 30 {
+            24 | 26 => self.flap_in_holdover(start, owners),
+            28 | 29 => self.death_under_slow_api(start, owners),
+            _ => self.random_faults(start, owners),
+        }
+    }
+
+    fn random_faults(&mut self, start: Duration, owners: &[usize]) -> Vec<Fault> {
         match self.random.random_range(0..10) {
             0..=2 => vec![self.node_fault(start, owners)],
             3..=4 => {
@@ -72,32 +83,37 @@ impl Scenario {
                 let second_start = self.during(&first);
                 vec![first, self.node_fault(second_start, owners)]
             }
-            7..=8 => {
+            _ => {
                 let first = self.shared_fault(start, owners);
                 let second_start = self.during(&first);
                 vec![first, self.node_fault(second_start, owners)]
             }
-            _ => self.api_fault_with_owner_fault(start, owners),
         }
     }
 
-    /// The cases that random durations would rarely produce: a flap in holdover, and a dead owner under a slow API.
-    fn api_fault_with_owner_fault(&mut self, start: Duration, owners: &[usize]) -> Vec<Fault> {
-        let node = self.node(owners);
-        if self.random.random_bool(0.6) {
-            let outage = Fault { kind: FaultKind::ApiStall, start, duration: self.millis(11_000..14_000) };
-            let flap_start = start + self.millis(4000..7000);
-            let flap = Fault { kind: FaultKind::CarrierLoss(node), start: flap_start, duration: self.millis(50..300) };
-            return vec![outage, flap];
-        }
+    /// An owner in holdover loses its carrier for a moment.
+    fn flap_in_holdover(&mut self, start: Duration, owners: &[usize]) -> Vec<Fault> {
+        let outage = Fault { kind: FaultKind::ApiStall, start, duration: self.millis(11_000..14_000) };
+        let kind = FaultKind::CarrierLoss(self.service_owner(owners));
+        let flap_start = start + self.millis(4000..7000);
+        vec![outage, Fault { kind, start: flap_start, duration: self.millis(50..300) }]
+    }
 
+    /// An owner dies while every request takes longer than a retry period, and only the coordinator can revoke its epoch.
+    fn death_under_slow_api(&mut self, start: Duration, owners: &[usize]) -> Vec<Fault> {
+        // The faults outlast the checker's deadline, so that their end cannot be what restores the address.
         let duration = Duration::from_secs(40);
-        let slow_start = start + Duration::from_secs(1);
-        let slow = Fault { kind: FaultKind::SlowApi { latency: self.millis(1000..1700) }, start: slow_start, duration };
-        let kill = Fault { kind: FaultKind::Kill(node), start: slow_start + self.millis(1000..4000), duration };
         // The firewall comes first, so that the owners can remove their successors while the API is still fast.
         let firewall = Fault { kind: FaultKind::HeartbeatsBlocked, start, duration };
-        vec![firewall, slow, kill]
+
+        let slow_start = start + Duration::from_secs(1);
+        let slow = Fault { kind: FaultKind::SlowApi { latency: self.millis(1200..1600) }, start: slow_start, duration };
+        let kind = FaultKind::Kill(self.service_owner(owners));
+        vec![firewall, slow, Fault { kind, start: slow_start + self.millis(2000..4000), duration }]
+    }
+
+    fn service_owner(&mut self, owners: &[usize]) -> usize {
+        owners[self.random.random_range(CONTROL_PLANE + 1..owners.len())]
     }
 
     fn node_fault(&mut self, start: Duration, owners: &[usize]) -> Fault {

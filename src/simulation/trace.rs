@@ -9,7 +9,7 @@ pub(super) enum Level {
     Off,
     /// Faults, changes of ownership and health, and what the processes log.
     Events,
-    /// Also every API request, mandate and change of the heartbeat evidence.
+    /// Also every API request, grant and change of the heartbeat evidence.
     Details,
 }
 

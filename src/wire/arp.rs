@@ -96,8 +96,9 @@ impl Packet {
             2 => Operation::Reply,
             _ => return None,
         };
-        let mut party = || Some((Mac(reader.array()?), Ipv4Addr::from(reader.array::<4>()?)));
-        Some(Self { operation, sender: party()?, target: party()? })
+        let sender = (Mac(reader.array()?), Ipv4Addr::from(reader.array::<4>()?));
+        let target = (Mac(reader.array()?), Ipv4Addr::from(reader.array::<4>()?));
+        Some(Self { operation, sender, target })
     }
 }
 

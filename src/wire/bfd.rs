@@ -188,6 +188,7 @@ pub fn decode(bytes: &[u8]) -> Result<Packet, Discard> {
     let desired_min_tx = word()?;
     let required_min_rx = word()?;
     let required_min_echo_rx = word()?;
+
     let has_flag = |bit: u8| flags & bit != 0;
     let state = State::from_bits(flags >> 6);
     let authenticated = has_flag(AUTHENTICATION_PRESENT);
@@ -205,6 +206,7 @@ pub fn decode(bytes: &[u8]) -> Result<Packet, Discard> {
     if has_flag(MULTIPOINT) {
         return Err(Discard::Multipoint);
     }
+
     let my_discriminator = NonZeroU32::new(my_discriminator).ok_or(Discard::MyDiscriminator)?;
     let your_discriminator = NonZeroU32::new(your_discriminator);
     if your_discriminator.is_none() && matches!(state, State::Init | State::Up) {
@@ -213,6 +215,7 @@ pub fn decode(bytes: &[u8]) -> Result<Packet, Discard> {
     if authenticated {
         return Err(Discard::Authenticated);
     }
+
     Ok(Packet {
         diagnostic: Diagnostic::new(first),
         state,
@@ -246,6 +249,7 @@ impl Packet {
             self.required_min_rx,
             self.required_min_echo_rx,
         ];
+
         let header = [VERSION << 5 | self.diagnostic.code(), flags, self.multiplier, 24];
         let mut bytes = [0; LEN];
         for (to, from) in bytes.iter_mut().zip(header.into_iter().chain(words.into_iter().flat_map(u32::to_be_bytes))) {

@@ -70,33 +70,41 @@ pub fn decode(bytes: &[u8], hop_limit: Option<u8>) -> Option<Message> {
     let kind = reader.u8()?;
     let code = reader.u8()?;
     let _checksum = reader.u16()?;
+
     let is_on_link = code == 0 && hop_limit == Some(u8::MAX);
     match kind {
         ECHO_REPLY if code == 0 => Some(Message::EchoReply { identifier: reader.u16()?, sequence: reader.u16()? }),
-        ROUTER_SOLICITATION if is_on_link => {
-            let _reserved = reader.take(4)?;
-            has_valid_options(reader.rest()).then_some(Message::RouterSolicitation)
-        }
-        ROUTER_ADVERTISEMENT if is_on_link => {
-            let _hop_limit = reader.u8()?;
-            let _flags = reader.u8()?;
-            let lifetime = Duration::from_secs(reader.u16()?.into());
-            let _reachable_and_retransmit = reader.take(8)?;
-            has_valid_options(reader.rest()).then_some(Message::RouterAdvertisement { lifetime })
-        }
-        NEIGHBOR_ADVERTISEMENT if is_on_link => {
-            let flags = reader.u8()?;
-            let _reserved = reader.take(3)?;
-            let target = Ipv6Addr::from(reader.array::<16>()?);
-            let mac = match reader.rest() {
-                [TARGET_MAC, 1, mac @ ..] => mac.first_chunk().copied().map(Mac),
-                _ => None,
-            };
-            let is_solicited = flags & SOLICITED != 0;
-            has_valid_options(reader.rest()).then_some(Message::NeighborAdvertisement { target, mac, is_solicited })
-        }
+        ROUTER_SOLICITATION if is_on_link => decode_router_solicitation(reader),
+        ROUTER_ADVERTISEMENT if is_on_link => decode_router_advertisement(reader),
+        NEIGHBOR_ADVERTISEMENT if is_on_link => decode_neighbor_advertisement(reader),
         _ => None,
     }
+}
+
+fn decode_router_solicitation(mut reader: Reader<'_>) -> Option<Message> {
+    let _reserved = reader.take(4)?;
+    has_valid_options(reader.rest()).then_some(Message::RouterSolicitation)
+}
+
+fn decode_router_advertisement(mut reader: Reader<'_>) -> Option<Message> {
+    let _hop_limit = reader.u8()?;
+    let _flags = reader.u8()?;
+    let lifetime = Duration::from_secs(reader.u16()?.into());
+    let _reachable_and_retransmit = reader.take(8)?;
+    has_valid_options(reader.rest()).then_some(Message::RouterAdvertisement { lifetime })
+}
+
+fn decode_neighbor_advertisement(mut reader: Reader<'_>) -> Option<Message> {
+    let flags = reader.u8()?;
+    let _reserved = reader.take(3)?;
+    let target = Ipv6Addr::from(reader.array::<16>()?);
+
+    let mac = match reader.rest() {
+        [TARGET_MAC, 1, mac @ ..] => mac.first_chunk().copied().map(Mac),
+        _ => None,
+    };
+    let is_solicited = flags & SOLICITED != 0;
+    has_valid_options(reader.rest()).then_some(Message::NeighborAdvertisement { target, mac, is_solicited })
 }
 
 /// Validates options (§4.6): each has a type and a nonzero length in units of 8 octets. The last may be truncated,
@@ -189,8 +197,8 @@ mod tests {
 
     #[test]
     fn sent_messages_have_the_standard_encoding() {
-        let silent = Message::RouterAdvertisement { lifetime: Duration::ZERO };
-        assert_eq!(decode(&router_advertisement(), Some(255)), Some(silent));
+        let no_default_router = Message::RouterAdvertisement { lifetime: Duration::ZERO };
+        assert_eq!(decode(&router_advertisement(), Some(255)), Some(no_default_router));
         assert_eq!(decode(&router_solicitation(), Some(255)), Some(Message::RouterSolicitation));
         let mut echo = echo_request(0x1234, 2);
         assert_eq!(decode(&echo, Some(64)), None);
@@ -204,9 +212,9 @@ mod tests {
         let mac = Mac([2, 0, 0, 0, 0, 7]);
         let bytes = neighbor_advertisement(target, mac);
         assert_eq!((bytes.len(), bytes[4]), (32, 0x20));
-        let said = |is_solicited, mac| Some(Message::NeighborAdvertisement { target, mac, is_solicited });
-        assert_eq!(decode(&bytes, Some(255)), said(false, Some(mac)));
-        assert_eq!(decode(&[&bytes[..4], &[0x60], &bytes[5..24]].concat(), Some(255)), said(true, None));
+        let advertisement_of = |is_solicited, mac| Some(Message::NeighborAdvertisement { target, mac, is_solicited });
+        assert_eq!(decode(&bytes, Some(255)), advertisement_of(false, Some(mac)));
+        assert_eq!(decode(&[&bytes[..4], &[0x60], &bytes[5..24]].concat(), Some(255)), advertisement_of(true, None));
         assert_eq!([decode(&bytes, Some(254)), decode(&bytes[..23], Some(255))], [None, None]);
         assert_eq!(neighbor_solicitation(target, mac)[8..24], target.octets());
         assert_eq!(solicited_node(target).to_string(), "ff02::1:ff12:3456");

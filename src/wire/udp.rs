@@ -120,12 +120,12 @@ fn octets(address: IpAddr) -> Vec<u8> {
 
 /// The Internet checksum (RFC 1071).
 fn checksum(bytes: &[u8]) -> u16 {
-    let word = |pair: &[u8]| match *pair {
-        [high, low] => u64::from(u16::from_be_bytes([high, low])),
-        [high] => u64::from(u16::from_be_bytes([high, 0])),
+    let words = bytes.chunks(2).map(|pair| match *pair {
+        [high, low] => u16::from_be_bytes([high, low]),
+        [high] => u16::from_be_bytes([high, 0]),
         _ => 0,
-    };
-    let mut sum: u64 = bytes.chunks(2).map(word).sum();
+    });
+    let mut sum: u64 = words.map(u64::from).sum();
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use vipcast::election::candidates::{Note, PERIOD, Table};
 use vipcast::election::record::Version;
 use vipcast::election::{Candidate, instance};
-use vipcast::vip::Fitness;
+use vipcast::vip::Fitness as NodeHealth;
 
 use crate::Defect;
 use crate::clock::Ms;
@@ -13,9 +13,9 @@ use crate::plan::{Fabric, NODES, millis};
 use crate::world::{Event, World, name};
 
 /// How long a node may be without sessions before it reports that.
-const BLIP: Ms = 1000;
+const SESSION_GRACE: Ms = 1000;
 /// How long a new process has to establish its first session.
-const GRACE: Ms = 10_000;
+const STARTUP_GRACE: Ms = 10_000;
 /// The delay before a failed write is retried.
 const RETRY_INTERVAL: Ms = 1000;
 
@@ -26,8 +26,8 @@ impl World {
         host.table = Table::new(host.clock.now(self.now), &name(node));
         let first_check = 1 + host.random.below(500);
         self.after(first_check, Event::CheckHealth { node, incarnation });
-        self.after(GRACE + 1, Event::CheckHealth { node, incarnation });
-        for end in [self.nodes[node].unfit_until, self.nodes[node].drained_until] {
+        self.after(STARTUP_GRACE + 1, Event::CheckHealth { node, incarnation });
+        for end in [self.nodes[node].unhealthy_until, self.nodes[node].drained_until] {
             self.at(end.max(self.now), Event::CheckHealth { node, incarnation });
         }
         self.after(first_check, Event::Publish { node, incarnation, again: true });
@@ -40,7 +40,7 @@ impl World {
         let incarnation = host.incarnation;
         host.session_changed_at = self.now;
         self.after(0, Event::CheckHealth { node, incarnation });
-        self.after(BLIP + 1, Event::CheckHealth { node, incarnation });
+        self.after(SESSION_GRACE + 1, Event::CheckHealth { node, incarnation });
     }
 
     pub(crate) fn check_health(&mut self, node: usize, incarnation: u32) {
@@ -50,23 +50,27 @@ impl World {
         if host.incarnation != incarnation || host.elector.is_none() {
             return;
         }
+
         let up = host.sessions.iter().any(|session| session.up.is_some());
         let is_connected = match self.scenario.fabric {
             Fabric::Lan => !is_cut,
-            _ => up || now <= host.session_changed_at + BLIP || now <= host.started + GRACE,
+            _ => up || now <= host.session_changed_at + SESSION_GRACE || now <= host.started + STARTUP_GRACE,
         };
-        let fitness = match (now < host.drained_until, now < host.unfit_until, is_connected) {
-            (_, true, _) => Fitness::Unfit,
-            (true, _, _) => Fitness::Drained,
-            (_, _, false) => Fitness::Unheard,
-            (false, false, true) => Fitness::Fit,
+        let health = if now < host.unhealthy_until {
+            NodeHealth::Unfit
+        } else if now < host.drained_until {
+            NodeHealth::Drained
+        } else if is_connected {
+            NodeHealth::Fit
+        } else {
+            NodeHealth::Unheard
         };
-        if host.fitness != fitness {
-            host.fitness = fitness;
-            self.note(|| format!("node-{node} is {fitness:?}"));
+        if host.health != health {
+            host.health = health;
+            self.note(|| format!("node-{node} is {health:?}"));
             // A drained leader skips the dwell time.
-            let skips_dwell = fitness == Fitness::Unfit && self.defect == Some(Defect::NoDwell);
-            let reported = if skips_dwell { Fitness::Drained } else { fitness };
+            let skips_dwell = health == NodeHealth::Unfit && self.defect == Some(Defect::NoDwell);
+            let reported = if skips_dwell { NodeHealth::Drained } else { health };
             self.with(node, incarnation, |elector, at| elector.set_fitness(at, reported));
             self.publish(node, incarnation, false);
             self.reconcile_soon(node);
@@ -79,6 +83,7 @@ impl World {
         if host.incarnation != incarnation || host.elector.is_none() {
             return;
         }
+
         let is_degraded = self.now < host.api.degraded_until && host.random.chance(host.api.lost * 2);
         let reached = self.now >= host.api.cut_until && !is_degraded && !self.scenario.denies_candidate_leases;
         if reached {
@@ -86,7 +91,7 @@ impl World {
             let renewed = Some(host.clock.wall(self.now));
             let reason = String::new();
             let version = Version::default();
-            let note = Note { candidate, fitness: host.fitness, reason, heard_by: 0, page: None, renewed, version };
+            let note = Note { candidate, fitness: host.health, reason, heard_by: 0, page: None, renewed, version };
             self.notes.insert(node, note.clone());
             for to in (0..NODES).filter(|&to| to != node) {
                 self.send_note(to, note.clone());
@@ -135,14 +140,14 @@ impl World {
         if host.incarnation != incarnation || host.elector.is_none() {
             return;
         }
+
         let now = host.clock.now(self.now);
         let others = host.table.others(now);
         let next = host.table.next_deadline(now);
         self.with(node, incarnation, |elector, at| elector.set_others(at, others));
-        if let Some(next) =
-            next.filter(|next| self.nodes[node].candidates_expire_at.is_none_or(|at| *next < at || at <= now))
-        {
-            let host = &mut self.nodes[node];
+        let Some(next) = next else { return };
+        let host = &mut self.nodes[node];
+        if host.candidates_expire_at.is_none_or(|at| next < at || at <= now) {
             host.candidates_expire_at = Some(next);
             let at = host.clock.when(next, self.now);
             self.at(at, Event::Candidates { node, incarnation });
@@ -172,7 +177,7 @@ impl World {
         let recover = if drained { 0 } else { 2000 };
         let from = self.now + notice;
         let until = self.now + duration.max(notice) + recover;
-        let end = if drained { &mut host.drained_until } else { &mut host.unfit_until };
+        let end = if drained { &mut host.drained_until } else { &mut host.unhealthy_until };
         *end = until.max(*end);
         self.at(from, Event::CheckHealth { node, incarnation });
         self.at(until, Event::CheckHealth { node, incarnation });
@@ -181,7 +186,7 @@ impl World {
     /// Makes the node unhealthy for exactly this long.
     pub(crate) fn fail_checks(&mut self, node: usize, duration: Ms) {
         let host = &mut self.nodes[node];
-        host.unfit_until = self.now + duration;
+        host.unhealthy_until = self.now + duration;
         let incarnation = host.incarnation;
         self.after(0, Event::CheckHealth { node, incarnation });
         self.after(duration, Event::CheckHealth { node, incarnation });

@@ -10,7 +10,7 @@ use vipcast::election::record::Record;
 use crate::clock::Ms;
 use crate::fabric::Reached;
 use crate::lan::Neighbor;
-use crate::node::{Announcement, Grant};
+use crate::node::Announcement;
 use crate::plan::{Fabric, FaultProfile, NODES, Scenario, millis};
 use crate::router::Route;
 use crate::speaker::GRACE;
@@ -158,7 +158,7 @@ impl World {
             }
             return;
         }
-        if host.grant.is_none_or(|grant| now >= grant.until) {
+        if host.entitlement.is_none_or(|entitlement| now >= entitlement.until) {
             self.violate(
                 Invariant::AdvertisedOnlyIfEntitled,
                 format!("node-{node} advertises in term {term} without an entitlement"),
@@ -171,6 +171,7 @@ impl World {
         if !self.scenario.standby || self.nodes[node].elector.is_none() {
             return;
         }
+
         let lease = &self.scenario.lease;
         let host = &mut self.nodes[node];
         let other = record.filter(|record| record.spec.holder().is_some_and(|holder| holder != name(node)));
@@ -178,16 +179,19 @@ impl World {
             host.seen_record = None;
             return;
         };
+
         let first = match host.seen_record.take() {
             Some((spec, first)) if spec == record.spec => first,
             _ => self.now,
         };
         host.seen_record = Some((record.spec.clone(), first));
+
         // A watch event may need confirmation by a read, and responses may be late or lost.
         let is_clear = self.checker.object_fault.is_none() && self.now >= host.api.degraded_until;
         if is_clear && self.now > first + MAX_WATCH_LAG + millis(lease.retry_period) * 2 {
             return;
         }
+
         let duration = record.spec.duration().unwrap_or_default().max(lease.duration) + lease.retry_period;
         let until = host.clock.now(self.now) + duration;
         host.standby_grant = Some(until);
@@ -231,17 +235,20 @@ impl World {
     fn check_deadlines(&mut self) {
         for node in 0..NODES {
             let host = &self.nodes[node];
-            let late = |grant: Grant| host.clock.now(self.now) >= grant.until + GRACE + ROUNDING;
-            let awake = self.now >= host.frozen_until + RESUME_TIME;
-            if host.leads() && awake && host.grant.is_none_or(late) {
+            let now = host.clock.now(self.now);
+            let is_awake = self.now >= host.frozen_until + RESUME_TIME;
+            let is_unentitled = host.entitlement.is_none_or(|entitlement| now >= entitlement.until + GRACE + ROUNDING);
+            let is_standby_over = host.standby_grant.is_none_or(|until| now >= until + GRACE + ROUNDING);
+            let leads_too_long = is_awake && host.leads() && is_unentitled;
+            let stands_by_too_long = is_awake && host.stands_by() && is_standby_over;
+
+            if leads_too_long {
                 self.violate(
                     Invariant::WithdrawnByDeadline,
                     format!("node-{node} still advertises after its entitlement expired"),
                 );
             }
-            let host = &self.nodes[node];
-            let late = |until| host.clock.now(self.now) >= until + GRACE + ROUNDING;
-            if host.stands_by() && awake && host.standby_grant.is_none_or(late) {
+            if stands_by_too_long {
                 self.violate(
                     Invariant::WithdrawnByDeadline,
                     format!("node-{node} advertises a standby route after its deadline"),
@@ -253,34 +260,40 @@ impl World {
     /// Whether the process cannot keep its deadline: it is frozen, or its clock has stopped since its last renewal.
     fn is_exempt(&self, node: usize) -> bool {
         let host = &self.nodes[node];
-        self.now < host.frozen_until + RESUME_TIME || host.grant.is_some_and(|grant| !host.clock.ran_since(grant.sent))
+        self.now < host.frozen_until + RESUME_TIME
+            || host.entitlement.is_some_and(|entitlement| !host.clock.ran_since(entitlement.sent))
     }
 
     fn check_single_advertiser(&mut self) {
-        let counts = |node: usize| self.nodes[node].leads() && !self.is_exempt(node) && !self.has_handed_over(node);
-        let announcers = || (0..NODES).filter(|&node| counts(node));
-        let count = announcers().count() + usize::from(self.kube_vip.announces);
+        let announcers = (0..NODES).filter(|&node| self.counts_as_advertiser(node));
+        let count = announcers.clone().count() + usize::from(self.kube_vip.announces);
         if count < 2 || self.is_after_object_fault() {
             return;
         }
-        let mut advertisers: Vec<usize> = announcers().collect();
+
+        let mut advertisers: Vec<usize> = announcers.collect();
         if self.kube_vip.announces {
             advertisers.push(NODES);
         }
         self.violate(Invariant::SingleAdvertiser, format!("several nodes advertise: {advertisers:?}"));
     }
 
+    fn counts_as_advertiser(&self, node: usize) -> bool {
+        self.nodes[node].leads() && !self.is_exempt(node) && !self.has_handed_over(node)
+    }
+
     /// In ARP mode the kernels count, whether or not their process runs. A stopped clock delays the address's expiry.
     fn check_single_binding(&mut self) {
-        let counts = |node: usize| {
-            let Neighbor { bound_by, entitled_at, .. } = self.nodes[node].lan;
-            let has_handed_over = self.checker.handed_over_by.contains(&(node, bound_by));
-            self.has_address(node) && !has_handed_over && self.nodes[node].clock.ran_since(entitled_at)
-        };
-        let owners: Vec<usize> = (0..NODES).filter(|&node| counts(node)).collect();
+        let owners: Vec<usize> = (0..NODES).filter(|&node| self.counts_as_owner(node)).collect();
         if owners.len() > 1 && !self.is_after_object_fault() {
             self.violate(Invariant::SingleBinding, format!("dual ownership: {owners:?}"));
         }
+    }
+
+    fn counts_as_owner(&self, node: usize) -> bool {
+        let Neighbor { bound_by, entitled_at, .. } = self.nodes[node].lan;
+        let has_handed_over = self.checker.handed_over_by.contains(&(node, bound_by));
+        self.has_address(node) && !has_handed_over && self.nodes[node].clock.ran_since(entitled_at)
     }
 
     /// Whether the record shows that this process has handed the lease over.
@@ -313,10 +326,14 @@ impl World {
         for index in 0..self.routers.len() {
             let router = &self.routers[index];
             let is_newest = |route: &Route| route.node == newest && route.term == term && !route.standby;
-            let best = router.best.and_then(|best| router.route(best)).filter(|best| !is_newest(best));
+            let Some(best) = router.best.and_then(|best| router.route(best)) else { continue };
+            if is_newest(&best) {
+                continue;
+            }
+
             let direct = router.route(newest).filter(is_newest);
-            let relayed = || (0..router.neighbors.len()).find_map(|slot| router.route(slot).filter(is_newest));
-            let (Some(best), Some(received)) = (best, direct.or_else(relayed)) else { continue };
+            let mut all_routes = (0..router.neighbors.len()).filter_map(|slot| router.route(slot));
+            let Some(received) = direct.or_else(|| all_routes.find(is_newest)) else { continue };
             if self.is_fenced(&received, direct.is_some(), &best) {
                 let description =
                     format!("router {index} has a route from node {newest} in term {term}, but forwards to {best:?}");
@@ -335,14 +352,25 @@ impl World {
         let one_as = self.scenario.asn(newest.node) == self.scenario.asn(best.node);
         let has_lengths = self.scenario.step.is_some() || self.scenario.has_mixed_as;
         let faultless = self.checker.knows_terms();
-        match (newest.node, best.node) {
-            (_, _) if best.standby => true,
-            (NODES, _) => direct && one_as && !internal,
-            (_, NODES) => direct && internal,
-            (_, other) if has_lengths && newest.hops > FULL_PREPEND && self.was_suspended(other) => false,
-            (_, _) if self.is_path_fenced(newest.node, newest.term) => true,
-            (_, _) => direct && one_as && (faultless || (best.term < newest.term && !has_lengths)),
+        if best.standby {
+            return true;
         }
+        if newest.node == NODES {
+            return direct && one_as && !internal;
+        }
+
+        if best.node == NODES {
+            return direct && internal;
+        }
+        if has_lengths && newest.hops > FULL_PREPEND && self.was_suspended(best.node) {
+            return false;
+        }
+        if self.is_path_fenced(newest.node, newest.term) {
+            return true;
+        }
+        let compares_med = direct && one_as;
+        let is_older = best.term < newest.term && !has_lengths;
+        compares_med && (faultless || is_older)
     }
 
     /// Whether the node's clock has stopped, or its process was frozen, while routers may still have its routes.
@@ -361,6 +389,7 @@ impl World {
         let Some((newest, _)) = self.checker.newest else {
             return self.violate(Invariant::Converges, "the lease has no holder".to_owned());
         };
+
         let holds = match newest {
             NODES => self.kube_vip.candidate.leads(self.now),
             node => matches!(self.leadership(node), Leadership::Held { .. }),
@@ -381,15 +410,16 @@ impl World {
         let lost = (0..self.scenario.fabric.places()).find(|&router| self.probe(router) == Reached::Nowhere);
         // If the routes of two leaves tie at the spine, a leaf that loses its own route has none until the spine
         // reacts.
-        let fenced = |(newest, term)| self.is_path_fenced(newest, term);
-        let tied = self.scenario.fabric == Fabric::LeafSpine && !self.checker.newest.is_some_and(fenced);
-        match (lost, self.checker.served && !tied) {
-            (Some(router), true) => {
+        let is_fenced = self.checker.newest.is_some_and(|(newest, term)| self.is_path_fenced(newest, term));
+        let tied = self.scenario.fabric == Fabric::LeafSpine && !is_fenced;
+        match lost {
+            Some(router) if self.checker.served && !tied => {
                 self.violate(Invariant::Lossless, format!("router {router} does not forward to an owner of the VIP"));
             }
-            (Some(_), false) => {}
-            (None, _) => self.checker.served = true,
+            Some(_) => {}
+            None => self.checker.served = true,
         }
+
         let late = self.checker.acknowledged.is_some_and(|at| self.now > at + OVERLAP);
         if let Some(node) = (0..NODES).find(|&node| late && self.has_handed_over(node) && self.nodes[node].leads()) {
             self.violate(Invariant::Lossless, format!("node-{node} still advertises after its successor took over"));

@@ -32,6 +32,7 @@ impl GoCandidate {
         if self.observed.as_ref().map(|(spec, _)| spec) != Some(&raw) {
             self.observed = Some((raw, now));
         }
+
         let since = self.observed.as_ref().map_or(now, |(_, at)| *at);
         let wait = object.spec.duration().map_or(duration, |d| Ms::try_from(d.as_millis()).unwrap_or(Ms::MAX));
         let holder = object.spec.holder();
@@ -47,7 +48,9 @@ impl GoCandidate {
 
     /// Applies the response to a write.
     pub(crate) fn wrote(&mut self, now: Ms, response: &Response, renew_deadline: Ms) {
-        if let (Response::Wrote(Ok(record)), Some(sent)) = (response, self.wrote_at) {
+        if let Response::Wrote(Ok(record)) = response
+            && let Some(sent) = self.wrote_at
+        {
             self.observed = Some((truncate(record.spec.clone()), now));
             self.leads_until = sent + renew_deadline;
         }

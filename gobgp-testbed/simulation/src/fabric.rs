@@ -18,7 +18,9 @@ use crate::world::{Event, NODES_AS, World};
 /// The number of KEEPALIVEs per hold time.
 const KEEPALIVES: Ms = 3;
 /// How long a router takes to restart.
-const RESTART: Ms = 1000;
+const RESTART_TIME: Ms = 1000;
+/// What routers assign to a route from another AS.
+const DEFAULT_LOCAL_PREF: u32 = 100;
 
 /// The destination of a packet to the VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,14 +48,14 @@ fn as_advertised(node: usize, asn: u32, internal: bool, announcement: Announceme
     let at = Instant::from_boot(Duration::ZERO);
     let mut routes = AdjOut::new(profile);
     routes.want(at, &[(VIP.network(), wanted)].into());
+
     let Update::Announce(update) = routes.poll(at)?.update else { return None };
     Some(Route {
         node,
         term,
         standby,
         med: update.med,
-        // The default for routes from another AS.
-        local_pref: update.local_pref.unwrap_or(100),
+        local_pref: update.local_pref.unwrap_or(DEFAULT_LOCAL_PREF),
         hops: u32::try_from(update.as_path.len()).unwrap_or(u32::MAX),
         neighbor_as: asn,
         passed: 0,
@@ -75,18 +77,22 @@ impl World {
         if host.sessions[router].up.is_some() {
             return;
         }
+
         let peer = &self.routers[router];
         let refused = peer.implementation.refuses_second && peer.neighbors[node].session.is_some();
         if self.cut(node) || refused {
             return self.reconnect(node, router);
         }
+
         self.sessions += 1;
         let number = self.sessions;
         self.nodes[node].sessions[router] = Session { up: Some(number), ..Session::default() };
+
         let neighbor = &mut self.routers[router].neighbors[node];
         neighbor.session = Some(number);
         neighbor.silent = false;
         neighbor.watch += 1;
+
         self.note(|| format!("node-{node} and router {router}: Established"));
         self.take_route(router, node, None);
         self.update_liveness(node);
@@ -157,6 +163,7 @@ impl World {
         if self.routers[router].neighbors[node].session != Some(session) {
             return;
         }
+
         let asn = self.scenario.asn(node);
         let internal = self.routers[router].asn == NODES_AS;
         let route = announcement.and_then(|announcement| as_advertised(node, asn, internal, announcement));
@@ -172,7 +179,7 @@ impl World {
             term: 0,
             standby: false,
             med: None,
-            local_pref: 100,
+            local_pref: DEFAULT_LOCAL_PREF,
             hops,
             neighbor_as: NODES_AS,
             passed: 0,
@@ -215,7 +222,7 @@ impl World {
         let best = if learned_there { None } else { sender.best.and_then(|slot| sender.route(slot)) };
         let route = best.map(|best| Route {
             med: None,
-            local_pref: 100,
+            local_pref: DEFAULT_LOCAL_PREF,
             hops: best.hops + 1,
             neighbor_as: sender.asn,
             passed: best.passed | 1 << from,
@@ -295,16 +302,17 @@ impl World {
                 self.after(self.scenario.hold, Event::NodeHoldTimer { node, router, session });
             }
         }
+
         if self.routers[router].route(NODES).is_some() {
             self.kube_vip_route(router, false);
-            self.after(RESTART, Event::KubeVipRoute { router, announced: true });
+            self.after(RESTART_TIME, Event::KubeVipRoute { router, announced: true });
         }
         for other in 0..self.routers.len() {
             if self.scenario.fabric.joined(router, other) {
                 self.take_route(router, NODES + 1 + other, None);
                 self.take_route(other, NODES + 1 + router, None);
-                self.propagate_to(other, router, RESTART);
-                self.propagate_to(router, other, RESTART);
+                self.propagate_to(other, router, RESTART_TIME);
+                self.propagate_to(router, other, RESTART_TIME);
             }
         }
     }
@@ -314,6 +322,7 @@ impl World {
         if self.scenario.fabric == Fabric::Lan {
             return self.arp_target();
         }
+
         let mut at = router;
         for _ in 0..=self.routers.len() {
             match self.routers[at].best {

@@ -12,6 +12,7 @@ impl World {
             self.kube_vip.api.cut_until = self.now + fault.kind.duration();
             return;
         }
+
         for node in 0..NODES {
             let is_target = match fault.target {
                 FaultTarget::Node(this) => this == node,
@@ -143,6 +144,7 @@ impl World {
         host.uplink_cut_until = host.uplink_cut_until.max(self.now + duration);
         self.update_liveness(node);
         self.after(duration, Event::UpdateLiveness { node });
+
         let detection_time = self.scenario.bfd.unwrap_or(self.scenario.hold);
         for router in 0..self.routers.len() {
             if let Some(session) = self.nodes[node].sessions[router].up

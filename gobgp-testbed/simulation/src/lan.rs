@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use vipcast::election::elector::Elector;
 use vipcast::time::{Instant, LATE, Until, lifetime};
-use vipcast::vip::{self, Lifetimes, VipSet, Wish};
+use vipcast::vip::{self, Lifetimes, VipSet, Wish as DesiredVip};
 
 use crate::Defect;
 use crate::clock::Ms;
@@ -64,16 +64,19 @@ impl World {
             host.bound = true;
             return;
         }
+
         let now = host.clock.now(self.now);
         let until = until.map_or(Until::Forever, Until::At);
         let Some(seconds) = lifetime(until, now) else { return };
         let late = Duration::from_millis(host.random.below(millis(LATE)).unsigned_abs());
         let end = now + Duration::from_secs(seconds.into()) + late;
+
         host.lan.lifetimes.tell(VIP, until, now);
         host.bound = true;
         host.lan.expires = Some(end);
         host.lan.bound_by = host.incarnation;
-        host.lan.entitled_at = host.grant.map_or(self.now, |grant| grant.sent);
+        host.lan.entitled_at = host.entitlement.map_or(self.now, |entitlement| entitlement.sent);
+
         let at = host.clock.when(end, self.now) + 1;
         self.at(at, Event::Check);
     }
@@ -81,7 +84,9 @@ impl World {
     /// Returns `target`, unless the node has yielded the address to its successor.
     pub(crate) fn unless_yielded(&mut self, node: usize, target: Target) -> Target {
         let host = &mut self.nodes[node];
-        host.lan.has_yielded &= host.elector.as_ref().is_some_and(Elector::is_ending);
+        if !host.elector.as_ref().is_some_and(Elector::is_ending) {
+            host.lan.has_yielded = false;
+        }
         if host.lan.has_yielded { None } else { target }
     }
 
@@ -95,8 +100,9 @@ impl World {
             self.nodes[node].lan.announcement = None;
             return None;
         };
+
         let renewal = vip::Announcement::new(until.map_or(Until::Forever, Until::At));
-        let wanted = VipSet::from([(VIP, Wish::Announce(renewal))]);
+        let wanted = VipSet::from([(VIP, DesiredVip::Announce(renewal))]);
         let now = self.nodes[node].clock.now(self.now);
         if !self.nodes[node].lan.lifetimes.due(&wanted, now).is_empty() {
             self.hold(node, until);
@@ -115,6 +121,7 @@ impl World {
         if host.incarnation != incarnation || self.now < host.lan.next_garp_at {
             return;
         }
+
         let Some((announcement, until)) = host.lan.announcement else { return };
         let is_ending = host.elector.as_ref().is_some_and(Elector::is_ending);
         // The entitlement may have ended during a pause, and the successor must be the last to announce.
@@ -127,6 +134,7 @@ impl World {
         if self.cut(node) {
             return;
         }
+
         self.note(|| format!("node-{node} sends gratuitous ARP, term {}", announcement.term));
         self.check_advertisement(node, announcement);
         self.after(delay, Event::ArpCacheUpdate { to: node });

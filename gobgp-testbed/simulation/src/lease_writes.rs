@@ -7,7 +7,7 @@ use vipcast::election::record::{OFFER, Record};
 use crate::checker::{Invariant, ROUNDING, Term};
 use crate::clock::Ms;
 use crate::members::is_forgotten;
-use crate::node::Grant;
+use crate::node::Entitlement;
 use crate::plan::{FaultProfile, FaultTarget, NODES, millis};
 use crate::speaker::GRACE;
 use crate::world::{Caller, Event, World, name};
@@ -29,6 +29,7 @@ impl World {
             self.note(|| format!("lease record: holder {holder:?}, term {}", object.term().unwrap_or(0)));
             self.check_takeover(from, before, &object);
         }
+
         if before.map(|before| &before.spec) != Some(&object.spec) {
             // Members may complete a write long after it was requested.
             let at = if self.scenario.members { from.sent } else { self.now };
@@ -51,13 +52,15 @@ impl World {
         self.checker.terms += usize::from(this != highest);
         self.checker.highest = highest.max(this);
         self.checker.handed_over_by.retain(|handed_over_by| *handed_over_by != (from.node, from.incarnation));
+
         // The longest entitlement, however late the response is. Other nodes wait longer.
         let lease = &self.scenario.lease;
         let until = from.sent_local + lease.entitlement(lease.duration);
         let host = &mut self.nodes[from.node];
         host.seen_record = None;
-        if host.incarnation == from.incarnation && host.grant.is_none_or(|grant| grant.until < until) {
-            host.grant = Some(Grant { until, sent: from.sent });
+        if host.incarnation == from.incarnation && host.entitlement.is_none_or(|entitlement| entitlement.until < until)
+        {
+            host.entitlement = Some(Entitlement { until, sent: from.sent });
             // There may be no other event at that time.
             let end = host.clock.when(until + GRACE + ROUNDING, self.now) + 1;
             self.at(end, Event::Check);
@@ -72,6 +75,7 @@ impl World {
         if object.spec.holder().is_none() || from.node == NODES && was == name(NODES) {
             return;
         }
+
         // No node could still rely on a record that the members have lost. The other invariants show that.
         if self.checker.is_forgotten && is_forgotten(before, object) {
             return;
@@ -85,6 +89,7 @@ impl World {
             self.checker.handed_over_by.extend(handed_over_by);
             return self.note(|| format!("{was} has handed over"));
         }
+
         let resolution = if from.node == NODES { CLIENT_GO_RESOLUTION } else { 0 };
         let waited = self.scenario.duration() * (1000 - MAX_DRIFT_PER_MILLE) / 1000 - resolution;
         let waited_out = self.now - self.checker.changed >= waited;
@@ -93,6 +98,7 @@ impl World {
             self.checker.object_fault = Some(self.now);
             return;
         }
+
         let resumes = from.node < NODES && was == name(from.node) && !before.is_resumed();
         let follows_object_fault =
             self.checker.object_fault.is_some_and(|fault| self.now <= fault + self.scenario.duration());

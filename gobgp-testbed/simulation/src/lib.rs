@@ -51,7 +51,7 @@ pub use checker::{Invariant, Violation};
 pub use plan::FaultProfile;
 use plan::Scenario;
 pub use requests::as_if_offered;
-use world::World;
+use world::{Tracing, World};
 
 /// A deliberate defect, which the checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,21 +101,24 @@ impl FromStr for Defect {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        if let Some((_, defect)) = Self::ALL.into_iter().find(|(name, _)| *name == text) {
+            return Ok(defect);
+        }
         let known = Self::ALL.map(|(name, _)| name);
-        let violation = Self::ALL.into_iter().find(|(name, _)| *name == text);
-        violation
-            .map(|(_, defect)| defect)
-            .ok_or_else(|| format!("invalid value '{text}'; expected one of {}", known.join(", ")))
+        Err(format!("invalid value '{text}'; expected one of {}", known.join(", ")))
     }
 }
 
 /// The kinds of faults that this seed injects.
 #[must_use]
 pub const fn fault_profile(seed: u64) -> FaultProfile {
-    match (seed % 16, seed % 128) {
-        (_, 127) => FaultProfile::Flapping,
-        (0..10, _) => FaultProfile::Network,
-        (10..15, _) => FaultProfile::Object,
+    // A flapping run simulates ten minutes, so few seeds get one.
+    if seed % 128 == 127 {
+        return FaultProfile::Flapping;
+    }
+    match seed % 16 {
+        0..10 => FaultProfile::Network,
+        10..15 => FaultProfile::Object,
         _ => FaultProfile::Planned,
     }
 }
@@ -126,7 +129,8 @@ pub const fn fault_profile(seed: u64) -> FaultProfile {
 /// The first violation.
 pub fn run_seed(seed: u64, defect: Option<Defect>) -> Result<u64, Violation> {
     let scenario = Scenario::of(seed, fault_profile(seed));
-    World::new(seed, &scenario, &plan::faults(seed, &scenario), defect, false).run()
+    let plan = plan::faults(seed, &scenario);
+    World::new(seed, &scenario, &plan, defect, Tracing::Off).run()
 }
 
 /// The event trace of a seed.
@@ -134,7 +138,7 @@ pub fn run_seed(seed: u64, defect: Option<Defect>) -> Result<u64, Violation> {
 pub fn trace(seed: u64) -> String {
     let scenario = Scenario::of(seed, fault_profile(seed));
     let plan = plan::faults(seed, &scenario);
-    let mut world = World::new(seed, &scenario, &plan, None, true);
+    let mut world = World::new(seed, &scenario, &plan, None, Tracing::On);
     let outcome = match world.run() {
         Ok(events) => format!("{events} events: all invariants held"),
         Err(violation) => violation.to_string(),
@@ -147,10 +151,12 @@ pub fn trace(seed: u64) -> String {
 pub fn explain(seed: u64, defect: Option<Defect>) -> Option<String> {
     let scenario = Scenario::of(seed, fault_profile(seed));
     let all = plan::faults(seed, &scenario);
-    let violation = World::new(seed, &scenario, &all, defect, false).run().err()?;
+    let violation = World::new(seed, &scenario, &all, defect, Tracing::Off).run().err()?;
     let (minimal, violation) = shrink::shrink(seed, &scenario, &all, defect, violation);
-    let mut world = World::new(seed, &scenario, &minimal, defect, true);
+
+    let mut world = World::new(seed, &scenario, &minimal, defect, Tracing::On);
     let _ = world.run();
+
     let mut text =
         format!("seed {seed}: {violation}\n{scenario:?}\n{} of {} faults reproduce it:\n", minimal.len(), all.len());
     for fault in &minimal {

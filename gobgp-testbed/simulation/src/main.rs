@@ -80,36 +80,44 @@ fn range(text: &str) -> Result<Range<u64>, String> {
 
 /// The number of events, or the lowest seed that fails.
 fn first_failure(seeds: &Range<u64>, defect: Option<Defect>) -> Result<u64, u64> {
-    let next = AtomicU64::new(seeds.start);
-    let failed = AtomicU64::new(u64::MAX);
-    let events = AtomicU64::new(0);
-    let work = || {
-        loop {
-            let first = next.fetch_add(BATCH, Ordering::Relaxed);
-            if first >= seeds.end || first > failed.load(Ordering::Relaxed) {
-                return;
-            }
-            for seed in first..seeds.end.min(first + BATCH) {
-                match run_seed(seed, defect) {
-                    Ok(count) => {
-                        events.fetch_add(count, Ordering::Relaxed);
-                    }
-                    Err(_) => {
-                        failed.fetch_min(seed, Ordering::Relaxed);
-                        break;
-                    }
-                }
-            }
-        }
-    };
+    let search =
+        Search { next: AtomicU64::new(seeds.start), failed: AtomicU64::new(u64::MAX), events: AtomicU64::new(0) };
     let threads = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
         for _ in 0..threads {
-            scope.spawn(work);
+            scope.spawn(|| search.run_batches(seeds.end, defect));
         }
     });
-    match failed.into_inner() {
-        u64::MAX => Ok(events.into_inner()),
+    match search.failed.into_inner() {
+        u64::MAX => Ok(search.events.into_inner()),
         seed => Err(seed),
+    }
+}
+
+/// The progress of a search for a failing seed, shared by its threads.
+struct Search {
+    /// The first seed of the next batch.
+    next: AtomicU64,
+    /// The lowest seed that has failed, or `u64::MAX`.
+    failed: AtomicU64,
+    events: AtomicU64,
+}
+
+impl Search {
+    /// Runs batches until the seeds reach `end` or one that has failed.
+    fn run_batches(&self, end: u64, defect: Option<Defect>) {
+        loop {
+            let first = self.next.fetch_add(BATCH, Ordering::Relaxed);
+            if first >= end || first > self.failed.load(Ordering::Relaxed) {
+                return;
+            }
+            for seed in first..end.min(first + BATCH) {
+                let Ok(count) = run_seed(seed, defect) else {
+                    self.failed.fetch_min(seed, Ordering::Relaxed);
+                    break;
+                };
+                self.events.fetch_add(count, Ordering::Relaxed);
+            }
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use vipcast::election::elector::WriteError;
 use vipcast::election::record::{Record, Version};
 use vipcast::paxos::opening::{Greeting, State, founders};
-use vipcast::paxos::{Acceptor, Ballot, Numbered, Proposer, Reply, Request as PaxosRequest, Step, Wish};
+use vipcast::paxos::{Acceptor, Ballot, Numbered, Proposer, Reply, Request as PaxosRequest, Step, Wish as Operation};
 use vipcast::time::Instant;
 
 use crate::Defect;
@@ -24,6 +24,7 @@ const ATTEMPT_TIMEOUT: Ms = 1000;
 const LEARN_TIMEOUT: Ms = 200;
 /// The delay before a failed list is retried.
 const RETRY_INTERVAL: Ms = 1000;
+const MAJORITY: usize = NODES / 2 + 1;
 
 /// A process's state as a member.
 #[derive(Debug)]
@@ -70,7 +71,7 @@ impl Member {
 #[derive(Debug)]
 struct Proposal {
     purpose: Purpose,
-    wish: Wish<Record>,
+    operation: Operation<Record>,
     until: Instant,
     /// The number of the current request. Replies to earlier ones are ignored.
     request_number: u32,
@@ -169,6 +170,7 @@ impl World {
         if from == to {
             return self.schedule_member_event(to, 0, event);
         }
+
         let now = self.now;
         let sender = self.nodes[from].api;
         let receiver = self.nodes[to].api;
@@ -193,7 +195,7 @@ impl World {
             MemberEvent::Reply(to, reply) => self.count_reply(to, reply),
             MemberEvent::Learn(ballot, value) => self.learn(node, ballot, value),
             MemberEvent::LearnTimeout(ballot, value) if self.nodes[node].member.learned < ballot => {
-                self.propose(node, Purpose::Finish(ballot, value), Wish::Read, LEARN_TIMEOUT * 10);
+                self.propose(node, Purpose::Finish(ballot, value), Operation::Read, LEARN_TIMEOUT * 10);
             }
             MemberEvent::LearnTimeout(..) => {}
             MemberEvent::Attempt(proposal, request_number) => self.attempt(node, proposal, request_number),
@@ -203,23 +205,21 @@ impl World {
 
     /// Starts to vote, or schedules another check.
     fn check_founders(&mut self, node: usize) {
-        let greeting = |host: &crate::node::Node, node| Greeting {
-            process: process(node, host.incarnation),
-            state: host.member.state.clone(),
-            leads: false,
-        };
-        let answers = |other: &usize| {
-            let host = &self.nodes[*other];
-            *other != node && host.runs(self.now) && self.now >= host.api.cut_until
-        };
+        let mut others = Vec::new();
         let is_cut = self.now < self.nodes[node].api.cut_until;
-        let others = (0..NODES).filter(|other| !is_cut && answers(other));
-        let others: Vec<Greeting> = others.map(|other| greeting(&self.nodes[other], other)).collect();
-        let own = greeting(&self.nodes[node], node);
+        for (other, host) in self.nodes.iter().enumerate() {
+            let answers = host.runs(self.now) && self.now >= host.api.cut_until;
+            if other != node && answers && !is_cut {
+                others.push(self.greeting(other));
+            }
+        }
+
+        let own = self.greeting(node);
         let mut all = founders(&own, &others, NODES);
         if let Some(all) = &mut all {
             all.sort_unstable();
         }
+
         let host = &mut self.nodes[node];
         let is_sure = all.is_some() && all == host.member.founders;
         if is_sure || host.clock.now(self.now) >= host.member.opens {
@@ -231,32 +231,38 @@ impl World {
         self.schedule_member_event(node, GREETING_INTERVAL, MemberEvent::CheckFounders);
     }
 
+    fn greeting(&self, node: usize) -> Greeting {
+        let host = &self.nodes[node];
+        Greeting { process: process(node, host.incarnation), state: host.member.state.clone(), leads: false }
+    }
+
     /// Proposes the elector's request.
     pub(crate) fn send_to_members(&mut self, from: Caller, request: Request) {
+        let operation = match &request {
+            Request::Get => Operation::Read,
+            Request::Create(record) => self.replacement(from, record, None),
+            Request::Update(record) => self.replacement(from, record, record.version.0.parse().ok()),
+        };
+        self.propose(from.node, Purpose::Election(from, request), operation, self.scenario.renew_deadline());
+    }
+
+    /// The operation that writes `record` over the value with the number `over`.
+    fn replacement(&mut self, from: Caller, record: &Record, over: Option<u64>) -> Operation<Record> {
         let wall = u64::try_from(self.nodes[from.node].clock.wall(self.now).0).unwrap_or(0);
-        let mut numbered = |record: &Record, over: Option<u64>| {
-            let number = over.map_or(wall, |over| wall.max(over + 1));
-            self.ballots.authors.insert((number, author(record)), from);
-            let uid = if over.is_none() { number.to_string() } else { record.uid.clone() };
-            Wish::Replace(
-                over,
-                Numbered { number, value: Record { version: Version::default(), uid, ..record.clone() } },
-            )
-        };
-        let wish = match &request {
-            Request::Get => Wish::Read,
-            Request::Create(record) => numbered(record, None),
-            Request::Update(record) => numbered(record, record.version.0.parse().ok()),
-        };
-        self.propose(from.node, Purpose::Election(from, request), wish, self.scenario.renew_deadline());
+        let number = over.map_or(wall, |over| wall.max(over + 1));
+        self.ballots.authors.insert((number, author(record)), from);
+
+        let uid = if over.is_none() { number.to_string() } else { record.uid.clone() };
+        let value = Record { version: Version::default(), uid, ..record.clone() };
+        Operation::Replace(over, Numbered { number, value })
     }
 
     /// Reads the value with which a watch begins.
     pub(crate) fn list_of_members(&mut self, node: usize) {
-        self.propose(node, Purpose::List, Wish::Read, self.scenario.renew_deadline());
+        self.propose(node, Purpose::List, Operation::Read, self.scenario.renew_deadline());
     }
 
-    fn propose(&mut self, node: usize, purpose: Purpose, wish: Wish<Record>, limit: Ms) {
+    fn propose(&mut self, node: usize, purpose: Purpose, operation: Operation<Record>, limit: Ms) {
         let host = &mut self.nodes[node];
         let until = host.clock.now(self.now) + Duration::from_millis(u64::try_from(limit).unwrap_or(0));
         host.member.last += 1;
@@ -264,7 +270,7 @@ impl World {
         let request_number = 0;
         let ballot = Ballot::default();
         let proposer = None;
-        let proposal = Proposal { purpose, wish, until, request_number, ballot, proposer, is_write: false };
+        let proposal = Proposal { purpose, operation, until, request_number, ballot, proposer, is_write: false };
         host.member.proposals.insert(number, proposal);
         self.attempt(node, number, 0);
     }
@@ -274,6 +280,7 @@ impl World {
         let host = &mut self.nodes[node];
         let now = host.clock.now(self.now);
         let wall = u64::try_from(host.clock.wall(self.now).0).unwrap_or(0);
+
         let Some(proposal) = host.member.proposals.get_mut(&number) else { return };
         if proposal.request_number != request_number {
             return;
@@ -285,9 +292,10 @@ impl World {
             }
             return;
         }
+
         host.member.round = host.member.round.max(wall) + 1;
         proposal.ballot = Ballot { round: host.member.round, by: process(node, host.incarnation) };
-        let (proposer, first) = Proposer::new(NODES, proposal.ballot, proposal.wish.clone());
+        let (proposer, first) = Proposer::new(NODES, proposal.ballot, proposal.operation.clone());
         proposal.proposer = Some(proposer);
         self.broadcast_request(node, number, first);
     }
@@ -317,7 +325,9 @@ impl World {
             return;
         }
         let reply = member.acceptor.answer(request.clone());
-        if let (PaxosRequest::Accept(ballot, value), Reply::Accepted) = (request, &reply) {
+        if matches!(reply, Reply::Accepted)
+            && let PaxosRequest::Accept(ballot, value) = request
+        {
             self.schedule_member_event(node, LEARN_TIMEOUT, MemberEvent::LearnTimeout(ballot, value.clone()));
             self.accepted(ballot, value);
         }
@@ -368,8 +378,8 @@ impl World {
         value: Option<Option<Numbered<Record>>>,
     ) {
         let Some(Proposal { purpose, .. }) = self.nodes[node].member.proposals.remove(&proposal) else { return };
-        match (purpose, value) {
-            (Purpose::Election(from, request), value) => {
+        match purpose {
+            Purpose::Election(from, request) => {
                 let record = value.map(|value| value.map(presented));
                 let response = match (request, record) {
                     (Request::Get, record) => Response::Got(record.flatten()),
@@ -379,14 +389,14 @@ impl World {
                 };
                 self.deliver_response(from, response);
             }
-            (Purpose::List, value) => {
+            Purpose::List => {
                 let record = value.flatten().map(presented);
                 let version = record.as_ref().map_or_else(|| Version("0".to_owned()), |record| record.version.clone());
                 self.see(node, incarnation, version, record);
             }
-            (Purpose::Finish(ballot, value), now) => {
-                if now.flatten().as_ref() == Some(&value) {
-                    self.broadcast_value(node, ballot, &value);
+            Purpose::Finish(ballot, accepted) => {
+                if value.flatten().as_ref() == Some(&accepted) {
+                    self.broadcast_value(node, ballot, &accepted);
                 }
             }
         }
@@ -412,11 +422,12 @@ impl World {
 
     /// Counts one acceptance. With a majority, the value is the Lease.
     fn accepted(&mut self, ballot: Ballot, value: Numbered<Record>) {
-        let count_reply = self.ballots.accepted.entry(ballot).or_default();
-        *count_reply += 1;
-        if *count_reply != NODES / 2 + 1 || ballot < self.ballots.highest {
+        let votes = self.ballots.accepted.entry(ballot).or_default();
+        *votes += 1;
+        if *votes != MAJORITY || ballot < self.ballots.highest {
             return;
         }
+
         self.ballots.highest = ballot;
         let number = value.number;
         let record = presented(value);
@@ -424,7 +435,9 @@ impl World {
         let author = self.ballots.authors.get(&(number, author(&record))).copied();
         if is_new && let Some(author) = author {
             let before = self.api.object.replace(record.clone());
-            self.checker.is_forgotten |= before.as_ref().is_some_and(|before| is_forgotten(before, &record));
+            if before.as_ref().is_some_and(|before| is_forgotten(before, &record)) {
+                self.checker.is_forgotten = true;
+            }
             self.written(author, before.as_ref());
             self.update_newest();
         }

@@ -7,7 +7,7 @@ use vipcast::election::candidates::Table;
 use vipcast::election::elector::Elector;
 use vipcast::election::record::Spec;
 use vipcast::time::Instant;
-use vipcast::vip::{Fitness, Preference};
+use vipcast::vip::{Fitness as NodeHealth, Preference};
 
 use crate::client_go::GoCandidate;
 use crate::clock::{Clock, Ms};
@@ -67,7 +67,7 @@ pub(crate) enum Leaving {
 
 /// A process's entitlement, derived from the API's history without the elector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Grant {
+pub(crate) struct Entitlement {
     /// On the node's clock.
     pub until: Instant,
     /// When the write was sent.
@@ -88,11 +88,11 @@ pub(crate) struct Node {
     /// The delay between the end of a graceful shutdown and the next process.
     pub restart_after: Ms,
 
-    pub fitness: Fitness,
+    pub health: NodeHealth,
     pub started: Ms,
     /// When a session was last established or closed.
     pub session_changed_at: Ms,
-    pub unfit_until: Ms,
+    pub unhealthy_until: Ms,
     pub drained_until: Ms,
     /// The other candidates.
     pub table: Table,
@@ -128,7 +128,7 @@ pub(crate) struct Node {
     pub sessions: Vec<Session>,
     pub next_reconcile_at: Option<Ms>,
     pub watchdog_at: Option<Ms>,
-    pub grant: Option<Grant>,
+    pub entitlement: Option<Entitlement>,
     /// The deadline of a standby route. `seen_record` is the record behind it, with the time of its first arrival.
     pub standby_grant: Option<Instant>,
     pub seen_record: Option<(Spec, Ms)>,
@@ -157,10 +157,10 @@ impl Node {
             hung_until: 0,
             leaving: Leaving::No,
             restart_after: 0,
-            fitness: Fitness::Unknown,
+            health: NodeHealth::Unknown,
             started: 0,
             session_changed_at: 0,
-            unfit_until: 0,
+            unhealthy_until: 0,
             drained_until: 0,
             table: Table::new(Instant::from_boot(Duration::ZERO), ""),
             candidate_watch_until: 0,
@@ -185,7 +185,7 @@ impl Node {
             sessions: vec![Session::default(); routers],
             next_reconcile_at: None,
             watchdog_at: None,
-            grant: None,
+            entitlement: None,
             standby_grant: None,
             seen_record: None,
             defective_grant: None,
@@ -195,9 +195,11 @@ impl Node {
 
     /// Whether the process advertises the VIP as a leader, to a router or on the LAN.
     pub(crate) fn leads(&self) -> bool {
-        let leads = |(announcement, _): (Announcement, _)| !announcement.standby;
-        let has_leader_route = |session: &Session| session.up.is_some() && session.sent.is_some_and(leads);
-        self.lan.is_announcing() || self.sessions.iter().any(has_leader_route)
+        let has_leader_route = self.sessions.iter().any(|session| {
+            let Some((announcement, _)) = session.sent else { return false };
+            session.up.is_some() && !announcement.standby
+        });
+        self.lan.is_announcing() || has_leader_route
     }
 
     /// Whether it advertises a standby route.
@@ -226,7 +228,7 @@ impl Node {
         self.candidates_expire_at = None;
         self.announced_term = None;
         self.binding = false;
-        self.grant = None;
+        self.entitlement = None;
         self.defective_grant = None;
         self.standby_grant = None;
         self.seen_record = None;

@@ -37,6 +37,13 @@ pub enum FaultProfile {
     Flapping,
 }
 
+impl FaultProfile {
+    /// Whether faults are drawn at random and may overlap.
+    fn is_random(self) -> bool {
+        matches!(self, Self::Network | Self::Object)
+    }
+}
+
 /// How routers and nodes are wired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fabric {
@@ -118,18 +125,20 @@ impl Scenario {
             renew_deadline: Duration::from_secs(renew),
             retry_period: Duration::from_secs(retry),
         };
+
         let fabric = [Fabric::One, Fabric::Internal, Fabric::Pair, Fabric::LeafSpine][random.index(4)];
         let hold = [3000, 9000, 15_000][random.index(3)];
         let bfd = random.chance(30).then(|| random.between(150, 900));
-        let kube_vip = random.chance(30) && matches!(faults, FaultProfile::Network | FaultProfile::Object);
+        let kube_vip = random.chance(30) && faults.is_random();
+
         // A separate stream keeps the earlier values of each seed unchanged.
         let mut random = Random::new(seed, 4);
         let standby = random.chance(35);
         let step = random.chance(if fabric == Fabric::LeafSpine { 60 } else { 20 }).then_some(DEFAULT_STEP);
         let has_mixed_as = random.chance(20) && fabric != Fabric::Internal;
-        let denies_candidate_leases =
-            random.chance(10) && matches!(faults, FaultProfile::Network | FaultProfile::Object);
-        let scenario = Self {
+        let denies_candidate_leases = random.chance(10) && faults.is_random();
+
+        let mut scenario = Self {
             faults,
             lease,
             fabric,
@@ -142,25 +151,37 @@ impl Scenario {
             denies_candidate_leases,
             members: false,
         };
-        let scenario = if Random::new(seed, 5).chance(25) { scenario.with_arp() } else { scenario };
-        // The members' Lease is never deleted or restored, and kube-vip cannot use it.
-        let members = Random::new(seed, 6).chance(20) && faults != FaultProfile::Object;
-        if !members {
-            return scenario;
+        if Random::new(seed, 5).chance(25) {
+            scenario = scenario.with_arp();
         }
-        let lease = if scenario.fabric == Fabric::Lan { member_lease_times(scenario.lease) } else { scenario.lease };
-        Self { members, lease, kube_vip: false, denies_candidate_leases: false, ..scenario }
+        // The members' Lease is never deleted or restored.
+        if Random::new(seed, 6).chance(20) && faults != FaultProfile::Object {
+            scenario = scenario.with_members();
+        }
+        scenario
+    }
+
+    /// The same scenario with the member election, which kube-vip cannot join.
+    fn with_members(self) -> Self {
+        let lease = if self.fabric == Fabric::Lan { member_lease_times(self.lease) } else { self.lease };
+        Self { members: true, lease, kube_vip: false, denies_candidate_leases: false, ..self }
     }
 
     /// The same scenario without routers and their options. The renew deadline is raised, as `config` does in ARP mode.
     fn with_arp(self) -> Self {
         let LeaseConfig { duration, renew_deadline, retry_period, .. } = self.lease;
         let lease = LeaseConfig { renew_deadline: renew_deadline.max(duration - retry_period), ..self.lease };
-        let fabric = Fabric::Lan;
-        let hold = 0;
-        let bfd = None;
-        let kube_vip = false;
-        Self { lease, fabric, hold, bfd, kube_vip, standby: false, step: None, has_mixed_as: false, ..self }
+        Self {
+            lease,
+            fabric: Fabric::Lan,
+            hold: 0,
+            bfd: None,
+            kube_vip: false,
+            standby: false,
+            step: None,
+            has_mixed_as: false,
+            ..self
+        }
     }
 
     /// The AS of a node, including kube-vip's.
@@ -333,13 +354,15 @@ fn random_faults(random: &mut Random, scenario: &Scenario) -> Vec<Fault> {
         };
         let kind = random_kind(random, scenario);
         plan.push(Fault { at, target, kind });
-        if matches!(kind, FaultKind::Leave { .. } | FaultKind::Unfit { .. } | FaultKind::Drain { .. })
-            && random.chance(30)
-        {
+
+        let causes_handover =
+            matches!(kind, FaultKind::Leave { .. } | FaultKind::Unfit { .. } | FaultKind::Drain { .. });
+        if causes_handover && random.chance(30) {
             disturb_handover(&mut plan, random, at);
         }
         at += random.below(8000);
     }
+
     plan.sort_by_key(|fault| fault.at);
     plan
 }
@@ -348,7 +371,8 @@ fn random_faults(random: &mut Random, scenario: &Scenario) -> Vec<Fault> {
 fn planned(random: &mut Random) -> Vec<Fault> {
     const PAUSE: Ms = 20_000;
     let mut at = PAUSE;
-    let plan = (0..4).map(|_| {
+    let mut plan = Vec::new();
+    for _ in 0..4 {
         let target = if random.chance(70) { FaultTarget::Holder } else { FaultTarget::Node(random.index(NODES)) };
         let duration = random.between(3000, 20_000);
         let kind = match random.below(8) {
@@ -357,46 +381,56 @@ fn planned(random: &mut Random) -> Vec<Fault> {
             5 | 6 => FaultKind::Unfit { duration },
             _ => FaultKind::StepWallBack { by: random.below(20_000) },
         };
-        let fault = Fault { at, target, kind };
+        plan.push(Fault { at, target, kind });
         at += kind.duration() + PAUSE;
-        fault
-    });
-    plan.collect()
+    }
+    plan
 }
 
-/// Half of the checks fail. Three consecutive failures make a node unhealthy, and two successes healthy again.
+/// The health checks of one node, or of all, flap.
 fn flapping(random: &mut Random) -> Vec<Fault> {
-    const START: Ms = 25_000;
-    const DURATION: Ms = 600_000;
-    const PERIOD: Ms = 1000;
     let nodes = if random.chance(50) { 1 } else { NODES };
     let mut plan = Vec::new();
     for node in 0..nodes {
-        let mut fit = true;
-        let mut streak = 0;
-        let mut since = 0;
-        let mut at = START + random.below(PERIOD);
-        while at < START + DURATION || !fit {
-            let good = at >= START + DURATION || random.chance(50);
-            streak = if good == fit { 0 } else { streak + 1 };
-            if streak == if fit { 3 } else { 2 } {
-                if fit {
-                    since = at;
-                } else {
-                    plan.push(Fault {
-                        at: since,
-                        target: FaultTarget::Node(node),
-                        kind: FaultKind::FailedChecks { duration: at - since },
-                    });
-                }
-                fit = !fit;
-                streak = 0;
-            }
-            at += PERIOD;
-        }
+        plan.extend(unhealthy_periods(random, node));
     }
     plan.sort_by_key(|fault| fault.at);
     plan
+}
+
+/// Half of the checks fail. Three consecutive failures make a node unhealthy, and two successes healthy again.
+fn unhealthy_periods(random: &mut Random, node: usize) -> Vec<Fault> {
+    const START: Ms = 25_000;
+    const END: Ms = START + 600_000;
+    const PERIOD: Ms = 1000;
+    const FALL: u32 = 3;
+    const RISE: u32 = 2;
+
+    let mut periods = Vec::new();
+    let mut unhealthy_since = None;
+    let mut streak = 0;
+    let mut at = START + random.below(PERIOD);
+    while at < END || unhealthy_since.is_some() {
+        let is_healthy = unhealthy_since.is_none();
+        let check_passes = at >= END || random.chance(50);
+        streak = if check_passes == is_healthy { 0 } else { streak + 1 };
+
+        match unhealthy_since {
+            None if streak == FALL => {
+                unhealthy_since = Some(at);
+                streak = 0;
+            }
+            Some(since) if streak == RISE => {
+                let kind = FaultKind::FailedChecks { duration: at - since };
+                periods.push(Fault { at: since, target: FaultTarget::Node(node), kind });
+                unhealthy_since = None;
+                streak = 0;
+            }
+            None | Some(_) => {}
+        }
+        at += PERIOD;
+    }
+    periods
 }
 
 /// Adds faults between an offer and its completion: the leader loses power, and candidates freeze.
@@ -404,6 +438,7 @@ fn disturb_handover(plan: &mut Vec<Fault>, random: &mut Random, at: Ms) {
     let duration = random.between(1000, MAX_FAULT_DURATION);
     let frozen = if random.chance(50) { FaultTarget::Others } else { FaultTarget::Node(random.index(NODES)) };
     plan.push(Fault { at: at - random.below(200), target: frozen, kind: FaultKind::Freeze { duration } });
+
     let restart_after = random.between(2000, 20_000);
     plan.push(Fault {
         at: at + random.below(1500),

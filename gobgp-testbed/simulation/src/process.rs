@@ -5,7 +5,7 @@ use std::time::Duration;
 use vipcast::election::elector::{Action, Elector, Event as Report, Loss, Moment};
 use vipcast::election::fence::{Fence, Notice};
 use vipcast::election::{Leadership, instance};
-use vipcast::vip::Fitness;
+use vipcast::vip::Fitness as NodeHealth;
 
 use crate::Defect;
 use crate::api::Request;
@@ -38,7 +38,7 @@ impl World {
         elector.set_stale(self.scenario.stale());
         host.elector = Some(elector);
         host.started = self.now;
-        host.fitness = Fitness::Unknown;
+        host.health = NodeHealth::Unknown;
         host.seen_record = None;
         self.note(|| format!("node-{node} starts, incarnation {incarnation}"));
         if self.scenario.members {
@@ -154,6 +154,7 @@ impl World {
         let leadership = elector.leadership(at.now);
         let changed = host.published != leadership;
         host.published = leadership;
+
         while let Some(action) = self.nodes[node].elector.as_mut().and_then(Elector::poll_action) {
             let (attempt, request) = match action {
                 Action::Get { attempt } => (attempt, Request::Get),
@@ -168,6 +169,7 @@ impl World {
             self.nodes[node].awaits = Some(attempt.0);
             self.send_request(from, request);
         }
+
         self.schedule(node, incarnation);
         if changed {
             self.reconcile_soon(node);

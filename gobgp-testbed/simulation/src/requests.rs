@@ -9,7 +9,6 @@ use crate::api::{Request, Response};
 use crate::client_go::NAME;
 use crate::clock::{Clock, Ms};
 use crate::plan::NODES;
-use crate::random::Random;
 use crate::world::{Caller, Event, World};
 
 /// Rewrites an old offer as if the holder had made it in this record.
@@ -59,21 +58,20 @@ impl World {
             Some(node) => (&mut node.random, node.api),
             None => (&mut self.kube_vip.random, self.kube_vip.api),
         };
+
         let is_degraded = now < api.degraded_until;
         let cut = now < api.cut_until;
-        let lost = |random: &mut Random| is_degraded && random.chance(api.lost);
-        if (cut && !api.requests_arrive) || lost(random) {
+        if (cut && !api.requests_arrive) || (is_degraded && random.chance(api.lost)) {
             return;
         }
-        let request_delay =
-            if is_degraded && random.chance(api.late) { random.below(limit * 3) } else { random.below(20) };
-        let silent = cut || lost(random);
-        let response_delay =
-            if is_degraded && random.chance(api.late) { random.below(limit) } else { random.below(20) };
-        self.after(
-            request_delay,
-            Event::Arrive { from, request: Box::new(request), response_delay: (!silent).then_some(response_delay) },
-        );
+        let is_request_late = is_degraded && random.chance(api.late);
+        let request_delay = random.below(if is_request_late { limit * 3 } else { 20 });
+
+        let is_response_lost = cut || (is_degraded && random.chance(api.lost));
+        let is_response_late = is_degraded && random.chance(api.late);
+        let response_delay = random.below(if is_response_late { limit } else { 20 });
+        let response_delay = (!is_response_lost).then_some(response_delay);
+        self.after(request_delay, Event::Arrive { from, request: Box::new(request), response_delay });
     }
 
     pub(crate) fn arrive(&mut self, from: Caller, request: Request, response_delay: Option<Ms>) {
@@ -142,6 +140,7 @@ impl World {
         if from.node == NODES {
             return self.handle_kube_vip_response(from, &response);
         }
+
         let attempt = Attempt(from.attempt);
         let input = match response {
             Response::Got(record) => {
@@ -202,6 +201,7 @@ impl World {
         if from.attempt != self.kube_vip.attempt {
             return;
         }
+
         let duration = self.scenario.duration();
         let deadline = self.scenario.renew_deadline();
         let wall = Clock::new(0, 0, self.kube_vip.wall).wall(self.now);

@@ -75,25 +75,45 @@ impl Router {
     }
 
     fn choose(&self) -> Option<Slot> {
-        let routes = || {
-            let known = |(slot, neighbor): (Slot, &Neighbor)| neighbor.route.map(|(route, since)| (slot, route, since));
-            self.neighbors.iter().enumerate().filter_map(known)
-        };
+        let mut candidates = Vec::new();
+        for (slot, neighbor) in self.neighbors.iter().enumerate() {
+            if let Some((route, since)) = neighbor.route {
+                candidates.push(Candidate { slot, route, since });
+            }
+        }
+
+        let first = candidates.iter().map(Candidate::rank).min()?;
+        candidates.retain(|candidate| candidate.rank() == first);
+
         // Step c is not a total order: a route is removed if one from the same neighbor AS has a lower MED.
-        let rank = |route: &Route| (u32::MAX - route.local_pref, route.hops);
-        let first = routes().map(|(_, route, _)| rank(&route)).min()?;
-        let equal = || routes().filter(|(_, route, _)| rank(route) == first);
-        let beaten = |route: &Route| {
-            equal().any(|(_, other, _)| {
-                other.neighbor_as == route.neighbor_as && other.med.unwrap_or(0) < route.med.unwrap_or(0)
-            })
-        };
-        let age = |since: Ms| if self.implementation.oldest_wins { since } else { 0 };
+        let remaining =
+            candidates.iter().filter(|candidate| !candidates.iter().any(|other| other.beats_by_med(candidate)));
+
         // The router ID increases with the slot.
-        equal()
-            .filter(|(_, route, _)| !beaten(route))
-            .min_by_key(|(slot, route, since)| (route.internal, age(*since), *slot))
-            .map(|(slot, _, _)| slot)
+        let best = remaining.min_by_key(|candidate| {
+            let age = if self.implementation.oldest_wins { candidate.since } else { 0 };
+            (candidate.route.internal, age, candidate.slot)
+        })?;
+        Some(best.slot)
+    }
+}
+
+/// A route in the best-path selection.
+struct Candidate {
+    slot: Slot,
+    route: Route,
+    since: Ms,
+}
+
+impl Candidate {
+    /// Lower is better: the highest `LOCAL_PREF`, then the shortest AS path.
+    fn rank(&self) -> impl Ord + use<> {
+        (u32::MAX - self.route.local_pref, self.route.hops)
+    }
+
+    fn beats_by_med(&self, other: &Self) -> bool {
+        let is_comparable = self.route.neighbor_as == other.route.neighbor_as;
+        is_comparable && self.route.med.unwrap_or(0) < other.route.med.unwrap_or(0)
     }
 }
 

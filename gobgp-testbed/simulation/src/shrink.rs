@@ -3,7 +3,7 @@
 use crate::Defect;
 use crate::checker::{Invariant, Violation};
 use crate::plan::{Fault, Scenario};
-use crate::world::World;
+use crate::world::{Tracing, World};
 
 /// The violation of this invariant that these faults cause, if any.
 fn reproduce(
@@ -13,7 +13,8 @@ fn reproduce(
     defect: Option<Defect>,
     invariant: Invariant,
 ) -> Option<Violation> {
-    World::new(seed, scenario, plan, defect, false).run().err().filter(|violation| violation.invariant == invariant)
+    let violation = World::new(seed, scenario, plan, defect, Tracing::Off).run().err()?;
+    (violation.invariant == invariant).then_some(violation)
 }
 
 /// Removes one fault after another, for as long as the violation remains.
@@ -26,6 +27,7 @@ pub(crate) fn shrink(
 ) -> (Vec<Fault>, Violation) {
     let mut plan: Vec<Fault> = plan.iter().filter(|fault| fault.at <= violation.at).copied().collect();
     let mut violation = violation;
+
     let mut index = 0;
     while index < plan.len() {
         let mut fewer = plan.clone();

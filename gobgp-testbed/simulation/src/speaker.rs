@@ -7,7 +7,9 @@ use vipcast::election::elector::Elector;
 use vipcast::election::fence::standby_prepend;
 use vipcast::election::{Leadership, Rule};
 use vipcast::time::Instant;
-use vipcast::vip::{self, Claim, Facts, Leftovers, Mandate, Nodes, Preference, Vip, Wish, desired};
+use vipcast::vip::{
+    self, Claim, Facts, Leftovers, Mandate as Grant, Nodes, Preference, Vip, Wish as DesiredVip, desired,
+};
 
 use crate::Defect;
 use crate::clock::Ms;
@@ -41,16 +43,19 @@ impl World {
     /// What this process should advertise now, and when that next changes without an input.
     fn target(&mut self, node: usize) -> (Target, Option<Instant>) {
         let leadership = self.leadership(node);
-        let mandate = self.mandate(node, &leadership);
+        let grant = self.grant(node, &leadership);
         let now = self.nodes[node].clock.now(self.now);
         let unchecked = self.defect == Some(Defect::NoUntilCheck);
         // With the defect, no deadline ever seems to have passed.
         let now = if unchecked { Instant::from_boot(Duration::ZERO) } else { now };
+
         let claims = vec![Claim::new(VIP, Nodes::Fit)];
-        let mandates = [(Nodes::Fit, mandate)].into();
-        let (set, next) = desired(&Facts { claims, mandates, ..Facts::default() }, now);
-        let target = set.get(&VIP).and_then(|wish| {
-            let Wish::Announce(vip::Announcement { until, term, mut preference, .. }) = *wish else { return None };
+        let grants = [(Nodes::Fit, grant)].into();
+        let (set, next) = desired(&Facts { claims, mandates: grants, ..Facts::default() }, now);
+        let target = set.get(&VIP).and_then(|desired_vip| {
+            let DesiredVip::Announce(vip::Announcement { until, term, mut preference, .. }) = *desired_vip else {
+                return None;
+            };
             let standby = term.is_none();
             match self.defect {
                 Some(Defect::NoMedFence) => preference = Preference { med: None, local_pref: None, ..preference },
@@ -64,25 +69,27 @@ impl World {
         (target, if unchecked { None } else { next })
     }
 
-    /// The node's mandate, by the shipped rule.
-    fn mandate(&mut self, node: usize, leadership: &Leadership) -> Mandate {
+    /// The node's grant, by the shipped rule.
+    fn grant(&mut self, node: usize, leadership: &Leadership) -> Grant {
         let standby = self.scenario.standby.then(|| standby_prepend(self.scenario.step));
         let host = &self.nodes[node];
         if !matches!(host.leaving, Leaving::No | Leaving::HandingOver) {
-            return Mandate::Silent(Leftovers::Remove);
+            return Grant::Silent(Leftovers::Remove);
         }
         let mut rule = Rule::new(name(node), standby, self.scenario.lease.renew_deadline);
-        rule.mandate(host.clock.now(self.now), leadership, host.fitness, Access::Granted)
+        rule.mandate(host.clock.now(self.now), leadership, host.health, Access::Granted)
     }
 
     pub(crate) fn reconcile(&mut self, node: usize, incarnation: u32) {
         if self.nodes[node].incarnation != incarnation || self.nodes[node].elector.is_none() {
             return;
         }
+
         // A reconciliation that was rescheduled has its own event.
         if self.nodes[node].next_reconcile_at.take_if(|at| self.now >= *at).is_none() {
             return;
         }
+
         let (target, next) = self.target(node);
         let target = self.unless_yielded(node, target);
         self.nodes[node].bound = self.has_address(node);
@@ -96,6 +103,7 @@ impl World {
         if let Some((Announcement { term, standby: false, .. }, _)) = ready {
             self.report_announced(node, term);
         }
+
         let host = &self.nodes[node];
         let ends = host.sessions.iter().filter_map(first_end);
         if let Some(next) = next.into_iter().chain(last).chain(ends.clone()).min() {
@@ -129,8 +137,12 @@ impl World {
     /// Unbinds the address once no router has a route.
     fn unbind(&mut self, node: usize, wanted: bool) {
         let host = &mut self.nodes[node];
-        let clear = |session: &Session| session.up.is_none() || (session.sent.is_none() && session.unacknowledged == 0);
-        if !wanted && host.sessions.iter().all(clear) && std::mem::take(&mut host.bound) {
+        let is_withdrawn = host.sessions.iter().all(|session| {
+            let is_clear = session.sent.is_none() && session.unacknowledged == 0;
+            session.up.is_none() || is_clear
+        });
+        if !wanted && is_withdrawn && host.bound {
+            host.bound = false;
             let incarnation = host.incarnation;
             self.with(node, incarnation, Elector::silent);
         }
@@ -146,6 +158,7 @@ impl World {
             self.note(|| format!("node-{node} resets its session with router {router}: entitlement expired"));
             return self.close_session(node, router);
         }
+
         match (&mut session.sent, target) {
             (Some((announcement, until)), Some((wanted, new))) if *announcement == wanted => *until = new,
             (_, Some((wanted, until))) if until.is_none_or(|until| now < until) => {
@@ -175,6 +188,7 @@ impl World {
         if let Some(announcement) = announcement {
             self.check_advertisement(node, announcement);
         }
+
         let host = &mut self.nodes[node];
         let late = if self.now < host.slow_until { host.late } else { 5 };
         let delay = host.random.below(late);
@@ -212,6 +226,7 @@ impl World {
         if self.nodes[node].incarnation != incarnation || self.nodes[node].elector.is_none() {
             return;
         }
+
         let host = &mut self.nodes[node];
         host.watchdog_at = None;
         let now = host.clock.now(self.now);

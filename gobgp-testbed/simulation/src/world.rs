@@ -1,6 +1,6 @@
 //! The simulation's state and event loop.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap};
 
 use vipcast::election::candidates::Note;
@@ -20,6 +20,10 @@ use crate::router::{Implementation, Neighbor, Route, Router, Slot};
 
 /// How long a run continues after the cluster must have converged.
 const EXTRA_RUN_TIME: Ms = 3000;
+/// The AS of the first router that is not in the nodes' AS.
+const FIRST_ROUTER_AS: u32 = 65_101;
+/// The nodes' AS.
+pub(crate) const NODES_AS: u32 = 65_000;
 
 /// The sender of an API request: a process, or kube-vip if `node` is `NODES`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -195,26 +199,38 @@ pub(crate) enum Leave {
     Exit,
 }
 
-struct Entry(Ms, u64, Event);
+/// An event in the queue. Simultaneous events run in the order in which they were scheduled.
+struct Entry {
+    time: Ms,
+    sequence: u64,
+    event: Event,
+}
 
 impl PartialEq for Entry {
     fn eq(&self, other: &Self) -> bool {
-        (self.0, self.1) == (other.0, other.1)
+        self.cmp(other).is_eq()
     }
 }
 
 impl Eq for Entry {}
 
 impl PartialOrd for Entry {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 impl Ord for Entry {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.0, self.1).cmp(&(other.0, other.1))
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.time.cmp(&other.time).then(self.sequence.cmp(&other.sequence))
     }
+}
+
+/// Whether a run records its events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tracing {
+    Off,
+    On,
 }
 
 /// One run.
@@ -245,10 +261,21 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, scenario: &Scenario, plan: &[Fault], defect: Option<Defect>, log: bool) -> Self {
+    pub(crate) fn new(
+        seed: u64,
+        scenario: &Scenario,
+        plan: &[Fault],
+        defect: Option<Defect>,
+        tracing: Tracing,
+    ) -> Self {
         let mut random = Random::new(seed, 3);
-        let routers = (0..scenario.fabric.routers()).map(|router| make_router(scenario, router, &mut random)).collect();
         let count = scenario.fabric.routers();
+        let routers = (0..count).map(|router| make_router(scenario, router, &mut random)).collect();
+        let log = match tracing {
+            Tracing::On => Some(Vec::new()),
+            Tracing::Off => None,
+        };
+
         let mut world = Self {
             now: 0,
             queue: BinaryHeap::new(),
@@ -268,13 +295,13 @@ impl World {
             propagated: vec![vec![0; count]; count],
             random,
             checker: Checker::new(scenario, plan::faults_end(plan)),
-            log: log.then(Vec::new),
+            log,
         };
-        world.begin();
+        world.schedule_initial_events();
         world
     }
 
-    fn begin(&mut self) {
+    fn schedule_initial_events(&mut self) {
         for node in 0..NODES {
             if self.scenario.members {
                 // Members need clocks that differ by less than the shortest lease duration.
@@ -283,10 +310,12 @@ impl World {
             let start = self.nodes[node].random.below(3000);
             self.at(start, Event::Start { node, incarnation: 0 });
         }
+
         if self.scenario.kube_vip {
             let first = self.kube_vip.random.below(2) * self.kube_vip.random.below(20_000);
             self.at(first, Event::Poll);
         }
+
         for index in 0..self.plan.len() {
             self.at(self.plan[index].at, Event::Fault(index));
         }
@@ -297,7 +326,7 @@ impl World {
     pub(crate) fn run(&mut self) -> Result<u64, Violation> {
         let end = self.checker.settled + EXTRA_RUN_TIME;
         let mut events = 0;
-        while let Some(Reverse(Entry(time, _, event))) = self.queue.pop() {
+        while let Some(Reverse(Entry { time, event, .. })) = self.queue.pop() {
             if time > end {
                 break;
             }
@@ -318,6 +347,7 @@ impl World {
         if let Some(later) = self.postponed_until(&event) {
             return self.at(later, event);
         }
+
         match event {
             Event::Start { node, incarnation } => self.start(node, incarnation),
             Event::Due { node, incarnation } => self.due(node, incarnation),
@@ -362,7 +392,7 @@ impl World {
 
     /// When the event's process resumes, if it is frozen or hung.
     fn postponed_until(&self, event: &Event) -> Option<Ms> {
-        let (node, watchdog) = match event {
+        let node = match event {
             Event::Due { node, .. }
             | Event::Watch { node, .. }
             | Event::CheckHealth { node, .. }
@@ -375,11 +405,9 @@ impl World {
             | Event::SendGarp { node, .. }
             | Event::GarpReceived { node, .. }
             | Event::Member { node, .. }
-            | Event::Connect { node, .. } => (*node, false),
-            Event::Hedge { from, .. } | Event::Response { from, .. } | Event::Timeout { from, .. } => {
-                (from.node, false)
-            }
-            Event::Watchdog { node, .. } => (*node, true),
+            | Event::Watchdog { node, .. }
+            | Event::Connect { node, .. } => *node,
+            Event::Hedge { from, .. } | Event::Response { from, .. } | Event::Timeout { from, .. } => from.node,
             Event::Start { .. }
             | Event::Arrive { .. }
             | Event::Relist { .. }
@@ -398,13 +426,16 @@ impl World {
             | Event::Check => return None,
         };
         let node = self.nodes.get(node)?;
-        let until = if watchdog { node.frozen_until } else { node.frozen_until.max(node.hung_until) };
+
+        // The watchdog has a thread of its own, which runs while all tasks hang.
+        let is_watchdog = matches!(event, Event::Watchdog { .. });
+        let until = if is_watchdog { node.frozen_until } else { node.frozen_until.max(node.hung_until) };
         (self.now < until).then_some(until)
     }
 
     pub(crate) fn at(&mut self, time: Ms, event: Event) {
         self.sequence += 1;
-        self.queue.push(Reverse(Entry(time, self.sequence, event)));
+        self.queue.push(Reverse(Entry { time, sequence: self.sequence, event }));
     }
 
     pub(crate) fn after(&mut self, delay: Ms, event: Event) {
@@ -427,10 +458,10 @@ pub(crate) fn name(node: usize) -> String {
 fn make_router(scenario: &Scenario, router: usize, random: &mut Random) -> Router {
     let implementation = Implementation { oldest_wins: random.chance(50), refuses_second: random.chance(50) };
     let slots: Slot = NODES + 1 + scenario.fabric.routers();
-    let asn =
-        if scenario.fabric == plan::Fabric::Internal { NODES_AS } else { 65_101 + u32::try_from(router).unwrap_or(0) };
+    let asn = if scenario.fabric == plan::Fabric::Internal {
+        NODES_AS
+    } else {
+        FIRST_ROUTER_AS + u32::try_from(router).unwrap_or(0)
+    };
     Router { implementation, asn, neighbors: vec![Neighbor::default(); slots], best: None }
 }
-
-/// The nodes' AS.
-pub(crate) const NODES_AS: u32 = 65_000;

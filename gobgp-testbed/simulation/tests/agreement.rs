@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stateright::{Checker, Model, Property};
-use vipcast::paxos::{Acceptor, Ballot, Numbered, Proposer, Reply, Request, Step, Wish};
+use vipcast::paxos::{Acceptor, Ballot, Numbered, Proposer, Reply, Request, Step, Wish as Operation};
 
 const MEMBERS: usize = 3;
 /// The lease duration, counted from the request. A restarted member abstains for as long.
@@ -22,7 +22,7 @@ const WRITE_SUCCEEDS: &str = "a write succeeds";
 /// A proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Client {
-    wish: Wish<u8>,
+    operation: Operation<u8>,
     attempt: u8,
     /// When it began.
     since: u8,
@@ -60,11 +60,11 @@ enum Action {
 }
 
 impl ModelState {
-    fn begin(&mut self, index: usize, wish: Wish<u8>, attempt: u8) {
+    fn begin(&mut self, index: usize, operation: Operation<u8>, attempt: u8) {
         let ballot = Ballot { round: u64::from(attempt), by: index as u64 };
-        let (proposer, request) = Proposer::new(MEMBERS, ballot, wish.clone());
+        let (proposer, request) = Proposer::new(MEMBERS, ballot, operation.clone());
         let request_count = self.clients.get(index).map_or(0, |client| client.request_count);
-        let client = Client { wish, attempt, since: self.now, request_count, proposer, end: None };
+        let client = Client { operation, attempt, since: self.now, request_count, proposer, end: None };
         if index == self.clients.len() {
             self.clients.push(client)
         } else {
@@ -90,12 +90,13 @@ impl ModelState {
 
     fn write(&mut self, index: usize) {
         let value = u8::try_from(index).unwrap_or_default();
-        self.begin(index, Wish::Replace(None, Numbered { number: u64::from(value) + 1, value }), 1);
+        self.begin(index, Operation::Replace(None, Numbered { number: u64::from(value) + 1, value }), 1);
     }
 
     /// The written values on which their writers may still rely.
     fn written(&self) -> Vec<u8> {
-        let is_valid = |client: &&Client| matches!(client.wish, Wish::Replace(..)) && self.now < client.since + LEASE;
+        let is_valid =
+            |client: &&Client| matches!(client.operation, Operation::Replace(..)) && self.now < client.since + LEASE;
         let writers = self.clients.iter().filter(is_valid);
         writers
             .filter_map(|client| if let Some(Step::Is(Some(value))) = &client.end { Some(value.value) } else { None })
@@ -144,6 +145,7 @@ impl Model for Instance {
         if self.has_reader && state.clients.len() == 2 && !state.written().is_empty() {
             actions.push(Action::Read);
         }
+
         if self.restarts {
             if state.clients.len() == 1 {
                 actions.push(Action::BeginWrite(1));
@@ -174,9 +176,9 @@ impl Model for Instance {
                 }
             }
             Action::Retry(index) => {
-                let wish = state.clients[index].wish.clone();
+                let operation = state.clients[index].operation.clone();
                 let attempt = state.clients[index].attempt + 1;
-                state.begin(index, wish, attempt);
+                state.begin(index, operation, attempt);
             }
             Action::BeginWrite(index) => state.write(index),
             Action::Restart(member) => {
@@ -184,7 +186,7 @@ impl Model for Instance {
                 state.restarted = Some((member, state.now + LEASE));
             }
             Action::Tick => state.now += 1,
-            Action::Read => state.begin(2, Wish::Read, self.attempts + 1),
+            Action::Read => state.begin(2, Operation::Read, self.attempts + 1),
         }
         Some(state)
     }

@@ -15,7 +15,7 @@ use vipcast::election::elector::{Action as ElectorAction, Attempt, Elector, Inpu
 use vipcast::election::record::{MicroTime, OFFER, Record, Spec, Version};
 use vipcast::election::{Candidate, Leadership, Others, instance};
 use vipcast::time::Instant;
-use vipcast::vip::Fitness;
+use vipcast::vip::Fitness as NodeHealth;
 use vipcast_simulation::as_if_offered;
 
 const NODES: usize = 2;
@@ -143,7 +143,7 @@ impl ModelState {
         let other = 1 - node;
         let known = Candidate { node: name(other), instance: instance(&name(other), "0") };
         elector.set_others(self.moment(), Others { fit: vec![known], ..Others::default() });
-        elector.set_fitness(self.moment(), Fitness::Fit);
+        elector.set_fitness(self.moment(), NodeHealth::Fit);
         let mut node = Node {
             elector,
             incarnation,
@@ -188,6 +188,7 @@ impl ModelState {
         if before.instance() == record.instance() && before.spec.holder() == record.spec.holder() {
             return;
         }
+
         let offer = before.annotations.get(OFFER).zip(before.spec.renew_time.zip(before.term()));
         let offered = before.is_of_vipcast()
             && offer.is_some_and(|(offer, (renewed, term))| {
@@ -197,6 +198,7 @@ impl ModelState {
         let resumes = by.is_some_and(|node| name(node) == was) && !before.is_resumed();
         let is_late_request =
             by.is_none() && record.spec.holder() != Some(CLIENT_GO) && record.spec.holder() == Some(was);
+
         for (index, node) in self.nodes.iter_mut().enumerate() {
             let is_new = record.spec.holder() == Some(&name(index));
             node.has_handed_over = !is_new && (node.has_handed_over || (offered && was == name(index)));
@@ -339,6 +341,7 @@ impl Model for Instance {
             handed_over: false,
         };
         state.nodes = (0..NODES).map(|node| state.start(node, 0)).collect();
+
         // The first node acquires the lease, and both see that.
         let read_then_create =
             [Step::Arrive(0), Step::Respond(0), Step::Arrive(0), Step::Respond(0), Step::Announced(0)];
@@ -363,6 +366,7 @@ impl Model for Instance {
             if node.elector.next_deadline().is_some_and(|due| due <= now) {
                 steps.push(Step::Wake(index));
             }
+
             if node.seen < state.version {
                 steps.push(Step::Watch(index));
             }
@@ -381,6 +385,7 @@ impl Model for Instance {
         if !state.late_requests.is_empty() {
             steps.push(Step::ArriveLate);
         }
+
         let holder = state.object.as_ref().and_then(|object| object.spec.holder());
         let expired = state.now >= state.changed + DURATION && holder.is_some_and(|holder| holder != CLIENT_GO);
         if expired && state.budget.claims > 0 {

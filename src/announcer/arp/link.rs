@@ -1,19 +1,42 @@
 //! Opens and closes the ARP and NDP sockets of an interface as its link changes.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use super::LinkAnnouncer;
-use crate::announcer::cadence::Cadence;
-use crate::announcer::responders::Responders;
+use super::responders::Responders;
+use super::{Announcements, LinkAnnouncer, LinkFault};
 use crate::base::clock::now;
+use crate::base::keyed::Set;
 use crate::base::time::Instant;
 use crate::base::vip::Vip;
 use crate::host::net::{Lan, Links, Mac, without_carrier};
 
 /// When a socket that failed is opened again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// With more IPv4 VIPs than this, the socket filter tests their range, so that a change does not compile a long program.
+const MAX_LISTED_SENDERS: usize = 128;
+
+/// The senders whose ARP packets are received.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum SenderFilter {
+    Listed(Vec<IpAddr>),
+    Between(Ipv4Addr, Ipv4Addr),
+}
+
+impl SenderFilter {
+    fn new(announcements: &Announcements) -> Self {
+        // IPv6 addresses sort after IPv4 addresses.
+        let ipv4 = || announcements.vips(..=Vip::new(Ipv4Addr::BROADCAST.into())).map(Vip::address);
+        let listed: Vec<IpAddr> = ipv4().take(MAX_LISTED_SENDERS + 1).collect();
+        match (ipv4().next(), ipv4().next_back()) {
+            (Some(IpAddr::V4(first)), Some(IpAddr::V4(last))) if listed.len() > MAX_LISTED_SENDERS => {
+                Self::Between(first, last)
+            }
+            _ => Self::Listed(listed),
+        }
+    }
+}
 
 /// Why an interface has no sockets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,43 +72,24 @@ fn find_link(links: &Links, interface: &str, primary_name: &mut String) -> Resul
 impl LinkAnnouncer {
     /// Applies link changes and announces all VIPs again when the link recovers. Returns whether the state changed.
     pub(super) fn update_link(&mut self) -> bool {
-        let link = find_link(&self.settings.links.borrow_and_update(), &self.interface, &mut self.link_name);
+        let link = find_link(&self.settings.links.get_and_update(), &self.interface, &mut self.link_name);
         match (link, &self.lan) {
             (Ok((index, mac)), Ok(lan)) if lan.is_on_link(index, mac) => return false,
             (Err(error), Err(known)) if error == *known => return false,
-            (Ok((index, mac)), _) => {
-                self.open(index, mac);
-                self.update_filter();
-
-                // Neighbors may have learned another owner while the link was down.
-                let now = now();
-                for announced in self.announced.values_mut() {
-                    announced.cadence = Cadence::new(now);
-                }
-                self.send_due();
-            }
+            (Ok((index, mac)), _) => self.open(index, mac),
             (Err(error), _) => self.close(error, None),
         }
-
-        // The responders' sockets belong to the previous link.
-        self.responders = Responders::default();
-        self.update_relocated();
         true
     }
 
-    /// Answers for those of the announced VIPs that are relocated.
+    /// Follows the relocated VIPs, and the `arp_ignore` setting.
     pub(super) fn update_relocated(&mut self) {
-        let is_announced = |address: &IpAddr| self.announced.contains_key(&Vip::new(*address));
-        let targets = self.settings.relocated.borrow_and_update().iter().copied().filter(is_announced).collect();
-        if let Ok(lan) = &self.lan
-            && let Err(error) = self.responders.set_targets(lan, targets)
-        {
-            self.fail(&error);
+        let relocated = Set::clone(&self.settings.relocated.get_and_update());
+        let previous = std::mem::replace(&mut self.relocated, relocated.clone());
+        for address in relocated.changed_keys(&previous) {
+            self.update_target(*address);
         }
-        self.update_arp_responder();
-    }
 
-    pub(super) fn update_arp_responder(&mut self) {
         if let Ok(lan) = &self.lan
             && let Err(error) = self.responders.update_arp(lan, &self.link_name)
         {
@@ -93,30 +97,52 @@ impl LinkAnnouncer {
         }
     }
 
-    /// Restricts the received claims to the announced VIPs.
-    pub(super) fn update_filter(&self) {
-        let addresses: Vec<IpAddr> = self.announced.keys().map(|vip| vip.address()).collect();
+    /// Answers for an address if it is both announced and relocated.
+    pub(super) fn update_target(&mut self, address: IpAddr) {
+        let is_target = self.relocated.contains(&address) && self.announcements.contains(&Vip::new(address));
         if let Ok(lan) = &self.lan
-            && let Err(error) = lan.listen_for(&addresses)
+            && let Err(error) = self.responders.set_target(lan, address, is_target)
         {
+            self.fail(&error);
+        }
+    }
+
+    /// Restricts the received claims to the announced VIPs.
+    pub(super) fn update_filter(&mut self) {
+        let Ok(lan) = &self.lan else { return };
+        let filter = SenderFilter::new(&self.announcements);
+        if self.filter.as_ref() == Some(&filter) {
+            return;
+        }
+        let result = match &filter {
+            SenderFilter::Listed(addresses) => lan.listen_for(addresses),
+            SenderFilter::Between(first, last) => lan.listen_between(*first, *last),
+        };
+        if let Err(error) = result {
             tracing::warn!(reason = %error, event = "conflict_detection_failed", "failed to enable address conflict detection");
         }
+        self.filter = Some(filter);
     }
 
     fn open(&mut self, index: u32, mac: Mac) {
         match Lan::on_link(index, mac) {
-            Ok(lan) => {
-                self.lan = Ok(lan);
-                self.retry_at = None;
-            }
-            Err(error) => self.fail(&error),
+            Ok(lan) => self.lan = Ok(lan),
+            Err(error) => return self.fail(&error),
         }
+        self.retry_at = None;
+        self.filter = None;
+        self.update_filter();
+        self.announcements.link_up(now());
+        self.send_due();
+
+        // The responders' sockets belong to the previous link.
+        self.responders = Responders::default();
+        self.relocated = Set::new();
+        self.update_relocated();
     }
 
     /// Closes all sockets after an error on one of them, and schedules a retry.
     pub(super) fn fail(&mut self, error: &io::Error) {
-        self.responders = Responders::default();
-
         let hint = if error.kind() == io::ErrorKind::PermissionDenied { " (add the NET_RAW capability)" } else { "" };
         let error = LinkError::Socket(format!("{error}{hint}"));
         if self.lan.as_ref().err() != Some(&error) {
@@ -131,9 +157,10 @@ impl LinkAnnouncer {
     }
 
     fn close(&mut self, error: LinkError, retry_at: Option<Instant>) {
-        if self.lan.is_ok() {
-            self.lost_at = Some(now());
-        }
+        // The health check already reports carrier loss on a watched interface.
+        let is_covered_by_health = self.is_watched && retry_at.is_none();
+        self.announcements.link_down(now(), LinkFault { reason: error.to_string(), is_covered_by_health });
+        self.responders = Responders::default();
         self.lan = Err(error);
         self.retry_at = retry_at;
     }

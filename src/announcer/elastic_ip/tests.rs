@@ -24,7 +24,7 @@ struct Provider {
     /// The address that it refuses to assign.
     refused: Option<IpAddr>,
     /// If set, the address is removed from these directives while it is being assigned.
-    removes: Option<watch::Sender<Directives>>,
+    removes: Option<publish::Sender<Directives>>,
 }
 
 impl FakeApi {
@@ -82,7 +82,7 @@ impl ElasticIpApi for FakeApi {
         }
         self.assign_to(address, OWN);
         if let Some(directives) = self.with(|provider| provider.removes.take()) {
-            directives.send_modify(|directives| directives.retain(|vip, _| vip.address() != address));
+            directives.update(|directives| directives.vips.retain(|vip, _| vip.address() != address));
         }
         Ok(())
     }
@@ -97,7 +97,7 @@ impl ElasticIpApi for FakeApi {
 struct Harness {
     api: FakeApi,
     backend: ElasticIpBackend,
-    moves: watch::Receiver<ElasticIpStatuses>,
+    moves: publish::Receiver<ElasticIpStatuses>,
 }
 
 fn vip() -> Vip {
@@ -114,23 +114,27 @@ fn holder(millis: u64) -> Option<Directive> {
     Some(Directive::Announce(Announcement { term: Some(7), ..Announcement::new(until) }))
 }
 
+fn directives(vips: impl IntoIterator<Item = (Vip, Directive)>) -> Directives {
+    Directives { vips: vips.into_iter().collect(), ..Directives::default() }
+}
+
 impl Harness {
     /// `directive`: for the first address, or `None` to release it.
     fn start(directive: Option<Directive>, api: FakeApi) -> Self {
         let (sync, mut backend, moves) = ElasticIpSync::new(api.clone(), &[vip()]);
-        backend.apply(&directive.map(|directive| (vip(), directive)).into_iter().collect());
+        backend.apply(&directives(directive.map(|directive| (vip(), directive))));
         tokio::spawn(sync.run());
         Self { api, backend, moves }
     }
 
     fn directive(&mut self, directive: Option<Directive>) {
-        self.backend.apply(&directive.map(|directive| (vip(), directive)).into_iter().collect());
+        self.backend.apply(&directives(directive.map(|directive| (vip(), directive))));
     }
 
     /// It holds the lease for both addresses.
     fn hold_both(&mut self) {
         let both = [vip(), second()].into_iter().zip([holder(60_000), holder(60_000)]);
-        self.backend.apply(&both.filter_map(|(vip, directive)| Some((vip, directive?))).collect());
+        self.backend.apply(&directives(both.filter_map(|(vip, directive)| Some((vip, directive?)))));
     }
 
     async fn wait(&mut self, condition: impl Fn(&ElasticIpStatus) -> bool + Send) {

@@ -2,31 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
-use crate::base::vip::{Claim, Facts, Interface};
+use super::vips::Vips;
+use crate::base::keyed::Set;
 use crate::host::net::return_path::{DefaultRoute, IpVersion, Network};
 use crate::host::net::{Link, Links};
 use crate::protocols::bgp::{PeerHost, PeerKey, PeerStatus};
 
 /// The index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
-
-/// The VIPs, each with the interface that it is configured for.
-pub(super) type Vips = BTreeMap<IpAddr, Option<Arc<str>>>;
-
-/// Includes the VIPs that other nodes serve, so that the rules are in place before a failover.
-pub(super) fn vips(facts: &Facts, default_interface: &str) -> Vips {
-    let default_interface: Arc<str> = default_interface.into();
-    let interface = |claim: &Claim| match &claim.interface {
-        Interface::None => None,
-        Interface::Usual => Some(default_interface.clone()),
-        Interface::Named(name) => Some(name.clone()),
-    };
-    facts.claims.iter().map(|claim| (claim.vip.address(), interface(claim))).collect()
-}
 
 /// A BGP peer, which is a gateway if it is directly connected.
 #[derive(Clone, Debug)]
@@ -39,18 +25,18 @@ pub(super) struct Router {
 /// The peers, those with an established session first.
 pub(super) fn routers(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Router> {
     let (up, down): (Vec<_>, Vec<_>) = peers.iter().partition(|(_, status)| status.established());
-    let router = |(key, status): (&PeerKey, &PeerStatus)| match &key.host {
+    let routers = up.into_iter().chain(down).filter_map(|(key, status)| match &key.host {
         PeerHost::Address(address) => Some(Router { address: *address, interface: None }),
         PeerHost::Interface(name) => Some(Router { address: status.found?.into(), interface: Some(name.clone()) }),
-    };
-    up.into_iter().chain(down).filter_map(router).collect()
+    });
+    routers.collect()
 }
 
 /// Everything that the plan depends on, except the default routes. The links of pods are left out, so that it does not
 /// change when they do.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Demand {
-    pub(super) vips: BTreeSet<IpAddr>,
+    pub(super) vips: Set<IpAddr>,
     ports: BTreeMap<u32, Port>,
 }
 
@@ -68,17 +54,20 @@ struct Port {
 
 impl Port {
     fn new(link: &Link) -> Self {
-        let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
         let mut subnets = link.addresses();
         // kube-proxy's IPVS mode binds Service addresses as host addresses, which are not subnets.
-        subnets.retain(|subnet| !is_link_local(subnet.ip()) && *subnet != IpNetwork::from(subnet.ip()));
+        subnets.retain(|subnet| {
+            let is_link_local = matches!(subnet.ip(), IpAddr::V6(v6) if v6.is_unicast_link_local());
+            let is_host = *subnet == IpNetwork::from(subnet.ip());
+            !is_link_local && !is_host
+        });
         Self { name: link.name.clone(), subnets, expects: BTreeSet::new(), routers: BTreeMap::new() }
     }
 
-    fn expect_vips_in_subnets(&mut self, vips: &Vips) {
+    fn expect_vips_in_subnets(&mut self, vips: &Set<IpAddr>) {
         for subnet in &self.subnets {
             let lowest = vips.range(subnet.network()..).next();
-            if lowest.is_some_and(|(vip, _)| subnet.contains(*vip)) {
+            if lowest.is_some_and(|vip| subnet.contains(*vip)) {
                 self.expects.insert(IpVersion::of(subnet.ip()));
             }
         }
@@ -110,15 +99,13 @@ pub(super) struct MissingGateway {
 
 impl Demand {
     pub(super) fn new(vips: &Vips, routers: &[Router], links: &Links) -> Self {
-        let versions: BTreeSet<IpVersion> = vips.keys().copied().map(IpVersion::of).collect();
-        let names: BTreeSet<_> =
-            vips.iter().filter_map(|(vip, name)| Some((name.as_deref()?, IpVersion::of(*vip)))).collect();
-
+        let versions = versions(vips.addresses());
         let mut ports = BTreeMap::new();
         for (index, link) in links.iter().filter(|(index, link)| **index != LOOPBACK && link.has_carrier) {
             let mut port = Port::new(link);
-            port.expect_vips_in_subnets(vips);
-            port.expects.extend(names.iter().filter(|(name, _)| link.is_named(name)).map(|(_, version)| *version));
+            port.expect_vips_in_subnets(vips.addresses());
+            let of_link = vips.interfaces().filter(|(name, _)| link.is_named(name));
+            port.expects.extend(of_link.map(|(_, version)| *version));
             for router in routers {
                 // A peer on this link receives the routes of all VIPs, so requests of any version may arrive here.
                 if port.add_router(link, router) {
@@ -129,12 +116,12 @@ impl Demand {
                 ports.insert(*index, port);
             }
         }
-        Self { vips: vips.keys().copied().collect(), ports }
+        Self { vips: vips.addresses().clone(), ports }
     }
 
     /// The networks that need policy routing, and those that lack a gateway for it.
     pub(super) fn plan(&self, defaults: &[DefaultRoute]) -> (Vec<Network>, Vec<MissingGateway>) {
-        let versions: BTreeSet<IpVersion> = self.vips.iter().copied().map(IpVersion::of).collect();
+        let versions = versions(&self.vips);
         let mut networks = Vec::new();
         let mut missing = Vec::new();
         for (&index, port) in &self.ports {
@@ -143,7 +130,7 @@ impl Demand {
                 let is_expected = port.expects.contains(&version);
                 // The other tables also hold the default routes of VPNs and CNI plugins.
                 let usable = defaults.iter().filter(|route| route.is_main || is_expected);
-                let own = usable.filter(|route| (route.version, route.index) == (version, index));
+                let own = usable.filter(|route| route.version == version && route.index == index);
                 if let Some(route) = own.min_by_key(|route| (!route.is_main, route.metric)) {
                     gateways.insert(version, route.gateway);
                 } else if let Some(router) = port.routers.get(&version) {
@@ -158,6 +145,11 @@ impl Demand {
         }
         (networks, missing)
     }
+}
+
+/// The IP versions of these addresses, of which the IPv4 ones sort first.
+fn versions(vips: &Set<IpAddr>) -> BTreeSet<IpVersion> {
+    vips.get_min().into_iter().chain(vips.get_max()).copied().map(IpVersion::of).collect()
 }
 
 /// Whether replies leave through this interface anyway, because it has all the preferred default routes.
@@ -191,14 +183,17 @@ mod tests {
             (4, link("eth2", &["fe80::5/64"])),
             (5, link("kube-ipvs0", &["10.1.0.40/32"])),
         ];
-        let vips = vips.iter().map(|(vip, name)| (ip(vip), name.map(Arc::from))).collect();
+        let mut known = Vips::new("eth0");
+        for (vip, name) in vips {
+            known.insert(ip(vip), name.map(Into::into));
+        }
         let router = |(address, name): &(&str, Option<&str>)| Router {
             address: ip(address),
             interface: name.map(str::to_owned),
         };
         let routers: Vec<_> = routers.iter().map(router).collect();
         let defaults = [&[default(2, "10.0.0.1", true, 100), default(2, "fe80::1", true, 100)], more].concat();
-        let (networks, missing) = Demand::new(&vips, &routers, &links.into()).plan(&defaults);
+        let (networks, missing) = Demand::new(&known, &routers, &links.into()).plan(&defaults);
         let mut lines = Vec::new();
         for Network { name, gateways, .. } in networks {
             lines.extend(gateways.iter().map(|(version, gateway)| format!("{name} {version} {}", gateway.unwrap())));

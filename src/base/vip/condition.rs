@@ -2,31 +2,31 @@
 
 /// The node's health, which decides whether it may advertise VIPs or hold a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum NodeHealth {
+pub(crate) enum NodeHealth {
     /// Not checked yet. The node neither acquires nor releases anything.
     #[default]
     Unknown,
     /// The API server is healthy and a router is connected.
-    Fit,
+    Healthy,
     /// The API server is healthy, but no router has connected yet. The node acquires free leases but accepts no
     /// handover.
     Starting,
     /// The API server is healthy, but no router is connected or some VIP cannot be served. Healthy nodes take
     /// precedence.
-    Unheard,
+    Disconnected,
     /// The API server is unhealthy. The node acquires only a lease that has been free for a long time.
-    Unfit,
+    Unhealthy,
     /// The node is drained and its API server is healthy. It acquires only a lease that no other node takes.
     Drained,
 }
 
 /// The health that a node reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Condition {
+pub(crate) struct Condition {
     /// The health state.
-    pub fitness: NodeHealth,
+    pub(crate) health: NodeHealth,
     /// Why the node is unhealthy; empty if it is healthy.
-    pub reason: String,
-    /// The number of connected routers.
-    pub heard_by: usize,
+    pub(crate) reason: String,
+    /// The number of established BGP sessions.
+    pub(crate) established_sessions: usize,
 }

@@ -1,147 +1,181 @@
-//! Computes the VIPs to bind and advertise from claims and election results.
+//! Computes the VIPs to bind and advertise from claims and grants.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::num::NonZeroU32;
 
-use super::{Announcement, Claim, DesiredVip, Interface, Leftovers, Mandate, Nodes, Owner, Tenure, VipSet};
+use super::{Attributes, Claim, Deadline, Deadlines, Facts, Grant, Interface, Owner, Preference, Tenure, Via, Vip};
+use crate::base::keyed::Map;
 use crate::base::time::{Instant, Until};
 
-/// The inputs that determine which VIPs are bound and advertised.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Facts {
-    /// The requested VIPs.
-    pub claims: Vec<Claim>,
-    /// This node's mandate in each election. A missing entry is unknown.
-    pub mandates: BTreeMap<Nodes, Mandate>,
-    /// Whether claims are still loading. Until they are complete, addresses from a previous run stay bound.
-    pub is_incomplete: bool,
-    /// Whether the process is shutting down, which overrides its mandates.
-    pub is_leaving: bool,
+/// The complete desired state of this node's VIPs.
+pub(crate) type VipSet = Map<Vip, DesiredVip>;
+
+/// What this node should do with one VIP.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum DesiredVip {
+    /// Bind it without advertising it.
+    Bind {
+        /// When the binding expires.
+        until: Instant,
+    },
+    /// Bind it, then announce it.
+    Announce(Announcement),
 }
 
-/// How long before ownership expires the withdrawal starts. It covers one TCP retransmission (at least 200 ms on Linux)
-/// or a delayed ACK. A session with an unacknowledged withdrawal is reset.
-pub const WITHDRAW_LEAD: Duration = Duration::from_millis(250);
-
-impl Facts {
-    /// This node's mandate for claims served by `nodes`.
-    #[must_use]
-    pub fn mandate(&self, nodes: &Nodes) -> Mandate {
-        match self.mandates.get(nodes).copied().unwrap_or(Mandate::UNKNOWN) {
-            // The addresses belong to another process on this node, so they stay even during shutdown.
-            Mandate::Silent(Leftovers::Foreign) => Mandate::Silent(Leftovers::Foreign),
-            _ if self.is_leaving => Mandate::Silent(Leftovers::Remove),
-            mandate => mandate,
-        }
-    }
-
-    /// Replaces all claims of these owners, keeping the control plane's first. Returns whether anything changed.
-    pub fn replace(&mut self, owners: fn(&Owner) -> bool, claims: Vec<Claim>) -> bool {
-        if self.claims.iter().filter(|claim| owners(&claim.owner)).eq(&claims) {
-            return false;
-        }
-        self.claims.retain(|claim| !owners(&claim.owner));
-        let at = if owners(&Owner::ControlPlane) { 0 } else { self.claims.len() };
-        self.claims.splice(at..at, claims);
-        true
-    }
-
-    /// What to do with the claim's address if it is bound but not wanted.
-    #[must_use]
-    pub fn leftovers(&self, claim: &Claim) -> Leftovers {
-        match self.mandate(&claim.nodes) {
-            Mandate::Silent(leftovers) => leftovers,
-            // The mandate has expired.
-            Mandate::Speak { .. } | Mandate::Bind { .. } => Leftovers::Remove,
-        }
-    }
+/// The advertisement of a VIP.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Announcement {
+    /// When ownership expires. Nothing may refresh the advertisement after that.
+    pub(crate) deadline: Deadline,
+    /// The leader's term, or `None` if this node is not an elected leader.
+    pub(crate) term: Option<u64>,
+    /// The phase of the leadership.
+    pub(crate) tenure: Tenure,
+    /// The path attributes to use unless `attributes` overrides them.
+    pub(crate) preference: Preference,
+    /// The interface to bind on.
+    pub(crate) interface: Interface,
+    /// The configured route attributes.
+    pub(crate) attributes: Attributes,
+    /// How it attracts traffic.
+    pub(crate) via: Via,
+    /// This node's share of the traffic in a weighted ECMP group.
+    pub(crate) weight: Option<NonZeroU32>,
 }
 
-/// The VIPs to bind and advertise at `now`, and when that next changes. Of two claims for one address, the one that
-/// expires later wins.
-#[must_use]
-pub fn desired(facts: &Facts, now: Instant) -> (VipSet, Option<Instant>) {
-    desired_of(facts, |_| true, now)
-}
-
-/// Like [`desired`], for the claims of these owners only.
-#[must_use]
-pub fn desired_of(facts: &Facts, owners: fn(&Owner) -> bool, now: Instant) -> (VipSet, Option<Instant>) {
-    let next = facts.mandates.values().filter_map(Mandate::end).filter(|end| now < *end).min();
-    let mut wanted = VipSet::new();
-    for claim in facts.claims.iter().filter(|claim| owners(&claim.owner)) {
-        let Some(wish) = facts.mandate(&claim.nodes).wish(claim, now) else { continue };
-        if wanted.get(&claim.vip).is_none_or(|known| known.rank() < wish.rank()) {
-            wanted.insert(claim.vip, wish);
+impl Announcement {
+    /// An advertisement with default settings and a deadline of its own.
+    pub(crate) fn new(until: Until) -> Self {
+        Self {
+            deadline: Deadline::Fixed(until),
+            term: None,
+            tenure: Tenure::default(),
+            preference: Preference::default(),
+            interface: Interface::default(),
+            attributes: Attributes::default(),
+            via: Via::Flags,
+            weight: None,
         }
     }
-    (wanted, next)
+
+    /// When ownership expires.
+    pub(crate) fn until(&self, deadlines: &Deadlines) -> Until {
+        deadlines.resolve(&self.deadline)
+    }
+
+    /// The same advertisement, which later renewals no longer extend.
+    pub(crate) fn fixed(self, deadlines: &Deadlines) -> Self {
+        Self { deadline: Deadline::Fixed(self.until(deadlines)), ..self }
+    }
 }
 
 impl DesiredVip {
     /// When ownership expires.
-    #[must_use]
-    pub const fn until(&self) -> Until {
+    pub(crate) fn until(&self, deadlines: &Deadlines) -> Until {
         match self {
             Self::Bind { until } => Until::At(*until),
-            Self::Announce(Announcement { until, .. }) => *until,
+            Self::Announce(announcement) => announcement.until(deadlines),
+        }
+    }
+
+    /// The same state, which later renewals no longer extend.
+    pub(crate) fn fixed(self, deadlines: &Deadlines) -> Self {
+        match self {
+            Self::Bind { .. } => self,
+            Self::Announce(announcement) => Self::Announce(announcement.fixed(deadlines)),
         }
     }
 
     /// The interface to bind on.
-    #[must_use]
-    pub const fn interface(&self) -> &Interface {
+    pub(crate) const fn interface(&self) -> &Interface {
         match self {
             Self::Bind { .. } => &Interface::Usual,
             Self::Announce(Announcement { interface, .. }) => interface,
         }
     }
 
-    /// Whether it is to be bound here.
-    #[must_use]
-    pub fn is_bound(&self) -> bool {
-        *self.interface() != Interface::None
+    /// Whether it is announced by ARP and NDP alone, whatever the flags enable.
+    pub(crate) const fn is_lan_only(&self) -> bool {
+        matches!(self, Self::Announce(Announcement { via: Via::Lan, .. }))
     }
 
-    /// Orders by whether the VIP is advertised, then by expiry.
-    const fn rank(&self) -> (bool, Until) {
-        (matches!(self, Self::Announce(_)), self.until())
+    /// Whether it is to be bound here.
+    pub(crate) fn is_bound(&self) -> bool {
+        *self.interface() != Interface::None
     }
 }
 
-impl Mandate {
-    /// When the mandate ends. Withdrawal starts shortly before ownership expires.
-    fn end(&self) -> Option<Instant> {
-        match self {
-            Self::Speak { until, .. } => until.end().map(|until| until.saturating_sub(WITHDRAW_LEAD)),
-            Self::Bind { until } => Some(*until),
-            Self::Silent(_) => None,
+/// The VIPs of these owners to bind and advertise at `now`, and when that next changes. Visits every claim.
+pub(crate) fn desired_of(facts: &Facts, owners: fn(&Owner) -> bool, now: Instant) -> (VipSet, Option<Instant>) {
+    let mut vips = VipSet::new();
+    for claim in facts.claims().filter(|claim| owners(&claim.owner)) {
+        let rivals = facts.claims_of(claim.vip).filter(|rival| owners(&rival.owner));
+        vips.put(claim.vip, strongest(facts, rivals, now));
+    }
+    (vips, facts.next_end(now))
+}
+
+impl Facts {
+    /// What to do with one VIP at `now`, apart from the routes of [`Self::routed`].
+    pub(crate) fn desired(&self, vip: Vip, now: Instant) -> Option<DesiredVip> {
+        strongest(self, self.claims_of(vip), now)
+    }
+
+    /// The [`Via::Routes`] claims of one address that this node advertises. Their routes carry no deadline, so only a
+    /// grant that never expires allows them.
+    pub(crate) fn routed(&self, vip: Vip) -> impl Iterator<Item = &Claim> {
+        let is_granted = |claim: &&Claim| self.grant(&claim.nodes).until() == Some(Until::Forever);
+        self.claims_of(vip).filter(|claim| claim.via.is_routes()).filter(is_granted)
+    }
+}
+
+/// Of several claims for one address, an advertisement beats a binding, and then the one that expires later wins.
+fn strongest<'a>(facts: &Facts, claims: impl Iterator<Item = &'a Claim>, now: Instant) -> Option<DesiredVip> {
+    let strength = |grant: Grant| (matches!(grant, Grant::Advertise { .. }), grant.until());
+
+    let mut best: Option<(&Claim, Grant)> = None;
+    for claim in claims.filter(|claim| !claim.via.is_routes()) {
+        let grant = facts.grant(&claim.nodes);
+        if grant.is_active(now) && best.is_none_or(|(_, known)| strength(known) < strength(grant)) {
+            best = Some((claim, grant));
         }
     }
 
-    fn wish(&self, claim: &Claim, now: Instant) -> Option<DesiredVip> {
-        if self.end().is_some_and(|end| now >= end) {
-            return None;
-        }
+    let (claim, grant) = best?;
+    granted(claim, grant)
+}
 
-        match *self {
-            Self::Speak { until, term, tenure, preference } => {
-                let interface = claim.interface.clone();
-                let attributes = claim.attributes.clone();
-                // An address that nobody has served before must not be taken from a host that already uses it.
-                let tenure = if claim.is_new && tenure == Tenure::Settled { Tenure::First } else { tenure };
-                Some(DesiredVip::Announce(Announcement { until, term, tenure, preference, interface, attributes }))
-            }
-            Self::Bind { until } => Some(DesiredVip::Bind { until }),
-            Self::Silent(_) => None,
+/// What `grant` allows for `claim`.
+fn granted(claim: &Claim, grant: Grant) -> Option<DesiredVip> {
+    match grant {
+        Grant::Advertise { until, term, tenure, preference } => {
+            let deadline = match until {
+                Until::At(_) => Deadline::Shared(claim.nodes.grant_key()),
+                Until::Forever => Deadline::Fixed(until),
+            };
+            // An address that nobody has served before must not be taken from a host that already uses it.
+            let tenure = if claim.is_new && tenure == Tenure::Settled { Tenure::First } else { tenure };
+            Some(DesiredVip::Announce(Announcement {
+                deadline,
+                term,
+                tenure,
+                preference,
+                interface: claim.interface.clone(),
+                attributes: claim.attributes.clone(),
+                via: claim.via.clone(),
+                weight: claim.weight,
+            }))
         }
+        Grant::Bind { until } => Some(DesiredVip::Bind { until }),
+        Grant::Withdraw(_) => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
-    use crate::base::vip::{Attributes, ObjectName, Preference, Vip};
+    use crate::base::vip::{Leftovers, Nodes, ObjectName};
 
     const PREFERENCE: Preference = Preference { med: Some(1), local_pref: Some(2), prepend: 3 };
 
@@ -161,41 +195,53 @@ mod tests {
         Claim::new(vip(last), nodes)
     }
 
-    fn speak(until: Until, term: u64) -> Mandate {
-        Mandate::Speak { until, term: Some(term), tenure: Tenure::Settled, preference: PREFERENCE }
+    fn advertise(until: Until, term: u64) -> Grant {
+        Grant::Advertise { until, term: Some(term), tenure: Tenure::Settled, preference: PREFERENCE }
     }
 
     fn announce(until: Until, term: u64) -> DesiredVip {
         DesiredVip::Announce(Announcement { term: Some(term), preference: PREFERENCE, ..Announcement::new(until) })
     }
 
-    fn facts(mandate: Mandate) -> Facts {
-        Facts { claims: vec![claim(1, lease("a"))], mandates: [(lease("a"), mandate)].into(), ..Facts::default() }
+    /// The desired VIPs with the time of each deadline filled in.
+    fn desired(facts: &Facts, now: Instant) -> (VipSet, Option<Instant>) {
+        let (vips, next) = desired_of(facts, |_| true, now);
+        let deadlines = facts.deadlines();
+        let fixed = vips.into_iter().map(|(vip, desired)| (vip, desired.fixed(&deadlines)));
+        (fixed.collect(), next)
+    }
+
+    fn facts(grant: Grant) -> Facts {
+        Facts {
+            control_plane: vec![claim(1, lease("a"))].into(),
+            grants: [(lease("a"), grant)].into(),
+            ..Facts::default()
+        }
     }
 
     #[test]
     fn the_leader_withdraws_shortly_before_expiry() {
         let until = Until::At(at(10_000));
-        let facts = facts(speak(Until::At(at(10_000)), 7));
+        let facts = facts(advertise(Until::At(at(10_000)), 7));
         let announced = (VipSet::from([(vip(1), announce(until, 7))]), Some(at(9_750)));
         assert_eq!(desired(&facts, at(0)), announced);
         assert_eq!(desired(&facts, at(9_749)), announced);
         assert_eq!(desired(&facts, at(9_750)), (VipSet::new(), None));
-        assert_eq!(facts.leftovers(&facts.claims[0]), Leftovers::Remove);
+        assert_eq!(facts.leftovers(&facts.control_plane[0]), Leftovers::Remove);
     }
 
     #[test]
     fn a_vip_without_expiry_is_advertised_indefinitely() {
-        let facts = facts(speak(Until::Forever, 7));
+        let facts = facts(advertise(Until::Forever, 7));
         assert_eq!(desired(&facts, at(0)), (VipSet::from([(vip(1), announce(Until::Forever, 7))]), None));
     }
 
     #[test]
     fn a_new_address_has_first_tenure_except_during_handover() {
-        let mut facts = facts(Mandate::UNKNOWN);
-        facts.claims[0].is_new = true;
+        let mut facts = facts(Grant::UNKNOWN);
+        facts.control_plane = vec![Claim { is_new: true, ..claim(1, lease("a")) }].into();
         let tenures = [Tenure::First, Tenure::Settled, Tenure::Ending].map(|tenure| {
-            facts.mandates.insert(lease("a"), speak(Until::Forever, 7).at(tenure));
+            facts.grants.insert(lease("a"), advertise(Until::Forever, 7).at(tenure));
             match desired(&facts, at(0)).0.remove(&vip(1)) {
                 Some(DesiredVip::Announce(announcement)) => announcement.tenure,
                 other => panic!("{other:?}"),
@@ -206,7 +252,7 @@ mod tests {
 
     #[test]
     fn a_bind_only_node_advertises_nothing() {
-        let facts = facts(Mandate::Bind { until: at(10_000) });
+        let facts = facts(Grant::Bind { until: at(10_000) });
         assert_eq!(
             desired(&facts, at(9_999)),
             (VipSet::from([(vip(1), DesiredVip::Bind { until: at(10_000) })]), Some(at(10_000)))
@@ -217,32 +263,45 @@ mod tests {
     #[test]
     fn followers_and_unknown_elections_yield_no_vips() {
         for leftovers in [Leftovers::Remove, Leftovers::Keep, Leftovers::Foreign] {
-            let facts = facts(Mandate::Silent(leftovers));
-            assert_eq!((desired(&facts, at(0)), facts.leftovers(&facts.claims[0])), ((VipSet::new(), None), leftovers));
+            let facts = facts(Grant::Withdraw(leftovers));
+            assert_eq!(
+                (desired(&facts, at(0)), facts.leftovers(&facts.control_plane[0])),
+                ((VipSet::new(), None), leftovers)
+            );
         }
-        let unknown = Facts { mandates: BTreeMap::new(), ..facts(Mandate::UNKNOWN) };
+        let unknown = Facts { grants: Map::new(), ..facts(Grant::UNKNOWN) };
         assert_eq!(desired(&unknown, at(0)), (VipSet::new(), None));
-        assert_eq!(unknown.leftovers(&unknown.claims[0]), Leftovers::Keep);
+        assert_eq!(unknown.leftovers(&unknown.control_plane[0]), Leftovers::Keep);
     }
 
     #[test]
     fn shutdown_withdraws_every_vip() {
-        let facts = Facts { is_leaving: true, ..facts(speak(Until::Forever, 7)) };
+        let facts = Facts { is_leaving: true, ..facts(advertise(Until::Forever, 7)) };
         assert_eq!(
-            (desired(&facts, at(0)), facts.leftovers(&facts.claims[0])),
+            (desired(&facts, at(0)), facts.leftovers(&facts.control_plane[0])),
             ((VipSet::new(), None), Leftovers::Remove)
         );
     }
 
     #[test]
-    fn claims_are_replaced_by_owner() {
-        let service = Claim { owner: Owner::Service(ObjectName::new("a", "b")), ..claim(2, Nodes::All) };
-        let mut facts = facts(speak(Until::Forever, 7));
-        assert!(facts.replace(Owner::is_service, vec![service.clone()]));
-        assert!(!facts.replace(Owner::is_service, vec![service.clone()]));
-        assert!(facts.replace(Owner::is_control_plane, vec![claim(3, Nodes::Fit)]));
-        assert_eq!(facts.claims, [claim(3, Nodes::Fit), service.clone()]);
-        assert_eq!(desired_of(&facts, Owner::is_service, at(0)).0, VipSet::new());
+    fn a_renewal_changes_the_deadline_and_no_vip() {
+        let before = facts(advertise(Until::At(at(5_000)), 7));
+        let after = facts(advertise(Until::At(at(6_000)), 7));
+        let (vips, _) = desired_of(&after, |_| true, at(0));
+        assert_eq!(desired_of(&before, |_| true, at(0)).0, vips);
+        assert_eq!(vips[&vip(1)].until(&after.deadlines()), Until::At(at(6_000)));
+        // A deadline whose grant is gone has passed.
+        assert!(vips[&vip(1)].until(&Deadlines::default()).is_over(at(0)));
+    }
+
+    #[test]
+    fn claims_are_selected_by_owner() {
+        let service = Claim { owner: Owner::Service(ObjectName::new("a", "b")), ..claim(2, lease("a")) };
+        let mut facts = facts(advertise(Until::Forever, 7));
+        facts.services.insert(vip(2), [service].into());
+        let vips = |owners| desired_of(&facts, owners, at(0)).0.keys().copied().collect::<Vec<_>>();
+        assert_eq!(vips(Owner::is_service), [vip(2)]);
+        assert_eq!(vips(Owner::is_control_plane), [vip(1)]);
     }
 
     #[test]
@@ -250,12 +309,18 @@ mod tests {
         let early = Until::At(at(5_000));
         let late = Until::At(at(6_000));
         let facts = Facts {
-            claims: vec![claim(1, lease("a")), claim(2, lease("b")), claim(3, lease("c")), claim(4, Nodes::Fit)],
-            mandates: [
-                (lease("a"), speak(early, 7)),
-                (lease("b"), speak(late, 8)),
-                (lease("c"), Mandate::Silent(Leftovers::Remove)),
-                (Nodes::Fit, speak(Until::Forever, 9)),
+            control_plane: vec![
+                claim(1, lease("a")),
+                claim(2, lease("b")),
+                claim(3, lease("c")),
+                claim(4, Nodes::Healthy),
+            ]
+            .into(),
+            grants: [
+                (lease("a"), advertise(early, 7)),
+                (lease("b"), advertise(late, 8)),
+                (lease("c"), Grant::Withdraw(Leftovers::Remove)),
+                (Nodes::Healthy, advertise(Until::Forever, 9)),
             ]
             .into(),
             ..Facts::default()
@@ -271,11 +336,11 @@ mod tests {
         let late = Until::At(at(6_000));
         for (one, other) in [("a", "b"), ("b", "a")] {
             let facts = Facts {
-                claims: vec![claim(1, lease(one)), claim(1, lease(other)), claim(1, lease("c"))],
-                mandates: [
-                    (lease("a"), speak(early, 7)),
-                    (lease("b"), speak(late, 8)),
-                    (lease("c"), Mandate::Bind { until: at(9_000) }),
+                control_plane: vec![claim(1, lease(one)), claim(1, lease(other)), claim(1, lease("c"))].into(),
+                grants: [
+                    (lease("a"), advertise(early, 7)),
+                    (lease("b"), advertise(late, 8)),
+                    (lease("c"), Grant::Bind { until: at(9_000) }),
                 ]
                 .into(),
                 ..Facts::default()
@@ -288,13 +353,13 @@ mod tests {
     #[test]
     fn each_vip_has_its_configured_attributes() {
         let attributes = Attributes { med: Some(7), prepend: Some(2), ..Attributes::default() };
-        let mut facts = facts(Mandate::Speak {
+        let mut facts = facts(Grant::Advertise {
             until: Until::Forever,
             term: None,
             tenure: Tenure::Settled,
             preference: Preference::default(),
         });
-        facts.claims[0].attributes = attributes.clone();
+        facts.control_plane = vec![Claim { attributes: attributes.clone(), ..claim(1, lease("a")) }].into();
         let expected = DesiredVip::Announce(Announcement { attributes, ..Announcement::new(Until::Forever) });
         assert_eq!(desired(&facts, at(0)), (VipSet::from([(vip(1), expected)]), None));
     }

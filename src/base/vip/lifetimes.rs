@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{DesiredVip, Vip, VipSet};
+use super::Vip;
 use crate::base::time::{Instant, LATE, Until, lifetime};
 
 /// The smallest extension that is worth a kernel request.
@@ -19,11 +19,11 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// The earliest time at which the kernel expires each address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lifetimes(BTreeMap<Vip, Instant>);
+pub(crate) struct Lifetimes(BTreeMap<Vip, Instant>);
 
 impl Lifetimes {
     /// Records that the lifetime is being set now.
-    pub fn tell(&mut self, vip: Vip, until: Until, now: Instant) {
+    pub(crate) fn record(&mut self, vip: Vip, until: Until, now: Instant) {
         match lifetime(until, now) {
             Some(seconds) => self.0.insert(vip, now + SECOND * seconds),
             None => self.0.remove(&vip),
@@ -31,30 +31,30 @@ impl Lifetimes {
     }
 
     /// Forgets an address that was removed or whose lifetime is unknown.
-    pub fn forget(&mut self, vip: &Vip) {
+    pub(crate) fn forget(&mut self, vip: &Vip) {
         self.0.remove(vip);
     }
 
     /// The addresses whose lifetime can be extended. Those of a few other leases are renewed with them: the kernel
     /// checks lifetimes at most once a second, so an address that expires just after another is removed late.
-    #[must_use]
-    pub fn due(&self, wanted: &VipSet, now: Instant) -> Vec<Vip> {
+    /// `wanted` holds the deadline of each address.
+    pub(crate) fn due(&self, wanted: &BTreeMap<Vip, Until>, now: Instant) -> Vec<Vip> {
         let due = self.extendable(wanted, now, MIN_EXTENSION);
         if due.is_empty() {
             return due;
         }
 
         // Each lease has its own expiry time.
-        let leases: BTreeSet<Until> = wanted.values().map(DesiredVip::until).collect();
+        let leases: BTreeSet<Until> = wanted.values().copied().collect();
         if leases.len() > MAX_ALIGNED_LEASES { due } else { self.extendable(wanted, now, EXPIRY_TOLERANCE) }
     }
 
     /// The addresses whose lifetime would grow by more than `min_gain` if it were set now.
-    fn extendable(&self, wanted: &VipSet, now: Instant, min_gain: Duration) -> Vec<Vip> {
+    fn extendable(&self, wanted: &BTreeMap<Vip, Until>, now: Instant, min_gain: Duration) -> Vec<Vip> {
         let mut vips = Vec::new();
-        for (vip, desired) in wanted {
+        for (vip, until) in wanted {
             let Some(expiry) = self.0.get(vip) else { continue };
-            let Some(seconds) = lifetime(desired.until(), now) else { continue };
+            let Some(seconds) = lifetime(*until, now) else { continue };
             if now + SECOND * seconds > *expiry + min_gain {
                 vips.push(*vip);
             }
@@ -64,9 +64,8 @@ impl Lifetimes {
 
     /// When a final extension is due if the lease is not renewed. Lifetimes are whole seconds and may end up to one
     /// early.
-    #[must_use]
-    pub fn next(&self, wanted: &VipSet, now: Instant) -> Option<Instant> {
-        let extensions = wanted.iter().filter_map(|(vip, desired)| self.final_extension(vip, desired.until()));
+    pub(crate) fn next(&self, wanted: &BTreeMap<Vip, Until>, now: Instant) -> Option<Instant> {
+        let extensions = wanted.iter().filter_map(|(vip, until)| self.final_extension(vip, *until));
         extensions.filter(|at| *at > now).min()
     }
 
@@ -84,24 +83,23 @@ impl Lifetimes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::vip::Announcement;
 
     #[test]
     fn lifetimes_are_extended_on_renewal_and_once_before_expiry() {
         let at = |millis| Instant::from_boot(Duration::from_millis(millis));
         let vip = Vip::new([192, 0, 2, 1].into());
-        let wanted = |until| VipSet::from([(vip, DesiredVip::Announce(Announcement::new(Until::At(at(until)))))]);
+        let wanted = |until| BTreeMap::from([(vip, Until::At(at(until)))]);
         let mut lifetimes = Lifetimes::default();
         let see = |lifetimes: &Lifetimes, until, now| {
             (lifetimes.due(&wanted(until), at(now)).len(), lifetimes.next(&wanted(until), at(now)))
         };
         assert_eq!(see(&lifetimes, 4750, 0), (0, None));
         // The lifetime ends at 4000, and ownership would allow 4350.
-        lifetimes.tell(vip, Until::At(at(4750)), at(0));
+        lifetimes.record(vip, Until::At(at(4750)), at(0));
         assert_eq!(see(&lifetimes, 4750, 1000), (0, Some(at(3330))));
         assert_eq!(see(&lifetimes, 5750, 1010), (1, Some(at(4330))));
         assert_eq!(see(&lifetimes, 4750, 3330), (1, None));
-        lifetimes.tell(vip, Until::At(at(4750)), at(3330));
+        lifetimes.record(vip, Until::At(at(4750)), at(3330));
         assert_eq!(see(&lifetimes, 4750, 3340), (0, None));
         lifetimes.forget(&vip);
         assert_eq!(see(&lifetimes, 5750, 3360), (0, None));
@@ -112,16 +110,15 @@ mod tests {
         let at = |millis| Instant::from_boot(Duration::from_millis(millis));
         let vip = |last| Vip::new([192, 0, 2, last].into());
         let due = |lifetimes: &Lifetimes, untils: &[u64], now| {
-            let wish = |until: &u64| DesiredVip::Announce(Announcement::new(Until::At(at(*until))));
-            let wanted: VipSet = (1..).zip(untils).map(|(last, until)| (vip(last), wish(until))).collect();
+            let wanted = (1..).zip(untils).map(|(last, until)| (vip(last), Until::At(at(*until)))).collect();
             lifetimes.due(&wanted, at(now))
         };
         let mut lifetimes = Lifetimes::default();
-        lifetimes.tell(vip(1), Until::At(at(4750)), at(0));
-        lifetimes.tell(vip(2), Until::At(at(4850)), at(100));
+        lifetimes.record(vip(1), Until::At(at(4750)), at(0));
+        lifetimes.record(vip(2), Until::At(at(4850)), at(100));
         // The second has 3.45 s left, so setting its lifetime now would shorten it.
         assert_eq!(due(&lifetimes, &[5750, 4850], 1000), [vip(1)]);
-        lifetimes.tell(vip(1), Until::At(at(5750)), at(1000));
+        lifetimes.record(vip(1), Until::At(at(5750)), at(1000));
         assert_eq!(due(&lifetimes, &[5750, 5850], 1100), [vip(1), vip(2)]);
         assert_eq!(due(&lifetimes, &[5750, 5850, 5900, 5910, 5920], 1100), [vip(2)]);
     }

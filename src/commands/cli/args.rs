@@ -8,7 +8,8 @@ use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 use super::cluster::{self, ClusterRequest};
 use super::completion;
 use super::control::{self, ControlRequest};
-use super::manifest::{self, ManifestRequest, viewer};
+use super::manifest::{self, ManifestRequest, crds, viewer};
+use crate::base::text::escape;
 use crate::settings::options::{ARP_TAKE, Kind, OPTIONS, SINGLE_NODE, Spec};
 use crate::settings::{Command, Finding, compatibility, distance, reference};
 
@@ -87,18 +88,37 @@ pub(crate) enum UsageError {
          empty, the flag before it consumes the next argument\n"
     )]
     UnexpectedArgument,
+    #[error(
+        "error: unexpected argument '{argument}'; `vipcast {command}` takes no node name and acts on the node where it \
+         runs\n\n  tip: run it on that node, or: kubectl -n kube-system exec POD -- /vipcast {command}\n  tip: \
+         `vipcast status --cluster` shows all nodes\n"
+    )]
+    NodeName { command: String, argument: String },
     #[error("{error}\n  tip: a similar argument exists: '--{flag}'\n")]
     Misspelled { error: clap::Error, flag: &'static str },
     #[error(transparent)]
     Other(clap::Error),
 }
 
-impl From<clap::Error> for UsageError {
-    fn from(error: clap::Error) -> Self {
+impl UsageError {
+    /// Explains an error in the arguments of `subcommand`.
+    fn new(error: clap::Error, subcommand: Option<&str>) -> Self {
         let argument = match error.get(ContextKind::InvalidArg) {
-            Some(ContextValue::String(argument)) if error.kind() == ErrorKind::UnknownArgument => argument,
+            Some(ContextValue::String(argument)) if error.kind() == ErrorKind::UnknownArgument => argument.clone(),
             Some(_) | None => return Self::Other(error),
         };
+        let may_name_node = !argument.starts_with('-') || ["--node", "--nodeName"].contains(&argument.as_str());
+        match subcommand {
+            Some(command @ ("status" | "drain" | "undrain" | "log")) if may_name_node => {
+                Self::NodeName { command: command.to_owned(), argument: escape(&argument).to_string() }
+            }
+            // These take none of the daemon's options, and so no password.
+            Some("status" | "drain" | "undrain" | "log" | "schema" | "completion" | "reference") => Self::Other(error),
+            Some(_) | None => Self::among_daemon_options(error, &argument),
+        }
+    }
+
+    fn among_daemon_options(error: clap::Error, argument: &str) -> Self {
         // clap would quote the argument, which may be the rest of a password that contains a space.
         if !argument.starts_with('-') {
             return Self::UnexpectedArgument;
@@ -132,12 +152,15 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, 
     }
     cluster::adapt_plugin(&mut args);
 
-    let matches = match command().try_get_matches_from(args) {
+    let matches = match command().try_get_matches_from(&args) {
         Ok(matches) => matches,
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
             return Ok(Action::Print(error.to_string()));
         }
-        Err(error) => return Err(error.into()),
+        Err(error) => {
+            let partial = command().ignore_errors(true).try_get_matches_from(&args).unwrap_or_default();
+            return Err(UsageError::new(error, partial.subcommand_name()));
+        }
     };
     if matches.subcommand().is_none() && flags(&matches).next().is_some() {
         return Err(UsageError::NoCommand);
@@ -152,12 +175,14 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, 
 
 /// An enabled switch that can give an address two owners, and so must not be enabled by a mistaken `--flag false`.
 fn unsafe_switch(matches: &ArgMatches) -> Option<&'static str> {
-    let enabled = flags(matches.subcommand()?.1).filter(|(_, value)| value == "true");
+    let (_, own) = matches.subcommand()?;
+    let enabled = flags(own).filter(|(_, value)| value == "true");
     enabled.map(|(spec, _)| spec.flag).find(|flag| [SINGLE_NODE.flag, ARP_TAKE.flag].contains(flag))
 }
 
 fn positional_warning(matches: &ArgMatches) -> Option<Finding> {
-    let count = matches.subcommand()?.1.try_get_many::<String>(POSITIONAL).ok()??.count();
+    let (_, own) = matches.subcommand()?;
+    let count = own.try_get_many::<String>(POSITIONAL).ok()??.count();
     let text = format!(
         "{count} ignored (not shown, in case of a password); write booleans as --flag=false, because \"--flag false\" \
          enables the flag, and write lists without spaces"
@@ -193,37 +218,51 @@ fn action(matches: &ArgMatches) -> Action {
     {
         return Action::Print(viewer::generate(own));
     }
+    if matches.subcommand_matches("manifest").and_then(ArgMatches::subcommand_name) == Some(crds::NAME) {
+        return Action::Print(crds::generate());
+    }
+
     match matches.subcommand() {
         Some(("manager", own)) => Action::Run(daemon_args(Command::Manager, matches, own)),
         Some(("start", own)) => Action::Run(daemon_args(Command::Start, matches, own)),
         Some(("service", own)) => Action::Run(daemon_args(Command::Service, matches, own)),
-        Some(("check", own)) => {
-            let check = CheckFlags {
-                json: own.get_flag("json"),
-                fix_hints: own.get_flag("fix-hints"),
-                offline: own.get_flag("offline"),
-            };
-            Action::Check(daemon_args(Command::Manager, matches, own), check)
+        Some(("check", own)) => Action::Check(daemon_args(Command::Manager, matches, own), check_flags(own)),
+        Some((name @ ("status" | "drain" | "undrain" | "log"), own)) => {
+            Action::Control(control::request(name, matches, own))
         }
-        Some((name @ ("status" | "drain" | "undrain" | "log"), own)) => Action::Control(control::request(name, own)),
-        Some((name @ ("manifest" | "kubeadm" | "sample"), own)) => match manifest::request(name, own) {
-            Some((request, levels)) => {
-                let levels = [matches].into_iter().chain(levels);
-                Action::Manifest(request, levels.flat_map(flags).collect())
-            }
-            None => Action::Print(command().render_help().to_string()),
-        },
+        Some((name @ ("manifest" | "kubeadm" | "sample"), own)) => manifest_action(name, matches, own),
         Some(("version", _)) => Action::Version,
         Some(("schema", _)) => Action::Schema,
-        Some(("reference", own)) => Action::Print(match own.get_one::<String>(PAGE).map(String::as_str) {
-            Some("compatibility") => compatibility(),
-            _ => reference(),
-        }),
+        Some(("reference", own)) => Action::Print(reference_page(own)),
         Some(("completion", own)) => {
-            Action::Print(completion::script(own.get_one::<String>(SHELL).map_or("", String::as_str), &command()))
+            let shell = own.get_one::<String>(SHELL).map_or("", String::as_str);
+            Action::Print(completion::script(shell, &command()))
         }
-        _ => Action::Print(command().render_help().to_string()),
+        _ => help_action(),
     }
+}
+
+fn check_flags(own: &ArgMatches) -> CheckFlags {
+    CheckFlags { json: own.get_flag("json"), fix_hints: own.get_flag("fix-hints"), offline: own.get_flag("offline") }
+}
+
+fn manifest_action(name: &str, global: &ArgMatches, own: &ArgMatches) -> Action {
+    let Some((request, levels)) = manifest::request(name, own) else {
+        return help_action();
+    };
+    let levels = [global].into_iter().chain(levels);
+    Action::Manifest(request, levels.flat_map(flags).collect())
+}
+
+fn reference_page(own: &ArgMatches) -> String {
+    match own.get_one::<String>(PAGE).map(String::as_str) {
+        Some("compatibility") => compatibility(),
+        _ => reference(),
+    }
+}
+
+fn help_action() -> Action {
+    Action::Print(command().render_help().to_string())
 }
 
 fn flags(matches: &ArgMatches) -> impl Iterator<Item = (&'static Spec, String)> {
@@ -234,26 +273,28 @@ fn flags(matches: &ArgMatches) -> impl Iterator<Item = (&'static Spec, String)> 
     })
 }
 
+/// A subcommand that takes the options of the daemon.
+fn daemon_command(name: &'static str, about: &'static str) -> Clap {
+    let positional = Arg::new(POSITIONAL).action(ArgAction::Append).hide(true);
+    Clap::new(name)
+        .about(about)
+        .args(options(name))
+        .arg(positional)
+        .after_help(EXAMPLES)
+        .after_long_help(format!("{EXAMPLES}\n\n{PRECEDENCE}"))
+}
+
 fn command() -> Clap {
-    let run = |name: &'static str, about: &'static str| {
-        let positional = Arg::new(POSITIONAL).action(ArgAction::Append).hide(true);
-        Clap::new(name)
-            .about(about)
-            .args(options(name))
-            .arg(positional)
-            .after_help(EXAMPLES)
-            .after_long_help(format!("{EXAMPLES}\n\n{PRECEDENCE}"))
-    };
     let page = Arg::new(PAGE).value_parser(["configuration", "compatibility"]).default_value("configuration");
     let shell = Arg::new(SHELL).value_parser(completion::SHELLS).required(true);
     Clap::new("vipcast")
         .about("Virtual IPs for bare-metal Kubernetes, using BGP or ARP")
         .version(env!("CARGO_PKG_VERSION"))
         .args(options("").into_iter().map(|arg| arg.hide(true)))
-        .subcommand(run("manager", "Run the daemon"))
-        .subcommand(run("start", "Run the daemon (legacy name; implies --controlplane)"))
-        .subcommand(run("service", "Run the daemon (legacy name)"))
-        .subcommand(check(run("check", "Validate the configuration and run preflight checks")))
+        .subcommand(daemon_command("manager", "Run the daemon"))
+        .subcommand(daemon_command("start", "Run the daemon (legacy name; implies --controlplane)"))
+        .subcommand(daemon_command("service", "Run the daemon (legacy name)"))
+        .subcommand(check(daemon_command("check", "Validate the configuration and run preflight checks")))
         .subcommands(control::commands())
         .subcommands(manifest::commands())
         .subcommand(
@@ -268,8 +309,11 @@ fn command() -> Clap {
 
 /// The flags of a subcommand, or the global flags if `command` is empty.
 pub(super) fn options(command: &str) -> Vec<Arg> {
-    let is_accepted = |spec: &Spec| spec.is_flag || spec.local.iter().any(|(owner, _)| *owner == command);
-    OPTIONS.iter().filter(|spec| is_accepted(spec)).map(|spec| arg_of_command(spec, command)).collect()
+    let accepted = OPTIONS.iter().filter(|spec| {
+        let is_local = spec.local.iter().any(|(owner, _)| *owner == command);
+        spec.is_flag || is_local
+    });
+    accepted.map(|spec| arg_of_command(spec, command)).collect()
 }
 
 /// The flag with the additional spellings that kube-vip accepts only in `command`.

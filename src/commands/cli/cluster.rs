@@ -1,15 +1,16 @@
 //! `status --cluster`, and the same command as the kubectl plugin `kubectl vipcast`.
 
 use std::ffi::OsString;
+use std::io::{IsTerminal as _, stdout};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches};
 
-use super::{fail, print};
+use super::{fail, print, report};
 use crate::base::text::escape_json;
-use crate::commands::cluster::{self, Address, Query, Source};
+use crate::commands::cluster::{self, Address, ClusterReader, Overview, Query, Source};
 use crate::integrations::kube::workstation::Selection;
 use crate::settings::is_dns_subdomain;
 use crate::settings::options::{CONTROL_SOCKET, NAMESPACE};
@@ -17,47 +18,74 @@ use crate::settings::options::{CONTROL_SOCKET, NAMESPACE};
 const CLUSTER: &str = "cluster";
 /// The program name under which kubectl finds the plugin.
 const PLUGIN: &str = "kubectl-vipcast";
-const DEFAULT_TIMEOUT: u64 = 5;
+const DEFAULT_TIMEOUT_SECONDS: u64 = 5;
+const MAX_TIMEOUT_SECONDS: u64 = 3600;
+const WATCH: &str = "watch";
+/// The pause between the reads of `--watch`.
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 /// A `status --cluster` command line.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ClusterRequest {
     query: Query,
     json: bool,
-    ready: bool,
+    mode: Mode,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    Once,
+    /// Like `Once`, but fails unless every VIP is up.
+    Ready,
+    Watch,
 }
 
 /// The additional flags of `status`.
 pub(super) fn args() -> impl Iterator<Item = Arg> {
-    let value = |name: &'static str, value: &'static str, help: &'static str| {
-        Arg::new(name).long(name).value_name(value).help(help).requires(CLUSTER)
-    };
     let cluster = Arg::new(CLUSTER).long(CLUSTER).action(ArgAction::SetTrue).overrides_with(CLUSTER);
-    let name =
-        |text: &str| is_dns_subdomain(text).then(|| text.to_owned()).ok_or("expected a name such as kube-system");
+    let watch = Arg::new(WATCH).long(WATCH).short('w').action(ArgAction::SetTrue).requires(CLUSTER);
     let all = [
         cluster.conflicts_with(CONTROL_SOCKET.flag).help("show every VIP, node and address pool of the cluster"),
-        value("kubeconfig", "PATH", "kubeconfig to use [default: $KUBECONFIG, then ~/.kube/config]"),
-        value("context", "NAME", "kubeconfig context to use"),
-        value("server", "URL", "API server to use instead of the kubeconfig's, for example if the VIP is down")
+        watch.conflicts_with("ready").help("print the status again every 2 s, until interrupted"),
+        value_arg("kubeconfig", "PATH", "kubeconfig to use [default: $KUBECONFIG, then ~/.kube/config]"),
+        value_arg("context", "NAME", "kubeconfig context to use"),
+        value_arg("server", "URL", "API server to use instead of the kubeconfig's, for example if the VIP is down")
             .short('s'),
-        value(NAMESPACE.flag, "NAME", "namespace of vipcast's pods and Leases [default: kube-system]")
+        value_arg(NAMESPACE.flag, "NAME", "namespace of vipcast's pods and Leases [default: kube-system]")
             .short('n')
-            .value_parser(name),
-        value("node", "HOST[:PORT]", "query these nodes and the candidates that they know, without the Kubernetes API")
-            .value_parser(Address::parse)
-            .value_delimiter(',')
-            .action(ArgAction::Append)
-            .conflicts_with_all(["kubeconfig", "context", "server", NAMESPACE.flag]),
-        value("timeout", "SECONDS", "timeout of each request [default: 5]")
-            .value_parser(clap::value_parser!(u64).range(1..=3600)),
+            .value_parser(parse_namespace),
+        value_arg(
+            "node",
+            "HOST[:PORT]",
+            "query these nodes and the candidates that they know, without the Kubernetes API",
+        )
+        .value_parser(Address::parse)
+        .value_delimiter(',')
+        .action(ArgAction::Append)
+        .conflicts_with_all(["kubeconfig", "context", "server", NAMESPACE.flag]),
+        value_arg("timeout", "SECONDS", "timeout of each request [default: 5]")
+            .value_parser(clap::value_parser!(u64).range(1..=MAX_TIMEOUT_SECONDS)),
     ];
     all.into_iter().map(|arg| arg.help_heading("Cluster"))
 }
 
+/// A flag that takes a value and applies only with `--cluster`.
+fn value_arg(name: &'static str, value_name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).value_name(value_name).help(help).requires(CLUSTER)
+}
+
+fn parse_namespace(text: &str) -> Result<String, &'static str> {
+    if !is_dns_subdomain(text) {
+        return Err("expected a name such as kube-system");
+    }
+    Ok(text.to_owned())
+}
+
 /// As a kubectl plugin, the default command is `status`, and it implies `--cluster`.
 pub(super) fn adapt_plugin(args: &mut Vec<OsString>) {
-    if args.first().and_then(|program| Path::new(program).file_name()).is_none_or(|name| name != PLUGIN) {
+    let program = args.first().and_then(|path| Path::new(path).file_name());
+    if program.is_none_or(|name| name != PLUGIN) {
         return;
     }
     let status = args.iter().position(|arg| arg == "status");
@@ -83,41 +111,86 @@ pub(super) fn request(all: &ArgMatches) -> Option<ClusterRequest> {
             Source::Api { selection, namespace: namespace.unwrap_or_else(|| NAMESPACE.default.to_owned()) }
         }
     };
-    let timeout = Duration::from_secs(own.get_one("timeout").copied().unwrap_or(DEFAULT_TIMEOUT));
-    Some(ClusterRequest {
-        query: Query { source, timeout },
-        json: super::control::wants_json(own),
-        ready: own.get_flag("ready"),
-    })
+
+    let timeout = Duration::from_secs(own.get_one("timeout").copied().unwrap_or(DEFAULT_TIMEOUT_SECONDS));
+    let mode = if own.get_flag(WATCH) {
+        Mode::Watch
+    } else if own.get_flag("ready") {
+        Mode::Ready
+    } else {
+        Mode::Once
+    };
+    Some(ClusterRequest { query: Query { source, timeout }, json: super::control::wants_json(own), mode })
 }
 
-pub(super) fn run(ClusterRequest { mut query, json, ready }: ClusterRequest) -> ExitCode {
-    if let Source::Api { selection: Selection { files, .. }, .. } = &mut query.source
+pub(super) fn run(mut request: ClusterRequest) -> ExitCode {
+    if let Source::Api { selection: Selection { files, .. }, .. } = &mut request.query.source
         && files.is_empty()
     {
         #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
         let variable = std::env::var_os("KUBECONFIG").unwrap_or_default();
         files.extend(std::env::split_paths(&variable).filter(|path| !path.as_os_str().is_empty()));
     }
-    let overview = match cluster::gather(&query) {
-        Ok(overview) => overview,
-        Err(error) => return fail(error),
+
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return fail(format_args!("failed to start: {error}")),
     };
-    let text = if json {
-        match serde_json::to_string_pretty(&overview) {
-            Ok(text) => escape_json(&text) + "\n",
-            Err(error) => return fail(error),
-        }
-    } else {
-        cluster::render(&overview)
-    };
+    let result = runtime.block_on(show(request));
+    // A hung DNS query must not block exit.
+    runtime.shutdown_background();
+    result.unwrap_or_else(fail)
+}
+
+async fn show(ClusterRequest { query, json, mode }: ClusterRequest) -> Result<ExitCode, cluster::Error> {
+    let reader = ClusterReader::connect(query).await?;
+    let overview = reader.read().await?;
+    if mode == Mode::Watch {
+        return Ok(watch(&reader, overview, json).await);
+    }
 
     // The overview is printed even if `--ready` fails, because it shows the cause.
-    let code = print(&text);
-    if ready && let Some(reason) = overview.unready() {
-        return fail(reason);
+    let code = print_overview(&overview, json);
+    if mode == Mode::Ready
+        && let Some(reason) = overview.unready()
+    {
+        return Ok(fail(reason));
     }
-    code
+    Ok(code)
+}
+
+/// Prints overviews until the output closes. A failed read does not end it, because the API may be failing over.
+async fn watch(reader: &ClusterReader, first: Overview, json: bool) -> ExitCode {
+    let separator = if json {
+        ""
+    } else if stdout().is_terminal() {
+        CLEAR_SCREEN
+    } else {
+        "\n"
+    };
+    let mut result = Ok(first);
+    loop {
+        match result {
+            Ok(overview) => {
+                if print(separator) != ExitCode::SUCCESS || print_overview(&overview, json) != ExitCode::SUCCESS {
+                    return ExitCode::FAILURE;
+                }
+            }
+            Err(error) => report(error),
+        }
+        tokio::time::sleep(WATCH_INTERVAL).await;
+        result = reader.read().await;
+    }
+}
+
+fn print_overview(overview: &Overview, json: bool) -> ExitCode {
+    if !json {
+        return print(&cluster::render(overview));
+    }
+    match serde_json::to_string_pretty(overview) {
+        Ok(text) => print(&(escape_json(&text) + "\n")),
+        Err(error) => fail(error),
+    }
 }
 
 #[cfg(test)]
@@ -138,7 +211,7 @@ mod tests {
         let selection = Selection { context: Some("lab".to_owned()), ..Selection::default() };
         let query =
             Query { source: Source::Api { selection, namespace: "lb".to_owned() }, timeout: Duration::from_secs(5) };
-        let expected = Ok(Some(ClusterRequest { query, json: true, ready: false }));
+        let expected = Ok(Some(ClusterRequest { query, json: true, mode: Mode::Once }));
         for line in [
             "vipcast status --cluster --context lab -n lb --json",
             "vipcast -n lb status --cluster --context lab --json",
@@ -153,12 +226,22 @@ mod tests {
     }
 
     #[test]
+    fn the_mode_follows_the_flags() {
+        let mode = |line| parsed(line).unwrap().unwrap().mode;
+        let lines =
+            ["kubectl-vipcast", "kubectl-vipcast --ready", "kubectl-vipcast -w", "vipcast status --cluster --watch"];
+        assert_eq!(lines.map(mode), [Mode::Once, Mode::Ready, Mode::Watch, Mode::Watch]);
+    }
+
+    #[test]
     fn flags_that_would_be_ignored_are_errors() {
         for (line, expected) in [
             ("vipcast status --context lab", "--cluster"),
             ("vipcast status --cluster --node n1 --context lab", "cannot be used with"),
             ("vipcast status --cluster --controlSocket /s", "cannot be used with"),
             ("vipcast status --cluster --node n1:http", "expected a value such as"),
+            ("vipcast status --watch", "--cluster"),
+            ("vipcast status --cluster --watch --ready", "cannot be used with"),
             ("vipcast status --cluster -n a/b", "expected a name such as kube-system"),
         ] {
             assert!(parsed(line).unwrap_err().contains(expected), "{line}");

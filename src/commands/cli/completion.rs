@@ -8,16 +8,17 @@ pub(super) const SHELLS: [&str; 3] = ["bash", "zsh", "fish"];
 
 /// The script for one of [`SHELLS`]. It also completes `kube-vip`, the binary's second name.
 pub(super) fn script(shell: &str, root: &Command) -> String {
-    let generate = |shell: Shell| {
-        let mut script = Vec::new();
-        clap_complete::generate(shell, &mut without_hidden(root), "vipcast", &mut script);
-        String::from_utf8_lossy(&script).into_owned()
-    };
     match shell {
-        "zsh" => generate(Shell::Zsh).replacen("#compdef vipcast", "#compdef vipcast kube-vip", 1),
-        "fish" => generate(Shell::Fish) + "complete -c kube-vip -w vipcast\n",
-        _ => generate(Shell::Bash) + "complete -F _vipcast -o bashdefault -o default kube-vip\n",
+        "zsh" => generate(Shell::Zsh, root).replacen("#compdef vipcast", "#compdef vipcast kube-vip", 1),
+        "fish" => generate(Shell::Fish, root) + "complete -c kube-vip -w vipcast\n",
+        _ => generate(Shell::Bash, root) + "complete -F _vipcast -o bashdefault -o default kube-vip\n",
     }
+}
+
+fn generate(shell: Shell, root: &Command) -> String {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut without_hidden(root), "vipcast", &mut script);
+    String::from_utf8_lossy(&script).into_owned()
 }
 
 /// A copy without hidden flags and subcommands, which `clap_complete` would offer.

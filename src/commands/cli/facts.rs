@@ -14,7 +14,7 @@ const MAX_FILE_SIZE: u64 = 16 << 20;
 /// Reads the host facts and adds `learned`. Unavailable facts are `None`; only a password file can cause an error.
 pub(super) fn read(raw: &RawConfig, learned: &RuntimeInputs) -> HostFacts {
     let passwords = password_files(raw).into_iter().map(|path| {
-        let content = passwords::read_file(&path).map_err(|error| error.to_string());
+        let content = passwords::read_file(&path).map_err(Into::into);
         (path, content)
     });
     HostFacts {
@@ -37,8 +37,10 @@ pub(super) fn host_name() -> Option<String> {
 /// The interfaces of this network namespace. /sys/class/net may show another namespace.
 fn interfaces() -> Option<Vec<String>> {
     let table = crate::base::files::read_to_string(Path::new("/proc/self/net/dev"), MAX_FILE_SIZE).ok()?;
-    let name = |line: &str| line.split_once(':').map(|(name, _)| name.trim().to_owned());
-    Some(table.lines().filter_map(name).chain(altnames().unwrap_or_default()).collect())
+    let rows = table.lines().filter_map(|line| line.split_once(':'));
+    let mut names: Vec<String> = rows.map(|(name, _)| name.trim().to_owned()).collect();
+    names.extend(altnames().unwrap_or_default());
+    Some(names)
 }
 
 fn line(path: &str) -> Option<String> {

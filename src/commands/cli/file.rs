@@ -9,6 +9,9 @@ use crate::settings::{ConfigErrors, File, Finding, RawConfig, RuntimeInputs};
 
 /// The size limit of a configuration file, which is also that of a ConfigMap.
 const MAX_FILE_SIZE: u64 = 1 << 20;
+/// The byte order marks of UTF-16.
+const BOM_LITTLE_ENDIAN: [u8; 2] = [0xff, 0xfe];
+const BOM_BIG_ENDIAN: [u8; 2] = [0xfe, 0xff];
 
 /// Why a configuration file cannot be read. The text follows the file name.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +41,8 @@ pub(super) fn merge(raw: &RawConfig, learned: &RuntimeInputs) -> Result<RawConfi
         "" => file.node_name(),
         name => Some(name),
     };
-    let node = name.map(str::to_owned).or_else(host_name).unwrap_or_default().to_lowercase();
+    let name = name.map(str::to_owned).or_else(host_name);
+    let node = name.unwrap_or_default().to_lowercase();
     Ok(raw.clone().with_file(file.options_for(&node, learned.node_labels.as_ref())))
 }
 
@@ -54,8 +58,12 @@ pub(super) fn read(path: &Path) -> Result<String, ReadError> {
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell writes and kube-vip reads.
 fn decode(bytes: Vec<u8>) -> Result<String, ReadError> {
-    if let ([mark @ ([0xff, 0xfe] | [0xfe, 0xff]), units @ ..], []) = bytes.as_chunks::<2>() {
-        let unit = if *mark == [0xff, 0xfe] { u16::from_le_bytes } else { u16::from_be_bytes };
+    let (pairs, rest) = bytes.as_chunks::<2>();
+    if rest.is_empty()
+        && let Some((mark, units)) = pairs.split_first()
+        && [BOM_LITTLE_ENDIAN, BOM_BIG_ENDIAN].contains(mark)
+    {
+        let unit = if *mark == BOM_LITTLE_ENDIAN { u16::from_le_bytes } else { u16::from_be_bytes };
         let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
         return text.map_err(|_| ReadError::InvalidUtf16);
     }

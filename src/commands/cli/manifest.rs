@@ -6,6 +6,7 @@
 mod command;
 mod config_file;
 mod container;
+pub(super) mod crds;
 mod environment;
 mod objects;
 mod options;
@@ -19,7 +20,7 @@ pub(super) use command::{commands, request};
 use config_file::ReadFile;
 use options::Options;
 
-use crate::settings::options::{ADDRESS, CONTROL_PLANE, SERVICES, Spec};
+use crate::settings::options::{ADDRESS, CONTROL_PLANE, Spec};
 use crate::settings::{ConfigErrors, Finding};
 
 /// What to print.
@@ -109,7 +110,7 @@ fn workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
 fn advice(options: &Options<'_>) -> Vec<String> {
     let request = options.request;
     let mut notes = Vec::new();
-    if request.what == ManifestKind::DaemonSet && !options.is_on(&CONTROL_PLANE) && options.is_on(&SERVICES) {
+    if request.what == ManifestKind::DaemonSet && !options.is_on(&CONTROL_PLANE) && options.has_services() {
         notes.push(
             "note: if a DaemonSet already serves the control-plane VIP (k3s, RKE2, Talos), this one replaces it; \
              generate one for both with --controlplane --services"
@@ -118,13 +119,14 @@ fn advice(options: &Options<'_>) -> Vec<String> {
         if options.values(&ADDRESS).is_empty() {
             notes.push("note: set --address to the control-plane VIP so that no Service can claim it".to_owned());
         }
-    } else if request.what == ManifestKind::DaemonSet && !request.taint {
+    } else if request.what == ManifestKind::DaemonSet && !request.taint && options.metallb_namespace().is_none() {
         notes.push(
             "note: pods do not run on tainted nodes, such as kubeadm's control-plane nodes; with --taint they run \
              only on control-plane nodes"
                 .to_owned(),
         );
     }
+
     if request.what == ManifestKind::Pod && request.in_cluster {
         notes.push(
             "warning: --inCluster: a static pod may not use a service account, so the kubelet rejects this manifest \

@@ -1,7 +1,7 @@
 use std::os::unix::ffi::OsStringExt as _;
 
 use super::args::parse;
-use super::control::{ControlRequest, Operation};
+use super::control::Operation;
 use super::*;
 
 /// A parsed command line as plain values: the daemon's subcommand and the flags, or the error text.
@@ -149,6 +149,18 @@ fn usage_errors_name_flags_but_not_values() {
 }
 
 #[test]
+fn a_node_name_for_a_local_command_is_explained() {
+    let expected = "error: unexpected argument 'n1'; `vipcast drain` takes no node name and acts on the node where it \
+                    runs\n\n  tip: run it on that node, or: kubectl -n kube-system exec POD -- /vipcast drain\n  tip: \
+                    `vipcast status --cluster` shows all nodes\n";
+    assert_eq!(parsed("drain n1"), Err(expected.to_owned()));
+    for line in ["undrain n1", "status n1", "status --cluster n1", "log debug n1", "drain --node n1", "-n a drain n1"] {
+        assert!(parsed(line).unwrap_err().contains("takes no node name"), "{line}");
+    }
+    assert!(parsed("schema x").unwrap_err().starts_with("error: unexpected argument 'x' found"));
+}
+
+#[test]
 fn the_daemon_ignores_positional_arguments_with_a_warning() {
     assert_eq!(parsed("manager --arp false"), run(Command::Manager, &[("arp", "true")]));
     let warning = |line: &str| match parse(line.split(' ').map(OsString::from)).unwrap() {
@@ -194,7 +206,8 @@ fn the_error_report_ends_with_the_count() {
 fn password_files_are_read_or_explained() {
     let read = |path: &str| {
         let raw = RawConfig::new([], [("bgp_peerpass_file".to_owned(), path.to_owned())]);
-        facts::read(&raw, &RuntimeInputs::default()).password_files.into_values().next().map(|read| read.map(|_| ()))
+        let content = facts::read(&raw, &RuntimeInputs::default()).password_files.into_values().next()?;
+        Some(content.map(drop).map_err(|error| error.to_string()))
     };
     assert_eq!(read(""), None);
     assert_eq!(read("/dev/null"), Some(Ok(())));
@@ -234,9 +247,9 @@ fn an_offline_check_ignores_the_local_host() {
     let invocation = Invocation { command: Command::Manager, raw: RawConfig::new(flags, []) };
     let output =
         |checked: Result<Checked, ConfigErrors>| checked.map(|checked| checked.warnings).map_err(|found| found.0.len());
-    assert_eq!(output(invocation.read_for_check(true).map(|(checked, _)| checked)), Ok(vec![]));
+    assert_eq!(output(invocation.read_for_check(true)), Ok(vec![]));
     // Neither the interface nor the file exists on this host.
-    assert_eq!(output(invocation.read(&RuntimeInputs::default()).map(|(checked, _)| checked)), Err(2));
+    assert_eq!(output(invocation.read(&RuntimeInputs::default())), Err(2));
 }
 
 #[test]
@@ -258,6 +271,7 @@ fn control_commands_are_parsed() {
     assert_eq!(requested("drain"), send(None, drain(false, 60)));
     assert_eq!(requested("drain --persistent --timeout 0"), send(None, drain(true, 0)));
     assert_eq!(requested("undrain"), send(None, Operation::Undrain));
+    assert_eq!(requested("--controlSocket /x undrain"), send(Some("/x"), Operation::Undrain));
     assert_eq!(requested("log debug"), send(None, Operation::Log("debug".to_owned())));
     for line in ["log", "log loud", "status -o yaml", "drain --timeout -1", "drain --bgp", "undrain --persistent"] {
         assert_eq!(requested(line), None, "{line}");
@@ -269,7 +283,8 @@ fn a_missing_socket_is_reported_with_its_path() {
     let output = |socket: Option<&str>, variable: Option<&str>| {
         let what = Operation::Status { json: false, ready: false };
         let request = ControlRequest { socket: socket.map(Into::into), what };
-        control::send(&request, variable).map_err(|error| error.to_string())
+        let caller = Caller { variable: variable.map(str::to_owned), is_in_image: false };
+        control::send(&request, &caller).map_err(|error| error.to_string())
     };
     let absent = |path: &str| {
         let why = "does not exist; check that vipcast is running on this node with the same --controlSocket";

@@ -53,6 +53,7 @@ impl Error {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct Api {
     pub(super) client: Client,
     /// The URL, for messages.
@@ -101,18 +102,23 @@ pub(super) async fn get<T: DeserializeOwned>(client: &Client, path: &str, timeou
     let request = Request::get(path).body(Vec::new()).map_err(Error::transport)?;
     let reply = tokio::time::timeout(timeout, client.send(request, MAX_BYTES)).await;
     let reply = reply.map_err(|_| Error::Timeout(timeout))?.map_err(Error::transport)?;
+
     match reply.status {
         StatusCode::OK if reply.is_truncated => Err(Error::TooLarge),
         StatusCode::OK => serde_json::from_slice(&reply.body)
             .map_err(|error| Error::InvalidJson { line: error.line(), column: error.column() }),
         StatusCode::FORBIDDEN => Err(Error::Forbidden),
         StatusCode::NOT_FOUND => Err(Error::NotFound),
-        status => {
-            let message = serde_json::from_slice::<ErrorBody>(&reply.body).map(|body| format!(": {}", body.message));
-            let detail = message.unwrap_or_default().chars().take(MAX_MESSAGE).collect();
-            Err(Error::Status { status, detail })
-        }
+        status => Err(Error::Status { status, detail: error_detail(&reply.body) }),
     }
+}
+
+/// The server's message as a suffix of bounded length. Empty if the body has none.
+fn error_detail(body: &[u8]) -> String {
+    let Ok(body) = serde_json::from_slice::<ErrorBody>(body) else {
+        return String::new();
+    };
+    format!(": {}", body.message).chars().take(MAX_MESSAGE).collect()
 }
 
 /// Encodes a path segment or a query value.

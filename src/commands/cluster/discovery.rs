@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::api::encoded;
 use super::overview::NodeResponse;
-use crate::ownership::election::candidates::{FITNESS, LEASE, PAGE, REASON};
+use crate::ownership::election::candidates::{HEALTH, LEASE, PAGE, REASON};
 use crate::ownership::election::record::INSTANCE;
 use crate::settings::options::{CONFIG_FILE, HTTP, Spec};
 use crate::settings::{is_dns_subdomain, split_host_port};
@@ -33,10 +33,11 @@ impl Address {
             host if host.parse::<IpAddr>().is_ok() => (host, DEFAULT_PORT),
             _ => split_host_port(text).unwrap_or((text, DEFAULT_PORT)),
         };
-        let is_valid = port != 0 && (host.parse::<IpAddr>().is_ok() || is_dns_subdomain(&host.to_lowercase()));
-        is_valid
-            .then(|| Self { host: host.to_owned(), port })
-            .ok_or("expected a value such as 10.0.0.1, cp1:2113 or [fd00::1]:2112")
+        let is_host = host.parse::<IpAddr>().is_ok() || is_dns_subdomain(&host.to_lowercase());
+        if port == 0 || !is_host {
+            return Err("expected a value such as 10.0.0.1, cp1:2113 or [fd00::1]:2112");
+        }
+        Ok(Self { host: host.to_owned(), port })
     }
 
     /// The address in a published status page URL. Only an IP address is accepted, as vipcast publishes it.
@@ -71,6 +72,8 @@ pub(super) struct Instance {
 pub(super) struct PodInfo {
     namespace: String,
     pub(super) name: String,
+    /// Where it serves its status, by the pod's current IP address.
+    address: Option<Address>,
     /// Why its container is not running, such as `CrashLoopBackOff`.
     pub(super) waiting: Option<String>,
 }
@@ -87,6 +90,19 @@ pub(super) struct LeaseReport {
 impl Instance {
     pub(super) fn at(address: Address) -> Self {
         Self { address: Some(address), ..Self::default() }
+    }
+
+    /// The addresses to query. A Lease keeps the old address of a renumbered node, but the kubelet updates the pod.
+    pub(super) fn addresses(&self) -> Vec<Address> {
+        let of_pod = self.pod.as_ref().and_then(|pod| pod.address.as_ref());
+        let mut addresses: Vec<Address> = self.address.iter().chain(of_pod).cloned().collect();
+        addresses.dedup();
+        addresses
+    }
+
+    /// The node name that the process reports. A pod alone does not show which name its vipcast uses.
+    pub(super) fn reliable_name(&self) -> Option<&str> {
+        if self.pod.is_some() && self.report.is_none() { None } else { self.node.as_deref() }
     }
 
     /// The path of its status through the API server's proxy.
@@ -112,18 +128,21 @@ impl Pod {
 
     /// The daemon's container, if this is a scheduled host-network pod that has one.
     fn container(&self) -> Option<&Value> {
-        let is_daemon = |container: &&Value| {
-            let text = |key| container.get(key).and_then(Value::as_str).unwrap_or_default();
-            let image = text("image").rsplit('/').next().unwrap_or_default().split([':', '@']).next();
-            NAMES.iter().any(|name| text("name") == *name || image == Some(name))
-        };
-        let is_active = self.0.pointer("/spec/hostNetwork") == Some(&Value::Bool(true))
-            && !matches!(self.text("/status/phase"), Some("Succeeded" | "Failed"));
-        if !is_active {
+        let uses_host_network = self.0.pointer("/spec/hostNetwork") == Some(&Value::Bool(true));
+        let has_ended = matches!(self.text("/status/phase"), Some("Succeeded" | "Failed"));
+        if !uses_host_network || has_ended {
             return None;
         }
-        items(self.0.pointer("/spec/containers")).find(is_daemon)
+        items(self.0.pointer("/spec/containers")).find(|container| is_daemon(container))
     }
+}
+
+/// Whether the container or its image has one of the daemon's names.
+fn is_daemon(container: &Value) -> bool {
+    let text = |key: &str| container.get(key).and_then(Value::as_str).unwrap_or_default();
+    let last_segment = text("image").rsplit('/').next().unwrap_or_default();
+    let image = last_segment.split([':', '@']).next().unwrap_or_default();
+    NAMES.contains(&text("name")) || NAMES.contains(&image)
 }
 
 fn items(list: Option<&Value>) -> impl Iterator<Item = &Value> {
@@ -132,19 +151,26 @@ fn items(list: Option<&Value>) -> impl Iterator<Item = &Value> {
 
 /// The value of an option in a container's environment or arguments.
 fn option<'a>(container: &'a Value, spec: &Spec) -> Option<&'a str> {
-    let is_named =
-        |it: &&Value| it.get("name").and_then(Value::as_str).is_some_and(|name| spec.variables.contains(&name));
-    let variable = items(container.get("env")).find(is_named).and_then(|it| it.get("value")?.as_str());
+    // As in the daemon, a variable takes precedence over a flag.
+    if let Some(value) = variable(container, spec) {
+        return Some(value);
+    }
     let flag = format!("--{}", spec.flag);
     let mut args = items(container.get("args")).filter_map(Value::as_str).skip_while(|arg| !arg.starts_with(&flag));
-    if variable.is_some() {
-        // As in the daemon, a variable takes precedence over a flag.
-        return variable;
-    }
     match args.next()?.split_once('=') {
         Some((_, value)) => Some(value),
         None => args.next(),
     }
+}
+
+fn variable<'a>(container: &'a Value, spec: &Spec) -> Option<&'a str> {
+    for entry in items(container.get("env")) {
+        let name = entry.get("name").and_then(Value::as_str);
+        if name.is_some_and(|name| spec.variables.contains(&name)) {
+            return entry.get("value")?.as_str();
+        }
+    }
+    None
 }
 
 /// The processes that have a candidate Lease, a pod, or both.
@@ -169,20 +195,21 @@ fn add_pod(all: &mut Instances, pod: &Pod, namespace: &str) {
     let Some(name) = pod.text("/metadata/name") else { return };
     let node = Some(node.to_owned());
 
+    let may_have_other_port =
+        option(container, &CONFIG_FILE).is_some() && !all.contains_key(&(node.clone(), Some(DEFAULT_PORT)));
     let (host, port) = match option(container, &HTTP) {
         Some(text) => split_host_port(text).filter(|(host, _)| !is_local(host)).unzip(),
-        None if option(container, &CONFIG_FILE).is_some() && !all.contains_key(&(node.clone(), Some(DEFAULT_PORT))) => {
+        None if may_have_other_port => {
             // The file may set another port, which only the Lease reveals.
-            let mut unmatched = all.values().filter(|it| it.node == node && it.pod.is_none());
-            (None, unmatched.next().map_or(Some(DEFAULT_PORT), Instance::port))
+            let unmatched = all.values().find(|instance| instance.node == node && instance.pod.is_none());
+            (None, unmatched.map_or(Some(DEFAULT_PORT), Instance::port))
         }
         None => (None, Some(DEFAULT_PORT)),
     };
     let host = host.filter(|host| host.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified()));
-    let address =
-        host.or(pod.text("/status/podIP")).zip(port).map(|(host, port)| Address { host: host.to_owned(), port });
-    let statuses = items(pod.0.pointer("/status/containerStatuses"));
-    let waiting = statuses.filter_map(|status| status.pointer("/state/waiting/reason")?.as_str()).next();
+    let host = host.or(pod.text("/status/podIP"));
+    let address = host.zip(port).map(|(host, port)| Address { host: host.to_owned(), port });
+
     let mut key = (node.clone(), port);
     // With --nodeName, the Lease may name the node differently.
     if !all.contains_key(&key)
@@ -191,9 +218,12 @@ fn add_pod(all: &mut Instances, pod: &Pod, namespace: &str) {
     {
         key = other.clone();
     }
-    let instance = all.entry(key).or_insert(Instance { node, address, ..Instance::default() });
-    instance.pod =
-        Some(PodInfo { namespace: namespace.to_owned(), name: name.to_owned(), waiting: waiting.map(str::to_owned) });
+
+    let instance = all.entry(key).or_insert(Instance { node, address: address.clone(), ..Instance::default() });
+    let mut statuses = items(pod.0.pointer("/status/containerStatuses"));
+    let waiting = statuses.find_map(|status| status.pointer("/state/waiting/reason")?.as_str());
+    let waiting = waiting.map(str::to_owned);
+    instance.pod = Some(PodInfo { namespace: namespace.to_owned(), name: name.to_owned(), address, waiting });
 }
 
 fn is_local(host: &str) -> bool {
@@ -204,7 +234,7 @@ fn candidate(lease: &Lease) -> Option<Instance> {
     lease.metadata.labels.as_ref()?.get(LEASE)?;
     let annotations = lease.metadata.annotations.as_ref()?;
     let report = LeaseReport {
-        state: annotations.get(FITNESS)?.clone(),
+        state: annotations.get(HEALTH)?.clone(),
         reason: annotations.get(REASON).cloned().unwrap_or_default(),
         written: lease.spec.as_ref()?.renew_time.as_ref()?.0.as_second(),
     };
@@ -221,11 +251,16 @@ pub(super) fn referred(responses: &[NodeResponse]) -> Vec<Instance> {
     let mut known: BTreeSet<(&str, Option<u16>)> = responses.iter().map(|it| (it.node(), it.instance.port())).collect();
     let addresses: BTreeSet<&Address> = responses.iter().filter_map(|it| it.instance.address.as_ref()).collect();
     let nodes: BTreeSet<&str> = responses.iter().map(NodeResponse::node).collect();
-    let others = responses.iter().filter_map(|it| it.status.as_ref().ok()).flat_map(|it| &it.other_nodes);
+
+    let statuses = responses.iter().filter_map(|response| response.status.as_ref().ok());
+    let others = statuses.flat_map(|status| &status.other_nodes);
     let mut new = Vec::new();
     for other in others {
         let address = other.page.as_deref().and_then(Address::from_page_url);
-        let is_queried = address.as_ref().map_or(nodes.contains(other.node.as_str()), |it| addresses.contains(it));
+        let is_queried = match &address {
+            Some(address) => addresses.contains(address),
+            None => nodes.contains(other.node.as_str()),
+        };
         if !is_queried && known.insert((&other.node, address.as_ref().map(Address::port))) {
             new.push(Instance { node: Some(other.node.clone()), address, ..Instance::default() });
         }

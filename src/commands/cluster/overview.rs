@@ -8,9 +8,10 @@ use k8s_openapi::api::coordination::v1::Lease;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::NodeError;
 use super::discovery::Instance;
+use super::nodes::NodeError;
 use super::pools::{self, Usage};
+use crate::controller::metallb::Object;
 use crate::daemon::status::document::{self, NodeStatus, Role, VERSION};
 use crate::daemon::status::features::FailingHook;
 use crate::daemon::status::timestamps::Utc;
@@ -32,6 +33,8 @@ pub(super) struct ClusterData {
     pub(super) services: Vec<Service>,
     /// The data of the pool ConfigMaps, by `NAMESPACE/NAME`.
     pub(super) pools: BTreeMap<String, BTreeMap<String, String>>,
+    /// The IPAddressPools.
+    pub(super) pool_objects: Vec<Object>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -113,7 +116,7 @@ pub(super) struct Election {
 pub(super) enum VipState {
     /// An owner announces it fully.
     Up,
-    /// It is announced, but not to all peers, or its hook fails, or only by standby routes.
+    /// It is announced, but not to all peers, or its hook fails, or its egress tunnel is blocked, or only by standby routes.
     Degraded,
     /// No reachable node announces it, but an unreachable one may.
     Unknown,
@@ -170,6 +173,12 @@ pub(super) struct Peer {
     pub(super) last_error: Option<String>,
 }
 
+impl From<&document::Peer> for Peer {
+    fn from(peer: &document::Peer) -> Self {
+        Self { peer: peer.peer.clone(), state: peer.state.clone(), last_error: peer.last_error.clone() }
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub(super) struct LastReport {
     pub(super) state: String,
@@ -185,17 +194,19 @@ struct Reports<'a> {
     owners: BTreeSet<String>,
     /// Whether some owner has no problem with it.
     is_up: bool,
+    /// Whether some node cannot forward egress traffic to the owner.
+    is_egress_blocked: bool,
     standby: BTreeSet<String>,
     /// The nodes, by what they report. Lower keys are more specific.
     reasons: BTreeMap<(Origin, String), BTreeSet<&'a str>>,
 }
 
-/// Who reports a reason.
+/// The source of a reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     Owner,
     Service,
-    Bystander,
+    OtherNode,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -217,13 +228,14 @@ impl Overview {
             reports(cluster).into_iter().map(|(key, all)| all.into_row(&key, &unreachable)).collect();
         vips.sort_by_key(|vip| !vip.control_plane);
         let taken = cluster.services.iter().flat_map(Service::addresses).collect();
+        let config_maps = cluster.pools.iter().flat_map(|(name, data)| pools::usage(name, data, &taken));
         Self {
             version: VERSION,
             time: Utc(wall).to_string(),
             leases: elections(&cluster.leases, now),
             vips,
             nodes,
-            pools: cluster.pools.iter().flat_map(|(name, data)| pools::usage(name, data, &taken)).collect(),
+            pools: config_maps.chain(cluster.pool_objects.iter().flat_map(pools::from_status)).collect(),
             warnings: cluster.warnings.clone(),
         }
     }
@@ -242,6 +254,7 @@ impl Overview {
 fn elections(leases: &[Lease], now: i64) -> Vec<Election> {
     let labels = leases.iter().filter_map(|lease| lease.metadata.labels.as_ref()?.get(LEASE));
     let names: BTreeSet<&str> = labels.map(String::as_str).chain([LEASE_NAME.default]).collect();
+
     let mut elections = Vec::new();
     for lease in leases {
         let Some(name) = &lease.metadata.name else { continue };
@@ -258,47 +271,45 @@ fn elections(leases: &[Lease], now: i64) -> Vec<Election> {
 }
 
 fn node(response: &NodeResponse, now: i64) -> Node {
-    let Instance { address, pod, report, .. } = &response.instance;
     let known = Node {
         node: response.node().to_owned(),
-        address: address.as_ref().map(ToString::to_string),
+        address: response.instance.address.as_ref().map(ToString::to_string),
         ..Node::default()
     };
     match &response.status {
-        Ok(status) => {
-            let peer = |it: &document::Peer| Peer {
-                peer: it.peer.clone(),
-                state: it.state.clone(),
-                last_error: it.last_error.clone(),
-            };
-            let is_standby = standby(status);
-            Node {
-                reachable: true,
-                state: status.health.state.clone(),
-                reason: status.health.reason.clone(),
-                vipcast: Some(status.vipcast.clone()),
-                priority: status.priority.as_ref().map(|priority| priority.value),
-                vips: status.vips.iter().filter(|vip| vip.is_served() && !is_standby(vip)).count(),
-                peers: status.peers.iter().map(peer).collect(),
-                ..known
-            }
-        }
-        Err(error) => {
-            let waiting =
-                pod.iter().find_map(|pod| Some(format!("pod {} is in {}; ", pod.name, pod.waiting.as_ref()?)));
-            let last_report = report.as_ref().map(|report| LastReport {
-                state: report.state.clone(),
-                reason: Some(report.reason.clone()).filter(|reason| !reason.is_empty()),
-                seconds_ago: (now - report.written).max(0),
-            });
-            Node {
-                state: "unreachable".to_owned(),
-                reason: Some(waiting.unwrap_or_default() + &error.to_string()),
-                last_report,
-                ..known
-            }
-        }
+        Ok(status) => reachable_node(known, status),
+        Err(error) => unreachable_node(known, &response.instance, error, now),
     }
+}
+
+fn reachable_node(known: Node, status: &NodeStatus) -> Node {
+    let is_standby = standby(status);
+    Node {
+        reachable: true,
+        state: status.health.state.clone(),
+        reason: status.health.reason.clone(),
+        vipcast: Some(status.vipcast.clone()),
+        priority: status.priority.as_ref().map(|priority| priority.value),
+        vips: status.vips.iter().filter(|vip| vip.is_served() && !is_standby(vip)).count(),
+        peers: status.peers.iter().map(Peer::from).collect(),
+        ..known
+    }
+}
+
+fn unreachable_node(known: Node, instance: &Instance, error: &NodeError, now: i64) -> Node {
+    let mut reason = error.to_string();
+    if let Some(pod) = &instance.pod
+        && let Some(waiting) = &pod.waiting
+    {
+        reason = format!("pod {} is in {waiting}; {reason}", pod.name);
+    }
+
+    let last_report = instance.report.as_ref().map(|report| LastReport {
+        state: report.state.clone(),
+        reason: Some(report.reason.clone()).filter(|reason| !reason.is_empty()),
+        seconds_ago: (now - report.written).max(0),
+    });
+    Node { state: "unreachable".to_owned(), reason: Some(reason), last_report, ..known }
 }
 
 /// Tests whether a process advertises only standby routes for a VIP. Older releases report that only as their role.
@@ -313,6 +324,7 @@ fn reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
     for status in cluster.responses.iter().filter_map(|response| response.status.as_ref().ok()) {
         add_vip_reports(&mut all, status);
         add_service_reports(&mut all, status);
+        add_egress_reports(&mut all, status);
     }
 
     // A Service that no node mentions still needs a row.
@@ -340,7 +352,7 @@ fn add_vip_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a Node
             && vip.services.is_empty()
             && let Some(leader) = leader
         {
-            reports.add_reason(Origin::Bystander, format!("{leader}{HOLDS_SUFFIX}"), &status.node);
+            reports.add_reason(Origin::OtherNode, format!("{leader}{HOLDS_SUFFIX}"), &status.node);
         }
     }
 }
@@ -363,6 +375,19 @@ fn add_service_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a 
     }
 }
 
+fn add_egress_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
+    let egress = status.service_features.iter().flat_map(|features| &features.egress);
+    for blocked in egress.filter(|one| one.is_blocked()) {
+        let Some(Ok(address)) = blocked.address.as_deref().map(str::parse) else { continue };
+        let reports = all.entry(RowKey::Address(address)).or_default();
+        reports.services.insert(blocked.service.clone());
+        reports.is_egress_blocked = true;
+        let text =
+            "the egress tunnel to the owner is blocked; allow its UDP port (--egressTunnelPort) between the nodes";
+        reports.add_reason(Origin::Service, text.to_owned(), &status.node);
+    }
+}
+
 /// The rows in which a Service appears.
 fn keys(service: &str, addresses: impl Iterator<Item = IpAddr>) -> Vec<RowKey> {
     let keys: Vec<RowKey> = addresses.map(RowKey::Address).collect();
@@ -372,20 +397,27 @@ fn keys(service: &str, addresses: impl Iterator<Item = IpAddr>) -> Vec<RowKey> {
 impl<'a> Reports<'a> {
     fn add(&mut self, node: &'a str, vip: &document::Vip, is_standby: bool, hook: Option<&FailingHook>) {
         self.services.extend(vip.services.iter().cloned());
-        self.is_control_plane |= vip.services.is_empty() && !vip.why_not.as_deref().is_some_and(is_leftover);
+        let is_requested = !vip.why_not.as_deref().is_some_and(is_leftover);
+        if vip.services.is_empty() && is_requested {
+            self.is_control_plane = true;
+        }
+
         if is_standby && vip.wanted {
             if vip.is_served() {
                 self.standby.insert(node.to_owned());
             }
             return;
         }
+
         let problem = vip.why_not.clone().or(hook.map(FailingHook::describe));
         if vip.wanted && vip.is_served() {
             self.owners.insert(node.to_owned());
-            self.is_up |= problem.is_none();
+            if problem.is_none() {
+                self.is_up = true;
+            }
         }
         if let Some(text) = problem {
-            let origin = if vip.wanted { Origin::Owner } else { Origin::Bystander };
+            let origin = if vip.wanted { Origin::Owner } else { Origin::OtherNode };
             self.add_reason(origin, text, node);
         }
     }
@@ -395,35 +427,58 @@ impl<'a> Reports<'a> {
     }
 
     fn into_row(self, key: &RowKey, unreachable: &BTreeSet<&str>) -> Vip {
-        let Self { is_control_plane: control_plane, services, mut owners, is_up, standby, reasons } = self;
         let address = if let RowKey::Address(address) = key { Some(*address) } else { None };
-        let first = reasons.keys().next().map(|(origin, _)| *origin);
-        let state = if is_up {
+        let state = self.state(address, unreachable);
+        let reasons = self.shown_reasons(state);
+
+        let Self { is_control_plane: control_plane, services, mut owners, standby, reasons: reported, .. } = self;
+        if state == VipState::Unknown {
+            let named = reported.keys().filter_map(|(_, text)| named_owner(text));
+            owners.extend(named.filter(|node| unreachable.contains(node)).map(str::to_owned));
+        }
+        Vip { address, control_plane, services, state, owners, standby, reasons }
+    }
+
+    fn state(&self, address: Option<IpAddr>, unreachable: &BTreeSet<&str>) -> VipState {
+        if self.is_up && !self.is_egress_blocked {
             VipState::Up
-        } else if !owners.is_empty() {
+        } else if !self.owners.is_empty() {
             VipState::Degraded
-        } else if address.is_some() && first != Some(Origin::Owner) && !unreachable.is_empty() {
+        } else if address.is_some() && self.most_specific_origin() != Some(Origin::Owner) && !unreachable.is_empty() {
             // No reachable node claims the VIP, so an unreachable one may be serving it.
             VipState::Unknown
-        } else if !standby.is_empty() {
+        } else if !self.standby.is_empty() {
             VipState::Degraded
         } else {
             VipState::Down
-        };
-        if state == VipState::Unknown {
-            let named = reasons.keys().filter_map(|(_, text)| named_owner(text));
-            owners.extend(named.filter(|node| unreachable.contains(node)).map(str::to_owned));
         }
-        let is_shown = |origin| state != VipState::Up && (Some(origin) == first || state == VipState::Unknown);
-        let reasons = reasons.into_iter().filter(|((origin, _), _)| is_shown(*origin));
-        let mut reasons: Vec<Reason> = reasons
-            .map(|((_, text), nodes)| Reason { nodes: nodes.into_iter().map(str::to_owned).collect(), text })
-            .collect();
-        if reasons.is_empty() && state != VipState::Up {
-            let text = if standby.is_empty() { "no reachable node serves it" } else { "no reachable node owns it" };
-            reasons.push(Reason { nodes: BTreeSet::new(), text: text.to_owned() });
+    }
+
+    /// The most specific reasons explain a known state. For an unknown one, any report may be the clue.
+    fn shown_reasons(&self, state: VipState) -> Vec<Reason> {
+        if state == VipState::Up {
+            return Vec::new();
         }
-        Vip { address, control_plane, services, state, owners, standby, reasons }
+
+        let most_specific = self.most_specific_origin();
+        let mut shown = Vec::new();
+        for ((origin, text), nodes) in &self.reasons {
+            if state == VipState::Unknown || Some(*origin) == most_specific {
+                let nodes = nodes.iter().copied().map(str::to_owned).collect();
+                shown.push(Reason { nodes, text: text.clone() });
+            }
+        }
+
+        if shown.is_empty() {
+            let text =
+                if self.standby.is_empty() { "no reachable node serves it" } else { "no reachable node owns it" };
+            shown.push(Reason { nodes: BTreeSet::new(), text: text.to_owned() });
+        }
+        shown
+    }
+
+    fn most_specific_origin(&self) -> Option<Origin> {
+        self.reasons.keys().next().map(|(origin, _)| *origin)
     }
 }
 

@@ -1,16 +1,20 @@
-//! The size and the usage of address pools in the ConfigMap format of kube-vip-cloud-provider. Pure.
+//! The size and the usage of address pools: IPAddressPools, and ConfigMaps of kube-vip-cloud-provider. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde::Serialize;
 
-use crate::controller::ipam::pool::{Pool, Range};
+use crate::controller::ipam::pool::{Pool, is_pool_key};
+use crate::controller::metallb::Object;
+use crate::controller::model::{AddressPool, Range};
 
-/// One address family of one key of a ConfigMap.
+/// One address family of an IPAddressPool, or of one key of a ConfigMap.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Usage {
-    pub(super) config_map: String,
+    /// `null` for an IPAddressPool.
+    pub(super) config_map: Option<String>,
+    /// The key, or the name of the IPAddressPool.
     pub(super) key: String,
     /// `IPv4`, `IPv6` or `DHCP`. `null` if the pool is invalid.
     pub(super) family: Option<&'static str>,
@@ -21,58 +25,81 @@ pub(super) struct Usage {
     pub(super) error: Option<String>,
 }
 
+impl Usage {
+    /// A row without addresses.
+    fn new(config_map: Option<&str>, key: &str) -> Self {
+        Self {
+            config_map: config_map.map(str::to_owned),
+            key: key.to_owned(),
+            family: None,
+            size: 0,
+            used: 0,
+            error: None,
+        }
+    }
+
+    /// The rows of a pool, one for each of its families.
+    fn of_pool(config_map: &str, pool: &AddressPool, taken: &BTreeSet<IpAddr>) -> Vec<Self> {
+        let mut rows = Vec::new();
+        for (is_v6, family) in [(false, "IPv4"), (true, "IPv6")] {
+            if pool.has_family(is_v6) {
+                let used =
+                    taken.iter().filter(|address| address.is_ipv6() == is_v6 && pool.contains(**address)).count();
+                rows.push(Self {
+                    family: Some(family),
+                    size: pool.size(is_v6),
+                    used,
+                    ..Self::new(Some(config_map), &pool.name)
+                });
+            }
+        }
+        rows
+    }
+}
+
 /// The usage of each pool in a ConfigMap's `data`.
 pub(super) fn usage(config_map: &str, data: &BTreeMap<String, String>, taken: &BTreeSet<IpAddr>) -> Vec<Usage> {
     let pool = Pool::new(data.clone());
     let mut all = Vec::new();
-    for (key, text) in data.iter().filter(|(key, _)| key.starts_with("cidr-") || key.starts_with("range-")) {
-        let row = |family, size, used, error| Usage {
-            config_map: config_map.to_owned(),
-            key: key.clone(),
-            family,
-            size,
-            used,
-            error,
-        };
-        match pool.parse(text).map(merged) {
-            Err(item) => all.push(row(None, 0, 0, Some(format!("{item:?} is not a valid range")))),
-            Ok(ranges) if matches!(ranges[..], [(_, last)] if last.is_unspecified()) => {
-                all.push(row(Some("DHCP"), 0, 0, None))
-            }
-            Ok(ranges) => {
-                for family in ranges.chunk_by(|a, b| a.0.is_ipv4() == b.0.is_ipv4()) {
-                    let name = if family.iter().any(|(first, _)| first.is_ipv4()) { "IPv4" } else { "IPv6" };
-                    let inside = family.iter().flat_map(|(first, last)| taken.range(first..=last));
-                    let used = inside.filter(|address| size(&(**address, **address)) == 1).count();
-                    all.push(row(Some(name), family.iter().map(size).fold(0, u128::saturating_add), used, None));
-                }
-            }
+    for (key, text) in data.iter().filter(|(key, _)| is_pool_key(key)) {
+        let row = || Usage::new(Some(config_map), key);
+        match pool.pool(key, text) {
+            Err(item) => all.push(Usage { error: Some(format!("{item:?} is not a valid range")), ..row() }),
+            Ok(pool) if is_dhcp(&pool.ranges) => all.push(Usage { family: Some("DHCP"), ..row() }),
+            Ok(pool) => all.extend(Usage::of_pool(config_map, &pool, taken)),
         }
     }
     all
 }
 
-/// Sorts ranges and joins those that overlap.
-fn merged(mut all: Vec<Range>) -> Vec<Range> {
-    all.sort_unstable();
-    all.dedup_by(|(first, last), (_, end)| {
-        let overlaps = first <= end;
-        if overlaps {
-            *end = *last.max(end);
+/// The usage of an IPAddressPool, as the allocator has reported it.
+pub(super) fn from_status(pool: &Object) -> Vec<Usage> {
+    let mut all = Vec::new();
+    for family in ["IPv4", "IPv6"] {
+        let assigned = reported_count(pool, "assigned", family);
+        let available = reported_count(pool, "available", family);
+        let size = u128::from(assigned) + u128::from(available);
+        if size > 0 {
+            let used = usize::try_from(assigned).unwrap_or(usize::MAX);
+            all.push(Usage { family: Some(family), size, used, ..Usage::new(None, pool.name()) });
         }
-        overlaps
-    });
+    }
+
+    if all.is_empty() {
+        let error = Some("no usage is reported; kubectl describe shows whether the pool is invalid".to_owned());
+        all.push(Usage { error, ..Usage::new(None, pool.name()) });
+    }
     all
 }
 
-/// IPv4 addresses that end in 0 or 255 are never allocated.
-fn size(range: &Range) -> u128 {
-    let below = |end: u128| end / 256 * 254 + (end % 256).saturating_sub(1);
-    match *range {
-        (IpAddr::V4(first), IpAddr::V4(last)) => below(u128::from(last.to_bits()) + 1) - below(first.to_bits().into()),
-        (IpAddr::V6(first), IpAddr::V6(last)) => (last.to_bits() - first.to_bits()).saturating_add(1),
-        (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => 0,
-    }
+/// A counter in the status of an IPAddressPool, such as `assignedIPv4`; 0 if it is absent.
+fn reported_count(pool: &Object, state: &str, family: &str) -> u64 {
+    pool.status.get(format!("{state}{family}")).and_then(|count| count.as_u64()).unwrap_or(0)
+}
+
+/// `0.0.0.0/32` stands for DHCP.
+fn is_dhcp(ranges: &[Range]) -> bool {
+    matches!(ranges, [(_, last)] if last.is_unspecified())
 }
 
 #[cfg(test)]
@@ -110,6 +137,22 @@ mod tests {
             assert_eq!(rows.iter().map(|row| row.used).sum::<usize>(), taken.len(), "{data:?}");
             assert!(taken.len() > 4, "{data:?}");
         }
+    }
+
+    #[test]
+    fn an_ip_address_pool_has_a_row_for_each_family_in_its_status() {
+        let status = serde_json::json!({"assignedIPv4": 2, "availableIPv4": 6, "assignedIPv6": 0, "availableIPv6": 0});
+        let pool = serde_json::from_value(serde_json::json!({"metadata": {"name": "lan"}, "status": status})).unwrap();
+        assert_eq!(from_status(&pool), [Usage { family: Some("IPv4"), size: 8, used: 2, ..Usage::new(None, "lan") }]);
+        assert!(from_status(&Object::default())[0].error.is_some());
+    }
+
+    #[test]
+    fn pool_keys_are_case_insensitive() {
+        let data = ["CIDR-global", "Range-Prod", "Strict"].map(|key| (key.to_owned(), "10.0.0.1/32".to_owned()));
+        let rows = usage("a/b", &data.into(), &BTreeSet::new());
+        let keys: Vec<&str> = rows.iter().map(|row| row.key.as_str()).collect();
+        assert_eq!(keys, ["CIDR-global", "Range-Prod"]);
     }
 
     #[test]

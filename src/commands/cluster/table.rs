@@ -11,8 +11,11 @@ use crate::daemon::status::table::{Text, age};
 const MAX_SHOWN: usize = 3;
 /// Larger numbers are rounded.
 const MAX_EXACT: u128 = 99_999_999;
+/// Shorter ages are printed as whole seconds, which is all the precision that is known.
+const ROUNDED_FROM_SECONDS: u32 = 10;
 
-pub(crate) fn render(Overview { time, leases, vips, nodes, pools, warnings, .. }: &Overview) -> String {
+pub(crate) fn render(overview: &Overview) -> String {
+    let Overview { time, leases, vips, nodes, pools, warnings, .. } = overview;
     let mut text = Text::default();
     let up = vips.iter().filter(|vip| vip.state == VipState::Up).count();
     let reachable = nodes.iter().filter(|node| node.reachable).count();
@@ -26,12 +29,15 @@ pub(crate) fn render(Overview { time, leases, vips, nodes, pools, warnings, .. }
     for warning in warnings {
         text.field("warning", warning);
     }
+
     text.blank();
     text.rows(&["VIP", "FOR", "STATE", "OWNER"], vips.iter().map(vip_row));
     text.remarks(vips.iter().flat_map(vip_remarks));
+
     text.blank();
     text.rows(&["NODE", "ADDRESS", "HEALTH", "VERSION", "PRIORITY", "VIPS", "BGP"], nodes.iter().map(node_row));
     text.remarks(nodes.iter().flat_map(node_remarks));
+
     if !pools.is_empty() {
         text.blank();
         text.rows(&["POOL", "CONFIGMAP", "FAMILY", "USED", "FREE"], pools.iter().map(pool_row));
@@ -43,14 +49,19 @@ pub(crate) fn render(Overview { time, leases, vips, nodes, pools, warnings, .. }
 
 fn ago(seconds: i64) -> String {
     match u32::try_from(seconds) {
-        Ok(seconds @ 10..) => age(&Since { seconds_ago: seconds.into(), ..Since::default() }) + " ago",
+        Ok(seconds @ ROUNDED_FROM_SECONDS..) => {
+            age(&Since { seconds_ago: seconds.into(), ..Since::default() }) + " ago"
+        }
         _ => format!("{seconds} s ago"),
     }
 }
 
 fn election(Election { name, holder, renewed_seconds_ago }: &Election) -> String {
     let renewed = renewed_seconds_ago.map(|seconds| format!(", renewed {}", ago(seconds))).unwrap_or_default();
-    holder.as_ref().map_or(format!("{name}: no holder"), |holder| format!("{name}: held by {holder}{renewed}"))
+    match holder {
+        Some(holder) => format!("{name}: held by {holder}{renewed}"),
+        None => format!("{name}: no holder"),
+    }
 }
 
 /// The first names, or `none`.
@@ -68,27 +79,35 @@ fn or_dash(value: Option<impl ToString>) -> String {
 }
 
 fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }: &Vip) -> Vec<String> {
-    let (state, note) = match state {
-        VipState::Up => ("up", ""),
-        VipState::Degraded => ("DEGRADED", ""),
-        VipState::Unknown => ("UNKNOWN", if owners.is_empty() { "" } else { " (unreachable)" }),
-        VipState::Down => ("DOWN", ""),
+    let note = if *state == VipState::Unknown && !owners.is_empty() { " (unreachable)" } else { "" };
+    let state = match state {
+        VipState::Up => "up",
+        VipState::Degraded => "DEGRADED",
+        VipState::Unknown => "UNKNOWN",
+        VipState::Down => "DOWN",
     };
-    let standby = if standby.is_empty() { String::new() } else { format!("; standby: {}", names(standby, "")) };
+
     let users = match names(services, "") {
         services if !control_plane => services,
         services => format!("control plane, {services}").trim_end_matches([',', ' ']).to_owned(),
     };
-    vec![or_dash(*address), users, state.to_owned(), names(owners, "-") + note + &standby]
+
+    let mut owner = names(owners, "-") + note;
+    if !standby.is_empty() {
+        owner.push_str("; standby: ");
+        owner.push_str(&names(standby, ""));
+    }
+    vec![or_dash(*address), users, state.to_owned(), owner]
 }
 
 fn vip_remarks(Vip { address, services, reasons, .. }: &Vip) -> Vec<String> {
     let name = address.map_or_else(|| names(services, ""), |address| address.to_string());
-    let shown = reasons.iter().take(MAX_SHOWN).map(|reason| match names(&reason.nodes, "") {
-        nodes if nodes.is_empty() => format!("{name}: {}", reason.text),
-        nodes => format!("{name}: {} (from {nodes})", reason.text),
-    });
-    let mut remarks: Vec<String> = shown.collect();
+    let mut remarks = Vec::new();
+    for reason in reasons.iter().take(MAX_SHOWN) {
+        let nodes = names(&reason.nodes, "");
+        let source = if nodes.is_empty() { String::new() } else { format!(" (from {nodes})") };
+        remarks.push(format!("{name}: {}{source}", reason.text));
+    }
     if reasons.len() > MAX_SHOWN {
         remarks.push(format!("{name}: use --json for more reasons"));
     }
@@ -109,24 +128,29 @@ fn node_row(node: &Node) -> Vec<String> {
 }
 
 fn node_remarks(node: &Node) -> Vec<String> {
-    let detail = |text: &Option<String>| text.as_ref().map(|text| format!(": {text}")).unwrap_or_default();
-    let last = node.last_report.iter().map(|last| {
-        format!(
-            "last reported {} in its Lease: {}{}",
-            ago(last.seconds_ago),
-            state_label(&last.state),
-            detail(&last.reason)
-        )
-    });
-    let down = node.peers.iter().filter(|peer| peer.state != "Established");
-    let down = down.map(|peer| format!("peer {} is {}{}", peer.peer, peer.state, detail(&peer.last_error)));
+    let mut remarks = Vec::from_iter(node.reason.clone());
+    if let Some(last) = &node.last_report {
+        let state = state_label(&last.state);
+        let reason = detail(last.reason.as_deref());
+        remarks.push(format!("last reported {} in its Lease: {state}{reason}", ago(last.seconds_ago)));
+    }
+    for peer in node.peers.iter().filter(|peer| peer.state != "Established") {
+        let error = detail(peer.last_error.as_deref());
+        remarks.push(format!("peer {} is {}{error}", peer.peer, peer.state));
+    }
+
     let name = if node.node.is_empty() { String::new() } else { format!("{}: ", node.node) };
-    node.reason.iter().cloned().chain(last).chain(down).map(|remark| format!("{name}{remark}")).collect()
+    remarks.iter().map(|remark| format!("{name}{remark}")).collect()
+}
+
+/// `: TEXT`, or nothing.
+fn detail(text: Option<&str>) -> String {
+    text.map(|text| format!(": {text}")).unwrap_or_default()
 }
 
 fn pool_row(Usage { config_map, key, family, size, used, .. }: &Usage) -> Vec<String> {
     let free = size.saturating_sub(*used as u128);
     let free = if free > MAX_EXACT { format!("{free:.1e}") } else { free.to_string() };
     let counted = |text: String| or_dash((*size > 0).then_some(text));
-    vec![key.clone(), config_map.clone(), or_dash(*family), counted(used.to_string()), counted(free)]
+    vec![key.clone(), or_dash(config_map.as_deref()), or_dash(*family), counted(used.to_string()), counted(free)]
 }

@@ -1,6 +1,13 @@
-use serde_json::{Value, from_value, json};
+use std::future::{pending, ready};
 
+use futures::FutureExt as _;
+use serde_json::{Value, from_value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+
+use super::nodes::{Attempt, NodeError, first_success};
 use super::*;
+use crate::daemon::status::document::NodeStatus;
 
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 
@@ -122,6 +129,18 @@ fn a_vip_is_up_only_if_an_owner_confirms_it() {
 }
 
 #[test]
+fn a_blocked_egress_tunnel_degrades_the_vip() {
+    let with_state = |state: &str| {
+        let owner = reachable("n1", json!({"vips": [vip("10.0.0.1", &["a/web"], true, None)]}));
+        let egress = json!({"service": "a/web", "address": "10.0.0.1", "owner": "n1", "state": state, "pods": 1});
+        verdict(vec![owner, reachable("n2", json!({"service_features": {"egress": [egress]}}))])
+    };
+    let reason = "the egress tunnel to the owner is blocked; allow its UDP port (--egressTunnelPort) between the nodes";
+    assert_eq!(with_state("forwarded"), json!(["up", ["n1"], null]));
+    assert_eq!(with_state("blocked"), json!(["degraded", ["n1"], reason]));
+}
+
+#[test]
 fn a_rejected_second_address_has_its_own_row() {
     let refused = "10.0.0.2 is the address of a node; choose a different address";
     let services = json!([{"name": "a/web", "addresses": ["10.0.0.1"], "why_not": null, "refused": [refused]}]);
@@ -155,6 +174,7 @@ fn the_table_explains_what_is_not_up_and_escapes_foreign_text() {
             service("lost", "10.0.0.2", None),
             service("x", "10.0.0.3", Some("b/c")),
         ],
+        pool_objects: Vec::new(),
         pools: [("a/pool".to_owned(), [("cidr-global".to_owned(), "10.0.0.0/29,fd00::/64".to_owned())].into())].into(),
         warnings: vec!["failed to list pods: not found".to_owned()],
     };
@@ -188,17 +208,47 @@ cidr-global  a/pool     IPv6    0     1.8e19
 
 #[tokio::test]
 async fn the_proxy_is_used_only_if_the_direct_request_fails_or_is_slow() {
-    use std::future::{pending, ready};
-
-    let failed = |text: &'static str| ready(Err::<u8, _>(text));
-    assert_eq!(hedged(ready(Ok::<_, &str>(1)), async { panic!("the proxy was used") }).await, Ok(1));
-    assert_eq!(hedged(failed("a"), ready(Ok(2))).await, Ok(2));
-    assert_eq!(hedged(pending(), ready(Ok::<_, &str>(2))).await, Ok(2));
-    assert_eq!(hedged(failed("a"), failed("b")).await, Err(("a", "b")));
-    let both = NodeError::Both {
-        direct: Box::new(NodeError::NoAddress),
-        proxied: Box::new(NodeError::Proxy(api::Error::NotFound)),
+    let answers = |value: u8| -> Attempt<u8> { Box::new(move || ready(Ok(value)).boxed()) };
+    let fails = |error: fn() -> NodeError| -> Attempt<u8> { Box::new(move || ready(Err(error())).boxed()) };
+    let hangs: Attempt<u8> = Box::new(|| pending().boxed());
+    let unused: Attempt<u8> = Box::new(|| panic!("the proxy was used"));
+    let run = async |attempts: [Attempt<u8>; 2]| {
+        first_success(&attempts, Duration::from_secs(5)).await.map_err(|error| error.to_string())
     };
+
+    assert_eq!(run([answers(1), unused]).await, Ok(1));
+    assert_eq!(run([fails(|| NodeError::NoAddress), answers(2)]).await, Ok(2));
+    assert_eq!(run([hangs, answers(2)]).await, Ok(2));
+    let both = run([fails(|| NodeError::NoAddress), fails(|| NodeError::Proxy(api::Error::NotFound))]).await;
     let expected = "no status address is known; see --prometheusHTTPServer; through the API server: not found";
-    assert_eq!(both.to_string(), expected);
+    assert_eq!(both, Err(expected.to_owned()));
+}
+
+/// Answers one request with the status of `node`.
+fn serve_status(listener: TcpListener, node: &str) {
+    let body = serde_json::to_string(&NodeStatus { node: node.to_owned(), ..NodeStatus::default() }).unwrap();
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        assert_ne!(stream.read(&mut [0; 4096]).await.unwrap(), 0);
+        let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(response.as_bytes()).await.unwrap();
+    });
+}
+
+#[tokio::test]
+async fn a_renumbered_node_is_found_at_the_address_of_its_pod() {
+    let old = TcpListener::bind("127.0.0.2:0").await.unwrap();
+    let port = old.local_addr().unwrap().port();
+    serve_status(old, "n2");
+    serve_status(TcpListener::bind(("127.0.0.3", port)).await.unwrap(), "n1");
+
+    let lease = candidate("cp", "n1", &format!("http://127.0.0.2:{port}/"), 1);
+    let container = json!({"name": "kube-vip", "args": [format!("--prometheusHTTPServer=:{port}")]});
+    let spec = json!({"hostNetwork": true, "nodeName": "n1", "containers": [container]});
+    let pod = from_value(json!({"metadata": {"name": "a"}, "spec": spec, "status": {"podIP": "127.0.0.3"}})).unwrap();
+
+    let responses = query_all(discovery::instances(&[lease], &[pod], "ns"), None, Duration::from_secs(5)).await;
+    let [response] = &responses[..] else { panic!("{responses:?}") };
+    assert_eq!(response.status.as_ref().unwrap().node, "n1");
+    assert_eq!(response.instance.address.as_ref().unwrap().to_string(), format!("127.0.0.3:{port}"));
 }

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use super::host::is_root;
-use super::{Check, LeaseState, Verdict, permissions, service_features, store};
+use super::{Check, LeaseState, Verdict, metallb, permissions, service_features, store};
+use crate::base::publish;
 use crate::integrations::kube::{
     Endpoint, EndpointSettings, HttpProber, ProbeError, Validity, Vips, initial_endpoints, validity,
 };
@@ -16,7 +15,9 @@ use crate::settings::{Config, Election, LeaseStoreKind};
 /// The timeout of an API request.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A certificate that expires within this time causes a warning.
-const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
+const EXPIRY_WARNING: Duration = Duration::from_secs(30 * SECONDS_PER_DAY);
+const SECONDS_PER_HOUR: u64 = 3600;
+const SECONDS_PER_DAY: u64 = 24 * SECONDS_PER_HOUR;
 
 pub(super) struct ApiChecks {
     pub(super) checks: Vec<Check>,
@@ -26,7 +27,7 @@ pub(super) struct ApiChecks {
 
 pub(super) async fn run_checks(config: &Config) -> ApiChecks {
     let mut checks: Vec<Check> = health(config).await.into_iter().collect();
-    match &config.register {
+    match &config.lease_store {
         LeaseStoreKind::Kubernetes => {}
         LeaseStoreKind::Etcd(members) => checks.extend(store::etcd(config, members, &vips(config)).await),
         LeaseStoreKind::Members(members) => checks.push(store::members(members).await),
@@ -40,21 +41,12 @@ pub(super) async fn run_checks(config: &Config) -> ApiChecks {
 
 /// Adds the checks that use the Kubernetes API, and returns the state of the control-plane lease.
 async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseState {
-    let election = config.lease_in_kubernetes();
-    let namespace = election.map(|lease| lease.namespace.clone());
-    let settings = EndpointSettings {
-        kubeconfig: config.kubeconfig.clone(),
-        api_port: config.api_port,
-        vips: vips(config),
-        call_limit: TIMEOUT,
-        leases_in: namespace,
-    };
+    let namespace = config.lease_in_kubernetes().map(|lease| lease.namespace.clone());
+    let settings = EndpointSettings { leases_in: namespace, ..EndpointSettings::new(config, vips(config), TIMEOUT) };
     checks.push(credentials(config));
-    let endpoints = match initial_endpoints(settings).await {
-        Ok(endpoints) => endpoints,
-        // The credentials check has already reported the error.
-        Err(_) => return LeaseState::Unknown,
-    };
+
+    // The credentials check has already reported an error.
+    let Ok(endpoints) = initial_endpoints(settings).await else { return LeaseState::Unknown };
     let Some(endpoint) = ready(&endpoints).await else {
         let names: Vec<&str> = endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
         let text = format!("none of {} is reachable", names.join(", "));
@@ -64,17 +56,27 @@ async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseStat
         );
         return LeaseState::Unknown;
     };
+
     checks.push(Check::good("API servers", format!("{} is reachable", endpoint.name)));
     checks.extend(permissions::account(config, endpoint).await);
+    let lease_state = check_leases(config, endpoint, checks).await;
+    check_services(config, endpoint, checks).await;
+    lease_state
+}
+
+/// Adds a check for each Lease in Kubernetes, and returns the state of the control plane's.
+async fn check_leases(config: &Config, endpoint: &Endpoint, checks: &mut Vec<Check>) -> LeaseState {
+    let election = config.lease_in_kubernetes();
     let mut lease_state = LeaseState::Unknown;
     if let Some(lease) = election {
         let (check, state) = store::lease(lease, &config.node_name, endpoint).await;
         checks.push(check);
         lease_state = state;
     }
+
     if let Some(services) = &config.services
         && services.election != Election::Each
-        && config.register == LeaseStoreKind::Kubernetes
+        && config.lease_store == LeaseStoreKind::Kubernetes
         && let Some(lease) = &services.lease
     {
         let (check, state) = store::lease(lease, &config.node_name, endpoint).await;
@@ -84,17 +86,24 @@ async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseStat
             lease_state = state;
         }
     }
+    lease_state
+}
+
+/// Adds the checks of the address pools and of the features that Services use.
+async fn check_services(config: &Config, endpoint: &Endpoint, checks: &mut Vec<Check>) {
     if let Some(name) = config.services.as_ref().and_then(|services| services.pool.as_ref()) {
         checks.push(permissions::pool(config, name, endpoint).await);
+    }
+    if let Some(namespace) = &config.metallb_namespace {
+        checks.extend(metallb::run_checks(config, namespace, endpoint).await);
     }
     if let Some(services) = &config.services {
         checks.extend(service_features::run_checks(services, endpoint).await);
     }
-    lease_state
 }
 
 fn vips(config: &Config) -> Vips {
-    watch::channel(config.vip_addresses()).1
+    publish::constant(config.vip_addresses())
 }
 
 /// Runs the configured health check once.
@@ -169,8 +178,8 @@ fn credentials(config: &Config) -> Check {
 }
 
 fn days(time: Duration) -> String {
-    match time.as_secs() / 86_400 {
-        0 => format!("{} hours", time.as_secs() / 3600),
+    match time.as_secs() / SECONDS_PER_DAY {
+        0 => format!("{} hours", time.as_secs() / SECONDS_PER_HOUR),
         1 => "1 day".to_owned(),
         days => format!("{days} days"),
     }

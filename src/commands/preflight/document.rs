@@ -20,8 +20,9 @@ impl PreflightReport {
     /// Renders a table, with each remedy below its finding.
     #[must_use]
     pub fn table(&self) -> String {
-        let width = |len: fn(&Check) -> usize| self.checks.iter().map(len).max().unwrap_or_default();
-        let check_width = width(|check| escape(&check.check).chars().count()).max("CHECK".len());
+        let widths = self.checks.iter().map(|check| escape(&check.check).chars().count());
+        let check_width = widths.fold("CHECK".len(), usize::max);
+
         let mut text = format!("{:<8} {:<check_width$}  FINDING\n", "VERDICT", "CHECK");
         for Check { check, verdict, finding, remedy, .. } in &self.checks {
             let check = escape(check);
@@ -50,7 +51,10 @@ impl PreflightReport {
     #[must_use]
     pub fn json(&self) -> String {
         let document = Document { version: VERSION, exit_code: self.exit_code(), checks: &self.checks };
-        serde_json::to_string_pretty(&document).map_or_else(|error| error.to_string(), |text| escape_json(&text) + "\n")
+        match serde_json::to_string_pretty(&document) {
+            Ok(text) => escape_json(&text) + "\n",
+            Err(error) => error.to_string(),
+        }
     }
 
     fn summary(&self) -> String {
@@ -71,7 +75,7 @@ impl PreflightReport {
 mod tests {
     use super::*;
 
-    fn inspection() -> PreflightReport {
+    fn report() -> PreflightReport {
         PreflightReport {
             checks: vec![
                 Check::good("kernel", "6.1"),
@@ -90,24 +94,23 @@ ERROR    peer 10.0.0.1:179  it refuses
 
 preflight failed: errors 1, warnings 0, unknown 0; nothing was changed or started
 ";
-        assert_eq!(inspection().table(), expected);
-        assert_eq!(inspection().hints(), "\nvtysh\n");
+        assert_eq!(report().table(), expected);
+        assert_eq!(report().hints(), "\nvtysh\n");
         assert_eq!(PreflightReport::default().hints(), "\nno commands to suggest\n");
     }
 
     #[test]
     fn foreign_text_is_escaped_in_every_form() {
         let foreign = "n1\x1b[2J\u{9b}\nforged";
-        let inspection =
-            PreflightReport { checks: vec![Check::wrong(foreign, foreign).remedy(foreign).command(foreign)] };
-        for output in [inspection.table(), inspection.hints(), inspection.json()] {
+        let report = PreflightReport { checks: vec![Check::wrong(foreign, foreign).remedy(foreign).command(foreign)] };
+        for output in [report.table(), report.hints(), report.json()] {
             assert!(!output.contains(['\x1b', '\u{9b}']) && !output.contains("\nforged"), "{output:?}");
         }
     }
 
     #[test]
     fn the_json_has_every_field() {
-        let document: serde_json::Value = serde_json::from_str(&inspection().json()).unwrap();
+        let document: serde_json::Value = serde_json::from_str(&report().json()).unwrap();
         let good = serde_json::json!(
             {"check": "kernel", "verdict": "good", "finding": "6.1", "remedy": null, "command": null}
         );

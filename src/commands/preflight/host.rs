@@ -24,10 +24,11 @@ pub(super) fn run_checks(config: &Config) -> Vec<Check> {
     }
     checks.extend([capabilities(config, &status, is_root), kernel()]);
     checks.extend(config.interface.as_deref().map(interface));
+
     // A load balancer on the VIPs listens on an ephemeral port.
-    checks.extend(
-        config.balancers.iter().filter(|balancer| !balancer.at_vips).map(|balancer| balancer_port(balancer.port)),
-    );
+    for balancer in config.balancers.iter().filter(|balancer| !balancer.at_vips) {
+        checks.push(balancer_port(balancer.port));
+    }
     checks.extend(config.control_socket.as_deref().map(control_socket));
     checks
 }
@@ -58,10 +59,11 @@ fn capabilities(config: &Config, status: &str, is_root: bool) -> Check {
         return Check::unknown(name, "failed to read the capabilities from /proc/self/status");
     };
     let (held, missing): (Vec<_>, Vec<_>) =
-        config.capabilities().into_iter().partition(|capability| held >> capability.bit & 1 == 1);
+        config.capabilities().into_iter().partition(|capability| held & (1 << capability.bit) != 0);
     if missing.is_empty() {
         return Check::good(name, names(&held));
     }
+
     let list: Vec<String> =
         missing.iter().map(|capability| format!("{} ({})", capability.name, capability.purpose)).collect();
     let verdict = if !is_root {

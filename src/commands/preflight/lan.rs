@@ -8,13 +8,21 @@ use std::time::Duration;
 
 use super::{Check, LeaseState, Verdict};
 use crate::announcer::backends;
-use crate::base::publish;
+use crate::base::vip::Vip;
 use crate::host::net::lan::describe_host;
 use crate::host::net::{Lan, LinkWatch, Mac};
 use crate::settings::Config;
 
 /// How long to wait for replies to address probes.
 const TIMEOUT: Duration = Duration::from_millis(200);
+
+/// `arp_ignore`: answer only for addresses of the receiving interface. Higher values also exclude a /32.
+const ARP_IGNORE_OTHER_INTERFACES: u32 = 1;
+/// `arp_announce`: send requests from the best local address for the target.
+const ARP_ANNOUNCE_BEST: u32 = 2;
+/// The modes of `rp_filter` (RFC 3704).
+const RP_FILTER_STRICT: u32 = 1;
+const RP_FILTER_LOOSE: u32 = 2;
 
 /// Why the VIPs could not be probed.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +44,7 @@ pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check>
     if config.arp.is_none() {
         return Vec::new();
     }
+
     // The VIP checks report this error.
     let Ok(addresses) = backends::addresses(config).await else { return Vec::new() };
     let interface = addresses.interface();
@@ -43,6 +52,7 @@ pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check>
         let text = "cannot detect the LAN interface because this host has no default route";
         return vec![Check::wrong("LAN", text).remedy("set --interface (vip_interface)")];
     }
+
     let mut checks = kernel(interface);
     let local = addresses.all().await.unwrap_or_default();
     checks.extend(conflicts(config, interface, &local, lease).await);
@@ -53,20 +63,27 @@ pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check>
 fn kernel(interface: &str) -> Vec<Check> {
     let value = |name| sysctl(interface, name);
     let mut checks = Vec::new();
-    if value("arp_ignore") > 1 {
+    if value("arp_ignore") > ARP_IGNORE_OTHER_INTERFACES {
         let text = "the kernel would not answer ARP for a virtual IP";
-        checks.push(sysctl_check(interface, Verdict::Wrong, text, &[("arp_ignore", 1)]));
+        checks.push(sysctl_check(interface, Verdict::Wrong, text, &[("arp_ignore", ARP_IGNORE_OTHER_INTERFACES)]));
     }
-    let is_strict = value("arp_ignore") > 0 && value("arp_announce") > 1;
+
+    let is_strict = value("arp_ignore") >= ARP_IGNORE_OTHER_INTERFACES && value("arp_announce") >= ARP_ANNOUNCE_BEST;
     if !is_strict && Path::new("/sys/class/net/kube-ipvs0").exists() {
         let text = "kube-proxy binds all Service addresses to kube-ipvs0, so every node answers ARP for them: set \
              strictARP: true in kube-proxy's configuration, or";
-        checks.push(sysctl_check(interface, Verdict::Wrong, text, &[("arp_ignore", 1), ("arp_announce", 2)]));
+        checks.push(sysctl_check(
+            interface,
+            Verdict::Wrong,
+            text,
+            &[("arp_ignore", ARP_IGNORE_OTHER_INTERFACES), ("arp_announce", ARP_ANNOUNCE_BEST)],
+        ));
     }
-    if value("rp_filter") == 1 && !is_default(interface) {
+
+    if value("rp_filter") == RP_FILTER_STRICT && !is_default(interface) {
         let text = "reverse path filtering drops routed traffic from this LAN, because the return route uses another \
              interface (not with --symmetricReturnPath)";
-        checks.push(sysctl_check(interface, Verdict::Warning, text, &[("rp_filter", 2)]));
+        checks.push(sysctl_check(interface, Verdict::Warning, text, &[("rp_filter", RP_FILTER_LOOSE)]));
     }
     if checks.is_empty() {
         checks.push(Check::good(format!("ARP on {interface}"), "the kernel answers for VIPs on this interface"));
@@ -76,11 +93,13 @@ fn kernel(interface: &str) -> Vec<Check> {
 
 /// The effective value of a sysctl. The kernel uses the greater of the per-interface and `all` values.
 fn sysctl(interface: &str, name: &str) -> u32 {
-    let read = |scope: &str| {
-        let text = fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{scope}/{name}")).unwrap_or_default();
-        text.trim().parse::<u32>().unwrap_or_default()
-    };
-    read("all").max(read(interface))
+    read_sysctl("all", name).max(read_sysctl(interface, name))
+}
+
+/// The value for one interface or for `all`; 0 if it cannot be read.
+fn read_sysctl(scope: &str, name: &str) -> u32 {
+    let text = fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{scope}/{name}")).unwrap_or_default();
+    text.trim().parse().unwrap_or_default()
 }
 
 /// A finding whose remedy is to set these sysctls.
@@ -92,6 +111,7 @@ fn sysctl_check(interface: &str, verdict: Verdict, finding: &str, values: &[(&st
         assignments.push(format!("net.ipv4.conf.all.{name}={value}"));
         assignments.push(format!("net.ipv4.conf.{path}.{name}={value}"));
     }
+
     let names: Vec<&str> = values.iter().map(|(name, _)| *name).collect();
     Check::new(format!("{} of {interface}", names.join(" and ")), verdict, finding)
         .remedy(format!("set {}, and persist it in /etc/sysctl.d", assignments.join(" and ")))
@@ -101,49 +121,63 @@ fn sysctl_check(interface: &str, verdict: Verdict, finding: &str, values: &[(&st
 /// Whether an IPv4 default route uses this interface, or none exists.
 fn is_default(interface: &str) -> bool {
     let table = fs::read_to_string("/proc/self/net/route").unwrap_or_default();
-    let routes = table.lines().skip(1).map(|line| line.split_whitespace().take(2).collect::<Vec<_>>());
-    let mut defaults = routes.filter(|route| route.get(1) == Some(&"00000000")).peekable();
-    defaults.peek().is_none() || defaults.any(|route| route.first() == Some(&interface))
+    let mut default_interfaces = Vec::new();
+    for line in table.lines().skip(1) {
+        let mut columns = line.split_whitespace();
+        let Some(device) = columns.next() else { continue };
+        if columns.next() == Some("00000000") {
+            default_interfaces.push(device);
+        }
+    }
+    default_interfaces.is_empty() || default_interfaces.contains(&interface)
 }
 
 /// Probes each VIP for address conflicts.
 async fn conflicts(config: &Config, interface: &str, local: &BTreeSet<IpAddr>, lease: LeaseState) -> Vec<Check> {
-    let name = |vip: &IpAddr| format!("{vip} in the LAN");
     let addresses = config.vip_addresses();
     let found = match probe(interface, &addresses).await {
         Ok(found) => found,
         Err(error) => return vec![Check::unknown("LAN", format!("failed to probe: {error}"))],
     };
-    let check = |vip: &IpAddr| match found.get(vip).map(Vec::as_slice) {
-        None | Some([]) => Check::good(name(vip), "no address conflict"),
-        Some([mac]) if local.contains(vip) => Check::wrong(
-            name(vip),
-            format!("address conflict: bound on this node, and {} also answers for it", describe_host(*mac, *vip)),
-        )
-        .remedy("remove the address from that host, unless a handover is in progress"),
-        Some([mac]) if lease == LeaseState::Vacant => Check::warning(
-            name(vip),
-            format!("{} answers for it, and no node holds the lease", describe_host(*mac, *vip)),
-        )
-        .remedy("choose another address, remove it from that host, or set --arpTakeAddress"),
-        Some([mac]) => {
-            let text = "answers: either the leader (see the lease below) or an unknown host";
-            Check::good(name(vip), format!("{} {text}", describe_host(*mac, *vip)))
+
+    let mut checks = Vec::new();
+    for vip in addresses {
+        let hosts = found.get(&vip).map(Vec::as_slice).unwrap_or_default();
+        checks.push(conflict(vip, hosts, local.contains(&vip), lease));
+    }
+    checks
+}
+
+/// The result for one VIP, given the hosts that answer for it.
+fn conflict(vip: IpAddr, hosts: &[Mac], is_local: bool, lease: LeaseState) -> Check {
+    let name = format!("{vip} in the LAN");
+    let hosts: Vec<String> = hosts.iter().map(|mac| describe_host(*mac, vip)).collect();
+    match hosts.as_slice() {
+        [] => Check::good(name, "no address conflict"),
+        [host] if is_local => {
+            Check::wrong(name, format!("address conflict: bound on this node, and {host} also answers for it"))
+                .remedy("remove the address from that host, unless a handover is in progress")
         }
-        Some(several) => {
-            let all: Vec<String> = several.iter().map(|mac| describe_host(*mac, *vip)).collect();
-            Check::wrong(name(vip), format!("split brain or address conflict: {} all answer for it", all.join(" and ")))
+        [host] if lease == LeaseState::Vacant => {
+            Check::warning(name, format!("{host} answers for it, and no node holds the lease"))
+                .remedy("choose another address, remove it from that host, or set --arpTakeAddress")
+        }
+        [host] => {
+            Check::good(name, format!("{host} answers: either the leader (see the lease below) or an unknown host"))
+        }
+        several => {
+            Check::wrong(name, format!("split brain or address conflict: {} all answer for it", several.join(" and ")))
                 .remedy("remove the address from every host except the leader")
-                .command(format!("ip address del {vip} dev INTERFACE"))
+                // Without the prefix length, the command would also remove a host's own address.
+                .command(format!("ip address del {} dev INTERFACE", Vip::new(vip)))
         }
-    };
-    addresses.iter().map(check).collect()
+    }
 }
 
 /// The hosts that answer for each address.
 async fn probe(interface: &str, addresses: &[IpAddr]) -> Result<BTreeMap<IpAddr, Vec<Mac>>, ProbeError> {
     let (_watch, links) = LinkWatch::new().await.map_err(ProbeError::host)?;
-    let links = publish::get(&links);
+    let links = links.get();
     let link = links.iter().find(|(_, link)| link.name == interface).map(|(index, link)| (*index, link.mac));
     let Some((index, Some(mac))) = link else { return Err(ProbeError::NotEthernet(interface.to_owned())) };
 

@@ -17,6 +17,8 @@ use crate::settings::{Config, Connect};
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// How long GoBGP rejects connections after an aborted one, such as that of a previous check.
 const IDLE_HOLD_TIME: Duration = Duration::from_secs(5);
+/// The pause between connection attempts during that time.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
     if !config.bgp.is_on {
@@ -99,6 +101,7 @@ async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> P
     if peer.host.address().is_none() {
         return unknown("unnumbered peer, discovered at run time");
     }
+
     let deadline = now() + IDLE_HOLD_TIME;
     let reached = loop {
         match connected_speaker(peer, speaker) {
@@ -112,13 +115,14 @@ async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> P
             return unknown("passive peer, which connects once vipcast is running");
         }
         match reach(peer, speaker, TIMEOUT).await {
-            Ok(Reach::Closes) if now() < deadline => sleep(Duration::from_secs(1)).await,
+            Ok(Reach::Closes) if now() < deadline => sleep(RETRY_INTERVAL).await,
             reached => break reached,
         }
     };
+
     let is_unreachable = matches!(
         reached,
-        Ok(Reach::Closes | Reach::Rejects(_) | Reach::Refused | Reach::Silent | Reach::OutOfReach | Reach::Failed(_))
+        Ok(Reach::Closes | Reach::Rejects(_) | Reach::Refused | Reach::TimedOut | Reach::OutOfReach | Reach::Failed(_))
     );
     let check = describe(check, peer, reached);
     let reachability = match check.verdict {
@@ -149,13 +153,13 @@ fn describe(check: String, peer: &PeerSettings, reached: Result<Reach, Error>) -
             .remedy("set --multihop, or the peer's fourth field in --bgppeers to true"),
         Ok(Reach::Refused) => Check::wrong(check, "connection refused")
             .remedy("configure this node as a neighbour on the router, or correct the port"),
-        Ok(Reach::Silent) if peer.password.is_some() => {
+        Ok(Reach::TimedOut) if peer.password.is_some() => {
             Check::wrong(check, format!("connection timed out after {} s", TIMEOUT.as_secs())).remedy(
                 "check the TCP-MD5 password on the router and any firewall in between; `vipcast status` shows the \
                  cause once vipcast is running",
             )
         }
-        Ok(Reach::Silent) => Check::wrong(check, format!("connection timed out after {} s", TIMEOUT.as_secs()))
+        Ok(Reach::TimedOut) => Check::wrong(check, format!("connection timed out after {} s", TIMEOUT.as_secs()))
             .remedy("check that the router is up, is not filtered, and does not require a TCP-MD5 password"),
         Ok(Reach::Failed(why)) => Check::wrong(check, format!("cannot be reached: {why}")),
         Err(error) => Check::wrong(check, format!("failed to {error}")),

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use http::StatusCode;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ListParams};
 
 use super::{Check, Verdict};
 use crate::controller::ipam::pool::Pool;
+use crate::controller::metallb::access;
 use crate::integrations::kube::nodes::WITHOUT_ADDRESSES;
 use crate::integrations::kube::rbac::{self, Permission, Rule};
 use crate::integrations::kube::{CallError, Endpoint};
@@ -42,10 +44,30 @@ struct Requirement<'a> {
     verdict: Verdict,
 }
 
+/// The consequence of missing permissions.
+#[derive(Debug, PartialEq, Eq)]
+struct Impact {
+    severity: Verdict,
+    text: &'static str,
+}
+
 impl<'a> Requirement<'a> {
     /// A requirement of a feature that the configuration enables.
     const fn new(resource: Resource, verbs: &'static [&str], namespace: Option<&'a str>, impact: &'static str) -> Self {
         Self { resource, alternative: None, verbs, namespace, impact, verdict: Verdict::Wrong }
+    }
+
+    fn impact_of(&self, missing_verbs: &[&str]) -> Impact {
+        if missing_verbs != ["watch"] {
+            return Impact { severity: self.verdict, text: self.impact };
+        }
+        // The daemon polls what it may not watch.
+        let text = if self.resource == LEASES {
+            "they are polled, so failover is slower"
+        } else {
+            "changes are detected late"
+        };
+        Impact { severity: self.verdict.min(Verdict::Warning), text }
     }
 
     /// The verbs that the account lacks; none if the alternative is permitted.
@@ -61,11 +83,12 @@ impl<'a> Requirement<'a> {
         Ok(denied)
     }
 
-    async fn denied(&self, (group, resource): Resource, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
+    async fn denied(&self, resource: Resource, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
+        let (group, resource) = resource;
         let mut denied = Vec::new();
         for &verb in self.verbs {
-            let right = Permission { group, resource, verb };
-            if !rbac::is_allowed(endpoint.client.clone(), right, self.namespace, REQUEST_TIMEOUT).await? {
+            let permission = Permission { group, resource, verb };
+            if !rbac::is_allowed(endpoint.client.clone(), permission, self.namespace, REQUEST_TIMEOUT).await? {
                 denied.push(verb);
             }
         }
@@ -77,7 +100,7 @@ fn requirements(config: &Config) -> Vec<Requirement<'_>> {
     let mut requirements = config.services.as_ref().map(service_requirements).unwrap_or_default();
     let mut elections = BTreeSet::from_iter(config.lease_in_kubernetes().map(|lease| Some(lease.namespace.as_str())));
     if let Some(services) = &config.services
-        && config.register == LeaseStoreKind::Kubernetes
+        && config.lease_store == LeaseStoreKind::Kubernetes
         && let Some(lease) = &services.lease
     {
         elections.insert(Some(lease.namespace.as_str()));
@@ -93,7 +116,11 @@ fn requirements(config: &Config) -> Vec<Requirement<'_>> {
         let requirement = Requirement::new(SLICES, &["list"], Some("default"), "other API servers are not discovered");
         requirements.push(Requirement { alternative: Some(ENDPOINTS), verdict: Verdict::Warning, ..requirement });
     }
-    if config.depends_on_labels || matches!(config.provider, Some(ProviderConfig::Annotations { .. })) {
+
+    if let Some(namespace) = &config.metallb_namespace {
+        requirements.extend(metallb_requirements(namespace));
+        requirements.push(Requirement::new(NODES, READ, None, "advertisements select no node"));
+    } else if config.depends_on_labels || matches!(config.provider, Some(ProviderConfig::Annotations { .. })) {
         requirements.push(Requirement::new(NODES, READ, None, "node labels and annotations cannot be read"));
     } else if config.drain_on_cordon {
         requirements.push(Requirement::new(NODES, READ, None, "--drainOnCordon has no effect"));
@@ -108,13 +135,28 @@ fn requirements(config: &Config) -> Vec<Requirement<'_>> {
     requirements
 }
 
+fn metallb_requirements(namespace: &str) -> Vec<Requirement<'_>> {
+    let scoped = access::IN_NAMESPACE.iter().map(|access| (access, Some(namespace)));
+    let mut requirements = Vec::new();
+    for (access, namespace) in scoped.chain([(&access::NAMESPACES, None)]) {
+        let verdict = if access.is_optional { Verdict::Warning } else { Verdict::Wrong };
+        for resource in access.resources {
+            let requirement = Requirement::new((access.group, resource), access.verbs, namespace, access.impact);
+            requirements.push(Requirement { verdict, ..requirement });
+        }
+    }
+    requirements
+}
+
 /// The requirements of Services, except for Leases and the [`pool`]. Events are optional: warnings are logged as well.
 fn service_requirements(services: &ServicesConfig) -> Vec<Requirement<'_>> {
     let namespace = services.namespace.as_deref();
-    let (preferred, alternative) = if services.reads_endpoints { (ENDPOINTS, SLICES) } else { (SLICES, ENDPOINTS) };
+    let preferred = if services.reads_endpoints { ENDPOINTS } else { SLICES };
+    let alternative = if services.reads_endpoints { SLICES } else { ENDPOINTS };
     let endpoints = Requirement::new(preferred, READ, namespace, "only externalTrafficPolicy Cluster works");
     let update =
         Requirement::new(SERVICES, &["update"], namespace, "Services get no annotations and no pool or DHCP addresses");
+
     let mut requirements = vec![
         Requirement::new(SERVICES, &["get", "list", "watch"], namespace, "Services are not reconciled"),
         update,
@@ -138,16 +180,18 @@ pub(super) async fn pool(config: &Config, PoolName { namespace, name }: &PoolNam
     // The same request as the daemon's, which a rule with resourceNames permits.
     let list = ListParams::default().fields(&format!("metadata.name={name}"));
     let rule = Rule { group: "", resource: "configmaps", verbs: READ, namespace: Some(namespace), name: Some(name) };
+
     match tokio::time::timeout(REQUEST_TIMEOUT, api.list(&list)).await {
         Ok(Ok(found)) if !found.items.is_empty() => {
-            let is_strict = found.items.into_iter().filter_map(|map| map.data).any(|data| Pool::new(data).is_strict());
+            let mut pools = found.items.into_iter().filter_map(|map| map.data).map(Pool::new);
+            let is_strict = pools.any(|pool| pool.is_strict());
             let advice = "strict: \"true\" is recommended, because any Service can otherwise request any address";
             Check::good(check, format!("ConfigMap found; {}", if is_strict { "strict mode is on" } else { advice }))
         }
         Ok(Ok(_)) => Check::warning(check, "ConfigMap not found")
             .remedy("create the ConfigMap; no addresses are allocated until it exists")
             .command(format!("kubectl -n {namespace} create configmap {name} --from-literal range-global=FIRST-LAST")),
-        Ok(Err(kube::Error::Api(status))) if status.code == 403 => {
+        Ok(Err(kube::Error::Api(status))) if status.code == StatusCode::FORBIDDEN.as_u16() => {
             Check::wrong(check, "the account cannot read the ConfigMap")
                 .remedy(rule.to_string())
                 .command(grant_command(config))
@@ -169,18 +213,14 @@ pub(super) async fn account(config: &Config, endpoint: &Endpoint) -> Vec<Check> 
             Ok(verbs) => verbs,
             Err(error) => return vec![Check::unknown(name, format!("access review failed: {error}"))],
         };
-        let Requirement { resource: (group, resource), namespace, impact, .. } = requirement;
-        let (severity, impact) = match verbs.as_slice() {
-            ["watch"] if requirement.resource != LEASES => {
-                (requirement.verdict.min(Verdict::Warning), "changes are detected late")
-            }
-            _ => (requirement.verdict, impact),
-        };
+        let Requirement { resource: (group, resource), namespace, .. } = requirement;
+        let Impact { severity, text } = requirement.impact_of(&verbs);
         verdict = verdict.max(severity);
         let scope = namespace.map(|namespace| format!(" in {namespace}")).unwrap_or_default();
-        findings.push(format!("cannot {} {resource}{scope}: {impact}", verbs.join("/")));
+        findings.push(format!("cannot {} {resource}{scope}: {text}", verbs.join("/")));
         rules.push(Rule { group, resource, verbs: &verbs, namespace, name: None }.to_string());
     }
+
     if findings.is_empty() {
         return vec![Check::good(name, "the account has all required permissions")];
     }
@@ -189,12 +229,36 @@ pub(super) async fn account(config: &Config, endpoint: &Endpoint) -> Vec<Check> 
 
 /// The command that replaces the role with one that grants everything the configuration needs.
 fn grant_command(config: &Config) -> String {
-    let services = config.services.as_ref();
-    let switch = services.map_or("", |_| " --services");
-    let pool = services.and_then(|services| services.pool.as_ref());
-    let pool =
-        pool.map(|PoolName { namespace, name }| format!(" --servicesPool {namespace}/{name}")).unwrap_or_default();
-    let endpoints = if services.is_some_and(|services| services.reads_endpoints) { " --enableEndpoints" } else { "" };
-    let labels = if config.labels_node { " --enableNodeLabeling" } else { "" };
-    format!("vipcast manifest rbac{switch}{pool}{endpoints}{labels} | kubectl apply -f -")
+    let mut flags = Vec::new();
+    if let Some(services) = &config.services {
+        flags.push(" --services".to_owned());
+        if let Some(PoolName { namespace, name }) = &services.pool {
+            flags.push(format!(" --servicesPool {namespace}/{name}"));
+        }
+    }
+    if let Some(name) = &config.metallb_namespace {
+        flags.push(format!(" --metallbNamespace {name}"));
+    }
+    if config.services.as_ref().is_some_and(|services| services.reads_endpoints) {
+        flags.push(" --enableEndpoints".to_owned());
+    }
+    if config.labels_node {
+        flags.push(" --enableNodeLabeling".to_owned());
+    }
+
+    format!("vipcast manifest rbac{} | kubectl apply -f -", flags.concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_watch_on_leases_only_slows_the_election() {
+        let leases = Requirement::new(LEASES, ELECT, None, "leader election fails");
+        let polled = Impact { severity: Verdict::Warning, text: "they are polled, so failover is slower" };
+        assert_eq!(leases.impact_of(&["watch"]), polled);
+        let fails = Impact { severity: Verdict::Wrong, text: "leader election fails" };
+        assert_eq!(leases.impact_of(&["watch", "update"]), fails);
+    }
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use http::StatusCode;
 
 use super::Check;
 use super::host::is_root;
-use crate::base::publish;
 use crate::controller::usage::Usage;
 use crate::host::net::egress::Egress;
 use crate::host::net::{Link, LinkWatch, StepError, conntrack};
@@ -23,22 +23,22 @@ pub(super) async fn run_checks(config: &ServicesConfig, endpoint: &Endpoint) -> 
     let usage = match tokio::time::timeout(TIMEOUT, Usage::list(config, endpoint.client.clone())).await {
         Ok(Ok(usage)) => usage,
         // The permissions check reports this.
-        Ok(Err(kube::Error::Api(status))) if status.code == 403 => return Vec::new(),
+        Ok(Err(kube::Error::Api(status))) if status.code == StatusCode::FORBIDDEN.as_u16() => return Vec::new(),
         Ok(Err(error)) => return vec![Check::unknown(name, format!("failed to list the Services: {error}"))],
         Err(_) => return vec![Check::unknown(name, "timed out listing the Services")],
     };
+
     let mut checks: Vec<Check> = usage.warnings.iter().map(|warning| Check::warning(name, warning)).collect();
-    let flush = || conntrack::delete(|_| false).map(drop);
     if usage.has_egress {
         let tunnel = if usage.forwards { "; forwarding also needs the vxlan module and its UDP port" } else { "" };
-        checks.push(kernel("egress", &format!("nftables NAT and conntrack work{tunnel}"), || {
-            Egress::check().and_then(|()| flush())
-        }));
+        let finding = format!("nftables NAT and conntrack work{tunnel}");
+        checks.push(kernel("egress", &finding, || Egress::check().and_then(|()| check_conntrack())));
     }
     if usage.has_flush {
-        checks.push(kernel("flush-conntrack", "the conntrack table is accessible", flush));
+        checks.push(kernel("flush-conntrack", "the conntrack table is accessible", check_conntrack));
     }
     checks.extend(vlans(&usage.vlans).await);
+
     let lookups = join_all(usage.names.iter().map(|name| dns::lookup(name))).await;
     for (name, lookup) in usage.names.iter().zip(lookups) {
         let subject = format!("Service name {name}");
@@ -48,6 +48,11 @@ pub(super) async fn run_checks(config: &ServicesConfig, endpoint: &Endpoint) -> 
         });
     }
     checks
+}
+
+/// Walks the conntrack table without deleting an entry.
+fn check_conntrack() -> Result<(), StepError> {
+    conntrack::delete(|_| false).map(drop)
 }
 
 fn kernel(name: &str, finding: &str, probe: impl FnOnce() -> Result<(), StepError>) -> Check {
@@ -64,7 +69,7 @@ async fn vlans(vlans: &[(String, String)]) -> Vec<Check> {
         return Vec::new();
     }
     let links: Vec<Link> = match LinkWatch::new().await {
-        Ok((_, links)) => publish::get(&links).values().cloned().collect(),
+        Ok((_, links)) => links.get().values().cloned().collect(),
         Err(error) => return vec![Check::unknown("VLANs", format!("failed to {error}"))],
     };
     vlans.iter().map(|(name, parent)| vlan(name, parent, &links)).collect()

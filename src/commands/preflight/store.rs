@@ -30,6 +30,7 @@ pub(super) async fn members(config: &MembersConfig) -> Check {
     if failed.is_empty() {
         return Check::good(name, format!("all {count} members are reachable"));
     }
+
     let verdict = if failed.iter().all(|(_, error)| is_transient(error)) { Check::warning } else { Check::wrong };
     let failed: Vec<String> = failed.iter().map(|(member, error)| format!("{member}: {error}")).collect();
     verdict(name, failed.join("; ")).remedy(format!(
@@ -41,9 +42,16 @@ pub(super) async fn members(config: &MembersConfig) -> Check {
 
 /// Whether the member may just not be running or configured yet. `Other` is clock skew.
 fn is_transient(error: &io::Error) -> bool {
-    use ErrorKind as Kind;
-    matches!(error.kind(), Kind::HostUnreachable | Kind::NetworkUnreachable | Kind::TimedOut)
-        || matches!(error.kind(), Kind::ConnectionRefused | Kind::ConnectionReset | Kind::UnexpectedEof | Kind::Other)
+    matches!(
+        error.kind(),
+        ErrorKind::HostUnreachable
+            | ErrorKind::NetworkUnreachable
+            | ErrorKind::TimedOut
+            | ErrorKind::ConnectionRefused
+            | ErrorKind::ConnectionReset
+            | ErrorKind::UnexpectedEof
+            | ErrorKind::Other
+    )
 }
 
 /// Checks etcd's quorum and permissions, and reports the holder of the control-plane lease.
@@ -53,11 +61,15 @@ pub(super) async fn etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) -> Vec
         Ok(store) => store,
         Err(error) => return vec![Check::wrong(name, format!("failed to {error}"))],
     };
+
     let results = store.probe(READ_TIMEOUT).await;
-    if let Some((url, Err(error))) = results.iter().find(|(_, result)| result.as_ref().is_err_and(is_http_only)) {
-        let verdict = if results.iter().any(|(_, result)| result.is_ok()) { Check::warning } else { Check::wrong };
+    let http_only = results.iter().find(|(_, result)| result.as_ref().is_err_and(is_http_only));
+    if let Some((url, Err(error))) = http_only {
+        let is_any_usable = results.iter().any(|(_, result)| result.is_ok());
+        let verdict = if is_any_usable { Check::warning } else { Check::wrong };
         return vec![verdict(name, format!("{url}: {error}"))];
     }
+
     let mut errors = Vec::new();
     for (url, result) in results {
         match result {
@@ -97,30 +109,44 @@ pub(super) async fn lease(config: &LeaseConfig, node: &str, endpoint: &Endpoint)
             }
         };
         state = if holder_of(stored.as_ref()).is_empty() { LeaseState::Vacant } else { LeaseState::Held };
-        let mut claim = stored.clone().unwrap_or_default();
-        claim.metadata.namespace = Some(config.namespace.clone());
-        claim.metadata.name = Some(config.name.clone());
-        claim.spec.get_or_insert_default().holder_identity = Some(node.to_lowercase());
+
+        let claim = claimed_by(node, config, stored.clone().unwrap_or_default());
         let dry_run = PostParams { dry_run: true, ..PostParams::default() };
-        let check = match with_timeout(config.renew_deadline, kubernetes::write(endpoint.client.clone(), claim, dry_run)).await {
+        let write = kubernetes::write(endpoint.client.clone(), claim, dry_run);
+        let check = match with_timeout(config.renew_deadline, write).await {
             Ok(_) => holder(config, stored.as_ref()),
             Err(CallError::Answer(Rejection::Conflict | Rejection::AlreadyExists)) => continue,
-            Err(error @ CallError::Answer(Rejection::NotFound(_))) => {
-                Check::wrong(title(config), format!("dry-run write failed: {error}"))
-                    .remedy(format!("create the namespace {}", config.namespace))
-            }
-            Err(error) => Check::wrong(title(config), format!("dry-run write failed: {error}")).remedy(
-                "if the permissions are correct, exempt this Lease from admission webhooks and policies; list the webhooks \
-                 with `kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations`",
-            ),
+            Err(error) => failed_dry_run(config, &error),
         };
         return (check, state);
     }
     (Check::unknown(title(config), "every dry-run write conflicted with a renewal"), state)
 }
 
+/// The Lease as `node` would write it to take over.
+fn claimed_by(node: &str, config: &LeaseConfig, mut lease: Lease) -> Lease {
+    lease.metadata.namespace = Some(config.namespace.clone());
+    lease.metadata.name = Some(config.name.clone());
+    lease.spec.get_or_insert_default().holder_identity = Some(node.to_lowercase());
+    lease
+}
+
+fn failed_dry_run(config: &LeaseConfig, error: &CallError) -> Check {
+    let check = Check::wrong(title(config), format!("dry-run write failed: {error}"));
+    if matches!(error, CallError::Answer(Rejection::NotFound(_))) {
+        return check.remedy(format!("create the namespace {}", config.namespace));
+    }
+    check.remedy(
+        "if the permissions are correct, exempt this Lease from admission webhooks and policies; list the webhooks \
+         with `kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations`",
+    )
+}
+
 async fn with_timeout<T>(limit: Duration, request: impl Future<Output = kube::Result<T>>) -> Result<T, CallError> {
-    Ok(timeout(limit, request).await.map_err(|_| CallError::Failed(format!("timed out after {limit:?}")))??)
+    match timeout(limit, request).await {
+        Ok(response) => Ok(response?),
+        Err(_) => Err(CallError::Failed(format!("timed out after {limit:?}"))),
+    }
 }
 
 fn title(config: &LeaseConfig) -> String {
@@ -135,6 +161,7 @@ fn holder(config: &LeaseConfig, lease: Option<&Lease>) -> Check {
     let theirs = lease.and_then(|lease| lease.spec.as_ref()?.lease_duration_seconds).unwrap_or_default();
     let ours = config.duration.as_secs();
     let name = title(config);
+
     match holder_of(lease) {
         "" => Check::good(name, "has no holder"),
         holder if u64::try_from(theirs) == Ok(ours) => Check::good(name, format!("is held by {holder}")),

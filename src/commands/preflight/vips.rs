@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::Check;
 use crate::announcer::backends;
-use crate::host::net::Addresses;
+use crate::host::net::{self, Addresses};
 use crate::protocols::bgp::is_directly_connected;
 use crate::settings::Config;
 
@@ -17,22 +17,31 @@ use crate::settings::Config;
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
+    check_all(config).await.unwrap_or_else(|error| vec![describe_error(&error)])
+}
+
+async fn check_all(config: &Config) -> Result<Vec<Check>, net::Error> {
     let vips: BTreeSet<IpAddr> = config.vip_addresses().into_iter().collect();
-    let addresses = match backends::addresses(config).await {
-        Ok(addresses) => addresses,
-        Err(error) => return vec![Check::wrong("addresses", format!("failed to {error}"))],
-    };
-    let (all, leftovers) = match (addresses.all().await, addresses.leftovers(&vips).await) {
-        (Ok(all), Ok(leftovers)) => (all, leftovers),
-        (Err(error), _) | (_, Err(error)) => {
-            return vec![Check::wrong("addresses", format!("failed to {error}"))];
-        }
-    };
+    let addresses = backends::addresses(config).await?;
+    let own = addresses.all().await?;
+    let leftovers = addresses.leftovers(&vips).await?;
+
     let mut checks = Vec::new();
     for vip in vips {
-        checks.push(check_vip(config, &addresses, vip, all.contains(&vip) || leftovers.contains(&vip)).await);
+        let is_local = own.contains(&vip) || leftovers.contains(&vip);
+        checks.push(check_vip(config, &addresses, vip, is_local).await);
     }
-    checks
+    Ok(checks)
+}
+
+fn describe_error(error: &net::Error) -> Check {
+    let name = "addresses";
+    let net::Error::OwnAddress { address, length, interface } = error else {
+        return Check::wrong(name, format!("failed to {error}"));
+    };
+    // No command is suggested, because removing the address may cut the node off.
+    Check::wrong(name, format!("the VIP {address} is this node's own address, bound on {interface} as /{length}"))
+        .remedy("choose an unused address; remove this one only if kube-vip left it behind")
 }
 
 async fn check_vip(config: &Config, addresses: &Addresses, vip: IpAddr, is_local: bool) -> Check {
@@ -52,6 +61,7 @@ async fn check_vip(config: &Config, addresses: &Addresses, vip: IpAddr, is_local
         return Check::warning(check, "is in a directly connected subnet, where hosts resolve it by ARP or NDP")
             .remedy("choose an address outside this host's subnets, because BGP routes do not reach on-link hosts");
     }
+
     let target = SocketAddr::new(vip, config.api_port);
     match timeout(TIMEOUT, TcpStream::connect(target)).await {
         Ok(Ok(_)) if config.election.is_some() => Check::good(
@@ -66,5 +76,18 @@ async fn check_vip(config: &Config, addresses: &Addresses, vip: IpAddr, is_local
         )
         .remedy("the address is already in use, unless that host is a cluster node whose API server is down"),
         Ok(Err(_)) | Err(_) => Check::good(check, "no host answers at this address"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_own_address_is_never_proposed_for_removal() {
+        let error = net::Error::OwnAddress { address: [10, 0, 0, 1].into(), length: 24, interface: "eth0".to_owned() };
+        let expected = Check::wrong("addresses", "the VIP 10.0.0.1 is this node's own address, bound on eth0 as /24")
+            .remedy("choose an unused address; remove this one only if kube-vip left it behind");
+        assert_eq!(describe_error(&error), expected);
     }
 }

@@ -9,7 +9,6 @@ use tokio::sync::watch;
 
 use super::eip::Stand;
 use super::{Bgp, Medium, Order, Orders, View, orders};
-use crate::base::publish;
 use crate::base::time::Until;
 use crate::compat::bgp::{PeerKey, PeerStatus, RouteSet};
 use crate::compat::vip::{Announcement, Attributes, Claim, Facts, Holder, Nodes, Standing, Vip, VipSet, Wish};
@@ -83,7 +82,7 @@ pub fn routes(desired: &VipSet, view: &View) -> RouteSet {
     let (_, peers) = watch::channel(BTreeMap::new());
     let (mut backend, routes) = Bgp::new(peers);
     backend.tell(&orders_for(desired, view));
-    publish::get(&routes)
+    routes.borrow().clone()
 }
 
 /// The Elastic IPs to reconcile: those that are claimed or `held`, except those that must be bound first.
@@ -103,7 +102,8 @@ pub fn due(facts: &Facts, bound: &BTreeSet<Vip>, stand: Stand, held: &BTreeSet<V
 
     let view = View { bound: bound.clone(), ..View::default() };
     let directives = orders_for(&wanted, &view);
-    claimed.union(held).filter(|vip| directives.get(*vip) != Some(&Order::HandsOff)).copied().collect()
+    let all = claimed.union(held).copied();
+    all.filter(|vip| directives.get(vip) != Some(&Order::HandsOff)).collect()
 }
 
 /// The directives for `wanted`, if nothing else is claimed.
@@ -143,11 +143,11 @@ mod tests {
     #[test]
     fn held_routes_are_those_of_all_peers_and_reading_them_consumes_the_change() {
         let (sender, mut peers) = watch::channel(BTreeMap::new());
-        publish::set(&sender, BTreeMap::from([peer_holding(1, 1), peer_holding(2, 2)]));
+        sender.send_replace(BTreeMap::from([peer_holding(1, 1), peer_holding(2, 2)]));
         assert_eq!(peers.outstanding(), BTreeSet::from([vip(1).network(), vip(2).network()]));
         assert_eq!(Held::changed(&mut peers).now_or_never(), None);
 
-        publish::set(&sender, BTreeMap::new());
+        sender.send_replace(BTreeMap::new());
         assert_eq!(Held::changed(&mut peers).now_or_never(), Some(true));
 
         drop(sender);

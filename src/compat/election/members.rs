@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use crate::compat::kube::adapter::endpoint;
+use crate::compat::paxos::Member;
 use crate::integrations::kube::Endpoints;
 use crate::ownership::election::store::members::{ENDPOINT, MemberStore};
-use crate::ownership::paxos::Member;
 
 /// Wraps the member election in a Kubernetes client. `limit` is the timeout of each request.
 #[doc(hidden)]
 #[deprecated(note = "set `Config::register` instead; elections use the lease store directly")]
 #[must_use]
 pub fn endpoints(member: Member, limit: Duration) -> Endpoints {
-    Endpoints::fixed(vec![endpoint(ENDPOINT, MemberStore::new(member), limit)])
+    Endpoints::fixed(vec![endpoint(ENDPOINT, MemberStore::new(member.0), limit)])
 }

@@ -9,14 +9,15 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use k8s_openapi::api::coordination::v1::Lease;
 use serde_json::{Value, json};
-use tokio::sync::watch;
 use tower::BoxError;
 
-use super::Etcd;
 use super::leases::{self, Change, Store};
+use super::{Etcd, Vips};
+use crate::base::publish;
 use crate::base::vip::ObjectName;
+use crate::compat::channel;
 use crate::integrations::kube::{
-    CallError, Endpoint, Endpoints, Rejection, Selector, Vips, WATCH_IDLE_TIMEOUT, WatchScope, WatchUpdate,
+    CallError, Endpoint, Endpoints, Rejection, Selector, WATCH_IDLE_TIMEOUT, WatchScope, WatchUpdate,
 };
 use crate::ownership::election::store::etcd::EtcdStore;
 use crate::ownership::election::store::{LeaseStore, SharedStore};
@@ -30,12 +31,15 @@ impl Etcd {
     #[doc(hidden)]
     #[deprecated(note = "set `Config::register` instead; elections use the lease store directly")]
     pub fn endpoints(&self, vips: &Vips) -> Result<Endpoints, String> {
-        let wrap = |url: &String| {
+        let vips = channel::import(vips.clone(), Clone::clone);
+        let mut endpoints = Vec::new();
+        for url in &self.urls {
             let Self { authority, certificate, .. } = self.clone();
             let config = EtcdConfig { endpoints: vec![url.clone()], authority, certificate };
-            Ok(endpoint(url, EtcdStore::new(&config, None, vips)?, WATCH_IDLE_TIMEOUT))
-        };
-        self.urls.iter().map(wrap).collect::<Result<_, _>>().map(Endpoints::fixed)
+            let store = EtcdStore::new(&config, None, &vips)?;
+            endpoints.push(endpoint(url, store, WATCH_IDLE_TIMEOUT));
+        }
+        Ok(Endpoints::fixed(endpoints))
     }
 }
 
@@ -52,7 +56,7 @@ struct Adapter {
 impl Adapter {
     fn events(&self, prefix: &str) -> BoxStream<'static, WatchUpdate<Lease>> {
         let scope = WatchScope { namespace: prefix.trim_end_matches('/').to_owned(), select: Selector::All };
-        self.store.session("lease watch").watch(scope, self.timeout, watch::channel(WATCH_IDLE_TIMEOUT).1)
+        self.store.session("lease watch").watch(scope, self.timeout, publish::constant(WATCH_IDLE_TIMEOUT))
     }
 }
 
@@ -99,6 +103,7 @@ mod tests {
     use kube::api::{Api, ListParams, PostParams};
 
     use super::*;
+    use crate::ownership::election::store::members::MemberStore;
     use crate::ownership::paxos::Member;
     use crate::settings::{MemberConfig, MembersConfig};
 
@@ -108,9 +113,10 @@ mod tests {
         let config = MembersConfig { own, others: Vec::new(), leads: true, key_file: None };
         let (member, run) = Member::create(config, None, WATCH_IDLE_TIMEOUT, true).unwrap();
         tokio::spawn(run);
-        let endpoint = crate::compat::election::members::endpoints(member, WATCH_IDLE_TIMEOUT).list().remove(0);
+        let endpoint = endpoint("members", MemberStore::new(member), WATCH_IDLE_TIMEOUT);
         assert!(endpoint.is_ready(WATCH_IDLE_TIMEOUT).await);
-        let (api, params) = (Api::<Lease>::namespaced(endpoint.client, "ns"), PostParams::default());
+        let api = Api::<Lease>::namespaced(endpoint.client, "ns");
+        let params = PostParams::default();
         let new = serde_json::from_value(json!({"metadata": {"name": "vip"}})).unwrap();
         let first = api.create(&params, &new).await.unwrap();
         let second = api.replace("vip", &params, &first).await.unwrap();

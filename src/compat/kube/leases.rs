@@ -107,22 +107,25 @@ impl<S: Store> Leases<S> {
                 Err(why) => refusal(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", &why.to_string()),
             };
         }
+
         let place = path.strip_prefix(PATH).and_then(|rest| rest.split_once("/leases"));
         let Some((namespace, name)) = place else {
             return refusal(StatusCode::NOT_FOUND, "NotFound", "only Leases are supported");
         };
-        let (all, name) = (format!("{namespace}/"), name.trim_start_matches('/'));
+        let prefix = format!("{namespace}/");
+        let name = name.trim_start_matches('/');
         let query = Query::read(parts.uri.query().unwrap_or_default());
+
         match (&parts.method, name) {
-            (&Method::GET, "") if query.is_watch => self.watch(all, query).await,
-            (&Method::GET, "") => self.list(all, &query).await,
-            (&Method::GET, name) => match self.0.get(all + name).await? {
+            (&Method::GET, "") if query.is_watch => self.watch(prefix, query).await,
+            (&Method::GET, "") => self.list(prefix, &query).await,
+            (&Method::GET, name) => match self.0.get(prefix + name).await? {
                 Some(lease) => document(StatusCode::OK, &lease),
                 None => refusal(StatusCode::NOT_FOUND, "NotFound", name),
             },
             (&Method::POST | &Method::PUT, _) => {
                 let lease = serde_json::from_slice(&body.collect().await?.to_bytes())?;
-                self.write(&all, lease).await
+                self.write(&prefix, lease).await
             }
             _ => refusal(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", parts.method.as_str()),
         }
@@ -188,10 +191,13 @@ impl Query {
     }
 
     fn selects(&self, lease: &Value) -> bool {
+        if self.name.as_ref().is_some_and(|name| text(lease, "/metadata/name") != *name) {
+            return false;
+        }
+        let Some((key, value)) = &self.label else { return true };
         let labels = lease.pointer("/metadata/labels");
-        let has = |(key, value): &(String, String)| labels.and_then(|labels| labels.get(key)?.as_str()) == Some(value);
-        self.name.as_ref().is_none_or(|name| text(lease, "/metadata/name") == *name)
-            && self.label.as_ref().is_none_or(has)
+        let actual = labels.and_then(|labels| labels.get(key)?.as_str());
+        actual == Some(value)
     }
 
     /// Formats a change as a Kubernetes watch event, if it matches the selectors.
@@ -202,7 +208,11 @@ impl Query {
             // The client recovers by listing again.
             Change::Forgotten(why) => ("ERROR", status(StatusCode::GONE, "Expired", &why)),
         };
-        (kind == "ERROR" || self.selects(&object)).then(|| format!("{}\n", json!({"type": kind, "object": object})))
+        if kind != "ERROR" && !self.selects(&object) {
+            return None;
+        }
+        let event = json!({"type": kind, "object": object});
+        Some(format!("{event}\n"))
     }
 }
 

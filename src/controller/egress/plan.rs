@@ -9,7 +9,7 @@ use super::{ALL_NODES, Assignment, Pods};
 use crate::controller::effects::{EgressState, Problem, Treatment};
 use crate::controller::needs::{Holder, ServiceRef};
 use crate::controller::ownership::Location;
-use crate::host::net::egress::{Hop, Plan, Policy, Route};
+use crate::host::net::egress::{Hop, Peer, Plan, Policy, Route};
 use crate::settings::EgressConfig;
 
 /// Link-local, multicast and broadcast destinations.
@@ -30,6 +30,8 @@ pub(super) struct Cluster<'a> {
     pub(super) control_plane: BTreeSet<IpAddr>,
     /// Whether IPVS implements Services on this node.
     pub(super) has_ipvs: bool,
+    /// The nodes whose tunnel packets do not arrive.
+    pub(super) silent: BTreeSet<String>,
 }
 
 #[derive(Debug, Default)]
@@ -37,6 +39,8 @@ pub(super) struct EgressOutcome {
     pub(super) plan: Plan,
     pub(super) states: Vec<EgressState>,
     pub(super) problems: Vec<Problem>,
+    /// The nodes at the other end of the tunnel.
+    pub(super) peers: BTreeMap<String, Peer>,
 }
 
 impl Cluster<'_> {
@@ -58,6 +62,10 @@ impl Cluster<'_> {
                 Some(_) | None => &Location::Nowhere,
             };
             let policy = self.policy(assignment, &pods, location, &mut warnings);
+            if !policy.local_pods.is_empty() {
+                warnings.extend(sharing_warning(assignment, assignments, location));
+            }
+            self.add_peers(&mut outcome.peers, &policy, &pods, location);
             outcome.states.push(self.state(assignment, &policy, location));
             if !(policy.local_pods.is_empty() && policy.remote_pods.is_empty()) {
                 outcome.plan.policies.push(policy);
@@ -166,8 +174,30 @@ impl Cluster<'_> {
         if hop.is_none() {
             let remedy = "allow vipcast to list Nodes, and give both an address of the same family";
             warnings.insert(format!("cannot forward egress traffic to node {node}; {remedy}"));
+        } else if self.silent.contains(node) {
+            warnings.insert(format!(
+                "no egress tunnel packets arrive from node {node}; allow UDP port {} in both directions, and run this \
+                 version of vipcast on that node",
+                self.config.tunnel_port
+            ));
         }
         hop
+    }
+
+    /// Adds the owner that a policy forwards to, or the nodes that forward to this one.
+    fn add_peers(&self, peers: &mut BTreeMap<String, Peer>, policy: &Policy, pods: &Pods, location: &Location) {
+        let peer = |node: &str, hop, is_owner| {
+            let addresses = self.nodes.get(node).cloned().unwrap_or_default();
+            Peer { hop, addresses, is_owner }
+        };
+        if let (Route::Via(hop), Location::On(owner)) = (policy.route, location) {
+            peers.insert(owner.clone(), peer(owner, hop, true));
+        }
+        for (pod, node) in pods {
+            if let Some(hop) = policy.remote_pods.get(pod) {
+                peers.entry(node.clone()).or_insert_with(|| peer(node, *hop, false));
+            }
+        }
     }
 
     /// The first address of the other Node for which this one has a source address. Receivers accept only the addresses
@@ -180,6 +210,7 @@ impl Cluster<'_> {
     }
 
     fn state(&self, Assignment { target, .. }: &Assignment, policy: &Policy, location: &Location) -> EgressState {
+        let is_owner_silent = matches!(location, Location::On(owner) if self.silent.contains(owner));
         EgressState {
             service: target.service.name.clone(),
             address: Some(target.address).filter(|address| !address.is_unspecified()),
@@ -190,6 +221,7 @@ impl Cluster<'_> {
             },
             treatment: match policy.route {
                 Route::Here => Treatment::Translated,
+                Route::Via(_) if is_owner_silent => Treatment::Blocked,
                 Route::Via(_) => Treatment::Forwarded,
                 Route::Elsewhere if policy.is_guarded && policy.local_pods.is_empty() => Treatment::Forwarded,
                 Route::Elsewhere | Route::Nowhere if policy.is_guarded => Treatment::Dropped,
@@ -198,6 +230,22 @@ impl Cluster<'_> {
             pods: policy.local_pods.len() + policy.remote_pods.len(),
         }
     }
+}
+
+/// A warning if the pods of another Service hold a shared address on a node where this Service has none.
+fn sharing_warning(assignment: &Assignment, all: &[Assignment], location: &Location) -> Option<String> {
+    let Location::On(owner) = location else { return None };
+    let is_on_owner = |one: &Assignment| one.pods.values().any(|node| node == owner);
+    if assignment.request.covers_all_nodes || is_on_owner(assignment) {
+        return None;
+    }
+    let address = assignment.target.address;
+    let other = all.iter().find(|other| other.target.address == address && is_on_owner(other))?;
+    Some(format!(
+        "pods leave with their node's address, because {address} is on node {owner} with the pods of {}; set \
+         {ALL_NODES}, or choose a different address",
+        other.target.service.name
+    ))
 }
 
 #[cfg(test)]
@@ -227,6 +275,10 @@ mod tests {
 
     /// The outcome on n1, which has only an IPv4 address of its own.
     fn plan(assignments: &[Assignment], location: Location) -> EgressOutcome {
+        plan_with_silent(assignments, location, &[])
+    }
+
+    fn plan_with_silent(assignments: &[Assignment], location: Location, silent: &[&str]) -> EgressOutcome {
         let nodes =
             [("n1", vec!["203.0.113.1", "10.0.0.1"]), ("n2", vec!["fd00::2", "10.0.0.2"]), ("n3", vec!["fd00::3"])];
         let cluster = Cluster {
@@ -237,6 +289,7 @@ mod tests {
             own: [ip("10.0.0.1")].into(),
             control_plane: BTreeSet::new(),
             has_ipvs: false,
+            silent: silent.iter().map(|node| (*node).to_owned()).collect(),
         };
         cluster.plan(assignments, &[(ip(VIP), location)].into())
     }
@@ -255,9 +308,25 @@ mod tests {
             (true, on("n3"), (Route::Elsewhere, Dropped, 1, 1)),
             (true, Location::Nowhere, (Route::Nowhere, Dropped, 1, 0)),
         ] {
-            let EgressOutcome { plan, states, problems } = plan(&[assignment("web", all_nodes, &PODS)], location);
+            let EgressOutcome { plan, states, problems, .. } = plan(&[assignment("web", all_nodes, &PODS)], location);
             assert_eq!((plan.policies[0].route, states[0].treatment, states[0].pods, problems.len()), expected);
             assert_eq!(plan.tunnel_port.is_some(), all_nodes);
+        }
+    }
+
+    #[test]
+    fn both_ends_probe_the_tunnel_and_report_a_silent_peer() {
+        let hop = Hop { from: ip("10.0.0.1"), to: ip("10.0.0.2") };
+        let warning = "no egress tunnel packets arrive from node n2; allow UDP port 7480 in both directions, and run this \
+                       version of vipcast on that node";
+        for (location, is_owner, treatment) in
+            [(Location::On("n2".to_owned()), true, Treatment::Blocked), (Location::Here, false, Treatment::Translated)]
+        {
+            let outcome = plan_with_silent(&[assignment("web", true, &PODS)], location, &["n2"]);
+            let peer = Peer { hop, addresses: vec![ip("fd00::2"), ip("10.0.0.2")], is_owner };
+            assert_eq!(outcome.peers, [("n2".to_owned(), peer)].into());
+            assert_eq!(outcome.states[0].treatment, treatment);
+            assert_eq!(outcome.problems.iter().map(|problem| &problem.text).collect::<Vec<_>>(), [warning]);
         }
     }
 
@@ -273,6 +342,19 @@ mod tests {
         let mut shared = assignment("web", false, &PODS);
         shared.target.holder = Holder::Several;
         assert_eq!(plan(&[shared], Location::Here).plan.policies[0].route, Route::Nowhere);
+    }
+
+    #[test]
+    fn a_service_whose_shared_address_follows_other_pods_gets_a_warning() {
+        let warnings = |all_nodes, pods: &[(&str, &str)]| -> Vec<String> {
+            let both = [assignment("old", false, &[("10.244.2.9", "n2")]), assignment("new", all_nodes, pods)];
+            plan(&both, Location::On("n2".to_owned())).problems.into_iter().map(|problem| problem.text).collect()
+        };
+        let expected = "pods leave with their node's address, because 10.0.0.80 is on node n2 with the pods of a/old; set \
+                        vipcast.io/egress-all-nodes, or choose a different address";
+        assert_eq!(warnings(false, &PODS[..1]), [expected]);
+        assert_eq!(warnings(true, &PODS[..1]), [""; 0]);
+        assert_eq!(warnings(false, &PODS), [""; 0]);
     }
 
     #[test]

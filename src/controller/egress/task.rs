@@ -1,15 +1,16 @@
 //! Keeps the kernel's egress state in line with the Services and their owners.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::plan::{Cluster, EgressOutcome};
+use super::reachability::{PROBE_INTERVAL, Reachability};
 use crate::base::clock::now;
-use crate::controller::ReservedBy;
+use crate::base::publish;
 use crate::controller::effects::{EgressState, Feature, Problem, RETRY_INTERVAL, Reporter};
 use crate::controller::needs::Needs;
 use crate::controller::ownership::Ownership;
@@ -26,9 +27,9 @@ const SETTLE_DELAY: Duration = Duration::from_secs(1);
 pub(in crate::controller) struct EgressTask {
     pub(in crate::controller) config: EgressConfig,
     pub(in crate::controller) ownership: Ownership,
-    pub(in crate::controller) nodes: watch::Receiver<NodeAddresses>,
-    pub(in crate::controller) inventory: watch::Receiver<Option<Arc<Inventory>>>,
-    pub(in crate::controller) links: watch::Receiver<Links>,
+    pub(in crate::controller) nodes: publish::Receiver<NodeAddresses>,
+    pub(in crate::controller) inventory: publish::Receiver<Option<Arc<Inventory>>>,
+    pub(in crate::controller) links: publish::Receiver<Links>,
     pub(in crate::controller) reporter: Reporter,
 }
 
@@ -42,9 +43,23 @@ impl EgressTask {
         let mut due = None;
         let mut monitor = Monitor::default();
         let mut logged = Vec::new();
+        let mut reachability = Reachability::default();
+        let mut probe_due = None;
         loop {
             let needs = self.ownership.needs().await;
-            let EgressOutcome { plan, states, mut problems } = self.plan(&needs);
+            let EgressOutcome { plan, states, mut problems, peers } =
+                self.plan(&needs, reachability.silent_nodes(now()));
+            if peers.is_empty() {
+                reachability = Reachability::default();
+                probe_due = None;
+            } else if plan != applied || probe_due.is_none_or(|at| now() >= at) {
+                // This precedes a change of the table, which forgets the senders.
+                let results;
+                (results, kernel) = spawn_blocking(move || (kernel.probe(&peers), kernel)).await?;
+                reachability.record(now(), results);
+                probe_due = Some(now() + PROBE_INTERVAL);
+            }
+
             if plan != applied || due.is_some_and(|at| now() >= at) {
                 let has_tunnel = plan.tunnel_port.is_some();
                 let had_tunnel = applied.tunnel_port.is_some();
@@ -74,7 +89,7 @@ impl EgressTask {
 
             let is_used = !needs.egress.is_empty();
             tokio::select! {
-                () = self.ownership.changed(is_used, due) => {}
+                () = self.ownership.changed(due.into_iter().chain(probe_due).min()) => {}
                 () = monitor.changed() => due = Some(now()),
                 Ok(()) = self.nodes.changed(), if is_used => {}
                 Ok(()) = self.inventory.changed(), if is_used => {}
@@ -101,20 +116,15 @@ impl EgressTask {
         Ok(())
     }
 
-    fn plan(&mut self, needs: &Needs) -> EgressOutcome {
+    fn plan(&mut self, needs: &Needs, silent: BTreeSet<String>) -> EgressOutcome {
+        let locations = self.ownership.locate(needs.egress.iter().map(|one| &one.target));
         if needs.egress.is_empty() {
             return EgressOutcome::default();
         }
-        let locations = self.ownership.locate(needs.egress.iter().map(|one| &one.target));
-        let desired = self.ownership.reconciled.borrow().desired.clone();
-        let reserved = desired
-            .reserved
-            .iter()
-            .filter(|(_, reserved_by)| matches!(reserved_by, ReservedBy::ApiServer | ReservedBy::ControlPlane));
-        let inventory = self.inventory.borrow_and_update().clone().unwrap_or_default();
-        let nodes = self.nodes.borrow_and_update().clone().unwrap_or_default();
-        let own = self.links.borrow_and_update().values().flat_map(Link::own).filter(is_routable).collect();
-        let has_ipvs = self.links.borrow().values().any(Link::is_for_ipvs);
+        let inventory = Option::clone(&self.inventory.get_and_update()).unwrap_or_default();
+        let nodes = Option::clone(&self.nodes.get_and_update()).unwrap_or_default();
+        let own = self.links.get_and_update().values().flat_map(Link::own).filter(is_routable).collect();
+        let has_ipvs = self.links.get().values().any(Link::is_for_ipvs);
 
         let cluster = Cluster {
             node: self.ownership.node(),
@@ -123,7 +133,8 @@ impl EgressTask {
             pod_networks: inventory.iter().map(|(name, node)| (name.clone(), node.pod_networks.clone())).collect(),
             own,
             has_ipvs,
-            control_plane: reserved.map(|(address, _)| *address).collect(),
+            silent,
+            control_plane: self.ownership.control_plane().clone(),
         };
         cluster.plan(&needs.egress, &locations)
     }

@@ -8,35 +8,30 @@ use super::Flush;
 use crate::base::clock::now;
 use crate::controller::annotations::Ports;
 use crate::controller::effects::{Feature, Problem, RETRY_INTERVAL, Reporter};
-use crate::controller::needs::Holder;
+use crate::controller::needs::{Holder, Needs, Target};
 use crate::controller::ownership::{Location, Ownership};
 use crate::host::net::conntrack::{self, Flow};
 
 /// Runs until the process exits.
 pub(in crate::controller) async fn run(mut ownership: Ownership, mut reporter: Reporter) -> io::Result<()> {
-    // The addresses that have not left this node since they were flushed.
-    let mut done: Option<BTreeSet<IpAddr>> = None;
+    let mut needs = ownership.needs().await;
+    // The addresses that have not left this node since they were flushed. A restart is no takeover.
+    let mut flushed = held_by(ownership.node(), &needs);
     loop {
-        let needs = ownership.needs().await;
-        // A restart is no takeover.
-        let done = done.get_or_insert_with(|| {
-            let holder = Holder::Elected(Some(ownership.node().to_owned()));
-            let held = needs.flushes.iter().filter(|(target, _)| target.holder == holder);
-            held.map(|(target, _)| target.address).collect()
-        });
-
         let locations = ownership.locate(needs.flushes.iter().map(|(target, _)| target));
-        done.retain(|address| matches!(locations.get(address), Some(Location::Here | Location::Nowhere)));
-        let is_due = |address: &IpAddr| locations.get(address) == Some(&Location::Here) && !done.contains(address);
-        let due: Vec<_> = needs.flushes.iter().filter(|(target, _)| is_due(&target.address)).cloned().collect();
+        flushed.retain(|address| matches!(locations.get(address), Some(Location::Here | Location::Nowhere)));
+
+        let mut due = needs.flushes.clone();
+        due.retain(|(target, _)| locations.get(&target.address) == Some(&Location::Here));
+        due.retain(|(target, _)| !flushed.contains(&target.address));
 
         let mut problems = Vec::new();
         if !due.is_empty() {
-            let all = due.clone();
-            let is_stale = move |flow: &Flow| all.iter().any(|(target, flush)| flush.selects(target.address, flow));
-            match tokio::task::spawn_blocking(move || conntrack::delete(is_stale)).await? {
+            let flushes = due.clone();
+            match tokio::task::spawn_blocking(move || conntrack::delete(|flow: &Flow| is_stale(&flushes, flow))).await?
+            {
                 Ok(count) => {
-                    done.extend(due.iter().map(|(target, _)| target.address));
+                    flushed.extend(due.iter().map(|(target, _)| target.address));
                     reporter.flushed(count);
                 }
                 Err(error) => problems.extend(due.iter().map(|(target, _)| Problem::failure(&target.service, &error))),
@@ -45,8 +40,20 @@ pub(in crate::controller) async fn run(mut ownership: Ownership, mut reporter: R
 
         let retry_at = (!problems.is_empty()).then(|| now() + RETRY_INTERVAL);
         reporter.set_problems(Feature::Flush, problems);
-        ownership.changed(!needs.flushes.is_empty(), retry_at).await;
+        ownership.changed(retry_at).await;
+        needs = ownership.needs().await;
     }
+}
+
+/// The addresses to flush whose Service names this node as their owner.
+fn held_by(node: &str, needs: &Needs) -> BTreeSet<IpAddr> {
+    let holder = Holder::Elected(Some(node.to_owned()));
+    let held = needs.flushes.iter().filter(|(target, _)| target.holder == holder);
+    held.map(|(target, _)| target.address).collect()
+}
+
+fn is_stale(flushes: &[(Target, Flush)], flow: &Flow) -> bool {
+    flushes.iter().any(|(target, flush)| flush.selects(target.address, flow))
 }
 
 impl Flush {

@@ -1,131 +1,54 @@
 //! Allocates pool addresses to Services. Only the lease holder allocates, so no address is assigned twice.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
-use kube::api::{Api, DynamicObject};
-use serde_json::{Value, json};
-use tokio::sync::watch;
+use kube::api::Api;
 
-use super::pool::{AddressUsers, Allocation, Pool, PoolError};
-use super::record::{ALLOCATED, PINNED, Record};
+use super::ledger::{Ledger, Reservation};
+use super::pool::Allocation;
+use super::pools::Pools;
+use super::record::Record;
+use super::recording::Recording;
+use super::source::PoolSource;
 use crate::base::clock::{Timer, now, sleep_until};
+use crate::base::keyed::Map;
 use crate::base::time::{Instant, LogThrottle, Until};
-use crate::base::vip::{Facts, Mandate, Nodes, ObjectName, Tenure};
-use crate::controller::request::ADDRESSES;
-use crate::controller::status::{REQUEST_TIMEOUT, revise};
+use crate::base::vip::{Facts, Grant, Nodes, ObjectName, Tenure};
+use crate::controller::request::pooled;
+use crate::controller::status::REQUEST_TIMEOUT;
 use crate::controller::writer::ServiceWriter;
-use crate::controller::{DesiredServices, Origin, Service, ServiceRequest, ServiceVerdict, object, read};
+use crate::controller::{DesiredServices, Service, ServiceObject, ServiceRequest, ServiceVerdict, object, read};
 use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::follow::list_all;
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::ownership::election::record::RESUMED;
-use crate::ownership::placement::hints::INTERFACE;
+use crate::ownership::placement::hints::Labels;
 use crate::settings::ServicesConfig;
 
-/// The label of a Service that has its address from a pool, as kube-vip-cloud-provider writes it.
-const IMPLEMENTATION: (&str, &str) = ("implementation", "kube-vip");
-/// How long an allocation stays reserved without appearing in the watch. It exceeds the watch's idle timeout.
-const RESERVATION_TTL: Duration = Duration::from_secs(120);
 /// Timeout for writing an allocation.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A new leader waits this long before it lists Services, so that the previous leader's last write can complete.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(6);
-/// How long an address that was found occupied on the LAN is not allocated again.
-const OCCUPIED_TTL: Duration = Duration::from_secs(600);
 /// Delay after a failed allocation.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The IP allocator.
 #[derive(Debug)]
-pub struct Allocator {
+pub(crate) struct Allocator {
     /// The lease whose holder allocates.
-    pub lease: ObjectName,
+    pub(crate) lease: ObjectName,
     /// Selects the Services to manage.
-    pub config: ServicesConfig,
-    /// The ConfigMap's data.
-    pub pool: watch::Receiver<Pool>,
+    pub(crate) config: ServicesConfig,
+    /// The declared pools.
+    pub(crate) source: PoolSource,
     /// API access and the reconciled Services.
-    pub writer: ServiceWriter,
+    pub(crate) writer: ServiceWriter,
     /// The last allocation error of each Service.
-    pub refused: BTreeMap<ObjectName, String>,
-}
-
-/// By Service UID.
-type Reservations = BTreeMap<String, Reservation>;
-
-/// An allocation that the watch may not show yet.
-struct Reservation {
-    at: Instant,
-    allocation: Allocation,
-    /// Whether the API confirmed the write.
-    is_written: bool,
-    /// The request that it was made for; `None` if it was listed.
-    request: Option<Arc<ServiceRequest>>,
-}
-
-/// What the allocator remembers between rounds.
-#[derive(Default)]
-struct Ledger {
-    /// The term in which the existing allocations were last listed.
-    listed_in: Option<u64>,
-    reservations: Reservations,
-    /// The stored addresses by Service UID. They spare a request for each Service that still lacks its second family.
-    stored: BTreeMap<String, Vec<IpAddr>>,
-    /// Addresses that other hosts use, each with the time when it may be tried again.
-    occupied: BTreeMap<IpAddr, Instant>,
-}
-
-impl Ledger {
-    /// Drops the entries that have expired or appeared in the watch, and notes occupied addresses.
-    fn update(&mut self, desired: &DesiredServices) {
-        let now = now();
-        self.reservations.retain(|_, reservation| now < reservation.at + RESERVATION_TTL);
-        self.occupied.retain(|_, until| now < *until);
-        let mut stored = std::mem::take(&mut self.stored);
-        for ServiceVerdict { wanted, addresses, needs_address, .. } in &desired.verdicts {
-            let is_shown = |address: &IpAddr| {
-                wanted.addresses.contains(address) || (address.is_unspecified() && !wanted.by_dhcp.is_empty())
-            };
-            if self.reservations.get(&wanted.uid).is_some_and(|one| one.allocation.addresses.iter().all(is_shown)) {
-                self.reservations.remove(&wanted.uid);
-            }
-            if *needs_address {
-                self.stored.extend(stored.remove_entry(&wanted.uid));
-            }
-            if *needs_address && wanted.origin == Origin::Words {
-                let refused = wanted.addresses.iter().filter(|address| !addresses.contains(address));
-                self.occupied.extend(refused.map(|address| (*address, now + OCCUPIED_TTL)));
-            }
-        }
-    }
-
-    /// When an address may next become free.
-    fn next_expiry(&self) -> Option<Instant> {
-        let reservations = self.reservations.values().map(|reservation| reservation.at + RESERVATION_TTL);
-        reservations.chain(self.occupied.values().copied()).min()
-    }
-
-    /// The allocation to write to a Service, if any. `allocate` chooses a new one.
-    fn next_write(
-        &self,
-        wanted: &ServiceRequest,
-        allocate: impl FnOnce() -> Result<Allocation, PoolError>,
-    ) -> Result<Option<Allocation>, PoolError> {
-        let is_current =
-            |one: &&Reservation| one.request.as_ref().is_none_or(|request| is_same_request(request, wanted));
-        if let Some(reservation) = self.reservations.get(&wanted.uid).filter(is_current) {
-            // Repeat an unconfirmed write with the same addresses.
-            return Ok((!reservation.is_written).then(|| reservation.allocation.clone()));
-        }
-        let allocation = allocate()?;
-        let is_stored = wanted.origin == Origin::Words && self.stored.get(&wanted.uid) == Some(&allocation.addresses);
-        Ok((!is_stored).then_some(allocation))
-    }
+    pub(crate) refused: BTreeMap<ObjectName, String>,
 }
 
 impl Allocator {
@@ -133,7 +56,7 @@ impl Allocator {
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub async fn run(mut self) -> io::Result<()> {
+    pub(crate) async fn run(mut self) -> io::Result<()> {
         let mut route = self.writer.api.route("addresses for Services");
         let mut timer = Timer::new()?;
         let nodes = Nodes::Holder(self.lease.clone());
@@ -142,10 +65,14 @@ impl Allocator {
         let mut before = None;
         let mut ready_at = now();
         let mut has_led = false;
+        let mut listed_in = None;
+        let mut verdicts = Map::new();
+        let mut pools = self.source.get_and_update();
         loop {
-            let term = entitled_term(&self.writer.facts.borrow(), &nodes);
+            let term = entitled_term(&self.writer.facts.get(), &nodes);
             if before != term {
                 before = term;
+                ledger.retry_all();
                 ready_at = now() + TAKEOVER_DELAY;
                 if !has_led && self.is_first_holder(&mut route, &nodes).await {
                     ready_at = now();
@@ -153,34 +80,54 @@ impl Allocator {
                 has_led = true;
             }
 
-            let desired = self.writer.asked.borrow_and_update().clone();
-            let pool = self.pool.borrow_and_update().clone();
-            ledger.update(&desired);
-            let mut retry_at = None;
-            if desired.verdicts.iter().any(|verdict| verdict.needs_address)
-                && let Some(term) = term
-                && let Err(error) = self.assign(&mut route, &pool, &desired, term, ready_at, &mut ledger).await
+            let desired = self.writer.desired.get_and_update();
+            self.forget_refusals(&desired, &verdicts);
+            verdicts = desired.verdicts.clone();
+            ledger.update(now(), &desired);
+
+            let mut outcome = Ok(());
+            if let Some(term) = term
+                && ledger.has_due()
             {
-                if error != CallError::Answer(Rejection::Conflict) && logged.should_log(now(), &error.to_string()) {
-                    tracing::warn!(reason = %error, event = "ip_allocation_failed", "failed to allocate Service addresses; retrying");
+                if listed_in != Some(term) {
+                    sleep_until(ready_at).await;
+                    outcome = self.list_reservations(&mut route, &mut ledger).await;
+                    ledger.update(now(), &desired);
                 }
-                retry_at = Some(now() + RETRY_INTERVAL);
+                // The pools may have changed meanwhile.
+                self.update_pools(&mut pools, &mut ledger);
+                if outcome.is_ok()
+                    && let Some(pools) = &pools
+                {
+                    listed_in = Some(term);
+                    outcome = self.assign(&mut route, term, pools, &mut ledger).await;
+                }
             }
 
+            let retry_at = outcome.err().map(|error| retry_time(&error, &mut logged));
             let wake_at = retry_at.or_else(|| ledger.next_expiry());
             tokio::select! {
-                Ok(()) = self.writer.asked.changed() => {}
+                Ok(()) = self.writer.desired.changed() => {}
                 Ok(_) = self.writer.facts.wait_for(|facts| entitled_term(facts, &nodes) != term) => {}
-                Ok(()) = self.pool.changed() => {}
+                Ok(()) = self.source.changed() => self.update_pools(&mut pools, &mut ledger),
                 () = timer.until(wake_at) => {}
             }
         }
     }
 
+    /// Reads the pools. If they have changed, every waiting Service is tried again.
+    fn update_pools(&mut self, known: &mut Option<Pools>, ledger: &mut Ledger) {
+        let current = self.source.get_and_update();
+        if current != *known {
+            *known = current;
+            ledger.retry_all();
+        }
+    }
+
     /// Whether the lease is new and has had no other holder, so that no earlier allocator can still be writing.
     async fn is_first_holder(&self, route: &mut Route, nodes: &Nodes) -> bool {
-        let mandate = self.writer.facts.borrow().mandate(nodes);
-        if !matches!(mandate, Mandate::Speak { tenure: Tenure::First, .. }) {
+        let grant = self.writer.facts.get().grant(nodes);
+        if !matches!(grant, Grant::Advertise { tenure: Tenure::First, .. }) {
             return false;
         }
 
@@ -197,57 +144,52 @@ impl Allocator {
         })
     }
 
-    /// Writes the missing and outdated allocations.
+    /// Forgets the errors of the Services that have stopped waiting since the `earlier` verdicts.
+    fn forget_refusals(&mut self, desired: &DesiredServices, earlier: &Map<ObjectName, Arc<ServiceVerdict>>) {
+        for change in desired.verdicts.changes_since(earlier) {
+            if change.new.is_none_or(|verdict| !verdict.needs_address) {
+                self.refused.remove(change.key);
+            }
+        }
+    }
+
+    /// Writes the missing and outdated allocations. A Service whose write fails stays due.
     async fn assign(
         &mut self,
         route: &mut Route,
-        pool: &Pool,
-        desired: &DesiredServices,
         term: u64,
-        ready_at: Instant,
+        pools: &Pools,
         ledger: &mut Ledger,
     ) -> Result<(), CallError> {
-        if ledger.listed_in != Some(term) {
-            sleep_until(ready_at).await;
-            self.list_reservations(route, ledger).await?;
-            ledger.listed_in = Some(term);
-            ledger.update(desired);
-        }
-
-        let mut taken = taken(desired, ledger);
         let mut outcome = Ok(());
-        let namespaces: BTreeMap<&str, &str> =
-            desired.verdicts.iter().map(|one| (one.wanted.uid.as_str(), one.name.parts().0)).collect();
-
-        for verdict in desired.verdicts.iter().filter(|verdict| verdict.needs_address) {
-            let wanted = &verdict.wanted;
-            let (namespace, _) = verdict.name.parts();
-            let is_in_namespace = |other: &ServiceRequest| namespaces.get(other.uid.as_str()) == Some(&namespace);
-            let allocate = || pool.allocate(namespace, wanted, &verdict.addresses, &taken, is_in_namespace);
-            let allocation = match ledger.next_write(wanted, allocate) {
-                Ok(Some(allocation)) => allocation,
-                Ok(None) => continue,
-                Err(error) => {
-                    self.refuse(verdict, error.to_string());
-                    continue;
-                }
+        for verdict in ledger.due() {
+            let next = ledger.next_write(pools, &verdict).unwrap_or_else(|error| {
+                self.refuse(&verdict, error.to_string());
+                None
+            });
+            let Some(allocation) = next else {
+                ledger.settle(&verdict);
+                continue;
             };
 
             let Some(timeout) = self.write_timeout(term) else { break };
-            let written = write_allocation(route, timeout, &self.config, verdict, &allocation).await;
+            let recording = Recording {
+                config: self.config.clone(),
+                pools: pools.clone(),
+                verdict: verdict.clone(),
+                allocation: allocation.clone(),
+            };
+            let written = recording.write(route, timeout).await;
+            let uid = &verdict.request.uid;
             let is_written = matches!(written, Ok(true));
             if is_written {
-                ledger.stored.insert(wanted.uid.clone(), allocation.addresses.clone());
-                self.report(verdict, &allocation);
+                ledger.store(uid, allocation.addresses.clone());
+                self.report(&verdict, &allocation);
             }
 
             // A write that was not rejected may have been applied.
             if !matches!(written, Err(CallError::Answer(_) | CallError::Denied(_))) {
-                for address in &allocation.addresses {
-                    taken.entry(*address).or_default().push(wanted.clone());
-                }
-                let reservation = Reservation { at: now(), allocation, is_written, request: Some(wanted.clone()) };
-                ledger.reservations.insert(wanted.uid.clone(), reservation);
+                ledger.reserve(now(), uid, Reservation { allocation, is_written, made_for: Some(verdict.clone()) });
             }
             match written {
                 Ok(true) => {}
@@ -257,17 +199,13 @@ impl Allocator {
                 Err(error) => return Err(error),
             }
         }
-
-        let waiting = desired.verdicts.iter().filter(|one| one.needs_address).map(|one| &one.name);
-        let waiting: BTreeSet<&ObjectName> = waiting.collect();
-        self.refused.retain(|name, _| waiting.contains(name));
         outcome
     }
 
     /// The timeout for a write that must end within this node's `term`. `None` if the term is over.
     fn write_timeout(&self, term: u64) -> Option<Duration> {
         let nodes = Nodes::Holder(self.lease.clone());
-        let (until, current_term) = entitlement(&self.writer.facts.borrow(), &nodes)?;
+        let (until, current_term) = entitlement(&self.writer.facts.get(), &nodes)?;
         let remaining = until.end().map_or(WRITE_TIMEOUT, |end| end.saturating_since(now()));
         if current_term != term || remaining.is_zero() {
             return None;
@@ -277,12 +215,13 @@ impl Allocator {
 
     /// Reports the addresses that are new to the Service.
     fn report(&self, verdict: &ServiceVerdict, allocation: &Allocation) {
-        let new = allocation.addresses.iter().filter(|address| !verdict.addresses.contains(address));
+        let new = allocation.addresses.iter().filter(|address| !verdict.assigned().contains(address));
         let names = new.map(ToString::to_string).collect::<Vec<_>>().join(",");
         if !names.is_empty() {
             tracing::info!(service = %verdict.name, addresses = names, event = "ip_allocated", "allocated addresses from the pool");
             let text = format!("allocated {names} from the pool");
             self.writer.notice(Notice::normal(verdict.subject(), "AddressAssigned", text));
+            self.report_pool_warnings(verdict);
         }
     }
 
@@ -291,6 +230,15 @@ impl Allocator {
         if self.refused.get(&verdict.name) != Some(&why) {
             self.refused.insert(verdict.name.clone(), why.clone());
             self.writer.notice(Notice::warning(verdict.subject(), "NoAddress", why));
+            self.report_pool_warnings(verdict);
+        }
+    }
+
+    /// Reports the mistakes in the pool ConfigMap to a Service whose allocation they may have affected.
+    fn report_pool_warnings(&self, verdict: &ServiceVerdict) {
+        let PoolSource::ConfigMap(pool) = &self.source else { return };
+        for warning in pool.get().warnings() {
+            self.writer.notice(Notice::warning(verdict.subject(), "Refused", warning));
         }
     }
 
@@ -301,92 +249,45 @@ impl Allocator {
             None => Api::all(client),
         });
         let objects = listed.await?.into_iter().map(object);
-        ledger.reservations.clear();
-        ledger.stored.clear();
+        ledger.forget_writes();
         for one in objects {
-            let Some(wanted) = read(&one, &self.config).filter(|wanted| !wanted.addresses.is_empty()) else { continue };
-            ledger.stored.extend(Record::of(&one).map(|record| (one.uid.clone(), record.addresses)));
+            let Some(wanted) = self.read(&one).filter(|wanted| !wanted.addresses.is_empty()) else { continue };
+            if let Some(record) = Record::of(&one) {
+                ledger.store(&one.uid, record.addresses);
+            }
             let allocation = Allocation { addresses: wanted.addresses, interface: None };
-            ledger.reservations.insert(one.uid, Reservation { at: now(), allocation, is_written: true, request: None });
+            ledger.reserve(now(), &one.uid, Reservation { allocation, is_written: true, made_for: None });
         }
         Ok(())
     }
+
+    fn read(&self, object: &ServiceObject) -> Option<ServiceRequest> {
+        match self.source {
+            PoolSource::ConfigMap(_) => read(object, &self.config),
+            PoolSource::Objects(_) => pooled::read(object, Labels::new(), &self.config).map(|one| one.request),
+        }
+    }
+}
+
+/// Logs a failed round, and returns when the next one is due.
+fn retry_time(error: &CallError, logged: &mut LogThrottle) -> Instant {
+    // A conflict means only that the Service has changed.
+    if *error != CallError::Answer(Rejection::Conflict) && logged.should_log(now(), &error.to_string()) {
+        tracing::warn!(reason = %error, event = "ip_allocation_failed", "failed to allocate Service addresses; retrying");
+    }
+    now() + RETRY_INTERVAL
 }
 
 /// The deadline and term of this node's authority to allocate. During a handover it belongs to the successor.
 fn entitlement(facts: &Facts, nodes: &Nodes) -> Option<(Until, u64)> {
-    match facts.mandate(nodes) {
-        Mandate::Speak { until, term: Some(term), tenure: Tenure::First | Tenure::Settled, .. } => Some((until, term)),
-        Mandate::Speak { .. } | Mandate::Bind { .. } | Mandate::Silent(_) => None,
+    match facts.grant(nodes) {
+        Grant::Advertise { until, term: Some(term), tenure: Tenure::First | Tenure::Settled, .. } => {
+            Some((until, term))
+        }
+        Grant::Advertise { .. } | Grant::Bind { .. } | Grant::Withdraw(_) => None,
     }
 }
 
 fn entitled_term(facts: &Facts, nodes: &Nodes) -> Option<u64> {
     entitlement(facts, nodes).map(|(_, term)| term)
-}
-
-/// Whether an allocation for one version of a Service also suits the other.
-fn is_same_request(a: &ServiceRequest, b: &ServiceRequest) -> bool {
-    a.origin == b.origin && a.addresses == b.addresses && a.families == b.families && a.ports == b.ports
-}
-
-/// The addresses that are in use or reserved.
-fn taken(desired: &DesiredServices, ledger: &Ledger) -> AddressUsers {
-    let mut taken = AddressUsers::new();
-    for ServiceVerdict { addresses, wanted, .. } in &desired.verdicts {
-        for address in addresses {
-            taken.entry(*address).or_default().push(wanted.clone());
-        }
-    }
-    // The users of these addresses are unknown, so they cannot be shared.
-    let pending = ledger.reservations.values().flat_map(|reservation| &reservation.allocation.addresses);
-    let reserved = pending.chain(ledger.occupied.keys()).chain(desired.reserved.keys());
-    taken.extend(reserved.map(|address| (*address, Vec::new())));
-    taken
-}
-
-/// Writes the addresses to the Service. Returns `false` if the Service changed concurrently.
-async fn write_allocation(
-    route: &mut Route,
-    limit: Duration,
-    config: &ServicesConfig,
-    verdict: &ServiceVerdict,
-    allocation: &Allocation,
-) -> Result<bool, CallError> {
-    let config = config.clone();
-    let wanted = verdict.wanted.clone();
-    let allocation = allocation.clone();
-    let written = revise(route, limit, &verdict.name, &verdict.wanted.uid, move |service| {
-        let Ok(current) = serde_json::to_value(&*service).and_then(serde_json::from_value::<Service>).map(object)
-        else {
-            return false;
-        };
-        let record = Record::of(&current);
-        let is_unchanged = read(&current, &config).is_some_and(|current| is_same_request(&current, &wanted))
-            && (wanted.origin == Origin::None || record.is_some());
-        if is_unchanged {
-            set_allocation(service, &allocation, record.and_then(|record| record.pinned));
-        }
-        is_unchanged
-    });
-    match written.await {
-        Err(CallError::Answer(Rejection::Conflict)) => Ok(false),
-        outcome => outcome,
-    }
-}
-
-/// Stores an allocation in the annotations and the spec. `pinned` is the owner's `loadBalancerIP`, which is left as it is.
-fn set_allocation(service: &mut DynamicObject, allocation: &Allocation, pinned: Option<IpAddr>) {
-    let names: Vec<String> = allocation.addresses.iter().map(ToString::to_string).collect();
-    let (label, value) = IMPLEMENTATION;
-    service.metadata.labels.get_or_insert_default().insert(label.to_owned(), value.to_owned());
-    let annotations = service.metadata.annotations.get_or_insert_default();
-    annotations.extend([ADDRESSES, ALLOCATED].map(|key| (key.to_owned(), names.join(","))));
-    annotations.extend(allocation.interface.clone().map(|name| (INTERFACE.to_owned(), name)));
-    annotations.remove(PINNED);
-    if let Some(pinned) = pinned {
-        annotations.insert(PINNED.to_owned(), pinned.to_string());
-    } else if let Some(spec) = service.data.get_mut("spec").and_then(Value::as_object_mut) {
-        spec.insert("loadBalancerIP".to_owned(), json!(names.first()));
-    }
 }

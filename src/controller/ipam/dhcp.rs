@@ -11,10 +11,11 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use crate::base::clock::{now, sleep_until};
+use crate::base::keyed::Map;
 use crate::base::vip::{Interface, Nodes, ObjectName};
 use crate::controller::request::LEASED;
-use crate::controller::status::{REQUEST_TIMEOUT, revise};
-use crate::controller::writer::{self, ServiceWriter, terms};
+use crate::controller::status::{Part, REQUEST_TIMEOUT, revise};
+use crate::controller::writer::ServiceWriter;
 use crate::controller::{DhcpRequest, ServiceVerdict};
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::{CallError, Rejection, Route};
@@ -28,13 +29,13 @@ const RELEASE_DELAY: Duration = Duration::from_secs(10);
 
 /// Maintains the DHCP leases of Services.
 #[derive(Debug)]
-pub struct DhcpLeaser {
+pub(crate) struct DhcpLeaser {
     /// The nodes that maintain the leases.
-    pub nodes: Nodes,
+    pub(crate) nodes: Nodes,
     /// The interface for Services that do not name one.
-    pub interface: Arc<str>,
+    pub(crate) interface: Arc<str>,
     /// Updates Services and records Events.
-    pub writer: ServiceWriter,
+    pub(crate) writer: ServiceWriter,
 }
 
 /// The parameters of one lease.
@@ -48,6 +49,13 @@ struct LeaseSpec {
     interface: Arc<str>,
 }
 
+/// What the task of a lease starts with. A change of it does not replace the task.
+struct LeaseStart {
+    /// The leased or requested address.
+    known: Option<IpAddr>,
+    subject: Subject,
+}
+
 /// The task that maintains one lease.
 struct LeaseTask {
     handle: AbortHandle,
@@ -57,31 +65,50 @@ struct LeaseTask {
 
 impl DhcpLeaser {
     /// Runs one task per requested lease until shutdown.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let mut tasks: BTreeMap<LeaseSpec, LeaseTask> = BTreeMap::new();
+        let mut terms = self.writer.watch_terms();
+        let mut verdicts = Map::new();
+        let mut clients = BTreeMap::new();
+        let mut is_stale = true;
         loop {
-            let terms = terms(&self.writer.facts.borrow());
-            let desired = self.writer.asked.borrow_and_update().clone();
-            if !terms.contains_key(&self.nodes) {
+            let desired = self.writer.desired.get_and_update();
+            is_stale |= update_clients(&mut clients, &desired.verdicts, &verdicts);
+            verdicts = desired.verdicts.clone();
+
+            if !terms.current().contains_key(&self.nodes) {
                 // Another node takes over, so the leases are not released.
                 for (_, task) in tasks.extract_if(.., |_, task| task.keep.is_some()) {
                     task.handle.abort();
                 }
-            } else if !desired.is_incomplete {
-                self.update_tasks(&mut tasks, &desired.verdicts);
+                is_stale = true;
+            } else if is_stale && !desired.is_incomplete {
+                self.update_tasks(&mut tasks, &clients);
+                is_stale = false;
             }
 
             tokio::select! {
-                Ok(()) = self.writer.asked.changed() => {}
-                Ok(_) = self.writer.facts.wait_for(|facts| writer::terms(facts) != terms) => {}
+                Ok(()) = self.writer.desired.changed() => {}
+                Ok(()) = terms.changed() => {}
                 else => return,
             }
         }
     }
 
     /// Starts a task for each new lease, and ends those that no Service requests any more.
-    fn update_tasks(&self, tasks: &mut BTreeMap<LeaseSpec, LeaseTask>, verdicts: &[ServiceVerdict]) {
-        let mut missing: BTreeMap<_, _> = verdicts.iter().flat_map(|verdict| self.specs(verdict)).collect();
+    fn update_tasks(
+        &self,
+        tasks: &mut BTreeMap<LeaseSpec, LeaseTask>,
+        clients: &BTreeMap<ObjectName, Arc<ServiceVerdict>>,
+    ) {
+        let mut missing = BTreeMap::new();
+        for verdict in clients.values() {
+            for request in &verdict.request.by_dhcp {
+                let start = LeaseStart { known: request.known, subject: verdict.subject() };
+                missing.insert(self.spec(verdict, request), start);
+            }
+        }
+
         tasks.retain(|spec, task| {
             if task.keep.is_some() && missing.remove(spec).is_some() {
                 return true;
@@ -95,26 +122,50 @@ impl DhcpLeaser {
             !task.handle.is_finished()
         });
 
-        for (spec, (known, subject)) in missing {
+        for (spec, LeaseStart { known, subject }) in missing {
             let (keep, removed) = oneshot::channel();
             let task = tokio::spawn(maintain_lease(spec.clone(), known, self.writer.clone(), subject, removed));
             tasks.insert(spec, LeaseTask { handle: task.abort_handle(), keep: Some(keep) });
         }
     }
 
-    fn specs(&self, verdict: &ServiceVerdict) -> impl Iterator<Item = (LeaseSpec, (Option<IpAddr>, Subject))> {
+    fn spec(&self, verdict: &ServiceVerdict, request: &DhcpRequest) -> LeaseSpec {
         let interface = match &verdict.interface {
             Interface::Named(name) => name.clone(),
             Interface::Usual | Interface::None => self.interface.clone(),
         };
-        verdict.wanted.by_dhcp.iter().map(move |DhcpRequest { is_v6, host, mac, known }| {
-            let service = verdict.name.clone();
-            let uid = verdict.wanted.uid.clone();
-            let interface = interface.clone();
-            let spec = LeaseSpec { service, uid, is_v6: *is_v6, host: host.clone(), mac: *mac, interface };
-            (spec, (*known, verdict.subject()))
-        })
+        LeaseSpec {
+            service: verdict.name.clone(),
+            uid: verdict.request.uid.clone(),
+            is_v6: request.is_v6,
+            host: request.host.clone(),
+            mac: request.mac,
+            interface,
+        }
     }
+}
+
+type Verdicts = Map<ObjectName, Arc<ServiceVerdict>>;
+
+/// Keeps `clients` to the Services that request DHCP. Returns whether one of them differs from its `earlier` verdict.
+fn update_clients(
+    clients: &mut BTreeMap<ObjectName, Arc<ServiceVerdict>>,
+    current: &Verdicts,
+    earlier: &Verdicts,
+) -> bool {
+    let mut is_changed = false;
+    for change in current.changes_since(earlier) {
+        if clients.remove(change.key).is_some() {
+            is_changed = true;
+        }
+        if let Some(verdict) = change.new
+            && !verdict.request.by_dhcp.is_empty()
+        {
+            clients.insert(change.key.clone(), verdict.clone());
+            is_changed = true;
+        }
+    }
+    is_changed
 }
 
 /// Maintains one lease until the sender of `removed` is dropped, then releases it.
@@ -126,40 +177,35 @@ async fn maintain_lease(
     mut removed: oneshot::Receiver<()>,
 ) {
     let mut route = writer.api.route("DHCP address allocation");
-    let mut last_error = None;
     // The UID distinguishes Services of the same name in other clusters on this LAN.
     let name = format!("{} {}", spec.service, spec.uid);
     let dhcp_client = DhcpClient::new(Some(&spec.interface), &name, &spec.host, spec.is_v6, known);
     let mut dhcp_client = dhcp_client.with_mac(spec.mac);
+    let mut last_error = None;
     loop {
         let mut retry_delay = None;
         match dhcp_client.ensure_recorded_lease(|| recorded(&writer, &spec)).await {
             Ok(address) => match write(&mut route, &spec, Some(address)).await {
-                Ok(changed) => {
+                Ok(is_changed) => {
                     last_error = None;
-                    if changed {
-                        tracing::info!(service = %spec.service, vip = %address, event = "dhcp_assigned", "assigned a DHCP address to the Service");
-                        let text = format!("Assigned {address} from DHCP");
-                        writer.notice(Notice::normal(subject.clone(), "AddressAssigned", text));
+                    if is_changed {
+                        report_assignment(&writer, &spec, &subject, address);
                     }
                 }
-                Err(CallError::Answer(Rejection::Conflict)) => retry_delay = Some(CONFLICT_RETRY_INTERVAL),
-                Err(error) => {
-                    tracing::warn!(service = %spec.service, vip = %address, reason = %error, event = "dhcp_write_failed", "failed to record the DHCP address in the Service; retrying");
-                    retry_delay = Some(RETRY_INTERVAL);
-                }
+                Err(error) => retry_delay = Some(write_retry_delay(&spec, address, &error)),
             },
             Err(error) => {
                 if error.revokes_address() {
                     let _ = write(&mut route, &spec, None).await;
                 }
-                let error = format!("Failed to obtain or renew the DHCP lease: {error}");
-                if last_error.as_ref() != Some(&error) {
-                    writer.notice(Notice::warning(subject.clone(), "NoAddress", error.clone()));
-                    last_error = Some(error);
+                let text = format!("Failed to obtain or renew the DHCP lease: {error}");
+                if last_error.as_ref() != Some(&text) {
+                    writer.notice(Notice::warning(subject.clone(), "NoAddress", text.clone()));
+                    last_error = Some(text);
                 }
             }
         }
+
         tokio::select! {
             () = sleep_until(now() + retry_delay.unwrap_or_else(|| dhcp_client.next_attempt_in())) => {}
             _ = &mut removed => break,
@@ -172,11 +218,26 @@ async fn maintain_lease(
     dhcp_client.release().await;
 }
 
+fn report_assignment(writer: &ServiceWriter, spec: &LeaseSpec, subject: &Subject, address: IpAddr) {
+    tracing::info!(service = %spec.service, vip = %address, event = "dhcp_assigned", "assigned a DHCP address to the Service");
+    let text = format!("Assigned {address} from DHCP");
+    writer.notice(Notice::normal(subject.clone(), "AddressAssigned", text));
+}
+
+/// Logs a failed write unless it was a conflict, and returns the delay before the next one.
+fn write_retry_delay(spec: &LeaseSpec, address: IpAddr, error: &CallError) -> Duration {
+    if *error == CallError::Answer(Rejection::Conflict) {
+        return CONFLICT_RETRY_INTERVAL;
+    }
+    tracing::warn!(service = %spec.service, vip = %address, reason = %error, event = "dhcp_write_failed", "failed to record the DHCP address in the Service; retrying");
+    RETRY_INTERVAL
+}
+
 /// The address in the Service's annotations, which another node may have written.
 fn recorded(writer: &ServiceWriter, spec: &LeaseSpec) -> Option<IpAddr> {
-    let desired = writer.asked.borrow().clone();
-    let verdict = desired.verdicts.iter().find(|verdict| verdict.wanted.uid == spec.uid)?;
-    verdict.wanted.by_dhcp.iter().find(|family| family.is_v6 == spec.is_v6)?.known
+    let desired = writer.desired.get();
+    let verdict = desired.verdicts.get(&spec.service).filter(|verdict| verdict.request.uid == spec.uid)?;
+    verdict.request.by_dhcp.iter().find(|family| family.is_v6 == spec.is_v6)?.known
 }
 
 /// Sets or removes the address annotation. Returns whether it changed.
@@ -184,7 +245,7 @@ async fn write(route: &mut Route, spec: &LeaseSpec, address: Option<IpAddr>) -> 
     let [v4, v6] = LEASED;
     let key = if spec.is_v6 { v6 } else { v4 };
     let text = address.map(|address| address.to_string());
-    revise(route, REQUEST_TIMEOUT, &spec.service, &spec.uid, move |service| {
+    revise(route, REQUEST_TIMEOUT, &spec.service, &spec.uid, Part::Object, move |service| {
         let annotations = service.metadata.annotations.get_or_insert_default();
         let before = match &text {
             Some(text) => annotations.insert(key.to_owned(), text.clone()),

@@ -4,15 +4,18 @@
 //! or addresses of either family. IPv4 addresses that end in 0 or 255 are never allocated, and
 //! `skip-end-ips-in-cidr` also excludes the first and last address of each CIDR.
 
+#[cfg(feature = "daemon")]
+mod spelling;
+
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use crate::controller::model::pool::{address, number};
+use crate::controller::model::{AddressPool, Range};
 use crate::controller::request::{Origin, ServiceRequest, family_name};
-use crate::settings::{listed, shortened, virtual_ip};
-
-/// Maximum number of addresses searched per range. An IPv6 range is too large to search completely.
-const MAX_SEARCH: u128 = 1 << 17;
+use crate::settings::{listed, shortened};
 
 /// The result of an allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,9 +28,6 @@ pub struct Allocation {
 
 /// The Services that use each address. An address with an empty list cannot be shared.
 pub type AddressUsers = BTreeMap<IpAddr, Vec<Arc<ServiceRequest>>>;
-
-/// From the first to the last address, both of one family.
-pub(crate) type Range = (IpAddr, IpAddr);
 
 /// The pool `0.0.0.0/32`, with which each Service gets its address by DHCP.
 const BY_DHCP: Range = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
@@ -45,6 +45,33 @@ pub(crate) enum PoolError {
     NoFreeAddress { key: String, family: &'static str },
     #[error("pool {key} is exhausted; extend it")]
     Exhausted { key: String },
+    #[error(
+        "no IPAddressPool assigns addresses to this Service automatically; add one, or request a pool with metallb.io/address-pool"
+    )]
+    NoCandidate,
+    #[error("pool {} does not exist; create it, or correct metallb.io/address-pool", shortened(.named))]
+    Unknown { named: String },
+    #[error("pool {key} does not admit this Service; change its serviceAllocation, or use another pool")]
+    NotAdmitted { key: String },
+    #[error("no pool contains {addresses}; extend a pool, or request other addresses")]
+    OutsidePools { addresses: String },
+    #[error("the requested address is in pool {key}, not in {}; correct metallb.io/address-pool", shortened(.named))]
+    OtherPool { key: String, named: String },
+    #[error(
+        "{address} is in use; request another address, or share it with metallb.io/allow-shared-ip and different ports"
+    )]
+    InUse { address: IpAddr },
+}
+
+/// An entry of a pool that is no CIDR, range or address.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct InvalidRange(String);
+
+/// Shows the quoted entry, which messages include.
+impl fmt::Debug for InvalidRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.0)
+    }
 }
 
 /// The ConfigMap's data.
@@ -68,8 +95,6 @@ impl Pool {
         taken: &AddressUsers,
         is_in_namespace: impl Fn(&ServiceRequest) -> bool,
     ) -> Result<Allocation, PoolError> {
-        let is_compatible =
-            |other: &ServiceRequest| wanted.can_share_with(other) && (!self.is_strict() || is_in_namespace(other));
         // An update of an existing allocation keeps its addresses and interface, even if the pool has changed.
         let is_update = wanted.origin == Origin::Words && !held.is_empty();
         if is_update && held.len() >= wanted.families.len() {
@@ -78,39 +103,39 @@ impl Pool {
 
         let interface =
             if is_update { None } else { self.setting(namespace, "interface").map(|(_, name)| name.to_owned()) };
-        let (key, ranges) = self.ranges(namespace)?;
+        let pool = self.for_namespace(namespace)?;
         // A DHCP server assigns the address.
-        if ranges == [BY_DHCP] && !is_update && wanted.families.first() != Some(&true) {
+        if pool.ranges == [BY_DHCP] && !is_update && wanted.families.first() != Some(&true) {
             return Ok(Allocation { addresses: vec![BY_DHCP.0], interface });
         }
 
         let families = match &wanted.families[..] {
-            [] => vec![ranges.first().is_some_and(|(first, _)| first.is_ipv6())],
+            [] => vec![pool.ranges.first().is_some_and(|(first, _)| first.is_ipv6())],
             families => families.to_vec(),
         };
+        let is_compatible =
+            |other: &ServiceRequest| wanted.can_share_with(other) && (!self.is_strict() || is_in_namespace(other));
         let mut addresses = Vec::new();
-        for is_v6 in &families {
-            let of_family = || ranges.iter().filter(|(first, _)| first.is_ipv6() == *is_v6);
-            let shared = self.may_share(namespace).then(|| shared(is_compatible, taken, of_family())).flatten();
-            let free = || self.addresses(of_family()).find(|address| !taken.contains_key(address));
-            // Prefer the address in the status: the annotation may have been lost when the Service was replaced.
-            let former = || {
-                let mut had = wanted.ingress.iter().filter(|address| is_in(address, of_family()));
-                had.find(|address| !taken.contains_key(*address)).copied()
-            };
-            let is_kept = |address: &IpAddr| address.is_ipv6() == *is_v6 && (is_update || is_in(address, of_family()));
-            let kept = held.iter().copied().find(is_kept);
-            match kept.or_else(former).or(shared).or_else(free) {
+        for &is_v6 in &families {
+            let is_in_pool = |address: IpAddr| address.is_ipv6() == is_v6 && pool.spans(address);
+            let mut held = held.iter().copied().filter(|address| address.is_ipv6() == is_v6);
+            let mut chosen = held.find(|address| is_update || is_in_pool(*address));
+            chosen = chosen.or_else(|| former(wanted, taken, is_in_pool));
+            if self.may_share(namespace) {
+                chosen = chosen.or_else(|| shared(is_compatible, taken, is_in_pool));
+            }
+
+            let key = pool.name.to_string();
+            let family = family_name(is_v6);
+            match chosen.or_else(|| pool.find(is_v6, |address| !taken.contains_key(&address))) {
                 Some(address) => addresses.push(address),
                 None if wanted.one_is_enough && families.len() > 1 => {}
-                None if of_family().next().is_some() => {
-                    return Err(PoolError::NoFreeAddress { key: key.to_owned(), family: family_name(*is_v6) });
-                }
-                None => return Err(PoolError::NoRange { key: key.to_owned(), family: family_name(*is_v6) }),
+                None if !pool.has_family(is_v6) => return Err(PoolError::NoRange { key, family }),
+                None => return Err(PoolError::NoFreeAddress { key, family }),
             }
         }
         if addresses.is_empty() {
-            return Err(PoolError::Exhausted { key: key.to_owned() });
+            return Err(PoolError::Exhausted { key: pool.name.to_string() });
         }
 
         // The first address selects the lease, so the families keep their order.
@@ -121,7 +146,7 @@ impl Pool {
 
     /// Whether strict mode is on. A misspelled value enables it rather than leaving the cluster unprotected.
     pub(crate) fn is_strict(&self) -> bool {
-        self.0.get("strict").is_some_and(|text| !text.trim().eq_ignore_ascii_case("false"))
+        self.get("strict").is_some_and(|(_, text)| !text.eq_ignore_ascii_case("false"))
     }
 
     /// Why strict mode forbids an address in a namespace, as a phrase that follows the address.
@@ -130,71 +155,87 @@ impl Pool {
             return None;
         }
         let is_leased = wanted.by_dhcp.iter().any(|lease| lease.known == Some(address));
-        match self.ranges(namespace) {
-            Ok((_, ranges)) if is_in(&address, ranges.iter()) || (is_leased && ranges == [BY_DHCP]) => None,
-            Ok((key, _)) => Some(format!("is outside pool {key} (strict mode)")),
+        match self.for_namespace(namespace) {
+            Ok(pool) if pool.spans(address) || (is_leased && pool.ranges == [BY_DHCP]) => None,
+            Ok(pool) => Some(format!("is outside pool {} (strict mode)", pool.name)),
             Err(error) => Some(format!("is not allowed in strict mode ({error})")),
         }
     }
 
+    /// The stored key and the trimmed value of an entry. The case of a key does not matter: namespaces have none.
+    fn get(&self, key: &str) -> Option<(&str, &str)> {
+        let similar = || self.0.iter().find(|(stored, _)| stored.eq_ignore_ascii_case(key));
+        self.0.get_key_value(key).or_else(similar).map(|(key, value)| (key.as_str(), value.trim()))
+    }
+
     /// The key and value of a setting for a namespace, or else the global one.
-    fn setting<'a>(&'a self, namespace: &str, name: &str) -> Option<(&'a str, &'a str)> {
-        let key = |scope: &str| self.0.get_key_value(&format!("{name}-{scope}"));
-        key(namespace).or_else(|| key("global")).map(|(key, value)| (key.as_str(), value.trim()))
+    fn setting(&self, namespace: &str, name: &str) -> Option<(&str, &str)> {
+        self.get(&format!("{name}-{namespace}")).or_else(|| self.get(&format!("{name}-global")))
     }
 
     fn may_share(&self, namespace: &str) -> bool {
-        self.setting(namespace, "allow-share").is_some_and(|(_, text)| text == "true")
+        self.setting(namespace, "allow-share").is_some_and(|(_, text)| text.eq_ignore_ascii_case("true"))
     }
 
     fn is_on(&self, key: &str, value: &str) -> bool {
-        self.0.get(key).is_some_and(|text| text.trim() == value)
+        self.get(key).is_some_and(|(_, text)| text.eq_ignore_ascii_case(value))
     }
 
-    /// The ConfigMap key and the ranges that apply to a namespace.
-    fn ranges(&self, namespace: &str) -> Result<(&str, Vec<Range>), PoolError> {
+    /// The pool that applies to a namespace.
+    fn for_namespace(&self, namespace: &str) -> Result<AddressPool, PoolError> {
         let Some((key, text)) = self.setting(namespace, "cidr").or_else(|| self.setting(namespace, "range")) else {
             return Err(PoolError::Missing { namespace: namespace.to_owned() });
         };
-        let ranges = self.parse(text).map_err(|entry| PoolError::Invalid { key: key.to_owned(), entry })?;
-        Ok((key, ranges))
+        self.pool(key, text).map_err(|InvalidRange(entry)| PoolError::Invalid { key: key.to_owned(), entry })
     }
 
-    /// The ranges in the value of a `cidr-` or `range-` key, or the invalid entry.
-    pub(crate) fn parse(&self, text: &str) -> Result<Vec<Range>, String> {
+    /// Every valid pool, apart from those that stand for DHCP.
+    pub(crate) fn all(&self) -> Vec<AddressPool> {
+        let entries = self.0.iter().filter(|(key, _)| is_pool_key(key));
+        let pools = entries.filter_map(|(key, text)| self.pool(key, text).ok());
+        pools.filter(|pool| pool.ranges != [BY_DHCP]).collect()
+    }
+
+    /// The pool of one `cidr-` or `range-` entry.
+    pub(crate) fn pool(&self, key: &str, text: &str) -> Result<AddressPool, InvalidRange> {
+        Ok(AddressPool {
+            name: key.into(),
+            ranges: self.parse(text)?,
+            auto_assign: true,
+            avoids_ends: true,
+            is_descending: self.is_on("search-order", "desc"),
+            scope: None,
+        })
+    }
+
+    /// The ranges in the value of a `cidr-` or `range-` key.
+    fn parse(&self, text: &str) -> Result<Vec<Range>, InvalidRange> {
         let edge = u128::from(self.is_on("skip-end-ips-in-cidr", "true"));
         let read = |entry: &str| if entry.contains('/') { cidr(entry, edge) } else { range(entry) };
-        entries(text).into_iter().map(|entry| read(&entry).ok_or(entry)).collect()
+        entries(text).into_iter().map(|entry| read(&entry).ok_or(InvalidRange(entry))).collect()
     }
+}
 
-    /// The usable addresses in search order.
-    fn addresses<'a>(&self, ranges: impl Iterator<Item = &'a Range>) -> impl Iterator<Item = IpAddr> {
-        let is_down = self.is_on("search-order", "desc");
-        let ranges = ranges.copied().collect::<Vec<_>>();
-        let all = ranges.into_iter().flat_map(move |(first, last)| {
-            let from = number(first);
-            let count = (number(last) - number(first)).min(MAX_SEARCH) + 1;
-            (0..count).map(move |n| address(if is_down { number(last) - n } else { from + n }, first.is_ipv6()))
-        });
-        let is_end = |address: &IpAddr| matches!(address, IpAddr::V4(v4) if matches!(v4.octets()[3], 0 | 255));
-        all.filter(move |address| !is_end(address) && virtual_ip(&address.to_string()).is_ok())
-    }
+/// Whether a key of the ConfigMap declares a pool.
+pub(crate) fn is_pool_key(key: &str) -> bool {
+    let key = key.to_ascii_lowercase();
+    key.starts_with("cidr-") || key.starts_with("range-")
+}
+
+/// A free address in the status. The annotation may have been lost when the Service was replaced.
+fn former(wanted: &ServiceRequest, taken: &AddressUsers, is_in_pool: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+    wanted.ingress.iter().copied().find(|address| is_in_pool(*address) && !taken.contains_key(address))
 }
 
 /// An address that the Service can share with others.
-fn shared<'a>(
+fn shared(
     is_compatible: impl Fn(&ServiceRequest) -> bool,
     taken: &AddressUsers,
-    ranges: impl Iterator<Item = &'a Range> + Clone,
+    is_in_pool: impl Fn(IpAddr) -> bool,
 ) -> Option<IpAddr> {
-    let has_room =
-        |others: &[Arc<ServiceRequest>]| !others.is_empty() && others.iter().all(|other| is_compatible(other));
-    let mut taken = taken.iter();
-    taken.find(|(address, others)| is_in(address, ranges.clone()) && has_room(others)).map(|(address, _)| *address)
-}
-
-fn is_in<'a>(address: &IpAddr, mut ranges: impl Iterator<Item = &'a Range>) -> bool {
-    ranges.any(|(first, last)| (first..=last).contains(&address))
+    let mut shareable = taken.iter().filter(|(address, users)| is_in_pool(**address) && !users.is_empty());
+    let (address, _) = shareable.find(|(_, users)| users.iter().all(|user| is_compatible(user)))?;
+    Some(*address)
 }
 
 /// Splits a pool at commas and whitespace, ignoring comments, list markers and spaces around the dash of a range.
@@ -230,20 +271,6 @@ fn range(text: &str) -> Option<Range> {
     let first: IpAddr = first.trim().parse().ok()?;
     let last: IpAddr = last.trim().parse().ok()?;
     (first.is_ipv6() == last.is_ipv6() && first <= last).then_some((first, last))
-}
-
-fn number(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(v4) => u32::from(v4).into(),
-        IpAddr::V6(v6) => v6.into(),
-    }
-}
-
-fn address(number: u128, is_v6: bool) -> IpAddr {
-    match u32::try_from(number) {
-        Ok(number) if !is_v6 => Ipv4Addr::from(number).into(),
-        _ => Ipv6Addr::from(number).into(),
-    }
 }
 
 #[cfg(test)]
@@ -352,6 +379,13 @@ mod tests {
     }
 
     #[test]
+    fn the_case_of_keys_and_values_does_not_matter() {
+        let pool = pool(&[("Range-Global", "10.0.0.1-10.0.0.9"), ("Strict", "true"), ("search-order", "DESC")]);
+        assert!(pool.is_strict());
+        assert_eq!(grant(&pool, &request("a", &[false], true), &[]), ok(&["10.0.0.9"]));
+    }
+
+    #[test]
     fn a_dhcp_pool_allocates_the_placeholder() {
         let dhcp = pool(&[("cidr-global", "0.0.0.0/32")]);
         assert_eq!(grant(&dhcp, &request("a", &[false], true), &[("0.0.0.0", 80)]), ok(&["0.0.0.0"]));
@@ -359,7 +393,7 @@ mod tests {
 
     #[test]
     fn pool_entries_may_be_lines_or_single_addresses() {
-        let ranges = |text: &str| pool(&[("range-global", text)]).ranges("a").unwrap().1;
+        let ranges = |text: &str| pool(&[("range-global", text)]).for_namespace("a").unwrap().ranges;
         for text in [
             "10.0.0.1-10.0.0.3\n10.0.0.7\n",
             "10.0.0.1 - 10.0.0.3 10.0.0.7",

@@ -1,6 +1,7 @@
 //! Logs placement decisions and problems.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use crate::ownership::placement::agent::{Agent, Command, PlacementMode};
 use crate::ownership::placement::membership::RequestFailure;
@@ -14,17 +15,29 @@ pub(super) fn command(command: &Command, current: Option<&Plan>) {
             event = "member_expired",
             "a node has stopped renewing its member Lease; reassigning its Service addresses"
         ),
-        Command::Plan { plan, .. } => {
-            let mut assigned = BTreeMap::new();
-            for (address, entry) in plan.entries.iter().filter(|(_, entry)| entry.phase != Phase::Settled) {
-                if current.and_then(|plan| plan.entries.get(address)).is_none_or(|before| before.owner != entry.owner) {
-                    assigned.entry(&*entry.owner).or_insert((address, 0_usize)).1 += 1;
-                }
-            }
-            for (node, (vip, count)) in assigned {
-                tracing::info!(node, %vip, count, event = "addresses_placed", "assigning Service addresses to a node");
-            }
+        Command::Plan(write) => log_assignments(&write.plan, current),
+    }
+}
+
+/// The addresses that a new plan gives to one node.
+struct Assigned {
+    first: IpAddr,
+    count: usize,
+}
+
+fn log_assignments(plan: &Plan, current: Option<&Plan>) {
+    let before = current.map(|plan| plan.entries.clone()).unwrap_or_default();
+    let mut by_node = BTreeMap::new();
+    for change in plan.entries.changes_since(&before) {
+        let Some(entry) = change.new.filter(|entry| entry.phase != Phase::Settled) else { continue };
+        if change.old.is_none_or(|old| old.owner != entry.owner) {
+            let assigned = by_node.entry(&*entry.owner).or_insert(Assigned { first: *change.key, count: 0 });
+            assigned.count += 1;
         }
+    }
+
+    for (node, Assigned { first, count }) in by_node {
+        tracing::info!(node, vip = %first, count, event = "addresses_placed", "assigning Service addresses to a node");
     }
 }
 

@@ -1,19 +1,14 @@
-//! Describes this node for placement: its health, its networks and the state of its addresses.
+//! Describes this node for placement: its health and its networks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-
-use ipnetwork::IpNetwork;
+use std::sync::Arc;
 
 use super::proxy::Proxy;
-use crate::base::observed::AnnouncerState;
-use crate::base::vip::{NodeHealth, Peering, Vip};
+use crate::base::vip::{NodeHealth, Peering};
 use crate::host::net::{Links, without_carrier};
 use crate::integrations::kube::inventory::{Inventory, NodeInfo};
 use crate::ownership::placement::demand::Demand;
-use crate::ownership::placement::duties::LocalState;
 use crate::ownership::placement::report::{Attachment, Impairment, Profile};
-use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// The label by which a node is found if its configured name is not that of its Node.
@@ -21,9 +16,38 @@ const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// The maximum number of interfaces in a profile.
 const MAX_LINKS: usize = 64;
 
+/// The interfaces that Services name, each with the number of its demands.
+#[derive(Debug, Default)]
+pub(crate) struct NamedInterfaces(BTreeMap<Arc<str>, usize>);
+
+impl NamedInterfaces {
+    /// Replaces the demands of one address. Returns whether an interface was added or removed.
+    pub(super) fn replace(&mut self, old: Option<&Arc<[Demand]>>, new: Option<&Arc<[Demand]>>) -> bool {
+        let mut is_changed = false;
+        for name in interfaces_of(new) {
+            let count = self.0.entry(name.clone()).or_default();
+            is_changed |= *count == 0;
+            *count += 1;
+        }
+        for name in interfaces_of(old) {
+            let Some(count) = self.0.get_mut(name) else { continue };
+            *count -= 1;
+            if *count == 0 {
+                self.0.remove(name);
+                is_changed = true;
+            }
+        }
+        is_changed
+    }
+}
+
+fn interfaces_of(demands: Option<&Arc<[Demand]>>) -> impl Iterator<Item = &Arc<str>> {
+    demands.into_iter().flat_map(|demands| demands.iter()).filter_map(|demand| demand.interface.as_ref())
+}
+
 /// The inputs of a profile that change at run time.
 pub(crate) struct ProfileInputs<'a> {
-    pub(crate) fitness: NodeHealth,
+    pub(crate) health: NodeHealth,
     /// The number of established BGP sessions whose router is not silent.
     pub(crate) sessions: usize,
     pub(crate) peering: Option<Peering>,
@@ -34,7 +58,7 @@ pub(crate) struct ProfileInputs<'a> {
     pub(crate) honors_exclude_label: bool,
     pub(crate) is_leaving: bool,
     pub(crate) links: &'a Links,
-    pub(crate) demands: &'a [Demand],
+    pub(crate) named: &'a NamedInterfaces,
 }
 
 impl ProfileInputs<'_> {
@@ -44,10 +68,10 @@ impl ProfileInputs<'_> {
             return None;
         }
 
-        let mut impairments = match self.fitness {
+        let mut impairments = match self.health {
             NodeHealth::Unknown => return None,
-            NodeHealth::Fit => BTreeSet::new(),
-            NodeHealth::Starting | NodeHealth::Unheard | NodeHealth::Unfit => {
+            NodeHealth::Healthy => BTreeSet::new(),
+            NodeHealth::Starting | NodeHealth::Disconnected | NodeHealth::Unhealthy => {
                 BTreeSet::from([Impairment::Disconnected])
             }
             NodeHealth::Drained => BTreeSet::from([Impairment::Drained]),
@@ -70,7 +94,7 @@ impl ProfileInputs<'_> {
         if self.proxy == Proxy::Suspect {
             suspected.insert(Impairment::NoProxy);
         }
-        if self.fitness == NodeHealth::Fit && fixed.asn.is_some() && self.sessions == 0 {
+        if self.health == NodeHealth::Healthy && fixed.asn.is_some() && self.sessions == 0 {
             suspected.insert(Impairment::Disconnected);
         }
 
@@ -85,7 +109,6 @@ impl ProfileInputs<'_> {
 
     /// The interfaces that matter for placement. Those of pods come and go, and are left out.
     fn attachments(&self, default: &str) -> Vec<Attachment> {
-        let named: BTreeSet<&str> = self.demands.iter().filter_map(|demand| demand.interface.as_deref()).collect();
         let mut attachments = Vec::new();
         let mut unnamed = Vec::new();
         for (index, link) in self.links {
@@ -94,7 +117,7 @@ impl ProfileInputs<'_> {
             if !default.is_empty() {
                 subnets.extend(link.subnet_addresses().map(|subnet| (subnet.network(), subnet.prefix())));
             }
-            let is_named = link.names().any(|name| name == default || named.contains(name.as_str()));
+            let is_named = link.names().any(|name| name == default || self.named.0.contains_key(name.as_str()));
             if !is_named && subnets.is_empty() {
                 continue;
             }
@@ -124,51 +147,6 @@ fn is_ready(name: &str, inventory: &Inventory) -> bool {
         Some(node) => node.is_ready,
         None => inventory.is_empty(),
     }
-}
-
-/// The state of an address that the plan gives to this node.
-pub(crate) fn local_state(
-    address: IpAddr,
-    demand: Option<&Demand>,
-    state: &AnnouncerState,
-    unsendable: &BTreeMap<IpNetwork, String>,
-) -> LocalState {
-    if let Some(problem) = demand.and_then(|demand| demand.local_problem.as_ref()) {
-        return LocalState::Failed(problem.clone());
-    }
-
-    let vip = Vip::new(address);
-    let is_bound = state.bound.contains(&vip);
-    if !is_bound && let Some(failure) = state.failures.get(&vip) {
-        let reason = format!("failed to {failure}");
-        return if failure.is_everywhere { LocalState::Conflict(reason) } else { LocalState::Failed(reason) };
-    }
-    if let Some(reason) = state.backend.lan_errors.get(&vip) {
-        return LocalState::Failed(format!("failed to announce by ARP or NDP: {reason}"));
-    }
-    if let Some(reason) = unsendable.get(&vip.network()) {
-        return LocalState::Failed(reason.clone());
-    }
-
-    match state.backend.advertised.get(&vip) {
-        Some(term) => LocalState::Announced(*term),
-        None if is_bound || state.backend.outstanding.contains(&vip) => LocalState::Partial,
-        None if demand.is_some() => LocalState::Absent,
-        None => LocalState::Failed("the node reserves the address, or has not seen its Service".into()),
-    }
-}
-
-/// The routes that no established session can carry, each with the reason.
-pub(crate) fn advertisement_failures(peers: &BTreeMap<PeerKey, PeerStatus>) -> BTreeMap<IpNetwork, String> {
-    let sessions: Vec<&PeerStatus> = peers.values().filter(|peer| peer.established()).collect();
-    let mut failures = BTreeMap::new();
-    let Some((first, others)) = sessions.split_first() else { return failures };
-    for (prefix, reason) in &first.unsendable {
-        if others.iter().all(|peer| peer.unsendable.contains_key(prefix)) {
-            failures.insert(*prefix, format!("failed to advertise to any peer: {reason}"));
-        }
-    }
-    failures
 }
 
 #[cfg(test)]

@@ -3,8 +3,6 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::Instant;
@@ -72,31 +70,45 @@ impl CheckHistory {
 }
 
 /// Checks kube-proxy's health endpoint until the process exits.
-pub(crate) async fn monitor(address: SocketAddr, state: watch::Sender<Proxy>) {
+pub(crate) async fn monitor(address: SocketAddr, state: publish::Sender<Proxy>) {
     let url = format!("http://{address}/healthz");
-    let vips = watch::channel(Vec::new()).1;
-    let mut prober = HttpProber::new(ProbeTarget { url, server_name: None, ca: None, kubeconfig: None, vips });
+    let vips = publish::channel(Vec::new()).1;
+    let mut prober = HttpProber::new(ProbeTarget {
+        url,
+        server_name: None,
+        ca: None,
+        kubeconfig: None,
+        vips,
+        kubernetes_addr: None,
+    });
     let mut history = CheckHistory::Down;
     loop {
-        let check = match tokio::time::timeout(INTERVAL, prober.check()).await {
-            Ok(Ok(())) => Check::Passed,
-            Ok(Err(ProbeError::Refused(reason))) => Check::Absent(reason),
-            Ok(Err(ProbeError::Failed(reason) | ProbeError::Fault(reason))) => Check::Error(reason),
-            Err(_) => Check::Absent("timed out".to_owned()),
-        };
+        let check = run_check(&mut prober).await;
         history = history.after(now(), &check);
-        let before = *state.borrow();
-        match (before, history.state(), check) {
-            (Proxy::Suspect, Proxy::Down, Check::Absent(reason) | Check::Error(reason)) => tracing::warn!(
-                reason,
-                event = "kube_proxy_unhealthy",
-                "kube-proxy is unhealthy; Services move to other nodes if any can serve them"
-            ),
-            (Proxy::Down, Proxy::Healthy, _) => tracing::info!(event = "kube_proxy_healthy", "kube-proxy is healthy"),
-            _ => {}
-        }
-        publish::set(&state, history.state());
+        log_change(*state.get(), history.state(), check);
+        state.set(history.state());
         tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+async fn run_check(prober: &mut HttpProber) -> Check {
+    match tokio::time::timeout(INTERVAL, prober.check()).await {
+        Ok(Ok(())) => Check::Passed,
+        Ok(Err(ProbeError::Refused(reason))) => Check::Absent(reason),
+        Ok(Err(ProbeError::Failed(reason) | ProbeError::Fault(reason))) => Check::Error(reason),
+        Err(_) => Check::Absent("timed out".to_owned()),
+    }
+}
+
+fn log_change(before: Proxy, after: Proxy, check: Check) {
+    match (before, after, check) {
+        (Proxy::Suspect, Proxy::Down, Check::Absent(reason) | Check::Error(reason)) => tracing::warn!(
+            reason,
+            event = "kube_proxy_unhealthy",
+            "kube-proxy is unhealthy; Services move to other nodes if any can serve them"
+        ),
+        (Proxy::Down, Proxy::Healthy, _) => tracing::info!(event = "kube_proxy_healthy", "kube-proxy is healthy"),
+        _ => {}
     }
 }
 

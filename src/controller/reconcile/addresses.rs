@@ -4,14 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::{HostState, Reconciliation, ReservedBy, ServiceCache};
+use super::ServiceCache;
+use super::results::Evaluation;
 use crate::base::vip::{Nodes, ObjectName};
+use crate::controller::ReservedBy;
 use crate::controller::request::{Port, ServiceRequest};
 use crate::ownership::placement::demand::MAX_ELECTED_ADDRESSES;
 use crate::settings::Election;
 
 /// The supported number of addresses if every node advertises all of them.
 const MAX_ADDRESSES: usize = 10_000;
+
+/// The supported number of addresses.
+pub(super) fn address_limit(election: Election) -> usize {
+    if election == Election::None { MAX_ADDRESSES } else { MAX_ELECTED_ADDRESSES }
+}
 
 /// A Service with the addresses that it may use.
 pub(super) struct Admitted<'a> {
@@ -112,22 +119,28 @@ impl<'a> AddressUse<'a> {
 }
 
 impl ServiceCache {
-    /// Resolves address conflicts between Services, and adds each Service with the addresses that it keeps.
-    pub(super) fn add_services(&self, outcome: &mut Reconciliation, host: &HostState) {
-        let mut by_age: Vec<(&ObjectName, &Arc<ServiceRequest>)> = self.all.iter().collect();
+    /// Evaluates Services, the oldest first. `names` includes every Service that requests one of their addresses.
+    pub(super) fn evaluate(&self, names: &BTreeSet<ObjectName>) -> Vec<Evaluation> {
+        let mut by_age: Vec<_> = names.iter().filter_map(|name| Some((name, self.request(name)?))).collect();
         by_age.sort_by_key(|(name, wanted)| (wanted.created, *name));
         let mut used = AddressUse { kept: self.holders(&by_age), admitted: AddressUsages::new() };
-        let limit = if self.config.election == Election::None { MAX_ADDRESSES } else { MAX_ELECTED_ADDRESSES };
-        let mut room = limit.saturating_sub(used.kept.len());
+        let limit = self.address_limit;
+        let mut room = limit.saturating_sub(self.results.kept_addresses.len());
 
+        let mut evaluations = Vec::with_capacity(by_age.len());
         for (name, wanted) in by_age {
             // Services that share an address are served by the same nodes.
             let nodes = used.shared_nodes(wanted).unwrap_or_else(|| self.nodes(name, wanted));
-            let mut service =
-                Admitted { name, wanted, nodes, addresses: Vec::new(), refusals: wanted.refusals.clone() };
+            let mut service = Admitted {
+                name,
+                wanted,
+                nodes,
+                addresses: Vec::with_capacity(wanted.addresses.len()),
+                refusals: wanted.refusals.clone(),
+            };
             for &address in &wanted.addresses {
                 let is_unused = used.users(address).is_empty();
-                if let Some(refusal) = self.refusal(&service, address, &used, &outcome.desired.reserved) {
+                if let Some(refusal) = self.refusal(&service, address, &used) {
                     service.refusals.push(format!("{address} {refusal}; choose a different address"));
                 } else if is_unused && room == 0 {
                     service.refusals.push(format!(
@@ -144,21 +157,16 @@ impl ServiceCache {
                 AddressUsage::add(&mut used.admitted, address, name, wanted, &service.nodes);
             }
             service.refusals.extend(self.admission.warnings(name, wanted, &service.addresses));
-            self.add_service(outcome, host, service);
+            evaluations.push(self.evaluate_service(service));
         }
+        evaluations
     }
 
     /// The first reason why a Service cannot use an address, as a phrase that follows the address.
-    fn refusal(
-        &self,
-        service: &Admitted<'_>,
-        address: IpAddr,
-        used: &AddressUse<'_>,
-        reserved: &BTreeMap<IpAddr, ReservedBy>,
-    ) -> Option<String> {
+    fn refusal(&self, service: &Admitted<'_>, address: IpAddr, used: &AddressUse<'_>) -> Option<String> {
         self.admission
             .refusal(service.wanted, address)
-            .or_else(|| self.reservation(*reserved.get(&address)?, service.wanted))
+            .or_else(|| self.reservation(self.reserved_by(address)?, service.wanted))
             .or_else(|| self.admission.strict_refusal(service.name, service.wanted, address, used.users(address)))
             .or_else(|| used.refusal(service, address))
     }
@@ -189,51 +197,5 @@ impl ServiceCache {
             }
         }
         holders
-    }
-
-    /// The addresses that no Service can have. A later source overrides an earlier one.
-    pub(super) fn reserved(&self, host: &HostState) -> BTreeMap<IpAddr, ReservedBy> {
-        let mut reserved = BTreeMap::new();
-        for address in self.node_addresses(host).into_iter().chain(self.admission.broadcasts()) {
-            reserved.insert(address, ReservedBy::Node);
-        }
-
-        // Without a pool, only the ClusterIPs that a Service requests matter.
-        let requested: BTreeSet<&IpAddr> = self.all.values().flat_map(|wanted| &wanted.addresses).collect();
-        for address in self.cluster_ips.values().flatten() {
-            if self.config.pool.is_some() || requested.contains(address) {
-                reserved.insert(*address, ReservedBy::ClusterIp);
-            }
-        }
-
-        reserved.extend(self.config.reserved.iter().map(|address| (*address, ReservedBy::ControlPlane)));
-        reserved.extend(&host.reserved);
-        let api = ObjectName::new("default", "kubernetes");
-        let servers = self.slices(&api).flat_map(|slice| &slice.servers);
-        reserved.extend(servers.map(|address| (*address, ReservedBy::ApiServer)));
-        reserved
-    }
-
-    /// The addresses of this host and of the Nodes, apart from those that belong to Services.
-    fn node_addresses(&self, host: &HostState) -> Vec<IpAddr> {
-        let mut addresses = Vec::new();
-        for address in &host.addresses {
-            // Addresses left by kube-vip carry no mark. Only a Service's status shows that they are not the host's own.
-            let is_in_node = host.nodes.as_ref().is_some_and(|nodes| nodes.contains(address));
-            let is_leftover = host.floating.contains(address) && !self.host_addresses.contains(address) && !is_in_node;
-            if !is_leftover {
-                addresses.push(*address);
-            }
-        }
-
-        // An assigned address stays with its Service even if a kubelet reports it as a node address.
-        let mut assigned = BTreeSet::<&IpAddr>::new();
-        for wanted in self.all.values().filter(|wanted| wanted.is_assigned || wanted.vip_host.is_some()) {
-            assigned.extend(wanted.addresses.iter().filter(|address| wanted.ingress.contains(address)));
-        }
-        addresses.extend(host.nodes.iter().flatten().filter(|address| !assigned.contains(address)));
-
-        addresses.retain(|address| !host.bound.contains(address) && !self.previous_addresses.contains(address));
-        addresses
     }
 }

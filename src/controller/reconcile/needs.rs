@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::{EndpointSync, ServiceCache};
+use super::ServiceCache;
+use super::endpoints::EndpointSync;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::egress::{EGRESS, Pods};
-use crate::controller::needs::{Holder, Needs};
+use crate::controller::needs::{Holder, ServiceNeeds};
 use crate::controller::{Readiness, ServiceRequest};
 use crate::ownership::placement::hints::Hints;
 
@@ -14,7 +15,7 @@ impl ServiceCache {
     /// Keeps the addresses of endpoints only while a Service has egress. Returns whether they have to be listed again.
     #[cfg(any(feature = "daemon", test))]
     pub(in crate::controller) fn update_pod_cache(&mut self) -> bool {
-        self.pods.enable(!self.has_services || self.requests.values().any(|requests| requests.egress.is_some()))
+        self.pods.enable(!self.has_services || !self.egress_services.is_empty())
     }
 
     /// `None` if the Service has no egress.
@@ -41,30 +42,41 @@ impl ServiceCache {
     /// Adds the needs of one Service, and returns warnings.
     pub(super) fn add_needs(
         &self,
-        needs: &mut Needs,
+        needs: &mut ServiceNeeds,
         name: &ObjectName,
         wanted: &ServiceRequest,
         nodes: &Nodes,
         addresses: &[IpAddr],
     ) -> Vec<String> {
         let Some(requests) = self.requests.get(name) else { return Vec::new() };
-        let holder = |address: IpAddr| {
-            let readiness = self.readiness(name, &[address]);
-            match Vec::from_iter(readiness.nodes()).as_slice() {
-                _ if address.is_unspecified() => Holder::Elected(None),
-                _ if nodes.lease().is_some() => Holder::Elected(wanted.vip_host.clone()),
-                [] if wanted.is_local => Holder::Elected(None),
-                [only] if wanted.is_local => Holder::Sole((*only).clone()),
-                _ => Holder::Several,
-            }
-        };
+        let holder = |address| self.holder(name, wanted, nodes, address);
         let pods = self.egress_pods(name);
-        let is_denied = pods.is_some() && self.endpoint_sync == EndpointSync::Denied;
-        let mut warnings = requests.add_to(needs, name, wanted, addresses, holder, &pods.unwrap_or_default());
+        let is_denied = pods.is_some() && self.endpoints.sync == EndpointSync::Denied;
+        let egress_warnings = requests.add_to(needs, name, wanted, addresses, holder, &pods.unwrap_or_default());
+        let mut warnings = Vec::from_iter(self.results.needs.vlan_warning(needs));
+        warnings.extend(egress_warnings);
         if is_denied {
             warnings.push(format!("{EGRESS} requires permission to list and watch endpointslices.discovery.k8s.io"));
         }
         warnings
+    }
+
+    /// Who announces an address, as far as the Service and its endpoints tell.
+    fn holder(&self, name: &ObjectName, wanted: &ServiceRequest, nodes: &Nodes, address: IpAddr) -> Holder {
+        if address.is_unspecified() {
+            return Holder::Elected(None);
+        }
+        if nodes.lease().is_some() {
+            return Holder::Elected(wanted.vip_host.clone());
+        }
+        if !wanted.is_local {
+            return Holder::Several;
+        }
+        match Vec::from_iter(self.readiness(name, &[address]).nodes()).as_slice() {
+            [] => Holder::Elected(None),
+            [only] => Holder::Sole((*only).clone()),
+            [_, _, ..] => Holder::Several,
+        }
     }
 }
 
@@ -88,18 +100,19 @@ mod tests {
     #[test]
     fn unready_pods_attract_the_address() {
         let local = reconcile(Election::One, "Local", &["n2"]);
-        assert_eq!(local.demands[0].endpoints, Some(["n2".to_owned()].into()));
+        let address = IpAddr::from([10, 0, 0, 1]);
+        assert_eq!(local.demands[&address][0].endpoints, Some(["n2".to_owned()].into()));
         let cluster = reconcile(Election::One, "Cluster", &["n2"]);
-        let hints = &cluster.demands[0].hints;
-        assert!(cluster.demands[0].endpoints.is_none() && hints.preference("n2") < hints.preference("n1"));
-        assert_eq!(reconcile(Election::One, "Cluster", &[]).demands, []);
+        let hints = &cluster.demands[&address][0].hints;
+        assert!(cluster.demands[&address][0].endpoints.is_none() && hints.preference("n2") < hints.preference("n1"));
+        assert_eq!(reconcile(Election::One, "Cluster", &[]).demands.len(), 0);
     }
 
     #[test]
     fn with_ecmp_only_a_single_announcing_node_translates() {
         let of = |policy, nodes| {
             let all = reconcile(Election::None, policy, nodes);
-            (all.needs.egress[0].target.holder.clone(), all.desired.verdicts[0].refusals.clone())
+            (all.needs.egress[0].target.holder.clone(), all.desired.verdicts[&name("web")].refusals.clone())
         };
         let refusal =
             "kube-vip.io/egress needs a single announcing node; set --servicesElection or --perServiceElectionOnDemand";

@@ -1,18 +1,41 @@
 mod assignments;
+mod incremental;
+mod pool_objects;
 
+use super::leases::SHARED_LEASES;
 use super::*;
-use crate::base::vip::Interface;
-use crate::base::vip::{Attributes, Owner, Vip};
+use crate::base::vip::{Attributes, Claim, Nodes, Owner};
+use crate::controller::ipam::pool::Pool;
+use crate::controller::reconciled::Reconciled;
 use crate::controller::request::ADDRESSES;
-use crate::settings::{Class, LeaseConfig};
+use crate::controller::{DesiredServices, ServiceVerdict};
+use crate::settings::{Class, Election, LeaseConfig, PoolName};
+
+/// The desired state in lists, the oldest Service first.
+#[derive(Debug, PartialEq)]
+struct Listing {
+    claims: Vec<Claim>,
+    leases: Map<ObjectName, Option<BTreeSet<String>>>,
+    verdicts: Vec<ServiceVerdict>,
+    reserved: Map<IpAddr, ReservedBy>,
+    is_incomplete: bool,
+}
 
 impl ServiceCache {
-    pub(in crate::controller) fn desired_for(&mut self, host: &HostState) -> DesiredServices {
-        Arc::unwrap_or_clone(self.reconcile(host).desired)
+    fn set_pool(&mut self, pool: &Pool) {
+        self.set_pools(&Pools::ConfigMap(Arc::new(pool.clone())));
+    }
+
+    fn desired_for(&mut self, host: &HostState) -> Listing {
+        let desired = self.reconcile(host).desired;
+        let verdicts: Vec<_> = desired.by_age().into_iter().map(|verdict| ServiceVerdict::clone(verdict)).collect();
+        let claims = verdicts.iter().flat_map(|verdict| desired.claims_of(verdict)).cloned().collect();
+        let DesiredServices { leases, reserved, is_incomplete, .. } = desired;
+        Listing { claims, leases, verdicts, reserved, is_incomplete }
     }
 }
 
-fn config(election: Election) -> ServicesConfig {
+pub(in super::super) fn config(election: Election) -> ServicesConfig {
     let seconds = std::time::Duration::from_secs;
     let lease = LeaseConfig {
         name: "lock".to_owned(),
@@ -47,7 +70,7 @@ fn ip(last: u8) -> IpAddr {
 
 pub(in super::super) fn host() -> HostState {
     let node = "n1".to_owned();
-    let nodes = Some(BTreeSet::new());
+    let nodes = Some(Set::new());
     HostState { node, nodes, reserved: [(ip(99), ReservedBy::Router)].into(), ..HostState::default() }
 }
 
@@ -90,8 +113,32 @@ pub(in super::super) fn services(
     services
 }
 
+/// A cache with a pool configured, in which `web` has an endpoint.
+pub(in super::super) fn pooled(objects: &[ServiceObject]) -> ServiceCache {
+    let mut services = services(Election::None, &[], &[("web", &["n1"])]);
+    services.config.pool = Some(PoolName { namespace: "kube-system".to_owned(), name: "kubevip".to_owned() });
+    services.replace(objects.iter().cloned());
+    services
+}
+
+/// A Service with an address of its own.
+fn numbered(number: u16) -> ServiceObject {
+    let [high, low] = number.to_be_bytes();
+    let mut service = object(&format!("web-{number}"), number.into(), 1, 80, "Cluster");
+    service.spec.load_balancer_ip = Some(format!("10.1.{high}.{low}"));
+    service
+}
+
+/// The result without an election for this many Services, each with an address of its own and an endpoint.
+#[cfg(feature = "daemon")]
+pub(in super::super) fn numbered_services(count: u16) -> Reconciled {
+    let objects: Vec<ServiceObject> = (0..count).map(numbered).collect();
+    let endpoints: Vec<(&str, &[&str])> = objects.iter().map(|one| (one.name.as_str(), &["n1"][..])).collect();
+    services(Election::None, &objects, &endpoints).reconcile(&host())
+}
+
 /// The claims of this node, and for each Service the reason why it is not served.
-fn outcome(desired: &DesiredServices) -> (Vec<String>, Vec<Option<&str>>) {
+fn outcome(desired: &Listing) -> (Vec<String>, Vec<Option<&str>>) {
     let served = desired.claims.iter().map(|claim| claim.vip.to_string()).collect();
     (served, desired.verdicts.iter().map(|verdict| verdict.why_not.as_deref()).collect())
 }
@@ -197,10 +244,10 @@ fn events_name_the_owner_or_the_reason_for_none() {
         object("far", 3, 3, 80, "Local"),
         object("idle", 4, 4, 80, "Cluster"),
     ];
-    let said = |election, nodes, term: Option<u64>| -> Vec<String> {
+    let notices = |election, nodes, term: Option<u64>| -> Vec<String> {
         let endpoints: [(&str, &[&str]); 3] = [("all", &["n2"]), ("here", &["n1"]), ("far", &["n2"])];
         let desired = services(election, &objects, &endpoints).desired_for(&host());
-        let terms: BTreeMap<Nodes, Option<u64>> = [(nodes, term)].into();
+        let terms: Map<Nodes, Option<u64>> = [(nodes, term)].into();
         let notices = desired
             .verdicts
             .iter()
@@ -213,7 +260,7 @@ fn events_name_the_owner_or_the_reason_for_none() {
         "Served: Service a/here: 10.0.0.2 announced by all nodes with a ready endpoint",
         idle,
     ];
-    assert_eq!(said(Election::None, Nodes::All, None), by_all);
+    assert_eq!(notices(Election::None, Nodes::All, None), by_all);
     let far = "NotServed: Service a/far: node n1 holds the lease but cannot announce the Service: externalTrafficPolicy is Local and the endpoints are on n2";
     let by_one = [
         "Served: Service a/all: 10.0.0.1 announced by node n1",
@@ -221,7 +268,7 @@ fn events_name_the_owner_or_the_reason_for_none() {
         far,
         idle,
     ];
-    assert_eq!(said(Election::One, Nodes::Holder(lock()), Some(7)), by_one);
+    assert_eq!(notices(Election::One, Nodes::Holder(lock()), Some(7)), by_one);
 }
 
 #[test]
@@ -246,7 +293,7 @@ fn the_older_service_wins_a_port_conflict() {
     let all: Vec<(&str, &[&str])> = objects.iter().map(|one| (one.name.as_str(), &["n1"][..])).collect();
     let mut services = services(Election::None, &objects, &all);
     let own = HostState { addresses: [ip(50)].into(), ..host() };
-    let refusals = |desired: &DesiredServices| -> Vec<String> {
+    let refusals = |desired: &Listing| -> Vec<String> {
         desired.verdicts.iter().flat_map(|verdict| verdict.refusals.clone()).collect()
     };
     let desired = services.desired_for(&own);
@@ -346,14 +393,15 @@ fn api_server_addresses_are_reserved() {
 
 #[test]
 fn node_addresses_are_reserved_unless_already_assigned() {
-    let (web, endpoints): (_, [(&str, &[&str]); 1]) = (object("web", 1, 7, 80, "Cluster"), [("web", &["n1"])]);
+    let web = object("web", 1, 7, 80, "Cluster");
+    let endpoints: [(&str, &[&str]); 1] = [("web", &["n1"])];
     let outcome = |web: &ServiceObject, host: &HostState, reserved: &[IpAddr]| {
         let mut services = services(Election::None, std::slice::from_ref(web), &endpoints);
         services.config.reserved = reserved.to_vec();
         let desired = services.desired_for(host);
         (desired.claims.len(), desired.verdicts[0].refusals.join(", "), desired.verdicts[0].is_status_wrong)
     };
-    let refused = |whose: &str| (0, format!("10.0.0.7 {whose}; choose a different address"), false);
+    let refused = |reason: &str| (0, format!("10.0.0.7 {reason}; choose a different address"), false);
     let elsewhere = HostState { nodes: Some([ip(7)].into()), ..host() };
     assert_eq!(outcome(&web, &elsewhere, &[]), refused("belongs to a node"));
     assert_eq!(outcome(&web, &host(), &[ip(7)]), refused("is a control-plane VIP"));
@@ -369,10 +417,11 @@ fn a_conflicting_address_is_withheld_until_the_conflict_ends() {
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
     let web = ServiceObject { status: serde_json::from_str(status).unwrap(), ..object("web", 1, 1, 80, "Cluster") };
     let mut services = services(Election::One, &[web], &[("web", &["n1"])]);
-    let said = "failed to bind 10.0.0.1: another machine answers for it".to_owned();
-    let mut desired = services.desired_for(&HostState { answered_elsewhere: [(ip(1), said.clone())].into(), ..host() });
+    let message = "failed to bind 10.0.0.1: another machine answers for it".to_owned();
+    let mut desired =
+        services.desired_for(&HostState { answered_elsewhere: [(ip(1), message.clone())].into(), ..host() });
     let verdict = desired.verdicts.remove(0);
-    assert_eq!((verdict.addresses, verdict.refusals, verdict.is_status_wrong), (vec![], vec![said], true));
+    assert_eq!((verdict.addresses, verdict.refusals, verdict.is_status_wrong), (vec![], vec![message], true));
     // It stays claimed so that binding is retried, and the pool does not allocate it.
     assert_eq!((desired.claims.len(), desired.reserved.get(&ip(1))), (1, Some(&ReservedBy::Node)));
     let verdict = services.desired_for(&host()).verdicts.remove(0);
@@ -395,10 +444,10 @@ fn services_share_leases_unless_their_policy_is_local() {
 
 #[test]
 fn a_status_is_written_if_it_differs_from_the_request() {
-    let wrong = |status: &str, asks: bool| {
+    let wrong = |status: &str, has_request: bool| {
         let mut object = object("web", 1, 1, 80, "Cluster");
         object.status = serde_json::from_str(status).unwrap();
-        if !asks {
+        if !has_request {
             object.spec.load_balancer_ip = None;
         }
         services(Election::None, &[object], &[]).desired_for(&host()).verdicts.remove(0).is_status_wrong
@@ -434,9 +483,10 @@ fn a_dedicated_lease_is_granted_if_enabled() {
         assert_eq!(nodes(&mut services).collect::<Vec<_>>(), [for_all.clone(), for_all.clone()]);
         services.config =
             ServicesConfig { leases_on_demand: true, lease: config(Election::One).lease, ..config(election) };
+        services.dirty.is_all = true;
         assert_eq!(nodes(&mut services).collect::<Vec<_>>(), [for_all, own.clone()]);
-        let able = ["n1", "n2"].map(str::to_owned).into();
-        assert_eq!(services.desired_for(&host()).leases, [(name("kubevip-own"), Some(able))].into());
+        let eligible = ["n1", "n2"].map(str::to_owned).into();
+        assert_eq!(services.desired_for(&host()).leases, [(name("kubevip-own"), Some(eligible))].into());
     }
 }
 
@@ -488,4 +538,36 @@ fn denied_endpoints_affect_only_policy_local() {
     let mut running = services(Election::None, &objects, &[("local", &["n1"])]);
     running.mark_endpoints_denied();
     assert_eq!(served(&mut running), [ip(1), ip(2)]);
+}
+
+#[test]
+fn a_near_miss_in_an_annotation_is_named() {
+    let misspelled = "annotation \"vipcast.io/nodeSelector\" is unknown and has no effect; did you mean \
+                      vipcast.io/node-selector?";
+    let invalid = "kube-vip.io/ignore: \"True\" is invalid and has no effect; expected true or false";
+    for (key, warning) in [("vipcast.io/nodeSelector", misspelled), ("kube-vip.io/ignore", invalid)] {
+        let web = with(&object("web", 1, 1, 80, "Cluster"), key, "True");
+        let desired = services(Election::None, &[web], &[("web", &["n1"])]).desired_for(&host());
+        assert_eq!(desired.verdicts[0].refusals, [warning]);
+        assert_eq!(desired.claims.len(), 1);
+    }
+}
+
+#[test]
+fn an_invalid_vlan_is_not_replaced_by_the_default_interface() {
+    let host = HostState { interfaces: ["eth0.100".to_owned()].into(), ..host() };
+    let mut services = services(Election::None, &[], &[("web", &["n1"])]);
+    services.config.interface = Interface::Usual;
+    let mut interfaces = |vlan: &str| {
+        services.apply(&with(&object("web", 1, 1, 80, "Cluster"), "kube-vip.io/serviceVLAN", vlan));
+        let desired = services.desired_for(&host);
+        let interfaces: Vec<Interface> = desired.claims.into_iter().map(|claim| claim.interface).collect();
+        (interfaces, desired.verdicts[0].why_not.clone())
+    };
+    assert_eq!(interfaces("100"), (vec![], Some("annotation kube-vip.io/serviceVLAN is invalid".to_owned())));
+    let tagged = (vec![Interface::Named("eth0.100".into())], None);
+    assert_eq!(interfaces("eth0.100"), tagged);
+    // An invalid edit keeps the previous VLAN.
+    assert_eq!(interfaces("100"), tagged);
+    assert_eq!(interfaces(""), (vec![Interface::Usual], None));
 }

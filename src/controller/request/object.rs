@@ -1,6 +1,7 @@
 //! The parts of a Kubernetes Service that vipcast reads.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Deserializer};
 
@@ -34,6 +35,11 @@ impl ServiceObject {
     #[must_use]
     pub fn full_name(&self) -> ObjectName {
         ObjectName::new(&self.namespace, &self.name)
+    }
+
+    /// The addresses in the status.
+    pub(in crate::controller) fn ingress(&self) -> Vec<IpAddr> {
+        self.status.load_balancer.ingress.iter().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect()
     }
 }
 

@@ -86,9 +86,9 @@ fn a_deleted_or_ignored_service_is_only_cleaned_up() {
 #[test]
 fn invalid_values_are_reported_and_the_rest_applies() {
     let long = "x".repeat(200_000);
-    let words = format!("10.0.0.9,10.0.0.9,fd00::9,web.example.com,127.0.0.1,{long}");
+    let requested = format!("10.0.0.9,10.0.0.9,fd00::9,web.example.com,127.0.0.1,{long}");
     let wanted = balanced(&[
-        (ADDRESSES, &words),
+        (ADDRESSES, &requested),
         ("kube-vip.io/forwardUPNP", "true"),
         (OPTIONS, "med=5;communty=65000:1"),
         (INTERFACE, "a name that is none"),
@@ -141,9 +141,9 @@ fn a_dhcp_request_uses_the_leased_address() {
     let got = (LEASED[0], "10.0.0.7");
     assert_eq!(of(&[any, got]), ("10.0.0.7".to_owned(), vec![by_dhcp("web", None, Some("10.0.0.7"))], vec![]));
     // As kube-vip left it.
-    let theirs = [any, (REQUESTED, "fd00::8,10.0.0.8"), (HARDWARE, "00:00:6c:01:02:03"), (HOST_NAME, "shop")];
+    let theirs = [any, (REQUESTED_IP, "fd00::8,10.0.0.8"), (MAC_ADDRESS, "00:00:6c:01:02:03"), (DHCP_HOSTNAME, "shop")];
     let mac = Some([0, 0, 0x6c, 1, 2, 3]);
     assert_eq!(of(&theirs), (String::new(), vec![by_dhcp("shop", mac, Some("10.0.0.8"))], vec![]));
     let wrong = "kube-vip.io/hwaddr: \"00:00\" is not a valid MAC address; using a generated one".to_owned();
-    assert_eq!(of(&[any, (HARDWARE, "00:00")]).2, [wrong]);
+    assert_eq!(of(&[any, (MAC_ADDRESS, "00:00")]).2, [wrong]);
 }

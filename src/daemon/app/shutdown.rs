@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
-use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::announcer::ElasticIpStatuses;
@@ -44,8 +43,8 @@ pub(super) const SPEAKER: &str = "BGP speaker";
 
 /// The handles needed for shutdown.
 pub(super) struct Daemon {
-    pub(super) facts: watch::Sender<Facts>,
-    pub(super) served: watch::Receiver<AnnouncerState>,
+    pub(super) facts: publish::Sender<Facts>,
+    pub(super) announcer: publish::Receiver<AnnouncerState>,
     pub(super) speaker: SpeakerHandle,
     /// Stops configuration reloads.
     pub(super) reloader: AbortHandle,
@@ -54,6 +53,8 @@ pub(super) struct Daemon {
     pub(super) placement: Option<placement::ShutdownHandle>,
     /// Whether BGP Graceful Restart is enabled.
     pub(super) may_restart: bool,
+    /// Whether any peer may have it, even if the addresses are unbound as usual.
+    pub(super) may_retain_routes: bool,
     /// Removed last, once nothing attracts traffic.
     pub(super) return_path: Option<crate::announcer::return_path::Handle>,
     pub(super) cleanup: Cleanup,
@@ -62,9 +63,9 @@ pub(super) struct Daemon {
 /// What is awaited after the leases are released, because the next leader does not depend on it.
 pub(super) struct Cleanup {
     /// The state of the Elastic IPs, if they replace BGP.
-    pub(super) moves: Option<watch::Receiver<ElasticIpStatuses>>,
+    pub(super) moves: Option<publish::Receiver<ElasticIpStatuses>>,
     /// Whether all Node labels have been removed, if labelling is enabled.
-    pub(super) labels_removed: Option<watch::Receiver<bool>>,
+    pub(super) labels_removed: Option<publish::Receiver<bool>>,
     pub(super) hooks: Option<crate::daemon::hooks::Handle>,
 }
 
@@ -78,7 +79,11 @@ impl Daemon {
         self.hand_over().await;
 
         let is_restarting = self.may_restart && !self.speaker.is_draining();
-        self.close_sessions(tasks, is_restarting).await;
+        let retains_routes = self.may_retain_routes && !self.speaker.is_draining();
+        if is_restarting {
+            tracing::info!(event = "graceful_restart", "leaving routes and addresses in place for the next process");
+        }
+        self.close_sessions(tasks, retains_routes).await;
         if is_restarting {
             // The routers still send traffic here, so the addresses and Node labels stay.
             return self.elections.release(now() + RELEASE_TIMEOUT).await;
@@ -89,7 +94,7 @@ impl Daemon {
             self.placement = None;
         }
         // Unbind before releasing, so that the next owner never shares an address with this node.
-        self.facts.send_modify(|facts| facts.is_leaving = true);
+        self.facts.update(|facts| facts.is_leaving = true);
         self.wait_unbound().await;
         let placed = OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::release));
         tokio::join!(self.elections.release(now() + RELEASE_TIMEOUT), placed);
@@ -111,11 +116,10 @@ impl Daemon {
         }
     }
 
-    /// Stops the speaker. For a graceful restart, the routers keep the routes.
-    async fn close_sessions(&mut self, tasks: &mut Tasks, is_restarting: bool) {
+    /// Stops the speaker. With `retains_routes`, the routers that have Graceful Restart keep the routes.
+    async fn close_sessions(&mut self, tasks: &mut Tasks, retains_routes: bool) {
         let deadline = now() + CLOSE_TIMEOUT;
-        if is_restarting {
-            tracing::info!(event = "graceful_restart", "leaving routes and addresses in place for the next process");
+        if retains_routes {
             self.speaker.stop_for_restart(SHUTDOWN_MESSAGE, deadline);
         } else {
             self.speaker.stop(SHUTDOWN_MESSAGE, deadline);
@@ -132,16 +136,17 @@ impl Daemon {
     /// Waits until this process's VIPs are unbound.
     async fn wait_unbound(&mut self) {
         // Addresses of another process on this node stay bound.
-        let facts = publish::get(&self.facts.subscribe());
-        let claims = facts.claims.iter().filter(|claim| facts.leftovers(claim) == Leftovers::Foreign);
+        let facts = self.facts.get();
+        let claims = facts.claims().filter(|claim| facts.leftovers(claim) == Leftovers::Foreign);
         let foreign: BTreeSet<Vip> = claims.map(|claim| claim.vip).collect();
 
-        let served = self.served.clone();
-        let count = u32::try_from(publish::get(&served).bound.len()).unwrap_or(u32::MAX);
+        let announcer = self.announcer.clone();
+        let count = u32::try_from(announcer.get().bound.len()).unwrap_or(u32::MAX);
         tokio::select! {
-            _ = self.served.wait_for(|served| served.bound.is_subset(&foreign)) => {}
+            _ = self.announcer.wait_for(|state| state.bound.iter().all(|vip| foreign.contains(vip))) => {}
             () = sleep_until(now() + UNBIND_TIMEOUT + UNBIND_TIMEOUT_PER_VIP * count) => {
-                let left = publish::get(&served).bound.difference(&foreign).map(ToString::to_string).collect::<Vec<_>>();
+                let bound = announcer.get().bound.clone();
+                let left: Vec<String> = bound.iter().filter(|vip| !foreign.contains(vip)).map(ToString::to_string).collect();
                 tracing::warn!(addresses = left.join(","), event = "shutdown_unbind_timeout", "timed out removing VIPs; remove them with `ip address del`");
             }
         }

@@ -45,6 +45,7 @@ pub(super) async fn run(mut connected: Receiver<Pair>) -> io::Result<()> {
     let mut pairs = Pairs::new();
     let mut sweep = interval(SWEEP_INTERVAL);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             Some(pair) = connected.recv() => {
@@ -152,6 +153,7 @@ impl Side {
         let mut flags = EventFlags::empty();
         flags.set(EventFlags::IN, self.pending.is_none() && self.mode != ReadMode::Eof);
         flags.set(EventFlags::OUT, other.pending.is_some());
+
         // epoll always reports errors and hang-ups, so a broken socket must be removed to avoid a busy loop.
         let wanted = (!flags.is_empty() || !self.is_broken).then_some(flags);
         let data = EventData::new_u64(key);
@@ -208,6 +210,7 @@ impl Pair {
             }
             other.mode = ReadMode::Eof;
         }
+
         // While data remains to be read, epoll reports the error again.
         this.is_broken = !flags.contains(EventFlags::IN) && flags.intersects(EventFlags::ERR | EventFlags::HUP);
         if flags.contains(if is_client { EventFlags::OUT } else { EventFlags::IN }) {
@@ -342,7 +345,10 @@ impl Buffers {
 fn write_small(bytes: &[u8], mut to: &TcpStream) -> io::Result<Unsent> {
     let written = if bytes.is_empty() { 0 } else { written(to.write(bytes))? };
     let rest = bytes.get(written..).unwrap_or_default();
-    Ok((!rest.is_empty()).then(|| Box::new(Pending::Bytes(rest.to_vec()))))
+    if rest.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(Box::new(Pending::Bytes(rest.to_vec()))))
 }
 
 /// Treats a write that would block as zero bytes written.

@@ -6,7 +6,6 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use http::StatusCode;
-use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
@@ -54,7 +53,7 @@ pub enum ProbeProtocol {
 pub struct Backend {
     /// `HOST:PORT`.
     pub address: String,
-    health: watch::Receiver<Health>,
+    health: publish::Receiver<Health>,
     /// When the oldest unanswered probe was sent, in milliseconds since boot.
     pending_since_ms: AtomicU64,
     /// Whether a connection attempt has failed since the last answered probe.
@@ -111,14 +110,14 @@ impl Backend {
     /// The result of the health checks.
     #[must_use]
     pub fn health(&self) -> Health {
-        publish::get(&self.health)
+        Health::clone(&self.health.get())
     }
 
     /// Whether the backend is in the rotation for new connections.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let is_suspect = self.is_suspect.load(Ordering::Relaxed);
-        let state = self.health.borrow().state;
+        let state = self.health.get().state;
         !is_suspect && self.is_responsive() && state != HealthState::Bad
     }
 
@@ -156,16 +155,16 @@ impl Backends {
 }
 
 /// Keeps `servers` in sync with the `wanted` addresses and runs a health check for each. Never returns.
-pub async fn follow(
+pub(crate) async fn follow(
     servers: Arc<Backends>,
-    mut wanted: watch::Receiver<Vec<String>>,
+    mut wanted: publish::Receiver<Vec<String>>,
     protocol: ProbeProtocol,
     vips: Vips,
 ) {
     let mut known: BTreeMap<String, (Arc<Backend>, AbortHandle)> = BTreeMap::new();
     let speaks_http = Arc::new(AtomicBool::new(protocol != ProbeProtocol::Unknown));
     loop {
-        let addresses = wanted.borrow_and_update().clone();
+        let addresses = wanted.get_and_update();
         known.retain(|address, (_, task)| {
             let is_wanted = addresses.contains(address);
             if !is_wanted {
@@ -173,12 +172,16 @@ pub async fn follow(
             }
             is_wanted
         });
-        for address in &addresses {
-            let start_checks = || start_checks(address.clone(), protocol, vips.clone(), speaks_http.clone());
-            known.entry(address.clone()).or_insert_with(start_checks);
+
+        let mut all = Vec::new();
+        for address in addresses.iter() {
+            let (server, _) = known
+                .entry(address.clone())
+                .or_insert_with(|| start_checks(address.clone(), protocol, vips.clone(), speaks_http.clone()));
+            all.push(server.clone());
         }
-        let all = addresses.iter().filter_map(|address| known.get(address)).map(|(server, _)| server.clone()).collect();
-        *servers.all.write().unwrap_or_else(PoisonError::into_inner) = all;
+        *servers.all.write().unwrap_or_else(PoisonError::into_inner) = all.into();
+
         if wanted.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -191,7 +194,7 @@ fn start_checks(
     vips: Vips,
     speaks_http: Arc<AtomicBool>,
 ) -> (Arc<Backend>, AbortHandle) {
-    let (health, health_rx) = watch::channel(Health::UNKNOWN);
+    let (health, health_rx) = publish::channel(Health::UNKNOWN);
     let server = Arc::new(Backend {
         address,
         health: health_rx,
@@ -257,18 +260,18 @@ impl Checker {
             Ok(status) if status.is_server_error() => CheckResult::Failed(status.to_string()),
             Ok(_) => CheckResult::Good,
             Err(ProbeError::Refused(why)) => CheckResult::Refused(why),
-            Err(trouble)
+            Err(error)
                 if self.protocol != ProbeProtocol::Http && self.get("/version", FALLBACK_TIMEOUT).await.is_ok() =>
             {
-                CheckResult::Failed(trouble.to_string())
+                CheckResult::Failed(error.to_string())
             }
             Err(_) if !self.speaks_http.load(Ordering::Relaxed) && self.accepts_connections().await => {
                 self.server.mark_responsive();
                 CheckResult::Good
             }
-            Err(trouble) => {
+            Err(error) => {
                 self.server.mark_probe_pending();
-                CheckResult::Failed(trouble.to_string())
+                CheckResult::Failed(error.to_string())
             }
         }
     }
@@ -286,8 +289,8 @@ impl Checker {
             Some(prober) => prober,
             None => {
                 let scheme = if self.protocol == ProbeProtocol::Http { "http" } else { "https" };
-                let client =
-                    BackendProber::new(&format!("{scheme}://{}", self.server.address), self.vips.clone()).await?;
+                let url = format!("{scheme}://{}", self.server.address);
+                let client = BackendProber::new(&url, self.vips.clone())?;
                 self.prober.insert(client)
             }
         };

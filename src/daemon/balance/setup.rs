@@ -6,20 +6,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::base::clock::now;
+use crate::base::keyed::Set;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::LogThrottle;
+use crate::base::vip::Vip;
 use crate::daemon::balance::{self, Backends, ProbeProtocol, follow, serve};
 use crate::host::listen::{self, wildcard};
 use crate::host::net::Firewall;
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::{Endpoints, Vips};
-use crate::ownership::node_state::NodeState;
 use crate::protocols::dns::Directory;
 use crate::settings::{BalancerConfig, Config, split_host_port};
 
@@ -33,13 +33,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Balancer {
     pub(crate) port: u16,
     pub(crate) servers: Arc<Backends>,
-    listen_error: watch::Receiver<Option<String>>,
+    listen_error: publish::Receiver<Option<String>>,
 }
 
 impl Balancer {
     /// Why the load balancer is not listening, for `vipcast status`.
     pub(crate) fn problem(&self) -> Option<String> {
-        let error = publish::get(&self.listen_error)?;
+        let error = self.listen_error.get();
+        let error = error.as_deref()?;
         let port = self.port;
         Some(format!(
             "load balancer failed to listen on port {port}: {error}; free the port or configure a different one"
@@ -52,18 +53,19 @@ pub(crate) fn start(
     tasks: &mut Tasks,
     config: &Config,
     kubernetes: Option<&Kubernetes>,
-    node_state: &NodeState,
+    vips: &Vips,
+    announcer: &publish::Receiver<AnnouncerState>,
 ) -> Arc<[Balancer]> {
-    config.balancers.iter().map(|balancer| start_one(tasks, balancer, kubernetes, node_state)).collect()
+    config.balancers.iter().map(|balancer| start_one(tasks, balancer, kubernetes, vips, announcer)).collect()
 }
 
 fn start_one(
     tasks: &mut Tasks,
     config: &BalancerConfig,
     kubernetes: Option<&Kubernetes>,
-    node_state: &NodeState,
+    vips: &Vips,
+    announcer: &publish::Receiver<AnnouncerState>,
 ) -> Balancer {
-    let NodeState { vips, served, .. } = node_state;
     let servers = Arc::new(Backends::default());
     let (wanted, protocol) = match kubernetes {
         Some(kubernetes) if config.servers.is_empty() => {
@@ -77,21 +79,25 @@ fn start_one(
     tasks.spawn("load balancer health checks", follow(servers.clone(), wanted, protocol, vips.clone()));
 
     let redirected_vips = config.at_vips.then(|| vips.clone());
-    let (errors, listen_error) = watch::channel(None);
-    tasks.spawn("load balancer", open(config.port, servers.clone(), redirected_vips, served.clone(), errors));
+    let (errors, listen_error) = publish::channel(None);
+    tasks.spawn("load balancer", open(config.port, servers.clone(), redirected_vips, announcer.clone(), errors));
     Balancer { port: config.port, servers, listen_error }
 }
 
 /// Resolves the configured backends and tracks DNS changes.
-fn static_backends(servers: Vec<String>) -> watch::Receiver<Vec<String>> {
-    let hosts = servers.iter().filter_map(|server| Some(split_host_port(server)?.0.to_owned())).collect();
+fn static_backends(servers: Vec<String>) -> publish::Receiver<Vec<String>> {
+    let parsed = servers.iter().filter_map(|server| split_host_port(server));
+    let hosts = parsed.map(|(host, _)| host.to_owned()).collect();
+
     let directory = Directory::default();
-    let (wanted, wanted_rx) = watch::channel(servers.clone());
+    let (wanted, wanted_rx) = publish::channel(servers.clone());
     tokio::spawn(async move {
-        let resolve = |server: &String| resolve(&directory, server);
-        // Several names may resolve to the same address.
-        let all = || servers.iter().flat_map(resolve).collect::<BTreeSet<_>>().into_iter().collect();
-        directory.follow(hosts, || publish::set(&wanted, all())).await;
+        let publish_addresses = || {
+            // Several names may resolve to the same address.
+            let addresses: BTreeSet<_> = servers.iter().flat_map(|server| resolve(&directory, server)).collect();
+            wanted.set(addresses.into_iter().collect());
+        };
+        directory.follow(hosts, publish_addresses).await;
     });
     wanted_rx
 }
@@ -112,12 +118,14 @@ fn resolve(directory: &Directory, server: &str) -> Vec<String> {
 }
 
 /// Tracks the addresses of the cluster's API servers.
-fn api_servers(mut api: Endpoints) -> watch::Receiver<Vec<String>> {
-    let (servers, wanted) = watch::channel(api.servers());
+fn api_servers(mut api: Endpoints) -> publish::Receiver<Vec<String>> {
+    let (servers, wanted) = publish::channel(api.servers());
     tokio::spawn(async move {
         loop {
             match timeout(DISCOVERY_INTERVAL, api.changed()).await {
-                Ok(Ok(())) => publish::set(&servers, api.servers()),
+                Ok(Ok(())) => {
+                    servers.set(api.servers());
+                }
                 Ok(Err(_)) => return,
                 Err(_) => api.refresh(),
             }
@@ -132,22 +140,23 @@ async fn open(
     port: u16,
     servers: Arc<Backends>,
     vips: Option<Vips>,
-    served: watch::Receiver<AnnouncerState>,
-    errors: watch::Sender<Option<String>>,
+    announcer: publish::Receiver<AnnouncerState>,
+    errors: publish::Sender<Option<String>>,
 ) -> io::Result<()> {
     let address = wildcard(if vips.is_some() { 0 } else { port });
     let bind = move |address: SocketAddr| {
         let result = balance::listen(address);
-        errors.send_replace(result.as_ref().err().map(ToString::to_string));
+        errors.send(result.as_ref().err().map(ToString::to_string));
         std::future::ready(result)
     };
     let (own, listeners) =
         listen::bind_with_retry(address, "load balancer connections (--loadBalancers or --lbPort)", bind).await;
     serve(listeners, &servers, vips.is_some())?;
     tracing::info!(port, event = "balancer_listening", "load balancer listening");
+
     if let Some(vips) = vips {
         let _table = filter_by_original_port(port, own).await;
-        redirect(port, own, vips, served).await;
+        redirect(port, own, vips, announcer).await;
     }
     std::future::pending().await
 }
@@ -167,19 +176,42 @@ async fn filter_by_original_port(port: u16, internal: u16) -> Option<Firewall> {
     table
 }
 
+/// Tracks which VIPs of the control plane are bound, without visiting the addresses that have not changed.
+#[derive(Default)]
+struct BoundVips {
+    configured: Arc<Vec<IpAddr>>,
+    lookup: BTreeSet<IpAddr>,
+    /// All bound addresses at the last update, including those of Services.
+    seen: Set<Vip>,
+    bound: Set<IpAddr>,
+}
+
+impl BoundVips {
+    fn update(&mut self, configured: Arc<Vec<IpAddr>>, all_bound: &Set<Vip>) -> Set<IpAddr> {
+        if !Arc::ptr_eq(&configured, &self.configured) {
+            *self = Self { lookup: configured.iter().copied().collect(), configured, ..Self::default() };
+        }
+        for vip in all_bound.changed_keys(&self.seen) {
+            if self.lookup.contains(&vip.address()) {
+                self.bound.put(vip.address(), all_bound.contains(vip));
+            }
+        }
+        self.seen = all_bound.clone();
+        self.bound.clone()
+    }
+}
+
 /// Keeps the redirect rules in sync with the VIPs that are bound on this node.
-async fn redirect(from: u16, to: u16, mut vips: Vips, mut served: watch::Receiver<AnnouncerState>) {
+async fn redirect(from: u16, to: u16, mut vips: Vips, mut announcer: publish::Receiver<AnnouncerState>) {
     let mut firewall = None;
-    let mut redirected = BTreeSet::new();
+    let mut own = BoundVips::default();
+    let mut redirected = Set::new();
     let mut reported = LogThrottle::default();
     loop {
-        let own = vips.borrow_and_update().clone();
-        let all_bound = served.borrow_and_update().bound.clone();
-        let bound: BTreeSet<IpAddr> =
-            all_bound.iter().map(|vip| vip.address()).filter(|vip| own.contains(vip)).collect();
+        let bound = own.update(vips.get_and_update(), &announcer.get_and_update().bound);
         let mut succeeded = true;
         if bound != redirected {
-            let addresses = bound.clone();
+            let addresses: BTreeSet<IpAddr> = bound.iter().copied().collect();
             let (table, result) = Firewall::change(firewall, move |table| table.redirect(&addresses, from, to)).await;
             firewall = table;
             match result {
@@ -196,10 +228,29 @@ async fn redirect(from: u16, to: u16, mut vips: Vips, mut served: watch::Receive
                 }
             }
         }
+
         tokio::select! {
-            changed = served.changed() => if changed.is_err() { return },
+            changed = announcer.changed() => if changed.is_err() { return },
             changed = vips.changed() => if changed.is_err() { return },
             () = sleep(RETRY_INTERVAL), if !succeeded => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_bound_vips_of_the_control_plane_are_redirected() {
+        let [first, second, service] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
+        let configured = Arc::new(vec![first, second]);
+        let mut own = BoundVips::default();
+        let mut bound = Set::from([Vip::new(first), Vip::new(service)]);
+        assert_eq!(own.update(configured.clone(), &bound), [first].into());
+        bound.insert(Vip::new(second));
+        bound.remove(&Vip::new(first));
+        assert_eq!(own.update(configured, &bound), [second].into());
+        assert_eq!(own.update(Arc::new(vec![first, service]), &bound), [service].into());
     }
 }

@@ -3,10 +3,10 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 
 use super::*;
 use crate::base::clock::now;
+use crate::base::publish;
 use crate::ownership::health::HealthState;
 
 const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -15,8 +15,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Starts a load balancer with one backend, and returns its address and backend list.
 async fn balancer(server: &TcpListener, protocol: ProbeProtocol) -> (SocketAddr, Arc<Backends>) {
     let servers = Arc::new(Backends::default());
-    let wanted = watch::channel(vec![server.local_addr().unwrap().to_string()]).1;
-    tokio::spawn(follow(servers.clone(), wanted, protocol, watch::channel(Vec::new()).1));
+    let wanted = publish::constant(vec![server.local_addr().unwrap().to_string()]);
+    tokio::spawn(follow(servers.clone(), wanted, protocol, publish::constant(Vec::new())));
     wait_until("the server is known", || !servers.all().is_empty()).await;
     let (port, listeners) = listen(LOOPBACK).unwrap();
     serve(listeners, &servers, false).unwrap();
@@ -84,14 +84,14 @@ async fn an_unresponsive_backend_keeps_only_active_connections() {
 async fn a_web_server_may_be_slow() {
     let server = TcpListener::bind(LOOPBACK).await.unwrap();
     let (_, servers) = balancer(&server, ProbeProtocol::Http).await;
-    let requests = watch::Sender::new(0);
+    let requests = publish::Sender::new(0);
     let mut accepted = requests.subscribe();
     tokio::spawn(async move {
         let (mut stream, _) = server.accept().await.unwrap();
         while stream.read(&mut [0; 1000]).await.unwrap() > 0 {
             sleep(Duration::from_secs(1)).await;
             stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
-            requests.send_modify(|requests| *requests += 1);
+            requests.update(|requests| *requests += 1);
         }
     });
     assert!(timeout(TIMEOUT, accepted.wait_for(|requests| *requests == 3)).await.is_ok());

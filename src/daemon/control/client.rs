@@ -110,9 +110,11 @@ fn exchange(path: &Path, request: &Request) -> io::Result<Vec<u8>> {
     socket.set_write_timeout(Some(REQUEST_TIMEOUT))?;
     socket.connect(&SockAddr::unix(location::find(path))?)?;
     let mut stream = UnixStream::from(socket);
+
     let mut line = serde_json::to_vec(request)?;
     line.push(b'\n');
     stream.write_all(&line)?;
+
     let mut response = Vec::new();
     stream.take(MAX_RESPONSE_BYTES as u64).read_to_end(&mut response)?;
     Ok(response)

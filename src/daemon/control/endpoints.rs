@@ -14,7 +14,6 @@ use crate::base::time::Instant;
 use crate::daemon::control::{ControlServer, Controllable};
 use crate::daemon::http::{self as web, Alive, Page, Pages, TEXT};
 use crate::daemon::shutdown::SignalStream;
-use crate::daemon::status::document::NodeStatus;
 use crate::daemon::status::{metrics, page, table};
 use crate::settings::Config;
 
@@ -22,17 +21,10 @@ use crate::settings::Config;
 const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// A page renderer.
-type Render = fn(&NodeStatus) -> Page;
+type Render = fn(&dyn Controllable) -> Page;
 
 /// All pages, by path.
-const PAGES: [(&str, Render); 4] = [
-    ("/", |status| Page::new("text/html; charset=utf-8", page::render(status))),
-    ("/metrics", |status| Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render(status))),
-    ("/status", |status| {
-        Page::new("application/json", escape_json(&serde_json::to_string_pretty(status).unwrap_or_default()))
-    }),
-    ("/readyz", ready),
-];
+const PAGES: [(&str, Render); 4] = [("/", html), ("/metrics", prometheus), ("/status", json), ("/readyz", ready)];
 
 /// Serves the status over HTTP, on the control socket and on SIGUSR1. Never returns.
 pub(crate) fn serve_endpoints<N: Controllable>(
@@ -97,17 +89,30 @@ impl<N: Controllable> Pages for PageCache<N> {
             if let Some((_, page)) = rendered.get(path).filter(|(at, _)| now < *at + CACHE_TTL) {
                 return page.clone();
             }
-            let page = render(&self.node.status());
+            let page = render(&*self.node);
             rendered.insert(path, (now, page.clone()));
             page
         }))
     }
 }
 
+fn html(node: &dyn Controllable) -> Page {
+    Page::new("text/html; charset=utf-8", page::render(&node.status()))
+}
+
+fn prometheus(node: &dyn Controllable) -> Page {
+    Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render(&node.status()))
+}
+
+fn json(node: &dyn Controllable) -> Page {
+    let document = serde_json::to_string_pretty(&node.status()).unwrap_or_default();
+    Page::new("application/json", escape_json(&document))
+}
+
 /// As `vipcast status --ready`.
-fn ready(status: &NodeStatus) -> Page {
-    if status.is_ready() {
-        return Page::new(TEXT, "OK\n");
+fn ready(node: &dyn Controllable) -> Page {
+    match node.unready_reason() {
+        None => Page::new(TEXT, "OK\n"),
+        Some(reason) => Page { status: StatusCode::SERVICE_UNAVAILABLE, ..Page::new(TEXT, escape(&reason) + "\n") },
     }
-    Page { status: StatusCode::SERVICE_UNAVAILABLE, ..Page::new(TEXT, escape(&status.unready_message()) + "\n") }
 }

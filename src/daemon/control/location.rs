@@ -15,7 +15,8 @@ use rustix::process::geteuid;
 /// The socket that a client should connect to: the configured one, unless only its fallback exists.
 pub(crate) fn find(configured: &Path) -> PathBuf {
     let fallback = fallback(configured);
-    if !configured.exists() && is_private(&directory()) && fallback.exists() { fallback } else { configured.to_owned() }
+    let uses_fallback = !configured.exists() && is_private(&directory()) && fallback.exists();
+    if uses_fallback { fallback } else { configured.to_owned() }
 }
 
 /// Creates the fallback directory and returns the path to bind.
@@ -41,8 +42,10 @@ fn fallback(configured: &Path) -> PathBuf {
 }
 
 fn is_private(directory: &Path) -> bool {
-    fs::symlink_metadata(directory)
-        .is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o077 == 0)
+    let Ok(metadata) = fs::symlink_metadata(directory) else { return false };
+    let is_own = metadata.uid() == geteuid().as_raw();
+    let is_closed_to_others = metadata.mode() & 0o077 == 0;
+    metadata.is_dir() && is_own && is_closed_to_others
 }
 
 #[cfg(test)]

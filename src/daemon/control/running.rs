@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use tokio::sync::watch;
-
 use super::{CommandError, Controllable};
-use crate::base::publish::get;
+use crate::base::publish;
 use crate::base::time::{Instant, Until};
-use crate::base::vip::{Facts, Mandate};
+use crate::base::vip::Grant;
 use crate::daemon::status::document::NodeStatus;
 use crate::daemon::status::failover::Failover;
 use crate::daemon::status::features::{Hooks, Priority};
@@ -15,49 +13,45 @@ use crate::daemon::status::history::EventLog;
 use crate::daemon::status::report::{Report, moment};
 use crate::daemon::status::service_features::ServiceFeatures;
 use crate::daemon::status::snapshot::{Snapshot, Sources};
-use crate::host::net;
+use crate::daemon::status::timestamps::Moment;
+use crate::host::net::FailureCount;
 use crate::ownership::drain::DrainControl;
 use crate::protocols::bgp::{PeerKey, SpeakerConfig, SpeakerHandle};
-use crate::settings::Features;
+use crate::settings::Config;
 
 /// Implements the control requests of a running node.
 #[derive(Debug)]
 pub(crate) struct RunningNode {
-    pub(crate) node: String,
     pub(crate) started: Instant,
     pub(crate) sources: Sources,
-    pub(crate) log: watch::Receiver<EventLog>,
+    pub(crate) log: publish::Receiver<EventLog>,
     pub(crate) speaker: SpeakerHandle,
     pub(crate) switch: DrainControl,
-    pub(crate) features: Features,
-    /// The ConfigMap with the address pools, as `NAMESPACE/NAME`.
-    pub(crate) pool: Option<String>,
+    pub(crate) netlink_failures: FailureCount,
+    /// The configuration at startup.
+    pub(crate) config: Config,
 }
 
 impl Controllable for RunningNode {
     fn status(&self) -> NodeStatus {
         let snapshot = self.sources.snapshot();
-        let log = get(&self.log);
-        let descriptions = descriptions(&get(&self.speaker.config()));
         let moment = moment();
-        let report = Report {
-            node: &self.node,
-            started: self.started,
-            snapshot: &snapshot,
-            log: &log,
-            descriptions: &descriptions,
-            netlink_failures: net::failures(),
-            moment,
-        };
         NodeStatus {
             failover: self.failover(&snapshot),
-            priority: Priority::new(self.features.priority, &snapshot.elections, moment.now),
+            priority: Priority::new(self.config.priority, &snapshot.elections, moment.now),
             hooks: self.hooks(),
-            pool: self.pool.clone(),
-            standby: standby(&snapshot.facts),
-            service_features: ServiceFeatures::new(&get(&self.sources.effects)),
-            ..report.document()
+            pool: self.pool(),
+            metallb_namespace: self.config.metallb_namespace.clone(),
+            standby: standby(&snapshot),
+            service_features: ServiceFeatures::new(&self.sources.effects.get()),
+            ..self.report(&snapshot, moment, |report| report.document())
         }
+    }
+
+    /// The kubelet probes every few seconds, so this visits no VIP or Service.
+    fn unready_reason(&self) -> Option<String> {
+        let health = self.report(&self.sources.snapshot(), moment(), |report| report.health());
+        NodeStatus { node: self.config.node_name.clone(), health, ..NodeStatus::default() }.unready_reason()
     }
 
     fn drain(&self, persistent: bool) -> Result<(), CommandError> {
@@ -72,26 +66,51 @@ impl Controllable for RunningNode {
 }
 
 impl RunningNode {
+    /// Collects the inputs of a report, and lets `render` build the part that is needed.
+    fn report<T>(&self, snapshot: &Snapshot, moment: Moment, render: fn(Report<'_>) -> T) -> T {
+        render(Report {
+            node: &self.config.node_name,
+            started: self.started,
+            snapshot,
+            log: &self.log.get(),
+            descriptions: &descriptions(&self.speaker.config().get()),
+            netlink_failures: self.netlink_failures.get(),
+            has_only_routed_peers: self.config.metallb_namespace.is_some() && !self.config.bgp.is_on,
+            moment,
+        })
+    }
+
     fn failover(&self, snapshot: &Snapshot) -> Option<Failover> {
         if !snapshot.elections.is_enabled {
             return None;
         }
-        let evidence = get(&self.sources.node_state.liveness.evidence);
-        let heartbeats = self.features.heartbeat_interval.is_some();
+        let evidence = self.sources.evidence.get();
+        let heartbeats = self.config.heartbeat_interval.is_some();
         Some(Failover::new(&snapshot.failover, &evidence, heartbeats))
     }
 
+    /// The ConfigMap with the address pools, as `NAMESPACE/NAME`.
+    fn pool(&self) -> Option<String> {
+        let pool = self.config.services.as_ref()?.pool.as_ref()?;
+        Some(format!("{}/{}", pool.namespace, pool.name))
+    }
+
     fn hooks(&self) -> Option<Hooks> {
-        let settings = self.features.hooks.as_ref()?;
-        let progress = get(self.sources.hooks.as_ref()?);
+        let settings = self.config.hooks.as_ref()?;
+        let progress = self.sources.hooks.as_ref()?.get();
         Some(Hooks::new(settings, &progress))
     }
 }
 
-/// The VIPs whose mandate has a deadline but no term.
-fn standby(facts: &Facts) -> Vec<String> {
-    let is_standby = |nodes| matches!(facts.mandate(nodes), Mandate::Speak { term: None, until: Until::At(_), .. });
-    facts.claims.iter().filter(|claim| is_standby(&claim.nodes)).map(|claim| claim.vip.address().to_string()).collect()
+/// The VIPs whose grant has a deadline but no term.
+fn standby(snapshot: &Snapshot) -> Vec<String> {
+    let mut addresses = Vec::new();
+    for claim in snapshot.claims() {
+        if let Grant::Advertise { term: None, until: Until::At(_), .. } = snapshot.facts.grant(&claim.nodes) {
+            addresses.push(claim.vip.address().to_string());
+        }
+    }
+    addresses
 }
 
 /// The configured peer descriptions.

@@ -39,6 +39,11 @@ pub(crate) trait Controllable: Send + Sync + 'static {
     /// The node's current status.
     fn status(&self) -> NodeStatus;
 
+    /// Why the node is not ready, or `None` if it is.
+    fn unready_reason(&self) -> Option<String> {
+        self.status().unready_reason()
+    }
+
     /// Drains the node. A persistent drain survives a restart. May block.
     fn drain(&self, persistent: bool) -> Result<(), CommandError>;
 
@@ -111,9 +116,7 @@ impl<N: Controllable> ControlServer<N> {
     pub(crate) async fn run(self) {
         let mut last_error = None;
         loop {
-            match BoundSocket::with_fallback(&self.path)
-                .and_then(|bound| bound.listen().map(|listener| (bound, listener)))
-            {
+            match self.open() {
                 Ok((bound, listener)) => {
                     last_error = None;
                     tracing::info!(path = %bound.path.display(), event = "control_socket_open", "listening on the control socket");
@@ -130,6 +133,12 @@ impl<N: Controllable> ControlServer<N> {
                 }
             }
         }
+    }
+
+    fn open(&self) -> Result<(BoundSocket, UnixListener), Error> {
+        let bound = BoundSocket::with_fallback(&self.path)?;
+        let listener = bound.listen()?;
+        Ok((bound, listener))
     }
 
     /// Serves until the socket file is removed or replaced.
@@ -239,33 +248,29 @@ impl BoundSocket {
     /// Binds to a temporary path, restricts access to the owner, and renames the file. Other users can never connect,
     /// and a stale socket is replaced.
     fn new(path: &Path) -> Result<Self, Error> {
-        let error = |what: &'static str| {
-            move |why: io::Error| match why.kind() {
-                ErrorKind::ReadOnlyFilesystem => Error::ReadOnly(path.to_owned()),
-                _ => Error::Io { what, path: path.to_owned(), why: why.to_string() },
-            }
-        };
         if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
-            let rendered = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-            rendered.map_err(error("failed to create the directory of"))?;
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+            created.map_err(|error| setup_error("failed to create the directory of", path, &error))?;
         }
         check_path(path)?;
+
         let temporary = path.with_extension(format!("{}.new", std::process::id()));
         // An earlier process with the same PID may have left this file.
         let _ = fs::remove_file(&temporary);
-        let bind = || {
-            let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)?;
-            socket.bind(&SockAddr::unix(&temporary)?)?;
-            fs::set_permissions(&temporary, Permissions::from_mode(0o600))?;
-            let file = fs::metadata(&temporary)?;
-            socket.listen(BACKLOG)?;
-            fs::rename(&temporary, path)?;
-            Ok(Self { path: path.to_owned(), socket, identity: (file.dev(), file.ino()) })
-        };
-        bind().map_err(|why| {
+        Self::bind_and_rename(&temporary, path).map_err(|error| {
             let _ = fs::remove_file(&temporary);
-            error("failed to bind")(why)
+            setup_error("failed to bind", path, &error)
         })
+    }
+
+    fn bind_and_rename(temporary: &Path, path: &Path) -> io::Result<Self> {
+        let socket = unix_socket()?;
+        socket.bind(&SockAddr::unix(temporary)?)?;
+        fs::set_permissions(temporary, Permissions::from_mode(0o600))?;
+        let file = fs::metadata(temporary)?;
+        socket.listen(BACKLOG)?;
+        fs::rename(temporary, path)?;
+        Ok(Self { path: path.to_owned(), socket, identity: (file.dev(), file.ino()) })
     }
 
     fn listen(&self) -> Result<UnixListener, Error> {
@@ -299,16 +304,28 @@ fn check_path(path: &Path) -> Result<(), Error> {
     if !file.file_type().is_socket() {
         return Err(Error::NotASocket(path.to_owned()));
     }
-    let connect = || {
-        let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)?;
-        socket.connect(&SockAddr::unix(path)?)
-    };
-    match connect() {
+
+    match try_connect(path) {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
         Ok(()) => Err(Error::InUse(path.to_owned())),
         // A full backlog means that a process is listening.
         Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::InUse(path.to_owned())),
         Err(error) => Err(Error::Io { what: "failed to probe", path: path.to_owned(), why: error.to_string() }),
+    }
+}
+
+fn try_connect(path: &Path) -> io::Result<()> {
+    unix_socket()?.connect(&SockAddr::unix(path)?)
+}
+
+fn unix_socket() -> io::Result<Socket> {
+    Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)
+}
+
+fn setup_error(what: &'static str, path: &Path, error: &io::Error) -> Error {
+    match error.kind() {
+        ErrorKind::ReadOnlyFilesystem => Error::ReadOnly(path.to_owned()),
+        _ => Error::Io { what, path: path.to_owned(), why: error.to_string() },
     }
 }
 

@@ -1,9 +1,7 @@
 //! Serves control requests while the node waits for its configuration.
 
-use tokio::sync::watch;
-
 use crate::base::clock::now;
-use crate::base::publish::get;
+use crate::base::publish;
 use crate::base::time::Instant;
 use crate::daemon::control::{CommandError, Controllable};
 use crate::daemon::status::document::{Configuration, HealthReport, Mode, NodeStatus, Since, VERSION, Vip};
@@ -19,11 +17,11 @@ pub(crate) struct WaitingNode {
     mode: Mode,
     vips: Vec<String>,
     /// What it waits for.
-    missing: watch::Receiver<String>,
+    missing: publish::Receiver<String>,
 }
 
 impl WaitingNode {
-    pub(crate) fn new(config: &Config, missing: watch::Receiver<String>) -> Self {
+    pub(crate) fn new(config: &Config, missing: publish::Receiver<String>) -> Self {
         Self {
             node: config.node_name.clone(),
             started: now(),
@@ -34,7 +32,7 @@ impl WaitingNode {
     }
 
     fn not_started(&self, command: &'static str) -> CommandError {
-        CommandError::NotStarted { command, reason: get(&self.missing) }
+        CommandError::NotStarted { command, reason: self.missing.get().to_string() }
     }
 }
 
@@ -42,12 +40,12 @@ impl Controllable for WaitingNode {
     fn status(&self) -> NodeStatus {
         let moment = moment();
         let since = Since::new(self.started, &moment);
-        let vip = |address: &String| Vip {
+        let vips = self.vips.iter().map(|address| Vip {
             address: address.clone(),
             why_not: Some("this node is waiting to start".to_owned()),
             ..Vip::default()
-        };
-        let reason = Some(get(&self.missing));
+        });
+        let reason = Some(self.missing.get().to_string());
         NodeStatus {
             version: VERSION,
             vipcast: env!("CARGO_PKG_VERSION").to_owned(),
@@ -56,7 +54,7 @@ impl Controllable for WaitingNode {
             started: since.clone(),
             mode: self.mode,
             configuration: Configuration { since: since.clone(), ..Configuration::default() },
-            vips: self.vips.iter().map(vip).collect(),
+            vips: vips.collect(),
             health: HealthReport { state: "waiting".to_owned(), since, reason, last_error: None },
             ..NodeStatus::default()
         }

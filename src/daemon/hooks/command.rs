@@ -46,21 +46,11 @@ pub(super) fn inspect(Program { path, .. }: &Program) -> Result<(), ProgramError
 
 /// Runs the command to its end. When the future completes or is dropped, its whole process group is killed.
 pub(super) async fn run(program: &Program, call: &Call, node: &str) -> Result<(), Failure> {
-    let mut command = Command::new(&program.path);
-    command.args(program.arguments.iter().map(|argument| argument.expand(|placeholder| call.value(placeholder, node))));
-    // The rest of the environment is inherited, because provider tools read their tokens from it.
-    for name in OPTIONS.iter().filter(|spec| spec.kind.is_secret()).flat_map(|spec| spec.variables) {
-        command.env_remove(name);
-    }
-    command.envs(
-        Placeholder::ALL.map(|placeholder| {
-            (format!("VIPCAST_{}", placeholder.name().to_uppercase()), call.value(placeholder, node))
-        }),
-    );
-
+    let command = build_command(program, call, node);
     let copy = program.clone();
-    let spawn = move || Group::spawn(command).map_err(|error| spawn_error(&copy, error));
-    let spawned = tokio::task::spawn_blocking(spawn).await.map_err(Failure::new)?;
+    let spawning =
+        tokio::task::spawn_blocking(move || Group::spawn(command).map_err(|error| spawn_error(&copy, error)));
+    let spawned = spawning.await.map_err(Failure::new)?;
     let (mut group, pipe) = spawned.map_err(Failure::new)?;
 
     let mut output = Vec::new();
@@ -73,12 +63,32 @@ pub(super) async fn run(program: &Program, call: &Call, node: &str) -> Result<()
         match status {
             Some(status) if status.success() => return Ok(()),
             Some(status) => {
-                let secrets: Vec<String> = program.arguments.iter().flat_map(|it| secret_parts(it.expose())).collect();
+                let arguments = program.arguments.iter().map(|argument| argument.expose());
+                let secrets: Vec<String> = arguments.flat_map(secret_parts).collect();
                 return Err(Failure::with_output(status.to_string(), &output, &secrets));
             }
             None => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
+}
+
+/// Passes the call's values as arguments and as `VIPCAST_*` variables.
+fn build_command(program: &Program, call: &Call, node: &str) -> Command {
+    let mut command = Command::new(&program.path);
+    for argument in &program.arguments {
+        command.arg(argument.expand(|placeholder| call.value(placeholder, node)));
+    }
+
+    // The rest of the environment is inherited, because provider tools read their tokens from it.
+    let secret_options = OPTIONS.iter().filter(|spec| spec.kind.is_secret());
+    for name in secret_options.flat_map(|spec| spec.variables) {
+        command.env_remove(name);
+    }
+    for placeholder in Placeholder::ALL {
+        let name = format!("VIPCAST_{}", placeholder.name().to_uppercase());
+        command.env(name, call.value(placeholder, node));
+    }
+    command
 }
 
 fn spawn_error(program: &Program, source: io::Error) -> ProgramError {

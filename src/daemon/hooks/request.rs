@@ -75,7 +75,9 @@ fn header(line: &str) -> Option<(HeaderName, HeaderValue)> {
         return None;
     }
     let (name, value) = line.split_once(':')?;
-    Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
+    let name = name.trim().parse().ok()?;
+    let value = value.trim().parse().ok()?;
+    Some((name, value))
 }
 
 /// Succeeds on a 2xx response.
@@ -103,21 +105,7 @@ pub(super) async fn send(hooks: &Hooks, http: &HttpCall, call: &Call, node: &str
 fn request(http: &HttpCall, mut headers: HeaderMap, call: &Call, node: &str) -> http::Result<Request<Vec<u8>>> {
     let target =
         http.url.target.expand(|placeholder| utf8_percent_encode(&call.value(placeholder, node), ENCODED).to_string());
-    let in_json = |placeholder| {
-        let quoted = Value::from(call.value(placeholder, node)).to_string();
-        quoted.get(1..quoted.len() - 1).unwrap_or_default().to_owned()
-    };
-    let body = match &http.body {
-        Some(body) => body.expand(in_json),
-        None if matches!(http.method, "GET" | "DELETE") => String::new(),
-        None => {
-            let event = call.event.name();
-            let vip = call.vip.address();
-            let term = call.ownership.term.unwrap_or_default();
-            json!({"event": event, "vip": vip, "node": node, "term": term, "services": call.ownership.services})
-                .to_string()
-        }
-    };
+    let body = body(http, call, node);
     if !body.is_empty() {
         headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
     }
@@ -130,6 +118,26 @@ fn request(http: &HttpCall, mut headers: HeaderMap, call: &Call, node: &str) -> 
     Ok(request)
 }
 
+/// The configured body, or else a JSON description of the event if the method takes a body.
+fn body(http: &HttpCall, call: &Call, node: &str) -> String {
+    if let Some(template) = &http.body {
+        return template.expand(|placeholder| escape_json_string(call.value(placeholder, node)));
+    }
+    if matches!(http.method, "GET" | "DELETE") {
+        return String::new();
+    }
+    let event = call.event.name();
+    let vip = call.vip.address();
+    let term = call.ownership.term.unwrap_or_default();
+    json!({"event": event, "vip": vip, "node": node, "term": term, "services": call.ownership.services}).to_string()
+}
+
+/// Escapes text for use between the quotes of a JSON string.
+fn escape_json_string(text: String) -> String {
+    let quoted = Value::from(text).to_string();
+    quoted.get(1..quoted.len() - 1).unwrap_or_default().to_owned()
+}
+
 /// The user name and password in the URL.
 fn login(http: &HttpCall) -> Option<(String, String)> {
     let text = http.url.login.as_ref()?.expose();
@@ -140,10 +148,20 @@ fn login(http: &HttpCall) -> Option<(String, String)> {
 
 /// What must not reach the log if the server echoes it.
 fn secrets(http: &HttpCall, headers: &HeaderMap) -> Vec<String> {
-    let values = headers.iter().filter(|(name, _)| **name != CONTENT_TYPE).filter_map(|(_, it)| it.to_str().ok());
-    let templates = [Some(&http.url.target), http.body.as_ref()].into_iter().flatten().map(|it| it.expose());
-    let parts = values.chain(templates).flat_map(secret_parts);
-    parts.chain(login(http).into_iter().flat_map(|(user, password)| [user, password])).collect()
+    let mut secrets = Vec::new();
+    for (name, value) in headers {
+        if name != CONTENT_TYPE {
+            secrets.extend(secret_parts(value.to_str().unwrap_or_default()));
+        }
+    }
+    secrets.extend(secret_parts(http.url.target.expose()));
+    if let Some(body) = &http.body {
+        secrets.extend(secret_parts(body.expose()));
+    }
+    if let Some((user, password)) = login(http) {
+        secrets.extend([user, password]);
+    }
+    secrets
 }
 
 #[cfg(test)]

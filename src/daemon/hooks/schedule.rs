@@ -4,16 +4,21 @@
 //! lost, because a late attempt would take a floating IP from its new owner.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
+use std::ops::Bound;
 use std::time::Duration;
 
-use crate::base::time::{Instant, Until};
-use crate::base::vip::{DesiredVip, Facts, Owner, Vip, desired};
+use crate::base::keyed::Map;
+use crate::base::time::Instant;
+use crate::base::vip::Vip;
 use crate::settings::hooks::{Hook, Hooks, Placeholder};
 
 /// The number of hooks for Service addresses that run at a time. Those for the control plane never wait for them.
 const MAX_RUNNING: usize = 4;
 const FIRST_DELAY: Duration = Duration::from_secs(1);
 const MAX_DELAY: Duration = Duration::from_secs(30);
+/// The VIP that sorts after all others.
+const LAST_VIP: Vip = Vip::new(IpAddr::V6(Ipv6Addr::from_bits(u128::MAX)));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Event {
@@ -76,35 +81,6 @@ pub(super) struct Ownership {
     pub(super) services: Vec<String>,
 }
 
-/// The VIPs with hooks that this node owns and has bound, and when that changes without new facts. Standby routes and
-/// the local binding during bootstrap are not ownership.
-pub(super) fn owned(
-    facts: &Facts,
-    bound: &BTreeSet<Vip>,
-    hooks: &Hooks,
-    now: Instant,
-) -> (BTreeMap<Vip, Ownership>, Option<Instant>) {
-    let (wanted, next) = desired(facts, now);
-    let mut owned = BTreeMap::new();
-    for (vip, wish) in wanted {
-        let DesiredVip::Announce(announcement) = &wish else { continue };
-        // A standby has a deadline but no term.
-        let is_owner = announcement.term.is_some() || announcement.until == Until::Forever;
-        let is_serving = bound.contains(&vip) || !wish.is_bound();
-        if is_owner && is_serving && hooks.covers(vip.address()) {
-            owned.insert(vip, Ownership { term: announcement.term, services: Vec::new() });
-        }
-    }
-    for claim in &facts.claims {
-        if let Owner::Service(name) = &claim.owner
-            && let Some(ownership) = owned.get_mut(&claim.vip)
-        {
-            ownership.services.push(name.to_string());
-        }
-    }
-    (owned, next)
-}
-
 /// One run of a hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Call {
@@ -140,7 +116,7 @@ pub(crate) struct Progress {
     /// The number of hooks that are running or waiting.
     pub(crate) pending: usize,
     /// The hooks whose last attempt failed, except loss hooks without a retry left.
-    pub(crate) failing: Vec<Failing>,
+    pub(crate) failing: Map<Vip, Failing>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,7 +137,7 @@ enum Phase {
 }
 
 /// The latest change of a VIP.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Change {
     call: Call,
     phase: Phase,
@@ -169,74 +145,98 @@ struct Change {
     reason: Option<String>,
 }
 
-#[derive(Debug)]
+impl Change {
+    fn failing(&self) -> Option<Failing> {
+        let reason = self.reason.clone()?;
+        let will_retry = self.phase != Phase::Finished;
+        Some(Failing { vip: self.call.vip, event: self.call.event, attempts: self.failures, reason, will_retry })
+    }
+}
+
+/// Waiting hooks by the time at which they are due.
+type Queue = BTreeSet<(Instant, Vip)>;
+
+#[derive(Debug, Default)]
 pub(super) struct Schedule {
     /// The events that have a hook.
     events: Vec<Event>,
     retries: u32,
-    changes: BTreeMap<Vip, Change>,
+    /// The owned VIPs at the last update.
+    owned: Map<Vip, Ownership>,
     /// The attempts in progress, which may belong to an earlier change.
     running: BTreeMap<Vip, Event>,
     attempts: BTreeMap<(Event, Outcome), u64>,
+    /// Edited only by [`Self::insert`] and [`Self::remove`], which keep the fields below in step.
+    changes: BTreeMap<Vip, Change>,
+    control_plane_queue: Queue,
+    services_queue: Queue,
+    /// The number of changes whose hook is waiting or running.
+    pending: usize,
+    failing: Map<Vip, Failing>,
 }
 
 impl Schedule {
     pub(super) fn new(hooks: &Hooks) -> Self {
         let events = Event::ALL.into_iter().filter(|event| event.hook(hooks).is_some()).collect();
-        Self {
-            events,
-            retries: hooks.retries,
-            changes: BTreeMap::new(),
-            running: BTreeMap::new(),
-            attempts: BTreeMap::new(),
-        }
+        Self { events, retries: hooks.retries, ..Self::default() }
     }
 
-    /// Applies the currently owned VIPs. A new term is a new gain, because another node may have had the VIP meanwhile.
-    pub(super) fn update(&mut self, now: Instant, owned: BTreeMap<Vip, Ownership>) -> Vec<Action> {
-        let calls = self.changes.values().map(|change| &change.call);
-        let lost = calls.filter(|call| call.event == Event::Gain && !owned.contains_key(&call.vip));
-        let mut new: Vec<Call> = lost.map(|call| Call { event: Event::Loss, ..call.clone() }).collect();
-        for (vip, ownership) in owned {
-            match self.changes.get_mut(&vip).map(|change| &mut change.call) {
-                Some(call) if call.event == Event::Gain && call.ownership.term == ownership.term => {
-                    call.ownership = ownership;
+    /// Applies the currently owned VIPs, and starts the hooks that are due.
+    pub(super) fn update(&mut self, now: Instant, owned: Map<Vip, Ownership>) -> Vec<Action> {
+        let earlier = std::mem::replace(&mut self.owned, owned.clone());
+        let mut actions = Vec::new();
+        for difference in owned.changes_since(&earlier) {
+            let vip = *difference.key;
+            let (event, ownership) = match (difference.old, difference.new) {
+                (Some(old), Some(new)) if old.term == new.term => {
+                    self.set_ownership(vip, new.clone());
+                    continue;
                 }
-                Some(_) | None => new.push(Call { event: Event::Gain, vip, ownership }),
+                // A new term is a new gain, because another node may have had the VIP meanwhile.
+                (_, Some(new)) => (Event::Gain, new),
+                (Some(old), None) => (Event::Loss, old),
+                (None, None) => continue,
+            };
+            if self.running.get(&vip) == Some(&Event::Gain) {
+                actions.push(Action::Cancel(vip));
             }
+
+            let call = Call { event, vip, ownership: ownership.clone() };
+            let phase = if self.events.contains(&event) { Phase::Waiting(now) } else { Phase::Finished };
+            self.remove(vip);
+            self.insert(Change { call, phase, failures: 0, reason: None });
         }
-        let mut actions = Vec::new();
-        for call in new {
-            if self.running.get(&call.vip) == Some(&Event::Gain) {
-                actions.push(Action::Cancel(call.vip));
-            }
-            let phase = if self.events.contains(&call.event) { Phase::Waiting(now) } else { Phase::Finished };
-            self.changes.insert(call.vip, Change { call, phase, failures: 0, reason: None });
+
+        for vip in self.startable(&self.control_plane_queue, now, usize::MAX) {
+            actions.extend(self.start(vip));
         }
-        // A finished gain stays, because it is the record that this node owns the VIP.
-        self.changes.retain(|_, change| change.call.event == Event::Gain || change.phase != Phase::Finished);
-        actions.extend(self.start_due(now));
+        let room = MAX_RUNNING.saturating_sub(self.running.len());
+        for vip in self.startable(&self.services_queue, now, room) {
+            actions.extend(self.start(vip));
+        }
         actions
     }
 
-    /// Starts the longest-waiting hooks, so that retries cannot starve first attempts.
-    fn start_due(&mut self, now: Instant) -> Vec<Action> {
-        let due = self.changes.values_mut().filter_map(|change| match change.phase {
-            Phase::Waiting(at) if at <= now => Some((at, change)),
-            Phase::Waiting(_) | Phase::Running | Phase::Finished => None,
-        });
-        let mut due: Vec<_> = due.collect();
-        due.sort_by_key(|(at, _)| *at);
-        let mut actions = Vec::new();
-        for (_, Change { call, phase, .. }) in due {
-            let has_room = call.ownership.services.is_empty() || self.running.len() < MAX_RUNNING;
-            if has_room && !self.running.contains_key(&call.vip) {
-                self.running.insert(call.vip, call.event);
-                *phase = Phase::Running;
-                actions.push(Action::Start(call.clone()));
-            }
+    /// Gives later attempts the current Services of a VIP.
+    fn set_ownership(&mut self, vip: Vip, ownership: Ownership) {
+        if let Some(mut change) = self.remove(vip) {
+            change.call.ownership = ownership;
+            self.insert(change);
         }
-        actions
+    }
+
+    /// The longest-waiting hooks come first, so that retries cannot starve first attempts.
+    fn startable(&self, queue: &Queue, now: Instant, limit: usize) -> Vec<Vip> {
+        let due = queue.iter().take_while(|(at, _)| *at <= now).map(|(_, vip)| *vip);
+        due.filter(|vip| !self.running.contains_key(vip)).take(limit).collect()
+    }
+
+    fn start(&mut self, vip: Vip) -> Option<Action> {
+        let change = self.remove(vip)?;
+        let call = change.call.clone();
+        self.running.insert(vip, call.event);
+        self.insert(Change { phase: Phase::Running, ..change });
+        Some(Action::Start(call))
     }
 
     /// Records the result of an attempt. Returns the event if its last retry has failed.
@@ -250,43 +250,72 @@ impl Schedule {
         *self.attempts.entry((event, outcome)).or_default() += 1;
 
         // In any other phase, a newer change has replaced the one that the attempt was for.
-        let change = self.changes.get_mut(&vip).filter(|change| change.phase == Phase::Running)?;
-        change.phase = Phase::Finished;
-        change.reason = reason;
-        if outcome != Outcome::Failure {
+        if self.changes.get(&vip)?.phase != Phase::Running {
             return None;
         }
 
-        change.failures += 1;
-        if change.failures > self.retries {
-            return Some(event);
+        let mut change = Change { phase: Phase::Finished, reason, ..self.remove(vip)? };
+        let mut abandoned = None;
+        if outcome == Outcome::Failure {
+            change.failures += 1;
+            if change.failures > self.retries {
+                abandoned = Some(event);
+            } else {
+                let delay = FIRST_DELAY * 2_u32.saturating_pow(change.failures - 1);
+                change.phase = Phase::Waiting(now + delay.min(MAX_DELAY));
+            }
         }
-        let delay = FIRST_DELAY * 2_u32.saturating_pow(change.failures - 1);
-        change.phase = Phase::Waiting(now + delay.min(MAX_DELAY));
-        None
+        self.insert(change);
+        abandoned
     }
 
     /// The next retry after `now`. Hooks that are already due start when another one ends.
     pub(super) fn next_retry(&self, now: Instant) -> Option<Instant> {
-        let at = |change: &Change| if let Phase::Waiting(at) = change.phase { Some(at) } else { None };
-        self.changes.values().filter_map(at).filter(|at| now < *at).min()
+        let later = (Bound::Excluded((now, LAST_VIP)), Bound::Unbounded);
+        let queues = [&self.control_plane_queue, &self.services_queue];
+        let first_entries = queues.into_iter().filter_map(|queue| queue.range(later).next());
+        first_entries.map(|(at, _)| *at).min()
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.running.is_empty() && self.changes.values().all(|change| change.phase == Phase::Finished)
+        self.running.is_empty() && self.pending == 0
     }
 
     pub(super) fn progress(&self) -> Progress {
-        let failing = |Change { call, phase, failures, reason }: &Change| {
-            let reason = reason.clone()?;
-            let will_retry = *phase != Phase::Finished;
-            Some(Failing { vip: call.vip, event: call.event, attempts: *failures, reason, will_retry })
-        };
-        Progress {
-            attempts: self.attempts.clone(),
-            pending: self.changes.values().filter(|change| change.phase != Phase::Finished).count(),
-            failing: self.changes.values().filter_map(failing).collect(),
+        Progress { attempts: self.attempts.clone(), pending: self.pending, failing: self.failing.clone() }
+    }
+
+    /// Adds the change of a VIP that has none.
+    fn insert(&mut self, change: Change) {
+        let vip = change.call.vip;
+        match change.phase {
+            // A finished gain stays, because the status shows its failure for as long as this node owns the VIP.
+            Phase::Finished if change.call.event == Event::Loss => return,
+            Phase::Finished => {}
+            Phase::Running => self.pending += 1,
+            Phase::Waiting(at) => {
+                self.pending += 1;
+                self.queue_of(&change.call).insert((at, vip));
+            }
         }
+        self.failing.put(vip, change.failing());
+        self.changes.insert(vip, change);
+    }
+
+    fn remove(&mut self, vip: Vip) -> Option<Change> {
+        let change = self.changes.remove(&vip)?;
+        if let Phase::Waiting(at) = change.phase {
+            self.queue_of(&change.call).remove(&(at, vip));
+        }
+        if change.phase != Phase::Finished {
+            self.pending -= 1;
+        }
+        self.failing.put(vip, None);
+        Some(change)
+    }
+
+    const fn queue_of(&mut self, call: &Call) -> &mut Queue {
+        if call.ownership.services.is_empty() { &mut self.control_plane_queue } else { &mut self.services_queue }
     }
 }
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use secrecy::{ExposeSecret, SecretSlice, SecretString};
-use tokio::sync::watch;
 
 use crate::base::clock::{Timer, now};
+use crate::base::publish;
 use crate::base::tasks::Error;
 use crate::protocols::bgp::{PeerKey, SpeakerHandle};
 use crate::settings::{Config, FilePassword};
@@ -52,9 +52,7 @@ pub(crate) fn read_file(path: &Path) -> Result<SecretSlice<u8>, ReadError> {
 
 fn read_password(path: &Path) -> Result<FilePassword, PasswordError> {
     let content = read_file(path)?;
-    FilePassword::parse(content.expose_secret())
-        .map_err(|error| error.to_string())
-        .map_err(|error| PasswordError::Invalid(error.into()))
+    FilePassword::parse(content.expose_secret()).map_err(|error| PasswordError::Invalid(error.into()))
 }
 
 /// A password file, the peers that use it, and the result of the last read.
@@ -66,7 +64,7 @@ struct PasswordFile {
 
 /// Watches the running configuration's password files and passes changes to the speaker. Invalid content is logged once
 /// and ignored.
-pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: SpeakerHandle) -> Result<(), Error> {
+pub(crate) async fn follow(mut current: publish::Receiver<Config>, speaker: SpeakerHandle) -> Result<(), Error> {
     let mut timer = Timer::new()?;
     let mut files = PasswordFiles::current(&mut current);
     loop {
@@ -81,6 +79,7 @@ pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: Speake
             }
             () = timer.until(next_poll) => {}
         }
+
         // A hung network file system must not block a runtime worker.
         let read = tokio::task::spawn_blocking(move || {
             let changes = files.changes();
@@ -99,8 +98,8 @@ struct PasswordFiles(Vec<PasswordFile>);
 
 impl PasswordFiles {
     /// The files of the running configuration, with the passwords read when it was built.
-    fn current(config: &mut watch::Receiver<Config>) -> Self {
-        let config = config.borrow_and_update().clone();
+    fn current(config: &mut publish::Receiver<Config>) -> Self {
+        let config = config.get_and_update();
         let mut files: BTreeMap<&Path, PasswordFile> = BTreeMap::new();
         for peer in &config.bgp.peers {
             let Some(path) = &peer.password_file else { continue };

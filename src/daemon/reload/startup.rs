@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use crate::base::clock::{now, sleep_until};
+use crate::base::publish;
 use crate::base::time::Instant;
-use crate::daemon::reload::{ConfigLoader, LoadedConfig};
+use crate::daemon::reload::ConfigLoader;
 use crate::integrations::provider::Reported;
 use crate::settings::{Checked, Config, ConfigErrors, Finding};
 
@@ -20,21 +19,18 @@ const MIN_LOG_INTERVAL: Duration = Duration::from_secs(5);
 const WARN_AFTER: Duration = Duration::from_secs(2);
 
 /// Waits until provider data completes the configuration. Publishes what is missing or invalid to `missing`.
-/// `loader` gets the features of the completed configuration.
 pub(crate) async fn complete(
-    loader: &mut ConfigLoader,
-    reported: &mut watch::Receiver<Reported>,
-    missing: &watch::Sender<String>,
+    loader: &ConfigLoader,
+    reported: &mut publish::Receiver<Reported>,
+    missing: &publish::Sender<String>,
 ) -> Config {
     let mut logged = WaitLog::default();
     let warn_from = now() + WARN_AFTER;
     loop {
-        let provided = reported.borrow_and_update().clone();
+        let provided = reported.get_and_update();
         // This reads files and may block.
         match tokio::task::block_in_place(|| attempt(loader, &provided)) {
-            Ok(loaded) => {
-                loader.features = loaded.features();
-                let Checked { config, warnings, .. } = loaded.checked;
+            Ok(Checked { config, warnings, .. }) => {
                 for Finding { subject, text } in warnings {
                     tracing::warn!(option = subject, event = "config_warning", "{text}");
                 }
@@ -45,9 +41,10 @@ pub(crate) async fn complete(
                 if now() >= warn_from && logged.is_due(now(), &reason) {
                     tracing::warn!(event = "startup_waiting", "waiting to start: {reason}");
                 }
-                missing.send_replace(reason);
+                missing.send(reason);
             }
         }
+
         tokio::select! {
             Ok(()) = reported.changed() => {}
             () = sleep_until(now() + POLL_INTERVAL) => {}
@@ -65,13 +62,12 @@ enum Incomplete {
     Errors(Vec<String>),
 }
 
-fn attempt(loader: &ConfigLoader, reported: &Reported) -> Result<LoadedConfig, Incomplete> {
+fn attempt(loader: &ConfigLoader, reported: &Reported) -> Result<Checked, Incomplete> {
     let mut errors = reported.errors();
-    match (loader.read)(&reported.learned) {
+    match loader.load(&reported.learned) {
         // A host name may resolve to no usable VIP.
-        Ok(LoadedConfig { checked: Checked { config, .. }, .. })
-            if config.names.is_some() && config.vips.is_empty() => {}
-        Ok(loaded) if loaded.checked.config.is_complete(&reported.learned) => return Ok(loaded),
+        Ok(Checked { config, .. }) if config.names.is_some() && config.vips.is_empty() => {}
+        Ok(checked) if checked.config.is_complete(&reported.learned) => return Ok(checked),
         Ok(_) => {}
         Err(ConfigErrors(invalid)) => errors.extend(invalid.iter().map(ToString::to_string)),
     }
@@ -105,7 +101,7 @@ mod tests {
 
     use super::*;
     use crate::settings::options::{NODE_PRIORITY, named};
-    use crate::settings::{Command, Features, HostFacts, RawConfig, RuntimeInputs, check};
+    use crate::settings::{Command, HostFacts, RawConfig, RuntimeInputs, check};
 
     /// A source with this node priority, which is unreadable after its first read.
     fn readable_once(priority: &str) -> ConfigLoader {
@@ -122,27 +118,26 @@ mod tests {
         let options = RawConfig::new(flags, Vec::new());
         let checked = check(&options, Command::Manager, &HostFacts::elsewhere(&options)).unwrap();
         let was_read = AtomicBool::new(false);
-        ConfigLoader::from_source(Features::default(), move |_| {
+        ConfigLoader::new(move |_| {
             if was_read.swap(true, Ordering::Relaxed) {
                 return Err(ConfigErrors(vec![Finding { subject: "file".to_owned(), text: "unreadable".to_owned() }]));
             }
-            Ok(LoadedConfig { checked: checked.clone(), options: Some(options.clone()) })
+            Ok(checked.clone())
         })
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_features_come_from_the_same_read_as_the_configuration() {
-        let mut loader = readable_once("200");
-        complete(&mut loader, &mut watch::channel(Reported::default()).1, &watch::Sender::default()).await;
-        assert_eq!(loader.features().priority.value, 200);
+    async fn the_configuration_comes_from_one_read() {
+        let loader = readable_once("200");
+        let config = complete(&loader, &mut publish::channel(Reported::default()).1, &publish::Sender::default()).await;
+        assert_eq!(config.priority.value, 200);
     }
 
     #[test]
-    fn a_reload_reads_once_and_warns_of_changed_features() {
-        let warnings = readable_once("200").load(&RuntimeInputs::default()).unwrap().warnings;
-        let changed = warnings.iter().filter(|warning| warning.text.starts_with("cannot change"));
-        let subjects: Vec<&str> = changed.map(|warning| warning.subject.as_str()).collect();
-        assert!(matches!(subjects[..], [subject] if subject.contains("--nodePriority")), "{warnings:?}");
+    fn a_reload_reads_once_and_a_changed_priority_needs_a_restart() {
+        let load = |priority| readable_once(priority).load(&RuntimeInputs::default()).unwrap().config;
+        let (_, changed) = load("100").apply_reload(load("200"));
+        assert!(matches!(&changed[..], [subject] if subject.contains("--nodePriority")), "{changed:?}");
     }
 
     #[test]

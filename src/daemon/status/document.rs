@@ -45,6 +45,9 @@ pub(crate) struct NodeStatus {
     /// LoadBalancer Services that this node does not serve, or serves only in part. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) services: Vec<Service>,
+    /// The names of the Services that no node serves, or serves in full, as far as this node knows. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) services_down: Vec<String>,
     /// The election; `null` without one.
     pub(crate) leadership: Option<Leadership>,
     /// The elections for other leases, such as per-Service leases. Omitted if empty.
@@ -83,6 +86,9 @@ pub(crate) struct NodeStatus {
     /// The ConfigMap with the address pools, as `NAMESPACE/NAME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pool: Option<String>,
+    /// The namespace of the MetalLB objects from which Services are served.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) metallb_namespace: Option<String>,
     /// The VIPs for which this node advertises standby routes, without owning them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) standby: Vec<String>,
@@ -95,6 +101,12 @@ impl NodeStatus {
     /// Whether the node is ready. A drained node counts as ready, because waiting for it would never end.
     pub(crate) fn is_ready(&self) -> bool {
         matches!(self.health.state.as_str(), "fit" | "unchecked" | "services-only" | "drained")
+    }
+
+    /// Why the node is not ready, or `None` if it is.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn unready_reason(&self) -> Option<String> {
+        (!self.is_ready()).then(|| self.unready_message())
     }
 
     /// A message that explains why the node is not ready.

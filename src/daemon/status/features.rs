@@ -139,7 +139,7 @@ mod summary {
                 status.targets.insert(event.name().to_owned(), hook.to_string());
                 status.attempts.insert(event.name().to_owned(), attempts.into());
             }
-            status.failing.extend(progress.failing.iter().map(|it| FailingHook {
+            status.failing.extend(progress.failing.values().map(|it| FailingHook {
                 address: it.vip.address().to_string(),
                 event: it.event.name().to_owned(),
                 attempts: it.attempts,

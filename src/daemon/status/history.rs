@@ -1,17 +1,16 @@
-//! Derives the events of `vipcast status` from the difference between two snapshots.
+//! Derives the events of `vipcast status` from the difference between two observations.
 
 use std::collections::BTreeMap;
 
-use ipnetwork::IpNetwork;
-use tokio::sync::watch;
-
 use crate::base::clock::{Timer, now};
+use crate::base::keyed::{Change, Set};
+use crate::base::publish;
 use crate::base::tasks::Error;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, NodeHealth, ObjectName, Vip};
 use crate::daemon::status::events::{Event, EventKind, Events};
 use crate::daemon::status::kube_events::EventRecorder;
-use crate::daemon::status::snapshot::{Snapshot, Sources};
+use crate::daemon::status::snapshot::{Observation, Sources};
 use crate::ownership::drain::DrainState;
 use crate::ownership::election::Leadership;
 use crate::ownership::election::groups::ElectionState;
@@ -32,15 +31,22 @@ pub(crate) struct EventLog {
 }
 
 impl EventLog {
-    /// Records the changes between two snapshots. Returns whether they produced an event.
-    fn update(&mut self, at: Instant, before: &Snapshot, after: &Snapshot, events: Vec<(EventKind, String)>) -> bool {
-        for (lease, election) in &after.elections.all {
-            if before.elections.all.get(lease).is_none_or(|before| holder(before) != holder(election)) {
+    /// Records the changes between two observations. Returns whether they produced an event.
+    fn update(
+        &mut self,
+        at: Instant,
+        before: &Observation,
+        after: &Observation,
+        events: Vec<(EventKind, String)>,
+    ) -> bool {
+        for Change { key: lease, old, new } in after.elections.all.changes_since(&before.elections.all) {
+            if new.is_none() {
+                self.leadership_since.remove(lease);
+            } else if old.map(holder) != new.map(holder) {
                 self.leadership_since.insert(lease.clone(), at);
             }
         }
-        self.leadership_since.retain(|lease, _| after.elections.all.contains_key(lease));
-        if before.condition.fitness != after.condition.fitness {
+        if before.condition.health != after.condition.health {
             self.health_since = at;
         }
 
@@ -53,23 +59,23 @@ impl EventLog {
 }
 
 /// Creates an empty log.
-pub(crate) fn channel() -> (watch::Sender<EventLog>, watch::Receiver<EventLog>) {
-    watch::channel(EventLog { events: Events::default(), leadership_since: BTreeMap::new(), health_since: now() })
+pub(crate) fn channel() -> (publish::Sender<EventLog>, publish::Receiver<EventLog>) {
+    publish::channel(EventLog { events: Events::default(), leadership_since: BTreeMap::new(), health_since: now() })
 }
 
 /// Records events until all sources close. `recorder` also publishes them as Kubernetes Events.
 pub(crate) async fn record_events(
     mut sources: Sources,
-    log: watch::Sender<EventLog>,
+    log: publish::Sender<EventLog>,
     mut recorder: Option<EventRecorder>,
 ) -> Result<(), Error> {
-    let mut before = Snapshot::empty(now());
+    let mut before = Observation::default();
     let mut timer = Timer::new()?;
     loop {
-        let after = sources.without_facts();
+        let after = sources.observe();
         let at = now();
         let events = diff(&before, &after);
-        log.send_if_modified(|log| log.update(at, &before, &after, events));
+        log.update_if(|log| log.update(at, &before, &after, events));
         if let Some(recorder) = &mut recorder {
             recorder.record(&before, &after);
         }
@@ -95,11 +101,11 @@ fn holder(election: &ElectionState) -> Holder<'_> {
     }
 }
 
-/// The events between two snapshots, in their typical order.
-fn diff(before: &Snapshot, after: &Snapshot) -> Vec<(EventKind, String)> {
+/// The events between two observations, in their typical order.
+fn diff(before: &Observation, after: &Observation) -> Vec<(EventKind, String)> {
     let mut events = Vec::new();
-    if before.reload.last_event != after.reload.last_event {
-        events.push((EventKind::Configuration, after.reload.last_event.text.clone()));
+    if before.reload != after.reload {
+        events.push((EventKind::Configuration, after.reload.text.clone()));
     }
     if let Some(text) = drains(&before.drains, &after.drains) {
         events.push((EventKind::Drain, text));
@@ -109,7 +115,7 @@ fn diff(before: &Snapshot, after: &Snapshot) -> Vec<(EventKind, String)> {
     }
 
     let unknown = ElectionState::default();
-    for (lease, election) in &after.elections.all {
+    for (lease, election) in after.changed_elections(before) {
         let before = before.elections.all.get(lease).unwrap_or(&unknown);
         // Events of the main lease omit its name.
         let is_main = after.elections.main.as_ref() == Some(lease);
@@ -118,23 +124,22 @@ fn diff(before: &Snapshot, after: &Snapshot) -> Vec<(EventKind, String)> {
         }
     }
 
-    addresses(&mut events, "bound", after.served.bound.difference(&before.served.bound));
-    for (key, peer) in &after.peers {
+    addresses(&mut events, "bound", only_in(&after.announcer.bound, &before.announcer.bound));
+    for (key, peer) in after.peers.iter() {
         peer_events(&mut events, key, before.peers.get(key), peer);
     }
     for key in before.peers.keys().filter(|key| !after.peers.contains_key(key)) {
         events.push((EventKind::Peer, format!("peer {key} removed")));
     }
     events.extend(address_problems(before, after).into_iter().map(|(_, text)| (EventKind::Address, text)));
-    addresses(&mut events, "unbound", before.served.bound.difference(&after.served.bound));
+    addresses(&mut events, "unbound", only_in(&before.announcer.bound, &after.announcer.bound));
     events
 }
 
 /// A message for each VIP whose problem is new or has changed.
-pub(crate) fn address_problems(before: &Snapshot, after: &Snapshot) -> Vec<(Vip, String)> {
-    let remarks = after.served.backend.warnings.iter();
-    let new = remarks.filter(|(vip, remark)| before.served.backend.warnings.get(vip) != Some(remark));
-    new.map(|(vip, remark)| (*vip, format!("{}: {remark}", vip.address()))).collect()
+pub(crate) fn address_problems(before: &Observation, after: &Observation) -> Vec<(Vip, String)> {
+    let changes = after.announcer.backend.warnings.changes_since(&before.announcer.backend.warnings);
+    changes.filter_map(|change| Some((*change.key, format!("{}: {}", change.key.address(), change.new?)))).collect()
 }
 
 fn drains(before: &DrainState, after: &DrainState) -> Option<String> {
@@ -148,14 +153,14 @@ fn drains(before: &DrainState, after: &DrainState) -> Option<String> {
 }
 
 pub(crate) fn health_message(before: &Condition, after: &Condition) -> Option<String> {
-    if before.fitness == after.fitness {
+    if before.health == after.health {
         return None;
     }
     let reason = &after.reason;
-    match after.fitness {
-        NodeHealth::Fit => Some("this node is healthy".to_owned()),
-        NodeHealth::Unheard => Some(format!("this node is degraded and yields to any healthy node: {reason}")),
-        NodeHealth::Unfit => Some(format!("this node is unhealthy: {reason}")),
+    match after.health {
+        NodeHealth::Healthy => Some("this node is healthy".to_owned()),
+        NodeHealth::Disconnected => Some(format!("this node is degraded and yields to any healthy node: {reason}")),
+        NodeHealth::Unhealthy => Some(format!("this node is unhealthy: {reason}")),
         // The first two are initial states, and a drain has its own event.
         NodeHealth::Unknown | NodeHealth::Starting | NodeHealth::Drained => None,
     }
@@ -200,12 +205,17 @@ pub(crate) fn leadership_message(before: &ElectionState, after: &ElectionState) 
     }
 }
 
+/// The VIPs that `one` has and `other` lacks.
+fn only_in<'a>(one: &'a Set<Vip>, other: &'a Set<Vip>) -> impl Iterator<Item = &'a Vip> {
+    one.changed_keys(other).filter(|vip| one.contains(*vip))
+}
+
 fn addresses<'a>(events: &mut Vec<(EventKind, String)>, what: &str, vips: impl Iterator<Item = &'a Vip>) {
     let vips: Vec<String> = vips.map(|vip| vip.address().to_string()).collect();
     events.extend(summarize(&vips).map(|vips| (EventKind::Address, format!("{what} {vips}"))));
 }
 
-/// The messages about one session. It can go down and come up between two snapshots.
+/// The messages about one session. It can go down and come up between two observations.
 pub(crate) struct SessionMessages {
     pub(crate) down: Option<String>,
     pub(crate) up: Option<String>,
@@ -247,8 +257,9 @@ fn peer_events(events: &mut Vec<(EventKind, String)>, key: &PeerKey, before: Opt
 
 /// The routes that `peer` has and `other` lacks.
 fn routes_only_in(peer: &PeerStatus, other: Option<&PeerStatus>) -> Vec<String> {
-    let routes = peer.announced.keys().filter(|route| other.is_none_or(|other| !other.announced.contains_key(*route)));
-    routes.map(IpNetwork::to_string).collect()
+    let Some(other) = other else { return peer.announced.keys().map(ToString::to_string).collect() };
+    let added = peer.announced.changes_since(&other.announced).filter(|change| change.old.is_none());
+    added.map(|change| change.key.to_string()).collect()
 }
 
 /// Lists a few items, or summarizes many. `None` if there are none.
@@ -262,6 +273,7 @@ fn summarize(items: &[String]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::time::Duration;
 
     use super::*;
@@ -286,9 +298,9 @@ mod tests {
         ObjectName::new("kube-system", "lock")
     }
 
-    fn elected(leadership: Leadership, history: History) -> Snapshot {
+    fn elected(leadership: Leadership, history: History) -> Observation {
         let all = [(lease(), ElectionState { leadership, history, ..ElectionState::default() })].into();
-        Snapshot { elections: Elections { is_enabled: true, main: Some(lease()), all }, ..Snapshot::empty(at(0)) }
+        Observation { elections: Elections { is_enabled: true, main: Some(lease()), all }, ..Observation::default() }
     }
 
     fn follows(holder: Option<&str>) -> Leadership {
@@ -299,7 +311,7 @@ mod tests {
         Leadership::Held { until: at(9), term, prepend: 0, successor: successor.map(str::to_owned) }
     }
 
-    fn follower(holder: Option<&str>) -> Snapshot {
+    fn follower(holder: Option<&str>) -> Observation {
         elected(follows(holder), History::default())
     }
 
@@ -313,19 +325,19 @@ mod tests {
         status
     }
 
-    fn with(session: PeerStatus) -> Snapshot {
-        Snapshot { peers: [(key(), session)].into(), ..Snapshot::empty(at(0)) }
+    fn with(session: PeerStatus) -> Observation {
+        Observation { peers: Arc::new([(key(), session)].into()), ..Observation::default() }
     }
 
-    fn messages(before: &Snapshot, after: &Snapshot) -> Vec<String> {
+    fn messages(before: &Observation, after: &Observation) -> Vec<String> {
         diff(before, after).into_iter().map(|(_, text)| text).collect()
     }
 
     #[test]
     fn takeover_events_are_in_order() {
         let mut after = elected(holds(7, None), History::default());
-        after.served.bound = [vip(1)].into();
-        after.peers = [(key(), session(1, None, &[1]))].into();
+        after.announcer.bound = [vip(1)].into();
+        after.peers = Arc::new([(key(), session(1, None, &[1]))].into());
         assert_eq!(
             diff(&follower(Some("n2")), &after),
             [
@@ -360,21 +372,37 @@ mod tests {
     }
 
     #[test]
+    fn a_renewal_among_thousands_of_leases_is_one_change() {
+        let name = |number: u32| ObjectName::new("default", &number.to_string());
+        let mut before = Observation::default();
+        before.elections.all = (0..5000).map(|number| (name(number), ElectionState::default())).collect();
+        let mut after = before.clone();
+        after.elections.all.insert(name(7), ElectionState { leadership: holds(8, None), ..ElectionState::default() });
+        after.elections.all.remove(&name(9));
+        assert_eq!(after.changed_elections(&before).count(), 1);
+
+        let leadership_since = [(name(8), at(1)), (name(9), at(1))].into();
+        let mut log = EventLog { events: Events::default(), leadership_since, health_since: at(0) };
+        log.update(at(5), &before, &after, Vec::new());
+        assert_eq!(log.leadership_since, [(name(7), at(5)), (name(8), at(1))].into());
+    }
+
+    #[test]
     fn each_handover_step_is_an_event() {
         let n2 = || Some("n2".to_owned());
-        let snapshots = [
+        let observations = [
             elected(follows(Some("n3")), History::default()),
             elected(holds(7, None), History { taken_from: Some("n3".to_owned()), ..History::default() }),
             elected(holds(7, None), History { offered_to: n2(), ..History::default() }),
             elected(holds(7, Some("n2")), History::default()),
-            elected(follows(Some("n2")), History { lost: Some("n2 speaks now".to_owned()), ..History::default() }),
+            elected(follows(Some("n2")), History { lost: Some("n2 has taken over".to_owned()), ..History::default() }),
         ];
-        let events: Vec<String> = snapshots.windows(2).flat_map(|pair| messages(&pair[0], &pair[1])).collect();
+        let events: Vec<String> = observations.windows(2).flat_map(|pair| messages(&pair[0], &pair[1])).collect();
         let expected = [
             "became the leader, term 7: handover from n3",
             "offered the lease to n2",
             "n2 acquired the lease; announcing until it takes over",
-            "lost the lease: n2 speaks now",
+            "lost the lease: n2 has taken over",
         ];
         assert_eq!(events, expected);
     }
@@ -384,7 +412,7 @@ mod tests {
         let up = session(1, None, &[1]);
         let down = session(1, Some("reset"), &[]);
         assert_eq!(messages(&with(up.clone()), &with(down)), ["the session with 10.77.0.1:179 went down: reset"]);
-        // The session went down and came up between two snapshots.
+        // The session went down and came up between two observations.
         assert_eq!(
             messages(&with(up.clone()), &with(session(2, Some("reset"), &[1]))),
             ["the session with 10.77.0.1:179 went down: reset", "the session with 10.77.0.1:179 came up"]
@@ -396,9 +424,9 @@ mod tests {
     #[test]
     fn long_lists_are_summarized() {
         let bound = |count: u8| {
-            let mut snapshot = Snapshot::empty(at(0));
-            snapshot.served.bound = (1..=count).map(vip).collect();
-            snapshot
+            let mut observation = Observation::default();
+            observation.announcer.bound = (1..=count).map(vip).collect();
+            observation
         };
         assert_eq!(messages(&bound(0), &bound(3)), ["bound 192.0.2.1, 192.0.2.2, 192.0.2.3"]);
         assert_eq!(messages(&bound(4), &bound(0)), ["unbound 192.0.2.1 and 3 more"]);
@@ -406,34 +434,34 @@ mod tests {
 
     #[test]
     fn health_events_include_the_reason() {
-        let snapshot = |fitness, reason: &str| Snapshot {
-            condition: Condition { fitness, reason: reason.to_owned(), ..Condition::default() },
-            ..Snapshot::empty(at(0))
+        let observation = |health, reason: &str| Observation {
+            condition: Condition { health, reason: reason.to_owned(), ..Condition::default() },
+            ..Observation::default()
         };
-        let unknown = Snapshot::empty(at(0));
-        assert_eq!(messages(&unknown, &snapshot(NodeHealth::Fit, "")), ["this node is healthy"]);
-        assert_eq!(messages(&unknown, &snapshot(NodeHealth::Unfit, "503")), ["this node is unhealthy: 503"]);
+        let unknown = Observation::default();
+        assert_eq!(messages(&unknown, &observation(NodeHealth::Healthy, "")), ["this node is healthy"]);
+        assert_eq!(messages(&unknown, &observation(NodeHealth::Unhealthy, "503")), ["this node is unhealthy: 503"]);
         assert_eq!(
-            messages(&snapshot(NodeHealth::Unfit, "503"), &snapshot(NodeHealth::Unfit, "timeout")),
+            messages(&observation(NodeHealth::Unhealthy, "503"), &observation(NodeHealth::Unhealthy, "timeout")),
             Vec::<String>::new()
         );
         assert_eq!(
-            messages(&snapshot(NodeHealth::Fit, ""), &snapshot(NodeHealth::Unheard, "no session is up")),
+            messages(&observation(NodeHealth::Healthy, ""), &observation(NodeHealth::Disconnected, "no session is up")),
             ["this node is degraded and yields to any healthy node: no session is up"]
         );
     }
 
     #[test]
     fn a_drain_is_reported_once() {
-        let snapshot = |by_hand, cordoned| Snapshot {
+        let observation = |by_hand, cordoned| Observation {
             drains: DrainState { manual: by_hand, cordoned, since: Some(at(0)), is_effective: false },
-            ..Snapshot::empty(at(0))
+            ..Observation::default()
         };
-        let none = snapshot(None, false);
-        let manual = snapshot(Some(ManualDrain { persistent: false }), false);
+        let none = observation(None, false);
+        let manual = observation(Some(ManualDrain { persistent: false }), false);
         assert_eq!(messages(&none, &manual), ["drained manually"]);
-        assert_eq!(messages(&manual, &snapshot(Some(ManualDrain { persistent: true }), true)), Vec::<String>::new());
-        assert_eq!(messages(&none, &snapshot(None, true)), ["drained because the node is cordoned"]);
+        assert_eq!(messages(&manual, &observation(Some(ManualDrain { persistent: true }), true)), Vec::<String>::new());
+        assert_eq!(messages(&none, &observation(None, true)), ["drained because the node is cordoned"]);
         assert_eq!(messages(&manual, &none), ["undrained"]);
     }
 }

@@ -1,6 +1,6 @@
 //! Records Kubernetes Events on this node's Node object and on the Leases that it holds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
@@ -10,7 +10,7 @@ use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::base::vip::{NodeHealth, ObjectName, Vip};
 use crate::daemon::status::history::{SessionMessages, address_problems, health_message, leadership_message};
-use crate::daemon::status::snapshot::Snapshot;
+use crate::daemon::status::snapshot::Observation;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::ownership::election::Leadership;
 use crate::ownership::election::groups::ElectionState;
@@ -47,7 +47,7 @@ impl EventRecorder {
     }
 
     /// Sends new Events, and deferred ones that are due.
-    pub(crate) fn record(&mut self, before: &Snapshot, after: &Snapshot) {
+    pub(crate) fn record(&mut self, before: &Observation, after: &Observation) {
         let at = now();
         let mut due = self.limiter.take_due(at);
         for (topic, notice) in notices(before, after, &self.node) {
@@ -63,16 +63,16 @@ impl EventRecorder {
 
     /// When the next deferred Event is due.
     pub(crate) fn next(&self) -> Option<Instant> {
-        self.limiter.0.values().filter_map(|window| Some(window.deferred.as_ref()?.0)).min()
+        self.limiter.deferred.first().map(|(due, _)| *due)
     }
 }
 
-/// The changes between two snapshots that are relevant to the cluster.
-fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notice)> {
+/// The changes between two observations that are relevant to the cluster.
+fn notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic, Notice)> {
     let mut notices = lease_notices(before, after, node);
     let about = || Subject::node(node);
     if let Some(text) = health_message(&before.condition, &after.condition) {
-        let notice = if after.condition.fitness == NodeHealth::Fit {
+        let notice = if after.condition.health == NodeHealth::Healthy {
             Notice::normal(about(), "Fit", text)
         } else {
             Notice::warning(about(), "Unfit", text)
@@ -80,7 +80,7 @@ fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notic
         notices.push((Topic::Health, notice));
     }
 
-    for (key, peer) in &after.peers {
+    for (key, peer) in after.peers.iter() {
         let SessionMessages { down, up } = SessionMessages::new(key, before.peers.get(key), peer);
         if let Some(text) = down {
             notices.push((Topic::Session(key.clone()), Notice::warning(about(), "SessionDown", text)));
@@ -90,8 +90,8 @@ fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notic
         }
     }
 
-    let incidents = after.failover.incidents.iter();
-    for (incident, (_, lease)) in incidents.filter(|(kind, seen)| before.failover.incidents.get(kind) != Some(seen)) {
+    let incidents = after.incidents.iter();
+    for (incident, (_, lease)) in incidents.filter(|(kind, seen)| before.incidents.get(kind) != Some(seen)) {
         let reason = match incident {
             Incident::EarlyTakeover => "EarlyTakeover",
             Incident::SelfFenced => "SelfFenced",
@@ -109,10 +109,10 @@ fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notic
 }
 
 /// The leases that this node has acquired or lost. An involuntary loss is a warning.
-fn lease_notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notice)> {
+fn lease_notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic, Notice)> {
     let mut notices = Vec::new();
     let unknown = ElectionState::default();
-    for (lease, election) in &after.elections.all {
+    for (lease, election) in after.changed_elections(before) {
         let before = before.elections.all.get(lease).unwrap_or(&unknown);
         let is_lost = match (&before.leadership, &election.leadership) {
             (_, Leadership::Held { .. }) => false,
@@ -131,7 +131,13 @@ fn lease_notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic,
 
 /// The rate limit state of each topic.
 #[derive(Debug, Default)]
-struct RateLimiter(BTreeMap<Topic, Window>);
+struct RateLimiter {
+    windows: BTreeMap<Topic, Window>,
+    /// When each window ends. All have the same length, so they end in the order in which they began.
+    ends: VecDeque<(Instant, Topic)>,
+    /// When each deferred notice is due.
+    deferred: BTreeSet<(Instant, Topic)>,
+}
 
 #[derive(Debug)]
 struct Window {
@@ -144,26 +150,44 @@ struct Window {
 impl RateLimiter {
     /// Returns the notice if the rate limit allows it, and defers it otherwise.
     fn admit(&mut self, at: Instant, topic: Topic, notice: Notice) -> Option<Notice> {
-        let window = self.0.entry(topic).or_insert(Window { end: at + WINDOW, count: 0, deferred: None });
+        let window = self.windows.entry(topic.clone()).or_insert_with(|| {
+            self.ends.push_back((at + WINDOW, topic.clone()));
+            Window { end: at + WINDOW, count: 0, deferred: None }
+        });
         window.count += 1;
         if window.count <= BURST {
             return Some(notice);
         }
-        window.deferred = Some((window.end.min(at + QUIET_PERIOD), notice));
+
+        let due = window.end.min(at + QUIET_PERIOD);
+        if let Some((replaced, _)) = window.deferred.replace((due, notice)) {
+            self.deferred.remove(&(replaced, topic.clone()));
+        }
+        self.deferred.insert((due, topic));
         None
     }
 
     /// Returns the deferred notices that are due, and removes expired windows.
     fn take_due(&mut self, at: Instant) -> Vec<Notice> {
-        let mut sent = Vec::new();
-        self.0.retain(|_, Window { end, count, deferred }| {
-            if let Some((_, notice)) = deferred.take_if(|(due, _)| at >= *due) {
-                let text = format!("{} ({count} similar events in ten minutes)", notice.text);
-                sent.push(Notice { text, ..notice });
-            }
-            at < *end
-        });
-        sent
+        let mut notices = Vec::new();
+        while self.deferred.first().is_some_and(|(due, _)| *due <= at)
+            && let Some((_, topic)) = self.deferred.pop_first()
+        {
+            notices.extend(self.windows.get_mut(&topic).and_then(Window::take_deferred));
+        }
+        // No notice is due after the end of its window, so these have none left.
+        while let Some((_, topic)) = self.ends.pop_front_if(|(end, _)| *end <= at) {
+            self.windows.remove(&topic);
+        }
+        notices
+    }
+}
+
+impl Window {
+    fn take_deferred(&mut self) -> Option<Notice> {
+        let (_, notice) = self.deferred.take()?;
+        let text = format!("{} ({} similar events in ten minutes)", notice.text, self.count);
+        Some(Notice { text, ..notice })
     }
 }
 
@@ -181,15 +205,15 @@ mod tests {
     #[test]
     fn only_this_nodes_transitions_are_recorded() {
         let lease = ObjectName::new("kube-system", "lock");
-        let snapshot = |leadership| {
+        let observation = |leadership| {
             let history = History { uid: "u".to_owned(), ..History::default() };
             let all = [(lease.clone(), ElectionState { leadership, history, ..ElectionState::default() })].into();
-            Snapshot { elections: Elections { is_enabled: true, main: None, all }, ..Snapshot::empty(at(0)) }
+            Observation { elections: Elections { is_enabled: true, main: None, all }, ..Observation::default() }
         };
         let follows = |holder: &str| Leadership::Follower { holder: Some(holder.to_owned()), standby_until: None };
         let held = |successor| Leadership::Held { until: at(9), term: 7, prepend: 0, successor };
         let sent = |before, after| -> Vec<Notice> {
-            notices(&snapshot(before), &snapshot(after), "n1").into_iter().map(|(_, notice)| notice).collect()
+            notices(&observation(before), &observation(after), "n1").into_iter().map(|(_, notice)| notice).collect()
         };
         assert_eq!(sent(follows("n2"), follows("n3")), []);
         let about = || Subject::lease("kube-system", "lock", "u");
@@ -202,14 +226,14 @@ mod tests {
 
     #[test]
     fn an_unhealthy_node_gets_a_warning() {
-        let snapshot = |fitness, reason: &str| Snapshot {
-            condition: Condition { fitness, reason: reason.to_owned(), ..Condition::default() },
-            ..Snapshot::empty(at(0))
+        let observation = |health, reason: &str| Observation {
+            condition: Condition { health, reason: reason.to_owned(), ..Condition::default() },
+            ..Observation::default()
         };
         let notice = Notice::warning(Subject::node("n1"), "Unfit", "this node is unhealthy: 503".to_owned());
-        let fit = snapshot(NodeHealth::Fit, "");
-        let unfit = snapshot(NodeHealth::Unfit, "503");
-        assert_eq!(notices(&fit, &unfit, "n1"), [(Topic::Health, notice)]);
+        let healthy = observation(NodeHealth::Healthy, "");
+        let unhealthy = observation(NodeHealth::Unhealthy, "503");
+        assert_eq!(notices(&healthy, &unhealthy, "n1"), [(Topic::Health, notice)]);
     }
 
     #[test]
@@ -226,5 +250,6 @@ mod tests {
         assert_eq!(limiter.take_due(at(600)), [deferred(9, 10)]);
         assert_eq!(limiter.admit(at(601), Topic::Health, notice(10)), Some(notice(10)));
         assert_eq!(limiter.take_due(at(1201)), []);
+        assert!(limiter.windows.is_empty() && limiter.ends.is_empty() && limiter.deferred.is_empty());
     }
 }

@@ -24,23 +24,15 @@ pub(crate) fn render(status: &NodeStatus) -> String {
     }
     add_features(&scrape, status);
     process::add(&scrape);
-    let dropped = [(vec![], total(crate::daemon::telemetry::dropped_lines()))];
-    scrape.counter(
-        "vipcast_log_lines_dropped_total",
-        "Log lines dropped because stderr was not writable.",
-        &[],
-        dropped,
-    );
+    add_dropped_lines(&scrape);
     add_node(&scrape, status);
-    let mut leases: Vec<&Leadership> = status.leadership.iter().chain(&status.other_leases).collect();
-    // Held leases come first, because only the leader reports the term.
-    leases.sort_by_key(|lease| lease.role != Role::Holder);
-    leases.truncate(MAX_SERIES);
-    add_leases(&scrape, &leases, &status.node);
+    add_leases(&scrape, &reported_leases(status), &status.node);
     add_vips(&scrape, &status.vips);
+    add_served(&scrape, status);
     add_active_services(&scrape, &status.vips);
     add_balancers(&scrape, &status.balancers);
     add_peers(&scrape, &status.peers);
+
     // Include the metrics that are recorded directly in the global registry.
     let all = [scrape.0.gather(), prometheus::gather()].concat();
     TextEncoder::new().encode_to_string(&all).unwrap_or_default()
@@ -88,6 +80,16 @@ fn log_failure(name: &str, result: Result<()>) {
     }
 }
 
+fn add_dropped_lines(scrape: &Scrape) {
+    let dropped = [(vec![], total(crate::daemon::telemetry::dropped_lines()))];
+    scrape.counter(
+        "vipcast_log_lines_dropped_total",
+        "Log lines dropped because stderr was not writable.",
+        &[],
+        dropped,
+    );
+}
+
 fn add_node(scrape: &Scrape, status: &NodeStatus) {
     let NodeStatus { vipcast, node, health, drain, configuration, services, event_counts, netlink_failures, .. } =
         status;
@@ -98,13 +100,16 @@ fn add_node(scrape: &Scrape, status: &NodeStatus) {
         &["version", "build", "node"],
         [(build, 1.0)],
     );
+
     let state = (vec![health.state.clone()], 1.0);
     scrape.gauge("vipcast_node_state", "1 for the node's current health state.", &["state"], [state]);
     scrape.one("vipcast_node_drained", "Whether this node is drained or draining.", flag(drain.drained));
+
     let refused = flag(configuration.refused.is_some());
     scrape.one("vipcast_configuration_refused", "Whether the last configuration reload failed.", refused);
     let refused = services.iter().filter(|service| !service.refused.is_empty()).count();
     scrape.one("vipcast_services_refused", "Number of Services with a rejected address or setting.", count(refused));
+
     // Export zeros from the start, so that the first event of each kind shows as an increase.
     let number = |kind: EventKind| total(event_counts.get(&kind).copied().unwrap_or_default());
     let events = EventKind::ALL.map(|kind| (vec![kind.name().to_owned()], number(kind)));
@@ -124,6 +129,7 @@ fn add_failover(scrape: &Scrape, failover: &Failover) {
         "Whether this node serves addresses without a valid lease.",
         flag(failover.holdover),
     );
+
     let counts = failover.counts.iter().map(|(kind, number)| (vec![kind.clone()], total(*number)));
     scrape.counter("vipcast_failover_events_total", "Number of failover events, by kind.", &["kind"], counts);
 }
@@ -132,11 +138,13 @@ fn add_features(scrape: &Scrape, status: &NodeStatus) {
     if let Some(features) = &status.service_features {
         add_service_features(scrape, features);
     }
+
     if let Some(priority) = &status.priority {
         scrape.one("vipcast_node_priority", "This node's priority for the control-plane VIP.", priority.value.into());
         let help = "Whether this leader is waiting to hand over to a node with a higher priority.";
         scrape.one("vipcast_failback_pending", help, flag(priority.failback.is_some()));
     }
+
     if let Some(hooks) = &status.hooks {
         let attempts = hooks.attempts.iter().flat_map(|(event, counts)| {
             counts.iter().map(move |(result, number)| (vec![event.clone(), result.clone()], total(*number)))
@@ -163,8 +171,10 @@ fn add_service_features(scrape: &Scrape, features: &ServiceFeatures) {
         "Number of requested VLAN interfaces that this node has.",
         count(features.vlans.len()),
     );
+
     let help = "Number of problems with egress, VLANs and conntrack flushes on this node.";
     scrape.one("vipcast_service_feature_problems", help, count(features.problems.len()));
+
     let help = "Number of stale conntrack entries deleted.";
     let deleted = total(features.conntrack_entries_deleted);
     scrape.counter("vipcast_conntrack_entries_deleted_total", help, &[], [(vec![], deleted)]);
@@ -201,17 +211,29 @@ fn backend_samples(balancers: &[Balancer], value: fn(&BalancerServer) -> f64) ->
     samples
 }
 
+/// The leases that get their own series.
+fn reported_leases(status: &NodeStatus) -> Vec<&Leadership> {
+    let mut leases: Vec<&Leadership> = status.leadership.iter().chain(&status.other_leases).collect();
+    // Held leases come first, because only the leader reports the term.
+    leases.sort_by_key(|lease| lease.role != Role::Holder);
+    leases.truncate(MAX_SERIES);
+    leases
+}
+
 fn add_leases(scrape: &Scrape, leases: &[&Leadership], node: &str) {
     // kube-vip leaves the namespace out.
     let name = |lease: &Leadership| lease.lease.rsplit('/').next().unwrap_or_default().to_owned();
     let held = leases.iter().map(|lease| (vec![node.to_owned(), name(lease)], flag(lease.role == Role::Holder)));
     scrape.gauge("kube_vip_is_leader", "Whether this node holds the lease.", &["node", "lease_name"], held);
+
     let changes = leases.iter().map(|lease| (vec![name(lease)], total(lease.changes)));
     let help = "Number of leader changes observed.";
     scrape.counter("kube_vip_leader_election_transitions_total", help, &["lease_name"], changes);
+
     let handovers = leases.iter().map(|lease| (vec![lease.lease.clone()], total(lease.handovers)));
     let help = "Number of times this node acquired the lease by handover.";
     scrape.counter("vipcast_lease_handovers_total", help, &["lease"], handovers);
+
     let holders = leases.iter().filter_map(|lease| Some((vec![lease.lease.clone(), lease.holder.clone()?], 1.0)));
     scrape.gauge(
         "vipcast_lease_holder",
@@ -219,20 +241,30 @@ fn add_leases(scrape: &Scrape, leases: &[&Leadership], node: &str) {
         &["lease", "holder"],
         holders,
     );
-    let gauge = |name: &str, help: &str, value: fn(&Leadership) -> Option<f64>| {
-        let samples = leases.iter().filter_map(|lease| Some((vec![lease.lease.clone()], value(lease)?)));
-        scrape.gauge(name, help, &["lease"], samples);
-    };
-    gauge("vipcast_lease_term", "The current term, reported by the leader.", |lease| lease.term.map(total));
-    gauge("vipcast_lease_fit_others", "Number of other healthy candidates for the lease.", |lease| {
-        Some(count(lease.fit_others.len()))
-    });
-    gauge("vipcast_lease_left_seconds", "Seconds until this node must withdraw unless it renews the lease.", |lease| {
-        lease.seconds_left
-    });
-    gauge("vipcast_lease_renewed_seconds", "Seconds since this node last renewed the lease.", |lease| {
-        lease.renewed.as_ref().map(|at| at.seconds_ago)
-    });
+
+    add_lease_gauges(scrape, leases);
+}
+
+fn add_lease_gauges(scrape: &Scrape, leases: &[&Leadership]) {
+    let terms = lease_samples(leases, |lease| lease.term.map(total));
+    scrape.gauge("vipcast_lease_term", "The current term, reported by the leader.", &["lease"], terms);
+
+    let others = lease_samples(leases, |lease| Some(count(lease.fit_others.len())));
+    let help = "Number of other healthy candidates for the lease.";
+    scrape.gauge("vipcast_lease_fit_others", help, &["lease"], others);
+
+    let left = lease_samples(leases, |lease| lease.seconds_left);
+    let help = "Seconds until this node must withdraw unless it renews the lease.";
+    scrape.gauge("vipcast_lease_left_seconds", help, &["lease"], left);
+
+    let renewed = lease_samples(leases, |lease| lease.renewed.as_ref().map(|at| at.seconds_ago));
+    let help = "Seconds since this node last renewed the lease.";
+    scrape.gauge("vipcast_lease_renewed_seconds", help, &["lease"], renewed);
+}
+
+/// One sample for each lease that has a value.
+fn lease_samples(leases: &[&Leadership], value: fn(&Leadership) -> Option<f64>) -> Vec<Sample> {
+    leases.iter().filter_map(|lease| Some((vec![lease.lease.clone()], value(lease)?))).collect()
 }
 
 fn add_vips(scrape: &Scrape, vips: &[Vip]) {
@@ -246,6 +278,7 @@ fn add_vips(scrape: &Scrape, vips: &[Vip]) {
     ];
     let help = "Number of VIPs on this node, by state.";
     scrape.gauge("vipcast_virtual_ips", help, &["state"], states);
+
     let shown = || vips.iter().take(MAX_SERIES);
     let announced = shown().flat_map(|vip| {
         let to = |to: &super::document::Announced| (vec![vip.address.clone(), to.peer.clone()], to.since.seconds_ago);
@@ -253,19 +286,41 @@ fn add_vips(scrape: &Scrape, vips: &[Vip]) {
     });
     let help = "Seconds for which this node has announced the VIP to a peer or LAN.";
     scrape.gauge("vipcast_virtual_ip_announced_seconds", help, &["address", "to"], announced);
+
     let incomplete = shown().filter(|vip| vip.wanted).map(|vip| (vec![vip.address.clone()], flag(vip.is_incomplete())));
     let help = "Whether a VIP that this node should announce is missing from a peer or LAN.";
     scrape.gauge("vipcast_virtual_ip_incomplete", help, &["address"], incomplete);
-    // Not all nodes know a Service's VIP, so only those that should announce it report it.
-    let known = shown().filter(|vip| vip.wanted || vip.services.is_empty());
-    let served = known.map(|vip| (vec![vip.address.clone()], flag(vip.is_served())));
-    let help = "Whether this node announces the VIP. 0 on all nodes is an outage.";
-    scrape.gauge("vipcast_virtual_ip_served", help, &["address"], served);
+
     // Control-plane VIPs are few, so a frequently changing label is affordable.
     let of_control_plane = vips.iter().filter(|vip| vip.services.is_empty());
     let why_not = of_control_plane.filter_map(|vip| Some((vec![vip.address.clone(), vip.why_not.clone()?], 1.0)));
     let help = "The reason why this node does not fully announce a control-plane VIP.";
     scrape.gauge("vipcast_virtual_ip_why_not", help, &["address", "reason"], why_not);
+}
+
+/// Reports every address that this node knows, because an alert cannot see a series that has disappeared.
+fn add_served(scrape: &Scrape, status: &NodeStatus) {
+    let mut samples = Vec::new();
+    let mut of_services = BTreeMap::new();
+    for address in status.services.iter().flat_map(|service| &service.addresses) {
+        of_services.insert(address, false);
+    }
+    for vip in &status.vips {
+        if vip.services.is_empty() {
+            samples.push((vec![vip.address.clone()], flag(vip.is_served())));
+        } else {
+            of_services.insert(&vip.address, vip.is_served());
+        }
+    }
+
+    // All nodes must omit the same addresses. If only its owner omitted one, the others' zeros would raise an alert.
+    samples.extend(of_services.into_iter().map(|(address, is_served)| (vec![address.clone()], flag(is_served))));
+    samples.truncate(MAX_SERIES);
+    let help = "Whether this node announces the VIP. 0 on all nodes is an outage.";
+    scrape.gauge("vipcast_virtual_ip_served", help, &["address"], samples);
+
+    let help = "Number of Services that no node serves in full.";
+    scrape.one("vipcast_services_down", help, count(status.services_down.len()));
 }
 
 fn add_active_services(scrape: &Scrape, vips: &[Vip]) {
@@ -279,38 +334,64 @@ fn add_active_services(scrape: &Scrape, vips: &[Vip]) {
 }
 
 fn add_peers(scrape: &Scrape, peers: &[Peer]) {
-    let states = peers.iter().flat_map(|peer| {
-        let all = PREFIXES.into_iter().flat_map(|prefix| STATES.map(|state| (prefix, state)));
-        all.map(|(prefix, state)| {
-            (vec![format!("{prefix}{state}"), peer.peer.clone()], flag(peer.state.eq_ignore_ascii_case(state)))
-        })
-    });
+    let states = peers.iter().flat_map(session_state_samples);
     let help = "1 for the current state of the BGP session.";
     scrape.gauge("kube_vip_manager_bgp_session_info", help, &["state", "peer"], states);
+
     let names = peers.iter().filter_map(|peer| Some((vec![peer.peer.clone(), peer.description.clone()?], 1.0)));
     scrape.gauge("vipcast_bgp_peer_info", "The configured description of the peer.", &["peer", "description"], names);
-    let each = |value: fn(&Peer) -> Option<f64>| {
-        peers.iter().filter_map(move |peer| Some((vec![peer.peer.clone()], value(peer)?)))
-    };
-    let up = each(|peer| Some(total(peer.times_up)));
+
+    let up = peer_samples(peers, |peer| Some(total(peer.times_up)));
     scrape.counter("vipcast_bgp_sessions_total", "Number of times the BGP session was established.", &["peer"], up);
-    let routes = each(|peer| Some(count(peer.announced.len())));
+
+    let routes = peer_samples(peers, |peer| Some(count(peer.announced.len())));
     scrape.gauge("vipcast_bgp_routes", "Number of routes advertised to the peer.", &["peer"], routes);
-    let left = each(|peer| {
-        let hold = peer.hold_time_seconds.filter(|seconds| *seconds > 0)?;
-        Some((total(hold) - peer.heard.as_ref()?.seconds_ago).max(0.0))
-    });
+
+    let left = peer_samples(peers, hold_seconds_left);
     scrape.gauge("vipcast_bgp_hold_left_seconds", "Seconds until the hold timer expires.", &["peer"], left);
-    let is_up = each(|peer| Some(flag(peer.bfd.as_ref()?.state == "Up")));
+
+    add_bfd(scrape, peers);
+    add_messages(scrape, peers);
+}
+
+fn add_bfd(scrape: &Scrape, peers: &[Peer]) {
+    let is_up = peer_samples(peers, |peer| Some(flag(peer.bfd.as_ref()?.state == "Up")));
     scrape.gauge("vipcast_bfd_up", "Whether the BFD session is up.", &["peer"], is_up);
-    let failures = each(|peer| Some(total(peer.bfd.as_ref()?.failures)));
+
+    let failures = peer_samples(peers, |peer| Some(total(peer.bfd.as_ref()?.failures)));
     scrape.counter("vipcast_bfd_failures_total", "Number of path failures detected by BFD.", &["peer"], failures);
+}
+
+fn add_messages(scrape: &Scrape, peers: &[Peer]) {
     let messages = peers.iter().flat_map(|peer| message_samples(peer, &peer.messages));
     let labels = ["peer", "direction", "type"];
     scrape.counter("vipcast_bgp_messages_total", "Messages sent to the peer and received from it.", &labels, messages);
+
     let notifications = peers.iter().flat_map(|peer| message_samples(peer, &peer.notifications));
     let labels = ["peer", "direction", "code"];
     scrape.counter("vipcast_bgp_notifications_total", "NOTIFICATIONs by code and subcode.", &labels, notifications);
+}
+
+/// One sample for each peer that has a value.
+fn peer_samples(peers: &[Peer], value: fn(&Peer) -> Option<f64>) -> Vec<Sample> {
+    peers.iter().filter_map(|peer| Some((vec![peer.peer.clone()], value(peer)?))).collect()
+}
+
+fn session_state_samples(peer: &Peer) -> Vec<Sample> {
+    let mut samples = Vec::new();
+    for prefix in PREFIXES {
+        for state in STATES {
+            let is_current = peer.state.eq_ignore_ascii_case(state);
+            samples.push((vec![format!("{prefix}{state}"), peer.peer.clone()], flag(is_current)));
+        }
+    }
+    samples
+}
+
+fn hold_seconds_left(peer: &Peer) -> Option<f64> {
+    let hold = peer.hold_time_seconds.filter(|seconds| *seconds > 0)?;
+    let heard = peer.heard.as_ref()?;
+    Some((total(hold) - heard.seconds_ago).max(0.0))
 }
 
 fn message_samples(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sample> {
@@ -339,6 +420,7 @@ pub(super) fn total(number: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::daemon::status::document::Service;
     use crate::daemon::status::document::tests::example;
 
     #[test]
@@ -366,13 +448,13 @@ mod tests {
 
     #[test]
     fn a_leader_without_a_heartbeat_address_is_degraded_unless_heartbeats_are_off() {
-        let degraded = |(leases, heartbeats)| {
+        let degraded = |leases, heartbeats| {
             let scrape = Scrape(Registry::new());
             add_failover(&scrape, &Failover { leases, heartbeats, address: None, ..Failover::default() });
             let text = TextEncoder::new().encode_to_string(&scrape.0.gather()).unwrap();
             text.lines().find_map(|line| line.strip_prefix("vipcast_failover_degraded ")).unwrap().to_owned()
         };
-        assert_eq!([(1, true), (1, false), (0, true)].map(degraded), ["1", "0", "0"]);
+        assert_eq!([degraded(1, true), degraded(1, false), degraded(0, true)], ["1", "0", "0"]);
     }
 
     /// Dashboards and alerts depend on the names and labels.
@@ -387,6 +469,54 @@ mod tests {
             rows.map(|(name, help)| format!("| `{name}` | {help} |\n")).filter(|row| !documents.contains(row));
         assert_eq!(missing.collect::<String>(), "", "in docs/monitoring.md");
         assert!(process.iter().any(|line| line.starts_with("process_resident_memory_bytes ")), "{process:#?}");
+    }
+
+    fn served_series(status: &NodeStatus) -> Vec<String> {
+        let text = render(status);
+        text.lines().filter_map(|line| line.strip_prefix("vipcast_virtual_ip_served")).map(str::to_owned).collect()
+    }
+
+    fn service_vip(address: String, wanted: bool) -> Vip {
+        Vip { address, services: vec!["a/web".to_owned()], wanted, ..Vip::default() }
+    }
+
+    fn unserved_service(address: String) -> Service {
+        let why_not = Some("no ready IPv4 endpoints".to_owned());
+        Service { name: "a/web".to_owned(), addresses: vec![address], why_not, refused: Vec::new() }
+    }
+
+    #[test]
+    fn an_address_that_is_not_served_has_a_zero() {
+        let address = || "10.0.0.9".to_owned();
+        let serving = NodeStatus { vips: vec![service_vip(address(), true)], ..NodeStatus::default() };
+        assert_eq!(served_series(&serving), [r#"{address="10.0.0.9"} 1"#]);
+        let follower = NodeStatus { vips: vec![service_vip(address(), false)], ..NodeStatus::default() };
+        assert_eq!(served_series(&follower), [r#"{address="10.0.0.9"} 0"#]);
+        let without_endpoints = NodeStatus { services: vec![unserved_service(address())], ..NodeStatus::default() };
+        assert_eq!(served_series(&without_endpoints), [r#"{address="10.0.0.9"} 0"#]);
+        // Another Service shares the address, and has endpoints.
+        assert_eq!(
+            served_series(&NodeStatus { vips: serving.vips, ..without_endpoints }),
+            [r#"{address="10.0.0.9"} 1"#]
+        );
+    }
+
+    #[test]
+    fn all_nodes_omit_the_same_addresses() {
+        let addresses = |owner: usize| {
+            let mut status = NodeStatus::default();
+            for number in 0..MAX_SERIES + 100 {
+                if number % 2 == owner {
+                    status.vips.push(service_vip(number.to_string(), true));
+                } else {
+                    status.services.push(unserved_service(number.to_string()));
+                }
+            }
+            let series = served_series(&status);
+            series.iter().map(|line| line.split(' ').next().unwrap().to_owned()).collect::<Vec<_>>()
+        };
+        assert_eq!(addresses(0).len(), MAX_SERIES);
+        assert_eq!(addresses(0), addresses(1));
     }
 
     #[test]

@@ -1,12 +1,17 @@
 //! Renders the status as a self-contained web page that refreshes without JavaScript.
 
-use std::fmt::{Display, Write as _};
+mod html;
 
-use super::document::{Balancer, BalancerServer, Leadership, NodeStatus, OtherNode, Peer, Service, Vip, state_label};
+use std::collections::BTreeSet;
+use std::fmt::{self, Display, Formatter};
+
+use super::document::{
+    Balancer, BalancerServer, Event, Leadership, NodeStatus, OtherNode, Peer, Service, Vip, state_label,
+};
 use super::failover::Failover;
-use super::features;
+use super::features::{self, LabelledLine};
 use super::table::{age, describe_lease, drain};
-use crate::base::text::escape;
+use html::{Item, Tone, escape_html, section};
 
 const STYLE: &str = include_str!("page.css");
 /// The browser's refresh interval.
@@ -14,183 +19,217 @@ const REFRESH_SECONDS: u8 = 5;
 
 /// Renders the HTML page.
 pub(crate) fn render(status: &NodeStatus) -> String {
-    let NodeStatus {
-        node,
-        vipcast,
-        time,
-        vips,
-        services,
-        leadership,
-        other_leases,
-        other_nodes,
-        balancers,
-        peers,
-        events,
-        failover,
-        ..
-    } = status;
-    let (class, headline) = headline(status);
-    let mut page = format!(
-        "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" content=\"width=device-width\">\n\
-         <meta http-equiv=\"refresh\" content=\"{REFRESH_SECONDS}\">\n<title>{0}: {1}</title>\n<style>\n{STYLE}</style>\n\
-         <header class=\"{class}\"><h1>{0}</h1><p>{1}</p></header>\n",
-        escape_html(node),
-        escape_html(&headline)
-    );
-    section(&mut page, "Virtual IPs", vips.iter().map(vip_item));
-    let leases = leadership.iter().chain(other_leases);
-    section(&mut page, "Leases", leases.map(|lease| lease_item(lease, node)));
-    section(&mut page, "Failover", failover.iter().filter_map(Failover::describe).map(|line| item("", line, [""; 0])));
-    section(
-        &mut page,
-        "Optional features",
-        features::describe(status).iter().map(|(name, line)| item("", name, [line])),
-    );
-    section(&mut page, "Other nodes", other_nodes.iter().map(other_node_item));
-    section(&mut page, "Routers", peers.iter().map(peer_item));
-    let servers =
-        balancers.iter().flat_map(|balancer| balancer.servers.iter().map(|server| backend_item(balancer, server)));
-    section(&mut page, "Load balancer", servers);
-    section(&mut page, "Services not served by this node, or with errors", services.iter().map(service_item));
-    section(&mut page, "This node", [node_item(status)]);
-    let last = events.iter().rev().map(|event| item("", age(&event.at) + " ago", [&event.text]));
-    section(&mut page, "Events", last);
-    let _ = writeln!(
-        page,
-        "<p><small>vipcast {} at {}; <a href=\"metrics\">metrics</a>, <a href=\"status\">JSON</a></small>",
-        escape_html(vipcast),
-        escape_html(time)
-    );
-    page
+    Page(status).to_string()
 }
 
-/// The CSS class and text of the headline.
-fn headline(status: &NodeStatus) -> (&'static str, String) {
-    let NodeStatus { vips, health, .. } = status;
-    if let Some(vip) = vips.iter().find(|vip| vip.is_incomplete()) {
-        let why = vip.why_not.as_deref().unwrap_or_default();
-        return ("bad", format!("{}: {why}", vip.address));
+struct Page<'a>(&'a NodeStatus);
+
+impl Display for Page<'_> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        header(f, self.0)?;
+        sections(f, self.0)?;
+        footer(f, self.0)
     }
-    if !status.is_ready() {
-        return ("bad", status.unready_message());
+}
+
+fn header(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
+    let (tone, headline) = match problem(status) {
+        Some(problem) => (Tone::Bad, problem),
+        None => (Tone::Good, summary(status)),
+    };
+    let node = escape_html(&status.node);
+    let headline = escape_html(&headline);
+
+    writeln!(f, "<!doctype html>")?;
+    writeln!(f, r#"<html lang="en">"#)?;
+    writeln!(f, r#"<meta charset="utf-8">"#)?;
+    writeln!(f, r#"<meta name="viewport" content="width=device-width">"#)?;
+    writeln!(f, r#"<meta http-equiv="refresh" content="{REFRESH_SECONDS}">"#)?;
+    writeln!(f, "<title>{node}: {headline}</title>")?;
+    writeln!(f, "<style>\n{STYLE}</style>")?;
+    writeln!(f, r#"<header class="{}"><h1>{node}</h1><p>{headline}</p></header>"#, tone.class())
+}
+
+fn sections(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
+    section(f, "Virtual IPs", status.vips.iter().map(vip_item))?;
+
+    let leases = status.leadership.iter().chain(&status.other_leases);
+    section(f, "Leases", leases.map(|lease| lease_item(lease, &status.node)))?;
+
+    let failover = status.failover.as_ref().and_then(Failover::describe);
+    section(f, "Failover", failover.map(|text| Item::new(Tone::Neutral, text)))?;
+
+    section(f, "Optional features", features::describe(status).into_iter().map(feature_item))?;
+    section(f, "Other nodes", status.other_nodes.iter().map(other_node_item))?;
+    section(f, "Routers", status.peers.iter().map(peer_item))?;
+    section(f, "Load balancer", status.balancers.iter().flat_map(backend_items))?;
+
+    let down: BTreeSet<&String> = status.services_down.iter().collect();
+    let services = status.services.iter().map(|service| service_item(service, &down));
+    section(f, "Services not served by this node, or with errors", services)?;
+
+    section(f, "This node", [node_item(status)])?;
+    section(f, "Events", status.events.iter().rev().map(event_item))
+}
+
+fn footer(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
+    let version = escape_html(&status.vipcast);
+    let time = escape_html(&status.time);
+    let links = r#"<a href="metrics">metrics</a>, <a href="status">JSON</a>"#;
+    writeln!(f, "<p><small>vipcast {version} at {time}; {links}</small>")
+}
+
+/// The most urgent problem, which becomes the headline.
+fn problem(status: &NodeStatus) -> Option<String> {
+    if let Some(vip) = status.vips.iter().find(|vip| vip.is_incomplete()) {
+        let reason = vip.why_not.as_deref().unwrap_or_default();
+        return Some(format!("{}: {reason}", vip.address));
+    }
+    if let Some(reason) = status.unready_reason() {
+        return Some(reason);
     }
     if let Some(lease) = &status.leadership
         && lease.holder.is_none()
         && !status.drain.drained
     {
-        return ("bad", format!("lease {} has no known holder", lease.lease));
+        return Some(format!("lease {} has no known holder", lease.lease));
     }
-    let served = vips.iter().filter(|vip| vip.wanted).count();
-    let others =
-        status.leadership.as_ref().and_then(|lease| lease.holder.as_ref()).filter(|holder| **holder != status.node);
-    let text = match (served, others) {
-        (0, _) if status.drain.drained => "drained".to_owned(),
-        (0, Some(holder)) => format!("follower; {holder} holds the lease"),
-        (0, None) => format!("serving no VIPs (state: {})", state_label(&health.state)),
-        (1, _) => "serving 1 VIP".to_owned(),
-        (more, _) => format!("serving {more} VIPs"),
-    };
-    ("good", text)
+    match status.services_down.as_slice() {
+        [] => None,
+        [only] => Some(format!("Service {only} is down")),
+        [first, more @ ..] => Some(format!("Service {first} and {} more are down", more.len())),
+    }
 }
 
-fn vip_item(vip: &Vip) -> String {
-    let class = if vip.is_incomplete() {
-        "bad"
+/// The headline of a node without problems.
+fn summary(status: &NodeStatus) -> String {
+    let served = status.vips.iter().filter(|vip| vip.wanted).count();
+    if served > 0 {
+        return format!("serving {}", quantity(served, "VIP"));
+    }
+    if status.drain.drained {
+        return "drained".to_owned();
+    }
+    match status.leadership.as_ref().and_then(|lease| lease.holder.as_ref()) {
+        Some(holder) if *holder != status.node => format!("follower; {holder} holds the lease"),
+        Some(_) | None => format!("serving no VIPs (state: {})", state_label(&status.health.state)),
+    }
+}
+
+fn quantity(count: usize, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
+fn vip_item(vip: &Vip) -> Item {
+    let tone = if vip.is_incomplete() {
+        Tone::Bad
     } else if vip.wanted {
-        "good"
+        Tone::Good
     } else {
-        ""
+        Tone::Neutral
     };
-    let announced = vip
-        .announced_to
-        .iter()
-        .map(|announced| format!("announced to {} for {}", announced.peer, age(&announced.since)));
-    let withdrawing = vip.withdrawing_from.iter().map(|peer| format!("being withdrawn from {peer}"));
-    item(
-        class,
-        &vip.address,
-        vip.services.iter().cloned().chain(announced).chain(withdrawing).chain(vip.why_not.clone()),
-    )
+    let mut item = Item::new(tone, &vip.address);
+    item.add_all(&vip.services);
+    for announced in &vip.announced_to {
+        item.add(format!("announced to {} for {}", announced.peer, age(&announced.since)));
+    }
+    for peer in &vip.withdrawing_from {
+        item.add(format!("being withdrawn from {peer}"));
+    }
+    item.add_all(&vip.why_not);
+    item
 }
 
-fn lease_item(lease: &Leadership, node: &str) -> String {
-    let mut lines = vec![describe_lease(lease, node)];
+fn lease_item(lease: &Leadership, node: &str) -> Item {
+    let mut item = Item::new(Tone::Neutral, &lease.lease);
+    item.add(describe_lease(lease, node));
     if !lease.fit_others.is_empty() {
-        lines.push(format!("healthy candidates: {}", lease.fit_others.join(", ")));
+        item.add(format!("healthy candidates: {}", lease.fit_others.join(", ")));
     }
-    lines.extend(lease.handover.clone());
-    item("", &lease.lease, lines)
+    item.add_all(&lease.handover);
+    item
 }
 
-fn other_node_item(other: &OtherNode) -> String {
-    let OtherNode { node, state, reason, page } = other;
-    let class = if state == "fit" { "good" } else { "" };
-    let text = item(class, node, std::iter::once(state_label(state)).chain(reason.as_deref()));
-    // Anyone with write access to Leases controls this URL, so allow only plain HTTP links.
-    match page.as_ref().filter(|page| page.starts_with("http://")) {
-        Some(page) => {
-            let name = escape_html(node);
-            let link = escape_html(page);
-            text.replacen(&format!(">{name}<"), &format!("><a href=\"{link}\">{name}</a><"), 1)
-        }
-        None => text,
-    }
+fn feature_item(line: LabelledLine) -> Item {
+    let (label, text) = line;
+    let mut item = Item::new(Tone::Neutral, label);
+    item.add(text);
+    item
 }
 
-fn peer_item(peer: &Peer) -> String {
+fn other_node_item(other: &OtherNode) -> Item {
+    let tone = if other.state == "fit" { Tone::Good } else { Tone::Neutral };
+    let mut item = Item::new(tone, &other.node);
+    if let Some(url) = &other.page {
+        item.link_to(url);
+    }
+    item.add(state_label(&other.state));
+    item.add_all(&other.reason);
+    item
+}
+
+fn peer_item(peer: &Peer) -> Item {
     let is_up = peer.state == "Established";
-    let routes = match peer.announced.len() {
-        1 => "1 route".to_owned(),
-        more => format!("{more} routes"),
+    let name = match &peer.description {
+        Some(description) => format!("{} {description}", peer.peer),
+        None => peer.peer.clone(),
     };
-    let state = format!("{} for {}, {routes}", peer.state, age(&peer.since));
-    let bfd = peer.bfd.as_ref().map(|bfd| format!("BFD {} for {}", bfd.state, age(&bfd.since)));
-    let error = if is_up { None } else { peer.last_error.clone() };
-    let down = peer.last_down.as_ref().map(|down| format!("last down {} ago: {}", age(&down.at), down.text));
-    let name = peer.description.as_ref().map_or_else(|| peer.peer.clone(), |name| format!("{} {name}", peer.peer));
-    item(if is_up { "good" } else { "bad" }, name, std::iter::once(state).chain(bfd).chain(error).chain(down))
-}
-
-fn backend_item(balancer: &Balancer, server: &BalancerServer) -> String {
-    let BalancerServer { address, ready, reason, open, total, failures } = server;
-    let connections = format!("port {}: {open} open connections, {total} total, {failures} failed", balancer.port);
-    item(if *ready { "good" } else { "bad" }, address, std::iter::once(&connections).chain(reason))
-}
-
-fn service_item(service: &Service) -> String {
-    item("", &service.name, service.why_not.iter().chain(&service.refused))
-}
-
-fn node_item(status: &NodeStatus) -> String {
-    let NodeStatus { health, configuration, started, .. } = status;
-    let error = health.last_error.as_ref().map(|error| format!("last failure {} ago: {}", age(&error.at), error.text));
-    let refused = configuration.refused.iter().flat_map(|refused| &refused.mistakes);
-    let refused = refused.map(|error| format!("reload failed: {error}"));
-    let restart = configuration.needs_restart.iter().map(|what| format!("a restart is needed for {what}"));
-    let state = format!("{} for {}, up {}", state_label(&health.state), age(&health.since), age(started));
-    let drained = format!("drained: {}", drain(&status.drain));
-    let reason = health.reason.clone();
-    item("", state, reason.into_iter().chain(error).chain([drained]).chain(refused).chain(restart))
-}
-
-/// Appends a section unless it is empty.
-fn section(page: &mut String, name: &str, items: impl IntoIterator<Item = String>) {
-    let items: String = items.into_iter().collect();
-    if !items.is_empty() {
-        let _ = write!(page, "<h2>{name}</h2>\n<ul>\n{items}</ul>\n");
+    let mut item = Item::new(if is_up { Tone::Good } else { Tone::Bad }, name);
+    item.add(format!("{} for {}, {}", peer.state, age(&peer.since), quantity(peer.announced.len(), "route")));
+    if let Some(bfd) = &peer.bfd {
+        item.add(format!("BFD {} for {}", bfd.state, age(&bfd.since)));
     }
+    if !is_up {
+        item.add_all(&peer.last_error);
+    }
+    if let Some(down) = &peer.last_down {
+        item.add(format!("last down {} ago: {}", age(&down.at), down.text));
+    }
+    item
 }
 
-/// Renders a list item with a name and detail lines.
-fn item(class: &str, name: impl Display, lines: impl IntoIterator<Item = impl Display>) -> String {
-    let lines: String =
-        lines.into_iter().map(|line| format!("<small>{}</small>", escape_html(&line.to_string()))).collect();
-    format!("<li><b class=\"{class}\">{}</b>{lines}\n", escape_html(&name.to_string()))
+fn backend_items(balancer: &Balancer) -> impl Iterator<Item = Item> {
+    balancer.servers.iter().map(|server| backend_item(balancer.port, server))
 }
 
-/// Escapes text for HTML. Much of it comes from routers, API servers and other nodes.
-fn escape_html(text: &str) -> String {
-    escape(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+fn backend_item(port: u16, server: &BalancerServer) -> Item {
+    let BalancerServer { address, ready, reason, open, total, failures } = server;
+    let mut item = Item::new(if *ready { Tone::Good } else { Tone::Bad }, address);
+    item.add(format!("port {port}: {open} open connections, {total} total, {failures} failed"));
+    item.add_all(reason);
+    item
+}
+
+fn service_item(service: &Service, down: &BTreeSet<&String>) -> Item {
+    let tone = if down.contains(&service.name) { Tone::Bad } else { Tone::Neutral };
+    let mut item = Item::new(tone, &service.name);
+    item.add_all(&service.why_not);
+    item.add_all(&service.refused);
+    item
+}
+
+fn node_item(status: &NodeStatus) -> Item {
+    let NodeStatus { health, configuration, started, .. } = status;
+    let state = format!("{} for {}, up {}", state_label(&health.state), age(&health.since), age(started));
+    let mut item = Item::new(Tone::Neutral, state);
+    item.add_all(&health.reason);
+    if let Some(error) = &health.last_error {
+        item.add(format!("last failure {} ago: {}", age(&error.at), error.text));
+    }
+    item.add(format!("drained: {}", drain(&status.drain)));
+    for error in configuration.refused.iter().flat_map(|refused| &refused.mistakes) {
+        item.add(format!("reload failed: {error}"));
+    }
+    for option in &configuration.needs_restart {
+        item.add(format!("a restart is needed for {option}"));
+    }
+    item
+}
+
+fn event_item(event: &Event) -> Item {
+    let mut item = Item::new(Tone::Neutral, format!("{} ago", age(&event.at)));
+    item.add(&event.text);
+    item
 }
 
 #[cfg(test)]
@@ -203,6 +242,19 @@ mod tests {
         let page = render(&example());
         let (_, body) = page.split_once("</style>\n").unwrap();
         assert_eq!(body, include_str!("example.html"));
+    }
+
+    #[test]
+    fn the_headline_is_not_green_while_services_are_down() {
+        let header = |down: &[&str]| {
+            let services_down = down.iter().map(ToString::to_string).collect();
+            let page = render(&NodeStatus { vips: Vec::new(), services_down, ..example() });
+            page.lines().find(|line| line.starts_with("<header")).unwrap().to_owned()
+        };
+        let expected = |class, text| format!(r#"<header class="{class}"><h1>n1</h1><p>{text}</p></header>"#);
+        assert_eq!(header(&[]), expected("good", "serving no VIPs (state: healthy)"));
+        assert_eq!(header(&["a/web"]), expected("bad", "Service a/web is down"));
+        assert_eq!(header(&["a/web", "a/db", "b/web"]), expected("bad", "Service a/web and 2 more are down"));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::base::clock::{now, wall};
 /// Adds the process metrics, if `/proc` is available.
 pub(super) fn add(scrape: &Scrape) {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let Some([user, system, threads, started, size, pages]) = parse_stat(&stat) else { return };
+    let Some(Stat { user, system, threads, started, size, pages }) = parse_stat(&stat) else { return };
     let ticks_per_second = total(clock_ticks_per_second());
     let page_size = count(page_size());
     let cpu_seconds = [(vec![], (user + system) / ticks_per_second)];
@@ -31,12 +31,32 @@ pub(super) fn add(scrape: &Scrape) {
     scrape.one("process_start_time_seconds", help, *BOOTED + started / ticks_per_second);
 }
 
-/// Parses fields 14, 15, 20, 22, 23 and 24 of proc_pid_stat(5). Field 2, the name, may contain any character.
-fn parse_stat(stat: &str) -> Option<[f64; 6]> {
-    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split_whitespace().collect();
-    let all: Option<Vec<f64>> =
-        [14, 15, 20, 22, 23, 24].map(|field| fields.get(field - 3)?.parse().ok()).into_iter().collect();
-    all?.try_into().ok()
+/// The fields of proc_pid_stat(5) that the metrics need. Times are in clock ticks.
+#[derive(Debug, PartialEq)]
+struct Stat {
+    user: f64,
+    system: f64,
+    threads: f64,
+    started: f64,
+    /// The virtual size in bytes.
+    size: f64,
+    /// The resident size in pages.
+    pages: f64,
+}
+
+fn parse_stat(stat: &str) -> Option<Stat> {
+    // Field 2, the name, may contain any character, so counting starts with field 3.
+    let (_, rest) = stat.rsplit_once(") ")?;
+    let fields: Vec<&str> = rest.split_whitespace().collect();
+    let field = |number: usize| fields.get(number - 3)?.parse::<f64>().ok();
+    Some(Stat {
+        user: field(14)?,
+        system: field(15)?,
+        threads: field(20)?,
+        started: field(22)?,
+        size: field(23)?,
+        pages: field(24)?,
+    })
 }
 
 #[cfg(test)]
@@ -46,7 +66,10 @@ mod tests {
     #[test]
     fn the_process_name_may_contain_spaces() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 831 0 0 0 14 15 0 0 20 0 20 0 22 23 24 18446744073709551615 1";
-        assert_eq!(parse_stat(stat), Some([14.0, 15.0, 20.0, 22.0, 23.0, 24.0]));
+        assert_eq!(
+            parse_stat(stat),
+            Some(Stat { user: 14.0, system: 15.0, threads: 20.0, started: 22.0, size: 23.0, pages: 24.0 })
+        );
         assert_eq!(parse_stat("7 (vipcast) S 1"), None);
     }
 }

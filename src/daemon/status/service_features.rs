@@ -30,6 +30,12 @@ pub(crate) struct Egress {
 }
 
 impl Egress {
+    /// Whether the node forwards the pods' connections to an owner that does not answer.
+    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon forwards egress"))]
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.state == "blocked"
+    }
+
     fn describe(&self) -> String {
         let Self { service, address, owner, state, pods } = self;
         let address = address.as_deref().unwrap_or("(no address)");

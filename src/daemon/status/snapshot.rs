@@ -3,24 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tokio::sync::watch;
-
 use crate::announcer::ElasticIpStatuses;
 use crate::base::observed::AnnouncerState;
-use crate::base::publish::get;
-use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts};
+use crate::base::publish;
+use crate::base::vip::{Claim, Condition, Facts, ObjectName, Owner};
 use crate::controller::DesiredServices;
 use crate::controller::effects::Effects;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::hooks::Progress;
-use crate::daemon::reload::ReloadStatus;
+use crate::daemon::reload::{ReloadEvent, ReloadStatus};
 use crate::ownership::drain::DrainState;
 use crate::ownership::election::OtherNode;
-use crate::ownership::election::groups::Elections;
+use crate::ownership::election::groups::{ElectionState, Elections};
 use crate::ownership::health::Health;
-use crate::ownership::liveness::Summary;
-use crate::ownership::node_state::NodeState;
+use crate::ownership::liveness::{Evidence, Incident, Summary};
 use crate::ownership::paxos::Member;
 use crate::ownership::placement::Placements;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
@@ -30,7 +26,7 @@ use crate::protocols::bgp::{PeerKey, PeerStatus};
 pub(crate) struct Snapshot {
     pub(crate) facts: Facts,
     /// The bound and advertised VIPs.
-    pub(crate) served: AnnouncerState,
+    pub(crate) announcer: AnnouncerState,
     pub(crate) elections: Elections,
     /// The other nodes.
     pub(crate) neighbours: Vec<OtherNode>,
@@ -54,55 +50,91 @@ pub(crate) struct Snapshot {
     pub(crate) failover: Summary,
 }
 
+/// The part of a [`Snapshot`] that events are derived from. It is taken after each renewal, so neither that nor a
+/// comparison may take time in proportion to the number of addresses or leases.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Observation {
+    pub(crate) announcer: AnnouncerState,
+    pub(crate) elections: Elections,
+    pub(crate) condition: Condition,
+    pub(crate) peers: Arc<BTreeMap<PeerKey, PeerStatus>>,
+    pub(crate) drains: DrainState,
+    pub(crate) reload: ReloadEvent,
+    /// How often each incident has occurred, and for which lease it last did.
+    pub(crate) incidents: BTreeMap<Incident, (u64, String)>,
+}
+
+impl Observation {
+    /// The elections that are new or have changed since `before`.
+    pub(crate) fn changed_elections<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = (&'a ObjectName, &'a ElectionState)> {
+        let changes = self.elections.all.changes_since(&before.elections.all);
+        changes.filter_map(|change| Some((change.key, change.new?)))
+    }
+}
+
 /// Where the values of a [`Snapshot`] are published.
 #[derive(Clone, Debug)]
 pub(crate) struct Sources {
-    pub(crate) node_state: NodeState,
-    pub(crate) elections: watch::Receiver<Elections>,
-    pub(crate) neighbours: watch::Receiver<Vec<OtherNode>>,
+    pub(crate) facts: publish::Receiver<Facts>,
+    pub(crate) announcer: publish::Receiver<AnnouncerState>,
+    pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    pub(crate) evidence: publish::Receiver<Evidence>,
+    pub(crate) elections: publish::Receiver<Elections>,
+    pub(crate) neighbours: publish::Receiver<Vec<OtherNode>>,
     /// The local member, if the member election is used.
     pub(crate) member: Option<Member>,
     pub(crate) balancers: Arc<[Balancer]>,
-    pub(crate) services: watch::Receiver<Arc<DesiredServices>>,
-    pub(crate) placements: watch::Receiver<Arc<Placements>>,
-    pub(crate) condition: watch::Receiver<Condition>,
-    pub(crate) for_services: watch::Receiver<Condition>,
-    pub(crate) health: watch::Receiver<Health>,
-    pub(crate) moves: Option<watch::Receiver<ElasticIpStatuses>>,
-    pub(crate) drains: watch::Receiver<DrainState>,
-    pub(crate) reload: watch::Receiver<ReloadStatus>,
-    pub(crate) failover: watch::Receiver<Summary>,
-    pub(crate) effects: watch::Receiver<Effects>,
+    pub(crate) services: publish::Receiver<DesiredServices>,
+    pub(crate) placements: publish::Receiver<Placements>,
+    pub(crate) condition: publish::Receiver<Condition>,
+    pub(crate) for_services: publish::Receiver<Condition>,
+    pub(crate) health: publish::Receiver<Health>,
+    pub(crate) moves: Option<publish::Receiver<ElasticIpStatuses>>,
+    pub(crate) drains: publish::Receiver<DrainState>,
+    pub(crate) reload: publish::Receiver<ReloadStatus>,
+    pub(crate) failover: publish::Receiver<Summary>,
+    pub(crate) effects: publish::Receiver<Effects>,
     /// `None` without a hook.
-    pub(crate) hooks: Option<watch::Receiver<Progress>>,
+    pub(crate) hooks: Option<publish::Receiver<Progress>>,
 }
 
 impl Sources {
-    /// Copies the current values, so that readers do not block publishers.
+    /// Copies the current values.
     pub(crate) fn snapshot(&self) -> Snapshot {
-        Snapshot { facts: get(&self.node_state.facts), ..self.without_facts() }
-    }
-
-    /// A snapshot without the facts, which are large, change with every renewal and produce no events.
-    pub(crate) fn without_facts(&self) -> Snapshot {
         Snapshot {
-            facts: Facts::default(),
-            served: get(&self.node_state.served),
-            elections: get(&self.elections),
-            neighbours: get(&self.neighbours),
+            facts: copy(&self.facts),
+            announcer: copy(&self.announcer),
+            elections: copy(&self.elections),
+            neighbours: copy(&self.neighbours),
             is_not_voting: self.member.as_ref().is_some_and(|member| !member.votes()),
             quorum_problem: self.member.as_ref().and_then(Member::quorum_error),
             balancers: self.balancers.clone(),
-            services: get(&self.services),
-            placements: get(&self.placements),
-            condition: get(&self.condition),
-            for_services: get(&self.for_services),
-            health: get(&self.health),
-            peers: get(&self.node_state.peers),
-            moves: self.moves.as_ref().map(get),
-            drains: get(&self.drains),
-            reload: get(&self.reload),
-            failover: get(&self.failover),
+            services: self.services.get(),
+            placements: self.placements.get(),
+            condition: copy(&self.condition),
+            for_services: copy(&self.for_services),
+            health: copy(&self.health),
+            peers: copy(&self.peers),
+            moves: self.moves.as_ref().map(copy),
+            drains: copy(&self.drains),
+            reload: copy(&self.reload),
+            failover: copy(&self.failover),
+        }
+    }
+
+    /// The values that events are derived from.
+    pub(crate) fn observe(&self) -> Observation {
+        Observation {
+            announcer: copy(&self.announcer),
+            elections: copy(&self.elections),
+            condition: copy(&self.condition),
+            peers: self.peers.get(),
+            drains: copy(&self.drains),
+            reload: self.reload.get().last_event.clone(),
+            incidents: self.failover.get().incidents.clone(),
         }
     }
 
@@ -110,10 +142,10 @@ impl Sources {
     pub(crate) async fn changed(&mut self) -> bool {
         // Ignore closed channels: a disabled component, such as the election, has no sender.
         tokio::select! {
-            Ok(()) = self.node_state.served.changed() => true,
+            Ok(()) = self.announcer.changed() => true,
             Ok(()) = self.elections.changed() => true,
             Ok(()) = self.condition.changed() => true,
-            Ok(()) = self.node_state.peers.changed() => true,
+            Ok(()) = self.peers.changed() => true,
             Ok(()) = self.drains.changed() => true,
             Ok(()) = self.reload.changed() => true,
             Ok(()) = self.failover.changed() => true,
@@ -122,12 +154,47 @@ impl Sources {
     }
 }
 
+fn copy<T: Clone>(source: &publish::Receiver<T>) -> T {
+    Arc::unwrap_or_clone(source.get())
+}
+
+/// The sort key of a Service's claim. The fields are compared in order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// When the Service was created.
+    created: i64,
+    service: ObjectName,
+    /// The position of the address in the Service.
+    position: Option<usize>,
+}
+
 impl Snapshot {
+    /// All claims in the order of the status: the control plane's, and then those of the oldest Service first.
+    pub(crate) fn claims(&self) -> Vec<&Claim> {
+        let mut claims: Vec<&Claim> = self.facts.claims().collect();
+        claims.sort_by_cached_key(|claim| self.rank(claim));
+        claims
+    }
+
+    /// The sort key of a claim. `None` for the control plane.
+    fn rank(&self, claim: &Claim) -> Option<Rank> {
+        let Owner::Service(name) = &claim.owner else { return None };
+
+        // The facts and the verdicts are published one after the other, so a new Service may lack its verdict.
+        let Some(verdict) = self.services.verdicts.get(name) else {
+            return Some(Rank { created: i64::MAX, service: name.clone(), position: None });
+        };
+
+        let position = verdict.addresses.iter().position(|address| *address == claim.vip.address());
+        Some(Rank { created: verdict.request.created, service: name.clone(), position })
+    }
+
     /// The snapshot of an idle node that started at `at`.
-    pub(crate) fn empty(at: Instant) -> Self {
+    #[cfg(test)]
+    pub(crate) fn empty(at: crate::base::time::Instant) -> Self {
         Self {
             facts: Facts::default(),
-            served: AnnouncerState::default(),
+            announcer: AnnouncerState::default(),
             elections: Elections::default(),
             neighbours: Vec::new(),
             is_not_voting: false,
@@ -153,28 +220,24 @@ mod tests {
     use std::thread;
     use std::time::Duration;
 
+    use futures::FutureExt as _;
+
     use super::*;
     use crate::base::clock::now;
-    use crate::ownership::liveness::Liveness;
 
-    fn closed<T: Default>() -> watch::Receiver<T> {
-        watch::channel(T::default()).1
+    fn closed<T: Default>() -> publish::Receiver<T> {
+        publish::channel(T::default()).1
     }
 
     /// On a node that serves only Services, both conditions come from one channel.
     #[test]
     fn a_snapshot_does_not_deadlock_with_the_publisher_of_a_shared_condition() {
-        let (publisher, condition) = watch::channel(Condition::default());
+        let (publisher, condition) = publish::channel(Condition::default());
         let sources = Sources {
-            node_state: NodeState {
-                facts: closed(),
-                served: closed(),
-                links: closed(),
-                peers: closed(),
-                vips: closed(),
-                drained: closed(),
-                liveness: Liveness::default(),
-            },
+            facts: closed(),
+            announcer: closed(),
+            peers: closed(),
+            evidence: closed(),
             elections: closed(),
             neighbours: closed(),
             member: None,
@@ -183,15 +246,19 @@ mod tests {
             placements: closed(),
             for_services: condition.clone(),
             condition,
-            health: watch::channel(Health::OFF).1,
+            health: publish::channel(Health::OFF).1,
             moves: None,
             drains: closed(),
-            reload: watch::channel(ReloadStatus::initial(now())).1,
+            reload: publish::channel(ReloadStatus::initial(now())).1,
             failover: closed(),
             effects: closed(),
             hooks: None,
         };
-        thread::spawn(move || while publisher.send(Condition::default()).is_ok() {});
+        thread::spawn(move || {
+            while publisher.closed().now_or_never().is_none() {
+                publisher.send(Condition::default());
+            }
+        });
         let (done, result) = sync_channel(1);
         thread::spawn(move || {
             for _ in 0..20_000 {

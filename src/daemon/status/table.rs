@@ -1,8 +1,8 @@
 //! Renders the status as text, wrapped at 100 columns. Pure.
 
 use super::document::{
-    Balancer, BalancerServer, Configuration, Drain, Event, Leadership, Mode, NodeStatus, Peer, Role, Service, Since,
-    TimedMessage, Vip, state_label,
+    Balancer, BalancerServer, Configuration, Drain, Event, HealthReport, Leadership, Mode, NodeStatus, Peer, Role,
+    Service, Since, TimedMessage, Vip, state_label,
 };
 use super::failover::Failover;
 use super::features;
@@ -57,6 +57,18 @@ fn balancers(text: &mut Text, balancers: &[Balancer]) {
 fn head(text: &mut Text, status: &NodeStatus) {
     let up = age(&status.started);
     text.line("", &format!("vipcast {} on {}, up {up}, {}", status.vipcast, status.node, status.time));
+
+    lease_fields(text, status);
+    health_fields(text, &status.health);
+    text.field("drain", &drain(&status.drain));
+    for (label, line) in features::describe(status) {
+        text.field(label, &line);
+    }
+    configuration(text, &status.configuration);
+    text.blank();
+}
+
+fn lease_fields(text: &mut Text, status: &NodeStatus) {
     match (&status.leadership, status.mode) {
         (Some(leadership), _) => main_lease(text, leadership, status),
         (None, Mode::Anycast) => text.field("lease", "none: every node announces (anycast)"),
@@ -66,10 +78,13 @@ fn head(text: &mut Text, status: &NodeStatus) {
     for leadership in &status.other_leases {
         text.field("", &lease_line(leadership, &status.node));
     }
+
     if let Some(line) = status.failover.as_ref().and_then(Failover::describe) {
         text.field("", &format!("failover {line}"));
     }
-    let health = &status.health;
+}
+
+fn health_fields(text: &mut Text, health: &HealthReport) {
     let state = if health.state == "unchecked" {
         "not checked".to_owned()
     } else {
@@ -79,15 +94,10 @@ fn head(text: &mut Text, status: &NodeStatus) {
         Some(reason) => text.field("health", &format!("{state}: {reason}")),
         None => text.field("health", &state),
     }
+
     if let Some(TimedMessage { at, text: error }) = &health.last_error {
         text.field("", &format!("last failure {} ago: {error}", age(at)));
     }
-    text.field("drain", &drain(&status.drain));
-    for (label, line) in features::describe(status) {
-        text.field(label, &line);
-    }
-    configuration(text, &status.configuration);
-    text.blank();
 }
 
 /// Reports a failed reload or a required restart, if any.
@@ -232,7 +242,7 @@ fn peer_remarks(text: &mut Text, peer: &Peer) {
     if let Some(bfd) = &peer.bfd {
         let failed = bfd.last_failure.as_ref();
         remarks.extend(failed.map(|why| format!("BFD failed {}, last: {why}", times(bfd.failures))));
-        remarks.extend(bfd.trouble.as_ref().map(|trouble| format!("BFD: {trouble}")));
+        remarks.extend(bfd.trouble.as_ref().map(|error| format!("BFD: {error}")));
     }
     remarks.extend(peer.unsendable.iter().map(|route| format!("{} is not sent: {}", route.route, route.why)));
     for remark in remarks {

@@ -68,7 +68,13 @@ impl Queue {
         loop {
             let batch = self.next_batch();
             // One write per line keeps lines whole in a pipe that has other writers.
-            let failed = batch.split_inclusive('\n').filter(|line| output.write_all(line.as_bytes()).is_err()).count();
+            let mut failed = 0_usize;
+            for line in batch.split_inclusive('\n') {
+                if output.write_all(line.as_bytes()).is_err() {
+                    failed += 1;
+                }
+            }
+
             self.lock().dropped += failed as u64;
             let dropped = self.dropped();
             // Reporting to an output that fails would loop.

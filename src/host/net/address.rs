@@ -2,6 +2,7 @@
 
 mod admission;
 mod binding;
+mod listing;
 mod placement;
 mod renewal;
 mod shared;
@@ -16,26 +17,27 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ipnetwork::IpNetwork;
 use rtnetlink::Handle;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::route::RouteType;
-use tokio::sync::watch;
 
-use super::anchor::ANCHOR;
+use super::address_cache::AddressCache;
 use super::dump;
-use super::error::{ENODEV, Error, kernel};
+use super::error::{ENODEV, Error, FailureCount, kernel};
 use super::interface::{default_link, link_lookup, links, links_near, name_of, names, primary_name, route_lookup};
-use super::listed::{AddressEntry, AddressList, entry};
-use super::local_route::LocalRoute;
-use super::mark::{PROTOCOL, address_of, is_host, is_never_source, is_node_address, metric, owner_of};
+use super::listed::{AddressList, entry};
+use super::mark::{PROTOCOL, address_of};
 use super::owner::Owner;
 use super::pacer::Pacer;
 use crate::base::clock;
+use crate::base::keyed::Set;
+use crate::base::publish;
 use crate::base::time::{Instant, Until};
-use placement::{LOOPBACK, Placement};
+use placement::Placement;
 use shared::SharedLifetime;
 
 /// How long to wait for the local route of a new address.
 const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for the notification of a new IPv6 address before all addresses are listed instead.
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The maximum number of concurrent netlink requests.
 const MAX_IN_FLIGHT: usize = 64;
@@ -80,12 +82,17 @@ pub struct Addresses {
     /// The addresses that this process has bound, each with its configured interface.
     bound: Arc<Mutex<BTreeMap<IpAddr, BoundAddress>>>,
     /// The addresses that are bound on `lo` or as routes instead of on their configured interface.
-    relocated: watch::Sender<BTreeSet<IpAddr>>,
+    relocated: publish::Sender<Set<IpAddr>>,
     shared: Arc<Mutex<SharedLifetime>>,
+    /// Empty until it is needed, and while an operation uses it.
+    cache: Arc<Mutex<Option<AddressCache>>>,
     form: Form,
+    /// Whether a binding with a deadline expires even if `form` says otherwise.
+    follows_deadlines: bool,
     owner: Arc<Owner>,
     pacer: Pacer,
-    fenced: watch::Sender<Option<Until>>,
+    failures: FailureCount,
+    fenced: publish::Sender<Option<Until>>,
 }
 
 /// How this process last bound an address.
@@ -94,16 +101,6 @@ struct BoundAddress {
     /// The configured interface, which differs from the placement if the address is relocated.
     interface: String,
     placement: Placement,
-}
-
-/// Caches which owners are running, because one owner may have thousands of addresses.
-#[derive(Default)]
-struct OwnerCache(BTreeMap<u32, bool>);
-
-impl OwnerCache {
-    fn is_alive(&mut self, owner: u32) -> bool {
-        *self.0.entry(owner).or_insert_with(|| Owner::is_alive(owner))
-    }
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -122,7 +119,7 @@ impl Addresses {
     ///
     /// # Errors
     /// If a netlink socket cannot be opened, or if the interface does not exist.
-    pub async fn new(interface: Option<&str>, in_lan: &[IpAddr]) -> Result<Self, Error> {
+    pub(crate) async fn open(interface: Option<&str>, in_lan: &[IpAddr]) -> Result<Self, Error> {
         let handle = open()?;
         let links = links().await?;
         let interface = interface.map(primary_name);
@@ -134,18 +131,22 @@ impl Addresses {
         if !links.iter().any(|(_, name)| name == wanted) {
             return Err(Error::NoInterface(name, names(links)));
         }
+
         let used = Arc::new(Mutex::new(BTreeSet::from([name.clone()])));
         Ok(Self {
             handle,
             name,
             used,
             bound: Arc::default(),
-            relocated: watch::Sender::default(),
+            relocated: publish::Sender::default(),
             shared: Arc::default(),
+            cache: Arc::default(),
             form: Form::default(),
+            follows_deadlines: false,
             owner: Arc::new(Owner::new()?),
             pacer: Pacer::default(),
-            fenced: watch::Sender::default(),
+            failures: FailureCount::default(),
+            fenced: publish::Sender::default(),
         })
     }
 
@@ -153,6 +154,16 @@ impl Addresses {
     #[must_use]
     pub fn in_form(self, form: Form) -> Self {
         Self { form, ..self }
+    }
+
+    /// Lets each binding that has a deadline expire, beside permanent ones.
+    pub(crate) fn following_deadlines(self) -> Self {
+        Self { follows_deadlines: true, ..self }
+    }
+
+    /// Whether the address is bound as in ARP mode.
+    fn expires(&self, binding: &Binding) -> bool {
+        self.form.expires || (self.follows_deadlines && binding.until != Until::Forever)
     }
 
     /// How addresses are bound.
@@ -173,15 +184,18 @@ impl Addresses {
             bound: self.bound.clone(),
             relocated: self.relocated.clone(),
             shared: self.shared.clone(),
+            cache: self.cache.clone(),
             form: self.form,
+            follows_deadlines: self.follows_deadlines,
             owner: self.owner.clone(),
             fenced: self.fenced.clone(),
             pacer: self.pacer.clone(),
+            failures: self.failures.clone(),
         })
     }
 
     /// The addresses that are bound on `lo` or as routes instead of on their configured interface.
-    pub(crate) fn relocated(&self) -> watch::Receiver<BTreeSet<IpAddr>> {
+    pub(crate) fn relocated(&self) -> publish::Receiver<Set<IpAddr>> {
         self.relocated.subscribe()
     }
 
@@ -190,8 +204,24 @@ impl Addresses {
         &self.pacer
     }
 
-    pub(super) fn into_handle(self) -> Handle {
-        self.handle
+    /// The number of requests that have failed, including those of [`Self::reopened`] handles.
+    pub(crate) fn failures(&self) -> FailureCount {
+        self.failures.clone()
+    }
+
+    /// Counts failed requests in `failures`.
+    pub(crate) fn counting(self, failures: FailureCount) -> Self {
+        Self { failures, ..self }
+    }
+
+    /// Converts and counts the kernel's answer to a failed request.
+    pub(super) fn rejected(&self, what: &'static str, object: impl ToString) -> impl FnOnce(rtnetlink::Error) -> Error {
+        let convert = kernel(what, object);
+        move |source| self.failures.record(convert(source))
+    }
+
+    pub(super) const fn handle(&self) -> &Handle {
+        &self.handle
     }
 
     /// The interface's name.
@@ -216,9 +246,9 @@ impl Addresses {
         match answers.try_next().await {
             Ok(Some(link)) => Ok(Some(link.header.index)),
             // The socket was closed. A missing interface yields ENODEV instead.
-            Ok(None) => Err(kernel("find the interface", interface)(rtnetlink::Error::RequestFailed)),
+            Ok(None) => Err(self.rejected("find the interface", interface)(rtnetlink::Error::RequestFailed)),
             Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ENODEV => Ok(None),
-            Err(error) => Err(kernel("find the interface", interface)(error)),
+            Err(error) => Err(self.rejected("find the interface", interface)(error)),
         }
     }
 
@@ -254,54 +284,6 @@ impl Addresses {
         }))
     }
 
-    /// The VIPs left by a previous run: `configured` addresses on the interface, and marked addresses and local routes
-    /// that no other running vipcast owns.
-    ///
-    /// # Errors
-    /// When the kernel refuses the dump, or one of `configured` is an address of the node itself.
-    pub async fn leftovers(&self, configured: &BTreeSet<IpAddr>) -> Result<BTreeSet<IpAddr>, Error> {
-        let dump = dump::addresses(AddressFamily::Unspec).await?;
-        self.reject_node_addresses(&dump, configured).await?;
-
-        let interfaces = self.index_of(&self.name).await?.into_iter().collect();
-        let mut owners = OwnerCache::default();
-        let mut found = BTreeSet::new();
-        for message in &dump {
-            let Some(address) = address_of(message) else { continue };
-            let entry = self.classify(message, &mut owners);
-            // kube-vip and old kernels leave no mark, so a configured VIP on the interface counts too.
-            if entry.is_ours || (entry.is_vip_on(&interfaces) && configured.contains(&address)) {
-                found.insert(address);
-            }
-        }
-
-        let routes = self.routes(has_anchor(&dump)).await?;
-        found.extend(routes.into_iter().filter(|(_, entry)| entry.is_ours).map(|(address, _)| address));
-        Ok(found)
-    }
-
-    /// Fails if a configured VIP is an address of the node itself, which must never be managed as a VIP.
-    async fn reject_node_addresses(&self, dump: &[AddressMessage], configured: &BTreeSet<IpAddr>) -> Result<(), Error> {
-        for message in dump {
-            if let Some(address) = address_of(message)
-                && configured.contains(&address)
-                && !self.is_vip(message)
-            {
-                let links = links().await?;
-                let interface = name_of(&links, message.header.index).unwrap_or_default().to_owned();
-                return Err(Error::OwnAddress { address, length: message.header.prefix_len, interface });
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether the address has the form of a vipcast or kube-vip VIP.
-    fn is_vip(&self, message: &AddressMessage) -> bool {
-        let has_vip_length = address_of(message).is_some_and(|a| message.header.prefix_len == self.length(a));
-        let is_deprecated = message.header.flags.contains(AddressHeaderFlags::Deprecated);
-        is_host(message) || (has_vip_length && (is_deprecated || owner_of(message).is_some()))
-    }
-
     const fn length(&self, address: IpAddr) -> u8 {
         if address.is_ipv4() { self.form.lengths.0 } else { self.form.lengths.1 }
     }
@@ -313,13 +295,17 @@ impl Addresses {
         if address.is_ipv6() || length == 32 {
             return length;
         }
+
         // An existing /32 stays a /32.
-        let is_host = entry(all.get(&address), index).is_some_and(|entry| entry.length == 32);
-        let is_node_address = |entry: &AddressEntry| entry.index == index && entry.length == length && !entry.is_vip;
-        let shares_subnet = IpNetwork::new(address, length).is_ok_and(|network| {
-            all.iter().any(|(own, entries)| network.contains(*own) && entries.iter().any(is_node_address))
-        });
-        if is_host || !shares_subnet { 32 } else { length }
+        if entry(all.get(&address), index).is_some_and(|entry| entry.length == 32) {
+            return 32;
+        }
+
+        let Ok(subnet) = IpNetwork::new(address, length) else { return 32 };
+        let in_subnet = all.iter().filter(|(own, _)| subnet.contains(**own));
+        let mut entries = in_subnet.flat_map(|(_, entries)| entries);
+        let has_node_address = entries.any(|entry| entry.index == index && entry.length == length && !entry.is_vip);
+        if has_node_address { length } else { 32 }
     }
 
     /// Binds addresses without duplicate address detection and waits until the kernel lists them. Correctly bound
@@ -329,14 +315,16 @@ impl Addresses {
     /// If addresses cannot be listed. An individual result fails if the interface is missing, or if the kernel rejects
     /// the address or does not list it afterwards.
     pub async fn bind(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
-        let before = self.listed().await?;
+        let before = self.listed_for_binding(bindings).await?;
         let topology = self.topology(bindings, &before).await;
         let admitted = self.admit(bindings, &before).await?;
+
         let bind = async |(binding, index): (&Binding, Result<u32, Error>)| {
             self.bind_one(binding, index?, &before, &topology).await
         };
         let requests = bindings.iter().zip(admitted).map(bind);
         let mut outcomes: Vec<_> = stream::iter(requests).buffered(MAX_IN_FLIGHT).collect().await;
+
         if outcomes.iter().any(|outcome| matches!(outcome, Ok(true))) {
             self.verify(bindings, &mut outcomes).await?;
         }
@@ -350,7 +338,10 @@ impl Addresses {
 
     /// Verifies that the new addresses are listed and have local routes.
     async fn verify(&self, bindings: &[Binding], outcomes: &mut [Result<bool, Error>]) -> Result<(), Error> {
-        let after = self.listed().await?;
+        let added = bindings.iter().zip(&*outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
+        let added = added.map(|(binding, _)| binding.address).collect();
+        let after = self.listed_after_binding(&added).await?;
+
         // One deadline for all, because policy routing can make every check time out.
         let end = clock::now() + LOCAL_ROUTE_TIMEOUT;
         let new = bindings.iter().zip(outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
@@ -363,9 +354,26 @@ impl Addresses {
         Ok(())
     }
 
+    async fn listed_after_binding(&self, added: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
+        // The kernel reports an IPv6 address asynchronously, just before it adds the local route.
+        let end = clock::now() + NOTIFICATION_TIMEOUT;
+        if let Some(&last) = added.last().filter(|last| last.is_ipv6()) {
+            self.wait_local_route(last, end).await;
+        }
+        let listed = self.listed(added).await?;
+        if added.iter().all(|address| self.is_in_place(*address, &listed)) {
+            return Ok(listed);
+        }
+        self.listed_again(added).await
+    }
+
+    /// Whether the address is listed where this process has bound it.
+    fn is_in_place(&self, address: IpAddr, listed: &AddressList) -> bool {
+        self.placement(address).is_some_and(|placement| entry(listed.get(&address), placement.index).is_some())
+    }
+
     async fn verify_one(&self, address: IpAddr, listed: &AddressList, end: Instant) -> Result<(), Error> {
-        let placement = self.placement(address).ok_or(Error::NotThere(address))?;
-        if entry(listed.get(&address), placement.index).is_none() {
+        if !self.is_in_place(address, listed) {
             return Err(Error::NotThere(address));
         }
         // Policy routing can hide the local route from this lookup although clients reach the address.
@@ -393,113 +401,21 @@ impl Addresses {
     /// Whether the kernel's route to `address` ends on this host. An IPv6 route of vipcast's does not count.
     async fn has_local_route(&self, address: IpAddr) -> Result<bool, Error> {
         let mut answers = self.handle.route().get(route_lookup(address)).execute();
-        let route = answers.try_next().await.map_err(kernel("look up the route to", address))?;
+        let route = answers.try_next().await.map_err(self.rejected("look up the route to", address))?;
         Ok(route
             .is_some_and(|route| route.header.kind == RouteType::Local && u8::from(route.header.protocol) != PROTOCOL))
     }
-
-    /// Lists the addresses on all interfaces, and the local routes of all vipcast processes.
-    async fn listed(&self) -> Result<AddressList, Error> {
-        let dump = dump::addresses(AddressFamily::Unspec).await?;
-        let mut listed = AddressList::new();
-        for (address, entry) in self.routes(has_anchor(&dump)).await? {
-            listed.entry(address).or_default().push(entry);
-        }
-
-        let mut owners = OwnerCache::default();
-        for (position, message) in dump.into_iter().enumerate() {
-            if let Some(address) = address_of(&message) {
-                let entry = AddressEntry { position, ..self.classify(&message, &mut owners) };
-                listed.entry(address).or_default().push(entry);
-            }
-        }
-        Ok(listed)
-    }
-
-    /// Lists the local routes of all vipcast processes. IPv4 routes are listed only if an anchor exists, because the
-    /// kernel also walks the main table for that.
-    async fn routes(&self, has_anchor: bool) -> Result<Vec<(IpAddr, AddressEntry)>, Error> {
-        let mut routes = LocalRoute::list(AddressFamily::Inet6).await?;
-        if has_anchor {
-            routes.extend(LocalRoute::list(AddressFamily::Inet).await?);
-        }
-
-        let mut owners = OwnerCache::default();
-        let mut entries = Vec::new();
-        for LocalRoute { address, owner } in routes {
-            let is_this_process = self.owner.is(owner);
-            let has_other_owner = !is_this_process && owners.is_alive(owner);
-            let entry = AddressEntry {
-                is_this_process,
-                has_other_owner,
-                is_ours: !has_other_owner,
-                route_of: Some(owner),
-                ..AddressEntry::default()
-            };
-            entries.push((address, entry));
-        }
-        Ok(entries)
-    }
-
-    fn classify(&self, message: &AddressMessage, owners: &mut OwnerCache) -> AddressEntry {
-        let owner = owner_of(message);
-        let is_this_process = owner.is_some_and(|owner| self.owner.is(owner));
-        let has_other_owner = !is_this_process && owner.is_some_and(|owner| owners.is_alive(owner));
-        AddressEntry {
-            index: message.header.index,
-            length: message.header.prefix_len,
-            scope: message.header.scope,
-            position: 0,
-            is_node_address: is_node_address(message),
-            is_vip: self.is_vip(message),
-            is_this_process,
-            has_other_owner,
-            is_ours: owner.is_some() && !has_other_owner,
-            is_never_source: is_never_source(message),
-            is_left_on_loopback: message.header.index == LOOPBACK
-                && is_never_source(message)
-                && metric(message).is_some_and(|number| !owners.is_alive(number)),
-            route_of: None,
-        }
-    }
-}
-
-fn has_anchor(dump: &[AddressMessage]) -> bool {
-    dump.iter().any(|message| address_of(message) == Some(ANCHOR))
 }
 
 #[cfg(test)]
 mod tests {
-    use rtnetlink::packet_route::address::AddressAttribute;
-
     use super::*;
-
-    #[tokio::test]
-    async fn a_relocated_vip_is_found_and_removable_without_a_mark() {
-        let addresses = Addresses::new(Some("lo"), &[]).await.unwrap();
-        let running = Owner::new().unwrap();
-        let exited = running.number() ^ 1;
-        let configured = BTreeSet::from([2]);
-        let classify = |index, metric: Option<u32>| {
-            let mut message = AddressMessage::default();
-            message.header.index = index;
-            message.header.prefix_len = 128;
-            message.header.flags = AddressHeaderFlags::Deprecated;
-            message.attributes.push(AddressAttribute::Address("2001:db8::75".parse().unwrap()));
-            message.attributes.extend(metric.map(AddressAttribute::RoutePriority));
-            let entry = addresses.classify(&message, &mut OwnerCache::default());
-            [entry.is_vip_on(&configured), entry.is_removable(&configured)]
-        };
-        assert_eq!(classify(LOOPBACK, Some(exited)), [true; 2]);
-        for (index, metric) in [(LOOPBACK, Some(running.number())), (LOOPBACK, None), (3, Some(exited))] {
-            assert_eq!(classify(index, metric), [false; 2], "{index} {metric:?}");
-        }
-    }
+    use crate::host::net::listed::AddressEntry;
 
     #[tokio::test]
     async fn the_prefix_length_applies_only_in_a_subnet_of_the_node() {
         let form = Form { lengths: (24, 64), expires: true };
-        let addresses = Addresses::new(Some("lo"), &[]).await.unwrap().in_form(form);
+        let addresses = Addresses::open(Some("lo"), &[]).await.unwrap().in_form(form);
         let entry = |index, length, is_vip| {
             let is_this_process = false;
             let has_other_owner = false;
@@ -531,8 +447,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn failures_are_counted_across_handles_but_not_across_instances() {
+        let addresses = Addresses::open(Some("lo"), &[]).await.unwrap();
+        let other = Addresses::open(Some("lo"), &[]).await.unwrap();
+        let missing_index = u32::MAX >> 1;
+        assert!(addresses.reopened().unwrap().link(missing_index).await.is_err());
+        assert_eq!([addresses, other].map(|one| one.failures().get()), [1, 0]);
+    }
+
+    #[tokio::test]
     async fn local_route_waits_share_one_deadline() {
-        let addresses = Addresses::new(Some("lo"), &[]).await.unwrap();
+        let addresses = Addresses::open(Some("lo"), &[]).await.unwrap();
         let end = clock::now() + Duration::from_millis(20);
         let [own, other] = ["127.0.0.1", "192.0.2.99"].map(|text| text.parse().unwrap());
         let reached =

@@ -79,11 +79,13 @@ impl Anchor {
                 }
                 return Err(io::ErrorKind::TimedOut.into());
             };
+
             requests.push(self.request(lifetime));
             let mut results = socket.requests(std::mem::take(&mut requests), NLM_F_CREATE | NLM_F_REPLACE)?;
             if let Some(Err(error)) = results.pop() {
                 return self.delete().and(Err(error));
             }
+
             let results = first.take().unwrap_or(results);
             // The lifetime starts when the kernel processes the request, so a delayed request is repeated.
             if now() < before + LATE {
@@ -133,15 +135,19 @@ async fn remove_expired() -> Result<usize, Error> {
     if abandoned.is_empty() {
         return Ok(0);
     }
+
     let mut anchors = dump::addresses(AddressFamily::Inet).await?;
     anchors.retain(|message| address_of(message) == Some(ANCHOR));
-    let has_anchor = |index: &u32| anchors.iter().any(|message| message.header.index == *index);
-    let (remaining, expired): (Vec<u32>, Vec<u32>) =
-        abandoned.into_iter().map(|(index, _)| index).partition(has_anchor);
-    for index in expired {
-        super::netlink::blocking("remove interface", index, move || Anchor { index }.delete()).await?;
+
+    let mut remaining = 0;
+    for (index, _) in abandoned {
+        if anchors.iter().any(|message| message.header.index == index) {
+            remaining += 1;
+        } else {
+            super::netlink::blocking("remove interface", index, move || Anchor { index }.delete()).await?;
+        }
     }
-    Ok(remaining.len())
+    Ok(remaining)
 }
 
 #[cfg(test)]

@@ -25,11 +25,14 @@ impl ArpResponder {
     /// Whether the kernel answers on this interface for an address, but not for a local route. That is the case with
     /// kube-proxy's `strictARP`.
     pub(crate) fn is_needed(interface: &str) -> bool {
-        let arp_ignore = |name: &str| {
-            let text = std::fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{name}/arp_ignore")).ok()?;
-            text.trim().parse::<u8>().ok()
-        };
-        matches!(arp_ignore("all").max(arp_ignore(interface)), Some(1 | 3))
+        // The kernel uses the greater of the two values.
+        let effective = Self::arp_ignore("all").max(Self::arp_ignore(interface));
+        matches!(effective, Some(1 | 3))
+    }
+
+    fn arp_ignore(scope: &str) -> Option<u8> {
+        let text = std::fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{scope}/arp_ignore")).ok()?;
+        text.trim().parse().ok()
     }
 
     pub(super) fn open(index: u32, mac: Mac) -> io::Result<Self> {

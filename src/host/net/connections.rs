@@ -20,6 +20,7 @@ pub(super) async fn reset_all(addresses: BTreeSet<IpAddr>) -> bool {
     if addresses.is_empty() {
         return true;
     }
+
     // Listing many sockets takes a while.
     let reset = tokio::task::spawn_blocking(move || reset(&addresses)).await;
     let Ok(outcome) = reset else { return false };

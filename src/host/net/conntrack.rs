@@ -41,7 +41,10 @@ pub(crate) fn delete(is_stale: impl Fn(&Flow) -> bool) -> Result<usize, StepErro
 fn try_delete(is_stale: impl Fn(&Flow) -> bool) -> io::Result<usize> {
     let mut socket = Socket::open(NETLINK_NETFILTER)?;
     let all = message(NetfilterProtoFamily::Unspec, ConntrackMessage::Get(Vec::new()));
-    let deletions = socket.dump(all, |entry| flow(entry).filter(&is_stale).and_then(|_| deletion(entry)))?;
+    let deletions = socket.dump(all, |entry| {
+        let flow = flow(entry)?;
+        if is_stale(&flow) { deletion(entry) } else { None }
+    })?;
     for batch in deletions.chunks(BATCH) {
         for result in socket.requests(batch.to_vec(), 0)? {
             removed(result)?;
@@ -87,6 +90,7 @@ impl Direction {
         let mut destination = None;
         let mut source_port = 0;
         let mut destination_port = 0;
+
         for part in tuple {
             match part {
                 Tuple::Ip(fields) => {
@@ -111,6 +115,7 @@ impl Direction {
                 _ => {}
             }
         }
+
         Some(Self {
             protocol: protocol?,
             source: SocketAddr::new(source?, source_port),

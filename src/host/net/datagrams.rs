@@ -64,7 +64,8 @@ impl Datagrams {
     /// If the interface is down or no longer exists.
     pub async fn received(&self) -> io::Result<Vec<Vec<u8>>> {
         let packets = received(&self.socket, MAX_PACKET_LENGTH).await?;
-        Ok(packets.iter().filter_map(|packet| Some(Datagram::decode(packet)?.payload.to_vec())).collect())
+        let datagrams = packets.iter().filter_map(|packet| Datagram::decode(packet));
+        Ok(datagrams.map(|datagram| datagram.payload.to_vec()).collect())
     }
 }
 

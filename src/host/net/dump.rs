@@ -19,14 +19,20 @@ pub(super) async fn links<T: Send + 'static>(select: fn(&LinkMessage) -> Option<
 
 /// Lists the altnames of all links. Blocks.
 pub(crate) fn altnames() -> io::Result<Vec<String>> {
-    let properties = |payload: &[u8]| {
-        LinkMessage::parse(payload).ok()?.attributes.into_iter().find_map(|attribute| match attribute {
-            LinkAttribute::PropList(properties) => Some(properties),
-            _ => None,
-        })
-    };
-    let all = Socket::open(NETLINK_ROUTE)?.dump(all_links(), properties)?.into_iter().flatten();
-    Ok(all.filter_map(|property| if let Prop::AltIfName(name) = property { Some(name) } else { None }).collect())
+    let links = Socket::open(NETLINK_ROUTE)?.dump(all_links(), link_properties)?;
+    let names = links.into_iter().flatten().filter_map(|property| match property {
+        Prop::AltIfName(name) => Some(name),
+        _ => None,
+    });
+    Ok(names.collect())
+}
+
+fn link_properties(payload: &[u8]) -> Option<Vec<Prop>> {
+    let link = LinkMessage::parse(payload).ok()?;
+    link.attributes.into_iter().find_map(|attribute| match attribute {
+        LinkAttribute::PropList(properties) => Some(properties),
+        _ => None,
+    })
 }
 
 fn all_links() -> RouteNetlinkMessage {
@@ -37,9 +43,20 @@ fn all_links() -> RouteNetlinkMessage {
 
 /// Lists the addresses of one family, or all with `Unspec`, in the kernel's order.
 pub(super) async fn addresses(family: AddressFamily) -> Result<Vec<AddressMessage>, Error> {
+    select_addresses(family, Some).await
+}
+
+/// Like [`addresses`], keeping only what `select` extracts.
+pub(super) async fn select_addresses<T: Send + 'static>(
+    family: AddressFamily,
+    select: fn(AddressMessage) -> Option<T>,
+) -> Result<Vec<T>, Error> {
     let mut filter = AddressMessage::default();
     filter.header.family = family;
-    run("addresses", RouteNetlinkMessage::GetAddress(filter), |payload| AddressMessage::parse(payload).ok()).await
+    run("addresses", RouteNetlinkMessage::GetAddress(filter), move |payload| {
+        select(AddressMessage::parse(payload).ok()?)
+    })
+    .await
 }
 
 /// Lists the routes that match the family, table, protocol and type set in `filter`, keeping what `select` extracts.
@@ -50,7 +67,10 @@ pub(super) async fn routes<T: Send + 'static>(
     select: impl Fn(RouteMessage) -> Option<T> + Send + 'static,
 ) -> Result<Vec<T>, Error> {
     let select = move |payload: &[u8]| {
-        RouteHeader::parse(payload).ok().filter(|header| header.destination_prefix_length == prefix_length)?;
+        let header = RouteHeader::parse(payload).ok()?;
+        if header.destination_prefix_length != prefix_length {
+            return None;
+        }
         select(RouteMessage::parse(payload).ok()?)
     };
     run("routes", RouteNetlinkMessage::GetRoute(filter), select).await

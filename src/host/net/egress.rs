@@ -12,12 +12,14 @@ mod plan;
 mod policy_rules;
 mod tunnel;
 
+use std::collections::BTreeMap;
 use std::io;
+use std::net::UdpSocket;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-pub(crate) use plan::{Hop, Plan, Policy, Route};
+pub(crate) use plan::{Hop, Peer, Plan, Policy, Route};
 pub(super) use tunnel::ADDRESS as TUNNEL_ADDRESS;
 use tunnel::Tunnel;
 
@@ -28,6 +30,10 @@ use super::{Firewall, MarkMask, conntrack};
 pub(super) const NAME: &str = "vipcast-egress";
 /// How long the guard stays in force after its last update.
 pub(super) const GUARD_LIFETIME: Duration = Duration::from_secs(60);
+/// How long the kernel remembers a node whose tunnel packet has arrived.
+pub(super) const SENDER_LIFETIME: Duration = Duration::from_secs(3);
+/// Not a VXLAN header, so the receiver discards it after its firewall has accepted it.
+const PROBE: &[u8] = b"\0vipcast tunnel probe";
 /// How often [`Egress::apply`] must run while the plan has a tunnel.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -85,6 +91,32 @@ impl Egress {
             Err(error) => applied.errors.push(error),
         }
         applied
+    }
+
+    /// Probes the tunnel, and returns for each node whether its packets have recently passed this node's firewall.
+    ///
+    /// An owner probes only the nodes whose packets it receives, so its probes confirm both directions.
+    pub(crate) fn probe(&self, peers: &BTreeMap<String, Peer>) -> BTreeMap<String, bool> {
+        let mut results = BTreeMap::new();
+        for (node, peer) in peers {
+            let result = self.probe_peer(peer);
+            if let Err(error) = &result {
+                tracing::debug!(node, event = "egress_probe_failed", "failed to probe the egress tunnel: {error}");
+            }
+            results.insert(node.clone(), result.unwrap_or(false));
+        }
+        results
+    }
+
+    fn probe_peer(&self, peer: &Peer) -> io::Result<bool> {
+        let Some(InstalledTable { firewall, plan, .. }) = &self.table else { return Ok(false) };
+        let Some(port) = plan.tunnel_port else { return Ok(false) };
+        let is_receiving = firewall.has_tunnel_sender(&peer.addresses)?;
+        if peer.is_owner || is_receiving {
+            // A stateful firewall judges a new source port afresh, as it does for each tunnelled connection.
+            UdpSocket::bind((peer.hop.from, 0))?.send_to(PROBE, (peer.hop.to, port))?;
+        }
+        Ok(is_receiving)
     }
 
     /// Tests whether the kernel would accept the rules, without installing any.

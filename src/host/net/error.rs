@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::num::NonZeroI32;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -47,9 +48,8 @@ pub enum Error {
     NoInterface(String, Vec<String>),
     /// A VIP is the node's own address.
     #[error(
-        "use the VIP {address}: it is bound on {interface} as /{length}, so it is the node's own address or a \
-         kube-vip leftover with a different prefix length; choose another VIP, or run: ip address del \
-         {address}/{length} dev {interface}"
+        "use the VIP {address}: it is bound on {interface} as /{length}, so it is the node's own address; choose an \
+         unused address. Only if kube-vip left it behind with that prefix length, remove it from {interface}"
     )]
     OwnAddress {
         /// The address.
@@ -94,10 +94,7 @@ fn hint(error: &rtnetlink::Error) -> &'static str {
 
 pub(super) fn kernel(what: &'static str, object: impl ToString) -> impl FnOnce(rtnetlink::Error) -> Error {
     let object = object.to_string();
-    move |source| {
-        FAILURES.fetch_add(1, Ordering::Relaxed);
-        Error::Kernel { what, object, source }
-    }
+    move |source| Error::Kernel { what, object, source }
 }
 
 /// The error for a request on a blocking socket.
@@ -108,11 +105,20 @@ pub(super) fn refused(what: &'static str, object: impl ToString, error: &std::io
     kernel(what, object)(rtnetlink::Error::NetlinkError(message))
 }
 
-/// Process-wide, because the metric covers all netlink requests, many of which are made without a shared handle.
-static FAILURES: AtomicU64 = AtomicU64::new(0);
+/// The number of failed requests for addresses and routes. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FailureCount(Arc<AtomicU64>);
 
-/// The number of failed netlink requests since startup.
-#[must_use]
-pub fn failures() -> u64 {
-    FAILURES.load(Ordering::Relaxed)
+impl FailureCount {
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Counts the error if the kernel has rejected a request, and passes it on.
+    pub(super) fn record(&self, error: Error) -> Error {
+        if matches!(error, Error::Kernel { .. }) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+        error
+    }
 }

@@ -62,14 +62,14 @@ impl Firewall {
         known: Option<Self>,
         work: impl FnOnce(&mut Self) -> io::Result<()> + Send + 'static,
     ) -> (Option<Self>, io::Result<()>) {
-        let work = move || match known.map_or_else(Self::new, Ok) {
+        let task = tokio::task::spawn_blocking(move || match known.map_or_else(Self::new, Ok) {
             Ok(mut firewall) => {
                 let result = work(&mut firewall);
                 (Some(firewall), result)
             }
             Err(error) => (None, Err(error)),
-        };
-        tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| (None, Err(io::Error::other(error))))
+        });
+        task.await.unwrap_or_else(|error| (None, Err(io::Error::other(error))))
     }
 
     /// Drops all traffic to the listed addresses except ICMP and the listed ports.

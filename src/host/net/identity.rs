@@ -33,14 +33,19 @@ impl Identity {
         vips: &[IpAddr],
         source_towards: impl Fn(IpAddr) -> Option<IpAddr>,
     ) -> Self {
-        let usable = |a: &IpAddr| !vips.contains(a) && is_global(*a);
+        // The source addresses of routes are preferred to the node's other addresses.
         let destinations = peers.iter().copied().chain(DEFAULT_ROUTE_TARGETS);
-        let towards: Vec<IpAddr> = destinations.filter_map(source_towards).filter(usable).collect();
-        let candidates = || towards.iter().chain(addresses.iter().filter(|a| usable(a)));
-        Self {
-            v4: candidates().find_map(|a| if let IpAddr::V4(v4) = a { Some(*v4) } else { None }),
-            v6: candidates().find_map(|a| if let IpAddr::V6(v6) = a { Some(*v6) } else { None }),
+        let sources = destinations.filter_map(source_towards);
+        let candidates = sources.chain(addresses.iter().copied());
+
+        let mut identity = Self { v4: None, v6: None };
+        for address in candidates.filter(|address| !vips.contains(address) && is_global(*address)) {
+            match address {
+                IpAddr::V4(v4) => identity.v4 = identity.v4.or(Some(v4)),
+                IpAddr::V6(v6) => identity.v6 = identity.v6.or(Some(v6)),
+            }
         }
+        identity
     }
 }
 
@@ -73,10 +78,11 @@ fn source_for_peer(peer: IpAddr) -> Option<IpAddr> {
 }
 
 pub(super) fn is_global(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(a) => !(a.is_loopback() || a.is_link_local() || a.is_unspecified() || a.is_multicast()),
-        IpAddr::V6(a) => !(a.is_loopback() || a.is_unicast_link_local() || a.is_unspecified() || a.is_multicast()),
-    }
+    let is_link_local = match address {
+        IpAddr::V4(v4) => v4.is_link_local(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local(),
+    };
+    !(is_link_local || address.is_loopback() || address.is_unspecified() || address.is_multicast())
 }
 
 #[cfg(test)]

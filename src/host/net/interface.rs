@@ -9,7 +9,6 @@ use futures::TryStreamExt;
 use ipnetwork::IpNetwork;
 use rtnetlink::Handle;
 use rtnetlink::packet_core::{DefaultNla, Emitable as _, NLA_F_NESTED, Parseable as _};
-use rtnetlink::packet_route::address::AddressMessage;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
@@ -76,19 +75,22 @@ pub(super) const fn family_of(address: IpAddr) -> AddressFamily {
 /// Resolves an interface altname to the primary name, which socket options, `/proc` and `/sys` need. Any other name is
 /// returned unchanged, so that a missing interface is reported by the operation that uses it.
 pub(crate) fn primary_name(name: &str) -> String {
-    let resolve = || {
-        if name.len() < libc::IFNAMSIZ {
-            // Unlike netlink, these ioctls do not wait for the kernel's RTNL lock.
-            let socket = UnixDatagram::unbound().ok()?;
-            return index_to_name(&socket, name_to_index(&socket, name).ok()?).ok();
-        }
-        let request = RouteNetlinkMessage::GetLink(link_lookup(name));
-        let mut link = None;
-        let mut socket = netlink::Socket::open(NETLINK_ROUTE).ok()?;
-        socket.request(request, 0, |payload| link = LinkMessage::parse(payload).ok()).ok()?;
-        link_name(&link?).cloned()
-    };
-    resolve().unwrap_or_else(|| name.to_owned())
+    resolve_name(name).unwrap_or_else(|| name.to_owned())
+}
+
+fn resolve_name(name: &str) -> Option<String> {
+    if name.len() < libc::IFNAMSIZ {
+        // Unlike netlink, these ioctls do not wait for the kernel's RTNL lock.
+        let socket = UnixDatagram::unbound().ok()?;
+        let index = name_to_index(&socket, name).ok()?;
+        return index_to_name(&socket, index).ok();
+    }
+
+    let request = RouteNetlinkMessage::GetLink(link_lookup(name));
+    let mut link = None;
+    let mut socket = netlink::Socket::open(NETLINK_ROUTE).ok()?;
+    socket.request(request, 0, |payload| link = LinkMessage::parse(payload).ok()).ok()?;
+    link_name(&link?).cloned()
 }
 
 /// A request for a link by name or altname. IFLA_IFNAME matches both, but only up to 15 bytes.
@@ -107,15 +109,20 @@ pub(super) fn set_ipv4_option(interface: &str, option: u16, value: u32) -> LinkM
     // From linux/socket.h and linux/if_link.h.
     const AF_INET: u16 = 2;
     const IFLA_INET_CONF: u16 = 1;
-    let nest = |kind: u16, inner: DefaultNla| {
-        let mut bytes = vec![0; inner.buffer_len()];
-        inner.emit(&mut bytes);
-        DefaultNla::new(kind | NLA_F_NESTED, bytes)
-    };
+
     let setting = DefaultNla::new(option, value.to_ne_bytes().to_vec());
+    let configuration = nest(IFLA_INET_CONF, &setting);
+    let family = nest(AF_INET, &configuration);
+
     let mut link = link_lookup(interface);
-    link.attributes.push(LinkAttribute::Other(nest(libc::IFLA_AF_SPEC, nest(AF_INET, nest(IFLA_INET_CONF, setting)))));
+    link.attributes.push(LinkAttribute::Other(nest(libc::IFLA_AF_SPEC, &family)));
     link
+}
+
+fn nest(kind: u16, inner: &DefaultNla) -> DefaultNla {
+    let mut bytes = vec![0; inner.buffer_len()];
+    inner.emit(&mut bytes);
+    DefaultNla::new(kind | NLA_F_NESTED, bytes)
 }
 
 pub(super) fn link_name(link: &LinkMessage) -> Option<&String> {
@@ -123,7 +130,8 @@ pub(super) fn link_name(link: &LinkMessage) -> Option<&String> {
 }
 
 pub(super) fn name_of(links: &[(u32, String)], index: u32) -> Option<&str> {
-    links.iter().find(|(known, _)| *known == index).map(|(_, name)| name.as_str())
+    let (_, name) = links.iter().find(|(known, _)| *known == index)?;
+    Some(name)
 }
 
 pub(super) fn names(links: Vec<(u32, String)>) -> Vec<String> {
@@ -160,7 +168,8 @@ pub async fn gateways() -> Result<BTreeSet<IpAddr>, Error> {
     let mut found = BTreeSet::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         let routes = default_routes(family, RouteHeader::RT_TABLE_UNSPEC).await?;
-        found.extend(routes.iter().flat_map(|route| &route.attributes).filter_map(|attribute| match attribute {
+        let attributes = routes.iter().flat_map(|route| &route.attributes);
+        found.extend(attributes.filter_map(|attribute| match attribute {
             RouteAttribute::Gateway(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
             RouteAttribute::Gateway(RouteAddress::Inet6(v6)) => Some(IpAddr::V6(*v6)),
             _ => None,
@@ -174,32 +183,36 @@ pub(super) async fn links_near(vips: &[IpAddr]) -> Result<Vec<u32>, Error> {
     let Some(first) = vips.first() else { return Ok(Vec::new()) };
     let mut all = dump::addresses(family_of(*first)).await?;
     all.sort_by_key(|message| Reverse(message.header.prefix_len));
-    let is_near = |message: &&AddressMessage| {
+
+    let mut near = Vec::new();
+    for message in &all {
         // Ignore bound VIPs, which may be on the wrong interface.
-        let own = address_of(message).filter(|own| !vips.contains(own));
-        let network = own.and_then(|own| IpNetwork::new(own, message.header.prefix_len).ok());
-        network.is_some_and(|network| network.contains(*first))
-    };
-    Ok(all.iter().filter(is_near).map(|message| message.header.index).collect())
+        let Some(own) = address_of(message).filter(|own| !vips.contains(own)) else { continue };
+        let subnet = IpNetwork::new(own, message.header.prefix_len);
+        if subnet.is_ok_and(|subnet| subnet.contains(*first)) {
+            near.push(message.header.index);
+        }
+    }
+    Ok(near)
 }
 
 /// The interface in the VIPs' subnet, or else the default route's.
 pub(super) async fn default_link(vips: &[IpAddr]) -> Result<Option<u32>, Error> {
     let near = links_near(vips).await?;
-    let default = default_route_link().await?;
-    Ok(default.filter(|index| near.is_empty() || near.contains(index)).or(near.first().copied()))
+    match default_route_link().await? {
+        Some(default) if near.is_empty() || near.contains(&default) => Ok(Some(default)),
+        Some(_) | None => Ok(near.first().copied()),
+    }
 }
 
 /// The interface of the first default route of the main table, IPv4 before IPv6.
 async fn default_route_link() -> Result<Option<u32>, Error> {
-    let is_main = |route: &&RouteMessage| {
-        route.header.table == RouteHeader::RT_TABLE_MAIN && route.header.kind == RouteType::Unicast
-    };
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-        let routes = default_routes(family, RouteHeader::RT_TABLE_MAIN).await?;
-        let link = routes.iter().filter(is_main).find_map(|r| r.attributes.iter().find_map(link_of));
-        if link.is_some() {
-            return Ok(link);
+        for route in default_routes(family, RouteHeader::RT_TABLE_MAIN).await? {
+            let is_main = route.header.table == RouteHeader::RT_TABLE_MAIN && route.header.kind == RouteType::Unicast;
+            if is_main && let Some(link) = route.attributes.iter().find_map(link_of) {
+                return Ok(Some(link));
+            }
         }
     }
     Ok(None)

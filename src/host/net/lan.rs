@@ -106,17 +106,28 @@ impl Lan {
         socket.attach_filter(&sender_filter(addresses)).or_else(|_| socket.attach_filter(&[ACCEPT]))
     }
 
+    /// Restricts received ARP packets to the sender addresses from `first` to `last`.
+    pub(crate) fn listen_between(&self, first: Ipv4Addr, last: Ipv4Addr) -> io::Result<()> {
+        self.arp.get_ref().attach_filter(&sender_range_filter(first, last))
+    }
+
     /// Sends a gratuitous ARP or an unsolicited Neighbor Advertisement. ARP is sent as both request and reply, because
     /// some devices accept only one form.
     ///
     /// # Errors
     /// If a packet cannot be sent.
     pub fn announce(&self, address: IpAddr) -> io::Result<()> {
+        self.announce_briefly(address)?;
         match address {
-            IpAddr::V4(v4) => {
-                self.send_arp(Packet::announcement(Operation::Request, self.mac, v4))?;
-                self.send_arp(Packet::announcement(Operation::Reply, self.mac, v4))
-            }
+            IpAddr::V4(v4) => self.send_arp(Packet::announcement(Operation::Reply, self.mac, v4)),
+            IpAddr::V6(_) => Ok(()),
+        }
+    }
+
+    /// Like [`Self::announce`], but with one packet. For ARP that is the request, which RFC 5227 §3 prescribes.
+    pub(crate) fn announce_briefly(&self, address: IpAddr) -> io::Result<()> {
+        match address {
+            IpAddr::V4(v4) => self.send_arp(Packet::announcement(Operation::Request, self.mac, v4)),
             IpAddr::V6(v6) => self.send_ndp(&ndp::neighbor_advertisement(v6, self.mac), ndp::ALL_NODES),
         }
     }
@@ -261,6 +272,8 @@ pub(super) const LOAD_BYTE: u16 = 0x30;
 pub(super) const LOAD_HALF: u16 = 0x28;
 pub(super) const LOAD_WORD: u16 = 0x20;
 pub(super) const IF_EQUAL: u16 = 0x15;
+const IF_ABOVE: u16 = 0x25;
+const IF_AT_LEAST: u16 = 0x35;
 const END: u16 = 0x06;
 /// Return instructions that accept or drop the packet.
 pub(super) const ACCEPT: SockFilter = SockFilter::new(END, 0, 0, u32::MAX);
@@ -280,9 +293,22 @@ const fn ndp_filter(icmp_type: u8) -> [SockFilter; 6] {
     ]
 }
 
+/// The offset of the sender's IP address in an ARP packet.
+const SENDER: u32 = 14;
+
+/// A filter for ARP packets with a sender address from `first` to `last`.
+const fn sender_range_filter(first: Ipv4Addr, last: Ipv4Addr) -> [SockFilter; 5] {
+    [
+        SockFilter::new(LOAD_WORD, 0, 0, SENDER),
+        SockFilter::new(IF_AT_LEAST, 0, 2, first.to_bits()),
+        SockFilter::new(IF_ABOVE, 1, 0, last.to_bits()),
+        ACCEPT,
+        DROP,
+    ]
+}
+
 /// A filter for ARP packets with one of these sender addresses.
 fn sender_filter(addresses: &[IpAddr]) -> Vec<SockFilter> {
-    const SENDER: u32 = 14;
     let ipv4 = addresses.iter().filter_map(|address| if let IpAddr::V4(v4) = address { Some(*v4) } else { None });
     let ipv4: Vec<Ipv4Addr> = ipv4.collect();
     if ipv4.len() > MAX_FILTER_ADDRESSES {
@@ -319,6 +345,19 @@ pub(super) fn link_address(kind: u16, index: u32, to: Mac) -> SockAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_range_filter_includes_both_ends() {
+        let address = |last| Ipv4Addr::new(192, 0, 2, last);
+        let (sender, receiver) = std::os::unix::net::UnixDatagram::pair().unwrap();
+        socket2::SockRef::from(&receiver).attach_filter(&sender_range_filter(address(5), address(9))).unwrap();
+        receiver.set_nonblocking(true).unwrap();
+        let passes = [4, 5, 9, 10].map(|last| {
+            sender.send(&Packet::announcement(Operation::Request, Mac::UNKNOWN, address(last)).encode()).unwrap();
+            receiver.recv(&mut [0; READ_LENGTH]).is_ok()
+        });
+        assert_eq!(passes, [false, true, true, false]);
+    }
 
     #[test]
     fn arp_packets_are_classified_as_three_kinds_of_claim() {

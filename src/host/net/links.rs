@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::channel::mpsc::UnboundedReceiver;
@@ -13,7 +14,6 @@ use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::SocketAddr;
 use rtnetlink::{Handle, MulticastGroup};
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::interface::link_name;
@@ -41,8 +41,8 @@ pub struct Link {
     /// Its Ethernet address, if it has one.
     pub mac: Option<Mac>,
     altnames: Vec<String>,
-    /// Ordered from oldest to newest.
-    addresses: Vec<Address>,
+    /// Ordered from oldest to newest. Copies of a link share them, because kube-proxy can add thousands.
+    addresses: Arc<Vec<Address>>,
     /// The bridge or bond that this link is an external port of.
     uplink_of: Option<u32>,
     /// The parent link, if this is a VLAN.
@@ -102,7 +102,7 @@ impl Link {
     #[must_use]
     pub fn new(name: &str, has_carrier: bool, addresses: &[IpNetwork]) -> Self {
         let primary = |network: &IpNetwork| Address { network: *network, rank: Rank::Primary, is_vip: false };
-        let addresses = addresses.iter().map(primary).collect();
+        let addresses = Arc::new(addresses.iter().map(primary).collect());
         Self {
             name: name.to_owned(),
             has_carrier,
@@ -169,7 +169,10 @@ impl Link {
 
     /// The usable, routable addresses that are not host prefixes, in order of preference.
     pub(crate) fn subnet_addresses(&self) -> impl Iterator<Item = IpNetwork> {
-        self.addresses().into_iter().filter(|net| *net != IpNetwork::from(net.ip()) && is_routable(&net.ip()))
+        self.addresses().into_iter().filter(|network| {
+            let is_host_prefix = *network == IpNetwork::from(network.ip());
+            !is_host_prefix && is_routable(&network.ip())
+        })
     }
 }
 
@@ -183,9 +186,9 @@ pub(crate) const fn is_routable(ip: &IpAddr) -> bool {
 
 /// Watches all links.
 #[derive(Debug)]
-pub struct LinkWatch {
+pub(crate) struct LinkWatch {
     socket: Socket,
-    links: watch::Sender<Links>,
+    links: publish::Sender<Links>,
 }
 
 /// A netlink socket subscribed to link and address changes. It closes when both fields are dropped.
@@ -202,24 +205,25 @@ impl LinkWatch {
     ///
     /// # Errors
     /// If a netlink socket cannot be opened, or if the kernel does not list them.
-    pub async fn new() -> Result<(Self, watch::Receiver<Links>), Error> {
+    pub(crate) async fn new() -> Result<(Self, publish::Receiver<Links>), Error> {
         let (socket, links) = Socket::open().await?;
-        let (tx, rx) = watch::channel(links);
+        let (tx, rx) = publish::channel(links);
         Ok((Self { socket, links: tx }, rx))
     }
 
     /// Publishes changes forever. While listing fails, the last known state is kept.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let mut log_throttle = LogThrottle::default();
         let mut resync_in = RESYNC_INTERVAL;
         loop {
             // Returns early if notifications were lost.
             let _ = timeout(resync_in, self.socket.follow(&self.links)).await;
+
             // Use a new socket for each resync, in case the old one is broken.
             resync_in = match Socket::open().await {
                 Ok((socket, all)) => {
                     self.socket = socket;
-                    publish::change(&self.links, |links| *links = all);
+                    self.links.set(all);
                     RESYNC_INTERVAL
                 }
                 Err(error) => {
@@ -251,11 +255,15 @@ impl Socket {
     }
 
     /// Applies notifications until the socket overruns or closes.
-    async fn follow(&mut self, links: &watch::Sender<Links>) {
+    async fn follow(&mut self, links: &publish::Sender<Links>) {
         while let Some((message, _)) = futures::StreamExt::next(&mut self.messages).await {
             match message.payload {
+                // The renewal of a VIP must not cost a copy of all links.
+                NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewAddress(new)) if read_address(&new).is_none() => {}
+                NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelAddress(old))
+                    if !is_tracked(&links.get(), &old) => {}
                 NetlinkPayload::InnerMessage(message) => {
-                    publish::change(links, |links| apply_notification(links, &message))
+                    links.update(|links| apply_notification(links, &message));
                 }
                 NetlinkPayload::Overrun(_) => return,
                 _ => {}
@@ -289,18 +297,24 @@ fn apply_notification(links: &mut Links, message: &RouteNetlinkMessage) {
         RouteNetlinkMessage::NewAddress(address) => {
             let Some(link) = links.get_mut(&address.header.index) else { return };
             let Some(address) = read_address(address) else { return };
-            match link.addresses.iter_mut().find(|own| own.network == address.network) {
+            let addresses = Arc::make_mut(&mut link.addresses);
+            match addresses.iter_mut().find(|own| own.network == address.network) {
                 Some(own) => *own = address,
-                None => link.addresses.push(address),
+                None => addresses.push(address),
             }
         }
         RouteNetlinkMessage::DelAddress(address) => {
             let Some(link) = links.get_mut(&address.header.index) else { return };
             let Some(removed) = network(address) else { return };
-            link.addresses.retain(|own| own.network != removed);
+            Arc::make_mut(&mut link.addresses).retain(|own| own.network != removed);
         }
         _ => {}
     }
+}
+
+fn is_tracked(links: &Links, message: &AddressMessage) -> bool {
+    let link = links.get(&message.header.index);
+    link.zip(address_of(message)).is_some_and(|(link, address)| link.has(address))
 }
 
 fn is_link_message(message: &LinkMessage) -> bool {
@@ -314,6 +328,7 @@ fn read(message: &LinkMessage) -> Option<(u32, Link)> {
     let kind = kind_of(message);
     // These link types connect pods and virtual machines.
     let is_external = !matches!(kind, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Netkit | InfoKind::Dummy));
+
     for attribute in &message.attributes {
         match attribute {
             LinkAttribute::PropList(properties) => {
@@ -354,20 +369,20 @@ fn read_address(message: &AddressMessage) -> Option<Address> {
     }
 
     let flags = message.header.flags;
-    let has = |flag| flags.contains(flag);
-    let is_tentative = has(AddressHeaderFlags::Tentative) && !has(AddressHeaderFlags::Optimistic);
-    let rank = if is_tentative || has(AddressHeaderFlags::Dadfailed) {
+    let is_tentative = flags.contains(AddressHeaderFlags::Tentative) && !flags.contains(AddressHeaderFlags::Optimistic);
+    let is_deprecated = flags.contains(AddressHeaderFlags::Deprecated);
+    let rank = if is_tentative || flags.contains(AddressHeaderFlags::Dadfailed) {
         Rank::Unusable
-    } else if is_host(message) && has(AddressHeaderFlags::Permanent) {
+    } else if is_host(message) && flags.contains(AddressHeaderFlags::Permanent) {
         Rank::Floating
-    } else if has(AddressHeaderFlags::Deprecated) {
+    } else if is_deprecated {
         Rank::Deprecated
-    } else if has(AddressHeaderFlags::Secondary) {
+    } else if flags.contains(AddressHeaderFlags::Secondary) {
         Rank::Secondary
     } else {
         Rank::Primary
     };
-    let is_vip = is_host(message) && has(AddressHeaderFlags::Deprecated);
+    let is_vip = is_host(message) && is_deprecated;
     Some(Address { network: network(message)?, rank, is_vip })
 }
 

@@ -40,7 +40,8 @@ impl LocalRoute {
     pub(super) fn read(route: &RouteMessage) -> Option<Self> {
         let metric = |a: &RouteAttribute| if let RouteAttribute::Priority(metric) = a { Some(*metric) } else { None };
         let header = &route.header;
-        if (header.table, header.kind, header.protocol.into()) != (libc::RT_TABLE_LOCAL, RouteType::Local, PROTOCOL) {
+        let is_local = header.table == libc::RT_TABLE_LOCAL && header.kind == RouteType::Local;
+        if !is_local || u8::from(header.protocol) != PROTOCOL {
             return None;
         }
         Some(Self { address: destination(route)?, owner: route.attributes.iter().find_map(metric)? })

@@ -41,7 +41,8 @@ pub(super) fn is_host(message: &AddressMessage) -> bool {
 /// Whether this can be the node's own IP: a global unicast address that is not a VIP of vipcast or kube-vip.
 pub(super) fn is_node_address(message: &AddressMessage) -> bool {
     let is_deprecated = message.header.flags.contains(AddressHeaderFlags::Deprecated);
-    let is_vip = owner_of(message).is_some() || (is_deprecated && (is_host(message) || has_metric(message)));
+    let is_kube_vip_address = is_deprecated && (is_host(message) || has_metric(message));
+    let is_vip = owner_of(message).is_some() || is_kube_vip_address;
     !is_vip && address_of(message).is_some_and(is_global)
 }
 

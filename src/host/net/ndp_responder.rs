@@ -1,7 +1,7 @@
 //! Answers Neighbor Solicitations for IPv6 VIPs that are bound on `lo` or as routes. The kernel answers only for
 //! addresses on the receiving interface.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 
@@ -24,8 +24,15 @@ pub(crate) struct NdpResponder {
     mac: Mac,
     /// A raw ICMPv6 socket, which has the same datagram interface.
     socket: UdpSocket,
-    /// Sockets that only hold multicast memberships, each with its groups.
-    memberships: Vec<(Socket, BTreeSet<Ipv6Addr>)>,
+    memberships: Vec<Memberships>,
+}
+
+/// A socket that only holds multicast memberships.
+#[derive(Debug)]
+struct Memberships {
+    socket: Socket,
+    /// The number of targets in each group.
+    groups: BTreeMap<Ipv6Addr, usize>,
 }
 
 impl NdpResponder {
@@ -34,23 +41,35 @@ impl NdpResponder {
         Ok(Self { index, mac, socket, memberships: Vec::new() })
     }
 
-    /// Joins and leaves groups so that solicitations for these targets are received.
-    pub(crate) fn listen_for(&mut self, targets: impl Iterator<Item = Ipv6Addr>) -> io::Result<()> {
-        let mut missing: BTreeSet<Ipv6Addr> = targets.map(ndp::solicited_node).collect();
-        for (socket, groups) in &mut self.memberships {
-            for group in groups.extract_if(.., |group| !missing.remove(group)) {
-                socket.leave_multicast_v6(&group, self.index)?;
-            }
+    /// Receives the solicitations for one more target.
+    pub(crate) fn join(&mut self, target: Ipv6Addr) -> io::Result<()> {
+        let group = ndp::solicited_node(target);
+        if let Some(targets) = self.memberships.iter_mut().find_map(|held| held.groups.get_mut(&group)) {
+            *targets += 1;
+            return Ok(());
         }
-        for group in missing {
-            let free = self.memberships.iter().position(|(_, groups)| groups.len() < GROUPS_PER_SOCKET);
-            let (socket, mut groups) = match free {
-                Some(position) => self.memberships.swap_remove(position),
-                None => (Socket::new(Domain::IPV6, Type::DGRAM, None)?, BTreeSet::new()),
-            };
-            socket.join_multicast_v6(&group, self.index)?;
-            groups.insert(group);
-            self.memberships.push((socket, groups));
+
+        let free = self.memberships.iter().position(|held| held.groups.len() < GROUPS_PER_SOCKET);
+        let mut held = match free {
+            Some(position) => self.memberships.swap_remove(position),
+            None => Memberships { socket: Socket::new(Domain::IPV6, Type::DGRAM, None)?, groups: BTreeMap::new() },
+        };
+        held.socket.join_multicast_v6(&group, self.index)?;
+        held.groups.insert(group, 1);
+        self.memberships.push(held);
+        Ok(())
+    }
+
+    /// Undoes [`Self::join`].
+    pub(crate) fn leave(&mut self, target: Ipv6Addr) -> io::Result<()> {
+        let group = ndp::solicited_node(target);
+        for held in &mut self.memberships {
+            let Some(targets) = held.groups.get_mut(&group) else { continue };
+            *targets -= 1;
+            if *targets == 0 {
+                held.groups.remove(&group);
+                held.socket.leave_multicast_v6(&group, self.index)?;
+            }
         }
         Ok(())
     }

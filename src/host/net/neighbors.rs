@@ -75,27 +75,34 @@ impl NextHop {
     /// Makes the kernel send a probe. Returns `false` for an entry that an operator or another program maintains.
     fn solicit(self, socket: &mut Socket, is_urgent: bool) -> io::Result<bool> {
         let (state, flags) = self.entry(socket)?;
-        let mut update = |state, flags, request_flags| {
-            let mut message = self.message();
-            message.header.state = state;
-            message.header.flags = flags;
-            socket.request(RouteNetlinkMessage::NewNeighbour(message), request_flags, |_| ())
-        };
         match state {
             _ if flags.contains(NeighbourFlags::ExtLearned) => return Ok(false),
             NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed => {
-                update(NeighbourState::None, NeighbourFlags::Use, NLM_F_CREATE)?;
+                self.update(socket, NeighbourState::None, NeighbourFlags::Use, NLM_F_CREATE)?;
             }
             // Restarting resets the kernel's counter, so an entry with an outdated MAC address would never be replaced.
             NeighbourState::Probe if !is_urgent => {}
             // The entry stays valid, so traffic continues. Only a change of state sends a packet.
             NeighbourState::Reachable | NeighbourState::Stale | NeighbourState::Delay | NeighbourState::Probe => {
-                update(NeighbourState::Stale, NeighbourFlags::empty(), 0)?;
-                update(NeighbourState::Probe, NeighbourFlags::empty(), 0)?;
+                self.update(socket, NeighbourState::Stale, NeighbourFlags::empty(), 0)?;
+                self.update(socket, NeighbourState::Probe, NeighbourFlags::empty(), 0)?;
             }
             _ => return Ok(false),
         }
         Ok(true)
+    }
+
+    fn update(
+        self,
+        socket: &mut Socket,
+        state: NeighbourState,
+        flags: NeighbourFlags,
+        request_flags: u16,
+    ) -> io::Result<()> {
+        let mut message = self.message();
+        message.header.state = state;
+        message.header.flags = flags;
+        socket.request(RouteNetlinkMessage::NewNeighbour(message), request_flags, |_| ())
     }
 }
 

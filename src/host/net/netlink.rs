@@ -64,11 +64,14 @@ impl Socket {
         let socket = SockRef::from(&self.socket);
         let datagram: Vec<u8> = messages.into_iter().flat_map(|message| encode(message, NLM_F_ACK | flags)).collect();
         (&*socket).write_all(&datagram)?;
-        let acknowledgement = |_| {
+
+        let mut results = Vec::with_capacity(count);
+        for _ in 0..count {
             let length = (&*socket).read(&mut self.buffer)?;
-            Ok(Reply::default().read(self.buffer.get(..length).unwrap_or_default(), |_| ()))
-        };
-        (0..count).map(acknowledgement).collect()
+            let acknowledgement = self.buffer.get(..length).unwrap_or_default();
+            results.push(Reply::default().read(acknowledgement, |_| ()));
+        }
+        Ok(results)
     }
 
     /// Runs a dump and keeps only what `select` extracts from each payload.

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
-use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::address::Addresses;
-use super::error::{ESRCH, kernel};
+use super::error::ESRCH;
 use super::mark::host_prefix_length;
 use super::{Error, dump};
 
@@ -30,12 +30,16 @@ impl Table {
     ///
     /// # Errors
     /// When the kernel does not list them.
-    pub async fn list(&self, _host: &Addresses) -> Result<BTreeSet<IpAddr>, Error> {
+    pub async fn list(&self, host: &Addresses) -> Result<BTreeSet<IpAddr>, Error> {
         let mut found = BTreeSet::new();
         for (family, length) in [(AddressFamily::Inet, 32), (AddressFamily::Inet6, 128)] {
             let table = self.clone();
             let select = move |route| if table.is_ours(&route) { destination(&route) } else { None };
-            found.extend(dump::routes(self.filter(family), length, select).await?);
+            found.extend(
+                dump::routes(self.filter(family), length, select)
+                    .await
+                    .map_err(|error| host.failures().record(error))?,
+            );
         }
         Ok(found)
     }
@@ -62,12 +66,12 @@ impl Table {
     pub async fn add(&self, host: &Addresses, addresses: &[IpAddr]) -> Result<(), Error> {
         let host = host.reopened()?;
         let index = host.index().await?;
-        let handle = host.into_handle();
         let mut outcome = Ok(());
         for address in addresses {
             let route = self.route(*address, Some(index));
             // Never replace another program's route.
-            let added = handle.route().add(route).execute().await.map_err(kernel("add the route to", address));
+            let added =
+                host.handle().route().add(route).execute().await.map_err(host.rejected("add the route to", address));
             outcome = outcome.and(added);
         }
         outcome
@@ -78,15 +82,15 @@ impl Table {
     /// # Errors
     /// The first error from the kernel.
     pub async fn remove(&self, host: &Addresses, addresses: &[IpAddr]) -> Result<(), Error> {
-        let handle: Handle = host.reopened()?.into_handle();
+        let host = host.reopened()?;
         for address in addresses {
             let mut route = self.route(*address, None);
             // Match any type and scope, because kube-vip's routes use a different scope.
             route.header.kind = RouteType::Unspec;
             route.header.scope = RouteScope::NoWhere;
-            match handle.route().del(route).execute().await {
+            match host.handle().route().del(route).execute().await {
                 Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ESRCH => {}
-                result => result.map_err(kernel("remove the route to", address))?,
+                result => result.map_err(host.rejected("remove the route to", address))?,
             }
         }
         Ok(())

@@ -110,21 +110,25 @@ impl ClosedSockets {
 
 fn parse(payload: &[u8]) -> Option<TcpSocket> {
     let header = InetResponseHeader::parse(payload).ok()?;
+    let state = match header.state {
+        TCP_SYN_SENT => TcpState::Connecting,
+        TCP_ESTABLISHED => TcpState::Established,
+        _ => TcpState::Other,
+    };
+
     let id = &header.socket_id;
     let mut socket = TcpSocket {
         local: SocketAddr::new(id.source_address.to_canonical(), id.source_port),
         remote: SocketAddr::new(id.destination_address.to_canonical(), id.destination_port),
         interface: id.interface_id,
-        state: match header.state {
-            TCP_SYN_SENT => TcpState::Connecting,
-            TCP_ESTABLISHED => TcpState::Established,
-            _ => TcpState::Other,
-        },
+        state,
         inode: header.inode,
         cgroup: None,
         has_sent_data: false,
     };
-    for attribute in NlasIterator::new(payload.get(header.buffer_len()..)?).map_while(Result::ok) {
+
+    let attributes = payload.get(header.buffer_len()..)?;
+    for attribute in NlasIterator::new(attributes).map_while(Result::ok) {
         match attribute.kind() {
             CGROUP_ID => socket.cgroup = attribute.value().try_into().ok().map(u64::from_ne_bytes),
             INFO => {

@@ -30,31 +30,57 @@ pub(crate) struct Vlan {
 pub(crate) fn synchronize(instance: u64, wanted: &BTreeMap<String, Vlan>) -> Vec<(String, StepError)> {
     let [low, middle, high, ..] = instance.to_le_bytes();
     let mark = LinkAttribute::Group(u32::from_be_bytes([PROTOCOL, high, middle, low]));
-    let select = |payload: &[u8]| {
-        let link = LinkMessage::parse(payload).ok()?;
-        Some((link_name(&link)?.clone(), link.attributes.contains(&mark)))
-    };
-    let listed = Socket::open(NETLINK_ROUTE)
-        .and_then(|mut socket| Ok((socket.dump(GetLink(LinkMessage::default()), select)?, socket)));
-    let (present, mut socket) = match listed {
+    let (mut socket, present) = match list_links(&mark) {
         Ok(listed) => listed,
         Err(error) => return vec![(String::new(), StepError::of("list interfaces", REQUIRES)(error))],
     };
+
     let mut errors = Vec::new();
-    let mut check = |verb: &str, name: &str, result: io::Result<()>| {
-        let failed = StepError::of(format!("{verb} the VLAN interface {name}"), REQUIRES);
-        errors.extend(result.err().map(|error| (name.to_owned(), failed(error))));
-    };
-    for (name, _) in present.iter().filter(|(name, is_ours)| *is_ours && !wanted.contains_key(name)) {
-        check("remove", name, removed(socket.request(DelLink(link_lookup(name)), 0, |_| ())));
+    for link in &present {
+        if !link.is_ours || wanted.contains_key(&link.name) {
+            continue;
+        }
+        if let Err(error) = removed(socket.request(DelLink(link_lookup(&link.name)), 0, |_| ())) {
+            errors.push(failure("remove", &link.name, error));
+        }
     }
-    for (name, vlan) in wanted.iter().filter(|(name, _)| present.iter().all(|(known, _)| known != *name)) {
-        let mut link = link_lookup(name);
-        link.header.flags = LinkFlags::Up;
-        link.header.change_mask = LinkFlags::Up;
-        let info = vec![LinkInfo::Kind(InfoKind::Vlan), LinkInfo::Data(InfoData::Vlan(vec![InfoVlan::Id(vlan.tag)]))];
-        link.attributes.extend([LinkAttribute::Link(vlan.parent), mark.clone(), LinkAttribute::LinkInfo(info)]);
-        check("create", name, socket.request(NewLink(link), NLM_F_CREATE | NLM_F_EXCL, |_| ()));
+    for (name, vlan) in wanted {
+        if present.iter().any(|link| link.name == *name) {
+            continue;
+        }
+        if let Err(error) = create(&mut socket, name, vlan, &mark) {
+            errors.push(failure("create", name, error));
+        }
     }
     errors
+}
+
+struct ExistingLink {
+    name: String,
+    is_ours: bool,
+}
+
+/// Also returns the socket, for the changes that follow.
+fn list_links(mark: &LinkAttribute) -> io::Result<(Socket, Vec<ExistingLink>)> {
+    let mut socket = Socket::open(NETLINK_ROUTE)?;
+    let links = socket.dump(GetLink(LinkMessage::default()), |payload| {
+        let link = LinkMessage::parse(payload).ok()?;
+        let name = link_name(&link)?.clone();
+        Some(ExistingLink { name, is_ours: link.attributes.contains(mark) })
+    })?;
+    Ok((socket, links))
+}
+
+fn create(socket: &mut Socket, name: &str, vlan: &Vlan, mark: &LinkAttribute) -> io::Result<()> {
+    let mut link = link_lookup(name);
+    link.header.flags = LinkFlags::Up;
+    link.header.change_mask = LinkFlags::Up;
+    let info = vec![LinkInfo::Kind(InfoKind::Vlan), LinkInfo::Data(InfoData::Vlan(vec![InfoVlan::Id(vlan.tag)]))];
+    link.attributes.extend([LinkAttribute::Link(vlan.parent), mark.clone(), LinkAttribute::LinkInfo(info)]);
+    socket.request(NewLink(link), NLM_F_CREATE | NLM_F_EXCL, |_| ())
+}
+
+fn failure(verb: &str, name: &str, error: io::Error) -> (String, StepError) {
+    let step = format!("{verb} the VLAN interface {name}");
+    (name.to_owned(), StepError::of(step, REQUIRES)(error))
 }

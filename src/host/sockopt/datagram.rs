@@ -56,11 +56,13 @@ pub fn receive(socket: &Socket, is_ipv4: bool) -> io::Result<Datagram> {
     } else {
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))
     });
+
     let mut buffers = [MaybeUninitSlice::new(&mut bytes)];
     let mut message = MsgHdrMut::new().with_addr(&mut from).with_buffers(&mut buffers).with_control(&mut control);
     let octets = socket.recvmsg(&mut message, 0)?;
     let control_length = message.control_len();
     let from = from.as_socket().ok_or_else(|| io::Error::other("a datagram without a sender"))?;
+
     // SAFETY: the array was fully initialised on creation, and the kernel only overwrites its elements.
     let control = control.map(|octet| unsafe { octet.assume_init() });
     // SAFETY: as above.

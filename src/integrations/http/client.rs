@@ -12,7 +12,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName};
 use hyper_util::client::legacy;
 use hyper_util::rt::TokioExecutor;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tower::BoxError;
@@ -23,6 +23,7 @@ use super::response::Response;
 use super::tls::{self, Identity, Trust};
 use super::url::{self, BaseUrl};
 use super::{RequestError, SetupError};
+use crate::base::publish;
 
 const AGENT: &str = concat!("vipcast/", env!("CARGO_PKG_VERSION"));
 
@@ -73,7 +74,7 @@ impl Client {
 
     /// A client that may connect to any address. Blocks if it reads the system's CAs.
     pub(crate) fn new(options: ClientOptions) -> Result<Self, SetupError> {
-        Self::avoiding(options, watch::channel(Vec::new()).1)
+        Self::avoiding(options, publish::constant(Vec::new()))
     }
 
     /// A client whose server name never resolves to one of `vips`. Blocks if it reads the system's CAs.

@@ -16,7 +16,6 @@ use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::rt::TokioIo;
 use secrecy::ExposeSecret as _;
 use tokio::net::TcpStream;
-use tokio::sync::watch;
 use tokio_rustls::rustls::ClientConfig;
 use tower::{BoxError, Service, ServiceExt as _};
 
@@ -26,7 +25,7 @@ use super::{ClientOptions, auth, keepalive};
 use crate::base::publish;
 
 /// The current VIPs. No API call or health check goes to a VIP, because it would reach the leader's node.
-pub type Vips = watch::Receiver<Vec<IpAddr>>;
+pub(crate) type Vips = publish::Receiver<Vec<IpAddr>>;
 
 /// Shared among the addresses of a name, so that an unreachable one does not block the others.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -110,7 +109,7 @@ impl Service<Uri> for Connector {
 
 async fn resolve(name: Name, vips: Vips) -> io::Result<std::vec::IntoIter<SocketAddr>> {
     let found = crate::protocols::dns::socket_addrs(name.as_str(), 0).await?;
-    without_vips(&publish::get(&vips), name.as_str(), found).map(Vec::into_iter)
+    without_vips(&vips.get(), name.as_str(), found).map(Vec::into_iter)
 }
 
 fn without_vips(vips: &[IpAddr], name: &str, found: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {

@@ -141,7 +141,9 @@ pub(super) fn read(context: &CurrentContext) -> Result<(Secrets, Option<Duration
         // As in client-go, static credentials take precedence over a plugin.
         _ if secrets.headers.contains_key(AUTHORIZATION) => None,
         (Some(provider), _) => Some(plugin::auth_provider(provider)?),
-        (None, Some(exec)) if secrets.identity.is_none() => Some(plugin::exec(exec, &context.cluster)?),
+        (None, Some(exec)) if secrets.identity.is_none() => {
+            Some(plugin::exec(exec, &context.cluster, context.console)?)
+        }
         (None, _) => None,
     };
     let Some(issued) = issued else { return Ok((secrets, Some(RELOAD_INTERVAL))) };

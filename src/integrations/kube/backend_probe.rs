@@ -9,7 +9,7 @@ use crate::integrations::http::{Client, ClientOptions, Vips};
 
 /// A backend probe that reuses its connection.
 #[derive(Clone)]
-pub struct BackendProber {
+pub(crate) struct BackendProber {
     client: Client,
     url: String,
 }
@@ -22,10 +22,7 @@ impl std::fmt::Debug for BackendProber {
 
 impl BackendProber {
     /// Creates a probe for `url`, whose host name never resolves to one of `vips`.
-    ///
-    /// # Errors
-    /// If the URL is invalid.
-    pub async fn new(url: &str, vips: Vips) -> Result<Self, ProbeError> {
+    pub(crate) fn new(url: &str, vips: Vips) -> Result<Self, ProbeError> {
         let options = ClientOptions::new(origin(url)?, Trust::Insecure);
         let client = Client::avoiding(options, vips).map_err(|error| ProbeError::Fault(error.to_string()))?;
         Ok(Self { client, url: url.to_owned() })

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use super::events::{self, Notice};
-use super::{EndpointSettings, Endpoints, Vips};
+use super::{EndpointSettings, EndpointUpdater, Endpoints, Vips};
 use crate::base::tasks::Tasks;
 use crate::settings::Config;
 
@@ -28,13 +28,10 @@ impl Kubernetes {
             return None;
         }
         let lease = config.lease_in_kubernetes();
-        let (api, updater) = Endpoints::new(EndpointSettings {
-            kubeconfig: config.kubeconfig.clone(),
-            api_port: config.api_port,
-            vips,
-            call_limit: lease.map_or(DEFAULT_TIMEOUT, |lease| lease.renew_deadline),
-            leases_in: lease.map(|lease| lease.namespace.clone()),
-        });
+        let call_limit = lease.map_or(DEFAULT_TIMEOUT, |lease| lease.renew_deadline);
+        let leases_in = lease.map(|lease| lease.namespace.clone());
+        let settings = EndpointSettings { leases_in, ..EndpointSettings::new(config, vips, call_limit) };
+        let (api, updater) = EndpointUpdater::new(settings);
         tasks.spawn("API server discovery", updater.run());
         let (notices, writer) = events::writer(api.clone(), config.node_name.clone());
         tasks.spawn("Kubernetes Event writer", writer);

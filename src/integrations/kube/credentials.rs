@@ -94,7 +94,10 @@ pub(super) fn find(path: &Path) -> Result<Source, CredentialsError> {
         Ok(content) => content,
         Err(error) => {
             return match error.kind() {
-                io::ErrorKind::NotFound => alternative(path).map_or_else(|| service_account(path), |path| find(&path)),
+                io::ErrorKind::NotFound => match alternative(path) {
+                    Some(other) => find(&other),
+                    None => service_account(path),
+                },
                 io::ErrorKind::IsADirectory => {
                     service_account(path).map_err(|_| CredentialsError::Directory(path.to_owned()))
                 }
@@ -128,14 +131,15 @@ fn alternative(path: &Path) -> Option<PathBuf> {
 fn service_account(path: &Path) -> Result<Source, CredentialsError> {
     let missing = |error| CredentialsError::Nothing(path.to_owned(), error);
     #[expect(clippy::disallowed_methods, reason = "kubelet sets these variables; they are not vipcast options")]
-    let variable = |name| std::env::var(name).map_err(|error| missing(InClusterError::ReadEnvironmentVariable(error)));
-    let host = variable("KUBERNETES_SERVICE_HOST")?;
-    let port = variable("KUBERNETES_SERVICE_PORT")?;
+    let variable = |name| std::env::var(name).map_err(InClusterError::ReadEnvironmentVariable);
+    let host = variable("KUBERNETES_SERVICE_HOST").map_err(missing)?;
+    let port = variable("KUBERNETES_SERVICE_PORT").map_err(missing)?;
     // kubelet also sets the variables in static pods, which have no service account.
     std::fs::metadata(SERVICE_ACCOUNT).map_err(|error| missing(InClusterError::ReadCertificateBundle(error)))?;
 
     let host = if host.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{host}]") } else { host };
     let port = if port == "443" { String::new() } else { format!(":{port}") };
+
     let mut context = CurrentContext::default();
     context.cluster.server = Text(format!("https://{host}{port}"));
     let ca = format!("{SERVICE_ACCOUNT}/ca.crt");
@@ -153,7 +157,7 @@ impl Source {
     }
 
     pub fn credentials(&self) -> Result<Credentials, KubeconfigError> {
-        let CurrentContext { cluster, user, namespace } = &self.context;
+        let CurrentContext { cluster, user, namespace, .. } = &self.context;
         let invalid = |field, reason| KubeconfigError::Url { field, reason };
         let trust = trust(cluster)?;
         let fingerprint = hash((&self.content, &trust));

@@ -34,15 +34,21 @@ pub(super) fn from_slices(slices: &[EndpointSlice]) -> Vec<SocketAddr> {
 }
 
 fn from_endpoints(objects: &[Endpoints]) -> Vec<SocketAddr> {
-    sorted(objects.iter().flat_map(|object| object.subsets.iter().flatten()).flat_map(|subset| {
+    let mut addresses = Vec::new();
+    for subset in objects.iter().flat_map(|object| object.subsets.iter().flatten()) {
         let port = subset.ports.iter().flatten().find_map(|port| u16::try_from(port.port).ok());
-        subset.addresses.iter().flatten().map(move |address| (&address.ip, port))
-    }))
+        for address in subset.addresses.iter().flatten() {
+            addresses.push((&address.ip, port));
+        }
+    }
+    sorted(addresses.into_iter())
 }
 
 fn sorted<'a>(addresses: impl Iterator<Item = (&'a String, Option<u16>)>) -> Vec<SocketAddr> {
-    let parsed =
-        addresses.filter_map(|(ip, port)| Some(SocketAddr::new(ip.parse().ok()?, port.unwrap_or(DEFAULT_PORT))));
+    let parsed = addresses.filter_map(|(ip, port)| {
+        let ip = ip.parse().ok()?;
+        Some(SocketAddr::new(ip, port.unwrap_or(DEFAULT_PORT)))
+    });
     let mut found: Vec<SocketAddr> = parsed.collect();
     found.sort_unstable();
     found.dedup();

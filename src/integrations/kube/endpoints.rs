@@ -10,31 +10,48 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kube::Client;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use super::local;
 use super::route::Route;
 use super::staleness::Staleness;
 use super::startup::READYZ;
 use crate::base::publish;
-use crate::integrations::http::Vips;
+use crate::integrations::http::{BaseUrl, Vips};
+use crate::settings::Config;
 pub use updater::EndpointUpdater;
 use updater::UpdateError;
 
 /// Settings for API server discovery.
 #[derive(Clone, Debug)]
-pub struct EndpointSettings {
+pub(crate) struct EndpointSettings {
     /// The kubeconfig file. If it does not exist, the service account is used.
-    pub kubeconfig: PathBuf,
+    pub(crate) kubeconfig: PathBuf,
     /// The port of the local API server.
-    pub api_port: u16,
+    pub(crate) api_port: u16,
+    /// The configured API server, which is tried before the kubeconfig's.
+    pub(crate) kubernetes_addr: Option<BaseUrl>,
     /// The current VIPs, which are never used as endpoints.
-    pub vips: Vips,
+    pub(crate) vips: Vips,
     /// The timeout of discovery calls.
-    pub call_limit: Duration,
+    pub(crate) call_limit: Duration,
     /// The namespace of the Lease. Until the kubeconfig may write Leases there, a `super-admin.conf` next to it is
     /// used. `None` disables this fallback.
-    pub leases_in: Option<String>,
+    pub(crate) leases_in: Option<String>,
+}
+
+impl EndpointSettings {
+    /// The configured settings, without the fallback to `super-admin.conf`.
+    pub(crate) fn new(config: &Config, vips: Vips, call_limit: Duration) -> Self {
+        Self {
+            kubeconfig: config.kubeconfig.clone(),
+            api_port: config.api_port,
+            kubernetes_addr: local::kubernetes_addr(config),
+            vips,
+            call_limit,
+            leases_in: None,
+        }
+    }
 }
 
 /// One API server.
@@ -58,9 +75,10 @@ impl std::fmt::Debug for Endpoint {
 /// A handle on the endpoint list, which creates a [`Route`] for each caller.
 #[derive(Clone, Debug)]
 pub struct Endpoints {
-    list: watch::Receiver<Arc<[Endpoint]>>,
+    list: publish::Receiver<Vec<Endpoint>>,
     /// The address of this node's API server.
-    local: watch::Receiver<Option<SocketAddr>>,
+    local: publish::Receiver<Option<SocketAddr>>,
+    kubernetes_addr: Option<BaseUrl>,
     trigger: RefreshTrigger,
     staleness: Staleness,
 }
@@ -85,25 +103,20 @@ impl Endpoint {
 
 /// The initial endpoint list, without discovery.
 pub(crate) async fn initial_endpoints(settings: EndpointSettings) -> Result<Vec<Endpoint>, UpdateError> {
-    let (endpoints, mut updater) = Endpoints::new(settings);
+    let (endpoints, mut updater) = EndpointUpdater::new(settings);
     updater.publish().await?;
     Ok(endpoints.list())
 }
 
 impl Endpoints {
-    /// Returns the handle and the task that maintains the list. The list is empty until that task runs.
-    #[must_use]
-    pub fn new(settings: EndpointSettings) -> (Self, EndpointUpdater) {
-        EndpointUpdater::new(settings)
-    }
-
     /// A fixed list that is never refreshed.
     #[must_use]
     pub fn fixed(list: Vec<Endpoint>) -> Self {
-        let (_, list) = watch::channel(Arc::from(list));
+        let (_, list) = publish::channel(list);
         Self {
             list,
-            local: watch::channel(None).1,
+            local: publish::constant(None),
+            kubernetes_addr: None,
             trigger: RefreshTrigger::default(),
             staleness: Staleness::default(),
         }
@@ -112,13 +125,13 @@ impl Endpoints {
     /// The current endpoints.
     #[must_use]
     pub fn list(&self) -> Vec<Endpoint> {
-        publish::get(&self.list).to_vec()
+        self.list.get().to_vec()
     }
 
     /// The load balancer's backends: this node's API server and those of the other nodes.
     #[must_use]
     pub fn servers(&self) -> Vec<String> {
-        let list = publish::get(&self.list);
+        let list = self.list.get();
         let own = list.iter().filter(|endpoint| !endpoint.another && self.is_local(endpoint));
         let others = list.iter().filter(|endpoint| endpoint.another);
         own.chain(others).filter_map(|endpoint| endpoint.name.strip_prefix("https://")).map(str::to_owned).collect()
@@ -127,17 +140,22 @@ impl Endpoints {
     /// Whether `endpoint` is this node's API server.
     fn is_local(&self, endpoint: &Endpoint) -> bool {
         let Ok(address) = endpoint.name.trim_start_matches("https://").parse::<SocketAddr>() else { return false };
-        if publish::get(&self.local) == Some(address) {
+        if *self.local.get() == Some(address) {
             return true;
         }
         // A `kubernetes_addr` on loopback at another port is a local proxy for all servers.
-        address.ip() == Ipv4Addr::LOCALHOST && !local::is_kubernetes_addr(address)
+        address.ip() == Ipv4Addr::LOCALHOST && !self.is_kubernetes_addr(address)
+    }
+
+    fn is_kubernetes_addr(&self, address: SocketAddr) -> bool {
+        let Some(url) = &self.kubernetes_addr else { return false };
+        url.host().parse() == Ok(address.ip()) && url.port() == address.port()
     }
 
     /// Whether another node's API server is known.
     #[must_use]
     pub fn has_others(&self) -> bool {
-        self.list.borrow().iter().any(|endpoint| endpoint.another)
+        self.list.get().iter().any(|endpoint| endpoint.another)
     }
 
     /// Requests a refresh.
@@ -149,7 +167,7 @@ impl Endpoints {
     ///
     /// # Errors
     /// If the list is fixed or its [`EndpointUpdater`] has stopped.
-    pub async fn changed(&mut self) -> Result<(), watch::error::RecvError> {
+    pub async fn changed(&mut self) -> Result<(), publish::Closed> {
         self.list.changed().await
     }
 

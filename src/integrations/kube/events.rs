@@ -56,6 +56,17 @@ impl Subject {
         Self { kind: "Lease", api_version: "coordination.k8s.io/v1", ..Self::service(namespace, name, uid) }
     }
 
+    /// An object of a custom resource.
+    pub(crate) fn custom(
+        api_version: &'static str,
+        kind: &'static str,
+        namespace: &str,
+        name: &str,
+        uid: &str,
+    ) -> Self {
+        Self { kind, api_version, ..Self::service(namespace, name, uid) }
+    }
+
     /// A Node. Its name serves as the UID, as in the Events of the kubelet, so that `kubectl describe node` shows them.
     #[must_use]
     pub fn node(name: &str) -> Self {
@@ -165,6 +176,7 @@ async fn write(api: Endpoints, node: String, mut queue: mpsc::Receiver<Notice>) 
             },
             Some(event) = async { sleep_until(retry_at).await; failed.pop_front() }, if !failed.is_empty() => event,
         };
+
         match create(&mut route, &mut permissions, &namespace, &event).await {
             Ok(()) => retry_at = now(),
             Err(error) => {

@@ -8,6 +8,7 @@ mod list;
 mod restore;
 mod scope;
 
+use std::convert::identity;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -17,12 +18,13 @@ use k8s_openapi::serde::de::DeserializeOwned;
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
 use kube::Client;
 use kube::api::{Api, ListParams, Resource, WatchEvent, WatchParams};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
 
 use super::fault::{CallError, Rejection};
 use super::route::Route;
 use super::staleness::Failover;
 use crate::base::clock::{now, sleep_until};
+use crate::base::publish;
 use crate::base::time::Instant;
 pub(crate) use fallback::{Fallback, Source, Updates};
 use list::RequestPolicy;
@@ -58,6 +60,8 @@ const NO_OBJECT: &str = "-";
 pub struct Watcher<K> {
     route: Route,
     scope: WatchScope,
+    /// The name of the resource, for the log.
+    plural: String,
     api: fn(Client, &str) -> Api<K>,
     policy: RequestPolicy,
     stage: Stage<K>,
@@ -71,7 +75,7 @@ pub struct Watcher<K> {
     logged: Option<ListError>,
     /// The `resourceVersion` of the last list or event.
     revision: Option<u64>,
-    restores: watch::Receiver<()>,
+    restores: publish::Receiver<()>,
     cache: Cache,
 }
 
@@ -113,13 +117,21 @@ impl<K> Debug for Stage<K> {
 }
 
 impl<K> Watcher<K> {
-    fn with_api(route: Route, scope: WatchScope, timeout: Duration, api: fn(Client, &str) -> Api<K>) -> Self {
+    /// Watches the resource that `api` returns for a namespace.
+    pub(crate) fn with_api(
+        route: Route,
+        scope: WatchScope,
+        timeout: Duration,
+        plural: String,
+        api: fn(Client, &str) -> Api<K>,
+    ) -> Self {
         Self {
             restores: route.staleness().restores(),
             revision: None,
             cache: Cache::Trusted,
             route,
             scope,
+            plural,
             api,
             policy: RequestPolicy { timeout, allows_slow: false },
             stage: Stage::List,
@@ -140,7 +152,7 @@ where
     #[must_use]
     pub fn new(route: Route, scope: WatchScope, limit: Duration) -> Self {
         let api = if scope.namespace.is_empty() { |client, _: &str| Api::all(client) } else { Api::namespaced };
-        Self::with_api(route, scope, limit, api)
+        Self::with_api(route, scope, limit, plural::<K>(), api)
     }
 }
 
@@ -152,7 +164,8 @@ where
     /// Watches a cluster-scoped resource. `limit` is the timeout of each request.
     #[must_use]
     pub fn of_cluster(route: Route, select: Selector, limit: Duration) -> Self {
-        Self::with_api(route, WatchScope { namespace: String::new(), select }, limit, |client, _| Api::all(client))
+        let scope = WatchScope { namespace: String::new(), select };
+        Self::with_api(route, scope, limit, plural::<K>(), |client, _| Api::all(client))
     }
 }
 
@@ -165,7 +178,7 @@ where
     /// list from another server. Cancelling the wait loses no change, but the next call may relist.
     pub async fn next(&mut self, idle_timeout: Duration) -> WatchUpdate<K> {
         loop {
-            if let Ok(update) = self.try_next(idle_timeout).await {
+            if let Ok(update) = self.try_next(idle_timeout, identity).await {
                 return update;
             }
         }
@@ -173,41 +186,56 @@ where
 
     /// Converts the watch into a stream for a consumer that has no deadline: slow lists are awaited, and failed lists
     /// are yielded before they are retried. A denied list is logged with `impact`, if given.
-    pub(crate) fn into_updates(mut self, impact: Option<&'static str>) -> Updates<WatchUpdate<K>> {
-        self.policy.allows_slow = true;
-        self.impact = impact;
-        futures::stream::unfold(
-            self,
-            |mut follow| async move { Some((follow.try_next(WATCH_IDLE_TIMEOUT).await, follow)) },
-        )
-        .boxed()
+    pub(crate) fn into_updates(self, impact: Option<&'static str>) -> Updates<WatchUpdate<K>> {
+        self.into_converted(impact, identity)
     }
 
-    async fn try_next(&mut self, idle_timeout: Duration) -> Result<WatchUpdate<K>, ListError> {
+    /// Like [`Self::into_updates`], but applies `convert` to each object as its page or event arrives. A large list
+    /// then needs only as much memory as the consumer's model.
+    pub(crate) fn into_converted<T: Send + 'static>(
+        mut self,
+        impact: Option<&'static str>,
+        convert: impl Fn(K) -> T + Send + Sync + 'static,
+    ) -> Updates<WatchUpdate<T>> {
+        self.policy.allows_slow = true;
+        self.impact = impact;
+        let updates = futures::stream::unfold((self, convert), |(mut watcher, convert)| async move {
+            let update = watcher.try_next(WATCH_IDLE_TIMEOUT, &convert).await;
+            Some((update, (watcher, convert)))
+        });
+        updates.boxed()
+    }
+
+    async fn try_next<T>(
+        &mut self,
+        idle_timeout: Duration,
+        convert: impl Fn(K) -> T,
+    ) -> Result<WatchUpdate<T>, ListError> {
         loop {
             match std::mem::replace(&mut self.stage, Stage::List) {
-                Stage::List => return self.list().await,
+                Stage::List => return self.list(convert).await,
                 Stage::Open { from } => self.open(from).await,
                 Stage::Watching(watch) => {
                     if let Some(update) = self.receive(watch, idle_timeout).await {
-                        return Ok(update);
+                        return Ok(update.map(convert));
                     }
                 }
             }
         }
     }
 
-    async fn list(&mut self) -> Result<WatchUpdate<K>, ListError> {
+    async fn list<T>(&mut self, convert: impl Fn(K) -> T) -> Result<WatchUpdate<T>, ListError> {
         if let Some(retry_at) = self.retry_at {
             sleep_until(retry_at).await;
             self.retry_at = None;
         }
-        let result = self.fetch().await;
+
+        let result = self.fetch(convert).await;
         if let Err(error) = &result {
             let impact = if matches!(error, ListError::Denied(_)) { self.impact } else { Some("retrying") };
             let is_new = self.record_failure(error);
             if is_new && let Some(impact) = impact {
-                let kind = Self::plural();
+                let kind = &self.plural;
                 let namespace = &self.scope.namespace;
                 tracing::warn!(kind, namespace, reason = %error, event = "list_denied", "cannot list {kind}; {impact}");
             }
@@ -216,11 +244,12 @@ where
     }
 
     /// Lists the objects, and decides whether a watch follows.
-    async fn fetch(&mut self) -> Result<WatchUpdate<K>, ListError> {
+    async fn fetch<T>(&mut self, convert: impl Fn(K) -> T) -> Result<WatchUpdate<T>, ListError> {
         if self.restores.has_changed().unwrap_or(false) {
-            self.restores.mark_unchanged();
+            self.restores.get_and_update();
             self.cache.mark_suspect();
         }
+
         let cached = match self.cache {
             Cache::Trusted => None,
             Cache::Suspect | Cache::Ahead => self.cache_revision().await?,
@@ -230,7 +259,8 @@ where
         let api = self.api;
         let namespace = &self.scope.namespace;
         let started = now();
-        let (version, items) = self.policy.list(&mut self.route, params, |client| api(client, namespace)).await?;
+        let (version, items) =
+            self.policy.list(&mut self.route, params, |client| api(client, namespace), convert).await?;
 
         let listed = revision(&version);
         if self.cache == Cache::Trusted && went_back(self.revision, listed) {
@@ -267,7 +297,7 @@ where
     /// Schedules another list in place of a watch.
     fn poll(&mut self, list_duration: Duration) {
         if self.cache != Cache::Ahead {
-            let kind = Self::plural();
+            let kind = &self.plural;
             let namespace = &self.scope.namespace;
             tracing::warn!(
                 kind,
@@ -293,6 +323,7 @@ where
             let from = from.clone();
             async move { api.watch(&params, &from).await.map(StreamExt::boxed) }.boxed()
         });
+
         match events.await {
             Ok(events) => {
                 self.logged = None;
@@ -302,7 +333,7 @@ where
             }
             Err(error) => {
                 if self.record_failure(&error) {
-                    let kind = Self::plural();
+                    let kind = &self.plural;
                     let namespace = &self.scope.namespace;
                     tracing::warn!(
                         kind,
@@ -334,6 +365,7 @@ where
         if is_stable {
             self.failures = 0;
         }
+
         match received {
             Ok(Some(Ok(event))) => return self.apply(watch, event),
             Ok(Some(Err(error))) => {
@@ -398,10 +430,10 @@ where
         self.failures = self.failures.saturating_add(1);
         self.retry_at = Some(now() + backoff(self.failures, max));
     }
+}
 
-    fn plural() -> String {
-        K::plural(&K::DynamicType::default()).into_owned()
-    }
+fn plural<K: Resource<DynamicType: Default>>() -> String {
+    K::plural(&K::DynamicType::default()).into_owned()
 }
 
 /// The jittered delay after this many consecutive failures.

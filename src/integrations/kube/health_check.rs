@@ -25,18 +25,20 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The URL to check and how to verify its server.
 #[derive(Clone, Debug)]
-pub struct ProbeTarget {
+pub(crate) struct ProbeTarget {
     /// The URL, http or https; never one of `vips`.
-    pub url: String,
+    pub(crate) url: String,
     /// The name that the certificate must carry, and that is sent (SNI); `None`: the host of the URL.
-    pub server_name: Option<String>,
+    pub(crate) server_name: Option<String>,
     /// The CA file for the server's certificate.
-    pub ca: Option<PathBuf>,
+    pub(crate) ca: Option<PathBuf>,
     /// The kubeconfig (or else the service account). It supplies the CA if `ca` is unset, and credentials after a 401
     /// or 403. `None`: use the system's CAs and send no credentials.
-    pub kubeconfig: Option<PathBuf>,
+    pub(crate) kubeconfig: Option<PathBuf>,
     /// The current VIPs, which are never checked.
-    pub vips: Vips,
+    pub(crate) vips: Vips,
+    /// The configured API server, which replaces loopback if it is on this node.
+    pub(crate) kubernetes_addr: Option<BaseUrl>,
 }
 
 /// Why a health check failed.
@@ -70,7 +72,7 @@ enum LoadError {
 
 /// An HTTP health check that reuses its connection.
 #[derive(Debug)]
-pub struct HttpProber {
+pub(crate) struct HttpProber {
     target: ProbeTarget,
     session: Option<Session>,
     loading: Option<JoinHandle<Result<Loaded, ProbeError>>>,
@@ -104,8 +106,7 @@ impl std::fmt::Debug for Session {
 
 impl HttpProber {
     /// Creates the check without any I/O.
-    #[must_use]
-    pub fn new(target: ProbeTarget) -> Self {
+    pub(crate) fn new(target: ProbeTarget) -> Self {
         Self { target, session: None, loading: None, load_at: clock::now(), refused_at: None }
     }
 
@@ -189,7 +190,7 @@ async fn load(target: ProbeTarget) -> Result<Loaded, ProbeError> {
     let mut url = origin(&target.url)?;
     // The local API server may listen only at the address that `kubernetes_addr` names.
     if target.kubeconfig.is_some() && local::is_loopback_api(&target.url, url.port()) {
-        let address = local::api_address(url.port(), &target.vips).await;
+        let address = local::api_address(url.port(), target.kubernetes_addr.as_ref(), &target.vips).await;
         if address.ip() != std::net::Ipv4Addr::LOCALHOST {
             url = origin(&address.to_string())?;
         }

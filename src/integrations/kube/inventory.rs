@@ -13,5 +13,6 @@ pub(crate) struct NodeInfo {
     pub(crate) labels: BTreeMap<String, String>,
     /// False if the Node reports that it is not Ready, or that its network is unavailable.
     pub(crate) is_ready: bool,
+    pub(crate) is_network_unavailable: bool,
     pub(crate) pod_networks: Vec<IpNetwork>,
 }

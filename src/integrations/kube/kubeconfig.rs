@@ -163,6 +163,7 @@ pub(super) struct Exec {
     pub args: Option<Vec<Text>>,
     pub env: Option<Vec<EnvVar>>,
     pub provide_cluster_info: Option<bool>,
+    pub interactive_mode: Text,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
@@ -178,6 +179,18 @@ pub(super) struct CurrentContext {
     pub cluster: Cluster,
     pub user: User,
     pub namespace: Text,
+    pub console: Console,
+}
+
+/// Whether a credential plugin can ask a person for input.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Console {
+    /// The process is the daemon.
+    #[default]
+    None,
+    /// The process is a command whose standard input is not a terminal.
+    Redirected,
+    Terminal,
 }
 
 /// A parsed kubeconfig.
@@ -201,7 +214,8 @@ pub(super) fn parse(bytes: &[u8], path: &Path) -> Result<Option<CurrentContext>,
 /// Selects the `wanted` or else the current context. As in kubectl, the first file that defines a name wins.
 pub(super) fn select(files: &[File<'_>], wanted: Option<&str>) -> Result<Option<CurrentContext>, KubeconfigError> {
     let mut documents = files.iter().flat_map(|file| &file.documents);
-    let name = wanted.or_else(|| documents.find_map(|document| document.current_context.get())).unwrap_or_default();
+    let current = documents.find_map(|document| document.current_context.get());
+    let name = wanted.or(current).unwrap_or_default();
     let context = match find(files, |document| &document.contexts, name) {
         Some(found) => found.entry.context.clone().unwrap_or_default(),
         // As in client-go, an empty name selects the cluster and user that have no name either.
@@ -214,7 +228,7 @@ pub(super) fn select(files: &[File<'_>], wanted: Option<&str>) -> Result<Option<
     let Some(cluster) = cluster.and_then(Found::into_cluster) else { return Ok(None) };
     let user = find(files, |document| &document.users, &context.user.0);
     let user = user.map(Found::into_user).unwrap_or_default();
-    Ok(Some(CurrentContext { cluster, user, namespace: context.namespace }))
+    Ok(Some(CurrentContext { cluster, user, namespace: context.namespace, console: Console::None }))
 }
 
 /// An entry, and the directory that its paths are relative to.

@@ -1,41 +1,37 @@
 //! Locates this node's API server: on loopback, or at the node address that `kubernetes_addr` names.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::base::publish;
 use crate::integrations::http::Vips;
 use crate::integrations::http::url::{BaseUrl, UrlError};
 use crate::protocols::dns;
+use crate::settings::Config;
 
 /// A name in every API server certificate. kubeadm's certificate does not include 127.0.0.1.
 pub(super) const SERVER_NAME: &str = "kubernetes";
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Process-wide, because the exported `Config` and `EndpointSettings` cannot gain a field without breaking their users.
-static KUBERNETES_ADDR: OnceLock<Option<BaseUrl>> = OnceLock::new();
-
 /// Why a value of `kubernetes_addr` is not in effect.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AddressError {
-    #[error("ignored: {0}")]
-    Invalid(#[from] UrlError),
-    #[error("the change takes effect after a restart")]
-    NeedsRestart,
+#[error("ignored: {0}")]
+pub(crate) struct InvalidAddress(#[from] UrlError);
+
+/// Parses a value of `kubernetes_addr`. An empty one means that it is not set.
+pub(crate) fn parse_kubernetes_addr(value: &str) -> Result<Option<BaseUrl>, InvalidAddress> {
+    if value.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(BaseUrl::server(value, "https")?))
 }
 
-/// Sets `kubernetes_addr` for all clients; an empty or invalid value leaves it unset. Only the first call takes effect.
-pub(crate) fn set_kubernetes_addr(value: &str) -> Result<(), AddressError> {
-    let url = (!value.is_empty()).then(|| BaseUrl::server(value, "https")).transpose();
-    let active = KUBERNETES_ADDR.get_or_init(|| url.clone().unwrap_or_default());
-    let url = url?;
-    let is_active = url.as_ref().map(BaseUrl::uri) == active.as_ref().map(BaseUrl::uri);
-    if is_active { Ok(()) } else { Err(AddressError::NeedsRestart) }
+/// The configured `kubernetes_addr`. An invalid value has been reported as a warning, and counts as not set.
+pub(crate) fn kubernetes_addr(config: &Config) -> Option<BaseUrl> {
+    parse_kubernetes_addr(&config.kubernetes_addr).ok().flatten()
 }
 
 /// A server and the addresses of its host; none if the lookup failed.
@@ -58,13 +54,9 @@ impl Resolved {
     }
 }
 
-pub(super) async fn kubernetes_addr() -> Option<Resolved> {
-    Some(Resolved::lookup(KUBERNETES_ADDR.get()?.as_ref()?).await)
-}
-
-pub(super) fn is_kubernetes_addr(address: SocketAddr) -> bool {
-    let url = KUBERNETES_ADDR.get().and_then(Option::as_ref);
-    url.is_some_and(|url| url.host().parse() == Ok(address.ip()) && url.port() == address.port())
+/// Looks up `url`, if there is one.
+pub(super) async fn resolve(url: Option<&BaseUrl>) -> Option<Resolved> {
+    Some(Resolved::lookup(url?).await)
 }
 
 /// The address of this node's API server. `kubernetes_addr` counts only if it names this node at `port`: another node
@@ -74,15 +66,15 @@ pub(super) fn address(port: u16, kubernetes_addr: Option<&Resolved>, vips: &Vips
     if let Some(server) = kubernetes_addr
         && server.url.port() == port
     {
-        let vips = publish::get(vips);
+        let vips = vips.get();
         own = server.addresses.iter().copied().filter(|ip| !vips.contains(ip) && is_own(*ip)).min();
     }
     SocketAddr::new(own.unwrap_or(Ipv4Addr::LOCALHOST.into()), port)
 }
 
-/// Like [`address`], with the configured `kubernetes_addr`.
-pub(crate) async fn api_address(port: u16, vips: &Vips) -> SocketAddr {
-    address(port, kubernetes_addr().await.as_ref(), vips)
+/// Like [`address`], but looks up `kubernetes_addr` first.
+pub(crate) async fn api_address(port: u16, kubernetes_addr: Option<&BaseUrl>, vips: &Vips) -> SocketAddr {
+    address(port, resolve(kubernetes_addr).await.as_ref(), vips)
 }
 
 /// Whether the kernel would use `address` as the source to reach it, as it does for its own. Sends no packet.

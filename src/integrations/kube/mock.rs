@@ -6,15 +6,15 @@ use std::sync::{Arc, Mutex};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 
 use super::Endpoint;
+use crate::base::publish;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 /// The shared Lease's name in most tests.
 const LEASE: &str = "plndr-cp-lock";
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 struct Store {
     revision: u64,
     /// By name.
@@ -26,7 +26,7 @@ struct Store {
 /// What the servers of one cluster share.
 #[derive(Clone, Debug)]
 pub(crate) struct Etcd {
-    state: Arc<watch::Sender<Store>>,
+    state: Arc<publish::Sender<Store>>,
     requests: Arc<Mutex<Vec<String>>>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) enum ServerMode {
 impl Etcd {
     pub(crate) fn new() -> Self {
         let state = Store { revision: 1, objects: BTreeMap::new(), deleted: Vec::new() };
-        Self { state: Arc::new(watch::channel(state).0), requests: Arc::default() }
+        Self { state: Arc::new(publish::channel(state).0), requests: Arc::default() }
     }
 
     /// The same object, with a new request log.
@@ -56,7 +56,7 @@ impl Etcd {
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<Value> {
-        self.state.borrow().objects.get(name).cloned()
+        self.state.get().objects.get(name).cloned()
     }
 
     /// Waits until an object matches.
@@ -67,7 +67,7 @@ impl Etcd {
     }
 
     pub(crate) fn put(&self, mut object: Value) -> Value {
-        self.state.send_modify(|state| {
+        self.state.update(|state| {
             state.revision += 1;
             object["metadata"]["resourceVersion"] = json!(state.revision.to_string());
             state.objects.insert(object["metadata"]["name"].as_str().unwrap().to_owned(), object.clone());
@@ -80,7 +80,7 @@ impl Etcd {
     }
 
     pub(crate) fn delete_named(&self, name: &str) {
-        self.state.send_modify(|state| {
+        self.state.update(|state| {
             state.revision += 1;
             if let Some(mut object) = state.objects.remove(name) {
                 object["metadata"]["resourceVersion"] = json!(state.revision.to_string());
@@ -95,7 +95,7 @@ impl Etcd {
     }
 
     /// Starts a server on this etcd.
-    pub(crate) async fn serve(&self, mode: watch::Receiver<ServerMode>) -> Endpoint {
+    pub(crate) async fn serve(&self, mode: publish::Receiver<ServerMode>) -> Endpoint {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let etcd = self.clone();
@@ -118,7 +118,7 @@ impl Etcd {
             ("GET", false) if path == "/readyz" => (200, json!("ok")),
             ("GET", true) => current.map_or_else(|| failure(404, "NotFound"), |object| (200, object)),
             ("GET", false) if path.starts_with(LEASES) => {
-                let state = self.state.borrow().clone();
+                let state = Store::clone(&self.state.get());
                 let items: Vec<Value> = state.objects.into_values().filter(|object| selects(path, object)).collect();
                 let metadata = json!({ "resourceVersion": state.revision.to_string() });
                 (200, json!({ "kind": "LeaseList", "metadata": metadata, "items": items }))
@@ -157,11 +157,11 @@ fn failure(code: u16, reason: &str) -> (u16, Value) {
     (code, status)
 }
 
-async fn connection(etcd: Etcd, stream: TcpStream, mode: watch::Receiver<ServerMode>) {
+async fn connection(etcd: Etcd, stream: TcpStream, mode: publish::Receiver<ServerMode>) {
     let mut stream = BufReader::new(stream);
     while let Some((method, path, body)) = request(&mut stream).await {
         etcd.requests.lock().unwrap().push(format!("{method} {path}"));
-        let mode = *mode.borrow();
+        let mode = *mode.get();
         let (code, response) = match mode {
             ServerMode::Hangs => return std::future::pending().await,
             ServerMode::Unavailable => failure(503, "ServiceUnavailable"),
@@ -208,7 +208,7 @@ async fn watch_stream(etcd: &Etcd, stream: &mut BufReader<TcpStream>, path: &str
     let mut states = etcd.state.subscribe();
     let mut seen = from;
     loop {
-        let Ok(state) = states.wait_for(|state| state.revision > seen).await.map(|state| state.clone()) else { return };
+        let Ok(state) = states.wait_for(|state| state.revision > seen).await else { return };
         let revision = |object: &Value| object["metadata"]["resourceVersion"].as_str().unwrap().parse::<u64>().unwrap();
         let all = state.objects.values().map(|object| ("MODIFIED", object));
         let all = all.chain(state.deleted.iter().map(|object| ("DELETED", object)));

@@ -12,7 +12,6 @@ use k8s_openapi::api::core::v1::NodeAddress;
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 use serde::Deserialize;
-use tokio::sync::watch;
 
 use super::Endpoints;
 use super::follow::{Fallback, ListError, Selector, Source, WatchUpdate, Watcher};
@@ -71,15 +70,21 @@ impl Node {
     }
 
     fn info(&self) -> NodeInfo {
-        let mut conditions = self.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let is_ready = conditions.all(|condition| match condition.kind.as_str() {
-            "Ready" => condition.status == "True",
-            "NetworkUnavailable" => condition.status != "True",
-            _ => true,
-        });
+        let condition = |kind: &str| {
+            let mut conditions = self.status.iter().flat_map(|status| status.conditions.iter().flatten());
+            conditions.find(|condition| condition.kind == kind).map(|condition| condition.status == "True")
+        };
+        let is_network_unavailable = condition("NetworkUnavailable") == Some(true);
+        let is_ready = condition("Ready") != Some(false) && !is_network_unavailable;
         let pod_networks = self.spec.iter().flat_map(|spec| spec.pod_networks.iter().flatten());
         let pod_networks = pod_networks.filter_map(|text| text.parse().ok()).collect();
-        NodeInfo { uid: self.uid().unwrap_or_default(), labels: self.labels().clone(), is_ready, pod_networks }
+        NodeInfo {
+            uid: self.uid().unwrap_or_default(),
+            labels: self.labels().clone(),
+            is_ready,
+            is_network_unavailable,
+            pod_networks,
+        }
     }
 }
 
@@ -114,16 +119,16 @@ struct Demand {
 /// A handle for subscribing to the watch.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeWatch {
-    demand: watch::Sender<Demand>,
-    local: watch::Receiver<Lookup>,
-    addresses: watch::Receiver<NodeAddresses>,
-    inventory: watch::Receiver<Option<Arc<Inventory>>>,
+    demand: publish::Sender<Demand>,
+    local: publish::Receiver<Lookup>,
+    addresses: publish::Receiver<NodeAddresses>,
+    inventory: publish::Receiver<Option<Arc<Inventory>>>,
 }
 
 impl NodeWatch {
     /// Returns the handle and the task that runs the watch. `name` is the configured name of the local node.
     pub(crate) fn new(name: String) -> (Self, impl Future<Output = ()> + Send) {
-        let (demand, demand_rx) = watch::channel(Demand::default());
+        let (demand, demand_rx) = publish::channel(Demand::default());
         let cache = Cache::new(name);
         let handle = Self {
             demand,
@@ -135,25 +140,25 @@ impl NodeWatch {
     }
 
     /// Subscribes to the local Node.
-    pub(crate) fn local(&self, api: &Endpoints) -> watch::Receiver<Lookup> {
+    pub(crate) fn local(&self, api: &Endpoints) -> publish::Receiver<Lookup> {
         self.require(api, |demand| &mut demand.local);
         self.local.clone()
     }
 
     /// Subscribes to the addresses of all nodes.
-    pub(crate) fn addresses(&self, api: &Endpoints) -> watch::Receiver<NodeAddresses> {
+    pub(crate) fn addresses(&self, api: &Endpoints) -> publish::Receiver<NodeAddresses> {
         self.require(api, |demand| &mut demand.addresses);
         self.addresses.clone()
     }
 
     /// Subscribes to the labels and conditions of all nodes. They are `None` until the first list.
-    pub(crate) fn inventory(&self, api: &Endpoints) -> watch::Receiver<Option<Arc<Inventory>>> {
+    pub(crate) fn inventory(&self, api: &Endpoints) -> publish::Receiver<Option<Arc<Inventory>>> {
         self.require(api, |demand| &mut demand.addresses);
         self.inventory.clone()
     }
 
     fn require(&self, api: &Endpoints, flag: fn(&mut Demand) -> &mut bool) {
-        self.demand.send_if_modified(|demand| {
+        self.demand.update_if(|demand| {
             demand.api = Some(api.clone());
             !std::mem::replace(flag(demand), true)
         });
@@ -168,23 +173,23 @@ struct Cache {
     resolved: String,
     /// The Nodes that match by name or by hostname label.
     candidates: BTreeMap<String, LocalNode>,
-    local: watch::Sender<Lookup>,
-    addresses: watch::Sender<NodeAddresses>,
-    inventory: watch::Sender<Option<Arc<Inventory>>>,
+    local: publish::Sender<Lookup>,
+    addresses: publish::Sender<NodeAddresses>,
+    inventory: publish::Sender<Option<Arc<Inventory>>>,
 }
 
 impl Cache {
     fn new(name: String) -> Self {
-        let local = watch::Sender::new(Lookup::Pending(format!("Node {name} has not been read yet")));
-        let addresses = watch::Sender::new(None);
-        let inventory = watch::Sender::new(None);
+        let local = publish::Sender::new(Lookup::Pending(format!("Node {name} has not been read yet")));
+        let addresses = publish::Sender::new(None);
+        let inventory = publish::Sender::new(None);
         Self { resolved: name.clone(), name, candidates: BTreeMap::new(), local, addresses, inventory }
     }
 
-    async fn run(mut self, mut demand: watch::Receiver<Demand>) {
+    async fn run(mut self, mut demand: publish::Receiver<Demand>) {
         let mut is_searching = false;
         loop {
-            let current = demand.borrow_and_update().clone();
+            let current = demand.get_and_update();
             tokio::select! {
                 () = self.watch(&current, is_searching) => is_searching = !is_searching,
                 Ok(()) = demand.changed() => {}
@@ -204,6 +209,7 @@ impl Cache {
         let preferred = open(select, demand.addresses.then_some(WITHOUT_ADDRESSES));
         // An account may be restricted to its own Node, as a kubelet is.
         let mut updates = Fallback::new(preferred, || (covers_all && demand.local).then(|| open(named.clone(), None)));
+
         loop {
             let (source, update) = updates.next().await;
             let is_from_all_nodes = covers_all && source == Source::Preferred;
@@ -218,18 +224,15 @@ impl Cache {
                     let is_found = matches!(lookup, Lookup::Found(_));
                     // The Node may still be found by its label, so a miss by name alone is not reported.
                     if is_found || covers_all {
-                        publish::set(&self.local, lookup);
+                        self.local.set(lookup);
                     }
+
                     // A search starts when the Node is missing by name, and stops when it is found.
                     if !demand.addresses && is_found == is_searching {
                         return;
                     }
                 }
-                Err(ListError::Denied(_)) if is_from_all_nodes => {
-                    // Subscribers go on without the other nodes instead of waiting for a permission.
-                    publish::change(&self.addresses, |known| *known = Some(known.take().unwrap_or_default()));
-                    publish::change(&self.inventory, |known| *known = Some(known.take().unwrap_or_default()));
-                }
+                Err(ListError::Denied(_)) if is_from_all_nodes => self.publish_without_other_nodes(),
                 Err(error) => self.report(&error),
             }
         }
@@ -237,10 +240,14 @@ impl Cache {
 
     fn report(&self, error: &ListError) {
         let reason = format!("failed to read the Node object {}: {error}", self.resolved);
-        let is_pending = matches!(*self.local.borrow(), Lookup::Pending(_));
+        let is_pending = matches!(*self.local.get(), Lookup::Pending(_));
         match error {
-            ListError::Denied(_) => publish::set(&self.local, Lookup::Failed(reason)),
-            ListError::Transient(_) if is_pending => publish::set(&self.local, Lookup::Pending(reason)),
+            ListError::Denied(_) => {
+                self.local.set(Lookup::Failed(reason));
+            }
+            ListError::Transient(_) if is_pending => {
+                self.local.set(Lookup::Pending(reason));
+            }
             ListError::Transient(_) => {}
         }
     }
@@ -249,20 +256,30 @@ impl Cache {
         match change {
             WatchUpdate::All { items, .. } => {
                 let all = items.iter().map(|node| (node.name_any(), node.addresses())).collect();
-                publish::set(&self.addresses, Some(all));
+                self.addresses.set(Some(all));
             }
             WatchUpdate::New(node) | WatchUpdate::Changed(node) => {
                 let addresses = node.addresses();
-                self.addresses.send_if_modified(|known| {
+                self.addresses.update_if(|known| {
                     let previous = known.get_or_insert_default().insert(node.name_any(), addresses.clone());
                     previous != Some(addresses)
                 });
             }
             WatchUpdate::Gone(node) => {
                 let name = node.name_any();
-                self.addresses.send_if_modified(|known| known.get_or_insert_default().remove(&name).is_some());
+                self.addresses.update_if(|known| known.get_or_insert_default().remove(&name).is_some());
             }
         }
+    }
+
+    /// Lets subscribers go on without the other nodes instead of waiting for a permission.
+    fn publish_without_other_nodes(&self) {
+        self.addresses.update(|known| {
+            known.get_or_insert_default();
+        });
+        self.inventory.update(|known| {
+            known.get_or_insert_default();
+        });
     }
 
     fn update_inventory(&self, change: &WatchUpdate<Node>) {
@@ -270,12 +287,12 @@ impl Cache {
         match change {
             WatchUpdate::All { items, .. } => {
                 let all = items.iter().map(|node| (key(node), node.info())).collect();
-                publish::set(&self.inventory, Some(Arc::new(all)));
+                self.inventory.set(Some(Arc::new(all)));
             }
             WatchUpdate::New(node) | WatchUpdate::Changed(node) => {
                 let name = key(node);
                 let info = node.info();
-                self.inventory.send_if_modified(|known| {
+                self.inventory.update_if(|known| {
                     let known = known.get_or_insert_default();
                     // Most updates change nothing here, and must not copy the shared map.
                     if known.get(&name) == Some(&info) {
@@ -287,8 +304,7 @@ impl Cache {
             }
             WatchUpdate::Gone(node) => {
                 let name = key(node);
-                self.inventory
-                    .send_if_modified(|known| Arc::make_mut(known.get_or_insert_default()).remove(&name).is_some());
+                self.inventory.update_if(|known| Arc::make_mut(known.get_or_insert_default()).remove(&name).is_some());
             }
         }
     }
@@ -317,6 +333,7 @@ impl Cache {
             };
             return Lookup::Failed(format!("{problem}; set --nodeName (vip_nodename) to the name of this Node"));
         };
+
         if node.name != *resolved && node.name != *name {
             tracing::info!(
                 node = node.name,

@@ -99,8 +99,13 @@ impl fmt::Display for Rule<'_> {
         if let Some(name) = self.name {
             write!(f, "resourceNames: ['{name}'], ")?;
         }
-        write!(f, "verbs: [{}]}} to the account's ClusterRole", self.verbs.join(", "))?;
-        self.namespace.map_or(Ok(()), |namespace| write!(f, " or its Role in namespace {namespace}"))
+        write!(f, "verbs: [{}]}} to the account's ", self.verbs.join(", "))?;
+        match self.namespace {
+            // A ClusterRole would expose the Secrets of all namespaces.
+            Some(namespace) if self.resource == "secrets" => write!(f, "Role in namespace {namespace}"),
+            Some(namespace) => write!(f, "ClusterRole or its Role in namespace {namespace}"),
+            None => f.write_str("ClusterRole"),
+        }
     }
 }
 
@@ -142,6 +147,10 @@ mod tests {
             (
                 r#"services "web" is forbidden: User "u" cannot update resource "services/status" in API group "" in the namespace "a""#,
                 "{apiGroups: [''], resources: [services/status], verbs: [update]} to the account's ClusterRole or its Role in namespace a",
+            ),
+            (
+                r#"secrets is forbidden: User "u" cannot list resource "secrets" in API group "" in the namespace "a""#,
+                "{apiGroups: [''], resources: [secrets], verbs: [list, watch]} to the account's Role in namespace a",
             ),
             (
                 r#"configmaps "pool" is forbidden: User "u" cannot watch resource "configmaps" in API group "" in the namespace "a""#,

@@ -3,11 +3,9 @@
 mod hedging;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kube::Client;
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::endpoints::{Endpoint, RefreshTrigger};
@@ -31,7 +29,7 @@ const MAX_LEASE_DELAY: Duration = Duration::from_secs(10);
 pub struct Route {
     /// What the calls are for, in log lines.
     purpose: &'static str,
-    list: watch::Receiver<Arc<[Endpoint]>>,
+    list: publish::Receiver<Vec<Endpoint>>,
     trigger: RefreshTrigger,
     staleness: Staleness,
     /// The name of the endpoint in use; `None`: the first.
@@ -64,7 +62,7 @@ impl ErrorLog {
 impl Route {
     pub(super) fn new(
         purpose: &'static str,
-        list: watch::Receiver<Arc<[Endpoint]>>,
+        list: publish::Receiver<Vec<Endpoint>>,
         trigger: RefreshTrigger,
         staleness: Staleness,
     ) -> Self {
@@ -115,7 +113,7 @@ impl Route {
             return Err(CallError::Failed("no API endpoint is known yet".to_owned()));
         };
         // The endpoint in use may have been skipped because it is throttled.
-        let is_preferred = publish::get(&self.list).first().is_none_or(|preferred| preferred.name == first.name);
+        let is_preferred = self.list.get().first().is_none_or(|preferred| preferred.name == first.name);
         if self.current.is_some() || !is_preferred {
             self.current = Some(first.name.clone());
         }
@@ -165,7 +163,7 @@ impl Route {
 
     /// The name of the endpoint in use.
     pub(super) fn server(&self) -> Option<String> {
-        let list = publish::get(&self.list);
+        let list = self.list.get();
         list.get(self.position(&list)).map(|endpoint| endpoint.name.clone())
     }
 
@@ -211,11 +209,12 @@ impl Route {
     /// Switches to `better` or the next endpoint. Returns the previous and the new one.
     fn rotate(&mut self, better: Option<Endpoint>) -> Option<(Endpoint, Endpoint)> {
         self.trigger.fire();
-        let list = publish::get(&self.list);
+        let list = self.list.get();
         let position = self.position(&list);
         let previous = list.get(position)?;
-        let in_order = || list.get(position.saturating_add(1)).or_else(|| list.first()).unwrap_or(previous).clone();
-        let next = better.unwrap_or_else(in_order);
+        let following = list.get(position.saturating_add(1)).or(list.first());
+        let next = better.unwrap_or_else(|| following.unwrap_or(previous).clone());
+
         self.current = Some(next.name.clone());
         self.probed_at.get_or_insert_with(clock::now);
         // A server that throttles is alive, and has asked for no further requests.
@@ -239,7 +238,7 @@ impl Route {
     async fn await_endpoints(&mut self, limit: Duration) {
         // After a timeout the list is still empty, which the caller reports.
         let _ = tokio::time::timeout(limit, self.list.wait_for(|list| !list.is_empty())).await;
-        let list = publish::get(&self.list);
+        let list = self.list.get();
         self.prefer_first(&list, limit).await;
     }
 
@@ -247,7 +246,7 @@ impl Route {
     /// request less than half of `limit`.
     async fn await_retry_after(&self, limit: Duration) -> Result<Duration, CallError> {
         let now = clock::now();
-        let wait = publish::get(&self.list).iter().map(|server| self.throttle.remaining(now, &server.name)).min();
+        let wait = self.list.get().iter().map(|server| self.throttle.remaining(now, &server.name)).min();
         let Some(wait) = wait.filter(|wait| !wait.is_zero()) else { return Ok(Duration::ZERO) };
         tokio::time::sleep(wait.min(limit)).await;
         if wait > limit / 2 {
@@ -258,7 +257,7 @@ impl Route {
 
     /// The endpoints that are not throttled, starting with the one in use.
     fn callable(&self) -> Vec<Endpoint> {
-        let mut list = publish::get(&self.list).to_vec();
+        let mut list = self.list.get().to_vec();
         let current = self.position(&list);
         list.rotate_left(current);
         let now = clock::now();
@@ -283,6 +282,7 @@ impl Route {
             }
             return;
         }
+
         let now = clock::now();
         let due = self.probed_at.is_none_or(|at| now >= at + PROBE_PERIOD);
         if self.probe.is_none() && due && self.throttle.remaining(now, &first.name).is_zero() {

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
 
 use super::endpoints::Endpoint;
+use crate::base::publish;
 
 /// How long a suspected server may take to pass `/readyz`. An API with 2 s of latency is still usable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -30,17 +31,17 @@ pub(super) struct Failover {
 #[derive(Clone, Debug)]
 pub(super) struct Staleness {
     /// The names of the endpoints that are being probed.
-    suspects: watch::Sender<BTreeSet<String>>,
+    suspects: publish::Sender<BTreeSet<String>>,
     failovers: broadcast::Sender<Failover>,
-    restores: watch::Sender<()>,
+    restores: publish::Sender<()>,
 }
 
 impl Default for Staleness {
     fn default() -> Self {
         Self {
-            suspects: watch::Sender::default(),
+            suspects: publish::Sender::default(),
             failovers: broadcast::Sender::new(QUEUE_DEPTH),
-            restores: watch::Sender::default(),
+            restores: publish::Sender::default(),
         }
     }
 }
@@ -48,17 +49,17 @@ impl Default for Staleness {
 impl Staleness {
     /// Probes a server after a request to it was slow or failed. Its watches move if it is not ready and another server
     /// is, so they stay if all servers are slow.
-    pub(super) fn suspect(&self, suspect: Endpoint, servers: Arc<[Endpoint]>) {
+    pub(super) fn suspect(&self, suspect: Endpoint, servers: Arc<Vec<Endpoint>>) {
         if servers.len() < 2 || self.failovers.receiver_count() == 0 {
             return;
         }
-        let is_new = self.suspects.send_if_modified(|suspects| suspects.insert(suspect.name.clone()));
+        let is_new = self.suspects.update_if(|suspects| suspects.insert(suspect.name.clone()));
         if is_new {
             tokio::spawn(self.clone().probe(suspect, servers));
         }
     }
 
-    async fn probe(self, suspect: Endpoint, servers: Arc<[Endpoint]>) {
+    async fn probe(self, suspect: Endpoint, servers: Arc<Vec<Endpoint>>) {
         // Limits the rate of probes if the server responds or refuses at once.
         let cooldown = tokio::time::sleep(PROBE_TIMEOUT);
         if !suspect.is_ready(PROBE_TIMEOUT).await
@@ -68,7 +69,7 @@ impl Staleness {
             let _ = self.failovers.send(Failover { from: suspect.name.clone(), to });
         }
         cooldown.await;
-        self.suspects.send_if_modified(|suspects| suspects.remove(&suspect.name));
+        self.suspects.update_if(|suspects| suspects.remove(&suspect.name));
     }
 
     /// Reports that a `resourceVersion` went back, as it does when etcd is restored from a snapshot.
@@ -78,7 +79,7 @@ impl Staleness {
             "a resource version went back, so etcd was restored; listing all objects again. Restart any API server \
              that ran before the restore, because its cache is stale"
         );
-        self.restores.send_replace(());
+        self.restores.send(());
     }
 
     /// Subscribes to later failovers. Servers are probed only while a subscription exists.
@@ -87,7 +88,7 @@ impl Staleness {
     }
 
     /// Subscribes to later restores.
-    pub(super) fn restores(&self) -> watch::Receiver<()> {
+    pub(super) fn restores(&self) -> publish::Receiver<()> {
         self.restores.subscribe()
     }
 }

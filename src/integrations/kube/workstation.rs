@@ -1,12 +1,14 @@
 //! API access for a command that a person runs: one server, selected from kubeconfigs as kubectl does.
 
-use std::io::{self, ErrorKind};
+mod proxy;
+
+use std::io::{self, ErrorKind, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use tower::BoxError;
 
 use super::credentials::{self, Source};
-use super::kubeconfig::{self, CurrentContext, File, KubeconfigError, Text};
+use super::kubeconfig::{self, Console, CurrentContext, File, KubeconfigError, Text};
 use crate::base::files;
 use crate::integrations::http::{Client, SetupError};
 
@@ -28,6 +30,8 @@ pub(crate) enum ConnectError {
     Kubeconfig(#[from] KubeconfigError),
     #[error(transparent)]
     Setup(#[from] SetupError),
+    #[error(transparent)]
+    Proxy(#[from] proxy::InvalidProxy),
 }
 
 /// kubectl's options for choosing a cluster.
@@ -44,10 +48,17 @@ impl Selection {
     /// A client and its server's URL. Runs a credential plugin, so that it can prompt before any timeout starts. Blocks.
     pub(crate) async fn connect(&self) -> Result<(Client, String), ConnectError> {
         let mut context = self.context()?;
+        context.console = if io::stdin().is_terminal() { Console::Terminal } else { Console::Redirected };
         if let Some(server) = &self.server {
             context.cluster.server = Text(server.clone());
         }
-        let options = Source::fixed(context).credentials()?.options;
+
+        let mut options = Source::fixed(context).credentials()?.options;
+        if options.proxy.is_none() {
+            #[expect(clippy::disallowed_methods, reason = "kubectl's proxy variables are not vipcast options")]
+            let variable = |name: &str| std::env::var(name).ok();
+            options.proxy = proxy::select(&options.url, variable)?;
+        }
         if let Some(auth) = &options.auth {
             auth.secrets(None).await.map_err(ConnectError::Authentication)?;
         }
@@ -100,11 +111,12 @@ mod tests {
         let files = [(first, "/1/config"), (second, "/2/config")];
         let files = files.map(|(text, path)| File::parse(text.as_bytes(), Path::new(path)).unwrap());
         let paths = |wanted| {
-            let context = kubeconfig::select(&files, wanted).map_err(|error| error.to_string())?.unwrap();
-            Ok::<_, String>(format!("{} {}", context.cluster.certificate_authority.0, context.user.token_file.0))
+            let context = kubeconfig::select(&files, wanted).unwrap().unwrap();
+            format!("{} {}", context.cluster.certificate_authority.0, context.user.token_file.0)
         };
-        assert_eq!([None, Some("b")].map(|wanted| paths(wanted).unwrap()), ["/2/ca /1/t", "/2/ca /2/t"]);
-        assert_eq!(paths(Some("x")).unwrap_err(), "--context \"x\" is not defined; see `kubectl config get-contexts`");
+        assert_eq!([None, Some("b")].map(paths), ["/2/ca /1/t", "/2/ca /2/t"]);
+        let error = kubeconfig::select(&files, Some("x")).unwrap_err();
+        assert_eq!(error.to_string(), "--context \"x\" is not defined; see `kubectl config get-contexts`");
     }
 
     #[test]

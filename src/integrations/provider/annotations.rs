@@ -44,6 +44,7 @@ pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) ->
     if source.is_none() && reader.scalar(0, SRC_IP).is_none() {
         reader.missing(SRC_IP, "0");
     }
+
     let peers = reader.peers(source);
     match (local_as, source) {
         (Some(local_as), Some(source)) if reader.errors.is_empty() => Ok(Provided {
@@ -142,13 +143,25 @@ impl<'a> Reader<'a> {
         Some(first)
     }
 
+    /// The indexes at which a field is set.
+    fn indexes_with(&self, wanted: &str) -> Vec<u32> {
+        let matching = self.given.keys().filter(|(_, field)| *field == wanted);
+        matching.map(|(index, _)| *index).collect()
+    }
+
     fn inherited(&mut self, index: u32, field: &'static str) -> Option<Annotation<'a>> {
         self.scalar(index, field).or_else(|| self.scalar(0, field))
     }
 
     fn asn(&mut self, annotation: Annotation<'_>) -> Option<u32> {
         let Annotation { key, value } = annotation;
-        asn(value).map_err(|reason| self.error(format!("{key}: AS number {} {reason}", before_colon(value)))).ok()
+        match asn(value) {
+            Ok(asn) => Some(asn),
+            Err(reason) => {
+                self.error(format!("{key}: AS number {} {reason}", before_colon(value)));
+                None
+            }
+        }
     }
 
     /// The local AS number, which must be the same at every index.
@@ -157,14 +170,9 @@ impl<'a> Reader<'a> {
             self.missing(NODE_ASN, "0");
             return None;
         };
+
         let local_as = self.asn(first)?;
-        let indexes: Vec<u32> = self
-            .given
-            .keys()
-            .filter(|(index, field)| *index > 0 && *field == NODE_ASN)
-            .map(|(index, _)| *index)
-            .collect();
-        for index in indexes {
+        for index in self.indexes_with(NODE_ASN).into_iter().filter(|index| *index > 0) {
             let Some(other) = self.scalar(index, NODE_ASN) else { continue };
             if self.asn(other).is_some_and(|asn| asn != local_as) {
                 self.error(format!(
@@ -199,13 +207,13 @@ impl<'a> Reader<'a> {
 
     /// The peers ordered by index, then as listed. `source` is the default source address.
     fn peers(&mut self, source: Option<IpAddr>) -> Vec<ProvidedPeer> {
-        let mut indexes: Vec<u32> =
-            self.given.keys().filter(|(_, field)| *field == PEER_IP).map(|(index, _)| *index).collect();
+        let mut indexes = self.indexes_with(PEER_IP);
         if indexes.is_empty() {
             self.missing(PEER_IP, "N");
             // Continue, to report the other missing annotations too.
             indexes.push(0);
         }
+
         let mut peers: Vec<ProvidedPeer> = Vec::new();
         for index in indexes {
             for peer in self.peers_at(index, source) {
@@ -233,6 +241,7 @@ impl<'a> Reader<'a> {
         let password = self.inherited(index, BGP_PASS).and_then(|given| self.password(given.key, given.value));
         let multihop = self.inherited(index, MULTI_HOP).is_some_and(|given| self.multihop(given.key, given.value));
         let source_ip = if index == 0 { None } else { self.source(index).filter(|own| Some(*own) != source) };
+
         let mut peers = Vec::new();
         for Annotation { key, value: list } in self.given.get(&(index, PEER_IP)).cloned().unwrap_or_default() {
             for (number, text) in (1..).zip(listed(list)) {
@@ -248,11 +257,19 @@ impl<'a> Reader<'a> {
 
     fn password(&mut self, key: &str, text: &str) -> Option<SecretString> {
         // Ignore line breaks, as Go does.
-        let read = match BASE64.decode(text.replace(['\r', '\n'], "")) {
-            Ok(bytes) => FilePassword::parse(&bytes).map_err(|error| error.to_string()),
-            Err(_) => Err("the value (not shown) is not base64; encode it with printf %s PASSWORD | base64".to_owned()),
+        let Ok(bytes) = BASE64.decode(text.replace(['\r', '\n'], "")) else {
+            self.error(format!(
+                "{key}: the value (not shown) is not base64; encode it with printf %s PASSWORD | base64"
+            ));
+            return None;
         };
-        read.map(|password| password.secret).map_err(|reason| self.error(format!("{key}: {reason}"))).ok()
+        match FilePassword::parse(&bytes) {
+            Ok(password) => Some(password.secret),
+            Err(reason) => {
+                self.error(format!("{key}: {reason}"));
+                None
+            }
+        }
     }
 
     fn multihop(&mut self, key: &str, text: &str) -> bool {

@@ -46,8 +46,10 @@ async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, is_v6: bool, pu
                     Some(format!("failed to obtain or renew the {family} DHCP lease for VIP name {name}: {error}"))
                 }
             };
+
             reported.set_errors(&format!("{family} by DHCP for {name}"), problem.into_iter().collect());
         });
+
         sleep_until(now() + dhcp_client.next_attempt_in()).await;
     }
 }

@@ -11,7 +11,7 @@ mod poller;
 mod responses;
 
 #[cfg(feature = "daemon")]
-pub use client::{Assignments, Metal};
+pub use client::Metal;
 pub use error::{MetalError, Retry, retry_delay};
 #[cfg(feature = "daemon")]
 pub(super) use poller::MetalProvider;

@@ -30,6 +30,7 @@ pub(super) async fn run(config: NamesConfig, publisher: Publisher) {
                 Err(error) => errors.push(format!("failed to resolve VIP name {name}: {error}")),
             }
         }
+
         let addresses = known.iter_mut().map(|(name, known)| (name.clone(), known.served(now()))).collect();
         publisher.change(|reported| {
             reported.learned.names = addresses;
@@ -67,9 +68,15 @@ struct Resolved {
 impl Resolved {
     fn update(&mut self, now: Instant, mode: DnsMode, found: &[IpAddr]) {
         // If only one of the A and AAAA queries fails, the lookup succeeds. Keep the addresses of the missing family.
-        let is_missing = |known: &&IpAddr| found.iter().all(|address| address.is_ipv6() != known.is_ipv6());
-        let all = found.iter().chain(self.current.iter().filter(is_missing));
-        let mut new: Vec<IpAddr> = all.copied().filter(|address| mode.has(*address)).collect();
+        let mut new = found.to_vec();
+        for known in &self.current {
+            let has_family = found.iter().any(|address| address.is_ipv6() == known.is_ipv6());
+            if !has_family {
+                new.push(*known);
+            }
+        }
+
+        new.retain(|address| mode.has(*address));
         new.sort_unstable();
         new.dedup();
         if mode == DnsMode::First {
@@ -80,16 +87,16 @@ impl Resolved {
             return;
         }
 
-        let replaced =
-            self.current.iter().filter(|address| !new.contains(address)).map(|address| (*address, now + GRACE_PERIOD));
-        self.previous.extend(replaced);
+        let replaced = self.current.iter().filter(|address| !new.contains(address));
+        self.previous.extend(replaced.map(|address| (*address, now + GRACE_PERIOD)));
         self.previous.retain(|(address, _)| !new.contains(address));
         self.current = new;
     }
 
     fn served(&mut self, now: Instant) -> Vec<IpAddr> {
         self.previous.retain(|(_, until)| now < *until);
-        self.current.iter().chain(self.previous.iter().map(|(address, _)| address)).copied().collect()
+        let previous = self.previous.iter().map(|(address, _)| address);
+        self.current.iter().chain(previous).copied().collect()
     }
 }
 
@@ -101,7 +108,9 @@ mod tests {
     fn a_new_address_is_served_beside_the_old_one_for_a_while() {
         let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-        let (a, b, six) = (ip("10.0.0.1"), ip("10.0.0.2"), ip("fd00::1"));
+        let a = ip("10.0.0.1");
+        let b = ip("10.0.0.2");
+        let six = ip("fd00::1");
         let mut known = Resolved::default();
         known.update(at(0), DnsMode::First, &[a, b]);
         known.update(at(3), DnsMode::First, &[b, a]);
@@ -119,7 +128,9 @@ mod tests {
     fn an_address_stays_until_one_of_its_family_replaces_it() {
         let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-        let (a, b, six) = (ip("10.0.0.1"), ip("10.0.0.2"), ip("fd00::1"));
+        let a = ip("10.0.0.1");
+        let b = ip("10.0.0.2");
+        let six = ip("fd00::1");
         for (mode, expected) in [(DnsMode::Dual, vec![b, six]), (DnsMode::First, vec![b])] {
             let mut known = Resolved::default();
             known.update(at(0), mode, &[six, a]);

@@ -3,10 +3,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use super::annotations;
 use super::publisher::Publisher;
+use crate::base::publish;
 use crate::integrations::kube::nodes::{Lookup, NodeWatch};
 use crate::integrations::kube::{EndpointSettings, EndpointUpdater, Endpoints};
 use crate::settings::{Config, ProviderConfig};
@@ -31,7 +30,7 @@ pub(super) struct NodeProvider {
 
 impl NodeProvider {
     /// Returns `None` if the configuration does not depend on the Node. API requests never go through `vips`.
-    pub(super) fn new(config: &Config, vips: watch::Receiver<Vec<IpAddr>>, nodes: &NodeWatch) -> Option<Self> {
+    pub(super) fn new(config: &Config, vips: publish::Receiver<Vec<IpAddr>>, nodes: &NodeWatch) -> Option<Self> {
         let prefix = match &config.provider {
             Some(ProviderConfig::Annotations { prefix }) => Some(prefix.clone()),
             Some(ProviderConfig::Metal(_)) | None => None,
@@ -40,13 +39,7 @@ impl NodeProvider {
             return None;
         }
         // The daemon's shared client is created later, from the configuration that this provider completes.
-        let (endpoints, updater) = Endpoints::new(EndpointSettings {
-            kubeconfig: config.kubeconfig.clone(),
-            api_port: config.api_port,
-            vips,
-            call_limit: REQUEST_TIMEOUT,
-            leases_in: None,
-        });
+        let (endpoints, updater) = EndpointUpdater::new(EndpointSettings::new(config, vips, REQUEST_TIMEOUT));
         Some(Self { endpoints, updater, nodes: nodes.clone(), prefix, wants_labels: config.depends_on_labels })
     }
 
@@ -57,7 +50,7 @@ impl NodeProvider {
         local.mark_changed();
         let publish = async {
             while local.changed().await.is_ok() {
-                let lookup = local.borrow_and_update().clone();
+                let lookup = Lookup::clone(&local.get_and_update());
                 publisher.change(|reported| match lookup {
                     Lookup::Pending(reason) | Lookup::Failed(reason) => reported.set_errors(NODE, vec![reason]),
                     Lookup::Found(node) => {

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use tokio::sync::watch;
-
 use crate::base::publish;
 use crate::settings::{Provided, RuntimeInputs};
 
@@ -42,17 +40,17 @@ impl Reported {
 
 /// The sending side of the channel.
 #[derive(Clone, Debug)]
-pub(super) struct Publisher(watch::Sender<Reported>);
+pub(super) struct Publisher(publish::Sender<Reported>);
 
 impl Publisher {
-    pub(super) fn new() -> (Self, watch::Receiver<Reported>) {
-        let (publisher, reported) = watch::channel(Reported::default());
+    pub(super) fn new() -> (Self, publish::Receiver<Reported>) {
+        let (publisher, reported) = publish::channel(Reported::default());
         (Self(publisher), reported)
     }
 
     /// Applies a change atomically. Receivers wake only if the value differs.
     pub(super) fn change(&self, change: impl FnOnce(&mut Reported)) {
-        publish::change(&self.0, change);
+        self.0.update(change);
     }
 }
 
@@ -70,7 +68,7 @@ mod tests {
         let (publisher, mut reported) = Publisher::new();
         let mut observe = || {
             let has_changed = reported.has_changed().unwrap();
-            let reported = reported.borrow_and_update().clone();
+            let reported = reported.get_and_update();
             let local_as = reported.learned.provided.as_ref().and_then(|provided| provided.local_as);
             (has_changed, local_as, reported.errors().join("; "))
         };

@@ -1,8 +1,7 @@
 //! `--drainOnCordon`: drains the node while it is cordoned in Kubernetes.
 
-use tokio::sync::watch;
-
 use crate::base::clock::now;
+use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::LogThrottle;
 use crate::integrations::kube::context::Kubernetes;
@@ -16,7 +15,7 @@ pub(crate) fn watch(
     config: &Config,
     kubernetes: Option<&Kubernetes>,
     nodes: &NodeWatch,
-    drains: watch::Sender<DrainState>,
+    drains: publish::Sender<DrainState>,
 ) {
     if config.drain_on_cordon
         && let Some(kubernetes) = kubernetes
@@ -26,12 +25,12 @@ pub(crate) fn watch(
 }
 
 /// Keeps the last known state while the Node cannot be read, so that an API outage neither starts nor ends a drain.
-async fn run(mut node: watch::Receiver<Lookup>, drains: watch::Sender<DrainState>) {
+async fn run(mut node: publish::Receiver<Lookup>, drains: publish::Sender<DrainState>) {
     let mut logged = LogThrottle::default();
     node.mark_changed();
     while node.changed().await.is_ok() {
-        let lookup = node.borrow_and_update().clone();
-        match &lookup {
+        let lookup = node.get_and_update();
+        match &*lookup {
             Lookup::Found(node) => set_cordoned(&drains, node.is_cordoned),
             Lookup::Failed(reason) if logged.should_log(now(), reason) => tracing::warn!(
                 reason,

@@ -5,7 +5,6 @@
 mod annotations;
 mod writer;
 
-use std::collections::BTreeMap;
 use std::io;
 
 use futures::StreamExt as _;
@@ -13,67 +12,49 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ObjectMeta;
-use tokio::sync::watch;
 
 use crate::base::clock::{self, Timer};
 use crate::base::publish;
-use crate::base::time::Instant;
-use crate::base::vip::{Condition, NodeHealth, Peering};
+use crate::base::vip::{Condition, Peering};
 use crate::integrations::kube::{Selector, WatchScope, WatchUpdate};
 use crate::ownership::election::candidates::{
-    self, CandidateRecord, CandidateTable, FITNESS, GONE_AFTER, HEARD_BY, LEASE, PAGE, PERIOD, REASON,
+    self, CandidateRecord, GONE_AFTER, HEALTH, LEASE, PAGE, PERIOD, PERIOD_JITTER, REASON, SESSIONS,
 };
+use crate::ownership::election::directory::{CandidateReport, Directory, Rivals};
 use crate::ownership::election::lease::moment;
 use crate::ownership::election::record::{INSTANCE, MicroTime, Version};
 use crate::ownership::election::store::SharedStore;
-use crate::ownership::election::{Candidate, OtherNode, Others, names};
+use crate::ownership::election::{Candidate, OtherCandidates, OtherNode, names};
 use crate::ownership::legacy::Census;
-use crate::ownership::liveness::{Client, Contact, Interest, Liveness};
+use crate::ownership::liveness::{Client, Contact, Liveness};
 use crate::settings::{LeaseConfig, Priority};
 use annotations::{HEARTBEAT, PEERING, PRIORITY, StoredPriority, decode_for, encode_for};
 use writer::Writer;
-
-/// What another candidate publishes for failover.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Rival {
-    pub(crate) instance: String,
-    pub(crate) contact: Option<Contact>,
-    pub(crate) peering: Option<Peering>,
-    pub(crate) fitness: NodeHealth,
-    /// The number of its BGP sessions.
-    pub(crate) sessions: usize,
-    pub(crate) priority: Priority,
-    /// When it was last seen to write its Lease. Tracked only if it has fail-back enabled.
-    pub(crate) written: Option<Instant>,
-}
-
-/// By node.
-pub(crate) type Rivals = BTreeMap<String, Rival>;
 
 /// What the candidacy for the Services lease shares with Service placement.
 #[derive(Clone, Debug)]
 pub(crate) struct CensusChannels {
     /// Whether an older vipcast is a candidate.
-    pub(crate) census: watch::Sender<Census>,
+    pub(crate) census: publish::Sender<Census>,
     /// Whether to watch the other candidates.
-    pub(crate) observes: watch::Receiver<bool>,
+    pub(crate) observes: publish::Receiver<bool>,
 }
 
 /// This node among the candidates for one lease.
 #[derive(Debug)]
-pub struct Candidacy {
+pub(crate) struct Candidacy {
     config: LeaseConfig,
     node: String,
     instance: String,
     store: SharedStore,
     page: Option<String>,
     priority: Priority,
-    census: watch::Sender<Census>,
+    census: publish::Sender<Census>,
     /// Whether to watch the other candidates.
-    observes: watch::Receiver<bool>,
+    observes: publish::Receiver<bool>,
     heartbeats: Client,
-    peering: watch::Receiver<Option<Peering>>,
-    rivals: watch::Sender<Rivals>,
+    peering: publish::Receiver<Option<Peering>>,
+    rivals: publish::Sender<Rivals>,
 }
 
 impl Candidacy {
@@ -86,11 +67,11 @@ impl Candidacy {
             store,
             page: None,
             priority: Priority::default(),
-            census: watch::Sender::default(),
-            observes: watch::channel(true).1,
+            census: publish::Sender::default(),
+            observes: publish::constant(true),
             heartbeats: Liveness::default().client(String::new()),
-            peering: watch::channel(None).1,
-            rivals: watch::Sender::default(),
+            peering: publish::constant(None),
+            rivals: publish::Sender::default(),
         }
     }
 
@@ -100,7 +81,7 @@ impl Candidacy {
     }
 
     /// Publishes this node's AS numbers.
-    pub(crate) fn with_peering(self, peering: watch::Receiver<Option<Peering>>) -> Self {
+    pub(crate) fn with_peering(self, peering: publish::Receiver<Option<Peering>>) -> Self {
         Self { peering, ..self }
     }
 
@@ -109,63 +90,12 @@ impl Candidacy {
         Self { priority, ..self }
     }
 
-    pub(crate) fn rivals(&self) -> watch::Receiver<Rivals> {
+    pub(crate) fn rivals(&self) -> publish::Receiver<Rivals> {
         self.rivals.subscribe()
     }
 
     fn contact(&self) -> Option<Contact> {
-        self.heartbeats.liveness.evidence.borrow().own.clone()
-    }
-
-    /// Applies a watch event to the rivals. They do not expire, so that heartbeats continue during an API outage.
-    fn update_rivals(&self, seen: &WatchUpdate<Lease>) {
-        let is_changed = self.rivals.send_if_modified(|rivals| match seen {
-            WatchUpdate::All { items, .. } => {
-                let listed: Rivals = items.iter().filter_map(|lease| self.parse_rival(lease, None)).collect();
-                let is_changed = *rivals != listed;
-                *rivals = listed;
-                is_changed
-            }
-            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => {
-                let Some((node, rival)) = self.parse_rival(lease, Some(clock::now())) else { return false };
-                let is_changed = rivals.get(&node) != Some(&rival);
-                rivals.insert(node, rival);
-                is_changed
-            }
-            WatchUpdate::Gone(lease) => {
-                let Some((node, _)) = self.parse_rival(lease, None) else { return false };
-                rivals.remove(&node).is_some()
-            }
-        });
-
-        if is_changed {
-            let peers = self.rivals.borrow().values().filter_map(|rival| rival.contact.clone()).collect();
-            self.heartbeats.set_interest(Interest { peers, ..Interest::default() });
-        }
-    }
-
-    /// Parses another node's candidate Lease. `written` is when it was written, if that was observed.
-    fn parse_rival(&self, lease: &Lease, written: Option<Instant>) -> Option<(String, Rival)> {
-        let record = self.parse(lease.clone())?;
-        let Candidate { node, instance } = record.candidate;
-        if node == self.node {
-            return None;
-        }
-
-        let annotations = lease.metadata.annotations.as_ref()?;
-        let priority = annotations.get(PRIORITY).and_then(|text| StoredPriority::decode(&instance, text));
-        let priority = priority.unwrap_or_default();
-        let rival = Rival {
-            contact: decode_for(&instance, annotations.get(HEARTBEAT)),
-            peering: decode_for(&instance, annotations.get(PEERING)),
-            instance,
-            fitness: record.fitness,
-            sessions: record.heard_by,
-            priority,
-            // Only fail-back needs this, and it makes every periodic write wake the elections.
-            written: if priority.failback.is_some() { written } else { None },
-        };
-        Some((node, rival))
+        self.heartbeats.liveness.evidence.get().own.clone()
     }
 
     /// Connects the candidacy to Service placement.
@@ -174,8 +104,7 @@ impl Candidacy {
     }
 
     /// Publishes the URL of this node's status page.
-    #[must_use]
-    pub fn with_page(self, page: Option<String>) -> Self {
+    pub(crate) fn with_page(self, page: Option<String>) -> Self {
         Self { page, ..self }
     }
 
@@ -183,7 +112,7 @@ impl Candidacy {
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub async fn run(self, own: watch::Receiver<Condition>, outputs: CandidateOutputs) -> io::Result<()> {
+    pub(crate) async fn run(self, own: publish::Receiver<Condition>, outputs: CandidateOutputs) -> io::Result<()> {
         let writer = Writer::new(self.store.session("candidate"));
         tokio::try_join!(self.observe_on_demand(outputs), self.publish_health(writer, own)).map(drop)
     }
@@ -191,15 +120,15 @@ impl Candidacy {
     async fn observe_on_demand(&self, outputs: CandidateOutputs) -> io::Result<()> {
         let mut observes = self.observes.clone();
         loop {
-            let _ = observes.wait_for(|observes| *observes).await.map(drop);
+            let _ = observes.wait_for(|observes| *observes).await;
             let paused = async { observes.wait_for(|observes| !*observes).await.is_ok() };
             tokio::select! {
                 result = self.observe(&outputs) => return result,
                 true = paused => {}
             }
-            publish::set(&outputs.others, Others::default());
-            publish::set(&outputs.all, Vec::new());
-            publish::set(&self.census, Census::Unknown);
+            outputs.others.set(OtherCandidates::default());
+            outputs.all.set(Vec::new());
+            self.census.set(Census::Unknown);
         }
     }
 
@@ -207,37 +136,41 @@ impl Candidacy {
         let store = self.store.session("candidates' watch");
         let select = Selector::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
         let scope = WatchScope { namespace: self.config.namespace.clone(), select };
-        let mut events = store.watch(scope, self.config.renew_deadline, watch::channel(GONE_AFTER).1);
-        let mut table = CandidateTable::new(clock::now(), &self.node);
+        let mut events = store.watch(scope, self.config.renew_deadline, publish::constant(GONE_AFTER));
+        let mut directory = Directory::new(clock::now(), &self.node);
         let mut due = Timer::new()?;
         loop {
             tokio::select! {
-                Some(seen) = events.next() => self.handle_event(&mut table, seen),
-                () = due.until(table.next_deadline(clock::now())) => {}
+                Some(event) = events.next() => self.handle_event(&mut directory, event),
+                () = due.until(directory.table().next_deadline(clock::now())) => {}
             }
-            outputs.publish(&table, &self.rivals.borrow());
-            publish::set(&self.census, table.census(moment()));
+            outputs.publish(&directory);
+            self.census.set(directory.table().census(moment()));
         }
     }
 
-    fn handle_event(&self, table: &mut CandidateTable, seen: WatchUpdate<Lease>) {
+    fn handle_event(&self, directory: &mut Directory, event: WatchUpdate<Lease>) {
         let now = clock::now();
-        self.update_rivals(&seen);
-        match seen {
+        match event {
             WatchUpdate::All { version, items } => {
-                let records = items.into_iter().filter_map(|lease| self.parse(lease)).collect();
-                table.replace(now, &Version(version), records);
+                let reports = items.into_iter().filter_map(|lease| self.parse(lease)).collect();
+                directory.replace(now, &Version(version), reports);
             }
             WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => {
-                if let Some(record) = self.parse(lease) {
-                    table.set(now, record);
+                if let Some(report) = self.parse(lease) {
+                    directory.set(now, report);
                 }
             }
             WatchUpdate::Gone(lease) => {
-                if let Some(record) = self.parse(lease) {
-                    table.remove(&record.candidate.node);
+                if let Some(report) = self.parse(lease) {
+                    directory.remove(&report.record.candidate.node);
                 }
             }
+        }
+
+        if *self.rivals.get() != *directory.rivals() {
+            self.rivals.send(directory.rivals().clone());
+            self.heartbeats.set_interest(directory.interest());
         }
     }
 
@@ -247,39 +180,44 @@ impl Candidacy {
     }
 
     /// Parses a candidate Lease. Returns `None` for any other Lease with the same label.
-    fn parse(&self, lease: Lease) -> Option<CandidateRecord> {
+    fn parse(&self, lease: Lease) -> Option<CandidateReport> {
         let spec = lease.spec?;
         let mut annotations = lease.metadata.annotations?;
         let instance = annotations.remove(INSTANCE)?;
         // The object name may be a digest, so the node name comes from the instance ID.
-        let node = instance.rsplit_once('/')?.0.to_owned();
+        let (node, _) = instance.rsplit_once('/')?;
+        let node = node.to_owned();
         if lease.metadata.name? != self.name_of(&node) {
             return None;
         }
-        Some(CandidateRecord {
+
+        let contact = decode_for(&instance, annotations.get(HEARTBEAT));
+        let peering = decode_for(&instance, annotations.get(PEERING));
+        let priority = annotations.get(PRIORITY).and_then(|text| StoredPriority::decode(&instance, text));
+        let record = CandidateRecord {
             candidate: Candidate { node, instance },
-            fitness: candidates::parse_health(annotations.get(FITNESS)?),
+            health: candidates::parse_health(annotations.get(HEALTH)?),
             reason: annotations.remove(REASON).unwrap_or_default(),
-            heard_by: annotations.get(HEARD_BY).and_then(|text| text.parse().ok()).unwrap_or_default(),
+            established_sessions: annotations.get(SESSIONS).and_then(|text| text.parse().ok()).unwrap_or_default(),
             page: annotations.remove(PAGE),
             renewed: spec.renew_time.map(|time| MicroTime(time.0.as_microsecond())),
             version: Version(lease.metadata.resource_version.unwrap_or_default()),
-        })
+        };
+        Some(CandidateReport { record, contact, peering, priority: priority.unwrap_or_default() })
     }
 
-    async fn publish_health(&self, mut writer: Writer, mut own: watch::Receiver<Condition>) -> io::Result<()> {
+    async fn publish_health(&self, mut writer: Writer, mut own: publish::Receiver<Condition>) -> io::Result<()> {
         let mut due = Timer::new()?;
         let mut evidence = self.heartbeats.liveness.evidence.clone();
         let mut peering = self.peering.clone();
         loop {
-            peering.mark_unchanged();
-            let condition = own.borrow_and_update().clone();
+            peering.get_and_update();
+            let condition = own.get_and_update();
             let contact = self.contact();
             let is_written = writer.write(self, &condition).await;
 
-            // Jitter keeps nodes that started together from writing together.
             let pause =
-                if is_written { PERIOD.mul_f64(rand::random_range(0.9..=1.0)) } else { self.config.retry_period };
+                if is_written { PERIOD.mul_f64(rand::random_range(PERIOD_JITTER)) } else { self.config.retry_period };
             let next = clock::now() + pause;
             tokio::select! {
                 Ok(()) = own.changed() => {}
@@ -299,12 +237,12 @@ impl Candidacy {
 
         let mut annotations = kept.annotations.unwrap_or_default();
         annotations.insert(INSTANCE.to_owned(), self.instance.clone());
-        annotations.insert(FITNESS.to_owned(), candidates::encode_health(condition.fitness).to_owned());
+        annotations.insert(HEALTH.to_owned(), candidates::encode_health(condition.health).to_owned());
         annotations.insert(REASON.to_owned(), condition.reason.clone());
-        annotations.insert(HEARD_BY.to_owned(), condition.heard_by.to_string());
+        annotations.insert(SESSIONS.to_owned(), condition.established_sessions.to_string());
 
         let contact = encode_for(&self.instance, self.contact().as_ref());
-        let peering = encode_for(&self.instance, publish::get(&self.peering).as_ref());
+        let peering = encode_for(&self.instance, (*self.peering.get()).as_ref());
         let priority = StoredPriority::encode(&self.instance, self.priority);
         for (key, value) in [(PAGE, self.page.clone()), (HEARTBEAT, contact), (PEERING, peering), (PRIORITY, priority)]
         {
@@ -335,27 +273,27 @@ impl Candidacy {
 
 /// Outputs that describe the other candidates.
 #[derive(Debug)]
-pub struct CandidateOutputs {
+pub(crate) struct CandidateOutputs {
     /// The possible successors.
-    pub others: watch::Sender<Others>,
+    pub(crate) others: publish::Sender<OtherCandidates>,
     /// All recently seen candidates.
-    pub all: watch::Sender<Vec<OtherNode>>,
+    pub(crate) all: publish::Sender<Vec<OtherNode>>,
 }
 
 impl CandidateOutputs {
-    fn publish(&self, table: &CandidateTable, rivals: &Rivals) {
+    fn publish(&self, directory: &Directory) {
         let now = clock::now();
-        let others = table.by_priority(now, |node| rivals.get(node).map(|rival| rival.priority).unwrap_or_default());
-        if self.others.borrow().fit != others.fit {
-            let nodes: Vec<&str> = others.fit.iter().map(|candidate| candidate.node.as_str()).collect();
+        let others = directory.others(now);
+        if self.others.get().healthy != others.healthy {
+            let nodes: Vec<&str> = others.healthy.iter().map(|candidate| candidate.node.as_str()).collect();
             tracing::info!(
                 nodes = nodes.join(","),
                 event = "candidates_changed",
                 "healthy candidates changed (most preferred first)"
             );
         }
-        publish::set(&self.others, others);
-        publish::set(&self.all, table.statuses(now));
+        self.others.set(others);
+        self.all.set(directory.table().statuses(now));
     }
 }
 

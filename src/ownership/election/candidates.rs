@@ -12,80 +12,81 @@ use crate::base::time::Instant;
 use crate::base::vip::{Condition, NodeHealth};
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
-use crate::ownership::election::{Candidate, OtherNode, Others};
+use crate::ownership::election::{Candidate, OtherCandidates, OtherNode};
 use crate::ownership::legacy::releases::{Census, is_placing};
 use crate::settings::Priority;
 
 /// The label on a candidate's own Lease: the name of the Lease it is a candidate for.
 pub const LEASE: &str = "vipcast.io/lease";
 /// The annotation with the candidate's health, encoded by [`encode_health`].
-pub const FITNESS: &str = "vipcast.io/fitness";
+pub const HEALTH: &str = "vipcast.io/fitness";
 /// The annotation with the reason why the candidate is unhealthy. Empty if it is healthy.
 pub const REASON: &str = "vipcast.io/reason";
 
 /// The annotation with the number of routers that the candidate has a session with.
-pub const HEARD_BY: &str = "vipcast.io/heard-by";
+pub const SESSIONS: &str = "vipcast.io/heard-by";
 /// The annotation with the URL of the candidate's status page.
 pub const PAGE: &str = "vipcast.io/page";
 
 /// The maximum interval between heartbeats.
 pub const PERIOD: Duration = Duration::from_secs(12);
+/// The range of the factor by which [`PERIOD`] is shortened, so that nodes that started together do not write together.
+#[cfg(feature = "daemon")]
+pub(crate) const PERIOD_JITTER: std::ops::RangeInclusive<f64> = 0.9..=1.0;
 /// A candidate expires after this long without an update, which tolerates one lost heartbeat.
 pub const GONE_AFTER: Duration = Duration::from_secs(25);
 
 /// All health states, for parsing.
 const ALL: [NodeHealth; 6] = [
     NodeHealth::Unknown,
-    NodeHealth::Fit,
+    NodeHealth::Healthy,
     NodeHealth::Starting,
-    NodeHealth::Unheard,
-    NodeHealth::Unfit,
+    NodeHealth::Disconnected,
+    NodeHealth::Unhealthy,
     NodeHealth::Drained,
 ];
 
-/// Encodes a health state for the [`FITNESS`] annotation.
-#[must_use]
-pub const fn encode_health(fitness: NodeHealth) -> &'static str {
-    match fitness {
+/// Encodes a health state for the [`HEALTH`] annotation.
+pub(crate) const fn encode_health(health: NodeHealth) -> &'static str {
+    match health {
         NodeHealth::Unknown => "unknown",
-        NodeHealth::Fit => "fit",
+        NodeHealth::Healthy => "fit",
         NodeHealth::Starting => "starting",
-        NodeHealth::Unheard => "unheard",
-        NodeHealth::Unfit => "unfit",
+        NodeHealth::Disconnected => "unheard",
+        NodeHealth::Unhealthy => "unfit",
         NodeHealth::Drained => "drained",
     }
 }
 
 /// Parses a health state. An unrecognized value means `Unknown`.
-#[must_use]
-pub fn parse_health(text: &str) -> NodeHealth {
-    ALL.into_iter().find(|fitness| encode_health(*fitness) == text).unwrap_or_default()
+pub(crate) fn parse_health(text: &str) -> NodeHealth {
+    ALL.into_iter().find(|health| encode_health(*health) == text).unwrap_or_default()
 }
 
 /// A candidate's own Lease, as read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CandidateRecord {
+pub(crate) struct CandidateRecord {
     /// The candidate's identity.
-    pub candidate: Candidate,
+    pub(crate) candidate: Candidate,
     /// The candidate's health.
-    pub fitness: NodeHealth,
+    pub(crate) health: NodeHealth,
     /// Why the candidate is unhealthy.
-    pub reason: String,
+    pub(crate) reason: String,
     /// The number of routers that it has a session with.
-    pub heard_by: usize,
+    pub(crate) established_sessions: usize,
     /// The URL of its status page.
-    pub page: Option<String>,
+    pub(crate) page: Option<String>,
     /// The write time on the candidate's wall clock. Never compared with the local clock.
-    pub renewed: Option<MicroTime>,
+    pub(crate) renewed: Option<MicroTime>,
     /// The Lease's `metadata.resourceVersion`.
-    pub version: Version,
+    pub(crate) version: Version,
 }
 
 impl CandidateRecord {
     fn status(&self) -> OtherNode {
         OtherNode {
             node: self.candidate.node.clone(),
-            condition: Condition { fitness: self.fitness, reason: self.reason.clone(), ..Condition::default() },
+            condition: Condition { health: self.health, reason: self.reason.clone(), ..Condition::default() },
             page: self.page.clone(),
         }
     }
@@ -104,7 +105,7 @@ impl CandidateRecord {
 
 /// The candidate Leases of all other nodes.
 #[derive(Debug)]
-pub struct CandidateTable {
+pub(crate) struct CandidateTable {
     own: String,
     /// By node.
     entries: BTreeMap<String, Entry>,
@@ -145,26 +146,26 @@ struct Rank {
 
 impl CandidateTable {
     /// Creates an empty table that ignores the node named `own`.
-    #[must_use]
-    pub fn new(now: Instant, own: &str) -> Self {
+    pub(crate) fn new(now: Instant, own: &str) -> Self {
         Self { own: own.to_owned(), entries: BTreeMap::new(), updated_at: now, is_listed: false }
     }
 
     /// Applies a full list taken at `version`. Unlisted entries are removed unless they are newer than the list, which
     /// may come from a lagging server. Being listed does not prove that a node is alive.
-    pub fn replace(&mut self, now: Instant, version: &Version, records: Vec<CandidateRecord>) {
+    pub(crate) fn replace(&mut self, now: Instant, version: &Version, records: Vec<CandidateRecord>) {
         self.entries.retain(|node, entry| {
             let is_in_list = records.iter().any(|record| record.candidate.node == *node);
             is_in_list || version.is_before(&entry.record.version) == Some(true)
         });
         for record in records {
-            self.update(now, record, false);
+            let is_live = false;
+            self.update(now, record, is_live);
         }
         self.is_listed = true;
     }
 
     /// Adds or updates one candidate.
-    pub fn set(&mut self, now: Instant, record: CandidateRecord) {
+    pub(crate) fn set(&mut self, now: Instant, record: CandidateRecord) {
         self.update(now, record, self.is_listed);
     }
 
@@ -184,27 +185,26 @@ impl CandidateTable {
 
         let same_process = known.filter(|entry| entry.record.candidate.instance == record.candidate.instance);
         let was_healthy_since = same_process.and_then(|entry| entry.healthy_since);
-        let healthy_since = (record.fitness == NodeHealth::Fit).then(|| was_healthy_since.unwrap_or(now));
+        let healthy_since = (record.health == NodeHealth::Healthy).then(|| was_healthy_since.unwrap_or(now));
 
         self.entries.insert(record.candidate.node.clone(), Entry { record, changed: now, is_alive, healthy_since });
         self.updated_at = now;
     }
 
     /// Removes `node` after its Lease was deleted.
-    pub fn remove(&mut self, node: &str) {
+    pub(crate) fn remove(&mut self, node: &str) {
         self.entries.remove(node);
     }
 
     /// The healthy candidates, ordered by most routers, then by longest time healthy. Candidates known only from a list
     /// may have failed long ago and come last. An older release would take all Services, so it follows even those.
-    #[must_use]
-    pub fn others(&self, now: Instant) -> Others {
+    pub(crate) fn others(&self, now: Instant) -> OtherCandidates {
         self.by_priority(now, |_| Priority::default())
     }
 
     /// Like [`Self::others`]; among candidates with equally many routers, a higher priority comes first. If
     /// priorities differ, being known only from a list just breaks ties, or a new leader would ignore them for 12 s.
-    pub(crate) fn by_priority(&self, now: Instant, priority: impl Fn(&str) -> Priority) -> Others {
+    pub(crate) fn by_priority(&self, now: Instant, priority: impl Fn(&str) -> Priority) -> OtherCandidates {
         let is_healthy = |entry: &&Entry| entry.healthy_since.is_some() && !entry.is_expired(now);
         let mut healthy: Vec<&Entry> = self.entries.values().filter(is_healthy).collect();
 
@@ -214,14 +214,14 @@ impl CandidateTable {
         healthy.sort_by_key(|entry| Rank {
             is_older_release: !is_placing(&entry.record.candidate.instance),
             is_demoted: are_priorities_equal && !entry.is_alive,
-            sessions: Reverse(entry.record.heard_by),
+            sessions: Reverse(entry.record.established_sessions),
             priority: Reverse(priority_of(entry)),
             is_only_listed: !entry.is_alive,
             healthy_since: entry.healthy_since,
         });
 
-        let fit = healthy.into_iter().map(|entry| entry.record.candidate.clone()).collect();
-        Others { fit, are_unknown: now >= self.unknown_at() }
+        let healthy = healthy.into_iter().map(|entry| entry.record.candidate.clone()).collect();
+        OtherCandidates { healthy, are_unknown: now >= self.unknown_at() }
     }
 
     /// Whether any unexpired candidate is an older vipcast.
@@ -258,8 +258,7 @@ impl CandidateTable {
     }
 
     /// When an expiry next changes the result of [`CandidateTable::others`].
-    #[must_use]
-    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let unexpired = self.entries.values().filter(|entry| !entry.is_expired(now));
         let unknown = Some(self.unknown_at()).filter(|at| now < *at);
         unexpired.map(|entry| entry.changed + GONE_AFTER).chain(unknown).min()

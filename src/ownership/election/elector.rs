@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
-use crate::ownership::election::Others;
+use crate::ownership::election::OtherCandidates;
 use crate::ownership::election::fence::Fence;
 use crate::ownership::election::priority::Ranking;
 use crate::ownership::election::record::{Record, Version};
@@ -50,7 +50,8 @@ use draft::Author;
 use failover::Failover;
 pub use handover::DWELL;
 use handover::{Offers, Overlap};
-pub use types::{Action, Attempt, Event, Input, Loss, Moment, WriteError};
+pub(crate) use types::{Action, Event, Input, Loss, ReadFailed, WriteError};
+pub use types::{Attempt, Moment};
 use types::{Freshness, Holding, Write};
 
 /// The number of immediate retries after rejected requests before rate limiting starts.
@@ -115,7 +116,7 @@ struct InFlight {
 
 /// The state machine of one candidate for one lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Elector {
+pub(crate) struct Elector {
     config: LeaseConfig,
     author: Author,
     view: View,
@@ -124,10 +125,10 @@ pub struct Elector {
     /// Whether `BecameHolder` has been reported without a subsequent `Lost`.
     is_leader: bool,
     shutdown: Shutdown,
-    fitness: NodeHealth,
+    health: NodeHealth,
     /// Whether this node runs no API server for the VIP's clients.
     is_worker: bool,
-    others: Others,
+    others: OtherCandidates,
     /// The handover offers made so far.
     offers: Offers,
     /// Set while this node keeps announcing after a successor has acquired the lease.
@@ -158,17 +159,16 @@ pub struct Elector {
     last_attempt: u64,
     /// The holder that was last reported.
     last_holder: Option<String>,
-    /// The instance ID in the last [`Event::Twin`], while that process holds the lease.
-    last_twin: Option<Option<String>>,
-    /// The duration in the last [`Event::ConfigDiffers`].
+    /// The instance ID in the last [`Event::DuplicateIdentity`], while that process holds the lease.
+    last_duplicate: Option<Option<String>>,
+    /// The duration in the last [`Event::DurationMismatch`].
     reported_duration: Option<i32>,
     actions: VecDeque<Action>,
 }
 
 impl Elector {
     /// A candidate named `identity` (converted to lower case, as kube-vip does). `instance` is this process's ID.
-    #[must_use]
-    pub fn new(config: LeaseConfig, identity: &str, instance: String) -> Self {
+    pub(crate) fn new(config: LeaseConfig, identity: &str, instance: String) -> Self {
         Self {
             author: Author::new(&config, identity, instance),
             session: Session::new(config.clone(), AnnounceMode::default(), HoldoverPolicy::Off),
@@ -176,9 +176,9 @@ impl Elector {
             view: View::Unknown,
             is_leader: false,
             shutdown: Shutdown::Running,
-            fitness: NodeHealth::Unknown,
+            health: NodeHealth::Unknown,
             is_worker: false,
-            others: Others::default(),
+            others: OtherCandidates::default(),
             offers: Offers::default(),
             overlap: None,
             fence: Fence::default(),
@@ -197,31 +197,31 @@ impl Elector {
             pre_restore_version: None,
             last_attempt: 0,
             last_holder: None,
-            last_twin: None,
+            last_duplicate: None,
             reported_duration: None,
             actions: VecDeque::new(),
         }
     }
 
     /// Processes a watch event or a response.
-    pub fn handle(&mut self, at: Moment, input: Input) {
+    pub(crate) fn handle(&mut self, at: Moment, input: Input) {
         self.expire(at.now);
         match input {
-            Input::Seen { version, record } => self.learn(at.now, Some(version), record, Freshness::MaybeStale),
-            Input::Got { attempt, result } => self.handle_read(at.now, attempt, result),
-            Input::Wrote { attempt, result } => self.handle_write(at.now, attempt, result),
+            Input::Watched { version, record } => self.learn(at.now, Some(version), record, Freshness::MaybeStale),
+            Input::Read { attempt, result } => self.handle_read(at.now, attempt, result),
+            Input::Written { attempt, result } => self.handle_write(at.now, attempt, result),
         }
         self.advance(at);
     }
 
     /// Processes the deadlines that have passed at `at`.
-    pub fn handle_timeout(&mut self, at: Moment) {
+    pub(crate) fn handle_timeout(&mut self, at: Moment) {
         self.expire(at.now);
         self.advance(at);
     }
 
     /// Stops campaigning and announcing, and releases the lease if it is held. Reports [`Event::Released`] when done.
-    pub fn release(&mut self, at: Moment) {
+    pub(crate) fn release(&mut self, at: Moment) {
         self.expire(at.now);
         if !self.shutdown.has_withdrawn() {
             self.shutdown = Shutdown::Releasing;
@@ -232,13 +232,12 @@ impl Elector {
     }
 
     /// When to call [`Elector::handle_timeout`] next. `None` if only an input can cause progress.
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         [self.leadership_ends_at(), self.advance_at(), self.fence_deadline()].into_iter().flatten().min()
     }
 
     /// Returns the next queued action.
-    pub fn poll_action(&mut self) -> Option<Action> {
+    pub(crate) fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
@@ -294,9 +293,9 @@ impl Elector {
         }
     }
 
-    fn finish_release(&mut self, given_back: bool) {
+    fn finish_release(&mut self, was_held: bool) {
         self.shutdown = Shutdown::Done;
-        self.report(Event::Released { given_back });
+        self.report(Event::Released { was_held });
     }
 
     fn report(&mut self, event: Event) {

@@ -14,28 +14,17 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::ownership::election::record::{FenceAnnotations, Record};
+use crate::ownership::session::FenceStep;
+pub use crate::ownership::session::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
 
-/// The number of steps that the first leader prepends, and thus of rapid failovers that can be fenced.
-pub const MARGIN: u8 = 4;
-/// The step used if fencing is needed but not configured. See the module documentation.
-pub const DEFAULT_STEP: u8 = 3;
-/// The longest step: standbys prepend five of them.
-pub const LONGEST_STEP: u8 = 10;
 /// The stale bound for a holder that records none: kube-vip's default hold time, doubled for BIRD.
 const FOREIGN_STALE_BOUND: Duration = Duration::from_secs(60);
 
-/// The prepend count of standby routes: one step more than any leader's. It also applies while fencing is off, because
-/// any leader may enable it.
-#[must_use]
-pub fn standby_prepend(step: Option<u8>) -> u8 {
-    step.unwrap_or(DEFAULT_STEP).saturating_mul(MARGIN + 1)
-}
-
 /// A fencing event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Notice {
+pub(crate) enum Notice {
     /// The margin is exhausted: a stale route may have the shortest possible path, so routers may keep using it.
-    Spent {
+    Exhausted {
         /// The time until the stale routes expire.
         clear_in: Duration,
     },
@@ -52,7 +41,7 @@ pub enum Notice {
 
 /// One candidate's fencing state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Fence {
+pub(crate) struct Fence {
     /// The local AS. `None` disables the annotations.
     asn: Option<u32>,
     /// The configured step. If `None`, fencing is enabled only when needed.
@@ -98,8 +87,7 @@ struct Held {
 impl Fence {
     /// Creates the fence for a node in `asn`. Without a `step`, fencing is enabled only if the previous holder used it
     /// or is in another AS.
-    #[must_use]
-    pub fn new(asn: u32, step: Option<u8>) -> Self {
+    pub(crate) fn new(asn: u32, step: Option<u8>) -> Self {
         Self { asn: Some(asn), step, ..Self::default() }
     }
 
@@ -120,42 +108,44 @@ impl Fence {
     }
 
     /// Sets how long routers may keep this node's routes after it fails: the maximum over all sessions so far.
-    pub const fn set_stale(&mut self, stale: Duration) {
+    pub(crate) const fn set_stale(&mut self, stale: Duration) {
         self.stale = Some(stale);
     }
 
     /// Applies another holder's record. Its routes may persist for its lease duration plus its stale bound.
-    pub fn observe(&mut self, now: Instant, record: &Record) {
+    pub(crate) fn observe(&mut self, now: Instant, record: &Record) {
         // Other clients preserve the annotations, which then describe an earlier holder. A release keeps them valid.
-        let is_of_vipcast = record.is_of_vipcast() || (record.spec.holder().is_none() && record.instance().is_some());
-        let notes = if is_of_vipcast { record.notes() } else { FenceAnnotations::default() };
+        let is_released_by_vipcast = record.spec.holder().is_none() && record.instance().is_some();
+        let is_of_vipcast = record.is_of_vipcast() || is_released_by_vipcast;
+        let annotated = if is_of_vipcast { record.fence_annotations() } else { FenceAnnotations::default() };
         let ours = self.stale.unwrap_or_default();
-        let stale = notes.stale.unwrap_or_else(|| ours.max(FOREIGN_STALE_BOUND));
+        let stale = annotated.stale.unwrap_or_else(|| ours.max(FOREIGN_STALE_BOUND));
 
         let was_unfenced = self.last.is_some_and(|last| last.prepend.is_none());
         let is_same_term = self.last_term.is_some() && self.last_term == record.term();
-        if was_unfenced && is_same_term && notes.prepend.is_some() {
+        if was_unfenced && is_same_term && annotated.prepend.is_some() {
             // The holder has replaced its short path: see `engage`.
             self.routes.remove(&0);
         }
 
         let lifetime = record.spec.duration().unwrap_or_default() + stale;
-        self.record_route(now, notes.prepend.unwrap_or(0), lifetime);
-        self.last = Some(notes);
+        self.record_route(now, annotated.prepend.unwrap_or(0), lifetime);
+        self.last = Some(annotated);
         self.last_term = record.term();
     }
 
     /// The annotations for a claim.
-    #[must_use]
-    pub fn claim(&self, now: Instant) -> FenceAnnotations {
+    pub(crate) fn claim(&self, now: Instant) -> FenceAnnotations {
         self.annotations(now, self.is_on().then(|| self.claim_prepend(now)), self.clear_at(now))
     }
 
     /// The annotations for a renewal. They record the shortest path that a router may still have.
-    #[must_use]
-    pub fn renewal(&self, now: Instant) -> FenceAnnotations {
+    pub(crate) fn renewal(&self, now: Instant) -> FenceAnnotations {
         let Some(held) = self.held else { return self.claim(now) };
-        let path = held.path.map(|path| self.shortest(now).map_or(path, |shortest| path.min(shortest)));
+        let path = match (held.path, self.shortest(now)) {
+            (Some(path), Some(shortest)) => Some(path.min(shortest)),
+            (path, _) => path,
+        };
         self.annotations(now, path, held.clear_at)
     }
 
@@ -163,12 +153,12 @@ impl Fence {
     pub(crate) fn confirm(&mut self, now: Instant, term: u64, record: &Record) -> Vec<Notice> {
         let mut notices = Vec::new();
         if self.held.is_none_or(|held| held.term != term) {
-            notices = self.begin(now, term, record.notes().prepend);
+            notices = self.begin(now, term, record.fence_annotations().prepend);
         }
 
         let lifetime = record.spec.duration().unwrap_or_default() + self.stale.unwrap_or_default();
         self.record_route(now, self.prepend(), lifetime);
-        self.last = Some(record.notes());
+        self.last = Some(record.fence_annotations());
         notices
     }
 
@@ -184,7 +174,7 @@ impl Fence {
         let clear_at = self.clear_at(now);
         let is_exhausted = path == Some(0) && self.shortest(now) == Some(0);
         if is_exhausted && let Some(at) = clear_at {
-            notices.push(Notice::Spent { clear_in: at.saturating_since(now) });
+            notices.push(Notice::Exhausted { clear_in: at.saturating_since(now) });
         }
 
         let is_shortened = path.is_some_and(|path| path < self.full_margin());
@@ -218,7 +208,7 @@ impl Fence {
     }
 
     /// Restores the full margin once all stale routes have expired.
-    pub fn handle_timeout(&mut self, now: Instant) -> Option<Notice> {
+    pub(crate) fn handle_timeout(&mut self, now: Instant) -> Option<Notice> {
         let full = self.full_margin();
         let held = self.held.as_mut().filter(|held| held.clear_at.is_some_and(|at| now >= at))?;
         held.path = Some(full);
@@ -227,14 +217,12 @@ impl Fence {
     }
 
     /// When [`Self::handle_timeout`] has something to do.
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.held.and_then(|held| held.clear_at).or(self.engage_at())
     }
 
     /// The prepend count while this node leads.
-    #[must_use]
-    pub fn prepend(&self) -> u8 {
+    pub(crate) fn prepend(&self) -> u8 {
         self.held.and_then(|held| held.path).unwrap_or(0)
     }
 
@@ -265,16 +253,16 @@ impl Fence {
 
     /// One step less than the shortest path that a router may still have.
     fn claim_prepend(&self, now: Instant) -> u8 {
-        self.shortest(now)
-            .map_or(self.full_margin(), |shortest| shortest.saturating_sub(self.step()).min(self.full_margin()))
+        let Some(shortest) = self.shortest(now) else { return self.full_margin() };
+        self.step().shorten(shortest).min(self.full_margin())
     }
 
-    fn step(&self) -> u8 {
-        self.step.unwrap_or(DEFAULT_STEP)
+    fn step(&self) -> FenceStep {
+        FenceStep::new(self.step)
     }
 
     fn full_margin(&self) -> u8 {
-        self.step().saturating_mul(MARGIN)
+        self.step().full()
     }
 
     fn record_route(&mut self, now: Instant, path: u8, lifetime: Duration) {

@@ -1,4 +1,4 @@
-//! Runs an election for every lease that a VIP depends on, and publishes the resulting mandates.
+//! Runs an election for every lease that a VIP depends on, and publishes the resulting grants.
 //!
 //! Control-plane leases and Service leases form separate groups, each with its own view of this node's health.
 
@@ -6,37 +6,48 @@ mod group;
 mod instance;
 mod presence;
 mod publisher;
-mod state;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
-use tokio::sync::watch;
 
+use crate::base::observed::AnnouncerState;
+use crate::base::publish;
 use crate::base::tasks::{Error, Tasks};
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, Mandate, NodeHealth, Nodes, Peering};
+use crate::base::vip::{Condition, Facts, Grant, NodeHealth, Nodes, Peering};
 use crate::ownership::claims;
 use crate::ownership::election::candidacy::CensusChannels;
 use crate::ownership::election::fence::{Fence, standby_prepend};
+pub(crate) use crate::ownership::election::state::{ElectionState, Elections};
 use crate::ownership::election::store::SharedStore;
 use crate::ownership::election::{OtherNode, Releaser, without_election};
 use crate::ownership::health::monitor::Conditions;
 use crate::ownership::legacy::Census;
 use crate::ownership::liveness::{AnnounceMode, Liveness};
-use crate::ownership::node_state::{NodeState, status_page_url};
+use crate::ownership::peering::{watch_peering, watch_silent_sessions};
 use crate::ownership::stale_routes;
-use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
+use crate::ownership::status_page::status_page_url;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::settings::{Config, Election, LeaseConfig, ServicesConfig};
 pub(crate) use group::Leases;
 use group::{Group, Purpose};
-use presence::Presences;
-pub(crate) use state::{ElectionState, Elections};
+
+/// The node's state that the elections read.
+pub(crate) struct Subscriptions {
+    pub(crate) announcer: publish::Receiver<AnnouncerState>,
+    pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    /// Whether the node is drained.
+    pub(crate) drained: publish::Receiver<bool>,
+    pub(crate) liveness: Liveness,
+}
 
 /// The daemon's handle on all elections. Without an election, this node's health decides what it advertises.
 pub(crate) struct ElectionsHandle {
-    pub(crate) elections: watch::Receiver<Elections>,
+    pub(crate) elections: publish::Receiver<Elections>,
     /// The other nodes.
-    pub(crate) other_nodes: watch::Receiver<Vec<OtherNode>>,
+    pub(crate) other_nodes: publish::Receiver<Vec<OtherNode>>,
     pub(crate) services: ServiceElections,
     control_plane: Option<Releaser>,
 }
@@ -45,9 +56,9 @@ pub(crate) struct ElectionsHandle {
 pub(crate) struct ServiceElections {
     /// This process.
     pub(crate) instance: String,
-    pub(crate) census: watch::Receiver<Census>,
+    pub(crate) census: publish::Receiver<Census>,
     /// Whether to watch the other candidates. In a large cluster only the holder does.
-    pub(crate) observes: watch::Sender<bool>,
+    pub(crate) observes: publish::Sender<bool>,
     releaser: Option<Releaser>,
 }
 
@@ -55,22 +66,22 @@ impl ElectionsHandle {
     /// Starts the elections. `leases` are those that Services currently require.
     pub(crate) fn start(
         tasks: &mut Tasks,
-        (config, features): (&Config, &Features),
-        facts: &watch::Sender<Facts>,
+        config: &Config,
+        facts: &publish::Sender<Facts>,
         store: Option<SharedStore>,
-        leases: watch::Receiver<Leases>,
+        leases: publish::Receiver<Leases>,
         conditions: &Conditions,
-        node_state: &NodeState,
+        inputs: Subscriptions,
     ) -> Self {
-        spawn_unelected(config, facts, conditions, node_state);
+        spawn_unelected(config, facts, conditions, inputs.drained.clone());
 
-        let elections = watch::Sender::new(initial_elections(config));
-        let other_nodes = watch::Sender::default();
-        let census = watch::Sender::default();
+        let elections = publish::Sender::new(initial_elections(config));
+        let other_nodes = publish::Sender::default();
+        let census = publish::Sender::default();
         let services = ServiceElections {
             instance: instance::for_services(config),
             census: census.subscribe(),
-            observes: watch::Sender::new(true),
+            observes: publish::Sender::new(true),
             releaser: None,
         };
         let mut handle = Self {
@@ -82,11 +93,12 @@ impl ElectionsHandle {
         let Some(store) = store else { return handle };
 
         let outputs = Outputs { facts: facts.clone(), elections, other_nodes };
-        let node = Node::new(tasks, config, features, store, outputs, node_state);
+        let node = Node::new(tasks, config, store, outputs, inputs);
         if let Some(main) = config.election.clone() {
-            let group = control_plane_group(main, config, features, conditions, node.clone());
+            let group = control_plane_group(main, config, conditions, node.clone());
             handle.control_plane = Some(group.start(tasks));
         }
+
         if let Some(main) = services_lease(config) {
             let group = Group {
                 main: main.clone(),
@@ -97,8 +109,8 @@ impl ElectionsHandle {
                 api_health: None,
                 node: Node { instance: handle.services.instance.clone(), ..node },
                 // With placement, the main lease only elects the coordinator.
-                main_holdover: features.services_holdover && !config.places_services(),
-                other_holdover: features.services_holdover,
+                main_holdover: config.services_holdover && !config.places_services(),
+                other_holdover: config.services_holdover,
                 census: Some(CensusChannels { census, observes: handle.services.observes.subscribe() }),
             };
             handle.services.releaser = Some(group.start(tasks));
@@ -145,47 +157,46 @@ fn initial_elections(config: &Config) -> Elections {
     Elections { is_enabled: main.is_some() || is_per_service, main, ..Elections::default() }
 }
 
-fn control_plane_group(
-    main: LeaseConfig,
-    config: &Config,
-    features: &Features,
-    conditions: &Conditions,
-    node: Node,
-) -> Group {
+fn control_plane_group(main: LeaseConfig, config: &Config, conditions: &Conditions, node: Node) -> Group {
     // The set of leases is fixed, and every node is eligible for each.
     let leases = claims::leases(config).into_iter().map(|lease| (lease.lease(), None)).collect();
     Group {
         main,
-        leases: watch::channel(leases).1,
+        leases: publish::constant(leases),
         purpose: Purpose::ControlPlane,
-        priority: Some(features.priority),
+        priority: Some(config.priority),
         condition: conditions.for_control_plane.clone(),
         api_health: Some(conditions.health.clone()),
         node,
-        main_holdover: features.preserves_vip,
-        other_holdover: features.preserves_vip,
+        main_holdover: config.preserves_vip,
+        other_holdover: config.preserves_vip,
         census: None,
     }
 }
 
-/// Starts the tasks that publish the mandates for addresses without an election.
-fn spawn_unelected(config: &Config, facts: &watch::Sender<Facts>, conditions: &Conditions, node_state: &NodeState) {
+/// Starts the tasks that publish the grants for addresses without an election.
+fn spawn_unelected(
+    config: &Config,
+    facts: &publish::Sender<Facts>,
+    conditions: &Conditions,
+    drained: publish::Receiver<bool>,
+) {
     if config.election.is_none() {
         let fail_open = config.health.as_ref().is_some_and(|check| check.fail_open);
         tokio::spawn(advertise_while_healthy(conditions.for_control_plane.clone(), fail_open, facts.clone()));
     }
     if config.services.is_some() {
-        tokio::spawn(advertise_unless_drained(node_state.drained.clone(), facts.clone()));
+        tokio::spawn(advertise_unless_drained(drained, facts.clone()));
     }
 }
 
 /// Where the elections publish their results.
 #[derive(Clone)]
 struct Outputs {
-    facts: watch::Sender<Facts>,
-    elections: watch::Sender<Elections>,
+    facts: publish::Sender<Facts>,
+    elections: publish::Sender<Elections>,
     /// The other nodes.
-    other_nodes: watch::Sender<Vec<OtherNode>>,
+    other_nodes: publish::Sender<Vec<OtherNode>>,
 }
 
 /// What all elections of this node share.
@@ -196,13 +207,13 @@ pub(crate) struct Node {
     instance: String,
     store: SharedStore,
     fence: Fence,
-    peering: watch::Receiver<Option<Peering>>,
-    silent_sessions: watch::Receiver<usize>,
+    peering: publish::Receiver<Option<Peering>>,
+    silent_sessions: publish::Receiver<usize>,
     /// The AS prepend count of standby routes, if they are enabled.
     standby: Option<u8>,
     /// How long routers may keep this node's routes after it fails.
-    stale: watch::Receiver<Duration>,
-    presences: watch::Receiver<Presences>,
+    stale: publish::Receiver<Duration>,
+    announcer: publish::Receiver<AnnouncerState>,
     outputs: Outputs,
     page: Option<String>,
     liveness: Liveness,
@@ -210,36 +221,26 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    fn new(
-        tasks: &mut Tasks,
-        config: &Config,
-        features: &Features,
-        store: SharedStore,
-        outputs: Outputs,
-        node_state: &NodeState,
-    ) -> Self {
-        let (bound, stale) = watch::channel(stale_routes::stale_bound(Some(config.bgp.hold_time)));
-        tasks.spawn("stale route timer", stale_routes::follow_stale_bound(node_state.peers.clone(), bound));
-
-        let (presences, presences_rx) = watch::channel(Presences::new());
-        tokio::spawn(presence::follow(node_state.served.clone(), outputs.facts.subscribe(), presences));
+    fn new(tasks: &mut Tasks, config: &Config, store: SharedStore, outputs: Outputs, inputs: Subscriptions) -> Self {
+        let (bound, stale) = publish::channel(stale_routes::stale_bound(Some(config.bgp.hold_time)));
+        tasks.spawn("stale route timer", stale_routes::follow_stale_bound(inputs.peers.clone(), bound));
 
         let bgp = &config.bgp;
-        let is_fence_off = bgp.as_path_fence.is_none() && !features.detects_path_fence;
+        let is_fence_off = bgp.as_path_fence.is_none() && !config.detects_path_fence;
         let fence = if is_fence_off { Fence::off(bgp.local_as) } else { Fence::new(bgp.local_as, bgp.as_path_fence) };
         Self {
             name: config.node_name.clone(),
             instance: instance::for_control_plane(config),
             store,
             fence,
-            peering: node_state.watch_peering(config),
-            silent_sessions: node_state.watch_silent_sessions(),
+            peering: watch_peering(config, inputs.peers.clone()),
+            silent_sessions: watch_silent_sessions(inputs.peers),
             standby: bgp.standby.then(|| standby_prepend(bgp.as_path_fence)),
             stale,
-            presences: presences_rx,
+            announcer: inputs.announcer,
             outputs,
             page: status_page_url(config),
-            liveness: node_state.liveness.clone(),
+            liveness: inputs.liveness,
             announce_mode: AnnounceMode::of(config),
         }
     }
@@ -247,13 +248,13 @@ impl Node {
 
 /// Without an election, every healthy node advertises the control-plane VIPs.
 async fn advertise_while_healthy(
-    mut condition: watch::Receiver<Condition>,
+    mut condition: publish::Receiver<Condition>,
     fail_open: bool,
-    facts: watch::Sender<Facts>,
+    facts: publish::Sender<Facts>,
 ) {
     loop {
-        let fitness = condition.borrow_and_update().fitness;
-        publish_mandate(&facts, Nodes::Fit, without_election(fitness, fail_open));
+        let health = condition.get_and_update().health;
+        publish_grant(&facts, Nodes::Healthy, without_election(health, fail_open));
         if condition.changed().await.is_err() {
             return;
         }
@@ -261,16 +262,17 @@ async fn advertise_while_healthy(
 }
 
 /// Without an election, every node that is not drained advertises Service addresses.
-async fn advertise_unless_drained(mut drained: watch::Receiver<bool>, facts: watch::Sender<Facts>) {
+async fn advertise_unless_drained(mut drained: publish::Receiver<bool>, facts: publish::Sender<Facts>) {
     loop {
-        let fitness = if *drained.borrow_and_update() { NodeHealth::Drained } else { NodeHealth::Fit };
-        publish_mandate(&facts, Nodes::All, without_election(fitness, false));
+        let health = if *drained.get_and_update() { NodeHealth::Drained } else { NodeHealth::Healthy };
+        let fail_open = false;
+        publish_grant(&facts, Nodes::All, without_election(health, fail_open));
         if drained.changed().await.is_err() {
             return;
         }
     }
 }
 
-fn publish_mandate(facts: &watch::Sender<Facts>, nodes: Nodes, mandate: Mandate) {
-    facts.send_if_modified(|facts| facts.mandates.insert(nodes, mandate) != Some(mandate));
+fn publish_grant(facts: &publish::Sender<Facts>, nodes: Nodes, grant: Grant) {
+    facts.update_if(|facts| facts.grants.put(nodes, Some(grant)));
 }

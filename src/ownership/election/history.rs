@@ -98,11 +98,11 @@ impl History {
             }
             Event::HandingOver { .. } | Event::HandedOver { .. } => self.offered_to = None,
             Event::Lost(loss) => self.lose(loss),
-            Event::Twin { .. }
-            | Event::ConfigDiffers { .. }
+            Event::DuplicateIdentity { .. }
+            | Event::DurationMismatch { .. }
             | Event::NewHolder { .. }
             | Event::Fence(_)
-            | Event::GaveWay
+            | Event::Yielded
             | Event::Released { .. } => {}
         }
     }
@@ -111,7 +111,7 @@ impl History {
         self.offered_to = None;
         self.taken_from = None;
         self.lost = Some(loss.to_string());
-        self.is_given_up = matches!(loss, Loss::Released | Loss::GivesWay | Loss::HandedOver { .. });
+        self.is_given_up = matches!(loss, Loss::Released | Loss::Yielding | Loss::HandedOver { .. });
     }
 }
 
@@ -161,17 +161,17 @@ mod tests {
         let from = "n3".to_owned();
         let process = "n3/8c1f".to_owned();
         let mut history = History::default();
-        let hear = |history: &mut History, event: &Event| {
+        let apply = |history: &mut History, event: &Event| {
             history.handle_event(event);
             (history.offered_to.clone(), history.taken_from.clone(), history.lost.clone())
         };
-        assert_eq!(hear(&mut history, &Event::TookOver { from: process }), (None, Some(from.clone()), None));
-        assert_eq!(hear(&mut history, &Event::BecameHolder { term: 7 }), (None, Some(from.clone()), None));
-        assert_eq!(hear(&mut history, &Event::Offered { to: to() }), (Some(to()), Some(from.clone()), None));
-        assert_eq!(hear(&mut history, &Event::HandingOver { to: to() }), (None, Some(from), None));
+        assert_eq!(apply(&mut history, &Event::TookOver { from: process }), (None, Some(from.clone()), None));
+        assert_eq!(apply(&mut history, &Event::BecameHolder { term: 7 }), (None, Some(from.clone()), None));
+        assert_eq!(apply(&mut history, &Event::Offered { to: to() }), (Some(to()), Some(from.clone()), None));
+        assert_eq!(apply(&mut history, &Event::HandingOver { to: to() }), (None, Some(from), None));
         let lost = Some("no renewal was confirmed within the renew deadline".to_owned());
-        assert_eq!(hear(&mut history, &Event::Lost(Loss::Expired)), (None, None, lost));
-        assert_eq!(hear(&mut history, &Event::BecameHolder { term: 9 }), (None, None, None));
+        assert_eq!(apply(&mut history, &Event::Lost(Loss::Expired)), (None, None, lost));
+        assert_eq!(apply(&mut history, &Event::BecameHolder { term: 9 }), (None, None, None));
         assert_eq!(history.handovers, 1);
     }
 }

@@ -90,8 +90,10 @@ impl Ranking {
     /// The fail-back of a leader that acquired the lease at `taken_at`. A failed predecessor still looks healthy in its
     /// candidate Lease, so a challenger needs a sign of life, and its delay starts no earlier than the takeover.
     pub(crate) fn failback(&self, taken_at: Instant) -> Option<Failback> {
-        let is_alive = |one: &&Challenger| one.answers || one.written.is_some_and(|at| at > taken_at);
-        let best = self.challengers.iter().find(is_alive)?;
+        let best = self.challengers.iter().find(|challenger| {
+            let has_written = challenger.written.is_some_and(|at| at > taken_at);
+            challenger.answers || has_written
+        })?;
         Some(Failback { to: best.candidate.clone(), at: best.since.max(taken_at) + best.delay })
     }
 }

@@ -133,8 +133,7 @@ impl Record {
     }
 
     /// The fencing annotations of the last vipcast that wrote the record. Invalid numbers count as absent.
-    #[must_use]
-    pub fn notes(&self) -> FenceAnnotations {
+    pub(crate) fn fence_annotations(&self) -> FenceAnnotations {
         fn number<N: FromStr>(record: &Record, key: &str) -> Option<N> {
             record.annotations.get(key)?.parse().ok()
         }
@@ -159,11 +158,13 @@ impl Record {
     pub fn offered_to(&self) -> Option<&str> {
         let (term, rest) = self.annotations.get(OFFER)?.split_once(' ')?;
         let (renewed, instance) = rest.split_once(' ')?;
-        let is_current =
-            term.parse().ok() == self.term() && renewed.parse().ok().map(MicroTime) == self.spec.renew_time;
+        let is_same_term = term.parse().ok() == self.term();
+        let is_same_renewal = renewed.parse().ok().map(MicroTime) == self.spec.renew_time;
+
         // Annotations survive a takeover by client-go, and timestamps can repeat.
-        let is_from_holder = self.spec.holder().is_some_and(|holder| self.author().is_none_or(|node| node == holder));
-        (is_current && is_from_holder).then_some(instance)
+        let holder = self.spec.holder()?;
+        let is_from_holder = self.author().is_none_or(|author| author == holder);
+        (is_same_term && is_same_renewal && is_from_holder).then_some(instance)
     }
 
     /// Whether the holder took the lease because `instance` offered it in `term`.
@@ -219,14 +220,14 @@ mod tests {
 
     #[test]
     fn fence_annotations_round_trip_and_invalid_numbers_are_absent() {
-        let notes =
+        let annotated =
             FenceAnnotations { asn: Some(4_200_000_000), prepend: Some(9), stale: Some(Duration::from_secs(18)) };
         let mut record = Record::default();
         record.annotations.insert(TERM.to_owned(), "7".to_owned());
-        notes.write(&mut record.annotations);
-        assert_eq!((record.notes(), record.term()), (notes, Some(7)));
+        annotated.write(&mut record.annotations);
+        assert_eq!((record.fence_annotations(), record.term()), (annotated, Some(7)));
         record.annotations.insert(PREPEND.to_owned(), "256".to_owned());
-        assert_eq!(record.notes(), FenceAnnotations { prepend: None, ..notes });
+        assert_eq!(record.fence_annotations(), FenceAnnotations { prepend: None, ..annotated });
         FenceAnnotations::default().write(&mut record.annotations);
         assert_eq!(record.annotations, [(TERM.to_owned(), "7".to_owned())].into());
     }
@@ -235,8 +236,8 @@ mod tests {
     fn offer_is_void_under_another_holder_even_with_the_same_timestamp() {
         let offered = |holder: &str| {
             let spec = Spec { holder: Some(holder.to_owned()), renew_time: Some(MicroTime(5)), ..Spec::default() };
-            let notes = [(TERM, "7"), (INSTANCE, "n1/1f"), (OFFER, "7 5 n2/2f")];
-            let annotations = notes.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+            let annotated = [(TERM, "7"), (INSTANCE, "n1/1f"), (OFFER, "7 5 n2/2f")];
+            let annotations = annotated.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
             Record { spec, annotations, ..Record::default() }.offered_to().map(str::to_owned)
         };
         assert_eq!([offered("n1"), offered("kube-vip")], [Some("n2/2f".to_owned()), None]);

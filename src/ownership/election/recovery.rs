@@ -17,14 +17,16 @@ const CHECK_TIME: Duration = Duration::from_secs(5);
 
 /// What a node reports about itself.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Health {
-    pub(crate) fitness: NodeHealth,
+pub(crate) struct HealthReport {
+    pub(crate) health: NodeHealth,
     pub(crate) sessions: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct FaultHistory {
     had_sessions: bool,
+    /// When the process was first seen to be healthy.
+    healthy_at: Option<Instant>,
     state: FaultState,
 }
 
@@ -37,16 +39,20 @@ enum FaultState {
 }
 
 impl FaultHistory {
-    fn update(&mut self, now: Instant, health: Health) {
-        if health.sessions > 0 {
+    fn update(&mut self, now: Instant, report: HealthReport) {
+        if report.sessions > 0 {
             self.had_sessions = true;
         }
-        let is_failing = match health.fitness {
-            NodeHealth::Unheard | NodeHealth::Unfit => true,
+        let is_failing = match report.health {
+            NodeHealth::Disconnected | NodeHealth::Unhealthy => true,
             // A node still counts as healthy for a second after its last session has ended.
-            NodeHealth::Fit => self.had_sessions && health.sessions == 0,
+            NodeHealth::Healthy => self.had_sessions && report.sessions == 0,
             NodeHealth::Unknown | NodeHealth::Starting | NodeHealth::Drained => false,
         };
+
+        if report.health == NodeHealth::Healthy {
+            self.healthy_at.get_or_insert(now);
+        }
 
         let was_failing = matches!(self.state, FaultState::FailingSince(_));
         if is_failing && !was_failing {
@@ -66,13 +72,18 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    pub(crate) fn update<'a>(&mut self, now: Instant, own: Health, others: impl Iterator<Item = (&'a String, Health)>) {
+    pub(crate) fn update<'a>(
+        &mut self,
+        now: Instant,
+        own: HealthReport,
+        others: impl Iterator<Item = (&'a String, HealthReport)>,
+    ) {
         self.own.update(now, own);
-        self.grace = if own.fitness == NodeHealth::Unfit { CHECK_TIME } else { RECONNECT_TIME };
+        self.grace = if own.health == NodeHealth::Unhealthy { CHECK_TIME } else { RECONNECT_TIME };
         let mut known = std::mem::take(&mut self.others);
-        for (instance, health) in others {
+        for (instance, report) in others {
             let mut history = known.remove(instance).unwrap_or_default();
-            history.update(now, health);
+            history.update(now, report);
             self.others.insert(instance.clone(), history);
         }
     }
@@ -86,12 +97,33 @@ impl Recovery {
         matches!(self.state_of(instance), FaultState::FailingSince(_))
     }
 
+    /// Whether the candidates that were healthy before `failed_at` have all failed too, and there is at least one.
+    fn have_all_failed(&self, failed_at: Instant) -> bool {
+        let mut has_any_failed = false;
+        for other in self.others.values() {
+            let was_healthy = other.healthy_at.is_some_and(|at| at < failed_at);
+            if !was_healthy {
+                continue;
+            }
+            match other.state {
+                FaultState::FailingSince(_) => has_any_failed = true,
+                FaultState::RecoveredAt(at) if at >= failed_at => has_any_failed = true,
+                FaultState::RecoveredAt(_) | FaultState::NeverFailed => return false,
+            }
+        }
+        has_any_failed
+    }
+
     /// Until when this node keeps the lease despite its fault. `None` if one of `successors` did not share the fault.
     pub(crate) fn grace_until<'a>(&self, successors: impl Iterator<Item = &'a str>) -> Option<Instant> {
         let FaultState::FailingSince(failed_at) = self.own.state else { return None };
         let mut recoveries = Vec::new();
         for instance in successors {
             match self.state_of(instance) {
+                // A process that has started meanwhile could not report the fault, so the others speak for it.
+                FaultState::NeverFailed if self.have_all_failed(failed_at) => {
+                    recoveries.extend(self.others.get(instance)?.healthy_at);
+                }
                 FaultState::RecoveredAt(at) if at >= failed_at => recoveries.push(at),
                 FaultState::FailingSince(_) => {}
                 FaultState::RecoveredAt(_) | FaultState::NeverFailed => return None,
@@ -106,13 +138,13 @@ impl Recovery {
 mod tests {
     use super::*;
 
-    const UP: Health = Health { fitness: NodeHealth::Fit, sessions: 1 };
-    const JUST_LOST: Health = Health { fitness: NodeHealth::Fit, sessions: 0 };
-    const DOWN: Health = Health { fitness: NodeHealth::Unheard, sessions: 0 };
-    const UNHEALTHY: Health = Health { fitness: NodeHealth::Unfit, sessions: 1 };
+    const UP: HealthReport = HealthReport { health: NodeHealth::Healthy, sessions: 1 };
+    const JUST_LOST: HealthReport = HealthReport { health: NodeHealth::Healthy, sessions: 0 };
+    const DOWN: HealthReport = HealthReport { health: NodeHealth::Disconnected, sessions: 0 };
+    const UNHEALTHY: HealthReport = HealthReport { health: NodeHealth::Unhealthy, sessions: 1 };
 
     /// Applies the health of the leader and of two candidates, one step per second. Returns the end of the grace.
-    fn grace_after(steps: &[[Health; 3]]) -> Option<u64> {
+    fn grace_after(steps: &[[HealthReport; 3]]) -> Option<u64> {
         let names = ["a".to_owned(), "b".to_owned()];
         let mut recovery = Recovery::default();
         for (second, [own, a, b]) in (0..).zip(steps) {
@@ -133,6 +165,14 @@ mod tests {
         assert_eq!(grace_after(&[[UP; 3], [DOWN, UP, UP]]), None);
         assert_eq!(grace_after(&[[UP; 3], [DOWN, DOWN, UP], [DOWN, UP, UP]]), None);
         assert_eq!(grace_after(&[[UP, DOWN, DOWN], [UP; 3], [DOWN, UP, UP]]), None);
+    }
+
+    #[test]
+    fn a_candidate_that_starts_during_a_fault_shares_it_if_all_others_do() {
+        const STARTING: HealthReport = HealthReport { health: NodeHealth::Starting, sessions: 0 };
+        assert_eq!(grace_after(&[[UP, UP, STARTING], [DOWN, DOWN, STARTING], [DOWN, DOWN, UP]]), Some(14));
+        assert_eq!(grace_after(&[[UP, UP, STARTING], [DOWN, UP, STARTING], [DOWN, UP, UP]]), None);
+        assert_eq!(grace_after(&[[UP, STARTING, STARTING], [DOWN, STARTING, STARTING], [DOWN, UP, UP]]), None);
     }
 
     #[test]

@@ -18,9 +18,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
-use tokio::sync::watch;
 use tower::BoxError;
 
+use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::context::Kubernetes;
@@ -79,7 +79,7 @@ pub(crate) trait LeaseStore: Debug + Send + Sync {
         self: Box<Self>,
         scope: WatchScope,
         timeout: Duration,
-        idle: watch::Receiver<Duration>,
+        idle: publish::Receiver<Duration>,
     ) -> BoxStream<'static, WatchUpdate<Lease>>;
 
     /// The Kubernetes API servers behind this store, if any.
@@ -97,7 +97,7 @@ pub(crate) fn open(
     vips: &Vips,
     is_clean: bool,
 ) -> Result<(Option<SharedStore>, Option<Member>), OpenError> {
-    match &config.register {
+    match &config.lease_store {
         LeaseStoreKind::Kubernetes => {
             let Some(kubernetes) = kubernetes else { return Ok((None, None)) };
             Ok((Some(Arc::new(KubernetesStore::new(kubernetes.api.clone()))), None))
@@ -107,8 +107,8 @@ pub(crate) fn open(
             Ok((Some(Arc::new(store)), None))
         }
         LeaseStoreKind::Members(members) => {
-            let of_services = || config.services.as_ref().and_then(|services| services.lease.as_ref());
-            let Some(lease) = config.election.as_ref().or_else(of_services) else { return Ok((None, None)) };
+            let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
+            let Some(lease) = config.election.as_ref().or(services_lease) else { return Ok((None, None)) };
             let (member, run) = members::local_member(members, lease.duration, is_clean)?;
             tasks.spawn("member election", run);
             Ok((Some(Arc::new(MemberStore::new(member.clone()))), Some(member)))
@@ -133,14 +133,36 @@ pub(crate) fn conflict(lease: &Lease) -> CallError {
 fn is_selected(select: &Selector, lease: &Lease) -> bool {
     match select {
         Selector::Named(name) => lease.metadata.name.as_ref() == Some(name),
-        Selector::Labels(label) => {
-            lease.metadata.labels.iter().flatten().any(|(key, value)| label.split_once('=') == Some((key, value)))
+        Selector::Labels(selector) => {
+            lease.metadata.labels.iter().flatten().any(|(key, value)| selects_label(selector, key, value))
         }
         Selector::All => true,
+    }
+}
+
+/// Whether a selector of the form `key=value` or `key in (one,other)` matches this label.
+fn selects_label(selector: &str, key: &str, value: &str) -> bool {
+    let Some(condition) = selector.strip_prefix(key) else { return false };
+    match condition.strip_prefix(" in (").and_then(|list| list.strip_suffix(')')) {
+        Some(list) => list.split(',').any(|listed| listed == value),
+        None => condition.strip_prefix('=') == Some(value),
     }
 }
 
 /// The JSON document that etcd and the members store.
 fn to_json(lease: &Lease) -> Result<serde_json::Value, CallError> {
     serde_json::to_value(lease).map_err(|error| CallError::Failed(format!("failed to encode the lease: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_selector_matches_one_value_or_any_of_a_list() {
+        let matches = |selector| ["a", "a-1", "b"].map(|value| selects_label(selector, "key", value));
+        assert_eq!(matches("key=a"), [true, false, false]);
+        assert_eq!(matches("key in (a,a-1)"), [true, true, false]);
+        assert_eq!(matches("keys=a"), [false; 3]);
+    }
 }

@@ -112,12 +112,16 @@ impl Gate {
 
     /// Records the result of a check that ran from `started` to `now`. `random` is a random number for jitter.
     pub(crate) fn record(&mut self, started: Instant, now: Instant, outcome: CheckResult, random: u64) {
+        // A refused connection or a configuration error leaves no doubt, unlike a timeout.
+        let is_refused = matches!(outcome, CheckResult::Refused(_));
+        let is_certain = is_refused || matches!(outcome, CheckResult::Fault(_));
         match outcome {
             CheckResult::Good => self.record_success(),
-            CheckResult::Failed(text) => self.record_failure(Failure { at: now, text, is_refused: false }, false),
-            CheckResult::Refused(text) => self.record_failure(Failure { at: now, text, is_refused: true }, true),
-            CheckResult::Fault(text) => self.record_failure(Failure { at: now, text, is_refused: false }, true),
+            CheckResult::Failed(text) | CheckResult::Refused(text) | CheckResult::Fault(text) => {
+                self.record_failure(Failure { at: now, text, is_refused }, is_certain);
+            }
         }
+
         let period = if self.health.was_good { self.rules.period } else { self.rules.period / STARTUP_SPEEDUP };
         // A check that took longer than the period is followed by the next one at once.
         self.next = now.max(started + jittered(period, random));

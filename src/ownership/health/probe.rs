@@ -4,8 +4,6 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use super::gate::{CheckPolicy, CheckResult, Gate, Health, HealthState};
 use crate::base::clock::{Timer, now};
 use crate::base::publish;
@@ -26,20 +24,20 @@ pub(crate) async fn probe(
     rules: CheckPolicy,
     timeout: Duration,
     mut check: impl HealthCheck,
-    tx: watch::Sender<Health>,
+    tx: publish::Sender<Health>,
     subject: Option<String>,
 ) -> io::Result<()> {
     let mut gate = Gate::new(rules, now());
-    let mut due = Timer::new()?;
-    let mut limit = Timer::new()?;
+    // One timer serves both waits, so that the timeout of a finished check cannot cause a wakeup.
+    let mut timer = Timer::new()?;
     let mut state_log = StateLog { subject, ..StateLog::default() };
     loop {
-        due.until(Some(gate.next_check())).await;
+        timer.until(Some(gate.next_check())).await;
         let started = now();
         let outcome = tokio::select! {
             biased;
             outcome = check.run() => outcome,
-            () = limit.until(Some(started + timeout)) => CheckResult::Failed(format!("timed out after {timeout:?}")),
+            () = timer.until(Some(started + timeout)) => CheckResult::Failed(format!("timed out after {timeout:?}")),
         };
         let target = state_log.subject.as_deref().unwrap_or("this node's API server");
         tracing::debug!(
@@ -52,7 +50,7 @@ pub(crate) async fn probe(
         let before = gate.health().state;
         gate.record(started, now(), outcome, rand::random());
         state_log.record(now(), before, gate.health(), is_misconfigured);
-        publish::set(&tx, gate.health().clone());
+        tx.set(gate.health().clone());
     }
 }
 
@@ -88,6 +86,7 @@ impl StateLog {
             }
             return;
         }
+
         match line {
             Some(Line::Good) => {
                 tracing::info!(event = "healthy", "health check passed; node is healthy")
@@ -118,6 +117,7 @@ impl StateLog {
             self.config_errors = LogThrottle::default();
             self.failures = LogThrottle::default();
         }
+
         match (before, after) {
             (HealthState::Good, HealthState::Good) | (_, HealthState::Off | HealthState::Unknown) => None,
             (_, HealthState::Good) => Some(Line::Good),
@@ -169,12 +169,12 @@ mod tests {
         let rules = CheckPolicy { period: Duration::from_millis(20), fall: 2, rise: 2 };
         let script =
             [Some(CheckResult::Good), Some(CheckResult::Failed("500".to_owned())), None, Some(CheckResult::Good)];
-        let (tx, mut rx) = watch::channel(Health::OFF);
+        let (tx, mut rx) = publish::channel(Health::OFF);
         let _task = tokio::spawn(probe(rules, Duration::from_millis(10), Script(script.into()), tx, None));
         let mut states = Vec::new();
         for wanted in [HealthState::Good, HealthState::Bad] {
-            let health = rx.wait_for(|health| health.state == wanted).await.unwrap().clone();
-            states.push(health.last_error.map(|failure| failure.text));
+            let health = rx.wait_for(|health| health.state == wanted).await.unwrap();
+            states.push(health.last_error.clone().map(|failure| failure.text));
         }
         assert_eq!(states, [None, Some("timed out after 10ms".to_owned())]);
     }

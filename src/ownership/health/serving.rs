@@ -16,15 +16,15 @@ const MAX_PENALTY: Duration = Duration::from_secs(24 * 3600);
 
 /// How many of its assigned VIPs this node serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Served {
+pub(crate) enum Coverage {
     /// It has no VIPs assigned.
-    Nothing,
+    Idle,
     /// All of them, as far as the node can tell.
-    All,
+    Complete,
     /// Some are missing, for this reason.
-    Part(String),
+    Partial(String),
     /// None is served, for this reason.
-    None(String),
+    Failed(String),
 }
 
 /// Whether this node can serve its VIPs.
@@ -69,16 +69,16 @@ impl Default for ServingTracker {
 
 impl ServingTracker {
     /// Records what is currently served.
-    pub(crate) fn update(&mut self, now: Instant, served: Served) {
-        let ability = match served {
-            Served::All => {
+    pub(crate) fn update(&mut self, now: Instant, coverage: Coverage) {
+        let ability = match coverage {
+            Coverage::Complete => {
                 // Only a success resets the penalty.
                 *self = Self::default();
                 return;
             }
-            Served::Nothing => return self.become_idle(now),
-            Served::Part(reason) => Ability::Degraded(reason),
-            Served::None(reason) => Ability::Unable(reason),
+            Coverage::Idle => return self.become_idle(now),
+            Coverage::Partial(reason) => Ability::Degraded(reason),
+            Coverage::Failed(reason) => Ability::Unable(reason),
         };
         let counts_from = match &self.phase {
             Phase::Able => now + FAILURE_GRACE,
@@ -130,47 +130,47 @@ mod tests {
         Instant::from_boot(Duration::from_secs(seconds))
     }
 
-    fn none() -> Served {
-        Served::None("bind it".to_owned())
+    fn failed() -> Coverage {
+        Coverage::Failed("bind it".to_owned())
     }
 
     #[test]
     fn a_failure_counts_after_the_grace_period() {
         let mut serving = ServingTracker::default();
-        serving.update(at(10), none());
+        serving.update(at(10), failed());
         assert_eq!((serving.ability_at(at(11)), serving.next_deadline(at(11))), (Ability::Able, Some(at(12))));
-        serving.update(at(11), Served::Part("bind one".to_owned()));
+        serving.update(at(11), Coverage::Partial("bind one".to_owned()));
         assert_eq!(serving.ability_at(at(12)), Ability::Degraded("bind one".to_owned()));
-        serving.update(at(12), none());
+        serving.update(at(12), failed());
         assert_eq!(
             (serving.ability_at(at(12)), serving.next_deadline(at(12))),
             (Ability::Unable("bind it".to_owned()), None)
         );
-        serving.update(at(13), Served::All);
+        serving.update(at(13), Coverage::Complete);
         assert_eq!((serving.ability_at(at(13)), serving.next_deadline(at(13))), (Ability::Able, None));
     }
 
     #[test]
     fn the_penalty_doubles_with_each_failure_until_a_success() {
         let mut serving = ServingTracker::default();
-        let mut penalty = |from: u64, after: Served| {
-            serving.update(at(from), none());
-            serving.update(at(from + 2), Served::Nothing);
+        let mut penalty = |from: u64, after: Coverage| {
+            serving.update(at(from), failed());
+            serving.update(at(from + 2), Coverage::Idle);
             let end = serving.next_deadline(at(from + 2)).unwrap();
             assert_eq!(serving.ability_at(at(from + 2)), Ability::Degraded("bind it (recent failure)".to_owned()));
             assert_eq!(serving.ability_at(end), Ability::Able);
             serving.update(end, after);
             (end - at(from + 2)).as_secs()
         };
-        let all = [penalty(0, Served::Nothing), penalty(1000, Served::All), penalty(2000, Served::Nothing)];
+        let all = [penalty(0, Coverage::Idle), penalty(1000, Coverage::Complete), penalty(2000, Coverage::Idle)];
         assert_eq!(all, [60, 120, 60]);
     }
 
     #[test]
     fn a_failure_within_the_grace_period_is_forgotten() {
         let mut serving = ServingTracker::default();
-        serving.update(at(10), none());
-        serving.update(at(11), Served::Nothing);
+        serving.update(at(10), failed());
+        serving.update(at(11), Coverage::Idle);
         assert_eq!((serving.ability_at(at(12)), serving.next_deadline(at(12))), (Ability::Able, None));
     }
 }

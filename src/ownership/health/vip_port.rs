@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use socket2::{Domain, Socket, Type};
 
 use super::{CheckResult, HealthCheck};
+use crate::integrations::http::BaseUrl;
 use crate::integrations::kube::Vips;
 use crate::integrations::kube::local::{self, is_loopback_api};
 use crate::settings::{BalancerConfig, Config, split_host_port};
@@ -30,6 +31,7 @@ pub(crate) enum Reachability {
 #[derive(Debug)]
 pub(crate) struct VipPort {
     port: u16,
+    kubernetes_addr: Option<BaseUrl>,
     vips: Vips,
 }
 
@@ -40,26 +42,42 @@ impl VipPort {
         let port = config.api_port;
         let checks_local_api = is_loopback_api(&config.health.as_ref()?.target.url(), port);
         let has_balancer = config.balancers.iter().any(|balancer| serves_api(balancer, port));
-        (checks_local_api && !has_balancer).then_some(Self { port, vips })
+        (checks_local_api && !has_balancer).then(|| Self {
+            port,
+            kubernetes_addr: local::kubernetes_addr(config),
+            vips,
+        })
     }
 
     /// Call it after the health check has passed, so that the server is known to be running.
     pub(crate) async fn reachability(&self) -> Reachability {
-        let vips: Vec<IpAddr> = self.vips.borrow().iter().copied().take(MAX_CHECKED_VIPS).collect();
-        let addresses = vips.into_iter().map(|vip| SocketAddr::new(vip, self.port));
-        // If the test fails, the node keeps the result of its health check.
-        let (open, closed): (Vec<_>, Vec<_>) = addresses.partition(|address| has_listener(*address).unwrap_or(true));
-        let Some(&first) = closed.first() else { return Reachability::Reachable };
-        if open.is_empty() && self.is_checked_on_loopback().await {
-            Reachability::LoopbackOnly(first)
-        } else {
-            Reachability::NeedsForwarding(first)
+        if let Some(first) = self.refused_address().await {
+            return Reachability::LoopbackOnly(first);
         }
+        let closed = self.addresses().into_iter().find(|address| !is_open(*address));
+        closed.map_or(Reachability::Reachable, Reachability::NeedsForwarding)
+    }
+
+    /// The address of the first VIP, if the server listens on loopback and at no VIP. It runs with every health check, so
+    /// it stops at the first listener.
+    async fn refused_address(&self) -> Option<SocketAddr> {
+        let addresses = self.addresses();
+        let first = *addresses.first()?;
+        if addresses.into_iter().any(is_open) {
+            return None;
+        }
+        self.is_checked_on_loopback().await.then_some(first)
+    }
+
+    fn addresses(&self) -> Vec<SocketAddr> {
+        let vips = self.vips.get();
+        let checked = vips.iter().take(MAX_CHECKED_VIPS);
+        checked.map(|vip| SocketAddr::new(*vip, self.port)).collect()
     }
 
     /// Whether a listener on loopback answered the check, rather than `kubernetes_addr` or the target of a DNAT rule.
     async fn is_checked_on_loopback(&self) -> bool {
-        if !local::api_address(self.port, &self.vips).await.ip().is_loopback() {
+        if !local::api_address(self.port, self.kubernetes_addr.as_ref(), &self.vips).await.ip().is_loopback() {
             return false;
         }
         let loopback: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
@@ -80,6 +98,11 @@ fn serves_api(balancer: &BalancerConfig, api_port: u16) -> bool {
     let is_api_server = |server: &String| split_host_port(server).is_some_and(|(_, port)| port == api_port);
     // Without configured backends it forwards to the cluster's API servers.
     balancer.port == api_port || balancer.servers.is_empty() || balancer.servers.iter().any(is_api_server)
+}
+
+/// An address that cannot be tested counts as open, so that the node keeps the result of its health check.
+fn is_open(address: SocketAddr) -> bool {
+    has_listener(address).unwrap_or(true)
 }
 
 /// Whether a socket would accept connections to `address` if the node had that address. A bind conflicts with exactly
@@ -108,18 +131,18 @@ impl<A: HealthCheck> HealthCheck for VipCheck<A> {
     async fn run(&mut self) -> CheckResult {
         let outcome = self.check.run().await;
         let (CheckResult::Good, Some(vip_port)) = (&outcome, &self.vip_port) else { return outcome };
-        match vip_port.reachability().await {
-            Reachability::LoopbackOnly(vip) => CheckResult::Refused(loopback_only(vip)),
-            Reachability::Reachable | Reachability::NeedsForwarding(_) => CheckResult::Good,
+        match vip_port.refused_address().await {
+            Some(vip) => CheckResult::Refused(loopback_only(vip)),
+            None => CheckResult::Good,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::watch;
 
     use super::*;
+    use crate::base::publish;
 
     const V4: &str = "192.0.2.40";
     const V6: &str = "2001:db8::40";
@@ -145,8 +168,8 @@ mod tests {
         reserved.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)).into()).unwrap();
         let port = reserved.local_addr().unwrap().as_socket().unwrap().port();
         let _open: Vec<Socket> = listeners.iter().map(|address| listen(address, port, is_dual_stack)).collect();
-        let vips = watch::channel(vips.iter().map(|vip| vip.parse().unwrap()).collect()).1;
-        match (VipPort { port, vips }).reachability().await {
+        let vips = publish::constant(vips.iter().map(|vip| vip.parse().unwrap()).collect());
+        match (VipPort { port, kubernetes_addr: None, vips }).reachability().await {
             Reachability::Reachable => "reachable".to_owned(),
             Reachability::NeedsForwarding(vip) => format!("forward {}", vip.ip()),
             Reachability::LoopbackOnly(vip) => format!("refused {}", vip.ip()),

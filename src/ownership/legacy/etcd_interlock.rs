@@ -170,7 +170,8 @@ fn placeholder(claim: &Lease, leader: Option<String>) -> Lease {
     }
 
     let spec = lease.spec.get_or_insert_default();
-    spec.holder_identity = leader.filter(|leader| !leader.is_empty()).or_else(|| Some(WITHDRAWING.to_owned()));
+    let holder = leader.filter(|leader| !leader.is_empty());
+    spec.holder_identity = Some(holder.unwrap_or_else(|| WITHDRAWING.to_owned()));
     spec.lease_transitions = None;
     lease
 }

@@ -2,43 +2,46 @@
 
 use std::collections::BTreeSet;
 
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::LeaseSpread;
 use crate::base::publish;
 use crate::base::vip::{Condition, ObjectName};
-use crate::ownership::election::{Leadership, Others};
+use crate::ownership::election::OtherCandidates;
 
 /// The inputs that decide this node's eligibility and rank for a per-Service lease.
 pub(crate) struct ServiceLease {
     pub(crate) lease: ObjectName,
     pub(crate) node: String,
     /// The nodes that can serve its VIPs. `None` means all nodes.
-    pub(crate) eligible: watch::Receiver<Option<BTreeSet<String>>>,
-    pub(crate) leadership: watch::Receiver<Leadership>,
-    pub(crate) condition: watch::Receiver<Condition>,
-    pub(crate) others: watch::Receiver<Others>,
+    pub(crate) eligible: publish::Receiver<Option<BTreeSet<String>>>,
+    /// Whether this node holds the lease.
+    pub(crate) is_held: publish::Receiver<bool>,
+    pub(crate) condition: publish::Receiver<Condition>,
+    pub(crate) others: publish::Receiver<OtherCandidates>,
 }
 
 impl ServiceLease {
     /// Returns this node's health and the other candidates as they apply to this lease, and keeps them up to date.
-    pub(crate) fn spawn(self, tasks: &mut JoinSet<()>) -> (watch::Receiver<Condition>, watch::Receiver<Others>) {
-        let (condition_tx, condition) = watch::channel(Condition::default());
-        let (others_tx, others) = watch::channel(Others::default());
+    pub(crate) fn spawn(
+        self,
+        tasks: &mut JoinSet<()>,
+    ) -> (publish::Receiver<Condition>, publish::Receiver<OtherCandidates>) {
+        let (condition_tx, condition) = publish::channel(Condition::default());
+        let (others_tx, others) = publish::channel(OtherCandidates::default());
         tasks.spawn(self.run(condition_tx, others_tx));
         (condition, others)
     }
 
-    async fn run(mut self, condition_tx: watch::Sender<Condition>, others_tx: watch::Sender<Others>) {
+    async fn run(mut self, condition_tx: publish::Sender<Condition>, others_tx: publish::Sender<OtherCandidates>) {
         loop {
             let (condition, others) = self.evaluate();
-            publish::set(&others_tx, others);
-            publish::set(&condition_tx, condition);
+            others_tx.set(others);
+            condition_tx.set(condition);
 
             tokio::select! {
                 Ok(()) = self.eligible.changed() => {}
-                Ok(()) = self.leadership.changed() => {}
+                Ok(()) = self.is_held.changed() => {}
                 Ok(()) = self.condition.changed() => {}
                 Ok(()) = self.others.changed() => {}
                 else => return,
@@ -46,13 +49,13 @@ impl ServiceLease {
         }
     }
 
-    fn evaluate(&mut self) -> (Condition, Others) {
-        let eligible = self.eligible.borrow_and_update().clone();
-        let is_held = matches!(*self.leadership.borrow_and_update(), Leadership::Held { .. });
-        let condition = self.condition.borrow_and_update().clone();
-        let others = self.others.borrow_and_update().clone();
+    fn evaluate(&mut self) -> (Condition, OtherCandidates) {
+        let eligible = self.eligible.get_and_update();
+        let is_held = *self.is_held.get_and_update();
+        let condition = self.condition.get_and_update();
+        let others = self.others.get_and_update();
 
-        let share = LeaseSpread { lease: &self.lease, able: eligible.as_ref(), node: &self.node, is_held };
-        share.adjust(&condition, &others)
+        let spread = LeaseSpread { lease: &self.lease, eligible: (*eligible).as_ref(), node: &self.node, is_held };
+        spread.adjust(&condition, &others)
     }
 }

@@ -4,52 +4,60 @@
 use std::collections::BTreeSet;
 
 use crate::base::vip::{Condition, NodeHealth, ObjectName};
-use crate::ownership::election::{Candidate, Others};
+use crate::ownership::election::{Candidate, OtherCandidates};
 
 const NO_ENDPOINT: &str = "the Services of this lease have no endpoint on this node";
 
 /// One of several leases, as this node sees it.
 #[derive(Clone, Copy, Debug)]
-pub struct LeaseSpread<'a> {
+pub(crate) struct LeaseSpread<'a> {
     /// The lease's name.
-    pub lease: &'a ObjectName,
+    pub(crate) lease: &'a ObjectName,
     /// The eligible nodes. `None` means all nodes.
-    pub able: Option<&'a BTreeSet<String>>,
+    pub(crate) eligible: Option<&'a BTreeSet<String>>,
     /// This node's name.
-    pub node: &'a str,
+    pub(crate) node: &'a str,
     /// Whether this node holds it.
-    pub is_held: bool,
+    pub(crate) is_held: bool,
+}
+
+fn degraded(health: NodeHealth, reason: String) -> Condition {
+    Condition { health, reason, ..Condition::default() }
 }
 
 impl LeaseSpread<'_> {
     /// Adjusts this node's `condition` for the lease, and ranks the other eligible candidates. Any eligible node claims
     /// a vacant lease immediately; the holder then hands it over to the preferred node.
     #[must_use]
-    pub(crate) fn adjust(&self, condition: &Condition, others: &Others) -> (Condition, Others) {
-        let is_eligible = |node: &str| self.able.is_none_or(|able| able.contains(node));
-        let mut fit: Vec<Candidate> = others.fit.iter().filter(|other| is_eligible(&other.node)).cloned().collect();
-        fit.sort_by_key(|other| std::cmp::Reverse(self.rank(&other.node)));
-        let mut others = Others { fit, ..*others };
+    pub(crate) fn adjust(&self, condition: &Condition, others: &OtherCandidates) -> (Condition, OtherCandidates) {
+        let mut healthy: Vec<Candidate> = others.healthy.clone();
+        healthy.retain(|other| self.is_eligible(&other.node));
+        healthy.sort_by_key(|other| std::cmp::Reverse(self.rank(&other.node)));
+        let mut others = OtherCandidates { healthy, ..*others };
 
         let own = self.rank(self.node);
-        let degraded = |fitness, reason| Condition { fitness, reason, ..Condition::default() };
-        let condition = match (condition.fitness, others.fit.first()) {
+        let is_eligible = self.is_eligible(self.node);
+        let condition = match (condition.health, others.healthy.first()) {
             // A node without an endpoint never claims the lease.
-            _ if !is_eligible(self.node) && !self.is_held => degraded(NodeHealth::Unknown, NO_ENDPOINT.to_owned()),
+            _ if !is_eligible && !self.is_held => degraded(NodeHealth::Unknown, NO_ENDPOINT.to_owned()),
             // A holder without an endpoint hands over immediately, like a drained node.
-            (NodeHealth::Fit | NodeHealth::Starting | NodeHealth::Unheard, _) if !is_eligible(self.node) => {
+            (NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected, _) if !is_eligible => {
                 degraded(NodeHealth::Drained, NO_ENDPOINT.to_owned())
             }
-            (NodeHealth::Fit, Some(first)) if self.is_held && self.rank(&first.node) > own => {
+            (NodeHealth::Healthy, Some(first)) if self.is_held && self.rank(&first.node) > own => {
                 let reason = format!("{} is the preferred holder of this lease", first.node);
                 // Do not fall back to a lower-ranked node if the preferred one has just failed.
-                others.fit.retain(|other| self.rank(&other.node) > own);
+                others.healthy.retain(|other| self.rank(&other.node) > own);
                 // This state makes the elector hand over, and still lets it claim if no other node does.
-                degraded(NodeHealth::Unheard, reason)
+                degraded(NodeHealth::Disconnected, reason)
             }
             _ => condition.clone(),
         };
         (condition, others)
+    }
+
+    fn is_eligible(&self, node: &str) -> bool {
+        self.eligible.is_none_or(|eligible| eligible.contains(node))
     }
 
     /// The rendezvous hash. The healthy node with the highest rank is preferred, so adding or removing a node moves
@@ -63,13 +71,13 @@ impl LeaseSpread<'_> {
 mod tests {
     use super::*;
 
-    fn others(names: &[&str]) -> Others {
+    fn others(names: &[&str]) -> OtherCandidates {
         let of = |name: &&str| Candidate { node: (*name).to_owned(), instance: format!("{name}/1") };
-        Others { fit: names.iter().map(of).collect(), ..Others::default() }
+        OtherCandidates { healthy: names.iter().map(of).collect(), ..OtherCandidates::default() }
     }
 
-    fn fit() -> Condition {
-        Condition { fitness: NodeHealth::Fit, reason: String::new(), ..Condition::default() }
+    fn healthy() -> Condition {
+        Condition { health: NodeHealth::Healthy, reason: String::new(), ..Condition::default() }
     }
 
     /// The preferred holder of each lease.
@@ -78,8 +86,8 @@ mod tests {
             let lease = ObjectName::new("kube-system", &format!("plndr-svcs-lock-{number}"));
             let wants = |node: &&&str| {
                 let rest: Vec<&str> = nodes.iter().copied().filter(|other| *other != **node).collect();
-                let share = LeaseSpread { lease: &lease, able: None, node, is_held: true };
-                share.adjust(&fit(), &others(&rest)).0 == fit()
+                let spread = LeaseSpread { lease: &lease, eligible: None, node, is_held: true };
+                spread.adjust(&healthy(), &others(&rest)).0 == healthy()
             };
             let all: Vec<&&str> = nodes.iter().filter(wants).collect();
             assert_eq!(all.len(), 1);
@@ -100,11 +108,11 @@ mod tests {
     #[test]
     fn any_healthy_eligible_node_claims_a_vacant_lease() {
         let lease = ObjectName::new("a", "b");
-        let able = BTreeSet::from(["n1".to_owned(), "n2".to_owned()]);
-        let adjust = |node, others: &Others| {
-            LeaseSpread { lease: &lease, able: Some(&able), node, is_held: false }.adjust(&fit(), others)
+        let eligible = BTreeSet::from(["n1".to_owned(), "n2".to_owned()]);
+        let adjust = |node, others: &OtherCandidates| {
+            LeaseSpread { lease: &lease, eligible: Some(&eligible), node, is_held: false }.adjust(&healthy(), others)
         };
-        assert_eq!(adjust("n1", &others(&["n2", "n3"])), (fit(), others(&["n2"])));
-        assert_eq!(adjust("n3", &others(&["n2"])).0.fitness, NodeHealth::Unknown);
+        assert_eq!(adjust("n1", &others(&["n2", "n3"])), (healthy(), others(&["n2"])));
+        assert_eq!(adjust("n3", &others(&["n2"])).0.health, NodeHealth::Unknown);
     }
 }

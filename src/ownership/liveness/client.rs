@@ -1,14 +1,11 @@
 //! Connects elections and Service placement to the detector, and collects and logs their state.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use tokio::sync::watch;
 
 use super::evidence::{Evidence, Interest};
 use super::guard::Protection;
 use crate::base::clock;
-use crate::base::publish;
+use crate::base::publish::{Receiver, Sender, channel};
 use crate::base::time::Until;
 
 type Interests = BTreeMap<u64, Interest>;
@@ -56,33 +53,30 @@ pub(crate) struct Summary {
 /// The handle on this process's detector.
 #[derive(Clone, Debug)]
 pub(crate) struct Liveness {
-    interests: watch::Sender<Interests>,
-    pub(crate) evidence: watch::Receiver<Arc<Evidence>>,
-    summary: watch::Sender<Summary>,
+    interests: Sender<Interests>,
+    pub(crate) evidence: Receiver<Evidence>,
+    summary: Sender<Summary>,
     /// Until when some lease was fenced: `Forever` while one is.
-    fenced: watch::Sender<Option<Until>>,
+    fenced: Sender<Option<Until>>,
 }
 
 impl Default for Liveness {
     /// Without a detector.
     fn default() -> Self {
-        Self::new("heartbeats are off", watch::Sender::default()).0
+        Self::new("heartbeats are off", Sender::default()).0
     }
 }
 
 impl Liveness {
     /// Also returns the detector's ends of the channels. `problem` says why there are no heartbeats until it runs.
-    pub(super) fn new(
-        problem: &str,
-        fenced: watch::Sender<Option<Until>>,
-    ) -> (Self, watch::Receiver<Interests>, watch::Sender<Arc<Evidence>>) {
-        let (interests, interests_rx) = watch::channel(Interests::new());
+    pub(super) fn new(problem: &str, fenced: Sender<Option<Until>>) -> (Self, Receiver<Interests>, Sender<Evidence>) {
+        let (interests, interests_rx) = channel(Interests::new());
         let first = Evidence { problem: Some(problem.to_owned()), ..Evidence::default() };
-        let (evidence_tx, evidence) = watch::channel(Arc::new(first));
-        (Self { interests, evidence, summary: watch::Sender::default(), fenced }, interests_rx, evidence_tx)
+        let (evidence_tx, evidence) = channel(first);
+        (Self { interests, evidence, summary: Sender::default(), fenced }, interests_rx, evidence_tx)
     }
 
-    pub(crate) fn summary(&self) -> watch::Receiver<Summary> {
+    pub(crate) fn summary(&self) -> Receiver<Summary> {
         self.summary.subscribe()
     }
 
@@ -94,7 +88,7 @@ impl Liveness {
     /// Registers a user of the detector. `lease` names it in the status.
     pub(crate) fn client(&self, lease: String) -> Client {
         let mut id = 0;
-        self.interests.send_if_modified(|all| {
+        self.interests.update_if(|all| {
             id = all.last_key_value().map_or(0, |(last, _)| last + 1);
             all.insert(id, Interest::default());
             false
@@ -114,10 +108,13 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn set_interest(&self, interest: Interest) {
-        self.liveness.interests.send_if_modified(|all| {
-            let is_changed = all.get(&self.id) != Some(&interest);
+        // Callers repeat their interest at every step, and an edit copies all interests while the detector reads them.
+        if self.liveness.interests.get().get(&self.id) == Some(&interest) {
+            return;
+        }
+        self.liveness.interests.update_if(|all| {
             all.insert(self.id, interest);
-            is_changed
+            true
         });
     }
 
@@ -131,7 +128,7 @@ impl Client {
             Incident::Holdover => tracing::warn!(lease, event = "holdover_started", "{text}"),
             Incident::OutageTakeover => tracing::warn!(lease, event = "outage_takeover", "{text}"),
         }
-        self.liveness.summary.send_modify(|summary| {
+        self.liveness.summary.update(|summary| {
             let (count, last) = summary.incidents.entry(incident).or_default();
             *count += 1;
             lease.clone_into(last);
@@ -146,13 +143,20 @@ impl Client {
         let before = std::mem::replace(&mut self.protection, protection.clone()).unwrap_or_default();
         self.log(&before, &protection.clone().unwrap_or_default());
 
-        self.liveness.summary.send_modify(|summary| {
+        self.liveness.summary.update(|summary| {
             match protection {
                 Some(protection) => summary.leases.insert(self.lease.clone(), protection),
                 None => summary.leases.remove(&self.lease),
             };
+        });
+        self.publish_fence();
+    }
+
+    fn publish_fence(&self) {
+        // Clients report concurrently. The lock keeps an older summary from deciding last.
+        self.liveness.summary.subscribe().read_locked(|summary| {
             let is_fenced = summary.leases.values().any(|lease| lease.is_fenced);
-            publish::change(&self.liveness.fenced, |until| {
+            self.liveness.fenced.update(|until| {
                 if is_fenced {
                     *until = Some(Until::Forever);
                 } else if *until == Some(Until::Forever) {
@@ -204,6 +208,6 @@ impl Client {
 impl Drop for Client {
     fn drop(&mut self) {
         self.report(None);
-        self.liveness.interests.send_modify(|all| drop(all.remove(&self.id)));
+        self.liveness.interests.update_if(|all| all.remove(&self.id).is_some());
     }
 }

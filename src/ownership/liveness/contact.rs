@@ -49,16 +49,31 @@ pub(crate) struct Contact {
     pub(super) rack: Rack,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) uplink: Option<Uplink>,
+    /// Whether the process reaches neither its gateway nor another node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_path_lost: bool,
 }
 
 impl Contact {
     pub(crate) fn new(node: String, address: SocketAddr, key: Key) -> Self {
-        Self { node, address, key, other_addresses: Vec::new(), rack: Rack::default(), uplink: None }
+        Self {
+            node,
+            address,
+            key,
+            other_addresses: Vec::new(),
+            rack: Rack::default(),
+            uplink: None,
+            is_path_lost: false,
+        }
     }
 
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         let others = self.other_addresses.iter().copied();
         std::iter::once(self.address).chain(others).take(MAX_ADDRESSES).collect()
+    }
+
+    pub(crate) const fn rack(&self) -> &Rack {
+        &self.rack
     }
 
     /// The part that a [`Group`] repeats.

@@ -81,6 +81,8 @@ pub(crate) struct Detector {
     died_at: Option<Instant>,
     /// Whether this process sent heartbeats when its path last died.
     was_owner: bool,
+    /// The other processes that report the loss of their path.
+    reported_losses: BTreeSet<Key>,
 }
 
 impl Detector {
@@ -101,6 +103,7 @@ impl Detector {
             recovered_at: None,
             died_at: None,
             was_owner: false,
+            reported_losses: BTreeSet::new(),
         }
     }
 
@@ -134,8 +137,23 @@ impl Detector {
         }
 
         self.update_watchers(now, &interest.groups);
+        self.check_reported_losses(now, &interest.peers);
         self.interest = interest;
         self.update_uplink(now);
+    }
+
+    /// Tests this node's path when another process reports the loss of its own. The fault may affect all nodes, and one
+    /// that exchanges no heartbeats would otherwise look healthy and get the addresses.
+    fn check_reported_losses(&mut self, now: Instant, peers: &[Contact]) {
+        let affected = peers.iter().filter(|peer| peer.is_path_lost);
+        let lost: BTreeSet<Key> = affected.map(|peer| peer.key).collect();
+        let has_new_loss = !lost.is_subset(&self.reported_losses);
+        self.reported_losses = lost;
+
+        let is_idle = self.senders.is_empty() && !self.watchers.values().any(Watcher::is_monitoring);
+        if has_new_loss && is_idle && self.probing.path() == Path::Works {
+            self.probing.doubt(now);
+        }
     }
 
     /// Monitors the leaders of `groups`, which all name this process as a successor.
@@ -163,6 +181,7 @@ impl Detector {
     /// Handles an authenticated message, and returns the response.
     pub(crate) fn handle(&mut self, now: Instant, from: Key, message: Message) -> Option<Message> {
         self.uplink.record_contact(from);
+
         let body = match message.body {
             Body::Heartbeat { interval } => {
                 let watcher = self.watchers.entry(from).or_insert_with(|| Watcher::new(now, interval));
@@ -191,6 +210,11 @@ impl Detector {
             }
         };
         Some(Message { body, stamp: message.stamp, is_store_failing: self.interest.is_store_failing })
+    }
+
+    /// Whether the last heartbeat to this process has not been acknowledged.
+    pub(super) fn awaits_acknowledgement(&self, key: Key) -> bool {
+        self.senders.get(&key).is_some_and(|sender| !sender.is_acknowledged())
     }
 
     pub(crate) fn handle_probe(&mut self, probed: &ProbeResult) {
@@ -322,9 +346,12 @@ impl Detector {
             return Schedule::Idle;
         }
 
-        let is_suspected = |group: &&Group| self.watchers.get(&group.leader.key).is_some_and(Watcher::is_suspected);
-        let suspected = self.interest.groups.iter().filter(is_suspected);
-        let leaders = suspected.clone().filter(|group| group.arp).map(|group| group.leader.address.ip()).collect();
+        let suspected = self.interest.groups.iter().filter(|group| {
+            let watcher = self.watchers.get(&group.leader.key);
+            watcher.is_some_and(Watcher::is_suspected)
+        });
+        let in_arp_mode = suspected.clone().filter(|group| group.arp);
+        let leaders = in_arp_mode.map(|group| group.leader.address.ip()).collect();
 
         // The processes on which a decision depends come first.
         let other_successors = suspected.filter_map(|group| group.other(self.key));
@@ -339,14 +366,21 @@ impl Detector {
         // A successor doubts its path by another leader's heartbeats, and so up to one interval before its own promises
         // end.
         let has_promise = self.senders.values().any(|sender| sender.promise(now).is_some());
-        let own = self.own.as_ref().ok();
+        let is_path_lost = !has_promise && self.unhealthy_at().is_some_and(|at| now >= at);
+
+        let own = self.own.as_ref().ok().map(|own| Contact {
+            uplink: self.uplink.state(now),
+            // Without a witness, a dead path cannot be told from failed peers.
+            is_path_lost: is_path_lost && self.probing.has_witness(),
+            ..own.clone()
+        });
         Evidence {
-            own: own.map(|own| Contact { uplink: self.uplink.state(now), ..own.clone() }),
+            own,
             problem: self.own.as_ref().err().map(ToString::to_string),
             interval: self.interval,
             promises: self.senders.iter().filter_map(|(key, sender)| Some((*key, sender.promise(now)?))).collect(),
             path: if is_unaddressed { Path::Unaddressed } else { self.probing.path() },
-            is_path_lost: !has_promise && self.unhealthy_at().is_some_and(|at| now >= at),
+            is_path_lost,
             has_witness: self.probing.has_witness(),
             is_recovering: is_follower && self.recovered_at.is_some_and(|at| now < at),
             is_isolated: self.uplink.is_isolated(now),

@@ -140,6 +140,10 @@ impl Guard {
         self.fenced_at.is_some()
     }
 
+    pub(super) const fn fenced_at(&self) -> Option<Instant> {
+        self.fenced_at
+    }
+
     pub(crate) const fn is_cut_off(&self) -> bool {
         self.is_cut_off
     }
@@ -168,18 +172,24 @@ impl Guard {
     /// Chooses up to `count` of `candidates` and keeps their order. A rack fails as a whole, so it prefers one node
     /// from each other rack, then more from those racks, and only then this node's own rack.
     fn choose<'a>(&self, candidates: impl Iterator<Item = &'a Contact>, count: usize) -> Vec<&'a Contact> {
-        let own = self.evidence.own.as_ref().map(|own| &own.rack);
         let mut left: Vec<(usize, &Contact)> = candidates.enumerate().collect();
         let mut chosen: Vec<(usize, &Contact)> = Vec::new();
         while chosen.len() < count && !left.is_empty() {
-            let is_remote = |contact: &Contact| own.is_some_and(|own| own.is_apart(&contact.rack));
-            let is_new = |contact: &Contact| chosen.iter().all(|(_, other)| other.rack.is_apart(&contact.rack));
-            let in_new_rack = left.iter().position(|(_, contact)| is_remote(contact) && is_new(contact));
-            let index = in_new_rack.or_else(|| left.iter().position(|(_, contact)| is_remote(contact)));
+            let in_new_rack = left.iter().position(|(_, contact)| {
+                let is_new = chosen.iter().all(|(_, other)| other.rack.is_apart(&contact.rack));
+                is_new && self.is_in_other_rack(contact)
+            });
+            let in_other_rack = left.iter().position(|(_, contact)| self.is_in_other_rack(contact));
+            let index = in_new_rack.or(in_other_rack);
             chosen.push(left.remove(index.unwrap_or(0)));
         }
+
         chosen.sort_by_key(|(rank, _)| *rank);
         chosen.into_iter().map(|(_, contact)| contact).collect()
+    }
+
+    fn is_in_other_rack(&self, contact: &Contact) -> bool {
+        self.evidence.own.as_ref().is_some_and(|own| own.rack.is_apart(&contact.rack))
     }
 
     fn is_named(&self, contact: &Contact) -> bool {
@@ -216,8 +226,9 @@ impl Guard {
     /// When to write next, if a renewal is due at `renew_at`.
     pub(crate) fn write_at(&self, renew_at: Instant) -> Instant {
         // Successors that are shutting down must be removed from the record before they exit.
-        let is_deserted =
-            self.named().next().is_some() && !self.candidates.iter().any(|contact| self.is_named(contact));
+        let has_successors = self.named().next().is_some();
+        let is_any_running = self.candidates.iter().any(|contact| self.is_named(contact));
+        let is_deserted = has_successors && !is_any_running;
         if !self.is_threatened() && !is_deserted {
             return renew_at;
         }

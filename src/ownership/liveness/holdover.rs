@@ -35,6 +35,8 @@ impl AnnounceMode {
         match (config.arp.is_some(), config.has_routes()) {
             (true, true) => Self::Both,
             (true, false) => Self::Arp,
+            // The only elected addresses are those of L2 advertisements.
+            (false, false) if config.metallb_namespace.is_some() => Self::Arp,
             (false, _) => Self::Bgp,
         }
     }
@@ -76,6 +78,8 @@ impl StoreHealth {
 /// Ownership beyond what the Lease grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Extension {
+    /// When it began or was last prolonged.
+    pub(crate) since: Instant,
     pub(crate) until: Instant,
     /// Whether the Lease no longer protects the owner, which must then yield to any successor.
     pub(crate) is_unleased: bool,
@@ -132,11 +136,11 @@ impl Holdover {
             return None;
         }
 
+        let extended_at = self.extended_until.map(|until| until.saturating_sub(HORIZON));
+        let since = extended_at.or(guard.fenced_at())?;
         // A fenced owner has lost the protection of its Lease, even if the entitlement has time left.
-        if guard.is_fenced() {
-            return Some(Extension { until, is_unleased: true });
-        }
-        self.extended_until.is_some().then(|| Extension { until, is_unleased: self.has_expired(now) })
+        let is_unleased = guard.is_fenced() || self.has_expired(now);
+        Some(Extension { since, until, is_unleased })
     }
 
     /// When to call [`Self::extend`] and [`Self::extension`] again.

@@ -102,6 +102,7 @@ impl Message {
             ANSWER => Body::Answer { leader: leader()?, is_silent: flags & BODY_FLAG != 0 },
             _ => return None,
         };
+
         let stamp = Instant::from_boot(Duration::from_micros(u64::from_be_bytes(*stamp)));
         Some(Self { body, stamp, is_store_failing: flags & STORE_FAILING != 0 })
     }

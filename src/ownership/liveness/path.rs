@@ -5,19 +5,19 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnetwork::IpNetwork;
-use tokio::sync::watch;
 
 use super::client::Liveness;
 use super::contact::MAX_ADDRESSES;
 use super::evidence::Unreachable;
+use super::holdover::AnnounceMode;
 use super::rack::Rack;
 use super::thread::{self, Channels, HeartbeatSettings};
-use crate::base::publish;
+use crate::base::publish::{Receiver, Sender};
 use crate::base::tasks::Tasks;
 use crate::base::time::Until;
 use crate::host::net::{BEYOND_THE_GATEWAY, Identity, Link, Links, is_routable};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::{Config, Features};
+use crate::settings::Config;
 
 /// The maximum number of routers that serve as witnesses.
 const MAX_ROUTERS: usize = 2;
@@ -48,38 +48,37 @@ pub(super) struct DataPath {
 pub(crate) fn start(
     tasks: &mut Tasks,
     config: &Config,
-    features: &Features,
     interface: &str,
-    links: watch::Receiver<Links>,
-    peers: watch::Receiver<Statuses>,
-    fenced: watch::Sender<Option<Until>>,
+    links: Receiver<Links>,
+    peers: Receiver<Statuses>,
+    fenced: Sender<Option<Until>>,
 ) -> Liveness {
-    let interval = heartbeat_interval(config, features);
+    let interval = heartbeat_interval(config);
     let (liveness, interests, evidence) = Liveness::new(interval.err().unwrap_or("starting"), fenced);
     let Ok(interval) = interval else { return liveness };
 
     let finder = PathFinder {
-        lan: config.arp.is_some().then(|| interface.to_owned()),
+        lan: AnnounceMode::of(config).uses_arp().then(|| interface.to_owned()),
         prefers_v6: config.vips.first().is_some_and(|vip| vip.address().is_ipv6()),
         vips: config.vip_addresses(),
         links,
         peers,
     };
-    let path = watch::Sender::new(finder.find(None));
-    let settings = HeartbeatSettings { node: config.node_name.to_lowercase(), port: features.heartbeat_port, interval };
+    let path = Sender::new(finder.find(None));
+    let settings = HeartbeatSettings { node: config.node_name.to_lowercase(), port: config.heartbeat_port, interval };
     tasks.spawn("heartbeats", thread::run(settings, Channels { path: path.subscribe(), interests, evidence }));
     tokio::spawn(finder.run(path));
     liveness
 }
 
 /// The heartbeat interval, or why there are no heartbeats.
-fn heartbeat_interval(config: &Config, features: &Features) -> Result<Duration, &'static str> {
-    let interval = features.heartbeat_interval.ok_or("heartbeats are off (--heartbeatInterval 0)")?;
+fn heartbeat_interval(config: &Config) -> Result<Duration, &'static str> {
+    let interval = config.heartbeat_interval.ok_or("heartbeats are off (--heartbeatInterval 0)")?;
     let has_services_lease = config.services.as_ref().is_some_and(|services| services.lease.is_some());
     if config.election.is_none() && !has_services_lease {
         return Err("there is no election");
     }
-    if config.arp.is_none() && !config.bgp.is_on {
+    if !AnnounceMode::of(config).uses_arp() && !config.bgp.is_on {
         return Err("heartbeats require --arp or --bgp");
     }
     Ok(interval)
@@ -91,29 +90,29 @@ struct PathFinder {
     lan: Option<String>,
     prefers_v6: bool,
     vips: Vec<IpAddr>,
-    links: watch::Receiver<Links>,
-    peers: watch::Receiver<Statuses>,
+    links: Receiver<Links>,
+    peers: Receiver<Statuses>,
 }
 
 impl PathFinder {
     fn find(&self, before: Option<&DataPath>) -> DataPath {
         if let Some(name) = &self.lan {
-            return on_lan(&self.links.borrow(), name, self.prefers_v6, before);
+            return on_lan(&self.links.get(), name, self.prefers_v6, before);
         }
         let default_source = Identity::find(&[], &BTreeSet::new(), &self.vips);
-        by_sessions(&self.links.borrow(), &self.peers.borrow(), default_source, before)
+        by_sessions(&self.links.get(), &self.peers.get(), default_source, before)
     }
 
-    async fn run(mut self, path: watch::Sender<DataPath>) {
+    async fn run(mut self, path: Sender<DataPath>) {
         loop {
-            let before = path.borrow().clone();
+            let before = path.get();
             tokio::select! {
                 () = tokio::time::sleep(RETRY_INTERVAL), if before.addresses.is_err() => {}
                 Ok(()) = self.links.changed() => {}
                 Ok(()) = self.peers.changed() => {}
                 else => return,
             }
-            publish::set(&path, self.find(Some(&before)));
+            path.set(self.find(Some(&before)));
         }
     }
 }
@@ -122,25 +121,34 @@ impl PathFinder {
 /// as a failure.
 fn on_lan(links: &Links, name: &str, prefers_v6: bool, before: Option<&DataPath>) -> DataPath {
     let link = links.iter().find(|(_, link)| link.is_named(name));
-    let own: Vec<IpAddr> = link.into_iter().flat_map(|(_, link)| link.subnet_addresses()).map(|net| net.ip()).collect();
+    let networks = link.into_iter().flat_map(|(_, link)| link.subnet_addresses());
+    let own: Vec<IpAddr> = networks.map(|network| network.ip()).collect();
 
     // The witnesses remember the family while the node has no address.
     let was_v6 = before.and_then(|path| path.witnesses.first()).map(IpAddr::is_ipv6);
-    let of_family = |is_v6| own.iter().copied().find(|ip| ip.is_ipv6() == is_v6);
-    let kept = before.and_then(|path| path.anchors.first().copied()).filter(|ip| own.contains(ip));
-    let address = kept.or_else(|| match was_v6 {
-        Some(is_v6) => of_family(is_v6),
-        None => of_family(prefers_v6).or(own.first().copied()),
-    });
+    let previous = before.and_then(|path| path.anchors.first().copied());
+    let address = match (previous, was_v6) {
+        (Some(previous), _) if own.contains(&previous) => Some(previous),
+        (_, Some(was_v6)) => first_of_family(&own, was_v6),
+        (_, None) => first_of_family(&own, prefers_v6).or(own.first().copied()),
+    };
 
     let family = address.map(|ip| ip.is_ipv6()).or(was_v6);
+    let addresses = match address {
+        Some(address) => Ok(vec![address]),
+        None => Err(Unreachable::NoLanAddress { interface: name.to_owned() }),
+    };
     DataPath {
         anchors: address.into_iter().collect(),
         rack: Rack::default(),
-        addresses: address.map(|ip| vec![ip]).ok_or_else(|| Unreachable::NoLanAddress { interface: name.to_owned() }),
+        addresses,
         link: link.map(|(index, _)| *index),
         witnesses: BEYOND_THE_GATEWAY.into_iter().filter(|ip| Some(ip.is_ipv6()) == family).collect(),
     }
+}
+
+fn first_of_family(addresses: &[IpAddr], is_v6: bool) -> Option<IpAddr> {
+    addresses.iter().copied().find(|ip| ip.is_ipv6() == is_v6)
 }
 
 /// With BGP, the local addresses of the sessions and the node address. An address stays in use if its session goes down.
@@ -148,19 +156,19 @@ fn on_lan(links: &Links, name: &str, prefers_v6: bool, before: Option<&DataPath>
 /// All are of one family, IPv4 if any peer has it, so that all nodes choose alike. `default_source` is the source address
 /// of the default route.
 fn by_sessions(links: &Links, peers: &Statuses, default_source: Identity, before: Option<&DataPath>) -> DataPath {
-    let is_own = |ip: &IpAddr| links.values().any(|link| link.has(*ip));
     let established: Vec<(&PeerKey, &PeerStatus)> = peers.iter().filter(|(_, peer)| peer.established()).collect();
-    let locals: Vec<IpAddr> =
-        established.iter().filter_map(|(_, peer)| Some(peer.local?.ip().to_canonical())).collect();
+    let sockets = established.iter().filter_map(|(_, peer)| peer.local);
+    let locals: Vec<IpAddr> = sockets.map(|local| local.ip().to_canonical()).collect();
     let routers = peers.keys().filter_map(|key| key.host.address());
     let has_v4_router = routers.filter(|ip| !ip.is_loopback()).any(|ip| ip.is_ipv4());
+
     let sources = [default_source.v4.map(IpAddr::V4), default_source.v6.map(IpAddr::V6)];
     let sources: Vec<IpAddr> = sources.into_iter().flatten().collect();
     let node_addresses = node_addresses(links, &sources);
 
     let mut anchors: Vec<IpAddr> = before.map(|path| path.anchors.clone()).unwrap_or_default();
     anchors.extend(locals.iter().filter(|ip| is_routable(ip) && (ip.is_ipv4() || !has_v4_router)));
-    anchors.retain(is_own);
+    anchors.retain(|ip| links.values().any(|link| link.has(*ip)));
     // An unnumbered session, or one with a daemon on this host, has no address that other nodes could reach.
     if anchors.is_empty() && locals.iter().any(|ip| !is_routable(ip)) {
         let has_local_router = locals.iter().any(IpAddr::is_loopback);
@@ -186,9 +194,14 @@ fn by_sessions(links: &Links, peers: &Statuses, default_source: Identity, before
 
 /// The addresses that only routing can reach: those on `lo`, and a default source that belongs to no subnet.
 fn node_addresses(links: &Links, sources: &[IpAddr]) -> Vec<IpAddr> {
-    let on_loopback = links.values().filter(|link| link.name == "lo").flat_map(Link::own).filter(is_routable);
-    let is_host_prefix = |ip: &IpAddr| links.values().flat_map(Link::addresses).any(|net| net == IpNetwork::from(*ip));
-    let mut all: Vec<IpAddr> = sources.iter().copied().filter(is_host_prefix).chain(on_loopback).collect();
+    let mut all = sources.to_vec();
+    all.retain(|ip| {
+        let host_prefix = IpNetwork::from(*ip);
+        links.values().flat_map(Link::addresses).any(|network| network == host_prefix)
+    });
+    let loopback = links.values().filter(|link| link.name == "lo");
+    all.extend(loopback.flat_map(Link::own).filter(is_routable));
+
     // All nodes must choose the same family.
     all.sort_by_key(IpAddr::is_ipv6);
     let mut kept: Vec<IpAddr> = Vec::new();

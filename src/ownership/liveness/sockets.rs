@@ -8,6 +8,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::task::Poll;
 
+use rustix::net::{RecvFlags, recvfrom};
 use tokio::net::UdpSocket;
 
 use super::contact::Key;
@@ -83,6 +84,15 @@ impl Sockets {
     pub(super) fn receive(&self, buffer: &mut [u8]) -> Option<(usize, Pair)> {
         self.open.iter().find_map(|socket| {
             let (length, remote) = socket.udp.try_recv_from(buffer).ok()?;
+            Some((length, Pair { local: socket.address, remote }))
+        })
+    }
+
+    /// Like [`Self::receive`], but also finds a packet that the runtime has not reported yet.
+    pub(super) fn receive_unreported(&self, buffer: &mut [u8]) -> Option<(usize, Pair)> {
+        self.open.iter().find_map(|socket| {
+            let (length, _, source) = recvfrom(&socket.udp, &mut *buffer, RecvFlags::DONTWAIT).ok()?;
+            let remote = SocketAddr::try_from(source?).ok()?;
             Some((length, Pair { local: socket.address, remote }))
         })
     }

@@ -6,21 +6,20 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::auth::Keyring;
 use super::contact::Contact;
-use super::detector::{Actions, Detector, Probe, ProbeResult, Reachability, Request};
+use super::detector::{Actions, Detector, Paths, Probe, ProbeResult, Reachability, Request};
 use super::evidence::{Evidence, Interest, Unreachable};
 use super::path::DataPath;
 use super::sockets::{BindError, Pair, Sockets};
 use crate::base::clock::{Timer, now};
-use crate::base::publish;
+use crate::base::publish::{Receiver, Sender};
 use crate::base::time::Instant;
 use crate::host::net::neighbors::{self, NextHop};
 use crate::host::sockopt::scheduling::set_realtime_priority;
@@ -29,6 +28,10 @@ use crate::host::sockopt::scheduling::set_realtime_priority;
 const BURST: usize = 256;
 /// The pause after a full [`BURST`], so that a flood cannot monopolize a CPU.
 const FLOOD_PAUSE: Duration = Duration::from_millis(1);
+/// How long the thread waits for several acknowledgements at once. It is a tenth of the shortest interval.
+const COLLECTION_TIME: Duration = Duration::from_millis(2);
+/// How long it does not try that again after they have taken longer.
+const COLLECTION_BACKOFF: Duration = Duration::from_secs(10);
 /// When a socket that could not be bound is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Larger than any packet.
@@ -41,9 +44,9 @@ pub(super) struct HeartbeatSettings {
 }
 
 pub(super) struct Channels {
-    pub(super) path: watch::Receiver<DataPath>,
-    pub(super) interests: watch::Receiver<BTreeMap<u64, Interest>>,
-    pub(super) evidence: watch::Sender<Arc<Evidence>>,
+    pub(super) path: Receiver<DataPath>,
+    pub(super) interests: Receiver<BTreeMap<u64, Interest>>,
+    pub(super) evidence: Sender<Evidence>,
 }
 
 /// Starts the thread and waits until it ends. Without it no leader could fence itself, so the daemon must then stop.
@@ -54,7 +57,15 @@ pub(super) async fn run(settings: HeartbeatSettings, channels: Channels) -> io::
         let _ = set_realtime_priority();
         let keyring = Keyring::generate();
         let detector = Detector::new(keyring.public(), settings.interval);
-        let thread = Thread { settings, channels, keyring, detector, sockets: Sockets::default(), probe: None };
+        let thread = Thread {
+            settings,
+            channels,
+            keyring,
+            detector,
+            sockets: Sockets::default(),
+            probe: None,
+            collects_from: now(),
+        };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
         let _ = ended.send(runtime.and_then(|runtime| runtime.block_on(thread.run())));
     })?;
@@ -68,6 +79,8 @@ struct Thread {
     detector: Detector,
     sockets: Sockets,
     probe: Option<JoinHandle<ProbeResult>>,
+    /// From when acknowledgements are read together.
+    collects_from: Instant,
 }
 
 impl Thread {
@@ -108,19 +121,55 @@ impl Thread {
             self.send(request);
         }
         if let Some(probe) = probe {
-            let path = publish::get(&self.channels.path);
+            let path = self.channels.path.get();
             self.probe = Some(tokio::task::spawn_blocking(move || run_probe(&probe, &path)));
         }
+        self.channels.evidence.set(self.detector.evidence(at));
 
-        let evidence = self.detector.evidence(at);
-        if **self.channels.evidence.borrow() != evidence {
-            self.channels.evidence.send_replace(Arc::new(evidence));
+        // Only regular heartbeats are collected, and never at the expense of a deadline.
+        let is_at_rest = !requests.is_empty() && requests.iter().all(|request| request.paths == Paths::Working);
+        let has_time = deadline.is_none_or(|deadline| deadline > at + COLLECTION_TIME * 2);
+        if is_at_rest && has_time && at >= self.collects_from {
+            self.collect_acknowledgements(&requests);
+            // They have moved the deadline.
+            return Some(at);
         }
         deadline
     }
 
+    /// Reads the acknowledgements of `heartbeats` together. Each would otherwise wake the thread, and the timer would be
+    /// set for the case that they are lost.
+    fn collect_acknowledgements(&mut self, heartbeats: &[Request]) {
+        // A single acknowledgement wakes the thread once either way.
+        if self.receive_acknowledgements(heartbeats) < 2 {
+            return;
+        }
+        std::thread::sleep(COLLECTION_TIME);
+        if self.receive_acknowledgements(heartbeats) > 0 {
+            // On a slow path the pause only adds a wakeup.
+            self.collects_from = now() + COLLECTION_BACKOFF;
+        }
+    }
+
+    /// Reads packets until all `heartbeats` are acknowledged or none is waiting. Returns how many are not.
+    fn receive_acknowledgements(&mut self, heartbeats: &[Request]) -> usize {
+        let mut buffer = [0; BUFFER_SIZE];
+        for _ in 0..BURST {
+            if self.count_unacknowledged(heartbeats) == 0 {
+                break;
+            }
+            let Some((length, pair)) = self.sockets.receive_unreported(&mut buffer) else { break };
+            self.handle(buffer.get(..length).unwrap_or_default(), pair);
+        }
+        self.count_unacknowledged(heartbeats)
+    }
+
+    fn count_unacknowledged(&self, heartbeats: &[Request]) -> usize {
+        heartbeats.iter().filter(|heartbeat| self.detector.awaits_acknowledgement(heartbeat.to)).count()
+    }
+
     fn apply_interests(&mut self) {
-        let merged = self.channels.interests.borrow().values().fold(Interest::default(), Interest::merge);
+        let merged = self.channels.interests.get().values().fold(Interest::default(), Interest::merge);
         self.detector.set_interest(now(), merged);
         self.keyring.retain(|key| self.detector.addresses(key).is_some());
         self.sockets.retain(|key| self.detector.addresses(key).is_some());
@@ -128,18 +177,20 @@ impl Thread {
 
     /// Binds a socket to each of the node's addresses on the data path. Returns `false` if that should be tried again.
     fn bind(&mut self) -> bool {
-        let path = publish::get(&self.channels.path);
+        let path = self.channels.path.get();
         let wanted = path.addresses.as_deref().unwrap_or_default();
         let result = self.sockets.bind(wanted, self.settings.port);
+
         let mut bound = self.sockets.addresses();
         let own = match (bound.next(), &result) {
             (Some(first), _) => {
                 let contact = Contact::new(self.settings.node.clone(), first, self.keyring.public());
-                Ok(Contact { other_addresses: bound.collect(), rack: path.rack, ..contact })
+                Ok(Contact { other_addresses: bound.collect(), rack: path.rack.clone(), ..contact })
             }
             (None, Err(BindError { ip, cause })) => Err(Unreachable::Bind { ip: *ip, cause: cause.to_string() }),
-            (None, Ok(())) => Err(path.addresses.err().unwrap_or(Unreachable::NoRoutableAddress)),
+            (None, Ok(())) => Err(path.addresses.clone().err().unwrap_or(Unreachable::NoRoutableAddress)),
         };
+
         self.detector.set_own(now(), own);
         result.is_ok()
     }
@@ -156,6 +207,7 @@ impl Thread {
     fn handle(&mut self, packet: &[u8], pair: Pair) {
         let is_known = |key| self.detector.addresses(key).is_some();
         let Some((from, message)) = self.keyring.open(packet, is_known) else { return };
+
         let response = self.detector.handle(now(), from, message);
         let published = self.detector.addresses(from).unwrap_or_default();
         if message.is_response() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::{SinkExt as _, StreamExt as _};
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::ServerName;
 
@@ -17,8 +18,9 @@ use crate::base::time::LogThrottle;
 use crate::protocols::dns::Directory;
 use crate::settings::MemberConfig;
 
-/// The size of the connection pool for each member.
-const MAX_IDLE_CONNECTIONS: usize = 4;
+/// The size of the connection pool for each member, which accepts twice as many. Further requests wait, because a TLS
+/// handshake for each would slow a busy member down even more.
+const MAX_CONNECTIONS: usize = 8;
 /// Larger skew is logged. It affects the election only beyond [`super::member::MAX_CLOCK_LEAD_MICROS`].
 const CLOCK_SKEW_WARNING: Duration = Duration::from_secs(5);
 
@@ -31,6 +33,8 @@ pub(super) struct Link {
     tls: Option<MemberTls>,
     /// Idle connections. Concurrent requests use separate connections.
     idle: Mutex<Vec<Connection>>,
+    /// One permit for each request in progress.
+    slots: Semaphore,
     reachability: Mutex<Reachability>,
     /// Rate-limits clock skew warnings.
     skew_log: Mutex<LogThrottle>,
@@ -53,6 +57,7 @@ impl Link {
             directory,
             tls,
             idle: Mutex::default(),
+            slots: Semaphore::new(MAX_CONNECTIONS),
             reachability: Mutex::default(),
             skew_log: Mutex::default(),
         }
@@ -80,6 +85,7 @@ impl Link {
     }
 
     async fn exchange(&self, request: &MemberRequest) -> Result<MemberResponse> {
+        let _slot = self.slots.acquire().await.map_err(Error::other)?;
         let idle = self.idle().pop();
         let mut connection = match idle {
             Some(connection) => connection,
@@ -88,10 +94,7 @@ impl Link {
         connection.send(encode(request)?).await?;
         let frame = connection.next().await.ok_or(ErrorKind::UnexpectedEof)??;
 
-        let mut idle = self.idle();
-        if idle.len() < MAX_IDLE_CONNECTIONS {
-            idle.push(connection);
-        }
+        self.idle().push(connection);
         Ok(serde_json::from_slice(&frame)?)
     }
 

@@ -11,21 +11,19 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::Value;
-use tokio::sync::{mpsc, watch};
-use tokio::time::sleep;
+use tokio::sync::mpsc;
 
 use super::link::Link;
 use super::message::{MemberRequest, MemberResponse, wall_micros};
 use super::secret::MemberTls;
 use super::voting::{Greeting, VotingState};
-use super::{Acceptor, Ballot, Operation, Reply, Request, Versioned, server};
+use super::{Acceptor, Ballot, Reply, Request, Versioned, server};
+use crate::base::publish;
 use crate::base::time::Instant;
 use crate::protocols::dns::Directory;
 use crate::settings::{MemberConfig, MembersConfig};
-pub use proposals::ProposalError;
+pub(crate) use proposals::ProposalError;
 
-/// An accepted value is announced as chosen within this time, unless its proposer has failed.
-const LEARN_TIMEOUT: Duration = Duration::from_millis(200);
 /// Ballots more than a day ahead of the local clock are ignored, because they would preempt all other proposers.
 pub(super) const MAX_CLOCK_LEAD_MICROS: u64 = 24 * 3600 * 1_000_000;
 /// Bounds the memory that other members can make this one use.
@@ -48,7 +46,7 @@ pub type Learned = BTreeMap<String, (Ballot, Versioned<Value>)>;
 
 /// A handle on the local member.
 #[derive(Clone)]
-pub struct Member(Arc<Inner>);
+pub(crate) struct Member(Arc<Inner>);
 
 struct Inner {
     /// A random ID that distinguishes this member from its earlier runs.
@@ -57,8 +55,8 @@ struct Inner {
     leads: bool,
     links: Vec<Arc<Link>>,
     acceptors: Mutex<BTreeMap<String, Acceptor<Value>>>,
-    state: watch::Sender<VotingState>,
-    learned: watch::Sender<Learned>,
+    state: publish::Sender<VotingState>,
+    learned: publish::Sender<Learned>,
     /// The highest round that this member has used or been preempted by.
     round: AtomicU64,
     /// This member creates no register before this time, which lets the preferred leader win.
@@ -92,8 +90,8 @@ impl Member {
             leads: config.leads,
             links: config.others.iter().cloned().map(link).collect(),
             acceptors: Mutex::default(),
-            state: watch::Sender::new(if is_clean { VotingState::New } else { VotingState::Waiting }),
-            learned: watch::Sender::default(),
+            state: publish::Sender::new(if is_clean { VotingState::New } else { VotingState::Waiting }),
+            learned: publish::Sender::default(),
             round: AtomicU64::new(0),
             head_start_ends: OnceLock::new(),
         }));
@@ -114,8 +112,7 @@ impl Member {
     }
 
     /// How many members there are.
-    #[must_use]
-    pub fn members(&self) -> usize {
+    pub(crate) fn members(&self) -> usize {
         self.0.links.len() + 1
     }
 
@@ -131,9 +128,8 @@ impl Member {
     }
 
     /// Whether this member votes. After a restart it abstains for one lease duration.
-    #[must_use]
-    pub fn votes(&self) -> bool {
-        matches!(&*self.0.state.borrow(), VotingState::Open(_))
+    pub(crate) fn votes(&self) -> bool {
+        matches!(&*self.0.state.get(), VotingState::Open(_))
     }
 
     /// Describes the missing quorum, if too few members are reachable.
@@ -154,8 +150,7 @@ impl Member {
     }
 
     /// The chosen values that this member has learned. They may lag.
-    #[must_use]
-    pub fn learned(&self) -> watch::Receiver<Learned> {
+    pub(crate) fn learned(&self) -> publish::Receiver<Learned> {
         self.0.learned.subscribe()
     }
 
@@ -165,7 +160,7 @@ impl Member {
 
     fn greeting(&self) -> Greeting {
         let process = self.0.process.load(Ordering::Relaxed);
-        let state = self.0.state.borrow().clone();
+        let state = VotingState::clone(&self.0.state.get());
         Greeting { process, state, leads: self.0.leads }
     }
 
@@ -197,7 +192,9 @@ impl Member {
             MemberRequest::Names | MemberRequest::Paxos(..) if !self.votes() => MemberResponse::Abstain,
             MemberRequest::Names => MemberResponse::Names(acceptors.keys().cloned().collect()),
             // A read creates no register.
-            MemberRequest::Paxos(name, Request::Read) if !is_known(&name) => MemberResponse::Reply(Reply::Has(None)),
+            MemberRequest::Paxos(name, Request::Read) if !is_known(&name) => {
+                MemberResponse::Reply(Reply::Current(None))
+            }
             MemberRequest::Paxos(name, request) => {
                 let reply = acceptors.entry(name.clone()).or_default().handle(request.clone());
                 if let (Request::Accept(ballot, value), Reply::Accepted) = (request, &reply) {
@@ -208,22 +205,9 @@ impl Member {
         }
     }
 
-    /// Completes a write whose proposer has failed. Followers time the lease from when they learn of a renewal, so
-    /// discovering it only at takeover would double the outage.
-    async fn finish(self, name: String, ballot: Ballot, value: Versioned<Value>) {
-        sleep(LEARN_TIMEOUT).await;
-        if self.0.learned.borrow().get(&name).is_some_and(|(known, _)| *known >= ballot) {
-            return;
-        }
-        let chosen = self.propose(&name, Operation::Read, 10 * LEARN_TIMEOUT).await;
-        if chosen.is_ok_and(|chosen| chosen.as_ref() == Some(&value)) {
-            self.announce_chosen(&name, ballot, value);
-        }
-    }
-
     /// Once a value exists a lease may depend on it, so this member is no longer new.
-    fn note_value(&self) {
-        self.0.state.send_if_modified(|state| {
+    fn record_value(&self) {
+        self.0.state.update_if(|state| {
             let is_new = *state == VotingState::New;
             if is_new {
                 *state = VotingState::Waiting;
@@ -233,8 +217,8 @@ impl Member {
     }
 
     fn learn(&self, name: String, ballot: Ballot, value: Versioned<Value>) {
-        self.note_value();
-        self.0.learned.send_if_modified(|learned| {
+        self.record_value();
+        self.0.learned.update_if(|learned| {
             let is_newer = learned.get(&name).is_none_or(|(known, _)| *known < ballot);
             if is_newer {
                 learned.insert(name, (ballot, value));

@@ -9,33 +9,27 @@ mod legacy;
 mod types;
 mod watch_check;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::duties::{Duties, Duty, LocalState};
+use super::duties::{Duties, Duty, DutyInputs};
 use super::grace::Grace;
 use super::membership::{Membership, ReportContent, RequestFailure, Response};
 use super::plan::Plan;
 use super::planner::{Decision, Planner};
+use super::progress::{ProgressInputs, ProgressTracker};
 use super::recovery::Recoveries;
 use super::report::{Impairment, MemberState, Profile, Progress};
 use super::roster::{Roster, Source};
+use super::storage::{Form, PlanStore};
 use super::succession::Succession;
+use crate::base::keyed::Map;
 use crate::base::time::{Instant, Until, lifetime};
-use crate::base::vip::ObjectName;
+use crate::base::vip::{Assignment, ObjectName, Role};
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::Version;
 pub(crate) use types::{Actions, AgentInputs, AgentSettings, Command, PlacementMode, WatchEvent, WatchScope};
 use watch_check::WatchCheck;
-
-/// The plan's Lease as last observed.
-#[derive(Clone, Debug)]
-struct PlanLease {
-    version: Version,
-    /// Whether it holds a plan that can be parsed.
-    is_valid: bool,
-}
 
 #[derive(Clone, Debug)]
 struct SentCommand {
@@ -52,14 +46,12 @@ pub(crate) struct Agent {
     roster: Roster,
     /// The scope of the last list.
     listed: Option<WatchScope>,
-    /// The last valid plan. It stays in force if its Lease is deleted or damaged.
-    plan: Option<Plan>,
-    /// The plan's Lease, if it exists.
-    stored_plan: Option<PlanLease>,
+    store: PlanStore,
     mode: PlacementMode,
     /// The revision of the plan when this node fell back to leases.
     fell_back_at: Option<u64>,
     duties: Duties,
+    tracker: ProgressTracker,
     progress: Progress,
     recoveries: Recoveries,
     /// The profile to publish, as of the last evaluation.
@@ -77,6 +69,8 @@ pub(crate) struct Agent {
     is_coordinator: bool,
     planner: Option<Planner>,
     decision: Decision,
+    /// The form in which to store the decision.
+    form: Form,
     /// The last command, until the watch shows its effect.
     sent: Option<SentCommand>,
     watch_check: WatchCheck,
@@ -94,20 +88,23 @@ pub(crate) struct Agent {
 impl Agent {
     pub(crate) fn new(settings: AgentSettings) -> Self {
         let AgentSettings { lease, node, instance, strategy, fence, announce_mode, .. } = &settings;
+        let membership = Membership::new(lease.clone(), node, instance, *announce_mode, settings.has_holdover);
+        let uses_arp = announce_mode.uses_arp();
+        let planner = strategy.map(|strategy| Planner::new(lease.clone(), node, strategy, *fence, uses_arp));
         let start = Instant::from_boot(Duration::ZERO);
+
         Self {
-            membership: Membership::new(lease.clone(), node, instance, *announce_mode, settings.has_holdover),
-            planner: strategy
-                .map(|strategy| Planner::new(lease.clone(), node, strategy, *fence, announce_mode.uses_arp())),
+            membership,
+            planner,
             grace: Grace::new(lease.retry_period),
+            store: PlanStore::new(settings.limits),
             settings,
             roster: Roster::default(),
             listed: None,
-            plan: None,
-            stored_plan: None,
             mode: PlacementMode::Pending,
             fell_back_at: None,
             duties: Duties::default(),
+            tracker: ProgressTracker::default(),
             progress: Progress::default(),
             recoveries: Recoveries::default(),
             profile: Profile::default(),
@@ -119,6 +116,7 @@ impl Agent {
             is_released: false,
             is_coordinator: false,
             decision: Decision::default(),
+            form: Form::Whole,
             sent: None,
             watch_check: WatchCheck::default(),
             upgraded_since: None,
@@ -147,15 +145,25 @@ impl Agent {
 
     /// The plan, if it is in force.
     pub(crate) fn plan(&self) -> Option<&Plan> {
-        if self.mode == PlacementMode::Placed { self.plan.as_ref() } else { None }
+        if self.mode == PlacementMode::Placed { self.store.plan() } else { None }
     }
 
-    pub(crate) const fn duties(&self) -> &BTreeMap<IpAddr, Duty> {
+    pub(crate) const fn duties(&self) -> &Map<IpAddr, Duty> {
         self.duties.all()
     }
 
+    /// This node's part in an address for which it has `duty`.
+    pub(crate) fn assignment(&self, duty: Duty) -> Assignment {
+        Assignment {
+            role: Role::Serve { tenure: duty.tenure, limit: duty.limit },
+            term: duty.term,
+            prepend: duty.prepend,
+            stale_until: Some(duty.since + Duration::from_secs(self.profile.stale_seconds)),
+        }
+    }
+
     /// Why Services are not served. Only the coordinator knows.
-    pub(crate) const fn unserved(&self) -> &BTreeMap<ObjectName, String> {
+    pub(crate) const fn unserved(&self) -> &Map<ObjectName, String> {
         &self.decision.unserved
     }
 
@@ -167,8 +175,8 @@ impl Agent {
     /// The records to watch, if any.
     pub(crate) fn scope(&self, profile: Option<&Profile>, is_holder: bool) -> Option<WatchScope> {
         if self.planner.is_some() {
-            let is_large = self.plan.as_ref().is_some_and(|plan| plan.is_large);
-            return Some(if is_large && !is_holder { WatchScope::Broadcast } else { WatchScope::All });
+            let is_large = self.store.plan().is_some_and(|plan| plan.is_large);
+            return Some(if is_large && !is_holder { self.follower_scope() } else { WatchScope::All });
         }
 
         // Without an election, a node needs to know the others only to decide whether it may yield.
@@ -190,9 +198,16 @@ impl Agent {
         }
     }
 
-    /// Marks the [`AgentInputs`] as changed.
+    /// Marks the [`AgentInputs`] as changed, apart from the local state of addresses.
     pub(crate) const fn invalidate(&mut self) {
         self.is_dirty = true;
+    }
+
+    /// Marks the local state of an address as changed.
+    pub(crate) fn invalidate_address(&mut self, address: IpAddr) {
+        if self.tracker.invalidate(address) {
+            self.is_dirty = true;
+        }
     }
 
     /// Ends this node's epoch, so that its addresses can move at once. They must be withdrawn already.
@@ -202,20 +217,17 @@ impl Agent {
 
     pub(crate) fn handle_event(&mut self, at: Moment, event: WatchEvent) {
         match event {
-            WatchEvent::List { scope, plan, members } => {
+            WatchEvent::List { scope, plan, shards, members } => {
                 self.listed = Some(scope);
                 self.roster.replace(at, members);
+                self.store.replace_shards(shards);
                 self.handle_event(at, WatchEvent::Plan(plan));
             }
-            WatchEvent::Plan(stored) => {
-                self.stored_plan = stored
-                    .as_ref()
-                    .map(|stored| PlanLease { version: stored.version.clone(), is_valid: stored.value.is_some() });
-                if let Some(plan) = stored.and_then(|stored| stored.value) {
-                    self.plan = Some(plan);
-                }
+            WatchEvent::Plan(lease) => {
+                self.store.observe_head(lease);
                 self.is_dirty = true;
             }
+            WatchEvent::Shard { slot, lease } => self.is_dirty |= self.store.observe_shard(slot, lease),
             WatchEvent::Member(lease) => self.is_dirty |= self.roster.observe(at, *lease, Source::Event),
             WatchEvent::MemberGone(node) => {
                 self.roster.remove(&node);
@@ -354,7 +366,8 @@ impl Agent {
 
     fn next_evaluation(&self) -> Option<Instant> {
         let expiry = self.roster.next_expiry(self.evaluated_at);
-        [expiry, self.duties.deadline(), self.decision.deadline, self.recoveries.deadline()].into_iter().flatten().min()
+        let of_addresses = [self.duties.deadline(), self.tracker.deadline(), self.decision.deadline];
+        of_addresses.into_iter().chain([expiry, self.recoveries.deadline()]).flatten().min()
     }
 
     /// Whether too little of the entitlement is left to bind an address with a lifetime.
@@ -377,6 +390,7 @@ impl Agent {
             return;
         }
         self.profile.recovered = self.recoveries.update(at.now, profile);
+        self.profile.reads_shards = true;
         self.update_mode(at, inputs);
 
         let was_coordinator = self.is_coordinator;
@@ -392,9 +406,16 @@ impl Agent {
         self.progress.follows_leases = self.follows_service_leases().then(|| self.fell_back_at.unwrap_or_default());
 
         self.decision = self.decide(at, inputs).unwrap_or_default();
+        self.form = self.choose_form(at.now);
         if !self.is_coordinator {
             self.command_failure = None;
             self.upgraded_since = None;
+        }
+        if was_coordinator
+            && !self.is_coordinator
+            && let Some(planner) = &mut self.planner
+        {
+            planner.forget();
         }
     }
 
@@ -407,19 +428,31 @@ impl Agent {
 
         // If another process holds the member Lease, the plan's assignments to this node are that process's.
         let follows_plan = self.mode == PlacementMode::Placed && !self.membership.is_taken();
-        let plan = if follows_plan { self.plan.as_ref() } else { None };
+        let plan = if follows_plan { self.store.plan() } else { None };
         let node = &self.settings.node;
-        self.duties.update(now, plan, node, self.membership.epoch(), self.membership.session().store());
-        if self.membership.is_absent() {
-            self.duties.end_handovers();
-        }
+        self.duties.update(&DutyInputs {
+            now,
+            node,
+            plan,
+            epoch: self.membership.epoch(),
+            is_store_failing: self.membership.session().store().is_failing(now),
+            is_absent: self.membership.is_absent(),
+        });
 
-        // Binding also fails if renewals are late, which is no fault of the address.
         let is_late = self.is_late(now);
-        let local = |address| match (inputs.local)(address) {
-            LocalState::Failed(_) if is_late => LocalState::Absent,
-            state => state,
-        };
-        self.progress = self.duties.progress(now, plan, self.progress.applied, node, &local);
+        let inputs = ProgressInputs { now, node, plan, duties: self.duties.all(), is_late, local: inputs.local };
+        self.tracker.update(&inputs, &mut self.progress);
+    }
+}
+
+#[cfg(test)]
+impl Agent {
+    /// Makes the next evaluation derive everything again, as the reference for the incremental one.
+    pub(crate) fn forget(&mut self) {
+        self.duties.invalidate();
+        self.tracker.forget();
+        if let Some(planner) = &mut self.planner {
+            planner.forget();
+        }
     }
 }

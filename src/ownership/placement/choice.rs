@@ -9,14 +9,12 @@ use std::time::Duration;
 use super::demand::Demand;
 use super::eligibility::{Candidate, Obstacle, explain};
 use super::hints::Hints;
-use super::plan::{Node, Plan};
+use super::plan::Node;
 use super::planner::PlannerInputs;
 use super::recovery;
 use super::report::{Impairment, Penalty};
-use super::roster::{Member, Roster};
+use super::roster::Member;
 use crate::base::time::Instant;
-use crate::base::vip::ObjectName;
-use crate::integrations::kube::inventory::Inventory;
 
 /// How long a preferred node must have been healthy before an address fails back to it.
 pub(crate) const FAIL_BACK_DELAY: Duration = Duration::from_secs(10);
@@ -30,42 +28,12 @@ pub(crate) enum Strategy {
     Spread,
 }
 
-/// Demands that must be served by one node, oldest Service first.
-pub(crate) type Unit<'a> = Vec<&'a Demand>;
-
 type Members<'a> = Vec<(&'a Node, &'a Member)>;
 
-/// Groups the demands that are connected by a Service, an address or a lease name.
-pub(crate) fn units(demands: &[Demand]) -> Vec<Unit<'_>> {
-    #[derive(PartialEq, Eq, PartialOrd, Ord)]
-    enum Key<'a> {
-        Service(&'a ObjectName),
-        Address(IpAddr),
-        Group(&'a ObjectName),
-    }
-    // A disjoint-set forest in which every parent is older than its child.
-    let mut parents: BTreeMap<usize, usize> = BTreeMap::new();
-    let root = |parents: &BTreeMap<usize, usize>, index| {
-        std::iter::successors(Some(index), |index| parents.get(index).copied()).last().unwrap_or(index)
-    };
-
-    let mut first = BTreeMap::new();
-    for (index, demand) in demands.iter().enumerate() {
-        let keys = [Key::Service(&demand.service), Key::Address(demand.address)];
-        for key in keys.into_iter().chain(demand.group.as_ref().map(Key::Group)) {
-            let one = root(&parents, *first.entry(key).or_insert(index));
-            let other = root(&parents, index);
-            if one != other {
-                parents.insert(one.max(other), one.min(other));
-            }
-        }
-    }
-
-    let mut units: BTreeMap<usize, Unit<'_>> = BTreeMap::new();
-    for (index, demand) in demands.iter().enumerate() {
-        units.entry(root(&parents, index)).or_default().push(demand);
-    }
-    units.into_values().collect()
+/// The number of addresses at the start of a round.
+pub(crate) struct Load {
+    pub(crate) by_node: BTreeMap<Node, usize>,
+    pub(crate) total: usize,
 }
 
 /// The outcome for one unit.
@@ -74,6 +42,12 @@ pub(crate) struct Choice<'a> {
     pub(crate) node: Option<Node>,
     /// The demands that the node cannot serve, each with the reason.
     pub(crate) unserved: Vec<(&'a Demand, String)>,
+    /// Whether a change of any member may alter the choice, and not only one of the chosen node.
+    pub(crate) is_contested: bool,
+    /// Whether only the load keeps the unit from moving to a newcomer.
+    pub(crate) is_balanced: bool,
+    /// When a fail-back becomes due.
+    pub(crate) deadline: Option<Instant>,
 }
 
 impl Choice<'_> {
@@ -125,48 +99,38 @@ struct Displaced<'a> {
     lacks_carrier: bool,
 }
 
+/// A unit that may stay on its node.
+struct Stay<'a> {
+    node: &'a Node,
+    hints: UnitHints<'a>,
+    /// The number of its demands.
+    size: usize,
+    newcomers: Option<&'a BTreeSet<Node>>,
+}
+
 /// One round of choices, which tracks the load as it goes.
 pub(crate) struct Chooser<'a> {
-    now: Instant,
+    inputs: PlannerInputs<'a>,
     strategy: Strategy,
-    coordinator: &'a str,
-    roster: &'a Roster,
-    inventory: &'a Inventory,
-    /// Until when reports may have been delayed by an API outage.
-    unordered_until: Instant,
+    coordinator: Node,
     alive: Members<'a>,
     lowest_penalty: Option<Penalty>,
     /// The number of addresses per node.
     load: BTreeMap<Node, usize>,
     average: usize,
-    /// When a fail-back becomes due.
-    pub(crate) deadline: Option<Instant>,
 }
 
 impl<'a> Chooser<'a> {
-    pub(crate) fn new(strategy: Strategy, coordinator: &'a str, plan: &Plan, inputs: PlannerInputs<'a>) -> Self {
-        let PlannerInputs { roster, inventory, .. } = inputs;
-        let now = inputs.at.now;
-        let alive: Vec<_> = roster.alive(now).collect();
+    pub(crate) fn new(strategy: Strategy, coordinator: Node, load: Load, inputs: PlannerInputs<'a>) -> Self {
+        let alive: Vec<_> = inputs.candidates().collect();
         let lowest_penalty = alive.iter().map(|(_, member)| member.report.profile.penalty()).min();
-        let mut load = BTreeMap::new();
-        for node in plan.entries.values().filter_map(|entry| entry.destination()) {
-            *load.entry(node.clone()).or_default() += 1;
-        }
-        let average = plan.entries.len() / alive.len().max(1);
-        Self {
-            now,
-            strategy,
-            coordinator,
-            roster,
-            inventory,
-            unordered_until: inputs.grace.until(),
-            alive,
-            lowest_penalty,
-            load,
-            average,
-            deadline: None,
-        }
+        let average = load.total / alive.len().max(1);
+        Self { inputs, strategy, coordinator, alive, lowest_penalty, load: load.by_node, average }
+    }
+
+    /// Whether `node` can be given an address.
+    pub(crate) fn is_candidate(&self, node: &Node) -> bool {
+        self.alive.binary_search_by_key(&node, |(name, _)| *name).is_ok()
     }
 
     /// Chooses the node for `unit`. It stays on `current` unless another node is healthier, it fails back, or one of
@@ -178,20 +142,19 @@ impl<'a> Chooser<'a> {
         newcomers: Option<&BTreeSet<Node>>,
     ) -> Choice<'d> {
         let hints = UnitHints::of(unit);
-        let has_reason_to_move = hints.fails_back() || newcomers.is_some();
-        if !has_reason_to_move
-            && let Some(node) = current
-            && self.is_ideal(node, unit)
-        {
-            return Choice { node: Some(node.clone()), unserved: Vec::new() };
+        let is_contested = hints.fails_back() || !current.is_some_and(|node| self.is_ideal(node, unit));
+        let mut choice = Choice { node: current.cloned(), is_contested, ..Choice::default() };
+        if !is_contested && newcomers.is_none() {
+            return choice;
         }
 
         // A fault that the other nodes share is no reason to move.
         let (mut eligible, unserved) = self.eligible(unit, current);
-        if let Some(owner) = current.and_then(|node| self.displaced(node, unit, &eligible, &unserved)) {
+        choice.unserved = unserved;
+        if let Some(owner) = current.and_then(|node| self.displaced(node, unit, &eligible, &choice.unserved)) {
             eligible.retain(|(_, other)| self.is_better(other, &owner, unit));
             if eligible.is_empty() {
-                return Choice { node: current.cloned(), unserved };
+                return choice;
             }
         }
 
@@ -200,50 +163,45 @@ impl<'a> Chooser<'a> {
         if let Some(current) = current
             && eligible.iter().any(|(node, _)| *node == current)
         {
-            self.retain_improvements(&mut eligible, unit, current, newcomers);
+            let stay = Stay { node: current, hints, size: unit.len(), newcomers };
+            eligible.retain(|(node, member)| self.is_improvement(node, member, &stay, &mut choice));
             if eligible.is_empty() {
-                return Choice { node: Some(current.clone()), unserved };
+                return choice;
             }
         }
 
         let best = eligible.into_iter().min_by_key(|(node, member)| self.rank(node, member, hints));
-        let node = best.map(|(node, _)| node.clone());
-        self.shift(current, node.as_ref(), unit.len() - unserved.len());
-        Choice { node, unserved }
+        choice.node = best.map(|(node, _)| node.clone());
+        self.shift(current, choice.node.as_ref(), unit.len() - choice.unserved.len());
+        choice
     }
 
-    /// Keeps the nodes that justify moving a unit from `current`, which is as healthy as they are.
-    fn retain_improvements(
-        &mut self,
-        nodes: &mut Members<'a>,
-        unit: &[&Demand],
-        current: &Node,
-        newcomers: Option<&BTreeSet<Node>>,
-    ) {
-        let hints = UnitHints::of(unit);
-        let remaining = self.load(current).saturating_sub(unit.len());
-        let can_spare = self.strategy == Strategy::Spread && remaining >= self.average;
-        nodes.retain(|(node, member)| {
-            if !member.report.profile.suspected.is_empty() {
-                return false;
-            }
+    /// Whether `node` justifies moving a unit whose node is as healthy. Notes in `choice` what could change that.
+    fn is_improvement(&self, node: &Node, member: &Member, stay: &Stay<'_>, choice: &mut Choice<'_>) -> bool {
+        if node == stay.node || !member.report.profile.suspected.is_empty() {
+            return false;
+        }
 
-            let is_preferred = hints.preference(node) < hints.preference(current);
-            if newcomers.is_some_and(|all| all.contains(*node)) {
-                let is_emptier = can_spare && self.load(node) < remaining;
-                return is_preferred || (is_emptier && hints.preference(node) == hints.preference(current));
+        let order = stay.hints.preference(node).cmp(&stay.hints.preference(stay.node));
+        if stay.newcomers.is_some_and(|all| all.contains(node)) {
+            if order.is_ne() || self.strategy == Strategy::Pack {
+                return order.is_lt();
             }
-            if !is_preferred || !hints.fails_back() {
-                return false;
-            }
+            choice.is_balanced = true;
+            let remaining = self.load(stay.node).saturating_sub(stay.size);
+            return remaining >= self.average && self.load(node) < remaining;
+        }
+        if !order.is_lt() || !stay.hints.fails_back() {
+            return false;
+        }
 
-            // The delay keeps a flapping node from attracting the address each time.
-            let due = member.steady_since + FAIL_BACK_DELAY;
-            if self.now < due {
-                self.deadline = Some(self.deadline.map_or(due, |deadline| deadline.min(due)));
-            }
-            self.now >= due
-        });
+        // The delay keeps a flapping node from attracting the address each time.
+        let due = member.steady_since + FAIL_BACK_DELAY;
+        let is_due = self.inputs.at.now >= due;
+        if !is_due {
+            choice.deadline = Some(choice.deadline.map_or(due, |deadline| deadline.min(due)));
+        }
+        is_due
     }
 
     fn rank(&self, node: &Node, member: &Member, hints: UnitHints<'_>) -> Rank {
@@ -254,13 +212,13 @@ impl<'a> Chooser<'a> {
             preference: hints.preference(node),
             spread: if packs { 0 } else { load },
             pack: Reverse(if packs { load } else { 0 }),
-            is_not_coordinator: packs && **node != *self.coordinator,
+            is_not_coordinator: packs && *node != self.coordinator,
         }
     }
 
     /// Whether a lost carrier is all that keeps `node` from serving `demand`.
     pub(crate) fn lacks_carrier(&self, node: &Node, demand: &Demand) -> bool {
-        let obstacle = self.roster.get(node).and_then(|member| self.obstacle(node, member, demand));
+        let obstacle = self.inputs.roster.get(node).and_then(|member| self.obstacle(node, member, demand));
         matches!(obstacle, Some(Obstacle::NoCarrier(_)))
     }
 
@@ -272,7 +230,10 @@ impl<'a> Chooser<'a> {
         eligible: &Members<'a>,
         unserved: &[(&Demand, String)],
     ) -> Option<Displaced<'a>> {
-        let member = self.roster.get(node).filter(|member| member.is_alive(self.now))?;
+        if !self.is_candidate(node) {
+            return None;
+        }
+        let member = self.inputs.roster.get(node)?;
         let lowest = eligible.iter().map(|(_, other)| self.penalty(other, unit)).min()?;
 
         let mut lacks_carrier = false;
@@ -281,7 +242,11 @@ impl<'a> Chooser<'a> {
                 None => {}
                 Some(Obstacle::NoCarrier(_)) => lacks_carrier = true,
                 Some(
-                    Obstacle::NoEndpoint | Obstacle::NotSelected | Obstacle::NoInterface(_) | Obstacle::OtherNetwork,
+                    Obstacle::NoEndpoint
+                    | Obstacle::NotAdvertised
+                    | Obstacle::NotSelected
+                    | Obstacle::NoInterface(_)
+                    | Obstacle::OtherNetwork,
                 ) => {
                     return None;
                 }
@@ -292,7 +257,8 @@ impl<'a> Chooser<'a> {
 
     /// Whether `other` is a better place than `owner`, apart from the faults that they share.
     fn is_better(&self, other: &Member, owner: &Displaced<'_>, unit: &[&Demand]) -> bool {
-        let shared = recovery::shared(owner.member, other, self.unordered_until);
+        // Until the grace period ends, reports may have been delayed by an API outage.
+        let shared = recovery::shared(owner.member, other, self.inputs.grace.until());
         if owner.lacks_carrier && !shared.contains(&Impairment::Disconnected) {
             return true;
         }
@@ -309,9 +275,11 @@ impl<'a> Chooser<'a> {
 
     /// Whether `node` can serve the whole unit and no node is healthier. This spares most units a scan of all nodes.
     fn is_ideal(&self, node: &Node, unit: &[&Demand]) -> bool {
-        self.roster.get(node).is_some_and(|member| {
+        self.inputs.roster.get(node).is_some_and(|member| {
             let can_serve = |demand: &&Demand| self.obstacle(node, member, demand).is_none();
-            Some(self.penalty(member, unit)) == self.lowest_penalty && unit.iter().all(can_serve)
+            self.inputs.can_follow(member)
+                && Some(self.penalty(member, unit)) == self.lowest_penalty
+                && unit.iter().all(can_serve)
         })
     }
 
@@ -343,6 +311,7 @@ impl<'a> Chooser<'a> {
                 unserved.push((*demand, explain(demand, furthest.as_ref())));
             }
         }
+
         if unserved.len() == unit.len() {
             nodes.clear();
         }
@@ -350,27 +319,31 @@ impl<'a> Chooser<'a> {
     }
 
     fn candidate<'n>(&'n self, name: &'n str, member: &'n Member) -> Candidate<'n> {
-        Candidate { name, profile: &member.report.profile, labels: self.inventory.get(name).map(|node| &node.labels) }
+        let labels = self.inputs.inventory.get(name).map(|node| &node.labels);
+        Candidate { name, profile: &member.report.profile, labels }
     }
 
-    /// Whether any node is attached to the address's subnet. A failed node counts while its Node object exists.
+    /// Whether any node is attached to the address's subnet.
     fn is_on_a_lan(&self, address: IpAddr) -> bool {
-        let mut known =
-            self.roster.iter().filter(|(node, one)| one.is_alive(self.now) || self.inventory.contains_key(&***node));
-        known.any(|(_, member)| member.report.profile.links.iter().any(|link| link.contains(address)))
+        self.inputs.links().any(|link| link.contains(address))
     }
 
     /// A failure counts if it concerns the unit's oldest Service. It moves working addresses only once: if a second node
     /// fails too, the fault is probably not the node's.
     fn penalty(&self, member: &Member, unit: &[&Demand]) -> Penalty {
-        let fails = |member: &Member, demand: &Demand| member.report.progress.failed.contains(&demand.address);
-        let is_common = |demand: &Demand| self.alive.iter().filter(|(_, other)| fails(other, demand)).nth(1).is_some();
+        let fails_here = |demand: &Demand| member.report.progress.failed.contains(&demand.address);
         let mut oldest = unit.iter().filter(|demand| unit.first().is_some_and(|first| first.service == demand.service));
-        let has_failed = unit.iter().all(|demand| fails(member, demand))
-            || oldest.any(|demand| fails(member, demand) && !is_common(demand));
+        let has_failed = unit.iter().all(|demand| fails_here(demand))
+            || oldest.any(|demand| fails_here(demand) && !self.fails_on_several_nodes(demand));
 
         let penalty = member.report.profile.penalty();
         if has_failed { penalty.with(Impairment::Failed) } else { penalty }
+    }
+
+    fn fails_on_several_nodes(&self, demand: &Demand) -> bool {
+        let mut failing =
+            self.alive.iter().filter(|(_, member)| member.report.progress.failed.contains(&demand.address));
+        failing.nth(1).is_some()
     }
 
     fn load(&self, node: &Node) -> usize {

@@ -5,16 +5,33 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::hints::Hints;
+use crate::base::keyed::Map;
 use crate::base::vip::{Interface, ObjectName};
 
-/// The supported number of addresses. The plan of their owners has to fit in the 256 KiB of a Lease's annotations.
-pub(crate) const MAX_ELECTED_ADDRESSES: usize = 2500;
+/// The supported number of addresses. The plan of their owners is sharded to hold them.
+pub(crate) const MAX_ELECTED_ADDRESSES: usize = 10_000;
+
+/// The demands by address. Those of one address are ordered by [`Demand::age`].
+pub(crate) type Demands = Map<IpAddr, Arc<[Demand]>>;
+
+/// Orders Services, the oldest first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Age {
+    /// The creation time in Unix seconds.
+    pub(crate) created: Option<i64>,
+    pub(crate) service: ObjectName,
+}
 
 /// An address of a Service that has endpoints. Services that share an address have one demand each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Demand {
     pub(crate) service: ObjectName,
+    pub(crate) age: Age,
     pub(crate) address: IpAddr,
+    /// The index of the address among those of its Service.
+    pub(crate) position: usize,
+    /// The lease that covers the address while it is not placed.
+    pub(crate) lease: Option<ObjectName>,
     /// The nodes with an endpoint, if the traffic policy is Local.
     pub(crate) endpoints: Option<BTreeSet<String>>,
     /// The interface that the Service names.
@@ -30,10 +47,22 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
+    /// Orders demands. If two exclude each other, the first is served.
+    pub(crate) const fn precedence(&self) -> (&Age, usize) {
+        (&self.age, self.position)
+    }
+
     /// Whether the traffic policy lets `node` serve the address.
     pub(crate) fn allows(&self, node: &str) -> bool {
         self.endpoints.as_ref().is_none_or(|nodes| nodes.contains(node))
     }
+}
+
+/// All demands in the order of their precedence.
+pub(crate) fn by_precedence(demands: &Demands) -> Vec<&Demand> {
+    let mut all: Vec<&Demand> = demands.values().flat_map(|demands| demands.iter()).collect();
+    all.sort_by_key(|demand| demand.precedence());
+    all
 }
 
 /// Whether a node has served the address before, according to the Service.

@@ -10,6 +10,7 @@ use super::report::Profile;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Obstacle {
     NoEndpoint,
+    NotAdvertised,
     NotSelected,
     NoInterface(String),
     /// Other nodes are attached to the address's subnet.
@@ -33,10 +34,18 @@ impl Candidate<'_> {
         if !demand.allows(self.name) {
             return Some(Obstacle::NoEndpoint);
         }
+        if !demand.hints.is_advertised_from(self.name) {
+            return Some(Obstacle::NotAdvertised);
+        }
         if !demand.hints.selector.matches(self.labels) {
             return Some(Obstacle::NotSelected);
         }
 
+        self.link_obstacle(demand, is_on_a_lan)
+    }
+
+    /// Why none of this node's links can carry the address, if that is so.
+    fn link_obstacle(&self, demand: &Demand, is_on_a_lan: impl FnOnce() -> bool) -> Option<Obstacle> {
         let profile = self.profile;
         let address = demand.address;
         let named = demand.interface.as_deref().and_then(|name| profile.link(name));
@@ -68,6 +77,7 @@ impl Candidate<'_> {
 pub(crate) fn explain(demand: &Demand, obstacle: Option<&Obstacle>) -> String {
     let address: IpAddr = demand.address;
     let nodes = if demand.endpoints.is_some() { "node with a ready endpoint" } else { "node" };
+
     let reason = match obstacle {
         None => "no node is available; check the vipcast pods".to_owned(),
         Some(Obstacle::NoEndpoint) => {
@@ -79,6 +89,9 @@ pub(crate) fn explain(demand: &Demand, obstacle: Option<&Obstacle>) -> String {
                 names.join(", ")
             )
         }
+        Some(Obstacle::NotAdvertised) => {
+            format!("no L2Advertisement selects an available {nodes}; check its nodeSelectors and the vipcast pods")
+        }
         Some(Obstacle::NotSelected) => {
             format!("no {nodes} matches {NODE_SELECTOR}; label a node, and allow vipcast to list Nodes")
         }
@@ -88,5 +101,6 @@ pub(crate) fn explain(demand: &Demand, obstacle: Option<&Obstacle>) -> String {
         }
         Some(Obstacle::NoCarrier(name)) => format!("{name} has no carrier on any eligible node; check the links"),
     };
+
     format!("no node can serve {address}: {reason}")
 }

@@ -3,13 +3,12 @@
 use super::report::Profile;
 use super::roster::Roster;
 use crate::base::vip::Peering;
-use crate::ownership::election::fence::{DEFAULT_STEP, MARGIN};
+use crate::ownership::session::FenceStep;
 
 /// The fence of one planning round.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fence {
-    /// How much shorter the path of each new owner is.
-    pub(crate) step: u8,
+    pub(crate) step: FenceStep,
     /// The prepend count while routers have no stale route. Zero if the fence is off.
     pub(crate) full: u8,
 }
@@ -18,9 +17,9 @@ impl Fence {
     /// `configured` is the step that the operator has set; zero turns the fence off.
     pub(crate) fn new(configured: Option<u8>, roster: &Roster) -> Self {
         // The step applies even if the fence is not needed now, because the failed owner may have been the reason for it.
-        let step = configured.unwrap_or(DEFAULT_STEP);
+        let step = FenceStep::new(configured);
         let is_on = configured.is_some() || is_needed(roster);
-        Self { step, full: if is_on { step.saturating_mul(MARGIN) } else { 0 } }
+        Self { step, full: if is_on { step.full() } else { 0 } }
     }
 }
 

@@ -1,14 +1,12 @@
 //! Connects the placement agent to the failure detector, and reports its failovers.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-
-use tokio::sync::watch;
 
 use super::agent::{Agent, Command};
 use super::plan::Node;
 use super::records::Records;
 use crate::base::clock::now;
+use crate::base::publish::Receiver;
 use crate::ownership::liveness::{Client, Evidence, Incident, Liveness};
 
 pub(crate) struct Heartbeats {
@@ -16,7 +14,7 @@ pub(crate) struct Heartbeats {
     own: Client,
     /// The other members, which change less often.
     directory: Client,
-    pub(crate) evidence: watch::Receiver<Arc<Evidence>>,
+    pub(crate) evidence: Receiver<Evidence>,
     records: Records,
     /// The owners whose addresses this node serves, as last reported.
     replaced: BTreeSet<Node>,

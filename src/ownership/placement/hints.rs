@@ -1,6 +1,7 @@
 //! The preferences that steer a Service to particular nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// A label selector for the nodes that may serve the Service.
 pub(crate) const NODE_SELECTOR: &str = "vipcast.io/node-selector";
@@ -13,7 +14,10 @@ pub(crate) const MAX_ITEMS: usize = 32;
 /// The labels of a Node.
 pub(crate) type Labels = BTreeMap<String, String>;
 
-/// The placement annotations of one Service.
+/// The nodes that one advertisement selects, each with its weight.
+pub(crate) type NodeGroup = BTreeMap<String, u32>;
+
+/// The placement annotations of one Service, and the nodes that its advertisements select.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hints {
     pub(crate) selector: Selector,
@@ -23,6 +27,8 @@ pub(crate) struct Hints {
     pub(crate) near: BTreeSet<String>,
     /// Whether the interface is chosen by subnet.
     pub(crate) selects_interface: bool,
+    /// A node has to be in one of these. `None` if the Service needs no advertisement.
+    pub(crate) groups: Option<Vec<Arc<NodeGroup>>>,
 }
 
 impl Hints {
@@ -32,11 +38,28 @@ impl Hints {
     }
 
     pub(crate) fn has_preference(&self) -> bool {
+        self.names_nodes() || self.groups.is_some()
+    }
+
+    fn names_nodes(&self) -> bool {
         !(self.preferred.is_empty() && self.near.is_empty())
+    }
+
+    /// Whether the advertisements allow a node.
+    pub(crate) fn is_advertised_from(&self, node: &str) -> bool {
+        self.groups.as_ref().is_none_or(|groups| groups.iter().any(|group| group.contains_key(node)))
     }
 
     /// The position of a node among the preferred ones. All other nodes share the last position.
     pub(crate) fn preference(&self, node: &str) -> usize {
+        // The Service's own preference takes precedence over that of its advertisements.
+        if let Some(groups) = &self.groups
+            && !self.names_nodes()
+        {
+            let weight: u32 = groups.iter().filter_map(|group| group.get(node)).sum();
+            return usize::MAX - usize::try_from(weight).unwrap_or(usize::MAX);
+        }
+
         let distance = if self.near.is_empty() || self.near.contains(node) { 0 } else { MAX_ITEMS + 1 };
         distance + self.preferred.iter().position(|preferred| preferred == node).unwrap_or(MAX_ITEMS)
     }
@@ -44,14 +67,15 @@ impl Hints {
 
 /// A label selector in the syntax of `kubectl --selector`. The empty selector matches every node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Selector(Vec<Requirement>);
+pub(crate) struct Selector(pub(crate) Vec<Requirement>);
 
+/// A condition on one label.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Requirement {
-    key: String,
+pub(crate) struct Requirement {
+    pub(crate) key: String,
     /// `None` tests only whether the key exists.
-    values: Option<BTreeSet<String>>,
-    is_negated: bool,
+    pub(crate) values: Option<BTreeSet<String>>,
+    pub(crate) is_negated: bool,
 }
 
 impl Selector {

@@ -5,16 +5,14 @@
 
 use std::time::Duration;
 
-use super::absence::{Absence, Observation};
 use super::report::{Epoch, Impairment, MemberState, Profile, Progress, Report, Stored};
+use super::succession::{Cell, CellReport};
 use crate::base::time::Instant;
 use crate::ownership::election::candidates::{GONE_AFTER, PERIOD};
 use crate::ownership::election::elector::Moment;
-
-use crate::base::vip::Mandate;
 use crate::ownership::election::record::Version;
-use crate::ownership::liveness::{AnnounceMode, Extension, Group};
-use crate::ownership::session::{Announcement, HoldoverPolicy, Session, is_same_host};
+use crate::ownership::liveness::{AnnounceMode, Extension};
+use crate::ownership::session::{HoldoverPolicy, Session, is_same_host};
 use crate::settings::LeaseConfig;
 
 /// The minimum interval between writes, which batches progress reports.
@@ -88,6 +86,8 @@ struct InFlight {
     sent: Instant,
     /// `None` for a read.
     report: Option<Box<Report>>,
+    /// Whether the report presents a lost connection as a mere suspicion.
+    is_tentative: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -106,14 +106,8 @@ pub(crate) struct Membership {
     denied_since: Option<Instant>,
     not_before: Instant,
     renew_at: Instant,
-
-    /// Whether a successor may serve this node's addresses during an API outage.
-    is_replaceable: bool,
-    /// The last group that this node has named.
-    last_group: Option<Group>,
-    absence: Option<Absence>,
-    /// Whether a write of this process has been confirmed.
-    has_written: bool,
+    /// `None` in a small cluster.
+    cell: Option<CellReport>,
 }
 
 impl Membership {
@@ -138,11 +132,7 @@ impl Membership {
             denied_since: None,
             not_before: start,
             renew_at: start,
-
-            is_replaceable: has_holdover && announce_mode == AnnounceMode::Arp,
-            last_group: None,
-            absence: None,
-            has_written: false,
+            cell: None,
         }
     }
 
@@ -150,17 +140,19 @@ impl Membership {
         self.epoch
     }
 
+    pub(crate) fn cell(&self) -> Option<Cell> {
+        self.cell.as_ref()?.id
+    }
+
+    pub(super) fn set_cell(&mut self, cell: Option<CellReport>) {
+        self.cell = cell;
+    }
+
     /// When the entitlement to serve ends, unless it is renewed.
-    pub(crate) fn until(&self) -> Option<Instant> {
-        if self.is_absent() { None } else { self.session.until() }
+    pub(crate) const fn until(&self) -> Option<Instant> {
+        self.session.until()
     }
 
-    /// What the node may announce for one address. `None` without an entitlement.
-    pub(crate) fn mandate(&self, now: Instant, announcement: &Announcement) -> Option<Mandate> {
-        if self.is_absent() { None } else { self.session.mandate(now, announcement) }
-    }
-
-    /// The session of the member Lease. Its entitlement does not account for an absence; [`Self::until`] does.
     pub(crate) const fn session(&self) -> &Session {
         &self.session
     }
@@ -171,69 +163,17 @@ impl Membership {
 
     /// The ownership in holdover.
     pub(crate) fn extension(&self, now: Instant) -> Option<Extension> {
-        if self.is_absent() {
-            return None;
-        }
         self.session.extension(now)
     }
 
     /// Whether this node serves nothing, because a successor may have taken its addresses.
     pub(crate) const fn is_absent(&self) -> bool {
-        self.absence.is_some()
-    }
-
-    /// Begins an absence if the node has had to stop serving, and ends it once no successor can have taken over.
-    pub(crate) fn update_absence(&mut self, now: Instant, is_reported_replaced: bool) {
-        let is_fenced = self.session.is_fenced();
-        let has_stopped = is_fenced && self.session.extension(now).is_none();
-        if has_stopped {
-            self.begin_absence();
-        }
-        // Successors learn a new process's key from its first write, and cannot answer before.
-        if !self.has_written {
-            return;
-        }
-        let Some(absence) = &mut self.absence else { return };
-        let observation = Observation {
-            evidence: self.session.evidence(),
-            is_fenced,
-            is_store_failing: self.session.store().is_failing(now),
-            is_reported_replaced,
-        };
-        if absence.is_over(now, &observation) && !has_stopped {
-            self.absence = None;
-        }
-    }
-
-    /// Begins an absence if a successor may have replaced the previous process on this node, which wrote `previous`.
-    fn inherit_absence(&mut self, now: Instant, previous: &Report) {
-        // A successor revokes the epoch as soon as the API returns, but the coordinator then waits for reports.
-        let may_be_replaced = self.session.store().is_failing(now) || previous.state == MemberState::Revoked;
-        if !may_be_replaced || previous.group.is_none() {
-            return;
-        }
-        self.last_group.clone_from(&previous.group);
-        self.begin_absence();
-        if let Some(absence) = &mut self.absence {
-            absence.expect_late_answers();
-        }
+        self.session.is_absent()
     }
 
     /// Stops serving until it is known that no successor serves this node's addresses.
     pub(super) fn begin_absence(&mut self) {
-        if !self.is_replaceable || self.is_absent() {
-            return;
-        }
-        // Without successors, the absence lasts only as long as a member reports a takeover.
-        let successors = self.last_group.iter().flat_map(|group| &group.successors);
-        let keys = successors.map(|successor| successor.key).collect();
-        self.absence = Some(Absence::new(keys, self.config.retry_period));
-    }
-
-    pub(crate) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
-        let of_absence = self.absence.iter().flat_map(Absence::deadlines);
-        let deadlines = std::iter::once(self.session.deadline(now)).chain(of_absence);
-        deadlines.flatten().filter(|at| now < *at).min()
+        self.session.begin_absence();
     }
 
     /// Whether another process on this host holds the Lease, so that bound addresses are not this process's to remove.
@@ -277,67 +217,76 @@ impl Membership {
         if now < self.not_before {
             return Err(Some(self.not_before));
         }
-        let (StoredLease::Writable { version, report: stored }, Some(epoch)) = (&self.known, self.epoch) else {
-            self.in_flight = Some(InFlight { sent: now, report: None });
-            self.session.sending_read(now);
-            return Ok(Request::Read);
-        };
+        let Some(epoch) = self.epoch else { return Ok(self.read(now)) };
+        let StoredLease::Writable { version, report: stored } = &self.known else { return Ok(self.read(now)) };
 
         // The epoch must not be revoked while a previous process's addresses may still be bound.
         let is_inheriting = self.inherited_until.is_some_and(|until| now < until);
         let state = if is_inheriting { MemberState::Active } else { content.state };
-        let contact = self.session.evidence().own.clone();
-        let is_current = stored.as_ref().is_some_and(|stored| {
-            stored.epoch == epoch
-                && stored.state == state
-                && stored.profile == *content.profile
-                && stored.progress == *content.progress
-                && stored.contact == contact
-        });
+        let content = ReportContent { state, ..content };
+        let is_current = stored.as_ref().is_some_and(|stored| stored.epoch == epoch && self.shows(stored, content));
         let write_at = self.session.write_at(self.renew_at);
         // A fenced node whose path is dead stays silent, so that its epoch is revoked and its addresses move at once.
         if (is_current || self.session.is_fenced()) && now < write_at {
             return Err(Some(write_at));
         }
 
-        let was_connected =
-            stored.as_ref().is_none_or(|it| !it.profile.impairments.contains(&Impairment::Disconnected));
-        let mut profile = content.profile.clone();
         // Nobody has revoked the epoch, so the other nodes may have lost their path too. Fenced nodes are silent and
         // look healthy, and the first one to report must not lose its addresses to them.
-        if self.session.is_fenced() && was_connected && profile.impairments.remove(&Impairment::Disconnected) {
-            profile.suspected.insert(Impairment::Disconnected);
-            self.not_before = now + SUSPICION_TIME;
+        let is_disconnected = |profile: &Profile| profile.impairments.contains(&Impairment::Disconnected);
+        let was_disconnected = stored.as_ref().is_some_and(|stored| is_disconnected(&stored.profile));
+        let is_tentative = self.session.is_fenced() && is_disconnected(content.profile) && !was_disconnected;
+        let mut report = Box::new(self.report(now, epoch, content));
+        if is_tentative {
+            report.profile.impairments.remove(&Impairment::Disconnected);
+            report.profile.suspected.insert(Impairment::Disconnected);
         }
 
-        let needs_successors = state == MemberState::Active && content.is_owner;
-        let group = if needs_successors { self.session.group(now) } else { None };
-        self.session.sending_write(now, group.clone());
-        if group.is_some() {
-            self.last_group.clone_from(&group);
-        }
-        let report = Box::new(Report {
-            node: self.node.clone(),
-            instance: self.instance.clone(),
-            epoch,
-            state,
-            duration_seconds: self.config.duration.as_secs(),
-            profile,
-            progress: content.progress.clone(),
-            contact,
-            group,
-        });
-
+        let version = version.clone();
+        self.session.sending_write(now, report.group.clone());
         // An idle epoch can be revoked as soon as the write is stored.
         if state != MemberState::Active {
             self.session.relinquish();
         }
-        self.in_flight = Some(InFlight { sent: now, report: Some(report.clone()) });
-        Ok(Request::Write { version: version.clone(), report })
+        self.in_flight = Some(InFlight { sent: now, report: Some(report.clone()), is_tentative });
+        Ok(Request::Write { version, report })
+    }
+
+    fn read(&mut self, now: Instant) -> Request {
+        self.in_flight = Some(InFlight { sent: now, report: None, is_tentative: false });
+        self.session.sending_read(now);
+        Request::Read
+    }
+
+    /// Whether `stored` has everything that must not wait for the next renewal. The successors can, and so can the
+    /// coordinator's moves, because every node receives its writes.
+    fn shows(&self, stored: &Report, content: ReportContent<'_>) -> bool {
+        let cell_id = |cell: &CellReport| cell.id;
+        stored.state == content.state
+            && stored.profile == *content.profile
+            && stored.progress == *content.progress
+            && stored.contact == self.session.evidence().own
+            && stored.cell.as_ref().map(cell_id) == self.cell.as_ref().map(cell_id)
+    }
+
+    fn report(&self, now: Instant, epoch: Epoch, content: ReportContent<'_>) -> Report {
+        let needs_successors = content.state == MemberState::Active && content.is_owner;
+        Report {
+            node: self.node.clone(),
+            instance: self.instance.clone(),
+            epoch,
+            state: content.state,
+            duration_seconds: self.config.duration.as_secs(),
+            profile: content.profile.clone(),
+            progress: content.progress.clone(),
+            contact: self.session.evidence().own.clone(),
+            group: if needs_successors { self.session.group(now) } else { None },
+            cell: self.cell.clone(),
+        }
     }
 
     pub(crate) fn handle(&mut self, at: Moment, response: Response) {
-        let Some(InFlight { sent, report }) = self.in_flight.take() else { return };
+        let Some(InFlight { sent, report, is_tentative }) = self.in_flight.take() else { return };
         self.denied_since = match response {
             Response::Failed(RequestFailure::Denied(_)) => self.denied_since.or(Some(at.now)),
             // An account may be allowed to read the Lease but not to write it.
@@ -347,14 +296,19 @@ impl Membership {
 
         match (response, report) {
             (Response::Read(stored), _) => self.learn(at, stored),
-            (Response::Wrote(version), Some(report)) => self.handle_write(at.now, sent, version, report),
+            (Response::Wrote(version), Some(report)) => {
+                // The time counts from now, because the fault may have delayed this write and those of the others.
+                if is_tentative {
+                    self.not_before = at.now + SUSPICION_TIME;
+                }
+                self.handle_write(at.now, sent, version, report);
+            }
             (Response::Wrote(_), None) => self.known = StoredLease::Nothing,
             (Response::Failed(failure), _) => self.handle_failure(at.now, sent, &failure),
         }
     }
 
     fn handle_write(&mut self, now: Instant, sent: Instant, version: Version, report: Box<Report>) {
-        self.has_written = true;
         self.session.confirm(now, sent, report.group.clone());
         // The epoch may have been renewed while the write was in flight.
         let is_active = report.state == MemberState::Active;
@@ -380,41 +334,65 @@ impl Membership {
         }
     }
 
+    /// Continues from the last report of the previous process on this node.
+    fn inherit(&mut self, now: Instant, previous: &Report) {
+        if let Some(group) = &previous.group {
+            self.session.inherit_absence(now, group, previous.state == MemberState::Revoked);
+        }
+        // Only the members of its cell can tell whether they have replaced it.
+        if let Some(cell) = previous.cell() {
+            self.cell = Some(CellReport { id: Some(cell), ..CellReport::default() });
+        }
+    }
+
     /// Applies a consistent read.
     fn learn(&mut self, at: Moment, stored: Option<Stored<Option<Box<Report>>>>) {
-        let (version, report) = stored.map_or((None, None), |stored| (Some(stored.version), stored.value));
+        let version = stored.as_ref().map(|stored| stored.version.clone());
+        let report = stored.and_then(|stored| stored.value);
         let is_first = self.epoch.is_none() && !self.is_taken();
         if is_first && let Some(previous) = &report {
-            self.inherit_absence(at.now, previous);
+            self.inherit(at.now, previous);
         }
 
-        match (report.filter(|report| report.state != MemberState::Revoked), &version) {
-            (Some(report), _) if report.instance == self.instance => {}
+        match report.filter(|report| report.state != MemberState::Revoked) {
+            Some(report) if report.instance == self.instance => {}
             // A restarted process continues its predecessor's epoch, whose addresses may still be bound on this host.
-            (Some(report), _) if is_first && is_same_host(&report.instance, &self.instance) => {
+            Some(report) if is_first && is_same_host(&report.instance, &self.instance) => {
                 self.epoch = Some(report.epoch);
                 self.inherited_until = (report.state == MemberState::Active).then(|| at.now + self.config.duration);
             }
-            // Another process has this node's name. The Lease is free once it has stayed unchanged until it expires.
-            (Some(report), Some(version)) if !is_first || report.state == MemberState::Active => {
-                let free_at = match &self.known {
-                    StoredLease::Taken { version: known, free_at, .. } if known == version => *free_at,
-                    _ if report.state == MemberState::Active => at.now + report.duration().min(MAX_FOREIGN_DURATION),
-                    _ => at.now + GONE_AFTER,
-                };
-                if at.now < free_at {
-                    let is_same_host = is_same_host(&report.instance, &self.instance);
-                    self.known = StoredLease::Taken { version: version.clone(), free_at, is_same_host };
-                    self.session.relinquish();
-                    self.session.store_answered(at.now);
-                    self.not_before = free_at.min(at.now + self.config.retry_period);
+            // Another process has this node's name.
+            Some(report) if !is_first || report.state == MemberState::Active => {
+                if let Some(version) = &version
+                    && self.defer_to(at.now, version, &report)
+                {
                     return;
                 }
                 self.renew_epoch(at);
             }
             // The Lease is missing, revoked, or left idle by another host.
-            _ => self.renew_epoch(at),
+            Some(_) | None => self.renew_epoch(at),
         }
         self.known = StoredLease::Writable { version, report: None };
+    }
+
+    /// Leaves the Lease to the process that wrote `report`, unless it has stayed unchanged until it has expired. Returns
+    /// whether the Lease is still taken.
+    fn defer_to(&mut self, now: Instant, version: &Version, report: &Report) -> bool {
+        let free_at = match &self.known {
+            StoredLease::Taken { version: known, free_at, .. } if known == version => *free_at,
+            _ if report.state == MemberState::Active => now + report.duration().min(MAX_FOREIGN_DURATION),
+            _ => now + GONE_AFTER,
+        };
+        if now >= free_at {
+            return false;
+        }
+
+        let is_same_host = is_same_host(&report.instance, &self.instance);
+        self.known = StoredLease::Taken { version: version.clone(), free_at, is_same_host };
+        self.session.relinquish();
+        self.session.store_answered(now);
+        self.not_before = free_at.min(now + self.config.retry_period);
+        true
     }
 }

@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::demand::MAX_ELECTED_ADDRESSES;
 use super::report::Epoch;
+use crate::base::keyed::Map;
 
-/// The room for entries in the plan's annotation: enough for the maximum number of IPv6 addresses.
-pub(crate) const ENTRY_BUDGET: usize = MAX_ELECTED_ADDRESSES * entry_size(&IpAddr::V6(Ipv6Addr::UNSPECIFIED));
+/// How many IPv6 addresses fit in the 256 KiB of one Lease's annotations.
+pub(crate) const WHOLE_PLAN_ADDRESSES: usize = 2500;
+/// The room for entries in one Lease, in bytes.
+pub(crate) const ENTRY_BUDGET: usize = WHOLE_PLAN_ADDRESSES * entry_size(&IpAddr::V6(Ipv6Addr::UNSPECIFIED));
 
 /// The longest stored form of the entry for `address`, in bytes.
 pub(crate) const fn entry_size(address: &IpAddr) -> usize {
@@ -36,7 +38,23 @@ pub(crate) struct Plan {
     pub(crate) epochs: BTreeMap<Node, Epoch>,
     /// Nodes that are shutting down and have no successor for their remaining addresses.
     pub(crate) stranded: BTreeSet<Node>,
-    pub(crate) entries: BTreeMap<IpAddr, Entry>,
+    pub(crate) entries: Map<IpAddr, Entry>,
+}
+
+impl Plan {
+    /// Makes every change in progress wait for an acknowledgement of this revision.
+    pub(super) fn reissue(&mut self) {
+        for (address, mut entry) in self.entries.clone() {
+            match &mut entry.phase {
+                Phase::Starting { since }
+                | Phase::Offered { since, .. }
+                | Phase::Moving { since, .. }
+                | Phase::Releasing { since } => *since = self.revision,
+                Phase::Settled => continue,
+            }
+            self.entries.insert(address, entry);
+        }
+    }
 }
 
 /// The ownership of one address.
@@ -91,7 +109,7 @@ impl Entry {
     }
 
     /// The line in the stored form. `index` gives the position of a node.
-    fn encode(&self, address: IpAddr, index: impl Fn(&Node) -> usize) -> String {
+    pub(super) fn encode(&self, address: IpAddr, index: impl Fn(&Node) -> usize) -> String {
         let Self { owner, term, prepend, needs_probe, phase } = self;
         let phase = match phase {
             Phase::Starting { since } => format!(" starting {since}"),
@@ -105,7 +123,7 @@ impl Entry {
     }
 
     /// Parses a line of the stored form. `node` looks up a node by its position.
-    fn decode(line: &str, node: impl Fn(&str) -> Option<Node>) -> Option<(IpAddr, Self)> {
+    pub(super) fn decode(line: &str, node: impl Fn(&str) -> Option<Node>) -> Option<(IpAddr, Self)> {
         let fields: Vec<&str> = line.split(' ').collect();
         let [address, owner, term, prepend, rest @ ..] = fields.as_slice() else { return None };
         let after_probe = rest.strip_prefix(&["probe"]);
@@ -142,7 +160,7 @@ impl Entry {
 /// The stored form. Annotations are limited to 256 KiB, so each address is one short line that refers to nodes by their
 /// index: `ADDRESS OWNER TERM PREPEND [probe] [PHASE REVISION [NODE]]`.
 #[derive(Serialize, Deserialize)]
-struct Document {
+pub(super) struct Document {
     revision: u64,
     barrier: u64,
     suspended: bool,
@@ -152,78 +170,39 @@ struct Document {
     addresses: Vec<String>,
 }
 
-impl Plan {
-    pub(crate) fn encode(&self) -> String {
-        let indexes: BTreeMap<&Node, usize> = self.epochs.keys().zip(0..).collect();
+impl Document {
+    pub(super) fn of(plan: &Plan) -> Self {
+        let indexes: BTreeMap<&Node, usize> = plan.epochs.keys().zip(0..).collect();
         let index = |node: &Node| indexes.get(node).copied().unwrap_or(usize::MAX);
-
-        let document = Document {
-            revision: self.revision,
-            barrier: self.barrier,
-            suspended: self.is_suspended,
-            large: self.is_large,
-            nodes: self.epochs.iter().map(|(node, epoch)| (node.to_string(), *epoch)).collect(),
-            stranded: self.stranded.iter().map(ToString::to_string).collect(),
-            addresses: self.entries.iter().map(|(address, entry)| entry.encode(*address, index)).collect(),
-        };
-        serde_json::to_string(&document).unwrap_or_default()
-    }
-
-    /// `None` if any part is invalid, because a partial plan would leave addresses without a known owner.
-    pub(crate) fn decode(text: &str) -> Option<Self> {
-        let document: Document = serde_json::from_str(text).ok()?;
-        let nodes: Vec<(Node, Epoch)> = document.nodes.into_iter().map(|(node, epoch)| (node.into(), epoch)).collect();
-        let node = |index: &str| Some(nodes.get(index.parse::<usize>().ok()?)?.0.clone());
-        let entries = document.addresses.iter().map(|line| Entry::decode(line, node)).collect::<Option<_>>()?;
-        Some(Self {
-            revision: document.revision,
-            barrier: document.barrier,
-            is_suspended: document.suspended,
-            is_large: document.large,
-            stranded: document.stranded.into_iter().map(Node::from).collect(),
-            entries,
-            epochs: nodes.into_iter().collect(),
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const STORED: &str = concat!(
-        r#"{"revision":9,"barrier":1,"suspended":false,"large":false,"nodes":[["n1",11],["n2",22]],"stranded":["n2"],"#,
-        r#""addresses":["10.0.0.1 0 1790000000 12","10.0.0.2 1 1790000001 0 probe starting 8","#,
-        r#""10.0.0.3 0 1790000002 0 offered 9 1","10.0.0.4 1 1790000003 9 moving 7 0","#,
-        r#""2001:db8::5 1 1790000004 0 releasing 6"]}"#,
-    );
-
-    #[test]
-    fn the_stored_format_is_stable() {
-        let plan = Plan::decode(STORED).unwrap();
-        let phase = Phase::Moving { since: 7, from: "n1".into() };
-        let moving = Entry { owner: "n2".into(), term: 1_790_000_003, prepend: 9, needs_probe: false, phase };
-        assert_eq!(plan.entries[&IpAddr::from([10, 0, 0, 4])], moving);
-        assert_eq!(plan.encode(), STORED);
-    }
-
-    #[test]
-    fn a_damaged_plan_is_rejected_whole() {
-        for (good, bad) in [("10.0.0.1 0", "10.0.0.1 2"), ("starting", "sleeping"), ("1790000000", "9790000000")] {
-            assert_eq!(Plan::decode(&STORED.replace(good, bad)), None, "{bad}");
+        Self {
+            revision: plan.revision,
+            barrier: plan.barrier,
+            suspended: plan.is_suspended,
+            large: plan.is_large,
+            nodes: plan.epochs.iter().map(|(node, epoch)| (node.to_string(), *epoch)).collect(),
+            stranded: plan.stranded.iter().map(ToString::to_string).collect(),
+            addresses: plan.entries.iter().map(|(address, entry)| entry.encode(*address, index)).collect(),
         }
     }
 
-    #[test]
-    fn the_largest_plan_fits_in_an_annotation() {
-        let node = |number: usize| Node::from(format!("{number:0>40}"));
-        let entry = |number: usize| {
-            let address = format!("2001:1db8:ffff:ffff:ffff:ffff:ffff:{:x}", 0x1000 + number).parse().unwrap();
-            let phase = Phase::Offered { since: 999_999, to: node(499) };
-            (address, Entry { owner: node(number % 500), term: 1_790_000_000, prepend: 12, needs_probe: false, phase })
+    /// `None` if any line is invalid.
+    pub(super) fn into_plan(self) -> Option<Plan> {
+        let nodes: Vec<(Node, Epoch)> = self.nodes.into_iter().map(|(node, epoch)| (node.into(), epoch)).collect();
+        let node = |index: &str| {
+            let index: usize = index.parse().ok()?;
+            let (name, _) = nodes.get(index)?;
+            Some(name.clone())
         };
-        let epochs = (0..500).map(|number| (node(number), Epoch(1_790_000_000_000))).collect();
-        let plan = Plan { epochs, entries: (0..MAX_ELECTED_ADDRESSES).map(entry).collect(), ..Plan::default() };
-        assert!(plan.encode().len() < 255 * 1024, "{}", plan.encode().len());
+        let entries = self.addresses.iter().map(|line| Entry::decode(line, node)).collect::<Option<_>>()?;
+
+        Some(Plan {
+            revision: self.revision,
+            barrier: self.barrier,
+            is_suspended: self.suspended,
+            is_large: self.large,
+            stranded: self.stranded.into_iter().map(Node::from).collect(),
+            entries,
+            epochs: nodes.into_iter().collect(),
+        })
     }
 }

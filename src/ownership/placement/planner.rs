@@ -1,45 +1,79 @@
 //! The coordinator's protocol: revokes the epochs of failed nodes, and moves each address towards its chosen node.
+//!
+//! Each round starts from the stored plan, and evaluates only the addresses that `changes` finds. A rule that reads a new
+//! input must be matched there; the tests compare every round with one that evaluates all addresses.
 
+mod changes;
 mod fence;
+mod ledger;
 mod owners;
+mod steering;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::choice::{Chooser, Strategy, units};
-use super::demand::{Demand, History};
+use super::choice::Strategy;
+use super::demand::Demands;
 use super::fencing::Fence;
 use super::grace::Grace;
-use super::plan::{ENTRY_BUDGET, Entry, Node, Phase, Plan, entry_size};
-use super::report::{Impairment, MemberState};
+use super::plan::{Entry, Node, Phase, Plan};
+use super::report::{Attachment, MemberState};
 use super::roster::{Member, Roster};
+use super::schedule::Schedule;
+use super::storage::{Compatibility, Form};
+use crate::base::keyed::Map;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::LAST_TERM;
 use crate::settings::LeaseConfig;
+use changes::Cache;
+use owners::OwnerStatus;
 
 /// With more members than this, only the coordinator watches all of them.
 pub(crate) const SMALL_CLUSTER: usize = 16;
 /// How long after its first placement an address may move to a node that has just joined. Pods of a new DaemonSet start
 /// one after another, and the first would otherwise keep every address.
 pub(crate) const SPREAD_WINDOW: Duration = Duration::from_secs(30);
-/// How long an address stays on a node that is no longer eligible if there is no other. Reports may be under way.
-const GRACE: Duration = Duration::from_secs(1);
 
 /// The coordinator's inputs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PlannerInputs<'a> {
     pub(crate) at: Moment,
-    pub(crate) demands: &'a [Demand],
+    pub(crate) demands: &'a Demands,
     pub(crate) roster: &'a Roster,
     pub(crate) inventory: &'a Inventory,
     /// The term of the Services lease, which exceeds the terms of all earlier holders.
     pub(crate) term: u64,
     /// Postpones revocations, so that all nodes can renew after an API outage.
     pub(crate) grace: &'a Grace,
+    /// How the current plan is stored.
+    pub(crate) form: Form,
+    pub(crate) compatibility: Compatibility,
+}
+
+impl<'a> PlannerInputs<'a> {
+    /// The members that can be given an address.
+    pub(crate) fn candidates(self) -> impl Iterator<Item = (&'a Node, &'a Member)> {
+        self.roster.alive(self.at.now).filter(move |(_, member)| self.can_follow(member))
+    }
+
+    /// Whether the member will be able to read the plan.
+    pub(crate) fn can_follow(self, member: &Member) -> bool {
+        member.report.profile.reads_shards || self.compatibility != Compatibility::Oversized
+    }
+
+    /// The interfaces of all nodes. A failed node counts while its Node object exists.
+    pub(crate) fn links(self) -> impl Iterator<Item = &'a Attachment> {
+        let is_known = move |(node, member): &(&Node, &Member)| {
+            member.is_alive(self.at.now) || self.inventory.contains_key(&***node)
+        };
+        self.roster.iter().filter(is_known).flat_map(|(_, member)| &member.report.profile.links)
+    }
 }
 
 /// The result of one round.
@@ -52,7 +86,7 @@ pub(crate) struct Decision {
     /// The members whose epochs are to be revoked.
     pub(crate) revoke: Vec<Node>,
     /// Why Services are not served.
-    pub(crate) unserved: BTreeMap<ObjectName, String>,
+    pub(crate) unserved: Map<ObjectName, String>,
     /// When to plan again if no input changes.
     pub(crate) deadline: Option<Instant>,
 }
@@ -61,7 +95,7 @@ pub(crate) struct Decision {
 #[derive(Clone, Debug)]
 pub(crate) struct Planner {
     config: LeaseConfig,
-    node: String,
+    node: Node,
     strategy: Strategy,
     /// The configured step of the AS path fence. Zero turns it off.
     fence: Option<u8>,
@@ -69,10 +103,12 @@ pub(crate) struct Planner {
     probes: bool,
     /// Since when each owner has been missing, or idle with an unacknowledged change.
     silent_since: BTreeMap<Node, Instant>,
+    /// Since when each owner has been unable to read the plan.
+    uninformed_since: BTreeMap<Node, Instant>,
     /// Since when no node has been eligible for a placed address.
     ineligible_since: BTreeMap<IpAddr, Instant>,
     /// When recently created entries stop being spread to newcomers.
-    young_until: BTreeMap<IpAddr, Instant>,
+    young_until: Schedule<Instant>,
     /// The nodes that have served an address and have had their share of the recent ones.
     veterans: BTreeSet<Node>,
     /// The addresses that this coordinator placed without the fence, and whose owners have not failed since.
@@ -85,105 +121,97 @@ pub(crate) struct Planner {
     stale_until: Option<Instant>,
     /// Until when new entries may be served by kube-vip or an older vipcast.
     inherits_until: Option<Instant>,
+    /// The active members that had not passed the barrier in the last round.
+    behind: BTreeSet<Node>,
+    /// Until when a node without a member Lease may be following a lost plan.
+    missing_until: Option<Instant>,
+    cache: Cache,
 }
 
-/// Why an address that is requested has no target node.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Untargeted {
-    /// Its owner is suspect or has no carrier, and keeps it.
-    Pinned,
-    /// No node is eligible, so it is released after [`GRACE`].
-    Ineligible,
-}
-
-/// Where the requested addresses should go.
-#[derive(Default)]
-struct Targets<'a> {
-    nodes: BTreeMap<IpAddr, (Node, &'a Demand)>,
-    untargeted: BTreeMap<IpAddr, Untargeted>,
-}
-
-impl Targets<'_> {
-    /// If the demands for an address differ, ineligibility takes precedence.
-    fn leave(&mut self, address: IpAddr, reason: Untargeted) {
-        let known = self.untargeted.entry(address).or_insert(reason);
-        *known = reason.max(*known);
-    }
-}
-
-/// The state of one round.
+/// The state of one round. The entries that it makes are in the ledger.
 struct Round<'a> {
     inputs: PlannerInputs<'a>,
+    /// The plan that it starts from.
+    stored: Plan,
     revision: u64,
-    decision: Decision,
-    /// Owners that may have failed. Their entries stay unchanged until the epoch is renewed or revoked.
-    suspects: BTreeSet<Node>,
+    fence: Fence,
+    /// The owners that are not known to be alive.
+    statuses: BTreeMap<Node, OwnerStatus>,
+    /// The addresses that it evaluates.
+    visited: BTreeSet<IpAddr>,
     /// The entries of revoked owners, and released ones for which routers may still have an earlier owner's route.
     orphans: BTreeMap<IpAddr, Entry>,
-    fence: Fence,
+    /// The Services that it evaluates, and why some of them are not served.
+    services: BTreeSet<ObjectName>,
+    unserved: BTreeMap<ObjectName, String>,
+    barrier: u64,
+    revoke: Vec<Node>,
+    deadline: Option<Instant>,
 }
 
 impl<'a> Round<'a> {
-    /// The successor that took the demand's address during an API outage, while its owner still does not serve it.
-    fn substitute(&self, demand: &Demand) -> Option<&'a Node> {
-        let roster = self.inputs.roster;
-        let owner = match self.decision.plan.entries.get(&demand.address) {
-            Some(entry) => {
-                let owner = roster.get(&entry.owner)?;
-                let is_unmoved = entry.destination() == Some(&entry.owner);
-                (is_unmoved && owner.report.progress.is_absent).then_some(owner)?
-            }
-            None => roster.get(&self.orphans.get(&demand.address)?.owner)?,
-        };
-
-        let substitutes = roster.alive(self.inputs.at.now).filter(|(node, member)| {
-            member.report.progress.replaces.contains(&owner.report.node) && demand.allows(node)
-        });
-        // The first successor takes every address that it can serve.
-        let successors = owner.report.group.iter().flat_map(|group| &group.successors);
-        let rank = |node: &str| successors.clone().position(|one| one.node == node).unwrap_or(usize::MAX);
-        substitutes.map(|(node, _)| node).min_by_key(|node| rank(node))
+    fn new(current: Option<&Plan>, inputs: PlannerInputs<'a>, fence: Fence) -> Self {
+        let revision = next_revision(current, inputs.roster);
+        // If no node has ever applied a plan, none can be following a lost one.
+        let new = || Plan { barrier: if revision > 1 { revision } else { 0 }, ..Plan::default() };
+        let stored = current.cloned().unwrap_or_else(new);
+        Self {
+            inputs,
+            barrier: stored.barrier,
+            stored,
+            revision,
+            fence,
+            statuses: BTreeMap::new(),
+            visited: BTreeSet::new(),
+            orphans: BTreeMap::new(),
+            services: BTreeSet::new(),
+            unserved: BTreeMap::new(),
+            revoke: Vec::new(),
+            deadline: None,
+        }
     }
 
-    /// Chooses the node for one unit, and records why any of its Services is not served.
-    fn choose(
-        &mut self,
-        chooser: &mut Chooser<'_>,
-        unit: &[&'a Demand],
-        newcomers: Option<&BTreeSet<Node>>,
-        targets: &mut Targets<'a>,
-    ) {
-        let plan = &self.decision.plan;
-        let mut entries = unit.iter().filter_map(|demand| plan.entries.get(&demand.address));
-        // A suspect cannot acknowledge a move, and the unit must stay together.
-        if entries.clone().any(|entry| self.suspects.contains(&entry.owner)) {
-            for demand in unit {
-                targets.leave(demand.address, Untargeted::Pinned);
-            }
-            return;
-        }
+    /// Whether an owner may have failed. Its entries stay unchanged until its epoch is renewed or revoked.
+    fn is_suspect(&self, node: &Node) -> bool {
+        matches!(self.statuses.get(node), Some(OwnerStatus::Suspect | OwnerStatus::Uninformed))
+    }
 
-        // Clients already use a substitute, so leaving the unit there avoids a second move.
-        let substitute = unit.iter().find_map(|demand| self.substitute(demand));
-        let current = substitute.or_else(|| entries.find_map(Entry::destination));
-        let choice = chooser.choose(unit, current, newcomers);
-        if let Some(node) = &choice.node {
-            for demand in unit.iter().filter(|demand| choice.serves(demand)) {
-                targets.nodes.entry(demand.address).or_insert_with(|| (node.clone(), *demand));
-                let member = self.inputs.roster.get(node);
-                if let Some(problem) = member.and_then(|member| problem(node, member, demand.address)) {
-                    self.decision.unserved.insert(demand.service.clone(), problem);
+    /// The entry after the change that its owner has acknowledged. `None` once the address is released.
+    fn advance(&mut self, address: IpAddr, entry: Entry) -> Option<Entry> {
+        let inputs = self.inputs;
+        let since = self.revision;
+        let Some(Member { report, .. }) = inputs.roster.get(&entry.owner) else { return Some(entry) };
+
+        let is_informed = self.statuses.get(&entry.owner) != Some(&OwnerStatus::Uninformed);
+        let is_restarted = self.stored.epochs.get(&entry.owner) != Some(&report.epoch);
+        let is_applied = is_informed && entry.phase.since().is_some_and(|since| report.progress.applied >= since);
+        let is_done = is_applied && !report.progress.is_pending(address);
+        Some(match &entry.phase {
+            Phase::Releasing { .. } if is_done => {
+                // If routers may have a stale route, the next owner must know the prepend count.
+                if entry.prepend < self.fence.full {
+                    self.orphans.insert(address, entry);
                 }
+                return None;
             }
-        }
+            Phase::Offered { to, .. } if is_applied => match inputs.roster.get(to) {
+                Some(member) if member.is_alive(inputs.at.now) => {
+                    self.succeed(&entry, to.clone(), Phase::Moving { since, from: entry.owner.clone() })
+                }
+                Some(_) | None => self.restart(&entry),
+            },
+            // A new epoch starts without addresses, so the owner has to announce this one again.
+            Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } if is_restarted => self.restart(&entry),
+            Phase::Starting { .. } | Phase::Moving { .. } if is_done => {
+                Entry { needs_probe: false, phase: Phase::Settled, ..entry }
+            }
+            _ => entry,
+        })
+    }
 
-        for (demand, reason) in choice.unserved {
-            // If no node has carrier, the owner is as likely as any other to get it back.
-            let served = plan.entries.get(&demand.address).filter(|entry| !entry.needs_probe);
-            let awaits_carrier = served.is_some_and(|entry| chooser.lacks_carrier(&entry.owner, demand));
-            targets.leave(demand.address, if awaits_carrier { Untargeted::Pinned } else { Untargeted::Ineligible });
-            self.decision.unserved.entry(demand.service.clone()).or_insert(reason);
-        }
+    /// The entry that makes the owner announce its address in a new term.
+    fn restart(&self, entry: &Entry) -> Entry {
+        self.succeed(entry, entry.owner.clone(), Phase::Starting { since: self.revision })
     }
 
     /// Whether `at` has passed. If not, schedules a round for it.
@@ -191,7 +219,7 @@ impl<'a> Round<'a> {
         if self.inputs.at.now >= at {
             return true;
         }
-        self.decision.deadline = Some(self.decision.deadline.map_or(at, |deadline| deadline.min(at)));
+        self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
         false
     }
 
@@ -203,7 +231,7 @@ impl<'a> Round<'a> {
     /// The entry that gives `previous`'s address to `owner`.
     fn succeed(&self, previous: &Entry, owner: Node, phase: Phase) -> Entry {
         let prepend =
-            if owner == previous.owner { previous.prepend } else { previous.prepend.saturating_sub(self.fence.step) };
+            if owner == previous.owner { previous.prepend } else { self.fence.step.shorten(previous.prepend) };
         Entry { owner, term: self.term(previous.term), prepend, needs_probe: previous.needs_probe, phase }
     }
 }
@@ -218,19 +246,23 @@ impl Planner {
     pub(crate) fn new(config: LeaseConfig, node: &str, strategy: Strategy, fence: Option<u8>, probes: bool) -> Self {
         Self {
             config,
-            node: node.to_owned(),
+            node: node.into(),
             strategy,
             fence,
             probes,
             silent_since: BTreeMap::new(),
+            uninformed_since: BTreeMap::new(),
             ineligible_since: BTreeMap::new(),
-            young_until: BTreeMap::new(),
+            young_until: Schedule::default(),
             veterans: BTreeSet::new(),
             unfenced: BTreeSet::new(),
             term: 0,
             vacant_since: BTreeMap::new(),
             stale_until: None,
             inherits_until: None,
+            behind: BTreeSet::new(),
+            missing_until: None,
+            cache: Cache::default(),
         }
     }
 
@@ -239,30 +271,103 @@ impl Planner {
         self.inherits_until = Some(now + self.config.duration * 2);
     }
 
+    /// Notes that a node whose member Lease is gone may be following a lost plan. Its last renewal still entitles it.
+    pub(crate) fn await_missing_owner(&mut self, now: Instant) {
+        self.missing_until = Some(now + self.config.duration);
+    }
+
+    /// Frees what can be derived again. The next round evaluates all addresses.
+    pub(crate) fn forget(&mut self) {
+        self.cache = Cache::default();
+    }
+
     /// Computes the successor of `current`.
     pub(crate) fn plan(&mut self, current: Option<&Plan>, inputs: PlannerInputs<'_>) -> Decision {
-        let revision = next_revision(current, inputs.roster);
-        // If no node has ever applied a plan, none can be following a lost one.
-        let new = || Plan { barrier: if revision > 1 { revision } else { 0 }, ..Plan::default() };
-        let mut round = Round {
-            inputs,
-            revision,
-            decision: Decision { is_made: true, plan: current.cloned().unwrap_or_else(new), ..Decision::default() },
-            suspects: BTreeSet::new(),
-            orphans: BTreeMap::new(),
-            fence: Fence::new(self.fence, inputs.roster),
-        };
+        let round = self.run_round(current, inputs);
+        self.conclude(round)
+    }
 
+    fn run_round<'a>(&mut self, current: Option<&Plan>, inputs: PlannerInputs<'a>) -> Round<'a> {
+        let mut round = Round::new(current, inputs, Fence::new(self.fence, inputs.roster));
+        if self.term != inputs.term {
+            // Owners may have failed under another coordinator.
+            self.unfenced.clear();
+            self.term = inputs.term;
+        }
+
+        let mut changes = self.rebase(&round.stored);
         self.check_owners(&mut round);
-        self.adjust_fence(&mut round);
-        self.advance(&mut round);
-        if self.has_passed_barrier(&mut round) {
+        self.add_changes(&mut round, &mut changes);
+        for address in &changes.addresses {
+            self.visit(&mut round, *address);
+        }
+
+        if !self.has_passed_barrier(&mut round) {
+            // Nothing is placed, so the first round after the barrier has to evaluate everything.
+            self.cache.context = None;
+            self.cache.unserved = Map::new();
+        } else if !changes.is_empty() {
             self.place(&mut round);
         }
         self.keep_fences(&mut round);
-        self.restore_fence(&mut round, current);
-        self.describe_members(&mut round.decision.plan, inputs.roster);
-        round.decision
+        self.restore_fence(&mut round);
+        round
+    }
+
+    /// Adds an address to the round, and applies what its owner has done.
+    fn visit(&mut self, round: &mut Round<'_>, address: IpAddr) {
+        if !round.visited.insert(address) {
+            return;
+        }
+        self.cache.wakeups.put(address, None);
+        self.cache.contested.remove(&address);
+        self.cache.restless.remove(&address);
+        self.cache.uncompared.remove(&address);
+
+        let entry = match self.cache.ledger.entries().get(&address).cloned() {
+            Some(entry) if round.statuses.get(&entry.owner) != Some(&OwnerStatus::Gone) => {
+                let entry = self.adjust_fence(round, address, entry);
+                round.advance(address, entry)
+            }
+            orphan => {
+                self.unfenced.remove(&address);
+                round.orphans.extend(orphan.map(|entry| (address, entry)));
+                None
+            }
+        };
+        self.cache.ledger.put(address, entry);
+    }
+
+    /// Whether `at` has passed. If not, schedules an evaluation of `address` for it.
+    fn is_due(&mut self, now: Instant, address: IpAddr, at: Instant) -> bool {
+        if now < at {
+            self.wake(address, at);
+        }
+        now >= at
+    }
+
+    /// Schedules an evaluation of `address` for `at` at the latest.
+    fn wake(&mut self, address: IpAddr, at: Instant) {
+        let earliest = self.cache.wakeups.get(address).map_or(at, |known| known.min(at));
+        self.cache.wakeups.put(address, Some(earliest));
+    }
+
+    fn conclude(&mut self, mut round: Round<'_>) -> Decision {
+        for service in round.services {
+            let reason = round.unserved.remove(&service);
+            self.cache.unserved.put(service, reason);
+        }
+
+        let entries = self.cache.ledger.entries().clone();
+        let mut plan = Plan { barrier: round.barrier, entries, ..round.stored };
+        self.describe_members(&mut plan, round.inputs.roster);
+        Decision {
+            is_made: true,
+            plan,
+            revoke: round.revoke,
+            unserved: self.cache.unserved.clone(),
+            deadline: round.deadline.into_iter().chain(self.cache.wakeups.first()).min(),
+        }
     }
 
     /// Sets the parts of the plan that follow from its entries and the members.
@@ -271,173 +376,19 @@ impl Planner {
         plan.is_large = members > SMALL_CLUSTER;
 
         // A node whose Lease is missing keeps the epoch that the plan has for it.
-        let named: BTreeSet<&Node> = plan.entries.values().flat_map(Entry::nodes).collect();
-        let epoch = |node: &Node| roster.get(node).map(|member| member.report.epoch).or(plan.epochs.get(node).copied());
-        plan.epochs = named.into_iter().filter_map(|node| Some((node.clone(), epoch(node)?))).collect();
+        let accounts = self.cache.ledger.accounts();
+        let epoch = |node: &Node| {
+            let reported = roster.get(node).map(|member| member.report.epoch);
+            reported.or(plan.epochs.get(node).copied())
+        };
+        plan.epochs = accounts.keys().filter_map(|node| Some((node.clone(), epoch(node)?))).collect();
 
         // A node that is shutting down need not wait any longer once none of its addresses is changing.
-        let is_leaving = |node: &&Node| roster.get(node).is_some_and(|member| member.report.profile.is_leaving());
-        plan.stranded = plan.epochs.keys().filter(is_leaving).cloned().collect();
-        for (address, entry) in &plan.entries {
-            let is_staying = matches!(entry.phase, Phase::Settled | Phase::Starting { .. });
-            if !is_staying && !self.vacant_since.contains_key(address) {
-                for node in entry.nodes() {
-                    plan.stranded.remove(node);
-                }
+        plan.stranded.clear();
+        for (node, account) in accounts {
+            if account.changing == 0 && roster.get(node).is_some_and(|member| member.report.profile.is_leaving()) {
+                plan.stranded.insert(node.clone());
             }
         }
     }
-
-    /// Completes the changes that their owners have acknowledged.
-    fn advance(&mut self, round: &mut Round<'_>) {
-        let inputs = round.inputs;
-        let since = round.revision;
-        for (address, entry) in std::mem::take(&mut round.decision.plan.entries) {
-            let Some(Member { report, .. }) = inputs.roster.get(&entry.owner) else {
-                round.decision.plan.entries.insert(address, entry);
-                continue;
-            };
-
-            let is_restarted = round.decision.plan.epochs.get(&entry.owner) != Some(&report.epoch);
-            let is_applied = entry.phase.since().is_some_and(|since| report.progress.applied >= since);
-            let is_done = is_applied && !report.progress.pending.contains(&address);
-            let restart = |entry: &Entry| round.succeed(entry, entry.owner.clone(), Phase::Starting { since });
-            let entry = match &entry.phase {
-                // If routers may have a stale route, the next owner must know the prepend count.
-                Phase::Releasing { .. } if is_done => {
-                    if entry.prepend < round.fence.full {
-                        round.orphans.insert(address, entry);
-                    }
-                    continue;
-                }
-                Phase::Offered { to, .. } if is_applied => match inputs.roster.get(to) {
-                    Some(member) if member.is_alive(inputs.at.now) => {
-                        round.succeed(&entry, to.clone(), Phase::Moving { since, from: entry.owner.clone() })
-                    }
-                    Some(_) | None => restart(&entry),
-                },
-                // A new epoch starts without addresses, so the owner has to announce this one again.
-                Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } if is_restarted => restart(&entry),
-                Phase::Starting { .. } | Phase::Moving { .. } if is_done => {
-                    Entry { needs_probe: false, phase: Phase::Settled, ..entry }
-                }
-                _ => entry,
-            };
-            round.decision.plan.entries.insert(address, entry);
-        }
-    }
-
-    /// Chooses a node for every demand, and starts the changes that lead there.
-    fn place(&mut self, round: &mut Round<'_>) {
-        let PlannerInputs { at: Moment { now, .. }, demands, roster, .. } = round.inputs;
-        self.young_until.retain(|_, until| now < *until);
-
-        // A node that gets its first address while others are moving must still receive its share afterwards.
-        let is_moving = |entry: &Entry| entry.phase != Phase::Settled && !entry.needs_probe;
-        let mut newcomers = BTreeSet::new();
-        if !round.decision.plan.entries.values().any(is_moving) {
-            let alive = roster.alive(now).map(|(node, _)| node);
-            newcomers.extend(alive.filter(|node| !self.veterans.contains(*node)).cloned());
-        }
-
-        let mut chooser = Chooser::new(self.strategy, &self.node, &round.decision.plan, round.inputs);
-        let mut targets = Targets::default();
-        for unit in units(demands) {
-            let is_young = !newcomers.is_empty() && unit.iter().all(|one| self.young_until.contains_key(&one.address));
-            round.choose(&mut chooser, &unit, is_young.then_some(&newcomers), &mut targets);
-        }
-        if let Some(deadline) = chooser.deadline {
-            round.is_due(deadline);
-        }
-
-        for entry in round.decision.plan.entries.values() {
-            if entry.phase == Phase::Settled && newcomers.contains(&entry.owner) {
-                self.veterans.insert(entry.owner.clone());
-            }
-        }
-        self.release(round, &targets);
-        self.steer_all(round, targets.nodes);
-    }
-
-    /// Steers the addresses that the plan has room for. One that outgrew its annotation could never be stored, and so
-    /// could not release any address either.
-    fn steer_all(&mut self, round: &mut Round<'_>, targets: BTreeMap<IpAddr, (Node, &Demand)>) {
-        let mut size: usize = round.decision.plan.entries.keys().chain(round.orphans.keys()).map(entry_size).sum();
-        for (address, (node, demand)) in targets {
-            if !round.decision.plan.entries.contains_key(&address) && !round.orphans.contains_key(&address) {
-                if size + entry_size(&address) > ENTRY_BUDGET {
-                    let reason = format!("{address} waits for room in the placement plan; release other addresses");
-                    round.decision.unserved.insert(demand.service.clone(), reason);
-                    continue;
-                }
-                size += entry_size(&address);
-            }
-            self.steer(round, address, node, demand);
-        }
-    }
-
-    /// Releases the addresses that have no target.
-    fn release(&mut self, round: &mut Round<'_>, targets: &Targets<'_>) {
-        let before = std::mem::take(&mut self.ineligible_since);
-        let mut entries = std::mem::take(&mut round.decision.plan.entries);
-        for (address, entry) in entries.iter_mut().filter(|(address, _)| !targets.nodes.contains_key(address)) {
-            let is_due = match targets.untargeted.get(address) {
-                Some(Untargeted::Pinned) => false,
-                Some(Untargeted::Ineligible) => {
-                    let since = before.get(address).copied().unwrap_or(round.inputs.at.now);
-                    self.ineligible_since.insert(*address, since);
-                    round.is_due(since + GRACE)
-                }
-                // No Service requests it any more.
-                None => true,
-            };
-            if is_due && entry.destination().is_some() {
-                entry.phase = Phase::Releasing { since: round.revision };
-            }
-        }
-        round.decision.plan.entries = entries;
-    }
-
-    /// Starts or redirects the change that gives `address` to `node`.
-    fn steer(&mut self, round: &mut Round<'_>, address: IpAddr, node: Node, demand: &Demand) {
-        let now = round.inputs.at.now;
-        let since = round.revision;
-        let entry = match (round.decision.plan.entries.get(&address), round.orphans.get(&address)) {
-            (Some(entry), _) if entry.destination().is_none_or(|destination| *destination == node) => return,
-            // The offer is withdrawn.
-            (Some(entry), _) if entry.owner == node => round.succeed(entry, node, Phase::Starting { since }),
-            (Some(entry), _) => Entry { phase: Phase::Offered { since, to: node }, ..entry.clone() },
-            (None, Some(orphan)) => {
-                self.young_until.remove(&address);
-                let mut entry = round.succeed(orphan, node, Phase::Starting { since });
-                // Another host may have taken a released address.
-                entry.needs_probe |= self.probes && orphan.destination().is_none() && demand.history == History::New;
-                entry
-            }
-            (None, None) => {
-                // Another program's routes are not prepended, and a longer path would lose to them.
-                let inherits = self.inherits_until.is_some_and(|until| now < until);
-                let is_new = demand.history == History::New || (demand.history == History::Unknown && !inherits);
-                self.young_until.insert(address, now + SPREAD_WINDOW);
-                let prepend = if inherits { 0 } else { round.fence.full };
-                if !inherits && prepend == 0 {
-                    self.unfenced.insert(address);
-                }
-                let phase = Phase::Starting { since };
-                Entry { owner: node, term: round.term(0), prepend, needs_probe: self.probes && is_new, phase }
-            }
-        };
-        round.decision.plan.entries.insert(address, entry);
-    }
-}
-
-/// Why the best node for an address does not announce it.
-fn problem(node: &str, Member { report, .. }: &Member, address: IpAddr) -> Option<String> {
-    if report.progress.failed.contains(&address) {
-        let reason = &report.progress.failure;
-        return Some(format!("node {node} cannot announce {address}, and no other node is eligible: {reason}"));
-    }
-    let is_disconnected =
-        report.profile.interface.is_empty() && report.profile.impairments.contains(&Impairment::Disconnected);
-    is_disconnected.then(|| format!("no node that can serve {address} has a BGP session; check the peers"))
 }

@@ -1,6 +1,7 @@
 //! Stores the plan and the member reports in Lease objects, which kube-vip's RBAC rules already allow.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -8,13 +9,14 @@ use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
-use tokio::sync::watch;
 
 use super::agent::{Command, WatchEvent, WatchScope};
 use super::membership::{Request, RequestFailure, Response};
-use super::plan::Plan;
 use super::report::{Impairment, MemberState, Report, Stored};
 use super::roster::ObservedLease;
+use super::storage::{Head, PlanWrite, SLOTS, Shard, ShardLease};
+use super::succession::Cell;
+use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{self, CallError, Rejection, Selector, WatchUpdate};
 use crate::ownership::election::names::{candidate_lease, label_value};
@@ -24,8 +26,10 @@ use crate::settings::{LeaseConfig, ServicesConfig};
 
 /// The annotation with a member's [`Report`].
 const REPORT: &str = "vipcast.io/member";
-/// The annotation with the [`Plan`].
+/// The annotation with the [`Head`] of the plan.
 const PLAN: &str = "vipcast.io/plan";
+/// The annotation with a [`Shard`].
+const SHARD: &str = "vipcast.io/plan-shard";
 /// The class that kube-vip and vipcast serve by default.
 const DEFAULT_CLASS: &str = "kube-vip.io/kube-vip-class";
 
@@ -36,7 +40,7 @@ impl WatchScope {
     const fn label(self) -> &'static str {
         match self {
             Self::All => "vipcast.io/placement",
-            Self::Broadcast => "vipcast.io/broadcast",
+            Self::Broadcast | Self::Cell(_) => "vipcast.io/broadcast",
             Self::Healthy => "vipcast.io/healthy",
             Self::Proxied => "vipcast.io/proxied",
         }
@@ -48,13 +52,14 @@ impl WatchScope {
             Self::All => true,
             _ if report.state == MemberState::Revoked => false,
             Self::Broadcast => is_coordinator,
+            Self::Cell(cell) => is_coordinator || report.cell() == Some(cell),
             Self::Healthy => impairments.all(|one| *one == Impairment::NoProxy),
             Self::Proxied => impairments.next().is_none(),
         }
     }
 }
 
-/// What a write of the plan must match. The API server ignores the `resourceVersion` of an update if the Lease was
+/// What a write of the head or a shard must match. The API server ignores the `resourceVersion` of an update if the Lease was
 /// deleted, and creates it; only the UID makes that a conflict. The agent passes both along as one opaque [`Version`].
 struct PlanVersion {
     version: Version,
@@ -105,14 +110,33 @@ impl Records {
         ObjectName::new(&self.namespace, &candidate_lease(&format!("{}-placement", self.base), "plan"))
     }
 
+    fn shard(&self, slot: usize) -> ObjectName {
+        let name = candidate_lease(&format!("{}-placement", self.base), &format!("shard-{slot}"));
+        ObjectName::new(&self.namespace, &name)
+    }
+
+    /// The broadcast label's value on the members of a cell. One selector can then match them and what all nodes watch.
+    fn cell_value(&self, cell: Cell) -> String {
+        label_value(&format!("{}-cell-{cell}", self.base))
+    }
+
+    fn selector(&self, scope: WatchScope) -> String {
+        let label = scope.label();
+        let value = label_value(&self.base);
+        if let WatchScope::Cell(cell) = scope {
+            return format!("{label} in ({value},{})", self.cell_value(cell));
+        }
+        format!("{label}={value}")
+    }
+
     /// Lists and watches the records in `scope`. The stream lists again after `idle` without an event.
     pub(crate) fn watch(
         &self,
         store: Box<dyn LeaseStore>,
         scope: WatchScope,
-        idle: watch::Receiver<Duration>,
+        idle: publish::Receiver<Duration>,
     ) -> BoxStream<'static, WatchEvent> {
-        let select = Selector::Labels(format!("{}={}", scope.label(), label_value(&self.base)));
+        let select = Selector::Labels(self.selector(scope));
         let seen = store.watch(kube::WatchScope { namespace: self.namespace.clone(), select }, self.timeout, idle);
         let records = self.clone();
         seen.filter_map(move |seen| std::future::ready(records.event(scope, seen))).boxed()
@@ -123,22 +147,39 @@ impl Records {
         let is_plan = |lease: &Lease| lease.metadata.name.as_deref() == Some(name.parts().1);
         let plan = |lease: &Lease| Stored {
             version: PlanVersion::of(lease).encode(),
-            value: annotation(lease, PLAN).and_then(Plan::decode),
+            value: annotation(lease, PLAN).and_then(Head::decode),
         };
+
         Some(match seen {
             WatchUpdate::All { items, .. } => {
                 let members = items.iter().filter_map(|lease| self.observed_lease(lease)).collect();
-                WatchEvent::List { scope, plan: items.iter().find(|lease| is_plan(lease)).map(plan), members }
+                let shards = items.iter().filter_map(|lease| self.shard_lease(lease)).collect();
+                let plan = items.iter().find(|lease| is_plan(lease)).map(plan);
+                WatchEvent::List { scope, plan, shards, members }
             }
             WatchUpdate::New(lease) | WatchUpdate::Changed(lease) if is_plan(&lease) => {
                 WatchEvent::Plan(Some(plan(&lease)))
             }
-            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => {
-                WatchEvent::Member(Box::new(self.observed_lease(&lease)?))
-            }
+            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => match self.shard_lease(&lease) {
+                Some((slot, lease)) => WatchEvent::Shard { slot, lease: Some(lease) },
+                None => WatchEvent::Member(Box::new(self.observed_lease(&lease)?)),
+            },
             WatchUpdate::Gone(lease) if is_plan(&lease) => WatchEvent::Plan(None),
-            WatchUpdate::Gone(lease) => WatchEvent::MemberGone(self.observed_lease(&lease)?.report.value.node),
+            WatchUpdate::Gone(lease) => match self.shard_lease(&lease) {
+                Some((slot, _)) => WatchEvent::Shard { slot, lease: None },
+                None => WatchEvent::MemberGone(self.observed_lease(&lease)?.report.value.node),
+            },
         })
+    }
+
+    /// The slot and content of a shard's Lease. `None` for any other Lease.
+    fn shard_lease(&self, lease: &Lease) -> Option<(usize, ShardLease)> {
+        if annotation(lease, REPORT).is_some() {
+            return None;
+        }
+        let slot = (0..SLOTS).find(|slot| lease.metadata.name.as_deref() == Some(self.shard(*slot).parts().1))?;
+        let value = annotation(lease, SHARD).and_then(Shard::decode).map(Arc::new);
+        Some((slot, Stored { version: PlanVersion::of(lease).encode(), value }))
     }
 
     /// `None` for a Lease that is not the member Lease of the node that it names.
@@ -164,31 +205,60 @@ impl Records {
         request: Request,
     ) -> Response {
         let result = match request {
-            Request::Read => store.get(self.member(node), self.timeout).await.map(|lease| {
-                *last = lease;
-                Response::Read(last.as_ref().map(|lease| stored(lease, report(lease).map(Box::new))))
-            }),
+            Request::Read => {
+                let result = store.get(self.member(node), self.timeout).await;
+                result.map(|lease| {
+                    *last = lease;
+                    let member = last.as_ref().map(|lease| stored(lease, report(lease).map(Box::new)));
+                    Response::Read(member)
+                })
+            }
             Request::Write { version, report } => {
-                let lease = self.member_lease(last.clone().unwrap_or_default(), version, &report, is_coordinator);
-                self.put(store, lease).await.map(|lease| Response::Wrote(stored(last.insert(lease), ()).version))
+                let previous = last.clone().unwrap_or_default();
+                let lease = self.member_lease(previous, version, &report, is_coordinator);
+                let result = self.put(store, lease).await;
+                result.map(|lease| {
+                    let written = last.insert(lease);
+                    Response::Wrote(stored(written, ()).version)
+                })
             }
         };
+
         result.unwrap_or_else(|error| Response::Failed(failure(error)))
     }
 
     /// Executes a command of the coordinator.
     pub(crate) async fn execute(&self, store: &mut dyn LeaseStore, command: Command) -> Result<(), RequestFailure> {
-        let lease = match command {
-            Command::Plan { version, plan } => self.plan_lease(version.as_ref().map(PlanVersion::decode), &plan),
+        match command {
+            Command::Plan(write) => self.write_plan(store, *write).await,
             Command::Revoke { version, report } => {
                 // The Lease is read for its owner reference; the write still requires the version that expired.
                 let lease = store.get(self.member(&report.node), self.timeout).await.map_err(failure)?;
-                self.member_lease(lease.ok_or(RequestFailure::Conflict)?, Some(version), &report, false)
+                let lease = self.member_lease(lease.ok_or(RequestFailure::Conflict)?, Some(version), &report, false);
+                self.put_or_relabel(store, lease, self.plan()).await
             }
-        };
+        }
+    }
+
+    async fn write_plan(&self, store: &mut dyn LeaseStore, write: PlanWrite) -> Result<(), RequestFailure> {
+        for shard in write.shards {
+            let name = self.shard(shard.slot);
+            let lease = self.plan_lease(&name, SHARD, shard.text, shard.version.as_ref());
+            self.put_or_relabel(store, lease, name).await?;
+        }
+        let lease = self.plan_lease(&self.plan(), PLAN, write.head.encode(), write.version.as_ref());
+        self.put_or_relabel(store, lease, self.plan()).await
+    }
+
+    /// Writes a Lease. A conflict may mean that the watch does not show `name`, because it has lost its labels.
+    async fn put_or_relabel(
+        &self,
+        store: &mut dyn LeaseStore,
+        lease: Lease,
+        name: ObjectName,
+    ) -> Result<(), RequestFailure> {
         match self.put(store, lease).await.map_err(failure) {
-            // The plan's Lease exists but the watch does not show it, so it has lost its labels.
-            Err(RequestFailure::Conflict) => self.relabel(store).await.and(Err(RequestFailure::Conflict)),
+            Err(RequestFailure::Conflict) => self.relabel(store, name).await.and(Err(RequestFailure::Conflict)),
             result => result.map(drop),
         }
     }
@@ -202,8 +272,8 @@ impl Records {
         })
     }
 
-    async fn relabel(&self, store: &mut dyn LeaseStore) -> Result<(), RequestFailure> {
-        let Some(mut lease) = store.get(self.plan(), self.timeout).await.map_err(failure)? else { return Ok(()) };
+    async fn relabel(&self, store: &mut dyn LeaseStore, name: ObjectName) -> Result<(), RequestFailure> {
+        let Some(mut lease) = store.get(name, self.timeout).await.map_err(failure)? else { return Ok(()) };
         let labels = lease.metadata.labels.get_or_insert_default();
         let before = labels.clone();
         labels.extend(
@@ -215,21 +285,27 @@ impl Records {
         Ok(())
     }
 
-    fn plan_lease(&self, replaced: Option<PlanVersion>, plan: &Plan) -> Lease {
+    /// The Lease of the head or a shard, which all nodes watch.
+    fn plan_lease(&self, name: &ObjectName, key: &str, text: String, replaced: Option<&Version>) -> Lease {
         let mut lease = Lease::default();
-        if let Some(PlanVersion { version, uid }) = replaced {
+        if let Some(PlanVersion { version, uid }) = replaced.map(PlanVersion::decode) {
             lease.metadata.resource_version = Some(version.0);
             lease.metadata.uid = Some(uid);
         }
         let is_in = |scope| matches!(scope, WatchScope::All | WatchScope::Broadcast);
-        self.lease(lease, &self.plan(), PLAN, plan.encode(), is_in)
+        self.lease(lease, name, key, text, is_in)
     }
 
     fn member_lease(&self, mut lease: Lease, version: Option<Version>, report: &Report, is_coordinator: bool) -> Lease {
         lease.metadata.resource_version = version.map(|version| version.0);
         let text = serde_json::to_string(report).unwrap_or_default();
         let is_in = |scope: WatchScope| scope.includes(report, is_coordinator);
-        self.lease(lease, &self.member(&report.node), REPORT, text, is_in)
+        let mut lease = self.lease(lease, &self.member(&report.node), REPORT, text, is_in);
+        if let Some(cell) = report.cell() {
+            let labels = lease.metadata.labels.get_or_insert_default();
+            labels.entry(WatchScope::Cell(cell).label().to_owned()).or_insert_with(|| self.cell_value(cell));
+        }
+        lease
     }
 
     /// Sets the name, content and labels of `lease`.
@@ -289,10 +365,37 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_watch_of_a_cell_selects_its_members_and_the_coordinator() {
+        let records = Records { namespace: "ns".to_owned(), base: "lock".to_owned(), timeout: Duration::ZERO };
+        let text = r#"{"node":"n1","instance":"n1/a","epoch":1,"state":"active","durationSeconds":5,"profile":{},"cell":{"id":7}}"#;
+        let report: Report = serde_json::from_str(text).unwrap();
+        let values = [false, true].map(|is_coordinator| {
+            let lease = records.member_lease(Lease::default(), None, &report, is_coordinator);
+            lease.metadata.labels.unwrap()["vipcast.io/broadcast"].clone()
+        });
+        assert_eq!(values, ["lock-cell-7", "lock"]);
+        let selector = records.selector(WatchScope::Cell(report.cell().unwrap()));
+        assert_eq!(selector, "vipcast.io/broadcast in (lock,lock-cell-7)");
+    }
+
+    #[test]
+    fn a_shard_is_recognized_by_its_name_even_if_it_is_damaged() {
+        let records = Records { namespace: "ns".to_owned(), base: "lock".to_owned(), timeout: Duration::ZERO };
+        let lease = records.plan_lease(&records.shard(7), SHARD, "damaged".to_owned(), None);
+        assert_eq!(lease.metadata.name.as_deref(), Some("lock-placement.shard-7"));
+        assert_eq!(lease.metadata.labels.as_ref().unwrap()["vipcast.io/broadcast"], "lock");
+
+        let changed = records.event(WatchScope::All, WatchUpdate::Changed(lease.clone()));
+        assert!(matches!(changed, Some(WatchEvent::Shard { slot: 7, lease: Some(Stored { value: None, .. }) })));
+        let deleted = records.event(WatchScope::All, WatchUpdate::Gone(lease));
+        assert!(matches!(deleted, Some(WatchEvent::Shard { slot: 7, lease: None })));
+    }
+
+    #[test]
     fn a_plan_write_requires_the_uid_and_version_that_the_watch_showed() {
         let records = Records { namespace: "ns".to_owned(), base: "lock".to_owned(), timeout: Duration::ZERO };
         let preconditions = |lease: &Lease| (lease.metadata.uid.clone(), lease.metadata.resource_version.clone());
-        let mut lease = records.plan_lease(None, &Plan::default());
+        let mut lease = records.plan_lease(&records.plan(), PLAN, String::new(), None);
         assert_eq!(preconditions(&lease), (None, None));
 
         lease.metadata.uid = Some("0b7c-41".to_owned());
@@ -300,7 +403,7 @@ mod tests {
         let Some(WatchEvent::Plan(Some(seen))) = records.event(WatchScope::All, WatchUpdate::New(lease.clone())) else {
             panic!("the Lease is not the plan");
         };
-        let update = records.plan_lease(Some(PlanVersion::decode(&seen.version)), &Plan::default());
+        let update = records.plan_lease(&records.plan(), PLAN, String::new(), Some(&seen.version));
         assert_eq!(preconditions(&update), preconditions(&lease));
     }
 }

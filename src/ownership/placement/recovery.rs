@@ -47,6 +47,15 @@ impl Fault {
     }
 }
 
+/// The state of the other members when this node started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Start {
+    #[default]
+    Unknown,
+    Ordinary,
+    AllDisconnected,
+}
+
 /// This node's recent recoveries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Recoveries {
@@ -56,9 +65,30 @@ pub(crate) struct Recoveries {
     current: BTreeSet<Fault>,
     /// Until when each recovery is reported.
     until: BTreeMap<Impairment, Instant>,
+    start: Start,
 }
 
 impl Recoveries {
+    /// Applies the first list of the other members. If they have all lost their connection, this node shares that fault
+    /// although it has only just started, and must not get their addresses merely because it connects first.
+    pub(crate) fn join<'a>(&mut self, now: Instant, others: impl Iterator<Item = &'a Profile>) {
+        if self.start != Start::Unknown {
+            return;
+        }
+        self.start = Start::Ordinary;
+
+        let others: Vec<&Profile> = others.collect();
+        let is_affected = |profile: &&Profile| {
+            let reported = [&profile.impairments, &profile.suspected, &profile.recovered];
+            reported.iter().any(|impairments| impairments.contains(&Impairment::Disconnected))
+        };
+        // The fault of a single node is its own.
+        if others.len() > 1 && others.iter().all(is_affected) {
+            self.start = Start::AllDisconnected;
+            self.until.insert(Impairment::Disconnected, now + RECOVERY_TIME);
+        }
+    }
+
     /// Applies this node's profile, and returns the impairments that have ended recently.
     pub(crate) fn update(&mut self, now: Instant, profile: &Profile) -> BTreeSet<Impairment> {
         let faults = Fault::all(profile);
@@ -67,6 +97,9 @@ impl Recoveries {
         }
         let initial = self.initial.get_or_insert_with(|| faults.clone());
         initial.retain(|fault| faults.contains(fault));
+        if self.start == Start::AllDisconnected {
+            initial.remove(&Fault::Impaired(Impairment::Disconnected));
+        }
         self.current = &faults - initial;
         self.until.retain(|_, until| now < *until);
         self.until.keys().copied().collect()

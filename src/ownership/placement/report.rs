@@ -7,6 +7,7 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
+use super::succession::CellReport;
 use crate::base::vip::Peering;
 use crate::ownership::election::record::Version;
 use crate::ownership::liveness::{Contact, Group};
@@ -38,6 +39,9 @@ pub(crate) struct Report {
     /// The nodes that may revoke the epoch before it expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) group: Option<Group>,
+    /// Set in a large cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cell: Option<CellReport>,
 }
 
 impl Report {
@@ -87,6 +91,9 @@ pub(crate) struct Profile {
     pub(crate) peering: Option<Peering>,
     /// How long routers may keep the node's routes after it fails.
     pub(crate) stale_seconds: u64,
+    /// Whether the process can follow a sharded plan.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) reads_shards: bool,
 }
 
 impl Profile {
@@ -178,6 +185,9 @@ pub(crate) struct Progress {
     /// Addresses that, as of `applied`, are not yet announced or not yet withdrawn.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) pending: BTreeSet<IpAddr>,
+    /// If too many are pending to list them, this address and all higher ones count as pending.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) pending_from: Option<IpAddr>,
     /// Addresses that the node has recently failed to announce.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) failed: BTreeSet<IpAddr>,
@@ -187,4 +197,10 @@ pub(crate) struct Progress {
     /// Addresses that another host on the LAN uses, each with its error message.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) conflicts: BTreeMap<IpAddr, String>,
+}
+
+impl Progress {
+    pub(crate) fn is_pending(&self, address: IpAddr) -> bool {
+        self.pending.contains(&address) || self.pending_from.is_some_and(|first| first <= address)
+    }
 }

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use crate::base::clock::{now, sleep_until};
+use crate::base::publish;
 
 /// The timeout of the steps that need no other node.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,17 +29,17 @@ pub(crate) enum ShutdownProgress {
 /// The daemon's handle on placement.
 #[derive(Debug)]
 pub(crate) struct ShutdownHandle {
-    stage: watch::Sender<ShutdownStage>,
-    reply: watch::Receiver<ShutdownProgress>,
+    stage: publish::Sender<ShutdownStage>,
+    reply: publish::Receiver<ShutdownProgress>,
     handover_timeout: Duration,
 }
 
 impl ShutdownHandle {
     pub(crate) fn new(
         handover_timeout: Duration,
-    ) -> (Self, watch::Receiver<ShutdownStage>, watch::Sender<ShutdownProgress>) {
-        let (stage, stage_rx) = watch::channel(ShutdownStage::Run);
-        let (reply_tx, reply) = watch::channel(ShutdownProgress::Running);
+    ) -> (Self, publish::Receiver<ShutdownStage>, publish::Sender<ShutdownProgress>) {
+        let (stage, stage_rx) = publish::channel(ShutdownStage::Run);
+        let (reply_tx, reply) = publish::channel(ShutdownProgress::Running);
         (Self { stage, reply, handover_timeout }, stage_rx, reply_tx)
     }
 
@@ -54,7 +53,7 @@ impl ShutdownHandle {
     /// no outage. If so, no lease that covers them may be released.
     pub(crate) async fn stop(&mut self) -> bool {
         self.enter(ShutdownStage::Stop, STEP_TIMEOUT, |reply| matches!(reply, ShutdownProgress::Stopped { .. })).await;
-        *self.reply.borrow() == ShutdownProgress::Stopped { lingers: true }
+        *self.reply.get() == ShutdownProgress::Stopped { lingers: true }
     }
 
     /// Ends this node's epoch. Call it after unbinding.
@@ -63,7 +62,7 @@ impl ShutdownHandle {
     }
 
     async fn enter(&mut self, stage: ShutdownStage, timeout: Duration, is_done: fn(&ShutdownProgress) -> bool) {
-        self.stage.send_replace(stage);
+        self.stage.send(stage);
         tokio::select! {
             _ = self.reply.wait_for(is_done) => {}
             () = sleep_until(now() + timeout) => {}

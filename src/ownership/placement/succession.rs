@@ -1,20 +1,25 @@
 //! A successor's part in the failure of an owner: it revokes the owner's epoch early and, while the API is down, serves
 //! the owner's ARP addresses itself. That is the one case in which ownership changes without the lease store.
 
+mod cells;
+mod takeover;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::demand::Demand;
-use super::eligibility::Candidate;
-use super::plan::{Entry, Node, Phase, Plan};
+use super::plan::Node;
 use super::report::{MemberState, Penalty, Profile};
 use super::roster::{Member, Roster};
+use crate::base::keyed::Map;
 use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::Version;
 use crate::ownership::liveness::{Contact, Evidence, Extension, Guard, Holdover, Key, Opinion, Path, StoreHealth};
+pub(crate) use cells::{Assigner, Cell, CellReport, FormerPeers, requested_cell};
+pub(crate) use takeover::Addresses;
+use takeover::{Heir, Situation, Takeover, VacantOwner};
 
 /// An owner whose addresses this node takes while the API is down.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,20 +39,32 @@ pub(crate) struct Interim {
     /// Whether the owner's host is silent. If it answers, the owner may be alive and may only have named other
     /// successors, so the address is not defended against it.
     pub(crate) is_defended: bool,
+}
+
+/// An owner whose addresses this node serves.
+#[derive(Clone, Debug)]
+struct Replaced {
+    /// How many of them it serves.
+    addresses: usize,
+    /// The owner's member Lease at the takeover.
     version: Version,
     /// Whether `version` is a renewal that appeared after the takeover.
     is_late_renewal: bool,
 }
 
-impl Interim {
+impl Replaced {
     /// A renewal that waited in the API can be stored after its sender has failed. Only one can, because each is a
     /// compare-and-swap, so the next one shows the owner's present state.
-    fn discount_late_renewal(&mut self, roster: &Roster) {
-        let Some(owner) = roster.get(&self.owner) else { return };
+    fn discount_late_renewal(&mut self, owner: &Member) {
         if !self.is_late_renewal && owner.version != self.version {
             self.version = owner.version.clone();
             self.is_late_renewal = true;
         }
+    }
+
+    fn has_resumed(&self, owner: &Member) -> bool {
+        let has_renewed = owner.version != self.version && owner.report.state != MemberState::Revoked;
+        has_renewed && !owner.report.progress.is_absent
     }
 }
 
@@ -55,12 +72,11 @@ impl Interim {
 pub(crate) struct TakeoverInputs<'a> {
     pub(crate) node: &'a str,
     pub(crate) profile: &'a Profile,
-    pub(crate) plan: Option<&'a Plan>,
     pub(crate) roster: &'a Roster,
-    pub(crate) demands: &'a [Demand],
     pub(crate) inventory: &'a Inventory,
-    /// Whether the plan entitles this node to serve an address.
-    pub(crate) is_entitled: &'a dyn Fn(IpAddr) -> bool,
+    pub(crate) addresses: Addresses,
+    /// Whether enough of this node's entitlement is left to carry out its duties.
+    pub(crate) is_entitled: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -68,8 +84,11 @@ pub(crate) struct Succession {
     /// The owners that have fenced themselves, each with the version of its member Lease that may be revoked.
     failed: BTreeMap<Node, Version>,
     vacancies: BTreeMap<Node, Vacancy>,
-    interim: BTreeMap<IpAddr, Interim>,
+    replaced: BTreeMap<Node, Replaced>,
+    takeover: Takeover,
     holdover: Holdover,
+    pub(super) assigner: Assigner,
+    pub(super) former_peers: FormerPeers,
 }
 
 /// Orders the candidates for successors; lower is better.
@@ -84,27 +103,21 @@ struct Rank {
 }
 
 /// The candidates for this node's successors, best first. In ARP mode they must be able to probe its host.
-pub(crate) fn candidates(
+pub(crate) fn candidates<'a>(
     node: &str,
     profile: &Profile,
-    roster: &Roster,
+    members: impl Iterator<Item = (&'a Node, &'a Member)>,
     can_serve: impl Fn(&str, &Profile) -> usize,
 ) -> Vec<Contact> {
-    let is_near = |contact: &Contact| {
-        profile.interface.is_empty()
-            || profile.link(&profile.interface).is_some_and(|it| it.contains(contact.address.ip()))
-    };
     let mut ranked = Vec::new();
-    for (name, member) in roster.iter() {
+    for (name, member) in members {
         let report = &member.report;
         let Some(contact) = &report.contact else { continue };
-        if **name == *node
-            || report.state == MemberState::Revoked
-            || !report.profile.is_available()
-            || !is_near(contact)
-        {
+        let is_available = report.state != MemberState::Revoked && report.profile.is_available();
+        if **name == *node || !is_available || !is_near(profile, contact) {
             continue;
         }
+
         let rank = Rank {
             is_doubtful: !member.is_plausible,
             servable: Reverse(can_serve(name, &report.profile)),
@@ -116,6 +129,17 @@ pub(crate) fn candidates(
 
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, contact)| contact.clone()).collect()
+}
+
+/// Whether `contact` is on a link on which the node with `profile` announces.
+fn is_near(profile: &Profile, contact: &Contact) -> bool {
+    let ip = contact.address.ip();
+    match profile.interface.as_str() {
+        "" => true,
+        // Only a control plane with BGP uses `lo`. L2 advertisements then use the interface of each address's subnet.
+        "lo" => profile.links.iter().any(|link| link.contains(ip)),
+        name => profile.link(name).is_some_and(|link| link.contains(ip)),
+    }
 }
 
 impl Succession {
@@ -150,59 +174,84 @@ impl Succession {
         let has_other_vacancies = vacancies != self.vacancies;
         self.vacancies = vacancies;
 
-        for interim in self.interim.values_mut() {
-            interim.discount_late_renewal(roster);
+        for (node, replaced) in &mut self.replaced {
+            if let Some(owner) = roster.get(node) {
+                replaced.discount_late_renewal(owner);
+            }
         }
         self.holdover.extend(now, store);
         // A node without a path would not notice the owner's return.
-        let is_over = !self.interim.is_empty() && (evidence.path.is_down() || self.extension(now).is_none());
+        let is_over = !self.replaced.is_empty() && (evidence.path.is_down() || self.extension(now).is_none());
         if is_over {
-            self.interim.clear();
+            self.replaced.clear();
+            self.takeover = Takeover::default();
         }
         has_other_vacancies || is_over
     }
 
     /// Takes the addresses of vacant owners, and gives up those that the plan has settled.
-    pub(crate) fn update(&mut self, now: Instant, inputs: &TakeoverInputs<'_>) {
-        let was_idle = self.interim.is_empty();
-        // The addresses of vacant owners are taken again below. The other owners are no longer silent, and may be alive.
-        self.interim.retain(|address, interim| {
-            !self.vacancies.contains_key(&interim.owner) && inputs.awaits(*address, interim)
-        });
-        for interim in self.interim.values_mut() {
-            interim.is_defended = false;
-        }
-        if self.has_vacancy()
-            && let Some(plan) = inputs.plan
-        {
-            self.take_vacant_addresses(plan, inputs);
+    pub(crate) fn update(&mut self, now: Instant, inputs: TakeoverInputs<'_>) {
+        let was_idle = self.replaced.is_empty();
+        if was_idle && !self.has_vacancy() {
+            self.takeover = Takeover::default();
+            self.holdover = Holdover::default();
+            return;
         }
 
-        if self.interim.is_empty() {
+        let before = self.interim().clone();
+        let situation = self.situation(&inputs);
+        self.takeover.update(situation, inputs.addresses);
+        self.count_addresses(&before);
+
+        if self.replaced.is_empty() {
             self.holdover = Holdover::default();
         } else if was_idle {
             self.holdover = Holdover::unleased(now);
         }
     }
 
-    fn take_vacant_addresses(&mut self, plan: &Plan, inputs: &TakeoverInputs<'_>) {
-        for demand in inputs.demands {
-            let Some(entry) = plan.entries.get(&demand.address) else { continue };
-            let Some(vacancy) = self.vacancies.get(&entry.owner) else { continue };
-            // An address that no node has served yet may belong to another host.
-            if entry.needs_probe || entry.destination().is_none() || !inputs.inherits(demand, entry, vacancy) {
-                continue;
-            }
+    fn situation(&self, inputs: &TakeoverInputs<'_>) -> Situation {
+        let profile_of = |node: &str| inputs.roster.get(node).map(|member| &member.report.profile);
+        let heir = |node: &str, profile: &Profile| Heir {
+            name: node.into(),
+            profile: profile.clone(),
+            labels: inputs.inventory.get(node).map(|node| node.labels.clone()),
+        };
 
-            let interim = Interim {
-                owner: entry.owner.clone(),
-                term: entry.term,
-                is_defended: vacancy.is_host_silent,
-                version: vacancy.version.clone(),
-                is_late_renewal: false,
-            };
-            self.interim.insert(demand.address, interim);
+        let mut vacant = BTreeMap::new();
+        for (owner, vacancy) in &self.vacancies {
+            let links = profile_of(owner).map(|profile| profile.links.clone()).unwrap_or_default();
+            let senior = vacancy.senior.as_ref().and_then(|node| Some(heir(node, profile_of(node)?)));
+            vacant.insert(owner.clone(), VacantOwner { links, senior, is_host_silent: vacancy.is_host_silent });
         }
+
+        let mut resumed = BTreeSet::new();
+        for (owner, replaced) in &self.replaced {
+            if inputs.roster.get(owner).is_some_and(|member| replaced.has_resumed(member)) {
+                resumed.insert(owner.clone());
+            }
+        }
+
+        let own = heir(inputs.node, inputs.profile);
+        Situation { own, is_entitled: inputs.is_entitled, vacant, resumed }
+    }
+
+    /// Updates the replaced owners by the addresses that have changed since `before`.
+    fn count_addresses(&mut self, before: &Map<IpAddr, Interim>) {
+        for (owner, vacancy) in &self.vacancies {
+            let addresses = self.replaced.get(owner).map_or(0, |replaced| replaced.addresses);
+            let replaced = Replaced { addresses, version: vacancy.version.clone(), is_late_renewal: false };
+            self.replaced.insert(owner.clone(), replaced);
+        }
+        for change in self.takeover.interim().changes_since(before) {
+            if let Some(replaced) = change.new.and_then(|interim| self.replaced.get_mut(&interim.owner)) {
+                replaced.addresses += 1;
+            }
+            if let Some(replaced) = change.old.and_then(|interim| self.replaced.get_mut(&interim.owner)) {
+                replaced.addresses = replaced.addresses.saturating_sub(1);
+            }
+        }
+        self.replaced.retain(|_, replaced| replaced.addresses > 0);
     }
 
     /// The owners whose epochs this node may revoke.
@@ -215,17 +264,17 @@ impl Succession {
         !self.vacancies.is_empty()
     }
 
-    pub(crate) const fn interim(&self) -> &BTreeMap<IpAddr, Interim> {
-        &self.interim
+    pub(crate) const fn interim(&self) -> &Map<IpAddr, Interim> {
+        self.takeover.interim()
     }
 
     /// The owners whose addresses this node serves.
-    pub(crate) fn replaced(&self) -> BTreeSet<&Node> {
-        self.interim.values().map(|interim| &interim.owner).collect()
+    pub(crate) fn replaced(&self) -> impl Iterator<Item = &Node> {
+        self.replaced.keys()
     }
 
     pub(crate) fn replaced_keys(&self, roster: &Roster) -> BTreeSet<Key> {
-        let contacts = self.replaced().into_iter().filter_map(|node| roster.get(node)?.report.contact.as_ref());
+        let contacts = self.replaced().filter_map(|node| roster.get(node)?.report.contact.as_ref());
         contacts.map(|contact| contact.key).collect()
     }
 
@@ -263,36 +312,4 @@ fn vacancy(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Duration
         senior,
         is_host_silent,
     })
-}
-
-impl TakeoverInputs<'_> {
-    /// Whether no node serves the address under the plan yet.
-    fn awaits(&self, address: IpAddr, interim: &Interim) -> bool {
-        let has_resumed = |owner: &Member| {
-            let has_renewed = owner.version != interim.version && owner.report.state != MemberState::Revoked;
-            has_renewed && !owner.report.progress.is_absent
-        };
-        match self.plan.and_then(|plan| plan.entries.get(&address)).filter(|entry| entry.destination().is_some()) {
-            None => false,
-            Some(entry) if entry.owner == interim.owner => !self.roster.get(&entry.owner).is_some_and(has_resumed),
-            Some(entry) if *entry.owner == *self.node => !(self.is_entitled)(address),
-            Some(entry) => entry.phase != Phase::Settled,
-        }
-    }
-
-    /// Whether this node is the first live successor that can serve the address.
-    fn inherits(&self, demand: &Demand, entry: &Entry, vacancy: &Vacancy) -> bool {
-        let is_on_a_lan = || {
-            let owner = self.roster.get(&entry.owner);
-            owner.is_some_and(|owner| owner.report.profile.links.iter().any(|link| link.contains(demand.address)))
-        };
-        let can_serve = |name: &str, profile: &Profile| {
-            let labels = self.inventory.get(name).map(|node| &node.labels);
-            Candidate { name, profile, labels }.obstacle(demand, is_on_a_lan).is_none()
-        };
-        let senior = vacancy.senior.as_ref().and_then(|name| Some((name, &self.roster.get(name)?.report.profile)));
-        demand.local_problem.is_none()
-            && can_serve(self.node, self.profile)
-            && senior.is_none_or(|(name, profile)| !can_serve(name, profile))
-    }
 }

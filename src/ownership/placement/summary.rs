@@ -1,20 +1,20 @@
 //! The result of placement, as the rest of the daemon sees it.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::plan::Node;
+use crate::base::keyed::Map;
 use crate::base::vip::ObjectName;
 
 /// Where Services are served, for the status and for the tasks that write to Services.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Placements {
     /// The placed Services, each with its owner and term while that node announces it.
-    pub(crate) services: BTreeMap<ObjectName, Option<(Node, u64)>>,
+    pub(crate) services: Map<ObjectName, Option<(Node, u64)>>,
     /// The owner of each placed address.
-    pub(crate) owners: BTreeMap<IpAddr, Node>,
+    pub(crate) owners: Map<IpAddr, Node>,
     /// The address conflicts that other nodes have detected.
-    pub(crate) conflicts: BTreeMap<IpAddr, String>,
+    pub(crate) conflicts: Map<IpAddr, String>,
     /// Without an election, this node's position in the order in which nodes write. `None` if the Nodes are unknown.
     pub(crate) turn: Option<usize>,
     /// Whether this node has no BGP session or carrier.

@@ -2,7 +2,9 @@
 
 mod cluster;
 mod failover;
+mod incremental;
 mod recovery;
+pub(super) mod shards;
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -13,9 +15,9 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::agent::PlacementMode;
 use super::choice::{FAIL_BACK_DELAY, Strategy};
-use super::demand::MAX_ELECTED_ADDRESSES;
-use super::demand::{Demand, History};
+use super::demand::{Age, Demand, History};
 use super::hints::{Hints, Selector};
+use super::plan::WHOLE_PLAN_ADDRESSES;
 use super::planner::SPREAD_WINDOW;
 use super::report::Impairment;
 use crate::base::vip::{Interface, ObjectName, Peering};
@@ -28,14 +30,18 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// Long enough for a failover.
 const FAILOVER: Duration = Duration::from_millis(5500);
 
-fn address(number: usize) -> IpAddr {
+pub(super) fn address(number: usize) -> IpAddr {
     [10, 0, u8::try_from(number / 200).unwrap(), u8::try_from(number % 200).unwrap()].into()
 }
 
-fn demand(number: usize) -> Demand {
+pub(super) fn demand(number: usize) -> Demand {
+    let service = ObjectName::new("default", &format!("web-{number}"));
     Demand {
-        service: ObjectName::new("default", &format!("web-{number}")),
+        age: Age { created: Some(i64::try_from(number).unwrap()), service: service.clone() },
+        service,
         address: address(number),
+        position: 0,
+        lease: None,
         endpoints: None,
         interface: None,
         hints: Arc::default(),
@@ -360,21 +366,21 @@ fn an_address_keeps_its_fence_while_no_node_can_serve_it() {
 }
 
 #[test]
-fn renumbering_the_maximum_number_of_ipv6_addresses_keeps_the_plan_within_its_annotation() {
+fn renumbering_a_full_lease_of_ipv6_addresses_keeps_the_plan_within_its_annotations() {
     let numbered = |network: u16| -> Vec<Demand> {
         let one = |number: usize| {
             let last = 0x1000 + u16::try_from(number).unwrap();
             let address = Ipv6Addr::new(0x2001, 0x1db8, network, 0xffff, 0xffff, 0xffff, 0xffff, last).into();
             Demand { address, ..demand(number) }
         };
-        (0..MAX_ELECTED_ADDRESSES).map(one).collect()
+        (0..WHOLE_PLAN_ADDRESSES).map(one).collect()
     };
     let mut cluster = Cluster::new(1, Strategy::Pack, Vec::new());
     cluster.start_all();
     for network in [0xaaaa, 0xbbbb] {
         cluster.demands = numbered(network);
         cluster.run(SECOND);
-        assert_eq!(counts(&cluster), [MAX_ELECTED_ADDRESSES], "{network:x}");
+        assert_eq!(counts(&cluster), [WHOLE_PLAN_ADDRESSES], "{network:x}");
     }
 }
 
@@ -450,14 +456,7 @@ fn random_faults_never_cause_dual_ownership_and_the_cluster_recovers() {
             cluster.run(Duration::from_millis(random.random_range(0..longest)));
         }
         for index in 0..cluster.nodes.len() {
-            let node = &mut cluster.nodes[index];
-            node.is_cut_off = false;
-            node.is_lagging = false;
-            node.is_frozen = false;
-            node.usurps = false;
-            if !cluster.is_running(index) {
-                cluster.start(index, false);
-            }
+            cluster.heal(index);
         }
         cluster.run(SECOND * 35);
         assert!(owners(&cluster).iter().all(Option::is_some), "{:#?}", cluster.plan);

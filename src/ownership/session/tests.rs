@@ -1,4 +1,6 @@
 use super::*;
+use crate::base::time::Until;
+use crate::base::vip::Preference;
 
 fn at(millis: u64) -> Instant {
     Instant::from_boot(Duration::from_millis(millis))
@@ -30,8 +32,7 @@ fn stalled(mode: AnnounceMode, policy: HoldoverPolicy, is_alone: bool) -> Sessio
     session
 }
 
-const ANNOUNCEMENT: Announcement =
-    Announcement { term: 7, tenure: Tenure::Settled, prepend: 3, holdover_prepend: 15, stale_until: None, limit: None };
+const ANNOUNCEMENT: Announcement = Announcement { tenure: Tenure::Settled, holdover_prepend: 15, limit: None };
 
 #[test]
 fn entitlement_counts_from_the_send_time_and_grows_with_latency() {
@@ -52,7 +53,7 @@ fn confirmed_write_grants_nothing_without_a_renewal() {
     session.relinquish();
     session.sending_write(at(1000), None);
     session.confirm(at(1010), at(1000), None);
-    assert_eq!(session.mandate(at(1010), &ANNOUNCEMENT), None);
+    assert_eq!(session.role_grant(at(1010), &ANNOUNCEMENT), None);
 }
 
 #[test]
@@ -70,18 +71,38 @@ fn holdover_needs_the_policy_and_a_way_to_rule_out_a_successor() {
 
 #[test]
 fn unleased_owner_has_the_worst_preference_unless_a_stale_route_would_win() {
-    let recent = Announcement { stale_until: Some(at(9000)), ..ANNOUNCEMENT };
-    let mandate = |mode, announcement| stalled(mode, HoldoverPolicy::AnyMode, true).mandate(at(4000), announcement);
-    let expected = |tenure, preference| Some(ANNOUNCEMENT.mandate(at(7000), tenure, preference));
+    let role = Role::Serve { tenure: Tenure::Settled, limit: None };
+    let old = Assignment { role, term: 7, prepend: 3, stale_until: None };
+    let recent = Assignment { stale_until: Some(at(9000)), ..old };
+    let grant = |mode, assignment| {
+        let grant = stalled(mode, HoldoverPolicy::AnyMode, true).role_grant(at(4000), &ANNOUNCEMENT);
+        grant.unwrap().of(assignment)
+    };
+    let expected =
+        |tenure, preference| Grant::Advertise { until: Until::At(at(7000)), term: Some(7), tenure, preference };
 
-    assert_eq!(mandate(AnnounceMode::Arp, &recent), expected(Tenure::Ending, worst_preference(15)));
-    assert_eq!(mandate(AnnounceMode::Bgp, &ANNOUNCEMENT), expected(Tenure::Settled, worst_preference(15)));
-    assert_eq!(mandate(AnnounceMode::Bgp, &recent), expected(Tenure::Settled, term_preference(7, 3)));
+    assert_eq!(grant(AnnounceMode::Arp, &recent), expected(Tenure::Holdover, Preference::worst(15)));
+    assert_eq!(grant(AnnounceMode::Bgp, &old), expected(Tenure::Settled, Preference::worst(15)));
+    assert_eq!(grant(AnnounceMode::Bgp, &recent), expected(Tenure::Settled, Preference::of_term(7, 3)));
+}
+
+#[test]
+fn grant_in_holdover_changes_only_with_the_extension() {
+    let mut session = stalled(AnnounceMode::Bgp, HoldoverPolicy::AnyMode, true);
+    let first = session.role_grant(at(4000), &ANNOUNCEMENT);
+    assert!(matches!(first, Some(RoleGrant::Own { rank: Rank::WorstUnlessStale { .. }, .. })));
+    session.hold_over(at(4499), true);
+    assert_eq!(session.role_grant(at(4499), &ANNOUNCEMENT), first);
+
+    session.hold_over(at(4500), true);
+    let rank = Rank::WorstUnlessStale { prepend: 15, at: at(4500) };
+    let extended = RoleGrant::Own { until: at(8000), tenure: Tenure::Settled, rank };
+    assert_eq!(session.role_grant(at(4600), &ANNOUNCEMENT), Some(extended));
 }
 
 #[test]
 fn address_that_no_node_has_served_gets_no_holdover() {
     let first = Announcement { tenure: Tenure::First, ..ANNOUNCEMENT };
     let session = stalled(AnnounceMode::Arp, HoldoverPolicy::AnyMode, false);
-    assert_eq!(session.mandate(at(4000), &first), Some(first.regular_mandate(at(4000))));
+    assert_eq!(session.role_grant(at(4000), &first), Some(first.regular_grant(at(4000))));
 }

@@ -9,11 +9,11 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::event::{EventfdFlags, eventfd};
-use tokio::sync::watch;
 
 use super::session::{Cause, Snapshot};
 use super::socket::Path;
 use super::thread::Thread;
+use crate::base::publish;
 use crate::base::time::Instant;
 use crate::host::sockopt::scheduling;
 use crate::protocols::bfd::BfdSettings;
@@ -24,23 +24,23 @@ const TIMER_SLACK: Duration = Duration::from_micros(1);
 
 /// The status of a BFD session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SessionStatus {
+pub(crate) struct SessionStatus {
     /// The current state and timers.
-    pub view: Snapshot,
+    pub(crate) view: Snapshot,
     /// When the session entered its current state.
-    pub since: Instant,
+    pub(crate) since: Instant,
     /// The number of transitions to Up.
-    pub ups: u64,
+    pub(crate) ups: u64,
     /// The number of path failures: transitions out of Up that were not administrative on either side.
-    pub failures: u64,
+    pub(crate) failures: u64,
     /// Why the path last failed.
-    pub last_failure: Option<Cause>,
+    pub(crate) last_failure: Option<Cause>,
     /// Why the state last changed.
-    pub last_cause: Option<Cause>,
+    pub(crate) last_cause: Option<Cause>,
     /// The error that prevents sending or receiving packets, if any.
-    pub trouble: Option<String>,
+    pub(crate) error: Option<String>,
     /// The reason for the first packet discard since the last state change.
-    pub ignored: Option<String>,
+    pub(crate) ignored: Option<String>,
 }
 
 impl SessionStatus {
@@ -59,7 +59,7 @@ impl SessionStatus {
             failures: 0,
             last_failure: None,
             last_cause: None,
-            trouble: None,
+            error: None,
             ignored: None,
         }
     }
@@ -73,7 +73,7 @@ pub(super) struct DesiredSession {
     pub(super) path: Option<Path>,
     /// Shutdown was requested: signal AdminDown to the peer, then remove the session.
     pub(super) is_stopping: bool,
-    pub(super) status: watch::Sender<SessionStatus>,
+    pub(super) status: publish::Sender<SessionStatus>,
 }
 
 /// State shared between the thread and its handles.
@@ -114,7 +114,7 @@ impl Shared {
 /// A handle to the BFD thread. The thread exits once all clones and session handles are dropped and all sessions have
 /// shut down.
 #[derive(Clone, Debug)]
-pub struct Service(Arc<Owner>);
+pub(crate) struct Service(Arc<Owner>);
 
 #[derive(Debug)]
 struct Owner(Arc<Shared>);
@@ -130,7 +130,7 @@ impl Service {
     ///
     /// # Errors
     /// Fails if the eventfd or the thread cannot be created.
-    pub fn start() -> io::Result<Self> {
+    pub(crate) fn start() -> io::Result<Self> {
         let wakeup = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
         let shared = Arc::new(Shared { desired: Mutex::default(), wakeup });
         let thread = Thread::new(shared.clone());
@@ -143,6 +143,7 @@ impl Service {
             let _ = scheduled.send(scheduling::set_realtime_priority());
             thread.run();
         })?;
+
         match outcome.recv() {
             Ok(Ok(())) => tracing::info!(event = "bfd_realtime", "BFD runs with real-time scheduling (SCHED_RR)"),
             Ok(Err(error)) => tracing::info!(
@@ -156,9 +157,8 @@ impl Service {
     }
 
     /// Creates a session, which starts once its path is set.
-    #[must_use]
-    pub fn session(&self, settings: BfdSettings, now: Instant) -> SessionHandle {
-        let (status, receiver) = watch::channel(SessionStatus::new(now));
+    pub(crate) fn session(&self, settings: BfdSettings, now: Instant) -> SessionHandle {
+        let (status, receiver) = publish::channel(SessionStatus::new(now));
         let number = self.0.0.update(|table| {
             table.next += 1;
             let desired = DesiredSession { settings, path: None, is_stopping: false, status };
@@ -171,10 +171,10 @@ impl Service {
 
 /// A handle to one peer's session. Dropping it moves the session to AdminDown and then removes it.
 #[derive(Debug)]
-pub struct SessionHandle {
+pub(crate) struct SessionHandle {
     service: Service,
     number: u64,
-    status: watch::Receiver<SessionStatus>,
+    status: publish::Receiver<SessionStatus>,
 }
 
 impl SessionHandle {
@@ -184,31 +184,28 @@ impl SessionHandle {
     }
 
     /// Moves the session to AdminDown permanently and notifies the peer immediately.
-    pub fn take_down(&self) {
+    pub(crate) fn take_down(&self) {
         self.change(|desired| desired.is_stopping = true);
     }
 
     /// Returns the current status and marks it as seen.
-    #[must_use]
-    pub fn status(&mut self) -> SessionStatus {
-        self.status.borrow_and_update().clone()
+    pub(crate) fn status(&mut self) -> SessionStatus {
+        SessionStatus::clone(&self.status.get_and_update())
     }
 
     /// Whether it is Up.
-    #[must_use]
-    pub fn is_up(&self) -> bool {
-        self.status.borrow().view.state == State::Up
+    pub(crate) fn is_up(&self) -> bool {
+        self.status.get().view.state == State::Up
     }
 
     /// Whether the session has entered AdminDown.
-    #[must_use]
     pub(crate) fn is_admin_down(&self) -> bool {
-        self.status.borrow().view.state == State::AdminDown
+        self.status.get().view.state == State::AdminDown
     }
 
     /// Waits until the status has changed since it was last read. Never completes if the thread has exited.
     /// Cancel-safe.
-    pub async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         if self.status.changed().await.is_err() {
             std::future::pending().await
         }

@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use tokio::sync::watch;
 
 use super::service::{DesiredSession, SessionStatus, Shared};
 use super::session::{Action, Change, Config, Input, Session};
 use super::socket::{Endpoint, Listener, Path, Sender};
 use crate::base::clock;
+use crate::base::publish;
 use crate::base::time::Instant;
 use crate::host::sockopt::datagram::Datagram;
 use crate::protocols::bfd::BfdSettings;
@@ -61,7 +61,7 @@ struct Running {
     path: Path,
     endpoint: Endpoint,
     sender: Option<Sender>,
-    status: watch::Sender<SessionStatus>,
+    status: publish::Sender<SessionStatus>,
 }
 
 impl Thread {
@@ -95,8 +95,8 @@ impl Thread {
             }
         }
 
-        let finished: Vec<u64> =
-            self.sessions.iter().filter(|(_, running)| running.is_finished(now)).map(|(number, _)| *number).collect();
+        let finished = self.sessions.iter().filter(|(_, running)| running.is_finished(now));
+        let finished: Vec<u64> = finished.map(|(number, _)| *number).collect();
         for number in finished {
             self.sessions.remove(&number);
             self.shared.with_table(|table| table.sessions.remove(&number));
@@ -139,7 +139,7 @@ impl Thread {
     }
 
     /// Moves a session to AdminDown (RFC 5880 §6.8.16).
-    fn shut_down(&mut self, now: Instant, number: u64, status: &watch::Sender<SessionStatus>) {
+    fn shut_down(&mut self, now: Instant, number: u64, status: &publish::Sender<SessionStatus>) {
         if let Some(running) = self.sessions.get_mut(&number) {
             running.session.handle(now, Input::AdminDown);
             running.act(now, &mut self.listeners);
@@ -147,7 +147,7 @@ impl Thread {
         }
 
         // The session never started, so there is no peer to notify. Report AdminDown to release waiters.
-        status.send_modify(|status| {
+        status.update(|status| {
             status.view.state = State::AdminDown;
             status.since = now;
         });
@@ -266,19 +266,19 @@ impl Running {
         // Only a send reveals whether the sockets work, so the previous error stays until the next one.
         let error = match last_send {
             Some(result) => result.err().map(|error| error.to_string()),
-            None => self.status.borrow().trouble.clone(),
+            None => self.status.get().error.clone(),
         };
 
         // Check under the read lock first, so that the real-time thread does not wait for readers on every packet.
-        let is_same_view = self.status.borrow().view == view;
-        let is_same_error = self.status.borrow().trouble == error;
+        let is_same_view = self.status.get().view == view;
+        let is_same_error = self.status.get().error == error;
         if is_same_view && is_same_error && changes.is_empty() {
             return;
         }
 
-        self.status.send_modify(|status| {
+        self.status.update(|status| {
             status.view = view;
-            status.trouble = error;
+            status.error = error;
             for change in &changes {
                 record_change(status, now, change);
             }
@@ -329,7 +329,7 @@ impl Running {
 
     /// Reports the first discarded packet since the last state change.
     fn ignore(&self, why: &str) {
-        self.status.send_if_modified(|status| {
+        self.status.update_if(|status| {
             let is_first = status.ignored.is_none();
             if is_first {
                 status.ignored = Some(why.to_owned());
@@ -340,14 +340,14 @@ impl Running {
 }
 
 /// Reports that another session already uses these endpoints.
-fn refuse(status: &watch::Sender<SessionStatus>, path: &Path) {
-    let trouble = format!(
+fn refuse(status: &publish::Sender<SessionStatus>, path: &Path) {
+    let error = format!(
         "another peer already uses BFD between {} and {}; enable BFD for only one of them",
         path.local, path.remote
     );
-    status.send_if_modified(|status| {
-        let is_new = status.trouble.as_ref() != Some(&trouble);
-        status.trouble = Some(trouble);
+    status.update_if(|status| {
+        let is_new = status.error.as_ref() != Some(&error);
+        status.error = Some(error);
         is_new
     });
 }

@@ -13,10 +13,11 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
+use super::BGP_PORT;
 use super::lookup::{Lookup, LookupError, Response};
 use crate::base::clock::{Timer, now};
 use crate::base::time::Instant;
-use crate::host::net::primary_name;
+use crate::host::net::{primary_name, source_towards};
 use crate::host::sockopt;
 use crate::host::sockopt::datagram::{self, Datagram};
 use crate::wire::ndp::{self, Message};
@@ -174,9 +175,7 @@ impl DiscoveryTask {
             return Err(Error::NoInterface(self.interface.clone()));
         };
 
-        let addresses = sockopt::local_addresses().map_err(failed)?;
-        let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
-        if !addresses.iter().any(|own| own.interface == name && is_link_local(own.address)) {
+        if !has_link_local_address(&name, index).map_err(failed)? {
             return Err(Error::NoAddress(self.interface.clone()));
         }
 
@@ -204,6 +203,7 @@ impl DiscoveryTask {
             if !from.is_unicast_link_local() {
                 continue;
             }
+
             let response = match ndp::decode(datagram.bytes(), datagram.hops) {
                 Some(Message::RouterAdvertisement { lifetime }) => Response::Advertisement { lifetime },
                 Some(Message::EchoReply { identifier: ECHO, sequence: TO_ROUTERS }) => Response::RouterEcho,
@@ -272,6 +272,18 @@ impl IcmpSocket {
         }
         Ok(datagrams)
     }
+}
+
+fn has_link_local_address(interface: &str, index: u32) -> io::Result<bool> {
+    let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
+    // This runs for each advertisement, and the list below includes every bound VIP.
+    let source = source_towards(SocketAddrV6::new(ndp::ALL_NODES, BGP_PORT, 0, index).into());
+    if source.is_some_and(|source| is_link_local(source.ip())) {
+        return Ok(true);
+    }
+    // The kernel selects no address whose duplicate address detection is pending.
+    let addresses = sockopt::local_addresses()?;
+    Ok(addresses.iter().any(|own| own.interface == interface && is_link_local(own.address)))
 }
 
 /// Configures the socket to receive only the required ICMPv6 types on this interface, and to send with hop limit 255

@@ -311,6 +311,8 @@ pub struct Fsm {
     side: Side,
     state: SessionState,
     backoff: Backoff,
+    /// A fixed pause between attempts, which replaces the backoff.
+    connect_retry: Option<Duration>,
     /// When the last session with the peer was lost.
     lost_at: Option<Instant>,
     jitter: Jitter,
@@ -324,7 +326,16 @@ impl Fsm {
     pub fn new(config: Config, side: Side) -> Self {
         let jitter = Jitter::new(config.seed);
         let state = SessionState::Idle { retry_at: None };
-        Self { config, side, state, backoff: Backoff::default(), lost_at: None, jitter, actions: VecDeque::new() }
+        Self {
+            config,
+            side,
+            state,
+            backoff: Backoff::default(),
+            connect_retry: None,
+            lost_at: None,
+            jitter,
+            actions: VecDeque::new(),
+        }
     }
 
     /// The current state.

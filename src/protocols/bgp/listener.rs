@@ -14,7 +14,7 @@ use rustix::net::RecvFlags;
 use secrecy::{ExposeSecret, SecretString};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::error::Error;
@@ -22,6 +22,7 @@ use super::next_hops::is_link_local;
 use super::settings::{Connect, LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
 use super::socket;
 use crate::base::clock::{now, sleep_until};
+use crate::base::publish;
 use crate::base::vip::PeerHost;
 use crate::host::net::primary_name;
 use crate::host::sockopt;
@@ -44,10 +45,10 @@ type Sockets = Arc<Mutex<BTreeMap<SocketAddr, Socket>>>;
 #[derive(Debug)]
 pub(super) struct Listener {
     sockets: Sockets,
-    queues: watch::Sender<PeerQueues>,
+    queues: publish::Sender<PeerQueues>,
     /// The accept task of each socket, aborted on drop.
     accepting: BTreeMap<SocketAddr, JoinSet<()>>,
-    addresses: watch::Sender<Vec<SocketAddr>>,
+    addresses: publish::Sender<Vec<SocketAddr>>,
     /// The error message if permission to bind the port was denied.
     denied: Option<String>,
 }
@@ -56,7 +57,7 @@ pub(super) struct Listener {
 type PeerQueues = BTreeMap<PeerKey, PeerQueue>;
 
 /// The queue of one peer's incoming connections.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct PeerQueue {
     peer: PeerKey,
     source: LocalEnd,
@@ -112,9 +113,9 @@ impl Listener {
     pub(super) fn bind(config: &SpeakerConfig) -> Result<Self, Error> {
         let mut listener = Self {
             sockets: Arc::default(),
-            queues: watch::Sender::default(),
+            queues: publish::Sender::default(),
             accepting: BTreeMap::new(),
-            addresses: watch::Sender::default(),
+            addresses: publish::Sender::default(),
             denied: None,
         };
         let bindings = bindings(config)?;
@@ -147,14 +148,14 @@ impl Listener {
     }
 
     /// Subscribes to the listen addresses.
-    pub(super) fn addresses(&self) -> watch::Receiver<Vec<SocketAddr>> {
+    pub(super) fn addresses(&self) -> publish::Receiver<Vec<SocketAddr>> {
         self.addresses.subscribe()
     }
 
     fn publish_addresses(&self) {
         let addresses =
             lock(&self.sockets).values().filter_map(|socket| socket.local_addr().ok()?.as_socket()).collect();
-        self.addresses.send_replace(addresses);
+        self.addresses.send(addresses);
     }
 
     /// Returns a handle for updating the TCP-MD5 keys.
@@ -165,17 +166,16 @@ impl Listener {
     /// Registers a peer and returns its queue of incoming connections.
     pub(super) fn register(&self, peer: &PeerSettings) -> mpsc::Receiver<TcpStream> {
         let (queue, waiting) = mpsc::channel(MAX_PENDING);
-        self.queues.send_modify(|queues| {
+        self.queues.update_if(|queues| {
             queues.insert(peer.key(), PeerQueue { peer: peer.key(), source: peer.source.clone(), queue });
+            true
         });
         waiting
     }
 
     /// Unregisters a peer, so that its connections are rejected.
     pub(super) fn unregister(&self, peer: &PeerKey) {
-        self.queues.send_modify(|queues| {
-            queues.remove(peer);
-        });
+        self.queues.update_if(|queues| queues.remove(peer).is_some());
     }
 
     /// Accepts connections on all sockets until the listener is dropped. Must be called inside a tokio runtime.
@@ -207,8 +207,10 @@ impl Listener {
         let gone: Vec<SocketAddr> = previous.keys().filter(|at| !desired.contains_key(at)).copied().collect();
 
         // A wildcard and a specific address cannot listen on the same port.
-        let overlapping: Vec<_> = gone.iter().filter(|at| new.iter().any(|new| overlap(at, new))).copied().collect();
+        let mut overlapping = gone.clone();
+        overlapping.retain(|old| new.iter().any(|new| overlap(old, new)));
         self.close(&overlapping).await;
+
         // `listen_at` clears the permission error, which still applies if no address is new.
         let bound = if new.is_empty() {
             Ok(Vec::new())
@@ -252,13 +254,14 @@ impl Listener {
             for peer in peers {
                 set_key(socket, peer)?;
             }
-            let is_keyed = |address: &IpAddr| {
-                let host = PeerHost::Address(*address);
-                peers.iter().any(|peer| peer.host == host && peer.password.is_some())
-            };
-            for address in others.iter().filter(|address| address.is_ipv4() == at.is_ipv4() && !is_keyed(address)) {
-                // The key may not be installed on this socket.
-                let _ = sockopt::remove_md5_key(socket, *address);
+
+            for &address in others {
+                let host = PeerHost::Address(address);
+                let is_keyed = peers.iter().any(|peer| peer.host == host && peer.password.is_some());
+                if address.is_ipv4() == at.is_ipv4() && !is_keyed {
+                    // The key may not be installed on this socket.
+                    let _ = sockopt::remove_md5_key(socket, address);
+                }
             }
         }
         Ok(())
@@ -363,13 +366,15 @@ const fn has_ip_version(peer: &PeerSettings, is_v4: bool) -> bool {
 
 /// The listen addresses for these peers: their source addresses if all have one, otherwise the wildcard address.
 fn listen_ips(peers: &[&PeerSettings], is_v4: bool) -> BTreeSet<IpAddr> {
-    let named = |peer: &&PeerSettings| match peer.source {
-        LocalEnd::Address(address) => Some(address),
-        LocalEnd::Any | LocalEnd::Interface(_) => None,
-    };
-    let any = || if is_v4 { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
-    let all: Option<BTreeSet<IpAddr>> = peers.iter().map(named).collect();
-    all.unwrap_or_else(|| [any()].into())
+    let wildcard = if is_v4 { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
+    let mut sources = BTreeSet::new();
+    for peer in peers {
+        match peer.source {
+            LocalEnd::Address(address) => sources.insert(address),
+            LocalEnd::Any | LocalEnd::Interface(_) => return BTreeSet::from([wildcard]),
+        };
+    }
+    sources
 }
 
 /// A socket that listens at this address, with the keys of these peers.
@@ -429,14 +434,14 @@ fn set_key(socket: &Socket, peer: &PeerSettings) -> Result<(), Error> {
     sockopt::set_md5_key(socket, address, password).map_err(|error| Error::Md5Refused(peer.key(), error))
 }
 
-async fn accept(listener: TcpListener, queues: watch::Receiver<PeerQueues>) {
+async fn accept(listener: TcpListener, queues: publish::Receiver<PeerQueues>) {
     let mut rejected = 0_u64;
     let mut failing = false;
     loop {
         match listener.accept().await {
             Ok((stream, remote)) => {
                 failing = false;
-                let result = dispatch(stream, remote, &queues.borrow());
+                let result = dispatch(stream, remote, &queues.get());
                 if let Err(why) = result {
                     rejected += 1;
                     tracing::debug!(address = %remote, reason = why, total = rejected, event = "bgp_connection_rejected", "rejected an incoming BGP connection");

@@ -167,7 +167,8 @@ impl Search {
     /// The neighbours that have the highest rank.
     fn candidates(&self) -> Vec<Ipv6Addr> {
         let highest = self.responses.values().max();
-        self.responses.iter().filter(|(_, rank)| Some(*rank) == highest).map(|(&from, _)| from).collect()
+        let best = self.responses.iter().filter(|(_, rank)| Some(*rank) == highest);
+        best.map(|(&from, _)| from).collect()
     }
 
     fn outcome(&self, now: Instant) -> Option<Result<Ipv6Addr, LookupError>> {

@@ -33,13 +33,18 @@ impl OwnAddresses {
         host: &HostAddresses,
         may_be: impl Fn(IpAddr) -> bool,
     ) -> Self {
-        // Several interfaces may have one link-local address: VLANs share that of their device.
-        let is_link = |name: &str| interface.is_none_or(|bound| bound == name || !is_link_local(local));
+        let mut own: Vec<IpNetwork> = Vec::new();
+        for (name, networks) in host.iter() {
+            // Several interfaces may have one link-local address: VLANs share that of their device.
+            let may_be_link = !is_link_local(local) || interface.is_none_or(|bound| bound == name.as_str());
+            // All of 127.0.0.0/8 is local, although the interface lists only 127.0.0.1.
+            let has_local =
+                networks.iter().map(IpNetwork::ip).any(|ip| ip == local || (local.is_loopback() && ip.is_loopback()));
+            if may_be_link && has_local {
+                own.extend(networks.iter().copied());
+            }
+        }
 
-        // All of 127.0.0.0/8 is local, although the interface lists only 127.0.0.1.
-        let is_local = |own: &IpNetwork| own.ip() == local || (local.is_loopback() && own.ip().is_loopback());
-        let links = host.iter().filter(|(name, own)| is_link(name) && own.iter().any(is_local));
-        let own: Vec<IpNetwork> = links.flat_map(|(_, own)| own).copied().collect();
         let others = own.iter().map(IpNetwork::ip).filter(|other| other.is_ipv4() != local.is_ipv4());
         let beside = others.filter(|other| !is_link_local(*other)).find(|other| may_be(*other));
         Self { session: local, beside, link_local: link_local_beside(local, peer, &own) }

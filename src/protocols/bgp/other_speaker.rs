@@ -70,7 +70,10 @@ pub(super) fn find(ends: Ends, listen_port: u16) -> io::Result<Option<OtherSpeak
     // A socket that is listed both before and after the descriptors was open while they were read.
     let own = own_sockets()?;
     let mut others = ends.connections(listen_port)?;
-    others.retain(|socket| !own.contains(&socket.inode) && before.iter().any(|known| known.inode == socket.inode));
+    others.retain(|socket| {
+        let was_listed = before.iter().any(|known| known.inode == socket.inode);
+        was_listed && !own.contains(&socket.inode)
+    });
     let Some(socket) = others.iter().max_by_key(|socket| socket.state == TcpState::Established) else {
         return Ok(None);
     };
@@ -106,7 +109,8 @@ fn own_sockets() -> io::Result<BTreeSet<u32>> {
 
 fn sockets_of(process: &Path) -> io::Result<BTreeSet<u32>> {
     let descriptors = fs::read_dir(process.join("fd"))?.flatten();
-    Ok(descriptors.filter_map(|descriptor| socket_inode(&fs::read_link(descriptor.path()).ok()?)).collect())
+    let targets = descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok());
+    Ok(targets.filter_map(|target| socket_inode(&target)).collect())
 }
 
 fn socket_inode(link: &Path) -> Option<u32> {

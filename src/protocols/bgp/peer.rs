@@ -31,17 +31,20 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 pub(super) use desired::{DesiredPeer, ExitReason};
 pub(crate) use restart::{GracefulRestart, Loading};
-pub use status::{Advertised, PeerStatus, StatusMessage};
+pub(crate) use status::PeerStatus;
+pub use status::StatusMessage;
 pub(super) use status::{StatusWriter, Statuses};
 pub(super) use stop::{Routes, StopRequest};
-pub use traffic::{Counts, Direction, Traffic};
+pub use traffic::Direction;
+pub(crate) use traffic::Traffic;
 
 use super::RouteSet;
 use super::adj_out::{AdjOut, Profile};
+use super::declared::SessionOptions;
 use super::discovery::Discovery;
 use super::fsm::{self, Action, BySide, Close, Input, Negotiated, Peering, SessionState, Side};
 use super::keys::Keys;
@@ -52,6 +55,7 @@ use super::socket::{self, Target};
 use super::speaker::user_timeout;
 use super::watchdog::Watchdog;
 use crate::base::clock::{self, Timer};
+use crate::base::publish;
 use crate::base::time::Instant;
 use crate::host::net::primary_name;
 use crate::protocols::bfd::Service;
@@ -71,15 +75,15 @@ const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The channels and shared services of a peer task.
 #[derive(Debug)]
 pub(super) struct PeerContext {
-    pub(super) routes: watch::Receiver<RouteSet>,
-    pub(super) passwords: watch::Receiver<Passwords>,
+    pub(super) routes: publish::Receiver<RouteSet>,
+    pub(super) passwords: publish::Receiver<Passwords>,
     /// This host's addresses, VIPs among them.
-    pub(super) addresses: watch::Receiver<HostAddresses>,
-    pub(super) stop: watch::Receiver<Option<StopRequest>>,
+    pub(super) addresses: publish::Receiver<HostAddresses>,
+    pub(super) stop: publish::Receiver<Option<StopRequest>>,
     /// The desired state of this peer.
-    pub(super) desired: watch::Receiver<DesiredPeer>,
+    pub(super) desired: publish::Receiver<DesiredPeer>,
     /// Whether routes should carry GRACEFUL_SHUTDOWN, if that is enabled for the peer.
-    pub(super) draining: watch::Receiver<bool>,
+    pub(super) draining: publish::Receiver<bool>,
     pub(super) report: StatusWriter,
     pub(super) watchdog: Watchdog,
     /// The BFD service, if any peer uses BFD.
@@ -97,6 +101,7 @@ pub(super) struct Peer {
     fsm: Peering,
     target: Target,
     settings: PeerSettings,
+    options: SessionOptions,
     local_as: u32,
     ibgp: bool,
     context: PeerContext,
@@ -136,11 +141,15 @@ impl Peer {
         context: PeerContext,
     ) -> io::Result<Self> {
         let bfd = Bfd::new(context.bfd.as_ref(), &settings, clock::now());
+        let options = context.desired.get().options.clone();
+        let mut fsm = Peering::new(machine.clone(), settings.connect);
+        fsm.set_connect_retry(options.connect_retry);
         Ok(Self {
             local_as: machine.local_as,
             ibgp: machine.is_ibgp(),
             conflict: Conflict::new(Duration::from_secs(machine.hold_time.into())),
-            fsm: Peering::new(machine, settings.connect),
+            fsm,
+            options,
             keys: Keys::new(settings.password.clone()),
             target,
             discovery: settings.host.interface().map(Discovery::start).transpose()?,
@@ -192,6 +201,7 @@ impl Peer {
             if let Some(bfd) = &mut self.bfd {
                 bfd.start_if_due(now);
             }
+
             for side in Side::ALL {
                 self.queue_updates(now, side);
                 self.write(side);
@@ -290,7 +300,7 @@ impl Peer {
             return self.fsm.handle(now, Side::Outgoing, Input::Down(why));
         }
         self.begin_attempt(now);
-        match self.target.connect(&self.is_vip()) {
+        match self.target.connect_in(self.options.vrf.as_deref(), &self.is_vip()) {
             Ok(stream) => self.links.outgoing = Link::Dialing(stream),
             Err(error) => self.fsm.handle(now, Side::Outgoing, Input::Down(error.to_string())),
         }
@@ -325,7 +335,8 @@ impl Peer {
         let loopback_next_hop = self.allows_loopback_next_hop(side);
         let Link::Live(live) = &mut self.links[side] else { return };
         let _ = socket::set_user_timeout(live.connection.stream(), user_timeout(negotiated.hold_time));
-        live.adj_out = Some(AdjOut::new(Profile {
+
+        let adj_out = live.adj_out.insert(AdjOut::new(Profile {
             peer: self.settings.host.clone(),
             local_as: self.local_as,
             ibgp: self.ibgp,
@@ -335,6 +346,7 @@ impl Peer {
             attributes: self.settings.attributes.clone(),
             loopback_next_hop,
         }));
+        adj_out.set_names(self.options.names.clone());
         if let Some(restart) = &mut self.restart {
             restart.established();
         }
@@ -364,7 +376,7 @@ impl Peer {
         };
         let local = self.links[side].local()?.ip();
         let peer = self.target.peer.ip();
-        let own = OwnAddresses::collect(local, peer, interface.as_deref(), &self.context.addresses.borrow(), may_be);
+        let own = OwnAddresses::collect(local, peer, interface.as_deref(), &self.context.addresses.get(), may_be);
         Some(NextHops::choose(&own, settings, negotiated))
     }
 
@@ -410,7 +422,7 @@ impl Peer {
 
     fn forget_link(&mut self, side: Side) {
         self.links[side] = Link::None;
-        output::report_routes(clock::now(), &self.context.report, &self.links);
+        output::report_routes(&self.context.report, &self.links);
         self.report_local();
     }
 

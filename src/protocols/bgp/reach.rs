@@ -17,7 +17,8 @@ use crate::wire::bgp::{Inbox, MAX_LEN, Message, Session, decode};
 
 /// The result of a connection attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reach {
+#[expect(clippy::enum_variant_names, reason = "`OutOfReach` is named after `Target::is_out_of_reach`")]
+pub(crate) enum Reach {
     /// The connection succeeded and was closed without sending data.
     Answers {
         /// The local address of the connection.
@@ -32,7 +33,7 @@ pub enum Reach {
     /// The connection was refused.
     Refused,
     /// No response before the timeout.
-    Silent,
+    TimedOut,
     /// The peer is not directly connected, and the TTL settings allow only one hop.
     OutOfReach,
     /// The connection failed with this OS error.
@@ -46,7 +47,7 @@ const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// Fails if the socket cannot be configured, for example if the source address or TCP-MD5 is unavailable.
-pub async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Duration) -> Result<Reach, Error> {
+pub(crate) async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Duration) -> Result<Reach, Error> {
     let target = peer.target(config);
     if target.is_out_of_reach() {
         return Ok(Reach::OutOfReach);
@@ -60,7 +61,7 @@ pub async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Duration)
     };
 
     Ok(match timeout(limit, stream.writable()).await {
-        Err(_) => Reach::Silent,
+        Err(_) => Reach::TimedOut,
         Ok(Err(error)) => failed(&error),
         Ok(Ok(())) => match stream.take_error() {
             Ok(None) => classify_connection(stream).await.unwrap_or_else(|error| failed(&error)),
@@ -113,7 +114,7 @@ async fn read_first_message(mut stream: TcpStream, from: SocketAddr) -> Reach {
 fn failed(error: &io::Error) -> Reach {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => Reach::Refused,
-        io::ErrorKind::TimedOut => Reach::Silent,
+        io::ErrorKind::TimedOut => Reach::TimedOut,
         _ => Reach::Failed(error.to_string()),
     }
 }

@@ -46,11 +46,20 @@ impl Target {
     /// # Errors
     /// Returns an error that names the failed operation.
     pub fn connect(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<TcpStream, Error> {
+        self.connect_in(None, is_vip)
+    }
+
+    /// Like [`Self::connect`], in this VRF. A source interface takes precedence, because it belongs to a VRF itself.
+    pub(super) fn connect_in(&self, vrf: Option<&str>, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<TcpStream, Error> {
         let socket = self.socket()?;
-        if let LocalEnd::Interface(name) = &self.source {
+        if let LocalEnd::Interface(name) = &self.source
+            && Some(name.as_str()) != vrf
+        {
             socket
                 .bind_device(Some(primary_name(name).as_bytes()))
                 .map_err(|e| self.failed("bind to the source interface", e))?;
+        } else if let Some(vrf) = vrf {
+            socket.bind_device(Some(vrf.as_bytes())).map_err(|e| self.failed("bind to the VRF device", e))?;
         }
 
         if let Some(source) = self.source_address(is_vip)? {

@@ -4,11 +4,10 @@ mod supervisor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
 use secrecy::SecretString;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
 use super::changes::Changes;
 use super::error::Error;
@@ -20,6 +19,7 @@ use super::peer::{GracefulRestart, PeerStatus, Routes, StopRequest};
 use super::settings::{Hops, LocalEnd, Passwords, PeerKey, PeerSettings, SpeakerConfig};
 use super::socket::Target;
 use super::{RouteSet, fsm::SEND_HOLD_WITHOUT_HOLD};
+use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::PeerHost;
@@ -36,70 +36,73 @@ const COMMAND_QUEUE: usize = 1;
 
 /// A configured BGP speaker, ready to run.
 #[derive(Debug)]
-pub struct Speaker {
+pub(crate) struct Speaker {
     supervisor: Supervisor,
     commands: mpsc::Receiver<Command>,
-    stop: watch::Receiver<Option<StopRequest>>,
+    stop: publish::Receiver<Option<StopRequest>>,
 }
 
-/// A reconfiguration request and its reply channel.
+/// A reconfiguration request.
 #[derive(Debug)]
-struct Command {
-    config: SpeakerConfig,
-    reply: oneshot::Sender<Result<Changes, Error>>,
+enum Command {
+    /// Replace what the flags configure.
+    Configure { config: SpeakerConfig, reply: oneshot::Sender<Result<Changes, Error>> },
+    /// Replace the peers that API objects declare.
+    Declare(Vec<DeclaredPeer>),
 }
 
 /// A handle to a running speaker. The speaker stops when the last handle is dropped.
 #[derive(Clone, Debug)]
-pub struct SpeakerHandle {
-    config: watch::Receiver<SpeakerConfig>,
-    statuses: Arc<watch::Sender<BTreeMap<PeerKey, PeerStatus>>>,
-    passwords: Arc<watch::Sender<Passwords>>,
+pub(crate) struct SpeakerHandle {
+    config: publish::Receiver<SpeakerConfig>,
+    statuses: publish::Sender<BTreeMap<PeerKey, PeerStatus>>,
+    problems: publish::Receiver<PeerProblems>,
+    passwords: publish::Sender<Passwords>,
     commands: mpsc::Sender<Command>,
-    stop: Arc<watch::Sender<Option<StopRequest>>>,
-    draining: Arc<watch::Sender<bool>>,
-    listen_addresses: watch::Receiver<Vec<SocketAddr>>,
+    stop: publish::Sender<Option<StopRequest>>,
+    draining: publish::Sender<bool>,
+    listen_addresses: publish::Receiver<Vec<SocketAddr>>,
 }
 
 impl SpeakerHandle {
-    /// Subscribes to the status of all peers, including removed ones that are still shutting down. Do not hold a borrow
-    /// while publishing routes: peers write their status while borrowing the routes, so this could deadlock.
-    #[must_use]
-    pub fn status(&self) -> watch::Receiver<BTreeMap<PeerKey, PeerStatus>> {
+    /// Subscribes to the status of all peers, including removed ones that are still shutting down.
+    pub(crate) fn status(&self) -> publish::Receiver<BTreeMap<PeerKey, PeerStatus>> {
         self.statuses.subscribe()
     }
 
-    /// Subscribes to the active configuration.
-    #[must_use]
-    pub fn config(&self) -> watch::Receiver<SpeakerConfig> {
+    /// Subscribes to what the speaker rejects or does not honour of the declared peers.
+    pub(crate) fn problems(&self) -> publish::Receiver<PeerProblems> {
+        self.problems.clone()
+    }
+
+    /// Subscribes to the active configuration, which includes the declared peers.
+    pub(crate) fn config(&self) -> publish::Receiver<SpeakerConfig> {
         self.config.clone()
     }
 
     /// The longest graceful shutdown period of any peer, which adds to the shutdown time.
-    #[must_use]
-    pub fn graceful_shutdown(&self) -> Duration {
-        self.config.borrow().peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default()
+    pub(crate) fn graceful_shutdown(&self) -> Duration {
+        self.config.get().peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default()
     }
 
     /// The listen addresses. Empty if no peer accepts incoming connections.
-    #[must_use]
     pub(crate) fn listen_addresses(&self) -> Vec<SocketAddr> {
-        publish::get(&self.listen_addresses)
+        self.listen_addresses.get().to_vec()
     }
 
     /// Changes a peer's password (1 to 80 bytes). A connection attempt is restarted with it. An existing session
     /// continues until a TCP probe shows that the peer accepts the new password, and is then reset (Cease 6/6). Has no
     /// effect on a peer without a password.
-    pub fn change_password(&self, peer: &PeerKey, password: SecretString) {
-        self.passwords.send_modify(|passwords| {
+    pub(crate) fn change_password(&self, peer: &PeerKey, password: SecretString) {
+        self.passwords.update_if(|passwords| {
             passwords.insert(peer.clone(), password);
+            true
         });
     }
 
     /// Copies the passwords set by [`SpeakerHandle::change_password`] into `config`, so that applying it keeps them.
-    #[must_use]
     pub(crate) fn with_current_passwords(&self, config: SpeakerConfig) -> SpeakerConfig {
-        supervisor::with_passwords(config, &self.passwords.borrow())
+        supervisor::with_passwords(config, &self.passwords.get())
     }
 
     /// Applies `config` to the running speaker and returns the changes, which complete asynchronously. Peers are
@@ -109,33 +112,42 @@ impl SpeakerHandle {
     ///
     /// # Errors
     /// Fails if the configuration cannot be applied, in which case nothing changes.
-    pub async fn set_peers(&self, config: SpeakerConfig) -> Result<Changes, Error> {
+    pub(crate) async fn set_peers(&self, config: SpeakerConfig) -> Result<Changes, Error> {
         let (reply, reply_rx) = oneshot::channel();
-        self.commands.send(Command { config, reply }).await.map_err(|_| Error::Ending)?;
+        self.commands.send(Command::Configure { config, reply }).await.map_err(|_| Error::Ending)?;
         reply_rx.await.map_err(|_| Error::Ending)?
+    }
+
+    /// Replaces the peers that API objects declare. Each is accepted or rejected by itself: see [`Self::problems`]. A
+    /// peer that the flags configure too keeps the settings of the flags.
+    ///
+    /// # Errors
+    /// If the speaker has stopped.
+    pub(crate) async fn declare(&self, peers: Vec<DeclaredPeer>) -> Result<(), Error> {
+        self.commands.send(Command::Declare(peers)).await.map_err(|_| Error::Ending)
     }
 
     /// Sets whether routes carry GRACEFUL_SHUTDOWN (RFC 8326) for peers that have it enabled, so that they move to
     /// another path while this one still works. The sessions stay up.
     pub(crate) fn set_draining(&self, draining: bool) {
-        publish::set(&self.draining, draining);
+        self.draining.set(draining);
     }
 
     /// Shuts down all sessions: delivers withdrawals, sends Cease 6/2 with `text` (RFC 9003) and closes. Connections
     /// still open at `deadline` are dropped, and [`Speaker::run`] returns. A peer's [`PeerSettings::graceful_shutdown`]
     /// period runs first and extends its deadline.
-    pub fn stop(&self, text: impl Into<String>, deadline: Instant) {
-        self.stop.send_replace(Some(StopRequest { text: text.into(), deadline, routes: Routes::Withdraw }));
+    pub(crate) fn stop(&self, text: impl Into<String>, deadline: Instant) {
+        self.stop.send(Some(StopRequest { text: text.into(), deadline, routes: Routes::Withdraw }));
     }
 
     /// Like [`Self::stop`], but peers that negotiated Graceful Restart get neither withdrawals nor a Cease.
     pub(crate) fn stop_for_restart(&self, text: impl Into<String>, deadline: Instant) {
-        self.stop.send_replace(Some(StopRequest { text: text.into(), deadline, routes: Routes::Retain }));
+        self.stop.send(Some(StopRequest { text: text.into(), deadline, routes: Routes::Retain }));
     }
 
     /// Whether the node is drained or about to be: see [`Self::set_draining`].
     pub(crate) fn is_draining(&self) -> bool {
-        *self.draining.borrow()
+        *self.draining.get()
     }
 }
 
@@ -145,27 +157,35 @@ impl Speaker {
     ///
     /// # Errors
     /// Returns the first validation or setup error.
-    pub fn new(mut config: SpeakerConfig) -> Result<(Self, SpeakerHandle), Error> {
+    pub(crate) fn new(mut config: SpeakerConfig) -> Result<(Self, SpeakerHandle), Error> {
         config.check()?;
         let listener = Listener::bind(&config)?;
-        let (stop, stop_rx) = watch::channel(None);
-        let (draining_tx, draining) = watch::channel(false);
+        let (stop, stop_rx) = publish::channel(None);
+        let (draining_tx, draining) = publish::channel(false);
         let (commands, command_rx) = mpsc::channel(COMMAND_QUEUE);
         let listen_addresses = listener.addresses();
         let supervisor = Supervisor::new(config, listener, stop_rx.clone(), draining)?;
+
         let handle = SpeakerHandle {
             config: supervisor.config.subscribe(),
             statuses: supervisor.statuses.clone(),
+            problems: supervisor.problems.subscribe(),
             passwords: supervisor.passwords.clone(),
             commands,
-            stop: Arc::new(stop),
-            draining: Arc::new(draining_tx),
+            stop,
+            draining: draining_tx,
             listen_addresses,
         };
         Ok((Self { supervisor, commands: command_rx, stop: stop_rx }, handle))
     }
 
-    /// Offers Graceful Restart (RFC 4724) to all peers. Routes with a deadline are then never advertised.
+    /// Offers Graceful Restart to the declared peers that ask for it.
+    pub(crate) fn with_declared_restart(mut self, settings: GracefulRestart) -> Self {
+        self.supervisor.declared_restart = Some(settings);
+        self
+    }
+
+    /// Offers Graceful Restart (RFC 4724) to the flags' peers. Routes with a deadline are then never advertised.
     pub(crate) fn with_graceful_restart(mut self, settings: GracefulRestart) -> Self {
         self.supervisor.graceful_restart = Some(settings);
         self
@@ -176,13 +196,14 @@ impl Speaker {
     ///
     /// # Errors
     /// Fails, before connecting to any peer, if a timer cannot be created or a socket cannot be registered.
-    pub async fn run(
+    pub(crate) async fn run(
         self,
-        routes: watch::Receiver<RouteSet>,
-        addresses: watch::Receiver<HostAddresses>,
+        routes: publish::Receiver<RouteSet>,
+        addresses: publish::Receiver<HostAddresses>,
     ) -> Result<(), Error> {
         let Self { mut supervisor, mut commands, mut stop } = self;
         supervisor.begin(routes, addresses)?;
+
         let mut is_stopping = false;
         while !(is_stopping && supervisor.is_idle()) {
             tokio::select! {
@@ -190,10 +211,13 @@ impl Speaker {
                 // A stop was requested or all handles were dropped. The peers watch the same channel.
                 _ = stop.changed(), if !is_stopping => is_stopping = true,
                 exit = supervisor.next_exit() => supervisor.handle_exit(exit, is_stopping),
-                Some(Command { config, reply }) = commands.recv(), if !is_stopping => {
-                    // The requester may have been cancelled.
-                    let _ = reply.send(supervisor.change(config).await);
-                }
+                Some(command) = commands.recv(), if !is_stopping => match command {
+                    Command::Configure { config, reply } => {
+                        // The requester may have been cancelled.
+                        let _ = reply.send(supervisor.change(config).await);
+                    }
+                    Command::Declare(peers) => supervisor.declare(peers).await,
+                },
             }
         }
         Ok(())
@@ -202,7 +226,7 @@ impl Speaker {
 
 impl SpeakerConfig {
     /// Fills in derived settings and validates the configuration locally.
-    fn check(&mut self) -> Result<(), Error> {
+    pub(super) fn check(&mut self) -> Result<(), Error> {
         // RFC 4271 §4.2: the Hold Time is two octets, and either zero or at least three seconds.
         let seconds = self.hold_time.as_secs();
         if matches!(seconds, 1 | 2) || seconds > u16::MAX.into() || self.hold_time.subsec_nanos() != 0 {
@@ -219,16 +243,21 @@ impl SpeakerConfig {
         let mut keys = BTreeSet::new();
         for peer in &self.peers {
             peer.check(self)?;
-            // BFD identifies a peer by its address alone (RFC 5881 §3).
-            if peer.bfd.is_some()
-                && let Some(first) = self.peers.iter().find(|other| other.bfd.is_some() && other.host == peer.host)
-                && first.key() != peer.key()
-            {
-                return Err(Error::SameHostBfd(first.key(), peer.key()));
-            }
+            self.check_bfd(peer)?;
             if !keys.insert(peer.key()) {
                 return Err(Error::Duplicate(peer.key()));
             }
+        }
+        Ok(())
+    }
+
+    /// BFD identifies a peer by its address alone (RFC 5881 §3), so only the first peer at an address may use it.
+    pub(super) fn check_bfd(&self, peer: &PeerSettings) -> Result<(), Error> {
+        if peer.bfd.is_some()
+            && let Some(first) = self.peers.iter().find(|other| other.bfd.is_some() && other.host == peer.host)
+            && first.key() != peer.key()
+        {
+            return Err(Error::SameHostBfd(first.key(), peer.key()));
         }
         Ok(())
     }

@@ -228,7 +228,8 @@ impl Machine {
 
         match (self.state.clone(), self.exchange.refusal.take()) {
             (ClientState::Init, _) => {
-                self.begin(self.known.map_or(ClientState::Selecting(None), ClientState::Rebooting), now)
+                let first = self.known.map_or(ClientState::Selecting(None), ClientState::Rebooting);
+                self.begin(first, now);
             }
             (ClientState::Selecting(Some((_, offer))), _) => self.consider(offer, now),
             (ClientState::Probing(_), _) => {}
@@ -306,12 +307,14 @@ impl Machine {
         if !server.is_empty() && expected.is_some_and(|expected| *expected != server) {
             return;
         }
+
         match (kind, address) {
             (ReplyKind::Offer { address, preference }, _) => {
                 self.handle_offer(Offer { server, address }, preference, now)
             }
             (ReplyKind::Ack(grants), Some(_)) => {
-                self.restart(grants.last().map(|grant| Offer { server, address: grant.address }), now);
+                let replacement = grants.last().map(|grant| Offer { server, address: grant.address });
+                self.restart(replacement, now);
             }
             // RFC 8415 §18.2.10.1: a Request restores the binding. After a Rebind, another server may still have it.
             (ReplyKind::NoBinding(_), Some(address)) if expected.is_some() => {

@@ -27,11 +27,12 @@ pub(super) struct Transport {
 impl Transport {
     /// Without a name, uses the interface of the default route.
     pub(super) async fn open(interface: Option<&str>, is_v6: bool) -> Result<Self, Error> {
-        let host = Addresses::new(interface, &[]).await?;
+        let host = Addresses::open(interface, &[]).await?;
         let name = host.interface().to_owned();
-        let links = LinkWatch::new().await?.1;
-        let found =
-            links.borrow().iter().find(|(_, link)| link.name == name).map(|(index, link)| (*index, link.clone()));
+        let (_, links) = LinkWatch::new().await?;
+        let links = links.get();
+        let found = links.iter().find(|(_, link)| link.name == name);
+        let found = found.map(|(index, link)| (*index, link.clone()));
         let Some((index, link)) = found else {
             return Err(Error::Link(name, io::Error::from_raw_os_error(libc::ENODEV)));
         };
@@ -45,7 +46,8 @@ impl Transport {
             Ipv4Addr::UNSPECIFIED.into()
         };
 
-        let datagrams = Datagrams::open(index, is_v6, ports(is_v6).0).map_err(|error| Error::Link(name, error))?;
+        let (client_port, _) = ports(is_v6);
+        let datagrams = Datagrams::open(index, is_v6, client_port).map_err(|error| Error::Link(name, error))?;
         Ok(Self { host, index, link, datagrams, source })
     }
 

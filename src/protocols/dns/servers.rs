@@ -75,6 +75,7 @@ impl NameServers {
         let mut pending = FuturesUnordered::new();
         let mut kind = ErrorKind::Other;
         let mut failures = Vec::new();
+
         loop {
             if kind != ErrorKind::NotFound
                 && let Some(server) = remaining.next()

@@ -28,7 +28,7 @@ enum BalancerError<'a> {
 }
 
 /// All load balancers, or `None` on error.
-pub(super) fn balancers(reader: &mut Reader<'_>, register: Option<&LeaseStoreKind>) -> Option<Vec<BalancerConfig>> {
+pub(super) fn balancers(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>) -> Option<Vec<BalancerConfig>> {
     let mut all = Vec::new();
     let mut is_valid = true;
     for text in listed(reader.text(&LOAD_BALANCERS).unwrap_or_default()) {
@@ -45,7 +45,7 @@ pub(super) fn balancers(reader: &mut Reader<'_>, register: Option<&LeaseStoreKin
     }
 
     for balancer in all.iter_mut().filter(|balancer| balancer.servers.is_empty()) {
-        balancer.servers = member_backends(reader, register)?;
+        balancer.servers = member_backends(reader, store)?;
     }
 
     let mut ports = BTreeSet::new();
@@ -56,7 +56,7 @@ pub(super) fn balancers(reader: &mut Reader<'_>, register: Option<&LeaseStoreKin
             reader.error(&LOAD_BALANCERS, format!("port {port} is used twice; {remedy}"));
             is_valid = false;
         }
-        if let Some(error) = backend_error(reader, balancer, register) {
+        if let Some(error) = backend_error(reader, balancer, store) {
             reader.error(&LOAD_BALANCERS, format!("port {port} {error}"));
             is_valid = false;
         }
@@ -76,48 +76,60 @@ fn has_kube_vip_balancer(reader: &Reader<'_>) -> bool {
 }
 
 /// Whether Kubernetes is available for discovering API servers.
-fn has_kubernetes(reader: &Reader<'_>, register: Option<&LeaseStoreKind>) -> bool {
-    enabled::has_services(reader) || register == Some(&LeaseStoreKind::Kubernetes)
+fn has_kubernetes(reader: &Reader<'_>, store: Option<&LeaseStoreKind>) -> bool {
+    enabled::has_services(reader) || store == Some(&LeaseStoreKind::Kubernetes)
 }
 
 /// The election members as backends, if `--addPeersToLB` is set.
-fn member_backends(reader: &mut Reader<'_>, register: Option<&LeaseStoreKind>) -> Option<Vec<String>> {
+fn member_backends(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>) -> Option<Vec<String>> {
     if !reader.switch(&ADD_PEERS)? {
         return Some(Vec::new());
     }
-    let Some(LeaseStoreKind::Members(members)) = register else { return Some(Vec::new()) };
+    let Some(LeaseStoreKind::Members(members)) = store else { return Some(Vec::new()) };
     let port: u16 = reader.number(&LB_BACKEND_PORT)?;
-    Some(members.others.iter().chain([&members.own]).map(|member| host_port(&member.host, port)).collect())
+    let all = members.others.iter().chain([&members.own]);
+    Some(all.map(|member| host_port(&member.host, port)).collect())
 }
 
 /// The error for missing backends or a forwarding loop, if any.
-fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, register: Option<&LeaseStoreKind>) -> Option<String> {
+fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, store: Option<&LeaseStoreKind>) -> Option<String> {
     let BalancerConfig { port, at_vips, servers, .. } = balancer;
     // An invalid lease store has already been reported.
-    if servers.is_empty() && register.is_some() && !has_kubernetes(reader, register) {
+    if servers.is_empty() && store.is_some() && !has_kubernetes(reader, store) {
         return Some(
             "has no backends, and API servers cannot be discovered without Kubernetes; list the backends".to_owned(),
         );
     }
-    if servers.is_empty() && !at_vips && decimal(reader.raw.get(&PORT).text) == Some(u64::from(*port)) {
+
+    let is_api_port = decimal(reader.raw.get(&PORT).text) == Some(u64::from(*port));
+    if servers.is_empty() && !at_vips && is_api_port {
         return Some(format!("conflicts with the API server; {REMEDY}"));
     }
-    servers.iter().find_map(|server| {
-        let (host, backend_port) = split_host_port(server)?;
+    for server in servers {
+        let Some((host, backend_port)) = split_host_port(server) else { continue };
         if host.parse::<IpAddr>().is_ok_and(|address| vips::is_configured(reader, address)) {
             return Some(format!("has the backend {server}, which is a VIP; use the servers' own addresses"));
         }
-        let is_itself = !at_vips && backend_port == *port && is_local(reader, host, register);
-        is_itself.then(|| format!("has the backend {server}, which is the load balancer itself; {REMEDY}"))
-    })
+        if !at_vips && backend_port == *port && is_local(reader, host, store) {
+            return Some(format!("has the backend {server}, which is the load balancer itself; {REMEDY}"));
+        }
+    }
+    None
 }
 
 /// Whether `host` is this node or another member, which runs the same load balancers.
-fn is_local(reader: &Reader<'_>, host: &str, register: Option<&LeaseStoreKind>) -> bool {
-    let is_member = matches!(register, Some(LeaseStoreKind::Members(members))
-        if members.others.iter().chain([&members.own]).any(|member| member.host == host));
-    let is_own = |address: IpAddr| address.is_loopback() || reader.facts.addresses.contains(&address);
-    is_member || host == "localhost" || host.parse::<IpAddr>().is_ok_and(is_own)
+fn is_local(reader: &Reader<'_>, host: &str, store: Option<&LeaseStoreKind>) -> bool {
+    let is_member = match store {
+        Some(LeaseStoreKind::Members(members)) => {
+            members.own.host == host || members.others.iter().any(|member| member.host == host)
+        }
+        Some(LeaseStoreKind::Kubernetes | LeaseStoreKind::Etcd(_)) | None => false,
+    };
+    let is_own_address = match host.parse::<IpAddr>() {
+        Ok(address) => address.is_loopback() || reader.facts.addresses.contains(&address),
+        Err(_) => false,
+    };
+    is_member || host == "localhost" || is_own_address
 }
 
 /// The load balancer of `--enableLoadBalancer`. It fronts all API servers at the VIP, unless legacy options list
@@ -170,7 +182,7 @@ fn parse_is_http(text: &str) -> Result<bool, BalancerError<'_>> {
 
 /// Whether it is `HOST:PORT`.
 pub(super) fn is_host_port(text: &str) -> bool {
-    text.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && !host.contains(['/', '@', ' ', '?', '#']) && port.parse::<u16>().is_ok_and(|port| port != 0)
-    })
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    let is_host = !host.is_empty() && !host.contains(['/', '@', ' ', '?', '#']);
+    is_host && port.parse::<u16>().is_ok_and(|port| port != 0)
 }

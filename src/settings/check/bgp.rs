@@ -17,6 +17,12 @@ use crate::settings::options::{
 use crate::settings::scalar::decimal;
 use crate::settings::{BgpConfig, PeerSettings, before_colon, peer};
 
+/// The range of a hold time other than zero (RFC 4271 §4.2).
+pub(super) const MIN_HOLD_SECONDS: u64 = 3;
+const MAX_HOLD_SECONDS: u64 = 65_535;
+/// The ratio that RFC 4271 §4.4 suggests.
+pub(super) const KEEPALIVES_PER_HOLD_TIME: u32 = 3;
+
 /// The BGP configuration, or `None` on error.
 pub(super) fn bgp(reader: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOptions>) -> Option<BgpConfig> {
     let local_as = asn(reader, &LOCAL_AS);
@@ -29,6 +35,7 @@ pub(super) fn bgp(reader: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&Vi
     let standby = reader.switch(&STANDBY);
     let as_path_fence = fences::as_path(reader);
     let has_arp = enabled::has_arp(reader);
+
     if standby == Some(true) && has_arp {
         reader.warn(
             &STANDBY,
@@ -74,7 +81,10 @@ fn configured_peers(
 /// The AS number of an option.
 pub(super) fn asn(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<u32> {
     let text = reader.raw.get(spec).text;
-    peer::asn(text).map_err(|reason| reader.error(spec, format!("AS number {} {reason}", before_colon(text)))).ok()
+    match peer::asn(text) {
+        Ok(asn) => Some(asn),
+        Err(reason) => reader.reject(spec, format!("AS number {} {reason}", before_colon(text))),
+    }
 }
 
 /// The router ID. `Some(None)` means that it is derived at startup.
@@ -96,10 +106,11 @@ fn timers(reader: &mut Reader<'_>) -> Option<(Duration, Duration)> {
     let keepalive: Option<u64> = reader.number(&KEEPALIVE);
     let hold = hold?;
     let keepalive = keepalive?;
+
     let keepalive = match keepalive {
         _ if hold == 0 => keepalive,
         // The default must not conflict with a short hold time.
-        _ if reader.is_default(&KEEPALIVE) => keepalive.min(hold / 3),
+        _ if reader.is_default(&KEEPALIVE) => keepalive.min(hold / u64::from(KEEPALIVES_PER_HOLD_TIME)),
         0 => {
             let text = format!("0 disables keepalives, so the peer's hold time of {hold} s would end every session");
             return reader.reject(&KEEPALIVE, text);
@@ -116,7 +127,7 @@ fn timers(reader: &mut Reader<'_>) -> Option<(Duration, Duration)> {
 
 fn hold_time(reader: &mut Reader<'_>) -> Option<u64> {
     let text = reader.raw.get(&HOLD_TIME).text;
-    let Some(hold) = decimal(text).filter(|seconds| matches!(seconds, 0 | 3..=65535)) else {
+    let Some(hold) = decimal(text).filter(|seconds| matches!(*seconds, 0 | MIN_HOLD_SECONDS..=MAX_HOLD_SECONDS)) else {
         let expected = "expected 0, or 3 to 65535 s (RFC 4271 §4.2)";
         return reader.reject(&HOLD_TIME, format!("{text:?} is not a valid hold time; {expected}"));
     };

@@ -71,21 +71,19 @@ fn is_ibgp(peer: &PeerSettings, local_as: Option<u32>) -> bool {
 /// Warns about settings that apply to none of the selected peers.
 fn warn_if_unused(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
     let Group { subject, prefix, settings, .. } = group;
-    let is_v6 = |peer: &&PeerSettings| peer.host.address().is_none_or(|address| address.is_ipv6());
-    let warn = |reader: &mut Reader<'_>, key: &str, target: &str| {
-        if settings.contains_key(key) {
+    let has_ibgp = peers.iter().any(|peer| is_ibgp(peer, local_as));
+    let has_ebgp = peers.iter().any(|peer| !is_ibgp(peer, local_as));
+    // An unnumbered peer has no address, and uses IPv6.
+    let has_ipv6 = peers.iter().any(|peer| peer.host.address().is_none_or(|address| address.is_ipv6()));
+
+    for (key, target, has_target) in [
+        ("local-pref", "an iBGP peer", has_ibgp),
+        ("prepend", "an eBGP peer", has_ebgp),
+        ("extended-next-hop", "an IPv6 session", has_ipv6),
+    ] {
+        if !has_target && settings.contains_key(key) {
             reader.warn_at(subject.clone(), format!("{prefix}{key} applies only to {target}"));
         }
-    };
-
-    if !peers.iter().any(|peer| is_ibgp(peer, local_as)) {
-        warn(reader, "local-pref", "an iBGP peer");
-    }
-    if peers.iter().all(|peer| is_ibgp(peer, local_as)) {
-        warn(reader, "prepend", "an eBGP peer");
-    }
-    if !peers.iter().any(is_v6) {
-        warn(reader, "extended-next-hop", "an IPv6 session");
     }
 }
 

@@ -40,6 +40,7 @@ fn fwmark_mask(reader: &mut Reader<'_>) -> Option<u32> {
         let expected = format!("expected a 32-bit number with at least {MIN_MARK_BITS} bits set, such as 0x101e");
         return reader.reject(&FWMARK_MASK, format!("{} is not a usable mask; {expected}", shortened(text)));
     };
+
     if mask & KUBERNETES_MARK_BITS != 0 {
         let remedy = "choose other bits unless kube-proxy is absent or uses others";
         reader.warn(

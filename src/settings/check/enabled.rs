@@ -3,7 +3,9 @@
 use super::reader::Reader;
 use super::{members, metal};
 use crate::settings::Command;
-use crate::settings::options::{ARP, BGP, CONTROL_PLANE, LEADER_ELECTION, SERVICES, SINGLE_NODE, Spec, TABLE};
+use crate::settings::options::{
+    ARP, BGP, CONTROL_PLANE, LEADER_ELECTION, METALLB_NAMESPACE, SERVICES, SINGLE_NODE, Spec, TABLE,
+};
 use crate::settings::scalar::go_bool;
 
 /// Whether a switch is on.
@@ -23,7 +25,12 @@ pub(super) fn has_control_plane(reader: &Reader<'_>, command: Command) -> bool {
 
 /// Whether Services are enabled.
 pub(super) fn has_services(reader: &Reader<'_>) -> bool {
-    is_on(reader, &SERVICES)
+    is_on(reader, &SERVICES) || has_metallb(reader)
+}
+
+/// Whether Services are served from MetalLB's objects.
+pub(super) fn has_metallb(reader: &Reader<'_>) -> bool {
+    reader.text(&METALLB_NAMESPACE).is_some()
 }
 
 /// Whether BGP is enabled.
@@ -46,7 +53,10 @@ pub(super) fn has_table(reader: &Reader<'_>) -> bool {
 pub(super) fn is_elected(reader: &Reader<'_>) -> bool {
     let is_table_alone = has_table(reader) && !has_bgp(reader) && !metal::is_eip(reader);
     let is_requested = is_on(reader, &LEADER_ELECTION) || members::is_selected(reader);
-    !is_single(reader) && (has_arp(reader) || (is_requested && !is_table_alone))
+    if is_single(reader) {
+        return false;
+    }
+    has_arp(reader) || (is_requested && !is_table_alone)
 }
 
 /// Whether kube-vip's legacy single-node mode applies, which has no election.

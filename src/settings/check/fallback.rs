@@ -44,35 +44,56 @@ fn is_bgp_off(reader: &Reader<'_>) -> bool {
 }
 
 fn is_unused(reader: &Reader<'_>, spec: &'static Spec) -> bool {
+    use options::{ARP, BGP, LOAD_BALANCER, METAL, SERVICES, TABLE};
+
+    // An unreadable feature switch leaves the intent unknown.
+    if spec.is_one_of(&[&BGP, &ARP, &TABLE, &SERVICES, &LOAD_BALANCER, &METAL]) {
+        return false;
+    }
+    if matches!(spec.class, Class::Of(_) | Class::Anyway(_) | Class::Ignored(_)) {
+        return true;
+    }
+    let needs_bgp = spec.group == Group::Bgp || spec.class == Class::Turns(Mode::Zebra);
+    if needs_bgp && is_bgp_off(reader) {
+        return true;
+    }
+
+    // Egress shares the mask with the return path, whatever the announcement mode.
+    if spec.is_one_of(&[&options::FWMARK_MASK]) {
+        return !enabled::has_services(reader) && !enabled::is_on(reader, &options::RETURN_PATH);
+    }
+    match spec.group {
+        Group::Arp => !enabled::has_arp(reader),
+        Group::Table => !enabled::has_table(reader),
+        Group::Services => !enabled::has_services(reader),
+        Group::Balancer => !balancers::are_configured(reader),
+        Group::Metal => !metal::is_on(reader),
+        Group::Bgp => is_superseded(reader, spec),
+        Group::Vip | Group::Election | Group::Health | Group::Node | Group::Log | Group::KubeVip => false,
+    }
+}
+
+/// Whether a provider or another option leaves this BGP option without effect.
+fn is_superseded(reader: &Reader<'_>, spec: &'static Spec) -> bool {
     use options::{
-        ARP, BGP, BGP_PEERS, LOAD_BALANCER, LOCAL_AS, METAL, MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, MULTIHOP,
-        PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE, ROUTER_ID, ROUTER_INTERFACE, SERVICES, TABLE,
+        BGP_PEERS, LOCAL_AS, MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, MULTIHOP, PEER_ADDRESS, PEER_AS, PEER_PASS,
+        PEER_PASS_FILE, ROUTER_ID, ROUTER_INTERFACE,
     };
 
     let has_provider = provided::spec(reader).is_some();
-    match (spec.class, spec.group) {
-        // An unreadable feature switch leaves the intent unknown.
-        _ if spec.is_one_of(&[&BGP, &ARP, &TABLE, &SERVICES, &LOAD_BALANCER, &METAL]) => false,
-        (Class::Of(_) | Class::Anyway(_) | Class::Ignored(_), _) => true,
-        (Class::Turns(Mode::Zebra), _) | (_, Group::Bgp) if is_bgp_off(reader) => true,
-        _ if spec.is_one_of(&[&options::FWMARK_MASK]) => {
-            !(enabled::has_services(reader) || enabled::is_on(reader, &options::RETURN_PATH))
-        }
-        (_, Group::Arp) => !enabled::has_arp(reader),
-        (_, Group::Table) => !enabled::has_table(reader),
-        (_, Group::Services) => !enabled::has_services(reader),
-        (_, Group::Balancer) => !balancers::are_configured(reader),
-        (_, Group::Metal) => !metal::is_on(reader),
-        _ if spec.is_one_of(&[&BGP_PEERS, &PEER_ADDRESS, &LOCAL_AS]) => has_provider,
-        _ if spec.is_one_of(&[&PEER_AS, &PEER_PASS, &PEER_PASS_FILE, &MULTIHOP]) => {
-            has_provider || reader.text(&PEER_ADDRESS).is_none()
-        }
-        _ if spec.is_one_of(&[&ROUTER_INTERFACE]) => reader.text(&ROUTER_ID).is_some(),
-        _ if spec.is_one_of(&[&MPBGP_IPV4, &MPBGP_IPV6]) => {
-            reader.text(&MPBGP_NEXTHOP).is_none_or(|mode| mode.starts_with("auto_"))
-        }
-        _ => false,
+    if spec.is_one_of(&[&BGP_PEERS, &PEER_ADDRESS, &LOCAL_AS]) {
+        return has_provider;
     }
+    if spec.is_one_of(&[&PEER_AS, &PEER_PASS, &PEER_PASS_FILE, &MULTIHOP]) {
+        return has_provider || reader.text(&PEER_ADDRESS).is_none();
+    }
+    if spec.is_one_of(&[&ROUTER_INTERFACE]) {
+        return reader.text(&ROUTER_ID).is_some();
+    }
+    if spec.is_one_of(&[&MPBGP_IPV4, &MPBGP_IPV6]) {
+        return reader.text(&MPBGP_NEXTHOP).is_none_or(|mode| mode.starts_with("auto_"));
+    }
+    false
 }
 
 /// Whether kube-vip starts with this invalid value, and vipcast can use its default instead.

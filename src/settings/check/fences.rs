@@ -32,6 +32,7 @@ pub(super) fn fences(reader: &mut Reader<'_>, config: &Config) {
         }
         return;
     }
+
     if config.bgp.as_path_fence.is_some() {
         warn_of_ibgp_peers(reader, config);
     }
@@ -66,10 +67,11 @@ fn standby_ties(config: &Config, peer: &PeerSettings) -> bool {
 
 /// Whether the route of any VIP to this peer has a configured value for `attribute`.
 fn is_fixed(config: &Config, peer: &PeerSettings, attribute: fn(&Attributes) -> Option<u32>) -> bool {
-    config
-        .vips
-        .iter()
-        .any(|vip| config.vip_attributes.get(vip).and_then(attribute).or(attribute(&peer.attributes)).is_some())
+    let by_peer = attribute(&peer.attributes);
+    config.vips.iter().any(|vip| {
+        let by_vip = config.vip_attributes.get(vip).and_then(attribute);
+        by_vip.or(by_peer).is_some()
+    })
 }
 
 fn warn_of_tie(reader: &mut Reader<'_>, peer: &PeerSettings) {

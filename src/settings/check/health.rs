@@ -36,19 +36,8 @@ const URL_DEFAULTS: Defaults = Defaults { period: 5, timeout: 3, failures: 3 };
 pub(super) fn health(reader: &mut Reader<'_>, api_port: Option<u16>, vips: &[Vip]) -> Option<Option<HealthConfig>> {
     let address = reader.text(&HEALTH_ADDRESS);
     let fail_open = reader.switch(&HEALTH_FAIL_OPEN);
-    if address == Some(OFF) {
-        warn_if_unused(reader, "the check is off");
-        return Some(None);
-    }
-
-    // Without a lease in Kubernetes, the VIP need not front an API server, so the default check could never pass.
-    let is_single_arp_node = enabled::is_single(reader) && enabled::has_arp(reader) && !enabled::has_bgp(reader);
-    if address.is_none() && (super::lease_store::is_outside_kubernetes(reader) || is_single_arp_node) {
-        warn_if_unused(
-            reader,
-            "health checks are off by default when the lease is not in Kubernetes; set a health check address to \
-             enable them",
-        );
+    if let Some(reason) = disabled_reason(reader, address) {
+        warn_if_unused(reader, reason);
         return Some(None);
     }
 
@@ -62,6 +51,7 @@ pub(super) fn health(reader: &mut Reader<'_>, api_port: Option<u16>, vips: &[Vip
     let timing = timing(reader, if address.is_none() { &LOCAL_DEFAULTS } else { &URL_DEFAULTS });
     let server_name = server_name(reader, address);
     let ca = reader.text(&HEALTH_CA).map(Into::into);
+
     warn_if_plain_http(reader, address);
     if fail_open == Some(true) && enabled::is_elected(reader) {
         let text = "has no effect with leader election: the leader already keeps the VIP if no candidate is healthy";
@@ -79,6 +69,23 @@ pub(super) fn health(reader: &mut Reader<'_>, api_port: Option<u16>, vips: &[Vip
         rise: RISE,
         fail_open: fail_open?,
     }))
+}
+
+/// Why the check is disabled, if it is.
+fn disabled_reason(reader: &Reader<'_>, address: Option<&str>) -> Option<&'static str> {
+    if address == Some(OFF) {
+        return Some("the check is off");
+    }
+
+    // Without a lease in Kubernetes, the VIP need not front an API server, so the default check could never pass.
+    let is_single_arp_node = enabled::is_single(reader) && enabled::has_arp(reader) && !enabled::has_bgp(reader);
+    if address.is_none() && (super::lease_store::is_outside_kubernetes(reader) || is_single_arp_node) {
+        return Some(
+            "health checks are off by default when the lease is not in Kubernetes; set a health check address to \
+             enable them",
+        );
+    }
+    None
 }
 
 /// The timing of the check.

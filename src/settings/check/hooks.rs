@@ -30,7 +30,7 @@ static LOSS: HookOptions =
     HookOptions { command: &LOSS_COMMAND, url: &LOSS_URL, method: &LOSS_METHOD, body: &LOSS_BODY };
 
 /// `Some(None)` without a hook.
-pub(super) fn hooks(reader: &mut Reader<'_>, config: &Config) -> Option<Option<Hooks>> {
+pub(super) fn hooks(reader: &mut Reader<'_>) -> Option<Option<Hooks>> {
     let gain = hook(reader, &GAIN);
     let loss = hook(reader, &LOSS);
     let timeout = reader.number(&HOOK_TIMEOUT);
@@ -48,11 +48,11 @@ pub(super) fn hooks(reader: &mut Reader<'_>, config: &Config) -> Option<Option<H
     if reader.text(&GAIN_URL).or(reader.text(&LOSS_URL)).is_none() {
         reader.warn_if_set(&[&HOOK_HEADERS, &HOOK_CA], "has no effect without --gainHookURL or --lossHookURL");
     }
+
     if hooks.gain.is_none() && hooks.loss.is_none() {
         reader.warn_if_set(&[&HOOK_ADDRESSES, &HOOK_TIMEOUT, &HOOK_RETRIES], "has no effect without a hook");
         return Some(None);
     }
-    warn(reader, config, &hooks);
     Some(Some(hooks))
 }
 
@@ -87,7 +87,10 @@ fn parsed<T>(
     spec: &'static Spec,
     parse: fn(&str) -> Result<T, HookError>,
 ) -> Option<Option<T>> {
-    reader.text(spec).map(parse).transpose().map_err(|reason| reader.error(spec, reason)).ok()
+    match reader.text(spec).map(parse).transpose() {
+        Ok(value) => Some(value),
+        Err(reason) => reader.reject(spec, reason),
+    }
 }
 
 fn addresses(reader: &mut Reader<'_>) -> Option<Vec<IpNetwork>> {
@@ -103,7 +106,9 @@ fn addresses(reader: &mut Reader<'_>) -> Option<Vec<IpNetwork>> {
     Some(networks)
 }
 
-fn warn(reader: &mut Reader<'_>, config: &Config, hooks: &Hooks) {
+/// Warns if the hooks run for no VIP, cannot tell VIPs apart, or expose credentials.
+pub(super) fn warn_of_pitfalls(reader: &mut Reader<'_>, config: &Config) {
+    let Some(hooks) = &config.hooks else { return };
     let is_fixed = config.services.is_none() && config.names.is_none();
     if is_fixed && !config.vips.iter().any(|vip| hooks.covers(vip.address())) {
         reader.warn(&HOOK_ADDRESSES, "matches no VIP, so no hook runs; add the addresses of --address");

@@ -67,19 +67,34 @@ pub(super) fn peers(
             })?
         }
     };
+
     let mut is_valid = true;
     let from_file = peers::file_peers(reader).map(|(_, peers)| peers.as_slice()).unwrap_or_default();
-
     for peer in &mut peers {
         for (setting, place) in peer_settings(peer, from_file, &items) {
-            is_valid &= apply_or_report(reader, peer, setting, place, vips);
+            if !apply_or_report(reader, peer, setting, place, vips) {
+                is_valid = false;
+            }
         }
     }
-    is_valid &= check_bfd_addresses(reader, &peers);
-    if !is_valid {
+
+    let has_distinct_bfd = check_bfd_addresses(reader, &peers);
+    if !is_valid || !has_distinct_bfd {
         return None;
     }
 
+    report_peer_effects(reader, &peers, from_file, &items, local_as);
+    Some(peers)
+}
+
+/// Groups the settings as they were specified and checks their effect on the peers that they select.
+fn report_peer_effects(
+    reader: &mut Reader<'_>,
+    peers: &[PeerSettings],
+    from_file: &[FilePeer],
+    items: &Selected<'_, PeerHost>,
+    local_as: Option<u32>,
+) {
     let mut groups = Vec::new();
     for file_peer in from_file {
         let mut group = Group::from_file(&file_peer.place, &file_peer.settings);
@@ -88,13 +103,13 @@ pub(super) fn peers(
     }
 
     let subject = reader.name(&BGP_PEER_OPTIONS);
-    for (selector, item) in &items {
+    for (selector, item) in items {
         let mut group = Group::from_item(&subject, item);
         group.peers = peers.iter().filter(|peer| selects(selector, peer)).collect();
         groups.push(group);
     }
-    effects::of_peers(reader, &groups, &peers, local_as);
-    Some(peers)
+
+    effects::of_peers(reader, &groups, peers, local_as);
 }
 
 /// Keeps the items that select a current peer. A provider's peers can change, so a missing one is only a warning.
@@ -152,12 +167,10 @@ fn apply_or_report(
     place: Option<&Place>,
     vips: &[Vip],
 ) -> bool {
-    let label = format!("{}: ", peer.name());
-    let (subject, label) = match place {
-        Some(place) => (place.to_string(), ""),
-        None => (reader.name(&BGP_PEER_OPTIONS), label.as_str()),
-    };
-    match apply(reader, &subject, label, peer, setting, vips) {
+    let subject = place.map_or_else(|| reader.name(&BGP_PEER_OPTIONS), Place::to_string);
+    // A location in the file already identifies the peer.
+    let label = if place.is_some() { String::new() } else { format!("{}: ", peer.name()) };
+    match apply(reader, &subject, &label, peer, setting, vips) {
         Ok(is_applied) => is_applied,
         Err(reason) => {
             reader.error_at(subject, format!("{label}{reason}"));
@@ -198,22 +211,17 @@ pub(super) fn vips(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipO
     let items = parse_items(reader, &VIP_OPTIONS, Scope::Vips, vip_selector);
     let vips = vips?;
     let items = items?;
-    let names: Vec<String> = vips.iter().map(|vip| vip.address().to_string()).collect();
-    let error = format!("is not a configured VIP; the VIPs are {}", names.join(", "));
-    let items = require_matches(reader, &VIP_OPTIONS, items, &error, |selector| match selector {
-        Selector::All => true,
-        Selector::Host(vip) => vips.contains(vip),
-        Selector::Port(..) => false,
-    })?;
+    let items = require_configured_vips(reader, items, vips)?;
 
     // Use a set, because there may be thousands of VIPs.
     let all: BTreeSet<Vip> = vips.iter().copied().collect();
     let from_file = reader.raw.file().map(|file| file.vips.as_slice()).unwrap_or_default();
     let used = from_file.iter().filter(|file_vip| all.contains(&file_vip.vip));
-    let mut file_settings: BTreeMap<Vip, Vec<&Setting>> = BTreeMap::new();
 
+    let mut file_settings: BTreeMap<Vip, Vec<&Setting>> = BTreeMap::new();
     for file_vip in used.clone() {
-        file_settings.entry(file_vip.vip).or_default().extend(file_vip.settings.iter().map(|(_, _, setting)| setting));
+        let settings = file_vip.settings.iter().map(|(_, _, setting)| setting);
+        file_settings.entry(file_vip.vip).or_default().extend(settings);
     }
 
     let mut attributes = BTreeMap::new();
@@ -222,8 +230,9 @@ pub(super) fn vips(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipO
         let mut given = Attributes::default();
         let chosen = [Selector::All, Selector::Host(*vip)];
         let chosen = chosen.iter().filter_map(|selector| items.get(selector));
-        let settings =
-            file_settings.remove(vip).into_iter().flatten().chain(chosen.flat_map(|item| item.settings.values()));
+        let from_file = file_settings.remove(vip).into_iter().flatten();
+        let settings = from_file.chain(chosen.flat_map(|item| item.settings.values()));
+
         for setting in settings {
             match setting {
                 Setting::Lease(name) => {
@@ -244,6 +253,21 @@ pub(super) fn vips(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipO
     let subject = reader.name(&VIP_OPTIONS);
     groups.extend(items.values().map(|item| Group::from_item(&subject, item)));
     Some(VipOptions { attributes, leases, groups })
+}
+
+/// Returns the items if each one selects a configured VIP.
+fn require_configured_vips<'a>(
+    reader: &mut Reader<'a>,
+    items: Selected<'a, Vip>,
+    vips: &[Vip],
+) -> Option<Selected<'a, Vip>> {
+    let names: Vec<String> = vips.iter().map(|vip| vip.address().to_string()).collect();
+    let error = format!("is not a configured VIP; the VIPs are {}", names.join(", "));
+    require_matches(reader, &VIP_OPTIONS, items, &error, |selector| match selector {
+        Selector::All => true,
+        Selector::Host(vip) => vips.contains(vip),
+        Selector::Port(..) => false,
+    })
 }
 
 /// Rejects peer and VIP communities that fit in an UPDATE separately but not together.

@@ -52,7 +52,8 @@ impl Timers {
 
     /// client-go's second rule: the deadline must exceed a retry period with its jitter factor of 1.2.
     const fn allows_retry(self) -> bool {
-        self.renew_deadline * 10 > self.retry_period * 12
+        const JITTER_PERCENT: u64 = 120;
+        self.renew_deadline * 100 > self.retry_period * JITTER_PERCENT
     }
 
     const fn are_consistent(self) -> bool {
@@ -71,7 +72,15 @@ fn read_timers(reader: &mut Reader<'_>) -> Option<Timers> {
 
 /// Default lease times of the member election in ARP mode; short because members respond from memory. BGP keeps the
 /// longer defaults, so that the AS-path fence record outlives stale routes (see `docs/design/election.md`).
-const MEMBER_TIMERS: [Duration; 3] = [Duration::from_secs(2), Duration::from_millis(1600), Duration::from_millis(400)];
+fn with_member_timers(namespace: String, name: String) -> LeaseConfig {
+    LeaseConfig {
+        name,
+        namespace,
+        duration: Duration::from_secs(2),
+        renew_deadline: Duration::from_millis(1600),
+        retry_period: Duration::from_millis(400),
+    }
+}
 
 /// The lease named by `spec`. All leases share the same timers.
 pub(super) fn named(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<LeaseConfig> {
@@ -81,8 +90,7 @@ pub(super) fn named(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<Leas
 
     let are_unset = TIMER_OPTIONS.into_iter().all(|spec| reader.is_default(spec));
     if are_unset && members::is_selected(reader) && !enabled::has_bgp(reader) {
-        let [duration, renew_deadline, retry_period] = MEMBER_TIMERS;
-        return Some(LeaseConfig { name, namespace, duration, renew_deadline, retry_period });
+        return Some(with_member_timers(namespace, name));
     }
 
     let mut timers = with_compatible_defaults(reader, timers);
@@ -219,6 +227,7 @@ fn namespace<'a>(reader: &mut Reader<'a>) -> Option<&'a str> {
     else {
         return Some(configured);
     };
+
     if pod_namespace != configured {
         let text = if reader.is_default(&NAMESPACE) {
             format!(

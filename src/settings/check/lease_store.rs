@@ -28,6 +28,7 @@ pub(super) fn lease_store(reader: &mut Reader<'_>) -> Option<LeaseStoreKind> {
     if members::is_selected(reader) {
         return members::members(reader).map(LeaseStoreKind::Members);
     }
+
     members::report_unused(reader);
     match kind {
         "kubernetes" => Some(LeaseStoreKind::Kubernetes),
@@ -53,7 +54,8 @@ fn etcd(reader: &mut Reader<'_>) -> Option<EtcdConfig> {
     let has_certificate = certificate.is_some();
     let has_key = key.is_some();
     if has_certificate != has_key {
-        let (spec, other) = if has_key { (&ETCD_CERT, &ETCD_KEY) } else { (&ETCD_KEY, &ETCD_CERT) };
+        let spec = if has_key { &ETCD_CERT } else { &ETCD_KEY };
+        let other = if has_key { &ETCD_KEY } else { &ETCD_CERT };
         reader.error(spec, format!("is required with {}: set both the certificate and its key", reader.name(other)));
     }
     let scheme = if authority.is_some() || has_certificate || has_key { "https" } else { "http" };
@@ -83,11 +85,9 @@ fn endpoints(reader: &mut Reader<'_>, scheme: &str) -> Option<Vec<String>> {
             format!("{shown} is not an etcd endpoint; expected a value such as http://10.0.0.1:2379"),
         );
     }
-    if let Some(vip) = endpoints
-        .iter()
-        .filter_map(|endpoint| endpoint_address(endpoint))
-        .find(|address| vips::is_configured(reader, *address))
-    {
+
+    let addresses: Vec<IpAddr> = endpoints.iter().filter_map(|endpoint| endpoint_address(endpoint)).collect();
+    if let Some(vip) = addresses.iter().find(|address| vips::is_configured(reader, **address)) {
         let text =
             format!("{vip} is the VIP, which is unreachable until a leader is elected; use etcd's own addresses");
         return reader.reject(&ETCD_ENDPOINTS, text);

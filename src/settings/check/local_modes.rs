@@ -79,7 +79,8 @@ pub(super) fn prefix_lengths(reader: &mut Reader<'_>) -> Option<PrefixLengths> {
     let mut v4 = None;
     let mut v6 = None;
     for mask in listed(reader.text(&VIP_SUBNET).unwrap_or_default()) {
-        let length = decimal(mask.strip_prefix('/').unwrap_or(mask)).and_then(|length| u8::try_from(length).ok());
+        let digits = mask.strip_prefix('/').unwrap_or(mask);
+        let length = decimal(digits).and_then(|length| u8::try_from(length).ok());
         match length {
             Some(1..=31 | 33..=127) if !enabled::has_arp(reader) => {
                 reader.warn(&VIP_SUBNET, format!("{mask:?}: BGP always advertises host routes, /32 and /128"));
@@ -89,15 +90,22 @@ pub(super) fn prefix_lengths(reader: &mut Reader<'_>) -> Option<PrefixLengths> {
             _ if mask == "auto" => reader.note(&VIP_SUBNET, "\"auto\" is 32 and 128"),
             _ => {
                 // For a netmask such as 255.255.255.0, suggest its length.
-                let bits = mask.parse::<Ipv4Addr>().ok().map(Ipv4Addr::to_bits);
-                let is_mask = |bits: &u32| *bits != 0 && bits.leading_ones() == bits.count_ones();
-                let length = bits.filter(is_mask).map(|bits| bits.leading_ones().to_string());
-                let expected = length.unwrap_or_else(|| "32 or 128, or the LAN's prefix length with --arp".to_owned());
+                let expected = match netmask_length(mask) {
+                    Some(length) => length.to_string(),
+                    None => "32 or 128, or the LAN's prefix length with --arp".to_owned(),
+                };
                 return reader
                     .reject(&VIP_SUBNET, format!("{mask:?} is not a valid prefix length; expected {expected}"));
             }
         }
     }
+
     let host_routes = PrefixLengths::default();
     Some(PrefixLengths { v4: v4.unwrap_or(host_routes.v4), v6: v6.unwrap_or(host_routes.v6) })
+}
+
+fn netmask_length(text: &str) -> Option<u32> {
+    let bits = text.parse::<Ipv4Addr>().ok()?.to_bits();
+    let is_netmask = bits != 0 && bits.leading_ones() == bits.count_ones();
+    is_netmask.then_some(bits.leading_ones())
 }

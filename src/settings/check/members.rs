@@ -11,17 +11,20 @@ use crate::settings::{MemberConfig, MembersConfig, Origin};
 
 /// Whether the member election is selected, explicitly or by a legacy kube-vip configuration.
 pub(super) fn is_selected(reader: &Reader<'_>) -> bool {
-    let is_explicit = !reader.is_default(&ELECTION_TYPE);
-    reader.text(&ELECTION_TYPE) == Some("members")
-        || (!is_explicit && is_implied(reader) && !enabled::is_single(reader))
+    if reader.text(&ELECTION_TYPE) == Some("members") {
+        return true;
+    }
+    reader.is_default(&ELECTION_TYPE) && is_implied(reader) && !enabled::is_single(reader)
 }
 
 /// Whether members are listed without another election or routing mode, which implies one LAN. `vip_localpeer` alone
 /// does not count, because kube-vip's generator also wrote it for Kubernetes elections.
 pub(super) fn is_implied(reader: &Reader<'_>) -> bool {
-    let is_generated =
-        matches!(reader.raw.get(&LOCAL_PEER).origin, Origin::Variable(_)) && !enabled::is_on(reader, &START_AS_LEADER);
-    let are_listed = reader.text(&REMOTE_PEERS).is_some() || (reader.text(&LOCAL_PEER).is_some() && !is_generated);
+    let is_from_variable = matches!(reader.raw.get(&LOCAL_PEER).origin, Origin::Variable(_));
+    let is_generated = is_from_variable && !enabled::is_on(reader, &START_AS_LEADER);
+    let has_local_peer = reader.text(&LOCAL_PEER).is_some() && !is_generated;
+    let are_listed = has_local_peer || reader.text(&REMOTE_PEERS).is_some();
+
     let has_routing_mode = enabled::has_bgp(reader) || enabled::has_table(reader) || super::metal::is_eip(reader);
     are_listed && !has_routing_mode && !enabled::is_on(reader, &LEADER_ELECTION)
 }
@@ -56,6 +59,7 @@ pub(super) fn members(reader: &mut Reader<'_>) -> Option<MembersConfig> {
             "is required for the member election; expected a value such as server1:10.0.0.1:10000",
         );
     };
+
     let own = member(text);
     if own.is_none() {
         reader.error(
@@ -65,7 +69,19 @@ pub(super) fn members(reader: &mut Reader<'_>) -> Option<MembersConfig> {
     }
 
     let others = others(reader, own.as_ref())?;
-    match others.len() {
+    report_cluster_size(reader, others.len());
+    if !others.is_empty() && reader.text(&MEMBER_KEY).is_none() {
+        reader.warn(
+            &MEMBER_KEY,
+            "not set, so election traffic is unauthenticated and unencrypted; give all members the same key file",
+        );
+    }
+    Some(MembersConfig { own: own?, others, leads: leads?, key_file: reader.text(&MEMBER_KEY).map(PathBuf::from) })
+}
+
+/// Reports a cluster size with poor fault tolerance.
+fn report_cluster_size(reader: &mut Reader<'_>, other_members: usize) {
+    match other_members {
         0 => reader.warn(&REMOTE_PEERS, "lists no other member, so this node always owns the VIPs"),
         1 => reader.warn(
             &REMOTE_PEERS,
@@ -80,13 +96,6 @@ pub(super) fn members(reader: &mut Reader<'_>) -> Option<MembersConfig> {
         }
         _ => {}
     }
-    if !others.is_empty() && reader.text(&MEMBER_KEY).is_none() {
-        reader.warn(
-            &MEMBER_KEY,
-            "not set, so election traffic is unauthenticated and unencrypted; give all members the same key file",
-        );
-    }
-    Some(MembersConfig { own: own?, others, leads: leads?, key_file: reader.text(&MEMBER_KEY).map(PathBuf::from) })
 }
 
 /// The other members, or `None` on error.
@@ -139,6 +148,9 @@ fn member(text: &str) -> Option<MemberConfig> {
     let (host, port) = address.rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     let is_host = host.parse::<IpAddr>().is_ok() || is_host_name(host);
-    let port = decimal(port).and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0)?;
+    let port = u16::try_from(decimal(port)?).ok()?;
+    if port == 0 {
+        return None;
+    }
     (!id.is_empty() && is_host).then(|| MemberConfig { id: id.to_owned(), host: host.to_owned(), port })
 }

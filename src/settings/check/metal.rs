@@ -68,10 +68,9 @@ pub(super) fn metal(reader: &mut Reader<'_>, node: Option<&str>) -> Option<Optio
     let file = provider_file(reader);
     let api = api(reader);
     let authority = reader.text(&METAL_CA).map(PathBuf::from);
-    let (token, project) = match &file {
-        Some(file) => (token(reader, file.as_ref()), project(reader, file.as_ref())),
-        None => (None, None),
-    };
+    // An invalid file may hold both values, so neither is reported as missing.
+    let token = file.as_ref().and_then(|file| token(reader, file.as_ref()));
+    let project = file.as_ref().and_then(|file| project(reader, file.as_ref()));
     let device = device(reader, node);
     Some(Some(MetalConfig { api: api?, token: token?, project: project?, device: device?, authority }))
 }
@@ -98,6 +97,7 @@ fn api(reader: &mut Reader<'_>) -> Option<String> {
     if host.is_some_and(|host| !host.is_empty()) && text.chars().all(is_plain) {
         return Some(text.trim_end_matches('/').to_owned());
     }
+
     // Do not quote a URL that may contain a password.
     let shown = if text.contains('@') { "it".to_owned() } else { format!("{text:?}") };
     reader.reject(&METAL_API, format!("{shown} is not a valid base URL; expected https://host[:port][/path]"))
@@ -134,7 +134,9 @@ fn content(reader: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Option<S
 
 /// The token from, in order of precedence, the flag or token file, the provider file, and the environment.
 fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString> {
-    if let (Some(_), Some(path)) = (reader.text(&METAL_KEY), reader.text(&METAL_KEY_FILE)) {
+    if reader.text(&METAL_KEY).is_some()
+        && let Some(path) = reader.text(&METAL_KEY_FILE)
+    {
         let other = reader.name(&METAL_KEY_FILE);
         return reader.reject(&METAL_KEY, format!("conflicts with {other} {path:?}; set only one of them"));
     }
@@ -143,14 +145,15 @@ fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretS
         Some(path) => Some(content(reader, &METAL_KEY_FILE, path)?),
         None => None,
     };
-    let provider_token =
-        file.and_then(|file| file.api_key.as_deref()).filter(|key| !key.is_empty()).map(SecretString::from);
+    let provider_key = file.and_then(|file| file.api_key.as_deref());
+    let provider_token = provider_key.filter(|key| !key.is_empty()).map(SecretString::from);
     let given = [
         (&METAL_KEY, reader.text(&METAL_KEY).map(SecretString::from)),
         (&METAL_KEY_FILE, in_file),
         (&PROVIDER_CONFIG, provider_token),
         (&METAL_AUTH_TOKEN, reader.text(&METAL_AUTH_TOKEN).map(SecretString::from)),
     ];
+
     let mut given = given.into_iter().filter_map(|(spec, token)| Some((spec, token?)));
     let Some((spec, token)) = given.next() else {
         return reader.reject(
@@ -170,8 +173,14 @@ fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretS
         }
     }
 
+    validate_token(reader, spec, token)
+}
+
+/// Checks the length and characters of the token that `spec` supplied.
+fn validate_token(reader: &mut Reader<'_>, spec: &'static Spec, token: SecretString) -> Option<SecretString> {
     let text = token.expose_secret();
-    if !text.is_empty() && text.len() <= MAX_TOKEN_LENGTH && text.bytes().all(|b| b.is_ascii_graphic()) {
+    let is_printable = text.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_printable && (1..=MAX_TOKEN_LENGTH).contains(&text.len()) {
         return Some(token);
     }
     let what = format!("expected 1 to {MAX_TOKEN_LENGTH} printable ASCII characters without spaces");
@@ -181,26 +190,29 @@ fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretS
 /// The project, by ID if one is set and otherwise by name.
 fn project(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<MetalProject> {
     let file_id = file.and_then(|file| file.project_id.as_deref()).filter(|id| !id.is_empty());
-    let (spec, id) = match (reader.text(&METAL_PROJECT_ID), file_id) {
-        (Some(id), other) => {
-            if let Some(other) = other.filter(|other| *other != id) {
-                let winner = reader.name(&METAL_PROJECT_ID);
-                let text = format!("its projectId {other:?} is ignored: {winner} {id:?} takes precedence");
-                reader.warn(&PROVIDER_CONFIG, text);
-            }
-            (&METAL_PROJECT_ID, id)
+    if let Some(id) = reader.text(&METAL_PROJECT_ID) {
+        if let Some(other) = file_id
+            && other != id
+        {
+            let winner = reader.name(&METAL_PROJECT_ID);
+            let text = format!("its projectId {other:?} is ignored: {winner} {id:?} takes precedence");
+            reader.warn(&PROVIDER_CONFIG, text);
         }
-        (None, Some(id)) => (&PROVIDER_CONFIG, id),
-        (None, None) => {
-            let name = reader.text(&METAL_PROJECT).map(|name| MetalProject::Name(name.to_owned()));
-            if name.is_none() {
-                let id_option = reader.name(&METAL_PROJECT_ID);
-                let text = format!("no project is set; set its ID with {id_option}, or its name with --metalProject");
-                reader.error(&METAL, text);
-            }
-            return name;
-        }
-    };
+        return project_by_id(reader, &METAL_PROJECT_ID, id);
+    }
+
+    if let Some(id) = file_id {
+        return project_by_id(reader, &PROVIDER_CONFIG, id);
+    }
+    if let Some(name) = reader.text(&METAL_PROJECT) {
+        return Some(MetalProject::Name(name.to_owned()));
+    }
+    let id_option = reader.name(&METAL_PROJECT_ID);
+    reader.reject(&METAL, format!("no project is set; set its ID with {id_option}, or its name with --metalProject"))
+}
+
+/// `spec` is the option that supplied the ID.
+fn project_by_id(reader: &mut Reader<'_>, spec: &'static Spec, id: &str) -> Option<MetalProject> {
     if is_uuid(id) {
         return Some(MetalProject::Id(id.to_ascii_lowercase()));
     }
@@ -214,6 +226,7 @@ fn device(reader: &mut Reader<'_>, node: Option<&str>) -> Option<MetalDevice> {
         names.dedup();
         return (!names.is_empty()).then_some(MetalDevice::Names(names));
     };
+
     if is_uuid(&text) {
         return Some(MetalDevice::Id(text));
     }

@@ -15,7 +15,9 @@ pub(super) fn modes(reader: &mut Reader<'_>, command: Command) -> bool {
     let bgp = reader.switch(&BGP);
     let eip = metal::is_eip(reader);
     let has_unsupported_mode = unsupported.contains(&Mode::WireGuard);
-    let is_on = bgp != Some(false) || eip || enabled::has_arp(reader) || enabled::has_table(reader);
+    // MetalLB's objects choose the mode of Services only.
+    let needs_no_mode = enabled::has_metallb(reader) && !enabled::has_control_plane(reader, command);
+    let is_on = needs_no_mode || bgp != Some(false) || eip || enabled::has_arp(reader) || enabled::has_table(reader);
     if !is_on && !has_unsupported_mode {
         reader.error(&BGP, "no mode is enabled; add --bgp, --arp or --table");
     }
@@ -69,7 +71,8 @@ fn report_if_unused(reader: &mut Reader<'_>, spec: &'static Spec, unsupported: &
     let is_off = spec.kind == Kind::Switch && go_bool(text) == Some(false);
     match spec.class {
         Class::Works => {
-            let is_used = spec.group == Group::Balancer && balancers::are_configured(reader);
+            let is_used = (spec.group == Group::Balancer && balancers::are_configured(reader))
+                || (spec.group == Group::Services && enabled::has_metallb(reader));
             if let Some(switch) = switch_of(spec)
                 && !is_used
                 && !enabled::is_on(reader, switch)

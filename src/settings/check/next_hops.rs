@@ -88,18 +88,14 @@ pub(super) fn assign(
     given: MpBgp,
     vips: &[Vip],
 ) -> Result<(), ModeError> {
-    match (given.mode, &peer.source) {
-        (Some(Mode::Fixed), _) if given.ipv4.is_none() && given.ipv6.is_none() => {
-            return Err(ModeError::MissingAddress);
-        }
-        (Some(Mode::SourceIp), LocalEnd::Any | LocalEnd::Interface(_)) if reader.text(&SOURCE_IP).is_none() => {
-            return Err(ModeError::MissingSourceIp);
-        }
-        (Some(Mode::SourceIf), LocalEnd::Any | LocalEnd::Address(_)) if reader.text(&SOURCE_IF).is_none() => {
-            return Err(ModeError::MissingSourceInterface);
-        }
-        (None | Some(Mode::SourceIp | Mode::SourceIf), _) => return Ok(()),
-        (Some(Mode::Fixed), _) => {}
+    let has_source_ip = matches!(peer.source, LocalEnd::Address(_)) || reader.text(&SOURCE_IP).is_some();
+    let has_source_interface = matches!(peer.source, LocalEnd::Interface(_)) || reader.text(&SOURCE_IF).is_some();
+    match given.mode {
+        Some(Mode::Fixed) if given.ipv4.is_none() && given.ipv6.is_none() => return Err(ModeError::MissingAddress),
+        Some(Mode::SourceIp) if !has_source_ip => return Err(ModeError::MissingSourceIp),
+        Some(Mode::SourceIf) if !has_source_interface => return Err(ModeError::MissingSourceInterface),
+        None | Some(Mode::SourceIp | Mode::SourceIf) => return Ok(()),
+        Some(Mode::Fixed) => {}
     }
 
     for address in [given.ipv4.map(IpAddr::from), given.ipv6.map(IpAddr::from)].into_iter().flatten() {
@@ -111,7 +107,9 @@ pub(super) fn assign(
         IpAddr::V4(_) => given.ipv4.map(IpAddr::from),
         IpAddr::V6(_) => given.ipv6.map(IpAddr::from),
     });
-    if let (LocalEnd::Any, Some(own)) = (&peer.source, own) {
+    if matches!(peer.source, LocalEnd::Any)
+        && let Some(own) = own
+    {
         peer.source = LocalEnd::Address(own);
     }
     Ok(())

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use super::bgp::asn;
+use super::enabled;
 use super::next_hops;
 use super::passwords::password;
 use super::provided::{self, ProviderState};
@@ -15,6 +16,9 @@ use crate::settings::mpbgp::MpBgp;
 use crate::settings::options::{BGP_PEERS, MULTIHOP, PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE};
 use crate::settings::peer::{ANY_AS, ParsedPeer, parse_address, parse_list};
 use crate::settings::{Hops, HostFacts, LocalEnd, Origin, PeerHost, PeerSettings, Place};
+
+/// The warning for an option that needs `--peerAddress`.
+const NO_SINGLE_PEER: &str = "has no effect: it applies to the --peerAddress peer, which is not set";
 
 /// A parsed peer and its names in messages.
 pub(super) struct Candidate {
@@ -30,47 +34,67 @@ pub(super) struct Candidate {
 /// The peers, or `None` on error. Empty only if BGP is off or run-time data is pending.
 pub(super) fn peers(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSettings>> {
     let source = sources::global(reader, vips);
-    let listed = listed(reader);
-    let single = single(reader);
-    let mut is_valid = listed.is_some() && single.is_some();
-    let configured = listed.into_iter().flatten().chain(single.flatten()).collect();
+    let listed = listed_peers(reader);
+    let single = single_peer(reader);
+    let is_parsed = listed.is_some() && single.is_some();
+    let configured = listed.into_iter().chain(single).flatten().collect();
+
     let candidates: Vec<Candidate> = match provided::state(reader) {
         ProviderState::Unused => configured,
         ProviderState::Pending => Vec::new(),
         ProviderState::Available(given) => provided::candidates(reader, given, vips)?,
     };
     provided::warn_of_replaced_peers(reader);
+
     if matches!(provided::state(reader), ProviderState::Pending) {
         // The options are validated now, although the peers arrive later.
         next_hops::global(reader)?;
         source?;
-        return is_valid.then(Vec::new);
+        return is_parsed.then(Vec::new);
     }
-    if candidates.is_empty() && is_valid {
-        match provided::spec(reader) {
-            Some(spec) => reader.error(spec, "no peer is configured"),
-            None => reader.error(&BGP_PEERS, "no peer is configured; set host:AS here, or use --peerAddress"),
-        }
+
+    if candidates.is_empty() && is_parsed && !enabled::has_metallb(reader) {
+        report_no_peers(reader);
         return None;
     }
 
+    let are_usable = check_candidates(reader, &candidates, vips, source.as_ref());
+    let mpbgp = next_hops::global(reader);
+    if !is_parsed || !are_usable {
+        return None;
+    }
+
+    let candidates = sources::assign(reader, candidates, &source?)?;
+    assign_next_hops(reader, candidates, mpbgp?, vips)
+}
+
+fn report_no_peers(reader: &mut Reader<'_>) {
+    match provided::spec(reader) {
+        Some(spec) => reader.error(spec, "no peer is configured"),
+        None => reader.error(&BGP_PEERS, "no peer is configured; set host:AS here, or use --peerAddress"),
+    }
+}
+
+/// Reports missing interfaces and unusable peers. Returns whether all peers are usable.
+fn check_candidates(
+    reader: &mut Reader<'_>,
+    candidates: &[Candidate],
+    vips: &[Vip],
+    source: Option<&LocalEnd>,
+) -> bool {
+    let mut is_valid = true;
     for (index, candidate) in candidates.iter().enumerate() {
         if let Some(text) = missing_interface_warning(reader.facts, &candidate.peer.host) {
             reader.warn_at(candidate.subject.clone(), format!("{}: {text}", candidate.label));
         }
+
         let earlier = candidates.get(..index).unwrap_or_default();
-        if let Some(error) = unusable_reason(candidate, earlier, vips, source.as_ref()) {
+        if let Some(error) = unusable_reason(candidate, earlier, vips, source) {
             reader.error_at(candidate.subject.clone(), format!("{}: {error}", candidate.label));
             is_valid = false;
         }
     }
-
-    let mpbgp = next_hops::global(reader);
-    if !is_valid {
-        return None;
-    }
-    let candidates = sources::assign(reader, candidates, &source?)?;
-    assign_next_hops(reader, candidates, mpbgp?, vips)
+    is_valid
 }
 
 /// Gives each peer its next hops.
@@ -126,7 +150,8 @@ fn unusable_reason(
 
 /// The warning for an unnumbered peer's missing interface. An interface such as a bond may appear later.
 fn missing_interface_warning(facts: &HostFacts, host: &PeerHost) -> Option<String> {
-    let (PeerHost::Interface(name), Some(known)) = (host, &facts.interfaces) else { return None };
+    let PeerHost::Interface(name) = host else { return None };
+    let known = facts.interfaces.as_ref()?;
     if known.contains(name) {
         return None;
     }
@@ -153,10 +178,28 @@ fn file_candidate(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> Candidate {
 }
 
 /// The peers from `--bgppeers` and the file, or `None` on error.
-fn listed(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
-    let mut is_valid = true;
-    let mut candidates: Vec<Candidate> =
-        file_peers(reader).into_iter().flat_map(|(_, peers)| peers).map(file_candidate).collect();
+fn listed_peers(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
+    warn_if_file_is_overridden(reader);
+    let mut candidates = Vec::new();
+    let mut text = reader.text(&BGP_PEERS).unwrap_or_default();
+
+    if let Some((place, peers)) = file_peers(reader) {
+        candidates.extend(peers.iter().map(file_candidate));
+        if reader.raw.is_behind_file(&BGP_PEERS) {
+            reader.warn(
+                &BGP_PEERS,
+                format!("is ignored: with `start`, the file takes precedence over flags and lists peers at {place}"),
+            );
+            text = "";
+        }
+    }
+
+    candidates.extend(parse_candidates(reader, text)?);
+    Some(candidates)
+}
+
+/// Warns if a variable or flag overrides the file's peers.
+fn warn_if_file_is_overridden(reader: &mut Reader<'_>) {
     if let Some((place, _)) = reader.raw.file().and_then(|file| file.peers.as_ref())
         && file_peers(reader).is_none()
         && provided::spec(reader).is_none()
@@ -166,18 +209,13 @@ fn listed(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
             format!("the peers of {place} are ignored: variables and flags take precedence over the file"),
         );
     }
+}
 
+/// Parses the value of `--bgppeers` and reports all errors.
+fn parse_candidates(reader: &mut Reader<'_>, text: &str) -> Option<Vec<Candidate>> {
     let subject = reader.name(&BGP_PEERS);
-    let mut text = reader.text(&BGP_PEERS).unwrap_or_default();
-    if let Some((place, _)) = file_peers(reader)
-        && reader.raw.is_behind_file(&BGP_PEERS)
-    {
-        reader.warn(
-            &BGP_PEERS,
-            format!("is ignored: with `start`, the file takes precedence over flags and lists peers at {place}"),
-        );
-        text = "";
-    }
+    let mut candidates = Vec::new();
+    let mut is_valid = true;
 
     for (number, parsed) in (1..).zip(parse_list(text)) {
         let ParsedPeer { peer, mpbgp, notes } = match parsed {
@@ -190,6 +228,7 @@ fn listed(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
                 continue;
             }
         };
+
         let label = match &peer.host {
             PeerHost::Address(address) => format!("peer {number} ({address})"),
             PeerHost::Interface(name) => format!("peer {number} (unnumbered on {name})"),
@@ -202,29 +241,22 @@ fn listed(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
     is_valid.then_some(candidates)
 }
 
-/// The `--peerAddress` peer, or `Some(None)` if it is not set.
-fn single(reader: &mut Reader<'_>) -> Option<Option<Candidate>> {
+/// The `--peerAddress` peer, or `None` on error. Empty if the option is not set.
+fn single_peer(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
     let multihop = reader.switch(&MULTIHOP);
     // As in kube-vip, AS 0 accepts any peer.
     let asn = if reader.text(&PEER_AS) == Some("0") { Some(None) } else { asn(reader, &PEER_AS).map(Some) };
     let password = password(reader);
     let Some(text) = reader.text(&PEER_ADDRESS) else {
-        let text = "has no effect: it applies to the --peerAddress peer, which is not set";
-        for spec in [&PEER_PASS, &PEER_PASS_FILE] {
-            if reader.text(spec).is_some() {
-                reader.warn(spec, text);
-            }
-        }
+        warn_of_unused_password(reader);
         if multihop == Some(true) {
-            reader.warn(&MULTIHOP, text);
+            reader.warn(&MULTIHOP, NO_SINGLE_PEER);
         }
-        return Some(None);
+        return Some(Vec::new());
     };
+
     let Some((address, port)) = parse_address(text) else {
-        let expected = "expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179";
-        let shown = quotable_host(text);
-        let more = if shown == text { "" } else { " and more" };
-        return reader.reject(&PEER_ADDRESS, format!("{shown:?}{more} is not a valid peer address; {expected}"));
+        return reader.reject(&PEER_ADDRESS, invalid_address_error(text));
     };
     if asn == Some(None) {
         reader.warn(&PEER_AS, ANY_AS);
@@ -239,11 +271,32 @@ fn single(reader: &mut Reader<'_>) -> Option<Option<Candidate>> {
     };
     let subject = reader.name(&PEER_ADDRESS);
     let label = format!("{text:?}");
-    Some(Some(Candidate { subject, label, peer, mpbgp: MpBgp::default(), own_source: None }))
+    Some(vec![Candidate { subject, label, peer, mpbgp: MpBgp::default(), own_source: None }])
+}
+
+fn warn_of_unused_password(reader: &mut Reader<'_>) {
+    for spec in [&PEER_PASS, &PEER_PASS_FILE] {
+        if reader.text(spec).is_some() {
+            reader.warn(spec, NO_SINGLE_PEER);
+        }
+    }
+}
+
+/// The error for a `--peerAddress` value that cannot be parsed.
+fn invalid_address_error(text: &str) -> String {
+    let expected = "expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179";
+    let shown = quotable_host(text);
+    let more = if shown == text { "" } else { " and more" };
+    format!("{shown:?}{more} is not a valid peer address; {expected}")
 }
 
 /// The host part, which is safe to quote. In `--bgppeers` syntax a password may follow it.
 fn quotable_host(text: &str) -> &str {
-    let bracketed = text.find("]:").and_then(|end| text.get(..=end)).filter(|host| parse_address(host).is_some());
-    bracketed.or_else(|| text.split([':', ',']).next()).unwrap_or_default()
+    if let Some(end) = text.find("]:")
+        && let Some(bracketed) = text.get(..=end)
+        && parse_address(bracketed).is_some()
+    {
+        return bracketed;
+    }
+    text.split([':', ',']).next().unwrap_or_default()
 }

@@ -3,42 +3,71 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::node_names::near_miss;
 use super::reader::Reader;
 use crate::settings::options::{FAILBACK_DELAY, MAX_FAILBACK_SECONDS, NODE_PRIORITY};
 use crate::settings::scalar::{decimal, listed, shortened};
 use crate::settings::{Config, Priority};
 
-pub(super) fn priority(reader: &mut Reader<'_>, config: &Config) -> Option<Priority> {
-    let value = value(reader, &config.node_name);
+pub(super) fn priority(reader: &mut Reader<'_>, node: &str) -> Option<Priority> {
+    let value = value(reader, node);
     let failback = failback(reader);
-    let priority = Priority { value: value?, failback: failback? };
-    if config.election.is_some() {
-        return Some(priority);
+    Some(Priority { value: value?, failback: failback? })
+}
+
+/// Resets the priority, with a warning, if there is no control-plane election.
+pub(super) fn restrict(reader: &mut Reader<'_>, config: &mut Config) {
+    if config.election.is_none() {
+        let text = "has no effect: it applies only to a control-plane VIP with leader election";
+        reader.warn_if_set(&[&NODE_PRIORITY, &FAILBACK_DELAY], text);
+        config.priority = Priority::default();
     }
-    let text = "has no effect: it applies only to a control-plane VIP with leader election";
-    reader.warn_if_set(&[&NODE_PRIORITY, &FAILBACK_DELAY], text);
-    Some(Priority::default())
 }
 
 /// The number given for `node`, or else the one without a name.
 fn value(reader: &mut Reader<'_>, node: &str) -> Option<u8> {
+    let priorities = priorities(reader)?;
+    if let Some(&own) = priorities.get(&Some(node.to_owned())) {
+        return Some(own);
+    }
+
+    for name in priorities.keys().flatten() {
+        if let Some(miss) = near_miss(reader, name, node, node, "separate the items with commas") {
+            reader.warn(&NODE_PRIORITY, miss);
+        }
+    }
+    Some(priorities.get(&None).copied().unwrap_or(Priority::default().value))
+}
+
+/// The priorities by lower-case node name. The key `None` stands for all other nodes.
+fn priorities(reader: &mut Reader<'_>) -> Option<BTreeMap<Option<String>, u8>> {
     let mut priorities = BTreeMap::new();
     for item in listed(reader.text(&NODE_PRIORITY)?) {
-        let (name, number) = match item.rsplit_once('=') {
-            Some((name, number)) => (Some(name.trim().to_lowercase()), number.trim()),
-            None => (None, item),
-        };
-        let number = decimal(number).and_then(|number| u8::try_from(number).ok());
-        let Some(number) = number.filter(|number| *number > 0 && name.as_deref() != Some("")) else {
+        let Some((name, number)) = parse_item(item) else {
             let expected = "expected 1 to 255, or a list such as cp1=200,cp2=150";
             return reader.reject(&NODE_PRIORITY, format!("{} is not a priority; {expected}", shortened(item)));
         };
-        if let Some(earlier) = priorities.insert(name, number).filter(|earlier| *earlier != number) {
+        if let Some(earlier) = priorities.insert(name, number)
+            && earlier != number
+        {
             let text = format!("{} contradicts the earlier priority {earlier}; remove one of them", shortened(item));
             return reader.reject(&NODE_PRIORITY, text);
         }
     }
-    Some(priorities.get(&Some(node.to_owned())).or(priorities.get(&None)).copied().unwrap_or(Priority::default().value))
+    Some(priorities)
+}
+
+/// Parses `[NODE=]NUMBER`.
+fn parse_item(item: &str) -> Option<(Option<String>, u8)> {
+    let (name, number) = match item.rsplit_once('=') {
+        Some((name, number)) => (Some(name.trim().to_lowercase()), number.trim()),
+        None => (None, item),
+    };
+    let number = u8::try_from(decimal(number)?).ok()?;
+    if number == 0 || name.as_deref() == Some("") {
+        return None;
+    }
+    Some((name, number))
 }
 
 fn failback(reader: &mut Reader<'_>) -> Option<Option<Duration>> {

@@ -33,14 +33,16 @@ pub(super) fn spec(reader: &Reader<'_>) -> Option<&'static Spec> {
 }
 
 pub(super) fn state<'a>(reader: &Reader<'a>) -> ProviderState<'a> {
-    match (spec(reader), &reader.facts.provided) {
-        // Without BGP no peers are needed.
-        _ if !enabled::has_bgp(reader) => ProviderState::Pending,
-        (None, _) if reader.raw.file().is_some_and(|file| file.awaits_labels) => ProviderState::Pending,
-        (None, _) => ProviderState::Unused,
-        (Some(_), None) => ProviderState::Pending,
-        (Some(_), Some(provided)) => ProviderState::Available(provided),
+    // Without BGP no peers are needed.
+    if !enabled::has_bgp(reader) {
+        return ProviderState::Pending;
     }
+    if spec(reader).is_some() {
+        return reader.facts.provided.as_ref().map_or(ProviderState::Pending, ProviderState::Available);
+    }
+    // An override that selects labels may still supply the peers.
+    let awaits_labels = reader.raw.file().is_some_and(|file| file.awaits_labels);
+    if awaits_labels { ProviderState::Pending } else { ProviderState::Unused }
 }
 
 /// The Node annotation provider. `Some(None)` if it is off, `None` on error.
@@ -124,12 +126,15 @@ pub(super) fn candidates(reader: &mut Reader<'_>, given: &Provided, vips: &[Vip]
     let mut candidates = Vec::new();
     for ProvidedPeer { address, asn, password, multihop, source_ip, label } in &given.peers {
         if let Some(ip) = source_ip {
-            is_valid &= check_source(reader, *ip, &format!("{label}: "), vips);
+            if !check_source(reader, *ip, &format!("{label}: "), vips) {
+                is_valid = false;
+            }
             if ip.is_ipv4() != address.is_ipv4() {
                 reader.error(spec, format!("{label}: the source {ip} is not in the peer's address family"));
                 is_valid = false;
             }
         }
+
         let peer = PeerSettings {
             password: password.clone(),
             hops: Hops::multihop(*multihop),
@@ -144,7 +149,8 @@ pub(super) fn candidates(reader: &mut Reader<'_>, given: &Provided, vips: &[Vip]
 
 /// Validates a source address from the provider. `label` is "PEER: " or empty.
 pub(super) fn check_source(reader: &mut Reader<'_>, ip: IpAddr, label: &str, vips: &[Vip]) -> bool {
-    let (Some(class), Some(spec)) = (invalid_source_class(ip, vips), spec(reader)) else { return true };
+    let Some(class) = invalid_source_class(ip, vips) else { return true };
+    let Some(spec) = spec(reader) else { return true };
     reader.error(spec, format!("{label}the source {ip} is {class}{EXPECTED_LOCAL_ADDRESS}"));
     false
 }

@@ -64,6 +64,11 @@ impl<'a> Reader<'a> {
         push_unique(&mut self.warnings, Finding { subject, text: text.to_string() });
     }
 
+    /// Records a warning that is also reported with errors, because the ignored input may explain them.
+    pub(super) fn warn_of_ignored_input(&mut self, subject: String, text: impl Display) {
+        self.input_warnings.push(Finding { subject, text: text.to_string() });
+    }
+
     pub(super) fn warn(&mut self, spec: &'static Spec, text: impl Display) {
         self.warn_at(self.name(spec), text);
     }

@@ -1,18 +1,18 @@
 //! Validates the settings for LoadBalancer Services.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::reader::Reader;
-use super::{enabled, lease, vips};
+use super::{enabled, lease, metallb, vips};
 use crate::base::vip::Interface;
-use crate::settings::LeaseConfig;
 use crate::settings::options::{
-    ATTACH_IP, ENDPOINTS, LB_CLASS_LEGACY, LB_CLASS_NAME, LB_CLASS_ONLY, LEADER_ELECTION, ON_DEMAND_ELECTION,
-    SERVICE_SECURITY, SERVICE_UPDATES, SERVICES_ELECTION, SERVICES_INTERFACE, SERVICES_LEASE, SERVICES_NAMESPACE,
-    SERVICES_POOL,
+    ATTACH_IP, ENDPOINTS, KUBE_PROXY_HEALTH, LB_CLASS_LEGACY, LB_CLASS_NAME, LB_CLASS_ONLY, LEADER_ELECTION,
+    ON_DEMAND_ELECTION, SERVICE_SECURITY, SERVICE_UPDATES, SERVICES_ELECTION, SERVICES_INTERFACE, SERVICES_LEASE,
+    SERVICES_NAMESPACE, SERVICES_POOL,
 };
 use crate::settings::scalar::{is_dns_label, is_dns_subdomain};
 use crate::settings::services::{Class, Election, PoolName, ServicesConfig};
+use crate::settings::{HostFacts, LeaseConfig};
 
 /// The default namespace of the pool ConfigMap, as in kube-vip-cloud-provider.
 const NAMESPACE: &str = "kube-system";
@@ -36,14 +36,15 @@ pub(super) fn services(
     let attach = reader.switch(&ATTACH_IP);
     let election = election(reader);
     let on_demand = reader.switch(&ON_DEMAND_ELECTION);
-    let closes_ports = reader.switch(&SERVICE_SECURITY);
+    let closes_ports = metallb::implied_switch(reader, &SERVICE_SECURITY);
+
     let needs_lease =
         election != Some(Election::None) || reader.text(&SERVICES_POOL).is_some() || on_demand == Some(true);
     let lease = if needs_lease { Some(separate_lease(reader, other)?) } else { None };
     let interface = interface?;
 
     // ARP and routing-table modes need the address to be bound.
-    let is_bound = attach? || !enabled::has_bgp(reader) || enabled::has_arp(reader);
+    let is_bound = attach? || !enabled::has_bgp(reader) || enabled::has_arp(reader) || enabled::has_metallb(reader);
     Some(Some(ServicesConfig {
         namespace: namespace?,
         class: class?,
@@ -70,17 +71,40 @@ fn separate_lease(reader: &mut Reader<'_>, control_plane: Option<&LeaseConfig>) 
     Some(lease)
 }
 
+/// The settings of the Services lease for a configuration without an election, which needs them only for the member
+/// Leases. Invalid settings are no error there, so their findings are discarded.
+pub(super) fn member_lease(reader: &Reader<'_>, services: &ServicesConfig) -> Option<LeaseConfig> {
+    if services.lease.is_some() {
+        return None;
+    }
+    let facts = HostFacts::default();
+    lease::named(&mut Reader::new(reader.raw, &facts), &SERVICES_LEASE)
+}
+
+/// `Some(None)` if the check is off.
+pub(super) fn kube_proxy_health(reader: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
+    let text = reader.text(&KUBE_PROXY_HEALTH)?;
+    if text == "off" {
+        return Some(None);
+    }
+    if let Ok(address) = text.parse() {
+        return Some(Some(address));
+    }
+
+    let expected = "expected a value such as 127.0.0.1:10256, or off";
+    reader.reject(&KUBE_PROXY_HEALTH, format!("{text:?} is not an IP address with a port; {expected}"))
+}
+
 /// As in kube-vip: ARP needs a single owner, while routers can use several paths.
 fn election(reader: &mut Reader<'_>) -> Option<Election> {
     let is_requested = reader.switch(&LEADER_ELECTION)?;
     let per_service = reader.switch(&SERVICES_ELECTION)?;
-    let needs_single_owner =
-        enabled::has_arp(reader) || (enabled::has_table(reader) && !enabled::has_bgp(reader) && is_requested);
-    Some(match (per_service, needs_single_owner) {
-        (true, _) => Election::Each,
-        (false, true) => Election::One,
-        (false, false) => Election::None,
-    })
+    if per_service || enabled::has_metallb(reader) {
+        return Some(Election::Each);
+    }
+    let is_table_alone = enabled::has_table(reader) && !enabled::has_bgp(reader);
+    let needs_single_owner = enabled::has_arp(reader) || (is_table_alone && is_requested);
+    Some(if needs_single_owner { Election::One } else { Election::None })
 }
 
 fn namespace(reader: &mut Reader<'_>) -> Option<Option<String>> {
@@ -95,7 +119,8 @@ fn namespace(reader: &mut Reader<'_>) -> Option<Option<String>> {
 fn class(reader: &mut Reader<'_>) -> Option<Class> {
     let only = reader.switch(&LB_CLASS_ONLY);
     let legacy = reader.switch(&LB_CLASS_LEGACY);
-    Some(Class { name: reader.text(&LB_CLASS_NAME)?.to_owned(), or_none: legacy? && !only? })
+    let class = Class { name: reader.text(&LB_CLASS_NAME)?.to_owned(), or_none: legacy? && !only? };
+    Some(if enabled::has_metallb(reader) { metallb::class(reader, class) } else { class })
 }
 
 fn interface(reader: &mut Reader<'_>) -> Option<Interface> {

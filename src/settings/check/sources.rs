@@ -65,19 +65,10 @@ pub(super) fn assign(
     }
 
     // A source address that no peer can use is an error. If only some cannot, they get a warning below.
-    let is_numbered = |candidate: &Candidate| candidate.peer.host.address().is_some() && candidate.own_source.is_none();
-    let fits_no_peer = candidates.iter().any(is_numbered)
-        && !candidates
-            .iter()
-            .any(|candidate| candidate.own_source.is_some() || applies_to(source, &candidate.peer.host));
     if let LocalEnd::Address(ip) = source
-        && fits_no_peer
+        && is_unusable(source, &candidates)
     {
-        let (ours, theirs) = if ip.is_ipv4() { ("IPv4", "IPv6") } else { ("IPv6", "IPv4") };
-        let labels: Vec<&str> = candidates.iter().map(|candidate| candidate.label.as_str()).collect();
-        let list = labels.join(", ");
-        let text = format!("\"{ip}\" is {ours}, but every peer is {theirs}: {list}; give an {theirs} address");
-        return reader.reject(spec, text);
+        return reader.reject(spec, family_mismatch_error(*ip, &candidates));
     }
 
     for Candidate { label, peer, .. } in candidates.iter_mut().filter(|candidate| candidate.own_source.is_none()) {
@@ -95,6 +86,23 @@ pub(super) fn assign(
         reader.warn(spec, text);
     }
     Some(candidates)
+}
+
+/// Whether there are numbered peers, but no peer can use `source` or has a source of its own.
+fn is_unusable(source: &LocalEnd, candidates: &[Candidate]) -> bool {
+    let has_own_source = candidates.iter().any(|candidate| candidate.own_source.is_some());
+    let has_numbered_peer = candidates.iter().any(|candidate| candidate.peer.host.address().is_some());
+    let is_used = candidates.iter().any(|candidate| applies_to(source, &candidate.peer.host));
+    has_numbered_peer && !has_own_source && !is_used
+}
+
+/// The error for a source address whose family no peer has.
+fn family_mismatch_error(ip: IpAddr, candidates: &[Candidate]) -> String {
+    let ours = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
+    let theirs = if ip.is_ipv4() { "IPv6" } else { "IPv4" };
+    let labels: Vec<&str> = candidates.iter().map(|candidate| candidate.label.as_str()).collect();
+    let list = labels.join(", ");
+    format!("\"{ip}\" is {ours}, but every peer is {theirs}: {list}; give an {theirs} address")
 }
 
 /// Whether a session with `host` can use `source`.

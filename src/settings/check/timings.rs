@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::bgp::{KEEPALIVES_PER_HOLD_TIME, MIN_HOLD_SECONDS};
 use super::reader::Reader;
 use crate::settings::options::{
     BGP_PEER_OPTIONS, BGP_PEERS, HEALTH_PERIOD, HOLD_TIME, KEEPALIVE, LEASE_DURATION, Spec,
@@ -57,7 +58,7 @@ fn health_checks(reader: &mut Reader<'_>, health: &HealthConfig) {
 
 /// Warns if the keepalive interval is capped at a third of the hold time.
 fn keepalive(reader: &mut Reader<'_>, bgp: &BgpConfig) {
-    let longest = bgp.hold_time / 3;
+    let longest = bgp.hold_time / KEEPALIVES_PER_HOLD_TIME;
     if bgp.keepalive > longest && !longest.is_zero() {
         let hold = reader.name(&HOLD_TIME);
         let given = seconds(bgp.keepalive);
@@ -121,7 +122,7 @@ fn hold(reader: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
     let text = format!(
         "{name}: a silent uplink failure is detected after {after}, by {by}, which exceeds the lease of {duration} s \
          and, without heartbeats, causes an outage of up to {worst}; enable BFD for this peer, or use a hold time of {} s or less",
-        (duration * u64::from(MAX_LEASE_DURATIONS)).max(3),
+        (duration * u64::from(MAX_LEASE_DURATIONS)).max(MIN_HOLD_SECONDS),
     );
     reader.warn(&HOLD_TIME, text);
 }

@@ -124,6 +124,7 @@ fn read(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_na
             }
         }
     }
+
     if !is_valid {
         return None;
     }

@@ -132,7 +132,8 @@ fn normalize_bool<'a>(spec: &Spec, text: &'a str, quoted: bool) -> &'a str {
 
 /// Looks up a key case-insensitively, as kube-vip does.
 fn value<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
-    node.entries().iter().find(|entry| entry.key.eq_ignore_ascii_case(name)).map(|entry| &entry.value)
+    let entry = node.entries().iter().find(|entry| entry.key.eq_ignore_ascii_case(name))?;
+    Some(&entry.value)
 }
 
 fn scalar<'a>(node: &'a Node, name: &str) -> Option<(&'a str, &'a Node)> {
@@ -171,14 +172,17 @@ fn single_node(root: &Node, file: &Source, options: &mut FileOptions) {
 /// Converts Raft peers to the `id:address:port` form of the legacy variables.
 fn raft_peers(spec: &'static Spec, value: &Node, file: &Source, options: &mut FileOptions) {
     let items = if let Value::List(items) = &value.value { items } else { std::slice::from_ref(value) };
-    let member = |item: &Node| match &item.value {
+    let mut members: Vec<String> = items.iter().map(raft_peer).collect();
+    // A peer without a name and address is Go's zero value.
+    members.retain(|member| !matches!(member.as_str(), "" | "::" | "::0"));
+    if !members.is_empty() {
+        options.set(spec, members.join(","), file.place(value));
+    }
+}
+
+fn raft_peer(item: &Node) -> String {
+    match &item.value {
         Value::Scalar { text, .. } => text.clone(),
         _ => ["id", "address", "port"].map(|key| text(item, key)).join(":"),
-    };
-    // A peer without a name and address is Go's zero value.
-    let all: Vec<String> =
-        items.iter().map(member).filter(|member| !matches!(member.as_str(), "" | "::" | "::0")).collect();
-    if !all.is_empty() {
-        options.set(spec, all.join(","), file.place(value));
     }
 }

@@ -117,6 +117,7 @@ static SERVICE_OPTIONS: KeyGroup = KeyGroup::Options {
         "spread",
         "leaseName",
         "pool",
+        "metallbNamespace",
         "leaveStatus",
         "bindInBGP",
         "honorExcludeLabel",

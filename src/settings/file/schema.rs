@@ -27,15 +27,15 @@ pub fn schema() -> String {
 fn object(value_type: &ValueType, patch: bool) -> Value {
     let mut properties = Map::new();
     for field in value_type.fields() {
-        let mut value = if patch { nullable(&field) } else { type_schema(&field.value_type, false) };
+        let mut value = if patch { nullable(&field) } else { type_schema(&field.value_type, patch) };
         if let Value::Object(map) = &mut value {
             map.insert("description".to_owned(), describe(&field).into());
         }
         properties.insert(field.key.to_owned(), value);
     }
 
-    let required: Vec<&str> =
-        value_type.fields().filter(|field| field.required && !patch).map(|field| field.key).collect();
+    let required = value_type.fields().filter(|field| field.required && !patch);
+    let required: Vec<&str> = required.map(|field| field.key).collect();
     let mut object = json!({ "type": "object", "properties": properties, "additionalProperties": false });
     if !required.is_empty()
         && let Value::Object(map) = &mut object
@@ -81,7 +81,8 @@ fn describe(field: &Field) -> String {
         _ if !field.help.is_empty() => field.help.to_owned(),
         Target::Option(spec) => spec.help.to_owned(),
         Target::Setting(name) => {
-            KEYS.iter().find(|key| key.name == name).map(|key| key.help.to_owned()).unwrap_or_default()
+            let key = KEYS.iter().find(|key| key.name == name);
+            key.map(|key| key.help.to_owned()).unwrap_or_default()
         }
         Target::Custom => String::new(),
     }

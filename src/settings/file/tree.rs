@@ -18,6 +18,10 @@ const MAX_NODES: usize = 20_000;
 pub(super) const MAX_EXPANSION: usize = 4 << 20;
 /// The YAML merge key (<https://yaml.org/type/merge.html>).
 const MERGE_KEY: &str = "<<";
+/// The parser's anchor ID for a value without an anchor.
+const NO_ANCHOR: usize = 0;
+/// The length of the longest key that messages quote.
+const MAX_SHOWN_KEY: usize = 63;
 
 /// A line and a column, both from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,7 +83,8 @@ impl Node {
 
     /// The value of a key of a mapping.
     pub(super) fn get(&self, key: &str) -> Option<&Self> {
-        self.entries().iter().find(|entry| entry.key == key).map(|entry| &entry.value)
+        let entry = self.entries().iter().find(|entry| entry.key == key)?;
+        Some(&entry.value)
     }
 
     fn size(&self) -> usize {
@@ -145,16 +150,16 @@ fn node(at: Position, value: Value) -> Node {
 fn with_paths(node: Node, path: String) -> Node {
     let value = match node.value {
         Value::List(items) => {
-            let with_paths = |(n, item)| with_paths(item, format!("{path}[{n}]"));
-            Value::List(items.into_iter().enumerate().map(with_paths).collect())
+            let items = items.into_iter().enumerate().map(|(index, item)| with_paths(item, format!("{path}[{index}]")));
+            Value::List(items.collect())
         }
         Value::Map(entries) => {
             let dot = if path.is_empty() { "" } else { "." };
-            let with_paths = |entry: Entry| {
+            let entries = entries.into_iter().map(|entry| {
                 let value = with_paths(entry.value, format!("{path}{dot}{}", shown_key(&entry.key)));
                 Entry { value, ..entry }
-            };
-            Value::Map(entries.into_iter().map(with_paths).collect())
+            });
+            Value::Map(entries.collect())
         }
         value => value,
     };
@@ -221,7 +226,7 @@ impl Builder {
                 let node = anchored.ok_or_else(|| syntax_error(at, "has a recursive alias"))?;
                 self.count_copy(&node, at)?;
                 self.check_depth(node.depth(), at)?;
-                self.add(node, 0)
+                self.add(node, NO_ANCHOR)
             }
             Event::DocumentStart(..) if self.root.is_some() => {
                 self.extra_document = Some(at);
@@ -255,7 +260,10 @@ impl Builder {
 
     fn open(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
         // Reject a collection used as a key before building it.
-        if self.open.last().is_some_and(|open| open.key.is_none() && matches!(open.node.value, Value::Map(_))) {
+        if let Some(parent) = self.open.last()
+            && matches!(parent.node.value, Value::Map(_))
+            && parent.key.is_none()
+        {
             return Err(syntax_error(node.at, "has a key that is a list or a mapping; expected text"));
         }
         self.check_depth(1, node.at)?;
@@ -266,7 +274,7 @@ impl Builder {
     /// Adds a complete value to its parent.
     fn add(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
         self.count(1, node.at)?;
-        if anchor != 0 {
+        if anchor != NO_ANCHOR {
             self.count_copy(&node, node.at)?;
             self.anchors.insert(anchor, node.clone());
         }
@@ -279,33 +287,31 @@ impl Builder {
             }
             return Ok(());
         };
-        match (value, key.take()) {
-            (Value::Map(entries), Some((name, at))) => {
-                match entries.iter().find(|entry| entry.key == name) {
-                    Some(first) => {
-                        let text =
-                            format!("the key {} appears twice, first in line {}", shown_key(&name), first.at.line);
-                        self.errors.push(syntax_error(at, text));
-                    }
-                    None => entries.push(Entry { key: name, at, value: node }),
+        match value {
+            Value::Map(entries) => {
+                // Keys and values alternate.
+                let Some((name, at)) = key.take() else {
+                    *key = Some(into_key(node)?);
+                    return Ok(());
+                };
+                if let Some(first) = entries.iter().find(|entry| entry.key == name) {
+                    let text = format!("the key {} appears twice, first in line {}", shown_key(&name), first.at.line);
+                    self.errors.push(syntax_error(at, text));
+                } else {
+                    entries.push(Entry { key: name, at, value: node });
                 }
-                Ok(())
             }
-            (Value::Map(_), None) => match node.value {
-                Value::Scalar { text, .. } => {
-                    *key = Some((text, node.at));
-                    Ok(())
-                }
-                Value::Null | Value::List(_) | Value::Map(_) => {
-                    Err(syntax_error(node.at, "has a key that is not a string"))
-                }
-            },
-            (Value::List(items), _) => {
-                items.push(node);
-                Ok(())
-            }
-            (Value::Null | Value::Scalar { .. }, _) => Ok(()),
+            Value::List(items) => items.push(node),
+            Value::Null | Value::Scalar { .. } => {}
         }
+        Ok(())
+    }
+}
+
+fn into_key(node: Node) -> Result<(String, Position), SyntaxError> {
+    match node.value {
+        Value::Scalar { text, .. } => Ok((text, node.at)),
+        Value::Null | Value::List(_) | Value::Map(_) => Err(syntax_error(node.at, "has a key that is not a string")),
     }
 }
 
@@ -359,9 +365,9 @@ fn scalar(text: Cow<'_, str>, style: ScalarStyle, span: &Span) -> Result<Value, 
 
 /// The key, if it is safe to show. A missing space after a colon can make a password part of a key.
 pub(super) fn shown_key(key: &str) -> &str {
-    let is_safe_to_quote =
-        (1..=63).contains(&key.len()) && key.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./".contains(&b));
-    if is_safe_to_quote { key } else { "(not shown)" }
+    let has_key_length = (1..=MAX_SHOWN_KEY).contains(&key.len());
+    let has_key_characters = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-./".contains(&byte));
+    if has_key_length && has_key_characters { key } else { "(not shown)" }
 }
 
 #[cfg(test)]

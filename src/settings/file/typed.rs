@@ -21,13 +21,9 @@ use crate::settings::{Hops, PeerHost, PeerSettings, password_rules};
 /// Converts a type-checked document, with its overrides applied, to option values.
 pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
     let mut options = FileOptions::default();
-    walk(&ROOT, root, file, &mut options);
+    convert_keys(&ROOT, root, file, &mut options);
     if let Some(vips) = root.get("vips") {
-        options.set_if_absent(&CONTROL_PLANE, "true", file.place(vips));
-        let items = if vips.items().is_empty() { std::slice::from_ref(vips) } else { vips.items() };
-        for item in items {
-            vip(item, file, &mut options);
-        }
+        convert_vips(vips, file, &mut options);
     }
 
     let balancers = root.get("loadBalancers").map(Node::items).unwrap_or_default();
@@ -35,7 +31,24 @@ pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
         options.push(&LOAD_BALANCERS, text(item), file.place(item));
     }
 
-    // A section enables its feature, unless it has an `enabled` key.
+    enable_sections(root, file, &mut options);
+    if let Some(health) = root.get("health")
+        && let Some(enabled) = health.get("enabled")
+        && is_off(enabled)
+    {
+        options.set(&HEALTH_ADDRESS, "off", file.place(enabled));
+    }
+    if let Some(level) = root.get("log").and_then(|log| log.get("level")) {
+        options.set(&LOG, log_level_number(text(level)), file.place(level));
+    }
+    if let Some(bgp) = root.get("bgp") {
+        convert_peers(bgp, file, &mut options);
+    }
+    options
+}
+
+/// Enables the feature of each section that is present, unless the section has an `enabled` key.
+fn enable_sections(root: &Node, file: &Source, options: &mut FileOptions) {
     let metal = root.get("provider").and_then(|provider| provider.get("metal"));
     let sections = [
         (root.get("bgp"), &BGP),
@@ -51,23 +64,16 @@ pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
             options.set_if_absent(switch, "true", file.place(section));
         }
     }
+}
 
-    if let Some(off) = root.get("health").and_then(|health| health.get("enabled")).filter(|on| is_off(on)) {
-        options.set(&HEALTH_ADDRESS, "off", file.place(off));
+/// The `--log` value for a level name.
+fn log_level_number(name: &str) -> &'static str {
+    match name {
+        "debug" => "-4",
+        "warn" => "4",
+        "error" => "8",
+        _ => "0",
     }
-    if let Some(level) = root.get("log").and_then(|log| log.get("level")) {
-        let number = match text(level) {
-            "debug" => "-4",
-            "warn" => "4",
-            "error" => "8",
-            _ => "0",
-        };
-        options.set(&LOG, number, file.place(level));
-    }
-    if let Some(bgp) = root.get("bgp") {
-        peers(bgp, file, &mut options);
-    }
-    options
 }
 
 fn text(node: &Node) -> &str {
@@ -97,23 +103,36 @@ fn is_off(node: &Node) -> bool {
 }
 
 /// Recursively converts the keys that map directly to options.
-fn walk(value_type: &ValueType, node: &Node, file: &Source, options: &mut FileOptions) {
+fn convert_keys(value_type: &ValueType, node: &Node, file: &Source, options: &mut FileOptions) {
     for Entry { key, value, .. } in node.entries() {
         let Some(field) = value_type.field(key) else { continue };
-        match (field.target, field.value_type) {
-            (Target::Option(spec), _) => options.set(spec, option_value(spec, value), file.place(value)),
-            (Target::Custom, ValueType::Keys(_)) => walk(&field.value_type, value, file, options),
-            (Target::Custom | Target::Setting(_), _) => {}
+        match field.target {
+            Target::Option(spec) => options.set(spec, option_value(spec, value), file.place(value)),
+            Target::Custom if matches!(field.value_type, ValueType::Keys(_)) => {
+                convert_keys(&field.value_type, value, file, options)
+            }
+            Target::Custom | Target::Setting(_) => {}
         }
     }
 }
 
-fn vip(node: &Node, file: &Source, options: &mut FileOptions) {
+/// Converts `vips`, which is a list or a single VIP.
+fn convert_vips(vips: &Node, file: &Source, options: &mut FileOptions) {
+    options.set_if_absent(&CONTROL_PLANE, "true", file.place(vips));
+
+    let items = if vips.items().is_empty() { std::slice::from_ref(vips) } else { vips.items() };
+    for item in items {
+        convert_vip(item, file, options);
+    }
+}
+
+fn convert_vip(node: &Node, file: &Source, options: &mut FileOptions) {
     let address = node.get("address").unwrap_or(node);
     if text(address).contains(',') {
         options.error(&file.place(address), "contains a comma; expected one address per list item");
         return;
     }
+
     if check::is_name(text(address)) {
         options.push(&ADDRESS, text(address), file.place(address));
         if node.get("address").is_some() && node.entries().len() > 1 {
@@ -127,14 +146,15 @@ fn vip(node: &Node, file: &Source, options: &mut FileOptions) {
         Err(reason) => return options.error(&file.place(address), format!("{:?} {reason}", text(address))),
     };
     options.push(&ADDRESS, text(address), file.place(address));
-    let settings = settings(&VIP_MAPPING, node, file, options);
+
+    let settings = parse_settings(&VIP_MAPPING, node, file, options);
     if !settings.is_empty() {
         options.vips.push(FileVip { place: file.place(address), vip, settings });
     }
 }
 
 /// The settings of a peer or VIP with their locations. Errors are recorded in `options`.
-fn settings(
+fn parse_settings(
     value_type: &'static ValueType,
     node: &Node,
     file: &Source,
@@ -155,10 +175,11 @@ fn settings(
     found
 }
 
-fn peers(bgp: &Node, file: &Source, options: &mut FileOptions) {
+fn convert_peers(bgp: &Node, file: &Source, options: &mut FileOptions) {
     let Some(list) = bgp.get("peers") else { return };
     // The defaults are copied for every peer, so they count against the limit for YAML aliases.
-    if bgp.get("peerDefaults").map_or(0, Node::bytes).saturating_mul(list.items().len()) > MAX_EXPANSION {
+    let default_bytes = bgp.get("peerDefaults").map_or(0, Node::bytes);
+    if default_bytes.saturating_mul(list.items().len()) > MAX_EXPANSION {
         return options.error(&file.place(list), expansion_error("peerDefaults"));
     }
 
@@ -168,7 +189,9 @@ fn peers(bgp: &Node, file: &Source, options: &mut FileOptions) {
             Some(defaults) => with_defaults(defaults, item),
             None => item.clone(),
         };
-        peers.extend(peer(&merged, file, options));
+        if let Some(peer) = parse_peer(&merged, file, options) {
+            peers.push(peer);
+        }
     }
     options.peers = Some((file.place(list), peers));
 }
@@ -184,48 +207,57 @@ fn with_defaults(defaults: &Node, item: &Node) -> Node {
     Node { at: item.at, path: item.path.clone(), value: merged.value }
 }
 
-fn peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<FilePeer> {
+fn parse_peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<FilePeer> {
     let earlier_errors = options.errors.len();
-    let host = host(node, file, options);
-    let asn = as_number(node, file, options);
+    let host = parse_host(node, file, options);
+    let asn = parse_as_number(node, file, options);
     // Only an unnumbered peer may omit its AS.
-    if matches!(host, Some(PeerHost::Address(_))) && node.get("as").is_none() && options.errors.len() == earlier_errors
-    {
+    let lacks_as = matches!(host, Some(PeerHost::Address(_))) && node.get("as").is_none();
+    if lacks_as && options.errors.len() == earlier_errors {
         options.error(&file.place(node), "has no as; expected the peer's AS number, 1 to 4294967295");
     }
 
-    let password = node.get("password").map(|password| {
-        if let Err(reason) = password_rules(text(password).as_bytes()) {
-            options.error(&file.place(password), reason);
-        }
-        SecretString::from(text(password))
-    });
-    if let (Some(_), Some(path)) = (&password, node.get("passwordFile")) {
-        options.error(&file.place(path), "conflicts with password; set only one of them");
-    }
-
-    let mut settings = settings(&PEER_MAPPING, node, file, options);
+    let password = parse_password(node, file, options);
+    let mut settings = parse_settings(&PEER_MAPPING, node, file, options);
     if let Some(bfd) = node.get("bfd") {
-        if bfd.get("enabled").is_none() {
-            settings.push((file.place(bfd), "bfd", Setting::Bfd(true)));
-        }
-        let bfd_settings = self::settings(&BFD_MAPPING, bfd, file, options);
-        let is_off = bfd.get("enabled").is_some_and(is_off);
-        settings.extend(bfd_settings.into_iter().filter(|(_, name, _)| !is_off || *name == "bfd"));
+        settings.extend(parse_bfd_settings(bfd, file, options));
     }
-
-    let port = node.get("port").and_then(|port| decimal(text(port))).and_then(|port| u16::try_from(port).ok());
-    let multihop = node.get("multihop").is_some_and(|on| go_bool(text(on)) == Some(true));
     if options.errors.len() > earlier_errors {
         return None;
     }
 
+    let port = node.get("port").and_then(|port| decimal(text(port)));
+    let port = port.and_then(|port| u16::try_from(port).ok());
+    let multihop = node.get("multihop").is_some_and(|on| go_bool(text(on)) == Some(true));
     let hops = Hops::multihop(multihop);
     let peer = PeerSettings { password, hops, ..PeerSettings::new(host?, port.unwrap_or(BGP_PORT), asn) };
     Some(FilePeer { place: file.place(node), peer, mpbgp: MpBgp::default(), settings })
 }
 
-fn host(node: &Node, file: &Source, options: &mut FileOptions) -> Option<PeerHost> {
+/// The settings of a `bfd` section, which enables BFD unless it has an `enabled` key.
+fn parse_bfd_settings(bfd: &Node, file: &Source, options: &mut FileOptions) -> Vec<PlacedSetting> {
+    let mut settings = parse_settings(&BFD_MAPPING, bfd, file, options);
+    match bfd.get("enabled") {
+        None => settings.insert(0, (file.place(bfd), "bfd", Setting::Bfd(true))),
+        Some(enabled) if is_off(enabled) => settings.retain(|(_, name, _)| *name == "bfd"),
+        Some(_) => {}
+    }
+    settings
+}
+
+/// The peer's inline password. Errors are recorded in `options`.
+fn parse_password(node: &Node, file: &Source, options: &mut FileOptions) -> Option<SecretString> {
+    let value = node.get("password")?;
+    if let Err(reason) = password_rules(text(value).as_bytes()) {
+        options.error(&file.place(value), reason);
+    }
+    if let Some(path) = node.get("passwordFile") {
+        options.error(&file.place(path), "conflicts with password; set only one of them");
+    }
+    Some(SecretString::from(text(value)))
+}
+
+fn parse_host(node: &Node, file: &Source, options: &mut FileOptions) -> Option<PeerHost> {
     match (node.get("address"), node.get("interface")) {
         (Some(address), None) => {
             let Ok(ip) = text(address).parse() else {
@@ -258,9 +290,13 @@ fn host(node: &Node, file: &Source, options: &mut FileOptions) -> Option<PeerHos
     }
 }
 
-fn as_number(node: &Node, file: &Source, options: &mut FileOptions) -> Option<u32> {
+fn parse_as_number(node: &Node, file: &Source, options: &mut FileOptions) -> Option<u32> {
     let value = node.get("as")?;
-    asn(text(value))
-        .map_err(|reason| options.error(&file.place(value), format!("AS number {:?} {reason}", text(value))))
-        .ok()
+    match asn(text(value)) {
+        Ok(number) => Some(number),
+        Err(reason) => {
+            options.error(&file.place(value), format!("AS number {:?} {reason}", text(value)));
+            None
+        }
+    }
 }

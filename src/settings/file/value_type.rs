@@ -5,6 +5,11 @@ use crate::settings::options::{self, Kind, Row, Spec};
 use crate::settings::scalar::decimal;
 use crate::settings::typo::closest;
 
+/// Messages list the keys of a mapping up to this number.
+const MAX_LISTED_KEYS: usize = 8;
+/// The length of the longest value that messages quote.
+const MAX_SHOWN_VALUE: usize = 40;
+
 /// The type of a value.
 #[derive(Clone, Copy)]
 pub(in crate::settings) enum ValueType {
@@ -198,28 +203,34 @@ impl ValueType {
 
     /// The type error in a scalar, if any.
     fn check_scalar(&self, text: &str, quoted: bool) -> Option<String> {
-        let expected = || self.expected();
-        let unless = |fits: bool| (!fits).then(|| format!("{} is not valid; expected {}", shown(text), expected()));
-        match self {
-            Self::Switch if quoted => Some(format!("is a quoted string; expected {}", expected())),
-            Self::Switch => {
-                (!is_switch(text)).then(|| format!("{} is not a boolean; expected {}", shown(text), expected()))
+        let is_valid = match self {
+            Self::Number { from, to } => is_number(text, *from, *to),
+            Self::NumberOr { from, to, keyword } => text == *keyword || is_number(text, *from, *to),
+            Self::Keyword(keywords) => keywords.contains(&text),
+
+            Self::Switch if quoted => return Some(format!("is a quoted string; expected {}", self.expected())),
+            Self::Switch if is_switch(text) => true,
+            Self::Switch => return Some(format!("{} is not a boolean; expected {}", shown(text), self.expected())),
+
+            Self::Text | Self::Secret if text.is_empty() => {
+                return Some(format!("is empty; expected {}", self.expected()));
             }
-            Self::Number { from, to } => unless(is_number(text, *from, *to)),
-            Self::NumberOr { from, to, keyword } => unless(text == *keyword || is_number(text, *from, *to)),
-            Self::Keyword(keywords) => unless(keywords.contains(&text)),
-            Self::Text | Self::Secret if text.is_empty() => Some(format!("is empty; expected {}", expected())),
+            Self::Text | Self::Secret if quoted => true,
             Self::Text | Self::Secret => {
-                let what = if quoted { None } else { non_string_type(text) };
-                what.map(|what| format!("is {what} in YAML; put it in quotes"))
+                return non_string_type(text).map(|what| format!("is {what} in YAML; put it in quotes"));
             }
+
             Self::Keys(_) if is_switch(text) => {
-                Some(format!("is a boolean; expected {}, or {{}} to turn it on", self.expected()))
+                return Some(format!("is a boolean; expected {}, or {{}} to turn it on", self.expected()));
             }
             Self::List { .. } | Self::Patches(_) | Self::TextOr(_) | Self::Keys(_) | Self::Labels => {
-                Some(format!("is a single value; expected {}", expected()))
+                return Some(format!("is a single value; expected {}", self.expected()));
             }
+        };
+        if is_valid {
+            return None;
         }
+        Some(format!("{} is not valid; expected {}", shown(text), self.expected()))
     }
 
     /// Describes the type for error messages.
@@ -234,7 +245,7 @@ impl ValueType {
             Self::List { of, accepts_scalar: true, .. } => format!("one or a list of {}", of.expected()),
             Self::List { of, .. } | Self::Patches(of) => format!("a list of {}", of.expected()),
             Self::TextOr(value_type) => format!("text or {}", value_type.expected()),
-            Self::Keys(_) if self.fields().count() > 8 => "a mapping".to_owned(),
+            Self::Keys(_) if self.fields().count() > MAX_LISTED_KEYS => "a mapping".to_owned(),
             Self::Keys(_) => {
                 let keys: Vec<&str> = self.fields().map(|field| field.key).collect();
                 format!("a mapping with {}", keys.join(", "))
@@ -246,7 +257,7 @@ impl ValueType {
 
 /// Quotes an invalid value, unless it may contain a password.
 fn shown(text: &str) -> String {
-    let is_safe_to_quote = text.len() <= 40 && !text.contains([':', ',', ' ']);
+    let is_safe_to_quote = text.len() <= MAX_SHOWN_VALUE && !text.contains([':', ',', ' ']);
     if is_safe_to_quote { format!("{text:?}") } else { "the value (not shown)".to_owned() }
 }
 
@@ -261,8 +272,9 @@ fn is_number(text: &str, from: u64, to: u64) -> bool {
 /// The non-string type of a plain scalar under the YAML 1.2 core schema, if any.
 fn non_string_type(text: &str) -> Option<&'static str> {
     let digits = text.trim_start_matches(['+', '-', '.']);
-    let is_number = digits.starts_with(|c: char| c.is_ascii_digit())
-        && (text.parse::<f64>().is_ok() || digits.starts_with("0x") || digits.starts_with("0o"));
+    let is_hex_or_octal = digits.starts_with("0x") || digits.starts_with("0o");
+    let is_decimal = digits.starts_with(|c: char| c.is_ascii_digit()) && text.parse::<f64>().is_ok();
+    let is_number = is_decimal || is_hex_or_octal;
     if is_switch(text) {
         Some("a boolean")
     } else if is_number {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::PathBuf;
 
+use super::selection::UnmatchedName;
 use super::{FilePeer, FileVip, Place};
 use crate::settings::Finding;
 use crate::settings::option_keys::Setting;
@@ -20,6 +21,8 @@ pub struct FileOptions {
     /// Whether an override selects Node labels. `awaits_labels` is then true until they are known.
     pub(in crate::settings) depends_on_labels: bool,
     pub(in crate::settings) awaits_labels: bool,
+    /// The `nodes` of the overrides that do not name this node.
+    pub(in crate::settings) unmatched_names: Vec<UnmatchedName>,
     /// The errors and their locations.
     pub(super) errors: Vec<(Place, String)>,
     /// The warnings and their locations.
@@ -83,7 +86,11 @@ impl FileOptions {
 
     /// An option's value and location, unless it is empty.
     pub(in crate::settings) fn get(&self, spec: &Spec) -> Option<(&str, &Place)> {
-        self.values.get(spec.flag).map(|(text, place)| (text.as_str(), place)).filter(|(text, _)| !text.is_empty())
+        let (text, place) = self.values.get(spec.flag)?;
+        if text.is_empty() {
+            return None;
+        }
+        Some((text, place))
     }
 
     /// The password files of the peers.
@@ -101,6 +108,7 @@ impl FileOptions {
     }
 }
 
-fn finding((place, text): &(Place, String)) -> Finding {
+fn finding(problem: &(Place, String)) -> Finding {
+    let (place, text) = problem;
     Finding { subject: place.to_string(), text: text.clone() }
 }

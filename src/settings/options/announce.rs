@@ -1,57 +1,130 @@
 //! Options for ARP/NDP mode and routing-table mode.
 
-use super::{Tolerated, options};
+use super::{Tolerated, options, reload};
 use crate::settings::file::ValueType;
 
 const MAX_U32: u64 = u32::MAX as u64;
 
 options! { ANNOUNCE_ROWS:
     Arp {
-        ARP = switch("arp", &["vip_arp"],
-            "announce the VIPs from the leader with gratuitous ARP and NDP").since("v0.1.1")
+        ARP = switch("arp", &["vip_arp"], "announce the VIPs from the leader with gratuitous ARP and NDP")
+            .since("v0.1.1")
             .differs("off unless set; the address expires if vipcast dies or hangs; can be combined with --bgp")
-            .file_key("arp.enabled").kube_vip_keys(&["gratuitousARP", "enableARP"]);
-        ARP_RATE = value("vip_arpRate", &["vip_arpRate"], "MILLISECONDS",
-            "interval between gratuitous ARP announcements, at least 500").bare().default("3000")
-            .number(0..=3_600_000, "a number of milliseconds")
-            .file_key("arp.everyMilliseconds").file_type(ValueType::number(500, 3_600_000))
-            .kube_vip_keys(&["arpBroadcastRate"]).tolerates(Tolerated::AnyInteger);
-        ARP_TAKE = switch("arpTakeAddress", &["vip_arp_take_address"],
-            "in a new cluster, claim a VIP even if another host answers for it").ours()
-            .file_key("arp.takeAddress");
-        ARP_BURST_RATE = value("arpBurstRate", &["vip_arp_burst_rate"], "PACKETS",
-            "maximum gratuitous ARP packets per second and interface after a takeover").default("2000").ours()
-            .number(1..=100_000, "a number of packets per second").file_key("arp.burstRate")
-            .restart_if(|old, new| old.arp_burst_rate != new.arp_burst_rate);
-        RETURN_PATH = switch("symmetricReturnPath", &["vip_symmetric_return_path"],
-            "send replies from a VIP through the network on which the request arrived").ours()
-            .file_key("symmetricReturnPath")
-            .restart_if(|old, new| old.symmetric_return_path != new.symmetric_return_path);
-        FWMARK_MASK = value("fwmarkMask", &["vip_fwmark_mask"], "MASK",
-            "bits of the packet and connection marks for --symmetricReturnPath and egress; at least four")
-            .default("0x101e").ours()
-            .file_key("fwmarkMask").restart_if(|old, new| old.egress.fwmark_mask != new.egress.fwmark_mask);
+            .file_key("arp.enabled")
+            .kube_vip_keys(&["gratuitousARP", "enableARP"])
+            .restart_with(reload::MODES);
+
+        ARP_RATE = value(
+            "vip_arpRate",
+            &["vip_arpRate"],
+            "MILLISECONDS",
+            "interval between gratuitous ARP announcements, at least 500",
+        )
+        .no_global_flag()
+        .default("3000")
+        .number(0..=3_600_000, "a number of milliseconds")
+        .file_key("arp.everyMilliseconds")
+        .file_type(ValueType::number(500, 3_600_000))
+        .kube_vip_keys(&["arpBroadcastRate"])
+        .tolerates(Tolerated::AnyInteger)
+        .restart_with(reload::MODES);
+
+        ARP_TAKE = switch(
+            "arpTakeAddress",
+            &["vip_arp_take_address"],
+            "in a new cluster, claim a VIP even if another host answers for it",
+        )
+        .extension()
+        .file_key("arp.takeAddress")
+        .restart_with(reload::MODES);
+
+        ARP_BURST_RATE = value(
+            "arpBurstRate",
+            &["vip_arp_burst_rate"],
+            "PACKETS",
+            "maximum gratuitous ARP packets per second and interface after a takeover",
+        )
+        .default("2000")
+        .extension()
+        .number(1..=100_000, "a number of packets per second")
+        .file_key("arp.burstRate")
+        .restart_if(|old, new| old.arp_burst_rate != new.arp_burst_rate);
+
+        RETURN_PATH = switch(
+            "symmetricReturnPath",
+            &["vip_symmetric_return_path"],
+            "send replies from a VIP through the network on which the request arrived",
+        )
+        .extension()
+        .file_key("symmetricReturnPath")
+        .restart_if(|old, new| old.symmetric_return_path != new.symmetric_return_path);
+
+        FWMARK_MASK = value(
+            "fwmarkMask",
+            &["vip_fwmark_mask"],
+            "MASK",
+            "bits of the packet and connection marks for --symmetricReturnPath and egress; at least four",
+        )
+        .default("0x101e")
+        .extension()
+        .file_key("fwmarkMask")
+        .restart_if(|old, new| old.egress.fwmark_mask != new.egress.fwmark_mask);
     }
+
     Table {
-        TABLE = switch("table", &["vip_routingtable"],
-            "install a kernel route for each VIP on every healthy node, for a local BGP daemon to advertise")
-            .since("v0.5.0").differs("correct routes are not rewritten; can be combined with --bgp or --arp")
-            .file_key("table.enabled").kube_vip_keys(&["enableRoutingTable"]);
-        TABLE_ID = value("tableID", &["vip_routingtableid"], "NUMBER", "routing table ID").default("198")
+        TABLE = switch(
+            "table",
+            &["vip_routingtable"],
+            "install a kernel route for each VIP on every healthy node, for a local BGP daemon to advertise",
+        )
+        .since("v0.5.0")
+        .differs("correct routes are not rewritten; can be combined with --bgp or --arp")
+        .file_key("table.enabled")
+        .kube_vip_keys(&["enableRoutingTable"])
+        .restart_with(reload::MODES);
+
+        TABLE_ID = value("tableID", &["vip_routingtableid"], "NUMBER", "routing table ID")
+            .default("198")
             .since("v0.5.0")
-            .number(0..=MAX_U32, "a routing table ID").file_key("table.id").file_type(ValueType::number(1, MAX_U32))
-            .kube_vip_keys(&["routingTableID"]);
+            .number(0..=MAX_U32, "a routing table ID")
+            .file_key("table.id")
+            .file_type(ValueType::number(1, MAX_U32))
+            .kube_vip_keys(&["routingTableID"])
+            .restart_with(reload::MODES);
+
         TABLE_TYPE = value("tableType", &["vip_routingtabletype"], "NUMBER", "route type: 1 unicast, 2 local")
-            .default("1").since("v0.6.4")
-            .number(0..=2, "a route type").file_key("table.type").file_type(ValueType::number(1, 2))
-            .kube_vip_keys(&["routingTableType"]).tolerates(Tolerated::AnyInteger);
-        TABLE_PROTOCOL = value("routingProtocol", &["vip_routingprotocol"], "NUMBER",
-            "route protocol number, which identifies vipcast's routes").default("248").since("v0.7.1")
-            .number(0..=255, "a routing protocol number")
-            .file_key("table.protocol").file_type(ValueType::number(1, 255)).kube_vip_keys(&["routingProtocol"]);
-        TABLE_CLEAN = switch("cleanRoutingTable", &["vip_cleanroutingtable"],
-            "remove every other route of this protocol from the table").since("v0.7.1")
-            .differs("runs continuously, and never removes the route of an active VIP")
-            .file_key("table.clean").kube_vip_keys(&["cleanRoutingTable"]);
+            .default("1")
+            .since("v0.6.4")
+            .number(0..=2, "a route type")
+            .file_key("table.type")
+            .file_type(ValueType::number(1, 2))
+            .kube_vip_keys(&["routingTableType"])
+            .tolerates(Tolerated::AnyInteger)
+            .restart_with(reload::MODES);
+
+        TABLE_PROTOCOL = value(
+            "routingProtocol",
+            &["vip_routingprotocol"],
+            "NUMBER",
+            "route protocol number, which identifies vipcast's routes",
+        )
+        .default("248")
+        .since("v0.7.1")
+        .number(0..=255, "a routing protocol number")
+        .file_key("table.protocol")
+        .file_type(ValueType::number(1, 255))
+        .kube_vip_keys(&["routingProtocol"])
+        .restart_with(reload::MODES);
+
+        TABLE_CLEAN = switch(
+            "cleanRoutingTable",
+            &["vip_cleanroutingtable"],
+            "remove every other route of this protocol from the table",
+        )
+        .since("v0.7.1")
+        .differs("runs continuously, and never removes the route of an active VIP")
+        .file_key("table.clean")
+        .kube_vip_keys(&["cleanRoutingTable"])
+        .restart_with(reload::MODES);
     }
 }

@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 
 use super::{Class, Group, Kind, Life, Mode, Spec};
-use crate::settings::Features;
+use crate::settings::Config;
 use crate::settings::file::ValueType;
 
 type Text = &'static str;
@@ -29,9 +29,28 @@ pub(in crate::settings) struct Rules {
     /// The keys in kube-vip's file formats, as `key` or `section.key`. A renamed key is listed under each name.
     pub kube_vip_keys: Texts,
     pub tolerated: Tolerated,
-    /// For an option that sets a field of [`Features`]: whether the old and new values differ, which needs a restart.
-    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reloads"))]
-    pub needs_restart: Option<fn(&Features, &Features) -> bool>,
+    /// Copies what the option sets from a new configuration to the running one. `None` if a reload cannot change it.
+    pub reload: Option<Apply>,
+    /// The change that needs a restart. An option has both rules if only some of its changes can be reloaded.
+    pub restart: Option<Restart>,
+}
+
+type Apply = fn(&mut Config, &Config);
+/// Compares the running configuration with a new one.
+type HasChanged = fn(&Config, &Config) -> bool;
+
+/// A change that takes effect only after a restart.
+#[derive(Clone, Copy)]
+pub(in crate::settings) struct Restart {
+    /// What the status calls the change. `None` stands for the option's own name.
+    pub name: Option<Text>,
+    pub has_changed: HasChanged,
+}
+
+impl Restart {
+    pub(super) const fn named(name: Text, has_changed: HasChanged) -> Self {
+        Self { name: Some(name), has_changed }
+    }
 }
 
 impl Rules {
@@ -41,7 +60,8 @@ impl Rules {
         file_type: None,
         kube_vip_keys: &[],
         tolerated: Tolerated::Values(&[]),
-        needs_restart: None,
+        reload: None,
+        restart: None,
     };
 }
 
@@ -75,7 +95,8 @@ impl Tolerated {
 /// A row under construction.
 pub(super) struct Declaration {
     pub spec: Spec,
-    pub rules: Rules,
+    rules: Rules,
+    is_constant: bool,
 }
 
 impl Declaration {
@@ -116,7 +137,7 @@ impl Declaration {
             life: Life::Since(""),
             differs: "",
         };
-        Self { spec, rules: Rules::NONE }
+        Self { spec, rules: Rules::NONE, is_constant: false }
     }
 
     pub(super) const fn default(mut self, text: Text) -> Self {
@@ -140,25 +161,25 @@ impl Declaration {
     }
 
     /// Marks an option that has no global flag.
-    pub(super) const fn bare(mut self) -> Self {
+    pub(super) const fn no_global_flag(mut self) -> Self {
         self.spec.is_flag = false;
         self
     }
 
     /// Marks a switch that enables an unsupported mode.
-    pub(super) const fn turns(mut self, mode: Mode) -> Self {
+    pub(super) const fn enables_unsupported(mut self, mode: Mode) -> Self {
         self.spec.class = Class::Turns(mode);
         self
     }
 
     /// Marks a setting of an unsupported mode.
-    pub(super) const fn of(mut self, mode: Mode) -> Self {
+    pub(super) const fn setting_of(mut self, mode: Mode) -> Self {
         self.spec.class = Class::Of(mode);
         self
     }
 
     /// Marks an option whose behaviour is built in.
-    pub(super) const fn anyway(mut self, how: Text) -> Self {
+    pub(super) const fn no_effect(mut self, how: Text) -> Self {
         self.spec.class = Class::Anyway(how);
         self
     }
@@ -169,7 +190,7 @@ impl Declaration {
     }
 
     /// Marks a vipcast extension.
-    pub(super) const fn ours(mut self) -> Self {
+    pub(super) const fn extension(mut self) -> Self {
         self.spec.life = Life::Ours;
         self
     }
@@ -180,7 +201,7 @@ impl Declaration {
     }
 
     /// Marks an option that kube-vip had from version `first` to `last`.
-    pub(super) const fn lived(mut self, first: Text, last: Text) -> Self {
+    pub(super) const fn supported_between(mut self, first: Text, last: Text) -> Self {
         self.spec.life = Life::Lived(first, last);
         self
     }
@@ -217,8 +238,34 @@ impl Declaration {
         self
     }
 
-    pub(super) const fn restart_if(mut self, has_changed: fn(&Features, &Features) -> bool) -> Self {
-        self.rules.needs_restart = Some(has_changed);
+    /// Marks an option that a reload applies.
+    pub(super) const fn reloads(mut self, apply: Apply) -> Self {
+        self.rules.reload = Some(apply);
         self
+    }
+
+    /// Marks an option whose change needs a restart, and is reported under its own name.
+    pub(super) const fn restart_if(self, has_changed: HasChanged) -> Self {
+        self.restart_with(Restart { name: None, has_changed })
+    }
+
+    /// Marks an option whose change needs a restart, and is reported together with related options.
+    pub(super) const fn restart_with(mut self, restart: Restart) -> Self {
+        self.rules.restart = Some(restart);
+        self
+    }
+
+    /// Marks an option that no file sets, so that it cannot change while the process runs.
+    pub(super) const fn constant(mut self) -> Self {
+        self.is_constant = true;
+        self
+    }
+
+    /// Completes the row. A supported option without a reload class does not compile, because a reload would ignore it.
+    pub(super) const fn into_rules(self) -> Rules {
+        let has_reload_class = self.rules.reload.is_some() || self.rules.restart.is_some() || self.is_constant;
+        let is_supported = matches!(self.spec.class, Class::Works);
+        assert!(has_reload_class || !is_supported, "declare reloads, restart_if, restart_with or constant");
+        self.rules
     }
 }

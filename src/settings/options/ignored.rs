@@ -5,35 +5,72 @@ use super::options;
 
 options! { IGNORED_ROWS:
     KubeVip {
-        WIREGUARD = switch("wireguard", &["vip_wireguard"], "announce through WireGuard").turns(WireGuard).since("v0.5.0")
+        WIREGUARD = switch("wireguard", &["vip_wireguard"], "announce through WireGuard")
+            .enables_unsupported(WireGuard)
+            .since("v0.5.0")
             .kube_vip_keys(&["enableWireguard"]);
-        ALLOW_DOWN = switch("allowInterfaceNotUp", &["vip_allow_interface_not_up"], "start even if the interface is down")
-            .anyway("the interface need not be up").since("v1.2.2")
-            .kube_vip_keys(&["allowInterfaceNotUp"]);
+
+        ALLOW_DOWN = switch(
+            "allowInterfaceNotUp",
+            &["vip_allow_interface_not_up"],
+            "start even if the interface is down",
+        )
+        .no_effect("the interface need not be up")
+        .since("v1.2.2")
+        .kube_vip_keys(&["allowInterfaceNotUp"]);
+
         DETECT = switch("autodetectcp", &["cp_detect"], "find the address of the node's own API server")
-            .anyway("the local API server is always tried first, using the name in its certificate").since("v0.7.0")
+            .no_effect("the local API server is always tried first, using the name in its certificate")
+            .since("v0.7.0")
             .kube_vip_keys(&["detectControlPlane"]);
+
         SKIP_DAD = switch("vip_skipdad", &["vip_skipdad"], "skip duplicate address detection")
-            .bare().anyway("it is always skipped for VIPs").since("v1.2.3")
+            .no_global_flag()
+            .no_effect("it is always skipped for VIPs")
+            .since("v1.2.3")
             .kube_vip_keys(&["skipDAD"]);
-        IN_CLUSTER = switch("inCluster", &[], "use the pod's service account").bare().local(&[("start", "inCluster")])
-            .anyway("the service account is used if there is no kubeconfig").lived("v0.1.6", "v0.7.2")
+
+        IN_CLUSTER = switch("inCluster", &[], "use the pod's service account")
+            .no_global_flag()
+            .local(&[("start", "inCluster")])
+            .no_effect("the service account is used if there is no kubeconfig")
+            .supported_between("v0.1.6", "v0.7.2")
             .differs("`manifest` has a flag of that name, which works");
 
         LOSE_LEADERSHIP = switch("loseLeadership", &["vip_loseleadership"], "exit when the interface goes down")
-            .ignored("a node without connectivity hands over automatically").since("v1.2.2")
+            .ignored("a node without connectivity hands over automatically")
+            .since("v1.2.2")
             .differs("in kube-vip for ARP mode only")
             .kube_vip_keys(&["loseLeadership"]);
-        LOSE_LEADERSHIP_TIMEOUT = value("loseLeadershiptTimeoutSeconds", &["vip_loseleadership_timeout_seconds"],
-            "SECONDS", "how long the interface may be down").alias(&["loseLeadershipTimeoutSeconds"])
-            .ignored("a node without connectivity hands over automatically").since("v1.2.2")
-            .kube_vip_keys(&["loseLeadershipTimeoutSeconds"]);
+
+        LOSE_LEADERSHIP_TIMEOUT = value(
+            "loseLeadershiptTimeoutSeconds",
+            &["vip_loseleadership_timeout_seconds"],
+            "SECONDS",
+            "how long the interface may be down",
+        )
+        .alias(&["loseLeadershipTimeoutSeconds"])
+        .ignored("a node without connectivity hands over automatically")
+        .since("v1.2.2")
+        .kube_vip_keys(&["loseLeadershipTimeoutSeconds"]);
+
         LO_GLOBAL = switch("loInterfaceGlobalScope", &["vip_interfaceloglobal"], "scope global for addresses on lo")
-            .ignored("a VIP takes the scope of the node's address and is never a source address").since("v0.8.4")
+            .ignored("a VIP takes the scope of the node's address and is never a source address")
+            .since("v0.8.4")
             .kube_vip_keys(&["loInterfaceGlobalScope"]);
-        LEASE_ANNOTATIONS = value("vip_leaseannotations", &["vip_leaseannotations"], "JSON", "annotations of the lease")
-            .bare().ignored("custom Lease annotations are not supported");
+
+        LEASE_ANNOTATIONS = value(
+            "vip_leaseannotations",
+            &["vip_leaseannotations"],
+            "JSON",
+            "annotations of the lease",
+        )
+        .no_global_flag()
+        .ignored("custom Lease annotations are not supported");
+
         CONFIG_MAP = value("configMap", &["vip_configmap"], "NAME", "ConfigMap that lists Services")
-            .local(&[("service", "c")]).ignored("kube-vip itself has not read it since v0.3.0").since("v0.1.1");
+            .local(&[("service", "c")])
+            .ignored("kube-vip itself has not read it since v0.3.0")
+            .since("v0.1.1");
     }
 }

@@ -2,54 +2,69 @@
 
 use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH, TAKEOVER, has_control_plane, is_fenced, lease};
 use super::{outage_table, outages, seconds};
-use crate::settings::{Config, Election, Features};
+use crate::settings::{Config, Election};
 
 /// The number of heartbeat intervals after which successors take over.
 const INTERVALS: u32 = 5;
 
 /// The outage table of `vipcast check`.
-pub(crate) fn describe_outages(config: &Config, features: &Features) -> String {
+pub(crate) fn describe_outages(config: &Config) -> String {
     let mut rows = outages(config);
     let has_routers = !config.bgp.peers.is_empty();
     if lease(config).is_none() || rows.is_empty() {
         return outage_table(&rows, has_routers);
     }
 
-    let holds_over = if has_control_plane(config) { features.preserves_vip } else { features.services_holdover };
+    let holds_over = if has_control_plane(config) { config.preserves_vip } else { config.services_holdover };
     for row in &mut rows {
         if row.failure == Failure::ApiLost && holds_over && !config.has_routes() {
             let how = "it keeps the VIP until its successor announces it".to_owned();
             *row = OutageEstimate { worst: Outage::AtMost(ROUTER_SWITCH), how, ..*row };
         }
 
-        let Some(interval) = features.heartbeat_interval else { continue };
-        if !has_early_takeover(config, row.failure) {
-            continue;
-        }
-        let worst = Outage::AtMost(interval * INTERVALS + TAKEOVER);
-        if worst < row.worst {
-            let how = format!(
-                "a successor takes over after {INTERVALS} x {}; {} without heartbeats",
-                seconds(interval),
-                row.worst
-            );
-            *row = OutageEstimate { worst, how, ..*row };
-        }
+        apply_early_takeover(config, row);
     }
 
-    let heartbeats = match features.heartbeat_interval {
+    let table = outage_table(&rows, has_routers);
+    let heartbeats = heartbeat_note(config);
+    let unfenced = unfenced_peer_note(config).unwrap_or_default();
+    format!("{table}{heartbeats}{unfenced}\n{}\n", store_outage(config))
+}
+
+/// Lowers the estimate if early takeover is faster than the lease timer.
+fn apply_early_takeover(config: &Config, row: &mut OutageEstimate) {
+    let Some(interval) = config.heartbeat_interval else { return };
+    if !has_early_takeover(config, row.failure) {
+        return;
+    }
+
+    let worst = Outage::AtMost(interval * INTERVALS + TAKEOVER);
+    if worst < row.worst {
+        let how = format!(
+            "a successor takes over after {INTERVALS} x {}; {} without heartbeats",
+            seconds(interval),
+            row.worst
+        );
+        *row = OutageEstimate { worst, how, ..*row };
+    }
+}
+
+/// What early takeover requires, or that it is off.
+fn heartbeat_note(config: &Config) -> String {
+    match config.heartbeat_interval {
         Some(_) => format!(
             "Early takeover needs a writable lease store and UDP port {} open between the nodes; `vipcast status`\n\
              shows whether it is active.",
-            features.heartbeat_port
+            config.heartbeat_port
         ),
         None => "Heartbeats are off, so failover waits for the lease timer.".to_owned(),
-    };
-    let unfenced = config.bgp.peers.iter().find(|peer| !is_fenced(config, peer));
-    let unfenced =
-        unfenced.map(|peer| format!(" It does not shorten an outage at {}, which has a fixed MED.", peer.name()));
-    let table = outage_table(&rows, has_routers);
-    format!("{table}{heartbeats}{}\n{}\n", unfenced.unwrap_or_default(), store_outage(config, features))
+    }
+}
+
+/// Names the first peer at which early takeover has no effect.
+fn unfenced_peer_note(config: &Config) -> Option<String> {
+    let peer = config.bgp.peers.iter().find(|peer| !is_fenced(config, peer))?;
+    Some(format!(" It does not shorten an outage at {}, which has a fixed MED.", peer.name()))
 }
 
 /// Whether successors take over early after this failure, and traffic follows them.
@@ -65,18 +80,42 @@ fn has_early_takeover(config: &Config, failure: Failure) -> bool {
 }
 
 /// What happens while no node can reach the lease store.
-fn store_outage(config: &Config, features: &Features) -> String {
+fn store_outage(config: &Config) -> String {
     let outcome = |is_kept| if is_kept { "kept (holdover)" } else { "withdrawn" };
     let mut outcomes = Vec::new();
     if config.election.is_some() && has_control_plane(config) {
-        outcomes.push(format!("the control-plane VIP is {}", outcome(features.preserves_vip)));
+        outcomes.push(format!("the control-plane VIP is {}", outcome(config.preserves_vip)));
     }
 
     if config.services.as_ref().is_some_and(|services| services.election != Election::None) {
         // Nodes cannot see each other's routes, so only heartbeats can confirm that nobody else has taken over.
-        let is_confirmable = features.heartbeat_interval.is_some() && config.places_services();
-        let are_kept = features.services_holdover && (!config.has_routes() || is_confirmable);
-        outcomes.push(format!("elected Services are {}", outcome(are_kept)));
+        let is_confirmable = config.heartbeat_interval.is_some() && config.places_services();
+        let are_kept = config.services_holdover && (!config.has_routes() || is_confirmable);
+        let mut text = format!("elected Services are {}", outcome(are_kept));
+        if are_kept && config.has_routes() {
+            text += &format!(" unless UDP port {} is blocked between the nodes", config.heartbeat_port);
+        }
+        outcomes.push(text);
     }
     format!("If the lease store is down for all nodes, {}.", outcomes.join(", and "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::tests::config;
+
+    #[test]
+    fn only_holdover_with_routes_depends_on_the_heartbeat_port() {
+        let outage = |more: &[(&str, &str)]| {
+            let flags =
+                [&[("leaderElection", "true"), ("services", "true"), ("servicesElection", "true")], more].concat();
+            store_outage(&config(&flags, &[]))
+        };
+        let start =
+            "If the lease store is down for all nodes, the control-plane VIP is withdrawn, and elected Services are";
+        assert_eq!(outage(&[]), format!("{start} kept (holdover) unless UDP port 7470 is blocked between the nodes."));
+        assert_eq!(outage(&[("bgp", "false"), ("arp", "true")]), format!("{start} kept (holdover)."));
+        assert_eq!(outage(&[("heartbeatInterval", "0")]), format!("{start} withdrawn."));
+    }
 }

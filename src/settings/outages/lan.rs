@@ -17,28 +17,28 @@ pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstim
     // The process may die between a renewal and the refresh of the address lifetime.
     let least = lifetime.saturating_sub(lease.retry_period);
     let kernel = format!("its kernel answers for at least {} more; {next}", seconds(least));
-    let row = |failure, worst, how: String| OutageEstimate { failure, worst, how };
-    let at_most = |time| Outage::AtMost(time);
-    let gap = lease.duration.saturating_sub(least) + TAKEOVER;
+    let gap = Outage::AtMost(lease.duration.saturating_sub(least) + TAKEOVER);
+    let after_lease = Outage::AtMost(lease.duration + TAKEOVER);
+    let killed = if is_balanced {
+        row(Failure::Killed, after_lease, format!("its kernel refuses connections; {next}"))
+    } else {
+        row(Failure::Killed, gap, &kernel)
+    };
+
+    let api_gap = Outage::AtMost(lease.duration.saturating_sub(withdraws) + TAKEOVER);
+    let api_lost = format!("it releases the VIP {} after its last renewal; {next}", seconds(withdraws));
+    let handover = "make-before-break handover, if another vipcast node is healthy";
     vec![
-        row(
-            Failure::Stopped,
-            at_most(ROUTER_SWITCH),
-            "make-before-break handover, if another vipcast node is healthy".to_owned(),
-        ),
-        if is_balanced {
-            row(Failure::Killed, at_most(lease.duration + TAKEOVER), format!("its kernel refuses connections; {next}"))
-        } else {
-            row(Failure::Killed, at_most(gap), kernel.clone())
-        },
-        row(Failure::Frozen, at_most(gap), kernel),
-        row(Failure::CutOff, at_most(lease.duration + TAKEOVER), next.clone()),
-        row(Failure::NoCarrier, at_most(HANDOVER), "the lease is handed to a node with carrier".to_owned()),
-        row(Failure::UplinkSilent, Outage::Unbounded, "undetected, because the link stays up".to_owned()),
-        row(
-            Failure::ApiLost,
-            at_most(lease.duration.saturating_sub(withdraws) + TAKEOVER),
-            format!("it releases the VIP {} after its last renewal; {next}", seconds(withdraws)),
-        ),
+        row(Failure::Stopped, Outage::AtMost(ROUTER_SWITCH), handover),
+        killed,
+        row(Failure::Frozen, gap, kernel),
+        row(Failure::CutOff, after_lease, next),
+        row(Failure::NoCarrier, Outage::AtMost(HANDOVER), "the lease is handed to a node with carrier"),
+        row(Failure::UplinkSilent, Outage::Unbounded, "undetected, because the link stays up"),
+        row(Failure::ApiLost, api_gap, api_lost),
     ]
+}
+
+fn row(failure: Failure, worst: Outage, how: impl Into<String>) -> OutageEstimate {
+    OutageEstimate { failure, worst, how: how.into() }
 }

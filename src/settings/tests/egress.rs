@@ -2,19 +2,19 @@ use super::*;
 
 #[test]
 fn the_egress_options_are_read_from_a_file() {
-    assert_eq!(features(BASE).egress, EgressConfig::default());
+    assert_eq!(config(BASE, &[]).egress, EgressConfig::default());
     let file = "services:\n  egress:\n    podNetworks: [10.244.0.0/16, 'fd00::/48']\n    tunnelPort: 4790\n";
     let pod_networks = ["10.244.0.0/16", "fd00::/48"].map(|text| text.parse().unwrap()).into();
     assert_eq!(
-        features_of_file(file).egress,
+        config_of_file(file).egress,
         EgressConfig { pod_networks, tunnel_port: 4790, ..EgressConfig::default() }
     );
 }
 
 #[test]
 fn the_mark_mask_needs_four_of_32_bits() {
-    assert_eq!(features(&[("fwmarkMask", "0x1f00")]).egress.fwmark_mask, 0x1f00);
-    assert_eq!(features_of_file("fwmarkMask: '0xf0000000'").egress.fwmark_mask, 0xf000_0000);
+    assert_eq!(config(&[("fwmarkMask", "0x1f00")], &[]).egress.fwmark_mask, 0x1f00);
+    assert_eq!(config_of_file("fwmarkMask: '0xf0000000'").egress.fwmark_mask, 0xf000_0000);
     for text in ["0", "0x7", "0x10000000f", "101e", "-1"] {
         let expected = format!(
             "--fwmarkMask (vip_fwmark_mask): {text:?} is not a usable mask; expected a 32-bit number with at least 4 \
@@ -37,6 +37,6 @@ fn an_invalid_egress_network_is_a_warning() {
     let checked = check(&raw, Command::Manager, &facts()).unwrap();
     let warning = "egress_podcidr: \"10.244.0.0/33\" is ignored; expected networks such as 10.244.0.0/16,fd00::/48";
     assert!(checked.warnings.iter().any(|one| one.to_string() == warning), "{:?}", checked.warnings);
-    let egress = Features::read(&raw, &checked.config).egress;
+    let egress = checked.config.egress;
     assert_eq!((egress.pod_networks.len(), egress.always_excludes_cluster), (1, true));
 }

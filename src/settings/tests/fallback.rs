@@ -11,7 +11,7 @@ fn warned_options(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Vec<Str
 
 #[test]
 fn no_value_of_an_unused_option_changes_the_configuration() {
-    let switches = ["bgp", "table", "services", "metal", "enableLoadBalancer", "loadBalancers"];
+    let switches = ["bgp", "table", "services", "metallbNamespace", "metal", "enableLoadBalancer", "loadBalancers"];
     let base = [ARP, &[("enableLoadBalancer", "false")]].concat();
     let used = |config: Config| (config.vips, config.arp, config.election, config.table, config.balancers);
     let is_unused = |spec: &Spec| match spec.class {

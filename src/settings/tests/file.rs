@@ -6,9 +6,9 @@ mod typed;
 
 /// The configuration of a file alone, on this node.
 fn on(name: &str, text: &str, node: &str, labels: Option<&[(&str, &str)]>) -> Result<Checked, ConfigErrors> {
-    let words = File::parse(name, text)?.options_for(node, labels.map(map).as_ref());
+    let options = File::parse(name, text)?.options_for(node, labels.map(map).as_ref());
     let facts = HostFacts { host_name: Some(node.to_owned()), node_labels: labels.map(map), ..files() };
-    check(&raw(&[], &[]).with_file(words), Command::Start, &facts)
+    check(&raw(&[], &[]).with_file(options), Command::Start, &facts)
 }
 
 fn map(labels: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -32,8 +32,8 @@ fn error(name: &str, text: &str) -> Vec<String> {
 
 /// Combines a file, flags and variables as the daemon does.
 fn layered(text: &str, flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Checked {
-    let words = File::parse("/f.yaml", text).unwrap().options_for("cp-1", None);
-    check(&raw(flags, variables).with_file(words), Command::Start, &files()).unwrap()
+    let options = File::parse("/f.yaml", text).unwrap().options_for("cp-1", None);
+    check(&raw(flags, variables).with_file(options), Command::Start, &files()).unwrap()
 }
 
 const SMALL: &str = "apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [10.88.0.40]\nbgp:\n  localAS: 65002\n  \
@@ -60,9 +60,9 @@ fn variables_and_flags_override_the_file_which_overrides_defaults() {
 #[test]
 fn with_start_the_file_overrides_flags() {
     let layered = |flags: &[(&str, &str)], variables: &[(&str, &str)]| {
-        let words = File::parse("/f.yaml", SMALL).unwrap().options_for("cp-1", None);
+        let options = File::parse("/f.yaml", SMALL).unwrap().options_for("cp-1", None);
         let Checked { config, warnings, .. } =
-            check(&raw(flags, variables).with_file(words).with_file_first(), Command::Start, &files()).unwrap();
+            check(&raw(flags, variables).with_file(options).with_file_first(), Command::Start, &files()).unwrap();
         (config.bgp.local_as, config.bgp.hold_time.as_secs(), config.bgp.peers.len(), lines(&warnings))
     };
     let output = "/f.yaml:5:12 bgp.localAS: /f.yaml:5:12 bgp.localAS is \"65002\" and --localAS is \"65000\", which is \
@@ -100,8 +100,8 @@ fn the_legacy_vip_option_overrides_the_file() {
 
 #[test]
 fn passwords_in_a_file_are_never_shown() {
-    let words = File::parse("/f.yaml", SMALL).unwrap().options_for("cp-1", None);
-    let raw = raw(&[], &[]).with_file(words);
+    let options = File::parse("/f.yaml", SMALL).unwrap().options_for("cp-1", None);
+    let raw = raw(&[], &[]).with_file(options);
     let config = check(&raw, Command::Start, &facts()).unwrap();
     assert!(!format!("{raw:?} {config:?}").contains("GGGG"));
 }

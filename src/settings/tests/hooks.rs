@@ -3,7 +3,7 @@
 use super::*;
 use crate::settings::hooks::{Hook, Placeholder, Program, Template, Url};
 
-fn words(hook: Option<Hook>) -> Vec<String> {
+fn arguments(hook: Option<Hook>) -> Vec<String> {
     let Some(Hook::Command(Program { path, arguments })) = hook else { panic!("{hook:?}") };
     let arguments = arguments.iter().map(|argument| argument.expose().to_owned());
     std::iter::once(path.display().to_string()).chain(arguments).collect()
@@ -11,17 +11,17 @@ fn words(hook: Option<Hook>) -> Vec<String> {
 
 #[test]
 fn a_command_is_words_a_json_array_or_a_yaml_list() {
-    let of = |text| words(features(&[("gainHookCommand", text)]).hooks.unwrap().gain);
+    let of = |text| arguments(config(&[("gainHookCommand", text)], &[]).hooks.unwrap().gain);
     assert_eq!(of(" /opt/hook  assign {{vip}}"), ["/opt/hook", "assign", "{{vip}}"]);
     assert_eq!(of(r#"["/opt/hook", "a, \"b\" $c"]"#), ["/opt/hook", "a, \"b\" $c"]);
     let file = "hooks:\n  gain: {command: [/opt/hook, 'a, \"b\" $c']}\n  loss: {command: /opt/hook down}\n  \
                 addresses: [10.88.0.40, 'fd00::/64']";
-    let hooks = features_of_file(file).hooks.unwrap();
+    let hooks = config_of_file(file).hooks.unwrap();
     let covered = ["10.88.0.40", "10.88.0.41", "fd00::1"].map(|address| hooks.covers(address.parse().unwrap()));
     assert_eq!(covered, [true, false, true]);
-    assert_eq!(words(hooks.gain), ["/opt/hook", "a, \"b\" $c"]);
-    assert_eq!(words(hooks.loss), ["/opt/hook", "down"]);
-    assert_eq!(features(&[]).hooks, None);
+    assert_eq!(arguments(hooks.gain), ["/opt/hook", "a, \"b\" $c"]);
+    assert_eq!(arguments(hooks.loss), ["/opt/hook", "down"]);
+    assert_eq!(config(&[], &[]).hooks, None);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn errors_give_the_remedy_and_never_the_value() {
         ["--gainHookCommand (gain_hook_command): conflicts with --gainHookURL (gain_hook_url); set only one of them"]
     );
     let flags = [("gainHookURL", "https://me:hunter2@api.example/hunter2"), ("lossHookCommand", "/opt/hook hunter2")];
-    assert!(!format!("{:?} {:?}", features(&flags), raw(&flags, &[])).contains("hunter2"));
+    assert!(!format!("{:?} {:?}", config(&flags, &[]), raw(&flags, &[])).contains("hunter2"));
 }
 
 #[test]
@@ -89,11 +89,10 @@ fn likely_errors_are_warnings() {
     );
 }
 
-#[cfg(feature = "daemon")]
 #[test]
 fn a_changed_hook_is_reported_as_needing_a_restart() {
-    let old = features(&[("gainHookCommand", "/opt/hook")]);
-    let new = features(&[("gainHookCommand", "/opt/hook"), ("lossHookURL", "https://c"), ("hookRetries", "1")]);
-    let flags: Vec<&str> = old.differences(&new).iter().map(|spec| spec.flag).collect();
-    assert_eq!(flags, ["lossHookURL", "hookRetries"]);
+    let old = config(&[("gainHookCommand", "/opt/hook")], &[]);
+    let new = config(&[("gainHookCommand", "/opt/hook"), ("lossHookURL", "https://c"), ("hookRetries", "1")], &[]);
+    let (_, pending) = old.apply_reload(new);
+    assert_eq!(pending, ["--lossHookURL (loss_hook_url)", "--hookRetries (hook_retries)"]);
 }

@@ -277,7 +277,7 @@ fn a_generated_local_peer_selects_no_member_election() {
     ];
     let Checked { config, warnings, .. } = check(&raw(&[], &variables), Command::Start, &facts()).unwrap();
     let expected = (LeaseStoreKind::Kubernetes, true, "node-1", vec![]);
-    assert_eq!((config.register, config.election.is_some(), config.node_name.as_str(), warnings), expected);
+    assert_eq!((config.lease_store, config.election.is_some(), config.node_name.as_str(), warnings), expected);
 }
 
 /// The pod of v0.1.5's documents (`kubeadm init`): it has a load balancer, for which there was no switch yet.

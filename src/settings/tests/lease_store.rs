@@ -6,7 +6,7 @@ use super::*;
 fn a_lease_in_etcd() {
     let etcd = |flags: &[(&str, &str)]| {
         let flags = [&[("leaderElection", "true"), ("leaderElectionType", "etcd")], flags].concat();
-        config(&flags, &[]).register
+        config(&flags, &[]).lease_store
     };
     let plain = EtcdConfig { endpoints: vec!["http://10.0.0.1:2379".to_owned()], authority: None, certificate: None };
     assert_eq!(etcd(&[("etcdEndpoints", "10.0.0.1:2379")]), LeaseStoreKind::Etcd(plain));
@@ -18,7 +18,7 @@ fn a_lease_in_etcd() {
         certificate: Some(("/c".into(), "/k".into())),
     };
     assert_eq!(etcd(&all), LeaseStoreKind::Etcd(secured));
-    assert_eq!(config(&[("leaderElection", "true")], &[]).register, LeaseStoreKind::Kubernetes);
+    assert_eq!(config(&[("leaderElection", "true")], &[]).lease_store, LeaseStoreKind::Kubernetes);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn the_member_election_is_configured() {
     let both = config(&with(&[("remotePeers", "n2:10.0.0.12:10000,n3:n3.example:10000,n1:10.0.0.11:10000")]), &[]);
     let others = vec![member("n2", "10.0.0.12"), member("n3", "n3.example")];
     let own = member("n1", "10.0.0.11");
-    assert_eq!(both.register, LeaseStoreKind::Members(MembersConfig { own, others, leads: false, key_file: None }));
+    assert_eq!(both.lease_store, LeaseStoreKind::Members(MembersConfig { own, others, leads: false, key_file: None }));
     // There may be no API server yet.
     assert_eq!((both.health.is_none(), both.election.is_some()), (true, true));
     let millis = |more: &[(&'static str, &'static str)]| {
@@ -63,7 +63,7 @@ fn the_member_election_is_configured() {
     assert_eq!([millis(&[]), millis(&[("leaseDuration", "5")])], [[2000, 1600, 400], [5000, 4000, 1000]]);
     let routers = [("bgp", "true"), ("leaderElectionType", "members")];
     assert_eq!(millis(&routers), [5000, 4000, 1000]);
-    assert_eq!(config(&with(&[("leaderElection", "true")]), &[]).register, LeaseStoreKind::Kubernetes);
+    assert_eq!(config(&with(&[("leaderElection", "true")]), &[]).lease_store, LeaseStoreKind::Kubernetes);
     assert_eq!(config(&with(&[("singleNode", "true")]), &[]).election, None);
     assert_eq!(
         errors(&with(&[("remotePeers", "n2:10.0.0.12:10000,n2:10.0.0.13:10000,n3")]), &[]),

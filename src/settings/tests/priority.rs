@@ -6,15 +6,15 @@ const ELECTED: (&str, &str) = ("leaderElection", "true");
 
 #[test]
 fn a_node_finds_its_priority_by_name_or_takes_the_unnamed_one() {
-    let value = |text| features(&[ELECTED, ("nodePriority", text)]).priority.value;
+    let value = |text| config(&[ELECTED, ("nodePriority", text)], &[]).priority.value;
     assert_eq!(["7", "n2=200, Node-1 = 150, 50", "n2=200,50", "n2=200"].map(value), [7, 150, 50, 100]);
-    assert_eq!(features(&[ELECTED]).priority, Priority::default());
+    assert_eq!(config(&[ELECTED], &[]).priority, Priority::default());
 }
 
 #[test]
 fn an_override_sets_the_priority_of_one_node() {
     let file = "election: {failbackDelaySeconds: 0}\noverrides: [{nodes: node-1, election: {priority: 200}}]";
-    assert_eq!(features_of_file(file).priority, Priority { value: 200, failback: Some(Duration::ZERO) });
+    assert_eq!(config_of_file(file).priority, Priority { value: 200, failback: Some(Duration::ZERO) });
 }
 
 #[test]
@@ -39,5 +39,5 @@ fn a_priority_without_an_election_is_a_warning() {
     let expected = "--nodePriority (vip_node_priority): has no effect: it applies only to a control-plane VIP with \
                     leader election";
     assert_eq!(warnings(&flags, &[]), [expected]);
-    assert_eq!(features(&flags).priority, Priority::default());
+    assert_eq!(config(&flags, &[]).priority, Priority::default());
 }

@@ -49,7 +49,7 @@ fn provider_data_overrides_options() {
         ProvidedPeer { source_ip: Some("2001:db8::11".parse().unwrap()), ..peer("2001:db8::1", 65001) },
         peer("2001:db8::2", 65001),
     ]);
-    let words = [
+    let flags = [
         ("localAS", "65020"),
         ("bgpRouterID", "192.0.2.1"),
         ("sourceIF", "eth0"),
@@ -59,9 +59,9 @@ fn provider_data_overrides_options() {
         ("bgpPeerOptions", "10.0.0.9;bfd"),
         ("bgpHoldTimer", "9"),
     ];
-    let raw_words: Vec<_> = BASE.iter().chain(&words).chain(&[PREFIX]).copied().collect();
+    let all_flags: Vec<_> = BASE.iter().chain(&flags).chain(&[PREFIX]).copied().collect();
     let facts = HostFacts { provided: Some(given.clone()), ..facts() };
-    let Checked { config, warnings, .. } = check(&raw(&raw_words, &[]), Command::Manager, &facts).unwrap();
+    let Checked { config, warnings, .. } = check(&raw(&all_flags, &[]), Command::Manager, &facts).unwrap();
     let source = |text: &str| LocalEnd::Address(text.parse().unwrap());
     assert_eq!(
         peers(&config),
@@ -94,8 +94,8 @@ fn provider_data_overrides_options() {
 fn options_apply_if_the_provider_omits_them() {
     let given =
         Provided { local_as: None, router_id: None, source_ip: None, ..provided(vec![peer("10.0.0.1", 65001)]) };
-    let words = [("localAS", "65020"), ("bgpRouterID", "192.0.2.1"), ("sourceIP", "10.0.0.12")];
-    let Checked { config, warnings, .. } = with(Some(given), &words).unwrap();
+    let flags = [("localAS", "65020"), ("bgpRouterID", "192.0.2.1"), ("sourceIP", "10.0.0.12")];
+    let Checked { config, warnings, .. } = with(Some(given), &flags).unwrap();
     let source = LocalEnd::Address(Ipv4Addr::new(10, 0, 0, 12).into());
     assert_eq!(peers(&config), [("10.0.0.1:179".to_owned(), 65001, None, false, source)]);
     assert_eq!((config.bgp.local_as, config.bgp.router_id), (65020, Some(Ipv4Addr::new(192, 0, 2, 1))));

@@ -65,7 +65,7 @@ fn slow_health_checks_are_reported_with_the_worst_case() {
 fn the_default_heartbeat_interval_grows_with_the_lease() {
     let millis = |duration, more: &[(&'static str, &'static str)]| {
         let options = [&[("leaderElection", "true"), ("leaseDuration", duration)], more].concat();
-        features(&options).heartbeat_interval.map(|interval| interval.as_millis())
+        config(&options, &[]).heartbeat_interval.map(|interval| interval.as_millis())
     };
     assert_eq!(["4", "5", "15", "600"].map(|duration| millis(duration, &[])), [100, 100, 300, 10_000].map(Some));
     assert_eq!(millis("15", &[("heartbeatInterval", "100")]), Some(100));

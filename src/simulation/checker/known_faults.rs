@@ -9,12 +9,10 @@ use crate::simulation::fault::{Fault, FaultKind};
 
 /// Whether a known fault explains a move that has no cause.
 pub(super) fn explain_move(rules: &Rules<'_>) -> bool {
-    rules.faults.iter().any(|fault| {
-        idle_node_misses_dead_links(rules, fault)
-            || health_check_misses_short_restart(rules, fault)
-            || restarted_node_ends_grace(rules, fault)
-            || grace_ends_before_request_times_out(fault)
-    })
+    rules
+        .faults
+        .iter()
+        .any(|fault| health_check_misses_short_restart(rules, fault) || grace_ends_before_request_times_out(fault))
 }
 
 /// How much longer than documented an outage lasts.
@@ -25,24 +23,11 @@ pub(super) fn extra_outage(rules: &Rules<'_>) -> Duration {
     if is_inbound_loss && !rules.is_control_plane() { Duration::from_millis(500) } else { Duration::ZERO }
 }
 
-/// A node that exchanges no heartbeats does not notice that all links are dead. It looks healthy and gets the addresses.
-fn idle_node_misses_dead_links(rules: &Rules<'_>, fault: &Fault) -> bool {
-    fault.kind == FaultKind::AllLinksDead && rules.topology.nodes > 3 && !rules.topology.is_api_in_band
-}
-
 /// A refused connection makes a node unhealthy at once. If the only API server refuses for less than one health check
 /// period, a candidate may not notice, and the leader hands over to it.
 fn health_check_misses_short_restart(rules: &Rules<'_>, fault: &Fault) -> bool {
     let FaultKind::ApiRestart { forbidden_for, .. } = fault.kind else { return false };
     rules.is_control_plane() && fault.duration < forbidden_for + Duration::from_millis(1100)
-}
-
-/// A process that starts while the router is down does not count as having shared that fault. If it reconnects first,
-/// the owner gets no time to recover.
-fn restarted_node_ends_grace(rules: &Rules<'_>, fault: &Fault) -> bool {
-    let restarts_meanwhile =
-        |other: &Fault| matches!(other.kind, FaultKind::Kill(_) | FaultKind::PowerLoss(_)) && other.end() < fault.end();
-    matches!(fault.kind, FaultKind::RouterRestart { .. }) && rules.faults.iter().any(restarts_meanwhile)
 }
 
 /// Owners get two retry periods after an outage, but a request that is still under way may take the renew deadline.

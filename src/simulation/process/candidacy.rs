@@ -1,6 +1,5 @@
-//! Writes this node's candidate Lease and keeps the shipped table of the others, as `election::Candidacy` does.
+//! Writes this node's candidate Lease and keeps the shipped directory of the others, as `election::Candidacy` does.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,18 +9,20 @@ use super::settings::node_name;
 use super::{Caller, Context, Identity, Output};
 use crate::base::time::Instant;
 use crate::base::vip::Condition;
-use crate::ownership::election::candidates::{CandidateRecord, CandidateTable, PERIOD};
+use crate::ownership::election::candidates::{CandidateRecord, PERIOD, PERIOD_JITTER};
+use crate::ownership::election::directory::{CandidateReport, Directory};
 use crate::ownership::election::record::{MicroTime, Version};
-use crate::ownership::election::{Candidate, Others};
+use crate::ownership::election::{Candidate, OtherCandidates};
 use crate::ownership::liveness::Contact;
+use crate::settings::Priority;
 use crate::simulation::api::{Content, Lease, LeaseName, Purpose, Request, Response, WatchEvent};
 use crate::simulation::world::earliest;
 
 #[derive(Clone, Debug)]
 pub(in crate::simulation) struct CandidateLease {
-    pub(super) candidate: Candidate,
+    candidate: Candidate,
     pub(in crate::simulation) condition: Condition,
-    pub(super) contact: Option<Contact>,
+    contact: Option<Contact>,
     renewed: MicroTime,
 }
 
@@ -42,10 +43,8 @@ pub(super) struct Candidacy {
     /// What the last write published, or was meant to.
     own: CandidateLease,
     writer: Writer,
-    pub(super) table: CandidateTable,
-    /// The other nodes' Leases, by node name. They do not expire.
-    pub(super) rivals: BTreeMap<String, CandidateLease>,
-    pub(super) others: Others,
+    pub(super) directory: Directory,
+    pub(super) others: OtherCandidates,
     is_changed: bool,
     pub(super) deadline: Option<Instant>,
 }
@@ -57,11 +56,10 @@ impl Candidacy {
             purpose,
             name: LeaseName::Candidate(purpose, identity.node),
             retry_period,
-            table: CandidateTable::new(now, &candidate.node),
+            directory: Directory::new(now, &candidate.node),
             own: CandidateLease { candidate, condition: Condition::default(), contact: None, renewed: MicroTime(0) },
             writer: Writer::Idle { due: now, version: None },
-            rivals: BTreeMap::new(),
-            others: Others::default(),
+            others: OtherCandidates::default(),
             is_changed: false,
             deadline: Some(now),
         }
@@ -70,39 +68,16 @@ impl Candidacy {
     pub(super) fn handle_watch_event(&mut self, now: Instant, event: &WatchEvent) {
         match event {
             WatchEvent::List { version, leases } => {
-                self.rivals.clear();
-                let notes = leases.iter().map(|lease| self.record(lease)).collect();
-                self.table.replace(now, version, notes);
+                self.directory.replace(now, version, leases.iter().map(report).collect());
             }
-            WatchEvent::Changed(lease) => {
-                let note = self.record(lease);
-                self.table.set(now, note);
-            }
+            WatchEvent::Changed(lease) => self.directory.set(now, report(lease)),
             WatchEvent::Deleted { name, .. } => {
                 let LeaseName::Candidate(_, node) = name else { panic!("{name:?} is no candidate Lease") };
-                self.rivals.remove(&node_name(*node));
-                self.table.remove(&node_name(*node));
+                self.directory.remove(&node_name(*node));
             }
         }
         self.is_changed = true;
         self.deadline = Some(now);
-    }
-
-    /// Adds the Lease to the rivals, and returns its entry for the table.
-    fn record(&mut self, lease: &Lease) -> CandidateRecord {
-        let Content::Candidate(content) = &*lease.content else { panic!("{lease:?} is no candidate Lease") };
-        if lease.name != self.name {
-            self.rivals.insert(content.candidate.node.clone(), content.clone());
-        }
-        CandidateRecord {
-            candidate: content.candidate.clone(),
-            fitness: content.condition.fitness,
-            reason: content.condition.reason.clone(),
-            heard_by: content.condition.heard_by,
-            page: None,
-            renewed: Some(content.renewed),
-            version: lease.version.clone(),
-        }
     }
 
     pub(super) fn handle_response(&mut self, context: &mut Context<'_>, response: Response) {
@@ -110,7 +85,7 @@ impl Candidacy {
         match (&self.writer, version) {
             (Writer::Reading, Ok(version)) => self.write(context, version),
             (_, Ok(version)) => {
-                let due = context.now + PERIOD.mul_f64(context.random.random_range(0.9..=1.0));
+                let due = context.now + PERIOD.mul_f64(context.random.random_range(PERIOD_JITTER));
                 self.writer = Writer::Idle { due, version };
             }
             (_, Err(_)) => self.writer = Writer::Idle { due: context.now + self.retry_period, version: None },
@@ -146,11 +121,25 @@ impl Candidacy {
             Writer::Idle { due, .. } => Some(due),
             Writer::Reading | Writer::Writing => None,
         };
-        self.deadline = earliest(write_at, self.table.next_deadline(context.now));
+        self.deadline = earliest(write_at, self.directory.table().next_deadline(context.now));
 
-        let others = self.table.others(context.now);
+        let others = self.directory.others(context.now);
         let is_changed = std::mem::take(&mut self.is_changed) || others != self.others;
         self.others = others;
         is_changed
     }
+}
+
+fn report(lease: &Lease) -> CandidateReport {
+    let Content::Candidate(content) = &*lease.content else { panic!("{lease:?} is no candidate Lease") };
+    let record = CandidateRecord {
+        candidate: content.candidate.clone(),
+        health: content.condition.health,
+        reason: content.condition.reason.clone(),
+        established_sessions: content.condition.established_sessions,
+        page: None,
+        renewed: Some(content.renewed),
+        version: lease.version.clone(),
+    };
+    CandidateReport { record, contact: content.contact.clone(), peering: None, priority: Priority::default() }
 }

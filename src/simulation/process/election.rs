@@ -1,8 +1,9 @@
-//! Runs the shipped elector for one lease, as `election::LeaseElection` and the mandate publisher do.
+//! Runs the shipped participant in the election for one lease, as `election::LeaseElection` does.
 //!
 //! All nodes have the default priority and peer with one router, so priorities and the AS-path fence have no effect.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::candidacy::Candidacy;
 use super::health::HealthMonitor;
@@ -11,20 +12,16 @@ use super::settings::{Settings, node_name};
 use super::{Caller, Context, Identity, Output};
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Mandate, Nodes, Tenure};
-use crate::ownership::election::access::Access;
-use crate::ownership::election::elector::{Action, Attempt, Elector, Input, WriteError};
+use crate::base::vip::{Condition, Facts, Grant, Nodes, ObjectName};
+use crate::ownership::election::elector::{Action, Attempt, Elector, Input, ReadFailed, WriteError};
 use crate::ownership::election::fence::Fence;
-use crate::ownership::election::history::History;
+use crate::ownership::election::participant::{Observation, Participant, Policy};
+use crate::ownership::election::presence::PresenceTracker;
 use crate::ownership::election::record::Record;
-use crate::ownership::election::recovery::{Health, Recovery};
-use crate::ownership::election::rivalry::Rivalry;
-use crate::ownership::election::{AnnounceRule, Leadership, Others};
+use crate::ownership::election::{AnnounceRule, Leadership};
 use crate::ownership::legacy::{Census, Holder};
-use crate::ownership::liveness::Interest;
 use crate::ownership::stale_routes::stale_bound;
 use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, WatchEvent};
-use crate::simulation::scenario::CONTROL_PLANE;
 use crate::simulation::trace::Level;
 use crate::simulation::world::earliest;
 
@@ -44,19 +41,19 @@ enum InFlight {
 
 pub(super) struct Election {
     purpose: Purpose,
-    /// The key of this election's mandate.
+    /// The key of this election's grant.
     pub(super) nodes: Nodes,
-    elector: Elector,
+    lease: ObjectName,
+    participant: Participant,
     pub(super) candidacy: Candidacy,
-    recovery: Recovery,
-    rivalry: Rivalry,
-    history: History,
-    rule: AnnounceRule,
+    presence: PresenceTracker,
+    /// How long routers keep the routes of a failed node.
+    stale: Duration,
     in_flight: Option<InFlight>,
     inputs: Vec<Input>,
     /// Whether the health, the evidence, the candidates or the announcer's state have changed.
     is_outdated: bool,
-    mandate: Mandate,
+    grant: Grant,
     pub(super) role: Role,
     deadline: Option<Instant>,
 }
@@ -69,25 +66,29 @@ impl Election {
 
         let mut elector = Elector::new(lease.clone(), &node, identity.instance(purpose));
         elector.set_fence(Fence::new(bgp.local_as, bgp.as_path_fence));
-        elector.set_stale(stale_bound(Some(bgp.hold_time)));
-        // With placement, the Services lease only elects the coordinator.
-        elector.set_announce_mode(
-            settings.announce_mode,
-            purpose == Purpose::ControlPlane && settings.features.preserves_vip,
-        );
+        let rule = AnnounceRule::new(node, None, lease.renew_deadline).without_bootstrap();
+        let mut participant = Participant::new(elector, rule.clone());
+        let is_control_plane = purpose == Purpose::ControlPlane;
+        participant.set_policy(Policy {
+            rule,
+            announce_mode: settings.announce_mode,
+            // With placement, the Services lease only elects the coordinator.
+            wants_holdover: is_control_plane && settings.config.preserves_vip,
+            compares_sessions: is_control_plane,
+            priority: is_control_plane.then_some(settings.config.priority.value),
+        });
         Self {
             purpose,
             nodes: Nodes::Holder(lease.lease()),
-            elector,
+            lease: lease.lease(),
+            participant,
             candidacy: Candidacy::new(now, identity, purpose, lease.retry_period),
-            recovery: Recovery::default(),
-            rivalry: Rivalry::default(),
-            history: History::default(),
-            rule: AnnounceRule::new(node, None, lease.renew_deadline).without_bootstrap(),
+            presence: PresenceTracker::default(),
+            stale: stale_bound(Some(bgp.hold_time)),
             in_flight: None,
             inputs: Vec::new(),
             is_outdated: true,
-            mandate: Mandate::UNKNOWN,
+            grant: Grant::UNKNOWN,
             role: Role::default(),
             deadline: Some(now),
         }
@@ -111,110 +112,79 @@ impl Election {
             WatchEvent::Changed(lease) => (lease.version.clone(), Some(record(&lease))),
             WatchEvent::Deleted { version, .. } => (version, None),
         };
-        self.inputs.push(Input::Seen { version, record });
+        self.inputs.push(Input::Watched { version, record });
         self.deadline = Some(now);
     }
 
     pub(super) fn handle_response(&mut self, now: Instant, response: Response) {
         let response = response.map(|lease| lease.as_ref().map(record));
         self.inputs.push(match self.in_flight.take().unwrap() {
-            InFlight::Read(attempt) => Input::Got { attempt, result: response.map_err(|error| format!("{error:?}")) },
+            InFlight::Read(attempt) => Input::Read { attempt, result: response.map_err(|_| ReadFailed) },
             InFlight::Write(attempt) => {
-                Input::Wrote { attempt, result: response.map(Option::unwrap).map_err(write_error) }
+                Input::Written { attempt, result: response.map(Option::unwrap).map_err(write_error) }
             }
         });
         self.deadline = Some(now);
     }
 
-    /// Runs the candidacy and the elector, and returns this node's mandate.
+    /// Runs the candidacy and the elector, and returns this node's grant.
     pub(super) fn poll(
         &mut self,
         context: &mut Context<'_>,
         health: &HealthMonitor,
         heartbeats: &mut Heartbeats,
-        served: &AnnouncerState,
-    ) -> Mandate {
+        facts: &Facts,
+        announcer: &AnnouncerState,
+    ) -> Grant {
         let at = context.moment();
-        let condition = health.condition(self.purpose);
         if self.is_outdated || context.is_due(self.candidacy.deadline) {
-            self.poll_candidacy(context, condition, heartbeats);
+            self.poll_candidacy(context, health.condition(self.purpose), heartbeats);
         }
         if std::mem::take(&mut self.is_outdated) {
-            self.elector.set_worker(self.purpose == Purpose::ControlPlane && health.is_worker());
-            self.update_inputs(context, condition, heartbeats, served);
+            self.presence.update(facts, announcer);
+            self.update_inputs(context, health, heartbeats);
         }
 
         for input in std::mem::take(&mut self.inputs) {
-            if let Input::Seen { record: Some(record), .. }
-            | Input::Got { result: Ok(Some(record)), .. }
-            | Input::Wrote { result: Ok(record), .. } = &input
-            {
-                self.history.observe(at.now, record);
-            }
-            self.elector.handle(at, input);
+            self.participant.handle(at, input);
         }
-        self.elector.handle_timeout(at);
+        self.participant.elector_mut().handle_timeout(at);
         self.execute_actions(context);
 
-        heartbeats.set_interest(at.now, Client::Elector(self.purpose), self.elector.interest(at.now));
-        self.deadline = earliest(self.elector.next_deadline(), self.elector.failover_deadline(at.now));
-        self.publish(at.now, condition);
-        self.mandate
+        heartbeats.set_interest(at.now, Client::Elector(self.purpose), self.participant.elector().interest(at.now));
+        self.deadline = self.participant.next_deadline(at.now);
+        self.publish(at.now);
+        self.grant
     }
 
     fn poll_candidacy(&mut self, context: &mut Context<'_>, condition: &Condition, heartbeats: &mut Heartbeats) {
         if self.candidacy.poll(context, condition, heartbeats.evidence.own.as_ref()) {
-            let peers = self.candidacy.rivals.values().filter_map(|rival| rival.contact.clone()).collect();
-            let interest = Interest { peers, ..Interest::default() };
-            heartbeats.set_interest(context.now, Client::Candidacy(self.purpose), interest);
-            self.role.census = self.candidacy.table.census(context.moment());
+            let directory = &self.candidacy.directory;
+            heartbeats.set_interest(context.now, Client::Candidacy(self.purpose), directory.interest());
+            self.role.census = directory.table().census(context.moment());
             self.is_outdated = true;
         }
     }
 
-    fn update_inputs(
-        &mut self,
-        context: &Context<'_>,
-        own: &Condition,
-        heartbeats: &Heartbeats,
-        served: &AnnouncerState,
-    ) {
-        let at = context.moment();
-        let rivals = &self.candidacy.rivals;
-        let Others { mut fit, are_unknown } = self.candidacy.others.clone();
-
-        // The grace must be known before the elector learns of a successor.
-        let others = rivals.values().map(|rival| (&rival.candidate.instance, health(&rival.condition)));
-        self.recovery.update(at.now, health(own), others);
-        self.elector.set_grace(self.recovery.grace_until(fit.iter().map(|one| one.instance.as_str())));
-        fit.retain(|one| !self.recovery.is_failing(&one.instance));
-
-        self.elector.set_fitness(at, own.fitness);
-        self.elector.set_others(at, Others { fit: fit.clone(), are_unknown });
-
-        // The Services lease has no address of its own.
-        let vip = Settings::vip(CONTROL_PLANE);
-        let has_no_address = self.purpose == Purpose::Services;
-        if has_no_address || !(served.bound.contains(&vip) || served.backend.outstanding.contains(&vip)) {
-            self.elector.withdrawn(at);
-        }
-        if let Some(term) = self.mandate.term()
-            && (has_no_address || served.backend.advertised.get(&vip) == Some(&term))
-        {
-            self.elector.announced(at, term);
-        }
-
-        if self.purpose == Purpose::ControlPlane {
-            let best = fit.first().and_then(|one| rivals.get(&one.node)).map_or(0, |rival| rival.condition.heard_by);
-            self.elector.set_outranked(self.rivalry.update(at.now, own.heard_by, best));
-        }
-        let contacts = fit.iter().filter_map(|one| rivals.get(&one.node)?.contact.clone()).collect();
-        self.elector.set_evidence(at, heartbeats.evidence.clone(), contacts);
+    fn update_inputs(&mut self, context: &Context<'_>, health: &HealthMonitor, heartbeats: &Heartbeats) {
+        let presence = self.presence.presence(&self.lease);
+        let observation = Observation {
+            condition: health.condition(self.purpose),
+            is_worker: self.purpose == Purpose::ControlPlane && health.is_worker(),
+            has_other_servers: true,
+            others: &self.candidacy.others,
+            rivals: self.candidacy.directory.rivals(),
+            evidence: heartbeats.evidence.clone(),
+            stale: self.stale,
+            is_withdrawn: presence.is_absent && !self.presence.has_unclaimed(),
+            announced: presence.advertised_in,
+        };
+        self.participant.observe(context.moment(), observation);
     }
 
     fn execute_actions(&mut self, context: &mut Context<'_>) {
         let name = LeaseName::Election(self.purpose);
-        while let Some(action) = self.elector.poll_action() {
+        while let Some(action) = self.participant.poll_action(context.now) {
             let request = match action {
                 Action::Get { attempt } => {
                     self.in_flight = Some(InFlight::Read(attempt));
@@ -227,7 +197,6 @@ impl Election {
                 }
                 Action::Report(event) => {
                     context.log(Level::Events, format_args!("{:?} lease: {event:?}", self.purpose));
-                    self.history.handle_event(&event);
                     continue;
                 }
             };
@@ -235,29 +204,22 @@ impl Election {
         }
     }
 
-    fn publish(&mut self, now: Instant, condition: &Condition) {
-        let leadership = self.elector.leadership(now);
-        let tenure = if self.elector.is_ending() { Tenure::Ending } else { Tenure::Settled };
-        let leased = self.rule.mandate(now, &leadership, condition.fitness, Access::Granted).at(tenure);
-        let mandate = self.elector.holdover(now).unwrap_or(leased);
+    fn publish(&mut self, now: Instant) {
+        let grant = self.participant.grant(now);
         // The elector waits to learn that the new term is announced.
-        if mandate.term() != self.mandate.term() {
+        if grant.term() != self.grant.term() {
             self.invalidate(now);
         }
-        self.mandate = mandate;
+        self.grant = grant;
 
-        self.role.term = match leadership {
+        self.role.term = match self.participant.elector().leadership(now) {
             Leadership::Held { term, successor: None, .. } => Some(term),
             Leadership::Held { .. } | Leadership::Follower { .. } => None,
         };
-        if self.history.holder.is_some() {
+        if self.participant.history().holder.is_some() {
             self.role.holder = Holder::Placing;
         }
     }
-}
-
-const fn health(condition: &Condition) -> Health {
-    Health { fitness: condition.fitness, sessions: condition.heard_by }
 }
 
 fn record(lease: &Lease) -> Record {

@@ -1,4 +1,4 @@
-//! Derives the node's conditions with the shipped health gate and connectivity tracker, as `health::monitor` does.
+//! Derives the node's conditions with the shipped health gate and condition tracker, as `health::monitor` does.
 //!
 //! Binding never fails in the simulation, so the node is always able to serve.
 
@@ -10,7 +10,9 @@ use super::Context;
 use super::settings::Settings;
 use crate::base::time::Instant;
 use crate::base::vip::Condition;
-use crate::ownership::health::{self, Ability, CheckPolicy, CheckResult, ConnectivityTracker, Gate, Health, Sessions};
+use crate::ownership::health::{
+    CheckPolicy, CheckResult, ConditionTracker, Gate, Health, Observation, PathState, Sessions,
+};
 use crate::ownership::liveness::Evidence;
 use crate::simulation::api::Purpose;
 use crate::simulation::fault::FaultKind;
@@ -29,11 +31,10 @@ pub(super) struct HealthMonitor {
     gate: Gate,
     check: Option<Check>,
     check_timeout: Duration,
-    connectivity: ConnectivityTracker,
     needs_session: bool,
     has_listed_services: bool,
-    for_control_plane: Condition,
-    for_services: Condition,
+    for_control_plane: ConditionTracker,
+    for_services: ConditionTracker,
     pub(super) deadline: Option<Instant>,
 }
 
@@ -44,19 +45,18 @@ impl HealthMonitor {
             gate: Gate::new(CheckPolicy { period: check.period, fall: check.fall, rise: check.rise }, now),
             check: None,
             check_timeout: check.timeout,
-            connectivity: ConnectivityTracker::new(now),
             needs_session: settings.config.bgp.is_on,
             has_listed_services: false,
-            for_control_plane: Condition::default(),
-            for_services: Condition::default(),
+            for_control_plane: ConditionTracker::new(now, true),
+            for_services: ConditionTracker::new(now, true),
             deadline: Some(now),
         }
     }
 
     pub(super) const fn condition(&self, purpose: Purpose) -> &Condition {
         match purpose {
-            Purpose::ControlPlane => &self.for_control_plane,
-            Purpose::Services => &self.for_services,
+            Purpose::ControlPlane => self.for_control_plane.condition(),
+            Purpose::Services => self.for_services.condition(),
         }
     }
 
@@ -84,28 +84,24 @@ impl HealthMonitor {
             self.gate.record(check.began, now, outcome, context.random.random());
         }
 
-        let sessions = self.sessions(context, evidence);
-        self.connectivity.update(now, &sessions);
-        let check_at = self.check.as_ref().map_or(self.gate.next_check(), |check| check.ends);
-        self.deadline = earliest(Some(check_at), self.connectivity.next_deadline(now));
-
+        let path = self.path(context);
+        let outage = evidence.outage();
+        let observe = |health| Observation { health, path: &path, outage, is_drained: false, coverage: None };
         let services_health = if self.has_listed_services { Health::OFF } else { Health::UNKNOWN };
-        let for_services = self.derive_condition(context, &services_health);
-        let for_control_plane = self.derive_condition(context, self.gate.health());
-        if for_services == self.for_services && for_control_plane == self.for_control_plane {
+        let have_services_changed = self.for_services.update(now, observe(&services_health));
+        let has_control_plane_changed = self.for_control_plane.update(now, observe(self.gate.health()));
+
+        let check_at = self.check.as_ref().map_or(self.gate.next_check(), |check| check.ends);
+        let change_at = earliest(self.for_services.next_deadline(now), self.for_control_plane.next_deadline(now));
+        self.deadline = earliest(Some(check_at), change_at);
+        if !have_services_changed && !has_control_plane_changed {
             return false;
         }
 
-        let services = for_services.fitness;
-        context.log(Level::Events, format_args!("health: {for_control_plane:?}, for Services {services:?}"));
-        self.for_services = for_services;
-        self.for_control_plane = for_control_plane;
+        let control_plane = self.for_control_plane.condition();
+        let services = self.for_services.condition().health;
+        context.log(Level::Events, format_args!("health: {control_plane:?}, for Services {services:?}"));
         true
-    }
-
-    fn derive_condition(&self, context: &Context<'_>, health: &Health) -> Condition {
-        let condition = health::condition(health, Ability::Able, self.connectivity.connectivity(context.now), false);
-        Condition { heard_by: context.host.session.is_established.into(), ..condition }
     }
 
     /// The local API server's `/readyz` fails while it cannot reach etcd. A slow API still passes.
@@ -124,14 +120,16 @@ impl HealthMonitor {
         Check { began, ends, outcome }
     }
 
-    fn sessions(&self, context: &Context<'_>, evidence: &Evidence) -> Sessions {
-        let has_session = !self.needs_session || context.host.session.is_established;
-        if has_session && !context.host.has_carrier {
-            return Sessions::LinkDown("no carrier".to_owned());
+    /// The node has one link, and with BGP one session.
+    fn path(&self, context: &Context<'_>) -> PathState {
+        let link_error = (!context.host.has_carrier).then(|| "no carrier".to_owned());
+        if !self.needs_session {
+            return PathState { lan_error: link_error, ..PathState::default() };
         }
-        if let Some(reason) = evidence.outage() {
-            return Sessions::LinkDown(reason.to_owned());
-        }
-        if has_session { Sessions::Established } else { Sessions::None }
+
+        let is_established = context.host.session.is_established;
+        let sessions =
+            if is_established { link_error.map_or(Sessions::Established, Sessions::LinkDown) } else { Sessions::None };
+        PathState { lan_error: None, sessions: Some(sessions), established_sessions: is_established.into() }
     }
 }

@@ -52,8 +52,8 @@ fn key_of(identity: Identity) -> Key {
 impl Heartbeats {
     pub(super) fn new(now: Instant, identity: Identity, settings: &Settings) -> Self {
         let key = key_of(identity);
-        let address = SocketAddr::new(node_address(identity.node), settings.features.heartbeat_port);
-        let mut detector = Detector::new(key, settings.features.heartbeat_interval.unwrap());
+        let address = SocketAddr::new(node_address(identity.node), settings.config.heartbeat_port);
+        let mut detector = Detector::new(key, settings.config.heartbeat_interval.unwrap());
         detector.set_own(now, Ok(Contact::new(node_name(identity.node), address, key)));
         Self {
             key,

@@ -1,4 +1,4 @@
-//! Runs the shipped placement agent and renders its claims and mandates, as `controller::placement` does.
+//! Connects the shipped placer to the simulated API and host, as the driver in `controller::placement` does.
 //!
 //! kube-proxy is always healthy, and the account cannot list Nodes, so that none is NotReady.
 
@@ -12,20 +12,20 @@ use super::settings::{INTERFACE, SUBNET, Settings, node_index, node_name};
 use super::{Caller, Context, Identity, Output};
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, Leftovers, Mandate, Nodes, Owner};
-use crate::controller::placement::output::{self, Renderer};
-use crate::controller::placement::profile::{self, ProfileInputs};
+use crate::base::vip::{Condition, Facts};
+use crate::controller::placement::placer::{Placer, PlacerInputs};
+use crate::controller::placement::profile::ProfileInputs;
 use crate::controller::placement::proxy::Proxy;
 use crate::host::net::Links;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::MicroTime;
 use crate::ownership::liveness::Evidence;
-use crate::ownership::placement::agent::{self, Agent, AgentInputs, AgentSettings, Command, WatchScope};
+use crate::ownership::placement::agent::{self, AgentSettings, Command, WatchScope};
 use crate::ownership::placement::choice::Strategy;
 use crate::ownership::placement::membership::{self, RequestFailure};
-use crate::ownership::placement::plan::Plan;
 use crate::ownership::placement::report::{Attachment, Profile, Report, Stored};
 use crate::ownership::placement::roster::ObservedLease;
+use crate::ownership::placement::storage::{Form, Head, PlanWrite, StorageLimits};
 use crate::ownership::stale_routes::stale_bound;
 use crate::settings::Election;
 use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector, WatchEvent};
@@ -55,13 +55,10 @@ enum CommandStep {
 
 pub(super) struct Placement {
     settings: Rc<Settings>,
-    agent: Agent,
-    profile: Option<Profile>,
+    placer: Placer,
     is_reading_member: bool,
     command: Option<CommandStep>,
-    output: output::Output,
-    /// Whether the claims in the facts are older than `output`.
-    has_new_output: bool,
+    has_output: bool,
     is_outdated: bool,
     pub(super) deadline: Option<Instant>,
 }
@@ -69,23 +66,23 @@ pub(super) struct Placement {
 impl Placement {
     pub(super) fn new(now: Instant, identity: Identity, settings: &Rc<Settings>) -> Self {
         let is_spread = settings.services().election == Election::Each;
-        let agent = Agent::new(AgentSettings {
+        let mut placer = Placer::new(AgentSettings {
             lease: settings.lease(Purpose::Services).clone(),
             node: node_name(identity.node),
             instance: identity.instance(Purpose::Services),
             strategy: Some(if is_spread { Strategy::Spread } else { Strategy::Pack }),
             fence: settings.config.bgp.as_path_fence,
             announce_mode: settings.announce_mode,
-            has_holdover: settings.features.services_holdover,
+            has_holdover: settings.config.services_holdover,
+            limits: StorageLimits::DEFAULT,
         });
+        placer.set_services(&Arc::new(settings.reconciled.clone()));
         Self {
             settings: settings.clone(),
-            agent,
-            profile: None,
+            placer,
             is_reading_member: false,
             command: None,
-            output: output::Output::default(),
-            has_new_output: false,
+            has_output: false,
             is_outdated: true,
             deadline: Some(now),
         }
@@ -97,14 +94,15 @@ impl Placement {
     }
 
     pub(super) fn is_holding_over(&self, now: Instant) -> bool {
-        self.agent.protection(now).is_some_and(|protection| protection.is_holding_over)
+        self.placer.agent.protection(now).is_some_and(|protection| protection.is_holding_over)
     }
 
     pub(super) fn handle_watch_event(&mut self, context: &Context<'_>, event: &WatchEvent) {
         let event = match event {
             WatchEvent::List { leases, .. } => {
                 let members = leases.iter().filter_map(observed_lease).collect();
-                agent::WatchEvent::List { scope: WatchScope::All, plan: leases.iter().find_map(stored_plan), members }
+                let plan = leases.iter().find_map(stored_plan);
+                agent::WatchEvent::List { scope: WatchScope::All, plan, shards: BTreeMap::new(), members }
             }
             WatchEvent::Changed(lease) => match observed_lease(lease) {
                 Some(member) => agent::WatchEvent::Member(Box::new(member)),
@@ -115,7 +113,7 @@ impl Placement {
             }
             WatchEvent::Deleted { .. } => agent::WatchEvent::Plan(None),
         };
-        self.agent.handle_event(context.moment(), event);
+        self.placer.agent.handle_event(context.moment(), event);
         self.deadline = Some(context.now);
     }
 
@@ -129,8 +127,8 @@ impl Placement {
             Ok(lease) => membership::Response::Wrote(lease.unwrap().version),
             Err(error) => membership::Response::Failed(failure(error)),
         };
-        self.agent.set_evidence(context.now, evidence.clone());
-        self.agent.handle_response(context.moment(), response);
+        self.placer.agent.set_evidence(context.now, evidence.clone());
+        self.placer.agent.handle_response(context.moment(), response);
         self.deadline = Some(context.now);
     }
 
@@ -144,39 +142,28 @@ impl Placement {
             (CommandStep::Reading(_) | CommandStep::CheckingLabels, Ok(_)) => Err(RequestFailure::Conflict),
             (_, Err(error)) => Err(failure(error)),
         };
-        self.agent.handle_result(context.now, result);
+        self.placer.agent.handle_result(context.now, result);
         self.deadline = Some(context.now);
     }
 
     pub(super) fn poll(&mut self, context: &mut Context<'_>, node: &NodeInputs<'_>, heartbeats: &mut Heartbeats) {
         let now = context.now;
         let inventory = Inventory::new();
-        self.agent.set_evidence(now, heartbeats.evidence.clone());
-        let was_outdated = std::mem::take(&mut self.is_outdated);
-        if was_outdated {
-            self.profile = self.observe(context, node.condition, &inventory);
-            self.agent.invalidate();
+        self.placer.agent.set_evidence(now, heartbeats.evidence.clone());
+        self.placer.set_announced(node.served, &BTreeMap::new());
+        if std::mem::take(&mut self.is_outdated) {
+            let profile = self.observe(context, node.condition, &inventory);
+            self.placer.set_profile(profile);
         }
 
-        let demands = &self.settings.reconciled.demands;
-        let inputs = AgentInputs {
-            profile: self.profile.as_ref(),
-            demands,
+        let inputs = PlacerInputs {
             inventory: &inventory,
             holder: node.role.holder,
             term: node.role.term,
             census: node.role.census,
-            local: &|address| {
-                profile::local_state(
-                    address,
-                    demands.iter().find(|demand| demand.address == address),
-                    node.served,
-                    &BTreeMap::new(),
-                )
-            },
             lease_holder: &|_| None,
         };
-        let actions = self.agent.poll(context.moment(), &inputs);
+        let actions = self.placer.poll(context.moment(), &inputs);
         self.deadline = actions.deadline;
 
         if let Some(request) = actions.request {
@@ -186,13 +173,13 @@ impl Placement {
             self.send_command(context, command);
         }
         if actions.is_watch_stale {
-            self.agent.restart_watch(Some(WatchScope::All));
+            self.placer.agent.restart_watch(Some(WatchScope::All));
             context.outputs.push(Output::RestartWatch(Selector::Placement));
         }
 
-        heartbeats.set_interest(now, Client::Member, self.agent.interest(now));
-        if was_outdated || actions.is_changed {
-            heartbeats.set_interest(now, Client::Directory, self.agent.directory());
+        heartbeats.set_interest(now, Client::Member, self.placer.agent.interest(now));
+        if actions.is_changed {
+            heartbeats.set_interest(now, Client::Directory, self.placer.agent.directory());
             self.render(context, &inventory);
         }
     }
@@ -205,16 +192,16 @@ impl Placement {
             fixed.stale_seconds = stale_bound(Some(bgp.hold_time)).as_secs();
         }
         let observed = ProfileInputs {
-            fitness: condition.fitness,
-            sessions: condition.heard_by,
+            health: condition.health,
+            sessions: condition.established_sessions,
             peering: None,
             proxy: Proxy::Healthy,
-            node: &self.agent.settings().node,
+            node: &self.placer.agent.settings().node,
             inventory,
             honors_exclude_label: false,
             is_leaving: false,
             links: &Links::new(),
-            demands: &self.settings.reconciled.demands,
+            named: self.placer.interfaces(),
         };
         let mut profile = observed.profile(&fixed)?;
 
@@ -229,44 +216,26 @@ impl Placement {
 
     fn render(&mut self, context: &mut Context<'_>, inventory: &Inventory) {
         // There is no profile before the Services are listed.
-        if self.profile.is_none() {
+        if self.placer.profile().is_none() {
             return;
         }
-        let renderer = Renderer {
-            now: context.now,
-            agent: &self.agent,
-            reconciled: &self.settings.reconciled,
-            inventory,
-            profile: self.profile.as_ref(),
-            is_placed: &|nodes: &Nodes| nodes.lease().is_some(),
-        };
-        let output = renderer.render();
-        if output.roles != self.output.roles {
-            context.log(Level::Events, format_args!("{:?}: {:?}", self.agent.mode(), output.roles.values()));
+        let before: Vec<_> = self.placer.output().roles().collect();
+        self.placer.render(context.now, inventory);
+        let roles: Vec<_> = self.placer.output().roles().collect();
+        if roles != before {
+            context.log(Level::Events, format_args!("{:?}: {roles:?}", self.placer.agent.mode()));
         }
-        self.output = output;
-        self.has_new_output = true;
+        self.has_output = true;
     }
 
-    /// Updates the claims and mandates of Services. Returns whether they have changed.
-    pub(super) fn publish(&mut self, now: Instant, facts: &mut Facts) -> bool {
-        let mut is_changed = false;
-        if std::mem::take(&mut self.has_new_output)
-            && facts.replace(Owner::is_service, self.output.desired.claims.clone())
-        {
-            facts.is_incomplete = false;
-            facts.mandates.retain(|nodes, _| !nodes.is_placed());
-            is_changed = true;
+    /// Updates the claims and grants of Services. Returns whether they have changed.
+    pub(super) fn publish(&self, now: Instant, facts: &mut Facts) -> bool {
+        if !self.has_output {
+            return false;
         }
-        for (nodes, role) in &self.output.roles {
-            let mandate = if self.agent.membership().is_taken() {
-                Mandate::Silent(Leftovers::Remove)
-            } else {
-                role.mandate(now, &self.agent, None)
-            };
-            is_changed |= facts.mandates.insert(nodes.clone(), mandate) != Some(mandate);
-        }
-        is_changed
+        let before = facts.clone();
+        self.placer.write_facts(now, None, facts);
+        *facts != before
     }
 
     fn send_request(&mut self, context: &mut Context<'_>, request: membership::Request) {
@@ -283,8 +252,10 @@ impl Placement {
 
     fn send_command(&mut self, context: &mut Context<'_>, command: Command) {
         match command {
-            Command::Plan { version, plan } => {
-                context.log(Level::Events, format_args!("writes the plan {:?}", plan.entries.values()));
+            Command::Plan(write) => {
+                let PlanWrite { plan, head, version, .. } = *write;
+                assert_eq!(head.form(), Form::Whole, "the simulated Services are too few to be sharded");
+                context.log(Level::Events, format_args!("writes the plan {:?}", plan.entries));
                 let write = Request::Put { name: LeaseName::Plan, version, content: Rc::new(Content::Plan(plan)) };
                 self.send_step(context, CommandStep::Writing, write);
             }
@@ -313,9 +284,9 @@ fn observed_lease(lease: &Lease) -> Option<ObservedLease> {
     Some(ObservedLease { report, renewed: Some(member.renewed) })
 }
 
-fn stored_plan(lease: &Lease) -> Option<Stored<Option<Plan>>> {
+fn stored_plan(lease: &Lease) -> Option<Stored<Option<Head>>> {
     let Content::Plan(plan) = &*lease.content else { return None };
-    Some(Stored { version: lease.version.clone(), value: Some(plan.clone()) })
+    Some(Stored { version: lease.version.clone(), value: Some(Head::whole(plan.clone())) })
 }
 
 fn failure(error: ApiError) -> RequestFailure {

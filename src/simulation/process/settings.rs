@@ -1,17 +1,17 @@
 //! The configuration and the Services that all nodes share. The shipped parser supplies the defaults.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use serde_json::json;
 
+use crate::base::keyed::Set;
 use crate::base::vip::{Claim, Nodes, Vip};
 use crate::controller::reconciled::Reconciled;
 use crate::controller::{HostState, Readiness, ServiceCache, ServiceObject};
 use crate::ownership::liveness::AnnounceMode;
-use crate::settings::{self, Command, Config, Features, LeaseConfig, RawConfig, ServicesConfig, options};
+use crate::settings::{self, Command, Config, LeaseConfig, RawConfig, ServicesConfig, options};
 use crate::simulation::api::Purpose;
 use crate::simulation::scenario::{ADDRESSES, CONTROL_PLANE, Protocol, Topology};
 
@@ -22,7 +22,6 @@ const FIRST_VIP: usize = 100;
 
 pub(in crate::simulation) struct Settings {
     pub(super) config: Config,
-    pub(super) features: Features,
     pub(super) announce_mode: AnnounceMode,
     /// The Services, which never change.
     pub(super) reconciled: Reconciled,
@@ -44,9 +43,8 @@ impl Settings {
         let flags = flags.into_iter().map(|(name, value)| (options::named(name).unwrap(), value.to_owned()));
         let raw = RawConfig::new(flags, []);
         let config = settings::check(&raw, Command::Manager, &settings::HostFacts::elsewhere(&raw)).unwrap().config;
-        let features = Features::read(&raw, &config);
         let reconciled = reconcile(config.services.clone().unwrap());
-        Rc::new(Self { announce_mode: AnnounceMode::of(&config), config, features, reconciled })
+        Rc::new(Self { announce_mode: AnnounceMode::of(&config), config, reconciled })
     }
 
     pub(in crate::simulation) fn vip(index: usize) -> Vip {
@@ -104,7 +102,7 @@ fn reconcile(config: ServicesConfig) -> Reconciled {
     cache.replace(services.iter().cloned());
     cache.replace_endpoints(services.iter().map(|one| (one.full_name(), "slice".to_owned(), readiness.clone())));
     let interfaces = [INTERFACE.to_owned()].into();
-    cache.reconcile(&HostState { nodes: Some(BTreeSet::new()), interfaces, ..HostState::default() })
+    cache.reconcile(&HostState { nodes: Some(Set::new()), interfaces, ..HostState::default() })
 }
 
 /// A Service that has been served before, so that its address is not probed.

@@ -121,6 +121,7 @@ impl<'a> Attribute<'a> {
         if let Some(reason) = self.unwanted(session) {
             return Err(Flaw::Discard(format!("{name} {reason}")));
         }
+
         // RFC 7606 §3(c). The Partial bit is not checked.
         if self.flags & OPTIONAL_TRANSITIVE != flags {
             return Err(Flaw::Withdraw(format!("{name} has the wrong flags, 0x{:02x}", self.flags)));
@@ -188,10 +189,12 @@ impl<'a> Attribute<'a> {
 fn path_is_well_formed(value: &[u8], asn_len: usize, last_type: u8) -> bool {
     let mut reader = Reader::new(value);
     while !reader.is_empty() {
-        let (Some(kind), Some(count)) = (reader.u8(), reader.u8()) else { return false };
+        let Some([kind, count]) = reader.array() else { return false };
         let Some(asns) = reader.take(usize::from(count) * asn_len) else { return false };
-        let known = (1..=last_type).contains(&kind);
-        if !known || count == 0 || asns.chunks_exact(asn_len).any(|asn| begins_with_as_zero(asn, asn_len)) {
+
+        let is_known = (1..=last_type).contains(&kind);
+        let has_as_zero = asns.chunks_exact(asn_len).any(|asn| begins_with_as_zero(asn, asn_len));
+        if !is_known || count == 0 || has_as_zero {
             return false;
         }
     }

@@ -29,6 +29,13 @@ const NON_TRANSITIVE: u8 = 0x40;
 const ROUTE_TARGET: (&str, u8) = ("rt", 2);
 const ROUTE_ORIGIN: (&str, u8) = ("soo", 3);
 
+/// The Sub-Type octet of the link bandwidth.
+const LINK_BANDWIDTH: u8 = 4;
+/// The bandwidth that stands for a weight of 1: 1 Mbit/s, in bytes per second.
+const BANDWIDTH_PER_WEIGHT: f32 = 125_000.0;
+/// The highest weight. FRR 8 keeps the bandwidth in 32 bits, and itself sends at most this many Mbit/s.
+const MAX_WEIGHT: u16 = 25_600;
+
 /// A community, ordered by attribute type code and then by value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Community {
@@ -51,6 +58,15 @@ pub enum Community {
 impl Community {
     /// Marks a route that is about to be withdrawn (RFC 8326 §4).
     pub const GRACEFUL_SHUTDOWN: Self = Self::Standard(0xffff_0000);
+
+    /// The link bandwidth that gives a path this weight in an ECMP group. It has the transitive form, which also
+    /// reaches eBGP peers.
+    pub(crate) fn link_bandwidth(local_as: u32, weight: u32) -> Self {
+        let [a, b] = u16::try_from(local_as).unwrap_or(super::open::AS_TRANS).to_be_bytes();
+        let weight = u16::try_from(weight).unwrap_or(MAX_WEIGHT).min(MAX_WEIGHT);
+        let [c, d, e, f] = (f32::from(weight) * BANDWIDTH_PER_WEIGHT).to_be_bytes();
+        Self::Extended([TWO_OCTET_AS, LINK_BANDWIDTH, a, b, c, d, e, f])
+    }
 
     /// Whether the community may leave the AS. Only extended communities can be non-transitive (RFC 4360 §6).
     #[must_use]
@@ -187,21 +203,29 @@ fn raw_extended(digits: &str) -> Option<Community> {
 
 /// Parses an extended community. The Global Administrator's format determines the size of the Local Administrator.
 fn administered(role: u8, admin: &str, text: &str) -> Option<Community> {
-    let long = |kind, [a, b, c, d]: [u8; 4]| {
-        let [e, g] = number::<u16>(text)?.to_be_bytes();
-        Some(Community::Extended([kind, role, a, b, c, d, e, g]))
-    };
     if let Ok(address) = admin.parse::<Ipv4Addr>() {
-        return long(IPV4_ADDRESS, address.octets());
+        return with_long_administrator(IPV4_ADDRESS, role, address.octets(), text);
     }
+
+    // The suffix selects the four-octet form for a small AS number too.
     if let Some(asn) = admin.strip_suffix('L') {
-        return long(FOUR_OCTET_AS, number::<u32>(asn)?.to_be_bytes());
+        return with_long_administrator(FOUR_OCTET_AS, role, number::<u32>(asn)?.to_be_bytes(), text);
     }
     let asn = number::<u32>(admin)?;
-    let Ok(short) = u16::try_from(asn) else { return long(FOUR_OCTET_AS, asn.to_be_bytes()) };
-    let [a, b] = short.to_be_bytes();
-    let [c, d, e, g] = number::<u32>(text)?.to_be_bytes();
-    Some(Community::Extended([TWO_OCTET_AS, role, a, b, c, d, e, g]))
+    let Ok(short) = u16::try_from(asn) else {
+        return with_long_administrator(FOUR_OCTET_AS, role, asn.to_be_bytes(), text);
+    };
+
+    let [g0, g1] = short.to_be_bytes();
+    let [l0, l1, l2, l3] = number::<u32>(text)?.to_be_bytes();
+    Some(Community::Extended([TWO_OCTET_AS, role, g0, g1, l0, l1, l2, l3]))
+}
+
+/// An extended community with a Global Administrator of four octets, which leaves two for the Local Administrator.
+fn with_long_administrator(kind: u8, role: u8, global: [u8; 4], local: &str) -> Option<Community> {
+    let [g0, g1, g2, g3] = global;
+    let [l0, l1] = number::<u16>(local)?.to_be_bytes();
+    Some(Community::Extended([kind, role, g0, g1, g2, g3, l0, l1]))
 }
 
 /// A sorted set of communities. The empty set does not allocate, and clones share their storage.

@@ -94,6 +94,7 @@ pub fn frame_len(buf: &[u8]) -> Result<Option<usize>, Notification> {
     if !(HEADER_LEN..=MAX_LEN).contains(&len) {
         return Err(bad_length(declared));
     }
+
     let Some(kind) = MessageType::from_octet(octet) else {
         return Err(Notification::with_data(error::BAD_MESSAGE_TYPE, vec![octet]));
     };

@@ -32,7 +32,11 @@ impl NextHop {
         match self {
             Self::V4(address) => address.to_ipv6_mapped().octets().to_vec(),
             Self::V6 { global, link_local } => {
-                global.octets().into_iter().chain(link_local.map(|ip| ip.octets()).into_iter().flatten()).collect()
+                let mut octets = global.octets().to_vec();
+                if let Some(link_local) = link_local {
+                    octets.extend(link_local.octets());
+                }
+                octets
             }
         }
     }

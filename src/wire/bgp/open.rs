@@ -27,9 +27,11 @@ pub(super) fn decode(body: &[u8]) -> Result<Open, Notification> {
         // The data is a two-octet number (RFC 4271 §6.2), unlike the field.
         return Err(Notification::with_data(error::UNSUPPORTED_VERSION, u16::from(VERSION).to_be_bytes().to_vec()));
     }
+
     let asn = reader.u16().ok_or_else(malformed)?;
     let hold_time = reader.u16().ok_or_else(malformed)?;
     let id = Ipv4Addr::from(reader.array::<4>().ok_or_else(malformed)?);
+
     if asn == 0 {
         return Err(Notification::plain(error::BAD_PEER_AS));
     }
@@ -40,6 +42,7 @@ pub(super) fn decode(body: &[u8]) -> Result<Open, Notification> {
     if id.is_unspecified() {
         return Err(Notification::plain(error::BAD_IDENTIFIER));
     }
+
     let capabilities = parameters(reader)?;
     let asn = four_octet_as(&capabilities).unwrap_or_else(|| u32::from(asn));
     // RFC 7607 §2 forbids the zero in the capability too.
@@ -104,6 +107,7 @@ pub(super) fn encode(open: &Open) -> Vec<u8> {
     body.extend(asn.to_be_bytes());
     body.extend(open.hold_time.to_be_bytes());
     body.extend(open.id.octets());
+
     let mut value = Vec::new();
     for bytes in open.capabilities.iter().map(capability::encode) {
         // The Optional Parameters Length includes the parameter's two-octet header.

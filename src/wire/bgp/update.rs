@@ -14,11 +14,13 @@ use crate::wire::reader::Reader;
 pub(super) fn decode(body: &[u8], session: &Session) -> Result<ReceivedUpdate, Notification> {
     let malformed = || Notification::plain(error::MALFORMED_ATTRIBUTE_LIST);
     let invalid = || Notification::plain(error::INVALID_NETWORK_FIELD);
+
     let mut reader = Reader::new(body);
     let withdrawn = reader.field16().ok_or_else(malformed)?;
     let attributes = reader.field16().ok_or_else(malformed)?;
     let announced = prefix::count(reader.rest(), Family::Ipv4Unicast).ok_or_else(invalid)?;
     let withdrawn = prefix::count(withdrawn, Family::Ipv4Unicast).ok_or_else(invalid)?;
+
     let mut scan = Scan::new(announced, withdrawn);
     scan.attributes(attributes, session)?;
     scan.finish(announced != 0, session)
@@ -28,7 +30,7 @@ pub(super) fn decode(body: &[u8], session: &Session) -> Result<ReceivedUpdate, N
 struct Scan {
     seen: [bool; 256],
     /// An MP_REACH_NLRI for a supported family was seen.
-    reach_of_ours: bool,
+    has_supported_reach: bool,
     announced: usize,
     withdrawn: usize,
     outcome: Outcome,
@@ -36,7 +38,7 @@ struct Scan {
 
 impl Scan {
     const fn new(announced: usize, withdrawn: usize) -> Self {
-        Self { seen: [false; 256], reach_of_ours: false, announced, withdrawn, outcome: Outcome::Accepted }
+        Self { seen: [false; 256], has_supported_reach: false, announced, withdrawn, outcome: Outcome::Accepted }
     }
 
     fn attributes(&mut self, block: &[u8], session: &Session) -> Result<(), Notification> {
@@ -85,7 +87,7 @@ impl Scan {
         match attribute.code {
             attribute::MP_REACH_NLRI => {
                 if let Some(reach) = multiprotocol::decode_reach(attribute.value).ok_or_else(unreadable)? {
-                    self.reach_of_ours = true;
+                    self.has_supported_reach = true;
                     self.announced += reach.count;
                     if reach.martian {
                         self.withdraw(format!("{} has no usable next hop", attribute::label(attribute.code)));
@@ -128,15 +130,15 @@ impl Scan {
 
     /// The first mandatory attribute that is not there (RFC 4271 §5, RFC 4760 §3, RFC 7606 §3(d)).
     fn missing(&self, has_nlri: bool, session: &Session) -> Option<u8> {
-        let routes = has_nlri || self.reach_of_ours;
-        [
-            (attribute::ORIGIN, routes),
-            (attribute::AS_PATH, routes),
+        let has_routes = has_nlri || self.has_supported_reach;
+        let attributes = [
+            (attribute::ORIGIN, has_routes),
+            (attribute::AS_PATH, has_routes),
             (attribute::NEXT_HOP, has_nlri),
-            (attribute::LOCAL_PREF, routes && session.ibgp),
-        ]
-        .into_iter()
-        .find_map(|(code, mandatory)| (mandatory && !self.has_seen(code)).then_some(code))
+            (attribute::LOCAL_PREF, has_routes && session.ibgp),
+        ];
+        let (code, _) = attributes.into_iter().find(|&(code, is_mandatory)| is_mandatory && !self.has_seen(code))?;
+        Some(code)
     }
 }
 
@@ -151,7 +153,7 @@ pub(super) fn encode(update: &Update, session: &Session) -> Vec<u8> {
 pub(super) fn encode_all(update: &Update, prefixes: &[IpNetwork], session: &Session) -> Vec<u8> {
     match update {
         Update::Announce(route) => announce(route, prefixes, session),
-        Update::Withdraw(IpNetwork::V4(_)) => body(&field(prefixes), &[], &[]),
+        Update::Withdraw(IpNetwork::V4(_)) => body(&encode_prefixes(prefixes), &[], &[]),
         Update::Withdraw(IpNetwork::V6(_)) => unreach(Family::Ipv6Unicast, prefixes),
         Update::EndOfRib(Family::Ipv4Unicast) => body(&[], &[], &[]),
         Update::EndOfRib(Family::Ipv6Unicast) => unreach(Family::Ipv6Unicast, &[]),
@@ -169,6 +171,7 @@ fn announce(route: &Route, prefixes: &[IpNetwork], session: &Session) -> Vec<u8>
         let value = multiprotocol::encode_reach(Family::of(route.prefix), prefixes, route.next_hop);
         attribute::push(&mut attributes, attribute::MP_REACH_NLRI, &value);
     }
+
     attribute::push(&mut attributes, attribute::ORIGIN, &[0]); // IGP
     attribute::push(&mut attributes, attribute::AS_PATH, &as_path(&route.as_path, session));
     if let Some(next_hop) = own_next_hop {
@@ -177,23 +180,25 @@ fn announce(route: &Route, prefixes: &[IpNetwork], session: &Session) -> Vec<u8>
     if let Some(med) = route.med {
         attribute::push(&mut attributes, attribute::MULTI_EXIT_DISC, &med.to_be_bytes());
     }
+
     // RFC 4271 §5.1.5: never to an external peer.
     if session.ibgp
         && let Some(local_pref) = route.local_pref
     {
         attribute::push(&mut attributes, attribute::LOCAL_PREF, &local_pref.to_be_bytes());
     }
-    let nlri = own_next_hop.map(|_| field(prefixes)).unwrap_or_default();
-    last_attributes(&mut attributes, nlri.len(), route, session);
+    let nlri = own_next_hop.map(|_| encode_prefixes(prefixes)).unwrap_or_default();
+    push_last_attributes(&mut attributes, nlri.len(), route, session);
     body(&[], &attributes, &nlri)
 }
 
 /// Appends the attributes from COMMUNITIES (8) onwards, including AS4_PATH (17), in type code order.
-fn last_attributes(attributes: &mut Vec<u8>, nlri_len: usize, route: &Route, session: &Session) {
+fn push_last_attributes(attributes: &mut Vec<u8>, nlri_len: usize, route: &Route, session: &Session) {
     let mut as4_path = Vec::new();
     if !session.four_octet_as && route.as_path.iter().any(|&asn| asn > u32::from(u16::MAX)) {
         attribute::push(&mut as4_path, attribute::AS4_PATH, &four_octet_path(&route.as_path));
     }
+
     let taken = header::HEADER_LEN + 4 + attributes.len() + as4_path.len() + nlri_len;
     let mut room = header::MAX_LEN.saturating_sub(taken);
     let [standard, extended, large] = community_values(&route.communities, session);
@@ -205,7 +210,9 @@ fn last_attributes(attributes: &mut Vec<u8>, nlri_len: usize, route: &Route, ses
 
 /// The values of the three attributes, sorted; RFC 4360 §6: non-transitive ones do not leave the AS.
 fn community_values(communities: &Communities, session: &Session) -> [Vec<u8>; 3] {
-    let [mut standard, mut extended, mut large] = [(); 3].map(|()| Vec::new());
+    let mut standard = Vec::new();
+    let mut extended = Vec::new();
+    let mut large = Vec::new();
     for community in communities.iter().filter(|community| session.ibgp || community.is_transitive()) {
         match community {
             Community::Standard(number) => standard.extend(number.to_be_bytes()),
@@ -250,7 +257,7 @@ fn unreach(family: Family, withdrawn: &[IpNetwork]) -> Vec<u8> {
     body(&[], &attributes, &[])
 }
 
-fn field(prefixes: &[IpNetwork]) -> Vec<u8> {
+fn encode_prefixes(prefixes: &[IpNetwork]) -> Vec<u8> {
     let mut field = Vec::new();
     for &prefix in prefixes {
         prefix::encode(prefix, &mut field);

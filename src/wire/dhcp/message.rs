@@ -82,7 +82,8 @@ impl Grant {
 
 /// Whether a host can have this address.
 pub(super) fn is_assignable(address: IpAddr) -> bool {
-    !(address.is_unspecified() || address.is_loopback() || address.is_multicast() || address == IpAddr::from([255; 4]))
+    let is_broadcast = address == IpAddr::from([255; 4]);
+    !(is_broadcast || address.is_unspecified() || address.is_loopback() || address.is_multicast())
 }
 
 /// Truncates a server's message and escapes control characters.

@@ -26,11 +26,13 @@ pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Req
         Request::Decline(address, server) => (MessageType::Decline, None, Some(address), Some(server)),
         Request::Release(address, server) => (MessageType::Release, Some(address), None, Some(server)),
     };
+
     let none = Ipv4Addr::UNSPECIFIED;
     let mut header = Message::new_with_id(xid, none, none, none, none, &client.mac.0);
     if let Some(IpAddr::V4(address)) = ciaddr {
         header.set_ciaddr(*address);
     }
+
     let identifier = [&[u8::from(HType::Eth)], &client.mac.0[..]].concat();
     let mut options = vec![DhcpOption::MessageType(kind), DhcpOption::ClientIdentifier(identifier)];
     if let Some(IpAddr::V4(address)) = requested {
@@ -47,6 +49,7 @@ pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Req
         options.extend([DhcpOption::Hostname(client.label().to_owned()), DhcpOption::ParameterRequestList(timers)]);
     }
     options.push(DhcpOption::End);
+
     // Appended one by one to keep the message type first; `Message` would sort them by code.
     let mut bytes = header.to_vec()?;
     for option in options {
@@ -61,32 +64,61 @@ pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Req
 pub(super) fn decode(client: &Client, xid: u32, bytes: &[u8]) -> Option<Reply> {
     let message = borrowed::Message::new(bytes).ok()?;
     // `chaddr` panics if `hlen` exceeds the message.
-    if (message.opcode(), message.xid(), message.hlen()) != (Opcode::BootReply, xid, 6)
-        || message.chaddr() != client.mac.0
-    {
+    if message.opcode() != Opcode::BootReply || message.xid() != xid || message.hlen() != 6 {
         return None;
     }
+    if message.chaddr() != client.mac.0 {
+        return None;
+    }
+
     let mut options: Vec<_> = message.opts().collect();
-    let overload = options.iter().find(|option| option.code() == OptionCode::OptionOverload);
-    let overload = overload.and_then(|option| option.data().first().copied()).unwrap_or(0);
+    let overload = overload_bits(&options);
     for (bit, field) in OVERLOADED_FIELDS {
         if overload & bit != 0 {
             options.extend(DhcpOptionIterator::new(bytes.get(field)?));
         }
     }
-    let value = |code| options.iter().find(|option| option.code() == code).map(borrowed::DhcpOption::data);
-    let seconds = |code| Some(u32::from_be_bytes(value(code)?.try_into().ok()?));
+
     let address = IpAddr::V4(message.yiaddr());
-    let server = value(OptionCode::ServerIdentifier).unwrap_or_default();
+    let server = value(&options, OptionCode::ServerIdentifier).unwrap_or_default();
     let is_usable = is_assignable(address) && server.len() == 4;
-    let kind = match MessageType::from(*value(OptionCode::MessageType)?.first()?) {
-        MessageType::Offer if is_usable => ReplyKind::Offer { address, preference: 0 },
-        MessageType::Ack if is_usable => {
-            let [t1, t2] = [OptionCode::Renewal, OptionCode::Rebinding].map(|code| seconds(code).unwrap_or(0));
-            ReplyKind::Ack(vec![Grant::new(address, t1, t2, seconds(OptionCode::AddressLeaseTime)?)])
-        }
-        MessageType::Nak => ReplyKind::Nak(printable(value(OptionCode::Message).unwrap_or_default())),
-        _ => return None,
-    };
+    let kind = reply_kind(&options, is_usable.then_some(address))?;
     Some(Reply { server: server.to_vec(), kind })
+}
+
+/// The value of the Option Overload option, or zero without one.
+fn overload_bits(options: &[borrowed::DhcpOption<'_>]) -> u8 {
+    let octets = value(options, OptionCode::OptionOverload).unwrap_or_default();
+    octets.first().copied().unwrap_or(0)
+}
+
+/// Interprets a reply. An offer or acknowledgment without a `usable_address` is discarded.
+fn reply_kind(options: &[borrowed::DhcpOption<'_>], usable_address: Option<IpAddr>) -> Option<ReplyKind> {
+    let message_type = *value(options, OptionCode::MessageType)?.first()?;
+    match MessageType::from(message_type) {
+        MessageType::Offer => Some(ReplyKind::Offer { address: usable_address?, preference: 0 }),
+        MessageType::Ack => {
+            let address = usable_address?;
+            let t1 = seconds(options, OptionCode::Renewal).unwrap_or(0);
+            let t2 = seconds(options, OptionCode::Rebinding).unwrap_or(0);
+            let lease_time = seconds(options, OptionCode::AddressLeaseTime)?;
+            Some(ReplyKind::Ack(vec![Grant::new(address, t1, t2, lease_time)]))
+        }
+        MessageType::Nak => {
+            let text = value(options, OptionCode::Message).unwrap_or_default();
+            Some(ReplyKind::Nak(printable(text)))
+        }
+        _ => None,
+    }
+}
+
+/// The value of the first option with this code.
+fn value<'a>(options: &'a [borrowed::DhcpOption<'_>], code: OptionCode) -> Option<&'a [u8]> {
+    let option = options.iter().find(|option| option.code() == code)?;
+    Some(option.data())
+}
+
+fn seconds(options: &[borrowed::DhcpOption<'_>], code: OptionCode) -> Option<u32> {
+    let octets = value(options, code)?.try_into().ok()?;
+    Some(u32::from_be_bytes(octets))
 }

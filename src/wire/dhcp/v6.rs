@@ -33,16 +33,19 @@ pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Req
         Request::Decline(address, server) => (MessageType::Decline, Some(address), Some(server)),
         Request::Release(address, server) => (MessageType::Release, Some(address), Some(server)),
     };
+
     let mut association = IANA { id: IAID, t1: 0, t2: 0, opts: DhcpOptions::new() };
     if let Some(&IpAddr::V6(addr)) = address {
         let address = IAAddr { addr, preferred_life: 0, valid_life: 0, opts: DhcpOptions::new() };
         association.opts.insert(DhcpOption::IAAddr(address));
     }
+
     let mut message = Message::new_with_id(kind, transaction_id(xid));
     let options = message.opts_mut();
     options.insert(DhcpOption::ClientId(duid(client)));
     options.insert(DhcpOption::IANA(association));
     options.insert(DhcpOption::ElapsedTime(u16::try_from(elapsed.as_millis() / 10).unwrap_or(u16::MAX)));
+
     if let Some(server) = server {
         options.insert(DhcpOption::ServerId(server.clone()));
     }
@@ -58,37 +61,72 @@ pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Req
 
 pub(super) fn decode(client: &Client, xid: u32, bytes: &[u8]) -> Option<Reply> {
     let (header, options) = split::<Message>(bytes, HEADER_LENGTH)?;
-    let first = |code| values(options, code).next();
+
     // RFC 8415 §16.3 and §16.10.
-    if !matches!(header.msg_type(), MessageType::Advertise | MessageType::Reply)
-        || header.xid() != transaction_id(xid)
-        || first(OptionCode::ClientId)? != duid(client)
-    {
+    let is_response = matches!(header.msg_type(), MessageType::Advertise | MessageType::Reply);
+    let client_id = values(options, OptionCode::ClientId).next()?;
+    if !is_response || header.xid() != transaction_id(xid) || client_id != duid(client) {
         return None;
     }
-    let mut associations = values(options, OptionCode::IANA).filter_map(|value| split::<IANA>(value, IA_NA_LENGTH));
-    let association = associations.find(|(association, _)| association.id == IAID);
-    let (t1, t2, nested) = association.map(|(ia, nested)| (ia.t1, ia.t2, nested)).unwrap_or_default();
-    let (withdrawn, grants): (Vec<Grant>, Vec<Grant>) = values(nested, OptionCode::IAAddr)
-        .filter_map(|value| split::<IAAddr>(value, IA_ADDRESS_LENGTH))
-        .map(|(address, _)| Grant::new(address.addr.into(), t1, t2, address.valid_life))
-        .filter(|grant| is_assignable(grant.address))
-        .partition(|grant| grant.lifetime.is_zero());
-    let no_address = || "the reply contains no address".to_owned();
-    let kind = match (error_status(nested).or_else(|| error_status(options)), grants.last()) {
-        (Some((Status::NoBinding, text)), _) => ReplyKind::NoBinding(text),
+
+    let server = values(options, OptionCode::ServerId).next()?.to_vec();
+    Some(Reply { server, kind: reply_kind(header.msg_type(), options) })
+}
+
+fn reply_kind(message_type: MessageType, options: &[u8]) -> ReplyKind {
+    let association = Association::find(options).unwrap_or_default();
+    match error_status(association.options).or_else(|| error_status(options)) {
+        Some((Status::NoBinding, text)) => return ReplyKind::NoBinding(text),
         // RFC 8415 §18.2.10: the server could not process the message, which does not end the lease.
-        (Some((Status::UnspecFail | Status::UseMulticast, text)), _) => ReplyKind::Empty(text),
-        (Some((_, text)), _) => ReplyKind::Nak(text),
-        (None, Some(grant)) if header.msg_type() == MessageType::Advertise => {
-            let preference = first(OptionCode::Preference).and_then(<[u8]>::first).copied().unwrap_or(0);
-            ReplyKind::Offer { address: grant.address, preference }
-        }
-        (None, Some(_)) => ReplyKind::Ack(grants),
-        (None, None) if withdrawn.is_empty() => ReplyKind::Empty(no_address()),
-        (None, None) => ReplyKind::Nak(no_address()),
+        Some((Status::UnspecFail | Status::UseMulticast, text)) => return ReplyKind::Empty(text),
+        Some((_, text)) => return ReplyKind::Nak(text),
+        None => {}
+    }
+
+    // A server withdraws an address by giving it a lifetime of zero.
+    let (withdrawn, grants): (Vec<Grant>, Vec<Grant>) =
+        association.grants().into_iter().partition(|grant| grant.lifetime.is_zero());
+    let Some(last) = grants.last() else {
+        let text = "the reply contains no address".to_owned();
+        return if withdrawn.is_empty() { ReplyKind::Empty(text) } else { ReplyKind::Nak(text) };
     };
-    Some(Reply { server: first(OptionCode::ServerId)?.to_vec(), kind })
+    if message_type != MessageType::Advertise {
+        return ReplyKind::Ack(grants);
+    }
+
+    let option = values(options, OptionCode::Preference).next().unwrap_or_default();
+    let preference = option.first().copied().unwrap_or(0);
+    ReplyKind::Offer { address: last.address, preference }
+}
+
+/// This client's IA_NA option (RFC 8415 §21.4).
+#[derive(Default)]
+struct Association<'a> {
+    t1: u32,
+    t2: u32,
+    /// The nested options, unparsed.
+    options: &'a [u8],
+}
+
+impl<'a> Association<'a> {
+    fn find(options: &'a [u8]) -> Option<Self> {
+        let mut all = values(options, OptionCode::IANA).filter_map(|value| split::<IANA>(value, IA_NA_LENGTH));
+        let (fields, options) = all.find(|(fields, _)| fields.id == IAID)?;
+        Some(Self { t1: fields.t1, t2: fields.t2, options })
+    }
+
+    /// The addresses that a host can have.
+    fn grants(&self) -> Vec<Grant> {
+        let mut grants = Vec::new();
+        for value in values(self.options, OptionCode::IAAddr) {
+            let Some((fields, _)) = split::<IAAddr>(value, IA_ADDRESS_LENGTH) else { continue };
+            let address = IpAddr::V6(fields.addr);
+            if is_assignable(address) {
+                grants.push(Grant::new(address, self.t1, self.t2, fields.valid_life));
+            }
+        }
+        grants
+    }
 }
 
 fn duid(client: &Client) -> Vec<u8> {

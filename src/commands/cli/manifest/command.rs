@@ -38,6 +38,7 @@ pub(in super::super) fn commands() -> [Clap; 3] {
                 switch(ROLE_BINDING, "bind the ClusterRole only in the namespaces that need it"),
             ]),
             super::viewer::command(),
+            super::crds::command(),
         ]),
         group("kubeadm", "Generate the static pod for a kubeadm control plane").subcommands([
             pod("init", "Generate the static pod for the first node"),
@@ -61,8 +62,10 @@ fn group(name: &'static str, about: &'static str) -> Clap {
 
 fn with_options(name: &'static str, about: &'static str) -> Clap {
     // `kubeadm join` defines its own `--config`, so omit the daemon option with that alias.
-    let is_config = |arg: &Arg| arg.get_all_aliases().is_some_and(|names| names.contains(&CONFIG));
-    let options = options().filter(|arg| name != JOIN || !is_config(arg));
+    let options = options().filter(|arg| {
+        let aliases = arg.get_all_aliases().unwrap_or_default();
+        name != JOIN || !aliases.contains(&CONFIG)
+    });
     Clap::new(name).about(about).args(options).after_help(OUTPUT)
 }
 
@@ -102,22 +105,30 @@ pub(in super::super) fn request<'a>(
     group: &'a ArgMatches,
 ) -> Option<(ManifestRequest, [&'a ArgMatches; 2])> {
     let (leaf, own) = group.subcommand()?;
-    let is = |flag: &str| own.try_get_one::<bool>(flag).ok().flatten().copied().unwrap_or(false);
-    let text = |flag: &str| own.try_get_one::<String>(flag).ok().flatten().cloned();
     let what = match (name, leaf) {
         ("manifest", "daemonset") => ManifestKind::DaemonSet,
-        ("manifest", "rbac") => ManifestKind::Rbac { role: is(ROLE), rolebinding: is(ROLE_BINDING) },
+        ("manifest", "rbac") => ManifestKind::Rbac { role: is_set(own, ROLE), rolebinding: is_set(own, ROLE_BINDING) },
         ("sample", "config") => ManifestKind::SampleConfig,
         ("sample", "manifest") => ManifestKind::SampleManifest,
         _ => ManifestKind::Pod,
     };
     let request = ManifestRequest {
         what,
-        in_cluster: is(IN_CLUSTER),
-        taint: is(TAINT),
-        password_in_manifest: is(PASSWORD),
-        image: text(IMAGE),
-        config: text(CONFIG).is_some(),
+        in_cluster: is_set(own, IN_CLUSTER),
+        taint: is_set(own, TAINT),
+        password_in_manifest: is_set(own, PASSWORD),
+        image: value_of(own, IMAGE),
+        config: value_of(own, CONFIG).is_some(),
     };
     Some((request, [group, own]))
+}
+
+/// Whether a switch is on. `false` if the subcommand does not have it.
+fn is_set(matches: &ArgMatches, flag: &str) -> bool {
+    matches!(matches.try_get_one::<bool>(flag), Ok(Some(true)))
+}
+
+/// The value of a flag. `None` if it is unset or the subcommand does not have it.
+fn value_of(matches: &ArgMatches, flag: &str) -> Option<String> {
+    matches.try_get_one::<String>(flag).ok()?.cloned()
 }

@@ -25,6 +25,13 @@ const CLOUD_SECRET: &str = "metal-cloud-config";
 const IMAGE_HOOKS: &str = "/hooks";
 /// The highest built-in priority class.
 const PRIORITY: &str = "system-node-critical";
+/// The file mode of mounted Secrets.
+const OWNER_READ_ONLY: i32 = 0o400;
+const PROBE_TIMEOUT_SECONDS: i32 = 6;
+const READINESS_PERIOD_SECONDS: i32 = 5;
+const LIVENESS_PERIOD_SECONDS: i32 = 10;
+/// A restart moves the VIPs, so it takes a minute of failures.
+const LIVENESS_FAILURES: i32 = 6;
 
 /// The pod spec and notes for the operator.
 ///
@@ -34,48 +41,68 @@ pub(super) fn pod(options: &Options<'_>) -> Result<(PodSpec, Vec<String>), Confi
     let mut secrets = Secrets::take(options)?;
     secrets.add_operator_files(options)?;
     let environment = environment::build(options, &secrets);
+
     let mut mounts = Mounts::default();
     let mut notes = options.warnings.clone();
     notes.extend(secrets.notes(options));
     mount(options, &secrets, &mut mounts, &mut notes)?;
-    let (volumes, volume_mounts): (Vec<_>, Vec<_>) = mounts.0.into_iter().unzip();
-    let mut arguments = vec!["manager".to_owned()];
-    arguments.extend(environment.arguments);
-    if options.is_vipcast() && options.is_given(&KUBECONFIG) && options.raw.file_path().is_some() {
-        // The flag's file is mounted here, and must take precedence over a path in the configuration file.
-        arguments.push(format!("--{}={ADMIN_CONF}", KUBECONFIG.flag));
-    }
+
     let probe = status_command(options);
     let container = Container {
         name: CONTAINER.to_owned(),
         image: Some(options.image.clone()),
         image_pull_policy: Some("IfNotPresent".to_owned()),
-        args: Some(arguments),
+        args: Some(arguments(options, environment.arguments)),
         env: Some(environment.variables),
         liveness_probe: if options.may_wait() { None } else { probe.as_deref().map(liveness) },
         readiness_probe: probe.as_deref().map(readiness),
         resources: options.is_vipcast().then(resources),
         security_context: Some(security(options)),
-        volume_mounts: non_empty(volume_mounts),
+        volume_mounts: non_empty(mounts.0.iter().map(|entry| entry.mount.clone()).collect()),
         ..Container::default()
     };
-    let in_cluster = options.request.in_cluster;
-    let spec = PodSpec {
-        affinity: options.request.taint.then(control_planes),
+    let volumes = mounts.0.into_iter().map(|entry| entry.volume).collect();
+    Ok((pod_spec(options, container, volumes), notes))
+}
+
+fn arguments(options: &Options<'_>, flags: Vec<String>) -> Vec<String> {
+    let mut arguments = vec!["manager".to_owned()];
+    arguments.extend(flags);
+    if options.is_vipcast() && options.is_given(&KUBECONFIG) && options.raw.file_path().is_some() {
+        // The flag's file is mounted here, and must take precedence over a path in the configuration file.
+        arguments.push(format!("--{}={ADMIN_CONF}", KUBECONFIG.flag));
+    }
+    arguments
+}
+
+fn pod_spec(options: &Options<'_>, container: Container, volumes: Vec<Volume>) -> PodSpec {
+    let mut spec = PodSpec {
         containers: vec![container],
-        host_aliases: (!in_cluster)
-            .then(|| vec![HostAlias { hostnames: Some(vec!["kubernetes".to_owned()]), ip: "127.0.0.1".to_owned() }]),
         host_network: Some(true),
-        priority_class_name: options.is_vipcast().then(|| PRIORITY.to_owned()),
-        service_account_name: in_cluster.then(|| "kube-vip".to_owned()),
-        termination_grace_period_seconds: options
-            .is_vipcast()
-            .then(|| i64::try_from(options.requirements.grace).unwrap_or(i64::MAX)),
-        tolerations: options.request.taint.then(|| ["NoSchedule", "NoExecute"].map(tolerate).to_vec()),
+        tolerations: tolerations(options),
         volumes: non_empty(volumes),
         ..PodSpec::default()
     };
-    Ok((spec, notes))
+    if options.request.in_cluster {
+        spec.service_account_name = Some("kube-vip".to_owned());
+    } else {
+        spec.host_aliases = Some(vec![local_api_server()]);
+    }
+
+    if options.request.taint {
+        spec.affinity = Some(control_planes());
+    }
+    if options.is_vipcast() {
+        let grace_seconds = i64::try_from(options.requirements.grace).unwrap_or(i64::MAX);
+        spec.priority_class_name = Some(PRIORITY.to_owned());
+        spec.termination_grace_period_seconds = Some(grace_seconds);
+    }
+    spec
+}
+
+/// As in kube-vip, the name in every API server certificate resolves to this node.
+fn local_api_server() -> HostAlias {
+    HostAlias { hostnames: Some(vec!["kubernetes".to_owned()]), ip: "127.0.0.1".to_owned() }
 }
 
 /// The command that probes run; `None` unless all nodes have the same control socket.
@@ -97,36 +124,53 @@ fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
     (!list.is_empty()).then_some(list)
 }
 
-/// Volumes and their mounts.
+/// A volume and where the container mounts it.
+struct MountedVolume {
+    volume: Volume,
+    mount: VolumeMount,
+}
+
 #[derive(Default)]
-struct Mounts(Vec<(Volume, VolumeMount)>);
+struct Mounts(Vec<MountedVolume>);
 
 impl Mounts {
-    fn add(&mut self, mut volume: Volume, path: &str, read_only: bool) {
-        if self.0.iter().any(|(_, mount)| mount.mount_path == path) {
+    /// Mounts `volume` at `path`, unless that path is taken.
+    fn add(&mut self, mut volume: Volume, path: &str) {
+        if self.0.iter().any(|entry| entry.mount.mount_path == path) {
             return;
         }
-        if self.0.iter().any(|(other, _)| other.name == volume.name) {
+        if self.0.iter().any(|entry| entry.volume.name == volume.name) {
             volume.name = format!("{}-{}", volume.name, self.0.len());
         }
-        let read_only = read_only.then_some(true);
-        let mount =
-            VolumeMount { mount_path: path.to_owned(), name: volume.name.clone(), read_only, ..VolumeMount::default() };
-        self.0.push((volume, mount));
+
+        // vipcast writes only to the directory of its control socket.
+        let host_path_type = volume.host_path.as_ref().and_then(|source| source.type_.as_deref());
+        let is_read_only = host_path_type != Some("DirectoryOrCreate");
+        let mount = VolumeMount {
+            mount_path: path.to_owned(),
+            name: volume.name.clone(),
+            read_only: is_read_only.then_some(true),
+            ..VolumeMount::default()
+        };
+        self.0.push(MountedVolume { volume, mount });
     }
 
     /// Adds a hostPath volume.
     fn host(&mut self, name: &str, source_path: &str, kind: &str, path: &str) {
         let host_path = Some(HostPathVolumeSource { path: source_path.to_owned(), type_: Some(kind.to_owned()) });
-        let read_only = kind != "DirectoryOrCreate";
-        self.add(Volume { name: name.to_owned(), host_path, ..Volume::default() }, path, read_only);
+        self.add(Volume { name: name.to_owned(), host_path, ..Volume::default() }, path);
+    }
+
+    /// Removes and returns the Secret that is mounted at `path`.
+    fn take_secret(&mut self, path: &str) -> Option<SecretVolumeSource> {
+        let index = self.0.iter().position(|entry| entry.mount.mount_path == path && entry.volume.secret.is_some())?;
+        self.0.remove(index).volume.secret
     }
 
     /// Mounts the ConfigMap. If a Secret is mounted at the same path, one projected volume holds both.
     fn config_map(&mut self, path: &str) {
         let mut volume = Volume { name: "configuration".to_owned(), ..Volume::default() };
-        let shared = self.0.extract_if(.., |(other, mount)| mount.mount_path == path && other.secret.is_some()).next();
-        if let Some(SecretVolumeSource { secret_name, default_mode, .. }) = shared.and_then(|(other, _)| other.secret) {
+        if let Some(SecretVolumeSource { secret_name, default_mode, .. }) = self.take_secret(path) {
             let config_map = Some(ConfigMapProjection { name: NAME.to_owned(), ..ConfigMapProjection::default() });
             // Optional, because the ConfigMap may hold these files instead.
             let secret = secret_name.map(|name| SecretProjection { name, optional: Some(true), items: None });
@@ -139,17 +183,17 @@ impl Mounts {
             volume.config_map =
                 Some(ConfigMapVolumeSource { name: NAME.to_owned(), ..ConfigMapVolumeSource::default() });
         }
-        self.add(volume, path, true);
+        self.add(volume, path);
     }
 
     /// Mounts a Secret with owner-only read permission.
     fn secret(&mut self, volume: &str, name: &str, path: &str) {
         let source = SecretVolumeSource {
             secret_name: Some(name.to_owned()),
-            default_mode: Some(0o400),
+            default_mode: Some(OWNER_READ_ONLY),
             ..SecretVolumeSource::default()
         };
-        self.add(Volume { name: volume.to_owned(), secret: Some(source), ..Volume::default() }, path, true);
+        self.add(Volume { name: volume.to_owned(), secret: Some(source), ..Volume::default() }, path);
     }
 }
 
@@ -162,23 +206,12 @@ fn mount(
 ) -> Result<(), ConfigErrors> {
     if !options.request.in_cluster && options.requirements.kubeconfig {
         for path in options.values_or_default(&KUBECONFIG) {
-            mounts.host("kubeconfig", path, "File", if options.is_given(&KUBECONFIG) { ADMIN_CONF } else { path });
+            let mount_path = if options.is_given(&KUBECONFIG) { ADMIN_CONF } else { path };
+            mounts.host("kubeconfig", path, "File", mount_path);
         }
     }
-    for socket in options.values_or_default(&CONTROL_SOCKET) {
-        if !options.is_vipcast() || socket == "off" {
-            continue;
-        }
-        let directory =
-            std::path::Path::new(socket).parent().and_then(|parent| parent.to_str()).filter(|dir| *dir != "/");
-        let Some(directory) = directory else {
-            return Err(option_error(
-                &CONTROL_SOCKET,
-                "is in the root directory; expected a path in a directory of its own",
-            ));
-        };
-        mounts.host("control", directory, "DirectoryOrCreate", directory);
-    }
+    mount_control_socket(options, mounts)?;
+
     if !secrets.files.is_empty() {
         secret_directory(options, mounts, NAME, DIRECTORY);
     }
@@ -189,15 +222,34 @@ fn mount(
             None => mounts.host(&format!("password-{n}"), file, "File", file),
         }
     }
+
     for (flag, path) in options.referenced_files() {
+        // The kubelet mounts the service account's files itself.
         if !path.starts_with("/var/run/secrets/") && !secret_files.iter().any(|file| file == path) {
             mounts.host(&format!("file-{}", flag.to_lowercase()), path, "File", path);
         }
     }
+
     configuration(options, mounts, notes);
     hook_programs(options, mounts, notes)?;
     if options.is_given(&NODE_NAME) {
         notes.push("note: --nodeName is omitted, because each pod uses the name of its node".to_owned());
+    }
+    Ok(())
+}
+
+fn mount_control_socket(options: &Options<'_>, mounts: &mut Mounts) -> Result<(), ConfigErrors> {
+    for socket in options.values_or_default(&CONTROL_SOCKET) {
+        if !options.is_vipcast() || socket == "off" {
+            continue;
+        }
+        match std::path::Path::new(socket).parent().and_then(|parent| parent.to_str()) {
+            None | Some("/") => {
+                let text = "is in the root directory; expected a path in a directory of its own";
+                return Err(option_error(&CONTROL_SOCKET, text));
+            }
+            Some(directory) => mounts.host("control", directory, "DirectoryOrCreate", directory),
+        }
     }
     Ok(())
 }
@@ -207,15 +259,15 @@ fn hook_programs(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Str
     for spec in [&GAIN_COMMAND, &LOSS_COMMAND] {
         let programs = options.values(spec).into_iter().filter_map(|text| Program::parse(text).ok());
         for Program { path, .. } in programs.filter(|program| !program.path.starts_with(IMAGE_HOOKS)) {
-            let is_above = |(_, mount): &&(Volume, VolumeMount)| path.starts_with(&mount.mount_path);
-            match mounts.0.iter().find(is_above) {
-                Some((Volume { host_path: Some(_), .. }, _)) => continue,
-                Some((_, VolumeMount { mount_path, .. })) => {
-                    let text = format!("{path:?} is hidden by the volume at {mount_path}; move the program elsewhere");
-                    return Err(option_error(spec, text));
+            if let Some(above) = mounts.0.iter().find(|entry| path.starts_with(&entry.mount.mount_path)) {
+                if above.volume.host_path.is_some() {
+                    continue;
                 }
-                None => {}
+                let mount_path = &above.mount.mount_path;
+                let text = format!("{path:?} is hidden by the volume at {mount_path}; move the program elsewhere");
+                return Err(option_error(spec, text));
             }
+
             // With the type File, a node that lacks the program could not start vipcast at all.
             mounts.host("hook", &path.to_string_lossy(), "FileOrCreate", &path.to_string_lossy());
             notes.push(format!(
@@ -252,6 +304,7 @@ fn configuration(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Str
             Some(_) | None => mounts.host("cloud-config", path, "File", path),
         }
     }
+
     let Some(path) = options.text("config_file") else { return };
     notes.push(
         "note: capabilities, mounts and probes depend on --config-file; regenerate the manifest after enabling a feature or \
@@ -265,6 +318,7 @@ fn configuration(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Str
                 .to_owned(),
         );
     }
+
     match own_directory(path) {
         Some(directory) if is_static => mounts.host("configuration", directory, "Directory", directory),
         Some(directory) => {
@@ -302,10 +356,10 @@ fn exec_action(command: &[&str]) -> Option<ExecAction> {
 fn liveness(status: &[&str]) -> Probe {
     Probe {
         exec: exec_action(status),
-        initial_delay_seconds: Some(10),
-        period_seconds: Some(10),
-        timeout_seconds: Some(6),
-        failure_threshold: Some(6),
+        initial_delay_seconds: Some(LIVENESS_PERIOD_SECONDS),
+        period_seconds: Some(LIVENESS_PERIOD_SECONDS),
+        timeout_seconds: Some(PROBE_TIMEOUT_SECONDS),
+        failure_threshold: Some(LIVENESS_FAILURES),
         ..Probe::default()
     }
 }
@@ -314,8 +368,8 @@ fn liveness(status: &[&str]) -> Probe {
 fn readiness(status: &[&str]) -> Probe {
     Probe {
         exec: exec_action(&[status, &["--ready"]].concat()),
-        period_seconds: Some(5),
-        timeout_seconds: Some(6),
+        period_seconds: Some(READINESS_PERIOD_SECONDS),
+        timeout_seconds: Some(PROBE_TIMEOUT_SECONDS),
         ..Probe::default()
     }
 }
@@ -327,24 +381,34 @@ fn resources() -> ResourceRequirements {
     ResourceRequirements { requests: Some(requests), ..ResourceRequirements::default() }
 }
 
+fn tolerations(options: &Options<'_>) -> Option<Vec<Toleration>> {
+    if options.request.taint {
+        return Some(["NoSchedule", "NoExecute"].map(tolerate).to_vec());
+    }
+    // MetalLB's speakers also run on control-plane nodes, so advertisements and peers may select those.
+    let key = Some("node-role.kubernetes.io/control-plane".to_owned());
+    options.metallb_namespace().map(|_| vec![Toleration { key, ..tolerate("NoSchedule") }])
+}
+
 fn tolerate(effect: &str) -> Toleration {
     Toleration { effect: Some(effect.to_owned()), operator: Some("Exists".to_owned()), ..Toleration::default() }
 }
 
 /// Selects nodes with the legacy or current control-plane label.
 fn control_planes() -> Affinity {
-    let term = |role: &str| NodeSelectorTerm {
-        match_expressions: Some(vec![NodeSelectorRequirement {
-            key: format!("node-role.kubernetes.io/{role}"),
-            operator: "Exists".to_owned(),
-            values: None,
-        }]),
-        ..NodeSelectorTerm::default()
-    };
-    let nodes = NodeSelector { node_selector_terms: vec![term("master"), term("control-plane")] };
+    let nodes = NodeSelector { node_selector_terms: vec![has_role("master"), has_role("control-plane")] };
     let node_affinity = Some(NodeAffinity {
         required_during_scheduling_ignored_during_execution: Some(nodes),
         ..NodeAffinity::default()
     });
     Affinity { node_affinity, ..Affinity::default() }
+}
+
+fn has_role(role: &str) -> NodeSelectorTerm {
+    let requirement = NodeSelectorRequirement {
+        key: format!("node-role.kubernetes.io/{role}"),
+        operator: "Exists".to_owned(),
+        values: None,
+    };
+    NodeSelectorTerm { match_expressions: Some(vec![requirement]), ..NodeSelectorTerm::default() }
 }

@@ -125,22 +125,8 @@ pub(super) struct Environment {
 /// The explicit options and their related defaults, with the substitutions of [`Secrets`].
 pub(super) fn build(options: &Options<'_>, secrets: &Secrets) -> Environment {
     let mut environment = Environment { variables: Vec::new(), arguments: Vec::new() };
-    let is_on = |name: &&str| options.text(name).is_some_and(|text| go_bool(text) != Some(false));
-    let defaults =
-        COMPANION_DEFAULTS.iter().filter(|(option, _)| is_on(option)).flat_map(|(_, companions)| *companions);
-    let mut companions: BTreeMap<&str, &str> = defaults.chain(ALWAYS).copied().collect();
-    if options.is_given(&CONFIG_FILE) && options.is_vipcast() {
-        // Explicit defaults would override the file.
-        companions.clear();
-    }
-    if options.has_provider() {
-        // The provider supplies the local AS.
-        companions.remove("bgp_as");
-    }
-    if options.raw.get(&ELECTION_TYPE).text == "members" {
-        // The member election has its own default timers.
-        companions.retain(|name, _| !["vip_leaseduration", "vip_renewdeadline", "vip_retryperiod"].contains(name));
-    }
+    let companions = companion_defaults(options);
+
     for name in ORDER {
         if *name == "vip_nodename" {
             environment.variables.push(node_name());
@@ -148,10 +134,41 @@ pub(super) fn build(options: &Options<'_>, secrets: &Secrets) -> Environment {
             add_option(&mut environment, options, secrets, spec, companions.get(name).copied());
         }
     }
-    for &spec in OPTIONS.iter().filter(|spec| spec.variables.first().is_none_or(|name| !ORDER.contains(name))) {
-        add_option(&mut environment, options, secrets, spec, None);
+
+    for &spec in OPTIONS {
+        let is_ordered = spec.variables.first().is_some_and(|name| ORDER.contains(name));
+        if !is_ordered {
+            add_option(&mut environment, options, secrets, spec, None);
+        }
     }
     environment
+}
+
+/// The defaults that kube-vip's manifests spell out next to the enabled options, by variable.
+fn companion_defaults(options: &Options<'_>) -> BTreeMap<&'static str, &'static str> {
+    let mut defaults = BTreeMap::new();
+    if options.is_given(&CONFIG_FILE) && options.is_vipcast() {
+        // Explicit defaults would override the file.
+        return defaults;
+    }
+
+    for (option, companions) in COMPANION_DEFAULTS {
+        let is_on = options.text(option).is_some_and(|text| go_bool(text) != Some(false));
+        if is_on {
+            defaults.extend(companions.iter().copied());
+        }
+    }
+    defaults.extend(ALWAYS.iter().copied());
+
+    if options.has_provider() {
+        // The provider supplies the local AS.
+        defaults.remove("bgp_as");
+    }
+    if options.raw.get(&ELECTION_TYPE).text == "members" {
+        // The member election has its own default timers.
+        defaults.retain(|name, _| !["vip_leaseduration", "vip_renewdeadline", "vip_retryperiod"].contains(name));
+    }
+    defaults
 }
 
 /// Adds an option if it is set or its default must be written.
@@ -176,9 +193,10 @@ fn add_option(
     if text.is_empty() || name.is_some_and(|name| SET_BY_POD_SPEC.contains(&name)) {
         return;
     }
-    let text = match (spec.kind, go_bool(text)) {
-        (Kind::Switch, Some(is_on)) => is_on.to_string(),
-        _ => text.to_owned(),
+
+    let text = match go_bool(text) {
+        Some(is_on) if spec.kind == Kind::Switch => is_on.to_string(),
+        Some(_) | None => text.to_owned(),
     };
     // kube-vip reads this variable too late, so pass a flag.
     let needs_flag = name == Some("config_file") && !options.is_vipcast();

@@ -44,8 +44,16 @@ pub(super) fn daemon_set(options: &Options<'_>, spec: PodSpec) -> DaemonSet {
 
 /// The image tag if it is a valid label value, otherwise the program's version.
 fn version(image: &str) -> String {
-    let name = image.rsplit('/').next().unwrap_or_default().split('@').next().unwrap_or_default();
-    let tag = name.split_once(':').map(|(_, tag)| tag).filter(|tag| tag.len() <= 63 && !tag.is_empty());
-    let fits = |tag: &&str| tag.ends_with(|c: char| c.is_ascii_alphanumeric()) && !tag.starts_with('_');
-    tag.filter(fits).unwrap_or(env!("CARGO_PKG_VERSION")).to_owned()
+    let last_segment = image.rsplit('/').next().unwrap_or_default();
+    let name = last_segment.split('@').next().unwrap_or_default();
+    match name.split_once(':') {
+        Some((_, tag)) if is_label_value(tag) => tag.to_owned(),
+        Some(_) | None => env!("CARGO_PKG_VERSION").to_owned(),
+    }
+}
+
+/// Whether Kubernetes accepts an image tag as a label value, which must be alphanumeric at both ends.
+fn is_label_value(tag: &str) -> bool {
+    const MAX_LENGTH: usize = 63;
+    tag.len() <= MAX_LENGTH && !tag.starts_with('_') && tag.ends_with(|c: char| c.is_ascii_alphanumeric())
 }

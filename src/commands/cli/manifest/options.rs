@@ -6,18 +6,17 @@ use std::time::Duration;
 use super::config_file::{self, ReadFile};
 use super::secrets::own_directory;
 use super::{ManifestRequest, option_error};
+use crate::commands::cli::processes::SERVICES_SOCKET;
 use crate::settings::options::{
     ADDRESS, ARP, BGP, CONTROL_PLANE, CONTROL_SOCKET, Class, ETCD_CA, ETCD_CERT, ETCD_KEY, HEALTH_CA, HOOK_CA,
-    HOOK_HEADERS, HTTP, Kind, LB_METHOD, MEMBER_KEY, METAL_CA, OPTIONS, SERVICES, SERVICES_NAMESPACE, Spec, TABLE, VIP,
-    named,
+    HOOK_HEADERS, HTTP, Kind, LB_METHOD, MEMBER_KEY, METAL_CA, METALLB_NAMESPACE, OPTIONS, SERVICES,
+    SERVICES_NAMESPACE, Spec, TABLE, VIP, named,
 };
-use crate::settings::{Checked, Command, Config, ConfigErrors, HostFacts, LeaseStoreKind, Origin, RawConfig};
+use crate::settings::{Checked, Command, Config, ConfigErrors, Finding, HostFacts, LeaseStoreKind, Origin, RawConfig};
 use crate::settings::{GRACE_PERIOD, SHUTDOWN_ALLOWANCE, check, go_bool, password_files};
 
 /// The default image. It names no registry, because operators use their own.
 const IMAGE: &str = concat!("vipcast:", env!("CARGO_PKG_VERSION"));
-/// The control socket of a Services-only instance, which may share a node with the control-plane instance.
-const SERVICES_SOCKET: &str = "/run/vipcast/services.sock";
 const SERVICES_HTTP: &str = ":2113";
 /// Granted if the configuration file cannot be evaluated.
 const ALL_CAPABILITIES: [&str; 4] = ["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_NICE"];
@@ -135,6 +134,7 @@ impl<'a> Options<'a> {
             flags.extend(implied.into_iter().map(|(spec, text)| (spec, text.to_owned())));
             options = Self::unchecked(request, flags, variables).with_file(read);
         }
+
         if options.is_on(&CONTROL_PLANE) && !options.has_address() {
             return Err(option_error(&ADDRESS, "no VIP is set; expected a value such as 10.0.0.40 or 2001:db8::40"));
         }
@@ -155,7 +155,7 @@ impl<'a> Options<'a> {
         if self.is_on(&CONTROL_PLANE) {
             return Vec::new();
         }
-        if !self.is_on(&SERVICES) {
+        if !self.has_services() {
             // A variable would override the file, which may enable only Services on some or all nodes.
             if self.has_unread_file() && !self.raw.implies_control_plane() {
                 return Vec::new();
@@ -176,33 +176,40 @@ impl<'a> Options<'a> {
         let results: Vec<_> = self.effective().iter().map(validate).collect();
         let has_overrides = results.len() > 1;
         self.requirements.kubeconfig = results.iter().any(Result::is_err);
+
         for result in results {
-            let (prefix, findings) = match result {
+            match result {
                 Ok(Checked { config, mut warnings, .. }) => {
                     self.requirements.add_config(&config);
                     // The manifest sets that period.
                     warnings.retain(|warning| !warning.text.contains("terminationGracePeriodSeconds"));
-                    ("", warnings)
+                    self.add_warnings("", &warnings);
                 }
                 Err(errors) if self.is_complete() => return Err(errors),
                 Err(ConfigErrors(errors)) => {
                     if !self.variants.is_empty() {
                         self.requirements.assume_everything();
                     }
-                    if has_overrides {
-                        ("the pod would exit on a node whose overrides do not fix this: ", errors)
+                    let prefix = if has_overrides {
+                        "the pod would exit on a node whose overrides do not fix this: "
                     } else {
-                        ("the pod would fail to start: ", errors)
-                    }
-                }
-            };
-            for warning in findings.iter().map(|finding| format!("warning: {prefix}{finding}")) {
-                if !self.warnings.contains(&warning) {
-                    self.warnings.push(warning);
+                        "the pod would fail to start: "
+                    };
+                    self.add_warnings(prefix, &errors);
                 }
             }
         }
         Ok(())
+    }
+
+    /// Adds each finding that has not been reported yet.
+    fn add_warnings(&mut self, prefix: &str, findings: &[Finding]) {
+        for finding in findings {
+            let warning = format!("warning: {prefix}{finding}");
+            if !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
+            }
+        }
     }
 
     /// Validates all boolean options.
@@ -218,7 +225,9 @@ impl<'a> Options<'a> {
 
     /// Whether validation is conclusive: the mode is supported, and no file on the node can change the result.
     fn is_complete(&self) -> bool {
-        [&BGP, &ARP, &TABLE].into_iter().any(|mode| self.is_on(mode)) && !self.is_unsupported() && !self.has_files()
+        let has_mode =
+            [&BGP, &ARP, &TABLE].into_iter().any(|mode| self.is_on(mode)) || self.metallb_namespace().is_some();
+        has_mode && !self.is_unsupported() && !self.has_files()
     }
 
     /// Whether the configuration depends on files on the node.
@@ -228,21 +237,33 @@ impl<'a> Options<'a> {
 
     /// The operator's password and token files, excluding `--provider-config`.
     pub fn secret_files(&self) -> Vec<String> {
-        let cloud = self.text("provider_config");
-        let files =
-            self.effective().iter().flat_map(password_files).filter_map(|path| path.to_str().map(str::to_owned));
+        let paths = self.effective().iter().flat_map(password_files);
+        let mut files: Vec<String> = paths.filter_map(|path| path.to_str().map(str::to_owned)).collect();
+
         // A hostPath cannot be mounted inside the read-only ConfigMap volume, so files there come from the Secret.
-        let directory = self.text("config_file").and_then(own_directory);
-        let nested = self.referenced_files().into_iter().map(|(_, path)| path.to_owned());
-        let nested = nested.filter(|path| directory.is_some() && own_directory(path) == directory);
-        let headers = self.values(&HOOK_HEADERS).into_iter().map(str::to_owned);
-        files.chain(nested).chain(headers).filter(|path| Some(path.as_str()) != cloud).collect()
+        if let Some(directory) = self.text("config_file").and_then(own_directory) {
+            for (_, path) in self.referenced_files() {
+                if own_directory(path) == Some(directory) {
+                    files.push(path.to_owned());
+                }
+            }
+        }
+        files.extend(self.values(&HOOK_HEADERS).into_iter().map(str::to_owned));
+
+        let provider_config = self.text("provider_config");
+        files.retain(|path| Some(path.as_str()) != provider_config);
+        files
     }
 
     /// The certificate and key files that options refer to, each with its flag.
     pub fn referenced_files(&self) -> Vec<(&'static str, &str)> {
-        let specs = [&HEALTH_CA, &METAL_CA, &ETCD_CA, &ETCD_CERT, &ETCD_KEY, &MEMBER_KEY, &HOOK_CA];
-        specs.into_iter().flat_map(|spec| self.values(spec).into_iter().map(move |path| (spec.flag, path))).collect()
+        let mut files = Vec::new();
+        for spec in [&HEALTH_CA, &METAL_CA, &ETCD_CA, &ETCD_CERT, &ETCD_KEY, &MEMBER_KEY, &HOOK_CA] {
+            for path in self.values(spec) {
+                files.push((spec.flag, path));
+            }
+        }
+        files
     }
 
     /// Whether an unsupported mode is enabled.
@@ -285,6 +306,14 @@ impl<'a> Options<'a> {
 
     pub fn is_on(&self, spec: &'static Spec) -> bool {
         self.effective().iter().any(|raw| go_bool(raw.get(spec).text) == Some(true))
+    }
+
+    pub fn has_services(&self) -> bool {
+        self.is_on(&SERVICES) || self.metallb_namespace().is_some()
+    }
+
+    pub fn metallb_namespace(&self) -> Option<&str> {
+        self.values(&METALLB_NAMESPACE).into_iter().find(|name| !name.is_empty())
     }
 
     /// Like `is_on`, by variable name.
@@ -331,12 +360,15 @@ impl Requirements {
     fn add_config(&mut self, config: &Config) {
         let peers = &config.bgp.peers;
         self.capabilities.extend(config.capabilities().iter().map(|capability| capability.name));
-        self.kubeconfig |= config.depends_on_labels
-            || config.register == LeaseStoreKind::Kubernetes
-            || config.needs_kubernetes()
-            || config.provider.is_some();
+        let reads_node = config.depends_on_labels || config.provider.is_some();
+        if reads_node || config.lease_store == LeaseStoreKind::Kubernetes || config.needs_kubernetes() {
+            self.kubeconfig = true;
+        }
+
         let longest = peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default();
-        self.grace = self.grace.max((longest + SHUTDOWN_ALLOWANCE + Duration::from_millis(999)).as_secs());
+        let shutdown = longest + SHUTDOWN_ALLOWANCE;
+        let rounded_up = shutdown.as_secs() + u64::from(shutdown.subsec_millis() > 0);
+        self.grace = self.grace.max(rounded_up);
     }
 }
 

@@ -6,6 +6,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::options::Options;
 use super::yaml;
+use crate::controller::metallb::Kind;
+use crate::controller::metallb::access::{self, Access};
 
 /// The name of the service account, and of its Roles and RoleBindings.
 const NAME: &str = "kube-vip";
@@ -13,8 +15,10 @@ const NAME: &str = "kube-vip";
 const CLUSTER_ROLE: &str = "system:kube-vip-role";
 /// kube-vip's ClusterRoleBinding.
 const CLUSTER_BINDING: &str = "system:kube-vip-binding";
+/// The Role and RoleBinding in MetalLB's namespace.
+const METALLB_ROLE: &str = "kube-vip-metallb";
 /// The namespace of the `kubernetes` Service.
-const DEFAULT: &str = "default";
+const DEFAULT_NAMESPACE: &str = "default";
 
 const CORE: &str = "";
 const COORDINATION: &str = "coordination.k8s.io";
@@ -22,91 +26,138 @@ const DISCOVERY: &str = "discovery.k8s.io";
 const NETWORKING: &str = "networking.k8s.io";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-/// Group, resources, verbs.
-type Rule = (&'static str, &'static [&'static str], &'static [&'static str]);
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Rule {
+    group: &'static str,
+    resources: &'static [&'static str],
+    verbs: &'static [&'static str],
+}
+
+impl Rule {
+    const fn new(group: &'static str, resources: &'static [&'static str], verbs: &'static [&'static str]) -> Self {
+        Self { group, resources, verbs }
+    }
+
+    const fn of(access: &Access) -> Self {
+        Self::new(access.group, access.resources, access.verbs)
+    }
+
+    /// A Role cannot grant access to a cluster-scoped resource.
+    fn is_cluster_scoped(&self) -> bool {
+        matches!(self.resources, ["nodes" | "servicecidrs"])
+    }
+}
 
 /// For the election Lease and the candidate Leases.
-const LEASES: Rule = (COORDINATION, &["leases"], &["get", "list", "watch", "create", "update"]);
+const LEASES: Rule = Rule::new(COORDINATION, &["leases"], &["get", "list", "watch", "create", "update"]);
 /// For discovering the other API servers.
-const SERVERS: Rule = (DISCOVERY, &["endpointslices"], &["list"]);
+const SERVERS: Rule = Rule::new(DISCOVERY, &["endpointslices"], &["list"]);
 /// For reading cordons and Node annotations.
-const NODES: Rule = (CORE, &["nodes"], &["get", "list", "watch"]);
+const NODES: Rule = Rule::new(CORE, &["nodes"], &["get", "list", "watch"]);
 
 /// For also labelling the Node.
-const LABELS: Rule = (CORE, &["nodes"], &["get", "list", "watch", "patch"]);
+const LABELS: Rule = Rule::new(CORE, &["nodes"], &["get", "list", "watch", "patch"]);
 /// For recording Events.
-const EVENTS: Rule = (CORE, &["events"], &["create"]);
+const EVENTS: Rule = Rule::new(CORE, &["events"], &["create"]);
 
 /// For watching and updating Services.
 const SERVICES: [Rule; 3] = [
-    (CORE, &["services"], &["get", "list", "watch", "update"]),
-    (CORE, &["services/status"], &["update"]),
-    (DISCOVERY, &["endpointslices"], &["list", "watch"]),
+    Rule::new(CORE, &["services"], &["get", "list", "watch", "update"]),
+    Rule::new(CORE, &["services/status"], &["update"]),
+    Rule::new(DISCOVERY, &["endpointslices"], &["list", "watch"]),
 ];
 /// For the legacy Endpoints API.
-const ENDPOINTS: Rule = (CORE, &["endpoints"], &["list", "watch"]);
+const ENDPOINTS: Rule = Rule::new(CORE, &["endpoints"], &["list", "watch"]);
 /// For the address pool.
-const POOL: Rule = (CORE, &["configmaps"], &["list", "watch"]);
+const POOL: Rule = Rule::new(CORE, &["configmaps"], &["list", "watch"]);
+/// For telling the deletion of a MetalLB object from that of its CRD.
+const DEFINITIONS: Rule = Rule::new("apiextensions.k8s.io", &["customresourcedefinitions"], &["get"]);
 
 /// The rules of kube-vip's manifest, used for its image and for unsupported modes.
 const KUBE_VIP_RULES: [Rule; 7] = [
-    (CORE, &["services/status"], &["update"]),
-    (CORE, &["services", "endpoints"], &["list", "get", "watch", "update"]),
-    (CORE, &["nodes"], &["list", "get", "watch", "update", "patch"]),
-    (COORDINATION, &["leases"], &["list", "get", "watch", "update", "create"]),
-    (DISCOVERY, &["endpointslices"], &["list", "get", "watch", "update"]),
-    (CORE, &["pods"], &["list"]),
-    (NETWORKING, &["servicecidrs"], &["list", "get", "watch"]),
+    Rule::new(CORE, &["services/status"], &["update"]),
+    Rule::new(CORE, &["services", "endpoints"], &["list", "get", "watch", "update"]),
+    Rule::new(CORE, &["nodes"], &["list", "get", "watch", "update", "patch"]),
+    Rule::new(COORDINATION, &["leases"], &["list", "get", "watch", "update", "create"]),
+    Rule::new(DISCOVERY, &["endpointslices"], &["list", "get", "watch", "update"]),
+    Rule::new(CORE, &["pods"], &["list"]),
+    Rule::new(NETWORKING, &["servicecidrs"], &["list", "get", "watch"]),
 ];
 
 /// The YAML documents and notes for the operator.
 pub(super) fn documents(options: &Options<'_>, role: bool, rolebinding: bool) -> (Vec<String>, Vec<String>) {
-    let namespace = options.namespace();
-    let rules: Vec<Rule> = if is_supported(options) {
-        let more =
-            service_rules(options).into_iter().map(|(_, rule)| rule).filter(|rule| ![LEASES, EVENTS].contains(rule));
-        let nodes = if options.is_on_by("enable_node_labeling") { LABELS } else { NODES };
-        [LEASES, SERVERS, nodes, EVENTS].into_iter().chain(more).collect()
-    } else {
-        KUBE_VIP_RULES.to_vec()
-    };
-    let account = ServiceAccount { metadata: meta(NAME, Some(namespace)), ..ServiceAccount::default() };
+    let account = ServiceAccount { metadata: meta(NAME, Some(options.namespace())), ..ServiceAccount::default() };
     let mut documents = vec![yaml::document(&account)];
-    let mut notes = Vec::new();
+    documents.extend(metallb_role(options));
     if role {
         documents.extend(in_namespaces(options));
-        notes.push(
-            "note: a Role cannot grant access to nodes; --drainOnCordon, --enableNodeLabeling, node annotations and \
-             the protection of node addresses from Services need the ClusterRole"
-                .to_owned(),
-        );
-        if options.is_on_by("svc_enable") && options.text("svc_namespace").is_none() {
-            let note = "note: watching Services in all namespaces needs the ClusterRole; with svc_namespace, a Role in that \
-                 namespace is enough";
-            notes.push(note.to_owned());
-        }
-        return (documents, notes);
+        return (documents, role_notes(options));
     }
-    let cluster_role = ClusterRole {
-        metadata: meta(CLUSTER_ROLE, None),
-        rules: Some(policies(options, rules)),
-        aggregation_rule: None,
-    };
-    documents.push(yaml::document(&cluster_role));
+
+    documents.push(yaml::document(&cluster_role(options)));
     if rolebinding {
-        let namespaces = by_namespace(options);
-        let bound = |scope| yaml::document(&binding(NAME, scope, namespace, "ClusterRole", CLUSTER_ROLE));
-        documents.extend(namespaces.into_iter().map(|(scope, _)| bound(scope)));
+        for (scope, _) in by_namespace(options) {
+            documents.push(yaml::document(&binding(NAME, scope, options.namespace(), "ClusterRole", CLUSTER_ROLE)));
+        }
     } else {
-        let role_ref = reference("ClusterRole", CLUSTER_ROLE);
-        let subjects = Some(vec![account_in(namespace)]);
-        documents.push(yaml::document(&ClusterRoleBinding {
-            metadata: meta(CLUSTER_BINDING, None),
-            role_ref,
-            subjects,
-        }));
+        documents.push(yaml::document(&cluster_binding(options.namespace())));
     }
-    (documents, notes)
+    (documents, Vec::new())
+}
+
+/// The access to MetalLB's namespace. It includes Secrets, so it is never part of the ClusterRole.
+fn metallb_role(options: &Options<'_>) -> Vec<String> {
+    let Some(namespace) = options.metallb_namespace() else { return Vec::new() };
+    let rules = policies(options, access::IN_NAMESPACE.iter().map(Rule::of).collect());
+    let role = Role { metadata: meta(METALLB_ROLE, Some(namespace)), rules: Some(rules) };
+    let binding = binding(METALLB_ROLE, namespace, options.namespace(), "Role", METALLB_ROLE);
+    vec![yaml::document(&role), yaml::document(&binding)]
+}
+
+/// What Roles cannot grant.
+fn role_notes(options: &Options<'_>) -> Vec<String> {
+    let nodes = "note: a Role cannot grant access to nodes; --drainOnCordon, --enableNodeLabeling, node annotations and \
+                 the protection of node addresses from Services need the ClusterRole";
+    let mut notes = vec![nodes.to_owned()];
+    if options.has_services() && options.text("svc_namespace").is_none() {
+        let services = "note: watching Services in all namespaces needs the ClusterRole; with svc_namespace, a Role in \
+                        that namespace is enough";
+        notes.push(services.to_owned());
+    }
+    if options.metallb_namespace().is_some() {
+        notes.push("warning: --metallbNamespace needs the ClusterRole to read nodes; remove --role".to_owned());
+    }
+    notes
+}
+
+fn cluster_role(options: &Options<'_>) -> ClusterRole {
+    let rules = policies(options, cluster_rules(options));
+    ClusterRole { metadata: meta(CLUSTER_ROLE, None), rules: Some(rules), aggregation_rule: None }
+}
+
+fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
+    if !is_supported(options) {
+        return KUBE_VIP_RULES.to_vec();
+    }
+    let nodes = if options.is_on_by("enable_node_labeling") { LABELS } else { NODES };
+    let mut rules = vec![LEASES, SERVERS, nodes, EVENTS];
+    if options.metallb_namespace().is_some() {
+        rules.extend([Rule::of(&access::NAMESPACES), DEFINITIONS]);
+    }
+    for (_, rule) in service_rules(options) {
+        if !rules.contains(&rule) {
+            rules.push(rule);
+        }
+    }
+    rules
+}
+
+fn cluster_binding(account_namespace: &str) -> ClusterRoleBinding {
+    ClusterRoleBinding {
+        metadata: meta(CLUSTER_BINDING, None),
+        role_ref: reference("ClusterRole", CLUSTER_ROLE),
+        subjects: Some(vec![account_in(account_namespace)]),
+    }
 }
 
 /// Whether the manifest runs vipcast in a supported mode.
@@ -116,15 +167,19 @@ fn is_supported(options: &Options<'_>) -> bool {
 
 /// The rules for Services and their namespaces, if Services are enabled.
 fn service_rules<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
-    if !options.is_on_by("svc_enable") {
+    if !options.has_services() {
         return Vec::new();
     }
     let endpoints = options.is_on_by("enable_endpoints").then_some(ENDPOINTS);
     let rules = [LEASES, EVENTS].into_iter().chain(SERVICES).chain(endpoints);
-    let pool =
-        options.text("svc_pool").map(|name| (name.split_once('/').map_or("kube-system", |(scope, _)| scope), POOL));
+    let pool = options.text("svc_pool").map(|name| (pool_namespace(name), POOL));
     let namespace = options.text("svc_namespace").unwrap_or(options.namespace());
     rules.map(|rule| (namespace, rule)).chain(pool).collect()
+}
+
+/// The namespace in `[NAMESPACE/]NAME`.
+fn pool_namespace(pool: &str) -> &str {
+    pool.split_once('/').map_or("kube-system", |(namespace, _)| namespace)
 }
 
 /// Groups the rules by the namespaces of the lease, the `kubernetes` Service, the Services and the pool.
@@ -133,7 +188,7 @@ fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
         return kube_vip_by_namespace(options);
     }
     let lease = options.lease_namespace();
-    let base = [(lease, LEASES), (lease, EVENTS), (DEFAULT, SERVERS), (DEFAULT, EVENTS)];
+    let base = [(lease, LEASES), (lease, EVENTS), (DEFAULT_NAMESPACE, SERVERS), (DEFAULT_NAMESPACE, EVENTS)];
     let mut namespaces: Vec<(&str, Vec<Rule>)> = Vec::new();
     for (scope, rule) in base.into_iter().chain(service_rules(options)) {
         match namespaces.iter_mut().find(|(known, _)| *known == scope) {
@@ -147,10 +202,9 @@ fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
 
 /// kube-vip's rules go into the pod's namespace, except those for cluster-scoped resources, which a Role cannot grant.
 fn kube_vip_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
-    let namespaced =
-        KUBE_VIP_RULES.into_iter().filter(|(_, resources, _)| *resources != NODES.1 && *resources != ["servicecidrs"]);
+    let namespaced = KUBE_VIP_RULES.into_iter().filter(|rule| !rule.is_cluster_scoped());
     let mut namespaces: Vec<(&str, Vec<Rule>)> = vec![(options.namespace(), namespaced.collect())];
-    for (scope, rule) in [(options.lease_namespace(), LEASES), (DEFAULT, SERVERS)] {
+    for (scope, rule) in [(options.lease_namespace(), LEASES), (DEFAULT_NAMESPACE, SERVERS)] {
         match namespaces.iter_mut().find(|(known, _)| *known == scope) {
             // The pod's namespace already has these rules.
             Some(_) if scope == options.namespace() => {}
@@ -176,21 +230,26 @@ fn meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
     ObjectMeta { name: Some(name.to_owned()), namespace: namespace.map(str::to_owned), ..ObjectMeta::default() }
 }
 
-/// Builds the policy rules, restricting ConfigMap access to the pool.
+/// Builds the policy rules, restricting ConfigMaps to the pool and CRDs to MetalLB's.
 fn policies(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
     let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>();
     let pool = options.text("svc_pool").and_then(|name| name.rsplit('/').next());
-    let policy = |rule| {
-        let (group, resources, verbs) = rule;
-        PolicyRule {
-            api_groups: Some(list(&[group])),
-            resource_names: if rule == POOL { pool.map(|name| list(&[name])) } else { None },
-            resources: Some(list(resources)),
-            verbs: list(verbs),
+    let mut policies = Vec::new();
+    for rule in rules {
+        let resource_names = if rule == POOL {
+            pool.map(|name| list(&[name]))
+        } else {
+            (rule == DEFINITIONS).then(|| Kind::CONFIGURATION.map(Kind::definition).to_vec())
+        };
+        policies.push(PolicyRule {
+            api_groups: Some(list(&[rule.group])),
+            resource_names,
+            resources: Some(list(rule.resources)),
+            verbs: list(rule.verbs),
             ..PolicyRule::default()
-        }
-    };
-    rules.into_iter().map(policy).collect()
+        });
+    }
+    policies
 }
 
 fn binding(name: &str, scope: &str, account: &str, kind: &str, role: &str) -> RoleBinding {

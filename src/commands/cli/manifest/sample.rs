@@ -64,34 +64,24 @@ struct Backend {
 /// # Errors
 /// If a value is malformed.
 pub(super) fn config(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
-    let port = text(options, "lbPort", "8443");
-    let invalid = |flag: &'static str, expected: &str| {
-        named(flag).map_or_else(
-            || ConfigErrors(Vec::new()),
-            |spec| option_error(spec, format!("{:?} is not {expected}", spec_text(options, flag))),
-        )
-    };
-    let peer = |flag: &'static str, item: &str| peer(item).ok_or_else(|| invalid(flag, "id:address:port"));
-    let backend = |item: &str| backend(item).ok_or_else(|| invalid("lbBackends", "a list of address:port"));
-    let remote = text(options, "remotePeers", "server2:192.168.0.2:10000,server3:192.168.0.3:10000");
-    let are_peers = on(options, "addPeersToLB");
+    let are_peers = is_on(options, "addPeersToLB");
     let examples = if are_peers { "" } else { "192.168.0.1:6443,192.168.0.2:6443,192.168.0.3:6443" };
-    let backends = text(options, "lbBackends", examples);
-    let balancer = LoadBalancer {
-        name: text(options, "lbName", "Example Load Balancer"),
-        kind: text(options, "lbType", "tcp"),
-        port: port.parse().map_err(|_| invalid("lbPort", "a port"))?,
-        bind_to_vip: on(options, "lbBindToVip"),
-        backends: listed(&backends).map(backend).collect::<Result<_, _>>()?,
-    };
+    let balancer = load_balancer(options, examples)?;
+
+    let local = text(options, "localPeer", "server1:192.168.0.1:10000");
+    let local_peer = peer(&local).ok_or_else(|| invalid_value(options, "localPeer", "id:address:port"))?;
+    let remote = text(options, "remotePeers", "server2:192.168.0.2:10000,server3:192.168.0.3:10000");
+    let remote_peers = listed(&remote).map(peer).collect::<Option<_>>();
+    let remote_peers = remote_peers.ok_or_else(|| invalid_value(options, "remotePeers", "id:address:port"))?;
+
     let config = Config {
-        local_peer: peer("localPeer", &text(options, "localPeer", "server1:192.168.0.1:10000"))?,
-        remote_peers: listed(&remote).map(|item| peer("remotePeers", item)).collect::<Result<_, _>>()?,
+        local_peer,
+        remote_peers,
         add_peers_as_backends: are_peers,
         vip: text(options, "vip", "192.168.0.75"),
-        gratuitous_arp: on(options, "arp"),
-        single_node: on(options, "singleNode"),
-        start_as_leader: on(options, "startAsLeader"),
+        gratuitous_arp: is_on(options, "arp"),
+        single_node: is_on(options, "singleNode"),
+        start_as_leader: is_on(options, "startAsLeader"),
         interface: text(options, "interface", "eth0"),
         member_key_file: text(options, "memberKeyFile", ""),
         load_balancers: vec![balancer],
@@ -99,8 +89,33 @@ pub(super) fn config(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
     Ok(Manifest { yaml: yaml::document(&config), notes: Vec::new() })
 }
 
+fn load_balancer(options: &Options<'_>, default_backends: &str) -> Result<LoadBalancer, ConfigErrors> {
+    let port = text(options, "lbPort", "8443");
+    let port = port.parse().map_err(|_| invalid_value(options, "lbPort", "a port"))?;
+
+    let list = text(options, "lbBackends", default_backends);
+    let backends = listed(&list).map(backend).collect::<Option<_>>();
+    let backends = backends.ok_or_else(|| invalid_value(options, "lbBackends", "a list of address:port"))?;
+
+    Ok(LoadBalancer {
+        name: text(options, "lbName", "Example Load Balancer"),
+        kind: text(options, "lbType", "tcp"),
+        port,
+        bind_to_vip: is_on(options, "lbBindToVip"),
+        backends,
+    })
+}
+
+fn invalid_value(options: &Options<'_>, flag: &str, expected: &str) -> ConfigErrors {
+    let Some(spec) = named(flag) else { return ConfigErrors(Vec::new()) };
+    option_error(spec, format!("{:?} is not {expected}", spec_text(options, flag)))
+}
+
 fn spec_text<'a>(options: &'a Options<'_>, flag: &str) -> &'a str {
-    named(flag).filter(|spec| options.is_given(spec)).map_or("", |spec| options.raw.get(spec).text)
+    match named(flag) {
+        Some(spec) if options.is_given(spec) => options.raw.get(spec).text,
+        Some(_) | None => "",
+    }
 }
 
 fn text(options: &Options<'_>, flag: &str, otherwise: &str) -> String {
@@ -108,7 +123,7 @@ fn text(options: &Options<'_>, flag: &str, otherwise: &str) -> String {
     if given.is_empty() { otherwise.to_owned() } else { given.to_owned() }
 }
 
-fn on(options: &Options<'_>, flag: &str) -> bool {
+fn is_on(options: &Options<'_>, flag: &str) -> bool {
     go_bool(spec_text(options, flag)) == Some(true)
 }
 
@@ -143,6 +158,7 @@ pub(super) fn manifest(request: &ManifestRequest) -> Pod {
         }]),
         ..Container::default()
     };
+
     let host_path = Some(HostPathVolumeSource { path: DIRECTORY.to_owned(), type_: Some("Directory".to_owned()) });
     let spec = PodSpec {
         containers: vec![container],
@@ -150,6 +166,7 @@ pub(super) fn manifest(request: &ManifestRequest) -> Pod {
         volumes: Some(vec![Volume { name: "config".to_owned(), host_path, ..Volume::default() }]),
         ..PodSpec::default()
     };
+
     let metadata = ObjectMeta {
         name: Some("kube-vip".to_owned()),
         namespace: Some("kube-system".to_owned()),

@@ -23,6 +23,10 @@ pub(super) const NAME: &str = "vipcast";
 const TOKEN_FILE: &str = "metal-token";
 /// The token file for kube-vip, in `--provider-config` format.
 const CLOUD_FILE: &str = "metal.json";
+/// Counts the root. A shallower directory, such as `/etc/kubernetes`, also holds the files of other programs.
+const MIN_DIRECTORY_DEPTH: usize = 4;
+/// Shallow directories that belong to vipcast, kube-vip or the cloud controller manager.
+const DEDICATED_DIRECTORIES: [&str; 3] = ["/etc/vipcast", "/etc/kube-vip", "/etc/cloud-sa"];
 
 /// How an option is changed in the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,13 +57,17 @@ impl Secrets {
         if options.request.password_in_manifest {
             return Ok(secrets);
         }
-        let has_credentials =
-            |spec: &&'static Spec| Url::parse(options.raw.get(spec).text).is_ok_and(|url| url.has_credentials());
-        if let Some(spec) = [&GAIN_URL, &LOSS_URL].into_iter().find(has_credentials) {
+
+        let with_credentials = [&GAIN_URL, &LOSS_URL].into_iter().find(|spec| {
+            let url = Url::parse(options.raw.get(spec).text);
+            url.is_ok_and(|url| url.has_credentials())
+        });
+        if let Some(spec) = with_credentials {
             let text = "the URL contains credentials, which the manifest would expose; move them to --hookHeadersFile, or \
                  set --passwordInManifest";
             return Err(option_error(spec, text));
         }
+
         if options.has(&PEER_PASS) {
             secrets.extract_peer_password(options);
         }
@@ -72,9 +80,10 @@ impl Secrets {
                  them and add them manually, or set --passwordInManifest";
             return Err(option_error(spec, text));
         }
+
         // The pod needs its hooks. They are secret only because they may hold credentials.
-        let handled =
-            [&PEER_PASS, &GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY].map(|it| it.flag);
+        let handled = [&PEER_PASS, &GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY]
+            .map(|spec| spec.flag);
         for &spec in OPTIONS {
             if spec.kind == Kind::Secret && !handled.contains(&spec.flag) && options.has(spec) {
                 secrets.options.insert(spec.flag, Substitution::Omit);
@@ -147,17 +156,23 @@ impl Secrets {
     /// not produce a file that overrides the operator's.
     fn extract_metal_token(&mut self, options: &Options<'_>) {
         let is_intended = options.has(&METAL_KEY) && options.text("config_file").is_some();
-        let has_token =
-            options.has(&METAL_KEY) || options.has(&METAL_AUTH_TOKEN) && options.text("provider_config").is_none();
-        if !has_token || !(options.is_on_by("vip_packet") || is_intended) {
+        let is_used = options.is_on_by("vip_packet") || is_intended;
+        let uses_fallback = options.has(&METAL_AUTH_TOKEN) && options.text("provider_config").is_none();
+        let has_token = options.has(&METAL_KEY) || uses_fallback;
+        if !has_token || !is_used {
             return;
         }
-        let project = options.text("vip_packetprojectid").unwrap_or("PROJECT");
-        let (variable, file, content) = if options.is_vipcast() {
-            ("metal_key_file", TOKEN_FILE, "the token".to_owned())
+        if options.is_vipcast() {
+            self.add_token_file(options, "metal_key_file", TOKEN_FILE, "the token".to_owned());
         } else {
-            ("provider_config", CLOUD_FILE, format!(r#"{{"apiKey": "TOKEN", "projectId": "{project}"}}"#))
-        };
+            let project = options.text("vip_packetprojectid").unwrap_or("PROJECT");
+            let content = format!(r#"{{"apiKey": "TOKEN", "projectId": "{project}"}}"#);
+            self.add_token_file(options, "provider_config", CLOUD_FILE, content);
+        }
+    }
+
+    /// Points the option `variable` to a new file, unless the operator has set that option.
+    fn add_token_file(&mut self, options: &Options<'_>, variable: &str, file: &str, content: String) {
         let Some(spec) = named(variable).filter(|spec| !options.is_given(spec)) else { return };
         self.options.insert(spec.flag, Substitution::Replace(format!("{DIRECTORY}/{file}")));
         self.files.insert(file.to_owned(), content);
@@ -174,6 +189,7 @@ impl Secrets {
             );
             return if own.is_empty() { Vec::new() } else { vec![note] };
         }
+
         let is_static = options.request.what == ManifestKind::Pod;
         let sudo = if is_static { "sudo " } else { "" };
         let dir = if is_static { DIRECTORY } else { "vipcast-secrets" };
@@ -182,6 +198,7 @@ impl Secrets {
         } else {
             "note: secrets are not in the manifest; create a Secret before applying it:"
         };
+
         let mut lines = vec![head.to_owned(), format!("  {sudo}install -d -m 0700 {dir}")];
         for (file, content) in &self.files {
             lines.push(format!("  {sudo}install -m 0600 /dev/stdin {dir}/{file}    # type {content}, Enter, Ctrl-D"));
@@ -198,12 +215,12 @@ impl Secrets {
 /// Converts a peer's name to a valid file name and Secret key.
 fn file_name(owner: &str) -> String {
     let bare = owner.trim_start_matches("unnumbered:").replace(['[', ']'], "");
-    bare.chars().map(|c| if c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_') { c } else { '-' }).collect()
+    bare.replace(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '-' | '_'), "-")
 }
 
 /// The file's directory, if it is specific enough to mount, unlike `/etc` or `/`.
 pub(super) fn own_directory(path: &str) -> Option<&str> {
     let directory = Path::new(path).parent()?.to_str()?;
-    let deep = Path::new(directory).components().count() > 3;
-    (deep || ["/etc/vipcast", "/etc/kube-vip", "/etc/cloud-sa"].contains(&directory)).then_some(directory)
+    let is_deep = Path::new(directory).components().count() >= MIN_DIRECTORY_DEPTH;
+    (is_deep || DEDICATED_DIRECTORIES.contains(&directory)).then_some(directory)
 }

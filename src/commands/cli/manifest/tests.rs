@@ -99,6 +99,8 @@ const GOLDEN: &[(&str, &str)] = &[
     ("rbac-role", "manifest rbac --role"),
     ("rbac-rolebinding", "manifest rbac --rolebinding"),
     ("rbac-services", "manifest rbac --services"),
+    ("rbac-metallb", "manifest rbac --metallbNamespace default"),
+    ("daemonset-metallb", "manifest daemonset --metallbNamespace default --inCluster"),
     ("sample-config", "sample config"),
     ("sample-manifest", "sample manifest"),
 ];
@@ -452,28 +454,6 @@ const PACKAGE_ADDITIONS: &[(&str, &str)] = &[
          - effect: NoExecute\n        operator: Exists\n",
     ),
 ];
-/// The parts that the chart takes from its values.
-const TEMPLATED: &[(&str, &str)] = &[
-    ("namespace: kube-system", "namespace: {{ .Release.Namespace }}"),
-    ("  - kubevip\n", "  - {{ ((.Values.config).services).pool | default \"kubevip\" | base }}\n"),
-    ("image: vipcast:0.1.0", "image: {{ .Values.image | default (printf \"vipcast:%s\" .Chart.AppVersion) | quote }}"),
-    (
-        "        resources:\n          requests:\n            cpu: 50m\n            memory: 32Mi\n",
-        "        {{- with .Values.resources }}\n        resources:\n          {{- toYaml . | nindent 10 }}\n        {{- end }}\n",
-    ),
-    (
-        "      hostNetwork: true\n",
-        "      hostNetwork: true\n      {{- with .Values.imagePullSecrets }}\n      imagePullSecrets:\n        {{- toYaml . | nindent 8 }}\n      \
-         {{- end }}\n      {{- with .Values.affinity }}\n      affinity:\n        {{- toYaml . | nindent 8 }}\n      \
-         {{- end }}\n      {{- with .Values.nodeSelector }}\n      nodeSelector:\n        {{- toYaml . | nindent 8 }}\n      \
-         {{- end }}\n",
-    ),
-    (
-        "      tolerations:\n      - effect: NoSchedule\n        operator: Exists\n      - effect: NoExecute\n        operator: \
-         Exists\n",
-        "      {{- with .Values.tolerations }}\n      tolerations:\n        {{- toYaml . | nindent 8 }}\n      {{- end }}\n",
-    ),
-];
 
 /// Copies the configuration schema into the chart's. The socket is omitted, because the probes use the default path.
 const REGENERATE: &str = "jq -c --slurpfile ours docs/config.schema.json '.properties.config.properties = ($ours[0].properties | \
@@ -494,16 +474,20 @@ fn the_chart_schema_matches_the_configuration_schema() {
     assert!(of_values["properties"] == config["properties"], "regenerate it: {REGENERATE}");
 }
 
+/// The scenario `55-packages` compares the rendered chart with this base.
 #[test]
-fn packages_match_the_generated_manifests() {
-    let replaced =
-        |text: String, all: &[(&str, &str)]| all.iter().fold(text, |text, (old, new)| text.replace(old, new));
+fn the_kustomize_base_matches_the_generated_manifests() {
     for (name, line) in PACKAGED {
-        let base = replaced(printed(line).yaml, PACKAGE_ADDITIONS);
-        let chart = replaced(base.clone(), TEMPLATED);
-        for (file, expected) in [("kustomize", base), ("chart/templates", chart)] {
-            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("docs/{file}/{name}.yaml"));
-            assert_eq!(std::fs::read_to_string(&path).unwrap_or_default(), expected, "{}", path.display());
-        }
+        let expected = PACKAGE_ADDITIONS.iter().fold(printed(line).yaml, |text, (old, new)| text.replace(old, new));
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("docs/kustomize/{name}.yaml"));
+        assert_eq!(std::fs::read_to_string(&path).unwrap_or_default(), expected, "{}", path.display());
     }
+}
+
+/// A chart cannot read files outside its directory.
+#[test]
+fn the_chart_has_the_shipped_alert_rules() {
+    let [shipped, copy] = ["alerts.yaml", "chart/alerts.yaml"]
+        .map(|file| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(file)).unwrap());
+    assert!(shipped == copy, "update the copy: cp docs/alerts.yaml docs/chart/");
 }

@@ -13,61 +13,105 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 const NAMESPACE: &str = "kube-system";
 
 pub(super) fn command() -> Clap {
-    let arg = |name: &'static str, value: &'static str, help: &'static str| {
-        Arg::new(name).long(name).value_name(value).help(help)
-    };
-    let names = |text: &str| {
-        let is_valid = text.splitn(2, '/').all(is_dns_subdomain);
-        is_valid.then(|| text.to_owned()).ok_or("expected a Kubernetes name of a-z, 0-9, - and .")
-    };
+    let user = value_arg("user", "NAME", "user to bind the rules to");
+    let group = value_arg("group", "NAME", "group to bind the rules to [default: vipcast-viewer, without --user]");
+    let namespace = value_arg("namespace", "NAME", "namespace of vipcast's pods and Leases");
+    let pool = value_arg("servicesPool", "[NAMESPACE/]NAME", "ConfigMap with the address pools");
+    let proxy = Arg::new("proxy").long("proxy").help(
+        "also allow reaching the nodes through the API server; this permits GET requests to every pod in the namespace",
+    );
     Clap::new(NAME).about("Generate the RBAC rules for `vipcast status --cluster`").args([
-        arg("user", "NAME", "user to bind the rules to").action(ArgAction::Append),
-        arg("group", "NAME", "group to bind the rules to [default: vipcast-viewer, without --user]").action(ArgAction::Append),
-        arg("namespace", "NAME", "namespace of vipcast's pods and Leases").short('n').value_parser(names).default_value(NAMESPACE),
-        arg("servicesPool", "[NAMESPACE/]NAME", "ConfigMap with the address pools").value_parser(names).default_value("kubevip"),
-        Arg::new("proxy").long("proxy").action(ArgAction::SetTrue).help(
-            "also allow reaching the nodes through the API server; this permits GET requests to every pod in the namespace",
-        ),
+        user.action(ArgAction::Append),
+        group.action(ArgAction::Append),
+        namespace.short('n').value_parser(parse_name).default_value(NAMESPACE),
+        pool.value_parser(parse_name).default_value("kubevip"),
+        proxy.action(ArgAction::SetTrue),
     ])
+}
+
+fn value_arg(name: &'static str, value_name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).value_name(value_name).help(help)
+}
+
+/// Accepts `NAME` and `NAMESPACE/NAME`.
+fn parse_name(text: &str) -> Result<String, &'static str> {
+    if !text.splitn(2, '/').all(is_dns_subdomain) {
+        return Err("expected a Kubernetes name of a-z, 0-9, - and .");
+    }
+    Ok(text.to_owned())
 }
 
 /// The YAML documents.
 pub(in crate::commands::cli) fn generate(matches: &ArgMatches) -> String {
-    let text = |name| matches.get_one::<String>(name).map_or("", String::as_str);
-    let subject = |kind: &str, name: &str| json!({"apiGroup": RBAC, "kind": kind, "name": name});
-    let given = |(flag, kind): (&str, &'static str)| {
-        matches.get_many::<String>(flag).into_iter().flatten().map(move |name| subject(kind, name))
-    };
-    let mut subjects: Vec<Value> = [("user", "User"), ("group", "Group")].into_iter().flat_map(given).collect();
+    let subjects = subjects(matches);
+    let mut documents = Vec::new();
+    for role in roles(matches) {
+        documents.push(yaml::document(&role.object()));
+        documents.push(yaml::document(&role.binding(&subjects)));
+    }
+    documents.join("---\n")
+}
+
+fn subjects(matches: &ArgMatches) -> Vec<Value> {
+    let given = |flag| matches.get_many::<String>(flag).into_iter().flatten();
+    let mut subjects: Vec<Value> = given("user").map(|name| subject("User", name)).collect();
+    subjects.extend(given("group").map(|name| subject("Group", name)));
     if subjects.is_empty() {
         subjects.push(subject("Group", OBJECT));
     }
-    let rule = |group: &str, resource: &str, verb: &str| json!({"apiGroups": [group], "resources": [resource], "verbs": [verb]});
-    let mut own = vec![rule("coordination.k8s.io", "leases", "list"), rule("", "pods", "list")];
-    if matches.get_flag("proxy") {
-        own.push(rule("", "pods/proxy", "get"));
+    subjects
+}
+
+fn subject(kind: &str, name: &str) -> Value {
+    json!({"apiGroup": RBAC, "kind": kind, "name": name})
+}
+
+/// A Role or a ClusterRole.
+struct Role {
+    kind: &'static str,
+    metadata: Value,
+    rules: Vec<Value>,
+}
+
+impl Role {
+    fn object(&self) -> Value {
+        json!({"apiVersion": format!("{RBAC}/v1"), "kind": self.kind, "metadata": self.metadata, "rules": self.rules})
     }
-    let (pool_namespace, pool) = text("servicesPool").split_once('/').unwrap_or((NAMESPACE, text("servicesPool")));
-    let pool = json!({"apiGroups": [""], "resourceNames": [pool], "resources": ["configmaps"], "verbs": ["get"]});
-    let roles = [
-        ("ClusterRole", json!({"name": OBJECT}), vec![rule("", "services", "list")]),
-        ("Role", json!({"name": OBJECT, "namespace": text("namespace")}), own),
-        ("Role", json!({"name": format!("{OBJECT}-pool"), "namespace": pool_namespace}), vec![pool]),
-    ];
-    let version = format!("{RBAC}/v1");
-    let mut documents = Vec::new();
-    for (kind, metadata, rules) in roles {
-        let role = json!({"apiVersion": version, "kind": kind, "metadata": metadata, "rules": rules});
-        let binding = json!({
-            "apiVersion": version,
-            "kind": format!("{kind}Binding"),
-            "metadata": metadata,
-            "roleRef": {"apiGroup": RBAC, "kind": kind, "name": metadata.get("name")},
+
+    fn binding(&self, subjects: &[Value]) -> Value {
+        json!({
+            "apiVersion": format!("{RBAC}/v1"),
+            "kind": format!("{}Binding", self.kind),
+            "metadata": self.metadata,
+            "roleRef": {"apiGroup": RBAC, "kind": self.kind, "name": self.metadata.get("name")},
             "subjects": subjects,
-        });
-        documents.extend([yaml::document(&role), yaml::document(&binding)]);
+        })
     }
-    documents.join("---\n")
+}
+
+/// The roles for all Services, for vipcast's namespace and for the pool.
+fn roles(matches: &ArgMatches) -> [Role; 3] {
+    let text = |name| matches.get_one::<String>(name).map_or("", String::as_str);
+    let mut own_rules = vec![rule("coordination.k8s.io", "leases", "list"), rule("", "pods", "list")];
+    if matches.get_flag("proxy") {
+        own_rules.push(rule("", "pods/proxy", "get"));
+    }
+
+    let pool = text("servicesPool");
+    let (pool_namespace, pool_name) = pool.split_once('/').unwrap_or((NAMESPACE, pool));
+    let pool_rule =
+        json!({"apiGroups": [""], "resourceNames": [pool_name], "resources": ["configmaps"], "verbs": ["get"]});
+    let pool_metadata = json!({"name": format!("{OBJECT}-pool"), "namespace": pool_namespace});
+    let cluster_rules = vec![rule("", "services", "list"), rule("metallb.io", "ipaddresspools", "list")];
+    [
+        Role { kind: "ClusterRole", metadata: json!({"name": OBJECT}), rules: cluster_rules },
+        Role { kind: "Role", metadata: json!({"name": OBJECT, "namespace": text("namespace")}), rules: own_rules },
+        Role { kind: "Role", metadata: pool_metadata, rules: vec![pool_rule] },
+    ]
+}
+
+fn rule(group: &str, resource: &str, verb: &str) -> Value {
+    json!({"apiGroups": [group], "resources": [resource], "verbs": [verb]})
 }
 
 #[cfg(test)]

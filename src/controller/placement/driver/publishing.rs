@@ -1,148 +1,95 @@
-//! Publishes the claims, mandates and verdicts of placement, and the progress of a shutdown.
-
-use std::sync::Arc;
+//! Publishes the claims, grants and verdicts of placement, and the progress of a shutdown.
 
 use super::super::log;
-use super::super::output::Output;
 use super::{Channels, Driver};
 use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::base::vip::{Leftovers, Mandate, NodeHealth, Nodes, Owner, Tenure};
-use crate::ownership::election::groups::Leases;
+use crate::base::vip::{Grant, NodeHealth, Nodes, ObjectName, Preference, Tenure};
+use crate::ownership::placement::Placements;
 use crate::ownership::placement::report::MemberState;
-use crate::ownership::placement::role::Role;
 use crate::ownership::placement::shutdown::{ShutdownProgress, ShutdownStage};
-use crate::ownership::session::worst_preference;
 
 impl Driver {
-    pub(super) fn publish(&mut self, mut output: Output) {
-        self.logger.log_changes(&self.agent);
-        output.placements.problem = log::problem(&self.agent);
-        let Channels { desired, placements, leases, facts, .. } = &self.setup.channels;
-        publish::set(leases, self.leases(&output));
-
-        // The outputs are large, so each channel is updated only if its part has changed.
-        let is_changed = !Arc::ptr_eq(&self.output.desired, &output.desired) && self.output.desired != output.desired;
-        let has_other_claims = is_changed && self.output.desired.claims != output.desired.claims;
-        if has_other_claims || facts.borrow().is_incomplete != output.desired.is_incomplete {
-            // Claims and their mandates change in one step, so that the announcer never sees one without the other.
-            let mandates = self.mandates(&output);
-            facts.send_modify(|facts| {
-                facts.is_incomplete = output.desired.is_incomplete;
-                facts.replace(Owner::is_service, output.desired.claims.clone());
-                facts.mandates.retain(|nodes, _| !nodes.is_placed());
-                facts.mandates.extend(mandates);
-            });
-        }
-
-        let is_moved = **placements.borrow() != output.placements;
-        if is_moved {
-            placements.send_replace(Arc::new(output.placements.clone()));
-        }
-        // The writers read the placements whenever the verdicts change.
-        if is_changed || is_moved || desired.borrow().is_incomplete != output.desired.is_incomplete {
-            desired.send_replace(output.desired.clone());
-        }
-        self.output = output;
-    }
-
-    /// The leases whose elections this node takes part in.
-    fn leases(&self, output: &Output) -> Leases {
-        let services = &self.setup.services;
-        let mut leases = Leases::new();
-        if self.agent.settings().strategy.is_some()
-            && let Some(lease) = &services.lease
-        {
-            leases.insert(lease.lease(), None);
-        }
-        if let Some(lease) = services.for_all() {
-            leases.insert(lease.lease(), None);
-        }
-        leases.extend(output.desired.leases.clone());
-        leases
-    }
-
-    fn mandates(&self, output: &Output) -> Vec<(Nodes, Mandate)> {
+    pub(super) fn publish_facts(&self) {
         let standby = self.standby();
-        let now = now();
-        output.roles.iter().map(|(nodes, role)| (nodes.clone(), self.mandate(now, *role, standby))).collect()
+        self.setup.channels.facts.update(|facts| self.placer.write_facts(now(), standby, facts));
     }
 
-    fn mandate(&self, now: Instant, role: Role, standby: Option<Mandate>) -> Mandate {
-        // Another process has this node's name. If it runs on this host, the bound addresses belong to it.
-        let membership = self.agent.membership();
-        if membership.has_local_twin() {
-            return Mandate::Silent(Leftovers::Foreign);
-        }
-        if membership.is_taken() {
-            return Mandate::Silent(Leftovers::Remove);
-        }
+    /// Publishes what the elections and the writers read.
+    pub(super) fn publish_output(&mut self) {
+        self.logger.log_changes(&self.placer.agent);
+        self.publish_leases();
 
-        match role.mandate(now, &self.agent, standby) {
-            // The addresses stay bound for the next process.
-            Mandate::Speak { term: Some(_), .. } if self.lingers => Mandate::Silent(Leftovers::Foreign),
-            mandate => mandate,
+        let Channels { desired, placements, .. } = &self.setup.channels;
+        let output = self.placer.output();
+        let problem = log::problem(&self.placer.agent);
+        // The writers read the placements whenever the verdicts change.
+        if placements.set(Placements { problem, ..output.placements.clone() }) {
+            desired.send(output.desired.clone());
+        } else {
+            desired.set(output.desired.clone());
         }
     }
 
-    /// The mandate for standby routes. They last as long as those of the Services lease would.
-    fn standby(&self) -> Option<Mandate> {
+    /// Publishes the leases whose elections this node takes part in.
+    fn publish_leases(&mut self) {
+        let desired = self.placer.output().desired.leases.clone();
+        let earlier = std::mem::replace(&mut self.service_leases, desired.clone());
+        let permanent = self.permanent_leases();
+        self.setup.channels.leases.update(|leases| {
+            for lease in desired.changed_keys(&earlier).chain(&permanent) {
+                let mut eligible = desired.get(lease).cloned();
+                if eligible.is_none() && permanent.contains(lease) {
+                    // All nodes are eligible.
+                    eligible = Some(None);
+                }
+                leases.put(lease.clone(), eligible);
+            }
+        });
+    }
+
+    /// The leases that are needed whatever Services exist.
+    fn permanent_leases(&self) -> Vec<ObjectName> {
+        let services = &self.setup.services;
+        let coordinator = if self.is_elected() { services.lease.as_ref() } else { None };
+        coordinator.into_iter().chain(services.for_all()).map(|lease| lease.lease()).collect()
+    }
+
+    /// The grant for standby routes. They last as long as those of the Services lease would.
+    fn standby(&self) -> Option<Grant> {
         let prepend = self.setup.standby?;
-        if self.condition.borrow().fitness != NodeHealth::Fit {
+        if self.condition.get().health != NodeHealth::Healthy {
             return None;
         }
-        let main = self.setup.channels.facts.borrow().mandate(&Nodes::Holder(self.agent.settings().lease.lease()));
-        let Mandate::Speak { until, .. } = main else { return None };
-        Some(Mandate::Speak { until, term: None, tenure: Tenure::Settled, preference: worst_preference(prepend) })
+        let main = self.setup.channels.facts.get().grant(&Nodes::Holder(self.setup.settings.lease.lease()));
+        let Grant::Advertise { until, .. } = main else { return None };
+        Some(Grant::Advertise { until, term: None, tenure: Tenure::Settled, preference: Preference::worst(prepend) })
     }
 
     /// Decides, once, whether the addresses without a successor stay bound after the process exits.
     pub(super) fn decide_lingering(&mut self, stage: ShutdownStage) {
-        let is_undecided = matches!(*self.reply.borrow(), ShutdownProgress::Running | ShutdownProgress::HandedOver);
+        let is_undecided = matches!(*self.reply.get(), ShutdownProgress::Running | ShutdownProgress::HandedOver);
         if stage == ShutdownStage::Stop && is_undecided {
-            self.lingers =
-                self.agent.settings().announce_mode.uses_arp() && self.is_entitled() && self.output.is_serving();
+            self.placer.decide_lingering(now());
         }
-    }
-
-    fn is_entitled(&self) -> bool {
-        self.agent.membership().until().is_some_and(|until| now() < until)
-    }
-
-    pub(super) fn renew_mandates(&self) {
-        let mandates = self.mandates(&self.output);
-        self.setup.channels.facts.send_if_modified(|facts| {
-            let mut is_changed = false;
-            for (nodes, mandate) in mandates {
-                is_changed |= facts.mandates.insert(nodes, mandate) != Some(mandate);
-            }
-            is_changed
-        });
     }
 
     /// Reports how far the shutdown has come.
     pub(super) fn report_shutdown(&self, stage: ShutdownStage) {
+        let lingers = self.placer.lingers();
         let reply = match stage {
-            ShutdownStage::HandOver if self.is_handed_over() => ShutdownProgress::HandedOver,
+            ShutdownStage::HandOver if self.placer.is_handed_over(now()) => ShutdownProgress::HandedOver,
             ShutdownStage::Release if self.is_released() => ShutdownProgress::Released,
-            ShutdownStage::Stop | ShutdownStage::Release => ShutdownProgress::Stopped { lingers: self.lingers },
+            ShutdownStage::Stop | ShutdownStage::Release => ShutdownProgress::Stopped { lingers },
             ShutdownStage::Run | ShutdownStage::HandOver => return,
         };
-        publish::set(&self.reply, reply);
-    }
-
-    /// Whether every address that has a successor has moved.
-    fn is_handed_over(&self) -> bool {
-        let node = self.agent.settings().node.as_str();
-        let is_stranded = self.agent.plan().is_some_and(|plan| plan.stranded.contains(node));
-        !self.is_entitled() || self.agent.duties().values().all(|duty| is_stranded && duty.limit.is_none())
+        self.reply.set(reply);
     }
 
     /// Whether this node's epoch has ended, or waiting for that is pointless.
     fn is_released(&self) -> bool {
-        let membership = self.agent.membership();
-        let cannot_write = self.agent.failure().is_some() || self.profile.is_none() || membership.is_taken();
+        let agent = &self.placer.agent;
+        let membership = agent.membership();
+        let cannot_write = agent.failure().is_some() || self.placer.profile().is_none() || membership.is_taken();
         membership.stored_state() == Some(MemberState::Revoked) || cannot_write
     }
 }

@@ -1,20 +1,11 @@
 //! Tests that assigned addresses survive edits, and that new ones are validated.
 
 use super::*;
-use crate::controller::ipam::pool::{AddressUsers, Pool};
+use crate::controller::ipam::pool::AddressUsers;
 use crate::controller::ipam::record::{ALLOCATED, PINNED};
-use crate::settings::PoolName;
 
 fn pool(data: &[(&str, &str)]) -> Pool {
     Pool::new(data.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())
-}
-
-/// A cache with a pool configured, in which `web` has an endpoint.
-fn pooled(objects: &[ServiceObject]) -> ServiceCache {
-    let mut services = services(Election::None, &[], &[("web", &["n1"])]);
-    services.config.pool = Some(PoolName { namespace: "kube-system".to_owned(), name: "kubevip".to_owned() });
-    services.replace(objects.iter().cloned());
-    services
 }
 
 /// The Service with its `loadBalancerIP` in the status.
@@ -27,12 +18,12 @@ fn assigned(object: ServiceObject) -> ServiceObject {
 }
 
 /// What the allocator grants to the oldest Service, if that needs an allocation.
-fn granted(desired: &DesiredServices) -> Option<Vec<IpAddr>> {
-    let ServiceVerdict { wanted, addresses, needs_address, .. } = &desired.verdicts[0];
+fn granted(desired: &Listing) -> Option<Vec<IpAddr>> {
+    let ServiceVerdict { request, addresses, needs_address, .. } = &desired.verdicts[0];
     let taken: AddressUsers =
         addresses.iter().chain(desired.reserved.keys()).map(|address| (*address, Vec::new())).collect();
     let pool = pool(&[("range-global", "10.0.0.1-10.0.0.9,fd00::1-fd00::9")]);
-    needs_address.then(|| pool.allocate("a", wanted, addresses, &taken, |_| true).unwrap().addresses)
+    needs_address.then(|| pool.allocate("a", request, addresses, &taken, |_| true).unwrap().addresses)
 }
 
 #[test]

@@ -1,5 +1,7 @@
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
 use super::*;
-use crate::base::vip::{Claim, Interface, Mandate, Nodes, ObjectName, Preference, Tenure};
 use crate::settings::hooks::Program;
 
 pub(in crate::daemon::hooks) fn hooks() -> Hooks {
@@ -22,7 +24,7 @@ fn vip(last: u8) -> Vip {
 }
 
 /// The first VIP, in this term.
-fn held(term: u64) -> BTreeMap<Vip, Ownership> {
+fn held(term: u64) -> Map<Vip, Ownership> {
     [(vip(1), call(Event::Gain, 1, term).ownership)].into()
 }
 
@@ -48,7 +50,7 @@ fn each_term_has_one_gain_and_one_loss() {
     schedule.finish(at(9), vip(1), AttemptResult::Success);
     assert_eq!((schedule.update(at(9), [].into()), schedule.is_idle(), schedule.changes.len()), (vec![], true, 0));
     let attempts = [((Event::Gain, Outcome::Success), 2), ((Event::Loss, Outcome::Success), 1)].into();
-    assert_eq!(schedule.progress(), Progress { attempts, pending: 0, failing: Vec::new() });
+    assert_eq!(schedule.progress(), Progress { attempts, pending: 0, failing: Map::new() });
 }
 
 #[test]
@@ -66,7 +68,7 @@ fn retries_back_off_and_end() {
     assert_eq!(attempts, [&retried[..], &[(91, Some(Event::Gain))]].concat());
     let reason = "exit status: 1".to_owned();
     let failing = Failing { vip: vip(1), event: Event::Gain, attempts: 8, reason, will_retry: false };
-    assert_eq!(schedule.progress().failing, [failing]);
+    assert_eq!(schedule.progress().failing, [(vip(1), failing)].into());
 }
 
 #[test]
@@ -93,14 +95,14 @@ fn a_gain_waits_for_the_running_loss_hook_and_ends_its_retries() {
     assert_eq!(schedule.update(at(2), held(7)), []);
     assert_eq!(schedule.finish(at(3), vip(1), failed()), None);
     assert_eq!(schedule.update(at(3), held(7)), [start(Event::Gain, 7)]);
-    assert_eq!(schedule.progress().failing, []);
+    assert_eq!(schedule.progress().failing, Map::new());
 }
 
 #[test]
 fn services_take_turns_and_never_delay_the_control_plane() {
     let service = |last| (vip(last), Ownership { term: Some(7), services: vec!["a/b".to_owned()] });
     let mut schedule = Schedule::new(&hooks());
-    let mut owned = (10..20).map(service).collect::<BTreeMap<_, _>>();
+    let mut owned = (10..20).map(service).collect::<Map<_, _>>();
     assert_eq!(schedule.update(at(0), owned.clone()).len(), MAX_RUNNING);
     assert_eq!(schedule.next_retry(at(0)), None);
     schedule.finish(at(0), vip(10), failed());
@@ -111,23 +113,48 @@ fn services_take_turns_and_never_delay_the_control_plane() {
 }
 
 #[test]
-fn only_a_bound_vip_of_a_leader_or_an_anycast_node_is_owned() {
-    let speak =
-        |until, term| Mandate::Speak { until, term, tenure: Tenure::Settled, preference: Preference::default() };
-    let claim = Claim::new(vip(1), Nodes::Fit);
-    let bound = [vip(1)].into();
-    let leader = speak(Until::At(at(5)), Some(7));
-    let of = |claim: &Claim, mandate, bound: &BTreeSet<Vip>, hooks: &Hooks| {
-        let facts = Facts { claims: vec![claim.clone()], mandates: [(Nodes::Fit, mandate)].into(), ..Facts::default() };
-        owned(&facts, bound, hooks, at(1)).0.remove(&vip(1))
+fn a_change_among_thousands_leaves_the_other_hooks_alone() {
+    let service = |number: u32| {
+        let ownership = Ownership { term: Some(7), services: vec![number.to_string()] };
+        (Vip::new(std::net::Ipv4Addr::from_bits(number).into()), ownership)
     };
-    let anycast = speak(Until::Forever, None);
-    let standby = speak(Until::At(at(5)), None);
-    let mandates = [leader, anycast, standby, Mandate::Bind { until: at(5) }, speak(Until::At(at(1)), Some(7))];
-    let terms = mandates.map(|mandate| of(&claim, mandate, &bound, &hooks()).map(|ownership| ownership.term));
-    assert_eq!(terms, [Some(Some(7)), Some(None), None, None, None]);
-    assert_eq!(of(&claim, leader, &[].into(), &hooks()), None);
-    assert_eq!(of(&claim, leader, &bound, &Hooks { addresses: vec![vip(2).network()], ..hooks() }), None);
-    let routed = Claim { owner: Owner::Service(ObjectName::new("a", "b")), interface: Interface::None, ..claim };
-    assert_eq!(of(&routed, leader, &[].into(), &hooks()).unwrap().services, ["a/b"]);
+    let mut owned: Map<Vip, Ownership> = (0..3000).map(service).collect();
+    let mut schedule = Schedule::new(&Hooks { loss: None, ..hooks() });
+    assert_eq!(schedule.update(at(0), owned.clone()).len(), MAX_RUNNING);
+    assert_eq!(schedule.progress().pending, 3000);
+    owned.remove(&service(2000).0);
+    assert_eq!(schedule.update(at(1), owned), []);
+    assert_eq!(schedule.progress().pending, 2999);
+    assert_eq!(schedule.services_queue.len(), 2999 - MAX_RUNNING);
+}
+
+#[test]
+fn the_indexes_agree_with_the_changes_after_every_step() {
+    let mut random = StdRng::seed_from_u64(1);
+    let mut schedule = Schedule::new(&Hooks { retries: 2, ..hooks() });
+    let mut owned = Map::new();
+    for step in 0..3000 {
+        let now = at(step / 4);
+        let vip = vip(random.random_range(0..10));
+        let services = vec!["a/b".to_owned(); random.random_range(0..2)];
+        match random.random_range(0..6) {
+            0 => drop(owned.insert(vip, Ownership { term: Some(random.random_range(0..2)), services })),
+            1 => drop(owned.remove(&vip)),
+            2 => _ = schedule.finish(now, vip, AttemptResult::Success),
+            _ => _ = schedule.finish(now, vip, failed()),
+        }
+        schedule.update(now, owned.clone());
+
+        let mut fresh = Schedule::new(&hooks());
+        for change in schedule.changes.values() {
+            fresh.insert(change.clone());
+        }
+        assert_eq!(schedule.control_plane_queue, fresh.control_plane_queue, "step {step}");
+        assert_eq!(schedule.services_queue, fresh.services_queue, "step {step}");
+        assert_eq!(schedule.pending, fresh.pending, "step {step}");
+        assert_eq!(schedule.failing, fresh.failing, "step {step}");
+        let gains = schedule.changes.values().filter(|change| change.call.event == Event::Gain);
+        let gains: Map<Vip, Ownership> = gains.map(|change| (change.call.vip, change.call.ownership.clone())).collect();
+        assert_eq!(gains, owned, "step {step}");
+    }
 }

@@ -1,9 +1,13 @@
-use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
-use crate::base::observed::{AnnouncerState as Served, BindFailure};
-use crate::base::vip::{Facts, Preference, Tenure};
+use crate::base::keyed::{Map, Set};
+use crate::base::observed::{AnnouncerState, BindFailure};
+use crate::base::time::Until;
+use crate::base::vip::{Claim, Facts, Interface, Leftovers, Owner, Preference, Route, Tenure, Via, Vip};
+use crate::controller::{DesiredServices, ServiceRequest, ServiceVerdict};
+use crate::daemon::status::document::Announced;
 use crate::daemon::status::events::{Event, EventKind, Events};
 use crate::ownership::drain::{DrainState, ManualDrain};
 use crate::ownership::election::Candidate;
@@ -43,21 +47,21 @@ fn lease() -> ObjectName {
 }
 
 /// A node with one VIP, bound and advertised to one peer.
-fn node(mandate: Mandate, leadership: Option<Leadership>) -> Snapshot {
+fn node(grant: Grant, leadership: Option<Leadership>) -> Snapshot {
     let lease = leadership.as_ref().map(|_| lease());
-    let nodes = lease.clone().map_or(Nodes::Fit, Nodes::Holder);
+    let nodes = lease.clone().map_or(Nodes::Healthy, Nodes::Holder);
     let candidates = vec![Candidate { node: "n3".to_owned(), instance: "n3/1f".to_owned() }];
     let election = |leadership| ElectionState { leadership, candidates, ..ElectionState::default() };
     let all = lease.clone().zip(leadership.map(election)).into_iter().collect();
     Snapshot {
         facts: Facts {
-            claims: vec![Claim::new(vip(), nodes.clone())],
-            mandates: [(nodes, mandate)].into(),
+            control_plane: vec![Claim::new(vip(), nodes.clone())].into(),
+            grants: [(nodes, grant)].into(),
             ..Facts::default()
         },
-        served: Served { bound: [vip()].into(), ..Served::default() },
+        announcer: AnnouncerState { bound: [vip()].into(), ..AnnouncerState::default() },
         elections: Elections { is_enabled: lease.is_some(), main: lease, all },
-        condition: Condition { fitness: NodeHealth::Fit, reason: String::new(), ..Condition::default() },
+        condition: Condition { health: NodeHealth::Healthy, reason: String::new(), ..Condition::default() },
         peers: [(key(1), advertised())].into(),
         ..Snapshot::empty(at(100))
     }
@@ -69,6 +73,7 @@ impl Snapshot {
         events.push(Event { at: at(490), kind: EventKind::Peer, text: "something".to_owned() });
         let leadership_since = [(lease(), at(480))].into();
         let report = Report {
+            has_only_routed_peers: false,
             node: "n1",
             started: at(100),
             snapshot: self,
@@ -89,21 +94,21 @@ fn since(secs: u64) -> Since {
     Since::new(at(secs), &MOMENT)
 }
 
-fn speak(until: Until, term: Option<u64>) -> Mandate {
-    Mandate::Speak { until, term, tenure: Tenure::Settled, preference: Preference::default() }
+fn advertise(until: Until, term: Option<u64>) -> Grant {
+    Grant::Advertise { until, term, tenure: Tenure::Settled, preference: Preference::default() }
 }
 
 fn holder() -> Snapshot {
     let until = Instant::from_boot(Duration::from_millis(502_300));
     let term = 7;
     let leadership = Leadership::Held { until, term, prepend: 0, successor: None };
-    node(speak(Until::At(until), Some(term)), Some(leadership))
+    node(advertise(Until::At(until), Some(term)), Some(leadership))
 }
 
 fn follower(holder: Option<&str>, leftovers: Leftovers) -> Snapshot {
     let leadership = Leadership::Follower { holder: holder.map(str::to_owned), standby_until: None };
     let peers = [(key(1), peer(StateName::Established))].into();
-    Snapshot { served: Served::default(), peers, ..node(Mandate::Silent(leftovers), Some(leadership)) }
+    Snapshot { announcer: AnnouncerState::default(), peers, ..node(Grant::Withdraw(leftovers), Some(leadership)) }
 }
 
 /// The document's entry for [`advertised`].
@@ -221,16 +226,19 @@ fn an_unwanted_vip_has_a_reason() {
     assert_eq!(unknown.as_deref(), Some("the lease has no known holder"));
     let twin = follower(Some("n1"), Leftovers::Foreign);
     assert_eq!(twin.why_not().as_deref(), Some("another process on this node holds the lease under this node's name"));
-    let anycast = |fitness, reason: &str, leftovers| {
-        let condition = Condition { fitness, reason: reason.to_owned(), ..Condition::default() };
-        Snapshot { condition, ..node(Mandate::Silent(leftovers), None) }.why_not()
+    let anycast = |health, reason: &str, leftovers| {
+        let condition = Condition { health, reason: reason.to_owned(), ..Condition::default() };
+        Snapshot { condition, ..node(Grant::Withdraw(leftovers), None) }.why_not()
     };
-    assert_eq!(anycast(NodeHealth::Unfit, "503", Leftovers::Remove).as_deref(), Some("this node is unhealthy: 503"));
-    assert_eq!(anycast(NodeHealth::Fit, "", Leftovers::Remove).as_deref(), Some("this node is shutting down"));
+    assert_eq!(
+        anycast(NodeHealth::Unhealthy, "503", Leftovers::Remove).as_deref(),
+        Some("this node is unhealthy: 503")
+    );
+    assert_eq!(anycast(NodeHealth::Healthy, "", Leftovers::Remove).as_deref(), Some("this node is shutting down"));
     let unchecked = anycast(NodeHealth::Unknown, "no health check is over yet", Leftovers::Keep);
     assert_eq!(unchecked.as_deref(), Some("no health check is over yet"));
     let mut late = holder();
-    late.facts.mandates.insert(Nodes::Holder(lease()), speak(Until::At(at(500)), Some(7)));
+    late.facts.grants.insert(Nodes::Holder(lease()), advertise(Until::At(at(500)), Some(7)));
     assert_eq!(late.why_not().as_deref(), Some("the lease was not renewed in time"));
 }
 
@@ -240,8 +248,9 @@ fn each_vip_follows_its_own_lease() {
     let other = ObjectName::new("kube-system", "other");
     let leadership = follower(Some("n2"), Leftovers::Remove);
     let second = Vip::new("10.88.0.41".parse().unwrap());
-    node.facts.claims.push(Claim::new(second, Nodes::Holder(other.clone())));
-    node.facts.mandates.insert(Nodes::Holder(other.clone()), Mandate::Silent(Leftovers::Remove));
+    let first = node.facts.control_plane[0].clone();
+    node.facts.control_plane = vec![first, Claim::new(second, Nodes::Holder(other.clone()))].into();
+    node.facts.grants.insert(Nodes::Holder(other.clone()), Grant::Withdraw(Leftovers::Remove));
     node.elections.all.insert(other, leadership.elections.all[&lease()].clone());
     let status = node.report();
     let whys: Vec<Option<&str>> = status.vips.iter().map(|vip| vip.why_not.as_deref()).collect();
@@ -249,6 +258,70 @@ fn each_vip_follows_its_own_lease() {
     let leases = status.leadership.iter().chain(&status.other_leases);
     let holders: Vec<(&str, Option<&str>)> = leases.map(|l| (l.lease.as_str(), l.holder.as_deref())).collect();
     assert_eq!(holders, [("kube-system/lock", Some("n1")), ("kube-system/other", Some("n2"))]);
+}
+
+fn verdict(name: &str, created: i64) -> ServiceVerdict {
+    ServiceVerdict {
+        pool_request: None,
+        name: ObjectName::new("a", name),
+        request: Arc::new(ServiceRequest { created, ..ServiceRequest::default() }),
+        addresses: vec![[10, 0, 0, 9].into()],
+        interface: Interface::None,
+        nodes: Nodes::All,
+        served: Vec::new(),
+        why_not: Some("reason".to_owned()),
+        is_general: false,
+        awaits_cleanup: false,
+        refusals: Vec::new(),
+        is_status_wrong: false,
+        is_here: false,
+        needs_address: false,
+    }
+}
+
+fn with_services(verdicts: impl IntoIterator<Item = ServiceVerdict>) -> Snapshot {
+    let verdicts = verdicts.into_iter().map(|verdict| (verdict.name.clone(), Arc::new(verdict))).collect();
+    Snapshot { services: Arc::new(DesiredServices { verdicts, ..DesiredServices::default() }), ..holder() }
+}
+
+#[test]
+fn vips_and_services_are_listed_oldest_first() {
+    let [low, middle, high] = [1, 2, 3].map(|last| std::net::IpAddr::from([10, 0, 0, last]));
+    let verdicts = [
+        ServiceVerdict { addresses: vec![low], ..verdict("new", 2) },
+        ServiceVerdict { addresses: vec![high, middle], ..verdict("old", 1) },
+    ];
+    let mut node = with_services(verdicts.clone());
+    for verdict in verdicts {
+        for address in verdict.addresses {
+            let claim =
+                Claim { owner: Owner::Service(verdict.name.clone()), ..Claim::new(Vip::new(address), Nodes::All) };
+            node.facts.services.insert(claim.vip, [claim].into());
+        }
+    }
+    let status = node.report();
+    let addresses: Vec<&str> = status.vips.iter().map(|vip| vip.address.as_str()).collect();
+    assert_eq!(addresses, ["10.88.0.40", "10.0.0.3", "10.0.0.2", "10.0.0.1"]);
+    let names: Vec<&str> = status.services.iter().map(|service| service.name.as_str()).collect();
+    assert_eq!(names, ["a/old", "a/new"]);
+}
+
+#[test]
+fn a_service_is_down_only_if_no_other_node_can_be_serving_it() {
+    let placed =
+        |name, created| ServiceVerdict { served: vec![[10, 0, 0, 9].into()], why_not: None, ..verdict(name, created) };
+    let mut node = with_services([
+        verdict("endpoints-elsewhere", 1),
+        ServiceVerdict { is_general: true, ..verdict("no-endpoints", 2) },
+        ServiceVerdict { addresses: Vec::new(), ..verdict("pending", 3) },
+        ServiceVerdict { addresses: Vec::new(), refusals: vec!["taken".to_owned()], ..verdict("refused", 4) },
+        placed("owned", 5),
+        placed("ownerless", 6),
+    ]);
+    let services = &mut Arc::make_mut(&mut node.placements).services;
+    services.insert(ObjectName::new("a", "owned"), Some(("n2".into(), 7)));
+    services.insert(ObjectName::new("a", "ownerless"), None);
+    assert_eq!(node.report().services_down, ["a/no-endpoints", "a/refused", "a/ownerless"]);
 }
 
 #[test]
@@ -271,8 +344,10 @@ fn a_missing_route_has_a_reason() {
     for (peer, why) in cases {
         assert_eq!(with(peer).as_deref(), why);
     }
-    let unbound = |failures| Snapshot { served: Served { failures, ..Served::default() }, ..holder() }.why_not();
-    assert_eq!(unbound(BTreeMap::new()).as_deref(), Some("binding the VIP"));
+    let unbound = |failures| {
+        Snapshot { announcer: AnnouncerState { failures, ..AnnouncerState::default() }, ..holder() }.why_not()
+    };
+    assert_eq!(unbound(Map::new()).as_deref(), Some("binding the VIP"));
     let failure = [(vip(), BindFailure { text: "no such device".to_owned(), is_everywhere: false })].into();
     assert_eq!(unbound(failure).as_deref(), Some("failed to bind the VIP: no such device"));
 }
@@ -298,16 +373,16 @@ fn a_member_that_does_not_vote_yet_is_not_ready() {
 fn a_drain_is_done_when_no_peer_holds_anything_and_nothing_is_bound() {
     let by_hand = Some(ManualDrain { persistent: true });
     let drains = DrainState { manual: by_hand, cordoned: false, since: Some(at(495)), is_effective: true };
-    let node = |peer: PeerStatus, bound: BTreeSet<Vip>| Snapshot {
-        served: Served { bound, ..Served::default() },
+    let node = |peer: PeerStatus, bound: Set<Vip>| Snapshot {
+        announcer: AnnouncerState { bound, ..AnnouncerState::default() },
         peers: [(key(1), peer)].into(),
         drains: drains.clone(),
         condition: Condition {
-            fitness: NodeHealth::Drained,
+            health: NodeHealth::Drained,
             reason: "drained by its operator".to_owned(),
             ..Condition::default()
         },
-        ..node(Mandate::Silent(Leftovers::Remove), None)
+        ..node(Grant::Withdraw(Leftovers::Remove), None)
     };
     let gone = || peer(StateName::Established);
     let going = PeerStatus { outstanding: [vip().network()].into(), ..gone() };
@@ -324,7 +399,7 @@ fn a_drain_is_done_when_no_peer_holds_anything_and_nothing_is_bound() {
     };
     assert_eq!(status.vips, [expected]);
     assert!(!node(gone(), [vip()].into()).report().drain.done);
-    let done = node(gone(), BTreeSet::new()).report().drain;
+    let done = node(gone(), Set::new()).report().drain;
     let expected = document::Drain {
         drained: true,
         by_hand: true,
@@ -336,5 +411,33 @@ fn a_drain_is_done_when_no_peer_holds_anything_and_nothing_is_bound() {
     assert_eq!(done, expected);
     // For example, graceful shutdown has not been signalled yet.
     let waiting = DrainState { is_effective: false, ..drains.clone() };
-    assert!(!Snapshot { drains: waiting, ..node(gone(), BTreeSet::new()) }.report().drain.done);
+    assert!(!Snapshot { drains: waiting, ..node(gone(), Set::new()) }.report().drain.done);
+}
+
+#[test]
+fn an_address_is_advertised_to_the_selected_peers_that_have_its_aggregate() {
+    let route = Route {
+        prefix_length: 24,
+        peers: Some(Arc::new(["leaf".into()].into())),
+        communities: crate::wire::bgp::Communities::default(),
+        local_pref: None,
+        prepend: None,
+    };
+    let prefix = route.prefix(vip());
+    let mut snapshot = node(advertise(Until::Forever, None), None);
+    let via = Via::Routes([route].into());
+    snapshot.facts.control_plane = vec![Claim { via, ..Claim::new(vip(), Nodes::Healthy) }].into();
+    snapshot.announcer = AnnouncerState::default();
+    snapshot.peers = [(key(2), peer(StateName::Idle))].into();
+    assert_eq!(snapshot.why_not().as_deref(), Some("the BGPAdvertisements select none of this node's peers"));
+
+    let mut leaf = PeerStatus { names: Arc::new(["leaf".into()].into()), ..peer(StateName::Established) };
+    snapshot.peers.insert(key(1), leaf.clone());
+    assert_eq!(snapshot.why_not().as_deref(), Some("advertising to 10.77.0.1:179"));
+
+    leaf.announced.insert(prefix, Advertised { since: at(450), term: None });
+    snapshot.peers.insert(key(1), leaf);
+    let vip = snapshot.report().vips.remove(0);
+    let announced_to = vec![Announced { peer: "10.77.0.1:179".to_owned(), since: since(450) }];
+    assert_eq!((vip.wanted, vip.bound, vip.announced_to, vip.why_not), (true, false, announced_to, None));
 }

@@ -9,7 +9,7 @@ use rtnetlink::packet_route::link::LinkMessage;
 
 use super::{Addresses, Binding, locked};
 use crate::base::clock::now;
-use crate::host::net::error::{Error, kernel};
+use crate::host::net::error::Error;
 use crate::host::net::interface::{links, names};
 use crate::host::net::lan::Lan;
 use crate::host::net::links::mac_of;
@@ -36,30 +36,32 @@ impl Addresses {
         listed: &AddressList,
     ) -> Result<Vec<Result<u32, Error>>, Error> {
         let interfaces: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
+        locked(&self.used).extend(interfaces.iter().map(|name| (*name).to_owned()));
+
         let mut indexes = BTreeMap::new();
         let mut conflicts = BTreeMap::new();
-        locked(&self.used).extend(interfaces.iter().map(|name| (*name).to_owned()));
         for &name in &interfaces {
             let Some(index) = self.index_of(name).await? else { continue };
-            let needs_probe = |binding: &&Binding| {
-                binding.gives_way && self.interface_of(binding) == name && !listed.contains_key(&binding.address)
-            };
-            let probed = bindings.iter().filter(needs_probe).map(|binding| binding.address).collect();
+            let probed = bindings.iter().filter(|binding| {
+                let is_bound = listed.contains_key(&binding.address);
+                binding.gives_way && self.interface_of(binding) == name && !is_bound
+            });
+            let probed = probed.map(|binding| binding.address).collect();
             conflicts.extend(self.conflicts(index, probed).await?);
             indexes.insert(name, index);
         }
 
         // List the interfaces once for all error messages.
         let available = if indexes.len() < interfaces.len() { names(links().await?) } else { Vec::new() };
-        let admit = |binding: &Binding| {
+        let admitted = bindings.iter().map(|binding| {
             // The replies may include addresses that were not probed, so they count only for a binding that gives way.
             if binding.gives_way {
                 check_unused(binding.address, &conflicts, listed)?;
             }
             let name = self.interface_of(binding);
             indexes.get(name).copied().ok_or_else(|| Error::NoInterface(name.to_owned(), available.clone()))
-        };
-        Ok(bindings.iter().map(admit).collect())
+        });
+        Ok(admitted.collect())
     }
 
     /// Probes the link and returns the hosts that answer for these addresses.
@@ -68,9 +70,13 @@ impl Addresses {
             return Ok(BTreeMap::new());
         }
         let Some(mac) = self.link(index).await?.as_ref().and_then(mac_of) else { return Ok(BTreeMap::new()) };
-        let lan = Lan::on_link(index, mac).and_then(|lan| lan.listen_for(&addresses).map(|()| lan));
-        // The ARP backend reports the same socket error.
-        let Ok(lan) = lan else { return Ok(BTreeMap::new()) };
+
+        // The ARP backend reports the same socket errors.
+        let Ok(lan) = Lan::on_link(index, mac) else { return Ok(BTreeMap::new()) };
+        if lan.listen_for(&addresses).is_err() {
+            return Ok(BTreeMap::new());
+        }
+
         let mut found = BTreeMap::new();
         // Probes may be lost. A send error counts as no conflict.
         for _ in 0..PROBE_COUNT {
@@ -91,7 +97,7 @@ impl Addresses {
 
     pub(super) async fn link(&self, index: u32) -> Result<Option<LinkMessage>, Error> {
         let mut answers = self.handle.link().get().match_index(index).execute();
-        answers.try_next().await.map_err(kernel("query interface", index))
+        answers.try_next().await.map_err(self.rejected("query interface", index))
     }
 }
 

@@ -7,7 +7,7 @@ use super::placement::{LOOPBACK, Placement, Topology};
 use super::{Addresses, Binding, BoundAddress, LOCAL_ROUTE_TIMEOUT, locked};
 use crate::base::clock;
 use crate::base::time::{FOREVER, LATE, Until, lifetime};
-use crate::host::net::error::{Error, kernel};
+use crate::host::net::error::Error;
 use crate::host::net::interface::Uplinks;
 use crate::host::net::listed::{AddressEntry, AddressList, entry};
 use crate::host::net::mark::{host_prefix_length, mark};
@@ -37,7 +37,7 @@ impl Addresses {
         let address = binding.address;
         let listed = all.get(&address);
         let previous = self.placement(address);
-        let is_relocated = topology.needs_loopback(address, configured, self.form.expires);
+        let is_relocated = topology.needs_loopback(address, configured, self.expires(binding));
         let placement = if is_relocated {
             topology.place(address, LOOPBACK, host_prefix_length(address))
         } else {
@@ -52,7 +52,7 @@ impl Addresses {
             entry.has_other_owner || (has_safe_form && !topology.is_misplaced(address, entry, placement))
         });
 
-        if !usable.is_some_and(|entry| entry.is_up_to_date(self.form.expires)) {
+        if !usable.is_some_and(|entry| entry.is_up_to_date(self.expires(binding))) {
             // The kernel cannot change the scope, position or prefix length in place.
             let can_update = usable.is_some_and(|entry| entry.length == placement.length);
             if existing.is_some() && !can_update {
@@ -64,7 +64,7 @@ impl Addresses {
             let is_bound = existing.is_some_and(|entry| entry.is_this_process);
             self.add(binding, placement, is_bound).await?;
         }
-        self.relocated.send_if_modified(|all| if is_relocated { all.insert(address) } else { all.remove(&address) });
+        self.relocated.update_if(|all| all.put(address, is_relocated));
 
         // The new form exists before the old ones are removed, so the address is never missing.
         for stale in listed.into_iter().flatten().filter(|entry| entry.index != placement.index) {
@@ -76,12 +76,9 @@ impl Addresses {
         locked(&self.shared).routed.remove(&address);
 
         if usable.is_none() && topology.hides_node_address(address, placement.index) {
-            tracing::warn!(
-                vip = %address,
-                event = "node_address_hidden",
-                "Kubernetes may detect this VIP as the node IP; set --node-ip for kubelet, or bind VIPs on a dummy interface"
-            );
+            warn_node_address_hidden(address);
         }
+
         let was_route = listed.into_iter().flatten().any(AddressEntry::is_own_route);
         Ok(usable.is_none() && !was_route)
     }
@@ -98,7 +95,8 @@ impl Addresses {
     async fn add(&self, binding: &Binding, placement: Placement, mut is_bound: bool) -> Result<(), Error> {
         let address = binding.address;
         let Placement { index, length, scope } = placement;
-        let until = if self.form.expires { binding.until } else { Until::Forever };
+        let until = if self.expires(binding) { binding.until } else { Until::Forever };
+
         loop {
             let before = clock::now();
             let Some(lifetime) = lifetime(until, before) else {
@@ -112,14 +110,24 @@ impl Addresses {
             let mut request = self.handle.address().add(index, address, length).replace();
             request.message_mut().header.scope = scope;
             mark(request.message_mut(), &self.owner, lifetime);
-            request.execute().await.map_err(kernel("bind", address))?;
+            request.execute().await.map_err(self.rejected("bind", address))?;
             is_bound = true;
+
             let interface = self.interface_of(binding).to_owned();
             locked(&self.bound).insert(address, BoundAddress { interface, placement });
+
             // The lifetime starts when the kernel processes the request, so a delayed request is repeated.
             if lifetime == FOREVER || clock::now() < before + LATE {
                 return Ok(());
             }
         }
     }
+}
+
+fn warn_node_address_hidden(address: IpAddr) {
+    tracing::warn!(
+        vip = %address,
+        event = "node_address_hidden",
+        "Kubernetes may detect this VIP as the node IP; set --node-ip for kubelet, or bind VIPs on a dummy interface"
+    );
 }

@@ -55,7 +55,8 @@ impl Addresses {
             outcomes.extend(separate.iter().map(|binding| binding.address).zip(self.bind(&separate).await?));
         }
         self.release_anchor().await;
-        Ok(bindings.iter().map(|binding| outcomes.remove(&binding.address).unwrap_or(Ok(false))).collect())
+        let in_order = bindings.iter().map(|binding| outcomes.remove(&binding.address).unwrap_or(Ok(false)));
+        Ok(in_order.collect())
     }
 
     /// Whether the address is bound as a route.
@@ -67,7 +68,7 @@ impl Addresses {
     pub(super) async fn renew_anchor(&self, until: Until) -> Result<bool, Error> {
         let AnchorInterface::Present(anchor) = locked(&self.shared).interface else { return Ok(false) };
         let extend = move || anchor.extend(&mut Socket::open(NETLINK_ROUTE)?, Vec::new(), until);
-        blocking("renew the addresses on", Anchor::name(self.owner.number()), extend).await.map(|_| false)
+        self.blocking("renew the addresses on", Anchor::name(self.owner.number()), extend).await.map(|_| false)
     }
 
     /// Removes the anchor interface if no route needs it.
@@ -77,9 +78,19 @@ impl Addresses {
             SharedLifetime { .. } => return,
         };
         // After an error the interface is reused, or removed by a later call.
-        if blocking("remove interface", anchor.index, move || anchor.delete()).await.is_ok() {
+        if self.blocking("remove interface", anchor.index, move || anchor.delete()).await.is_ok() {
             locked(&self.shared).interface = AnchorInterface::Absent;
         }
+    }
+
+    /// Like [`blocking`], but counts a failure.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        what: &'static str,
+        object: impl ToString,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        blocking(what, object, work).await.map_err(|error| self.failures.record(error))
     }
 
     /// Finds or creates this process's anchor interface. Returns `None` if the kernel refuses to create it.
@@ -92,7 +103,8 @@ impl Addresses {
         {
             return Ok(Some(anchor));
         }
-        if let Err(error) = blocking("create bridge", &name, move || Anchor::create(owner)).await {
+
+        if let Err(error) = self.blocking("create bridge", &name, move || Anchor::create(owner)).await {
             if known != AnchorInterface::Unavailable {
                 tracing::warn!(
                     reason = %error,
@@ -124,7 +136,7 @@ impl Addresses {
 
     /// Adds the routes first, and then removes the addresses and the routes of dead processes that they replace.
     async fn route(&self, anchor: Anchor, bindings: &[Binding], until: Until) -> Result<Outcomes, Error> {
-        let listed = self.listed().await?;
+        let listed = self.listed_for_binding(bindings).await?;
         let mut outcomes = Outcomes::new();
         let mut interfaces = BTreeMap::new();
         for (binding, index) in bindings.iter().zip(self.admit(bindings, &listed).await?) {
@@ -140,23 +152,26 @@ impl Addresses {
 
         // Recorded first, so that unbinding removes the routes even if this job is cancelled.
         locked(&self.shared).routed.extend(interfaces.keys());
+
         // Verification also refreshes the lifetime of IPv6 routes.
-        let is_due = |address: &IpAddr| address.is_ipv6() || !has_own_route(&listed, address);
+        let due = interfaces.keys().filter(|address| address.is_ipv6() || !has_own_route(&listed, address));
         let owner = self.owner.number();
-        let routes = interfaces.keys().copied().filter(is_due).map(|address| LocalRoute { address, owner }).collect();
+        let routes = due.map(|&address| LocalRoute { address, owner }).collect();
         let add = move || add_routes(anchor, routes, until);
-        for (address, error) in blocking("add local routes on", Anchor::name(owner), add).await? {
+        for (address, error) in self.blocking("add local routes on", Anchor::name(owner), add).await? {
             interfaces.remove(&address);
             if !has_own_route(&listed, &address) {
                 locked(&self.shared).routed.remove(&address);
             }
-            outcomes.insert(address, Err(refused("bind", address, &error)));
+            outcomes.insert(address, Err(self.failures.record(refused("bind", address, &error))));
         }
-        self.relocated.send_if_modified(|relocated| {
+
+        self.relocated.update_if(|relocated| {
             let before = relocated.len();
-            relocated.extend(interfaces.keys());
+            relocated.extend(interfaces.keys().copied());
             relocated.len() != before
         });
+
         let replace = async |(address, index)| (address, self.remove_replaced(address, index, &listed).await);
         let replaced = stream::iter(interfaces.into_iter().map(replace)).buffered(MAX_IN_FLIGHT);
         outcomes.extend(replaced.collect::<Vec<_>>().await);

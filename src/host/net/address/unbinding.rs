@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
-use tokio::sync::watch;
 
 use super::{Addresses, MAX_IN_FLIGHT, locked};
 use crate::base::clock::now;
+use crate::base::publish;
 use crate::base::time::Until;
 use crate::host::net::connections;
-use crate::host::net::error::{EADDRNOTAVAIL, ENODEV, ESRCH, Error, kernel};
+use crate::host::net::error::{EADDRNOTAVAIL, ENODEV, ESRCH, Error};
 use crate::host::net::listed::{AddressEntry, AddressList};
 use crate::host::net::local_route::LocalRoute;
 
@@ -26,12 +26,12 @@ const FENCE_LAG: Duration = Duration::from_secs(1);
 impl Addresses {
     /// Holds the end of the last fence, which is `Forever` while it lasts. During a fence, unbinding resets connections
     /// only if the address is not bound again afterwards.
-    pub(crate) fn fenced(&self) -> watch::Sender<Option<Until>> {
+    pub(crate) fn fenced(&self) -> publish::Sender<Option<Until>> {
         self.fenced.clone()
     }
 
     fn was_just_fenced(&self) -> bool {
-        let until = *self.fenced.borrow();
+        let until = *self.fenced.get();
         until.is_some_and(|until| !until.is_over(now().saturating_sub(FENCE_LAG)))
     }
 
@@ -42,7 +42,7 @@ impl Addresses {
         let mut fenced = self.fenced.subscribe();
         tokio::spawn(async move {
             // A fence ends when this node has renewed its lease, or has learned that another node holds it.
-            let _ = fenced.wait_for(|until| *until != Some(Until::Forever)).await.map(drop);
+            let _ = fenced.wait_for(|until| *until != Some(Until::Forever)).await;
             tokio::time::sleep(FENCE_GRACE).await;
             addresses.retain(|address| !locked(&bound).contains_key(address));
             addresses.retain(|address| !locked(&shared).routed.contains(address));
@@ -57,14 +57,19 @@ impl Addresses {
     /// If addresses cannot be listed. An individual result fails if the kernel rejects the request.
     pub async fn unbind(&self, addresses: &[IpAddr]) -> Result<Vec<Result<bool, Error>>, Error> {
         let interfaces = self.interfaces_in_use(addresses).await?;
-        let listed = self.listed().await?;
+        let unwanted: BTreeSet<IpAddr> = addresses.iter().copied().collect();
+        let mut listed = self.listed(&unwanted).await?;
+        // An address that stayed by mistake would have two owners, so only a new list proves its absence.
+        if !unwanted.iter().all(|address| listed.contains_key(address)) {
+            listed = self.listed_again(&unwanted).await?;
+        }
 
         // If an entry stays, the connections may belong to the program that owns it.
-        let is_removed_entirely = |address: &IpAddr| {
+        let mut to_reset = unwanted;
+        to_reset.retain(|address| {
             let Some(entries) = listed.get(address) else { return false };
             entries.iter().all(|entry| self.may_remove(*address, entry, &interfaces))
-        };
-        let mut to_reset: BTreeSet<IpAddr> = addresses.iter().copied().filter(is_removed_entirely).collect();
+        });
         if self.was_just_fenced() {
             self.reset_later(std::mem::take(&mut to_reset));
         }
@@ -121,7 +126,7 @@ impl Addresses {
 
         locked(&self.bound).remove(&address);
         locked(&self.shared).routed.remove(&address);
-        self.relocated.send_if_modified(|all| all.remove(&address));
+        self.relocated.update_if(|all| all.remove(&address));
         Ok(was_bound)
     }
 
@@ -144,7 +149,7 @@ impl Addresses {
     async fn delete_route(&self, route: LocalRoute) -> Result<(), Error> {
         match self.handle.route().del(route.key()).execute().await {
             Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ESRCH => Ok(()),
-            result => result.map_err(kernel("unbind", route.address)),
+            result => result.map_err(self.rejected("unbind", route.address)),
         }
     }
 
@@ -156,7 +161,7 @@ impl Addresses {
         message.attributes.push(AddressAttribute::Local(address));
         match self.handle.address().del(message).execute().await {
             Err(rtnetlink::Error::NetlinkError(e)) if matches!(e.raw_code(), EADDRNOTAVAIL | ENODEV) => Ok(()),
-            result => result.map_err(kernel("unbind", address)),
+            result => result.map_err(self.rejected("unbind", address)),
         }
     }
 }

@@ -61,6 +61,16 @@ pub(crate) struct Hop {
     pub(crate) to: IpAddr,
 }
 
+/// A node that this one exchanges tunnelled packets with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Peer {
+    pub(crate) hop: Hop,
+    /// The addresses of its Node. It may send from any of them.
+    pub(crate) addresses: Vec<IpAddr>,
+    /// Whether this node forwards pods to it.
+    pub(crate) is_owner: bool,
+}
+
 impl Plan {
     pub(crate) fn is_empty(&self) -> bool {
         self.policies.is_empty() && self.tunnel_port.is_none()
@@ -82,33 +92,48 @@ impl Plan {
     /// connections are kept, because this node may resume.
     pub(super) fn is_stale(&self, previous: &Self, flow: &Flow) -> bool {
         let is_translated = flow.final_source != flow.source;
-        match self.policy(flow).map(|policy| (policy.route, policy.address)) {
-            Some((Route::Here, address)) => flow.final_source != address,
-            Some((Route::Via(_), _)) => is_translated,
-            Some((Route::Elsewhere | Route::Nowhere, _)) | None if is_translated => {
-                let uses = |policy: &&Policy| policy.address == flow.final_source;
-                match self.policies.iter().find(uses) {
-                    Some(policy) => policy.route != Route::Nowhere,
-                    None => previous.policies.iter().any(|policy| uses(&policy)),
-                }
+        let Some(policy) = self.policy(flow) else {
+            if is_translated {
+                return self.has_outdated_translation(previous, flow);
             }
-            Some((Route::Elsewhere | Route::Nowhere, _)) => false,
             // A forwarded connection is exempt from masquerading, and would now leave with the pod's address.
-            None => previous.policy(flow).is_some_and(|policy| policy.is_guarded),
+            return previous.policy(flow).is_some_and(|policy| policy.is_guarded);
+        };
+        match policy.route {
+            Route::Here => flow.final_source != policy.address,
+            // The node that has the address translates the connection, so this one must not.
+            Route::Via(_) => is_translated,
+            // The guard drops the packets, so only an earlier translation can be wrong.
+            Route::Elsewhere | Route::Nowhere => is_translated && self.has_outdated_translation(previous, flow),
         }
+    }
+
+    /// Whether a connection that this node would not translate now still leaves with an egress address.
+    fn has_outdated_translation(&self, previous: &Self, flow: &Flow) -> bool {
+        match self.policy_with(flow.final_source) {
+            // Without an owner, this node may resume.
+            Some(policy) => policy.route != Route::Nowhere,
+            // Any other source address was chosen by another program.
+            None => previous.policy_with(flow.final_source).is_some(),
+        }
+    }
+
+    fn policy_with(&self, address: IpAddr) -> Option<&Policy> {
+        self.policies.iter().find(|policy| policy.address == address)
     }
 
     /// The policy that acts on a connection. This mirrors the nftables rules.
     fn policy(&self, flow: &Flow) -> Option<&Policy> {
-        let is_in =
-            |networks: &BTreeSet<IpNetwork>| networks.iter().any(|net| net.contains(flow.final_destination.ip()));
-        self.policies.iter().filter(|policy| policy.has_rules()).find(|policy| {
-            (policy.local_pods.contains(&flow.source) || policy.remote_pods.contains_key(&flow.source))
-                && (policy.ports.is_empty() || policy.ports.contains(&(flow.protocol, flow.final_destination.port())))
-                && (policy.allowed.is_empty() || is_in(&policy.allowed))
-                && !(is_in(&policy.denied) || is_in(&self.exempt))
-                && (policy.includes_cluster || (flow.destination == flow.final_destination && !is_in(&self.cluster)))
-        })
+        if contains(&self.exempt, flow.final_destination.ip()) {
+            return None;
+        }
+        // A destination that was translated belongs to a Service.
+        let is_internal =
+            flow.destination != flow.final_destination || contains(&self.cluster, flow.final_destination.ip());
+        let active = self.policies.iter().filter(|policy| policy.has_rules());
+        let mut applicable = active.filter(|policy| policy.includes_cluster || !is_internal);
+        applicable
+            .find(|policy| policy.matches_source(flow) && policy.matches_port(flow) && policy.matches_destination(flow))
     }
 }
 
@@ -117,6 +142,24 @@ impl Policy {
     pub(in crate::host::net) fn has_rules(&self) -> bool {
         self.is_guarded || self.route == Route::Here
     }
+
+    fn matches_source(&self, flow: &Flow) -> bool {
+        self.local_pods.contains(&flow.source) || self.remote_pods.contains_key(&flow.source)
+    }
+
+    fn matches_port(&self, flow: &Flow) -> bool {
+        self.ports.is_empty() || self.ports.contains(&(flow.protocol, flow.final_destination.port()))
+    }
+
+    fn matches_destination(&self, flow: &Flow) -> bool {
+        let destination = flow.final_destination.ip();
+        let is_allowed = self.allowed.is_empty() || contains(&self.allowed, destination);
+        is_allowed && !contains(&self.denied, destination)
+    }
+}
+
+fn contains(networks: &BTreeSet<IpNetwork>, address: IpAddr) -> bool {
+    networks.iter().any(|network| network.contains(address))
 }
 
 #[cfg(test)]

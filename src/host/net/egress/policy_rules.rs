@@ -69,24 +69,29 @@ impl Rule {
 pub(super) fn synchronize(socket: &mut Socket, wanted: &BTreeSet<Rule>) -> Result<(), StepError> {
     for version in IpVersion::ALL {
         let wanted: BTreeSet<Rule> = wanted.iter().copied().filter(|rule| rule.version == version).collect();
-        let mut filter = RuleMessage::default();
-        filter.header.family = version.family();
-        let select = |payload: &[u8]| Rule::read(version, &RuleMessage::parse(payload).ok()?);
-        let present: BTreeSet<Rule> = match socket.dump(GetRule(filter), select) {
-            // A kernel without rules for this version has no leftovers either.
-            Err(_) if wanted.is_empty() => continue,
-            found => {
-                found.map_err(StepError::routing(format!("list the {version} policy rules")))?.into_iter().collect()
-            }
-        };
-        for rule in wanted.difference(&present) {
-            let result = socket.request(NewRule(rule.message()), NLM_F_CREATE | NLM_F_EXCL, |_| ());
-            result.map_err(StepError::routing(format!("add an {version} policy rule")))?;
-        }
-        for rule in present.difference(&wanted) {
-            let result = removed(socket.request(DelRule(rule.message()), 0, |_| ()));
-            result.map_err(StepError::routing(format!("remove an {version} policy rule")))?;
-        }
+        synchronize_version(socket, version, &wanted)?;
+    }
+    Ok(())
+}
+
+fn synchronize_version(socket: &mut Socket, version: IpVersion, wanted: &BTreeSet<Rule>) -> Result<(), StepError> {
+    let mut filter = RuleMessage::default();
+    filter.header.family = version.family();
+    let select = |payload: &[u8]| Rule::read(version, &RuleMessage::parse(payload).ok()?);
+    let present: BTreeSet<Rule> = match socket.dump(GetRule(filter), select) {
+        // A kernel without rules for this version has no leftovers either.
+        Err(_) if wanted.is_empty() => return Ok(()),
+        found => found.map_err(StepError::routing(format!("list the {version} policy rules")))?.into_iter().collect(),
+    };
+
+    for rule in wanted.difference(&present) {
+        let result = socket.request(NewRule(rule.message()), NLM_F_CREATE | NLM_F_EXCL, |_| ());
+        result.map_err(StepError::routing(format!("add an {version} policy rule")))?;
+    }
+
+    for rule in present.difference(wanted) {
+        let result = removed(socket.request(DelRule(rule.message()), 0, |_| ()));
+        result.map_err(StepError::routing(format!("remove an {version} policy rule")))?;
     }
     Ok(())
 }

@@ -69,7 +69,9 @@ impl Tunnel {
         let mut socket = open()?;
         let (routes, rules) = self.routing(plan, mask);
         let hops: BTreeSet<Hop> = routes.values().copied().collect();
-        let mtu = hops.into_iter().filter_map(|hop| path_mtu(&mut socket, hop)).min().unwrap_or(MIN_MTU).max(MIN_MTU);
+        let smallest_mtu = hops.into_iter().filter_map(|hop| path_mtu(&mut socket, hop)).min();
+        let mtu = smallest_mtu.unwrap_or(MIN_MTU).max(MIN_MTU);
+
         let index = self.set_up(&mut socket, port, mtu).map_err(|error| {
             let what = match error.kind() {
                 io::ErrorKind::AddrInUse => format!("open UDP port {port} for egress; change --egressTunnelPort"),
@@ -86,15 +88,17 @@ impl Tunnel {
             if outcome.is_err() {
                 self.routes.insert(key);
             }
-            result = result
-                .and(outcome.map_err(StepError::of(format!("remove the route to {}", key.destination), REQUIRES)));
+            let what = format!("remove the route to {}", key.destination);
+            result = result.and(outcome.map_err(StepError::of(what, REQUIRES)));
         }
+
         for (key, hop) in routes {
             let outcome = socket.request(NewRoute(route(key, index, hop)), NLM_F_CREATE | NLM_F_REPLACE, |_| ());
             self.routes.insert(key);
-            result = result
-                .and(outcome.map_err(StepError::of(format!("route {} through {NAME}", key.destination), REQUIRES)));
+            let what = format!("route {} through {NAME}", key.destination);
+            result = result.and(outcome.map_err(StepError::of(what, REQUIRES)));
         }
+
         result.and(policy_rules::synchronize(&mut socket, &rules))
     }
 
@@ -212,26 +216,34 @@ fn selector(key: RouteKey) -> RouteMessage {
 fn route(key: RouteKey, index: u32, hop: Hop) -> RouteMessage {
     let mut route = selector(key);
     let (kind, encapsulation) = match (hop.from, hop.to) {
-        (IpAddr::V4(from), IpAddr::V4(to)) => {
-            use RouteIpTunnel::{Destination, Flags, Id, Source, Ttl};
-            let flags = Flags(RouteIpTunnelFlags::from_bits_retain(CHECKSUM));
-            (
-                RouteLwEnCapType::Ip,
-                [Id(VNI), Source(from), Destination(to), Ttl(TTL), flags].map(RouteLwTunnelEncap::Ip),
-            )
-        }
-        (from, to) => {
-            use RouteIp6Tunnel::{Destination, Flags, Hoplimit, Id, Source};
-            let v6 = |address| match address {
-                IpAddr::V4(v4) => v4.to_ipv6_mapped(),
-                IpAddr::V6(v6) => v6,
-            };
-            let flags = Flags(RouteIp6TunnelFlags::from_bits_retain(CHECKSUM));
-            let all = [Id(VNI), Source(v6(from)), Destination(v6(to)), Hoplimit(TTL), flags];
-            (RouteLwEnCapType::Ip6, all.map(RouteLwTunnelEncap::Ip6))
-        }
+        (IpAddr::V4(from), IpAddr::V4(to)) => (RouteLwEnCapType::Ip, encapsulation_v4(from, to)),
+        (from, to) => (RouteLwEnCapType::Ip6, encapsulation_v6(to_ipv6(from), to_ipv6(to))),
     };
-    let encapsulation = RouteAttribute::Encap(encapsulation.into());
+
+    let encapsulation = RouteAttribute::Encap(encapsulation);
     route.attributes.extend([RouteAttribute::Oif(index), RouteAttribute::EncapType(kind), encapsulation]);
     route
+}
+
+fn encapsulation_v4(from: Ipv4Addr, to: Ipv4Addr) -> Vec<RouteLwTunnelEncap> {
+    use RouteIpTunnel::{Destination, Flags, Id, Source, Ttl};
+
+    let flags = Flags(RouteIpTunnelFlags::from_bits_retain(CHECKSUM));
+    let attributes = [Id(VNI), Source(from), Destination(to), Ttl(TTL), flags];
+    attributes.map(RouteLwTunnelEncap::Ip).into()
+}
+
+fn encapsulation_v6(from: Ipv6Addr, to: Ipv6Addr) -> Vec<RouteLwTunnelEncap> {
+    use RouteIp6Tunnel::{Destination, Flags, Hoplimit, Id, Source};
+
+    let flags = Flags(RouteIp6TunnelFlags::from_bits_retain(CHECKSUM));
+    let attributes = [Id(VNI), Source(from), Destination(to), Hoplimit(TTL), flags];
+    attributes.map(RouteLwTunnelEncap::Ip6).into()
+}
+
+fn to_ipv6(address: IpAddr) -> Ipv6Addr {
+    match address {
+        IpAddr::V4(v4) => v4.to_ipv6_mapped(),
+        IpAddr::V6(v6) => v6,
+    }
 }

@@ -134,6 +134,12 @@ impl Batch {
         self.add_set_with(name, key, options, elements.iter().map(|key| vec![element_key(key)]));
     }
 
+    /// Adds an empty set that rules fill. An element expires `lifetime` after its last update.
+    pub(super) fn add_dynamic_set(&mut self, name: &str, key: KeyType, lifetime: Duration) {
+        let flags = SetAttribute::Flags(SetFlags::Timeout | SetFlags::Eval);
+        self.add_set_with(name, key, [flags, SetAttribute::Timeout(lifetime.as_secs() * 1000)], std::iter::empty());
+    }
+
     /// Each interval has its first key and the key after its last, if there is one.
     pub(super) fn add_interval_set(&mut self, name: &str, key: KeyType, intervals: &[(Vec<u8>, Option<Vec<u8>>)]) {
         let end = |key: &Vec<u8>| vec![element_key(key), SetElementAttribute::Flags(SetElementFlags::IntervalEnd)];
@@ -159,6 +165,11 @@ impl Batch {
         ];
         attributes.extend(options);
         self.request(NfTablesMessage::NewSet(SetMessage { attributes }), NLM_F_CREATE);
+
+        self.add_set_elements(name, elements);
+    }
+
+    fn add_set_elements(&mut self, name: &str, elements: impl Iterator<Item = Vec<SetElementAttribute>>) {
         let mut elements = elements.map(ListAttribute::Element).peekable();
         while elements.peek().is_some() {
             let attributes = vec![
@@ -190,6 +201,17 @@ impl Batch {
         message.serialize(&mut bytes);
         self.bytes.append(&mut bytes);
     }
+}
+
+/// A request for one element of a set, which fails with `ENOENT` if there is none. It is not part of a transaction.
+pub(super) fn element_lookup(table: &str, set: &str, key: &[u8]) -> NetfilterMessage {
+    let attributes = vec![
+        SetElementList::Table(table.to_owned()),
+        SetElementList::Set(set.to_owned()),
+        SetElementList::Elements(vec![ListAttribute::Element(vec![element_key(key)])]),
+    ];
+    let header = NetfilterHeader::new(NetfilterProtoFamily::Inet, NFNETLINK_V0, 0);
+    NetfilterMessage::new(header, NfTablesMessage::GetSetElement(SetElementMessage { attributes }))
 }
 
 fn element_key(key: &[u8]) -> SetElementAttribute {

@@ -11,11 +11,15 @@ use rtnetlink::packet_core::DefaultNla;
 
 use super::rules::{IPPROTO_TCP, octets};
 
-// netlink-packet-netfilter has no types for `nat`, `ct` and `exthdr`. These attributes are from linux/netfilter/nf_tables.h.
+// netlink-packet-netfilter has no types for `nat`, `ct`, `dynset` and `exthdr`. These attributes are from
+// linux/netfilter/nf_tables.h.
 const NFTA_NAT_TYPE: u16 = 1;
 const NFTA_NAT_FAMILY: u16 = 2;
 const NFTA_NAT_REG_ADDR_MIN: u16 = 3;
 const NFTA_NAT_REG_PROTO_MIN: u16 = 5;
+const NFTA_DYNSET_SET_NAME: u16 = 1;
+const NFTA_DYNSET_OP: u16 = 3;
+const NFTA_DYNSET_SREG_KEY: u16 = 4;
 const NFTA_EXTHDR_TYPE: u16 = 2;
 const NFTA_EXTHDR_OFFSET: u16 = 3;
 const NFTA_EXTHDR_LEN: u16 = 4;
@@ -135,21 +139,11 @@ impl Field {
     }
 
     fn load(self, register: u32) -> Expressions {
-        let meta = |key| Expressions::Meta(vec![Meta::DestinationRegister(register.into()), Meta::Key(key)]);
-        let payload = |base: i32, offset, length| {
-            Expressions::Payload(vec![
-                Payload::DestinationRegister(register.into()),
-                Payload::Base(base.cast_unsigned()),
-                Payload::Offset(offset),
-                Payload::Len(length),
-            ])
-        };
-        let address = |offset| payload(libc::NFT_PAYLOAD_NETWORK_HEADER, offset, self.padded_length());
-        let conntrack = |key: i32, direction: Option<u8>| {
-            let mut attributes = vec![be32(NFTA_CT_DREG, register), be32(NFTA_CT_KEY, key.cast_unsigned())];
-            attributes.extend(direction.map(|direction| DefaultNla::new(NFTA_CT_DIRECTION, vec![direction])));
-            Expressions::Other { expression_type: "ct".to_owned(), attributes }
-        };
+        let meta = |key| load_meta(register, key);
+        let conntrack = |key, direction| load_conntrack(register, key, direction);
+        let address = |offset| load_payload(register, libc::NFT_PAYLOAD_NETWORK_HEADER, offset, self.padded_length());
+        let transport = |offset, length| load_payload(register, libc::NFT_PAYLOAD_TRANSPORT_HEADER, offset, length);
+
         match self {
             Self::Family => meta(MetaKey::Nfproto),
             Self::Protocol => meta(MetaKey::L4Proto),
@@ -162,15 +156,36 @@ impl Field {
             Self::TranslatedSource(Family::V4) => conntrack(libc::NFT_CT_DST_IP, Some(IP_CT_DIR_REPLY)),
             Self::TranslatedSource(Family::V6) => conntrack(libc::NFT_CT_DST_IP6, Some(IP_CT_DIR_REPLY)),
             Self::Status => conntrack(libc::NFT_CT_STATUS, None),
-            Self::TcpFlags => payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, TCP_FLAGS_OFFSET, 1),
+            Self::TcpFlags => transport(TCP_FLAGS_OFFSET, 1),
             Self::Destination(Family::V4) => address(IPV4_DESTINATION_OFFSET),
             Self::Destination(Family::V6) => address(IPV6_DESTINATION_OFFSET),
-            Self::DestinationPort => payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, PORT_LENGTH),
+            Self::DestinationPort => transport(DESTINATION_PORT_OFFSET, PORT_LENGTH),
             Self::Direction => conntrack(libc::NFT_CT_DIRECTION, None),
             Self::OriginalPort => conntrack(libc::NFT_CT_PROTO_DST, Some(IP_CT_DIR_ORIGINAL)),
             Self::TranslatedPort => conntrack(libc::NFT_CT_PROTO_SRC, Some(IP_CT_DIR_REPLY)),
         }
     }
+}
+
+fn load_meta(register: u32, key: MetaKey) -> Expressions {
+    Expressions::Meta(vec![Meta::DestinationRegister(register.into()), Meta::Key(key)])
+}
+
+fn load_payload(register: u32, base: i32, offset: u32, length: u32) -> Expressions {
+    Expressions::Payload(vec![
+        Payload::DestinationRegister(register.into()),
+        Payload::Base(base.cast_unsigned()),
+        Payload::Offset(offset),
+        Payload::Len(length),
+    ])
+}
+
+fn load_conntrack(register: u32, key: i32, direction: Option<u8>) -> Expressions {
+    let mut attributes = vec![be32(NFTA_CT_DREG, register), be32(NFTA_CT_KEY, key.cast_unsigned())];
+    if let Some(direction) = direction {
+        attributes.push(DefaultNla::new(NFTA_CT_DIRECTION, vec![direction]));
+    }
+    Expressions::Other { expression_type: "ct".to_owned(), attributes }
 }
 
 /// `FIELD . FIELD … @SET`
@@ -190,6 +205,16 @@ pub(super) fn not_in_set(field: Field, set: &str) -> Vec<Expressions> {
     let inverted = Lookup::Flags(libc::NFT_LOOKUP_F_INV.cast_unsigned());
     let lookup = vec![Lookup::Set(set.to_owned()), Lookup::SourceRegister(REGISTER), inverted];
     vec![field.load(REGISTER.into()), Expressions::Lookup(lookup)]
+}
+
+/// `update @SET { FIELD }`
+pub(super) fn update_set(set: &str, field: Field) -> Vec<Expressions> {
+    let attributes = vec![
+        DefaultNla::new(NFTA_DYNSET_SET_NAME, [set.as_bytes(), b"\0"].concat()),
+        be32(NFTA_DYNSET_OP, libc::NFT_DYNSET_OP_UPDATE.cast_unsigned()),
+        be32(NFTA_DYNSET_SREG_KEY, REGISTER.into()),
+    ];
+    vec![field.load(REGISTER.into()), Expressions::Other { expression_type: "dynset".to_owned(), attributes }]
 }
 
 /// `accept` for `NF_ACCEPT`, `drop` for `NF_DROP`

@@ -49,8 +49,8 @@ impl Firewall {
             batch.add_chain(OUTPUT, ChainType::Route, LocalOut, AFTER_MANGLE);
             batch.add_chain(POSTROUTING, ChainType::Filter, PostRouting, AFTER_MANGLE);
             for (version, datatype, length) in [(IpVersion::V4, TYPE_IPADDR, 4), (IpVersion::V6, TYPE_IP6ADDR, 16)] {
-                let elements: Vec<_> =
-                    vips.iter().copied().filter(|vip| IpVersion::of(*vip) == version).map(octets).collect();
+                let of_version = vips.iter().copied().filter(|vip| IpVersion::of(*vip) == version);
+                let elements: Vec<_> = of_version.map(octets).collect();
                 batch.add_set(set_name(version), KeyType { datatype, length }, &elements);
             }
             for (slot, network) in networks {
@@ -77,10 +77,11 @@ fn add_network(batch: &mut Batch, mask: MarkMask, slot: Slot, network: &Network)
     use Mark::{Connection, Packet};
     let mark = mask.network(slot.number());
     let hairpin = mask.hairpin(slot.number());
-    let arrived = || vec![meta(MetaKey::Iif), compare(Operator::Equal, network.index)];
+    let arrived = vec![meta(MetaKey::Iif), compare(Operator::Equal, network.index)];
+
     for version in network.gateways.keys() {
         let rule = [
-            arrived(),
+            arrived.clone(),
             Field::Direction.is(&[IP_CT_DIR_ORIGINAL]),
             is_for_vip(*version),
             vec![outgoing_interface(NFTA_FIB_F_SADDR), compare(Operator::NotEqual, network.index)],
@@ -90,13 +91,14 @@ fn add_network(batch: &mut Batch, mask: MarkMask, slot: Slot, network: &Network)
         batch.add_rule(PREROUTING, rule);
     }
     let leaves_again = vec![outgoing_interface(NFTA_FIB_F_DADDR), compare(Operator::Equal, network.index)];
-    batch.add_rule(PREROUTING, [arrived(), Packet.is(mark), leaves_again, Packet.set(hairpin)]);
+    batch.add_rule(PREROUTING, [arrived.clone(), Packet.is(mark), leaves_again, Packet.set(hairpin)]);
 
-    let is_reply = || Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
+    let is_reply = Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
     for chain in [PREROUTING, OUTPUT] {
-        batch.add_rule(chain, [Connection.is(mark), is_reply(), Packet.set(mark)]);
+        batch.add_rule(chain, [Connection.is(mark), is_reply.clone(), Packet.set(mark)]);
     }
-    batch.add_rule(PREROUTING, [arrived(), Connection.is(mark), is_reply(), Packet.set(hairpin)]);
+    batch.add_rule(PREROUTING, [arrived, Connection.is(mark), is_reply, Packet.set(hairpin)]);
+
     // A tunnel such as VXLAN routes its outer packet by the inner packet's mark.
     batch.add_rule(POSTROUTING, [Connection.is(mark), Packet.set(mask.unmarked())]);
 }

@@ -102,7 +102,7 @@ fn the_preferred_address_comes_first() {
 #[tokio::test]
 async fn the_loopback_is_listed_with_its_address() {
     let (_watch, links) = LinkWatch::new().await.unwrap();
-    let links = links.borrow();
+    let links = links.get();
     let lo = links.values().find(|link| link.name == "lo").unwrap();
     assert_eq!((lo.has_carrier, lo.has([127, 0, 0, 1].into()), lo.has([192, 0, 2, 99].into())), (true, true, false));
 }

@@ -33,7 +33,11 @@ impl Match {
     }
 
     pub(in crate::host::net) const fn removed_route(protocol: u8) -> Self {
-        Self { message_type: libc::RTM_DELROUTE, field: Some(Field { offset: ROUTE_PROTOCOL, value: protocol }) }
+        Self::route(libc::RTM_DELROUTE, protocol)
+    }
+
+    pub(in crate::host::net) const fn route(message_type: u16, protocol: u8) -> Self {
+        Self { message_type, field: Some(Field { offset: ROUTE_PROTOCOL, value: protocol }) }
     }
 
     pub(super) const fn default_route(message_type: u16) -> Self {

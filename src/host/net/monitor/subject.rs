@@ -59,6 +59,7 @@ impl Subject {
     pub(super) fn subscriptions(self) -> Vec<Subscription> {
         let routing =
             |groups, matches, is_relevant| Subscription { protocol: NETLINK_ROUTE, groups, matches, is_relevant };
+
         match self {
             Self::ReturnPath => {
                 let defaults = [RTM_NEWROUTE, RTM_DELROUTE].map(Match::default_route);
@@ -69,6 +70,7 @@ impl Subject {
                 let groups = [ROUTES, RULES, [RTNLGRP_LINK, RTNLGRP_IPV4_IFADDR]].concat();
                 let mut matches = Vec::from([RTM_DELRULE, RTM_NEWLINK, RTM_DELLINK, RTM_DELADDR].map(Match::any));
                 matches.push(Match::removed_route(PROTOCOL));
+
                 let nftables = Subscription {
                     protocol: NETLINK_NETFILTER,
                     groups: vec![NFNLGRP_NFTABLES],
@@ -90,14 +92,13 @@ fn concerns_return_path(message_type: u16, payload: &[u8]) -> bool {
 }
 
 fn concerns_tunnel(message_type: u16, payload: &[u8]) -> bool {
-    let tunnel = || LinkMessage::parse(payload).ok().filter(|link| link_name(link).is_some_and(|name| name == EGRESS));
     match message_type {
         RTM_DELRULE => is_own_rule(payload),
         // The local routes of VIPs have the same protocol number.
         RTM_DELROUTE => RouteHeader::parse(payload).is_ok_and(|route| route.kind == RouteType::Unicast),
-        RTM_DELLINK => tunnel().is_some(),
+        RTM_DELLINK => parse_tunnel(payload).is_some(),
         // The kernel removes the IPv4 routes of an interface that goes down, without a notification.
-        RTM_NEWLINK => tunnel().is_some_and(|link| !link.header.flags.contains(LinkFlags::Up)),
+        RTM_NEWLINK => parse_tunnel(payload).is_some_and(|link| !link.header.flags.contains(LinkFlags::Up)),
         RTM_DELADDR => {
             AddressMessage::parse(payload).is_ok_and(|message| address_of(&message) == Some(TUNNEL_ADDRESS.into()))
         }
@@ -105,12 +106,22 @@ fn concerns_tunnel(message_type: u16, payload: &[u8]) -> bool {
     }
 }
 
+/// The link in `payload`, if it is the egress tunnel.
+fn parse_tunnel(payload: &[u8]) -> Option<LinkMessage> {
+    let link = LinkMessage::parse(payload).ok()?;
+    let is_tunnel = link_name(&link)? == EGRESS;
+    is_tunnel.then_some(link)
+}
+
 fn concerns_guard(message_type: u16, payload: &[u8]) -> bool {
     if !matches!(message_type, NFT_DELTABLE | NFT_DELCHAIN | NFT_DELRULE | NFT_DELSET) {
         return false;
     }
     let mut attributes = NlasIterator::new(payload.get(NFT_HEADER_LENGTH..).unwrap_or_default()).map_while(Result::ok);
-    attributes.any(|one| one.kind() == NFTA_TABLE && one.value().strip_suffix(&[0]) == Some(EGRESS.as_bytes()))
+    attributes.any(|attribute| {
+        let name = attribute.value().strip_suffix(&[0]);
+        attribute.kind() == NFTA_TABLE && name == Some(EGRESS.as_bytes())
+    })
 }
 
 fn concerns_vlan(_: u16, payload: &[u8]) -> bool {

@@ -25,12 +25,14 @@ pub(crate) async fn default_routes() -> Result<Vec<DefaultRoute>, Error> {
         let mut filter = RouteMessage::default();
         filter.header.address_family = version.family();
         filter.header.kind = RouteType::Unicast;
-        let select = move |route: RouteMessage| {
+
+        let routes = dump::routes(filter, 0, move |route: RouteMessage| {
             let RouteHeader { address_family, kind, protocol, .. } = route.header;
             let is_wanted = address_family == version.family() && kind == RouteType::Unicast;
-            (is_wanted && u8::from(protocol) != PROTOCOL).then(|| next_hops(version, &route))
-        };
-        all.extend(dump::routes(filter, 0, select).await?.into_iter().flatten());
+            let is_ours = u8::from(protocol) == PROTOCOL;
+            (is_wanted && !is_ours).then(|| next_hops(version, &route))
+        });
+        all.extend(routes.await?.into_iter().flatten());
     }
     Ok(all)
 }

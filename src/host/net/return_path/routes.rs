@@ -18,6 +18,7 @@ pub(super) fn synchronize(kernel: &mut Kernel<'_>, networks: &[(Slot, Network)])
             .iter()
             .filter_map(|(slot, network)| Some((*slot, network, *network.gateways.get(&version)?)))
             .collect();
+
         for (slot, route) in list(kernel, version)? {
             let hop = next_hops(version, &route).first().map(|hop| (slot, hop.index, hop.gateway));
             let count = missing.len();
@@ -29,6 +30,7 @@ pub(super) fn synchronize(kernel: &mut Kernel<'_>, networks: &[(Slot, Network)])
                 kernel.remove_unless_foreign(slot, what, DelRoute(any));
             }
         }
+
         for (slot, network, gateway) in missing {
             let what = format!("add the {version} default route through {} to table {}", network.name, slot.table());
             kernel.change(what, NewRoute(default(version, slot, network.index, gateway)), NLM_F_CREATE | NLM_F_EXCL);
@@ -39,20 +41,22 @@ pub(super) fn synchronize(kernel: &mut Kernel<'_>, networks: &[(Slot, Network)])
 
 /// The routes of all vipcast processes.
 fn list(kernel: &mut Kernel<'_>, version: IpVersion) -> Result<Vec<(Slot, RouteMessage)>, Error> {
-    let select = |payload: &[u8]| {
-        let route = RouteMessage::parse(payload).ok()?;
-        let table =
-            route.attributes.iter().find_map(|a| if let RouteAttribute::Table(id) = a { Some(*id) } else { None });
-        let is_ours = u8::from(route.header.protocol) == PROTOCOL && route.header.address_family == version.family();
-        if !is_ours {
-            return None;
-        }
-        Some((Slot::of_table(table?)?, route))
-    };
-    match kernel.socket.dump(GetRoute(marked(version)), select) {
+    match kernel.socket.dump(GetRoute(marked(version)), |payload| parse_own_route(version, payload)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         result => result.map_err(Error::routing(format!("list the {version} routes"))),
     }
+}
+
+fn parse_own_route(version: IpVersion, payload: &[u8]) -> Option<(Slot, RouteMessage)> {
+    let route = RouteMessage::parse(payload).ok()?;
+    if u8::from(route.header.protocol) != PROTOCOL || route.header.address_family != version.family() {
+        return None;
+    }
+    let table = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Table(id) => Some(*id),
+        _ => None,
+    })?;
+    Some((Slot::of_table(table)?, route))
 }
 
 fn marked(version: IpVersion) -> RouteMessage {

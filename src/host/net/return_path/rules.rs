@@ -60,11 +60,16 @@ pub(super) fn synchronize(kernel: &mut Kernel<'_>, mask: MarkMask, networks: &[(
             Err(_) if wanted.is_empty() => continue,
             present => present?,
         };
-        for key in present.iter().filter(|key| wanted.iter().all(|(wanted, _)| wanted != *key)) {
+
+        for key in &present {
+            if wanted.iter().any(|(wanted, _)| wanted == key) {
+                continue;
+            }
             let Some(slot) = Slot::of_priority(key.priority) else { continue };
             let what = format!("remove the {version} rule {}", key.priority);
             kernel.remove_unless_foreign(slot, what, DelRule(key.selector(version)));
         }
+
         for (_, rule) in wanted.into_iter().filter(|(key, _)| !present.contains(key)) {
             kernel.add_rule(version, rule);
         }

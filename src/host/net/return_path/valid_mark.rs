@@ -25,18 +25,17 @@ pub(super) fn synchronize(
     networks: &[(Slot, Network)],
     changed: &mut BTreeSet<String>,
 ) -> Result<(), Error> {
-    let (records, in_use): (Vec<Key>, Vec<Key>) =
-        rules::list(kernel, V4)?.into_iter().partition(|key| key.priority == RECORD_PRIORITY);
-    for record in records.iter().filter(|record| in_use.iter().all(|key| key.interface != record.interface)) {
-        let Some(name) = &record.interface else { continue };
-        kernel.remove(format!("restore src_valid_mark on {name}"), set(name, false));
-        kernel.remove(format!("remove the IPv4 rule {RECORD_PRIORITY}"), DelRule(record.selector(V4)));
-    }
+    let keys = rules::list(kernel, V4)?;
+    let (records, in_use): (Vec<Key>, Vec<Key>) = keys.into_iter().partition(|key| key.priority == RECORD_PRIORITY);
+    restore_unused(kernel, &records, &in_use);
 
     let known = std::mem::take(changed);
-    for (_, Network { name, .. }) in networks.iter().filter(|(_, network)| network.gateways.contains_key(&V4)) {
-        let path = format!("/proc/sys/net/ipv4/conf/{name}/src_valid_mark");
-        let is_off = fs::read_to_string(&path).map_err(Error::routing(format!("read {path}")))?.trim() == "0";
+    for (_, Network { name, gateways, .. }) in networks {
+        if !gateways.contains_key(&V4) {
+            continue;
+        }
+
+        let is_off = is_turned_off(name)?;
         let record = Key { priority: RECORD_PRIORITY, interface: Some(name.clone()), mark: None };
 
         // The record precedes the change, so that a crash in between cannot leave the setting on for good.
@@ -52,6 +51,24 @@ pub(super) fn synchronize(
         }
     }
     Ok(())
+}
+
+/// Turns the setting off again on the recorded interfaces that no rule uses.
+fn restore_unused(kernel: &mut Kernel<'_>, records: &[Key], in_use: &[Key]) {
+    for record in records {
+        if in_use.iter().any(|key| key.interface == record.interface) {
+            continue;
+        }
+        let Some(name) = &record.interface else { continue };
+        kernel.remove(format!("restore src_valid_mark on {name}"), set(name, false));
+        kernel.remove(format!("remove the IPv4 rule {RECORD_PRIORITY}"), DelRule(record.selector(V4)));
+    }
+}
+
+fn is_turned_off(name: &str) -> Result<bool, Error> {
+    let path = format!("/proc/sys/net/ipv4/conf/{name}/src_valid_mark");
+    let value = fs::read_to_string(&path).map_err(Error::routing(format!("read {path}")))?;
+    Ok(value.trim() == "0")
 }
 
 fn set(interface: &str, is_on: bool) -> RouteNetlinkMessage {

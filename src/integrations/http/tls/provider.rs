@@ -60,7 +60,10 @@ impl KeyProvider for KeyLoader {
     fn load_private_key(&self, der: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
         match crypto::ring::sign::any_supported_type(&der) {
             Ok(key) => Ok(key),
-            Err(error) => Ok(Arc::new(P521Key(p521::SecretKey::from_der(der.secret_der()).map_err(|_| error)?))),
+            Err(error) => {
+                let key = p521::SecretKey::from_der(der.secret_der()).map_err(|_| error)?;
+                Ok(Arc::new(P521Key(key)))
+            }
         }
     }
 }

@@ -30,8 +30,9 @@ impl Verifier {
 
     /// Whether the configured bundle contains this exact certificate, and it is valid at `now`.
     fn is_pinned(&self, leaf: &CertificateDer<'_>, now: UnixTime) -> bool {
-        matches!(&self.trust, Trust::Cas(cas) if cas.iter().any(|ca| ca.as_ref() == leaf.as_ref()))
-            && validity_period(leaf).is_some_and(|(from, to)| (from..=to).contains(&now.as_secs()))
+        let Trust::Cas(cas) = &self.trust else { return false };
+        let is_listed = cas.iter().any(|ca| ca.as_ref() == leaf.as_ref());
+        is_listed && validity_period(leaf).is_some_and(|(from, to)| (from..=to).contains(&now.as_secs()))
     }
 }
 

@@ -12,8 +12,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
 use crate::base::clock;
+use crate::base::time::Instant;
 use crate::integrations::http::tls::{Identity, PemError};
-use crate::integrations::kube::kubeconfig::{AuthProvider, Cluster, Exec, KubeconfigError, Text, User};
+use crate::integrations::kube::kubeconfig::{AuthProvider, Cluster, Console, Exec, KubeconfigError, Text, User};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -30,6 +31,8 @@ pub(crate) enum PluginError {
     Failed { program: OsString, reason: io::Error },
     #[error("credential plugin {0:?} printed no ExecCredential with a token or certificate")]
     NoCredential(String),
+    #[error("credential plugin {0:?} has interactiveMode Always; run the command in a terminal")]
+    NeedsTerminal(String),
     #[error("auth-provider {0:?} has no token; use an exec credential plugin")]
     NoToken(String),
     #[error(transparent)]
@@ -49,29 +52,59 @@ pub(super) const fn is_configured(user: &User) -> bool {
     user.exec.is_some() || user.auth_provider.is_some()
 }
 
-pub(super) fn exec(exec: &Exec, cluster: &Cluster) -> Result<Issued, PluginError> {
+/// Whether a plugin may read standard input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    Interactive,
+    Unattended,
+}
+
+impl Mode {
+    /// Applies `interactiveMode` as client-go does. The default is `IfAvailable`.
+    fn of(exec: &Exec, console: Console) -> Result<Self, PluginError> {
+        match (console, exec.interactive_mode.get()) {
+            // The daemon tries every plugin, because one that can prompt often has cached credentials.
+            (Console::None, _) | (_, Some("Never")) => Ok(Self::Unattended),
+            (Console::Terminal, _) => Ok(Self::Interactive),
+            (Console::Redirected, Some("Always")) => Err(PluginError::NeedsTerminal(exec.command.0.clone())),
+            (Console::Redirected, _) => Ok(Self::Unattended),
+        }
+    }
+}
+
+pub(super) fn exec(exec: &Exec, cluster: &Cluster, console: Console) -> Result<Issued, PluginError> {
     let program = exec.command.get().ok_or(PluginError::NoCommand)?;
+    let mode = Mode::of(exec, console)?;
+    let is_interactive = mode == Mode::Interactive;
     let spec = match exec.provide_cluster_info {
-        Some(true) => json!({"interactive": false, "cluster": cluster_info(cluster)?}),
-        Some(false) | None => json!({"interactive": false}),
+        Some(true) => json!({"interactive": is_interactive, "cluster": cluster_info(cluster)?}),
+        Some(false) | None => json!({"interactive": is_interactive}),
     };
     let info = json!({"apiVersion": exec.api_version.0, "kind": "ExecCredential", "spec": spec});
+
     let mut command = Command::new(program);
     command.args(exec.args.iter().flatten().map(|argument| &argument.0));
     command.envs(exec.env.iter().flatten().map(|variable| (&variable.name.0, &variable.value.0)));
-    let output = run(command.env("KUBERNETES_EXEC_INFO", info.to_string()))?;
+    let output = run(command.env("KUBERNETES_EXEC_INFO", info.to_string()), mode)?;
 
     let credential: Value = serde_saphyr::from_str(&output).unwrap_or_default();
-    let field = |name: &str| credential.get("status")?.get(name)?.as_str().filter(|text| !text.is_empty());
-    let identity = match (field("clientCertificateData"), field("clientKeyData")) {
-        (Some(chain), Some(key)) => Some(Identity::from_pem(chain.as_bytes(), key.as_bytes())?),
-        _ => None,
-    };
-    let token = field("token").map(str::to_owned);
+    let identity =
+        match (status_field(&credential, "clientCertificateData"), status_field(&credential, "clientKeyData")) {
+            (Some(chain), Some(key)) => Some(Identity::from_pem(chain.as_bytes(), key.as_bytes())?),
+            _ => None,
+        };
+    let token = status_field(&credential, "token").map(str::to_owned);
     if token.is_none() && identity.is_none() {
         return Err(PluginError::NoCredential(program.to_owned()));
     }
-    Ok(Issued { token, identity, lifetime: field("expirationTimestamp").and_then(time_until) })
+    let lifetime = status_field(&credential, "expirationTimestamp").and_then(time_until);
+    Ok(Issued { token, identity, lifetime })
+}
+
+/// A field in the status of an ExecCredential, unless it is empty.
+fn status_field<'a>(credential: &'a Value, name: &str) -> Option<&'a str> {
+    let text = credential.get("status")?.get(name)?.as_str()?;
+    (!text.is_empty()).then_some(text)
 }
 
 fn cluster_info(cluster: &Cluster) -> Result<Value, PluginError> {
@@ -97,7 +130,7 @@ pub(super) fn auth_provider(provider: &AuthProvider) -> Result<Issued, PluginErr
     let token = match (stored, setting("cmd-path")) {
         (None, Some(program)) => {
             let args = setting("cmd-args").unwrap_or_default().split_whitespace();
-            let output = run(Command::new(program).args(args))?;
+            let output = run(Command::new(program).args(args), Mode::Unattended)?;
             match setting("token-key") {
                 Some(path) => json_field(&output, path),
                 None => Some(output),
@@ -121,9 +154,14 @@ fn time_until(timestamp: &str) -> Option<Duration> {
     Some(Duration::from_secs(seconds.try_into().ok()?).saturating_sub(clock::wall()))
 }
 
-fn run(command: &mut Command) -> Result<String, PluginError> {
-    let output = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().and_then(|mut child| {
-        let output = collect_output(&mut child);
+fn run(command: &mut Command, mode: Mode) -> Result<String, PluginError> {
+    let (stdin, deadline) = match mode {
+        // A person may take any time to log in, and can interrupt the command.
+        Mode::Interactive => (Stdio::inherit(), None),
+        Mode::Unattended => (Stdio::null(), Some(clock::now() + TIMEOUT)),
+    };
+    let output = command.stdin(stdin).stdout(Stdio::piped()).spawn().and_then(|mut child| {
+        let output = collect_output(&mut child, deadline);
         // Neither has an effect if the plugin has exited.
         let _ = child.kill();
         let _ = child.wait();
@@ -132,12 +170,11 @@ fn run(command: &mut Command) -> Result<String, PluginError> {
     output.map_err(|reason| PluginError::Failed { program: command.get_program().to_owned(), reason })
 }
 
-fn collect_output(child: &mut Child) -> io::Result<String> {
+fn collect_output(child: &mut Child, deadline: Option<Instant>) -> io::Result<String> {
     let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     rustix::io::ioctl_fionbio(&stdout, true)?;
     let mut stdout = stdout.take(MAX_OUTPUT_BYTES + 1);
     let mut output = Vec::new();
-    let deadline = clock::now() + TIMEOUT;
     loop {
         // The status is taken before the read, so that the output is complete if the plugin has exited.
         let status = child.try_wait()?;
@@ -146,16 +183,50 @@ fn collect_output(child: &mut Child) -> io::Result<String> {
         {
             return Err(error);
         }
+
         let failure = match status {
             _ if stdout.limit() == 0 => format!("its output exceeds the size limit of {MAX_OUTPUT_BYTES} bytes"),
             Some(status) if status.success() => return Ok(String::from_utf8_lossy(&output).into_owned()),
             Some(status) => status.to_string(),
-            None if clock::now() >= deadline => format!("timed out after {TIMEOUT:?}"),
+            None if deadline.is_some_and(|deadline| clock::now() >= deadline) => format!("timed out after {TIMEOUT:?}"),
             None => {
                 std::thread::sleep(POLL_INTERVAL);
                 continue;
             }
         };
         return Err(io::Error::other(failure));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The token of a plugin that returns whether it was told that it may prompt.
+    fn token(interactive_mode: &str, console: Console) -> Result<String, PluginError> {
+        let script = r#"case $KUBERNETES_EXEC_INFO in *'"interactive":true'*) t=prompted;; *) t=unattended;; esac
+                        echo "status: {token: $t}""#;
+        let plugin = json!({"command": "sh", "args": ["-c", script], "interactiveMode": interactive_mode});
+        let issued = exec(&serde_json::from_value(plugin).unwrap(), &Cluster::default(), console)?;
+        Ok(issued.token.unwrap())
+    }
+
+    #[test]
+    fn a_plugin_prompts_only_on_a_terminal_and_if_its_mode_allows() {
+        let tokens = |console| ["", "IfAvailable", "Never"].map(|mode| token(mode, console).unwrap());
+        assert_eq!(tokens(Console::Terminal), ["prompted", "prompted", "unattended"]);
+        assert_eq!(tokens(Console::Redirected), ["unattended"; 3]);
+        assert_eq!(tokens(Console::None), ["unattended"; 3]);
+    }
+
+    #[test]
+    fn a_command_refuses_a_plugin_that_must_prompt_if_there_is_no_terminal() {
+        assert_eq!(token("Always", Console::Terminal).unwrap(), "prompted");
+        assert_eq!(token("Always", Console::None).unwrap(), "unattended");
+        let error = token("Always", Console::Redirected).unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "credential plugin \"sh\" has interactiveMode Always; run the command in a terminal"
+        );
     }
 }

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use kube::Client;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 
 use super::*;
+use crate::base::publish;
 use crate::integrations::http::error_chain;
 use crate::integrations::http::tls::Trust;
 use crate::integrations::http::url::BaseUrl;
@@ -40,7 +40,7 @@ impl Drop for Dir {
 /// An HTTP server that records request heads. After a CONNECT it also acts as the tunnel's destination.
 pub(in crate::integrations::kube) struct Server {
     pub url: String,
-    requests: watch::Receiver<Vec<String>>,
+    requests: publish::Receiver<Vec<String>>,
 }
 
 impl Server {
@@ -48,7 +48,7 @@ impl Server {
     pub async fn start(status: fn(usize, &str) -> &'static str) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let (log, requests) = watch::channel(Vec::new());
+        let (log, requests) = publish::channel(Vec::new());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let mut stream = BufReader::new(stream);
@@ -58,8 +58,8 @@ impl Server {
                     while stream.read_line(&mut head).await.is_ok_and(|length| length > 0) {
                         if head.ends_with("\r\n\r\n") {
                             let rest = if head.starts_with("CONNECT") { "\r\n" } else { "content-length: 2\r\n\r\nok" };
-                            let response = format!("HTTP/1.1 {}\r\n{rest}", status(log.borrow().len(), &head));
-                            log.send_modify(|log| log.push(std::mem::take(&mut head)));
+                            let response = format!("HTTP/1.1 {}\r\n{rest}", status(log.get().len(), &head));
+                            log.update(|log| log.push(std::mem::take(&mut head)));
                             stream.write_all(response.as_bytes()).await.unwrap();
                         }
                     }
@@ -70,7 +70,7 @@ impl Server {
     }
 
     pub fn requests(&self) -> Vec<String> {
-        self.requests.borrow().clone()
+        self.requests.get().to_vec()
     }
 
     pub fn endpoint(&self) -> Endpoint {
@@ -86,7 +86,7 @@ impl Server {
 
 fn anonymous(url: &str, vips: Vec<IpAddr>) -> Client {
     let options = ClientOptions::new(BaseUrl::server(url, "http").unwrap(), Trust::Insecure);
-    api_client(options, "default", watch::channel(vips).1).unwrap()
+    api_client(options, "default", publish::constant(vips)).unwrap()
 }
 
 fn kubeconfig(dir: &Dir, cluster: &str, user: &str) -> PathBuf {
@@ -95,11 +95,11 @@ fn kubeconfig(dir: &Dir, cluster: &str, user: &str) -> PathBuf {
 
 fn client(dir: &Dir, cluster: &str, user: &str) -> Client {
     let options = credentials::load(&kubeconfig(dir, cluster, user)).unwrap().options;
-    api_client(options, "default", watch::channel(Vec::new()).1).unwrap()
+    api_client(options, "default", publish::constant(Vec::new())).unwrap()
 }
 
-async fn get(client: &Client) -> Result<String, String> {
-    client.request_text(Request::get("/version").body(Vec::new()).unwrap()).await.map_err(|error| error_chain(&error))
+async fn get(client: &Client) -> kube::Result<String> {
+    client.request_text(Request::get("/version").body(Vec::new()).unwrap()).await
 }
 
 #[tokio::test]
@@ -107,12 +107,13 @@ async fn a_name_that_resolves_to_a_vip_is_not_called() {
     let server = Server::start(|_, _| "200 OK").await;
     let vips = ["127.0.0.1", "::1"].map(|text| text.parse().unwrap()).into();
     let client = anonymous(&server.url.replace("127.0.0.1", "localhost"), vips);
-    assert!(get(&client).await.unwrap_err().contains("localhost resolves to the virtual IP"));
+    assert!(error_chain(&get(&client).await.unwrap_err()).contains("localhost resolves to the virtual IP"));
 }
 
 #[tokio::test]
 async fn requests_carry_the_path_prefix_user_agent_and_impersonation() {
-    let (dir, server) = (Dir::new("headers"), Server::start(|_, _| "200 OK").await);
+    let dir = Dir::new("headers");
+    let server = Server::start(|_, _| "200 OK").await;
     let user = "as: vip, as-groups: [a, b], as-user-extra: {a/b: [c]}";
     get(&client(&dir, &format!("{}/k8s/", server.url), user)).await.unwrap();
     assert_eq!(server.requests()[0].lines().next(), Some("GET /k8s/version HTTP/1.1"));
@@ -130,7 +131,8 @@ fn revokes_the_old_token(count: usize, head: &str) -> &'static str {
 #[tokio::test]
 async fn the_first_401_reloads_the_token_and_repeats_the_request() {
     for user in ["tokenFile: token", "token: old"] {
-        let (dir, server) = (Dir::new("rotation"), Server::start(revokes_the_old_token).await);
+        let dir = Dir::new("rotation");
+        let server = Server::start(revokes_the_old_token).await;
         fs::write(dir.0.join("token"), "old").unwrap();
         let client = client(&dir, &server.url, user);
         get(&client).await.unwrap();
@@ -149,7 +151,8 @@ async fn the_first_401_reloads_the_token_and_repeats_the_request() {
 
 #[tokio::test]
 async fn the_token_of_another_cluster_is_not_sent() {
-    let (dir, server) = (Dir::new("moved"), Server::start(|_, _| "401 Unauthorized").await);
+    let dir = Dir::new("moved");
+    let server = Server::start(|_, _| "401 Unauthorized").await;
     let client = client(&dir, &server.url, "token: old");
     kubeconfig(&dir, &format!("{}/other", server.url), "token: new");
     get(&client).await.unwrap_err();
@@ -158,7 +161,8 @@ async fn the_token_of_another_cluster_is_not_sent() {
 
 #[tokio::test]
 async fn an_exec_plugin_runs_once_for_many_requests() {
-    let (dir, server) = (Dir::new("exec"), Server::start(|_, _| "200 OK").await);
+    let dir = Dir::new("exec");
+    let server = Server::start(|_, _| "200 OK").await;
     let script = r#"echo run >> "$LOG"; echo "{\"status\": {\"token\": \"issued\"}}""#;
     let log = dir.0.join("log");
     let user = format!("exec: {{command: sh, args: [-c, '{script}'], env: [{{name: LOG, value: {log:?}}}]}}");
@@ -170,7 +174,8 @@ async fn an_exec_plugin_runs_once_for_many_requests() {
 
 #[tokio::test]
 async fn proxy_url_opens_a_tunnel() {
-    let (dir, proxy) = (Dir::new("proxy"), Server::start(|_, _| "200 OK").await);
+    let dir = Dir::new("proxy");
+    let proxy = Server::start(|_, _| "200 OK").await;
     let cluster = format!("{}, proxy-url: '{}'", proxy.url, proxy.url.replace("//", "//u:p%40@"));
     get(&client(&dir, &cluster, "")).await.unwrap();
     assert!(proxy.requests()[0].starts_with(&proxy.url.replace("http://", "CONNECT ")));

@@ -112,7 +112,8 @@ fn accepts_what_client_go_accepts() {
     ];
     let utf16 = format!("\u{feff}{VALID}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     for content in edits.map(|(from, to)| VALID.replace(from, to).into_bytes()).into_iter().chain([utf16]) {
-        let (path, text) = (dir.file(""), String::from_utf8_lossy(&content));
+        let path = dir.file("");
+        let text = String::from_utf8_lossy(&content);
         std::fs::write(&path, &content).unwrap();
         assert_eq!(load(&path).expect(&text).options.url.to_string(), SERVER);
         let headers = auth::read(&find(&path).unwrap().context).unwrap().0.headers;

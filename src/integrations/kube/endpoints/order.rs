@@ -40,20 +40,20 @@ impl Candidates {
     /// other nodes: if it hangs, calling it again would use up a leader's renew deadline.
     pub fn ordered(&self, is_own: impl Fn(IpAddr) -> bool) -> Vec<Target> {
         let scheme = self.kubeconfig.url.scheme();
-        let discovered = |address: SocketAddr, is_other_node| Target {
-            url: format!("{scheme}://{address}"),
-            origin: Origin::Discovered,
-            is_other_node,
-        };
         let is_local = |address, port| port == self.local.port() && is_own(address);
         let mut preferred = Vec::new();
         let mut last = Vec::new();
 
         // On a worker nothing listens at the local address.
         let list = if self.has_local { &mut preferred } else { &mut last };
-        list.push(discovered(self.local, false));
+        list.push(Target {
+            url: format!("{scheme}://{}", self.local),
+            origin: Origin::Discovered,
+            is_other_node: false,
+        });
 
-        for server in self.kubernetes_addr.iter().chain([&self.kubeconfig]).filter(|server| self.is_usable(server)) {
+        let configured = self.kubernetes_addr.iter().chain([&self.kubeconfig]);
+        for server in configured.filter(|server| self.is_usable(server)) {
             let is_alias = server.addresses.iter().all(|&address| is_local(address, server.url.port()));
             let list = if is_alias && self.has_local { &mut last } else { &mut preferred };
             list.push(Target { url: server.url.to_string(), origin: Origin::Configured, is_other_node: false });
@@ -68,7 +68,8 @@ impl Candidates {
 
         for &address in self.discovered.iter().filter(|address| !self.vips.contains(&address.ip())) {
             let list = if is_local(address.ip(), address.port()) { &mut last } else { &mut preferred };
-            list.push(discovered(address, !is_own(address.ip())));
+            let is_other_node = !is_own(address.ip());
+            list.push(Target { url: format!("{scheme}://{address}"), origin: Origin::Discovered, is_other_node });
         }
         without_duplicates(preferred.into_iter().chain(last))
     }

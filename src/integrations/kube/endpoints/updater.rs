@@ -1,10 +1,8 @@
 //! The task that reloads credentials, discovers API servers and publishes the endpoint list.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::task::{JoinError, spawn_blocking};
 
 use super::known::KnownServers;
@@ -45,10 +43,10 @@ pub(crate) enum UpdateError {
 #[derive(Debug)]
 pub struct EndpointUpdater {
     settings: EndpointSettings,
-    list: watch::Sender<Arc<[Endpoint]>>,
+    list: publish::Sender<Vec<Endpoint>>,
     trigger: RefreshTrigger,
     staleness: Staleness,
-    local: watch::Sender<Option<SocketAddr>>,
+    local: publish::Sender<Option<SocketAddr>>,
     /// Whether the local API server has ever accepted a connection.
     has_local: bool,
     discovered: KnownServers,
@@ -69,13 +67,14 @@ struct ListSource {
 }
 
 impl EndpointUpdater {
-    pub(super) fn new(settings: EndpointSettings) -> (Endpoints, Self) {
+    /// Returns the handle on the list, and the task that maintains it. The list is empty until that task runs.
+    pub(crate) fn new(settings: EndpointSettings) -> (Endpoints, Self) {
         let updater = Self {
             settings,
-            list: watch::Sender::new(Arc::from([])),
+            list: publish::Sender::new(Vec::new()),
             trigger: RefreshTrigger::default(),
             staleness: Staleness::default(),
-            local: watch::Sender::new(None),
+            local: publish::Sender::new(None),
             has_local: false,
             discovered: KnownServers::default(),
             published: ListSource::default(),
@@ -86,6 +85,7 @@ impl EndpointUpdater {
         let endpoints = Endpoints {
             list: updater.list.subscribe(),
             local: updater.local.subscribe(),
+            kubernetes_addr: updater.settings.kubernetes_addr.clone(),
             trigger: updater.trigger.clone(),
             staleness: updater.staleness.clone(),
         };
@@ -116,7 +116,7 @@ impl EndpointUpdater {
         }
 
         // Failed calls request a refresh, so a long wait is safe.
-        let is_alone = !self.list.borrow().iter().any(|endpoint| endpoint.another);
+        let is_alone = !self.list.get().iter().any(|endpoint| endpoint.another);
         let interval = if is_alone || self.discovered.has_missing() { UNSETTLED_INTERVAL } else { REFRESH_INTERVAL };
         tokio::select! {
             () = tokio::time::sleep(interval) => {}
@@ -127,8 +127,7 @@ impl EndpointUpdater {
 
     /// Waits until the local API server accepts connections, as it does once this node has joined the control plane.
     async fn local_server_started(&self) {
-        let address = *self.local.borrow();
-        let Some(address) = address else { return };
+        let Some(address) = *self.local.get() else { return };
         while !local::is_listening(address).await {
             tokio::time::sleep(MIN_REFRESH_INTERVAL).await;
         }
@@ -167,7 +166,8 @@ impl EndpointUpdater {
             (credentials::load(&path), super_admin)
         });
         let (own, super_admin) = loading.await?;
-        let (Some(namespace), Some(Ok(super_admin))) = (namespace, super_admin) else { return Ok(own?) };
+        let Some(namespace) = namespace else { return Ok(own?) };
+        let Some(Ok(super_admin)) = super_admin else { return Ok(own?) };
 
         let can_write = match &own {
             Ok(own) => self.can_write_leases(own, &namespace).await,
@@ -216,7 +216,8 @@ impl EndpointUpdater {
 
     async fn candidates(&self, credentials: &Credentials) -> Candidates {
         let options = &credentials.options;
-        let (kubeconfig, kubernetes_addr) = tokio::join!(Resolved::lookup(&options.url), local::kubernetes_addr());
+        let configured = local::resolve(self.settings.kubernetes_addr.as_ref());
+        let (kubeconfig, kubernetes_addr) = tokio::join!(Resolved::lookup(&options.url), configured);
         let local = local::address(self.settings.api_port, kubernetes_addr.as_ref(), &self.settings.vips);
         let has_local = self.has_local || local::is_listening(local).await;
         Candidates {
@@ -226,7 +227,7 @@ impl EndpointUpdater {
             kubeconfig,
             has_proxy: options.proxy.is_some(),
             discovered: self.discovered.addresses(),
-            vips: publish::get(&self.settings.vips),
+            vips: self.settings.vips.get().to_vec(),
         }
     }
 
@@ -235,7 +236,7 @@ impl EndpointUpdater {
         let credentials = self.credentials().await?;
         let candidates = self.candidates(&credentials).await;
         self.has_local = candidates.has_local;
-        self.local.send_replace(Some(candidates.local));
+        self.local.send(Some(candidates.local));
         if !self.port_warning_logged
             && let Some(hint) = candidates.port_hint()
         {
@@ -252,7 +253,7 @@ impl EndpointUpdater {
         let list = spawn_blocking(move || endpoints(&credentials, &targets, &vips)).await??;
         tracing::info!(endpoints = ?list, event = "api_endpoints", "API endpoints updated");
         self.published = source;
-        self.list.send_replace(Arc::from(list));
+        self.list.send(list);
         Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! Paginated list requests, and the classification of their failures.
 
+use std::convert::identity;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -55,7 +56,7 @@ where
     K: Clone + Debug + DeserializeOwned + Send + 'static,
 {
     let policy = RequestPolicy { timeout, allows_slow: true };
-    match policy.list(route, ListParams::default(), api).await {
+    match policy.list(route, ListParams::default(), api, identity).await {
         Ok((_, items)) => Ok(items),
         Err(ListError::Denied(error) | ListError::Transient(error)) => Err(error),
     }
@@ -63,12 +64,15 @@ where
 
 impl RequestPolicy {
     /// Returns the `resourceVersion` and the objects of all pages. A partial list is never returned.
-    pub(super) async fn list<K>(
+    ///
+    /// Each page is converted before the next is requested, so only one page of API objects is in memory.
+    pub(super) async fn list<K, T>(
         self,
         route: &mut Route,
         params: ListParams,
         api: impl Fn(Client) -> Api<K>,
-    ) -> Result<(String, Vec<K>), ListError>
+        convert: impl Fn(K) -> T,
+    ) -> Result<(String, Vec<T>), ListError>
     where
         K: Clone + Debug + DeserializeOwned + Send + 'static,
     {
@@ -81,7 +85,8 @@ impl RequestPolicy {
                 async move { api.list(&params).await }.boxed()
             });
             let page = page.await?;
-            items.extend(page.items);
+            items.extend(page.items.into_iter().map(&convert));
+
             params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
             if params.continue_token.is_none() {
                 return Ok((page.metadata.resource_version.unwrap_or_default(), items));

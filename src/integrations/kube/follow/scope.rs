@@ -50,6 +50,18 @@ pub enum WatchUpdate<K> {
 }
 
 impl<K> WatchUpdate<K> {
+    /// Converts each object.
+    pub(super) fn map<T>(self, convert: impl Fn(K) -> T) -> WatchUpdate<T> {
+        match self {
+            Self::All { version, items } => {
+                WatchUpdate::All { version, items: items.into_iter().map(convert).collect() }
+            }
+            Self::New(object) => WatchUpdate::New(convert(object)),
+            Self::Changed(object) => WatchUpdate::Changed(convert(object)),
+            Self::Gone(object) => WatchUpdate::Gone(convert(object)),
+        }
+    }
+
     /// The current object of a single-object watch, if it exists.
     pub fn only(self) -> Option<K> {
         match self {

@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex};
 
 use k8s_openapi::api::coordination::v1::Lease;
 use serde_json::{Value, json};
-use tokio::sync::watch;
 
 use super::*;
+use crate::base::publish;
 use crate::integrations::kube::mock::{Etcd, ServerMode};
 use crate::integrations::kube::{Endpoint, Endpoints};
 
@@ -29,17 +29,17 @@ async fn an_idle_watch_relists_and_an_unavailable_api_yields_nothing() {
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": { "name": "one", "namespace": "kube-system" },
     }));
-    let (mode, server) = watch::channel(ServerMode::Serves);
+    let (mode, server) = publish::channel(ServerMode::Serves);
     let route = Endpoints::fixed(vec![etcd.serve(server).await]).route("test");
     let scope = WatchScope { namespace: "kube-system".to_owned(), select: Selector::All };
     let mut follow = Watcher::<Lease>::new(route, scope, LIMIT);
     let all = listed(&mut follow).await;
     assert_eq!(all.1.len(), 1);
     assert_eq!(listed(&mut follow).await, all);
-    mode.send_replace(ServerMode::Unavailable);
-    let asked = etcd.requests().len() + 3;
+    mode.send(ServerMode::Unavailable);
+    let expected_requests = etcd.requests().len() + 3;
     let refused = async {
-        while etcd.requests().len() < asked {
+        while etcd.requests().len() < expected_requests {
             tokio::time::sleep(WATCH_IDLE_TIMEOUT).await;
         }
     };
@@ -47,7 +47,7 @@ async fn an_idle_watch_relists_and_an_unavailable_api_yields_nothing() {
         seen = follow.next(WATCH_IDLE_TIMEOUT) => panic!("{seen:?}"),
         () = refused => {}
     }
-    mode.send_replace(ServerMode::Serves);
+    mode.send(ServerMode::Serves);
     assert_eq!(listed(&mut follow).await, all);
 }
 
@@ -58,7 +58,8 @@ fn scripted(delay: Duration, respond: fn(usize, &str) -> (u16, Value)) -> (Watch
     let requests = Requests::default();
     let log = requests.clone();
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-        let (uri, mut log) = (request.uri().to_string(), log.lock().unwrap());
+        let uri = request.uri().to_string();
+        let mut log = log.lock().unwrap();
         let (code, body) = respond(log.len(), &uri);
         log.push(uri.rsplit(['/', '?']).next().unwrap().trim_start_matches('&').to_owned());
         async move {
@@ -98,6 +99,21 @@ async fn a_list_is_paged_and_restarts_when_its_token_expires() {
 }
 
 #[tokio::test]
+async fn a_page_is_converted_before_the_next_is_requested() {
+    let (watcher, requests) = scripted(Duration::ZERO, |number, _| match number {
+        0 => page("a", "next"),
+        1 => page("b", ""),
+        _ => (200, json!({"type": "ADDED", "object": {"metadata": {"name": "c"}}})),
+    });
+    let convert =
+        move |lease: Lease| format!("{} after {}", lease.metadata.name.unwrap(), requests.lock().unwrap().len());
+    let mut updates = watcher.into_converted(None, convert);
+    let Some(Ok(WatchUpdate::All { items, .. })) = updates.next().await else { panic!("no list") };
+    assert_eq!(items, ["a after 1", "b after 2"]);
+    assert_eq!(updates.next().await.unwrap().unwrap().only().unwrap(), "c after 3");
+}
+
+#[tokio::test]
 async fn a_list_slower_than_the_timeout_succeeds_on_the_first_attempt() {
     let (follow, _) = scripted(LIMIT * 5 / 2, |_, _| page("a", ""));
     let update = follow.into_updates(None).next().await.unwrap();
@@ -107,7 +123,7 @@ async fn a_list_slower_than_the_timeout_succeeds_on_the_first_attempt() {
 #[tokio::test]
 async fn a_denied_list_counts_only_from_a_ready_server() {
     let outcome = async |respond: fn(usize, &str) -> (u16, Value)| {
-        let result = scripted(Duration::ZERO, respond).0.try_next(WATCH_IDLE_TIMEOUT).await;
+        let result = scripted(Duration::ZERO, respond).0.try_next(WATCH_IDLE_TIMEOUT, identity).await;
         result.map(drop).map_err(|error| matches!(error, ListError::Denied(_)))
     };
     assert_eq!(outcome(|_, uri| failure(if uri == "/readyz" { 200 } else { 403 })).await, Err(true));
@@ -183,8 +199,8 @@ async fn after_a_restore_lists_replace_the_watch_until_etcd_has_caught_up_with_t
 async fn moves_with_another_request(other_server: ServerMode) -> bool {
     let first = Etcd::new();
     let second = Etcd::new();
-    let (mode, moods) = watch::channel(ServerMode::Serves);
-    let servers = vec![first.serve(moods).await, second.serve(watch::channel(other_server).1).await];
+    let (mode, modes) = publish::channel(ServerMode::Serves);
+    let servers = vec![first.serve(modes).await, second.serve(publish::channel(other_server).1).await];
     let endpoints = Endpoints::fixed(servers);
     let scope = WatchScope { namespace: "kube-system".to_owned(), select: Selector::All };
     let mut updates = Watcher::<Lease>::new(endpoints.route("watch"), scope, LIMIT).into_updates(None);
@@ -194,7 +210,7 @@ async fn moves_with_another_request(other_server: ServerMode) -> bool {
         tokio::task::yield_now().await;
     }
 
-    mode.send_replace(ServerMode::Hangs);
+    mode.send(ServerMode::Hangs);
     let get = |client: Client| async move { Api::<Lease>::namespaced(client, "kube-system").get("a").await };
     endpoints.route("other").call(LIMIT / 3, get).await.unwrap_err();
     tokio::time::timeout(LIMIT * 2, next).await.is_ok()

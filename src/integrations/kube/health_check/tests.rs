@@ -73,7 +73,8 @@ fn prober(url: &str, kubeconfig: Option<&Path>) -> HttpProber {
         server_name: kubeconfig.map(|_| SERVER_NAME.to_owned()),
         ca: None,
         kubeconfig: kubeconfig.map(Path::to_owned),
-        vips: tokio::sync::watch::channel(Vec::new()).1,
+        vips: crate::base::publish::constant(Vec::new()),
+        kubernetes_addr: None,
     })
 }
 
@@ -213,7 +214,7 @@ async fn a_name_that_resolves_to_a_vip_is_a_configuration_error() {
     let server = Server::responding("200 OK", "ok").await;
     let mut prober = prober(&server.url.replace("127.0.0.1", "localhost"), None);
     let vips = ["127.0.0.1", "::1"].map(|text| text.parse().unwrap()).into();
-    prober.target.vips = tokio::sync::watch::channel(vips).1;
+    prober.target.vips = crate::base::publish::constant(vips);
     let result = prober.check().await;
     assert!(
         matches!(&result, Err(ProbeError::Fault(text)) if text.contains("resolves to the virtual IP")),

@@ -49,7 +49,7 @@ fn addresses_exclude_hostnames_and_are_published_only_on_change() {
     let mut addresses = cache.addresses.subscribe();
     let mut after = |seen| {
         cache.update_addresses(&seen);
-        (addresses.has_changed().unwrap(), json!(*addresses.borrow_and_update()))
+        (addresses.has_changed().unwrap(), json!(*addresses.get_and_update()))
     };
     assert_eq!(after(WatchUpdate::All { version: String::new(), items: Vec::new() }), (true, json!({})));
     assert_eq!(after(WatchUpdate::New(node.clone())), (true, json!({"n1": ["10.0.0.1"]})));

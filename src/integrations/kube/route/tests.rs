@@ -89,7 +89,8 @@ async fn a_throttled_route_waits_and_other_routes_do_not() {
 #[tokio::test]
 async fn a_request_is_sent_once_retry_after_has_passed() {
     let server = Server::start(|count, _| if count == 0 { "503 X\r\nRetry-After: 1" } else { "200 OK" }).await;
-    let (mut route, start) = (Endpoints::fixed(vec![server.endpoint()]).route("test"), clock::now());
+    let mut route = Endpoints::fixed(vec![server.endpoint()]).route("test");
+    let start = clock::now();
     route.call(LIMIT * 10, get_root).await.unwrap_err();
     assert_eq!(route.call(LIMIT * 10, get_root).await, Ok("ok".to_owned()));
     assert!(clock::now() - start >= Duration::from_secs(1));
@@ -97,7 +98,8 @@ async fn a_request_is_sent_once_retry_after_has_passed() {
 
 #[tokio::test]
 async fn failover_skips_a_throttled_server() {
-    let (busy, failing) = (Server::start(|_, _| THROTTLED).await, Server::start(|_, _| "500 X").await);
+    let busy = Server::start(|_, _| THROTTLED).await;
+    let failing = Server::start(|_, _| "500 X").await;
     let mut route = Endpoints::fixed(vec![busy.endpoint(), failing.endpoint()]).route("test");
     for _ in 0..4 {
         route.call(LIMIT * 10, get_root).await.unwrap_err();
@@ -108,7 +110,8 @@ async fn failover_skips_a_throttled_server() {
 #[tokio::test]
 async fn retry_after_is_shortened_only_while_a_lease_can_be_saved() {
     let server = Server::start(|count, _| if count == 0 { "200 OK" } else { THROTTLED }).await;
-    let (endpoints, limit) = (Endpoints::fixed(vec![server.endpoint()]), LIMIT * 10);
+    let endpoints = Endpoints::fixed(vec![server.endpoint()]);
+    let limit = LIMIT * 10;
     let [mut leader, mut follower] = ["leader", "follower"].map(|name| endpoints.route(name).for_lease_renewal());
     leader.call(limit, get_root).await.unwrap();
     leader.call(limit, get_root).await.unwrap_err();
@@ -122,7 +125,8 @@ async fn retry_after_is_shortened_only_while_a_lease_can_be_saved() {
 async fn lease_calls_honour_retry_after_for_up_to_ten_seconds() {
     let server = Server::start(|count, _| if count == 0 { "429 X\r\nRetry-After: 8" } else { THROTTLED }).await;
     for expected in [8, 10].map(Duration::from_secs) {
-        let (mut route, start) = (Endpoints::fixed(vec![server.endpoint()]).route("test").for_leases(), clock::now());
+        let mut route = Endpoints::fixed(vec![server.endpoint()]).route("test").for_leases();
+        let start = clock::now();
         route.call(LIMIT * 10, get_root).await.unwrap_err();
         let remaining = |at| route.throttle.remaining(at, &server.url);
         assert!((remaining(clock::now())..=remaining(start)).contains(&expected));

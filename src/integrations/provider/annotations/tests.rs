@@ -70,7 +70,7 @@ fn both_spellings_of_index_0_are_equivalent() {
 
 #[test]
 fn an_index_inherits_unset_fields_and_peers_are_ordered() {
-    let said = plain_with(&[
+    let result = plain_with(&[
         ("x.io/bgp-pass", "c2VjcmV0"),
         ("x.io/peer-multi-hop", "true"),
         ("x.io/peer-ip", "10.0.0.9, 10.0.0.1"),
@@ -90,7 +90,7 @@ fn an_index_inherits_unset_fields_and_peers_are_ordered() {
         ..peer(address, key)
     };
     assert_eq!(
-        said,
+        result,
         Ok(provided(vec![
             with("10.0.0.9", "x.io/peer-ip"),
             with("10.0.0.1", "x.io/peer-ip"),
@@ -106,20 +106,20 @@ fn an_index_inherits_unset_fields_and_peers_are_ordered() {
             },
         ]))
     );
-    let said = said.unwrap();
-    assert_eq!(said.peers[0].password.as_ref().map(|secret| secret.expose_secret()), Some("secret"));
-    assert!(!format!("{said:?}").contains("secret"));
+    let result = result.unwrap();
+    assert_eq!(result.peers[0].password.as_ref().map(|secret| secret.expose_secret()), Some("secret"));
+    assert!(!format!("{result:?}").contains("secret"));
 }
 
 #[test]
 fn an_ipv6_source_leaves_the_router_id_to_be_derived() {
-    let said = plain_with(&[("x.io/src-ip", "2001:db8::11"), ("x.io/peer-ip", "2001:db8::1")]);
+    let result = plain_with(&[("x.io/src-ip", "2001:db8::11"), ("x.io/peer-ip", "2001:db8::1")]);
     let expected = Provided {
         router_id: None,
         source_ip: Some("2001:db8::11".parse().unwrap()),
         ..provided(vec![peer("2001:db8::1", "x.io/peer-ip")])
     };
-    assert_eq!(said, Ok(expected));
+    assert_eq!(result, Ok(expected));
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn all_missing_annotations_are_reported_together() {
 #[test]
 fn all_errors_are_reported_together_without_passwords() {
     let base64 = "x.io/bgp-pass: the value (not shown) is not base64; encode it with printf %s PASSWORD | base64";
-    let said = errors(&[
+    let result = errors(&[
         ("x.io/node-asn", "65010"),
         ("x.io/bgp-peers-1-node-asn", "65011"),
         ("x.io/bgp-peers-0-src-ip", "10.0.0.12"),
@@ -159,7 +159,7 @@ fn all_errors_are_reported_together_without_passwords() {
         ("x.io/bgp-peers-1-src-ip", "n1"),
     ]);
     assert_eq!(
-        said,
+        result,
         [
             "x.io/node-asn is 65010 and x.io/bgp-peers-1-node-asn is 65011; the local AS number must be the same for all peers",
             "x.io/bgp-peers-0-src-ip is \"10.0.0.12\" and x.io/src-ip is \"10.0.0.11\"; these annotations are aliases, so set only one",
@@ -183,7 +183,7 @@ fn all_errors_are_reported_together_without_passwords() {
 #[test]
 fn a_password_in_the_wrong_annotation_is_not_shown() {
     let peer = "10.0.0.1:65001:hun,ter2";
-    let said = errors(&[
+    let result = errors(&[
         ("x.io/node-asn", "65010:hunter2"),
         ("x.io/src-ip", peer),
         ("x.io/bgp-peers-0-src-ip", "10.0.0.12:hunter2"),
@@ -192,7 +192,7 @@ fn a_password_in_the_wrong_annotation_is_not_shown() {
         ("x.io/peer-multi-hop", "true:hunter2"),
     ]);
     assert_eq!(
-        said,
+        result,
         [
             "x.io/node-asn: AS number \"65010\" and more (not shown) is invalid; expected 1 to 4294967295, in plain \
              decimal",
@@ -221,8 +221,8 @@ proptest::proptest! {
         let mut annotations: BTreeMap<String, String> =
             all.into_iter().map(|(key, value)| (format!("x.io/{key}"), value)).collect();
         annotations.insert("x.io/bgp-pass".to_owned(), password.clone());
-        let said = read("x.io", "n1", &annotations);
-        let shown = format!("{said:?}");
+        let result = read("x.io", "n1", &annotations);
+        let shown = format!("{result:?}");
         proptest::prop_assert!(!shown.contains(&password));
     }
 }

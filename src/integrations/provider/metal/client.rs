@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 
 use super::error::MetalError;
 use super::responses::{
-    Assignment, AssignmentEntry, Device, Entry, Neighbors, Page, Project, Reservation, find_device, find_project,
-    find_reservation, is_id,
+    Assignment, AssignmentEntry, Device, Entry, Neighbors, Page, Project, Reservation, ResponseError, find_device,
+    find_project, find_reservation, is_id,
 };
 use crate::integrations::http::json::{JsonClient, JsonError, JsonRequest};
 use crate::settings::{MetalConfig, MetalDevice, MetalProject, Provided};
@@ -25,7 +25,16 @@ const MAX_PAGES: u32 = 200;
 const HEADER: &str = "x-auth-token";
 
 /// For each address, its assignment, if any, or the lookup error.
-pub type Assignments = BTreeMap<IpAddr, Result<Option<Assignment>, String>>;
+pub(crate) type Lookups = BTreeMap<IpAddr, Result<Option<Assignment>, LookupError>>;
+
+/// Why the assignment of one address is unknown.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LookupError {
+    #[error(transparent)]
+    NotReserved(ResponseError),
+    #[error(transparent)]
+    Unreadable(MetalError),
+}
 
 /// The API client, which caches this node's project and device.
 #[derive(Debug)]
@@ -63,6 +72,7 @@ impl Metal {
         if let Some(device) = &self.device {
             return Ok(device.clone());
         }
+
         let project = self.project().await?;
         let device = match self.config.device.clone() {
             MetalDevice::Id(id) => {
@@ -105,21 +115,18 @@ impl Metal {
         Ok(project)
     }
 
-    /// Looks up the assignment of each address.
-    ///
-    /// # Errors
-    /// If a failure affects all addresses.
-    pub async fn assignments(&mut self, addresses: &[IpAddr]) -> Result<Assignments, MetalError> {
+    /// Looks up the assignment of each address. Fails only if all addresses are affected.
+    pub(crate) async fn look_up(&mut self, addresses: &[IpAddr]) -> Result<Lookups, MetalError> {
         let project = self.project().await?;
         let operation = format!("list the addresses of project {project}");
         let path = format!("/projects/{project}/ips?include=assignments");
         let result = self.list_all::<Reservation>(&operation, &path).await;
         let reservations = self.invalidate_on_404(result)?;
-        let mut found = Assignments::new();
+        let mut found = Lookups::new();
         for &address in addresses {
             let assignment = match find_reservation(&reservations, address) {
                 Ok(reservation) => self.find_assignment(address, reservation.entries()).await?,
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(LookupError::NotReserved(error)),
             };
             found.insert(address, assignment);
         }
@@ -132,14 +139,14 @@ impl Metal {
         &mut self,
         address: IpAddr,
         entries: Vec<Entry>,
-    ) -> Result<Result<Option<Assignment>, String>, MetalError> {
+    ) -> Result<Result<Option<Assignment>, LookupError>, MetalError> {
         let mut first_error = None;
         for entry in entries {
             let known = match entry {
                 Entry::Known(assigned, assignment) => Some((assigned, assignment)),
                 Entry::Link(id) => match self.assignment(&id).await {
                     Err(error) if error.is_of_one => {
-                        first_error.get_or_insert(error.text);
+                        first_error.get_or_insert(LookupError::Unreadable(error));
                         None
                     }
                     known => known?,
@@ -224,6 +231,7 @@ impl Metal {
             if !is_last && !is_empty {
                 continue;
             }
+
             // A partial list could hide an assignment, so it is an error.
             return match meta.total.filter(|total| *total > all.len()) {
                 Some(total) => Err(MetalError::transient(

@@ -80,12 +80,7 @@ impl MetalError {
                 is_missing: true,
                 ..Self::permanent(operation, &format!("not found, or not visible to this token ({summary})"))
             },
-            429 => {
-                let delay = retry_after.unwrap_or(Duration::from_secs(60)).min(MAX_RETRY_AFTER);
-                let seconds = delay.as_secs();
-                let text = format!("{operation}: API rate limit exceeded ({summary}); retrying in {seconds} s");
-                Self { text, again: Retry::After(delay), is_missing: false, is_of_one: false }
-            }
+            429 => Self::rate_limited(operation, &summary, retry_after),
             500.. => Self::transient(operation, &format!("API server error ({summary})")),
             300..=399 => Self::permanent(
                 operation,
@@ -94,8 +89,16 @@ impl MetalError {
             // Possibly transient, such as an address that is still assigned to another device.
             _ => Self::transient(operation, &format!("the API rejected the request ({summary})")),
         };
+
         // A redirect, a rejected token and the rate limit affect every request.
         Self { is_of_one: !matches!(status, 300..=399 | 401 | 429), ..error }
+    }
+
+    fn rate_limited(operation: &str, summary: &str, retry_after: Option<Duration>) -> Self {
+        let delay = retry_after.unwrap_or(Duration::from_secs(60)).min(MAX_RETRY_AFTER);
+        let seconds = delay.as_secs();
+        let text = format!("{operation}: API rate limit exceeded ({summary}); retrying in {seconds} s");
+        Self { text, again: Retry::After(delay), is_missing: false, is_of_one: false }
     }
 }
 

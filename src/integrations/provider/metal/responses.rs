@@ -158,7 +158,8 @@ pub enum Entry {
 /// Whether `text` is safe to use as an ID in a URL path.
 #[must_use]
 pub fn is_id(text: &str) -> bool {
-    (1..=64).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+    let has_safe_characters = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    (1..=64).contains(&text.len()) && has_safe_characters
 }
 
 /// Finds a project's ID by name.
@@ -189,12 +190,13 @@ pub fn find_device<'a>(devices: &'a [Device], wanted: &MetalDevice) -> Result<&'
         }
         MetalDevice::Names(names) => names,
     };
+
     for short in [false, true] {
-        let has_name = |device: &&Device| {
+        let mut found: Vec<&Device> = devices.iter().collect();
+        found.retain(|device| {
             let hostname = device.hostname.as_deref().unwrap_or_default();
             names.iter().any(|name| is_same_host(name, hostname, short))
-        };
-        let found: Vec<&Device> = devices.iter().filter(has_name).collect();
+        });
         match found.as_slice() {
             [] => {}
             [device] if is_id(&device.id) => return Ok(device),
@@ -204,6 +206,7 @@ pub fn find_device<'a>(devices: &'a [Device], wanted: &MetalDevice) -> Result<&'
             }
         }
     }
+
     let found = listed(devices.iter().map(|device| device.hostname.as_deref()));
     Err(ResponseError::NoDeviceWithName { names: names.join(" or "), found })
 }
@@ -236,6 +239,7 @@ impl Neighbors {
         let Some(first) = self.bgp_neighbors.first() else {
             return Err(ResponseError::NoNeighbors { device: device.to_owned() });
         };
+
         let local_as = first.asn("customer_as", first.customer_as)?;
         let router_id = self.bgp_neighbors.iter().find_map(|neighbor| match neighbor.customer_ip {
             Some(IpAddr::V4(address)) if !address.is_unspecified() => Some(address),
@@ -262,17 +266,18 @@ impl Neighbor {
         if addresses.is_empty() {
             return Err(self.missing("peer_ips"));
         }
+
         let asn = self.asn("peer_as", self.peer_as)?;
         let password = self.password()?;
-        let peer = |address: &IpAddr| ProvidedPeer {
+        let peers = addresses.iter().map(|address| ProvidedPeer {
             address: *address,
             asn,
             password: password.clone(),
             multihop: self.multihop == Some(true),
             source_ip: self.customer_ip,
             label: format!("neighbour {address}"),
-        };
-        Ok(addresses.iter().map(peer).collect())
+        });
+        Ok(peers.collect())
     }
 
     fn password(&self) -> Result<Option<SecretString>, ResponseError> {
@@ -307,12 +312,16 @@ impl Neighbor {
 /// # Errors
 /// If there is none. The message lists the project's reservations.
 pub fn find_reservation(reservations: &[Reservation], address: IpAddr) -> Result<&Reservation, ResponseError> {
-    let found =
-        reservations.iter().find(|reservation| reservation.block().is_some_and(|block| block.contains(address)));
-    found.ok_or_else(|| {
-        let blocks: Vec<String> = reservations.iter().filter_map(|r| Some(r.block()?.to_string())).collect();
-        ResponseError::NoReservation { address, found: listed(blocks.iter().map(|block| Some(block.as_str()))) }
-    })
+    let mut blocks = Vec::new();
+    for reservation in reservations {
+        let Some(block) = reservation.block() else { continue };
+        if block.contains(address) {
+            return Ok(reservation);
+        }
+        blocks.push(block.to_string());
+    }
+    let found = listed(blocks.iter().map(|block| Some(block.as_str())));
+    Err(ResponseError::NoReservation { address, found })
 }
 
 impl Reservation {
@@ -341,8 +350,12 @@ impl AssignmentEntry {
     /// Returns `None` if the entry has no valid ID.
     #[must_use]
     pub fn entry(&self) -> Option<Entry> {
-        let id = self.id.clone().or_else(|| last_segment(self.href.as_deref()?)).filter(|id| is_id(id))?;
-        let device = self.assigned_to.as_ref().and_then(|to| last_segment(to.href.as_deref()?)).filter(|id| is_id(id));
+        let id = self.id.clone().or_else(|| last_segment(self.href.as_deref()?))?;
+        if !is_id(&id) {
+            return None;
+        }
+        let device_link = self.assigned_to.as_ref().and_then(|device| device.href.as_deref());
+        let device = device_link.and_then(last_segment).filter(|id| is_id(id));
         Some(match (self.address, device) {
             (Some(address), Some(device)) => Entry::Known(address, Assignment { id, device }),
             _ => Entry::Link(id),

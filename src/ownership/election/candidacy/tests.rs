@@ -26,34 +26,34 @@ fn config() -> LeaseConfig {
 }
 
 struct Node {
-    condition: watch::Sender<Condition>,
-    others: watch::Receiver<Others>,
+    condition: publish::Sender<Condition>,
+    others: publish::Receiver<OtherCandidates>,
 }
 
 impl Node {
     async fn start(name: &str, etcd: &Etcd) -> Self {
-        Self::start_at(name, etcd, watch::channel(ServerMode::Serves).1).await
+        Self::start_at(name, etcd, publish::constant(ServerMode::Serves)).await
     }
 
-    async fn start_at(name: &str, etcd: &Etcd, mode: watch::Receiver<ServerMode>) -> Self {
-        let (condition, own) = watch::channel(Condition::default());
-        let (others_tx, others) = watch::channel(Others::default());
-        let outputs = CandidateOutputs { others: others_tx, all: watch::Sender::default() };
+    async fn start_at(name: &str, etcd: &Etcd, mode: publish::Receiver<ServerMode>) -> Self {
+        let (condition, own) = publish::channel(Condition::default());
+        let (others_tx, others) = publish::channel(OtherCandidates::default());
+        let outputs = CandidateOutputs { others: others_tx, all: publish::Sender::default() };
         let endpoints = Endpoints::fixed(vec![etcd.serve(mode).await]);
         let store = Arc::new(KubernetesStore::new(endpoints));
         tokio::spawn(Candidacy::in_store(config(), name, instance(name, "1"), store).run(own, outputs));
         Self { condition, others }
     }
 
-    fn says(&self, fitness: NodeHealth, reason: &str) {
-        self.condition.send_replace(Condition { fitness, reason: reason.to_owned(), ..Condition::default() });
+    fn report(&self, health: NodeHealth, reason: &str) {
+        self.condition.send(Condition { health, reason: reason.to_owned(), ..Condition::default() });
     }
 
-    async fn knows(&mut self, nodes: &[&str]) {
+    async fn wait_for_candidates(&mut self, nodes: &[&str]) {
         let expected: Vec<Candidate> = nodes.iter().map(|node| candidate(node)).collect();
-        let known = tokio::time::timeout(SOON, self.others.wait_for(|known| known.fit == expected)).await;
-        let known = known.map(|known| known.expect("running").fit.clone());
-        assert_eq!(known.unwrap_or_else(|_| self.others.borrow().fit.clone()), expected);
+        let known = tokio::time::timeout(SOON, self.others.wait_for(|known| known.healthy == expected)).await;
+        let known = known.map(|known| known.expect("running").healthy.clone());
+        assert_eq!(known.unwrap_or_else(|_| self.others.get().healthy.clone()), expected);
     }
 }
 
@@ -62,10 +62,10 @@ fn candidate(node: &str) -> Candidate {
 }
 
 /// Waits until the node's candidate Lease has this health, and returns it without the fields that vary.
-async fn note(etcd: &Etcd, node: &str, word: &str) -> Value {
+async fn stored_lease(etcd: &Etcd, node: &str, health: &str) -> Value {
     let name = format!("plndr-cp-lock.{node}");
-    let said = etcd.until(&name, |object| object["metadata"]["annotations"][FITNESS] == word);
-    let object = tokio::time::timeout(SOON, said).await.expect("in time");
+    let stored = etcd.until(&name, |object| object["metadata"]["annotations"][HEALTH] == health);
+    let object = tokio::time::timeout(SOON, stored).await.expect("in time");
     json!({
         "labels": object["metadata"]["labels"],
         "annotations": object["metadata"]["annotations"],
@@ -80,22 +80,22 @@ async fn nodes_publish_their_health_and_see_the_healthy_candidates() {
     let mut two = Node::start("node-b", &etcd).await;
     let unknown = json!({
         "labels": { "vipcast.io/lease": "plndr-cp-lock" },
-        "annotations": { INSTANCE: "node-a/1", FITNESS: "unknown", "vipcast.io/heard-by": "0", REASON: "" },
+        "annotations": { INSTANCE: "node-a/1", HEALTH: "unknown", "vipcast.io/heard-by": "0", REASON: "" },
         "seconds": 25,
     });
-    assert_eq!(note(&etcd, "node-a", "unknown").await, unknown);
-    one.says(NodeHealth::Fit, "");
-    two.says(NodeHealth::Fit, "");
-    one.knows(&["node-b"]).await;
-    two.knows(&["node-a"]).await;
-    one.says(NodeHealth::Unfit, "the API server said 500");
-    two.knows(&[]).await;
-    let unfit = json!({
+    assert_eq!(stored_lease(&etcd, "node-a", "unknown").await, unknown);
+    one.report(NodeHealth::Healthy, "");
+    two.report(NodeHealth::Healthy, "");
+    one.wait_for_candidates(&["node-b"]).await;
+    two.wait_for_candidates(&["node-a"]).await;
+    one.report(NodeHealth::Unhealthy, "the API server said 500");
+    two.wait_for_candidates(&[]).await;
+    let unhealthy = json!({
         "labels": { "vipcast.io/lease": "plndr-cp-lock" },
-        "annotations": { INSTANCE: "node-a/1", FITNESS: "unfit", "vipcast.io/heard-by": "0", REASON: "the API server said 500" },
+        "annotations": { INSTANCE: "node-a/1", HEALTH: "unfit", "vipcast.io/heard-by": "0", REASON: "the API server said 500" },
         "seconds": 25,
     });
-    assert_eq!(note(&etcd, "node-a", "unfit").await, unfit);
+    assert_eq!(stored_lease(&etcd, "node-a", "unfit").await, unhealthy);
 }
 
 #[tokio::test]
@@ -111,35 +111,35 @@ async fn other_leases_with_the_label_are_ignored() {
             "spec": {},
         })
     };
-    let said = json!({ INSTANCE: "node-c/1", FITNESS: "fit" });
+    let annotations = json!({ INSTANCE: "node-c/1", HEALTH: "fit" });
     // The name of another lease, no instance ID, and no health annotation.
-    etcd.put(lease("other-lock.node-b", said.clone()));
-    etcd.put(lease("plndr-cp-lock.node-d", json!({ FITNESS: "fit" })));
+    etcd.put(lease("other-lock.node-b", annotations.clone()));
+    etcd.put(lease("plndr-cp-lock.node-d", json!({ HEALTH: "fit" })));
     etcd.put(lease("plndr-cp-lock.node-e", json!({ INSTANCE: "node-e/1" })));
-    etcd.put(lease("plndr-cp-lock.node-c", said));
+    etcd.put(lease("plndr-cp-lock.node-c", annotations));
     let mut node = Node::start("node-a", &etcd).await;
-    node.knows(&["node-c"]).await;
+    node.wait_for_candidates(&["node-c"]).await;
     etcd.delete_named("plndr-cp-lock.node-c");
-    node.knows(&[]).await;
+    node.wait_for_candidates(&[]).await;
 }
 
 #[tokio::test]
 async fn candidate_lease_survives_conflicts_deletion_and_an_api_outage() {
     let etcd = Etcd::new();
-    let (mode, server) = watch::channel(ServerMode::Serves);
+    let (mode, server) = publish::channel(ServerMode::Serves);
     let node = Node::start_at("node-a", &etcd, server).await;
     let mut stored = etcd.until("plndr-cp-lock.node-a", |_| true).await;
     stored["metadata"]["annotations"]["note"] = json!("theirs");
     etcd.put(stored);
-    node.says(NodeHealth::Fit, "");
-    assert_eq!(note(&etcd, "node-a", "fit").await["annotations"]["note"], "theirs");
+    node.report(NodeHealth::Healthy, "");
+    assert_eq!(stored_lease(&etcd, "node-a", "fit").await["annotations"]["note"], "theirs");
     etcd.delete_named("plndr-cp-lock.node-a");
-    node.says(NodeHealth::Unheard, "no router");
-    note(&etcd, "node-a", "unheard").await;
-    mode.send_replace(ServerMode::Unavailable);
-    node.says(NodeHealth::Drained, "by hand");
-    mode.send_replace(ServerMode::Serves);
-    note(&etcd, "node-a", "drained").await;
+    node.report(NodeHealth::Disconnected, "no router");
+    stored_lease(&etcd, "node-a", "unheard").await;
+    mode.send(ServerMode::Unavailable);
+    node.report(NodeHealth::Drained, "by hand");
+    mode.send(ServerMode::Serves);
+    stored_lease(&etcd, "node-a", "drained").await;
 }
 
 #[test]

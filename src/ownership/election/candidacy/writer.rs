@@ -49,18 +49,18 @@ impl Writer {
 
     /// Logs a new rejection. The store logs transport errors, and conflicts are expected.
     fn log_rejection(&mut self, candidacy: &Candidacy, error: CallError) {
-        let CallError::Answer(refusal) = error else { return };
-        let is_conflict = matches!(refusal, Rejection::Conflict | Rejection::AlreadyExists | Rejection::Doubled);
-        if !is_conflict && self.rejection.as_ref() != Some(&refusal) {
+        let CallError::Answer(rejection) = error else { return };
+        let is_conflict = matches!(rejection, Rejection::Conflict | Rejection::AlreadyExists | Rejection::Doubled);
+        if !is_conflict && self.rejection.as_ref() != Some(&rejection) {
             let lease = format!("{}/{}", candidacy.config.namespace, candidacy.name_of(&candidacy.node));
             tracing::warn!(
                 lease,
-                reason = %refusal,
+                reason = %rejection,
                 event = "candidate_lease_denied",
                 "failed to write this node's candidate lease; retrying. The node cannot receive a handover until the \
                  write succeeds"
             );
-            self.rejection = Some(refusal);
+            self.rejection = Some(rejection);
         }
     }
 }

@@ -169,8 +169,9 @@ pub(super) fn later(last: Option<MicroTime>, wall: MicroTime) -> MicroTime {
     match last.seconds().checked_sub(wall.seconds()) {
         // Keep the clock's fraction of a second, so that timestamps do not repeat after an etcd restore.
         Some(ahead) if ahead < MAX_LEAD_SECONDS => {
-            let next = last.0.div_euclid(MICROS_PER_SECOND).saturating_add(1);
-            MicroTime(next.saturating_mul(MICROS_PER_SECOND).saturating_add(wall.0.rem_euclid(MICROS_PER_SECOND)))
+            let next_second = last.0.div_euclid(MICROS_PER_SECOND).saturating_add(1);
+            let fraction = wall.0.rem_euclid(MICROS_PER_SECOND);
+            MicroTime(next_second.saturating_mul(MICROS_PER_SECOND).saturating_add(fraction))
         }
         Some(_) | None => wall,
     }

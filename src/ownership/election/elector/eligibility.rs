@@ -20,11 +20,11 @@ const PRIORITY_STEPS: u32 = 3;
 
 impl Elector {
     /// Updates this node's health. The elector claims nothing before the first call.
-    pub fn set_fitness(&mut self, at: Moment, fitness: NodeHealth) {
+    pub(crate) fn set_health(&mut self, at: Moment, health: NodeHealth) {
         self.expire(at.now);
-        self.fitness = fitness;
+        self.health = health;
         if let View::Ours(held) = &mut self.view
-            && fitness != NodeHealth::Unfit
+            && health != NodeHealth::Unhealthy
         {
             held.is_last_resort = false;
         }
@@ -44,8 +44,7 @@ impl Elector {
     }
 
     /// This node's leadership state at `now`.
-    #[must_use]
-    pub fn leadership(&self, now: Instant) -> Leadership {
+    pub(crate) fn leadership(&self, now: Instant) -> Leadership {
         if let Some(overlap) = &self.overlap
             && now < overlap.until
         {
@@ -78,7 +77,7 @@ impl Elector {
 
     /// Whether the record was left by this node, rather than by a running process with the same name.
     fn is_own_leftover(&self, record: &Record) -> bool {
-        self.last_twin.is_none() && record.spec.holder() == Some(&self.author.identity)
+        self.last_duplicate.is_none() && record.spec.holder() == Some(&self.author.identity)
     }
 
     /// How long this node leaves a free lease to candidates with a higher priority. It is less than the retry period for
@@ -102,15 +101,15 @@ impl Elector {
     /// When this node may claim a lease that is vacant from `free_at`. `None` if it is not eligible.
     pub(super) fn claim_at(&self, free_at: Instant) -> Option<Instant> {
         let period = self.config.retry_period;
-        let delay = match self.fitness {
-            NodeHealth::Fit | NodeHealth::Starting => self.priority_delay(),
+        let delay = match self.health {
+            NodeHealth::Healthy | NodeHealth::Starting => self.priority_delay(),
             NodeHealth::Unknown => return None,
             // The remaining states are last resorts.
-            _ if !self.others.fit.is_empty() => return None,
-            NodeHealth::Unheard => period * DISCONNECTED_PERIODS,
+            _ if !self.others.healthy.is_empty() => return None,
+            NodeHealth::Disconnected => period * DISCONNECTED_PERIODS,
             NodeHealth::Drained => period * DRAINED_PERIODS,
             // With a long retry period, an unhealthy node must still rank behind a drained one.
-            NodeHealth::Unfit => UNHEALTHY_DELAY.max(period * (DRAINED_PERIODS + 1)),
+            NodeHealth::Unhealthy => UNHEALTHY_DELAY.max(period * (DRAINED_PERIODS + 1)),
         };
         Some(free_at + delay)
     }

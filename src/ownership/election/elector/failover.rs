@@ -9,10 +9,10 @@ use super::requests::Request;
 use super::types::{Loss, Moment, Write, WriteKind};
 use super::{Elector, Provenance, Shutdown, View};
 use crate::base::time::Instant;
-use crate::base::vip::{Mandate, NodeHealth, Tenure};
+use crate::base::vip::{Grant, NodeHealth, Tenure};
 use crate::ownership::election::record::Record;
 use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Group, Interest, Protection};
-use crate::ownership::session::{Announcement, HoldoverPolicy, Session};
+use crate::ownership::session::{HoldoverPolicy, Session};
 
 /// The annotation with a [`FailoverNotice`].
 const FAILOVER: &str = "vipcast.io/failover";
@@ -131,23 +131,15 @@ impl Elector {
         interest
     }
 
-    /// The mandate of a leader that serves beyond its entitlement.
-    pub(crate) fn holdover(&self, now: Instant) -> Option<Mandate> {
+    /// The grant of a leader that serves beyond its entitlement.
+    pub(crate) fn holdover(&self, now: Instant) -> Option<Grant> {
         let View::Ours(held) = &self.view else { return None };
         if self.shutdown != Shutdown::Running || held.release_at.is_some() {
             return None;
         }
 
-        // An election holds over only with ARP alone, so there are no routes to rank.
-        let announcement = Announcement {
-            term: held.term,
-            tenure: if self.is_ending() { Tenure::Ending } else { Tenure::Settled },
-            prepend: self.fence.prepend(),
-            holdover_prepend: 0,
-            stale_until: None,
-            limit: None,
-        };
-        self.session.holdover_mandate(now, &announcement)
+        let tenure = if self.is_ending() { Tenure::Ending } else { Tenure::Settled };
+        self.session.holdover_grant(now, tenure, held.term, self.fence.prepend())
     }
 
     /// `None` unless the last known record is this process's.
@@ -178,7 +170,8 @@ impl Elector {
         }
 
         // Followers need not publish a candidate Lease, so a leader never knows that it is alone.
-        self.session.hold_over(now, false);
+        let is_alone = false;
+        self.session.hold_over(now, is_alone);
         if self.session.is_fenced() {
             self.session.expire(now);
             self.step_down(Loss::Expired);
@@ -234,7 +227,7 @@ impl Elector {
         } else {
             ClaimGate::Open
         };
-        let was_failing = matches!(self.fitness, NodeHealth::Unheard | NodeHealth::Unfit);
+        let was_failing = matches!(self.health, NodeHealth::Disconnected | NodeHealth::Unhealthy);
         self.failover.watched = Some(WatchedLeader { seen_at: now, group, gate, was_failing });
 
         self.session.forget_writes();
@@ -254,7 +247,8 @@ impl Elector {
         let claim_at = match watched.gate {
             ClaimGate::Read if sent >= *free_at => now + head_start,
             ClaimGate::Recovery => now + head_start,
-            ClaimGate::Check(at) if sent >= at => now,
+            // A read that has waited out an outage succeeds too, and may do so before the leader's renewal.
+            ClaimGate::Check(at) if sent >= at => now + head_start,
             ClaimGate::Read | ClaimGate::Check(_) | ClaimGate::Open | ClaimGate::Time(_) | ClaimGate::Early => return,
         };
         watched.gate = ClaimGate::Time(claim_at);

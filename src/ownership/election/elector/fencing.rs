@@ -10,12 +10,12 @@ use crate::ownership::election::record::Record;
 
 impl Elector {
     /// Sets the fence. Call it before the first input; otherwise no fencing state is recorded and nothing is prepended.
-    pub fn set_fence(&mut self, fence: Fence) {
+    pub(crate) fn set_fence(&mut self, fence: Fence) {
         self.fence = fence;
     }
 
     /// Sets how long routers may keep this node's routes after it fails. The next write records the value.
-    pub const fn set_stale(&mut self, stale: Duration) {
+    pub(crate) const fn set_stale(&mut self, stale: Duration) {
         self.fence.set_stale(stale);
     }
 
@@ -27,13 +27,13 @@ impl Elector {
 
     /// Adds fencing annotations that are valid both before and after the write.
     pub(super) fn annotate_fence(&self, now: Instant, record: &mut Record, kind: &WriteKind) {
-        let notes = match kind {
+        let annotated = match kind {
             WriteKind::Claim { .. } => self.fence.claim(now),
             WriteKind::Renewal { .. } => self.fence.renewal(now),
             // A release keeps them for the next holder.
             WriteKind::Release => return,
         };
-        notes.write(&mut record.annotations);
+        annotated.write(&mut record.annotations);
     }
 
     /// Updates the fence after a confirmed write.

@@ -38,10 +38,10 @@ impl Elector {
         // The first record may be a previous process's, and this node wrote a rolled-back one before the restore. Any
         // other with this node's name comes from a duplicate.
         if !names_this_node {
-            self.last_twin = None;
+            self.last_duplicate = None;
             self.report_holder(&record);
         } else if self.view != View::Unknown && provenance == Provenance::Regular {
-            self.report_twin(record.instance().map(str::to_owned));
+            self.report_duplicate(record.instance().map(str::to_owned));
         }
 
         self.last_holder = holder.map(str::to_owned);
@@ -80,10 +80,10 @@ impl Elector {
         record.spec.holder().map(|holder| format!("{holder}{suffix}"))
     }
 
-    fn report_twin(&mut self, instance: Option<String>) {
-        if self.last_twin.as_ref() != Some(&instance) {
-            self.report(Event::Twin { instance: instance.clone() });
-            self.last_twin = Some(instance);
+    fn report_duplicate(&mut self, instance: Option<String>) {
+        if self.last_duplicate.as_ref() != Some(&instance) {
+            self.report(Event::DuplicateIdentity { instance: instance.clone() });
+            self.last_duplicate = Some(instance);
         }
     }
 
@@ -98,7 +98,7 @@ impl Elector {
         let Some(theirs) = record.spec.duration_seconds else { return };
         if holder.is_some() && theirs != ours && self.reported_duration != Some(theirs) {
             self.reported_duration = Some(theirs);
-            self.report(Event::ConfigDiffers { record: theirs, ours });
+            self.report(Event::DurationMismatch { theirs, ours });
         }
     }
 }

@@ -14,12 +14,8 @@ use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::priority::Failback;
 use crate::ownership::election::record::Record;
-use crate::ownership::election::{Candidate, Others};
-use crate::ownership::session::is_same_holder;
-
-/// How long the old leader stays entitled after the successor's acknowledgement. Routers may need 500 ms to select the
-/// new routes, and withdrawal starts 250 ms before expiry.
-pub(super) const OVERLAP: Duration = Duration::from_millis(750);
+use crate::ownership::election::{Candidate, OtherCandidates};
+use crate::ownership::session::{is_same_holder, overlap_end};
 
 /// The number of retry periods allowed for writing an offer during shutdown.
 const OFFER_WRITE_PERIODS: u32 = 2;
@@ -42,10 +38,10 @@ pub(super) struct Offers {
 /// The remainder of a term after a successor accepted the offer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Overlap {
-    pub term: u64,
-    pub until: Instant,
+    pub(super) term: u64,
+    pub(super) until: Instant,
     /// The successor.
-    pub to: Candidate,
+    pub(super) to: Candidate,
     acknowledged: bool,
 }
 
@@ -58,12 +54,12 @@ impl Overlap {
 
 impl Elector {
     /// Updates the other candidates. Unknown candidates matter only if other nodes run API servers.
-    pub fn set_others(&mut self, at: Moment, others: Others) {
+    pub(crate) fn set_candidates(&mut self, at: Moment, others: OtherCandidates) {
         self.expire(at.now);
         if self.others != others {
             self.others = others;
             // A change to one candidate must not repeat the offers to the others.
-            self.offers.tried.retain(|tried| self.others.fit.iter().any(|other| other.instance == *tried));
+            self.offers.tried.retain(|tried| self.others.healthy.iter().any(|other| other.instance == *tried));
         }
         self.advance(at);
     }
@@ -94,14 +90,14 @@ impl Elector {
         }
 
         let Failback { to, at } = self.ranking.failback(held.taken_at)?;
-        if !self.others.fit.contains(&to) {
+        if !self.others.healthy.contains(&to) {
             return None;
         }
         Some(Failback { to, at: at.max(self.damping.movable_at(held)) })
     }
 
     fn is_healthy_and_running(&self) -> bool {
-        self.shutdown == Shutdown::Running && self.fitness == NodeHealth::Fit
+        self.shutdown == Shutdown::Running && self.health == NodeHealth::Healthy
     }
 
     /// The candidates that may receive an offer, most preferred first.
@@ -110,7 +106,7 @@ impl Elector {
         let count = if self.is_healthy_and_running() { 1 } else { usize::MAX };
         let failback_to = self.failback().map(|failback| failback.to);
         let is_wanted = move |candidate: &&Candidate| failback_to.as_ref().is_none_or(|to| to == *candidate);
-        self.others.fit.iter().filter(is_wanted).take(count)
+        self.others.healthy.iter().filter(is_wanted).take(count)
     }
 
     /// The most preferred healthy candidate that has not received an offer.
@@ -119,8 +115,7 @@ impl Elector {
     }
 
     /// Whether a handover offer is outstanding or has just been accepted.
-    #[must_use]
-    pub fn is_ending(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         let is_offer = |write: &Write| matches!(write.kind, WriteKind::Renewal { offer: Some(_), .. });
         let has_stored_offer = match &self.view {
             // The offer in the record may be a sibling's.
@@ -132,7 +127,7 @@ impl Elector {
 
     /// Records that the VIPs are bound and advertised to every established peer in `term`, so that the previous leader
     /// can withdraw.
-    pub fn announced(&mut self, at: Moment, term: u64) {
+    pub(crate) fn announced(&mut self, at: Moment, term: u64) {
         self.expire(at.now);
         if let View::Ours(held) = &mut self.view
             && held.term == term
@@ -144,7 +139,7 @@ impl Elector {
 
     /// Stops campaigning and offers a held lease to a healthy candidate, renewing it meanwhile. Reports
     /// [`Event::HandedOver`] when the successor is announcing or no candidate is left.
-    pub fn hand_over(&mut self, at: Moment) {
+    pub(crate) fn hand_over(&mut self, at: Moment) {
         self.expire(at.now);
         if self.shutdown == Shutdown::Running {
             self.shutdown = Shutdown::HandingOver;
@@ -179,10 +174,12 @@ impl Elector {
 
     /// When to make the next offer, if a handover is needed and a candidate exists.
     fn offer_at(&self, held: &Holding) -> Option<Instant> {
-        let from = match (self.shutdown, self.fitness) {
+        let from = match (self.shutdown, self.health) {
             (Shutdown::HandingOver, _) | (Shutdown::Running, NodeHealth::Drained) => held.taken_at,
-            (Shutdown::Running, NodeHealth::Unfit | NodeHealth::Unheard) => self.damping.unhealthy_handover_at(held),
-            (Shutdown::Running, NodeHealth::Fit) => match self.outranked_at {
+            (Shutdown::Running, NodeHealth::Unhealthy | NodeHealth::Disconnected) => {
+                self.damping.unhealthy_handover_at(held)
+            }
+            (Shutdown::Running, NodeHealth::Healthy) => match self.outranked_at {
                 Some(at) => at.max(self.damping.movable_at(held)),
                 None => self.failback()?.at,
             },
@@ -194,7 +191,7 @@ impl Elector {
         }
 
         // All candidates have had an offer. Only a node that keeps running tries them again.
-        if self.others.fit.is_empty() || self.shutdown != Shutdown::Running {
+        if self.others.healthy.is_empty() || self.shutdown != Shutdown::Running {
             return None;
         }
         Some(self.offers.retry_at?.max(from))
@@ -205,8 +202,8 @@ impl Elector {
         let View::Ours(held) = &self.view else { return None };
 
         // A stalled store fails the health check on every node, and the candidates cannot report it.
-        let has_fault =
-            self.shutdown == Shutdown::Running && matches!(self.fitness, NodeHealth::Unfit | NodeHealth::Unheard);
+        let has_fault = self.shutdown == Shutdown::Running
+            && matches!(self.health, NodeHealth::Unhealthy | NodeHealth::Disconnected);
         if !self.is_leader || (has_fault && self.session.store().waited(now) >= STALL) {
             return None;
         }
@@ -233,7 +230,7 @@ impl Elector {
         match &self.view {
             View::Theirs { provenance: Provenance::RolledBack, .. } => false,
             View::Theirs { record, .. } => {
-                let can_accept = self.fitness == NodeHealth::Fit && !self.was_failing_when_seen();
+                let can_accept = self.health == NodeHealth::Healthy && !self.was_failing_when_seen();
                 can_accept && record.offered_to() == Some(&self.author.instance)
             }
             View::Unknown | View::Absent { .. } | View::Ours(_) => false,
@@ -268,7 +265,7 @@ impl Elector {
 
         if record.is_acknowledged() && !overlap.acknowledged {
             overlap.acknowledged = true;
-            overlap.until = overlap.until.min(now + OVERLAP);
+            overlap.until = overlap.until.min(overlap_end(now));
         }
     }
 

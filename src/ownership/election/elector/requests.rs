@@ -156,7 +156,7 @@ impl Elector {
         }
 
         let record = self.author.claim(known, term, wall, &origin);
-        let is_last_resort = self.fitness == NodeHealth::Unfit;
+        let is_last_resort = self.health == NodeHealth::Unhealthy;
         (record, WriteKind::Claim { term, origin, is_last_resort })
     }
 

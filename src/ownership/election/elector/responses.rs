@@ -1,15 +1,15 @@
 //! Applies responses and watch events to the elector's view of the Lease.
 
 use super::draft::Origin;
-use super::types::{Attempt, Event, Freshness, Holding, Loss, Write, WriteError, WriteKind};
-use super::{Elector, IMMEDIATE_RETRIES, InFlight, Provenance, View, damping, handover};
+use super::types::{Attempt, Event, Freshness, Holding, Loss, ReadFailed, Write, WriteError, WriteKind};
+use super::{Elector, IMMEDIATE_RETRIES, InFlight, Provenance, View, damping};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::{Record, Version};
-use crate::ownership::session::Relation;
+use crate::ownership::session::{Relation, overlap_end};
 
 impl Elector {
-    pub(super) fn handle_read(&mut self, now: Instant, attempt: Attempt, result: Result<Option<Record>, String>) {
+    pub(super) fn handle_read(&mut self, now: Instant, attempt: Attempt, result: Result<Option<Record>, ReadFailed>) {
         let Some(request) = self.complete_request(attempt) else { return };
         let Ok(record) = result else {
             self.needs_read = true;
@@ -45,7 +45,7 @@ impl Elector {
                 self.retry_now(now, sent);
             }
             // Only a read can show whether the write was applied.
-            Err(WriteError::Doubled) => {
+            Err(WriteError::HedgedConflict) => {
                 self.needs_read = true;
                 self.retry_now(now, sent);
             }
@@ -182,18 +182,18 @@ impl Elector {
     fn lose_to(&mut self, now: Instant, record: Record, term: u64, is_rolled_back: bool) {
         let names_this_node = record.spec.holder() == Some(&self.author.identity);
         if is_rolled_back && names_this_node {
-            self.step_down(Loss::WentBack);
+            self.step_down(Loss::RolledBack);
             let free_at = self.own_lease_free_at(now);
             self.view = View::Theirs { record, free_at, provenance: Provenance::RolledBack };
             return;
         }
 
         if is_rolled_back {
-            self.step_down(Loss::WentBack);
+            self.step_down(Loss::RolledBack);
         } else if self.accepts_own_offer(&record, term) {
             self.begin_overlap(now, &record, term);
         } else if names_this_node && self.relation(&record) != Some(Relation::OtherHost) {
-            self.step_down(Loss::Twin);
+            self.step_down(Loss::DuplicateIdentity);
         } else {
             self.step_down(Loss::Taken { by: self.holder_of(&record) });
         }
@@ -270,7 +270,7 @@ impl Elector {
         self.highest_term = self.highest_term.max(term);
         self.last_holder = Some(self.author.identity.clone());
         self.damping.record_holder(now, &self.author.identity);
-        self.last_twin = None;
+        self.last_duplicate = None;
 
         match kind {
             WriteKind::Renewal { offer: Some(to), .. } => self.record_offer(now, to),
@@ -296,7 +296,7 @@ impl Elector {
             renew_at: write.sent + self.config.retry_period,
             taken_at: now,
             unbroken_since: now,
-            settled_at: now + handover::OVERLAP,
+            settled_at: overlap_end(now),
             is_last_resort: false,
             ack_pending: false,
             announced: false,
@@ -306,7 +306,7 @@ impl Elector {
 
         match (&write.kind, &self.view) {
             (WriteKind::Claim { origin, is_last_resort, .. }, _) => {
-                held.is_last_resort = *is_last_resort && self.fitness == NodeHealth::Unfit;
+                held.is_last_resort = *is_last_resort && self.health == NodeHealth::Unhealthy;
                 if matches!(origin, Origin::Offer { .. }) {
                     held.ack_pending = true;
                     held.settled_at = now + damping::SETTLE;

@@ -20,8 +20,8 @@ use crate::ownership::election::{Candidate, Leadership};
 const EPOCH: u64 = 1_700_000_000;
 
 /// Healthy candidates.
-fn fit(candidates: &[Candidate]) -> Others {
-    Others { fit: candidates.to_vec(), ..Others::default() }
+fn healthy_candidates(candidates: &[Candidate]) -> OtherCandidates {
+    OtherCandidates { healthy: candidates.to_vec(), ..OtherCandidates::default() }
 }
 
 fn ms(ms: u64) -> Instant {
@@ -56,7 +56,7 @@ fn elector() -> Elector {
 
 fn elector_with(config: LeaseConfig) -> Elector {
     let mut elector = Elector::new(config, "Node-A", "a1".to_owned());
-    elector.fitness = NodeHealth::Fit;
+    elector.health = NodeHealth::Healthy;
     elector
 }
 
@@ -104,28 +104,28 @@ fn with_version(record: Record, v: u64) -> Record {
     Record { version: version(v), ..record }
 }
 
-fn seen(record: Record) -> Input {
-    Input::Seen { version: record.version.clone(), record: Some(record) }
+fn watch_event(record: Record) -> Input {
+    Input::Watched { version: record.version.clone(), record: Some(record) }
 }
 
-fn gone(v: u64) -> Input {
-    Input::Seen { version: version(v), record: None }
+fn deletion(v: u64) -> Input {
+    Input::Watched { version: version(v), record: None }
 }
 
-fn got(attempt: u64, record: Option<Record>) -> Input {
-    Input::Got { attempt: Attempt(attempt), result: Ok(record) }
+fn read_response(attempt: u64, record: Option<Record>) -> Input {
+    Input::Read { attempt: Attempt(attempt), result: Ok(record) }
 }
 
-fn wrote(attempt: u64, record: Record) -> Input {
-    Input::Wrote { attempt: Attempt(attempt), result: Ok(record) }
+fn write_response(attempt: u64, record: Record) -> Input {
+    Input::Written { attempt: Attempt(attempt), result: Ok(record) }
 }
 
-fn refused(attempt: u64, error: WriteError) -> Input {
-    Input::Wrote { attempt: Attempt(attempt), result: Err(error) }
+fn rejected(attempt: u64, error: WriteError) -> Input {
+    Input::Written { attempt: Attempt(attempt), result: Err(error) }
 }
 
 fn failed(attempt: u64) -> Input {
-    refused(attempt, WriteError::Failed("no answer".to_owned()))
+    rejected(attempt, WriteError::Failed("no answer".to_owned()))
 }
 
 fn get(attempt: u64) -> Action {
@@ -168,7 +168,7 @@ fn follower_of_duplicate() -> Leadership {
     Leadership::Follower { holder: Some("node-a".to_owned()), standby_until: None }
 }
 
-fn nobody() -> Leadership {
+fn no_leader() -> Leadership {
     Leadership::UNKNOWN
 }
 
@@ -181,8 +181,8 @@ fn holder() -> Elector {
     let mut e = elector();
     assert_eq!(timeout(&mut e, 900), [get(1)]);
     let claim = ours(10, EPOCH + 1, 1000, 1000, 0);
-    assert_eq!(handle(&mut e, 1000, got(1, None)), [create(2, claim.clone())]);
+    assert_eq!(handle(&mut e, 1000, read_response(1, None)), [create(2, claim.clone())]);
     let became = report(Event::BecameHolder { term: EPOCH + 1 });
-    assert_eq!(handle(&mut e, 1200, wrote(2, claim)), [became]);
+    assert_eq!(handle(&mut e, 1200, write_response(2, claim)), [became]);
     e
 }

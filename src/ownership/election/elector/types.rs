@@ -23,23 +23,23 @@ pub struct Attempt(pub u64);
 
 /// A watch event or a response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Input {
+pub(crate) enum Input {
     /// A watch event or the initial list. Watches lag behind writes, so an outdated version is verified by a read.
-    Seen {
+    Watched {
         /// The version of the object or, if it is absent, of the list or deletion.
         version: Version,
         /// The object, if it exists.
         record: Option<Record>,
     },
     /// The response to [`Action::Get`], a consistent read.
-    Got {
+    Read {
         /// The request ID.
         attempt: Attempt,
-        /// The object, `None` if it does not exist, or the error.
-        result: Result<Option<Record>, String>,
+        /// The object, `None` if it does not exist.
+        result: Result<Option<Record>, ReadFailed>,
     },
     /// The response to [`Action::Create`] or [`Action::Update`].
-    Wrote {
+    Written {
         /// The request ID.
         attempt: Attempt,
         /// The object as stored.
@@ -47,9 +47,25 @@ pub enum Input {
     },
 }
 
+#[cfg(feature = "daemon")]
+impl Input {
+    /// The version of the Lease that the input carries.
+    pub(crate) const fn record(&self) -> Option<&Record> {
+        match self {
+            Self::Watched { record, .. } | Self::Read { result: Ok(record), .. } => record.as_ref(),
+            Self::Written { result: Ok(record), .. } => Some(record),
+            Self::Read { result: Err(_), .. } | Self::Written { result: Err(_), .. } => None,
+        }
+    }
+}
+
+/// The lease store did not answer a read, or rejected it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct ReadFailed;
+
 /// Why a write failed or has an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum WriteError {
+pub(crate) enum WriteError {
     /// The object was modified concurrently (409).
     Conflict,
     /// There is no such object (404).
@@ -57,27 +73,27 @@ pub enum WriteError {
     /// The object already exists (409).
     AlreadyExists,
     /// A conflict after the request was sent to two servers. The other copy may have been applied.
-    Doubled,
+    HedgedConflict,
     /// Any other error. The write may have been applied.
     Failed(String),
 }
 
 /// An action for the driver to execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Action {
-    /// Read the object consistently (no resourceVersion), and respond with [`Input::Got`].
+pub(crate) enum Action {
+    /// Read the object consistently (no resourceVersion), and respond with [`Input::Read`].
     Get {
         /// The request ID.
         attempt: Attempt,
     },
-    /// Create the object, and respond with [`Input::Wrote`].
+    /// Create the object, and respond with [`Input::Written`].
     Create {
         /// The request ID.
         attempt: Attempt,
         /// What to write.
         record: Record,
     },
-    /// Replace the object if it still has the record's version, and respond with [`Input::Wrote`].
+    /// Replace the object if it still has the record's version, and respond with [`Input::Written`].
     Update {
         /// The request ID.
         attempt: Attempt,
@@ -90,7 +106,7 @@ pub enum Action {
 
 /// An election event, for logs and status.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Event {
+pub(crate) enum Event {
     /// This node became the leader and may announce.
     BecameHolder {
         /// The new term.
@@ -121,14 +137,14 @@ pub enum Event {
     /// This node is no longer the leader.
     Lost(Loss),
     /// Another process uses this node's name.
-    Twin {
+    DuplicateIdentity {
         /// The instance ID in the record. kube-vip leaves the previous one, or none.
         instance: Option<String>,
     },
     /// The holder uses a different lease duration. The longer one applies.
-    ConfigDiffers {
+    DurationMismatch {
         /// The duration in the record, in seconds.
-        record: i32,
+        theirs: i32,
         /// The configured duration, in seconds.
         ours: i32,
     },
@@ -137,18 +153,18 @@ pub enum Event {
         /// The new holder, or `None` if the lease is vacant.
         holder: Option<String>,
     },
-    /// This node released the lease and remains a candidate: see [`Loss::GivesWay`].
-    GaveWay,
+    /// This node released the lease and remains a candidate: see [`Loss::Yielding`].
+    Yielded,
     /// The election has ended.
     Released {
         /// Whether the lease was held and has been released.
-        given_back: bool,
+        was_held: bool,
     },
 }
 
 /// Why the leadership ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Loss {
+pub(crate) enum Loss {
     /// No renewal was confirmed within the renew deadline.
     Expired,
     /// Another client changed the holder.
@@ -159,13 +175,13 @@ pub enum Loss {
     /// The object was deleted.
     Deleted,
     /// The record is older than the last write, because etcd was restored.
-    WentBack,
+    RolledBack,
     /// Another process renews it under this node's name.
-    Twin,
+    DuplicateIdentity,
     /// This node is releasing the lease.
     Released,
     /// This node is unhealthy and knows no successor, so it yields to candidates that it cannot see.
-    GivesWay,
+    Yielding,
     /// The lease was handed over.
     HandedOver {
         /// The successor's node name.
@@ -182,10 +198,10 @@ impl fmt::Display for Loss {
             Self::Taken { by: Some(by) } => write!(f, "{by} holds it"),
             Self::Taken { by: None } => f.write_str("another client cleared the holder"),
             Self::Deleted => f.write_str("it was deleted"),
-            Self::WentBack => f.write_str("the record reverted to an older version: etcd was restored"),
-            Self::Twin => f.write_str("another process renews it under this node's name"),
+            Self::RolledBack => f.write_str("the record reverted to an older version: etcd was restored"),
+            Self::DuplicateIdentity => f.write_str("another process renews it under this node's name"),
             Self::Released => f.write_str("this node is releasing it"),
-            Self::GivesWay => f.write_str("this node is unhealthy and has no vipcast successor, so it yields"),
+            Self::Yielding => f.write_str("this node is unhealthy and has no vipcast successor, so it yields"),
             Self::HandedOver { to, acknowledged: true } => write!(f, "handed over to {to}, which is announcing"),
             Self::HandedOver { to, acknowledged: false } => {
                 write!(f, "handed over to {to}, but its confirmation timed out")

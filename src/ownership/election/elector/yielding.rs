@@ -21,15 +21,21 @@ impl Elector {
         self.advance(at);
     }
 
+    /// Whether the release waits for [`Self::withdrawn`].
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn awaits_withdrawal(&self) -> bool {
+        matches!(self.view, View::Ours(Holding { release_at: Some(_), .. }))
+    }
+
     /// When [`Self::yield_if_due`] ends the leadership. An outage of the lease store silences the other candidates too, so
     /// they get the dwell time to reappear.
     pub(super) fn yield_at(&self) -> Option<Instant> {
         let View::Ours(held) = &self.view else { return None };
-        if !self.is_leader || self.shutdown != Shutdown::Running || self.fitness != NodeHealth::Unfit {
+        if !self.is_leader || self.shutdown != Shutdown::Running || self.health != NodeHealth::Unhealthy {
             return None;
         }
         // A known candidate gets an offer instead. A last resort stays, because no other node wanted the lease.
-        let knows_no_candidate = self.others.are_unknown && self.others.fit.is_empty();
+        let knows_no_candidate = self.others.are_unknown && self.others.healthy.is_empty();
         if !knows_no_candidate || held.offer.is_some() || held.is_last_resort {
             return None;
         }
@@ -41,7 +47,7 @@ impl Elector {
         if self.yield_at().is_none_or(|at| now < at) {
             return;
         }
-        self.step_down(Loss::GivesWay);
+        self.step_down(Loss::Yielding);
         if let View::Ours(held) = &mut self.view {
             held.release_at = Some(now + WITHDRAWAL_TIMEOUT);
         }
@@ -50,6 +56,6 @@ impl Elector {
     /// Records a release after which this node remains a candidate.
     pub(super) fn finish_yielding(&mut self) {
         self.last_holder = None;
-        self.report(Event::GaveWay);
+        self.report(Event::Yielded);
     }
 }

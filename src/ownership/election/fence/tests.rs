@@ -17,12 +17,12 @@ fn fence(asn: u32, step: Option<u8>) -> Fence {
     fence
 }
 
-fn notes(prepend: Option<u8>, stale: u64) -> FenceAnnotations {
+fn annotations(prepend: Option<u8>, stale: u64) -> FenceAnnotations {
     FenceAnnotations { asn: Some(AS), prepend, stale: Some(Duration::from_secs(stale)) }
 }
 
 /// A record from this node's process, with a lease duration of 5 s.
-fn record(node: &str, second: i64, notes: FenceAnnotations) -> Record {
+fn record(node: &str, second: i64, annotated: FenceAnnotations) -> Record {
     let mut record = Record {
         spec: Spec {
             holder: Some(node.to_owned()),
@@ -33,7 +33,7 @@ fn record(node: &str, second: i64, notes: FenceAnnotations) -> Record {
         ..Record::default()
     };
     record.annotations.insert(INSTANCE.to_owned(), format!("{node}/1"));
-    notes.write(&mut record.annotations);
+    annotated.write(&mut record.annotations);
     record
 }
 
@@ -47,24 +47,24 @@ impl Nodes {
 
     /// A node claims the lease, and all others observe it. Returns its prepend count and its notices.
     fn take(&mut self, seconds: u64, node: usize, term: u64) -> (u8, Vec<Notice>) {
-        let notes = self.0[node].claim(at(seconds));
-        let notices = self.write(seconds, node, term, notes);
+        let annotated = self.0[node].claim(at(seconds));
+        let notices = self.write(seconds, node, term, annotated);
         (self.0[node].prepend(), notices)
     }
 
     /// Renews once per second until the given time, and returns the last recorded state.
     fn renew(&mut self, seconds: std::ops::RangeInclusive<u64>, node: usize, term: u64) -> FenceAnnotations {
-        let mut noted = FenceAnnotations::default();
+        let mut stored = FenceAnnotations::default();
         for second in seconds {
             self.0[node].handle_timeout(at(second));
-            noted = self.0[node].renewal(at(second));
-            self.write(second, node, term, noted);
+            stored = self.0[node].renewal(at(second));
+            self.write(second, node, term, stored);
         }
-        noted
+        stored
     }
 
-    fn write(&mut self, seconds: u64, node: usize, term: u64, notes: FenceAnnotations) -> Vec<Notice> {
-        let record = record(&format!("n{node}"), i64::try_from(seconds).unwrap(), notes);
+    fn write(&mut self, seconds: u64, node: usize, term: u64, annotated: FenceAnnotations) -> Vec<Notice> {
+        let record = record(&format!("n{node}"), i64::try_from(seconds).unwrap(), annotated);
         let now = at(seconds);
         let mut notices = Vec::new();
         for (index, fence) in self.0.iter_mut().enumerate() {
@@ -78,24 +78,24 @@ impl Nodes {
     }
 }
 
-fn spent(seconds: u64) -> Vec<Notice> {
-    vec![Notice::Spent { clear_in: Duration::from_secs(seconds) }]
+fn exhausted(seconds: u64) -> Vec<Notice> {
+    vec![Notice::Exhausted { clear_in: Duration::from_secs(seconds) }]
 }
 
 #[test]
 fn four_quick_takeovers_shorten_the_path_and_the_fifth_cannot() {
     let mut nodes = Nodes::new([Some(3); 3]);
     let taken: Vec<_> = (0..6).map(|n: u64| nodes.take(n * 5, usize::try_from(n % 3).unwrap(), n + 1)).collect();
-    let expected = [(12, vec![]), (9, vec![]), (6, vec![]), (3, vec![]), (0, vec![]), (0, spent(18))];
+    let expected = [(12, vec![]), (9, vec![]), (6, vec![]), (3, vec![]), (0, vec![]), (0, exhausted(18))];
     assert_eq!(taken, expected);
 }
 
 #[test]
 fn claim_records_its_path_before_it_is_announced() {
     let mut nodes = Nodes::new([Some(3); 2]);
-    assert_eq!(nodes.0[0].claim(at(0)), notes(Some(12), 18));
+    assert_eq!(nodes.0[0].claim(at(0)), annotations(Some(12), 18));
     nodes.take(0, 0, 1);
-    assert_eq!(nodes.0[1].claim(at(5)), notes(Some(9), 18));
+    assert_eq!(nodes.0[1].claim(at(5)), annotations(Some(9), 18));
     // Nothing is announced before the claim is confirmed.
     assert_eq!(nodes.0[1].prepend(), 0);
 }
@@ -114,17 +114,17 @@ fn the_margin_is_restored_first_on_the_wire_and_later_in_the_record() {
     let mut nodes = Nodes::new([Some(3); 3]);
     nodes.take(0, 0, 1);
     assert_eq!(nodes.take(5, 1, 2), (9, vec![]));
-    assert_eq!(nodes.renew(6..=22, 1, 2), notes(Some(9), 18));
+    assert_eq!(nodes.renew(6..=22, 1, 2), annotations(Some(9), 18));
     let holder = &mut nodes.0[1];
     assert_eq!((holder.prepend(), holder.next_deadline(), holder.handle_timeout(at(22))), (9, Some(at(23)), None));
     assert_eq!(holder.handle_timeout(at(23)), Some(Notice::Restored));
     assert_eq!((holder.prepend(), holder.next_deadline(), holder.handle_timeout(at(24))), (12, None, None));
     // The last renewal with 9 was at 22, so that route may exist until 22 + 5 + 18.
-    assert_eq!(nodes.renew(23..=44, 1, 2), notes(Some(9), 18));
+    assert_eq!(nodes.renew(23..=44, 1, 2), annotations(Some(9), 18));
     // A successor must allow for a route with 9 until the record has 12.
     let mut early = Nodes(nodes.0.clone());
     assert_eq!(early.take(44, 2, 3), (6, vec![]));
-    assert_eq!(nodes.renew(45..=45, 1, 2), notes(Some(12), 18));
+    assert_eq!(nodes.renew(45..=45, 1, 2), annotations(Some(12), 18));
     // For the other nodes, the route with 9 expires at 44 + 5 + 18.
     nodes.renew(46..=66, 1, 2);
     assert_eq!(nodes.take(67, 2, 3), (9, vec![]));
@@ -136,7 +136,7 @@ fn exhausted_margin_is_restored_after_the_stale_bound() {
     for term in 0..5 {
         nodes.take(term * 5, usize::try_from(term % 2).unwrap(), term);
     }
-    assert_eq!(nodes.take(25, 1, 5), (0, spent(18)));
+    assert_eq!(nodes.take(25, 1, 5), (0, exhausted(18)));
     assert_eq!(nodes.0[1].handle_timeout(at(42)), None);
     assert_eq!(nodes.0[1].handle_timeout(at(43)), Some(Notice::Restored));
     assert_eq!(nodes.0[1].prepend(), 12);
@@ -148,11 +148,11 @@ fn longest_stale_bound_of_earlier_holders_is_passed_on() {
     nodes.0[0].set_stale(Duration::from_secs(180));
     nodes.take(0, 0, 1);
     nodes.take(10, 1, 2);
-    assert_eq!(nodes.0[1].renewal(at(20)), notes(Some(9), 165));
+    assert_eq!(nodes.0[1].renewal(at(20)), annotations(Some(9), 165));
     // A process that starts now learns of the first holder only from the second one's annotation.
     let mut late = fence(AS, Some(3));
     late.observe(at(20), &record("n1", 20, nodes.0[1].renewal(at(20))));
-    assert_eq!(late.claim(at(180)), notes(Some(6), 18));
+    assert_eq!(late.claim(at(180)), annotations(Some(6), 18));
     assert_eq!(late.claim(at(190)).prepend, Some(12));
 }
 
@@ -161,19 +161,19 @@ fn kube_vip_holder_counts_as_the_shortest_path() {
     let mut nodes = Nodes::new([Some(3); 2]);
     nodes.take(0, 0, 1);
     // It keeps the annotations of the holder before it.
-    let mut kube_vip = record("n9", 10, notes(Some(12), 18));
+    let mut kube_vip = record("n9", 10, annotations(Some(12), 18));
     kube_vip.annotations.insert(INSTANCE.to_owned(), "n0/1".to_owned());
     nodes.0[1].observe(at(10), &kube_vip);
-    assert_eq!(nodes.take(15, 1, 2), (0, spent(60)));
-    assert_eq!(nodes.0[1].renewal(at(15)), notes(Some(0), 60));
+    assert_eq!(nodes.take(15, 1, 2), (0, exhausted(60)));
+    assert_eq!(nodes.0[1].renewal(at(15)), annotations(Some(0), 60));
 }
 
 #[test]
 fn unfenced_holder_counts_as_the_shortest_path() {
     let mut nodes = Nodes::new([None, Some(3)]);
     assert_eq!(nodes.take(0, 0, 1), (0, vec![]));
-    assert_eq!(nodes.0[0].renewal(at(0)), notes(None, 18));
-    assert_eq!(nodes.take(5, 1, 2), (0, spent(18)));
+    assert_eq!(nodes.0[0].renewal(at(0)), annotations(None, 18));
+    assert_eq!(nodes.take(5, 1, 2), (0, exhausted(18)));
 }
 
 #[test]
@@ -181,9 +181,9 @@ fn predecessor_in_another_as_enables_the_fence_for_good() {
     let mut nodes = Nodes(vec![fence(65001, None), fence(AS, None), fence(AS, None)]);
     assert_eq!(nodes.take(0, 0, 1), (0, vec![]));
     let other = Notice::OtherAs { theirs: 65001, ours: AS };
-    assert_eq!(nodes.take(5, 1, 2), (0, [vec![other], spent(18)].concat()));
+    assert_eq!(nodes.take(5, 1, 2), (0, [vec![other], exhausted(18)].concat()));
     nodes.renew(6..=50, 1, 2);
-    assert_eq!((nodes.0[1].prepend(), nodes.0[1].renewal(at(50))), (12, notes(Some(12), 18)));
+    assert_eq!((nodes.0[1].prepend(), nodes.0[1].renewal(at(50))), (12, annotations(Some(12), 18)));
     // The third is in the second one's AS, and the fourth's fence has to hold as well.
     nodes.renew(51..=75, 1, 2);
     assert_eq!(nodes.take(80, 2, 3), (9, vec![]));
@@ -204,7 +204,7 @@ fn steps_may_differ_and_no_path_is_longer_than_the_nodes_own_margin() {
 fn released_lease_may_still_leave_a_stale_route() {
     let mut nodes = Nodes::new([Some(3); 2]);
     nodes.take(0, 0, 1);
-    let mut released = record("", 1, notes(Some(12), 18));
+    let mut released = record("", 1, annotations(Some(12), 18));
     released.spec.duration_seconds = Some(1);
     released.annotations.insert(INSTANCE.to_owned(), "n0/1".to_owned());
     nodes.0[1].observe(at(1), &released);

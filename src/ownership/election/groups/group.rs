@@ -4,22 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
-use tokio::sync::{mpsc, watch};
+use futures::{FutureExt as _, StreamExt as _};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::publisher::MandatePublisher;
-use super::{Error, Node, Tasks, presence};
+use super::presence::Presences;
+use super::publisher::Publisher;
+use super::{Error, Node, Tasks};
 use crate::base::clock::{now, sleep_until};
+use crate::base::keyed::Map;
 use crate::base::publish;
+use crate::base::time::Instant;
 use crate::base::vip::{Condition, NodeHealth, Nodes, ObjectName};
-use crate::ownership::election::candidacy::{CensusChannels, Rivals};
-use crate::ownership::election::lease::failover::Policy;
+use crate::ownership::election::candidacy::CensusChannels;
+use crate::ownership::election::directory::Rivals;
+use crate::ownership::election::lease::FailoverInputs;
+use crate::ownership::election::participant::Policy;
 use crate::ownership::election::{
-    AnnounceRule, Candidacy, CandidateOutputs, ElectionInputs, Leadership, LeaseElection, Others, Releaser,
-    ShutdownCommand,
+    AnnounceRule, Candidacy, CandidateOutputs, ElectionInputs, Leadership, LeaseElection, OtherCandidates, Releaser,
+    Report, ShutdownCommand, Withdrawal,
 };
 use crate::ownership::health::Health;
 use crate::ownership::legacy::ServiceLease;
@@ -29,27 +34,21 @@ use crate::settings::{LeaseConfig, Priority};
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The required leases, each with its eligible nodes. `None` means all nodes.
-pub(crate) type Leases = BTreeMap<ObjectName, Option<BTreeSet<String>>>;
-
-/// The other candidates, and what they publish for failover.
-struct Candidates {
-    others: watch::Receiver<Others>,
-    rivals: watch::Receiver<Rivals>,
-}
+pub(crate) type Leases = Map<ObjectName, Option<BTreeSet<String>>>;
 
 /// The leases of one kind of claims.
 pub(crate) struct Group {
     /// The main lease, and the template for the others.
     pub(super) main: LeaseConfig,
-    pub(super) leases: watch::Receiver<Leases>,
+    pub(super) leases: publish::Receiver<Leases>,
     /// Control plane or Services.
     pub(super) purpose: Purpose,
     /// This node's priority. Only the control plane has one.
     pub(super) priority: Option<Priority>,
     /// This node's health for this group's VIPs.
-    pub(super) condition: watch::Receiver<Condition>,
+    pub(super) condition: publish::Receiver<Condition>,
     /// The health check of the local API server. Only the control plane depends on it.
-    pub(super) api_health: Option<watch::Receiver<Health>>,
+    pub(super) api_health: Option<publish::Receiver<Health>>,
     pub(super) node: Node,
     /// Whether the main lease's leader keeps serving while the lease store is down.
     pub(super) main_holdover: bool,
@@ -70,10 +69,9 @@ pub(super) enum Purpose {
 /// One election.
 struct RunningElection {
     releaser: Releaser,
-    /// Whether none of its VIPs is bound on this node.
-    silent: watch::Receiver<bool>,
+    withdrawal: Withdrawal,
     /// The nodes that can serve its VIPs.
-    eligible: watch::Sender<Option<BTreeSet<String>>>,
+    eligible: publish::Sender<Option<BTreeSet<String>>>,
     /// All its tasks end with it.
     tasks: JoinSet<()>,
 }
@@ -82,8 +80,8 @@ impl Group {
     /// Starts the group's tasks.
     pub(super) fn start(self, tasks: &mut Tasks) -> Releaser {
         let (releaser, command, handed_over) = Releaser::new();
-        let (others, others_rx) = watch::channel(Others::default());
-        let (published, published_rx) = watch::channel(Condition::default());
+        let (others, others_rx) = publish::channel(OtherCandidates::default());
+        let (published, published_rx) = publish::channel(Condition::default());
         let node = &self.node;
         tokio::spawn(publish_condition(
             self.condition.clone(),
@@ -101,201 +99,244 @@ impl Group {
         if let Some(channels) = self.census.clone() {
             candidacy = candidacy.with_census(channels);
         }
-        let candidates = Candidates { others: others_rx, rivals: candidacy.rivals() };
+        let rivals = candidacy.rivals();
 
         // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
-        let is_main = node.outputs.elections.borrow().main.as_ref().is_none_or(|main| *main == self.main.lease());
-        let all = if is_main { node.outputs.other_nodes.clone() } else { watch::Sender::default() };
+        let is_main = node.outputs.elections.get().main.as_ref().is_none_or(|main| *main == self.main.lease());
+        let all = if is_main { node.outputs.other_nodes.clone() } else { publish::Sender::default() };
         tasks.spawn("candidate leases", candidacy.run(published_rx, CandidateOutputs { others, all }));
-        tasks.spawn("elections", self.run(candidates, command, handed_over));
+
+        let (failed, failures) = mpsc::channel(1);
+        let supervisor = Supervisor {
+            presences: Presences::new(node.outputs.facts.subscribe(), node.announcer.clone()),
+            group: self,
+            others: others_rx,
+            rivals,
+            failed,
+            required: Leases::new(),
+            running: BTreeMap::new(),
+            being_released: BTreeSet::new(),
+            ending: FuturesUnordered::new(),
+        };
+        tasks.spawn("elections", supervisor.run(command, handed_over, failures));
         releaser
     }
 
+    /// How the election for one lease fails over.
+    fn policy(&self, name: &ObjectName) -> Policy {
+        let rule = AnnounceRule::new(self.node.name.clone(), self.node.standby, self.main.renew_deadline);
+        let is_control_plane = self.purpose == Purpose::ControlPlane;
+        Policy {
+            rule: if is_control_plane { rule } else { rule.without_bootstrap() },
+            announce_mode: self.node.announce_mode,
+            wants_holdover: if *name == self.main.lease() { self.main_holdover } else { self.other_holdover },
+            compares_sessions: is_control_plane,
+            priority: self.priority.map(|priority| priority.value),
+        }
+    }
+}
+
+/// The task that keeps one election running for each lease of a group.
+struct Supervisor {
+    group: Group,
+    others: publish::Receiver<OtherCandidates>,
+    rivals: publish::Receiver<Rivals>,
+    presences: Presences,
+    /// Where an election reports that it cannot run.
+    failed: mpsc::Sender<io::Error>,
+    /// The leases as last applied.
+    required: Leases,
+    running: BTreeMap<ObjectName, RunningElection>,
+    /// A lease that is required again gets a new election only after the old one has released it.
+    being_released: BTreeSet<ObjectName>,
+    ending: FuturesUnordered<BoxFuture<'static, ObjectName>>,
+}
+
+impl Supervisor {
     async fn run(
         mut self,
-        candidates: Candidates,
-        mut command: watch::Receiver<ShutdownCommand>,
-        handed_over: watch::Sender<bool>,
+        mut command: publish::Receiver<ShutdownCommand>,
+        handed_over: publish::Sender<bool>,
+        mut failures: mpsc::Receiver<io::Error>,
     ) -> Result<(), Error> {
-        let mut running: BTreeMap<ObjectName, RunningElection> = BTreeMap::new();
-        let mut ending = FuturesUnordered::new();
-        // A lease that is required again gets a new election only after the old one has released it.
-        let mut being_released: BTreeSet<ObjectName> = BTreeSet::new();
-        let (failed, mut failures) = mpsc::channel(1);
+        // It is filled once the handover has been ordered. The elections still need their presence until it ends.
+        let mut handover = FuturesUnordered::new();
+        let mut is_handing_over = false;
         loop {
-            let current = *command.borrow_and_update();
+            self.presences.update();
+            let current = *command.get_and_update();
             match current {
-                ShutdownCommand::Stand => {
-                    let leases = self.leases.borrow_and_update().clone();
-                    let unused: Vec<_> = running.keys().filter(|name| !leases.contains_key(name)).cloned().collect();
-                    for (name, election) in unused.iter().filter_map(|name| running.remove_entry(name)) {
-                        being_released.insert(name.clone());
-                        ending.push(end(name, election));
-                    }
-
-                    for (name, eligible) in leases.into_iter().filter(|(name, _)| !being_released.contains(name)) {
-                        let start = |name: &ObjectName| self.start_election(name, &candidates, &failed);
-                        let election = running.entry(name).or_insert_with_key(start);
-                        publish::set(&election.eligible, eligible);
-                    }
+                ShutdownCommand::Run => self.apply_leases(),
+                ShutdownCommand::HandOver if is_handing_over => {}
+                ShutdownCommand::HandOver => {
+                    is_handing_over = true;
+                    let releasers = self.running.values().map(|election| election.releaser.clone());
+                    handover.push(hand_over(releasers.collect()));
                 }
-                ShutdownCommand::HandOver => tokio::select! {
-                    _ = join_all(running.values_mut().map(|election| election.releaser.hand_over())) => {
-                        handed_over.send_replace(true);
-                    }
-                    Ok(()) = command.changed() => continue,
-                },
                 ShutdownCommand::Release(deadline) => {
-                    // The election's tasks must outlive the release.
-                    let release =
-                        async |RunningElection { releaser, tasks: _tasks, .. }| releaser.release(deadline).await;
-                    join_all(running.into_values().map(release)).await;
+                    join_all(self.running.into_values().map(|election| election.release(deadline))).await;
                     return Ok(());
                 }
             }
+
             tokio::select! {
+                () = self.presences.changed() => {}
                 Ok(()) = command.changed() => {}
-                Ok(()) = self.leases.changed(), if matches!(current, ShutdownCommand::Stand) => {}
-                Some(name) = ending.next() => {
-                    being_released.remove(&name);
-                    self.forget(&name);
-                }
+                Ok(()) = self.group.leases.changed(), if !is_handing_over => {}
+                Some(()) = handover.next() => handed_over.send(true),
+                Some(name) = self.ending.next() => self.forget(&name),
                 Some(error) = failures.recv() => return Err(Error::Io(error)),
             }
         }
     }
 
-    /// Starts the election for one lease.
-    fn start_election(
-        &self,
-        name: &ObjectName,
-        candidates: &Candidates,
-        failed: &mpsc::Sender<io::Error>,
-    ) -> RunningElection {
-        let (namespace, short_name) = name.parts();
-        let config = LeaseConfig { name: short_name.to_owned(), namespace: namespace.to_owned(), ..self.main.clone() };
-        let node = &self.node;
-        let (leadership, leadership_rx) = watch::channel(Leadership::UNKNOWN);
-        let (silent, silent_rx) = watch::channel(true);
-        let (announced, announced_rx) = watch::channel(None);
-        let (eligible, eligible_rx) = watch::channel(None);
-        let mut tasks = JoinSet::new();
-
-        let mut condition = self.condition.clone();
-        let mut others = candidates.others.clone();
-        if self.purpose == Purpose::Services && *name != self.main.lease() {
-            let lease = ServiceLease {
-                lease: name.clone(),
-                node: node.name.clone(),
-                eligible: eligible_rx,
-                leadership: leadership_rx,
-                condition,
-                others,
-            };
-            (condition, others) = lease.spawn(&mut tasks);
+    /// Starts, updates or ends the elections of the leases that have changed.
+    fn apply_leases(&mut self) {
+        let leases = self.group.leases.get_and_update();
+        let before = std::mem::replace(&mut self.required, Leases::clone(&leases));
+        for change in leases.changes_since(&before) {
+            let name = change.key;
+            match change.new {
+                Some(_) if self.being_released.contains(name) => {}
+                Some(eligible) => self.require_election(name, eligible.clone()),
+                None => self.end_election(name),
+            }
         }
+    }
 
-        let inputs = ElectionInputs {
-            condition: condition.clone(),
-            others: others.clone(),
-            silent: silent_rx.clone(),
-            announced: announced_rx,
+    fn require_election(&mut self, name: &ObjectName, eligible: Option<BTreeSet<String>>) {
+        if let Some(election) = self.running.get(name) {
+            election.eligible.set(eligible);
+            return;
+        }
+        let election = self.start_election(name, publish::Sender::new(eligible));
+        self.running.insert(name.clone(), election);
+    }
+
+    fn start_election(
+        &mut self,
+        name: &ObjectName,
+        eligible: publish::Sender<Option<BTreeSet<String>>>,
+    ) -> RunningElection {
+        let group = &self.group;
+        let node = &group.node;
+        let (withdrawal, announced) = self.presences.subscribe(name);
+        let mut inputs = ElectionInputs {
+            condition: group.condition.clone(),
+            others: self.others.clone(),
+            withdrawal: withdrawal.clone(),
+            announced,
             stale: node.stale.clone(),
             fence: node.fence.clone(),
         };
+
+        let mut tasks = JoinSet::new();
+        let is_held = publish::Sender::new(false);
+        if group.purpose == Purpose::Services && *name != group.main.lease() {
+            let lease = ServiceLease {
+                lease: name.clone(),
+                node: node.name.clone(),
+                eligible: eligible.subscribe(),
+                is_held: is_held.subscribe(),
+                condition: inputs.condition,
+                others: inputs.others,
+            };
+            (inputs.condition, inputs.others) = lease.spawn(&mut tasks);
+        }
+
+        let (namespace, short_name) = name.parts();
+        let config = LeaseConfig { name: short_name.to_owned(), namespace: namespace.to_owned(), ..group.main.clone() };
+        let failover = FailoverInputs {
+            liveness: node.liveness.clone(),
+            rivals: self.rivals.clone(),
+            peering: node.peering.clone(),
+            api_health: group.api_health.clone(),
+        };
         let (election, releaser) =
             LeaseElection::in_store(config, &node.name, node.instance.clone(), node.store.clone(), inputs);
-        let election = election.with_policy(self.policy(name, candidates.rivals.clone()));
-        let publisher = MandatePublisher {
-            authority: election.authority(),
-            history: election.history(),
-            access: election.access(),
-            failure: election.failure(),
-            holder: election.holder(),
-            condition,
-            others,
-        };
-
-        let failed = failed.clone();
-        tasks.spawn(async move {
-            if let Err(error) = election.run(leadership).await {
-                let _ = failed.send(error).await;
-            }
-        });
-        tasks.spawn(presence::forward(name.clone(), node.presences.clone(), silent, announced));
-        tasks.spawn(publisher.run(
-            name.clone(),
-            self.rule(),
-            node.outputs.facts.clone(),
-            node.outputs.elections.clone(),
-        ));
-        RunningElection { releaser, silent: silent_rx, eligible, tasks }
+        let election = election.with_failover(group.policy(name), failover);
+        let publisher = Publisher::new(name.clone(), node.outputs.clone());
+        tasks.spawn(run_election(election, publisher, is_held, self.failed.clone()));
+        RunningElection { releaser, withdrawal, eligible, tasks }
     }
 
-    fn rule(&self) -> AnnounceRule {
-        let rule = AnnounceRule::new(self.node.name.clone(), self.node.standby, self.main.renew_deadline);
-        match self.purpose {
-            Purpose::ControlPlane => rule,
-            Purpose::Services => rule.without_bootstrap(),
-        }
-    }
-
-    /// How the election for one lease fails over.
-    fn policy(&self, name: &ObjectName, rivals: watch::Receiver<Rivals>) -> Policy {
-        Policy {
-            liveness: self.node.liveness.clone(),
-            rivals,
-            peering: self.node.peering.clone(),
-            api_health: self.api_health.clone(),
-            announce_mode: self.node.announce_mode,
-            wants_holdover: if *name == self.main.lease() { self.main_holdover } else { self.other_holdover },
-            compares_sessions: self.purpose == Purpose::ControlPlane,
-            priority: self.priority.map(|priority| priority.value),
-        }
+    fn end_election(&mut self, name: &ObjectName) {
+        let Some((name, election)) = self.running.remove_entry(name) else { return };
+        self.being_released.insert(name.clone());
+        self.ending.push(election.end().map(|()| name).boxed());
     }
 
     /// Removes the published state of an ended election.
-    fn forget(&self, name: &ObjectName) {
-        self.node.outputs.facts.send_if_modified(|facts| facts.mandates.remove(&Nodes::Holder(name.clone())).is_some());
-        self.node.outputs.elections.send_if_modified(|elections| elections.all.remove(name).is_some());
+    fn forget(&mut self, name: &ObjectName) {
+        self.being_released.remove(name);
+        self.presences.unsubscribe(name);
+        // If the lease is required again, it then counts as new.
+        self.required.put(name.clone(), None);
+
+        let outputs = &self.group.node.outputs;
+        outputs.facts.update_if(|facts| facts.grants.put(Nodes::Holder(name.clone()), None));
+        outputs.elections.update_if(|elections| elections.all.put(name.clone(), None));
     }
 }
 
-/// Ends an unused election, releasing the lease once its VIPs are unbound.
-async fn end(
-    name: ObjectName,
-    RunningElection { releaser, mut silent, eligible: _, mut tasks }: RunningElection,
-) -> ObjectName {
-    tokio::select! {
-        _ = silent.wait_for(|silent| *silent) => {}
-        () = sleep_until(now() + RELEASE_TIMEOUT) => {}
+impl RunningElection {
+    /// Ends an unused election, releasing the lease once its VIPs are unbound.
+    async fn end(mut self) {
+        tokio::select! {
+            () = self.withdrawal.completed() => {}
+            () = sleep_until(now() + RELEASE_TIMEOUT) => {}
+        }
+        self.release(now() + RELEASE_TIMEOUT).await;
     }
-    releaser.release(now() + RELEASE_TIMEOUT).await;
-    // Stop the tasks first, so that none publishes the state again.
-    tasks.shutdown().await;
-    name
+
+    async fn release(mut self, deadline: Instant) {
+        self.releaser.release(deadline).await;
+        // The tasks must outlive the release, and none may publish the state afterwards.
+        self.tasks.shutdown().await;
+    }
+}
+
+async fn run_election(
+    election: LeaseElection,
+    mut publisher: Publisher,
+    is_held: publish::Sender<bool>,
+    failed: mpsc::Sender<io::Error>,
+) {
+    let publish = |report: Report| {
+        is_held.set(matches!(report.state.leadership, Leadership::Held { .. }));
+        publisher.publish(report);
+    };
+    if let Err(error) = election.run(publish).await {
+        let _ = failed.send(error).await;
+    }
+}
+
+async fn hand_over(mut releasers: Vec<Releaser>) {
+    join_all(releasers.iter_mut().map(Releaser::hand_over)).await;
 }
 
 /// Publishes this node's health for the other candidates, and reports it as drained during shutdown. A session whose
 /// router is silent does not count.
 async fn publish_condition(
-    mut condition: watch::Receiver<Condition>,
-    mut silent_sessions: watch::Receiver<usize>,
-    mut command: watch::Receiver<ShutdownCommand>,
-    published: watch::Sender<Condition>,
+    mut condition: publish::Receiver<Condition>,
+    mut silent_sessions: publish::Receiver<usize>,
+    mut command: publish::Receiver<ShutdownCommand>,
+    published: publish::Sender<Condition>,
 ) {
     loop {
-        let mut own = condition.borrow_and_update().clone();
-        own.heard_by = own.heard_by.saturating_sub(*silent_sessions.borrow_and_update());
-        let own = match *command.borrow_and_update() {
-            ShutdownCommand::Stand => own,
+        let mut own = Condition::clone(&condition.get_and_update());
+        own.established_sessions = own.established_sessions.saturating_sub(*silent_sessions.get_and_update());
+
+        let own = match *command.get_and_update() {
+            ShutdownCommand::Run => own,
             ShutdownCommand::HandOver | ShutdownCommand::Release(_) => Condition {
-                fitness: NodeHealth::Drained,
+                health: NodeHealth::Drained,
                 reason: "vipcast is shutting down".to_owned(),
                 ..Condition::default()
             },
         };
-        publish::set(&published, own);
+        published.set(own);
+
         tokio::select! {
             Ok(()) = condition.changed() => {}
             Ok(()) = silent_sessions.changed() => {}

@@ -1,77 +1,42 @@
-//! Converts the state of one election into this node's mandate, and publishes both.
+//! Publishes the grant and the state of one election.
 
 use std::time::Duration;
 
-use tokio::sync::watch;
-
-use super::publish_mandate;
-use crate::base::clock::now;
+use super::{ElectionState, Outputs, publish_grant};
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, Mandate, Nodes, ObjectName, Tenure};
-use crate::ownership::election::access::Access;
-use crate::ownership::election::groups::{ElectionState, Elections};
+use crate::base::vip::{Grant, Nodes, ObjectName};
 use crate::ownership::election::history::History;
-use crate::ownership::election::lease::failover::Authority;
-use crate::ownership::election::lease::failure::FailedCall;
-use crate::ownership::election::{AnnounceRule, Leadership, Others};
-use crate::ownership::legacy::Holder;
+use crate::ownership::election::{Leadership, Report};
 
-/// The outputs of one election.
-pub(super) struct MandatePublisher {
-    pub(super) authority: watch::Receiver<Authority>,
-    pub(super) history: watch::Receiver<History>,
-    pub(super) access: watch::Receiver<Access>,
-    pub(super) failure: watch::Receiver<Option<FailedCall>>,
-    pub(super) holder: watch::Receiver<Holder>,
-    pub(super) condition: watch::Receiver<Condition>,
-    pub(super) others: watch::Receiver<Others>,
+/// Passes on the reports of one election if they differ from the last.
+pub(super) struct Publisher {
+    lease: ObjectName,
+    outputs: Outputs,
+    grant: Option<Grant>,
+    state: Option<ElectionState>,
 }
 
-impl MandatePublisher {
-    /// Runs until the election ends.
-    pub(super) async fn run(
-        mut self,
-        lease: ObjectName,
-        mut rule: AnnounceRule,
-        facts: watch::Sender<Facts>,
-        elections: watch::Sender<Elections>,
-    ) {
-        let nodes = Nodes::Holder(lease.clone());
-        loop {
-            // The leadership is published first, so reading it second never pairs a new holder with an old role.
-            let holder = *self.holder.borrow_and_update();
-            let Authority { leadership, holdover, failback } = self.authority.borrow_and_update().clone();
-            let fitness = self.condition.borrow_and_update().fitness;
-            let access = *self.access.borrow_and_update();
-            let history = self.history.borrow_and_update().clone();
+impl Publisher {
+    pub(super) const fn new(lease: ObjectName, outputs: Outputs) -> Self {
+        Self { lease, outputs, grant: None, state: None }
+    }
 
-            let leased = rule.mandate(now(), &leadership, fitness, access).at(tenure(&history));
-            // An address that no node has served yet is not worth keeping, and may belong to another host.
-            let mandate = if history.is_first { leased } else { holdover.unwrap_or(leased) };
-            log_bootstrap(facts.borrow().mandate(&nodes), mandate);
-            publish_mandate(&facts, nodes.clone(), mandate);
-
-            let candidates = self.others.borrow_and_update().fit.clone();
-            let failure = self.failure.borrow_and_update().clone();
-            let election = ElectionState { leadership, history, candidates, failure, holder, failback };
-            elections.send_if_modified(|elections| {
-                let before = elections.all.insert(lease.clone(), election.clone());
-                before.map(without_timestamps) != Some(without_timestamps(election))
-            });
-
-            let more = tokio::select! {
-                more = self.authority.changed() => more,
-                more = self.history.changed() => more,
-                more = self.access.changed() => more,
-                more = self.failure.changed() => more,
-                more = self.holder.changed() => more,
-                more = self.condition.changed() => more,
-                more = self.others.changed() => more,
-            };
-            if more.is_err() {
-                return;
-            }
+    pub(super) fn publish(&mut self, Report { grant, state, .. }: Report) {
+        let before = self.grant.replace(grant);
+        if before != Some(grant) {
+            log_bootstrap(before.unwrap_or(Grant::UNKNOWN), grant);
+            publish_grant(&self.outputs.facts, Nodes::Holder(self.lease.clone()), grant);
         }
+
+        if self.state.as_ref() == Some(&state) {
+            return;
+        }
+        let before = self.state.replace(state.clone());
+        let is_significant = before.map(without_timestamps) != Some(without_timestamps(state.clone()));
+        self.outputs.elections.update_if(|elections| {
+            elections.all.insert(self.lease.clone(), state);
+            is_significant
+        });
     }
 }
 
@@ -86,21 +51,11 @@ fn without_timestamps(state: ElectionState) -> ElectionState {
     ElectionState { leadership, history: History { renewed: None, ..state.history }, failure: None, ..state }
 }
 
-/// The phase of this node's term as leader.
-const fn tenure(history: &History) -> Tenure {
-    if history.is_ending {
-        Tenure::Ending
-    } else if history.is_first {
-        Tenure::First
-    } else {
-        Tenure::Settled
-    }
-}
-
 /// Logs when the bootstrap rule starts to apply.
-fn log_bootstrap(before: Mandate, mandate: Mandate) {
-    let is_bootstrap = |mandate| matches!(mandate, Mandate::Bind { .. });
-    if is_bootstrap(mandate) && !is_bootstrap(before) {
+fn log_bootstrap(before: Grant, grant: Grant) {
+    let was_binding = matches!(before, Grant::Bind { .. });
+    let is_binding = matches!(grant, Grant::Bind { .. });
+    if is_binding && !was_binding {
         tracing::warn!(
             event = "bootstrap_bind",
             "the local API server is ready but denies access to the lease; binding the VIPs locally for up to 10 \

@@ -17,6 +17,7 @@ pub(super) fn record(mut lease: Lease) -> Record {
     lease.metadata.managed_fields = None;
     let uid = lease.metadata.uid.clone().unwrap_or_default();
     let spec = lease.spec.unwrap_or_default();
+
     Record {
         version,
         uid,
@@ -72,10 +73,10 @@ pub(super) fn write_error(error: CallError, create: bool) -> WriteError {
     match error {
         CallError::Answer(Rejection::Conflict) => WriteError::Conflict,
         CallError::Answer(Rejection::AlreadyExists) => WriteError::AlreadyExists,
-        CallError::Answer(Rejection::Doubled) => WriteError::Doubled,
+        CallError::Answer(Rejection::Doubled) => WriteError::HedgedConflict,
         // For a creation, "not found" means that the namespace is missing.
         CallError::Answer(Rejection::NotFound(_)) if !create => WriteError::NotFound,
-        CallError::Answer(refusal) => WriteError::Failed(refusal.to_string()),
+        CallError::Answer(rejection) => WriteError::Failed(rejection.to_string()),
         CallError::Failed(text) | CallError::Denied(text) => WriteError::Failed(text),
     }
 }

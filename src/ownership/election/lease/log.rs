@@ -2,6 +2,7 @@
 
 use crate::ownership::election::elector::{Event, Loss};
 use crate::ownership::election::fence::Notice;
+use crate::ownership::election::participant::FENCED_REASON;
 
 pub(super) fn event(lease: &str, event: &Event) {
     match event {
@@ -13,18 +14,18 @@ pub(super) fn event(lease: &str, event: &Event) {
             tracing::info!(lease, reason = %loss, event = "handover_complete", "handover complete")
         }
         Event::Fence(notice) => fence(lease, *notice),
-        Event::Lost(loss @ (Loss::Released | Loss::GivesWay)) => {
+        Event::Lost(loss @ (Loss::Released | Loss::Yielding)) => {
             tracing::info!(lease, reason = %loss, event = "lease_leaving", "stepping down as leader")
         }
         Event::Lost(loss) => tracing::warn!(lease, reason = %loss, event = "lease_lost", "lease lost"),
-        Event::Twin { instance } => tracing::error!(
+        Event::DuplicateIdentity { instance } => tracing::error!(
             lease,
             instance,
             event = "duplicate_identity",
             "another process uses this node name (a second vipcast, kube-vip, or another host); stop it or set a \
              unique --nodeName"
         ),
-        Event::ConfigDiffers { record: theirs, ours } => tracing::warn!(
+        Event::DurationMismatch { theirs, ours } => tracing::warn!(
             lease,
             theirs,
             ours,
@@ -38,19 +39,37 @@ pub(super) fn event(lease: &str, event: &Event) {
         Event::NewHolder { holder: None } => {
             tracing::info!(lease, event = "lease_vacant", "the lease has no holder")
         }
-        Event::GaveWay => tracing::info!(
+        Event::Yielded => tracing::info!(
             lease,
             event = "lease_yielded",
             "lease released because this node is unhealthy; it rejoins the election when it recovers or if no \
              other node takes over"
         ),
-        Event::Released { given_back: true } => {
+        Event::Released { was_held: true } => {
             tracing::info!(lease, event = "lease_released", "lease released")
         }
-        Event::Released { given_back: false } => {
+        Event::Released { was_held: false } => {
             tracing::info!(lease, event = "lease_not_held", "this node does not hold the lease; nothing to release")
         }
     }
+}
+
+pub(super) fn self_fenced(lease: &str) {
+    tracing::warn!(lease, reason = FENCED_REASON, event = "lease_lost", "lease lost");
+}
+
+pub(super) fn failback(lease: &str, to: &str) {
+    let reason = "fail-back to a higher priority";
+    tracing::info!(lease, to, reason, event = "handover_offered", "offering the lease to a successor");
+}
+
+pub(super) fn fence_enabled(lease: &str, node: &str) {
+    tracing::info!(
+        lease,
+        node,
+        event = "path_fence_enabled",
+        "routers cannot compare MED between this node and another candidate; enabling the AS path fence"
+    );
 }
 
 pub(super) fn foreign_predecessor(lease: &str, holder: &str) {
@@ -93,7 +112,7 @@ fn handover(lease: &str, event: &Event) {
 
 fn fence(lease: &str, notice: Notice) {
     match notice {
-        Notice::Spent { clear_in } => tracing::error!(
+        Notice::Exhausted { clear_in } => tracing::error!(
             lease,
             seconds = clear_in.as_secs(),
             event = "path_fence_exhausted",

@@ -6,7 +6,7 @@ use super::convert;
 use super::failure::{Operation, Outcome};
 use crate::base::clock;
 use crate::base::time::Instant;
-use crate::ownership::election::elector::{Attempt, Input, WriteError};
+use crate::ownership::election::elector::{Attempt, Input, ReadFailed, WriteError};
 use crate::ownership::election::record::{Record, UNSERVED};
 use crate::ownership::election::store::LeaseStore;
 use crate::settings::LeaseConfig;
@@ -58,8 +58,8 @@ impl Requests {
 async fn read(store: &mut dyn LeaseStore, config: &LeaseConfig, attempt: Attempt) -> (Input, Outcome) {
     let result = store.get(config.lease(), config.renew_deadline).await;
     let outcome = Outcome { operation: Operation::Get, error: result.as_ref().err().cloned() };
-    let result = result.map(|lease| lease.map(convert::record)).map_err(|error| error.to_string());
-    (Input::Got { attempt, result }, outcome)
+    let result = result.map(|lease| lease.map(convert::record)).map_err(|_| ReadFailed);
+    (Input::Read { attempt, result }, outcome)
 }
 
 async fn write(
@@ -83,5 +83,5 @@ async fn write(
         operation: if create { Operation::Create } else { Operation::Update },
         error: if has_failed { error } else { None },
     };
-    (Input::Wrote { attempt, result }, outcome)
+    (Input::Written { attempt, result }, outcome)
 }

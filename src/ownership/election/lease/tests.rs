@@ -6,9 +6,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::base::vip::NodeHealth;
+use crate::base::vip::{Condition, NodeHealth};
 use crate::integrations::kube::Endpoint;
 use crate::integrations::kube::mock::{Etcd, ServerMode};
+use crate::ownership::election::OtherCandidates;
+use crate::ownership::election::fence::Fence;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 
 /// The timeout of each wait. It is much shorter than the lease duration.
@@ -25,36 +27,39 @@ fn config() -> LeaseConfig {
 }
 
 struct Candidate {
-    leadership: watch::Receiver<Leadership>,
+    leadership: publish::Receiver<Leadership>,
     releaser: Releaser,
 }
 
 impl Candidate {
     fn start(name: &str, endpoints: Vec<Endpoint>) -> Self {
-        let (tx, leadership) = watch::channel(Leadership::UNKNOWN);
+        let (tx, leadership) = publish::channel(Leadership::UNKNOWN);
         let endpoints = Endpoints::fixed(endpoints);
         let inputs = ElectionInputs {
-            condition: watch::channel(Condition {
-                fitness: NodeHealth::Fit,
+            condition: publish::constant(Condition {
+                health: NodeHealth::Healthy,
                 reason: String::new(),
                 ..Condition::default()
-            })
-            .1,
-            others: watch::channel(Others::default()).1,
-            silent: watch::channel(true).1,
-            announced: watch::channel(None).1,
-            stale: watch::channel(Duration::from_secs(18)).1,
+            }),
+            others: publish::constant(OtherCandidates::default()),
+            withdrawal: Withdrawal { is_absent: publish::constant(true), has_unclaimed: publish::constant(false) },
+            announced: publish::constant(None),
+            stale: publish::constant(Duration::from_secs(18)),
             fence: Fence::default(),
         };
         let id = crate::ownership::election::instance(name, "1");
         let store = Arc::new(KubernetesStore::new(endpoints));
         let (election, releaser) = LeaseElection::in_store(config(), name, id, store, inputs);
-        tokio::spawn(election.run(tx));
+        tokio::spawn(election.run(move |report| _ = tx.set(report.state.leadership)));
         Self { leadership, releaser }
     }
 
     async fn until(&mut self, wanted: impl FnMut(&Leadership) -> bool) -> Leadership {
-        tokio::time::timeout(SOON, self.leadership.wait_for(wanted)).await.expect("in time").expect("running").clone()
+        tokio::time::timeout(SOON, self.leadership.wait_for(wanted))
+            .await
+            .expect("in time")
+            .map(Arc::unwrap_or_clone)
+            .expect("running")
     }
 
     async fn holds(&mut self) {
@@ -67,12 +72,12 @@ impl Candidate {
     }
 }
 
-fn serving() -> watch::Receiver<ServerMode> {
-    watch::channel(ServerMode::Serves).1
+fn serving() -> publish::Receiver<ServerMode> {
+    publish::constant(ServerMode::Serves)
 }
 
 /// The object without the fields that vary between runs.
-fn essence(etcd: &Etcd) -> Value {
+fn stable_fields(etcd: &Etcd) -> Value {
     let object = etcd.object().expect("the lease");
     json!({
         "name": object["metadata"]["name"],
@@ -93,7 +98,7 @@ async fn a_release_is_taken_over_at_once() {
         "name": "plndr-cp-lock", "labels": null, "instance": "node-a/1", "holder": "node-a", "seconds": 60,
         "transitions": 0,
     });
-    assert_eq!(essence(&etcd), created);
+    assert_eq!(stable_fields(&etcd), created);
 
     let mut second = Candidate::start("node-b", vec![etcd.serve(serving()).await]);
     second.follows("node-a").await;
@@ -103,7 +108,7 @@ async fn a_release_is_taken_over_at_once() {
         "name": "plndr-cp-lock", "labels": null, "instance": "node-b/1", "holder": "node-b", "seconds": 60,
         "transitions": 1,
     });
-    assert_eq!(essence(&etcd), taken);
+    assert_eq!(stable_fields(&etcd), taken);
 }
 
 #[tokio::test]
@@ -119,7 +124,7 @@ async fn update_preserves_foreign_metadata() {
         "name": "plndr-cp-lock", "labels": { "app": "vip" }, "instance": "node-a/1", "holder": "node-a", "seconds": 60,
         "transitions": 1,
     });
-    assert_eq!(essence(&etcd), taken);
+    assert_eq!(stable_fields(&etcd), taken);
     assert_eq!(etcd.object().unwrap()["metadata"]["uid"], "u");
 }
 
@@ -129,15 +134,15 @@ async fn deletion_ends_the_entitlement_at_once() {
     let mut candidate = Candidate::start("node-a", vec![etcd.serve(serving()).await]);
     candidate.holds().await;
     etcd.delete();
-    let nobody = Leadership::UNKNOWN;
-    assert_eq!(candidate.until(|leadership| *leadership == nobody).await, nobody);
+    let unknown = Leadership::UNKNOWN;
+    assert_eq!(candidate.until(|leadership| *leadership == unknown).await, unknown);
 }
 
 #[tokio::test]
 async fn requests_fail_over_from_a_dead_api_server() {
     for mode in [ServerMode::Hangs, ServerMode::Unavailable] {
         let etcd = Etcd::new();
-        let dead = Etcd::new().serve(watch::channel(mode).1).await;
+        let dead = Etcd::new().serve(publish::constant(mode)).await;
         let mut candidate = Candidate::start("node-a", vec![dead, etcd.serve(serving()).await]);
         candidate.holds().await;
     }
@@ -146,11 +151,11 @@ async fn requests_fail_over_from_a_dead_api_server() {
 #[tokio::test]
 async fn a_holder_whose_server_dies_renews_through_another() {
     let etcd = Etcd::new();
-    let (mode, first) = watch::channel(ServerMode::Serves);
+    let (mode, first) = publish::channel(ServerMode::Serves);
     let mut candidate = Candidate::start("node-a", vec![etcd.serve(first).await, etcd.serve(serving()).await]);
     candidate.holds().await;
-    mode.send_replace(ServerMode::Unavailable);
-    let before = candidate.leadership.borrow().clone();
+    mode.send(ServerMode::Unavailable);
+    let before = Leadership::clone(&candidate.leadership.get());
     let Leadership::Held { until: last, .. } = before else { panic!("{before:?}") };
     // Of two further renewals, the second was sent after the server died.
     let later = last + Duration::from_millis(1500);
@@ -160,10 +165,10 @@ async fn a_holder_whose_server_dies_renews_through_another() {
 #[tokio::test]
 async fn release_ends_at_its_deadline_if_no_server_responds() {
     let etcd = Etcd::new();
-    let (mode, server) = watch::channel(ServerMode::Serves);
+    let (mode, server) = publish::channel(ServerMode::Serves);
     let mut candidate = Candidate::start("node-a", vec![etcd.serve(server).await]);
     candidate.holds().await;
-    mode.send_replace(ServerMode::Hangs);
+    mode.send(ServerMode::Hangs);
     let deadline = clock::now() + Duration::from_millis(300);
     tokio::time::timeout(SOON, candidate.releaser.clone().release(deadline)).await.expect("in time");
     assert_eq!(etcd.object().unwrap()["spec"]["holderIdentity"], "node-a");
@@ -178,7 +183,7 @@ async fn followers_send_only_a_list_and_a_watch() {
     let mut follower = Candidate::start("node-b", vec![counted.serve(serving()).await]);
     follower.follows("node-a").await;
     // Two renewals of the holder later.
-    let Leadership::Held { until: start, .. } = holder.leadership.borrow().clone() else { panic!("lost") };
+    let Leadership::Held { until: start, .. } = *holder.leadership.get() else { panic!("lost") };
     let later = start + Duration::from_millis(1500);
     holder.until(|leadership| matches!(leadership, Leadership::Held { until, .. } if *until > later)).await;
     let mut methods: Vec<String> =

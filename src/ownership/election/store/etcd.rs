@@ -11,10 +11,10 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream};
 use k8s_openapi::api::coordination::v1::Lease;
-use tokio::sync::watch;
 
 use super::failover::{Events, Failover};
 use super::{Call, LeaseStore, OpenError, conflict, is_selected, name_of, to_json};
+use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, Rejection, Selector, Vips, WatchScope, WatchUpdate};
 use crate::ownership::legacy::Interlock;
@@ -62,10 +62,11 @@ impl EtcdStore {
 
     /// Checks quorum and permissions at every endpoint without modifying a key. Returns each URL with its result.
     pub(crate) async fn probe(&self, timeout: Duration) -> Vec<(String, Result<Probe, CallError>)> {
-        let probe = async |endpoint: &Endpoint| {
-            (endpoint.to_string(), endpoint.clone().run(timeout, |client| self.probe_with(client)).await)
-        };
-        join_all(self.failover.endpoints().iter().map(probe)).await
+        let probes = self.failover.endpoints().iter().map(async |endpoint: &Endpoint| {
+            let result = endpoint.clone().run(timeout, |client| self.probe_with(client)).await;
+            (endpoint.to_string(), result)
+        });
+        join_all(probes).await
     }
 
     async fn probe_with(&self, client: Client) -> Result<Probe, CallError> {
@@ -103,7 +104,7 @@ impl LeaseStore for EtcdStore {
         self: Box<Self>,
         scope: WatchScope,
         timeout: Duration,
-        idle: watch::Receiver<Duration>,
+        idle: publish::Receiver<Duration>,
     ) -> BoxStream<'static, WatchUpdate<Lease>> {
         self.failover.watch(timeout, idle, move |endpoint| {
             let scope = scope.clone();
@@ -119,8 +120,8 @@ fn key_of(name: &ObjectName) -> String {
 
 async fn read(client: Client, key: String) -> Result<Option<Lease>, CallError> {
     let found = client.range(RangeRequest::single(&key)).await?;
-    let invalid = |error| CallError::Failed(format!("etcd key {key} is not a valid Lease ({error}); delete the key"));
-    found.kvs.first().map(decode).transpose().map_err(invalid)
+    let lease = found.kvs.first().map(decode).transpose();
+    lease.map_err(|error| CallError::Failed(format!("etcd key {key} is not a valid Lease ({error}); delete the key")))
 }
 
 async fn write(client: Client, lease: Lease, interlock: Option<Interlock>) -> Result<Lease, CallError> {
@@ -160,7 +161,8 @@ async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchS
         Selector::Labels(_) | Selector::All => RangeRequest::under(&format!("{ROOT}/{namespace}")),
     };
     let listed = client.range(range.clone()).await?;
-    let items = listed.kvs.iter().flat_map(decode).filter(|lease| is_selected(&select, lease)).collect();
+    let leases = listed.kvs.iter().flat_map(decode);
+    let items = leases.filter(|lease| is_selected(&select, lease)).collect();
     let list = WatchUpdate::All { version: listed.header.revision.to_string(), items };
 
     let RangeRequest { key, range_end } = range;
@@ -213,7 +215,7 @@ mod tests {
     #[test]
     fn oversized_certificate_files_are_rejected() {
         let file = || "/dev/zero".into();
-        let vips = watch::channel(Vec::new()).1;
+        let vips = publish::constant(Vec::new());
         for (authority, certificate, flag) in
             [(Some(file()), None, "--etcdCACert"), (None, Some((file(), file())), "--etcdKey")]
         {

@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use k8s_openapi::api::coordination::v1::Lease;
-use tokio::sync::watch;
 use tokio::time::{Sleep, sleep};
 
 use crate::base::backoff::{Backoff, Jitter};
@@ -31,17 +30,24 @@ pub(super) struct Failover<E> {
     purpose: &'static str,
     endpoints: Arc<[E]>,
     current: usize,
+    /// Whether a slow request is sent again before it has failed.
+    hedges: bool,
     /// Rate-limits the log line of each failing endpoint.
     failing: BTreeMap<usize, LogThrottle>,
 }
 
 impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
     pub(super) fn new(endpoints: Vec<E>) -> Self {
-        Self { purpose: "lease", endpoints: endpoints.into(), current: 0, failing: BTreeMap::new() }
+        Self { purpose: "lease", endpoints: endpoints.into(), current: 0, hedges: true, failing: BTreeMap::new() }
+    }
+
+    /// For a single endpoint that must get each request only once.
+    pub(super) fn without_hedging(endpoint: E) -> Self {
+        Self { hedges: false, ..Self::new(vec![endpoint]) }
     }
 
     pub(super) fn session(&self, purpose: &'static str) -> Self {
-        Self { purpose, endpoints: self.endpoints.clone(), current: 0, failing: BTreeMap::new() }
+        Self { purpose, endpoints: self.endpoints.clone(), current: 0, hedges: self.hedges, failing: BTreeMap::new() }
     }
 
     pub(super) fn endpoints(&self) -> &[E] {
@@ -85,7 +91,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
     pub(super) fn watch<F>(
         self,
         timeout: Duration,
-        idle: watch::Receiver<Duration>,
+        idle: publish::Receiver<Duration>,
         open: impl Fn(E) -> F + Clone + Send + 'static,
     ) -> BoxStream<'static, WatchUpdate<Lease>>
     where
@@ -93,7 +99,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
     {
         stream::unfold((self, None), move |(mut failover, mut events)| {
             let open = open.clone();
-            let idle = publish::get(&idle);
+            let idle = *idle.get();
             async move {
                 let mut backoff = Backoff::default();
                 let mut jitter = Jitter::new(rand::random());
@@ -183,6 +189,9 @@ impl<'a, E: Clone + Display + Send + Sync + 'static> InOrder<'a, E> {
 
 impl<E: Clone + Display + Send + Sync + 'static> Policy<Target<E>> for InOrder<'_, E> {
     fn poll_next_server(&mut self, cx: &mut Context<'_>) -> Poll<Target<E>> {
+        if !self.failover.hedges {
+            return Poll::Pending;
+        }
         ready!(self.timer.poll_unpin(cx));
         self.timer.set(sleep(self.interval));
         self.advance().map_or(Poll::Pending, Poll::Ready)
@@ -218,6 +227,19 @@ mod tests {
     async fn one_call_passes_over_hanging_and_failed_endpoints() {
         let mut failover = Failover::new(vec!["hangs", "down", "up"]);
         assert_eq!((failover.call(TIMEOUT, respond).await, failover.current), (Ok("up"), 2));
+    }
+
+    #[tokio::test]
+    async fn without_hedging_a_slow_request_is_sent_once() {
+        let mut failover = Failover::without_hedging("hangs").session("test");
+        let copies = std::cell::Cell::new(0);
+        let count_copies = |endpoint| {
+            copies.set(copies.get() + 1);
+            respond(endpoint)
+        };
+        let timeout = Duration::from_millis(90);
+        assert_eq!(failover.call(timeout, count_copies).await, Err(CallError::timeout(timeout)));
+        assert_eq!(copies.get(), 1);
     }
 
     #[tokio::test]

@@ -7,9 +7,9 @@ use futures::stream::{self, BoxStream};
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::Client;
 use kube::api::{Api, PostParams};
-use tokio::sync::watch;
 
 use super::{Call, LeaseStore, RENEWALS, name_of};
+use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, Endpoints, Rejection, Route, WatchScope, WatchUpdate, Watcher};
 
@@ -66,10 +66,10 @@ impl LeaseStore for KubernetesStore {
         self: Box<Self>,
         scope: WatchScope,
         timeout: Duration,
-        idle: watch::Receiver<Duration>,
+        idle: publish::Receiver<Duration>,
     ) -> BoxStream<'static, WatchUpdate<Lease>> {
         stream::unfold(Watcher::<Lease>::new(self.route, scope, timeout), move |mut leases| {
-            let idle = *idle.borrow();
+            let idle = *idle.get();
             async move { Some((leases.next(idle).await, leases)) }
         })
         .boxed()

@@ -8,12 +8,12 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use k8s_openapi::api::coordination::v1::Lease;
 use serde_json::Value;
-use tokio::sync::watch;
 
 use super::failover::{Events, Failover};
 use super::{Call, LeaseStore, OpenError, conflict, is_selected, name_of, to_json};
 use crate::base::clock;
 use crate::base::files;
+use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, WatchScope, WatchUpdate};
 use crate::ownership::paxos::{Learned, Member, Operation, ProposalError, Versioned};
@@ -45,13 +45,13 @@ fn read_key(path: &Path) -> Result<Vec<u8>, OpenError> {
 #[derive(Debug)]
 pub(crate) struct MemberStore {
     member: Member,
-    /// Has a single endpoint: a stalled proposal is hedged with a new one.
+    /// Does not hedge. A proposal already goes to every member and retries, and a copy would preempt it.
     failover: Failover<&'static str>,
 }
 
 impl MemberStore {
     pub(crate) fn new(member: Member) -> Self {
-        Self { member, failover: Failover::new(vec![ENDPOINT]) }
+        Self { member, failover: Failover::without_hedging(ENDPOINT) }
     }
 }
 
@@ -74,7 +74,7 @@ impl LeaseStore for MemberStore {
         self: Box<Self>,
         scope: WatchScope,
         timeout: Duration,
-        idle: watch::Receiver<Duration>,
+        idle: publish::Receiver<Duration>,
     ) -> BoxStream<'static, WatchUpdate<Lease>> {
         let Self { member, failover } = *self;
         failover.watch(timeout, idle, move |_| list_and_watch(member.clone(), scope.clone(), timeout))
@@ -97,7 +97,7 @@ async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Le
     let replace = Operation::Replace(expected, Versioned { number, value: to_json(&lease)? });
     match member.propose(&name_of(&lease).to_string(), replace, timeout).await {
         Ok(Some(stored)) => decode(stored),
-        Ok(None) | Err(ProposalError::Differs) => Err(conflict(&lease)),
+        Ok(None) | Err(ProposalError::Mismatch) => Err(conflict(&lease)),
         Err(error @ (ProposalError::NoMajority { .. } | ProposalError::Contended)) => Err(failed(error)),
     }
 }
@@ -121,7 +121,7 @@ async fn list_and_watch(member: Member, scope: WatchScope, timeout: Duration) ->
 
 /// Turns the values that this member learns into watch events.
 struct Watch {
-    learned: watch::Receiver<Learned>,
+    learned: publish::Receiver<Learned>,
     prefix: String,
     scope: WatchScope,
     /// The last version reported for each key.
@@ -132,7 +132,7 @@ impl Watch {
     async fn next(mut self) -> Option<(Vec<WatchUpdate<Lease>>, Self)> {
         loop {
             let mut events = Vec::new();
-            for (key, (_, value)) in self.learned.borrow_and_update().iter() {
+            for (key, (_, value)) in self.learned.get_and_update().iter() {
                 if key.starts_with(&self.prefix) && self.reported.get(key) != Some(&value.number) {
                     self.reported.insert(key.clone(), value.number);
                     let lease = decode(value.clone()).ok().filter(|lease| is_selected(&self.scope.select, lease));

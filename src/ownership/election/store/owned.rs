@@ -1,6 +1,5 @@
 //! Adds owner references to Leases, so that the garbage collector deletes them with their Node or Service.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -8,26 +7,27 @@ use std::time::Duration;
 use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use tokio::sync::watch;
 
 use super::{Call, LeaseStore, name_of};
+use crate::base::keyed::Map;
+use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, Endpoints, WatchScope, WatchUpdate};
 
 /// The owner of each Lease that has one.
-pub(crate) type Owners = BTreeMap<ObjectName, OwnerReference>;
+pub(crate) type Owners = Map<ObjectName, OwnerReference>;
 
 /// A store that sets the owner of the Leases written through it.
 #[derive(Debug)]
 pub(crate) struct OwnedStore {
     inner: Box<dyn LeaseStore>,
-    owners: watch::Receiver<Owners>,
+    owners: publish::Receiver<Owners>,
     /// Whether the API forbids changing the owner of an existing Lease, as OwnerReferencesPermissionEnforcement does.
     is_forbidden: Arc<AtomicBool>,
 }
 
 impl OwnedStore {
-    pub(crate) fn new(inner: Box<dyn LeaseStore>, owners: watch::Receiver<Owners>) -> Self {
+    pub(crate) fn new(inner: Box<dyn LeaseStore>, owners: publish::Receiver<Owners>) -> Self {
         Self { inner, owners, is_forbidden: Arc::default() }
     }
 
@@ -38,7 +38,7 @@ impl OwnedStore {
             return None;
         }
 
-        let owner = self.owners.borrow().get(&name_of(lease)).cloned()?;
+        let owner = self.owners.get().get(&name_of(lease)).cloned()?;
         let is_present = lease.metadata.owner_references.iter().flatten().any(|one| one.uid == owner.uid);
         (!is_present).then_some(owner)
     }
@@ -83,7 +83,7 @@ impl LeaseStore for OwnedStore {
         self: Box<Self>,
         scope: WatchScope,
         timeout: Duration,
-        idle: watch::Receiver<Duration>,
+        idle: publish::Receiver<Duration>,
     ) -> BoxStream<'static, WatchUpdate<Lease>> {
         self.inner.watch(scope, timeout, idle)
     }

@@ -114,7 +114,12 @@ impl Probing {
         leaders: BTreeSet<IpAddr>,
         peers: impl Iterator<Item = IpAddr>,
     ) -> Schedule {
-        self.misses = leaders.iter().map(|host| (*host, self.misses.get(host).copied().unwrap_or_default())).collect();
+        // Misses are counted only while a leader is suspected.
+        self.misses.retain(|host, _| leaders.contains(host));
+        for host in &leaders {
+            self.misses.entry(*host).or_default();
+        }
+
         if self.is_running {
             return Schedule::Idle;
         }

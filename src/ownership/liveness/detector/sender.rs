@@ -76,10 +76,14 @@ impl Sender {
             return None;
         }
 
-        let was_acknowledged =
-            self.acknowledged.is_some_and(|last| self.sent.is_none_or(|sent| last.sent + STAMP_RESOLUTION > sent));
+        let paths = if self.is_acknowledged() { Paths::Working } else { Paths::All };
         self.sent = Some(now);
-        Some(if was_acknowledged { Paths::Working } else { Paths::All })
+        Some(paths)
+    }
+
+    /// Whether the last heartbeat has been acknowledged.
+    pub(super) fn is_acknowledged(&self) -> bool {
+        self.acknowledged.is_some_and(|last| self.sent.is_none_or(|sent| last.sent + STAMP_RESOLUTION > sent))
     }
 
     pub(super) fn acknowledge(&mut self, now: Instant, message: &Message, is_replaced: bool) {

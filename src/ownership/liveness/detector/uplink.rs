@@ -196,6 +196,7 @@ impl UplinkMonitor {
         if distance <= Distance::SameRack {
             return false;
         }
+
         // A longer period keeps older answers, so they must not date from before the loss.
         let oldest = now.saturating_sub(self.period(now) * MISSED_QUERIES);
         let mut has_third_rack = false;
@@ -233,10 +234,11 @@ impl UplinkMonitor {
     /// Whether this node reaches no other rack, and another node has confirmed that the fault is in this rack.
     pub(super) fn is_isolated(&self, now: Instant) -> bool {
         let Some(own) = self.loss(now) else { return false };
-        let is_local = |id: &LossId| {
-            let report = self.reports.get(id);
-            report.is_some_and(|report| self.rack.distance(&report.rack) == Distance::SameRack)
-        };
-        self.confirmed.iter().any(|id| *id == own || is_local(id))
+        self.confirmed.iter().any(|id| *id == own || self.is_in_own_rack(id))
+    }
+
+    fn is_in_own_rack(&self, id: &LossId) -> bool {
+        let Some(report) = self.reports.get(id) else { return false };
+        self.rack.distance(&report.rack) == Distance::SameRack
     }
 }

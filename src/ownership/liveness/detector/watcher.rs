@@ -61,6 +61,11 @@ impl Watcher {
         self.others = others;
     }
 
+    /// Whether a record names this process as the leader's successor.
+    pub(super) const fn is_monitoring(&self) -> bool {
+        self.others.is_some()
+    }
+
     /// Whether a promise is in force.
     pub(super) fn has_promised(&self, now: Instant) -> bool {
         now < self.promise_ends_at()

@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::super::{AnnounceMode, Evidence, Interest};
 use super::network::{GATEWAY, Network};
 use crate::base::time::Instant;
-use crate::base::vip::{Mandate, NodeHealth, Tenure};
+use crate::base::vip::{Grant, NodeHealth, Tenure};
 use crate::ownership::election::Leadership;
-use crate::ownership::election::elector::{Action, Elector, Input, Moment, WriteError};
+use crate::ownership::election::elector::{Action, Elector, Input, Moment, ReadFailed, WriteError};
 use crate::ownership::election::record::{MicroTime, Record, Version};
 use crate::settings::LeaseConfig;
 
@@ -110,7 +110,7 @@ impl Cluster {
             LeaseConfig { name: "lock".into(), namespace: "ns".into(), duration, renew_deadline, retry_period };
         let mut elector = Elector::new(config, &format!("n{index}"), format!("n{index}/{:?}", self.now));
         elector.set_announce_mode(self.announce_mode, true);
-        elector.set_fitness(self.moment(), NodeHealth::Fit);
+        elector.set_health(self.moment(), NodeHealth::Healthy);
         self.nodes[index] =
             Node { elector: Some(elector), is_cut_off: self.nodes[index].is_cut_off, ..Node::default() };
         self.network.start(self.now, index);
@@ -185,7 +185,7 @@ impl Cluster {
         self.network.set_interest(at.now, index, Interest { peers, ..elector.interest(at.now) });
 
         let tenure = match (elector.holdover(at.now), elector.leadership(at.now)) {
-            (Some(Mandate::Speak { tenure, .. }), _) => Some(tenure),
+            (Some(Grant::Advertise { tenure, .. }), _) => Some(tenure),
             (_, Leadership::Held { .. }) => Some(Tenure::Settled),
             (_, Leadership::Follower { .. }) => None,
         };
@@ -195,10 +195,10 @@ impl Cluster {
         self.announce(index, tenure);
     }
 
-    /// Stands in for the announcer: a node whose tenure is ending yields to the first announcement that it receives.
+    /// Stands in for the announcer: a node in holdover yields to the first announcement that it receives.
     fn announce(&mut self, index: usize, tenure: Option<Tenure>) {
         let node = &mut self.nodes[index];
-        if tenure != Some(Tenure::Ending) {
+        if !tenure.is_some_and(Tenure::yields) {
             node.has_yielded = false;
         }
 
@@ -211,8 +211,8 @@ impl Cluster {
         }
 
         for (other, node) in self.nodes.iter_mut().enumerate() {
-            let is_ending = node.serving.is_some_and(|(tenure, _)| tenure == Tenure::Ending);
-            if is_ending && self.network.passes(index, other) {
+            let yields = node.serving.is_some_and(|(tenure, _)| tenure.yields());
+            if yields && self.network.passes(index, other) {
                 node.has_yielded = true;
             }
         }
@@ -228,7 +228,7 @@ impl Cluster {
         let node = &mut self.nodes[index];
         if let Some(record) = self.record.as_ref().filter(|it| is_up && node.seen.as_ref() != Some(&it.version)) {
             node.seen = Some(record.version.clone());
-            node.inputs.push_back(Input::Seen { version: record.version.clone(), record: Some(record.clone()) });
+            node.inputs.push_back(Input::Watched { version: record.version.clone(), record: Some(record.clone()) });
         }
         let Some((_, action)) = node.request.take_if(|(sent, _)| is_up || is_refused || self.now >= *sent + TIMEOUT)
         else {
@@ -237,14 +237,14 @@ impl Cluster {
 
         let input = match action {
             Action::Get { attempt } => {
-                Input::Got { attempt, result: is_up.then(|| self.record.clone()).ok_or_else(String::new) }
+                Input::Read { attempt, result: is_up.then(|| self.record.clone()).ok_or(ReadFailed) }
             }
             Action::Create { attempt, record } | Action::Update { attempt, record } if is_up => {
-                Input::Wrote { attempt, result: self.write(record) }
+                Input::Written { attempt, result: self.write(record) }
             }
             Action::Create { attempt, record } | Action::Update { attempt, record } => {
                 node.queued = node.queued.take().or((!node.is_cut_off && !is_refused).then_some(record));
-                Input::Wrote { attempt, result: Err(WriteError::Failed(String::new())) }
+                Input::Written { attempt, result: Err(WriteError::Failed(String::new())) }
             }
             Action::Report(_) => return,
         };

@@ -1,7 +1,7 @@
 //! A simulated LAN with a gateway, or a fabric with a leaf per rack, on which each host runs the shipped detector.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::base::time::Instant;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The gateway's index in [`Network::cuts`].
-pub(crate) const GATEWAY: usize = 99;
+pub(crate) const GATEWAY: usize = usize::MAX;
 
 #[derive(Default)]
 pub(crate) struct Host {
@@ -46,18 +46,28 @@ pub(crate) struct Network {
     pub(super) racks: Vec<u32>,
     /// The racks whose leaf has lost its uplink.
     pub(super) isolated: BTreeSet<u32>,
+    /// The host of each process that has ever run.
+    indexes: BTreeMap<Key, usize>,
     random: StdRng,
 }
 
 fn address(index: usize) -> IpAddr {
-    IpAddr::from([10, 0, 0, 200 + u8::try_from(index).unwrap()])
+    Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 0, 200).to_bits() + u32::try_from(index).unwrap()).into()
 }
 
 impl Network {
     pub(crate) fn new(count: usize, seed: u64) -> Self {
         let hosts = (0..count).map(|_| Host::default()).collect();
         let random = StdRng::seed_from_u64(seed);
-        Self { hosts, cuts: BTreeSet::new(), loss: 0.0, racks: Vec::new(), isolated: BTreeSet::new(), random }
+        Self {
+            hosts,
+            cuts: BTreeSet::new(),
+            loss: 0.0,
+            racks: Vec::new(),
+            isolated: BTreeSet::new(),
+            indexes: BTreeMap::new(),
+            random,
+        }
     }
 
     fn rack(&self, index: usize) -> Rack {
@@ -82,6 +92,7 @@ impl Network {
     /// Starts a process on the host `n<index>`.
     pub(crate) fn start(&mut self, now: Instant, index: usize) {
         let key = Key(self.random.random());
+        self.indexes.insert(key, index);
         let contact = Contact::new(format!("n{index}"), SocketAddr::new(address(index), 7470), key);
         let contact = Contact { rack: self.rack(index), ..contact };
         let mut detector = Detector::new(key, INTERVAL);
@@ -147,7 +158,11 @@ impl Network {
         let actions = detector.poll(now);
         let requests = actions.requests.into_iter().map(|request| (request.to, request.message));
         for (key, message) in outbox.into_iter().chain(requests) {
-            let to = (0..self.hosts.len()).find(|to| self.contact(*to).is_some_and(|contact| contact.key == key));
+            let to = self
+                .indexes
+                .get(&key)
+                .copied()
+                .filter(|to| self.contact(*to).is_some_and(|contact| contact.key == key));
             if let Some(to) = to.filter(|to| !self.hosts[*to].is_firewalled && !self.hosts[index].is_firewalled)
                 && self.delivers(index, to)
             {

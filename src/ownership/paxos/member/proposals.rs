@@ -11,19 +11,24 @@ use super::{Member, is_far_ahead};
 use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::ownership::paxos::message::{MemberRequest, MemberResponse, wall_micros};
-use crate::ownership::paxos::{Ballot, Operation, Proposer, Reply, Request, Step, Versioned};
+use crate::ownership::paxos::{Acceptor, Ballot, Operation, Proposer, Reply, Request, Step, Versioned};
 
 /// A random delay between attempts separates duelling proposers.
 const RETRY_JITTER_MILLIS: std::ops::Range<u64> = 5..40;
-/// Backoff without a quorum, because a stopped member refuses connections immediately.
+/// The delay grows, because a stopped member refuses connections immediately, and because proposers keep preempting
+/// each other while it is shorter than an attempt.
 const MAX_BACKOFF_DOUBLINGS: u32 = 3;
+/// An accepted value is announced as chosen within this time, unless its proposer has failed or is slow.
+const LEARN_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a member tries to complete another proposer's write.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a read or write failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProposalError {
+pub(crate) enum ProposalError {
     /// The version did not match.
     #[error("the value was modified concurrently")]
-    Differs,
+    Mismatch,
     /// Other proposers preempted every attempt.
     #[error("the proposal was preempted by other members")]
     Contended,
@@ -43,17 +48,15 @@ pub enum ProposalError {
 struct Retries {
     /// What the operation reports if it times out.
     last_error: ProposalError,
-    /// Consecutive attempts without a quorum.
-    without_quorum: u32,
+    count: u32,
 }
 
 impl Retries {
     /// Records a failed attempt, and sleeps until the next one.
     async fn back_off(&mut self, error: ProposalError) {
-        self.without_quorum =
-            if matches!(error, ProposalError::NoMajority { .. }) { self.without_quorum + 1 } else { 0 };
+        let millis = rand::random_range(RETRY_JITTER_MILLIS) << self.count.min(MAX_BACKOFF_DOUBLINGS);
+        self.count += 1;
         self.last_error = error;
-        let millis = rand::random_range(RETRY_JITTER_MILLIS) << self.without_quorum.min(MAX_BACKOFF_DOUBLINGS);
         sleep(Duration::from_millis(millis)).await;
     }
 }
@@ -63,7 +66,7 @@ impl Member {
     ///
     /// # Errors
     /// If there is no quorum.
-    pub async fn names(&self, limit: Duration) -> Result<BTreeSet<String>, ProposalError> {
+    pub(crate) async fn names(&self, limit: Duration) -> Result<BTreeSet<String>, ProposalError> {
         let mut retries = self.retries();
         let attempts = async {
             loop {
@@ -97,7 +100,7 @@ impl Member {
     ///
     /// # Errors
     /// On a version mismatch, contention or a missing quorum. Without a quorum the write may still have been applied.
-    pub async fn propose(
+    pub(crate) async fn propose(
         &self,
         name: &str,
         operation: Operation<Value>,
@@ -115,12 +118,43 @@ impl Member {
                     Err(error @ (ProposalError::Contended | ProposalError::NoMajority { .. })) => {
                         retries.back_off(error).await
                     }
-                    result @ (Ok(_) | Err(ProposalError::Differs)) => return result,
+                    result @ (Ok(_) | Err(ProposalError::Mismatch)) => return result,
                 }
             }
         };
         let result = timeout(limit, attempts).await;
         result.unwrap_or(Err(retries.last_error))
+    }
+
+    /// Completes a write that this member has accepted, if its proposer has failed. Followers time the lease from when
+    /// they learn of a renewal, so discovering it only at takeover would double the outage.
+    ///
+    /// Completing a write is a write too, which starts this task again on every member. Only the task for the latest
+    /// ballot goes on, or on slow members the tasks would multiply and preempt every renewal.
+    pub(super) async fn finish(self, name: String, ballot: Ballot, value: Versioned<Value>) {
+        let deadline = now() + FINISH_TIMEOUT;
+        let attempts = async {
+            loop {
+                sleep(LEARN_TIMEOUT).await;
+                if !self.is_unfinished(&name, ballot) {
+                    return None;
+                }
+                if let Ok(chosen) = self.attempt(&name, &Operation::Read, deadline).await {
+                    return chosen;
+                }
+            }
+        };
+        let chosen = timeout(FINISH_TIMEOUT, attempts).await.unwrap_or_default();
+        if chosen.as_ref() == Some(&value) {
+            self.announce_chosen(&name, ballot, value);
+        }
+    }
+
+    /// Whether `ballot` is the latest that this member has accepted, and its value is not known to be chosen.
+    fn is_unfinished(&self, name: &str, ballot: Ballot) -> bool {
+        let accepted = self.acceptors().get(name).and_then(Acceptor::accepted_ballot);
+        let is_learned = self.0.learned.get().get(name).is_some_and(|(known, _)| *known >= ballot);
+        accepted == Some(ballot) && !is_learned
     }
 
     /// Runs an operation with one ballot.
@@ -146,10 +180,10 @@ impl Member {
                     if is_write {
                         self.announce_chosen(name, ballot, value.clone());
                     }
-                    self.note_value();
+                    self.record_value();
                     return Ok(Some(value));
                 }
-                Step::Mismatch => return Err(ProposalError::Differs),
+                Step::Mismatch => return Err(ProposalError::Mismatch),
                 Step::Preempted(higher) => {
                     self.0.round.fetch_max(higher.round, Ordering::Relaxed);
                     return Err(ProposalError::Contended);
@@ -195,7 +229,7 @@ impl Member {
     }
 
     fn retries(&self) -> Retries {
-        Retries { last_error: self.no_quorum(0), without_quorum: 0 }
+        Retries { last_error: self.no_quorum(0), count: 0 }
     }
 
     fn no_quorum(&self, voting: usize) -> ProposalError {

@@ -51,7 +51,7 @@ impl Member {
                 if !own.leads && others.iter().any(|other| other.leads) {
                     let _ = self.0.head_start_ends.set(now() + HEAD_START);
                 }
-                self.0.state.send_replace(VotingState::Open(founders.clone()));
+                self.0.state.send(VotingState::Open(founders.clone()));
                 return;
             }
             if now() >= leases_expire {
@@ -60,7 +60,7 @@ impl Member {
                     event = "member_voting",
                     "voting started; leases granted before this member started have expired"
                 );
-                self.0.state.send_replace(VotingState::Open(Vec::new()));
+                self.0.state.send(VotingState::Open(Vec::new()));
                 return;
             }
 
@@ -120,11 +120,12 @@ impl Member {
         );
         // With a new ID the member is no founder, so it waits for a lease duration.
         self.0.process.store(rand::random(), Ordering::Relaxed);
-        self.0.state.send_replace(VotingState::Waiting);
+        self.0.state.send(VotingState::Waiting);
         acceptors.clear();
         self.0.round.store(0, Ordering::Relaxed);
+
         // Values chosen from now on have lower ballots, and must still replace the learned ones.
-        self.0.learned.send_modify(|learned| {
+        self.0.learned.update(|learned| {
             for (ballot, _) in learned.values_mut() {
                 *ballot = Ballot::default();
             }

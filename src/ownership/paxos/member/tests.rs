@@ -1,13 +1,15 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use serde_json::json;
-use tokio::io::AsyncReadExt as _;
-use tokio::net::TcpSocket;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::base::clock::now;
+use crate::ownership::paxos::Operation;
 use crate::ownership::paxos::voting::founders;
 
 const LEASE: Duration = Duration::from_secs(2);
@@ -45,7 +47,7 @@ async fn a_majority_keeps_a_value_and_a_restarted_member_waits() {
     let all = configs::<3>([127, 1, 0, 1]);
     let [one, two, three] = [0, 1, 2].map(|own| start(&all, own, Some(SECRET)));
     assert_eq!(number(&one.0, write(None, 1)).await, Ok(Some(1)));
-    assert_eq!(number(&two.0, write(None, 2)).await, Err(ProposalError::Differs));
+    assert_eq!(number(&two.0, write(None, 2)).await, Err(ProposalError::Mismatch));
     assert_eq!(number(&three.0, write(Some(1), 3)).await, Ok(Some(3)));
     let mut learned = two.0.learned();
     let received = timeout(LIMIT, learned.wait_for(|learned| learned["a"].1.number == 3)).await;
@@ -115,6 +117,93 @@ async fn the_write_of_a_failed_proposer_is_completed() {
     let mut learned = members[2].0.learned();
     let is_known = |learned: &Learned| learned.get("a").is_some_and(|(_, value)| value.number == 2);
     assert!(timeout(LIMIT, learned.wait_for(is_known)).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_burst_of_requests_stays_within_the_connection_limit() {
+    let all = configs::<3>([127, 8, 0, 1]);
+    let members = [0, 1, 2].map(|own| start(&all, own, None));
+    // All members are listening once the first has had a response from both others.
+    let first = &members[0].0;
+    let listening = async {
+        while !first.probe_members().await.is_empty() {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(LIMIT, listening).await.unwrap();
+
+    let link = &first.0.links[0];
+    let responses = join_all((0..40).map(|_| link.call(&MemberRequest::Greet))).await;
+    assert!(responses.iter().all(Result::is_ok), "{responses:?}");
+}
+
+/// The one-way delay between slow members.
+const LATENCY: Duration = Duration::from_millis(60);
+
+/// Returns an address that leads to `member` with [`LATENCY`].
+async fn behind_slow_link(member: &MemberConfig) -> MemberConfig {
+    let host: IpAddr = member.host.parse().unwrap();
+    let target = (host, member.port).into();
+    let listener = TcpListener::bind((host, 0)).await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind((host, 0).into()).unwrap();
+            let Ok(server) = socket.connect(target).await else { continue };
+            let (from_client, to_client) = client.into_split();
+            let (from_server, to_server) = server.into_split();
+            tokio::spawn(forward_late(from_client, to_server));
+            tokio::spawn(forward_late(from_server, to_client));
+        }
+    });
+    MemberConfig { port, ..member.clone() }
+}
+
+async fn forward_late(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) -> io::Result<()> {
+    let mut chunk = [0; 4096];
+    loop {
+        let length = from.read(&mut chunk).await?;
+        if length == 0 {
+            return Ok(());
+        }
+        sleep(LATENCY).await;
+        to.write_all(&chunk[..length]).await?;
+    }
+}
+
+#[tokio::test]
+async fn slow_members_settle_after_many_unfinished_writes() {
+    let all = configs::<3>([127, 7, 0, 1]);
+    let proxies = join_all(all.iter().map(behind_slow_link)).await;
+    let members = [0, 1, 2].map(|own| {
+        let mut seen = proxies.clone();
+        seen[own] = all[own].clone();
+        start(&seen, own, None)
+    });
+    for (member, _) in &members {
+        let mut state = member.0.state.subscribe();
+        let is_open = timeout(LIMIT, state.wait_for(|state| matches!(state, VotingState::Open(_)))).await;
+        assert!(is_open.unwrap().is_ok());
+    }
+
+    // Duelling proposers have left each member with values that no other has accepted.
+    let value = Versioned { number: 1, value: json!(1) };
+    let first_round = wall_micros();
+    for round in first_round..first_round + 10 {
+        for (by, (member, _)) in (1..).zip(&members) {
+            member.handle(MemberRequest::Paxos("a".to_owned(), Request::Accept(Ballot { round, by }, value.clone())));
+        }
+    }
+
+    for (member, _) in &members {
+        let mut learned = member.learned();
+        assert!(timeout(LIMIT, learned.wait_for(|learned| learned.contains_key("a"))).await.is_ok());
+    }
+    for version in 1..6 {
+        let renewal = members[0].0.propose("a", write(Some(version), version + 1), LEASE).await;
+        assert!(renewal.is_ok(), "version {version}: {renewal:?}");
+    }
 }
 
 #[tokio::test]

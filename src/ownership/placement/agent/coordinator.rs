@@ -1,19 +1,24 @@
 //! The agent's decisions as coordinator, and the commands that carry them out.
 
 use std::ops::ControlFlow;
+use std::time::Duration;
 
-use super::super::plan::Plan;
 use super::super::planner::{Decision, PlannerInputs, next_revision};
 use super::super::report::{MemberState, Progress, Report};
 use super::super::roster::Member;
+use super::super::storage::Form;
 use super::{Agent, AgentInputs, Command, SentCommand, WatchScope};
 use crate::base::time::Instant;
 use crate::ownership::election::elector::Moment;
 
+/// How long an older release that owns nothing keeps the plan whole after its last renewal.
+const OLDER_MEMBER_MEMORY: Duration = Duration::from_secs(600);
+
 impl Agent {
     /// Whether an owner expired well before this node could acquire the Services lease, which suggests an API outage.
     pub(super) fn has_long_expired_owner(&self, now: Instant) -> bool {
-        let mut owners = self.plan.iter().flat_map(|plan| plan.epochs.keys()).filter_map(|node| self.roster.get(node));
+        let mut owners =
+            self.store.plan().into_iter().flat_map(|plan| plan.epochs.keys()).filter_map(|node| self.roster.get(node));
         let limit = self.settings.lease.retry_period * 2;
         owners.any(|owner| owner.report.state == MemberState::Active && owner.expires_at() + limit < now)
     }
@@ -28,7 +33,7 @@ impl Agent {
         // The first plan must not be made before this node is among the members, unless it cannot become one.
         let own = self.roster.get(&self.settings.node);
         let is_member = own.is_some_and(|own| own.report.instance == self.settings.instance);
-        let is_barred = self.membership.is_taken() || (self.plan.is_some() && self.denials > 0);
+        let is_barred = self.membership.is_taken() || (self.store.base().is_some() && self.denials > 0);
         if !is_member && !is_barred {
             return None;
         }
@@ -37,6 +42,9 @@ impl Agent {
             return decision;
         }
 
+        if self.store.lost_owners().any(|node| self.roster.get(node).is_none()) {
+            self.planner.as_mut()?.await_missing_owner(at.now);
+        }
         let inputs = PlannerInputs {
             at,
             demands: inputs.demands,
@@ -44,10 +52,34 @@ impl Agent {
             inventory: inputs.inventory,
             term,
             grace: &self.grace,
+            form: self.store.form(),
+            compatibility: self.store.compatibility(self.has_older_member(at.now)),
         };
-        let mut decision = self.planner.as_mut()?.plan(self.plan.as_ref(), inputs);
+        let mut decision = self.planner.as_mut()?.plan(self.store.base(), inputs);
         decision.plan.is_suspended = false;
         Some(decision)
+    }
+
+    /// Whether a member that may still run cannot read a sharded plan. Its liveness does not tell, because all members
+    /// look dead after an API outage.
+    fn has_older_member(&self, now: Instant) -> bool {
+        let mut older = self.roster.iter().filter(|(_, member)| !member.report.profile.reads_shards);
+        older.any(|(node, member)| {
+            let is_named = self.store.base().is_some_and(|plan| plan.epochs.contains_key(node));
+            let is_recent = member.is_plausible && now < member.changed + OLDER_MEMBER_MEMORY;
+            member.report.state != MemberState::Revoked && (is_named || is_recent)
+        })
+    }
+
+    /// The form in which to store the decision.
+    pub(super) fn choose_form(&self, now: Instant) -> Form {
+        let plan = &self.decision.plan;
+        // An owner whose Lease was deleted may be an older release, and would stop serving.
+        let has_unknown_owner =
+            self.store.form() == Form::Whole && plan.epochs.keys().any(|node| self.roster.get(node).is_none());
+        // The process that replaces this one may be an older release, and the next coordinator.
+        let prefers_whole = self.profile.is_leaving() || has_unknown_owner || self.has_older_member(now);
+        self.store.form_for(plan, prefers_whole)
     }
 
     /// The command to send now, if any, and otherwise when to ask again.
@@ -56,7 +88,7 @@ impl Agent {
         let revoked = self.member_to_revoke();
         let version = match revoked {
             Some(member) => Some(member.version.clone()),
-            None if self.has_unstored_plan() => self.stored_plan.as_ref().map(|lease| lease.version.clone()),
+            None if self.has_unstored_plan() => self.store.version().cloned(),
             None => return Err(None),
         };
 
@@ -74,8 +106,8 @@ impl Agent {
             let report = Report { state: MemberState::Revoked, progress: Progress::default(), ..member.report.clone() };
             Command::Revoke { version: member.version.clone(), report: Box::new(report) }
         } else {
-            let revision = next_revision(self.plan.as_ref(), &self.roster);
-            Command::Plan { version: version.clone(), plan: Plan { revision, ..self.decision.plan.clone() } }
+            let revision = next_revision(self.store.base(), &self.roster);
+            Command::Plan(Box::new(self.store.write(&self.decision.plan, revision, self.form)))
         };
         self.sent = Some(SentCommand { version, completed_at: None });
         self.watch_check.sending(awaited);
@@ -91,7 +123,6 @@ impl Agent {
     }
 
     fn has_unstored_plan(&self) -> bool {
-        let is_stored = self.stored_plan.as_ref().is_some_and(|lease| lease.is_valid);
-        self.decision.is_made && (!is_stored || self.plan.as_ref() != Some(&self.decision.plan))
+        self.decision.is_made && !self.store.holds(&self.decision.plan, self.form)
     }
 }

@@ -1,25 +1,28 @@
 //! The agent's side of early takeover and holdover.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use super::super::duties::Duty;
 use super::super::eligibility::Candidate;
 use super::super::plan::Node;
 use super::super::planner::SMALL_CLUSTER;
 use super::super::report::{MemberState, Profile};
-use super::super::succession::{Interim, TakeoverInputs, candidates};
-use super::{Agent, AgentInputs, PlacementMode};
-use crate::base::time::{Instant, Until};
-use crate::base::vip::{Leftovers, Mandate, Tenure};
-use crate::ownership::election::fence::{DEFAULT_STEP, standby_prepend};
-use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Extension, Interest, Protection};
-use crate::ownership::session::{Announcement, worst_preference};
+use super::super::roster::Member;
+use super::super::succession::{
+    Addresses, Assigner, CellReport, FormerPeers, Interim, TakeoverInputs, candidates, requested_cell,
+};
+use super::{Agent, AgentInputs, WatchScope};
+use crate::base::keyed::Map;
+use crate::base::time::Instant;
+use crate::base::vip::{Grant, Leftovers, Rank, Role, RoleGrant, Tenure};
+use crate::ownership::liveness::{AnnounceMode, Evidence, Extension, Interest, Protection};
+use crate::ownership::session::{Announcement, FenceStep};
 
 /// The number of this node's addresses by which candidates for its successors are ranked.
 const SAMPLE: usize = 32;
+
+const KEEP: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Keep));
+const REMOVE: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Remove));
 
 impl Agent {
     pub(crate) fn set_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) {
@@ -34,7 +37,7 @@ impl Agent {
     /// Decides whether this node must stay silent, because a successor may serve its addresses.
     pub(crate) fn update_absence(&mut self, now: Instant) {
         let is_reported_replaced = self.membership.is_absent() && self.is_reported_replaced(now);
-        self.membership.update_absence(now, is_reported_replaced);
+        self.membership.session_mut().update_absence(now, is_reported_replaced);
         if self.membership.is_absent() != self.progress.is_absent {
             self.is_dirty = true;
         }
@@ -62,6 +65,11 @@ impl Agent {
         if self.settings.strategy.is_none() {
             return;
         }
+        if self.listed.is_some() {
+            let others = self.roster.alive(now).filter(|(node, _)| ***node != *self.settings.node);
+            self.recoveries.join(now, others.map(|(_, member)| &member.report.profile));
+        }
+
         let is_alone = self.is_alone();
         self.membership.session_mut().hold_over(now, is_alone);
         self.update_absence(now);
@@ -83,62 +91,126 @@ impl Agent {
         if self.succession.has_vacancy() {
             self.grace.note_outage(now);
         }
+        self.update_cell(now);
     }
 
     /// Ranks the candidates for this node's successors, and updates the addresses that it serves for failed owners.
     pub(super) fn evaluate_failover(&mut self, now: Instant, inputs: &AgentInputs<'_>, profile: &Profile) {
-        // During an API outage, holdover needs successors in a cluster of any size.
-        self.is_unmonitored = self.is_too_large_for_successors() && !self.was_failing;
-        let candidates = self.successor_candidates(inputs, profile);
-        self.membership.session_mut().set_candidates(candidates);
+        self.remember_peers(now);
+        self.choose_candidates(inputs, profile);
 
-        let has_time = !self.is_late(now);
+        let addresses = Addresses {
+            entries: self.plan().map(|plan| plan.entries.clone()).unwrap_or_default(),
+            demands: inputs.demands.clone(),
+            duties: self.duties().clone(),
+        };
         let takeover = TakeoverInputs {
             node: &self.settings.node,
             profile,
-            plan: if self.mode == PlacementMode::Placed { self.plan.as_ref() } else { None },
             roster: &self.roster,
-            demands: inputs.demands,
             inventory: inputs.inventory,
-            is_entitled: &|address| has_time && self.duties.all().contains_key(&address),
+            addresses,
+            is_entitled: !self.is_late(now),
         };
-        self.succession.update(now, &takeover);
+        self.succession.update(now, takeover);
     }
 
-    /// In a large cluster an owner knows only the coordinator. That cannot monitor every node all the time, and its
-    /// failure must not fence all routes.
-    fn is_too_large_for_successors(&self) -> bool {
+    /// The records that a node watches in a large cluster, unless it is the coordinator.
+    pub(super) fn follower_scope(&self) -> WatchScope {
+        self.membership.cell().map_or(WatchScope::Broadcast, WatchScope::Cell)
+    }
+
+    /// Joins the cell that the coordinator asks for and, as the coordinator, assigns the cells.
+    fn update_cell(&mut self, now: Instant) {
+        // Until the plan is known, a restarted process stays in the cell of the previous one.
+        let is_large = self.plan().map_or(self.membership.cell().is_some(), |plan| plan.is_large);
+        if !is_large {
+            self.succession.assigner = Assigner::default();
+            self.membership.set_cell(None);
+            return;
+        }
+
+        // After an outage all members look dead until they have renewed.
+        let knows_who_lives = self.listed == Some(WatchScope::All) && !self.was_failing && now >= self.grace.until();
+        if !self.is_coordinator {
+            self.succession.assigner = Assigner::default();
+        } else if knows_who_lives {
+            self.succession.assigner.update(now, self.settings.lease.retry_period, &self.roster);
+        }
+
+        // The coordinator receives every member's renewals, and must not search them all each time.
+        let requested = if self.is_coordinator {
+            self.succession.assigner.move_of(&self.settings.node)
+        } else {
+            requested_cell(now, &self.settings.node, &self.roster)
+        };
+        let id = requested.or(self.membership.cell());
+        if id != self.membership.cell() {
+            self.is_dirty = true;
+        }
+        self.membership.set_cell(Some(CellReport { id, moves: self.succession.assigner.moves() }));
+    }
+
+    /// Notes which processes have left this node's watch. With the whole cluster in view, none that still runs does.
+    fn remember_peers(&mut self, now: Instant) {
+        let is_large = self.plan().is_some_and(|plan| plan.is_large);
+        if !is_large || self.is_coordinator {
+            self.succession.former_peers = FormerPeers::default();
+            return;
+        }
+        let peers = self.roster.iter().filter_map(|(_, member)| member.report.contact.as_ref());
+        self.succession.former_peers.update(now, now + self.settings.lease.duration, peers);
+    }
+
+    /// Passes the members that could succeed this node to the session, best first.
+    fn choose_candidates(&mut self, inputs: &AgentInputs<'_>, profile: &Profile) {
+        let own = self.duties().keys().filter_map(|address| inputs.demands.get(address));
+        let sample: Vec<_> = own.flat_map(|demands| demands.iter()).take(SAMPLE).collect();
+        let count_servable = |name: &str, profile: &Profile| {
+            let candidate = Candidate { name, profile, labels: inputs.inventory.get(name).map(|node| &node.labels) };
+            sample.iter().filter(|demand| candidate.obstacle(demand, || false).is_none()).count()
+        };
+
+        let node = &self.settings.node;
+        let mut ranked = Vec::new();
+        // The coordinator prefers its cell too, which goes on watching it after it has lost that role.
+        if let Some(cell) = self.membership.cell()
+            && !sample.is_empty()
+        {
+            let members = self.roster.iter().filter(|(_, member)| member.report.cell() == Some(cell));
+            ranked = candidates(node, profile, members, count_servable);
+        }
+
+        // During an API outage, holdover needs successors in a cluster of any size.
+        self.is_unmonitored = ranked.is_empty() && self.would_overload_coordinator() && !self.was_failing;
+        if ranked.is_empty() && !sample.is_empty() && !self.is_unmonitored {
+            ranked = candidates(node, profile, self.roster.iter(), count_servable);
+        }
+        self.membership.session_mut().set_candidates(ranked);
+    }
+
+    /// In a large cluster an owner without a cell knows only the coordinator. That cannot monitor every node all the
+    /// time, and its failure must not fence all routes.
+    fn would_overload_coordinator(&self) -> bool {
         let Some(plan) = self.plan() else { return false };
         let has_many_owners = plan.epochs.len() > SMALL_CLUSTER;
         plan.is_large && !self.is_coordinator && (has_many_owners || self.settings.announce_mode != AnnounceMode::Arp)
     }
 
-    /// The members that could succeed this node, best first.
-    fn successor_candidates(&self, inputs: &AgentInputs<'_>, profile: &Profile) -> Vec<Contact> {
-        let own = inputs.demands.iter().filter(|demand| self.duties().contains_key(&demand.address));
-        let sample: Vec<_> = own.take(SAMPLE).collect();
-        if sample.is_empty() || self.is_unmonitored {
-            return Vec::new();
-        }
-
-        candidates(&self.settings.node, profile, &self.roster, |name, profile| {
-            let candidate = Candidate { name, profile, labels: inputs.inventory.get(name).map(|node| &node.labels) };
-            sample.iter().filter(|demand| candidate.obstacle(demand, || false).is_none()).count()
-        })
-    }
-
     /// The other members, and the groups that they have named.
     pub(crate) fn directory(&self) -> Interest {
-        let others = || self.roster.iter().map(|(_, one)| &one.report).filter(|one| one.node != self.settings.node);
-        Interest {
-            peers: others().filter_map(|one| one.contact.clone()).collect(),
-            groups: others()
-                .filter(|one| one.state == MemberState::Active)
-                .filter_map(|one| one.group.clone())
-                .collect(),
-            replaced: self.succession.replaced_keys(&self.roster),
-            ..Interest::default()
+        let mut interest = Interest { replaced: self.succession.replaced_keys(&self.roster), ..Interest::default() };
+        interest.peers.extend(self.succession.former_peers.contacts().cloned());
+        for (node, Member { report, .. }) in self.roster.iter() {
+            if **node == *self.settings.node {
+                continue;
+            }
+            interest.peers.extend(report.contact.clone());
+            if report.state == MemberState::Active {
+                interest.groups.extend(report.group.clone());
+            }
         }
+        interest
     }
 
     /// This node's own heartbeats.
@@ -160,19 +232,19 @@ impl Agent {
 
         let is_unleased = self.membership.extension(now).is_some_and(|extension| extension.is_unleased);
         let obstacle = self.is_unmonitored.then(|| {
-            format!("with more than {SMALL_CLUSTER} nodes, only the coordinator and a few ARP owners have successors")
+            format!("with more than {SMALL_CLUSTER} nodes, successors come from this node's cell, and it has none with an available node")
         });
         Some(self.membership.session().protection(is_unleased || is_replacing, obstacle))
     }
 
     /// The addresses that this node serves in place of a failed owner.
-    pub(crate) const fn interim(&self) -> &BTreeMap<IpAddr, Interim> {
+    pub(crate) const fn interim(&self) -> &Map<IpAddr, Interim> {
         self.succession.interim()
     }
 
     /// The failed owners whose addresses this node serves.
     pub(crate) fn replaced(&self) -> impl Iterator<Item = &Node> {
-        self.succession.replaced().into_iter()
+        self.succession.replaced()
     }
 
     /// Whether this node has evidence that allows it to revoke the member's epoch before it expires.
@@ -180,45 +252,40 @@ impl Agent {
         self.succession.failed().any(|failed| **failed == *node)
     }
 
-    /// The mandate for an address that the plan gives to this node.
-    pub(crate) fn mandate(&self, now: Instant, duty: Duty) -> Mandate {
-        if duty.tenure == Tenure::Ending && self.membership.session().evidence().outage().is_some() {
+    /// The grant for all addresses with this role. `standby` is the grant for standby routes, if they apply.
+    pub(crate) fn role_grant(&self, now: Instant, role: Role, standby: Option<Grant>) -> RoleGrant {
+        match role {
+            Role::Serve { tenure, limit } => self.owner_grant(now, tenure, limit),
+            Role::Interim { is_defended } => self.interim_grant(now, is_defended),
+            Role::Await => KEEP,
+            Role::Standby => standby.map_or(REMOVE, RoleGrant::Uniform),
+            Role::Idle => REMOVE,
+        }
+    }
+
+    /// The grant for addresses that the plan gives to this node.
+    fn owner_grant(&self, now: Instant, tenure: Tenure, limit: Option<Instant>) -> RoleGrant {
+        if tenure == Tenure::Ending && self.membership.session().evidence().outage().is_some() {
             // This node would not receive its successor's announcement, and would answer beside it if the path recovered.
-            return Mandate::Silent(Leftovers::Remove);
+            return REMOVE;
         }
 
-        let announcement = Announcement {
-            term: duty.term,
-            tenure: duty.tenure,
-            prepend: duty.prepend,
-            holdover_prepend: self.holdover_prepend(duty.tenure),
-            stale_until: Some(duty.since + Duration::from_secs(self.profile.stale_seconds)),
-            limit: duty.limit,
-        };
-        self.membership.mandate(now, &announcement).unwrap_or(Mandate::Silent(Leftovers::Keep))
+        let holdover_prepend = FenceStep::new(self.settings.fence).holdover(tenure);
+        let announcement = Announcement { tenure, holdover_prepend, limit };
+        self.membership.session().role_grant(now, &announcement).unwrap_or(KEEP)
     }
 
-    /// The prepend count of a route that the member Lease no longer protects.
-    fn holdover_prepend(&self, tenure: Tenure) -> u8 {
-        let step = self.settings.fence.filter(|step| *step > 0);
-        let prepend = standby_prepend(step);
-        // If the outage has interrupted a move, the successor may be in holdover too, and its route must win.
-        if tenure == Tenure::Ending { prepend.saturating_add(step.unwrap_or(DEFAULT_STEP)) } else { prepend }
-    }
-
-    /// The mandate for an address that this node serves in place of a failed owner. Once the API works, the address is
+    /// The grant for addresses that this node serves in place of a failed owner. Once the API works, an address is
     /// yielded to whichever node announces it.
-    pub(crate) fn interim_mandate(&self, now: Instant, term: u64, is_defended: bool) -> Mandate {
-        let Some(Extension { until, .. }) = self.succession.extension(now) else {
-            return Mandate::Silent(Leftovers::Remove);
-        };
+    fn interim_grant(&self, now: Instant, is_defended: bool) -> RoleGrant {
+        let Some(Extension { until, .. }) = self.succession.extension(now) else { return REMOVE };
         let is_store_failing = self.membership.session().store().is_failing(now);
-        let tenure = if is_defended && is_store_failing { Tenure::Settled } else { Tenure::Ending };
+        let tenure = if is_defended && is_store_failing { Tenure::Settled } else { Tenure::Holdover };
         // Like holdover, this rests on no Lease.
-        Mandate::Speak { until: Until::At(until), term: Some(term), tenure, preference: worst_preference(0) }
+        RoleGrant::Own { until, tenure, rank: Rank::Worst { prepend: 0 } }
     }
 
     pub(crate) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
-        self.membership.failover_deadline(now).into_iter().chain(self.succession.deadline(now)).min()
+        self.membership.session().deadline(now).into_iter().chain(self.succession.deadline(now)).min()
     }
 }

@@ -1,11 +1,11 @@
 //! Coexistence with kube-vip and older releases, whose addresses follow leases. See "Mixed clusters" in
-//! docs/design/services.md.
+//! docs/design/placement.md.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use super::super::choice::Strategy;
-use super::super::demand::History;
+use super::super::demand::{History, by_precedence};
 use super::super::plan::{Entry, Node, Phase, Plan};
 use super::super::planner::{Decision, next_revision};
 use super::super::report::MemberState;
@@ -46,25 +46,26 @@ impl Agent {
             && let Some(planner) = &mut self.planner
         {
             planner.inherit(at.now);
-            self.fell_back_at = self.plan.as_ref().map(|plan| plan.revision);
+            self.fell_back_at = self.store.plan().map(|plan| plan.revision);
         }
     }
 
     fn next_mode(&self, inputs: &AgentInputs<'_>) -> PlacementMode {
-        // If a plan exists, other nodes follow it, so a node that cannot join serves nothing. If the watch has not shown
-        // whether one exists, one denial is not enough: an API server that has just started also denies requests.
-        if self.plan.is_none() && self.is_denied() && (self.listed.is_some() || self.denials > 1) {
+        // If a plan exists, even one with a missing shard, other nodes follow it, so a node that cannot join serves nothing.
+        // If the watch has not shown whether one exists, one denial is not enough: an API server that has just started also
+        // denies requests.
+        if self.store.base().is_none() && self.is_denied() && (self.listed.is_some() || self.denials > 1) {
             return PlacementMode::Leases;
         }
 
         // A lease stays in force until a coordinator has adopted its holder.
         let may_hold_lease = self.has_service_leases() || inputs.term.is_some();
-        let is_plan_unchanged = self.plan.as_ref().map(|plan| plan.revision) == self.fell_back_at;
+        let is_plan_unchanged = self.store.plan().map(|plan| plan.revision) == self.fell_back_at;
         if self.mode == PlacementMode::Leases && may_hold_lease && is_plan_unchanged {
             return PlacementMode::Leases;
         }
 
-        match (inputs.holder, &self.plan) {
+        match (inputs.holder, self.store.plan()) {
             (Holder::Foreign, _) => PlacementMode::Leases,
             (Holder::Unknown, _) | (Holder::Placing, None) => PlacementMode::Pending,
             (Holder::Placing, Some(plan)) if plan.is_suspended && self.has_service_leases() => PlacementMode::Leases,
@@ -104,7 +105,7 @@ impl Agent {
 
     /// A suspended plan, if all nodes have to follow the per-Service leases.
     fn suspend(&mut self, now: Instant, is_mixed: bool) -> Option<Decision> {
-        let revision = self.plan.as_ref().map_or(0, |plan| plan.revision);
+        let revision = self.store.plan().map_or(0, |plan| plan.revision);
         // A member that has fallen back on its own would serve addresses beside their owners in the plan.
         let is_split = self.mode != PlacementMode::Leases
             && self.roster.alive(now).any(|(_, member)| member.report.progress.follows_leases == Some(revision));
@@ -124,10 +125,10 @@ impl Agent {
     /// A plan that leaves every address with the holder of its lease. `None` while a holder is not yet entitled to
     /// serve under a plan.
     fn adopt(&self, inputs: &AgentInputs<'_>, term: u64) -> Option<Plan> {
-        let since = next_revision(self.plan.as_ref(), &self.roster);
+        let since = next_revision(self.store.base(), &self.roster);
         // The new revision makes even an empty plan differ from the stored one.
         let mut plan = Plan { revision: since, ..Plan::default() };
-        for demand in inputs.demands {
+        for demand in by_precedence(inputs.demands) {
             let Some(holder) = (inputs.lease_holder)(demand).filter(|node| demand.allows(node)) else { continue };
             let Some(member) = self.roster.get(&holder) else { continue };
             match member.report.state {

@@ -1,14 +1,16 @@
 //! The agent's settings, inputs and outputs.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::super::choice::Strategy;
-use super::super::demand::Demand;
-use super::super::duties::LocalState;
+use super::super::demand::{Demand, Demands};
 use super::super::membership::Request;
-use super::super::plan::Plan;
+use super::super::progress::LocalState;
 use super::super::report::{Profile, Report, Stored};
 use super::super::roster::ObservedLease;
+use super::super::storage::{Head, PlanWrite, ShardLease, StorageLimits};
+use super::super::succession::Cell;
 use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::Version;
@@ -29,6 +31,7 @@ pub(crate) struct AgentSettings {
     pub(crate) announce_mode: AnnounceMode,
     /// Whether owners keep serving while the API is down.
     pub(crate) has_holdover: bool,
+    pub(crate) limits: StorageLimits,
 }
 
 /// What decides which addresses this node serves.
@@ -49,6 +52,8 @@ pub(crate) enum WatchScope {
     All,
     /// The plan and the coordinator.
     Broadcast,
+    /// The plan, the coordinator and the members of this cell.
+    Cell(Cell),
     /// The members that are healthy, apart from kube-proxy.
     Healthy,
     /// The healthy members that also run kube-proxy.
@@ -61,19 +66,25 @@ pub(crate) enum WatchEvent {
     /// A complete list.
     List {
         scope: WatchScope,
-        plan: Option<Stored<Option<Plan>>>,
+        plan: Option<Stored<Option<Head>>>,
+        shards: BTreeMap<usize, ShardLease>,
         members: Vec<ObservedLease>,
     },
-    /// The plan's Lease, if it exists. The plan is `None` if it cannot be parsed.
-    Plan(Option<Stored<Option<Plan>>>),
+    /// The plan's Lease, if it exists. The head is `None` if it cannot be parsed.
+    Plan(Option<Stored<Option<Head>>>),
+    /// The Lease in one slot for a shard, if it exists.
+    Shard {
+        slot: usize,
+        lease: Option<ShardLease>,
+    },
     Member(Box<ObservedLease>),
     MemberGone(String),
 }
 
-/// A write by the coordinator, or a revocation by a successor. Each replaces `version`, or creates the record.
+/// A write by the coordinator, or a revocation by a successor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
-    Plan { version: Option<Version>, plan: Plan },
+    Plan(Box<PlanWrite>),
     Revoke { version: Version, report: Box<Report> },
 }
 
@@ -81,7 +92,7 @@ pub(crate) enum Command {
 pub(crate) struct AgentInputs<'a> {
     /// `None` until the Services and this node's health are known.
     pub(crate) profile: Option<&'a Profile>,
-    pub(crate) demands: &'a [Demand],
+    pub(crate) demands: &'a Demands,
     pub(crate) inventory: &'a Inventory,
     pub(crate) holder: Holder,
     /// The term of the Services lease, if this node holds it.

@@ -1,48 +1,57 @@
 //! Finds the owners that have failed, and revokes their epochs.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::super::plan::Node;
 use super::super::report::MemberState;
 use super::super::roster::Member;
+use super::super::storage::Form;
 use super::{Planner, PlannerInputs, Round};
 use crate::base::time::Instant;
 use crate::ownership::election::elector::Moment;
 
 /// What the coordinator concludes about an owner.
-enum OwnerStatus {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OwnerStatus {
     Alive,
     /// It may have failed, and may still serve its addresses.
     Suspect,
+    /// It cannot read the plan, so its acknowledgements mean nothing, and its host may still have its addresses.
+    Uninformed,
     /// Its epoch has ended, so its addresses can be reassigned.
     Gone,
 }
 
 impl Planner {
-    /// Finds the owners that have failed, and takes the addresses from those whose epoch has ended.
+    /// Finds the owners that have failed, and those whose epoch has ended.
     pub(super) fn check_owners(&mut self, round: &mut Round<'_>) {
-        // The last revision that each owner has to acknowledge.
-        let mut awaited: BTreeMap<Node, u64> = BTreeMap::new();
-        for entry in round.decision.plan.entries.values() {
-            let revision = awaited.entry(entry.owner.clone()).or_default();
-            *revision = entry.phase.since().unwrap_or_default().max(*revision);
-        }
+        // Each owner, with the last revision that it has to acknowledge.
+        let accounts = self.cache.ledger.accounts().iter().filter(|(_, account)| account.owned > 0);
+        let owners: Vec<(Node, u64)> =
+            accounts.map(|(node, account)| (node.clone(), account.awaited.last().unwrap_or_default())).collect();
 
         let silent_before = std::mem::take(&mut self.silent_since);
-        let mut gone = BTreeSet::new();
-        for (node, revision) in awaited {
+        let uninformed_before = std::mem::take(&mut self.uninformed_since);
+        for (node, awaited) in owners {
             let silent_since = silent_before.get(&node).copied().unwrap_or(round.inputs.at.now);
-            match self.check_owner(round, &node, revision, silent_since) {
-                OwnerStatus::Alive => {}
-                OwnerStatus::Suspect => {
-                    round.suspects.insert(node);
-                }
-                OwnerStatus::Gone => {
-                    gone.insert(node);
-                }
+            let mut status = self.check_owner(round, &node, awaited, silent_since);
+            let uninformed_since = uninformed_before.get(&node).copied().unwrap_or(round.inputs.at.now);
+            if status != OwnerStatus::Gone && self.is_uninformed(round, &node, uninformed_since) {
+                status = OwnerStatus::Uninformed;
+            }
+            if status != OwnerStatus::Alive {
+                round.statuses.insert(node, status);
             }
         }
-        round.orphans = round.decision.plan.entries.extract_if(.., |_, entry| gone.contains(&entry.owner)).collect();
+    }
+
+    /// Whether an older release has replaced the owner's process too recently. It serves nothing under a sharded plan,
+    /// but the addresses of its predecessor stay bound for up to a lease duration.
+    fn is_uninformed(&mut self, round: &mut Round<'_>, node: &Node, since: Instant) -> bool {
+        let Some(Member { report, .. }) = round.inputs.roster.get(node) else { return false };
+        if report.profile.reads_shards || report.state == MemberState::Revoked || round.inputs.form == Form::Whole {
+            return false;
+        }
+        self.uninformed_since.insert(node.clone(), since);
+        !round.is_due(since + self.config.duration)
     }
 
     /// Assesses an owner that has to acknowledge the revision `awaited`, and revokes its epoch if it has failed.
@@ -78,27 +87,34 @@ impl Planner {
             now >= member.expires_at()
         };
         if has_failed && round.is_due(grace.end_for(member.changed)) {
-            round.decision.revoke.push(node.clone());
+            round.revoke.push(node.clone());
         }
         if has_failed || !member.is_alive(now) { OwnerStatus::Suspect } else { OwnerStatus::Alive }
     }
 
     /// Whether every node that may be serving addresses follows this plan.
-    pub(super) fn has_passed_barrier(&self, round: &mut Round<'_>) -> bool {
+    pub(super) fn has_passed_barrier(&mut self, round: &mut Round<'_>) -> bool {
         let inputs = round.inputs;
-        let barrier = round.decision.plan.barrier;
+        let barrier = round.barrier;
         let is_behind =
             |member: &Member| member.report.state == MemberState::Active && member.report.progress.applied < barrier;
         let behind: Vec<_> = inputs.roster.iter().filter(|(_, member)| is_behind(member)).collect();
         for (node, member) in &behind {
             if inputs.at.now >= member.expires_at() && round.is_due(inputs.grace.end_for(member.changed)) {
-                round.decision.revoke.push((*node).clone());
+                round.revoke.push((*node).clone());
             }
         }
 
-        if behind.is_empty() && barrier < round.revision {
-            round.decision.plan.barrier = 0;
+        if self.behind.iter().any(|node| inputs.roster.get(node).is_none()) {
+            self.await_missing_owner(inputs.at.now);
         }
-        behind.is_empty()
+        self.behind = behind.iter().map(|(node, _)| (*node).clone()).collect();
+        let awaits_missing = barrier > 0 && self.missing_until.is_some_and(|until| !round.is_due(until));
+
+        let has_passed = behind.is_empty() && !awaits_missing;
+        if has_passed && barrier < round.revision {
+            round.barrier = 0;
+        }
+        has_passed
     }
 }

@@ -1,19 +1,22 @@
 //! A simulated cluster that runs the shipped agent against an in-memory API, and checks ownership at every step.
 
+mod plan_leases;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use super::super::agent::{Agent, AgentInputs, AgentSettings, Command, PlacementMode, WatchEvent, WatchScope};
 use super::super::choice::Strategy;
-use super::super::demand::Demand;
-use super::super::duties::LocalState;
+use super::super::demand::{Age, Demand, Demands};
 use super::super::membership::{Request, RequestFailure, Response};
 use super::super::plan::Plan;
+use super::super::progress::LocalState;
 use super::super::report::{Attachment, Profile, Report, Stored};
 use super::super::roster::ObservedLease;
+use super::super::storage::StorageLimits;
 use crate::base::time::{Instant, Until};
-use crate::base::vip::{Mandate, Tenure};
+use crate::base::vip::{Assignment, Grant, Role};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
@@ -21,12 +24,11 @@ use crate::ownership::legacy::{Census, Holder};
 use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::liveness::tests::network::Network;
 use crate::settings::LeaseConfig;
+use plan_leases::{PlanLeases, seen_by_older_release};
 
 /// The length of one step. A request takes one step to reach the API, and its response another.
 pub(super) const STEP: Duration = Duration::from_millis(20);
 const LEASE_DURATION: Duration = Duration::from_secs(5);
-/// The API's limit on the size of an object's annotations.
-const MAX_ANNOTATIONS: usize = 256 * 1024;
 
 enum Message {
     Request(Request, bool),
@@ -52,8 +54,13 @@ pub(super) struct Node {
     pub(super) is_frozen: bool,
     /// The node believes that it holds the Services lease, whether or not it does.
     pub(super) usurps: bool,
+    /// Whether the node runs a release that forms cells.
+    pub(super) knows_cells: bool,
     /// Addresses that the node fails to bind.
     pub(super) broken: BTreeSet<IpAddr>,
+    /// Whether the processes that start from now on are of a release that knows no shards.
+    pub(super) starts_older: bool,
+    is_older: bool,
     boots: u32,
     scope: Option<WatchScope>,
     needs_list: bool,
@@ -63,17 +70,41 @@ pub(super) struct Node {
     deadline: Option<Instant>,
     /// The addresses that the host answers for: until when, in which term, and whether it is handing them over.
     serving: BTreeMap<IpAddr, (Instant, u64, bool)>,
+    /// The state of its addresses at the last poll.
+    local: BTreeMap<IpAddr, LocalState>,
+}
+
+impl Node {
+    /// Tells the agent which addresses have changed their state.
+    fn observe_addresses(&mut self, now: Instant, agent: &mut Agent) {
+        let serving = self.serving.iter().filter(|(_, (until, ..))| now < *until);
+        let announced = serving.map(|(address, (_, term, _))| (*address, LocalState::Announced(*term)));
+        let failed = self.broken.iter().map(|address| (*address, LocalState::Failed("failed to bind".to_owned())));
+        let earlier = std::mem::replace(&mut self.local, announced.chain(failed).collect());
+        for address in self.local.keys().chain(earlier.keys()) {
+            if self.local.get(address) != earlier.get(address) {
+                agent.invalidate_address(*address);
+            }
+        }
+    }
 }
 
 pub(super) struct Cluster {
     pub(super) now: Instant,
     strategy: Strategy,
     pub(super) nodes: Vec<Node>,
+    /// The oldest first.
     pub(super) demands: Vec<Demand>,
+    /// `demands` as of the last run.
+    by_address: Demands,
     pub(super) inventory: Inventory,
     /// The holder of the Services lease, and when it last renewed.
     holder: Option<(usize, Instant)>,
+    /// The last plan that was stored, and its Leases.
     pub(super) plan: Option<Stored<Plan>>,
+    plan_leases: PlanLeases,
+    /// The limits of the processes that start later.
+    pub(super) limits: StorageLimits,
     /// The member Leases, each with its write time and whether it is broadcast.
     members: BTreeMap<String, (Stored<Report>, MicroTime, bool)>,
     version: u64,
@@ -86,12 +117,27 @@ pub(super) struct Cluster {
     pub(super) latency: Duration,
     /// The configured step of the AS path fence, for processes that start later.
     pub(super) fence: Option<u8>,
+    /// Whether agents evaluate all addresses each time.
+    pub(super) is_exhaustive: bool,
     /// With a network, nodes exchange heartbeats and holdover is on.
     pub(super) network: Option<(Network, AnnounceMode)>,
 }
 
+/// Whether a watch includes this member Lease.
+fn selects(scope: WatchScope, report: &Report, is_broadcast: bool) -> bool {
+    match scope {
+        WatchScope::All => true,
+        WatchScope::Cell(cell) => is_broadcast || report.cell() == Some(cell),
+        WatchScope::Broadcast | WatchScope::Healthy | WatchScope::Proxied => is_broadcast,
+    }
+}
+
 pub(super) fn subnet(name: &str, third: u8) -> Attachment {
     Attachment { names: vec![name.to_owned()], has_carrier: true, subnets: [([10, 0, third, 0].into(), 24)].into() }
+}
+
+fn grant(now: Instant, agent: &Agent, assignment: &Assignment) -> Grant {
+    agent.role_grant(now, assignment.role, None).of(assignment)
 }
 
 impl Cluster {
@@ -107,7 +153,10 @@ impl Cluster {
             has_dead_watch: false,
             is_frozen: false,
             usurps: false,
+            knows_cells: true,
             broken: BTreeSet::new(),
+            starts_older: false,
+            is_older: false,
             boots: 0,
             scope: None,
             needs_list: true,
@@ -115,15 +164,19 @@ impl Cluster {
             messages: Vec::new(),
             deadline: None,
             serving: BTreeMap::new(),
+            local: BTreeMap::new(),
         };
         Self {
             now: Instant::from_boot(Duration::from_secs(1000)),
             strategy,
             nodes: (0..count).map(node).collect(),
             demands,
+            by_address: Demands::new(),
             inventory: Inventory::new(),
             holder: None,
             plan: None,
+            plan_leases: PlanLeases::default(),
+            limits: StorageLimits::DEFAULT,
             members: BTreeMap::new(),
             version: 0,
             is_changed: true,
@@ -131,6 +184,7 @@ impl Cluster {
             downtime: BTreeMap::new(),
             latency: Duration::ZERO,
             fence: Some(3),
+            is_exhaustive: false,
             network: None,
         }
     }
@@ -151,7 +205,10 @@ impl Cluster {
         if let Some((network, _)) = &mut self.network {
             network.start(self.now, index);
         }
-        let settings = AgentSettings { lease, node: name, instance, strategy, fence, announce_mode, has_holdover };
+        node.is_older = node.starts_older;
+        let limits = if node.is_older { StorageLimits { whole: usize::MAX, ..self.limits } } else { self.limits };
+        let settings =
+            AgentSettings { lease, node: name, instance, strategy, fence, announce_mode, has_holdover, limits };
         node.agent = Some(Agent::new(settings));
         node.scope = None;
         node.deadline = Some(self.now);
@@ -171,6 +228,12 @@ impl Cluster {
         self.nodes[index].agent = None;
     }
 
+    /// Ends a process that has handed over its addresses. It releases the Services lease.
+    pub(super) fn stop(&mut self, index: usize) {
+        self.kill(index);
+        self.holder.take_if(|(holder, _)| *holder == index);
+    }
+
     /// Stops a host, with its addresses.
     pub(super) fn power_off(&mut self, index: usize) {
         self.kill(index);
@@ -181,8 +244,34 @@ impl Cluster {
         }
     }
 
-    pub(super) fn is_running(&self, index: usize) -> bool {
-        self.nodes[index].agent.is_some()
+    /// Ends the faults of a node's process, and starts one if none runs.
+    pub(super) fn heal(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
+        node.is_cut_off = false;
+        node.is_lagging = false;
+        node.is_frozen = false;
+        node.usurps = false;
+        if node.agent.is_none() {
+            self.start(index, false);
+        }
+    }
+
+    /// What the agents have decided.
+    pub(super) fn snapshot(&self) -> impl PartialEq + std::fmt::Debug {
+        let agents = self.nodes.iter().filter_map(|node| node.agent.as_ref());
+        let decisions: Vec<_> = agents.map(|agent| (agent.duties(), agent.unserved())).collect();
+        let progress: Vec<_> = self.members.values().map(|(stored, ..)| &stored.value.progress).collect();
+        (&self.plan, decisions, progress)
+    }
+
+    pub(super) fn agent(&self, index: usize) -> &Agent {
+        self.nodes[index].agent.as_ref().unwrap()
+    }
+
+    /// The successors in the node's stored Lease.
+    pub(super) fn successors(&self, index: usize) -> Vec<&str> {
+        let (stored, ..) = &self.members[&self.nodes[index].name];
+        stored.value.group.iter().flat_map(|group| &group.successors).map(|contact| contact.node.as_str()).collect()
     }
 
     pub(super) fn mode(&self, index: usize) -> PlacementMode {
@@ -191,11 +280,6 @@ impl Cluster {
 
     pub(super) fn coordinator(&self) -> usize {
         self.holder.unwrap().0
-    }
-
-    pub(super) fn delete_plan(&mut self) {
-        self.plan = None;
-        self.notify(&WatchEvent::Plan(None), true);
     }
 
     pub(super) fn delete_member(&mut self, index: usize) {
@@ -220,8 +304,8 @@ impl Cluster {
     pub(super) fn prepends(&self, address: IpAddr) -> Vec<u8> {
         let mut all = Vec::new();
         for agent in self.nodes.iter().filter_map(|node| node.agent.as_ref()) {
-            let mandate = agent.duties().get(&address).map(|duty| agent.mandate(self.now, *duty));
-            if let Some(Mandate::Speak { preference, .. }) = mandate {
+            let grant = agent.duties().get(&address).map(|duty| grant(self.now, agent, &agent.assignment(*duty)));
+            if let Some(Grant::Advertise { preference, .. }) = grant {
                 all.push(preference.prepend);
             }
         }
@@ -236,8 +320,14 @@ impl Cluster {
 
     /// Runs the cluster. The caller may have changed any input since the last run.
     pub(super) fn run(&mut self, time: Duration) {
-        let end = self.now + time;
         self.is_changed = true;
+        self.index_demands();
+        self.advance(time);
+    }
+
+    /// Runs the cluster without a change of its inputs.
+    pub(super) fn advance(&mut self, time: Duration) {
+        let end = self.now + time;
         while self.now < end {
             self.now = self.now + STEP;
             self.elect();
@@ -246,6 +336,18 @@ impl Cluster {
             }
             self.is_changed = false;
             self.check();
+        }
+    }
+
+    fn index_demands(&mut self) {
+        let mut all: BTreeMap<IpAddr, Vec<Demand>> = BTreeMap::new();
+        for (demand, created) in self.demands.iter().zip(0..) {
+            let age = Age { created: Some(created), service: demand.service.clone() };
+            all.entry(demand.address).or_default().push(Demand { age, ..demand.clone() });
+        }
+        self.by_address.retain(|address, _| all.contains_key(address));
+        for (address, demands) in all {
+            self.by_address.put(address, Some(demands.into()));
         }
     }
 
@@ -308,32 +410,32 @@ impl Cluster {
         let is_silent = node.is_cut_off || node.is_lagging || node.has_dead_watch;
         let Some(scope) = node.scope.filter(|_| !is_silent) else { return false };
         if std::mem::take(&mut node.needs_list) {
-            let members = self.members.values().filter(|(.., is_broadcast)| scope == WatchScope::All || *is_broadcast);
+            let members =
+                self.members.values().filter(|(stored, _, is_broadcast)| selects(scope, &stored.value, *is_broadcast));
             let members =
                 members.map(|(report, time, _)| ObservedLease { report: report.clone(), renewed: Some(*time) });
-            let plan = self.plan.clone().map(|Stored { version, value }| Stored { version, value: Some(value) });
-            node.events = [WatchEvent::List { scope, plan, members: members.collect() }].into();
+            node.events = [self.plan_leases.list(scope, members.collect())].into();
         }
         let count = node.events.len();
         self.load.1 += count;
         for event in node.events.drain(..) {
-            agent.handle_event(at, event);
+            agent.handle_event(at, if node.is_older { seen_by_older_release(event) } else { event });
         }
         count > 0
     }
 
     fn poll(&mut self, index: usize, agent: &mut Agent) {
         let at = self.moment();
+        self.nodes[index].observe_addresses(at.now, agent);
+        if self.is_exhaustive {
+            agent.forget();
+        }
         let node = &self.nodes[index];
         let is_holder = node.usurps || self.holder.is_some_and(|(holder, _)| holder == index);
-        let local = &|address| match node.serving.get(&address).filter(|(until, ..)| at.now < *until) {
-            _ if node.broken.contains(&address) => LocalState::Failed("failed to bind".to_owned()),
-            Some((_, term, _)) => LocalState::Announced(*term),
-            None => LocalState::Absent,
-        };
+        let local = &|address| node.local.get(&address).cloned().unwrap_or(LocalState::Absent);
         let inputs = AgentInputs {
             profile: Some(&node.profile),
-            demands: &self.demands,
+            demands: &self.by_address,
             inventory: &self.inventory,
             holder: Holder::Placing,
             term: is_holder.then_some(1),
@@ -360,7 +462,7 @@ impl Cluster {
     }
 
     /// Makes the host answer for the addresses that its agent serves.
-    fn announce(&mut self, index: usize, agent: &mut Agent) {
+    fn announce(&mut self, index: usize, agent: &Agent) {
         let at = self.moment();
         let node = &mut self.nodes[index];
         // Addresses of a previous process stay until the plan gives them to another node.
@@ -375,34 +477,37 @@ impl Cluster {
             return node.serving.retain(|address, _| is_own(address));
         }
         let has_routes = agent.settings().announce_mode != AnnounceMode::Arp;
-        let duties = agent.duties().iter().map(|(address, duty)| (*address, agent.mandate(at.now, *duty)));
-        let interim = agent
-            .interim()
-            .iter()
-            .map(|(address, it)| (*address, agent.interim_mandate(at.now, it.term, it.is_defended)));
-        let serving = duties.chain(interim).filter_map(|(address, mandate)| match mandate {
-            Mandate::Speak { until: Until::At(until), term: Some(term), tenure, preference }
+        let duties =
+            agent.duties().iter().map(|(address, duty)| (*address, grant(at.now, agent, &agent.assignment(*duty))));
+        let interim = agent.interim().iter().map(|(address, interim)| {
+            let role = Role::Interim { is_defended: interim.is_defended };
+            (*address, grant(at.now, agent, &Assignment { term: interim.term, ..Assignment::passive(role) }))
+        });
+        let serving = duties.chain(interim).filter_map(|(address, grant)| match grant {
+            Grant::Advertise { until: Until::At(until), term: Some(term), tenure, preference }
                 if !node.broken.contains(&address) =>
             {
                 // A route with the worst preference yields to any other.
                 let is_worst_route = has_routes && preference.med == Some(u32::MAX);
-                Some((address, (until, term, tenure == Tenure::Ending || is_worst_route)))
+                Some((address, (until, term, tenure.yields() || is_worst_route)))
             }
-            Mandate::Speak { .. } | Mandate::Bind { .. } | Mandate::Silent(_) => None,
+            Grant::Advertise { .. } | Grant::Bind { .. } | Grant::Withdraw(_) => None,
         });
         let serving: BTreeMap<_, _> = serving.filter(|(_, (until, ..))| at.now < *until).collect();
         let terms = |all: &BTreeMap<IpAddr, (Instant, u64, bool)>| {
             all.iter().filter(|(_, one)| at.now < one.0).map(|(address, one)| (*address, one.1)).collect::<Vec<_>>()
         };
         if terms(&serving) != terms(&node.serving) {
-            agent.invalidate();
             node.deadline = Some(at.now);
         }
         node.serving = serving;
     }
 
     /// Executes a request in the API.
-    fn serve(&mut self, message: Message, index: usize) -> Message {
+    fn serve(&mut self, mut message: Message, index: usize) -> Message {
+        if let Message::Request(Request::Write { report, .. }, _) = &mut message {
+            report.profile.reads_shards &= !self.nodes[index].is_older;
+        }
         let is_cut_off = self.nodes[index].is_cut_off;
         self.load.0 += 1;
         let unavailable = || RequestFailure::Unavailable("timed out".to_owned());
@@ -418,27 +523,17 @@ impl Cluster {
                     stored.map(|Stored { version, value }| Stored { version, value: Some(value.into()) }),
                 ))
             }
-            Message::Request(Request::Write { version, report }, is_holder) => Message::Response(
-                self.write(version.as_ref(), *report, is_holder).map_or_else(Response::Failed, Response::Wrote),
-            ),
+            Message::Request(Request::Write { version, mut report }, is_holder) => {
+                if !self.nodes[index].knows_cells {
+                    report.cell = None;
+                }
+                let result = self.write(version.as_ref(), *report, is_holder);
+                Message::Response(result.map_or_else(Response::Failed, Response::Wrote))
+            }
             Message::Command(Command::Revoke { version, report }) => {
                 Message::Result(self.write(Some(&version), *report, false).map(drop))
             }
-            Message::Command(Command::Plan { version, .. })
-                if version != self.plan.as_ref().map(|plan| plan.version.clone()) =>
-            {
-                Message::Result(Err(RequestFailure::Conflict))
-            }
-            Message::Command(Command::Plan { plan, .. }) if plan.encode().len() > MAX_ANNOTATIONS => {
-                Message::Result(Err(RequestFailure::Denied("annotations: too long".to_owned())))
-            }
-            Message::Command(Command::Plan { plan, .. }) => {
-                let version = self.next_version();
-                let value = Plan::decode(&plan.encode()).unwrap();
-                self.plan = Some(Stored { version: version.clone(), value: value.clone() });
-                self.notify(&WatchEvent::Plan(Some(Stored { version, value: Some(value) })), true);
-                Message::Result(Ok(()))
-            }
+            Message::Command(Command::Plan(write)) => self.write_plan(write),
             response @ (Message::Response(_) | Message::Result(_)) => response,
         }
     }
@@ -454,11 +549,18 @@ impl Cluster {
         }
         let report = Stored { version: self.next_version(), value };
         let renewed = self.moment().wall;
-        self.notify(
-            &WatchEvent::Member(Box::new(ObservedLease { report: report.clone(), renewed: Some(renewed) })),
-            is_broadcast,
-        );
-        self.members.insert(report.value.node.clone(), (report.clone(), renewed, is_broadcast));
+        let before = self.members.insert(report.value.node.clone(), (report.clone(), renewed, is_broadcast));
+        for node in &mut self.nodes {
+            let Some(scope) = node.scope else { continue };
+            if selects(scope, &report.value, is_broadcast) {
+                let lease = ObservedLease { report: report.clone(), renewed: Some(renewed) };
+                node.events.push_back(WatchEvent::Member(Box::new(lease)));
+            } else if let Some((stored, _, was_broadcast)) = &before
+                && selects(scope, &stored.value, *was_broadcast)
+            {
+                node.events.push_back(WatchEvent::MemberGone(report.value.node.clone()));
+            }
+        }
         Ok(report.version)
     }
 

@@ -1,5 +1,7 @@
 //! Early takeover and holdover of Service addresses.
 
+mod large;
+
 use std::time::Duration;
 
 use super::super::demand::Demand;

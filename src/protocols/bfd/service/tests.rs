@@ -60,7 +60,7 @@ async fn admin_down_after_up_is_no_failure_for_the_peer() {
     one.take_down();
     let status = wait(&mut two, "Down", is(State::Down)).await;
     assert_eq!((status.failures, status.last_cause), (0, Some(Cause::RemoteAdminDown)));
-    assert!(wait(&mut one, "AdminDown", is(State::AdminDown)).await.trouble.is_none());
+    assert!(wait(&mut one, "AdminDown", is(State::AdminDown)).await.error.is_none());
     assert!(one.is_admin_down() && !two.is_admin_down());
 }
 
@@ -134,10 +134,10 @@ async fn a_timeout_is_a_failure_and_foreign_packets_are_discarded() {
     let status = wait(&mut handle, "Up", is(State::Up)).await;
     assert_eq!(status.ignored, None);
     assert_eq!(status.view.detection_time, Some(Duration::from_millis(300)));
-    let heard_at = clock::now();
+    let received_at = clock::now();
     let status = wait(&mut handle, "Down", is(State::Down)).await;
     assert_eq!((status.failures, status.last_failure), (1, Some(Cause::Expired(Duration::from_millis(300)))));
-    assert!(status.since - heard_at <= Duration::from_secs(5), "{:?}", status.since - heard_at);
+    assert!(status.since - received_at <= Duration::from_secs(5), "{:?}", status.since - received_at);
 }
 
 #[tokio::test]
@@ -147,11 +147,11 @@ async fn a_port_in_use_is_reported_and_bound_once_free() {
     let theirs = own_address();
     let other = UdpSocket::bind((own, 3784)).unwrap();
     let mut handle = handle(&service, path(own, theirs));
-    let status = wait(&mut handle, "trouble", |status| status.trouble.is_some()).await;
+    let status = wait(&mut handle, "error", |status| status.error.is_some()).await;
     let expected = format!("UDP port 3784 on {own} is in use; stop the other BFD daemon on this node");
-    assert_eq!(status.trouble, Some(expected));
+    assert_eq!(status.error, Some(expected));
     drop(other);
-    wait(&mut handle, "no trouble", |status| status.trouble.is_none()).await;
+    wait(&mut handle, "no error", |status| status.error.is_none()).await;
 }
 
 #[tokio::test]
@@ -198,14 +198,14 @@ async fn a_second_session_with_the_same_endpoints_is_rejected() {
     let mut one = handle(&service, path(own, theirs));
     let first = peer.receive();
     let mut two = handle(&service, path(own, theirs));
-    let status = wait(&mut two, "trouble", |status| status.trouble.is_some()).await;
+    let status = wait(&mut two, "error", |status| status.error.is_some()).await;
     let expected = format!("another peer already uses BFD between {own} and {theirs}; enable BFD for only one of them");
-    assert_eq!((status.trouble, status.view.state), (Some(expected), State::Down));
+    assert_eq!((status.error, status.view.state), (Some(expected), State::Down));
     peer.send(State::Init);
     wait(&mut one, "Up", is(State::Up)).await;
     drop(one);
     // The peer receives the end of the first session, then the start of the second.
-    wait(&mut two, "no trouble", |status| status.trouble.is_none()).await;
+    wait(&mut two, "no error", |status| status.error.is_none()).await;
     let next = std::iter::repeat_with(|| peer.receive()).find(|next| next.my_discriminator != first.my_discriminator);
     assert_eq!(next.unwrap().state, State::Down);
 }

@@ -1,11 +1,15 @@
-use std::time::Duration;
-
 mod delivery;
+mod incremental;
+
+use std::net::IpAddr;
+use std::time::Duration;
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::wire::bgp::Communities;
+use crate::base::time::Until;
+use crate::base::vip::{Announcement, PeerHost, Preference};
+use crate::wire::bgp::{Communities, Community, NextHop, Route};
 
 const T0: Instant = Instant::from_boot(Duration::from_secs(1000));
 
@@ -45,6 +49,17 @@ fn routes<const N: usize>(routes: [(&str, Announcement); N]) -> RouteSet {
 
 fn poll_all(adj: &mut AdjOut, now: Instant) -> Vec<Update> {
     std::iter::from_fn(|| adj.poll(now)).map(|sent| sent.update).collect()
+}
+
+fn outstanding(adj: &AdjOut) -> BTreeSet<IpNetwork> {
+    adj.outstanding().iter().copied().collect()
+}
+
+/// The expiry, computed from every route that the peer may hold.
+fn earliest_expiry(adj: &AdjOut) -> Option<Instant> {
+    let sent = adj.sent.values().map(|sent| &sent.deadline);
+    let held = sent.chain(adj.withdrawn.values().map(|withdrawn| &withdrawn.deadline));
+    held.filter_map(|deadline| adj.desired.deadlines().resolve(deadline).end()).min()
 }
 
 /// An eBGP route with default attributes.
@@ -249,7 +264,7 @@ fn a_withdrawal_overtakes_pending_advertisements() {
     adj.set_routes(T0, &routes([(A, announcement(Until::Forever, 5)), (B, announcement(Until::Forever, 5))]));
     assert_eq!(adj.poll(T0), Some(announce(A, "10.0.0.1", 5).into()));
     adj.set_routes(T0, &routes([]));
-    assert_eq!(adj.outstanding(), [net(A)].into());
+    assert_eq!(outstanding(&adj), [net(A)].into());
     assert_eq!(poll_all(&mut adj, T0), [withdraw(A), V4_END, V6_END]);
 }
 
@@ -279,7 +294,7 @@ fn expired_routes_are_ignored() {
     let mut late = AdjOut::new(ebgp());
     late.set_routes(T0, &routes([(A, announcement(Until::At(at(1)), 5))]));
     assert_eq!(poll_all(&mut late, at(1)), [V4_END, V6_END]);
-    assert_eq!((late.outstanding(), late.expiry()), (BTreeSet::new(), None));
+    assert_eq!((outstanding(&late), late.expiry()), (BTreeSet::new(), None));
 }
 
 #[test]
@@ -291,7 +306,7 @@ fn a_route_that_comes_back_before_its_withdrawal_is_delivered_is_announced_again
     assert_eq!(poll_all(&mut adj, T0), [announce(A, "10.0.0.1", 5)]);
     adj.record_offset(200);
     assert!(adj.delivered(200));
-    assert_eq!((adj.outstanding(), adj.expiry()), ([net(A)].into(), Some(at(30))));
+    assert_eq!((outstanding(&adj), adj.expiry()), ([net(A)].into(), Some(at(30))));
 }
 
 #[test]
@@ -390,7 +405,7 @@ fn a_martian_next_hop_is_never_sent() {
     }
     let local = Profile { next_hop_v4: hop("127.0.0.1"), loopback_next_hop: true, ..ebgp() };
     let expected = vec![announce(A, "127.0.0.1", 5), announce(C, "2001:db8::1", 5), V4_END, V6_END];
-    assert_eq!(sent(local.clone()), (expected, BTreeMap::new()));
+    assert_eq!(sent(local.clone()), (expected, Map::new()));
     let nowhere = Profile { next_hop_v4: hop("0.0.0.0"), ..local };
     assert_eq!(sent(nowhere).1, [(net(A), Unsendable::MartianNextHop)].into());
 }
@@ -414,7 +429,7 @@ proptest! {
     /// For any sequence of route sets and polls, every route that the peer holds is outstanding and covered by an
     /// expiry, and the peer eventually holds exactly the desired routes.
     #[test]
-    fn the_peer_ends_up_with_what_is_wanted(
+    fn the_peer_ends_up_with_the_desired_routes(
         steps in prop::collection::vec((0_u8..16, 0_u32..3, 1_u64..30, 0_usize..5, 0_u64..4), 1..40),
     ) {
         let mut withdrawn = BTreeMap::new();
@@ -423,7 +438,7 @@ proptest! {
         let mut rib = BTreeMap::new();
         let prefixes = [A, B, C, "10.88.0.42/32"];
         let mut now = T0;
-        let mut wanted = RouteSet::new();
+        let mut wanted = RouteSet::default();
         for (position, (mask, med, length, polls, unacknowledged)) in (1..).zip(steps) {
             now = now + Duration::from_secs(1);
             wanted = prefixes
@@ -444,13 +459,13 @@ proptest! {
             adj.delivered(acknowledged);
             let on_its_way = withdrawn.iter().filter(|(_, position)| **position > acknowledged).map(|(prefix, _)| prefix);
             let held: BTreeSet<_> = rib.keys().chain(on_its_way).copied().collect();
-            prop_assert!(adj.outstanding().is_superset(&held));
-            prop_assert_eq!(&adj.outstanding() - &adj.to_announce, &held - &adj.to_announce);
+            prop_assert!(outstanding(&adj).is_superset(&held));
+            prop_assert_eq!(&outstanding(&adj) - &adj.to_announce, &held - &adj.to_announce);
             prop_assert!(held.is_empty() || adj.expiry().is_some());
-            prop_assert_eq!(adj.expiry(), adj.earliest_expiry());
+            prop_assert_eq!(adj.expiry(), earliest_expiry(&adj));
         }
         apply(&mut rib, &poll_all(&mut adj, now));
-        let routes: BTreeMap<_, _> = wanted.keys().map(|prefix| (*prefix, wanted[prefix].preference.med)).collect();
+        let routes: BTreeMap<_, _> = wanted.routes.iter().map(|(prefix, route)| (*prefix, route.preference.med)).collect();
         prop_assert_eq!(rib.into_iter().map(|(prefix, route)| (prefix, route.med)).collect::<BTreeMap<_, _>>(), routes);
     }
 }

@@ -97,16 +97,10 @@ impl Config {
 
 /// The families that the peer supports: only IPv4 unicast if it sent no Multiprotocol capability (RFC 4760 §8).
 fn families(open: &Open) -> BTreeSet<Family> {
-    let is_multiprotocol = |c: &Capability| match c {
-        Capability::Multiprotocol(_) => true,
-        Capability::Other { code, .. } => *code == MULTIPROTOCOL,
-        Capability::RouteRefresh | Capability::FourOctetAs(_) | Capability::ExtendedNextHop => false,
-    };
-
     if !open.capabilities.iter().any(is_multiprotocol) {
         return BTreeSet::from([Family::Ipv4Unicast]);
     }
-    let carried = open.capabilities.iter().filter_map(|c| match c {
+    let carried = open.capabilities.iter().filter_map(|capability| match capability {
         Capability::Multiprotocol(family) => Some(*family),
         Capability::RouteRefresh
         | Capability::FourOctetAs(_)
@@ -114,6 +108,15 @@ fn families(open: &Open) -> BTreeSet<Family> {
         | Capability::Other { .. } => None,
     });
     carried.collect()
+}
+
+/// Whether this is a Multiprotocol capability, for a supported family or not.
+fn is_multiprotocol(capability: &Capability) -> bool {
+    match capability {
+        Capability::Multiprotocol(_) => true,
+        Capability::Other { code, .. } => *code == MULTIPROTOCOL,
+        Capability::RouteRefresh | Capability::FourOctetAs(_) | Capability::ExtendedNextHop => false,
+    }
 }
 
 /// The Multiprotocol capability code, used to recognize the capability for unsupported families.

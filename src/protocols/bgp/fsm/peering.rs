@@ -52,6 +52,12 @@ impl Peering {
         Self { config, connect, machines, actions: VecDeque::new() }
     }
 
+    /// Sets a fixed pause between connection attempts (ConnectRetryTime, RFC 4271 §10), or restores the backoff.
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn set_connect_retry(&mut self, pause: Option<std::time::Duration>) {
+        self.machines.outgoing.connect_retry = pause;
+    }
+
     /// Delivers a peer-wide event to both state machines: [`Input::Start`], [`Input::Stop`] or [`Input::Reset`].
     pub(crate) fn handle_both(&mut self, now: Instant, input: &Input) {
         for side in Side::ALL {

@@ -351,8 +351,10 @@ impl Fsm {
         let is_unreachable =
             from != StateName::Established && matches!(reason, Reason::Down(_) | Reason::ConnectTimeout);
 
-        // Flapping sessions and NOTIFICATIONs always back off.
-        let delay = if is_recovering && is_unreachable {
+        // Flapping sessions and NOTIFICATIONs are never retried at the recovery interval.
+        let delay = if let Some(pause) = self.connect_retry {
+            self.jitter.of(pause)
+        } else if is_recovering && is_unreachable {
             self.jitter.of(RECOVERY_INTERVAL)
         } else {
             self.backoff.delay(&mut self.jitter)

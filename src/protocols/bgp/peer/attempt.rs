@@ -51,14 +51,14 @@ impl Peer {
     pub(super) fn is_vip(&self) -> impl Fn(IpAddr) -> bool + Send + Sync + 'static {
         let routes = self.context.routes.clone();
         let avoided = self.settings.avoid_source.clone();
-        move |address| avoided.contains(&address) || routes.borrow().contains_key(&IpNetwork::from(address))
+        move |address| avoided.contains(&address) || routes.get().routes.contains_key(&IpNetwork::from(address))
     }
 
     pub(super) fn begin_attempt(&mut self, now: Instant) {
         self.target.password = self.keys.in_use().cloned();
         let unsigned = self.target.password.as_ref().map(|_| {
             let target = Target { password: None, ..self.target.clone() };
-            Probe::start(target, PROBE_DELAY, self.is_vip())
+            Probe::start(target, self.options.vrf.clone(), PROBE_DELAY, self.is_vip())
         });
         let netstat = netstat();
         self.dropped = gtsm::dropped(&netstat);
@@ -138,7 +138,7 @@ impl Peer {
     /// Applies a password change. Without a connection, reconnects immediately. An existing connection keeps its
     /// password until the peer accepts the new one.
     pub(super) fn on_password_change(&mut self, now: Instant) {
-        let password = self.context.passwords.borrow_and_update().get(&self.settings.key()).cloned();
+        let password = self.context.passwords.get_and_update().get(&self.settings.key()).cloned();
         let Some(password) = &password else { return };
         let connected = self.fsm.state().name() >= StateName::OpenSent;
         if !self.keys.change(password, connected) {
@@ -173,7 +173,8 @@ impl Peer {
     fn probe_new_password(&mut self, delay: Duration, is_logged: bool) {
         if self.keys.uses_previous() {
             let target = Target { password: self.keys.configured().cloned(), ..self.target.clone() };
-            self.password_probe = Some(PasswordProbe { probe: Probe::start(target, delay, self.is_vip()), is_logged });
+            let probe = Probe::start(target, self.options.vrf.clone(), delay, self.is_vip());
+            self.password_probe = Some(PasswordProbe { probe, is_logged });
         }
     }
 

@@ -53,7 +53,7 @@ pub(super) struct Bfd {
     pending: Option<PendingStart>,
     /// Whether the path never failed, or was Up for [`STABLE_AFTER`] before its last failure. A flapping path is
     /// subject to the normal reconnect backoff.
-    is_steady: bool,
+    is_stable: bool,
     /// The last reported status.
     reported: SessionStatus,
     /// The last logged reason for blocking incoming connections.
@@ -72,7 +72,7 @@ impl Bfd {
             is_strict: desired.strict,
             path: None,
             pending: None,
-            is_steady: true,
+            is_stable: true,
             reported,
             logged_reason: None,
             refresh_at: None,
@@ -147,9 +147,9 @@ impl Peer {
         };
         let interface = match &self.settings.source {
             LocalEnd::Interface(name) => Some(primary_name(name)),
-            LocalEnd::Any | LocalEnd::Address(_) => None,
+            LocalEnd::Any | LocalEnd::Address(_) => self.options.vrf.clone(),
         };
-        let reach = reach(self.settings.hops, self.ibgp, || is_neighbour(remote.ip()));
+        let reach = hop_mode(self.settings.hops, self.ibgp, || is_neighbour(remote.ip()));
         let path = Path { local: local.ip(), remote: remote.ip(), scope, interface, reach };
         bfd.connected(now, path);
     }
@@ -168,8 +168,8 @@ impl Peer {
         }
 
         let reported = &self.bfd.as_ref()?.reported;
-        let why = match (&reported.trouble, reported.last_cause) {
-            (Some(trouble), _) => trouble.clone(),
+        let why = match (&reported.error, reported.last_cause) {
+            (Some(error), _) => error.clone(),
             (None, Some(cause)) => cause.to_string(),
             (None, None) => "no packets received from the peer".to_owned(),
         };
@@ -209,10 +209,10 @@ impl Peer {
         let has_failed = status.failures > before.failures;
         if has_failed {
             let was_up = before.view.state == bfd::State::Up;
-            bfd.is_steady = was_up && status.since - before.since >= STABLE_AFTER;
+            bfd.is_stable = was_up && status.since - before.since >= STABLE_AFTER;
         }
 
-        let is_steady = bfd.is_steady;
+        let is_stable = bfd.is_stable;
         self.log_bfd(&before, &status, has_failed);
         let has_come_up = status.ups > before.ups && status.view.state == bfd::State::Up;
         self.context.report.update(|peer_status| peer_status.bfd = Some(status));
@@ -226,7 +226,7 @@ impl Peer {
 
         // The peer is reachable again, so skip the remaining backoff.
         let waits = matches!(self.fsm.side(Side::Outgoing), SessionState::Idle { retry_at: Some(_) });
-        if has_come_up && is_steady && waits {
+        if has_come_up && is_stable && waits {
             self.fsm.handle(now, Side::Outgoing, Input::Start);
         }
     }
@@ -253,8 +253,8 @@ impl Peer {
             tracing::info!(%peer, description, interval, detection, event = "bfd_timers", "BFD timers negotiated (milliseconds)");
         }
 
-        if let Some(error) = &status.trouble
-            && status.trouble != before.trouble
+        if let Some(error) = &status.error
+            && status.error != before.error
         {
             tracing::warn!(%peer, description, reason = error, event = "bfd_socket_failed", "BFD socket error");
         }
@@ -279,7 +279,7 @@ impl Peer {
 
 /// Selects single hop BFD for a single hop BGP session (RFC 5881 §1), otherwise multihop with a minimum TTL derived
 /// from the hop count. RFC 5883 specifies no initial TTL and BIRD uses 64, so 255 is assumed only with GTSM.
-fn reach(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> HopMode {
+fn hop_mode(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> HopMode {
     let least = |first: u8, hops: u8| HopMode::Multihop(first.saturating_sub(hops.saturating_sub(1)).max(1));
     match hops {
         Hops::Multihop => least(DEFAULT_TTL, TTL_MULTIHOP),
@@ -298,13 +298,12 @@ fn is_neighbour(address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
-    use std::sync::Arc;
-
-    use tokio::sync::watch;
 
     use super::*;
+    use crate::base::publish;
     use crate::base::vip::PeerHost;
     use crate::protocols::bfd::BfdSettings;
+    use crate::protocols::bgp::declared::SessionOptions;
     use crate::protocols::bgp::peer::status::Statuses;
     use crate::protocols::bgp::peer::{DesiredPeer, PeerContext, PeerStatus, StatusWriter};
     use crate::protocols::bgp::settings::Passwords;
@@ -313,21 +312,26 @@ mod tests {
     use crate::protocols::bgp::{HostAddresses, RouteSet, fsm};
 
     /// An unresponsive loopback peer with BFD in strict mode.
-    fn strict(connect: Connect, source: LocalEnd) -> (Peer, Arc<Statuses>) {
+    fn strict(connect: Connect, source: LocalEnd) -> (Peer, Statuses) {
         let host = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let interval = Duration::from_millis(300);
         let bfd = BfdSettings { tx: interval, rx: interval, multiplier: 3, strict: true };
         let settings =
             PeerSettings { bfd: Some(bfd), connect, ..PeerSettings::new(PeerHost::Address(host), 179, Some(65000)) };
         let key = settings.key();
-        let statuses = Arc::new(watch::Sender::new([(key.clone(), PeerStatus::unknown(clock::now(), false))].into()));
+        let statuses = Statuses::new([(key.clone(), PeerStatus::unknown(clock::now(), false))].into());
         let context = PeerContext {
-            routes: watch::channel(RouteSet::new()).1,
-            passwords: watch::channel(Passwords::new()).1,
-            addresses: watch::channel(HostAddresses::new()).1,
-            stop: watch::channel(None).1,
-            desired: watch::channel(DesiredPeer { settings: settings.clone(), end: None }).1,
-            draining: watch::channel(false).1,
+            routes: publish::channel(RouteSet::default()).1,
+            passwords: publish::channel(Passwords::new()).1,
+            addresses: publish::channel(HostAddresses::new()).1,
+            stop: publish::channel(None).1,
+            desired: publish::channel(DesiredPeer {
+                settings: settings.clone(),
+                options: SessionOptions::default(),
+                end: None,
+            })
+            .1,
+            draining: publish::channel(false).1,
             report: StatusWriter::new(statuses.clone(), key),
             watchdog: Watchdog::start().unwrap(),
             bfd: Some(Service::start().unwrap()),
@@ -384,7 +388,7 @@ mod tests {
             let now = clock::now();
             assert!(!peer.admits(now));
             assert_eq!(peer.next_deadline(), Some(now + PATH_REFRESH_INTERVAL));
-            assert_eq!((local(&peer), &statuses.borrow()[&key].last_error), (path, &Some(why)));
+            assert_eq!((local(&peer), &statuses.get()[&key].last_error), (path, &Some(why)));
         }
         // A stop cancels the path refresh.
         peer.on_stop_request(false);
@@ -418,12 +422,12 @@ mod tests {
 
     #[test]
     fn bfd_is_multihop_if_bgp_is() {
-        let reach = |hops, ibgp, on_link| reach(hops, ibgp, || on_link);
-        assert_eq!(reach(Hops::Default, false, false), HopMode::Single);
-        assert_eq!(reach(Hops::Default, true, true), HopMode::Single);
-        assert_eq!(reach(Hops::Default, true, false), HopMode::Multihop(1));
-        assert_eq!(reach(Hops::Security(1), false, true), HopMode::Single);
-        assert_eq!(reach(Hops::Security(2), false, true), HopMode::Multihop(254));
-        assert_eq!(reach(Hops::Multihop, false, true), HopMode::Multihop(15));
+        let mode = |hops, ibgp, on_link| hop_mode(hops, ibgp, || on_link);
+        assert_eq!(mode(Hops::Default, false, false), HopMode::Single);
+        assert_eq!(mode(Hops::Default, true, true), HopMode::Single);
+        assert_eq!(mode(Hops::Default, true, false), HopMode::Multihop(1));
+        assert_eq!(mode(Hops::Security(1), false, true), HopMode::Single);
+        assert_eq!(mode(Hops::Security(2), false, true), HopMode::Multihop(254));
+        assert_eq!(mode(Hops::Multihop, false, true), HopMode::Multihop(15));
     }
 }

@@ -113,7 +113,7 @@ impl Peer {
 
     /// Returns the reason if another speaker rules out a session between `ends`.
     fn check_conflict(&mut self, now: Instant, ends: Ends) -> Option<String> {
-        let sighting = match other_speaker::find(ends, BGP_PORT) {
+        let result = match other_speaker::find(ends, BGP_PORT) {
             Ok(Some(other)) if other.is_routing_daemon => SearchResult::RoutingDaemon,
             Ok(Some(_)) => SearchResult::Speaker,
             Ok(None) => SearchResult::None,
@@ -123,9 +123,9 @@ impl Peer {
             }
         };
 
-        self.conflict.hold_off.observe(now, sighting);
+        self.conflict.hold_off.observe(now, result);
         let local = ends.local.ip();
-        let finding = match sighting {
+        let finding = match result {
             SearchResult::Speaker | SearchResult::RoutingDaemon => {
                 format!("another BGP speaker on this node is connected to this router from {local}")
             }

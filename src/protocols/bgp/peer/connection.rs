@@ -64,9 +64,9 @@ impl Connection {
         self.outbox.extend(messages.finish());
     }
 
-    /// Whether the write buffer has room left after another `beside` bytes.
-    pub(super) fn has_room(&self, beside: usize) -> bool {
-        self.outbox.len() + beside < WRITE_BUFFER
+    /// Whether the write buffer has room left after another `pending` bytes.
+    pub(super) fn has_room(&self, pending: usize) -> bool {
+        self.outbox.len() + pending < WRITE_BUFFER
     }
 
     pub(super) fn is_flushed(&self) -> bool {

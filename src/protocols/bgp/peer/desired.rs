@@ -3,6 +3,7 @@
 use super::Peer;
 use super::link::Link;
 use crate::base::time::Instant;
+use crate::protocols::bgp::declared::SessionOptions;
 use crate::protocols::bgp::fsm::{Input, Reset, Side};
 use crate::protocols::bgp::settings::PeerSettings;
 
@@ -11,6 +12,8 @@ use crate::protocols::bgp::settings::PeerSettings;
 pub(in crate::protocols::bgp) struct DesiredPeer {
     /// The desired settings. Only those that need no session reset are applied.
     pub(in crate::protocols::bgp) settings: PeerSettings,
+    /// What API objects add to the settings. The same rule applies.
+    pub(in crate::protocols::bgp) options: SessionOptions,
     /// Set if the task should exit.
     pub(in crate::protocols::bgp) end: Option<ExitReason>,
 }
@@ -27,7 +30,7 @@ pub(in crate::protocols::bgp) enum ExitReason {
 impl Peer {
     /// Applies new settings to the running session, or starts to close it.
     pub(super) fn on_desired_state(&mut self, now: Instant) {
-        let DesiredPeer { settings, end } = self.context.desired.borrow_and_update().clone();
+        let DesiredPeer { settings, options, end } = DesiredPeer::clone(&self.context.desired.get_and_update());
         match end {
             Some(end) => return self.stop_peer(now, end),
             None => self.cancel_removal(),
@@ -37,9 +40,12 @@ impl Peer {
         for side in Side::ALL {
             if let Some(adj) = self.links[side].adj_out_mut() {
                 adj.set_attributes(attributes.clone());
+                adj.set_names(options.names.clone());
             }
         }
 
+        self.fsm.set_connect_retry(options.connect_retry);
+        self.options.names = options.names;
         self.settings.description = description;
         self.settings.shutdown_text = shutdown_text;
         self.settings.graceful_shutdown = graceful_shutdown;
@@ -47,6 +53,7 @@ impl Peer {
         self.settings.attributes = attributes;
         self.routes_changed = true;
         self.update_next_hops();
+
         let is_vip = self.is_vip();
         if self.stopping.is_none() && self.links.iter().filter_map(Link::local).any(|local| is_vip(local.ip())) {
             // The local address has become a VIP, which moves on failover.

@@ -33,15 +33,15 @@ pub(super) struct HoldOff {
 
 impl HoldOff {
     /// Records the result of a search.
-    pub(super) fn observe(&mut self, now: Instant, sighting: SearchResult) {
-        if sighting == SearchResult::RoutingDaemon {
+    pub(super) fn observe(&mut self, now: Instant, result: SearchResult) {
+        if result == SearchResult::RoutingDaemon {
             self.first_seen.get_or_insert(now);
         }
-        let has_left = self.is_present && sighting == SearchResult::None;
+        let has_left = self.is_present && result == SearchResult::None;
         if has_left && self.first_seen.is_some() {
             self.start(now);
         }
-        self.is_present = sighting != SearchResult::None;
+        self.is_present = result != SearchResult::None;
     }
 
     /// Starts the hold-off for a speaker that has no connection at the moment.
@@ -85,11 +85,11 @@ mod tests {
     #[test]
     fn a_routing_daemon_is_awaited_for_as_long_as_it_was_seen_and_a_predecessor_is_not() {
         use SearchResult::{RoutingDaemon, Speaker};
-        for (sighting, left, expected) in
+        for (result, left, expected) in
             [(Speaker, 500, 500), (RoutingDaemon, 1, 11), (RoutingDaemon, 40, 80), (RoutingDaemon, 500, 650)]
         {
             let mut hold_off = HoldOff::default();
-            hold_off.observe(at(0), sighting);
+            hold_off.observe(at(0), result);
             // A daemon that shuts down may close its listener first.
             hold_off.observe(at(left), Speaker);
             hold_off.observe(at(left), SearchResult::None);

@@ -9,7 +9,7 @@ use super::link::{Event, Link, Live};
 use super::{Direction, Peer, StatusMessage};
 use crate::base::clock;
 use crate::base::time::Instant;
-use crate::protocols::bgp::fsm::{Input, Side};
+use crate::protocols::bgp::fsm::{Input, SessionState, Side};
 use crate::protocols::bgp::socket;
 use crate::protocols::bgp::speaker::user_timeout;
 use crate::protocols::bgp::watchdog::Guard;
@@ -103,7 +103,18 @@ impl Peer {
                 self.handle_read(now, side, read);
             }
         }
+        self.keep_completed_connection(now);
         self.fsm.handle_timeout(now);
+    }
+
+    /// Keeps a connection that the kernel completed while this task could not run, although its connect timer is due.
+    fn keep_completed_connection(&mut self, now: Instant) {
+        let SessionState::Connect { deadline } = self.fsm.side(Side::Outgoing) else { return };
+        let Link::Dialing(stream) = &self.links.outgoing else { return };
+        // A socket has a peer address only once the handshake is complete.
+        if now >= *deadline && stream.peer_addr().is_ok() {
+            self.connected(now);
+        }
     }
 
     fn handle_read(&mut self, now: Instant, side: Side, read: io::Result<ReadOutcome>) {

@@ -118,7 +118,9 @@ impl Link {
     /// Whether the peer has acknowledged all updates, or the connection is closing.
     pub(super) fn is_synchronized(&self) -> bool {
         let Self::Live(live) = self else { return true };
-        live.closing.is_some() || live.adj_out.as_ref().is_none_or(|adj| adj.is_drained() && !adj.awaits_delivery())
+        let Some(adj) = &live.adj_out else { return true };
+        let is_acknowledged = adj.is_drained() && !adj.awaits_delivery();
+        is_acknowledged || live.closing.is_some()
     }
 
     /// Limits a close in progress to `deadline`.

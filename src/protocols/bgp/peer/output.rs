@@ -3,9 +3,10 @@
 use super::Peer;
 use super::link::Link;
 use super::restart::Restart;
-use super::status::{Advertised, StatusWriter};
+use super::status::StatusWriter;
 use super::stop::Stopping;
 use crate::base::clock;
+use crate::base::keyed::Change;
 use crate::base::time::Instant;
 use crate::protocols::bgp::RouteSet;
 use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate, Unsendable};
@@ -27,6 +28,7 @@ impl Peer {
         let defers_end_of_rib = self.restart.as_ref().is_some_and(Restart::defers_end_of_rib);
         let Some(live) = self.links[side].open() else { return };
         let Some(adj) = &mut live.adj_out else { return };
+
         let mut messages = Packer::new(&session);
         let mut count = 0_usize;
         let mut unlogged = 0_usize;
@@ -37,6 +39,7 @@ impl Peer {
                 live.connection.queue_packed(withdrawals);
                 adj.record_offset(live.connection.queued());
             }
+
             let Some(next) = adj.poll(now) else { break };
             if defers_end_of_rib && matches!(next.update, Update::EndOfRib(_)) {
                 continue;
@@ -51,9 +54,7 @@ impl Peer {
         }
 
         if unlogged > 0 {
-            let peer = self.settings.key();
-            let description = self.settings.description();
-            tracing::info!(%peer, description, count = unlogged, event = "route_log_truncated", "further route changes are not logged individually");
+            log_truncation(&self.settings, unlogged);
         }
 
         self.traffic.sent(MessageType::Update, messages.messages());
@@ -66,7 +67,7 @@ impl Peer {
         live.delivery.expect();
         // Outstanding routes were published by `apply_routes`. Publish advertised routes once all are queued.
         if adj.is_drained() {
-            report_routes(now, &self.context.report, &self.links);
+            report_routes(&self.context.report, &self.links);
         }
     }
 
@@ -77,12 +78,12 @@ impl Peer {
             return;
         }
         self.routes_changed = false;
-        self.context.routes.mark_unchanged();
 
-        // Do not apply a copy. The borrow blocks the next route set until this one is listed as outstanding, so that no
+        // Do not apply a copy. The lock blocks the next route set until this one is listed as outstanding, so that no
         // address is removed while its route is about to be advertised: see `PeerStatus::outstanding`.
-        let routes = self.context.routes.clone();
-        self.apply_routes(now, side, &routes.borrow());
+        let mut receiver = self.context.routes.clone();
+        receiver.read_locked(|routes| self.apply_routes(now, side, routes));
+        self.context.routes = receiver;
     }
 
     /// Replaces the desired routes of the Adj-RIB-Out and publishes the outstanding ones.
@@ -91,29 +92,30 @@ impl Peer {
         let unsendable_before = adj.unsendable().clone();
 
         let is_stopping = self.stopping.as_ref().is_some_and(Stopping::is_draining);
-        let is_draining = self.settings.graceful_shutdown.is_some() && *self.context.draining.borrow_and_update();
+        let is_draining = self.settings.graceful_shutdown.is_some() && *self.context.draining.get_and_update();
         adj.set_graceful_shutdown(is_stopping || is_draining);
 
         // Once the channel has closed, nothing maintains the routes.
         let advertises = self.routes_open && self.stopping.as_ref().is_none_or(Stopping::advertises);
         if !advertises {
-            adj.set_routes(now, &RouteSet::new());
+            adj.set_routes(now, &RouteSet::default());
         } else if let Some(restart) = &mut self.restart {
             adj.set_routes(now, &restart.without_leased(routes, &self.settings));
         } else {
             adj.set_routes(now, routes);
         }
 
-        for (prefix, why) in adj.unsendable() {
+        for change in adj.unsendable().changes_since(&unsendable_before) {
+            let Change { key: prefix, old: None, new: Some(why) } = change else { continue };
             // A restriction to other peers is intended.
-            if unsendable_before.contains_key(prefix) || *why == Unsendable::OtherPeers {
+            if *why == Unsendable::OtherPeers {
                 continue;
             }
             let peer = self.settings.key();
             let description = self.settings.description();
             tracing::warn!(%peer, description, %prefix, reason = %why, event = "route_not_advertised", "route not advertised");
         }
-        report_routes(now, &self.context.report, &self.links);
+        report_routes(&self.context.report, &self.links);
     }
 
     /// Writes until the buffer is empty or the socket would block, checking lease expiry before each write.
@@ -151,9 +153,8 @@ impl Peer {
 
     pub(super) fn check_delivery(&mut self, side: Side) {
         let Link::Live(live) = &mut self.links[side] else { return };
-        let now = clock::now();
-        if live.check_delivery(now) {
-            report_routes(now, &self.context.report, &self.links);
+        if live.check_delivery(clock::now()) {
+            report_routes(&self.context.report, &self.links);
         }
     }
 
@@ -203,27 +204,28 @@ fn log(settings: &PeerSettings, next: &PendingUpdate) {
 }
 
 /// Publishes the routes of both connections. The peer may hold a connection's routes until it closes.
-pub(super) fn report_routes(now: Instant, report: &StatusWriter, links: &BySide<Link>) {
+pub(super) fn report_routes(report: &StatusWriter, links: &BySide<Link>) {
     let mut adj_outs = links.iter().filter_map(Link::adj_out);
-    // There is rarely a second one, so the sets of the first are taken whole instead of being merged.
     let first = adj_outs.next();
-    let mut outstanding = first.map(AdjOut::outstanding).unwrap_or_default();
-    let mut announced = first.map(AdjOut::announced).unwrap_or_default();
+    let mut outstanding = first.map(AdjOut::outstanding).cloned().unwrap_or_default();
+    let mut announced = first.map(AdjOut::announced).cloned().unwrap_or_default();
     let mut unsendable = first.map(AdjOut::unsendable).cloned().unwrap_or_default();
+    // A second one exists only while the connection of the previous session is closing.
     for adj in adj_outs {
-        outstanding.extend(adj.outstanding());
-        announced.extend(adj.announced());
+        outstanding.extend(adj.outstanding().iter().copied());
+        announced.extend(adj.announced().clone());
         unsendable.extend(adj.unsendable().clone());
     }
 
     report.update(|status| {
         status.outstanding = outstanding;
-        // A route keeps its timestamp while it is continuously advertised.
-        let since = |prefix| status.announced.get(prefix).map_or(now, |before| before.since);
-        status.announced = announced
-            .iter()
-            .map(|(prefix, term)| (*prefix, Advertised { since: since(prefix), term: *term }))
-            .collect();
+        status.announced = announced;
         status.unsendable = unsendable;
     });
+}
+
+fn log_truncation(settings: &PeerSettings, count: usize) {
+    let peer = settings.key();
+    let description = settings.description();
+    tracing::info!(%peer, description, count, event = "route_log_truncated", "further route changes are not logged individually");
 }

@@ -5,16 +5,15 @@
 //! start ─► OPEN ─► routes ─► route set complete ─► End-of-RIB        the peer removes those that are still stale
 //! ```
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ipnetwork::IpNetwork;
-use tokio::sync::watch;
 
 use super::Peer;
 use crate::base::publish;
 use crate::base::time::Until;
+use crate::base::vip::Deadline;
 use crate::protocols::bgp::RouteSet;
 use crate::protocols::bgp::fsm::{Side, StateName};
 use crate::protocols::bgp::settings::PeerSettings;
@@ -35,7 +34,7 @@ pub(crate) struct GracefulRestart {
     /// How long peers retain the routes after the connection closes.
     pub(crate) time: Duration,
     /// Must change only after the complete route set has been published.
-    pub(crate) loading: watch::Receiver<Loading>,
+    pub(crate) loading: publish::Receiver<Loading>,
 }
 
 /// The Graceful Restart state of one peer.
@@ -47,7 +46,9 @@ pub(super) struct Restart {
     defers_end_of_rib: bool,
     /// Whether the peer's last OPEN lacked the capability.
     is_unsupported: bool,
-    /// The desired routes that have a deadline, which are logged once.
+    /// The last route set.
+    last_set: RouteSet,
+    /// Its routes that have a deadline, which are logged once.
     refused: BTreeSet<IpNetwork>,
 }
 
@@ -58,6 +59,7 @@ impl Restart {
             state: RestartState::Restarted,
             defers_end_of_rib: true,
             is_unsupported: false,
+            last_set: RouteSet::default(),
             refused: BTreeSet::new(),
         }
     }
@@ -88,22 +90,27 @@ impl Restart {
     }
 
     /// Removes the routes that have a deadline. The peer would retain them past it, even after a connection reset.
-    pub(super) fn without_leased<'a>(&mut self, routes: &'a RouteSet, settings: &PeerSettings) -> Cow<'a, RouteSet> {
-        let leased = routes.iter().filter(|(_, route)| route.until != Until::Forever).map(|(prefix, _)| *prefix);
-        let before = std::mem::replace(&mut self.refused, leased.collect());
-        for prefix in self.refused.difference(&before) {
-            let peer = settings.key();
-            let description = settings.description();
-            let reason = "the route depends on a lease, which --bgpGracefulRestart would outlast";
-            tracing::warn!(%peer, description, %prefix, reason, event = "route_not_advertised", "route not advertised");
+    pub(super) fn without_leased(&mut self, set: &RouteSet, settings: &PeerSettings) -> RouteSet {
+        let before = std::mem::replace(&mut self.last_set, set.clone());
+        for change in set.routes.changes_since(&before.routes) {
+            let prefix = *change.key;
+            let is_leased = change.new.is_some_and(|route| route.deadline != Deadline::Fixed(Until::Forever));
+            if !is_leased {
+                self.refused.remove(&prefix);
+            } else if self.refused.insert(prefix) {
+                let peer = settings.key();
+                let description = settings.description();
+                let reason = "the route depends on a lease, which --bgpGracefulRestart would outlast";
+                tracing::warn!(%peer, description, %prefix, reason, event = "route_not_advertised", "route not advertised");
+            }
         }
 
-        if self.refused.is_empty() {
-            return Cow::Borrowed(routes);
+        // Validation rejects configurations with such routes, so there are normally none.
+        let mut allowed = set.clone();
+        for prefix in &self.refused {
+            allowed.put(*prefix, None);
         }
-        let mut routes = routes.clone();
-        routes.retain(|prefix, _| !self.refused.contains(prefix));
-        Cow::Owned(routes)
+        allowed
     }
 
     /// Waits until the route set may have become complete. Cancel-safe.
@@ -122,8 +129,8 @@ impl Peer {
     /// its stale routes must go.
     pub(super) fn end_deferral(&mut self) {
         let Some(restart) = self.restart.as_mut().filter(|restart| restart.defers_end_of_rib) else { return };
-        let is_loading = publish::get(&restart.settings.loading) == Loading::Incomplete;
-        if is_loading && !publish::get(&self.context.draining) {
+        let is_loading = *restart.settings.loading.get() == Loading::Incomplete;
+        if is_loading && !*self.context.draining.get() {
             return;
         }
 

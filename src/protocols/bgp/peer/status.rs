@@ -1,67 +1,62 @@
 //! The published status of a peer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, SocketAddr};
-use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use tokio::sync::watch;
 
 use super::traffic::Traffic;
+use crate::base::keyed::{Map, Set};
+use crate::base::peer::PeerNames;
+use crate::base::publish;
 use crate::base::time::Instant;
 use crate::protocols::bfd;
-use crate::protocols::bgp::adj_out::Unsendable;
+use crate::protocols::bgp::adj_out::{Advertised, Unsendable};
 use crate::protocols::bgp::fsm::{Negotiated, StateName};
 use crate::protocols::bgp::settings::PeerKey;
 
 /// The status of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerStatus {
+pub(crate) struct PeerStatus {
+    /// The API objects that declare the session.
+    pub(crate) names: PeerNames,
+    /// The local AS of the session, if it is that of an API object instead of the flags.
+    pub(crate) local_as: Option<u32>,
     /// Whether a TCP-MD5 password is configured.
-    pub has_password: bool,
+    pub(crate) has_password: bool,
     /// The state of its session.
-    pub state: StateName,
+    pub(crate) state: StateName,
     /// When the session entered its current state.
-    pub since: Instant,
+    pub(crate) since: Instant,
     /// The last discovered router address of an unnumbered peer.
-    pub found: Option<Ipv6Addr>,
+    pub(crate) found: Option<Ipv6Addr>,
     /// The local address of the connection.
-    pub local: Option<SocketAddr>,
+    pub(crate) local: Option<SocketAddr>,
     /// The negotiated parameters, in OpenConfirm and Established. The hold time bounds how long the peer keeps the
     /// routes if this node fails.
-    pub negotiated: Option<Negotiated>,
+    pub(crate) negotiated: Option<Negotiated>,
     /// Routes that the peer may hold or is about to receive, including those with an unacknowledged withdrawal. An
     /// address may be removed once no peer lists it here: pending advertisements are listed before the next route set
     /// can be published.
-    pub outstanding: BTreeSet<IpNetwork>,
+    pub(crate) outstanding: Set<IpNetwork>,
     /// The routes advertised to the peer.
-    pub announced: BTreeMap<IpNetwork, Advertised>,
+    pub(crate) announced: Map<IpNetwork, Advertised>,
     /// The desired routes that cannot be advertised to this peer, with the reasons.
-    pub unsendable: BTreeMap<IpNetwork, Unsendable>,
+    pub(crate) unsendable: Map<IpNetwork, Unsendable>,
     /// The number of transitions to Established.
-    pub established_count: u64,
+    pub(crate) established_count: u64,
     /// The BFD session status, if BFD is enabled.
-    pub bfd: Option<bfd::SessionStatus>,
+    pub(crate) bfd: Option<bfd::SessionStatus>,
     /// Why the last session or attempt ended.
-    pub last_error: Option<String>,
+    pub(crate) last_error: Option<String>,
     /// Why the last established session ended.
-    pub last_down: Option<StatusMessage>,
+    pub(crate) last_down: Option<StatusMessage>,
     /// The last NOTIFICATION to the peer.
-    pub last_sent: Option<StatusMessage>,
+    pub(crate) last_sent: Option<StatusMessage>,
     /// The last NOTIFICATION from it.
-    pub last_received: Option<StatusMessage>,
+    pub(crate) last_received: Option<StatusMessage>,
     /// Message counters across all sessions with the peer.
-    pub traffic: Traffic,
-}
-
-/// A route advertised to a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Advertised {
-    /// Since when the route has been continuously advertised.
-    pub since: Instant,
-    /// The leadership term for which the desired attributes were delivered. `None` if delivery is pending or the route
-    /// is not a leader's.
-    pub term: Option<u64>,
+    pub(crate) traffic: Traffic,
 }
 
 /// A timestamped message.
@@ -75,18 +70,19 @@ pub struct StatusMessage {
 
 impl PeerStatus {
     /// The status of a peer before its first connection attempt.
-    #[must_use]
-    pub fn unknown(now: Instant, has_password: bool) -> Self {
+    pub(crate) fn unknown(now: Instant, has_password: bool) -> Self {
         Self {
+            names: PeerNames::default(),
+            local_as: None,
             has_password,
             state: StateName::Idle,
             since: now,
             found: None,
             local: None,
             negotiated: None,
-            outstanding: BTreeSet::new(),
-            announced: BTreeMap::new(),
-            unsendable: BTreeMap::new(),
+            outstanding: Set::new(),
+            announced: Map::new(),
+            unsendable: Map::new(),
             established_count: 0,
             bfd: None,
             last_error: None,
@@ -98,8 +94,7 @@ impl PeerStatus {
     }
 
     /// Whether the session is up.
-    #[must_use]
-    pub const fn established(&self) -> bool {
+    pub(crate) const fn established(&self) -> bool {
         matches!(self.state, StateName::Established)
     }
 
@@ -118,44 +113,45 @@ impl PeerStatus {
 }
 
 /// The status of all peers, each written by its own task.
-pub(in crate::protocols::bgp) type Statuses = watch::Sender<BTreeMap<PeerKey, PeerStatus>>;
+pub(in crate::protocols::bgp) type Statuses = publish::Sender<BTreeMap<PeerKey, PeerStatus>>;
 
 /// A handle for updating one peer's status.
 #[derive(Debug)]
 pub(in crate::protocols::bgp) struct StatusWriter {
-    statuses: Arc<Statuses>,
+    statuses: Statuses,
     key: PeerKey,
 }
 
 impl StatusWriter {
-    pub(in crate::protocols::bgp) const fn new(statuses: Arc<Statuses>, key: PeerKey) -> Self {
+    pub(in crate::protocols::bgp) const fn new(statuses: Statuses, key: PeerKey) -> Self {
         Self { statuses, key }
     }
 
     /// The peer's message counters.
     pub(super) fn traffic(&self) -> Traffic {
-        self.statuses.borrow().get(&self.key).map(|status| status.traffic.clone()).unwrap_or_default()
+        self.statuses.get().get(&self.key).map(|status| status.traffic.clone()).unwrap_or_default()
     }
 
     /// The other peers with the same `has_password` that are still connecting or have failed since `began`.
     pub(super) fn unresponsive_since(&self, began: Instant, has_password: bool) -> Vec<PeerKey> {
-        let is_unresponsive = |status: &PeerStatus| match status.state {
-            // Failed incoming attempts affect the same counters as outgoing ones.
-            StateName::Connect | StateName::Active => true,
-            StateName::Idle => status.since >= began,
-            StateName::OpenSent | StateName::OpenConfirm | StateName::Established => false,
-        };
-        self.statuses
-            .borrow()
-            .iter()
-            .filter(|(key, status)| **key != self.key && status.has_password == has_password && is_unresponsive(status))
-            .map(|(key, _)| key.clone())
-            .collect()
+        let mut unresponsive = Vec::new();
+        for (key, status) in self.statuses.get().iter() {
+            let is_unresponsive = match status.state {
+                // Failed incoming attempts affect the same counters as outgoing ones.
+                StateName::Connect | StateName::Active => true,
+                StateName::Idle => status.since >= began,
+                StateName::OpenSent | StateName::OpenConfirm | StateName::Established => false,
+            };
+            if is_unresponsive && *key != self.key && status.has_password == has_password {
+                unresponsive.push(key.clone());
+            }
+        }
+        unresponsive
     }
 
     /// Updates the status, notifying watchers only if it changed.
     pub(super) fn update(&self, change: impl FnOnce(&mut PeerStatus)) {
-        self.statuses.send_if_modified(|statuses| {
+        self.statuses.update_if(|statuses| {
             let Some(status) = statuses.get_mut(&self.key) else { return false };
             let before = status.clone();
             change(status);

@@ -167,7 +167,7 @@ impl Peer {
         let now = clock::now();
         self.is_stop_requested = true;
         self.routes_changed = true;
-        let request = self.context.stop.borrow_and_update().clone();
+        let request = Option::clone(&self.context.stop.get_and_update());
         if let Some(stopping) = &mut self.stopping {
             // This peer was already shutting down individually.
             return stopping.skip_drain(now);

@@ -17,18 +17,18 @@ pub enum Direction {
 
 /// Message counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub(crate) struct Counts {
     /// Messages by direction and type.
-    pub messages: BTreeMap<(Direction, MessageType), u64>,
+    pub(crate) messages: BTreeMap<(Direction, MessageType), u64>,
     /// NOTIFICATIONs by code and subcode.
-    pub notifications: BTreeMap<(Direction, (u8, u8)), u64>,
+    pub(crate) notifications: BTreeMap<(Direction, (u8, u8)), u64>,
     /// When the last message was received.
-    pub heard: Option<Instant>,
+    pub(crate) last_received_at: Option<Instant>,
 }
 
 /// The counts of one peer.
 #[derive(Clone, Debug, Default)]
-pub struct Traffic(Arc<Mutex<Observed>>);
+pub(crate) struct Traffic(Arc<Mutex<Observed>>);
 
 #[derive(Debug, Default)]
 struct Observed {
@@ -48,8 +48,7 @@ impl Eq for Traffic {}
 
 impl Traffic {
     /// Returns a snapshot of the counters.
-    #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         self.lock().counts.clone()
     }
 
@@ -67,7 +66,7 @@ impl Traffic {
 
     pub(super) fn received(&self, now: Instant, kind: MessageType) {
         let counts = &mut self.lock().counts;
-        counts.heard = Some(now);
+        counts.last_received_at = Some(now);
         *counts.messages.entry((Direction::Received, kind)).or_default() += 1;
     }
 

@@ -6,16 +6,18 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::{Id, JoinError, JoinSet};
 
 use crate::base::clock::now;
+use crate::base::peer::{DeclaredPeer, PeerProblems};
+use crate::base::publish;
 use crate::protocols::bfd;
 use crate::protocols::bgp::RouteSet;
 use crate::protocols::bgp::changes::{Changes, Effect, effect};
+use crate::protocols::bgp::declared::{SessionOptions, Sessions};
 use crate::protocols::bgp::error::Error;
 use crate::protocols::bgp::listener::Listener;
 use crate::protocols::bgp::next_hops::HostAddresses;
@@ -28,18 +30,28 @@ use crate::protocols::bgp::watchdog::Watchdog;
 /// The peer tasks and their shared resources.
 #[derive(Debug)]
 pub(super) struct Supervisor {
-    pub(super) config: watch::Sender<SpeakerConfig>,
+    /// What the flags configure.
+    flags: SpeakerConfig,
+    /// What API objects declare.
+    declared: Vec<DeclaredPeer>,
+    /// Both together.
+    sessions: Sessions,
+    /// Publishes the configuration of `sessions`.
+    pub(super) config: publish::Sender<SpeakerConfig>,
+    pub(super) problems: publish::Sender<PeerProblems>,
     watchdog: Watchdog,
     /// Kept once started, because a second thread could not bind the ports while the first is signaling AdminDown.
     bfd: Option<bfd::Service>,
     listener: Listener,
-    pub(super) statuses: Arc<Statuses>,
-    pub(super) passwords: Arc<watch::Sender<Passwords>>,
+    pub(super) statuses: Statuses,
+    pub(super) passwords: publish::Sender<Passwords>,
     pub(super) graceful_restart: Option<GracefulRestart>,
-    stop: watch::Receiver<Option<StopRequest>>,
-    draining: watch::Receiver<bool>,
-    routes: watch::Receiver<RouteSet>,
-    addresses: watch::Receiver<HostAddresses>,
+    /// For the declared peers that ask for Graceful Restart. `None` if they may not have it.
+    pub(super) declared_restart: Option<GracefulRestart>,
+    stop: publish::Receiver<Option<StopRequest>>,
+    draining: publish::Receiver<bool>,
+    routes: publish::Receiver<RouteSet>,
+    addresses: publish::Receiver<HostAddresses>,
     members: BTreeMap<PeerKey, PeerTask>,
     tasks: JoinSet<()>,
 }
@@ -47,11 +59,12 @@ pub(super) struct Supervisor {
 /// A running or prepared peer task.
 #[derive(Debug)]
 struct PeerTask {
-    desired: watch::Sender<DesiredPeer>,
+    desired: publish::Sender<DesiredPeer>,
     /// The speaker configuration that the task started with, against which changes are compared.
     initial_config: SpeakerConfig,
     /// The peer settings that the task started with.
     initial_settings: PeerSettings,
+    initial_options: SessionOptions,
     task: Option<Id>,
     /// The queue of incoming connections for the replacement task.
     incoming: Option<mpsc::Receiver<TcpStream>>,
@@ -67,24 +80,29 @@ impl Supervisor {
     pub(super) fn new(
         config: SpeakerConfig,
         listener: Listener,
-        stop: watch::Receiver<Option<StopRequest>>,
-        draining: watch::Receiver<bool>,
+        stop: publish::Receiver<Option<StopRequest>>,
+        draining: publish::Receiver<bool>,
     ) -> Result<Self, Error> {
         let watchdog = Watchdog::start().map_err(Error::Watchdog)?;
         let statuses = config.peers.iter().map(|peer| (peer.key(), unknown(peer))).collect();
         let mut supervisor = Self {
-            config: watch::Sender::new(config.clone()),
+            flags: config.clone(),
+            declared: Vec::new(),
+            sessions: Sessions::new(config.clone()),
+            config: publish::Sender::new(config.clone()),
+            problems: publish::Sender::default(),
             watchdog,
             bfd: None,
             listener,
-            statuses: Arc::new(watch::Sender::new(statuses)),
-            passwords: Arc::default(),
+            statuses: Statuses::new(statuses),
+            passwords: publish::Sender::default(),
             graceful_restart: None,
+            declared_restart: None,
             stop,
             draining,
             // Placeholders until `begin` supplies the real channels.
-            routes: watch::channel(RouteSet::new()).1,
-            addresses: watch::channel(HostAddresses::new()).1,
+            routes: publish::channel(RouteSet::default()).1,
+            addresses: publish::channel(HostAddresses::new()).1,
             members: BTreeMap::new(),
             tasks: JoinSet::new(),
         };
@@ -107,16 +125,17 @@ impl Supervisor {
     /// Spawns a task for each peer, after all of them have been prepared successfully.
     pub(super) fn begin(
         &mut self,
-        routes: watch::Receiver<RouteSet>,
-        addresses: watch::Receiver<HostAddresses>,
+        routes: publish::Receiver<RouteSet>,
+        addresses: publish::Receiver<HostAddresses>,
     ) -> Result<(), Error> {
         self.routes = routes;
         self.addresses = addresses;
-        let config = self.config.borrow().clone();
-        let prepared: Vec<(PeerTask, Peer)> = config
+        let prepared: Vec<(PeerTask, Peer)> = self
+            .sessions
+            .config
             .peers
             .iter()
-            .map(|peer| self.prepare(&config, &self.with_password(peer), None))
+            .map(|peer| self.prepare(&self.sessions, &self.with_password(peer), None))
             .collect::<Result<_, _>>()?;
         self.listener.accept().map_err(Error::Accept)?;
         for (member, peer) in prepared {
@@ -127,22 +146,26 @@ impl Supervisor {
 
     /// Returns the settings with the current password, which may be newer than the configuration.
     fn with_password(&self, settings: &PeerSettings) -> PeerSettings {
-        with_password(settings.clone(), &self.passwords.borrow())
+        with_password(settings.clone(), &self.passwords.get())
     }
 
     /// Creates a peer without starting it. `incoming` is its existing connection queue, if any.
     fn prepare(
         &self,
-        config: &SpeakerConfig,
+        sessions: &Sessions,
         settings: &PeerSettings,
         incoming: Option<mpsc::Receiver<TcpStream>>,
     ) -> Result<(PeerTask, Peer), Error> {
         let key = settings.key();
-        let (desired, desired_rx) = watch::channel(DesiredPeer { settings: settings.clone(), end: None });
-        let mut passwords = self.passwords.subscribe();
+        let options = sessions.options_of(&key);
+        let config = options.speaker(&sessions.config);
+        let desired = DesiredPeer { settings: settings.clone(), options: options.clone(), end: None };
+        let (desired, desired_rx) = publish::channel(desired);
 
         // Pick up any password change made after the settings were built.
+        let mut passwords = self.passwords.subscribe();
         passwords.mark_changed();
+
         let context = PeerContext {
             routes: self.routes.clone(),
             passwords,
@@ -155,20 +178,29 @@ impl Supervisor {
             bfd: self.bfd.clone(),
             incoming: incoming.or_else(|| settings.accepts_incoming().then(|| self.listener.register(settings))),
             listener: settings.accepts_incoming().then(|| self.listener.keys()),
-            graceful_restart: self.graceful_restart.clone(),
+            graceful_restart: self.restart_for(&options),
         };
 
-        let machine = settings.machine(config, rand::random());
-        let peer = Peer::new(machine, settings.target(config), settings.clone(), context)
+        let machine = settings.machine(&config, rand::random());
+        let peer = Peer::new(machine, settings.target(&config), settings.clone(), context)
             .map_err(|error| Error::Timer(key, error))?;
         let member = PeerTask {
             desired,
-            initial_config: config.clone(),
+            initial_config: config,
             initial_settings: settings.clone(),
+            initial_options: options,
             task: None,
             incoming: None,
         };
         Ok((member, peer))
+    }
+
+    fn restart_for(&self, options: &SessionOptions) -> Option<GracefulRestart> {
+        match options.own {
+            None => self.graceful_restart.clone(),
+            Some(own) if own.graceful_restart => self.declared_restart.clone(),
+            Some(_) => None,
+        }
     }
 
     fn spawn(&mut self, mut member: PeerTask, peer: Peer) {
@@ -178,7 +210,7 @@ impl Supervisor {
             tracing::error!(peer = %settings.key(), event = "bgp_passive_failed", "incoming connections are unavailable for this peer: {why}");
         }
 
-        self.statuses.send_modify(|statuses| {
+        self.statuses.update(|statuses| {
             let status = statuses.entry(settings.key()).or_insert_with(|| unknown(&settings));
             status.has_password = settings.password.is_some();
             status.bfd = None;
@@ -209,22 +241,24 @@ impl Supervisor {
         let Some((key, _)) = self.members.iter().find(|(_, member)| member.task == Some(exit.id)) else { return };
         let key = key.clone();
         let Some(member) = self.members.remove(&key) else { return };
-        let config = self.config.borrow().clone();
+        let config = self.config.get();
         match (config.peers.iter().find(|peer| peer.key() == key), exit.result) {
             (None, _) => self.forget(&key),
             (Some(_), Ok(())) if is_stopping => {}
-            (Some(settings), Ok(())) => match self.prepare(&config, &self.with_password(settings), member.incoming) {
-                Ok((member, peer)) => self.spawn(member, peer),
-                Err(error) => self.fail(&key, &error.to_string()),
-            },
+            (Some(settings), Ok(())) => {
+                match self.prepare(&self.sessions, &self.with_password(settings), member.incoming) {
+                    Ok((member, peer)) => self.spawn(member, peer),
+                    Err(error) => self.fail(&key, &error.to_string()),
+                }
+            }
             // A restarted task would most likely fail in the same way.
             (Some(_), Err(error)) => self.fail(&key, &error.to_string()),
         }
     }
 
     fn forget(&self, key: &PeerKey) {
-        self.passwords.send_if_modified(|passwords| passwords.remove(key).is_some());
-        self.statuses.send_modify(|statuses| {
+        self.passwords.update_if(|passwords| passwords.remove(key).is_some());
+        self.statuses.update(|statuses| {
             statuses.remove(key);
         });
     }
@@ -232,48 +266,90 @@ impl Supervisor {
     /// Marks a peer as failed. It stays down until the configuration changes.
     fn fail(&self, key: &PeerKey, error: &str) {
         tracing::error!(peer = %key, reason = error, event = "peer_task_failed", "peer task failed; the session stays down until the configuration changes");
-        self.statuses.send_modify(|statuses| {
+        self.statuses.update(|statuses| {
             if let Some(status) = statuses.get_mut(key) {
                 status.last_error = Some(format!("peer task failed: {error}"));
             }
         });
     }
 
-    /// Applies a new configuration. Nothing changes on error.
-    pub(super) async fn change(&mut self, mut after: SpeakerConfig) -> Result<Changes, Error> {
-        after.check()?;
-        let before = self.config.borrow().clone();
-        let changes = Changes::between(&before, &after);
+    /// Applies a new configuration of the flags, and returns how their peers change. Nothing changes on error.
+    pub(super) async fn change(&mut self, mut flags: SpeakerConfig) -> Result<Changes, Error> {
+        flags.check()?;
+        let changes = Changes::between(&self.flags, &flags);
+        self.apply(flags).await?;
+        Ok(changes)
+    }
+
+    /// Replaces the declared peers.
+    pub(super) async fn declare(&mut self, peers: Vec<DeclaredPeer>) {
+        self.declared = peers;
+        // A password file may be newer than the flags.
+        let flags = with_passwords(self.flags.clone(), &self.passwords.get());
+        if let Err(error) = self.apply(flags).await {
+            let problem = format!("failed to {error}");
+            self.report(self.declared.iter().map(|peer| (peer.name.clone(), problem.clone())).collect());
+        }
+    }
+
+    /// Makes the tasks match valid flags and the declared peers. Nothing changes on error.
+    async fn apply(&mut self, flags: SpeakerConfig) -> Result<(), Error> {
+        let before = self.config.get();
+        let mut sessions = self.sessions.merged(flags.clone(), &self.declared, self.declared_restart.is_some());
+        let after = sessions.config.clone();
         let service = self.service_for(&after)?;
         let bfd = std::mem::replace(&mut self.bfd, service);
-        if let Err(error) = self.prepare_new(&before, &after).await {
+        if let Err(error) = self.prepare_new(&before, &mut sessions).await {
             self.bfd = bfd;
             return Err(error);
         }
 
         for (key, member) in &mut self.members {
             match after.peers.iter().find(|peer| peer.key() == *key) {
-                Some(settings) => member.change(&after, settings, &self.listener),
+                Some(settings) => member.change(&sessions, settings, &self.listener),
                 None => member.remove(&self.listener),
             }
         }
 
         self.publish_passwords(&before, &after);
-        let members = &self.members;
-        // A removed peer whose task had failed has only its status left to clean up.
-        self.statuses.send_if_modified(|statuses| {
-            let count = statuses.len();
-            statuses.retain(|key, _| members.contains_key(key) || after.peers.iter().any(|peer| peer.key() == *key));
-            statuses.len() != count
-        });
-        self.config.send_replace(after);
-        Ok(changes)
+        self.flags = flags;
+        self.sessions = sessions;
+        self.statuses.update(|statuses| self.list_peers(statuses));
+        self.report(self.sessions.problems.clone());
+        self.config.send(after);
+        Ok(())
+    }
+
+    /// Gives each peer with a task, a configuration or a rejected declaration a status, and no other.
+    fn list_peers(&self, statuses: &mut BTreeMap<PeerKey, PeerStatus>) {
+        let Sessions { config, rejected, .. } = &self.sessions;
+        let is_configured = |key: &PeerKey| config.peers.iter().any(|peer| peer.key() == *key);
+        statuses.retain(|key, _| self.members.contains_key(key) || is_configured(key) || rejected.contains_key(key));
+
+        for (key, reason) in rejected.iter().filter(|(key, _)| !self.members.contains_key(*key)) {
+            let status = statuses.entry(key.clone()).or_insert_with(|| PeerStatus::unknown(now(), false));
+            status.last_error = Some(reason.clone());
+        }
+        for (key, status) in statuses {
+            let options = self.sessions.options_of(key);
+            status.local_as = options.own.map(|own| own.local_as);
+            status.names = options.names;
+        }
+    }
+
+    /// Publishes the problems of the declared peers, and logs the new ones.
+    fn report(&self, problems: PeerProblems) {
+        let known = self.problems.get();
+        for (name, reason) in problems.iter().filter(|(name, reason)| known.get(*name) != Some(*reason)) {
+            tracing::warn!(peer = %name, reason, event = "peer_not_honoured", "a BGPPeer is not applied as declared");
+        }
+        self.problems.set(problems);
     }
 
     /// Performs the fallible steps of a change, then spawns the new peers.
-    async fn prepare_new(&mut self, before: &SpeakerConfig, after: &SpeakerConfig) -> Result<(), Error> {
-        let added: Vec<&PeerSettings> =
-            after.peers.iter().filter(|peer| !self.members.contains_key(&peer.key())).collect();
+    async fn prepare_new(&mut self, before: &SpeakerConfig, after: &mut Sessions) -> Result<(), Error> {
+        let mut added = after.config.peers.clone();
+        added.retain(|peer| !self.members.contains_key(&peer.key()));
         let result = self.start_added(before, after, &added).await;
         if result.is_err() {
             // Preparing a peer registers its connection queue.
@@ -287,17 +363,24 @@ impl Supervisor {
     async fn start_added(
         &mut self,
         before: &SpeakerConfig,
-        after: &SpeakerConfig,
-        added: &[&PeerSettings],
+        after: &mut Sessions,
+        added: &[PeerSettings],
     ) -> Result<(), Error> {
         let mut prepared = Vec::new();
         for settings in added {
-            prepared.push(self.prepare(after, settings, None)?);
+            match self.prepare(after, settings, None) {
+                Ok(peer) => prepared.push(peer),
+                // A declared peer affects only itself. The next change tries it again.
+                Err(error) if after.options_of(&settings.key()).own.is_some() => {
+                    after.reject(&settings.key(), &format!("failed to {error}"));
+                }
+                Err(error) => return Err(error),
+            }
         }
 
         // After an error the listener restores the keys of `before`, which must be the current ones.
-        let before = with_passwords(before.clone(), &self.passwords.borrow());
-        self.listener.reconfigure(&before, after).await?;
+        let before = with_passwords(before.clone(), &self.passwords.get());
+        self.listener.reconfigure(&before, &after.config).await?;
 
         for (member, peer) in prepared {
             self.spawn(member, peer);
@@ -316,31 +399,34 @@ impl Supervisor {
             }
         }
         // Peers without an entry use the password from their settings, if any.
-        self.passwords.send_replace(rotated);
+        self.passwords.send(rotated);
     }
 }
 
 impl PeerTask {
     /// Updates the task's desired state. If it must restart, incoming connections are queued for its replacement.
-    fn change(&mut self, config: &SpeakerConfig, settings: &PeerSettings, listener: &Listener) {
-        let needs_reset = effect(&self.initial_config, &self.initial_settings, config, settings) == Effect::Restarted;
+    fn change(&mut self, sessions: &Sessions, settings: &PeerSettings, listener: &Listener) {
+        let options = sessions.options_of(&settings.key());
+        let config = options.speaker(&sessions.config);
+        let effect = effect(&self.initial_config, &self.initial_settings, &config, settings);
+        let needs_reset = effect == Effect::Restarted || self.initial_options.needs_reset(&options);
         // A task that was asked to exit has lost its connection queue, so it cannot resume.
-        let must_exit = needs_reset || (self.desired.borrow().end.is_some() && settings.accepts_incoming());
+        let must_exit = needs_reset || (self.desired.get().end.is_some() && settings.accepts_incoming());
         if must_exit && settings.accepts_incoming() {
             self.incoming = Some(listener.register(settings));
         } else if must_exit {
             listener.unregister(&settings.key());
             self.incoming = None;
         }
-        self.desired
-            .send_replace(DesiredPeer { settings: settings.clone(), end: must_exit.then_some(ExitReason::Changed) });
+        let end = must_exit.then_some(ExitReason::Changed);
+        self.desired.send(DesiredPeer { settings: settings.clone(), options, end });
     }
 
     fn remove(&mut self, listener: &Listener) {
         let key = self.initial_settings.key();
         listener.unregister(&key);
         self.incoming = None;
-        self.desired.send_if_modified(|desired| {
+        self.desired.update_if(|desired| {
             let has_changed = desired.end != Some(ExitReason::Removed);
             desired.end = Some(ExitReason::Removed);
             has_changed

@@ -17,6 +17,7 @@ use crate::protocols::bgp::fsm::StateName;
 use crate::wire::bgp::{Capability, Family, Notification, Open, Outgoing, Session, encode};
 
 mod changes;
+mod declared;
 mod failures;
 mod graceful_shutdown;
 mod incoming;
@@ -70,7 +71,7 @@ fn vip() -> IpNetwork {
 }
 
 fn routes(until: Until) -> RouteSet {
-    [(vip(), Announcement { term: Some(7), ..Announcement::new(until) })].into()
+    [(vip(), Announcement { term: Some(7), ..Announcement::new(until) })].into_iter().collect()
 }
 
 fn our_open() -> Vec<u8> {
@@ -131,8 +132,8 @@ fn loopback(addresses: &[&str]) -> HostAddresses {
 /// A speaker that runs in a thread and a runtime of its own.
 struct Running {
     handle: SpeakerHandle,
-    routes: watch::Sender<RouteSet>,
-    addresses: watch::Sender<HostAddresses>,
+    routes: publish::Sender<RouteSet>,
+    addresses: publish::Sender<HostAddresses>,
     runtime: tokio::runtime::Handle,
     thread: JoinHandle<Result<(), Error>>,
 }
@@ -148,8 +149,8 @@ impl Running {
     }
 
     fn run(speaker: Speaker, handle: SpeakerHandle, wanted: RouteSet) -> Self {
-        let (routes, receiver) = watch::channel(wanted);
-        let (addresses, host) = watch::channel(loopback(&["127.0.0.1/8", "::1/128"]));
+        let (routes, receiver) = publish::channel(wanted);
+        let (addresses, host) = publish::channel(loopback(&["127.0.0.1/8", "::1/128"]));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let inside = runtime.handle().clone();
         let thread = thread::spawn(move || runtime.block_on(speaker.run(receiver, host)));
@@ -160,7 +161,7 @@ impl Running {
     fn wait(&self, peer: &PeerSettings, wanted: impl Fn(&PeerStatus) -> bool) -> PeerStatus {
         let deadline = clock::now() + TIMEOUT;
         loop {
-            let status = self.handle.status().borrow()[&peer.key()].clone();
+            let status = self.handle.status().get()[&peer.key()].clone();
             if wanted(&status) {
                 return status;
             }

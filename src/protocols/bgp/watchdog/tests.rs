@@ -2,6 +2,7 @@ use std::io::{ErrorKind, Read};
 use std::net::{TcpListener, TcpStream};
 
 use super::*;
+use crate::base::clock;
 
 fn loopback() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -70,6 +71,18 @@ fn an_earlier_deadline_wakes_the_thread() {
 }
 
 #[test]
+fn a_deadline_in_the_past_resets_the_connection_and_a_distant_one_does_not() {
+    let watchdog = Watchdog::start().unwrap();
+    let (ours, peer) = loopback();
+    let guard = watchdog.guard(&ours).unwrap();
+    guard.set(Some(Instant::from_boot(Duration::MAX)));
+    assert!(!guard.fired());
+    guard.set(Some(Instant::from_boot(Duration::ZERO)));
+    peer.set_read_timeout(Some(TIMEOUT)).unwrap();
+    assert_eq!(end_of(&peer).0, Err(ErrorKind::ConnectionReset));
+}
+
+#[test]
 fn a_guard_that_is_dropped_keeps_no_connection_open() {
     let watchdog = Watchdog::start().unwrap();
     let (ours, peer) = loopback();
@@ -97,7 +110,7 @@ fn connections_that_announce_nothing_do_not_fill_the_queue() {
 #[test]
 fn the_thread_ends_with_the_last_handle() {
     let watchdog = Watchdog::start().unwrap();
-    let alarm = Arc::downgrade(&watchdog.waker.0);
+    let wakeup = Arc::downgrade(&watchdog.waker.0);
     let (ours, peer) = loopback();
     let guard = watchdog.guard(&ours).unwrap();
     drop(watchdog);
@@ -105,7 +118,7 @@ fn the_thread_ends_with_the_last_handle() {
     assert_eq!(end_of(&peer).0, Err(ErrorKind::ConnectionReset), "a guard outlives the handle");
     drop(guard);
     let deadline = clock::now() + TIMEOUT;
-    while alarm.strong_count() > 0 {
+    while wakeup.strong_count() > 0 {
         assert!(clock::now() < deadline, "the thread is still there");
         thread::yield_now();
     }

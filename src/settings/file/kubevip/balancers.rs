@@ -20,13 +20,14 @@ pub(super) fn balancers(list: &Node, file: &Source, options: &mut FileOptions) {
     for item in list.items() {
         section(item, &keys::BALANCER, file, options);
         let backends = value(item, "backends").map(Node::items).unwrap_or_default();
-        let backends: Vec<String> = backends.iter().map(|backend| server(backend, file, options)).collect();
+        let backends: Vec<String> = backends.iter().map(|backend| backend_address(backend, file, options)).collect();
         if backends.is_empty()
             && let Some(port) = value(item, "backendPort")
         {
             // `--lbBackEndPort` is global, so all load balancers must agree on it.
-            let before = members_port.replace(text(item, "backendPort"));
-            if before.is_some_and(|before| before != text(item, "backendPort")) {
+            let current = text(item, "backendPort");
+            let previous = members_port.replace(current);
+            if previous.is_some_and(|previous| previous != current) {
                 options.error(&file.place(port), "differs from another load balancer's; list the backends of this one");
             }
             option(&LB_BACKEND_PORT, port, file, options);
@@ -57,11 +58,12 @@ fn binds_to_vip(balancer: &Node, file: &Source, options: &mut FileOptions) -> bo
 }
 
 /// A backend as `HOST:PORT`. Legacy `type: http` backends have a URL instead of an address.
-fn server(backend: &Node, file: &Source, options: &mut FileOptions) -> String {
+fn backend_address(backend: &Node, file: &Source, options: &mut FileOptions) -> String {
     section(backend, &keys::BACKEND, file, options);
     let Some((url, node)) = scalar(backend, "url").or_else(|| scalar(backend, "rawURL")) else {
         return host_port(text(backend, "address"), text(backend, "port"));
     };
+
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     if !scheme.eq_ignore_ascii_case("http") {
@@ -70,6 +72,7 @@ fn server(backend: &Node, file: &Source, options: &mut FileOptions) -> String {
     if !path.is_empty() {
         options.warn(&file.place(node), "has a path, which is ignored because vipcast forwards TCP connections");
     }
+
     let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
     if has_port { authority.to_owned() } else { format!("{authority}:80") }
 }

@@ -1,5 +1,7 @@
 //! Converts the BGP peers of kube-vip's file formats.
 
+use std::fmt::Display;
+
 use secrecy::SecretString;
 
 use super::keys::{self, PEER};
@@ -68,6 +70,12 @@ impl PeerReader<'_> {
         self.file.place(node)
     }
 
+    /// Records an error and returns `None`.
+    fn reject<T>(&mut self, node: &Node, text: impl Display) -> Option<T> {
+        self.options.error(&self.place(node), text);
+        None
+    }
+
     fn read<T>(&mut self, key: &str, read: impl Fn(&str) -> Option<T>, expected: &str) -> Option<T> {
         let (text, node) = scalar(self.node, key)?;
         let value = read(text);
@@ -78,48 +86,35 @@ impl PeerReader<'_> {
     }
 
     fn host(&mut self) -> Option<(PeerHost, u16)> {
-        match (scalar(self.node, "address"), scalar(self.node, "interface")) {
-            (Some((address, node)), _) => {
-                let host = parse_address(address).map(|(ip, port)| (PeerHost::Address(ip), port));
-                if host.is_none() {
-                    self.options
-                        .error(&self.place(node), "is not an IP address (not shown); host names are not supported");
-                }
-                host
-            }
-            (None, Some((name, _))) if is_interface_name(name) => {
-                Some((PeerHost::Interface(name.to_owned()), BGP_PORT))
-            }
-            (None, Some((_, node))) => {
-                self.options.error(
-                    &self.place(node),
-                    "is not a valid interface name (not shown); expected a value such as eth0",
-                );
-                None
-            }
-            (None, None) => {
-                self.options.error(
-                    &self.place(self.node),
-                    "has no address; give the peer's IP address, or the interface of an unnumbered peer",
-                );
-                None
-            }
+        if let Some((address, node)) = scalar(self.node, "address") {
+            let Some((ip, port)) = parse_address(address) else {
+                return self.reject(node, "is not an IP address (not shown); host names are not supported");
+            };
+            return Some((PeerHost::Address(ip), port));
         }
+        let Some((name, node)) = scalar(self.node, "interface") else {
+            let text = "has no address; give the peer's IP address, or the interface of an unnumbered peer";
+            return self.reject(self.node, text);
+        };
+        if !is_interface_name(name) {
+            return self.reject(node, "is not a valid interface name (not shown); expected a value such as eth0");
+        }
+        Some((PeerHost::Interface(name.to_owned()), BGP_PORT))
     }
 
     fn asn(&mut self, host: Option<&PeerHost>) -> Option<u32> {
-        match (scalar(self.node, "as").filter(|(text, _)| *text != "0"), host) {
-            (Some((text, node)), _) => {
-                let quoted = before_colon(text);
-                asn(text)
-                    .map_err(|reason| self.options.error(&self.place(node), format!("AS number {quoted} {reason}")))
-                    .ok()
+        // Zero is Go's value for an unset field.
+        let given = scalar(self.node, "as").filter(|(text, _)| *text != "0");
+        let Some((text, node)) = given else {
+            // Only an unnumbered peer may omit its AS.
+            if matches!(host, Some(PeerHost::Address(_))) {
+                return self.reject(self.node, "has no as; expected the peer's AS number, 1 to 4294967295");
             }
-            (None, Some(PeerHost::Address(_))) => {
-                self.options.error(&self.place(self.node), "has no as; expected the peer's AS number, 1 to 4294967295");
-                None
-            }
-            (None, Some(PeerHost::Interface(_)) | None) => None,
+            return None;
+        };
+        match asn(text) {
+            Ok(number) => Some(number),
+            Err(reason) => self.reject(node, format!("AS number {} {reason}", before_colon(text))),
         }
     }
 
@@ -127,10 +122,7 @@ impl PeerReader<'_> {
         let (text, node) = scalar(self.node, "password")?;
         match password_rules(text.as_bytes()) {
             Ok(()) => Some(text.into()),
-            Err(reason) => {
-                self.options.error(&self.place(node), reason);
-                None
-            }
+            Err(reason) => self.reject(node, reason),
         }
     }
 
@@ -148,11 +140,13 @@ impl PeerReader<'_> {
 
     fn bfd(&mut self) -> Option<BfdSettings> {
         let (enabled, node) = scalar(self.node, "bfdEnabled")?;
+        let keys = ["bfdReceiveInterval", "bfdTransmitInterval", "bfdDetectMultiplier"];
         // Zero is Go's value for an unset field.
-        let part = |key: &str| text(self.node, key).trim_start_matches('0');
-        let parts = ["bfdReceiveInterval", "bfdTransmitInterval", "bfdDetectMultiplier"].map(part).join(";");
+        let timers = keys.map(|key| text(self.node, key).trim_start_matches('0')).join(";");
+
         let place = self.place(node);
-        match bfd::parse(&format!("{enabled};{parts}"), false) {
+        let hidden = false;
+        match bfd::parse(&format!("{enabled};{timers}"), hidden) {
             Ok((bfd, notes)) => {
                 for note in notes {
                     self.options.warn(&place, note);

@@ -158,7 +158,7 @@ fn errors_have_file_locations() {
 fn raft_settings_select_an_election() {
     let text = RAFT.replace("singleNode: true", "singleNode: false").replace("enableBGP: true\n", "");
     let (config, _) = good("/vip.yaml", &text);
-    let LeaseStoreKind::Members(members) = config.register else { panic!("{:?}", config.register) };
+    let LeaseStoreKind::Members(members) = config.lease_store else { panic!("{:?}", config.lease_store) };
     assert_eq!((members.own.to_string(), members.leads), ("server1 (192.168.0.1:10000)".to_owned(), true));
     assert_eq!(members.others.iter().map(ToString::to_string).collect::<Vec<_>>(), ["server2 (192.168.0.2:10000)"]);
     assert_eq!((config.arp.is_some(), config.node_name), (true, "server1".to_owned()));
@@ -204,8 +204,8 @@ fn load_balancer_errors_are_reported() {
 #[test]
 fn metal_of_the_0_3_releases() {
     let text = "enableBGP: true\naddress: 10.88.0.40\nenablePacket: true\npacketAPIKey: GGGG\npacketProjectID: x\n";
-    let words = File::parse("/f.yaml", text).unwrap().options_for("cp-1", None);
-    let raw = raw(&[], &[]).with_file(words);
+    let options = File::parse("/f.yaml", text).unwrap().options_for("cp-1", None);
+    let raw = raw(&[], &[]).with_file(options);
     let output = ["metal", "metalKey", "metalProjectID"].map(|flag| raw.get(spec(flag)).text.to_owned());
     assert_eq!(output, ["true", "GGGG", "x"]);
     assert!(!format!("{raw:?}").contains("GGGG"));

@@ -73,3 +73,10 @@ fn a_set_is_sorted_and_deduplicated_and_may_be_empty() {
     assert_eq!(set(""), Communities::default());
     assert_eq!(Communities::default().encoded_len(), 0);
 }
+
+#[test]
+fn a_link_bandwidth_has_a_two_octet_as_and_a_bounded_weight() {
+    let text = |asn, weight| Community::link_bandwidth(asn, weight).to_string();
+    assert_eq!(text(65001, 1), "ext:0004fde947f42400");
+    assert_eq!(text(4_200_000_001, u32::MAX), "ext:00045ba04f3ebc20");
+}

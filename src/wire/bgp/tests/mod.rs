@@ -40,6 +40,7 @@ fn field16(bytes: &[u8]) -> Vec<u8> {
     field
 }
 
-fn notification((code, subcode): (u8, u8), data: &str) -> Notification {
+fn notification(error: (u8, u8), data: &str) -> Notification {
+    let (code, subcode) = error;
     Notification { code, subcode, data: hex(data) }
 }

@@ -4,7 +4,8 @@ use tokio::net::TcpListener;
 use super::*;
 
 fn metal(api: &str) -> Metal {
-    let (project, device) = (MetalProject::Id("p".to_owned()), MetalDevice::Id("d".to_owned()));
+    let project = MetalProject::Id("p".to_owned());
+    let device = MetalDevice::Id("d".to_owned());
     Metal::new(MetalConfig { api: api.to_owned(), token: "t0ken".into(), project, device, authority: None })
 }
 
@@ -51,8 +52,10 @@ async fn an_unreadable_entry_affects_only_its_own_address() {
         ("/ips/b", 200, r#"{"id": "b", "address": "192.0.2.2", "assigned_to": {"href": "/devices/d"}}"#),
     ];
     let [one, two, three] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
-    let found = metal(&api(RESPONSES).await).assignments(&[one, two, three]).await.unwrap();
+    let found = metal(&api(RESPONSES).await).look_up(&[one, two, three]).await.unwrap();
+    let found: Vec<_> =
+        found.into_iter().map(|(address, result)| (address, result.map_err(|error| error.to_string()))).collect();
     let unreadable = || Err("look up the assignment a: API server error (500)".to_owned());
     let b = Assignment { id: "b".to_owned(), device: "d".to_owned() };
-    assert_eq!(found, Assignments::from([(one, unreadable()), (two, Ok(Some(b))), (three, unreadable())]));
+    assert_eq!(found, [(one, unreadable()), (two, Ok(Some(b))), (three, unreadable())]);
 }

@@ -22,25 +22,23 @@ fn devices() -> Vec<Device> {
     entries
 }
 
-fn found(names: &[&str]) -> Result<String, String> {
+fn found(names: &[&str]) -> Result<String, ResponseError> {
     let wanted = MetalDevice::Names(names.iter().map(|name| (*name).to_owned()).collect());
-    find_device(&devices(), &wanted)
-        .map(|device| device.id.chars().last().unwrap().to_string())
-        .map_err(|error| error.to_string())
+    find_device(&devices(), &wanted).map(|device| device.id.chars().last().unwrap().to_string())
 }
 
 #[test]
 fn a_device_is_found_by_host_name_whole_or_short_in_any_case() {
-    assert_eq!(found(&["node-1.example.com"]), Ok("1".to_owned()));
-    assert_eq!(found(&["node-1"]), Ok("1".to_owned()));
-    assert_eq!(found(&["node-2.example.com"]), Ok("2".to_owned()));
-    assert_eq!(found(&["k8s-7", "NODE-2"]), Ok("2".to_owned()));
+    assert_eq!(found(&["node-1.example.com"]).unwrap(), "1");
+    assert_eq!(found(&["node-1"]).unwrap(), "1");
+    assert_eq!(found(&["node-2.example.com"]).unwrap(), "2");
+    assert_eq!(found(&["k8s-7", "NODE-2"]).unwrap(), "2");
     let several = "several devices are named twin: aaaaaaaa-0000-4000-8000-000000000003, aaaaaaaa-0000-4000-8000-000000000004; \
          select this node with --metalDevice";
-    assert_eq!(found(&["twin"]), Err(several.to_owned()));
+    assert_eq!(found(&["twin"]).unwrap_err().to_string(), several);
     let none = "no device in the project is named other or node-11 (found Node-1.example.com, node-2, twin, twin); set \
          --metalDevice (metal_device) to this node's ID";
-    assert_eq!(found(&["other", "node-11"]), Err(none.to_owned()));
+    assert_eq!(found(&["other", "node-11"]).unwrap_err().to_string(), none);
     let id = MetalDevice::Id("AAAAAAAA-0000-4000-8000-000000000005".to_owned());
     assert_eq!(find_device(&devices(), &id).unwrap().id, "aaaaaaaa-0000-4000-8000-000000000005");
 }
@@ -49,10 +47,10 @@ fn a_device_is_found_by_host_name_whole_or_short_in_any_case() {
 fn a_project_is_found_by_its_name_and_nothing_else() {
     let page: Page<_> = read(r#"{"projects": [{"id": "p-1", "name": "one"}, {"id": "p-2", "name": "two"}]}"#);
     let projects: Vec<Project> = page.entries;
-    assert_eq!(find_project(&projects, "two").map_err(|error| error.to_string()), Ok("p-2".to_owned()));
+    assert_eq!(find_project(&projects, "two").unwrap(), "p-2");
     let none = "project \"One\" not found (the token can read one, two); set --metalProjectID (vip_packetprojectid), or use \
          a token with access to it";
-    assert_eq!(find_project(&projects, "One").map_err(|error| error.to_string()), Err(none.to_owned()));
+    assert_eq!(find_project(&projects, "One").unwrap_err().to_string(), none);
     assert!(find_project(&[], "one").unwrap_err().to_string().contains("can read none"));
 }
 
@@ -62,10 +60,8 @@ const FOUR: &str = r#"{"address_family": 4, "customer_as": 65000, "customer_ip":
 const SIX: &str = r#"{"address_family": 6, "customer_as": 65000, "customer_ip": "2604:1380::3", "md5_enabled": false,
     "md5_password": null, "multihop": false, "peer_as": 65530, "peer_ips": ["2604:1380::2"]}"#;
 
-fn provided(neighbors: &[&str]) -> Result<Provided, String> {
-    read::<Neighbors>(&format!(r#"{{"bgp_neighbors": [{}]}}"#, neighbors.join(",")))
-        .provided("d-1")
-        .map_err(|error| error.to_string())
+fn provided(neighbors: &[&str]) -> Result<Provided, ResponseError> {
+    read::<Neighbors>(&format!(r#"{{"bgp_neighbors": [{}]}}"#, neighbors.join(","))).provided("d-1")
 }
 
 #[test]
@@ -93,18 +89,18 @@ fn ipv6_alone_has_no_router_id() {
 fn missing_neighbour_fields_are_reported() {
     let none = "device d-1 has no BGP neighbours: BGP is not enabled; enable it for the project, and for the device with IPv4, \
                 IPv6 or both";
-    assert_eq!(provided(&[]), Err(none.to_owned()));
+    assert_eq!(provided(&[]).unwrap_err().to_string(), none);
     let other = SIX.replace("65000", "65001");
     let two = "the neighbours of device d-1 disagree on its AS number: 65000 and 65001";
-    assert_eq!(provided(&[FOUR, &other]), Err(two.to_owned()));
+    assert_eq!(provided(&[FOUR, &other]).unwrap_err().to_string(), two);
     let hidden = FOUR.replace("\"s3cret\"", "null");
     let password =
         "the neighbour of 10.77.0.11 has MD5 enabled, but the API returned no password; use a token that can read it";
-    assert_eq!(provided(&[&hidden]), Err(password.to_owned()));
+    assert_eq!(provided(&[&hidden]).unwrap_err().to_string(), password);
     let no_peers = SIX.replace("\"2604:1380::2\"", "");
-    assert_eq!(provided(&[&no_peers]), Err("the neighbour of 2604:1380::3 has no peer_ips".to_owned()));
+    assert_eq!(provided(&[&no_peers]).unwrap_err().to_string(), "the neighbour of 2604:1380::3 has no peer_ips");
     let zero = FOUR.replace("65530", "0");
-    assert_eq!(provided(&[&zero]), Err("the neighbour of 10.77.0.11 has no peer_as".to_owned()));
+    assert_eq!(provided(&[&zero]).unwrap_err().to_string(), "the neighbour of 10.77.0.11 has no peer_as");
 }
 
 fn reservations() -> Vec<Reservation> {
@@ -119,19 +115,15 @@ fn reservations() -> Vec<Reservation> {
 
 #[test]
 fn a_reservation_is_found_by_any_address_in_its_block() {
-    let entries = |address: &str| {
-        find_reservation(&reservations(), address.parse().unwrap())
-            .map(Reservation::entries)
-            .map_err(|error| error.to_string())
-    };
-    assert_eq!(entries("147.75.1.1"), Ok(vec![Entry::Link("a-1".to_owned())]));
+    let entries = |address: &str| find_reservation(&reservations(), address.parse().unwrap()).map(Reservation::entries);
+    assert_eq!(entries("147.75.1.1").unwrap(), [Entry::Link("a-1".to_owned())]);
     let assignment = Assignment { id: "a-2".to_owned(), device: "d-9".to_owned() };
     // Entries with the ID of the reservation, or an invalid one, are skipped.
     assert_eq!(
-        entries("147.75.2.3"),
-        Ok(vec![Entry::Known(IpAddr::from([147, 75, 2, 2]), assignment), Entry::Link("x".to_owned())])
+        entries("147.75.2.3").unwrap(),
+        [Entry::Known(IpAddr::from([147, 75, 2, 2]), assignment), Entry::Link("x".to_owned())]
     );
     let none = "no IP reservation in the project contains 10.1.1.1 (found 147.75.1.1/32, 147.75.2.0/30); reserve an Elastic \
          IP, or correct --address";
-    assert_eq!(entries("10.1.1.1"), Err(none.to_owned()));
+    assert_eq!(entries("10.1.1.1").unwrap_err().to_string(), none);
 }

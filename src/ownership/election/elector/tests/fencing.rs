@@ -14,7 +14,7 @@ fn fenced() -> Elector {
     e
 }
 
-fn noting(mut record: Record, prepend: u8, stale: u64) -> Record {
+fn with_fence(mut record: Record, prepend: u8, stale: u64) -> Record {
     let stale = Some(Duration::from_secs(stale));
     FenceAnnotations { asn: Some(65000), prepend: Some(prepend), stale }.write(&mut record.annotations);
     record
@@ -26,7 +26,7 @@ fn leading(until: u64, term: u64, prepend: u8) -> Leadership {
 
 /// A record of node-b, with the AS-path fence.
 fn theirs(v: u64, renewed: u64, term: u64, prepend: u8) -> Record {
-    noting(marked(record(v, "node-b", 15, renewed), "node-b/1", term), prepend, BOUND)
+    with_fence(marked(record(v, "node-b", 15, renewed), "node-b/1", term), prepend, BOUND)
 }
 
 /// The holder that took the lease 15 s after node-b's last renewal, one step shorter than that.
@@ -35,13 +35,13 @@ fn successor() -> Elector {
     assert_eq!(timeout(&mut e, 0), [get(1)]);
     let last = theirs(10, 0, 7, 12);
     let new = report(Event::NewHolder { holder: Some("node-b".to_owned()) });
-    assert_eq!(handle(&mut e, 100, got(1, Some(last))), [new]);
-    let mut claim = noting(ours(10, EPOCH + 15, 15_100, 15_100, 4), 9, BOUND);
+    assert_eq!(handle(&mut e, 100, read_response(1, Some(last))), [new]);
+    let mut claim = with_fence(ours(10, EPOCH + 15, 15_100, 15_100, 4), 9, BOUND);
     claim.version = version(10);
     assert_eq!(timeout(&mut e, 15_100), [update(2, claim.clone())]);
     assert_eq!(e.leadership(ms(15_100)), follower("node-b", 15_100));
     let became = report(Event::BecameHolder { term: EPOCH + 15 });
-    assert_eq!(handle(&mut e, 15_200, wrote(2, with_version(claim, 11))), [became]);
+    assert_eq!(handle(&mut e, 15_200, write_response(2, with_version(claim, 11))), [became]);
     e
 }
 
@@ -58,14 +58,14 @@ fn margin_is_restored_by_a_timer_and_recorded_later() {
     let mut now = 17_100;
     let mut attempt = 3;
     let mut restored = Vec::new();
-    let mut noted = Vec::new();
+    let mut stored = Vec::new();
     while now < 80_000 {
         for action in timeout(&mut e, now) {
             match action {
                 Action::Update { record, .. } => {
-                    noted.push((now, record.notes().prepend));
+                    stored.push((now, record.fence_annotations().prepend));
                     let stored = with_version(record, attempt + 100);
-                    restored.extend(handle(&mut e, now, wrote(attempt, stored)));
+                    restored.extend(handle(&mut e, now, write_response(attempt, stored)));
                     attempt += 1;
                 }
                 other => restored.push(other),
@@ -80,22 +80,25 @@ fn margin_is_restored_by_a_timer_and_recorded_later() {
     }
     assert_eq!(restored, [report(Event::Fence(Notice::Restored))]);
     // The last renewal with a path of 9 was at 33.1 s, so that route may exist for another 15 + 18 s.
-    let first_full = noted.iter().find(|(_, prepend)| *prepend == Some(12)).unwrap();
-    assert_eq!(noted.iter().rfind(|(_, prepend)| *prepend == Some(9)).unwrap().0 + 2000, first_full.0);
+    let first_full = stored.iter().find(|(_, prepend)| *prepend == Some(12)).unwrap();
+    assert_eq!(stored.iter().rfind(|(_, prepend)| *prepend == Some(9)).unwrap().0 + 2000, first_full.0);
     assert!((64_000..=68_100).contains(&first_full.0), "{first_full:?}");
 }
 
 #[test]
 fn old_leader_keeps_its_path_during_a_handover() {
     let mut e = successor();
-    e.set_others(at(16_000), fit(&[Candidate { node: "node-b".to_owned(), instance: "node-b/2".to_owned() }]));
+    e.set_candidates(
+        at(16_000),
+        healthy_candidates(&[Candidate { node: "node-b".to_owned(), instance: "node-b/2".to_owned() }]),
+    );
     e.hand_over(at(16_000));
     let [Action::Update { record: offer, .. }] = &actions(&mut e)[..] else { panic!("no offer") };
-    assert_eq!(offer.notes().prepend, Some(9));
-    handle(&mut e, 16_100, wrote(3, with_version(offer.clone(), 12)));
-    let mut taken = noting(marked(record(13, "node-b", 15, 16_200), "node-b/2", EPOCH + 17), 6, BOUND);
+    assert_eq!(offer.fence_annotations().prepend, Some(9));
+    handle(&mut e, 16_100, write_response(3, with_version(offer.clone(), 12)));
+    let mut taken = with_fence(marked(record(13, "node-b", 15, 16_200), "node-b/2", EPOCH + 17), 6, BOUND);
     taken.annotations.insert(FROM.to_owned(), format!("{} a1", EPOCH + 15));
-    handle(&mut e, 16_300, seen(taken));
+    handle(&mut e, 16_300, watch_event(taken));
     let speaking = e.leadership(ms(16_300));
     assert!(matches!(speaking, Leadership::Held { prepend: 9, successor: Some(_), .. }), "{speaking:?}");
 }
@@ -104,12 +107,13 @@ fn old_leader_keeps_its_path_during_a_handover() {
 fn exhausted_margin_is_reported_on_acquisition() {
     let mut e = fenced();
     timeout(&mut e, 0);
-    handle(&mut e, 100, got(1, Some(theirs(10, 0, 7, 0))));
+    handle(&mut e, 100, read_response(1, Some(theirs(10, 0, 7, 0))));
     let [Action::Update { record: claim, .. }] = &timeout(&mut e, 15_100)[..] else { panic!("no claim") };
-    assert_eq!(claim.notes().prepend, Some(0));
+    assert_eq!(claim.fence_annotations().prepend, Some(0));
     let clear_in = Duration::from_millis(BOUND * 1000 - 100);
-    let said = [Event::Fence(Notice::Spent { clear_in }), Event::BecameHolder { term: EPOCH + 15 }].map(report);
-    assert_eq!(handle(&mut e, 15_200, wrote(2, with_version(claim.clone(), 11))), said);
+    let expected_events =
+        [Event::Fence(Notice::Exhausted { clear_in }), Event::BecameHolder { term: EPOCH + 15 }].map(report);
+    assert_eq!(handle(&mut e, 15_200, write_response(2, with_version(claim.clone(), 11))), expected_events);
 }
 
 #[test]
@@ -117,10 +121,10 @@ fn release_keeps_the_fence_annotations() {
     let mut e = successor();
     e.release(at(16_000));
     let released = actions(&mut e);
-    let noted = released.iter().find_map(|action| match action {
-        Action::Update { record, .. } => Some(record.notes()),
+    let stored = released.iter().find_map(|action| match action {
+        Action::Update { record, .. } => Some(record.fence_annotations()),
         Action::Get { .. } | Action::Create { .. } | Action::Report(_) => None,
     });
     let expected = FenceAnnotations { asn: Some(65000), prepend: Some(9), stale: Some(Duration::from_secs(BOUND)) };
-    assert_eq!(noted, Some(expected));
+    assert_eq!(stored, Some(expected));
 }

@@ -9,7 +9,7 @@ fn creates_an_absent_lease_and_counts_from_before_it_was_sent() {
     let mut e = holder();
     assert_eq!(e.leadership(ms(1200)), held(11_000, EPOCH + 1));
     assert_eq!(e.leadership(ms(10_999)), held(11_000, EPOCH + 1));
-    assert_eq!(e.leadership(ms(11_000)), nobody());
+    assert_eq!(e.leadership(ms(11_000)), no_leader());
     assert_eq!(e.next_deadline(), Some(ms(3000)));
     // Early calls do nothing.
     assert_eq!(timeout(&mut e, 2999), []);
@@ -18,7 +18,7 @@ fn creates_an_absent_lease_and_counts_from_before_it_was_sent() {
     // With a request in flight, only the expiry is due.
     assert_eq!(e.next_deadline(), Some(ms(11_000)));
     assert_eq!(timeout(&mut e, 4000), []);
-    assert_eq!(handle(&mut e, 4900, wrote(3, with_version(renewal, 11))), []);
+    assert_eq!(handle(&mut e, 4900, write_response(3, with_version(renewal, 11))), []);
     assert_eq!(e.leadership(ms(4900)), held(13_000, EPOCH + 1));
     assert_eq!(e.next_deadline(), Some(ms(5000)));
 }
@@ -27,8 +27,8 @@ fn creates_an_absent_lease_and_counts_from_before_it_was_sent() {
 fn the_entitlement_ends_before_others_may_take_the_lease() {
     let mut e = elector_with(LeaseConfig { renew_deadline: Duration::from_secs(60), ..config() });
     timeout(&mut e, 0);
-    handle(&mut e, 0, got(1, None));
-    handle(&mut e, 100, wrote(2, ours(10, EPOCH, 0, 0, 0)));
+    handle(&mut e, 0, read_response(1, None));
+    handle(&mut e, 100, write_response(2, ours(10, EPOCH, 0, 0, 0)));
     assert_eq!(e.leadership(ms(100)), held(14_250, EPOCH));
 }
 
@@ -41,11 +41,11 @@ fn leader_keeps_the_lease_with_two_seconds_of_api_latency() {
         ..config()
     });
     timeout(&mut e, 0);
-    handle(&mut e, 0, got(1, None));
+    handle(&mut e, 0, read_response(1, None));
     // The API is slow from the first renewal on.
     let mut written = ours(10, EPOCH, 0, 0, 0);
     written.spec.duration_seconds = Some(5);
-    handle(&mut e, 10, wrote(2, written.clone()));
+    handle(&mut e, 10, write_response(2, written.clone()));
     assert_eq!(e.leadership(ms(10)), held(4000, EPOCH));
     let mut out = timeout(&mut e, 1000);
     for (attempt, sent) in (3..).zip([1000, 3100, 5200, 7300]) {
@@ -53,7 +53,7 @@ fn leader_keeps_the_lease_with_two_seconds_of_api_latency() {
         assert_eq!(out, [update(attempt, written.clone())]);
         assert!(matches!(e.leadership(ms(sent + 2099)), Leadership::Held { .. }), "{sent}");
         written.version = version(8 + attempt);
-        out = handle(&mut e, sent + 2100, wrote(attempt, written.clone()));
+        out = handle(&mut e, sent + 2100, write_response(attempt, written.clone()));
         assert_eq!(e.leadership(ms(sent + 2100)), held(sent + 4750, EPOCH));
     }
 }
@@ -68,9 +68,9 @@ fn write_with_a_lost_response_counts_from_its_send_time() {
     assert_eq!(handle(&mut e, 5000, failed(3)), [update(4, next)]);
     assert_eq!(e.leadership(ms(5000)), held(11_000, EPOCH + 1));
     // The first write was stored, so the second conflicts. The read confirms the first in time.
-    assert_eq!(handle(&mut e, 5100, refused(4, WriteError::Conflict)), [get(5)]);
+    assert_eq!(handle(&mut e, 5100, rejected(4, WriteError::Conflict)), [get(5)]);
     let renewal = ours(11, EPOCH + 1, 1000, 5200, 0);
-    assert_eq!(handle(&mut e, 5200, got(5, Some(with_version(lost, 11)))), [update(6, renewal)]);
+    assert_eq!(handle(&mut e, 5200, read_response(5, Some(with_version(lost, 11)))), [update(6, renewal)]);
     assert_eq!(e.leadership(ms(5200)), held(13_200, EPOCH + 1));
 }
 
@@ -79,8 +79,8 @@ fn conflict_of_a_hedged_write_is_resolved_by_a_read() {
     let mut e = holder();
     let renewal = ours(10, EPOCH + 1, 1000, 3000, 0);
     assert_eq!(timeout(&mut e, 3000), [update(3, renewal.clone())]);
-    assert_eq!(handle(&mut e, 3100, refused(3, WriteError::Doubled)), [get(4)]);
-    assert_eq!(handle(&mut e, 3200, got(4, Some(with_version(renewal, 11)))), []);
+    assert_eq!(handle(&mut e, 3100, rejected(3, WriteError::HedgedConflict)), [get(4)]);
+    assert_eq!(handle(&mut e, 3200, read_response(4, Some(with_version(renewal, 11)))), []);
     assert_eq!((e.leadership(ms(3200)), e.next_deadline()), (held(13_000, EPOCH + 1), Some(ms(5000))));
 }
 
@@ -89,9 +89,9 @@ fn watch_can_confirm_a_write_before_its_response() {
     let mut e = holder();
     let renewal = ours(10, EPOCH + 1, 1000, 3000, 0);
     assert_eq!(timeout(&mut e, 3000), [update(3, renewal.clone())]);
-    assert_eq!(handle(&mut e, 3100, seen(with_version(renewal.clone(), 11))), []);
+    assert_eq!(handle(&mut e, 3100, watch_event(with_version(renewal.clone(), 11))), []);
     assert_eq!(e.leadership(ms(3100)), held(13_000, EPOCH + 1));
-    assert_eq!(handle(&mut e, 3200, wrote(3, with_version(renewal, 11))), []);
+    assert_eq!(handle(&mut e, 3200, write_response(3, with_version(renewal, 11))), []);
     assert_eq!(e.leadership(ms(3200)), held(13_000, EPOCH + 1));
     assert_eq!(e.next_deadline(), Some(ms(5000)));
 }
@@ -102,13 +102,13 @@ fn entitlement_expires_during_a_hung_request_and_is_regained() {
     let hangs = ours(10, EPOCH + 1, 1000, 3000, 0);
     assert_eq!(timeout(&mut e, 3000), [update(3, hangs)]);
     assert_eq!(timeout(&mut e, 11_000), [report(Event::Lost(Loss::Expired))]);
-    assert_eq!(e.leadership(ms(11_000)), nobody());
+    assert_eq!(e.leadership(ms(11_000)), no_leader());
     assert_eq!(e.next_deadline(), None);
     // No other node has claimed the lease, so the term continues.
     let renewal = ours(10, EPOCH + 1, 1000, 12_000, 0);
     assert_eq!(handle(&mut e, 12_000, failed(3)), [update(4, renewal.clone())]);
     let became = report(Event::BecameHolder { term: EPOCH + 1 });
-    assert_eq!(handle(&mut e, 12_100, wrote(4, with_version(renewal, 12))), [became]);
+    assert_eq!(handle(&mut e, 12_100, write_response(4, with_version(renewal, 12))), [became]);
     assert_eq!(e.leadership(ms(12_100)), held(22_000, EPOCH + 1));
 }
 
@@ -117,11 +117,11 @@ fn response_after_its_own_entitlement_grants_nothing() {
     let mut e = elector();
     timeout(&mut e, 0);
     let claim = ours(10, EPOCH, 0, 0, 0);
-    assert_eq!(handle(&mut e, 0, got(1, None)), [create(2, claim.clone())]);
+    assert_eq!(handle(&mut e, 0, read_response(1, None)), [create(2, claim.clone())]);
     // The process was frozen meanwhile.
     let renewal = ours(10, EPOCH, 0, 14_250, 0);
-    assert_eq!(handle(&mut e, 14_250, wrote(2, claim)), [update(3, renewal)]);
-    assert_eq!(e.leadership(ms(14_250)), nobody());
+    assert_eq!(handle(&mut e, 14_250, write_response(2, claim)), [update(3, renewal)]);
+    assert_eq!(e.leadership(ms(14_250)), no_leader());
 }
 
 #[test]
@@ -140,8 +140,8 @@ fn failures_are_retried_four_times_a_period() {
 #[test]
 fn deletion_ends_the_entitlement_and_is_waited_out() {
     let mut e = holder();
-    assert_eq!(handle(&mut e, 2000, gone(12)), [report(Event::Lost(Loss::Deleted))]);
-    assert_eq!(e.leadership(ms(2000)), nobody());
+    assert_eq!(handle(&mut e, 2000, deletion(12)), [report(Event::Lost(Loss::Deleted))]);
+    assert_eq!(e.leadership(ms(2000)), no_leader());
     // The deleted record granted nothing beyond its entitlement.
     assert_eq!(e.next_deadline(), Some(ms(11_000)));
     assert_eq!(timeout(&mut e, 11_000), [create(3, ours(0, EPOCH + 11, 11_000, 11_000, 0))]);
@@ -151,11 +151,11 @@ fn deletion_ends_the_entitlement_and_is_waited_out() {
 fn a_404_on_renewal_ends_the_entitlement() {
     let mut e = holder();
     timeout(&mut e, 3000);
-    assert_eq!(handle(&mut e, 3100, refused(3, WriteError::NotFound)), [report(Event::Lost(Loss::Deleted))]);
-    assert_eq!(e.leadership(ms(3100)), nobody());
+    assert_eq!(handle(&mut e, 3100, rejected(3, WriteError::NotFound)), [report(Event::Lost(Loss::Deleted))]);
+    assert_eq!(e.leadership(ms(3100)), no_leader());
     // A stale event with the deleted record only causes a read.
-    assert_eq!(handle(&mut e, 3200, seen(ours(10, EPOCH + 1, 1000, 1000, 0))), [get(4)]);
-    assert_eq!(handle(&mut e, 3300, got(4, None)), []);
+    assert_eq!(handle(&mut e, 3200, watch_event(ours(10, EPOCH + 1, 1000, 1000, 0))), [get(4)]);
+    assert_eq!(handle(&mut e, 3300, read_response(4, None)), []);
     assert_eq!(e.next_deadline(), Some(ms(11_000)));
 }
 
@@ -163,13 +163,13 @@ fn a_404_on_renewal_ends_the_entitlement() {
 fn rollback_of_the_own_record_ends_the_entitlement() {
     let mut e = holder();
     timeout(&mut e, 3000);
-    handle(&mut e, 3100, wrote(3, ours(20, EPOCH + 1, 1000, 3000, 0)));
+    handle(&mut e, 3100, write_response(3, ours(20, EPOCH + 1, 1000, 3000, 0)));
     // The watch reports the older record, but may only be lagging.
-    assert_eq!(handle(&mut e, 3200, seen(ours(10, EPOCH + 1, 1000, 1000, 0))), [get(4)]);
+    assert_eq!(handle(&mut e, 3200, watch_event(ours(10, EPOCH + 1, 1000, 1000, 0))), [get(4)]);
     assert_eq!(e.leadership(ms(3200)), held(13_000, EPOCH + 1));
     let restored = ours(10, EPOCH + 1, 1000, 1000, 0);
-    assert_eq!(handle(&mut e, 3300, got(4, Some(restored.clone()))), [report(Event::Lost(Loss::WentBack))]);
-    assert_eq!(e.leadership(ms(3300)), nobody());
+    assert_eq!(handle(&mut e, 3300, read_response(4, Some(restored.clone()))), [report(Event::Lost(Loss::RolledBack))]);
+    assert_eq!(e.leadership(ms(3300)), no_leader());
     // It claims in a new term, once the lost record has expired.
     assert_eq!(timeout(&mut e, 13_000), [update(5, ours(10, EPOCH + 13, 1000, 13_000, 0))]);
 }
@@ -177,9 +177,9 @@ fn rollback_of_the_own_record_ends_the_entitlement() {
 #[test]
 fn stale_watch_event_does_not_end_the_entitlement() {
     let mut e = holder();
-    assert_eq!(handle(&mut e, 1300, seen(record(9, "node-b", 15, 0))), [get(3)]);
+    assert_eq!(handle(&mut e, 1300, watch_event(record(9, "node-b", 15, 0))), [get(3)]);
     let held_record = ours(10, EPOCH + 1, 1000, 1000, 0);
-    assert_eq!(handle(&mut e, 1400, got(3, Some(held_record))), []);
+    assert_eq!(handle(&mut e, 1400, read_response(3, Some(held_record))), []);
     assert_eq!(e.leadership(ms(1400)), held(11_000, EPOCH + 1));
     assert_eq!(e.next_deadline(), Some(ms(3000)));
 }
@@ -188,10 +188,10 @@ fn stale_watch_event_does_not_end_the_entitlement() {
 fn a_restored_record_of_another_holder_is_waited_out() {
     let mut e = holder();
     timeout(&mut e, 3000);
-    assert_eq!(handle(&mut e, 3100, refused(3, WriteError::Conflict)), [get(4)]);
+    assert_eq!(handle(&mut e, 3100, rejected(3, WriteError::Conflict)), [get(4)]);
     assert_eq!(
-        handle(&mut e, 3200, got(4, Some(record(5, "node-b", 15, 0)))),
-        [report(Event::Lost(Loss::WentBack)), report(Event::NewHolder { holder: Some("node-b".to_owned()) })]
+        handle(&mut e, 3200, read_response(4, Some(record(5, "node-b", 15, 0)))),
+        [report(Event::Lost(Loss::RolledBack)), report(Event::NewHolder { holder: Some("node-b".to_owned()) })]
     );
     assert_eq!(e.leadership(ms(3200)), follower("node-b", 18_200));
     assert_eq!(e.next_deadline(), Some(ms(18_200)));
@@ -202,7 +202,7 @@ fn another_holder_ends_the_entitlement() {
     let mut e = holder();
     let taken = Loss::Taken { by: Some("node-b".to_owned()) };
     assert_eq!(
-        handle(&mut e, 2000, seen(record(11, "node-b", 15, 2000))),
+        handle(&mut e, 2000, watch_event(record(11, "node-b", 15, 2000))),
         [report(Event::Lost(taken)), report(Event::NewHolder { holder: Some("node-b".to_owned()) })]
     );
     assert_eq!(e.leadership(ms(2000)), follower("node-b", 17_000));
@@ -211,14 +211,17 @@ fn another_holder_ends_the_entitlement() {
 #[test]
 fn second_vipcast_on_this_node_ends_the_leadership() {
     let mut e = holder();
-    let twin = |v, renewed| marked(record(v, "node-a", 15, renewed), "a2", EPOCH + 2);
+    let duplicate = |v, renewed| marked(record(v, "node-a", 15, renewed), "a2", EPOCH + 2);
     assert_eq!(
-        handle(&mut e, 2000, seen(twin(11, 2000))),
-        [report(Event::Lost(Loss::Twin)), report(Event::Twin { instance: Some("a2".to_owned()) })]
+        handle(&mut e, 2000, watch_event(duplicate(11, 2000))),
+        [
+            report(Event::Lost(Loss::DuplicateIdentity)),
+            report(Event::DuplicateIdentity { instance: Some("a2".to_owned()) })
+        ]
     );
     assert_eq!(e.leadership(ms(2000)), follower_of_duplicate());
     // The duplicate keeps renewing. It is reported once, and this process waits until it stops.
-    assert_eq!(handle(&mut e, 4000, seen(twin(12, 4000))), []);
+    assert_eq!(handle(&mut e, 4000, watch_event(duplicate(12, 4000))), []);
     assert_eq!(timeout(&mut e, 18_999), []);
     assert_eq!(timeout(&mut e, 19_000), [update(3, ours(12, EPOCH + 19, 0, 19_000, 3))]);
 }
@@ -226,11 +229,14 @@ fn second_vipcast_on_this_node_ends_the_leadership() {
 #[test]
 fn kube_vip_on_this_node_is_a_duplicate_despite_the_annotations() {
     let mut e = holder();
-    let mut twin = ours(11, EPOCH + 1, 1000, 1700, 0);
-    twin.spec.duration_seconds = Some(15);
+    let mut duplicate = ours(11, EPOCH + 1, 1000, 1700, 0);
+    duplicate.spec.duration_seconds = Some(15);
     assert_eq!(
-        handle(&mut e, 2000, seen(twin)),
-        [report(Event::Lost(Loss::Twin)), report(Event::Twin { instance: Some("a1".to_owned()) })]
+        handle(&mut e, 2000, watch_event(duplicate)),
+        [
+            report(Event::Lost(Loss::DuplicateIdentity)),
+            report(Event::DuplicateIdentity { instance: Some("a1".to_owned()) })
+        ]
     );
     assert_eq!(e.next_deadline(), Some(ms(17_000)));
 }
@@ -239,7 +245,7 @@ fn kube_vip_on_this_node_is_a_duplicate_despite_the_annotations() {
 fn foreign_annotation_causes_a_read_and_is_preserved() {
     let mut e = holder();
     timeout(&mut e, 3000);
-    assert_eq!(handle(&mut e, 3050, refused(3, WriteError::Conflict)), [get(4)]);
+    assert_eq!(handle(&mut e, 3050, rejected(3, WriteError::Conflict)), [get(4)]);
     let annotated = |mut record: Record| {
         record.annotations.insert("example.org/note".to_owned(), "kept".to_owned());
         record.metadata = "{\"labels\":{\"kept\":\"too\"}}".to_owned();
@@ -247,7 +253,7 @@ fn foreign_annotation_causes_a_read_and_is_preserved() {
     };
     let renewal = annotated(ours(11, EPOCH + 1, 1000, 3100, 0));
     let found = annotated(ours(11, EPOCH + 1, 1000, 1000, 0));
-    assert_eq!(handle(&mut e, 3100, got(4, Some(found))), [update(5, renewal)]);
+    assert_eq!(handle(&mut e, 3100, read_response(4, Some(found))), [update(5, renewal)]);
     assert_eq!(e.leadership(ms(3100)), held(11_000, EPOCH + 1));
 }
 
@@ -259,13 +265,13 @@ fn repeated_rejections_are_rate_limited() {
     let mut out = timeout(&mut e, when);
     for _ in 0..IMMEDIATE_RETRIES {
         assert_eq!(out, [update(attempt, ours(7 + attempt, EPOCH + 1, 1000, when, 0))]);
-        assert_eq!(handle(&mut e, when + 1, refused(attempt, WriteError::Conflict)), [get(attempt + 1)]);
+        assert_eq!(handle(&mut e, when + 1, rejected(attempt, WriteError::Conflict)), [get(attempt + 1)]);
         when += 2;
-        out = handle(&mut e, when, got(attempt + 1, Some(ours(9 + attempt, EPOCH + 1, 1000, 1000, 0))));
+        out = handle(&mut e, when, read_response(attempt + 1, Some(ours(9 + attempt, EPOCH + 1, 1000, 1000, 0))));
         attempt += 2;
     }
     assert_eq!(out, [update(attempt, ours(7 + attempt, EPOCH + 1, 1000, when, 0))]);
-    assert_eq!(handle(&mut e, when + 1, refused(attempt, WriteError::Conflict)), []);
+    assert_eq!(handle(&mut e, when + 1, rejected(attempt, WriteError::Conflict)), []);
     assert_eq!(e.next_deadline(), Some(ms(when + 500)));
 }
 
@@ -299,7 +305,7 @@ fn stored_write_is_not_mistaken_for_a_later_one() {
     assert_eq!(actions(&mut e), [update(4, ours(10, EPOCH + 1, 1000, 3500, 0))]);
     // Each watch event confirms only the first write.
     for v in [11, 12] {
-        assert_eq!(handle(&mut e, 5100, seen(with_version(lost.clone(), v))), []);
+        assert_eq!(handle(&mut e, 5100, watch_event(with_version(lost.clone(), v))), []);
         assert_eq!(e.leadership(ms(5100)), held(13_100, EPOCH + 1));
     }
 }
@@ -309,10 +315,10 @@ fn overtaken_response_causes_a_read() {
     let mut e = holder();
     let renewal = ours(10, EPOCH + 1, 1000, 3000, 0);
     assert_eq!(timeout(&mut e, 3000), [update(3, renewal.clone())]);
-    let twin = marked(record(12, "node-a", 15, 3100), "a2", EPOCH + 2);
-    handle(&mut e, 3200, seen(twin.clone()));
-    assert_eq!(handle(&mut e, 3300, wrote(3, with_version(renewal, 11))), [get(4)]);
-    assert_eq!(handle(&mut e, 3400, got(4, Some(twin))), []);
+    let duplicate = marked(record(12, "node-a", 15, 3100), "a2", EPOCH + 2);
+    handle(&mut e, 3200, watch_event(duplicate.clone()));
+    assert_eq!(handle(&mut e, 3300, write_response(3, with_version(renewal, 11))), [get(4)]);
+    assert_eq!(handle(&mut e, 3400, read_response(4, Some(duplicate))), []);
     assert_eq!(e.leadership(ms(3400)), follower_of_duplicate());
     assert_eq!(e.next_deadline(), Some(ms(18_200)));
 }
@@ -325,7 +331,7 @@ fn removed_annotations_do_not_end_the_leadership() {
     let mut e = holder();
     // Removed annotations do not count as a change, and the next renewal restores them.
     let stripped = Record { annotations: BTreeMap::new(), ..ours(11, EPOCH + 1, 1000, 1000, 0) };
-    assert_eq!(handle(&mut e, 2000, seen(stripped)), []);
+    assert_eq!(handle(&mut e, 2000, watch_event(stripped)), []);
     let Some(Action::Update { record, .. }) = timeout(&mut e, 3000).pop() else { panic!("no renewal") };
     assert_eq!((record.version, record.annotations), (version(11), wanted));
 }

@@ -1,7 +1,7 @@
 //! Several processes under one node name.
 
 use super::*;
-use crate::base::vip::{Leftovers, Mandate};
+use crate::base::vip::{Grant, Leftovers};
 use crate::ownership::election::AnnounceRule;
 use crate::ownership::election::access::Access;
 
@@ -23,10 +23,16 @@ fn started() -> Elector {
 /// Joins a sibling at 1 s and sees it renew at 2 s.
 fn joined() -> Elector {
     let mut e = started();
-    assert_eq!(handle(&mut e, 1000, got(1, Some(written_by(SIBLING, 9, 0)))), [update(2, written_by(OWN, 9, 1000))]);
-    assert_eq!(handle(&mut e, 1200, wrote(2, written_by(OWN, 10, 1000))), [report(Event::BecameHolder { term: 7 })]);
+    assert_eq!(
+        handle(&mut e, 1000, read_response(1, Some(written_by(SIBLING, 9, 0)))),
+        [update(2, written_by(OWN, 9, 1000))]
+    );
+    assert_eq!(
+        handle(&mut e, 1200, write_response(2, written_by(OWN, 10, 1000))),
+        [report(Event::BecameHolder { term: 7 })]
+    );
     let before = e.leadership(ms(2000));
-    assert_eq!(handle(&mut e, 2000, seen(written_by(SIBLING, 11, 2000))), []);
+    assert_eq!(handle(&mut e, 2000, watch_event(written_by(SIBLING, 11, 2000))), []);
     assert_eq!(e.leadership(ms(2000)), before, "a sibling's write neither ends nor extends leadership");
     e
 }
@@ -34,7 +40,7 @@ fn joined() -> Elector {
 #[test]
 fn siblings_both_renew_and_agree_on_the_term() {
     let mut e = joined();
-    assert_eq!(handle(&mut e, 2500, seen(marked(written_by(SIBLING, 12, 2500), SIBLING, 8))), []);
+    assert_eq!(handle(&mut e, 2500, watch_event(marked(written_by(SIBLING, 12, 2500), SIBLING, 8))), []);
     assert_eq!(timeout(&mut e, 3000), [update(3, marked(written_by(OWN, 12, 3000), OWN, 8))]);
 }
 
@@ -42,45 +48,45 @@ fn siblings_both_renew_and_agree_on_the_term() {
 fn a_shared_lease_is_not_released() {
     let mut e = joined();
     e.release(at(2100));
-    assert_eq!(actions(&mut e), [report(Event::Lost(Loss::Released)), report(Event::Released { given_back: false })]);
+    assert_eq!(actions(&mut e), [report(Event::Lost(Loss::Released)), report(Event::Released { was_held: false })]);
 }
 
 #[test]
 fn an_unhealthy_process_leaves_the_lease_to_its_sibling_and_joins_again() {
     let mut e = joined();
-    e.set_others(at(2100), Others { are_unknown: true, ..Others::default() });
-    e.set_fitness(at(2100), NodeHealth::Unfit);
+    e.set_candidates(at(2100), OtherCandidates { are_unknown: true, ..OtherCandidates::default() });
+    e.set_health(at(2100), NodeHealth::Unhealthy);
     assert_eq!(timeout(&mut e, 10_000), [update(3, written_by(OWN, 11, 10_000))]);
-    handle(&mut e, 10_000, wrote(3, written_by(OWN, 12, 10_000)));
-    assert_eq!(timeout(&mut e, 11_200), [report(Event::Lost(Loss::GivesWay))]);
+    handle(&mut e, 10_000, write_response(3, written_by(OWN, 12, 10_000)));
+    assert_eq!(timeout(&mut e, 11_200), [report(Event::Lost(Loss::Yielding))]);
     e.withdrawn(at(11_300));
     assert_eq!((actions(&mut e), e.next_deadline()), (vec![], Some(ms(41_200))));
-    assert_eq!(handle(&mut e, 13_000, seen(written_by(SIBLING, 13, 13_000))), []);
-    assert_eq!(e.leadership(ms(13_000)), nobody());
-    e.set_fitness(at(14_000), NodeHealth::Fit);
+    assert_eq!(handle(&mut e, 13_000, watch_event(written_by(SIBLING, 13, 13_000))), []);
+    assert_eq!(e.leadership(ms(13_000)), no_leader());
+    e.set_health(at(14_000), NodeHealth::Healthy);
     assert_eq!(actions(&mut e), [update(4, written_by(OWN, 13, 14_000))]);
 }
 
 #[test]
 fn a_lease_is_shared_from_the_moment_of_joining() {
     let mut e = started();
-    handle(&mut e, 1000, got(1, Some(written_by(SIBLING, 9, 0))));
-    handle(&mut e, 1200, wrote(2, written_by(OWN, 10, 1000)));
+    handle(&mut e, 1000, read_response(1, Some(written_by(SIBLING, 9, 0))));
+    handle(&mut e, 1200, write_response(2, written_by(OWN, 10, 1000)));
     e.release(at(1300));
-    assert_eq!(actions(&mut e), [report(Event::Lost(Loss::Released)), report(Event::Released { given_back: false })]);
+    assert_eq!(actions(&mut e), [report(Event::Lost(Loss::Released)), report(Event::Released { was_held: false })]);
 }
 
 #[test]
 fn the_longer_duration_of_a_sibling_is_kept_until_it_has_passed() {
     let long = |instance, version, renewed| marked(record(version, "node-a", 60, renewed), instance, 7);
     let mut e = started();
-    assert_eq!(handle(&mut e, 1000, got(1, Some(long(SIBLING, 9, 0)))), [update(2, long(OWN, 9, 1000))]);
-    handle(&mut e, 1200, wrote(2, long(OWN, 10, 1000)));
-    handle(&mut e, 2000, seen(long(SIBLING, 11, 2000)));
+    assert_eq!(handle(&mut e, 1000, read_response(1, Some(long(SIBLING, 9, 0)))), [update(2, long(OWN, 9, 1000))]);
+    handle(&mut e, 1200, write_response(2, long(OWN, 10, 1000)));
+    handle(&mut e, 2000, watch_event(long(SIBLING, 11, 2000)));
     for step in 0..30 {
         let now = 3000 + step * 2000;
         assert_eq!(timeout(&mut e, now), [update(3 + step, long(OWN, 11 + step, now))]);
-        handle(&mut e, now, wrote(3 + step, long(OWN, 12 + step, now)));
+        handle(&mut e, now, write_response(3 + step, long(OWN, 12 + step, now)));
     }
     assert_eq!(timeout(&mut e, 63_000), [update(33, written_by(OWN, 41, 63_000))]);
 }
@@ -90,12 +96,12 @@ fn a_handover_by_a_sibling_leaves_no_gap() {
     let mut e = joined();
     let mut offer = written_by(SIBLING, 12, 2900);
     offer.annotations.insert(OFFER.to_owned(), format!("7 {} node-b/4.b.v4", wall(2900).0));
-    assert_eq!(handle(&mut e, 2900, seen(offer)), []);
+    assert_eq!(handle(&mut e, 2900, watch_event(offer)), []);
     assert_eq!((timeout(&mut e, 3000), e.is_ending()), (vec![], true));
     for (version, instance) in [(13, "node-b/4.b.v4"), (14, "node-b/5.b.v6")] {
         let mut taken = marked(written_by(instance, version, 3000 + version), instance, 8);
         taken.annotations.insert(FROM.to_owned(), format!("7 {SIBLING}"));
-        handle(&mut e, 3100, seen(taken));
+        handle(&mut e, 3100, watch_event(taken));
         assert!(matches!(e.leadership(ms(3100)), Leadership::Held { successor: Some(_), .. }));
     }
 }
@@ -103,7 +109,7 @@ fn a_handover_by_a_sibling_leaves_no_gap() {
 #[test]
 fn another_host_with_the_same_name_is_waited_out() {
     let mut e = started();
-    assert_eq!(handle(&mut e, 1000, got(1, Some(written_by(REMOTE, 9, 0)))), []);
+    assert_eq!(handle(&mut e, 1000, read_response(1, Some(written_by(REMOTE, 9, 0)))), []);
     assert_eq!(e.next_deadline(), Some(ms(16_000)));
 }
 
@@ -111,9 +117,9 @@ fn another_host_with_the_same_name_is_waited_out() {
 fn losing_to_another_host_with_the_same_name_unbinds_at_once() {
     let mut e = joined();
     let lost = Event::Lost(Loss::Taken { by: Some("node-a (another host)".to_owned()) });
-    let twin = Event::Twin { instance: Some(REMOTE.to_owned()) };
-    assert_eq!(handle(&mut e, 2500, seen(written_by(REMOTE, 12, 2500))), [lost, twin].map(report));
+    let duplicate = Event::DuplicateIdentity { instance: Some(REMOTE.to_owned()) };
+    assert_eq!(handle(&mut e, 2500, watch_event(written_by(REMOTE, 12, 2500))), [lost, duplicate].map(report));
     let mut rule = AnnounceRule::new("node-a".to_owned(), None, Duration::from_secs(8));
-    let mandate = rule.mandate(ms(2500), &e.leadership(ms(2500)), NodeHealth::Fit, Access::Granted);
-    assert_eq!(mandate, Mandate::Silent(Leftovers::Remove));
+    let grant = rule.grant(ms(2500), &e.leadership(ms(2500)), NodeHealth::Healthy, Access::Granted);
+    assert_eq!(grant, Grant::Withdraw(Leftovers::Remove));
 }

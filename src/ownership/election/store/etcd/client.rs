@@ -15,7 +15,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::either::Either;
@@ -30,6 +29,7 @@ use super::proto::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, TxnRequest,
     TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use crate::base::publish;
 use crate::integrations::http::keepalive;
 use crate::integrations::http::tls::{self, Identity, Trust};
 use crate::integrations::kube::{CallError, Vips};
@@ -57,7 +57,7 @@ pub(super) struct Endpoint {
     /// Loaded at start-up, and used while the files are unreadable.
     initial_tls: TlsConnector,
     vips: Vips,
-    connection: watch::Sender<Option<Client>>,
+    connection: publish::Sender<Option<Client>>,
 }
 
 impl fmt::Display for Endpoint {
@@ -86,7 +86,7 @@ impl Endpoint {
                 config: config.clone(),
                 initial_tls: tls.clone(),
                 vips: vips.clone(),
-                connection: watch::Sender::default(),
+                connection: publish::Sender::default(),
             });
         }
         Ok(endpoints)
@@ -94,7 +94,7 @@ impl Endpoint {
 
     /// The same endpoint with a separate connection, which closes when its last stream is dropped.
     pub(super) fn dedicated(self) -> Self {
-        Self { connection: watch::Sender::default(), ..self }
+        Self { connection: publish::Sender::default(), ..self }
     }
 
     /// Runs `request`, connecting first if necessary. `timeout` applies to each step.
@@ -102,7 +102,7 @@ impl Endpoint {
     where
         F: Future<Output = Result<T, CallError>>,
     {
-        let open = self.connection.borrow().clone().filter(|client| !client.sender.is_closed());
+        let open = Option::clone(&self.connection.get()).filter(|client| !client.sender.is_closed());
         let is_new_plaintext = open.is_none() && !self.is_tls();
         let client = match open {
             Some(client) => client,
@@ -111,7 +111,7 @@ impl Endpoint {
                 let client =
                     client.map_err(|_| CallError::Failed(format!("connection timed out after {timeout:?}")))?;
                 let client = client.map_err(|error| transport_error(&*error))?;
-                self.connection.send_replace(Some(client.clone()));
+                self.connection.send(Some(client.clone()));
                 client
             }
         };
@@ -121,7 +121,7 @@ impl Endpoint {
             Ok(Err(error)) => error,
             Err(_) => {
                 // A half-open connection would stall every later request.
-                self.connection.send_replace(None);
+                self.connection.send(None);
                 CallError::Failed(format!("timed out after {timeout:?}"))
             }
         };
@@ -157,7 +157,7 @@ impl Endpoint {
         let mut addresses = dns::socket_addrs(host, port).await?;
 
         // The VIP depends on the election, so the election must not depend on the VIP.
-        addresses.retain(|address| !self.vips.borrow().contains(&address.ip()));
+        addresses.retain(|address| !self.vips.get().contains(&address.ip()));
         if addresses.is_empty() {
             return Err(format!("{host} resolves to the VIP; set --etcdEndpoints to etcd's own addresses").into());
         }
@@ -273,6 +273,7 @@ pub(super) fn call_error(status: Status) -> CallError {
     if let Some(source) = status.source() {
         return transport_error(source);
     }
+
     let message = status.message();
     if status.code() == Code::PermissionDenied || message.contains("user name is empty") {
         return CallError::Denied(format!(
@@ -289,10 +290,12 @@ pub(super) fn call_error(status: Status) -> CallError {
 }
 
 fn transport_error(error: &(dyn Error + 'static)) -> CallError {
-    let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error).to_string();
+    let chain = std::iter::successors(Some(error), |&error| error.source());
+    let cause = chain.last().unwrap_or(error).to_string();
     if cause.contains("NoApplicationProtocol") {
         return CallError::Failed(HTTP_ONLY.to_owned());
     }
+
     let remedy = if cause.contains("peer certificate") {
         "; etcd's certificate must be signed by --etcdCACert and name the host in --etcdEndpoints"
     } else if cause.contains("fatal alert") {

@@ -96,7 +96,7 @@ impl Watched {
 
 proptest! {
     #[test]
-    fn whatever_comes_the_session_keeps_the_rules(steps in prop::collection::vec(step(), 1..150), seed: u64) {
+    fn any_input_sequence_keeps_the_invariants(steps in prop::collection::vec(step(), 1..150), seed: u64) {
         let session = Session::new(Config { seed, ..config() });
         let mut watched = Watched { session, now: at(1), last_periodic: None };
         for step in &steps {

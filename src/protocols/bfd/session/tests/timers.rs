@@ -25,10 +25,10 @@ fn gaps(sent: &[(u64, bool)]) -> (u64, u64) {
     (gaps().min().unwrap(), gaps().max().unwrap())
 }
 
-/// Receives this packet every 50 ms from `start` to `end`, and returns the packets sent.
-fn receiving(session: &mut Session, packet: Packet, (start, end): (u64, u64)) -> Vec<(u64, bool)> {
+/// Receives this packet every 50 ms during `millis`, and returns the packets sent.
+fn receiving(session: &mut Session, packet: Packet, millis: std::ops::Range<u64>) -> Vec<(u64, bool)> {
     let mut all = vec![];
-    for now in (start..end).step_by(50) {
+    for now in millis.step_by(50) {
         session.handle(at(now), Input::Received(packet));
         assert_eq!(actions(session), vec![]);
         all.extend(sent(session, now + 49));
@@ -65,7 +65,7 @@ fn the_transmit_interval_is_the_slower_of_local_tx_and_remote_rx() {
     for (required, interval) in [(150_000, 150), (1, 100), (100_000, 100), (2_000_000, 2000)] {
         let mut session = session(State::Up);
         let packet = Packet { required_min_rx: required, ..theirs(State::Up) };
-        let (shortest, longest) = gaps(&receiving(&mut session, packet, (0, 100_000)));
+        let (shortest, longest) = gaps(&receiving(&mut session, packet, 0..100_000));
         assert!(
             shortest + 1 >= interval * 3 / 4 && longest <= interval,
             "{shortest} to {longest} ms with a remote RX interval of {required} us"
@@ -87,10 +87,10 @@ fn a_shorter_remote_rx_interval_applies_immediately() {
 #[test]
 fn a_zero_remote_rx_interval_stops_periodic_packets_but_not_finals() {
     let mut session = session(State::Up);
-    let deaf = Packet { required_min_rx: 0, ..theirs(State::Up) };
-    assert_eq!(receiving(&mut session, deaf, (0, 5000)), vec![]);
+    let no_rx = Packet { required_min_rx: 0, ..theirs(State::Up) };
+    assert_eq!(receiving(&mut session, no_rx, 0..5000), vec![]);
     assert_eq!(session.view().interval, None);
-    session.handle(at(5000), Input::Received(Packet { poll: true, ..deaf }));
+    session.handle(at(5000), Input::Received(Packet { poll: true, ..no_rx }));
     assert_eq!(actions(&mut session), [Action::Send(Packet { is_final: true, ..ours(State::Up) })]);
 }
 
@@ -100,11 +100,11 @@ fn up_is_polled_until_the_peer_confirms_the_new_interval() {
     session.handle(at(0), Input::Received(theirs(State::Up)));
     let first = Action::Send(Packet { poll: true, ..ours(State::Up) });
     assert_eq!(actions(&mut session), [changed(State::Init, State::Up, Cause::Handshake), first]);
-    let polls = receiving(&mut session, theirs(State::Up), (0, 1000));
+    let polls = receiving(&mut session, theirs(State::Up), 0..1000);
     assert!(polls.len() >= 6 && polls.iter().all(|(_, poll)| *poll), "{polls:?}");
     session.handle(at(1000), Input::Received(Packet { is_final: true, ..theirs(State::Up) }));
     assert_eq!(actions(&mut session), vec![]);
-    assert!(receiving(&mut session, theirs(State::Up), (1000, 2000)).iter().all(|(_, poll)| !poll));
+    assert!(receiving(&mut session, theirs(State::Up), 1000..2000).iter().all(|(_, poll)| !poll));
 }
 
 #[test]
@@ -119,12 +119,12 @@ fn a_poll_of_the_peer_while_we_poll_is_answered_without_a_poll_in_the_same_packe
 #[test]
 fn in_demand_mode_periodic_packets_cease_while_both_are_up_and_nothing_is_polled() {
     let demand = Packet { demand: true, ..theirs(State::Up) };
-    assert_eq!(receiving(&mut session(State::Up), demand, (0, 1000)), vec![]);
+    assert_eq!(receiving(&mut session(State::Up), demand, 0..1000), vec![]);
     // The Poll Sequence continues until it is confirmed.
     let mut polling = session(State::Init);
     polling.handle(at(0), Input::Received(demand));
     actions(&mut polling);
-    assert!(!receiving(&mut polling, demand, (0, 1000)).is_empty());
+    assert!(!receiving(&mut polling, demand, 0..1000).is_empty());
 }
 
 #[test]

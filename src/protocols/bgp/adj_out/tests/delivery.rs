@@ -7,23 +7,23 @@ fn a_withdrawal_is_outstanding_until_it_is_delivered() {
     let mut adj = with_a_and_b();
     assert!(!adj.delivered(100));
     adj.set_routes(T0, &routes([(B, announcement(Until::Forever, 5))]));
-    assert_eq!(adj.announced(), [(net(B), None)].into());
+    assert_eq!(adj.announced(), &[(net(B), Advertised { since: T0, term: None })].into());
     assert_eq!(poll_all(&mut adj, T0), [withdraw(A)]);
     // No acknowledgement covers a withdrawal whose offset is unknown.
     assert!(adj.has_withdrawals_without_offset() && !adj.delivered(u64::MAX));
     adj.record_offset(128);
     assert!(!adj.has_withdrawals_without_offset() && !adj.delivered(127));
-    assert_eq!((adj.outstanding(), adj.expiry()), ([net(A), net(B)].into(), Some(at(10))));
+    assert_eq!((outstanding(&adj), adj.expiry()), ([net(A), net(B)].into(), Some(at(10))));
     assert!(adj.awaits_delivery());
     assert!(adj.delivered(128));
-    assert_eq!((adj.outstanding(), adj.expiry()), ([net(B)].into(), None));
+    assert_eq!((outstanding(&adj), adj.expiry()), ([net(B)].into(), None));
     assert!(!adj.awaits_delivery());
 }
 
 #[test]
 fn each_route_reports_its_term_once_delivered() {
     let mut adj = with_a_and_b();
-    let terms = |adj: &AdjOut| adj.announced().into_values().collect::<Vec<_>>();
+    let terms = |adj: &AdjOut| adj.announced().values().map(|route| route.term).collect::<Vec<_>>();
     assert_eq!((terms(&adj), adj.awaits_delivery()), (vec![None, None], false));
     adj.record_offset(100);
     assert_eq!((terms(&adj), adj.awaits_delivery()), (vec![None, None], true));
@@ -56,11 +56,11 @@ fn later_updates_do_not_delay_the_delivery_of_a_withdrawal() {
     adj.set_routes(T0, &routes([]));
     assert_eq!(poll_all(&mut adj, T0), [withdraw(B)]);
     adj.record_offset(208);
-    assert_eq!((adj.outstanding(), adj.expiry()), ([net(A), net(B)].into(), Some(at(10))));
+    assert_eq!((outstanding(&adj), adj.expiry()), ([net(A), net(B)].into(), Some(at(10))));
     assert!(adj.delivered(207) && adj.awaits_delivery());
-    assert_eq!((adj.outstanding(), adj.expiry()), ([net(B)].into(), Some(at(20))));
+    assert_eq!((outstanding(&adj), adj.expiry()), ([net(B)].into(), Some(at(20))));
     assert!(adj.delivered(208) && !adj.awaits_delivery());
-    assert_eq!((adj.outstanding(), adj.expiry()), (BTreeSet::new(), None));
+    assert_eq!((outstanding(&adj), adj.expiry()), (BTreeSet::new(), None));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn the_later_of_two_withdrawals_must_be_delivered() {
         adj.record_offset(position);
     }
     adj.delivered(207);
-    assert_eq!((adj.outstanding(), adj.expiry()), ([net(A), net(B)].into(), Some(at(15))));
+    assert_eq!((outstanding(&adj), adj.expiry()), ([net(A), net(B)].into(), Some(at(15))));
     assert!(adj.delivered(208));
-    assert_eq!((adj.outstanding(), adj.expiry()), ([net(B)].into(), Some(at(20))));
+    assert_eq!((outstanding(&adj), adj.expiry()), ([net(B)].into(), Some(at(20))));
 }

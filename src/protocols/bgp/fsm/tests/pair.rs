@@ -181,7 +181,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn whatever_befalls_the_network_one_session_comes_of_it(
+    fn any_network_faults_end_in_one_session(
         mode in prop::sample::select(MODES.to_vec()),
         seed in any::<u64>(),
         mishaps in prop::collection::vec((fault(), 0_u64..30_000), 0..30),

@@ -82,7 +82,7 @@ fn dropped(from: StateName, draws: usize, reason: Reason) -> Effect {
 }
 
 /// A session closed locally with a Cease, followed by an immediate reconnect.
-fn redialled(from: StateName) -> Effect {
+fn reconnects(from: StateName) -> Effect {
     let cease = Notification::plain((6, 6));
     let actions = vec![
         send_notification(cease.clone()),
@@ -231,7 +231,7 @@ fn open_sent() {
             ("start", None),
             ("shutdown", ceased(OpenSent, shutdown())),
             ("bfd down", refused(OpenSent, 0, Notification::plain((6, 10)))),
-            ("config change", redialled(OpenSent)),
+            ("config change", reconnects(OpenSent)),
             ("yield", gives_way(OpenSent, 0)),
             ("connected", None),
             ("down", dropped(OpenSent, 0, Reason::Down("refused".into()))),
@@ -268,7 +268,7 @@ fn open_confirm() {
             ("start", None),
             ("shutdown", ceased(OpenConfirm, shutdown())),
             ("bfd down", refused(OpenConfirm, 1, Notification::plain((6, 10)))),
-            ("config change", redialled(OpenConfirm)),
+            ("config change", reconnects(OpenConfirm)),
             ("yield", gives_way(OpenConfirm, 1)),
             ("connected", None),
             ("down", dropped(OpenConfirm, 1, Reason::Down("refused".into()))),
@@ -297,7 +297,7 @@ fn established() {
             ("start", None),
             ("shutdown", ceased(Established, shutdown())),
             ("bfd down", refused(Established, 1, Notification::plain((6, 10)))),
-            ("config change", redialled(Established)),
+            ("config change", reconnects(Established)),
             ("yield", gives_way(Established, 1)),
             ("connected", None),
             ("down", dropped(Established, 1, Reason::Down("refused".into()))),

@@ -9,13 +9,16 @@ async fn a_password_change_during_peer_setup_is_not_missed() {
     sockopt::set_md5_key(&listener, listener.local_addr().unwrap().ip(), &"new".into()).unwrap();
     let peer = PeerSettings { password: Some("old".into()), ..settings(&listener) };
     let config = config(vec![peer.clone()]);
-    let (_stop, stopped) = watch::channel(None);
-    let (_mark, draining) = watch::channel(false);
+    let (_stop, stopped) = publish::channel(None);
+    let (_mark, draining) = publish::channel(false);
     let mut supervisor = Supervisor::new(config.clone(), Listener::bind(&config).unwrap(), stopped, draining).unwrap();
-    supervisor.passwords.send_modify(|passwords| drop(passwords.insert(peer.key(), "new".into())));
-    let (member, task) = supervisor.prepare(&config, &peer, None).unwrap();
+    supervisor.passwords.send([(peer.key(), "new".into())].into());
+    let (member, task) = supervisor.prepare(&supervisor.sessions, &peer, None).unwrap();
     supervisor.spawn(member, task);
     listener.set_nonblocking(true).unwrap();
-    let dialled = tokio::net::TcpListener::from_std(listener).unwrap();
-    tokio::time::timeout(CONNECT_TIMEOUT, dialled.accept()).await.expect("it was dialled with the new one").unwrap();
+    let router = tokio::net::TcpListener::from_std(listener).unwrap();
+    tokio::time::timeout(CONNECT_TIMEOUT, router.accept())
+        .await
+        .expect("the peer connected with the new password")
+        .unwrap();
 }

@@ -22,14 +22,14 @@ impl Running {
     fn wait_for_peers(&self, peers: &[&PeerSettings]) {
         let deadline = clock::now() + TIMEOUT;
         let wanted: Vec<PeerKey> = peers.iter().map(|peer| peer.key()).collect();
-        while !self.handle.status().borrow().keys().eq(&wanted) {
-            assert!(clock::now() < deadline, "still {:?}", self.handle.status().borrow().keys());
+        while !self.handle.status().get().keys().eq(&wanted) {
+            assert!(clock::now() < deadline, "still {:?}", self.handle.status().get().keys());
             thread::yield_now();
         }
     }
 
     fn times_up(&self, peer: &PeerSettings) -> u64 {
-        self.handle.status().borrow()[&peer.key()].established_count
+        self.handle.status().get()[&peer.key()].established_count
     }
 }
 
@@ -53,7 +53,7 @@ fn adding_and_removing_a_peer_keeps_other_sessions() {
     new.expect(&notification((6, 3)));
     new.expect_end();
     // The peer stays listed until the router closes its side, because its outstanding routes keep addresses bound.
-    assert_eq!(running.handle.status().borrow().len(), 2);
+    assert_eq!(running.handle.status().get().len(), 2);
     drop(new);
     running.wait_for_peers(&[&stays]);
     assert_eq!((script.available(), running.times_up(&stays)), (Vec::<Vec<u8>>::new(), 1));
@@ -138,8 +138,8 @@ fn a_new_hold_time_resets_all_sessions() {
     let running = Running::start(peers.clone(), routes(Until::Forever));
     let scripts = [Script::with_route(&listener), Script::with_route(&other)];
     let keepalive = Duration::from_secs(10);
-    let order = running.handle.set_peers(SpeakerConfig { keepalive, ..config(peers) });
-    assert_eq!(running.runtime.block_on(order).unwrap().restarted.len(), 2);
+    let change = running.handle.set_peers(SpeakerConfig { keepalive, ..config(peers) });
+    assert_eq!(running.runtime.block_on(change).unwrap().restarted.len(), 2);
     for script in scripts {
         script.expect(&notification((6, 6)));
         script.expect_end();
@@ -160,16 +160,16 @@ fn an_invalid_configuration_changes_nothing() {
     assert_eq!(error, format!("peer {} is configured twice: remove one of them", twice.key()));
     // Another socket listens on that port.
     let port = listener.local_addr().unwrap().port();
-    let awaited = PeerSettings {
+    let incoming_peer = PeerSettings {
         connect: Connect::Passive,
         ..PeerSettings::new(PeerHost::Address(Ipv4Addr::new(127, 0, 0, 9).into()), 179, Some(65000))
     };
-    let order = SpeakerConfig { listen_port: port, ..config(vec![awaited]) };
-    let error = running.runtime.block_on(running.handle.set_peers(order)).unwrap_err();
+    let conflicting = SpeakerConfig { listen_port: port, ..config(vec![incoming_peer]) };
+    let error = running.runtime.block_on(running.handle.set_peers(conflicting)).unwrap_err();
     assert!(matches!(error, Error::PortInUse(_)), "{error}");
     running.wait_for_peers(&[&peer]);
     assert_eq!((script.available(), running.times_up(&peer)), (Vec::<Vec<u8>>::new(), 1));
-    assert_eq!(running.handle.config().borrow().peers.len(), 1);
+    assert_eq!(running.handle.config().get().peers.len(), 1);
     drop(script);
     running.stop("");
 }
@@ -178,20 +178,20 @@ fn an_invalid_configuration_changes_nothing() {
 fn an_invalid_configuration_keeps_the_listener_keys() {
     let unused = listen();
     let passive = |peer: PeerSettings| PeerSettings { connect: Connect::Passive, ..peer };
-    let awaited = passive(PeerSettings { password: Some("first".into()), ..settings(&unused) });
+    let incoming_peer = passive(PeerSettings { password: Some("first".into()), ..settings(&unused) });
     let of_v6 = passive(PeerSettings::new(PeerHost::Address(Ipv6Addr::LOCALHOST.into()), 179, Some(65000)));
-    let running = Running::start(vec![awaited.clone(), of_v6.clone()], routes(Until::Forever));
+    let running = Running::start(vec![incoming_peer.clone(), of_v6.clone()], routes(Until::Forever));
     let dial = |password| Script::try_dial(Ipv4Addr::LOCALHOST, end_v4(&running), Some(password));
     let script = dial("first").unwrap();
     script.come_up();
-    running.handle.change_password(&awaited.key(), "now".into());
+    running.handle.change_password(&incoming_peer.key(), "now".into());
     let deadline = clock::now() + TIMEOUT;
     while dial("now").is_err() {
         assert!(clock::now() < deadline, "the new password is not taken");
     }
     let unnumbered = PeerSettings::new(PeerHost::Interface("lo".to_owned()), 179, Some(65000));
     let unnumbered = passive(PeerSettings { password: Some("GG".into()), ..unnumbered });
-    let other = PeerSettings { password: Some("next".into()), ..awaited };
+    let other = PeerSettings { password: Some("next".into()), ..incoming_peer };
     let error = running.set(vec![other, of_v6, unnumbered.clone()]).unwrap_err();
     assert!(matches!(&error, Error::AwaitedUnnumbered(key) if *key == unnumbered.key()), "{error}");
     assert!(dial("next").is_err());
@@ -213,49 +213,49 @@ fn a_configuration_that_is_sent_again_keeps_newer_passwords() {
     let running = Running::start(vec![first.clone(), open.clone()], routes(Until::Forever));
     running.handle.change_password(&first.key(), "now".into());
     running.handle.change_password(&open.key(), "none".into());
-    let words = |config: &SpeakerConfig| -> Vec<Option<String>> {
-        let word = |peer: &PeerSettings| peer.password.as_ref().map(|word| word.expose_secret().to_owned());
-        config.peers.iter().map(word).collect()
+    let passwords_of = |config: &SpeakerConfig| -> Vec<Option<String>> {
+        let password = |peer: &PeerSettings| peer.password.as_ref().map(|secret| secret.expose_secret().to_owned());
+        config.peers.iter().map(password).collect()
     };
     let now = [Some("now".to_owned()), None];
     let again = running.handle.with_current_passwords(config(vec![first.clone(), open.clone()]));
-    assert_eq!(words(&again), now);
+    assert_eq!(passwords_of(&again), now);
     running.set(again.peers).unwrap();
-    assert_eq!(words(&running.handle.config().borrow()), now);
+    assert_eq!(passwords_of(&running.handle.config().get()), now);
     // The speaker has not reverted to the previous password.
-    assert_eq!(words(&running.handle.with_current_passwords(config(vec![first, open]))), now);
+    assert_eq!(passwords_of(&running.handle.with_current_passwords(config(vec![first, open]))), now);
     running.stop("");
 }
 
 #[test]
 fn listeners_and_keys_follow_the_passive_peers() {
     let unused = listen();
-    let dialled = settings(&unused);
-    let awaited = PeerSettings { connect: Connect::Passive, password: Some("GG".into()), ..settings(&unused) };
+    let active = settings(&unused);
+    let incoming_peer = PeerSettings { connect: Connect::Passive, password: Some("GG".into()), ..settings(&unused) };
     let running = Running::start(vec![], routes(Until::Forever));
     assert_eq!(running.handle.listen_addresses(), []);
-    running.set(vec![awaited.clone()]).unwrap();
+    running.set(vec![incoming_peer.clone()]).unwrap();
     let to = incoming::end_of(&running);
     let script = Script::try_dial(Ipv4Addr::LOCALHOST, to, Some("GG")).unwrap();
     script.come_up();
     // A connection needs the key, and a new key applies to the next connection.
     assert!(Script::try_dial(Ipv4Addr::LOCALHOST, to, None).is_err());
     // Switching to active mode resets the session and closes the listener.
-    running.set(vec![dialled.clone()]).unwrap();
+    running.set(vec![active.clone()]).unwrap();
     script.expect(&notification((6, 6)));
     script.expect_end();
     drop(script);
     assert_eq!(running.handle.listen_addresses(), []);
     assert!(Script::try_dial(Ipv4Addr::LOCALHOST, to, None).is_err());
     drop(Script::with_route(&unused));
-    assert_eq!(running.times_up(&dialled), 2);
+    assert_eq!(running.times_up(&active), 2);
     running.set(vec![]).unwrap();
     running.wait_for_peers(&[]);
     // Back to passive mode, first on one address and then on all.
     let source = LocalEnd::Address(Ipv4Addr::LOCALHOST.into());
-    running.set(vec![PeerSettings { source, password: None, ..awaited.clone() }]).unwrap();
+    running.set(vec![PeerSettings { source, password: None, ..incoming_peer.clone() }]).unwrap();
     assert!(incoming::end_of(&running).ip().is_loopback());
-    running.set(vec![PeerSettings { password: None, ..awaited }]).unwrap();
+    running.set(vec![PeerSettings { password: None, ..incoming_peer }]).unwrap();
     let script = Script::dial(incoming::end_of(&running));
     script.come_up();
     drop(script);
@@ -276,8 +276,8 @@ fn a_changed_password_is_rotated_in_place() {
     // The session continues until the peer accepts the new password.
     assert_eq!(running.times_up(&old), 1);
     sockopt::set_md5_key(&listener, host, &"new".into()).unwrap();
-    let asking = Script::accept(&listener);
-    assert_eq!(asking.recv(), Err(ErrorKind::ConnectionReset));
+    let probe = Script::accept(&listener);
+    assert_eq!(probe.recv(), Err(ErrorKind::ConnectionReset));
     script.expect(&notification((6, 6)));
     script.expect_end();
     drop(script);
@@ -292,15 +292,15 @@ fn a_thousand_changes_leave_no_task_behind() {
     let other = listen();
     let one = settings(&listener);
     let two = settings(&other);
-    let awaited = PeerSettings { connect: Connect::Both, password: Some("GG".into()), ..two.clone() };
+    let incoming_peer = PeerSettings { connect: Connect::Both, password: Some("GG".into()), ..two.clone() };
     let interval = Duration::from_millis(300);
     let bfd = Some(BfdSettings { tx: interval, rx: interval, multiplier: 3, strict: false });
     let steps = [
         vec![one.clone()],
         vec![one.clone(), two.clone()],
         vec![PeerSettings { bfd, ..one.clone() }, two],
-        vec![one, awaited.clone()],
-        vec![awaited],
+        vec![one, incoming_peer.clone()],
+        vec![incoming_peer],
         vec![],
     ];
     let running = Running::start(vec![], routes(Until::Forever));

@@ -1,6 +1,8 @@
 //! Session failures, lease expiry and reconnection.
 
 use super::*;
+use crate::base::vip::{Deadline, GrantKey};
+use crate::protocols::bgp::fsm::CONNECT_TIMEOUT;
 use crate::protocols::bgp::watchdog;
 
 /// Discards the remaining data and returns how the stream ends.
@@ -35,20 +37,22 @@ fn a_peer_that_does_not_read_is_reset_on_lease_expiry() {
     let listener = listen();
     socket2::SockRef::from(&listener).set_recv_buffer_size(4096).unwrap();
     let peer = settings(&listener);
-    let running = Running::start(vec![peer.clone()], RouteSet::new());
+    let running = Running::start(vec![peer.clone()], RouteSet::default());
     let script = Script::establish(&listener);
     script.expect(&end_of_rib_v4());
     script.expect(&end_of_rib_v6());
     // More data than the peer's receive buffer holds, so the withdrawals are queued behind it.
+    let announcement = Announcement { deadline: Deadline::Shared(GrantKey::All), ..Announcement::new(Until::Forever) };
+    let prefixes = (0..4000_u32).map(|i| IpNetwork::from(IpAddr::V4(Ipv4Addr::from_bits(0x0a40_0000 + i))));
+    let mut many: RouteSet = prefixes.map(|prefix| (prefix, announcement.clone())).collect();
     let until = clock::now() + Duration::from_secs(1);
-    let announcement = Announcement::new(Until::At(until));
-    let many = (0..10_000_u32)
-        .map(|i| (IpNetwork::from(IpAddr::V4(Ipv4Addr::from_bits(0x0a40_0000 + i))), announcement.clone()));
-    running.routes.send_replace(many.collect());
+    many.deadlines = [(GrantKey::All, Until::At(until))].into_iter().collect();
+    running.routes.send(many);
     while rustix::io::ioctl_fionread(&script.stream).unwrap() == 0 {
         assert!(clock::now() < until, "nothing was sent");
     }
-    running.routes.send_replace(RouteSet::new());
+    // The grant disappears with its routes, which keep their deadline.
+    running.routes.send(RouteSet::default());
     let status = running.wait(&peer, |status| !status.established());
     assert!(status.since >= until && status.outstanding.is_empty());
     assert_eq!(end_of(&script), Err(ErrorKind::ConnectionReset));
@@ -79,10 +83,35 @@ fn the_watchdog_resets_an_expired_session_while_the_runtime_hangs() {
 }
 
 #[test]
+fn a_connection_that_completes_while_the_runtime_hangs_is_kept() {
+    // A full backlog delays the handshake until the SYN is retransmitted.
+    let listener = listen();
+    socket2::SockRef::from(&listener).listen(0).unwrap();
+    let _filler = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let peer = settings(&listener);
+    let running = Running::start(vec![peer.clone()], RouteSet::default());
+    running.wait(&peer, |status| status.state == StateName::Connect);
+
+    let (report_hang, hang_started) = std::sync::mpsc::sync_channel::<()>(0);
+    running.runtime.spawn(async move {
+        report_hang.send(()).unwrap();
+        thread::sleep(CONNECT_TIMEOUT);
+    });
+    hang_started.recv().unwrap();
+    listener.accept().unwrap();
+
+    let script = Script::establish(&listener);
+    let status = running.wait(&peer, PeerStatus::established);
+    assert_eq!(status.last_error, None);
+    drop(script);
+    running.stop("");
+}
+
+#[test]
 fn a_malformed_message_causes_a_notification_and_a_reconnect() {
     let listener = listen();
     let peer = settings(&listener);
-    let running = Running::start(vec![peer.clone()], RouteSet::new());
+    let running = Running::start(vec![peer.clone()], RouteSet::default());
     let script = Script::accept(&listener);
     script.expect(&our_open());
     script.send(&frame(9, ""));
@@ -101,7 +130,7 @@ fn a_malformed_message_causes_a_notification_and_a_reconnect() {
 #[test]
 fn an_unexpected_message_is_an_fsm_error_even_if_malformed() {
     let listener = listen();
-    let running = Running::start(vec![settings(&listener)], RouteSet::new());
+    let running = Running::start(vec![settings(&listener)], RouteSet::default());
     let early = Script::accept(&listener);
     early.expect(&our_open());
     // A prefix of 33 bits, which in Established would be an Invalid Network Field (3/10).
@@ -178,7 +207,7 @@ fn a_peer_that_does_not_close_is_dropped_at_the_deadline() {
 fn a_notification_is_shown_and_never_answered() {
     let listener = listen();
     let peer = settings(&listener);
-    let running = Running::start(vec![peer.clone()], RouteSet::new());
+    let running = Running::start(vec![peer.clone()], RouteSet::default());
     let cases = [
         (cease("go away"), "received NOTIFICATION: Cease/Administrative Shutdown (6/2): \"go away\""),
         (frame(3, ""), "received a malformed NOTIFICATION: Message Header Error/Bad Message Length (1/2): 0x0013"),
@@ -219,7 +248,7 @@ fn a_closed_port_is_reported() {
     let listener = listen();
     let peer = settings(&listener);
     drop(listener);
-    let running = Running::start(vec![peer.clone()], RouteSet::new());
+    let running = Running::start(vec![peer.clone()], RouteSet::default());
     let status = running.wait(&peer, |status| status.last_error.is_some());
     assert_eq!(status.last_error.as_deref(), Some("connect: Connection refused (os error 111)"));
     running.stop("");
@@ -291,9 +320,9 @@ fn a_withdrawal_is_delivered_though_the_peer_does_not_read_what_follows() {
     let many: RouteSet = (0..10_000_u32)
         .map(|i| (IpNetwork::from(IpAddr::V4(Ipv4Addr::from_bits(0x0a40_0000 + i))), Announcement::new(Until::Forever)))
         .collect();
-    running.routes.send_replace(many.clone());
+    running.routes.send(many.clone());
     let status = running.wait(&peer, |status| !status.outstanding.contains(&vip()) && !status.outstanding.is_empty());
-    assert_eq!(status.outstanding, many.into_keys().collect());
+    assert_eq!(status.outstanding, many.routes.keys().copied().collect());
     assert!(rustix::io::ioctl_fionread(&script.stream).unwrap() < 16 * 1024, "the peer's kernel took everything");
     drop(script);
     running.stop("");

@@ -18,15 +18,15 @@ fn routes_are_marked_before_they_are_withdrawn() {
     let peer = PeerSettings { shutdown_text: Some("rack 7 moves".to_owned()), ..graceful(&listener, TIME) };
     let running = Running::start(vec![peer], routes(Until::Forever));
     let script = Script::with_route(&listener);
-    let asked = clock::now();
-    running.handle.stop("maintenance", asked + TIMEOUT);
+    let requested_at = clock::now();
+    running.handle.stop("maintenance", requested_at + TIMEOUT);
     script.expect(&marked());
     // A route refresh during the period returns the same route.
     script.send(&frame(5, "0001 00 01"));
     script.expect(&marked());
     script.expect(&end_of_rib_v4());
     script.expect(&withdrawn());
-    assert!(clock::now() - asked >= TIME);
+    assert!(clock::now() - requested_at >= TIME);
     script.expect(&cease("rack 7 moves"));
     script.expect_end();
     drop(script);
@@ -41,7 +41,7 @@ fn routes_removed_during_the_period_are_withdrawn_immediately() {
     let script = Script::with_route(&listener);
     running.handle.stop("maintenance", clock::now() + TIMEOUT);
     script.expect(&marked());
-    running.routes.send_replace(RouteSet::new());
+    running.routes.send(RouteSet::default());
     script.expect_shutdown("maintenance");
     drop(script);
     running.join();
@@ -63,7 +63,7 @@ fn lease_expiry_during_the_period_resets_the_session() {
 #[test]
 fn without_routes_there_is_nothing_to_wait_for() {
     let listener = listen();
-    let running = Running::start(vec![graceful(&listener, TIMEOUT * 2)], RouteSet::new());
+    let running = Running::start(vec![graceful(&listener, TIMEOUT * 2)], RouteSet::default());
     let script = Script::establish(&listener);
     script.expect(&end_of_rib_v4());
     script.expect(&end_of_rib_v6());
@@ -83,7 +83,7 @@ fn a_drain_adds_and_removes_the_community_without_a_reset() {
         running.handle.set_draining(about_to_go);
         script.expect(&update);
     }
-    running.routes.send_replace(RouteSet::new());
+    running.routes.send(RouteSet::default());
     script.expect(&withdrawn());
     drop(script);
     running.stop("maintenance");

@@ -11,7 +11,7 @@ use crate::protocols::bgp::settings::Connect;
 use crate::wire::bgp::error;
 
 /// A peer at 127.0.0.1 that may connect to the speaker. Outgoing connections use this port.
-fn awaited(connect: Connect, listener: &TcpListener) -> PeerSettings {
+fn incoming_peer(connect: Connect, listener: &TcpListener) -> PeerSettings {
     PeerSettings { connect, ..settings(listener) }
 }
 
@@ -63,7 +63,7 @@ impl Script {
 #[test]
 fn a_passive_peer_gets_no_outgoing_connection() {
     let listener = listen();
-    let peer = awaited(Connect::Passive, &listener);
+    let peer = incoming_peer(Connect::Passive, &listener);
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     running.wait(&peer, |status| status.state == StateName::Active);
     for round in 1..=2 {
@@ -82,7 +82,7 @@ fn a_passive_peer_gets_no_outgoing_connection() {
 #[test]
 fn an_incoming_session_shuts_down_cleanly() {
     let listener = listen();
-    let peer = awaited(Connect::Passive, &listener);
+    let peer = incoming_peer(Connect::Passive, &listener);
     let running = Running::start(vec![peer], routes(Until::Forever));
     let script = Script::dial(end_of(&running));
     script.come_up();
@@ -95,9 +95,9 @@ fn an_incoming_session_shuts_down_cleanly() {
 #[test]
 fn an_unknown_host_is_rejected() {
     let listener = listen();
-    let running = Running::start(vec![awaited(Connect::Passive, &listener)], RouteSet::new());
-    let stranger = Script::try_dial(Ipv4Addr::new(127, 0, 0, 2), end_of(&running), None).unwrap();
-    stranger.expect_refusal(error::CEASE_CONNECTION_REJECTED);
+    let running = Running::start(vec![incoming_peer(Connect::Passive, &listener)], RouteSet::default());
+    let unknown_host = Script::try_dial(Ipv4Addr::new(127, 0, 0, 2), end_of(&running), None).unwrap();
+    unknown_host.expect_refusal(error::CEASE_CONNECTION_REJECTED);
     running.stop("");
 }
 
@@ -105,7 +105,7 @@ fn an_unknown_host_is_rejected() {
 fn a_second_connection_is_refused_while_there_is_a_session() {
     for connect in [Connect::Passive, Connect::Both] {
         let listener = listen();
-        let peer = awaited(connect, &listener);
+        let peer = incoming_peer(connect, &listener);
         let running = Running::start(vec![peer.clone()], routes(Until::Forever));
         let script =
             if connect == Connect::Both { Script::with_route(&listener) } else { Script::dial(end_of(&running)) };
@@ -127,21 +127,21 @@ fn a_second_connection_is_refused_while_there_is_a_session() {
 #[test]
 fn an_idle_connection_does_not_block_the_peer() {
     let listener = listen();
-    let peer = awaited(Connect::Passive, &listener);
+    let peer = incoming_peer(Connect::Passive, &listener);
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
-    let silent = Script::dial(end_of(&running));
-    silent.expect(&our_open());
+    let idle = Script::dial(end_of(&running));
+    idle.expect(&our_open());
     let script = Script::dial(end_of(&running));
     script.come_up();
     assert_eq!(running.wait(&peer, PeerStatus::established).established_count, 1);
-    drop((silent, script));
+    drop((idle, script));
     running.stop("");
 }
 
 /// Both ends have connected. The peer's OPEN arrives first on either connection.
 fn collision(outgoing_first: bool) {
     let listener = listen();
-    let peer = awaited(Connect::Both, &listener);
+    let peer = incoming_peer(Connect::Both, &listener);
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     let ours = Script::accept(&listener);
     let theirs = Script::dial(end_of(&running));
@@ -164,7 +164,7 @@ fn collision(outgoing_first: bool) {
     assert_eq!((status.established_count, status.last_error), (1, None));
     // Closing the losing connection does not affect the session.
     drop(ours);
-    running.routes.send_replace(RouteSet::new());
+    running.routes.send(RouteSet::default());
     theirs.expect(&withdrawn());
     drop(theirs);
     running.stop("");
@@ -179,9 +179,9 @@ fn the_higher_identifier_keeps_its_connection() {
 #[test]
 fn the_lower_identifier_loses_its_connection() {
     let listener = listen();
-    let peer = awaited(Connect::Both, &listener);
+    let peer = incoming_peer(Connect::Both, &listener);
     let config = SpeakerConfig { router_id: Ipv4Addr::new(10, 0, 0, 255), ..config(vec![peer.clone()]) };
-    let running = Running::start_with(config, RouteSet::new());
+    let running = Running::start_with(config, RouteSet::default());
     let ours = Script::accept(&listener);
     let theirs = Script::dial(end_of(&running));
     theirs.recv().unwrap();
@@ -201,7 +201,7 @@ fn the_lower_identifier_loses_its_connection() {
 fn a_peer_is_accepted_only_on_its_source_address() {
     let listener = listen();
     let other: Ipv4Addr = "127.0.0.3".parse().unwrap();
-    let peer = PeerSettings { source: LocalEnd::Address(other.into()), ..awaited(Connect::Passive, &listener) };
+    let peer = PeerSettings { source: LocalEnd::Address(other.into()), ..incoming_peer(Connect::Passive, &listener) };
     let running = Running::start(vec![peer], routes(Until::Forever));
     let end = running.handle.listen_addresses()[0];
     assert_eq!(end.ip(), IpAddr::V4(other));
@@ -217,8 +217,8 @@ fn a_peer_is_accepted_only_on_its_source_address() {
 fn a_connection_to_a_vip_is_rejected() {
     let listener = listen();
     let vip: Ipv4Addr = "127.0.0.9".parse().unwrap();
-    let peer = PeerSettings { avoid_source: vec![vip.into()], ..awaited(Connect::Passive, &listener) };
-    let running = Running::start(vec![peer], RouteSet::new());
+    let peer = PeerSettings { avoid_source: vec![vip.into()], ..incoming_peer(Connect::Passive, &listener) };
+    let running = Running::start(vec![peer], RouteSet::default());
     let script = Script::dial(SocketAddr::new(vip.into(), end_of(&running).port()));
     script.expect_refusal(error::CEASE_CONNECTION_REJECTED);
     running.stop("");
@@ -227,7 +227,7 @@ fn a_connection_to_a_vip_is_rejected() {
 #[test]
 fn an_incoming_connection_needs_the_password() {
     let listener = listen();
-    let peer = PeerSettings { password: Some("right".into()), ..awaited(Connect::Passive, &listener) };
+    let peer = PeerSettings { password: Some("right".into()), ..incoming_peer(Connect::Passive, &listener) };
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     let dial = |password| Script::try_dial(Ipv4Addr::LOCALHOST, end_of(&running), password);
     for wrong in [None, Some("wrong")] {
@@ -242,7 +242,7 @@ fn an_incoming_connection_needs_the_password() {
     while dial(Some("new")).map(|second| second.expect_refusal(error::CEASE_COLLISION)).is_err() {
         assert!(clock::now() < deadline, "the new password is not taken");
     }
-    running.routes.send_replace(RouteSet::new());
+    running.routes.send(RouteSet::default());
     script.expect(&withdrawn());
     drop(script);
     running.wait(&peer, |status| !status.established());
@@ -253,9 +253,10 @@ fn an_incoming_connection_needs_the_password() {
 #[test]
 fn an_incoming_session_with_the_new_password_ends_the_rotation() {
     let listener = listen();
-    let set_key = |word: &str| sockopt::set_md5_key(&listener, Ipv4Addr::LOCALHOST.into(), &word.into()).unwrap();
+    let set_key =
+        |password: &str| sockopt::set_md5_key(&listener, Ipv4Addr::LOCALHOST.into(), &password.into()).unwrap();
     set_key("old");
-    let peer = PeerSettings { password: Some("old".into()), ..awaited(Connect::Both, &listener) };
+    let peer = PeerSettings { password: Some("old".into()), ..incoming_peer(Connect::Both, &listener) };
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     let dial = |password| Script::try_dial(Ipv4Addr::LOCALHOST, end_of(&running), Some(password)).unwrap();
     let ours = Script::accept(&listener);
@@ -290,8 +291,8 @@ fn fill(dial: impl Fn() -> Script) -> (Script, [Script; 2]) {
 #[test]
 fn a_queued_connection_does_not_verify_a_later_password() {
     let listener = listen();
-    let peer = PeerSettings { password: Some("old".into()), ..awaited(Connect::Passive, &listener) };
-    let running = Running::start(vec![peer.clone()], RouteSet::new());
+    let peer = PeerSettings { password: Some("old".into()), ..incoming_peer(Connect::Passive, &listener) };
+    let running = Running::start(vec![peer.clone()], RouteSet::default());
     let dial = || Script::try_dial(Ipv4Addr::LOCALHOST, end_of(&running), Some("old")).unwrap();
     let (taken, waiting) = fill(dial);
     running.handle.change_password(&peer.key(), "new".into());
@@ -305,7 +306,7 @@ fn a_queued_connection_does_not_verify_a_later_password() {
 #[test]
 fn a_connection_that_closed_in_the_queue_is_skipped() {
     let listener = listen();
-    let peer = awaited(Connect::Passive, &listener);
+    let peer = incoming_peer(Connect::Passive, &listener);
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     let (taken, waiting) = fill(|| Script::dial(end_of(&running)));
     waiting[1].send(&peer_open());
@@ -325,7 +326,7 @@ fn a_port_in_use_and_two_peers_at_one_address_are_errors() {
     let refusal = |config| Speaker::new(config).map(|_| ()).unwrap_err().to_string();
     let listener = listen();
     let other = listen();
-    let peer = awaited(Connect::Passive, &listener);
+    let peer = incoming_peer(Connect::Passive, &listener);
     let port = listener.local_addr().unwrap().port();
     assert_eq!(
         refusal(SpeakerConfig { listen_port: port, ..config(vec![peer.clone()]) }),
@@ -334,14 +335,14 @@ fn a_port_in_use_and_two_peers_at_one_address_are_errors() {
              it, change --bgpListenPort, or set connect=active for all peers"
         )
     );
-    let twin = awaited(Connect::Both, &other);
+    let same_address = incoming_peer(Connect::Both, &other);
     assert_eq!(
-        refusal(config(vec![peer.clone(), twin.clone()])),
+        refusal(config(vec![peer.clone(), same_address.clone()])),
         format!(
             "peers {} and {} share an address and both accept incoming connections; set connect=active for one of \
              them",
             peer.key(),
-            twin.key()
+            same_address.key()
         )
     );
     // Without a passive peer there is no listener.

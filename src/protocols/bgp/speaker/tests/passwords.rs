@@ -3,8 +3,8 @@
 use super::*;
 use crate::protocols::bgp::md5::Counters;
 
-fn set_key(listener: &TcpListener, word: &str) {
-    sockopt::set_md5_key(listener, listener.local_addr().unwrap().ip(), &word.into()).unwrap();
+fn set_key(listener: &TcpListener, password: &str) {
+    sockopt::set_md5_key(listener, listener.local_addr().unwrap().ip(), &password.into()).unwrap();
 }
 
 /// A listener with this password, and the settings of a peer with the same or another one.
@@ -46,8 +46,8 @@ fn a_session_continues_until_the_peer_accepts_the_new_password() {
 
     set_key(&listener, "new");
     // The probe sends no data.
-    let asking = Script::accept(&listener);
-    assert_eq!(asking.recv(), Err(ErrorKind::ConnectionReset));
+    let probe = Script::accept(&listener);
+    assert_eq!(probe.recv(), Err(ErrorKind::ConnectionReset));
     script.expect(&frame(3, "06 06"));
     script.expect_end();
     drop(script);

@@ -17,9 +17,9 @@ fn with_capability(open: &[u8], value: &[u8]) -> Vec<u8> {
     encode(&Outgoing::Open(open), &Session::default())
 }
 
-fn start(listener: &TcpListener, wanted: RouteSet, loading: Loading) -> (Running, watch::Sender<Loading>) {
+fn start(listener: &TcpListener, wanted: RouteSet, loading: Loading) -> (Running, publish::Sender<Loading>) {
     let (speaker, handle) = Speaker::new(config(vec![settings(listener)])).unwrap();
-    let (complete, loading) = watch::channel(loading);
+    let (complete, loading) = publish::channel(loading);
     let speaker = speaker.with_graceful_restart(GracefulRestart { time: Duration::from_secs(120), loading });
     (Running::run(speaker, handle, wanted), complete)
 }
@@ -62,10 +62,10 @@ fn end_of_rib_waits_for_the_complete_route_set_and_a_restart_sends_nothing() {
     // A route refresh must not produce a marker either.
     script.send(&frame(5, "0001 00 01"));
     script.expect(&announced());
-    running.routes.send_replace(RouteSet::new());
+    running.routes.send(RouteSet::default());
     script.expect(&withdrawn());
-    running.routes.send_replace(routes(Until::Forever));
-    loading.send_replace(Loading::Complete);
+    running.routes.send(routes(Until::Forever));
+    loading.send(Loading::Complete);
     expect_all(&script, &[announced(), end_of_rib_v4(), end_of_rib_v6()]);
     restart(&running);
     expect_closed(&script);
@@ -80,7 +80,7 @@ fn a_later_session_clears_the_restart_state_and_delivers_withdrawals_before_a_re
     expect_all(&helper(&listener), &initial);
     let script = establish(&listener, &RUNNING, &with_capability(&peer_open(), &HELPER));
     expect_all(&script, &initial);
-    running.routes.send_replace(RouteSet::new());
+    running.routes.send(RouteSet::default());
     restart(&running);
     script.expect(&withdrawn());
     expect_closed(&script);
@@ -90,7 +90,7 @@ fn a_later_session_clears_the_restart_state_and_delivers_withdrawals_before_a_re
 #[test]
 fn a_restart_before_the_session_is_up_sends_no_notification() {
     let listener = listen();
-    let (running, _loading) = start(&listener, RouteSet::new(), Loading::Incomplete);
+    let (running, _loading) = start(&listener, RouteSet::default(), Loading::Incomplete);
     let script = Script::accept(&listener);
     script.expect(&with_capability(&our_open(), &RESTARTED));
     restart(&running);
@@ -144,7 +144,7 @@ fn a_route_with_a_deadline_is_never_advertised() {
     let script = helper(&listener);
     expect_all(&script, &[end_of_rib_v4(), end_of_rib_v6()]);
     for (wanted, update) in [(routes(Until::Forever), announced()), (leased(), withdrawn())] {
-        running.routes.send_replace(wanted);
+        running.routes.send(wanted);
         script.expect(&update);
     }
     restart(&running);

@@ -1,6 +1,7 @@
 //! Sessions without failures.
 
 use super::*;
+use crate::base::keyed::Map;
 use crate::protocols::bgp::adj_out::Unsendable;
 
 #[test]
@@ -16,6 +17,8 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
     assert_eq!(
         status,
         PeerStatus {
+            names: Default::default(),
+            local_as: None,
             has_password: false,
             state: StateName::Established,
             since: status.since,
@@ -24,7 +27,7 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
             negotiated: Some(negotiated),
             outstanding: [vip()].into(),
             announced: status.announced.clone(),
-            unsendable: BTreeMap::new(),
+            unsendable: Map::new(),
             established_count: 1,
             bfd: None,
             last_error: None,
@@ -42,11 +45,11 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
 
     running.wait(&peer, |status| status.announced.get(&vip()).is_some_and(|sent| sent.term == Some(7)));
 
-    running.routes.send_replace(RouteSet::new());
+    running.routes.send(RouteSet::default());
     script.expect(&withdrawn());
     running.wait(&peer, |status| status.outstanding.is_empty() && status.established());
 
-    running.routes.send_replace(routes(Until::Forever));
+    running.routes.send(routes(Until::Forever));
     script.expect(&announced());
     // ROUTE-REFRESH of IPv4 unicast.
     script.send(&frame(5, "0001 00 01"));
@@ -63,27 +66,27 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
 fn a_route_that_is_not_outstanding_after_the_next_set_is_never_advertised() {
     let listener = listen();
     let peer = settings(&listener);
-    let running = Running::start(vec![peer.clone()], RouteSet::new());
+    let running = Running::start(vec![peer.clone()], RouteSet::default());
     let script = Script::establish(&listener);
     script.expect(&end_of_rib_v4());
     script.expect(&end_of_rib_v6());
     for round in 0..300 {
-        running.routes.send_replace(routes(Until::Forever));
-        let is_taken_up = round % 3 == 0;
-        if is_taken_up {
+        running.routes.send(routes(Until::Forever));
+        let is_applied = round % 3 == 0;
+        if is_applied {
             running.wait(&peer, |status| !status.outstanding.is_empty());
         }
         for _ in 0..round * 50 {
             std::hint::spin_loop();
         }
-        running.routes.send_replace(RouteSet::new());
-        let over = running.handle.status().borrow()[&peer.key()].outstanding.is_empty();
+        running.routes.send(RouteSet::default());
+        let over = running.handle.status().get()[&peer.key()].outstanding.is_empty();
         let at_once = if over { script.available() } else { vec![] };
         running.wait(&peer, |status| status.outstanding.is_empty());
         let later = script.available();
         // The route is never advertised, or is withdrawn again. Nothing follows once it is not outstanding.
         let sent = [at_once, later.clone()].concat();
-        assert!(sent == [announced(), withdrawn()] || (sent.is_empty() && !is_taken_up), "{sent:?}");
+        assert!(sent == [announced(), withdrawn()] || (sent.is_empty() && !is_applied), "{sent:?}");
         assert!(!over || later.is_empty(), "{later:?}");
     }
     drop(script);
@@ -95,7 +98,7 @@ fn a_keepalive_that_came_during_a_pause_keeps_the_session() {
     let listener = listen();
     let peer = settings(&listener);
     let config = SpeakerConfig { hold_time: Duration::from_secs(3), ..config(vec![peer.clone()]) };
-    let running = Running::start_with(config, RouteSet::new());
+    let running = Running::start_with(config, RouteSet::default());
     let script = Script::accept(&listener);
     script.recv().unwrap();
     script.send(&peer_open());
@@ -142,7 +145,7 @@ fn a_session_without_hold_time_announces_withdraws_and_ends() {
     script.stream.set_read_timeout(Some(Duration::from_millis(1500))).unwrap();
     assert_eq!(script.recv(), Err(ErrorKind::WouldBlock));
     script.stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    running.routes.send_replace(RouteSet::new());
+    running.routes.send(RouteSet::default());
     script.expect(&withdrawn());
     running.handle.stop("", clock::now() + TIMEOUT);
     script.expect(&cease(""));
@@ -162,7 +165,7 @@ fn a_cease_arrives_though_the_peer_floods_us() {
         let updates = announced().repeat(1000);
         while (&flood).write_all(&updates).is_ok() {}
     });
-    running.routes.send_replace(RouteSet::new());
+    running.routes.send(RouteSet::default());
     script.expect(&withdrawn());
     running.wait(&peer, |status| status.outstanding.is_empty());
     running.handle.stop("maintenance", clock::now() + TIMEOUT);
@@ -201,7 +204,7 @@ fn more_routes_than_the_write_buffer_holds_are_sent_without_delay() {
     assert_eq!(prefixes(&script, ROUTES), ROUTES);
     script.expect(&end_of_rib_v4());
     script.expect(&end_of_rib_v6());
-    running.routes.send_replace(RouteSet::new());
+    running.routes.send(RouteSet::default());
     assert_eq!(prefixes(&script, ROUTES), ROUTES);
     assert!(clock::now() - start < Duration::from_secs(15), "it waited for a KEEPALIVE");
     drop(script);
@@ -263,13 +266,13 @@ fn an_ipv6_vip_is_announced_and_withdrawn_over_sessions_of_both_families() {
         let listener = TcpListener::bind(address).unwrap();
         let peer = settings(&listener);
         let announcement = Announcement::new(Until::Forever);
-        let running = Running::start(vec![peer.clone()], [(vip_v6(), announcement)].into());
+        let running = Running::start(vec![peer.clone()], RouteSet::from_iter([(vip_v6(), announcement)]));
         let script = Script::establish(&listener);
         for frame in [announced_v6(), end_of_rib_v4(), end_of_rib_v6()] {
             script.expect(&frame);
         }
         running.wait(&peer, |status| status.announced.contains_key(&vip_v6()));
-        running.routes.send_replace(RouteSet::new());
+        running.routes.send(RouteSet::default());
         // MP_UNREACH_NLRI alone.
         script.expect(&update("0000 0017 800F14 0002 01 80 20010DB8009900000000000000000001"));
         drop(script);
@@ -282,7 +285,7 @@ fn without_an_address_of_its_family_on_the_interface_a_route_is_named_unsendable
     let listener = listen();
     let peer = PeerSettings { avoid_source: vec!["::1".parse().unwrap()], ..settings(&listener) };
     let announcement = Announcement::new(Until::Forever);
-    let running = Running::start(vec![peer.clone()], [(vip_v6(), announcement)].into());
+    let running = Running::start(vec![peer.clone()], RouteSet::from_iter([(vip_v6(), announcement)]));
     let script = Script::establish(&listener);
     script.expect(&end_of_rib_v4());
     script.expect(&end_of_rib_v6());
@@ -296,12 +299,13 @@ fn without_an_address_of_its_family_on_the_interface_a_route_is_named_unsendable
 fn next_hops_follow_local_addresses_without_a_reset() {
     let listener = listen();
     let peer = settings(&listener);
-    let running = Running::start(vec![peer.clone()], [(vip_v6(), Announcement::new(Until::Forever))].into());
+    let running =
+        Running::start(vec![peer.clone()], [(vip_v6(), Announcement::new(Until::Forever))].into_iter().collect());
     let script = Script::establish(&listener);
     for frame in [announced_v6(), end_of_rib_v4(), end_of_rib_v6()] {
         script.expect(&frame);
     }
-    let own = |addresses: &[&str]| running.addresses.send_replace(loopback(addresses));
+    let own = |addresses: &[&str]| running.addresses.send(loopback(addresses));
     own(&["127.0.0.1/8", "2001:db8::7/64", "::1/128"]);
     script.expect(&announced_v6_by("20010DB8000000000000000000000007"));
     own(&["127.0.0.1/8"]);
@@ -322,7 +326,7 @@ fn a_dead_peer_does_not_disturb_another() {
     let peers = vec![settings(&dead), settings(&alive)];
     let running = Running::start(peers.clone(), routes(Until::Forever));
     let script = Script::with_route(&alive);
-    running.routes.send_replace(RouteSet::new());
+    running.routes.send(RouteSet::default());
     script.expect(&withdrawn());
     assert_eq!(running.wait(&peers[0], |status| status.state == StateName::OpenSent).established_count, 0);
     drop(script);

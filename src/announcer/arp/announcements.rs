@@ -1,0 +1,429 @@
+//! Decides which VIP is announced next on one interface, and what is reported about each. Performs no I/O.
+//!
+//! A call visits only the VIPs that it concerns. Only a change of the link concerns all.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::cadence::{Cadence, Queue, Reason, Turn};
+use super::conflict::Conflict;
+use crate::base::observed::{BackendStatus, Recipient};
+use crate::base::time::Instant;
+use crate::base::vip::{Announcement, Deadline, Deadlines, Tenure, Vip};
+use crate::host::net::lan::ObservedClaim;
+
+/// How long an address stays bound after the successor announces it, for packets in flight. It is shorter than the
+/// successor's first repeat, which corrects any replies sent meanwhile.
+const HANDOVER_GRACE: Duration = Duration::from_millis(30);
+/// How long an owner in holdover may be off the LAN and still keep its addresses. Linux can report a restored carrier up
+/// to 1 s late. The owner then announces them again, and yields if a successor defends them.
+const MAX_FLAP: Duration = Duration::from_secs(2);
+/// While more Services than this wait for their first announcement, each gets a single packet.
+const MAX_BACKLOG: usize = 64;
+
+/// Why nothing can be sent or received on the interface.
+#[derive(Clone, Debug)]
+pub(crate) struct LinkFault {
+    pub(crate) reason: String,
+    /// Whether the node's health check reports it already.
+    pub(crate) is_covered_by_health: bool,
+}
+
+#[derive(Debug)]
+enum LinkState {
+    Up,
+    Down {
+        fault: LinkFault,
+        /// Until when the loss may be a flap. `None` once that has passed, or if the link has never been up.
+        flap_until: Option<Instant>,
+    },
+}
+
+/// The announcement state of one VIP.
+#[derive(Clone, Debug)]
+struct AnnouncedVip {
+    term: Option<u64>,
+    deadline: Deadline,
+    tenure: Tenure,
+    /// When announcements began.
+    since: Instant,
+    is_service: bool,
+    cadence: Cadence,
+    /// Whether another host claimed the address since the last announcement.
+    is_contested: bool,
+    conflict: Option<Conflict>,
+    /// The last send error.
+    failure: Option<String>,
+}
+
+impl AnnouncedVip {
+    fn new(announcement: &Announcement, now: Instant) -> Self {
+        Self {
+            term: announcement.term,
+            deadline: announcement.deadline.clone(),
+            tenure: announcement.tenure,
+            since: now,
+            is_service: false,
+            cadence: Cadence::new(now),
+            is_contested: false,
+            conflict: None,
+            failure: None,
+        }
+    }
+
+    /// Follows the ownership of the VIP. A new term starts its announcements again.
+    fn update(&mut self, announcement: &Announcement, now: Instant) {
+        if self.term != announcement.term {
+            *self = Self::new(announcement, now);
+        }
+        // A claim received before the handover began is not the successor's.
+        if announcement.tenure.yields() && !self.tenure.yields() {
+            self.is_contested = false;
+        }
+        self.deadline = announcement.deadline.clone();
+        self.tenure = announcement.tenure;
+    }
+
+    /// Nothing is repeated during a handover.
+    const fn may_announce(&self) -> bool {
+        !(self.tenure.yields() && self.cadence.has_begun())
+    }
+}
+
+/// The VIPs that are announced on one interface.
+#[derive(Debug)]
+pub(crate) struct Announcements {
+    /// The name of the LAN in the status.
+    recipient: String,
+    /// The interval of periodic announcements.
+    interval: Duration,
+    /// The lease duration, for which the previous leader's kernel may still answer.
+    lease: Duration,
+    link: LinkState,
+    announced: BTreeMap<Vip, AnnouncedVip>,
+    deadlines: Deadlines,
+    queue: Queue,
+    /// VIPs whose turn came after their deadline. They return to the queue on a renewal.
+    expired: BTreeSet<Vip>,
+    /// VIPs whose last announcement could not be sent.
+    failing: BTreeSet<Vip>,
+    /// VIPs taken by the successor, each with the end of its grace period.
+    taken_over: BTreeMap<Vip, Instant>,
+    /// When a grace period or a conflict may have ended.
+    timers: BTreeSet<(Instant, Vip)>,
+    status: BackendStatus,
+}
+
+impl Announcements {
+    /// The link is down until [`Self::link_up`].
+    pub(crate) fn new(now: Instant, interface: &str, interval: Duration, lease: Duration) -> Self {
+        let fault = LinkFault { reason: "sockets are not open yet".to_owned(), is_covered_by_health: true };
+        Self {
+            recipient: format!("LAN of {interface}"),
+            interval,
+            lease,
+            link: LinkState::Down { fault, flap_until: None },
+            announced: BTreeMap::new(),
+            deadlines: Deadlines::default(),
+            queue: Queue::new(now),
+            expired: BTreeSet::new(),
+            failing: BTreeSet::new(),
+            taken_over: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            status: BackendStatus::default(),
+        }
+    }
+
+    pub(crate) const fn status(&self) -> &BackendStatus {
+        &self.status
+    }
+
+    /// The announced VIPs, in order.
+    pub(super) fn vips(&self, range: impl std::ops::RangeBounds<Vip>) -> impl DoubleEndedIterator<Item = Vip> {
+        self.announced.range(range).map(|(vip, _)| *vip)
+    }
+
+    pub(super) fn contains(&self, vip: &Vip) -> bool {
+        self.announced.contains_key(vip)
+    }
+
+    /// Whether the VIP is announced and its ownership has not expired.
+    pub(super) fn is_owned(&self, vip: &Vip, now: Instant) -> bool {
+        self.announced.get(vip).is_some_and(|announced| !self.deadlines.resolve(&announced.deadline).is_over(now))
+    }
+
+    /// Whether no VIP is announced or in its handover grace period.
+    pub(super) fn is_idle(&self) -> bool {
+        self.announced.is_empty() && self.taken_over.is_empty()
+    }
+
+    /// Whether the last announcement of any VIP could not be sent.
+    pub(super) fn is_failing(&self) -> bool {
+        !self.failing.is_empty()
+    }
+
+    /// Starts to announce a VIP, or follows a change of its ownership. The control plane's are announced first.
+    pub(crate) fn insert(&mut self, now: Instant, vip: Vip, announcement: &Announcement, is_service: bool) {
+        self.announced.entry(vip).or_insert_with(|| AnnouncedVip::new(announcement, now));
+        self.edit(vip, |announced| {
+            announced.update(announcement, now);
+            announced.is_service = is_service;
+        });
+    }
+
+    pub(crate) fn remove(&mut self, now: Instant, vip: Vip) {
+        self.dequeue(vip);
+        let Some(announced) = self.announced.remove(&vip) else { return };
+        // The successor has announced the VIP, but packets for this node may still be in flight.
+        if announced.tenure.yields() && announced.is_contested {
+            self.taken_over.insert(vip, now + HANDOVER_GRACE);
+            self.timers.insert((now + HANDOVER_GRACE, vip));
+        }
+        self.report(vip);
+    }
+
+    pub(crate) fn set_deadlines(&mut self, deadlines: &Deadlines) {
+        self.deadlines = deadlines.clone();
+        for vip in std::mem::take(&mut self.expired) {
+            self.edit(vip, |_| ());
+        }
+    }
+
+    /// Announces all VIPs again, because neighbors may have learned another owner while the link was down.
+    pub(crate) fn link_up(&mut self, now: Instant) {
+        self.link = LinkState::Up;
+        self.edit_all(|announced| announced.cadence = Cadence::new(now));
+    }
+
+    pub(crate) fn link_down(&mut self, now: Instant, fault: LinkFault) {
+        let flap_until = match self.link {
+            LinkState::Up => Some(now + MAX_FLAP),
+            LinkState::Down { flap_until, .. } => flap_until,
+        };
+        self.link = LinkState::Down { fault, flap_until };
+        self.edit_all(|_| ());
+    }
+
+    /// Schedules a defense against another host's claim. Returns whether the VIP is newly contested.
+    pub(crate) fn contest(&mut self, now: Instant, vip: Vip) -> bool {
+        let mut is_new = false;
+        self.edit(vip, |announced| {
+            is_new = !announced.is_contested;
+            announced.is_contested = true;
+            announced.cadence.contest(now);
+        });
+        is_new
+    }
+
+    /// Reports another host's claim in the status. `name_host` is called, and the conflict returned, only if the claim
+    /// adds something to the last report.
+    pub(super) fn record_conflict(
+        &mut self,
+        now: Instant,
+        observed: &ObservedClaim,
+        name_host: impl FnOnce() -> String,
+    ) -> Option<Conflict> {
+        let vip = Vip::new(observed.address);
+        let announced = self.announced.get_mut(&vip)?;
+        // The previous leader's address has not expired yet, or the successor has bound it.
+        let is_expected = now < announced.since + self.lease || announced.tenure.yields();
+        if announced.conflict.as_mut().is_some_and(|known| known.absorb(observed, is_expected, now)) {
+            return None;
+        }
+
+        let conflict = Conflict::new(observed, &name_host(), is_expected, now);
+        // An earlier conflict still has its timer, which then moves on to this one's end.
+        if announced.conflict.replace(conflict.clone()).is_none() {
+            self.timers.insert((conflict.end(), vip));
+        }
+        self.report(vip);
+        Some(conflict)
+    }
+
+    /// The most urgent announcement that is due. Report the result with [`Self::sent`] or [`Self::failed`].
+    pub(crate) fn due(&mut self, now: Instant) -> Option<Turn> {
+        while let LinkState::Up = self.link {
+            let turn = self.queue.due(now)?;
+            if self.is_owned(&turn.vip, now) {
+                return Some(turn);
+            }
+            // Nothing is announced after expiry.
+            self.dequeue(turn.vip);
+            self.expired.insert(turn.vip);
+        }
+        None
+    }
+
+    /// Whether a turn also probes for passive duplicates. The first do not, because the previous leader may still answer.
+    pub(super) fn includes_probe(&self, turn: Turn) -> bool {
+        turn.reason == Reason::Periodic && self.announced.get(&turn.vip).is_some_and(|one| !one.is_contested)
+    }
+
+    /// Whether a turn omits the reply form of gratuitous ARP. That halves the time until the last of many addresses is
+    /// announced. The few devices that accept only replies get the repeats.
+    pub(super) fn is_brief(&self, turn: Turn) -> bool {
+        turn.reason == Reason::First && turn.is_service && self.queue.unannounced_services() > MAX_BACKLOG
+    }
+
+    /// Records an announcement of this many packets. It serves both a defense and a regular turn.
+    pub(crate) fn sent(&mut self, now: Instant, turn: Turn, packets: u32) -> Sent {
+        let interval = self.interval;
+        let mut sent = Sent::default();
+        self.queue.sent(turn, packets, now);
+        self.edit(turn.vip, |announced| {
+            sent.is_first = !announced.cadence.has_begun();
+            sent.ends_problem = announced.is_contested || announced.failure.is_some();
+            announced.cadence.sent(now, interval);
+            announced.is_contested = false;
+            announced.failure = None;
+        });
+        sent
+    }
+
+    /// Records a send error. Returns whether the last attempt had succeeded.
+    pub(super) fn failed(&mut self, now: Instant, turn: Turn, packets: u32, reason: String) -> bool {
+        let is_new = !self.failing.contains(&turn.vip);
+        self.queue.sent(turn, packets, now);
+        self.edit(turn.vip, |announced| {
+            announced.cadence.failed(now);
+            announced.failure = Some(reason);
+        });
+        is_new
+    }
+
+    /// When the next announcement is due.
+    pub(crate) fn next_turn(&self) -> Option<Instant> {
+        match self.link {
+            LinkState::Up => self.queue.next(),
+            LinkState::Down { .. } => None,
+        }
+    }
+
+    /// When [`Self::handle_timeout`] next has something to do.
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+        let flap_until = match self.link {
+            LinkState::Up => None,
+            LinkState::Down { flap_until, .. } => flap_until,
+        };
+        self.timers.first().map(|(at, _)| *at).into_iter().chain(flap_until).min()
+    }
+
+    /// Ends the grace periods, the conflicts and the tolerance of a flap. Returns whether the status may have changed.
+    pub(crate) fn handle_timeout(&mut self, now: Instant) -> bool {
+        if self.next_timeout().is_none_or(|at| now < at) {
+            return false;
+        }
+        if let LinkState::Down { flap_until, .. } = &mut self.link
+            && flap_until.take_if(|until| *until <= now).is_some()
+        {
+            self.edit_all(|_| ());
+        }
+
+        while let Some(&(at, vip)) = self.timers.first()
+            && at <= now
+        {
+            self.timers.pop_first();
+            if self.taken_over.get(&vip).is_some_and(|until| *until <= now) {
+                self.taken_over.remove(&vip);
+            }
+            if let Some(announced) = self.announced.get_mut(&vip) {
+                announced.conflict.take_if(|conflict| conflict.end() <= now);
+                self.timers.extend(announced.conflict.as_ref().map(|conflict| (conflict.end(), vip)));
+            }
+            self.report(vip);
+        }
+        true
+    }
+
+    /// Changes an announced VIP, and keeps its turns and its status in step.
+    fn edit(&mut self, vip: Vip, change: impl FnOnce(&mut AnnouncedVip)) {
+        self.dequeue(vip);
+        let Some(announced) = self.announced.get_mut(&vip) else { return };
+        change(announced);
+        if announced.may_announce() {
+            for turn in announced.cadence.turns(vip, announced.is_service) {
+                self.queue.insert(turn);
+            }
+        }
+        self.report(vip);
+    }
+
+    fn edit_all(&mut self, change: impl Fn(&mut AnnouncedVip)) {
+        let vips: Vec<Vip> = self.vips(..).collect();
+        for vip in vips {
+            self.edit(vip, &change);
+        }
+    }
+
+    fn dequeue(&mut self, vip: Vip) {
+        self.expired.remove(&vip);
+        let Some(announced) = self.announced.get(&vip) else { return };
+        for turn in announced.cadence.turns(vip, announced.is_service) {
+            self.queue.remove(&turn);
+        }
+    }
+
+    /// Updates the status of one VIP.
+    fn report(&mut self, vip: Vip) {
+        let announced = self.announced.get(&vip);
+        let failure = announced.and_then(|announced| announced.failure.as_ref());
+        if failure.is_some() {
+            self.failing.insert(vip);
+        } else {
+            self.failing.remove(&vip);
+        }
+
+        let mut error = failure;
+        let mut lan_error = failure;
+        if let LinkState::Down { fault, .. } = &self.link
+            && announced.is_some()
+        {
+            error = Some(&fault.reason);
+            lan_error = if fault.is_covered_by_health { None } else { error };
+        }
+        let conflict = announced.and_then(|announced| announced.conflict.as_ref());
+        let warning = match error {
+            Some(error) => Some(format!("cannot announce by ARP/NDP: {error}")),
+            None => conflict.map(|conflict| format!("address conflict: {}", conflict.text)),
+        };
+
+        let is_contested = announced.is_some_and(|announced| announced.is_contested || self.is_cut_off(announced));
+        let begun = announced.filter(|announced| announced.cadence.has_begun());
+        let delivered = if error.is_none() { begun } else { None };
+        let recipient = |announced: &AnnouncedVip| Recipient { name: self.recipient.clone(), since: announced.since };
+
+        self.status.outstanding.put(vip, self.taken_over.contains_key(&vip));
+        self.status.advertised.put(vip, begun.and_then(|announced| announced.term));
+        self.status.contested.put(vip, is_contested);
+        self.status.recipients.put(vip, delivered.map(|announced| vec![recipient(announced)]));
+        self.status.lan_errors.put(vip, lan_error.cloned());
+        self.status.warnings.put(vip, warning);
+    }
+
+    /// Whether this node may have missed a successor's announcement, or need not wait for one that it cannot receive.
+    fn is_cut_off(&self, announced: &AnnouncedVip) -> bool {
+        let is_held_over = announced.tenure == Tenure::Holdover;
+        match self.link {
+            // In holdover, a send error does not count: the socket still receives, and the announcement is retried.
+            LinkState::Up => announced.failure.is_some() && !is_held_over,
+            LinkState::Down { flap_until: Some(_), .. } => !tolerates_flap(announced.tenure),
+            LinkState::Down { flap_until: None, .. } => true,
+        }
+    }
+}
+
+/// What an announcement has changed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sent {
+    pub(super) is_first: bool,
+    /// Whether the VIP was contested or could not be announced before.
+    pub(super) ends_problem: bool,
+}
+
+/// Whether an owner keeps its addresses through a short loss of the link. In holdover there may be no successor.
+fn tolerates_flap(tenure: Tenure) -> bool {
+    tenure == Tenure::Holdover
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,168 @@
+use super::*;
+use crate::base::time::Until;
+use crate::base::vip::GrantKey;
+use crate::host::net::Mac;
+use crate::host::net::lan::ClaimKind;
+
+fn at(millis: u64) -> Instant {
+    Instant::from_boot(Duration::from_millis(millis))
+}
+
+fn vip(number: u32) -> Vip {
+    Vip::new(std::net::Ipv4Addr::from_bits(0x0a00_0000 + number).into())
+}
+
+fn with_tenure(tenure: Tenure) -> Announcement {
+    Announcement {
+        tenure,
+        term: Some(7),
+        deadline: Deadline::Shared(GrantKey::All),
+        ..Announcement::new(Until::Forever)
+    }
+}
+
+fn renew(arp: &mut Announcements, until: u64) {
+    arp.set_deadlines(&Deadlines::from_iter([(GrantKey::All, Until::At(at(until)))]));
+}
+
+/// One VIP per tenure, on a link that is up. They are owned for 10 s.
+fn announcing(tenures: &[Tenure]) -> Announcements {
+    let mut arp = Announcements::new(at(0), "eth0", Duration::from_secs(3), Duration::ZERO);
+    arp.link_up(at(0));
+    renew(&mut arp, 10_000);
+    for (number, tenure) in (0..).zip(tenures) {
+        arp.insert(at(0), vip(number), &with_tenure(*tenure), true);
+    }
+    arp
+}
+
+/// Sends all that is due.
+fn send(arp: &mut Announcements, now: u64) -> Vec<Vip> {
+    let mut vips = Vec::new();
+    while let Some(turn) = arp.due(at(now)) {
+        arp.sent(at(now), turn, 2);
+        vips.push(turn.vip);
+    }
+    vips
+}
+
+fn no_carrier() -> LinkFault {
+    LinkFault { reason: "no carrier".to_owned(), is_covered_by_health: false }
+}
+
+#[test]
+fn nothing_is_announced_after_expiry_or_repeated_during_a_handover() {
+    let mut arp = announcing(&[Tenure::Settled, Tenure::Ending]);
+    assert_eq!(send(&mut arp, 0), [vip(0), vip(1)]);
+    assert_eq!(send(&mut arp, 9999), [vip(0)]);
+
+    let mut late = announcing(&[Tenure::Settled]);
+    assert_eq!(send(&mut late, 10_000), []);
+    assert_eq!(late.next_turn(), None);
+    renew(&mut late, 11_000);
+    assert_eq!(send(&mut late, 10_001), [vip(0)]);
+}
+
+#[test]
+fn a_short_carrier_loss_ends_a_handover_but_not_a_holdover() {
+    let mut arp = announcing(&[Tenure::Ending, Tenure::Holdover]);
+    arp.link_down(at(100), no_carrier());
+    assert_eq!(arp.status().contested, [vip(0)].into());
+    assert_eq!(arp.next_timeout(), Some(at(100) + MAX_FLAP));
+    arp.handle_timeout(at(100) + MAX_FLAP);
+    assert_eq!(arp.status().contested, [vip(0), vip(1)].into());
+}
+
+#[test]
+fn an_address_that_the_successor_has_announced_stays_outstanding_for_a_moment() {
+    let mut arp = announcing(&[Tenure::Ending, Tenure::Ending]);
+    assert!(arp.contest(at(100), vip(0)));
+    arp.remove(at(100), vip(0));
+    arp.remove(at(100), vip(1));
+    assert_eq!(*arp.status(), BackendStatus { outstanding: [vip(0)].into(), ..BackendStatus::default() });
+    assert!(!arp.handle_timeout(at(129)));
+    assert!(arp.handle_timeout(at(130)));
+    assert_eq!(*arp.status(), BackendStatus::default());
+    assert!(arp.is_idle());
+}
+
+#[test]
+fn detailed_conflict_replaces_earlier_report() {
+    let mut arp = announcing(&[Tenure::Settled]);
+    let mut reported_after = |claim, now| {
+        let observed = ObservedClaim { address: vip(0).address(), mac: Mac([2, 0, 0, 0, 0, 7]), claim };
+        arp.record_conflict(at(now), &observed, String::new);
+        arp.announced[&vip(0)].conflict.as_ref().map(|conflict| conflict.claim)
+    };
+    assert_eq!(reported_after(ClaimKind::Answered, 0), Some(ClaimKind::Answered));
+    assert_eq!(reported_after(ClaimKind::AnnouncedByKubeVip, 1000), Some(ClaimKind::AnnouncedByKubeVip));
+    assert_eq!(reported_after(ClaimKind::Answered, 2000), Some(ClaimKind::AnnouncedByKubeVip));
+
+    // The report ends 30 s after the last packet.
+    let is_reported = [31_999, 32_000].map(|now| {
+        arp.handle_timeout(at(now));
+        arp.status().warnings.contains_key(&vip(0))
+    });
+    assert_eq!(is_reported, [true, false]);
+}
+
+#[test]
+fn a_renewal_or_a_repeat_among_thousands_of_addresses_leaves_the_status_shared() {
+    let mut arp = announcing(&[Tenure::Settled; 2000]);
+    assert_eq!(send(&mut arp, 0).len(), 2000);
+    let before = arp.status().clone();
+    renew(&mut arp, 11_000);
+    let turn = arp.due(at(50)).unwrap();
+    arp.sent(at(50), turn, 2);
+    assert!(arp.status().advertised.ptr_eq(&before.advertised) && arp.status().recipients.ptr_eq(&before.recipients));
+}
+
+#[test]
+fn only_first_announcements_with_a_long_backlog_are_brief() {
+    let mut arp = announcing(&[Tenure::Settled; 66]);
+    arp.insert(at(0), vip(100), &with_tenure(Tenure::Settled), false);
+    let mut brief = Vec::new();
+    for now in [0, 50] {
+        while let Some(turn) = arp.due(at(now)) {
+            brief.extend(arp.is_brief(turn).then_some(turn.vip));
+            arp.sent(at(now), turn, 1);
+        }
+    }
+    assert_eq!(brief, [vip(0), vip(1)]);
+}
+
+#[test]
+fn the_queue_and_the_status_agree_with_a_pass_over_all_addresses() {
+    use rand::{RngExt as _, SeedableRng as _};
+
+    const TENURES: [Tenure; 3] = [Tenure::Settled, Tenure::Ending, Tenure::Holdover];
+    let mut random = rand::rngs::StdRng::seed_from_u64(1);
+    let mut arp = announcing(&TENURES);
+    let mut now = 0;
+    for step in 0..3000 {
+        let one = vip(random.random_range(0..4));
+        now += random.random_range(0..300);
+        arp.handle_timeout(at(now));
+        match random.random_range(0..12) {
+            0 | 1 => arp.insert(at(now), one, &with_tenure(TENURES[random.random_range(0..3)]), random.random()),
+            2 => arp.remove(at(now), one),
+            3 => _ = arp.contest(at(now), one),
+            4 => arp.link_down(at(now), no_carrier()),
+            5 | 6 => arp.link_up(at(now)),
+            7 => renew(&mut arp, now + 3000),
+            8 => _ = arp.due(at(now)).map(|turn| arp.failed(at(now), turn, 2, "no".to_owned())),
+            _ => _ = send(&mut arp, now),
+        }
+
+        let active = arp.announced.iter().filter(|(vip, one)| one.may_announce() && !arp.expired.contains(vip));
+        let turns: BTreeSet<Turn> = active.flat_map(|(vip, one)| one.cadence.turns(*vip, one.is_service)).collect();
+        let mut queue = arp.queue.clone();
+        for turn in &turns {
+            assert!(queue.remove(turn), "step {step}");
+        }
+        assert_eq!(queue.next(), None, "step {step}");
+        let status = std::mem::take(&mut arp.status);
+        (0..4).for_each(|number| arp.report(vip(number)));
+        assert_eq!(status, arp.status, "step {step}");
+    }
+}

@@ -1,0 +1,260 @@
+//! Decides when each VIP is announced on a LAN, and in which order. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::base::time::Instant;
+use crate::base::vip::Vip;
+
+/// The delays between the first announcements, which cover packet loss and slow MAC learning.
+const INITIAL_INTERVALS: [Duration; 4] =
+    [Duration::from_millis(50), Duration::from_millis(250), Duration::from_millis(700), Duration::from_secs(1)];
+/// The delay before defending an address. A new leader's announcement may arrive before the Lease update.
+const DEFEND_DELAY: Duration = Duration::from_millis(50);
+/// The minimum interval between defenses of one address.
+const DEFEND_INTERVAL: Duration = Duration::from_secs(1);
+/// When an announcement that could not be sent is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after each periodic packet. An announcement and its probe take up to three packets, so no second has more
+/// than eight. That leaves two for probing addresses that another host uses, and keeps the total at ten: with Dynamic
+/// ARP Inspection, Cisco switches disable a port above 15 packets per second by default.
+const PERIODIC_PAUSE: Duration = Duration::from_millis(167);
+
+/// Why a VIP is announced, from most to least urgent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reason {
+    /// The term or the link is new.
+    First,
+    /// Another host claimed the address.
+    Defense,
+    /// An earlier announcement may have been lost.
+    Repeat,
+    /// The interval has passed.
+    Periodic,
+}
+
+/// An announcement that is waiting to be sent. Turns sort by urgency.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Turn {
+    pub(crate) reason: Reason,
+    pub(crate) is_service: bool,
+    at: Instant,
+    pub(crate) vip: Vip,
+}
+
+/// The announcement schedule of one VIP.
+#[derive(Clone, Debug)]
+pub(crate) struct Cadence {
+    /// Announcements sent since the last change of term or link.
+    count: usize,
+    next_reason: Reason,
+    next_at: Instant,
+    defend_at: Option<Instant>,
+    defended_at: Option<Instant>,
+}
+
+impl Cadence {
+    pub(crate) const fn new(now: Instant) -> Self {
+        Self { count: 0, next_reason: Reason::First, next_at: now, defend_at: None, defended_at: None }
+    }
+
+    /// Whether the first announcement has been sent.
+    pub(crate) const fn has_begun(&self) -> bool {
+        self.count > 0
+    }
+
+    /// The next regular announcement, and the defense if one is scheduled.
+    pub(crate) fn turns(&self, vip: Vip, is_service: bool) -> impl Iterator<Item = Turn> + use<> {
+        let defense = self.defend_at.map(|at| (Reason::Defense, at));
+        let regular = (self.next_reason, self.next_at);
+        defense.into_iter().chain([regular]).map(move |(reason, at)| Turn { reason, is_service, at, vip })
+    }
+
+    /// Schedules a defense, because another host claimed the address.
+    pub(crate) fn contest(&mut self, now: Instant) {
+        let allowed_at = self.defended_at.map_or(now, |last| last + DEFEND_INTERVAL);
+        self.defend_at.get_or_insert(allowed_at.max(now + DEFEND_DELAY));
+    }
+
+    /// Records an announcement. `interval` is the interval of periodic announcements.
+    pub(crate) fn sent(&mut self, now: Instant, interval: Duration) {
+        if let Some(delay) = INITIAL_INTERVALS.get(self.count) {
+            self.next_reason = Reason::Repeat;
+            self.next_at = now + *delay;
+        } else {
+            self.next_reason = Reason::Periodic;
+            self.next_at = now + interval;
+        }
+        self.count = self.count.saturating_add(1);
+
+        // Any announcement defends the address, but only a defense that was due counts towards the rate limit.
+        if self.defend_at.take().is_some_and(|at| at <= now) {
+            self.defended_at = Some(now);
+        }
+    }
+
+    /// Records a send error. The retry does not wait behind periodic announcements.
+    pub(crate) fn failed(&mut self, now: Instant) {
+        self.next_reason = self.next_reason.min(Reason::Repeat);
+        self.next_at = now + RETRY_INTERVAL;
+        self.defend_at = None;
+    }
+}
+
+/// Orders the announcements of one interface, and spaces the periodic ones.
+#[derive(Clone, Debug)]
+pub(crate) struct Queue {
+    /// The turns by reason, and by whether they are for a Service.
+    lanes: BTreeMap<(Reason, bool), BTreeSet<Turn>>,
+    /// The earliest time for the next periodic announcement.
+    periodic_at: Instant,
+    /// Whether the last periodic announcement was for a Service. Control-plane VIPs take at most every other turn
+    /// while a Service is waiting.
+    was_service: bool,
+}
+
+impl Queue {
+    pub(crate) const fn new(now: Instant) -> Self {
+        Self { lanes: BTreeMap::new(), periodic_at: now, was_service: true }
+    }
+
+    pub(crate) fn insert(&mut self, turn: Turn) {
+        self.lanes.entry((turn.reason, turn.is_service)).or_default().insert(turn);
+    }
+
+    /// Returns whether the turn was waiting.
+    pub(crate) fn remove(&mut self, turn: &Turn) -> bool {
+        self.lanes.entry((turn.reason, turn.is_service)).or_default().remove(turn)
+    }
+
+    /// The number of Services that wait for their first announcement.
+    pub(crate) fn unannounced_services(&self) -> usize {
+        self.lanes.get(&(Reason::First, true)).map_or(0, BTreeSet::len)
+    }
+
+    /// The most urgent turn that is due.
+    pub(crate) fn due(&self, now: Instant) -> Option<Turn> {
+        let urgency = |turn: &Turn| {
+            let had_last_turn = turn.reason == Reason::Periodic && turn.is_service == self.was_service;
+            (turn.reason, had_last_turn, turn.is_service)
+        };
+        self.heads().filter(|turn| self.start(turn) <= now).min_by_key(urgency)
+    }
+
+    /// When the earliest turn is due.
+    pub(crate) fn next(&self) -> Option<Instant> {
+        self.heads().map(|turn| self.start(&turn)).min()
+    }
+
+    /// The earliest turn of each lane.
+    fn heads(&self) -> impl Iterator<Item = Turn> {
+        self.lanes.values().filter_map(|lane| lane.first().copied())
+    }
+
+    /// Records the packets of a turn. Any packet postpones periodic announcements.
+    pub(crate) fn sent(&mut self, turn: Turn, packets: u32, now: Instant) {
+        self.periodic_at = self.periodic_at.max(now + PERIODIC_PAUSE * packets);
+        if turn.reason == Reason::Periodic {
+            self.was_service = turn.is_service;
+        }
+    }
+
+    fn start(&self, turn: &Turn) -> Instant {
+        if turn.reason == Reason::Periodic { turn.at.max(self.periodic_at) } else { turn.at }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INTERVAL: Duration = Duration::from_secs(3);
+
+    fn at(millis: u64) -> Instant {
+        Instant::from_boot(Duration::from_millis(millis))
+    }
+
+    fn vip(number: u32) -> Vip {
+        Vip::new(std::net::Ipv4Addr::from_bits(number).into())
+    }
+
+    /// Announces VIPs until `end`. The first `control_plane` of them are not Services.
+    fn run(count: u32, control_plane: u32, end: Instant) -> Vec<(Instant, Turn)> {
+        let mut all: BTreeMap<Vip, Cadence> = (0..count).map(|number| (vip(number), Cadence::new(at(0)))).collect();
+        let turns = |one: Vip, cadence: &Cadence| cadence.turns(one, one >= vip(control_plane));
+        let mut queue = Queue::new(at(0));
+        all.iter().flat_map(|(one, cadence)| turns(*one, cadence)).for_each(|turn| queue.insert(turn));
+        let mut sent = Vec::new();
+        while let Some(now) = queue.next().filter(|now| *now < end) {
+            let turn = queue.due(now).unwrap();
+            let cadence = all.get_mut(&turn.vip).unwrap();
+            queue.remove(&turn);
+            cadence.sent(now, INTERVAL);
+            turns(turn.vip, cadence).for_each(|turn| queue.insert(turn));
+            queue.sent(turn, if turn.reason == Reason::Periodic { 3 } else { 2 }, now);
+            sent.push((now, turn));
+        }
+        sent
+    }
+
+    #[test]
+    fn a_single_vip_is_repeated_quickly_and_then_at_the_interval() {
+        let times: Vec<Instant> = run(1, 1, at(9000)).into_iter().map(|(now, _)| now).collect();
+        assert_eq!(times, [0, 50, 300, 1000, 2000, 5000, 8000].map(at));
+    }
+
+    #[test]
+    fn at_rest_many_vips_take_turns_and_the_control_plane_keeps_its_interval() {
+        let mut sent = run(101, 1, at(70_000));
+        sent.retain(|(_, turn)| turn.reason == Reason::Periodic);
+        assert!(sent.windows(3).all(|three| three[2].0 - three[0].0 > Duration::from_secs(1)));
+        let (services, control_plane): (Vec<_>, Vec<_>) = sent.into_iter().partition(|(_, turn)| turn.is_service);
+        assert!(services.iter().take(100).map(|(_, turn)| turn.vip).eq((1..=100).map(vip)));
+        assert_eq!(control_plane.len(), 22);
+    }
+
+    #[test]
+    fn many_control_plane_vips_do_not_starve_a_service() {
+        let is_periodic_service = |(_, turn): &&(_, Turn)| turn.is_service && turn.reason == Reason::Periodic;
+        assert_eq!(run(21, 20, at(15_000)).iter().filter(is_periodic_service).count(), 4);
+    }
+
+    #[test]
+    fn first_announcements_precede_repeats_and_the_control_plane_precedes_services() {
+        use Reason::{Defense, First, Periodic, Repeat};
+        let order =
+            [(First, false), (First, true), (Defense, true), (Repeat, false), (Repeat, true), (Periodic, false)];
+        let turns = order.into_iter().rev().zip(0..).map(|((reason, is_service), number)| Turn {
+            reason,
+            is_service,
+            at: at(number.into()),
+            vip: vip(number),
+        });
+        let mut queue = Queue::new(at(0));
+        turns.for_each(|turn| queue.insert(turn));
+        let mut due = Vec::new();
+        while let Some(turn) = queue.due(at(10)) {
+            queue.remove(&turn);
+            due.push((turn.reason, turn.is_service));
+        }
+        assert_eq!(due, order);
+    }
+
+    #[test]
+    fn defenses_are_spaced_and_a_failed_announcement_is_retried_soon() {
+        let mut cadence = Cadence::new(at(0));
+        let first = |cadence: &Cadence| cadence.turns(vip(1), true).map(|turn| (turn.reason, turn.at)).min();
+        for _ in 0..5 {
+            cadence.sent(at(0), INTERVAL);
+        }
+        cadence.contest(at(100));
+        cadence.contest(at(140));
+        assert_eq!(first(&cadence), Some((Reason::Defense, at(150))));
+        cadence.sent(at(150), INTERVAL);
+        assert_eq!(first(&cadence), Some((Reason::Periodic, at(3150))));
+        cadence.contest(at(200));
+        assert_eq!(first(&cadence), Some((Reason::Defense, at(1150))));
+        cadence.failed(at(1150));
+        assert_eq!(first(&cadence), Some((Reason::Repeat, at(2150))));
+    }
+}

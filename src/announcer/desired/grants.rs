@@ -1,0 +1,173 @@
+//! Finds the VIPs that a change or the end of a grant affects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::time::{Instant, Until};
+use crate::base::vip::{Assignment, Deadlines, Facts, Grant, GrantKey, Nodes, Role, RoleGrant, Vip};
+
+/// The claimed VIPs by grant, and the deadlines of those grants.
+#[derive(Debug, Default)]
+pub(super) struct GrantIndex {
+    groups: BTreeMap<GrantKey, Group>,
+    /// The groups whose grant or members have changed since the last refresh.
+    stale: BTreeSet<GrantKey>,
+    /// When each active grant ends.
+    ends: BTreeSet<(Instant, GrantKey)>,
+    deadlines: Deadlines,
+}
+
+/// The VIPs that have a claim under one grant.
+#[derive(Debug, Default)]
+struct Group {
+    vips: BTreeSet<Vip>,
+    /// Those with a claim under another grant too. The grant that expires later wins, so a renewal affects them.
+    contended: BTreeSet<Vip>,
+    /// `None` until the first refresh.
+    terms: Option<Terms>,
+    /// The entry in `ends`.
+    end: Option<Instant>,
+}
+
+/// Everything about a grant that its VIPs depend on. A renewal leaves it unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Terms {
+    grant: RoleGrant,
+    is_active: bool,
+}
+
+impl Terms {
+    fn new(mut grant: RoleGrant, is_active: bool) -> Self {
+        match &mut grant {
+            // An advertisement only refers to its grant's deadline, so any fixed value can stand for it.
+            RoleGrant::Own { until, .. } | RoleGrant::Uniform(Grant::Advertise { until: Until::At(until), .. }) => {
+                *until = Instant::from_boot(std::time::Duration::ZERO);
+            }
+            RoleGrant::Uniform(Grant::Advertise { .. } | Grant::Bind { .. } | Grant::Withdraw(_)) => {}
+        }
+        Self { grant, is_active }
+    }
+}
+
+impl GrantIndex {
+    pub(super) const fn deadlines(&self) -> &Deadlines {
+        &self.deadlines
+    }
+
+    pub(super) fn vips(&self, key: &GrantKey) -> impl Iterator<Item = Vip> + use<'_> {
+        self.groups.get(key).into_iter().flat_map(|group| group.vips.iter().copied())
+    }
+
+    /// When the next grant ends.
+    pub(super) fn next_end(&self) -> Option<Instant> {
+        self.ends.first().map(|(end, _)| *end)
+    }
+
+    /// Follows new facts. `changed` holds the VIPs whose claims differ.
+    pub(super) fn follow(&mut self, old: &Facts, new: &Facts, changed: &BTreeSet<Vip>) {
+        for &vip in changed {
+            for key in keys_of(old, vip) {
+                if let Some(group) = self.groups.get_mut(&key) {
+                    group.vips.remove(&vip);
+                    group.contended.remove(&vip);
+                    if group.vips.is_empty() {
+                        self.stale.insert(key);
+                    }
+                }
+            }
+            self.insert(vip, keys_of(new, vip), is_contended(new, vip));
+        }
+
+        self.stale.extend(new.grants.changed_keys(&old.grants).map(Nodes::grant_key));
+        self.stale.extend(new.roles.changed_keys(&old.roles).copied().map(GrantKey::Role));
+    }
+
+    fn insert(&mut self, vip: Vip, keys: BTreeSet<GrantKey>, is_contended: bool) {
+        for key in keys {
+            let group = self.groups.entry(key.clone()).or_default();
+            group.vips.insert(vip);
+            if is_contended {
+                group.contended.insert(vip);
+            }
+            if group.terms.is_none() {
+                self.stale.insert(key);
+            }
+        }
+    }
+
+    /// Adds to `affected` the VIPs of the grants that have changed, or have ended by `now`. Returns the grants whose
+    /// deadline has changed.
+    pub(super) fn refresh(&mut self, facts: &Facts, now: Instant, affected: &mut BTreeSet<Vip>) -> Vec<GrantKey> {
+        let mut stale = std::mem::take(&mut self.stale);
+        let ended = self.ends.iter().take_while(|(end, _)| *end <= now);
+        stale.extend(ended.map(|(_, key)| key.clone()));
+
+        let mut renewed = Vec::new();
+        for key in stale {
+            let until = self.refresh_group(&key, facts, now, affected);
+            if self.deadlines.put(key.clone(), until) {
+                renewed.push(key);
+            }
+        }
+        renewed
+    }
+
+    /// Returns the deadline of the group's advertisements.
+    fn refresh_group(
+        &mut self,
+        key: &GrantKey,
+        facts: &Facts,
+        now: Instant,
+        affected: &mut BTreeSet<Vip>,
+    ) -> Option<Until> {
+        let group = self.groups.get_mut(key)?;
+        if let Some(end) = group.end.take() {
+            self.ends.remove(&(end, key.clone()));
+        }
+        if group.vips.is_empty() {
+            self.groups.remove(key);
+            return None;
+        }
+
+        let grant = grant_of(facts, key);
+        // The assignment does not affect when a grant ends.
+        let sample = grant.of(&Assignment::passive(Role::Idle));
+        let is_active = sample.is_active(now);
+        if is_active && let Some(end) = sample.end() {
+            group.end = Some(end);
+            self.ends.insert((end, key.clone()));
+        }
+
+        let terms = Terms::new(grant, is_active);
+        let is_renewal = group.terms.replace(terms) == Some(terms);
+        affected.extend(if is_renewal { &group.contended } else { &group.vips });
+
+        match sample {
+            Grant::Advertise { until, .. } => Some(until),
+            Grant::Bind { .. } | Grant::Withdraw(_) => None,
+        }
+    }
+}
+
+fn keys_of(facts: &Facts, vip: Vip) -> BTreeSet<GrantKey> {
+    facts.claims_of(vip).map(|claim| claim.nodes.grant_key()).collect()
+}
+
+/// Whether claims under several grants compete for the address. Those that only yield routes compete with none.
+fn is_contended(facts: &Facts, vip: Vip) -> bool {
+    let claims = facts.claims_of(vip).filter(|claim| !claim.via.is_routes());
+    let mut keys = claims.map(|claim| claim.nodes.grant_key());
+    let first = keys.next();
+    keys.any(|key| Some(key) != first)
+}
+
+/// The grant, whether or not the process is shutting down.
+fn grant_of(facts: &Facts, key: &GrantKey) -> RoleGrant {
+    let elected = |nodes: Nodes| facts.grants.get(&nodes).copied().map(RoleGrant::Uniform);
+    let grant = match key {
+        GrantKey::Lease(lease) => elected(Nodes::Holder(lease.clone())),
+        GrantKey::Healthy => elected(Nodes::Healthy),
+        GrantKey::All => elected(Nodes::All),
+        GrantKey::Role(role) => facts.roles.get(role).copied(),
+    };
+    grant.unwrap_or(RoleGrant::Uniform(Grant::UNKNOWN))
+}

@@ -1,0 +1,405 @@
+//! Decides what to bind, advertise, withdraw and unbind: binds before advertising, and withdraws before unbinding.
+//! Performs no I/O.
+//!
+//! Each input marks the VIPs that it affects, and [`Reconciler::reconcile`] evaluates only those. A renewal marks none.
+
+mod next_job;
+mod outcome;
+mod pending;
+mod verification;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use self::pending::{Pending, Queue, Step};
+use self::verification::Verification;
+use super::backend::Directives;
+use super::desired::DesiredVips;
+use super::operation::Operation;
+use super::schedule::{AddressState, directive};
+use super::sharing::Sharing;
+use crate::base::observed::{AnnouncerState, BackendStatus};
+use crate::base::time::Instant;
+use crate::base::vip::{Claim, DesiredVip, Facts, Leftovers, Lifetimes, Vip};
+
+/// When a failed binding is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// An expiring address is unbound this much early, so that its connections can still be reset.
+const UNBIND_LEAD: Duration = Duration::from_millis(250);
+/// The address whose lifetime many VIPs share. It is renewed like a VIP, but never reported as one.
+const ANCHOR: Vip = Vip::new(crate::host::net::ANCHOR);
+
+/// How addresses are bound.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BindPolicy {
+    /// Whether the kernel removes an address when its ownership expires.
+    pub(crate) expires: bool,
+    /// Whether an address conflict prevents the first bind of a VIP.
+    pub(crate) detects_conflicts: bool,
+    /// Whether claims may use ARP and NDP alone. Their addresses are bound as in ARP mode, even if the others are not.
+    pub(crate) has_lan_claims: bool,
+}
+
+impl BindPolicy {
+    /// Whether any address may expire.
+    const fn has_lifetimes(self) -> bool {
+        self.expires || self.has_lan_claims
+    }
+}
+
+/// The kernel job that has been started and has not finished.
+#[derive(Debug)]
+struct RunningJob {
+    operation: Operation,
+    vips: BTreeSet<Vip>,
+}
+
+/// The announcer's state machine. After any input, call [`Self::reconcile`], and then ask for jobs and the deadline.
+#[derive(Debug)]
+pub(crate) struct Reconciler {
+    policy: BindPolicy,
+    facts: Facts,
+    desired: DesiredVips,
+    /// The VIPs to evaluate again.
+    dirty: BTreeSet<Vip>,
+    /// VIPs that the successor has taken over during a handover.
+    taken_over: BTreeSet<Vip>,
+    /// VIPs that are given up early, because they would end the shared lifetime of all the others.
+    overdue: BTreeSet<Vip>,
+    directives: Directives,
+    state: AnnouncerState,
+    pending: Pending,
+    /// Control-plane VIPs that were configured while this node was serving their lease, each with that term.
+    added: BTreeMap<Vip, u64>,
+    /// VIPs that a previous run left, or whose state is unknown. They are bound again before they are advertised.
+    leftover: BTreeSet<Vip>,
+    /// VIPs already checked for a binding from a previous run.
+    checked: BTreeSet<Vip>,
+    /// Service addresses whose claim ended before they were checked. Nothing else identifies a binding that kube-vip left.
+    departed: BTreeSet<Vip>,
+    /// Bound VIPs that the kernel reported as removed, and that have not been checked since.
+    missing: BTreeSet<Vip>,
+    /// VIPs that this process has bound since they were claimed. They skip conflict detection.
+    ever_bound: BTreeSet<Vip>,
+    /// The wanted and bound VIPs that have a lifetime of their own.
+    expiring: BTreeSet<Vip>,
+    /// When the kernel expires each address.
+    lifetimes: Lifetimes,
+    sharing: Sharing,
+    verification: Verification,
+    job: Option<RunningJob>,
+    is_renewing_anchor: bool,
+    /// The earliest time to retry a failed operation.
+    retry_at: Instant,
+    /// The VIP with an address conflict that was last probed again.
+    reprobed: Option<Vip>,
+}
+
+impl Reconciler {
+    /// `leftover` holds the VIPs that a previous run left bound.
+    pub(crate) fn new(now: Instant, policy: BindPolicy, leftover: BTreeSet<Vip>) -> Self {
+        Self {
+            policy,
+            facts: Facts::default(),
+            desired: DesiredVips::default(),
+            dirty: leftover.clone(),
+            taken_over: BTreeSet::new(),
+            overdue: BTreeSet::new(),
+            directives: Directives::default(),
+            state: AnnouncerState { bound: leftover.iter().copied().collect(), ..AnnouncerState::default() },
+            pending: Pending::default(),
+            added: BTreeMap::new(),
+            checked: leftover.clone(),
+            leftover,
+            departed: BTreeSet::new(),
+            missing: BTreeSet::new(),
+            ever_bound: BTreeSet::new(),
+            expiring: BTreeSet::new(),
+            lifetimes: Lifetimes::default(),
+            sharing: Sharing::default(),
+            verification: Verification::new(now),
+            job: None,
+            is_renewing_anchor: false,
+            retry_at: now,
+            reprobed: None,
+        }
+    }
+
+    pub(crate) const fn state(&self) -> &AnnouncerState {
+        &self.state
+    }
+
+    pub(crate) fn set_facts(&mut self, facts: &Facts) {
+        let changed: BTreeSet<Vip> = facts.changed_vips(&self.facts).collect();
+        self.track_added(facts, &changed);
+        for &vip in &changed {
+            if facts.claims_of(vip).next().is_some() {
+                self.departed.remove(&vip);
+            } else if self.facts.services.contains_key(&vip) && self.is_unchecked(&vip) {
+                self.departed.insert(vip);
+            }
+        }
+        self.dirty.extend(changed);
+
+        if facts.is_incomplete != self.facts.is_incomplete {
+            self.dirty.extend(&self.leftover);
+        }
+        self.facts = facts.clone();
+    }
+
+    /// A control-plane VIP that is added while this node serves its lease cannot have a previous leader, so it may be
+    /// probed for an address conflict.
+    fn track_added(&mut self, facts: &Facts, changed: &BTreeSet<Vip>) {
+        let mut served_terms = BTreeMap::new();
+        for &vip in changed {
+            if !facts.control_plane.has(&vip) {
+                self.added.remove(&vip);
+            } else if !self.facts.control_plane.has(&vip)
+                && let Some(claim) = facts.claims_of(vip).next()
+                && let Some(term) = *served_terms.entry(&claim.nodes).or_insert_with(|| self.served_term(claim))
+            {
+                self.added.insert(vip, term);
+            }
+        }
+    }
+
+    /// The current term of the claim's lease, if this node advertises any VIP in it.
+    fn served_term(&self, claim: &Claim) -> Option<u64> {
+        let term = self.facts.grant(&claim.nodes).term()?;
+        let mut vips = self.desired.claimed_under(&claim.nodes.grant_key());
+        vips.any(|vip| self.state.backend.advertised.get(&vip) == Some(&term)).then_some(term)
+    }
+
+    /// Handles the kernel's report that an address was removed. `None` means that any may have been. Returns `false`
+    /// if the removal was expected, so that nothing has changed.
+    pub(crate) fn handle_removal(&mut self, removed: Option<Vip>) -> bool {
+        let Some(vip) = removed else {
+            self.missing.extend(&self.state.bound);
+            self.dirty.extend(&self.state.bound);
+            self.verification.request_all();
+            return true;
+        };
+
+        let should_be_bound = match &self.job {
+            Some(job) if job.vips.contains(&vip) => job.operation != Operation::Unbind,
+            Some(_) | None => self.state.bound.contains(&vip),
+        };
+        if should_be_bound {
+            self.missing.insert(vip);
+            self.dirty.insert(vip);
+            self.verification.request_missing();
+        }
+        should_be_bound
+    }
+
+    /// Evaluates the VIPs that the inputs and the time have affected, and returns their number.
+    ///
+    /// `backends` gets the directives if they have changed. It must apply them and only then read the status, which thus
+    /// includes the advertisements that are still in flight.
+    pub(crate) fn reconcile(
+        &mut self,
+        now: Instant,
+        mut backends: impl FnMut(Option<&Directives>) -> BackendStatus,
+    ) -> usize {
+        let mut evaluated = 0;
+        loop {
+            let before = self.directives.clone();
+            let mut affected = std::mem::take(&mut self.dirty);
+            self.update_wanted(now, &mut affected);
+            for &vip in &affected {
+                let directive = directive(&self.facts, vip, self.wanted(&vip), self.address(&vip));
+                self.directives.put(vip, directive);
+                let routed: Vec<Claim> = self.facts.routed(vip).cloned().collect();
+                self.directives.routed.put(vip, (!routed.is_empty()).then(|| routed.into()));
+            }
+
+            let status = backends((self.directives != before).then_some(&self.directives));
+            affected.extend(status.outstanding.changed_keys(&self.state.backend.outstanding));
+            affected.extend(status.contested.changed_keys(&self.state.backend.contested));
+            self.state.backend = status;
+            for &vip in &affected {
+                self.update_step(vip);
+                self.record_takeover(vip);
+            }
+
+            evaluated += affected.len();
+            if self.dirty.is_empty() {
+                return evaluated;
+            }
+        }
+    }
+
+    /// Updates what this node should serve. Adds the VIPs that grants and the shared lifetime affect.
+    fn update_wanted(&mut self, now: Instant, affected: &mut BTreeSet<Vip>) {
+        let changes = self.desired.update(&self.facts, now + self.unbind_lead());
+        affected.extend(changes.vips);
+        self.directives.deadlines = self.desired.deadlines().clone();
+
+        let was_above_threshold = self.sharing.is_above_threshold();
+        for &vip in affected.iter() {
+            self.follow_desired(vip);
+        }
+        self.sharing.renew(changes.renewed, self.desired.deadlines());
+        if self.sharing.is_above_threshold() != was_above_threshold {
+            affected.extend(self.sharing.eligible());
+        }
+
+        let overdue = self.sharing.overdue(now);
+        affected.extend(overdue.symmetric_difference(&self.overdue));
+        self.overdue = overdue;
+    }
+
+    fn follow_desired(&mut self, vip: Vip) {
+        let mut desired = self.desired.vips().get(&vip);
+        // A VIP that the successor has taken stays unbound unless the handover is cancelled.
+        if !desired.is_some_and(yields) {
+            self.taken_over.remove(&vip);
+        } else if self.taken_over.contains(&vip) {
+            desired = None;
+        }
+
+        if self.policy.has_lifetimes() {
+            let service = if self.facts.control_plane.has(&vip) { None } else { desired };
+            let service = service.filter(|service| self.policy.expires || service.is_lan_only());
+            let is_claimed = self.is_claimed(vip);
+            self.sharing.set_eligible(vip, service);
+            self.sharing.follow(vip, desired, is_claimed, self.desired.deadlines());
+        }
+    }
+
+    /// Completes the handover of a VIP that another host has claimed. Outside a handover, the claim is an address
+    /// conflict, and the VIP stays.
+    fn record_takeover(&mut self, vip: Vip) {
+        if self.state.backend.contested.contains(&vip) && self.wanted(&vip).is_some_and(yields) {
+            self.taken_over.insert(vip);
+            self.dirty.insert(vip);
+        }
+    }
+
+    /// Updates what the kernel has to do for a VIP, and forgets what no longer matters.
+    fn update_step(&mut self, vip: Vip) {
+        let is_wanted = self.to_be_bound(&vip).is_some();
+        let is_bound = self.state.bound.contains(&vip);
+        let is_shared = self.sharing.contains(&vip);
+        if self.expires(&vip) && is_wanted && is_bound && !is_shared {
+            self.expiring.insert(vip);
+        } else {
+            self.expiring.remove(&vip);
+        }
+
+        if !is_wanted && !is_bound && !is_shared {
+            self.state.failures.put(vip, None);
+        }
+        // Another host may take the address before its next claim.
+        if !is_bound && !self.is_claimed(vip) {
+            self.ever_bound.remove(&vip);
+            self.checked.remove(&vip);
+            self.missing.remove(&vip);
+        }
+
+        let is_service = !self.facts.control_plane.has(&vip);
+        let has_failed = self.state.failures.contains_key(&vip);
+        let queue = self.step(vip).map(|step| Queue { step, is_service, has_failed });
+        self.pending.put(vip, queue);
+    }
+
+    fn step(&self, vip: Vip) -> Option<Step> {
+        // An overdue member does not wait for its withdrawal, just as the kernel would not on expiry.
+        if self.overdue.contains(&vip) {
+            return Some(Step::Evict);
+        }
+
+        let address = self.address(&vip);
+        if let Some(desired) = self.to_be_bound(&vip) {
+            let should_share = self.sharing.is_for(&vip);
+            // Moving to or from the shared lifetime is not worthwhile during a handover.
+            let is_misplaced = should_share != self.sharing.contains(&vip) && !yields(desired);
+            let step = if should_share { Step::Share } else { Step::Bind };
+            return (!address.is_ours() || is_misplaced).then_some(step);
+        }
+
+        // Withdraw first, unbind last: traffic that still arrives must be served.
+        if address.is_removable(self.directives.vips.get(&vip)) && !self.state.backend.outstanding.contains(&vip) {
+            return Some(Step::Unbind);
+        }
+        self.is_presence_unknown(vip).then_some(Step::Check)
+    }
+
+    /// Whether a previous run may have left an unwanted VIP, or it was left in place and may have expired since.
+    fn is_presence_unknown(&self, vip: Vip) -> bool {
+        if !self.is_claimed(vip) {
+            return self.departed.contains(&vip) && !self.ever_bound.contains(&vip);
+        }
+        let is_foreign = self.facts.claims_of(vip).any(|claim| self.facts.leftovers(claim) == Leftovers::Foreign);
+        let may_have_expired = self.missing.contains(&vip) && (self.leftover.contains(&vip) || is_foreign);
+        self.is_unchecked(&vip) || may_have_expired
+    }
+
+    /// When to reconcile again without an input. `now` is the time of the last reconciliation.
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
+        // What was due at `now` is under way, or nothing is to be done about it. Verifications and retries need a job,
+        // so they cannot start before the running one ends.
+        let mut timers = Vec::new();
+        if self.job.is_none() {
+            timers.extend(self.verification.times());
+            timers.push(self.retry_at);
+            timers.retain(|timer| now < *timer);
+        }
+        timers.extend(self.lifetimes.next(&self.renewable(), now));
+        timers.extend(self.desired.next_end().map(|end| end.saturating_sub(self.unbind_lead())));
+        timers.extend(self.sharing.next(now));
+        timers.into_iter().min()
+    }
+
+    const fn unbind_lead(&self) -> Duration {
+        if self.policy.has_lifetimes() { UNBIND_LEAD } else { Duration::ZERO }
+    }
+
+    /// Whether the kernel removes the address when its ownership expires.
+    fn expires(&self, vip: &Vip) -> bool {
+        self.policy.expires || (self.policy.has_lan_claims && !self.is_permanent(vip))
+    }
+
+    /// Whether the VIP follows flags that do not enable ARP, beside addresses that expire.
+    fn is_permanent(&self, vip: &Vip) -> bool {
+        let is_mixed = self.policy.has_lan_claims && !self.policy.expires;
+        is_mixed && self.wanted(vip).is_some_and(|desired| !desired.is_lan_only())
+    }
+
+    /// What this node should do with the VIP now.
+    fn wanted(&self, vip: &Vip) -> Option<&DesiredVip> {
+        if self.overdue.contains(vip) || self.taken_over.contains(vip) { None } else { self.desired.vips().get(vip) }
+    }
+
+    /// Like [`Self::wanted`], but not for a VIP that is only advertised, because kube-proxy answers for it.
+    fn to_be_bound(&self, vip: &Vip) -> Option<&DesiredVip> {
+        self.wanted(vip).filter(|desired| desired.is_bound())
+    }
+
+    fn address(&self, vip: &Vip) -> AddressState {
+        // An address that is being removed must not be advertised again, so it counts as unbound.
+        let is_leaving =
+            self.job.as_ref().is_some_and(|job| job.operation == Operation::Unbind && job.vips.contains(vip));
+        AddressState {
+            is_bound: self.state.bound.contains(vip) && !is_leaving,
+            is_leftover: self.leftover.contains(vip),
+        }
+    }
+
+    fn is_claimed(&self, vip: Vip) -> bool {
+        self.facts.claims_of(vip).next().is_some()
+    }
+
+    /// Whether this process has neither bound the VIP nor looked for a binding from a previous run.
+    fn is_unchecked(&self, vip: &Vip) -> bool {
+        !self.ever_bound.contains(vip) && !self.checked.contains(vip)
+    }
+}
+
+/// Whether another host that announces the address takes it over.
+const fn yields(desired: &DesiredVip) -> bool {
+    matches!(desired, DesiredVip::Announce(announcement) if announcement.tenure.yields())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,253 @@
+//! Chooses the next kernel job.
+
+use std::collections::BTreeMap;
+
+use super::pending::Step;
+use super::verification::Scope;
+use super::{ANCHOR, RETRY_INTERVAL, Reconciler, RunningJob};
+use crate::announcer::operation::{Operation, Request};
+use crate::base::time::{Instant, Until, lifetime};
+use crate::base::vip::{Announcement, DesiredVip, Interface, Tenure, Vip};
+use crate::host::net::Binding;
+
+/// The maximum number of addresses per job. Those of one job are advertised while the next one runs.
+const BATCH_SIZE: usize = 1000;
+
+/// A job that is ready to start.
+struct NextJob {
+    operation: Operation,
+    vips: Vec<Vip>,
+}
+
+impl NextJob {
+    /// `None` if there are no VIPs.
+    fn new(operation: Operation, vips: Vec<Vip>) -> Option<Self> {
+        (!vips.is_empty()).then_some(Self { operation, vips })
+    }
+}
+
+impl Reconciler {
+    /// The most urgent job, unless one is running. It then counts as running until [`Self::finish`]. At most
+    /// `max_probes` of its addresses need a conflict probe.
+    pub(crate) fn next_job(&mut self, now: Instant, max_probes: usize) -> Option<Request> {
+        // A job could overtake a renewal of the anchor, which would then undo a shortening of the shared lifetime.
+        if self.job.is_some() || self.is_renewing_anchor {
+            return None;
+        }
+        let NextJob { operation, vips } = self.choose_job(now, max_probes)?;
+
+        let mut bindings = Vec::new();
+        for &vip in &vips {
+            self.missing.remove(&vip);
+            match operation {
+                Operation::Bind | Operation::Renew => bindings.extend(self.binding(now, vip)),
+                Operation::Share(_) => {
+                    bindings.extend(self.binding(now, vip));
+                    self.join_shared_lifetime(vip);
+                }
+                Operation::Unbind => {
+                    self.dirty.insert(vip);
+                }
+                Operation::Check => {
+                    self.checked.insert(vip);
+                    self.departed.remove(&vip);
+                }
+            }
+        }
+        if let Operation::Share(until) = operation {
+            self.lifetimes.record(ANCHOR, until, now);
+        }
+
+        self.job = Some(RunningJob { operation, vips: vips.iter().copied().collect() });
+        Some(Request { operation, vips, bindings })
+    }
+
+    /// A VIP joins before the kernel has its route, so that no renewal of the anchor can outlast it.
+    fn join_shared_lifetime(&mut self, vip: Vip) {
+        if let Some(desired) = self.desired.vips().get(&vip) {
+            self.sharing.join(vip, desired, self.desired.deadlines());
+        }
+    }
+
+    /// The renewal of the shared lifetime, if it is due while another job is running. It then counts as running until
+    /// [`Self::finish_anchor_job`].
+    pub(crate) fn next_anchor_job(&mut self, now: Instant) -> Option<Request> {
+        if self.job.is_none() || self.is_renewing_anchor {
+            return None;
+        }
+        if !self.lifetimes.due(&self.renewable(), now).contains(&ANCHOR) {
+            return None;
+        }
+        let binding = self.binding(now, ANCHOR)?;
+        self.is_renewing_anchor = true;
+        Some(Request { operation: Operation::Renew, vips: vec![ANCHOR], bindings: vec![binding] })
+    }
+
+    /// The addresses to renew, with their deadlines: the VIPs with their own lifetime, and the anchor for all others.
+    pub(super) fn renewable(&self) -> BTreeMap<Vip, Until> {
+        let addresses = self.expiring.iter().copied().chain([ANCHOR]);
+        addresses.filter_map(|vip| Some((vip, self.until(&vip)?))).collect()
+    }
+
+    /// In order of urgency: renew the shared lifetime, unbind, renew, bind, verify, and check for leftovers.
+    fn choose_job(&mut self, now: Instant, max_probes: usize) -> Option<NextJob> {
+        let may_retry = now >= self.retry_at;
+
+        // The binder expects the anchor first.
+        let mut renewals = self.lifetimes.due(&self.renewable(), now);
+        renewals.sort_by_key(|vip| *vip != ANCHOR);
+        if renewals.first() != Some(&ANCHOR) {
+            let unbind = self.pending.ready(Step::Evict, may_retry).chain(self.pending.ready(Step::Unbind, may_retry));
+            if let Some(job) = NextJob::new(Operation::Unbind, unbind.take(BATCH_SIZE).collect()) {
+                return Some(job);
+            }
+        }
+        if let Some(job) = NextJob::new(Operation::Renew, renewals) {
+            return Some(job);
+        }
+
+        // Verification restores lost routes and refreshes IPv6 routes, so a series of binds must not postpone it.
+        let is_late = !self.sharing.is_empty() && now >= self.verification.began_at() + RETRY_INTERVAL;
+        let has_binds = self.bindable(now, Step::Bind).chain(self.bindable(now, Step::Share)).next().is_some();
+        if let Some(job) = self.next_verification(now, !has_binds || is_late) {
+            return Some(job);
+        }
+
+        if let Some(job) = NextJob::new(Operation::Bind, self.batch(now, Step::Bind, max_probes)) {
+            return Some(job);
+        }
+        let shared = self.batch(now, Step::Share, max_probes);
+        if let Some(job) = self.share(now, shared) {
+            return Some(job);
+        }
+
+        if !may_retry {
+            return None;
+        }
+        NextJob::new(Operation::Check, self.pending.ready(Step::Check, may_retry).collect())
+    }
+
+    /// A verification takes two jobs: first the VIPs with their own lifetime, then those that share one.
+    fn next_verification(&mut self, now: Instant, may_begin: bool) -> Option<NextJob> {
+        if may_begin && let Some(scope) = self.verification.begin(now) {
+            let mut separate = self.verifiable(now, scope);
+            separate.retain(|vip| !self.sharing.contains(vip));
+            if let Some(job) = NextJob::new(Operation::Bind, separate) {
+                return Some(job);
+            }
+        }
+
+        let scope = self.verification.complete()?;
+        let mut shared = self.verifiable(now, scope);
+        shared.retain(|vip| self.sharing.contains(vip));
+        self.share(now, shared)
+    }
+
+    /// The bound VIPs that could be bound again if they are missing.
+    fn verifiable(&self, now: Instant, scope: Scope) -> Vec<Vip> {
+        let mut vips: Vec<Vip> = match scope {
+            Scope::All => self.state.bound.iter().copied().collect(),
+            Scope::Missing => self.missing.iter().copied().filter(|vip| self.state.bound.contains(vip)).collect(),
+        };
+        vips.retain(|vip| self.can_bind(now, vip));
+        vips
+    }
+
+    /// Gives these VIPs the shared lifetime, unless that is about to end.
+    fn share(&self, now: Instant, vips: Vec<Vip>) -> Option<NextJob> {
+        let earliest = vips.iter().filter_map(|vip| self.until(vip)).min()?;
+        // The shared lifetime must not outlast any member, old or new.
+        let until = self.sharing.deadline().map_or(earliest, |deadline| earliest.min(Until::At(deadline)));
+        lifetime(until, now)?;
+        NextJob::new(Operation::Share(until), vips)
+    }
+
+    /// The VIPs that wait for this step, except those that failed a moment ago or are about to expire.
+    fn bindable(&self, now: Instant, step: Step) -> impl Iterator<Item = Vip> {
+        self.pending.ready(step, now >= self.retry_at).filter(move |vip| self.can_bind(now, vip))
+    }
+
+    /// Selects the VIPs of the next bind job. To limit the packet rate, only some may need a probe, and VIPs with a known
+    /// address conflict take turns.
+    fn batch(&mut self, now: Instant, step: Step, max_probes: usize) -> Vec<Vip> {
+        let turn = self.next_conflict(now, step);
+        self.reprobed = turn.or(self.reprobed);
+
+        let mut probes_left = max_probes;
+        let mut batch = Vec::new();
+        for vip in self.bindable(now, step).filter(|vip| !self.has_conflict(vip) || Some(*vip) == turn) {
+            if self.needs_probe(&vip) {
+                if probes_left == 0 {
+                    continue;
+                }
+                probes_left -= 1;
+            }
+            batch.push(vip);
+            if batch.len() == BATCH_SIZE {
+                break;
+            }
+        }
+        batch
+    }
+
+    /// The VIP with an address conflict whose turn it is. The turn passes to the next higher address, and wraps around.
+    fn next_conflict(&self, now: Instant, step: Step) -> Option<Vip> {
+        if now < self.retry_at {
+            return None;
+        }
+        let conflicting = self.pending.failed(step).filter(|vip| self.has_conflict(vip) && self.can_bind(now, vip));
+        conflicting.min_by_key(|vip| (Some(*vip) <= self.reprobed, *vip))
+    }
+
+    /// Whether the last bind found another user of the address.
+    fn has_conflict(&self, vip: &Vip) -> bool {
+        self.state.failures.get(vip).is_some_and(|failure| failure.is_everywhere)
+    }
+
+    /// The deadline of the anchor, or of a VIP that should be bound.
+    fn until(&self, vip: &Vip) -> Option<Until> {
+        if *vip == ANCHOR {
+            return self.sharing.deadline().map(Until::At);
+        }
+        Some(self.to_be_bound(vip)?.until(self.desired.deadlines()))
+    }
+
+    /// Whether the VIP should be bound, and would have a lifetime of at least one second.
+    fn can_bind(&self, now: Instant, vip: &Vip) -> bool {
+        let Some(until) = self.until(vip) else { return false };
+        !self.expires(vip) || lifetime(until, now).is_some()
+    }
+
+    /// Whether the LAN is probed for another user of the address before it is bound.
+    fn needs_probe(&self, vip: &Vip) -> bool {
+        // In ARP mode the flags decide for all addresses.
+        let is_probed = self.policy.detects_conflicts || (!self.policy.expires && self.expires(vip));
+        if !is_probed || self.ever_bound.contains(vip) {
+            return false;
+        }
+        match self.to_be_bound(vip) {
+            // A previous leader would answer the probe, so only a VIP that cannot have one is probed. A detected
+            // conflict is checked again.
+            Some(DesiredVip::Announce(Announcement { tenure, term, .. })) => {
+                let was_added_in_term = term.is_some() && self.added.get(vip) == term.as_ref();
+                *tenure == Tenure::First || was_added_in_term || self.has_conflict(vip)
+            }
+            // Other nodes may be bootstrapping too.
+            Some(DesiredVip::Bind { .. }) => true,
+            None => false,
+        }
+    }
+
+    /// Builds the bind request and records its lifetime.
+    fn binding(&mut self, now: Instant, vip: Vip) -> Option<Binding> {
+        let until = if self.is_permanent(&vip) { Until::Forever } else { self.until(&vip)? };
+        if self.expires(&vip) {
+            self.lifetimes.record(vip, until, now);
+        }
+        let interface = match self.to_be_bound(&vip).map(DesiredVip::interface) {
+            Some(Interface::Named(name)) => Some(name.clone()),
+            Some(Interface::Usual | Interface::None) | None => None,
+        };
+        Some(Binding { address: vip.address(), interface, until, gives_way: self.needs_probe(&vip) })
+    }
+}

@@ -1,0 +1,125 @@
+//! Applies the result of a kernel job.
+
+use super::{ANCHOR, RETRY_INTERVAL, Reconciler};
+use crate::announcer::operation::{FinishedJob, JobError, Operation};
+use crate::base::observed::BindFailure;
+use crate::base::time::{Instant, lifetime};
+use crate::base::vip::Vip;
+
+impl Reconciler {
+    /// Handles the result of [`Self::next_job`]. `is_shared` tells whether the kernel has given a VIP the shared
+    /// lifetime.
+    pub(crate) fn finish(&mut self, now: Instant, job: FinishedJob, is_shared: impl Fn(Vip) -> bool) {
+        let FinishedJob { operation, vips, outcomes } = job;
+        self.job = None;
+        // Each request of a long job sets the lifetime again, rounded down, so the last one counts.
+        if let Operation::Share(until) = operation
+            && lifetime(until, now).is_some()
+        {
+            self.lifetimes.record(ANCHOR, until, now);
+        }
+
+        for (vip, outcome) in vips.into_iter().zip(outcomes) {
+            if vip == ANCHOR {
+                self.record_anchor(&outcome);
+                continue;
+            }
+            let is_shared = is_shared(vip);
+            let is_refresh = !matches!(operation, Operation::Unbind | Operation::Check) && outcome == Ok(false);
+            if is_refresh && self.is_settled(&vip) && is_shared == self.sharing.contains(&vip) {
+                continue;
+            }
+
+            if operation != Operation::Check && !is_shared {
+                self.sharing.leave(&vip);
+                // The binder falls back to a separate address if the kernel cannot give it the shared lifetime.
+                if matches!(operation, Operation::Share(_)) && outcome.is_ok() {
+                    self.sharing.refuse(vip);
+                }
+            }
+            self.record_outcome(now, operation, vip, outcome);
+            self.dirty.insert(vip);
+        }
+    }
+
+    /// Handles the result of [`Self::next_anchor_job`].
+    pub(crate) fn finish_anchor_job(&mut self, job: &FinishedJob) {
+        self.is_renewing_anchor = false;
+        for outcome in &job.outcomes {
+            self.record_anchor(outcome);
+        }
+    }
+
+    fn record_anchor(&mut self, outcome: &Result<bool, JobError>) {
+        // Verification restores the anchor, or reports the failure for each VIP.
+        if outcome.is_err() {
+            self.handle_removal(None);
+        }
+    }
+
+    /// Whether this process has bound the VIP, its last job succeeded, and it waits for no other.
+    fn is_settled(&self, vip: &Vip) -> bool {
+        self.address(vip).is_ours() && !self.state.failures.contains_key(vip) && !self.pending.contains(vip)
+    }
+
+    fn record_outcome(&mut self, now: Instant, operation: Operation, vip: Vip, outcome: Result<bool, JobError>) {
+        let mut failure = None;
+        match outcome {
+            Ok(is_changed) => self.record_success(operation, vip, is_changed),
+            // A failed check says nothing about the VIP, so it is repeated and not reported.
+            Err(_) if operation == Operation::Check => {
+                self.checked.remove(&vip);
+                self.missing.insert(vip);
+                self.retry_at = now + RETRY_INTERVAL;
+            }
+            Err(error) => {
+                failure = Some(self.record_failure(now, operation, vip, error));
+                self.retry_at = now + RETRY_INTERVAL;
+            }
+        }
+        self.state.failures.put(vip, failure);
+    }
+
+    fn record_success(&mut self, operation: Operation, vip: Vip, is_changed: bool) {
+        match operation {
+            Operation::Bind | Operation::Share(_) | Operation::Renew => {
+                self.leftover.remove(&vip);
+                self.ever_bound.insert(vip);
+                self.state.bound.insert(vip);
+            }
+            // The check found the address. Unless that was known, a previous run left it.
+            Operation::Check if is_changed => {
+                if self.state.bound.insert(vip) {
+                    self.leftover.insert(vip);
+                }
+            }
+            Operation::Unbind | Operation::Check => {
+                self.leftover.remove(&vip);
+                self.lifetimes.forget(&vip);
+                self.sharing.forget(&vip);
+                self.state.bound.remove(&vip);
+            }
+        }
+    }
+
+    fn record_failure(&mut self, now: Instant, operation: Operation, vip: Vip, error: JobError) -> BindFailure {
+        match error {
+            JobError::Refused(failure) => {
+                self.lifetimes.forget(&vip);
+                // An address that could not be removed is still bound.
+                if operation != Operation::Unbind {
+                    self.state.bound.remove(&vip);
+                }
+                failure
+            }
+            // The state is unknown. After an attempted unbind, bind again before advertising.
+            JobError::Unknown(failure) => {
+                if operation == Operation::Unbind {
+                    self.leftover.insert(vip);
+                }
+                self.verification.request_all_by(now + RETRY_INTERVAL);
+                failure
+            }
+        }
+    }
+}

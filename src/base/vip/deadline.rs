@@ -1,0 +1,52 @@
+//! Deadlines belong to grants, not to addresses. An advertisement only refers to one, so a renewal changes one value.
+
+use std::time::Duration;
+
+use super::{ObjectName, Role};
+use crate::base::keyed::Map;
+use crate::base::time::{Instant, Until};
+
+/// Identifies a grant.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum GrantKey {
+    Lease(ObjectName),
+    Healthy,
+    All,
+    Role(Role),
+}
+
+/// When an advertisement expires.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Deadline {
+    /// At this time, which no renewal extends.
+    Fixed(Until),
+    /// Together with this grant.
+    Shared(GrantKey),
+}
+
+/// The current expiry of each grant that allows advertising. It is published together with the advertisements.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Deadlines(Map<GrantKey, Until>);
+
+impl Deadlines {
+    /// Sets or removes the expiry of a grant, and returns whether it changed.
+    pub(crate) fn put(&mut self, key: GrantKey, until: Option<Until>) -> bool {
+        self.0.put(key, until)
+    }
+
+    /// The time of a deadline. One whose grant is gone has passed.
+    pub(crate) fn resolve(&self, deadline: &Deadline) -> Until {
+        const PASSED: Until = Until::At(Instant::from_boot(Duration::ZERO));
+
+        match deadline {
+            Deadline::Fixed(until) => *until,
+            Deadline::Shared(key) => self.0.get(key).copied().unwrap_or(PASSED),
+        }
+    }
+}
+
+impl FromIterator<(GrantKey, Until)> for Deadlines {
+    fn from_iter<I: IntoIterator<Item = (GrantKey, Until)>>(entries: I) -> Self {
+        Self(entries.into_iter().collect())
+    }
+}

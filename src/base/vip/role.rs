@@ -1,0 +1,119 @@
+//! Grants for placed addresses. One grant covers all addresses with the same role, so that a renewal of the member Lease
+//! changes a few values, however many addresses the node serves.
+
+use super::{Grant, Preference, Tenure};
+use crate::base::time::{Instant, Until};
+
+/// What this node does with a placed address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Role {
+    /// The plan gives the address to this node.
+    Serve {
+        tenure: Tenure,
+        /// When the role ends even if the node keeps renewing its Lease.
+        limit: Option<Instant>,
+    },
+    /// The owner has failed during an API outage, and this node serves the address in the owner's term.
+    Interim { is_defended: bool },
+    /// The address may be assigned to this node, so a binding from a previous process stays.
+    Await,
+    /// Another node owns the address; this node could serve it.
+    Standby,
+    /// Another node owns the address; this node could not serve it.
+    Idle,
+}
+
+/// This node's part in one placed address. It does not change when the member Lease is renewed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Assignment {
+    pub(crate) role: Role,
+    /// The term in which this node serves the address, or 0.
+    pub(crate) term: u64,
+    /// The prepend count that the AS-path fence gives this term.
+    pub(crate) prepend: u8,
+    /// Until when routers may have the route of a failed predecessor.
+    pub(crate) stale_until: Option<Instant>,
+}
+
+impl Assignment {
+    /// The assignment of an address that this node does not serve.
+    pub(crate) const fn passive(role: Role) -> Self {
+        Self { role, term: 0, prepend: 0, stale_until: None }
+    }
+}
+
+/// What this node may do with all addresses of one role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RoleGrant {
+    /// Advertise each address in the term of its assignment.
+    Own { until: Instant, tenure: Tenure, rank: Rank },
+    /// The same grant for every address.
+    Uniform(Grant),
+}
+
+/// How an owner's routes compare with those of other nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rank {
+    /// They beat the routes of earlier terms.
+    Term,
+    /// No Lease protects them, so they lose to any successor's.
+    Worst { prepend: u8 },
+    /// As `Worst`, but not for an address whose failed predecessor may still have a route at `at`. That route would beat
+    /// the worst preference. The term's own preference beats it, and still loses to that of any later term.
+    WorstUnlessStale { prepend: u8, at: Instant },
+}
+
+impl RoleGrant {
+    /// The grant for one address.
+    pub(crate) fn of(self, assignment: &Assignment) -> Grant {
+        match self {
+            Self::Own { until, tenure, rank } => Grant::Advertise {
+                until: Until::At(until),
+                term: Some(assignment.term),
+                tenure,
+                preference: rank.preference(assignment),
+            },
+            Self::Uniform(grant) => grant,
+        }
+    }
+}
+
+impl Rank {
+    fn preference(self, assignment: &Assignment) -> Preference {
+        let own = Preference::of_term(assignment.term, assignment.prepend);
+        match self {
+            Self::Term => own,
+            Self::WorstUnlessStale { at, .. } if assignment.stale_until.is_some_and(|until| at < until) => own,
+            Self::Worst { prepend } | Self::WorstUnlessStale { prepend, .. } => Preference::worst(prepend),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_boot(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn a_route_without_a_lease_keeps_its_preference_only_while_a_stale_one_may_exist() {
+        let role = Role::Serve { tenure: Tenure::Settled, limit: None };
+        let assignment = Assignment { role, term: 7, prepend: 2, stale_until: Some(at(10)) };
+        let own = Preference::of_term(7, 2);
+        let worst = Preference::worst(9);
+        for (rank, preference) in [
+            (Rank::Term, own),
+            (Rank::Worst { prepend: 9 }, worst),
+            (Rank::WorstUnlessStale { prepend: 9, at: at(9) }, own),
+            (Rank::WorstUnlessStale { prepend: 9, at: at(10) }, worst),
+        ] {
+            let tenure = Tenure::Settled;
+            let grant = RoleGrant::Own { until: at(20), tenure, rank }.of(&assignment);
+            assert_eq!(grant, Grant::Advertise { until: Until::At(at(20)), term: Some(7), tenure, preference });
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The mechanisms by which a claim attracts traffic.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+
+use super::{Attributes, Vip};
+use crate::base::peer::PeerName;
+use crate::wire::bgp::Communities;
+
+/// How a claimed address attracts traffic.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Via {
+    /// Every mechanism that the flags enable.
+    #[default]
+    Flags,
+    /// ARP and NDP alone.
+    Lan,
+    /// These BGP routes alone. The address is not bound, and may have a claim of another kind as well.
+    Routes(Arc<[Route]>),
+}
+
+impl Via {
+    /// Whether the address only has routes, and is not bound.
+    pub(crate) const fn is_routes(&self) -> bool {
+        matches!(self, Self::Routes(_))
+    }
+
+    /// The routes of [`Self::Routes`], and otherwise none.
+    pub(crate) fn routes(&self) -> &[Route] {
+        match self {
+            Self::Routes(routes) => routes,
+            Self::Flags | Self::Lan => &[],
+        }
+    }
+}
+
+/// A route that covers a claimed address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Route {
+    /// The address is cut to this length. The route exists while any claim yields it.
+    pub(crate) prefix_length: u8,
+    /// The peers that receive it, or `None` for all.
+    pub(crate) peers: Option<Arc<BTreeSet<PeerName>>>,
+    /// A peer receives the communities of all its routes for one prefix.
+    pub(crate) communities: Communities,
+    /// LOCAL_PREF, to iBGP peers only. The highest for a prefix applies.
+    pub(crate) local_pref: Option<u32>,
+    /// The number of AS path prepends, to eBGP peers only. The lowest for a prefix applies.
+    pub(crate) prepend: Option<u8>,
+}
+
+impl Route {
+    /// The prefix that covers `vip`. A length beyond that of the address yields the host route.
+    pub(crate) fn prefix(&self, vip: Vip) -> IpNetwork {
+        let cut = IpNetwork::new(vip.address(), self.prefix_length);
+        let prefix = cut.and_then(|cut| IpNetwork::new(cut.network(), self.prefix_length));
+        prefix.unwrap_or_else(|_| vip.network())
+    }
+
+    /// Whether the session with these names receives the route.
+    pub(crate) fn is_for(&self, names: &BTreeSet<PeerName>) -> bool {
+        self.peers.as_ref().is_none_or(|peers| !peers.is_disjoint(names))
+    }
+
+    /// Merges those routes of one prefix that the session with these names receives. `None` if there are none.
+    pub(crate) fn merge(routes: &[Self], names: &BTreeSet<PeerName>) -> Option<Attributes> {
+        let mut merged: Option<Attributes> = None;
+        for route in routes.iter().filter(|route| route.is_for(names)) {
+            let attributes = merged.get_or_insert_default();
+            attributes.communities = attributes.communities.union(&route.communities);
+            attributes.local_pref = attributes.local_pref.max(route.local_pref);
+            attributes.prepend = attributes.prepend.into_iter().chain(route.prepend).min();
+        }
+        merged
+    }
+}

@@ -1,0 +1,266 @@
+//! Runs an operation on each of the node's processes, and combines the results.
+
+use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
+
+use serde::Serialize;
+
+use super::{ControlRequest, Operation};
+use crate::base::text::{escape, escape_json};
+use crate::commands::cli::processes::other_sockets;
+use crate::daemon::control::client;
+use crate::daemon::control::protocol::{Command, Request};
+use crate::daemon::status::document::NodeStatus;
+use crate::daemon::status::table;
+use crate::settings::options::CONTROL_SOCKET;
+
+/// The value that disables the control socket.
+const OFF: &str = "off";
+/// The result of a drain that leaves no process of the node serving.
+const NODE_IS_IDLE: &str = "nothing is announced or bound here";
+
+#[derive(Debug, thiserror::Error)]
+pub(in crate::commands::cli) enum Error {
+    #[error("the control socket is disabled (control_socket is off)")]
+    Disabled,
+    #[error(transparent)]
+    Client(#[from] client::Error),
+    #[error("{}", .0.unready_message())]
+    NotReady(Box<NodeStatus>),
+    #[error(
+        "no process listens on {}; if this node runs only the one at {}, select it with --controlSocket",
+        .own.display(),
+        .other.display()
+    )]
+    OnlyOther { own: PathBuf, other: PathBuf },
+    #[error("failed to encode the status: {0}")]
+    Encode(#[from] serde_json::Error),
+}
+
+/// Where the command runs.
+#[derive(Debug, Default)]
+pub(in crate::commands::cli) struct Caller {
+    /// The value of `control_socket`. Like `--controlSocket`, it selects one process.
+    pub variable: Option<String>,
+    pub is_in_image: bool,
+}
+
+/// What the command prints.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(in crate::commands::cli) struct Outcome {
+    pub text: String,
+    /// The sockets that were skipped, for stderr.
+    pub notes: Vec<String>,
+    /// The failures of single processes. Any of them fails the command.
+    pub errors: Vec<String>,
+}
+
+/// The response of one process.
+struct Reply {
+    socket: PathBuf,
+    result: Result<NodeStatus, Error>,
+}
+
+impl Reply {
+    fn request(operation: &Operation, socket: PathBuf) -> Self {
+        let result = execute(operation, &socket);
+        Self { socket, result }
+    }
+
+    /// A socket without a listener is worth a note, because its process has crashed and may come back.
+    fn skip_note(&self) -> Option<String> {
+        let is_stale = matches!(self.result, Err(Error::Client(client::Error::Deserted(_))));
+        is_stale.then(|| format!("skipped {}: its process is not running", self.socket.display()))
+    }
+
+    /// A process that does not respond counts as serving, because nothing shows that it has stopped.
+    fn may_serve(&self) -> bool {
+        match &self.result {
+            Ok(status) => !status.drain.done,
+            Err(_) => self.has_process(),
+        }
+    }
+
+    const fn has_process(&self) -> bool {
+        !matches!(self.result, Err(Error::Client(client::Error::Absent(_) | client::Error::Deserted(_))))
+    }
+}
+
+/// Sends the request to the processes that it concerns.
+pub(in crate::commands::cli) fn send(request: &ControlRequest, caller: &Caller) -> Result<Outcome, Error> {
+    // Unlike in the daemon, the flag overrides the variable, because it was given for this one command.
+    let default = caller.variable.as_deref().unwrap_or(CONTROL_SOCKET.default);
+    let own = request.socket.clone().unwrap_or_else(|| default.into());
+    if own.as_os_str() == OFF {
+        return Err(Error::Disabled);
+    }
+    if concerns_whole_node(request, caller) {
+        let others = other_sockets(&own);
+        return send_to_all(&request.what, own, others);
+    }
+    if matches!(request.what, Operation::Drain { .. }) {
+        return drain_one(&request.what, &own, &other_sockets(&own));
+    }
+    send_to_all(&request.what, own, Vec::new())
+}
+
+fn concerns_whole_node(request: &ControlRequest, caller: &Caller) -> bool {
+    let names_socket = request.socket.is_some() || caller.variable.is_some();
+    // A pod's probes run `status`. They must neither pass nor fail because of another pod.
+    let may_be_probe = caller.is_in_image && matches!(request.what, Operation::Status { .. });
+    !names_socket && !may_be_probe
+}
+
+/// Drains the process at `own`, and names those of `others` that still serve. They are only queried.
+fn drain_one(drain: &Operation, own: &Path, others: &[PathBuf]) -> Result<Outcome, Error> {
+    let status = execute(drain, own)?;
+
+    let query = Operation::Status { json: false, ready: false };
+    let replies = others.iter().map(|socket| Reply::request(&query, socket.clone()));
+    let serving: Vec<Reply> = replies.filter(Reply::may_serve).collect();
+    if serving.is_empty() {
+        return Ok(Outcome { text: drained(&status, NODE_IS_IDLE), ..Outcome::default() });
+    }
+
+    // An operator who reads that the node is idle may reboot it.
+    let mut text = drained(&status, "only the selected process has stopped serving");
+    for Reply { socket, .. } in serving {
+        let socket = escape(&socket.to_string_lossy());
+        text.push_str(&format!(
+"the vipcast process at {socket} is not drained; run `vipcast drain --controlSocket {socket}`, or drain all \
+             processes by setting neither --controlSocket nor control_socket\n"
+));
+    }
+    Ok(Outcome { text, ..Outcome::default() })
+}
+
+fn send_to_all(operation: &Operation, own: PathBuf, others: Vec<PathBuf>) -> Result<Outcome, Error> {
+    // The requests run concurrently, so that all processes start to drain at once and share one timeout.
+    let threads: Vec<_> = others.into_iter().map(|socket| spawn_request(operation.clone(), socket)).collect();
+    let own = Reply::request(operation, own);
+    let others: Vec<Reply> = threads.into_iter().map(join).collect();
+
+    // Upgrade scripts wait for `--ready` while the control-plane process restarts, so another one cannot stand in.
+    if matches!(operation, Operation::Status { ready: true, .. })
+        && !own.has_process()
+        && let Some(other) = others.iter().find(|other| other.has_process())
+    {
+        return Err(Error::OnlyOther { own: own.socket, other: other.socket.clone() });
+    }
+
+    if !others.iter().any(Reply::has_process) {
+        let notes = others.iter().filter_map(Reply::skip_note).collect();
+        return Ok(Outcome { text: describe(operation, &own.result?)?, notes, errors: Vec::new() });
+    }
+
+    let mut replies: Vec<Reply> = [own].into_iter().chain(others).collect();
+    let mut outcome = Outcome { notes: replies.iter().filter_map(Reply::skip_note).collect(), ..Outcome::default() };
+    replies.retain(Reply::has_process);
+    match <[Reply; 1]>::try_from(replies) {
+        Ok([only]) => outcome.text = describe(operation, &only.result?)?,
+        Err(several) => combine(operation, several, &mut outcome)?,
+    }
+    Ok(outcome)
+}
+
+fn spawn_request(operation: Operation, socket: PathBuf) -> JoinHandle<Reply> {
+    thread::spawn(move || Reply::request(&operation, socket))
+}
+
+fn join(thread: JoinHandle<Reply>) -> Reply {
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn execute(operation: &Operation, socket: &Path) -> Result<NodeStatus, Error> {
+    match operation {
+        Operation::Status { ready, .. } => {
+            let status = client::send(socket, &Request::new(Command::Status))?;
+            if *ready && !status.is_ready() {
+                return Err(Error::NotReady(Box::new(status)));
+            }
+            Ok(status)
+        }
+        Operation::Drain { persistent, timeout } => Ok(client::drain(socket, *persistent, *timeout)?),
+        Operation::Undrain => Ok(client::send(socket, &Request::new(Command::Undrain))?),
+        Operation::Log(level) => {
+            let request = Request { level: Some(level.clone()), ..Request::new(Command::Log) };
+            Ok(client::send(socket, &request)?)
+        }
+    }
+}
+
+/// The JSON output for several processes. Scripts that read the fields of the first one keep working.
+#[derive(Serialize)]
+struct Document<'a> {
+    #[serde(flatten)]
+    first: &'a NodeStatus,
+    other_processes: &'a [Process],
+}
+
+#[derive(Serialize)]
+struct Process {
+    control_socket: String,
+    #[serde(flatten)]
+    status: NodeStatus,
+}
+
+/// Adds the results of several processes, each under the path of its socket.
+fn combine(operation: &Operation, replies: Vec<Reply>, outcome: &mut Outcome) -> Result<(), Error> {
+    let mut processes = Vec::new();
+    for Reply { socket, result } in replies {
+        let control_socket = socket.display().to_string();
+        match result {
+            Ok(status) => processes.push(Process { control_socket, status }),
+            Err(error) => outcome.errors.push(format!("{control_socket}: {error}")),
+        }
+    }
+
+    if matches!(operation, Operation::Status { json: true, .. }) {
+        if let Some((first, other_processes)) = processes.split_first() {
+            outcome.text = json(&Document { first: &first.status, other_processes })?;
+        }
+        return Ok(());
+    }
+
+    let is_table = matches!(operation, Operation::Status { .. });
+    for Process { control_socket, status } in &processes {
+        let socket = escape(control_socket);
+        let text = describe(operation, status)?;
+        outcome.text += &if is_table { format!("{socket}:\n{text}\n") } else { format!("{socket}: {text}") };
+    }
+    Ok(())
+}
+
+/// The output for one process.
+fn describe(operation: &Operation, status: &NodeStatus) -> Result<String, Error> {
+    Ok(match operation {
+        Operation::Status { json: true, .. } => json(status)?,
+        Operation::Status { json: false, .. } => table::render(status),
+        Operation::Drain { .. } => drained(status, NODE_IS_IDLE),
+        Operation::Undrain => undrained(status),
+        Operation::Log(level) => format!("{}: log level set to {level}\n", status.node),
+    })
+}
+
+fn json(document: &impl Serialize) -> Result<String, serde_json::Error> {
+    Ok(escape_json(&serde_json::to_string_pretty(document)?) + "\n")
+}
+
+/// `result` describes what a completed drain has achieved.
+fn drained(status: &NodeStatus, result: &str) -> String {
+    let persistently = if status.drain.persistent { ", persistently" } else { "" };
+    if status.drain.done {
+        return format!("{} is drained{persistently}: {result}\n", status.node);
+    }
+    format!("{} is draining{persistently}; see vipcast status for progress\n", status.node)
+}
+
+fn undrained(status: &NodeStatus) -> String {
+    if status.drain.drained {
+        return format!("{} stays drained, because the node is cordoned\n", status.node);
+    }
+    format!("{} is not drained\n", status.node)
+}
+
+#[cfg(test)]
+mod tests;

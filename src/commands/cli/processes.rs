@@ -1,0 +1,130 @@
+//! Finds the vipcast processes of this node. It can run one for the control plane and one for Services.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use super::args::{self, Action, DaemonArgs};
+use crate::daemon::control::location;
+use crate::settings::options::CONTROL_SOCKET;
+
+/// The control socket of a Services-only instance, which may share a node with the control-plane instance.
+pub(super) const SERVICES_SOCKET: &str = "/run/vipcast/services.sock";
+
+/// Whether `program` is the binary of the container image, which has it in the root directory.
+pub(super) fn is_in_image(program: &OsStr) -> bool {
+    Path::new(program).parent() == Some(Path::new("/"))
+}
+
+/// The control sockets of the node's other processes. There are none for a socket outside the default directory, whose
+/// neighbours may belong to anything.
+pub(super) fn other_sockets(own: &Path) -> Vec<PathBuf> {
+    let standard = [CONTROL_SOCKET.default, SERVICES_SOCKET].map(PathBuf::from);
+    if own.parent() != Path::new(CONTROL_SOCKET.default).parent() {
+        return Vec::new();
+    }
+    sockets_beside(own, &standard)
+}
+
+/// The other sockets in the directory of `own`, and those of `standard` that have moved to their fallback location.
+fn sockets_beside(own: &Path, standard: &[PathBuf]) -> Vec<PathBuf> {
+    let mut sockets: BTreeSet<PathBuf> = own.parent().into_iter().flat_map(entries).collect();
+    sockets.retain(|path| path.extension().is_some_and(|extension| extension == "sock"));
+    sockets.extend(standard.iter().filter(|path| location::find(path).exists()).cloned());
+    sockets.remove(own);
+    sockets.into_iter().collect()
+}
+
+/// The command line of the daemon that runs in this container, if there is exactly one. `proc` is the mount point of
+/// procfs.
+pub(super) fn daemon_in_container(proc: &Path) -> Option<DaemonArgs> {
+    // The pod may share its process namespace with the host, but never its mount namespace.
+    let own_namespace = fs::read_link(proc.join("self/ns/mnt")).ok()?;
+    let is_in_container = |process: &PathBuf| fs::read_link(process.join("ns/mnt")).is_ok_and(|it| it == own_namespace);
+    let mut daemons = entries(proc).filter(is_in_container).filter_map(|process| daemon_args(&process));
+    let only = daemons.next()?;
+    if daemons.next().is_some() { None } else { Some(only) }
+}
+
+/// `None` unless the process with this procfs directory is a vipcast daemon.
+fn daemon_args(process: &Path) -> Option<DaemonArgs> {
+    // The daemon sets this name, whatever its binary is called.
+    if fs::read(process.join("comm")).ok()? != b"vipcast\n" {
+        return None;
+    }
+    let line = fs::read(process.join("cmdline")).ok()?;
+    let arguments = line.strip_suffix(b"\0")?.split(|byte| *byte == 0);
+    match args::parse(arguments.map(|argument| OsStr::from_bytes(argument).to_owned())) {
+        Ok(Action::Run(daemon)) => Some(daemon),
+        Ok(_) | Err(_) => None,
+    }
+}
+
+/// Empty if the directory cannot be read.
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// A temporary directory.
+    pub(in crate::commands::cli) struct Dir(pub PathBuf);
+
+    impl Dir {
+        pub(in crate::commands::cli) fn new(name: &str) -> Self {
+            let path = std::env::temp_dir().join(format!("vipcast-cli-{name}-{}", std::process::id()));
+            fs::create_dir(&path).unwrap();
+            Self(path)
+        }
+    }
+
+    impl Drop for Dir {
+        fn drop(&mut self) {
+            let _ = fs::remove_dir_all(&self.0);
+        }
+    }
+
+    #[test]
+    fn only_other_sockets_in_the_default_directory_are_found() {
+        let dir = Dir::new("sockets");
+        for name in ["vipcast.sock", "services.sock", "more.sock", "vipcast.drained", "more.7.new"] {
+            fs::write(dir.0.join(name), "").unwrap();
+        }
+        let own = dir.0.join("vipcast.sock");
+        let standard = [dir.0.join("services.sock"), dir.0.join("absent.sock")];
+        assert_eq!(sockets_beside(&own, &standard), [dir.0.join("more.sock"), dir.0.join("services.sock")]);
+        assert_eq!(other_sockets(&own), Vec::<PathBuf>::new());
+    }
+
+    #[test]
+    fn the_daemon_of_this_container_is_found_among_other_processes() {
+        let proc = Dir::new("proc");
+        let add = |pid: &str, namespace: &str, name: &str, line: &str| {
+            let process = proc.0.join(pid);
+            fs::create_dir_all(process.join("ns")).unwrap();
+            std::os::unix::fs::symlink(namespace, process.join("ns/mnt")).unwrap();
+            fs::write(process.join("comm"), format!("{name}\n")).unwrap();
+            fs::write(process.join("cmdline"), line.replace(' ', "\0") + "\0").unwrap();
+        };
+        let found = || Some(daemon_in_container(&proc.0)?.flags.iter().map(|(spec, _)| spec.flag).collect::<Vec<_>>());
+
+        add("self", "mnt:[1]", "vipcast", "/vipcast check");
+        add("2", "mnt:[2]", "vipcast", "/kube-vip manager --services");
+        add("3", "mnt:[1]", "other", "/other manager --bgp");
+        assert_eq!(found(), None);
+        add("4", "mnt:[1]", "vipcast", "/kube-vip manager --arp");
+        assert_eq!(found(), Some(vec!["arp"]));
+        add("5", "mnt:[1]", "vipcast", "/kube-vip manager --table");
+        assert_eq!(found(), None);
+    }
+
+    #[test]
+    fn the_image_is_recognised_by_the_program_path() {
+        let programs = ["/vipcast", "/kube-vip", "vipcast", "./vipcast", "/usr/bin/vipcast"];
+        assert_eq!(programs.map(|program| is_in_image(program.as_ref())), [true, true, false, false, false]);
+    }
+}

@@ -1,0 +1,174 @@
+//! Requests the status of each process, directly and through the API server.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use tokio::time::Sleep;
+
+use super::api::{self, Api, get};
+use super::discovery::{self, Address, Instance};
+use super::overview::NodeResponse;
+use crate::daemon::status::document::NodeStatus;
+use crate::integrations::hedge::{self, AttemptError, Next, Policy};
+use crate::integrations::http::Client;
+use crate::integrations::kube::CallError;
+
+/// The number of nodes that are queried at a time.
+const CONCURRENCY: usize = 32;
+/// How long the first request may take before the other paths are tried as well.
+const FALLBACK_DELAY: Duration = Duration::from_millis(500);
+/// Bounds how far the nodes' references to other nodes are followed.
+const ROUNDS: usize = 3;
+
+/// Why the status of one process could not be read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NodeError {
+    #[error("no status address is known; see --prometheusHTTPServer")]
+    NoAddress,
+    #[error(transparent)]
+    Client(api::Error),
+    #[error("{address}: {source}")]
+    Direct { address: Address, source: api::Error },
+    #[error("{address} belongs to {node}")]
+    OtherNode { address: Address, node: String },
+    #[error("through the API server: {0}")]
+    Proxy(api::Error),
+    /// The error of each path, in the order of the paths.
+    #[error("{}", .0.join("; "))]
+    AllPaths(Vec<String>),
+}
+
+/// One way to get a `T`. Each call starts a new request.
+pub(super) type Attempt<T> = Box<dyn Fn() -> BoxFuture<'static, Result<T, NodeError>>>;
+
+/// A status, and the address that served it unless it came through the API server.
+struct Answer {
+    status: NodeStatus,
+    address: Option<Address>,
+}
+
+/// Queries the instances, and then the candidates that only they know, as with an election outside Kubernetes.
+pub(super) async fn query_all(mut instances: Vec<Instance>, api: Option<&Api>, timeout: Duration) -> Vec<NodeResponse> {
+    let mut responses: Vec<NodeResponse> = Vec::new();
+    for _ in 0..ROUNDS {
+        let queries = stream::iter(instances).map(|instance| query_node(instance, api, timeout));
+        responses.extend(queries.buffer_unordered(CONCURRENCY).collect::<Vec<_>>().await);
+        instances = discovery::referred(&responses);
+    }
+    // Two addresses may lead to one process.
+    let mut seen = BTreeSet::new();
+    responses.retain(|response| {
+        response.status.is_err() || seen.insert((response.node().to_owned(), response.instance.port()))
+    });
+    responses
+}
+
+async fn query_node(mut instance: Instance, api: Option<&Api>, timeout: Duration) -> NodeResponse {
+    let mut attempts: Vec<Attempt<Answer>> = Vec::new();
+    for address in instance.addresses() {
+        let node = instance.reliable_name().map(str::to_owned);
+        attempts.push(Box::new(move || query_directly(address.clone(), node.clone(), timeout).boxed()));
+    }
+    if let Some(api) = api.cloned()
+        && let Some(path) = instance.proxy_path()
+    {
+        attempts.push(Box::new(move || query_through_proxy(api.clone(), path.clone()).boxed()));
+    }
+
+    match first_success(&attempts, timeout).await {
+        Ok(Answer { status, address }) => {
+            if address.is_some() {
+                instance.address = address;
+            }
+            NodeResponse { instance, status: Ok(status) }
+        }
+        Err(error) => NodeResponse { instance, status: Err(error) },
+    }
+}
+
+/// `node` is the name that the process must have, if it is known.
+async fn query_directly(address: Address, node: Option<String>, timeout: Duration) -> Result<Answer, NodeError> {
+    let client = Client::for_origin(&format!("http://{address}"), None)
+        .map_err(api::Error::transport)
+        .map_err(NodeError::Client)?;
+    let status: NodeStatus = match get(&client, "/status", timeout).await {
+        Ok(status) => status,
+        Err(error) => return Err(NodeError::Direct { address, source: error.for_direct_request() }),
+    };
+
+    // The address may have passed to another host.
+    if node.is_some_and(|node| node != status.node) {
+        return Err(NodeError::OtherNode { address, node: status.node });
+    }
+    Ok(Answer { status, address: Some(address) })
+}
+
+async fn query_through_proxy(api: Api, path: String) -> Result<Answer, NodeError> {
+    let status = api.get(&path).await.map_err(NodeError::Proxy)?;
+    Ok(Answer { status, address: None })
+}
+
+/// The first success, or all errors. Each attempt must end within `timeout`.
+pub(super) async fn first_success<T: Send + 'static>(
+    attempts: &[Attempt<T>],
+    timeout: Duration,
+) -> Result<T, NodeError> {
+    if attempts.is_empty() {
+        return Err(NodeError::NoAddress);
+    }
+
+    // The attempts time out first, with errors that name their paths.
+    let limit = timeout + 2 * FALLBACK_DELAY;
+    let mut policy = InOrder::new(1..attempts.len());
+    let response = hedge::call(&mut policy, 0, limit, |index: usize| start(attempts.get(index))).await;
+    match response.map(|response| response.result) {
+        Some(Ok(value)) => Ok(value),
+        Some(Err(_)) => Err(NodeError::AllPaths(policy.errors.into_values().collect())),
+        None => Err(NodeError::Client(api::Error::Timeout(timeout))),
+    }
+}
+
+fn start<T>(attempt: Option<&Attempt<T>>) -> impl Future<Output = Result<T, AttemptError>> + use<T> {
+    let request = attempt.map(|attempt| attempt());
+    async move {
+        let result = match request {
+            Some(request) => request.await,
+            None => Err(NodeError::NoAddress),
+        };
+        result.map_err(|error| AttemptError::from(CallError::Failed(error.to_string())))
+    }
+}
+
+/// Starts the next attempt after a failure, and all remaining ones after [`FALLBACK_DELAY`].
+struct InOrder {
+    untried: Range<usize>,
+    delay: Pin<Box<Sleep>>,
+    errors: BTreeMap<usize, String>,
+}
+
+impl InOrder {
+    fn new(untried: Range<usize>) -> Self {
+        Self { untried, delay: Box::pin(tokio::time::sleep(FALLBACK_DELAY)), errors: BTreeMap::new() }
+    }
+}
+
+impl Policy<usize> for InOrder {
+    fn poll_next_server(&mut self, cx: &mut Context<'_>) -> Poll<usize> {
+        ready!(self.delay.poll_unpin(cx));
+        self.untried.next().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    fn on_failure(&mut self, index: &usize, error: &CallError, has_pending: bool) -> Next<usize> {
+        self.errors.insert(*index, error.to_string());
+        match self.untried.next() {
+            Some(next) => Next::Send(next),
+            None if has_pending => Next::Wait,
+            None => Next::GiveUp,
+        }
+    }
+}

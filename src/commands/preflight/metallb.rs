@@ -1,0 +1,227 @@
+//! Preflight checks of MetalLB's objects: whether they are valid, and where vipcast would treat them differently.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use http::StatusCode;
+use kube::ResourceExt as _;
+use kube::api::ObjectList;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{Check, Verdict};
+use crate::controller::metallb::{Effect, Kind, NodeView, Object, Store, Translator};
+use crate::controller::model::Model;
+use crate::integrations::kube::inventory::{Inventory, NodeInfo};
+use crate::integrations::kube::{CallError, Endpoint, WatchUpdate};
+use crate::ownership::placement::hints::Labels;
+use crate::settings::{Config, ServicesConfig};
+
+/// The timeout of one list.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a request yielded no object.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error("not found")]
+    NotFound,
+    #[error(transparent)]
+    Failed(CallError),
+}
+
+pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endpoint) -> Vec<Check> {
+    let mut checks = Vec::new();
+    let Some(store) = read_objects(namespace, endpoint, &mut checks).await else { return checks };
+    checks.extend(definitions(endpoint).await);
+    let inventory: Inventory = match list(endpoint, "/api/v1/nodes").await {
+        Ok(nodes) => nodes.iter().map(node).collect(),
+        Err(error) => return [checks, vec![unread("nodes", &error)]].concat(),
+    };
+
+    let local = inventory.get(&config.node_name).map_or_else(Labels::new, |node| node.labels.clone());
+    let nodes = NodeView { inventory: &inventory, local: &local, honors_exclude_label: config.honors_exclude_label };
+    let translation = Translator::default().translate(&store, &nodes);
+    let model = &translation.model;
+    let summary = format!(
+        "{} pools, {} L2 and {} BGP advertisements apply; {} peers select this node",
+        model.pools.len(),
+        model.l2.len(),
+        model.bgp.len(),
+        translation.peers.len()
+    );
+    checks.push(Check::good(format!("objects in {namespace}"), summary));
+    for problem in &translation.problems {
+        let verdict = if problem.effect == Effect::Partial { Verdict::Warning } else { Verdict::Wrong };
+        checks.push(Check::new(subject(problem.kind, &problem.name), verdict, problem.text.clone()));
+    }
+
+    checks.extend(model_differences(model, namespace));
+    checks.extend(object_differences(config, &store));
+    checks.extend(frr_extensions(namespace, endpoint).await);
+    if let Some(services) = &config.services {
+        checks.extend(outside_pools(services, model, endpoint).await);
+    }
+    checks
+}
+
+fn node(object: &Object) -> (String, NodeInfo) {
+    (object.name().to_lowercase(), NodeInfo { labels: object.labels().clone(), ..NodeInfo::default() })
+}
+
+fn subject(kind: Kind, name: &str) -> String {
+    format!("{} {name}", kind.name())
+}
+
+fn unread(what: &str, error: &ReadError) -> Check {
+    Check::unknown("MetalLB objects", format!("failed to read {what}: {error}"))
+}
+
+/// `None` if a kind cannot be read, because the results for the others would mislead.
+async fn read_objects(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Check>) -> Option<Store> {
+    let mut store = Store::default();
+    let mut missing = Vec::new();
+    for kind in Kind::CONFIGURATION.into_iter().chain([Kind::Secret, Kind::Namespace]) {
+        let api = kind.api(endpoint.client.clone(), namespace);
+        match list(endpoint, api.resource_url()).await {
+            Ok(items) => drop(store.apply(kind, WatchUpdate::All { version: String::new(), items })),
+            Err(ReadError::NotFound) => missing.push(kind.name()),
+            Err(error) => {
+                checks.push(unread(kind.plural(), &error));
+                if Kind::CONFIGURATION.contains(&kind) {
+                    return None;
+                }
+            }
+        }
+    }
+    if !missing.is_empty() {
+        let check = Check::warning("CRDs", format!("the cluster lacks {}", missing.join(", ")));
+        checks.push(check.remedy("install the CRDs").command("vipcast manifest crds | kubectl apply -f -"));
+    }
+    Some(store)
+}
+
+/// An access review cannot show this permission, because it is granted by name.
+async fn definitions(endpoint: &Endpoint) -> Option<Check> {
+    let api = Kind::Definition.api(endpoint.client.clone(), "");
+    let path = format!("{}/{}", api.resource_url(), Kind::Pool.definition());
+    let Err(ReadError::Failed(CallError::Denied(_))) = get::<Value>(endpoint, &path).await else { return None };
+    let finding = "the account cannot read the CRDs, so deleting them would withdraw all addresses";
+    Some(Check::warning("CRDs", finding).remedy("apply the rules of vipcast manifest rbac --metallbNamespace"))
+}
+
+fn model_differences(model: &Model, namespace: &str) -> Vec<Check> {
+    let mut checks = Vec::new();
+    if model.pools.is_empty() {
+        let remedy = "create one, or correct --metallbNamespace; the ConfigMap of MetalLB before 0.13 is not read";
+        checks.push(Check::warning("pools", format!("{namespace} has no valid IPAddressPool")).remedy(remedy));
+    }
+    for pool in &model.pools {
+        if pool.scope.as_ref().and_then(|scope| scope.namespaces.as_ref()).is_some_and(|names| names.is_empty()) {
+            let finding = "namespaceSelectors matches no namespace, so it admits no Service; MetalLB admits all";
+            checks.push(Check::warning(subject(Kind::Pool, &pool.name), finding));
+        }
+    }
+    if !model.l2.is_empty() {
+        let finding = "an address is answered on one interface: that of its subnet, or else a listed or the default one; \
+                       MetalLB answers on all";
+        checks.push(Check::good("L2 interfaces", finding));
+    }
+    checks
+}
+
+/// Fields that are valid for both programs, but may have another result.
+fn object_differences(config: &Config, store: &Store) -> Vec<Check> {
+    let mut checks = Vec::new();
+    let mut has_internal_peer = false;
+    for peer in store.objects(Kind::Peer) {
+        let field = |name: &str| peer.spec.get(name).filter(|value| **value != "" && **value != false);
+        let subject = || subject(Kind::Peer, peer.name());
+        if field("peerASN") == field("myASN") || field("dynamicASN").is_some_and(|it| it == "internal") {
+            has_internal_peer = true;
+        }
+
+        for name in ["sourceAddress", "localASN"].into_iter().filter(|name| field(name).is_some()) {
+            checks.push(Check::good(subject(), format!("{name} applies; MetalLB's frr-k8s backend disregards it")));
+        }
+        if field("enableGracefulRestart").is_some() && config.bgp.is_on && !config.vips.is_empty() {
+            let finding = "Graceful Restart is not offered, because the session also carries the control-plane VIP";
+            checks.push(Check::warning(subject(), finding));
+        }
+    }
+
+    for advertisement in store.objects(Kind::BgpAdvertisement) {
+        if has_internal_peer && advertisement.spec.get("localPref").is_none() {
+            let finding = "LOCAL_PREF is 100, where MetalLB's native backend sends 0; set localPref to keep ECMP while \
+                           both run";
+            checks.push(Check::good(subject(Kind::BgpAdvertisement, advertisement.name()), finding));
+        }
+    }
+    checks
+}
+
+/// FRR configuration that users have added to MetalLB's. An account that cannot read it is not MetalLB's operator.
+async fn frr_extensions(namespace: &str, endpoint: &Endpoint) -> Vec<Check> {
+    let mut subjects = Vec::new();
+    for object in list(endpoint, "/apis/frrk8s.metallb.io/v1beta1/frrconfigurations").await.unwrap_or_default() {
+        if !object.name().starts_with("metallb-") {
+            subjects.push(format!("FRRConfiguration {}", object.name()));
+        }
+    }
+    if get::<Value>(endpoint, &format!("/api/v1/namespaces/{namespace}/configmaps/bgpextras")).await.is_ok() {
+        subjects.push("ConfigMap bgpextras".to_owned());
+    }
+    let finding = "has no effect: vipcast runs no FRR and installs no received routes";
+    subjects.into_iter().map(|subject| Check::warning(subject, finding)).collect()
+}
+
+/// The Services that have an address from no pool.
+async fn outside_pools(config: &ServicesConfig, model: &Model, endpoint: &Endpoint) -> Vec<Check> {
+    let scope = config.namespace.as_ref().map(|name| format!("/namespaces/{name}")).unwrap_or_default();
+    let services = match list(endpoint, &format!("/api/v1{scope}/services")).await {
+        Ok(services) => services,
+        Err(error) => return vec![unread("services", &error)],
+    };
+
+    let mut checks = Vec::new();
+    for service in services {
+        if !config.class.has(service.spec.get("loadBalancerClass").and_then(Value::as_str)) {
+            continue;
+        }
+        for address in ingress_addresses(&service.status) {
+            if model.pools.iter().any(|pool| pool.contains(address)) {
+                continue;
+            }
+            let subject = format!("Service {}/{}", service.namespace().unwrap_or_default(), service.name());
+            let finding =
+                format!("{address} is in no pool; MetalLB's controller would replace it, and vipcast does not");
+            checks.push(Check::warning(subject, finding).remedy("add the address to a pool"));
+        }
+    }
+    checks
+}
+
+/// The addresses in the status of a Service.
+fn ingress_addresses(status: &Value) -> Vec<IpAddr> {
+    let Some(ingress) = status.pointer("/loadBalancer/ingress").and_then(Value::as_array) else {
+        return Vec::new();
+    };
+    let texts = ingress.iter().filter_map(|entry| entry.get("ip")?.as_str());
+    texts.filter_map(|text| text.parse().ok()).collect()
+}
+
+async fn list(endpoint: &Endpoint, path: &str) -> Result<Vec<Object>, ReadError> {
+    get::<ObjectList<Object>>(endpoint, path).await.map(|list| list.items)
+}
+
+async fn get<T: DeserializeOwned>(endpoint: &Endpoint, path: &str) -> Result<T, ReadError> {
+    let response = async {
+        let request = http::Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError)?;
+        endpoint.client.request(request).await
+    };
+    match tokio::time::timeout(TIMEOUT, response).await {
+        Ok(Ok(object)) => Ok(object),
+        Ok(Err(kube::Error::Api(status))) if status.code == StatusCode::NOT_FOUND.as_u16() => Err(ReadError::NotFound),
+        Ok(Err(error)) => Err(ReadError::Failed(error.into())),
+        Err(_) => Err(ReadError::Failed(CallError::timeout(TIMEOUT))),
+    }
+}

@@ -1,0 +1,45 @@
+//! Preflight checks of the node priority and the hooks. No hook is run.
+
+use super::{Check, PreflightReport};
+use crate::daemon::hooks::{self, Event};
+use crate::settings::hooks::Hooks;
+use crate::settings::{Config, Priority};
+
+impl PreflightReport {
+    /// Adds the checks of the priority and the hooks, if they are set. If `offline`, local files are not examined.
+    pub(crate) fn with_priority_and_hooks(mut self, config: &Config, offline: bool) -> Self {
+        if config.priority != Priority::default() {
+            self.checks.push(priority_check(config.priority));
+        }
+        if let Some(all) = &config.hooks {
+            self.checks.extend(hook_checks(all, offline));
+        }
+        self
+    }
+}
+
+fn priority_check(Priority { value, failback }: Priority) -> Check {
+    let behaviour = match failback {
+        Some(delay) => format!("replaces a leader with a lower priority after {} s of health", delay.as_secs()),
+        None => "does not replace a healthy leader".to_owned(),
+    };
+    Check::good("priority", format!("{value}; this node {behaviour}"))
+}
+
+fn hook_checks(all: &Hooks, offline: bool) -> Vec<Check> {
+    // The HTTP client needs a runtime, although it sends nothing.
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    let _context = runtime.as_ref().map(tokio::runtime::Runtime::enter);
+
+    let mut checks = Vec::new();
+    for event in Event::ALL {
+        let Some(hook) = event.hook(all) else { continue };
+        let name = format!("{} hook", event.name());
+        let result = if offline { Ok(()) } else { hooks::inspect(all, hook) };
+        checks.push(match result {
+            Ok(()) => Check::good(name, format!("{hook} (not run)")),
+            Err(error) => Check::wrong(name, error.to_string()),
+        });
+    }
+    checks
+}

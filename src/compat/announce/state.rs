@@ -1,0 +1,113 @@
+//! The state that the announcer and its backends report.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Failure;
+use crate::base::keyed::Map;
+use crate::base::observed::{AnnouncerState, BackendStatus, Recipient};
+use crate::base::time::Instant;
+use crate::base::vip::Vip;
+use crate::compat::convert::Released;
+
+/// A LAN or routing table to which a VIP is advertised. BGP peers are reported in their own status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Audience {
+    /// Its display name.
+    pub whom: String,
+    /// When the advertisement began.
+    pub since: Instant,
+}
+
+impl Released for Audience {
+    type Internal = Recipient;
+
+    fn from_internal(internal: &Recipient) -> Self {
+        Self { whom: internal.name.clone(), since: internal.since }
+    }
+
+    fn to_internal(&self) -> Recipient {
+        Recipient { name: self.whom.clone(), since: self.since }
+    }
+}
+
+/// The advertisement state that a backend reports.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Told {
+    /// VIPs that may still attract traffic: advertised, or withdrawn without confirmation.
+    pub outstanding: BTreeSet<Vip>,
+    /// VIPs advertised to all reachable recipients, with the term of the advertisement.
+    pub out: BTreeMap<Vip, u64>,
+    /// VIPs that another host has claimed since this node last announced them.
+    pub heard: BTreeSet<Vip>,
+    /// Where each VIP is advertised.
+    pub audience: BTreeMap<Vip, Vec<Audience>>,
+    /// VIPs that this node cannot announce on the LAN although another node might, with the reason.
+    pub untold: BTreeMap<Vip, String>,
+    /// Problems to show in the status.
+    pub remarks: BTreeMap<Vip, String>,
+}
+
+impl Released for Told {
+    type Internal = BackendStatus;
+
+    fn from_internal(internal: &BackendStatus) -> Self {
+        Self {
+            outstanding: internal.outstanding.iter().copied().collect(),
+            out: export(&internal.advertised),
+            heard: internal.contested.iter().copied().collect(),
+            audience: Released::from_internal(&internal.recipients),
+            untold: export(&internal.lan_errors),
+            remarks: export(&internal.warnings),
+        }
+    }
+
+    fn to_internal(&self) -> BackendStatus {
+        BackendStatus {
+            outstanding: self.outstanding.iter().copied().collect(),
+            advertised: import(&self.out),
+            contested: self.heard.iter().copied().collect(),
+            recipients: self.audience.to_internal(),
+            lan_errors: import(&self.untold),
+            warnings: import(&self.remarks),
+        }
+    }
+}
+
+/// The current state of this node's VIPs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct State {
+    /// The bound VIPs.
+    pub bound: BTreeSet<Vip>,
+    /// The last bind or unbind error of each VIP.
+    pub failures: BTreeMap<Vip, Failure>,
+    /// The advertisement state.
+    pub told: Told,
+}
+
+impl Released for State {
+    type Internal = AnnouncerState;
+
+    fn from_internal(internal: &AnnouncerState) -> Self {
+        Self {
+            bound: internal.bound.iter().copied().collect(),
+            failures: export(&internal.failures),
+            told: Told::from_internal(&internal.backend),
+        }
+    }
+
+    fn to_internal(&self) -> AnnouncerState {
+        AnnouncerState {
+            bound: self.bound.iter().copied().collect(),
+            failures: import(&self.failures),
+            backend: self.told.to_internal(),
+        }
+    }
+}
+
+fn export<V: Clone>(map: &Map<Vip, V>) -> BTreeMap<Vip, V> {
+    map.clone().into_iter().collect()
+}
+
+fn import<V: Clone>(map: &BTreeMap<Vip, V>) -> Map<Vip, V> {
+    map.clone().into_iter().collect()
+}

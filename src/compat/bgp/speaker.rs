@@ -1,0 +1,308 @@
+//! The speaker and its handle.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use secrecy::SecretString;
+use tokio::sync::watch;
+
+use super::{Changes, Error, HostAddresses, PeerKey, PeerStatus, RouteSet, SpeakerConfig, import_routes};
+use crate::base::clock::{now, sleep_until};
+use crate::base::publish;
+use crate::base::time::Instant;
+use crate::compat::channel;
+use crate::compat::convert::Released;
+use crate::protocols::bgp;
+use crate::protocols::bgp::fsm::StateName;
+
+/// A configured BGP speaker, ready to run.
+#[derive(Debug)]
+pub struct Speaker {
+    inner: bgp::Speaker,
+    routes: publish::Sender<bgp::RouteSet>,
+    mirror: StatusMirror,
+}
+
+/// A handle to a running speaker. The speaker stops when the last handle is dropped.
+#[derive(Clone, Debug)]
+pub struct SpeakerHandle {
+    inner: bgp::SpeakerHandle,
+    mirror: StatusMirror,
+}
+
+/// Copies the status of the peers to the released channel.
+#[derive(Clone, Debug)]
+struct StatusMirror {
+    routes: publish::Receiver<bgp::RouteSet>,
+    source: publish::Receiver<BTreeMap<PeerKey, bgp::PeerStatus>>,
+    sink: watch::Sender<BTreeMap<PeerKey, PeerStatus>>,
+}
+
+impl StatusMirror {
+    /// The copy lags behind the peers. So that it misses no advertisement, a connected peer lists each desired route
+    /// as outstanding before it has read it. No peer advertises an expired route.
+    fn refresh(&self) {
+        self.sink.send_if_modified(|published| {
+            // A status that is read after a route set covers all earlier route sets.
+            let desired = self.routes.get();
+            let unexpired = desired.routes.iter().filter(|(_, route)| !route.until(&desired.deadlines).is_over(now()));
+            let unexpired: Vec<_> = unexpired.map(|(prefix, _)| *prefix).collect();
+            let mut peers = BTreeMap::new();
+            for (key, internal) in self.source.get().iter() {
+                let mut peer = PeerStatus::from_internal(internal);
+                if peer.state >= StateName::OpenSent {
+                    let sendable = unexpired.iter().filter(|prefix| !internal.unsendable.contains_key(*prefix));
+                    peer.outstanding.extend(sendable);
+                }
+                peers.insert(key.clone(), peer);
+            }
+
+            let is_changed = *published != peers;
+            *published = peers;
+            is_changed
+        });
+    }
+
+    /// Passes a route set to the peers. The caller's borrow blocks the next one until the status covers this one.
+    fn pass_routes(&self, source: &mut watch::Receiver<RouteSet>, sink: &publish::Sender<bgp::RouteSet>) {
+        let routes = source.borrow_and_update();
+        sink.send(import_routes(&routes));
+        self.refresh();
+    }
+
+    /// Passes on routes until their sender is gone, which the peers then see. Never completes.
+    async fn follow_routes(&self, mut source: watch::Receiver<RouteSet>, sink: publish::Sender<bgp::RouteSet>) {
+        while source.changed().await.is_ok() {
+            self.pass_routes(&mut source, &sink);
+        }
+        sink.send(bgp::RouteSet::default());
+        drop(sink);
+        self.refresh();
+        std::future::pending().await
+    }
+
+    /// Refreshes the copy when the status changes, and when a route expires, which a peer may not report. Never completes.
+    async fn follow_status(&self) {
+        let mut source = self.source.clone();
+        let mut routes = self.routes.clone();
+        loop {
+            let expiry = next_expiry(&routes.get_and_update(), now());
+            self.refresh();
+            let expired = async {
+                match expiry {
+                    Some(at) => sleep_until(at).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                Ok(()) = source.changed() => {}
+                Ok(()) = routes.changed() => {}
+                () = expired => {}
+            }
+        }
+    }
+}
+
+fn next_expiry(set: &bgp::RouteSet, now: Instant) -> Option<Instant> {
+    let ends = set.routes.values().filter_map(|route| route.until(&set.deadlines).end());
+    ends.filter(|end| now < *end).min()
+}
+
+impl Speaker {
+    /// Validates the timers, source addresses and TCP-MD5 keys, and starts the watchdog thread. Also binds the listener
+    /// and starts the BFD thread if any peer needs them.
+    ///
+    /// # Errors
+    /// Returns the first validation or setup error.
+    pub fn new(config: SpeakerConfig) -> Result<(Self, SpeakerHandle), Error> {
+        let (speaker, handle) = bgp::Speaker::new(config)?;
+        let routes = publish::Sender::default();
+        let mirror =
+            StatusMirror { routes: routes.subscribe(), source: handle.status(), sink: watch::Sender::default() };
+        mirror.refresh();
+        Ok((Self { inner: speaker, routes, mirror: mirror.clone() }, SpeakerHandle { inner: handle, mirror }))
+    }
+
+    /// Runs all peers and advertises `routes` until stopped. If the sender of `routes` is dropped, the routes are no
+    /// longer maintained and are withdrawn. Next hops track the host's `addresses` without session resets.
+    ///
+    /// # Errors
+    /// Fails, before connecting to any peer, if a timer cannot be created or a socket cannot be registered.
+    pub async fn run(
+        self,
+        mut routes: watch::Receiver<RouteSet>,
+        addresses: watch::Receiver<HostAddresses>,
+    ) -> Result<(), Error> {
+        let Self { inner, routes: sink, mirror } = self;
+        mirror.pass_routes(&mut routes, &sink);
+        let speaker = inner.run(sink.subscribe(), channel::import(addresses, Clone::clone));
+        let result = tokio::select! {
+            result = speaker => result,
+            () = mirror.follow_routes(routes, sink) => Ok(()),
+            () = mirror.follow_status() => Ok(()),
+        };
+        mirror.refresh();
+        result
+    }
+}
+
+impl SpeakerHandle {
+    /// Subscribes to the status of all peers, including removed ones that are still shutting down. Do not hold a borrow
+    /// while publishing routes: the status is written while the routes are borrowed, so this could deadlock.
+    #[must_use]
+    pub fn status(&self) -> watch::Receiver<BTreeMap<PeerKey, PeerStatus>> {
+        self.mirror.sink.subscribe()
+    }
+
+    /// Subscribes to the active configuration.
+    #[must_use]
+    pub fn config(&self) -> watch::Receiver<SpeakerConfig> {
+        channel::export(self.inner.config(), Clone::clone)
+    }
+
+    /// The longest graceful shutdown period of any peer, which adds to the shutdown time.
+    #[must_use]
+    pub fn graceful_shutdown(&self) -> Duration {
+        self.inner.graceful_shutdown()
+    }
+
+    /// The listen addresses. Empty if no peer accepts incoming connections.
+    #[must_use]
+    pub fn listens_at(&self) -> Vec<SocketAddr> {
+        self.inner.listen_addresses()
+    }
+
+    /// Changes a peer's password (1 to 80 bytes). A connection attempt is restarted with it. An existing session
+    /// continues until a TCP probe shows that the peer accepts the new password, and is then reset (Cease 6/6). Has no
+    /// effect on a peer without a password.
+    pub fn change_password(&self, peer: &PeerKey, password: SecretString) {
+        self.inner.change_password(peer, password);
+    }
+
+    /// Copies the passwords set by [`SpeakerHandle::change_password`] into `config`, so that applying it keeps them.
+    #[must_use]
+    pub fn with_passwords_of_now(&self, config: SpeakerConfig) -> SpeakerConfig {
+        self.inner.with_current_passwords(config)
+    }
+
+    /// Applies `config` to the running speaker and returns the changes, which complete asynchronously. Peers are
+    /// matched by key. Unchanged peers keep their BGP and BFD sessions. Removed peers receive withdrawals and Cease
+    /// 6/3, after any graceful shutdown period. Changing the local AS, router ID, hold time or keepalive interval
+    /// resets all sessions.
+    ///
+    /// # Errors
+    /// Fails if the configuration cannot be applied, in which case nothing changes.
+    pub async fn set_peers(&self, config: SpeakerConfig) -> Result<Changes, Error> {
+        let changes = self.inner.set_peers(config).await?;
+        self.mirror.refresh();
+        Ok(changes)
+    }
+
+    /// Sets whether routes carry GRACEFUL_SHUTDOWN (RFC 8326) for peers that have it enabled. The sessions stay up.
+    pub fn mark_about_to_go(&self, marked: bool) {
+        self.inner.set_draining(marked);
+    }
+
+    /// Shuts down all sessions: delivers withdrawals, sends Cease 6/2 with `text` (RFC 9003) and closes. Connections
+    /// still open at `deadline` are dropped, and [`Speaker::run`] returns. A peer's
+    /// [`graceful_shutdown`](super::PeerSettings::graceful_shutdown) period runs first and extends its deadline.
+    pub fn stop(&self, text: impl Into<String>, deadline: Instant) {
+        self.inner.stop(text, deadline);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::base::time::Until;
+    use crate::compat::announce::{Bgp, Medium, Order, Orders, Told};
+    use crate::compat::bgp::{Connect, LocalEnd, PeerHost, PeerSettings};
+    use crate::compat::vip::{Announcement, Vip};
+
+    const TIMEOUT: Duration = Duration::from_secs(20);
+
+    fn vip() -> Vip {
+        Vip::new([192, 0, 2, 1].into())
+    }
+
+    fn peer(port: u16, asn: u32) -> PeerSettings {
+        PeerSettings::new(PeerHost::Address(Ipv4Addr::LOCALHOST.into()), port, Some(asn))
+    }
+
+    fn speaker(local_as: u32, peer: PeerSettings) -> (Speaker, SpeakerHandle) {
+        let config = SpeakerConfig {
+            local_as,
+            router_id: Ipv4Addr::from_bits(0x0a00_0000 + local_as),
+            hold_time: Duration::from_secs(90),
+            keepalive: Duration::from_secs(30),
+            listen_port: 0,
+            peers: vec![peer],
+        };
+        Speaker::new(config).unwrap()
+    }
+
+    async fn wait_for(backend: &mut Bgp, is_reached: impl Fn(&Told) -> bool) {
+        while !is_reached(&backend.told().unwrap()) {
+            assert!(tokio::time::timeout(TIMEOUT, backend.changed()).await.unwrap());
+        }
+    }
+
+    #[test]
+    fn a_connected_peer_lists_a_route_before_it_has_read_it() {
+        let key = peer(179, 1).key();
+        let routes = RouteSet::from([(vip().network(), Announcement::new(Until::Forever))]);
+        for (state, count) in [(StateName::Idle, 0), (StateName::OpenSent, 1), (StateName::Established, 1)] {
+            let status = bgp::PeerStatus { state, ..bgp::PeerStatus::unknown(now(), false) };
+            let (_, source) = publish::channel(BTreeMap::from([(key.clone(), status)]));
+            let sink = publish::Sender::default();
+            let mirror = StatusMirror { routes: sink.subscribe(), source, sink: watch::Sender::default() };
+            mirror.pass_routes(&mut watch::channel(routes.clone()).1, &sink);
+            assert_eq!(mirror.sink.borrow()[&key].outstanding.len(), count, "{state}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_route_that_the_peer_never_read_is_not_outstanding_after_it_expires() {
+        let key = peer(179, 1).key();
+        let status = bgp::PeerStatus { state: StateName::Established, ..bgp::PeerStatus::unknown(now(), false) };
+        let (_statuses, source) = publish::channel(BTreeMap::from([(key.clone(), status)]));
+        let sink = publish::Sender::default();
+        let mirror = StatusMirror { routes: sink.subscribe(), source, sink: watch::Sender::default() };
+
+        let until = now() + Duration::from_millis(50);
+        let routes = RouteSet::from([(vip().network(), Announcement::new(Until::At(until)))]);
+        mirror.pass_routes(&mut watch::channel(routes).1, &sink);
+        let mut published = mirror.sink.subscribe();
+        tokio::select! {
+            _ = tokio::time::timeout(TIMEOUT, mirror.follow_status()) => panic!("the route is still outstanding"),
+            result = published.wait_for(|peers| peers[&key].outstanding.is_empty()) => assert!(result.is_ok()),
+        }
+        assert!(now() >= until);
+    }
+
+    #[tokio::test]
+    async fn the_released_backend_advertises_and_withdraws_through_the_released_speaker() {
+        let (_, addresses) = watch::channel(HostAddresses::new());
+        let source = LocalEnd::Address(Ipv4Addr::LOCALHOST.into());
+        let (router, router_handle) = speaker(1, PeerSettings { connect: Connect::Passive, source, ..peer(179, 2) });
+        tokio::spawn(router.run(watch::channel(RouteSet::new()).1, addresses.clone()));
+
+        let (node, handle) = speaker(2, peer(router_handle.listens_at()[0].port(), 1));
+        let (mut backend, routes) = Bgp::new(handle.status());
+        let running = tokio::spawn(node.run(routes, addresses));
+
+        let announcement = Announcement { term: Some(7), ..Announcement::new(Until::Forever) };
+        backend.tell(&Orders::from([(vip(), Order::Announce(announcement))]));
+        wait_for(&mut backend, |told| told.out.get(&vip()) == Some(&7)).await;
+        backend.tell(&Orders::new());
+        assert_eq!(backend.told().unwrap().outstanding, [vip()].into());
+        wait_for(&mut backend, |told| told.outstanding.is_empty()).await;
+
+        handle.stop("", now() + TIMEOUT);
+        running.await.unwrap().unwrap();
+        assert!(handle.status().borrow().values().all(|peer| !peer.established()));
+    }
+}

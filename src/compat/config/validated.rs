@@ -1,0 +1,251 @@
+//! The released forms of a validated configuration. They lack the newer options, which get their defaults.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::base::vip::{Attributes, Vip};
+use crate::compat::convert::Released;
+use crate::settings::{
+    self, ArpConfig, BalancerConfig, BgpConfig, Capability, EgressConfig, Finding, HealthConfig, LeaseConfig,
+    LeaseStoreKind, LogConfig, MetalConfig, NamesConfig, PrefixLengths, Priority, ProviderConfig, RuntimeInputs,
+    ServicesConfig, TableConfig,
+};
+
+/// The validated configuration of the daemon.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This node's name: the identity in the lease, lower case.
+    pub node_name: String,
+    /// The control-plane VIPs. Empty only if just Services are enabled or host names are unresolved.
+    pub vips: Vec<Vip>,
+    /// The VIP host names, if any.
+    pub names: Option<NamesConfig>,
+    /// The per-VIP route attributes.
+    pub vip_attributes: BTreeMap<Vip, Attributes>,
+    /// The Lease names of the VIPs that do not use the control-plane lease.
+    pub vip_leases: BTreeMap<Vip, String>,
+    /// The prefix lengths with which VIPs are bound.
+    pub prefix_lengths: PrefixLengths,
+    /// The interface to bind the VIPs to. If `None`, that of their subnet or the default route is used, or else `lo`.
+    pub interface: Option<String>,
+    /// The API server's port behind the VIP, and on 127.0.0.1.
+    pub api_port: u16,
+    /// The BGP speaker.
+    pub bgp: BgpConfig,
+    /// ARP mode, if enabled.
+    pub arp: Option<ArpConfig>,
+    /// Routing-table mode, if enabled.
+    pub table: Option<TableConfig>,
+    /// The provider that supplies the peers at run time, if any.
+    pub provider: Option<ProviderConfig>,
+    /// The API that assigns Elastic IPs to the leader instead of BGP. Implies an election and no peers.
+    pub eip: Option<MetalConfig>,
+    /// Whether the configuration depends on this node's labels.
+    pub depends_on_labels: bool,
+    /// The election; `None`: every node announces.
+    pub election: Option<LeaseConfig>,
+    /// The lease store.
+    pub register: LeaseStoreKind,
+    /// The load balancers.
+    pub balancers: Vec<BalancerConfig>,
+    /// LoadBalancer Services, if enabled.
+    pub services: Option<ServicesConfig>,
+    /// The health check of the VIPs' backend, if enabled.
+    pub health: Option<HealthConfig>,
+    /// The kubeconfig path. If the file is missing, the service account is used.
+    pub kubeconfig: PathBuf,
+    /// The control socket's absolute path, if enabled.
+    pub control_socket: Option<PathBuf>,
+    /// The port that serves `/healthz` on all addresses, if enabled.
+    pub health_port: Option<u16>,
+    /// The listen address for metrics and status, if enabled.
+    pub http: Option<SocketAddr>,
+    /// Whether the Node is labelled with the VIPs that it holds.
+    pub labels_node: bool,
+    /// Whether this node is drained while it is cordoned.
+    pub drain_on_cordon: bool,
+    /// What is logged, and how.
+    pub log: LogConfig,
+}
+
+impl Config {
+    /// The addresses of the control plane's virtual IPs.
+    #[must_use]
+    pub fn vip_addresses(&self) -> Vec<IpAddr> {
+        self.to_internal().vip_addresses()
+    }
+
+    /// The control-plane lease, if it is stored in Kubernetes.
+    #[must_use]
+    pub fn lease_in_kubernetes(&self) -> Option<&LeaseConfig> {
+        self.to_internal().lease_in_kubernetes().and(self.election.as_ref())
+    }
+
+    /// Whether any feature other than providers and the health check uses the Kubernetes API.
+    #[must_use]
+    pub fn needs_kubernetes(&self) -> bool {
+        self.to_internal().needs_kubernetes()
+    }
+
+    /// Whether the configuration depends on run-time data: a provider, Node labels or VIP host names.
+    #[must_use]
+    pub const fn is_learned(&self) -> bool {
+        // A `const fn` cannot convert.
+        self.provider.is_some() || self.depends_on_labels || self.names.is_some()
+    }
+
+    /// Whether `other` depends on the same run-time data.
+    #[must_use]
+    pub fn learns_as(&self, other: &Self) -> bool {
+        self.to_internal().has_same_providers(&other.to_internal())
+    }
+
+    /// Whether `learned` has all the run-time data that the configuration needs.
+    #[must_use]
+    pub fn is_complete(&self, learned: &RuntimeInputs) -> bool {
+        self.to_internal().is_complete(learned)
+    }
+
+    /// The required capabilities, with one entry per purpose.
+    #[must_use]
+    pub fn capabilities(&self) -> Vec<Capability> {
+        self.to_internal().capabilities()
+    }
+
+    /// Applies the reloadable settings of `new`. Returns the result and the names of the changed options that require a
+    /// restart.
+    #[must_use]
+    pub fn taking_up(&self, new: Self) -> (Self, Vec<String>) {
+        let (reloaded, pending) = self.to_internal().apply_reload(new.to_internal());
+        (Self::from_internal(&reloaded), pending)
+    }
+}
+
+impl Released for Config {
+    type Internal = settings::Config;
+
+    fn from_internal(internal: &Self::Internal) -> Self {
+        Self {
+            node_name: internal.node_name.clone(),
+            vips: internal.vips.clone(),
+            names: internal.names.clone(),
+            vip_attributes: internal.vip_attributes.clone(),
+            vip_leases: internal.vip_leases.clone(),
+            prefix_lengths: internal.prefix_lengths,
+            interface: internal.interface.clone(),
+            api_port: internal.api_port,
+            bgp: internal.bgp.clone(),
+            arp: internal.arp.clone(),
+            table: internal.table.clone(),
+            provider: internal.provider.clone(),
+            eip: internal.eip.clone(),
+            depends_on_labels: internal.depends_on_labels,
+            election: internal.election.clone(),
+            register: internal.lease_store.clone(),
+            balancers: internal.balancers.clone(),
+            services: internal.services.clone(),
+            health: internal.health.clone(),
+            kubeconfig: internal.kubeconfig.clone(),
+            control_socket: internal.control_socket.clone(),
+            health_port: internal.health_port,
+            http: internal.http,
+            labels_node: internal.labels_node,
+            drain_on_cordon: internal.drain_on_cordon,
+            log: internal.log,
+        }
+    }
+
+    fn to_internal(&self) -> Self::Internal {
+        settings::Config {
+            node_name: self.node_name.clone(),
+            vips: self.vips.clone(),
+            names: self.names.clone(),
+            vip_attributes: self.vip_attributes.clone(),
+            vip_leases: self.vip_leases.clone(),
+            prefix_lengths: self.prefix_lengths,
+            interface: self.interface.clone(),
+            api_port: self.api_port,
+            bgp: self.bgp.clone(),
+            arp: self.arp.clone(),
+            table: self.table.clone(),
+            provider: self.provider.clone(),
+            eip: self.eip.clone(),
+            depends_on_labels: self.depends_on_labels,
+            election: self.election.clone(),
+            lease_store: self.register.clone(),
+            balancers: self.balancers.clone(),
+            services: self.services.clone(),
+            health: self.health.clone(),
+            kubeconfig: self.kubeconfig.clone(),
+            control_socket: self.control_socket.clone(),
+            health_port: self.health_port,
+            http: self.http,
+            labels_node: self.labels_node,
+            drain_on_cordon: self.drain_on_cordon,
+            log: self.log,
+            kubernetes_addr: String::new(),
+            arp_burst_rate: 2000,
+            graceful_restart: None,
+            detects_path_fence: true,
+            symmetric_return_path: false,
+            selects_interface: false,
+            honors_exclude_label: false,
+            shares_control_plane_vip: false,
+            metallb_namespace: None,
+            kube_proxy_health: Some(([127, 0, 0, 1], 10256).into()),
+            heartbeat_interval: Some(Duration::from_millis(100)),
+            heartbeat_port: 7470,
+            preserves_vip: false,
+            services_holdover: true,
+            services_lease: None,
+            priority: Priority::default(),
+            hooks: None,
+            egress: EgressConfig::default(),
+        }
+    }
+}
+
+/// A valid configuration.
+#[derive(Clone, Debug)]
+pub struct Checked {
+    /// The configuration.
+    pub config: Config,
+    /// Warnings about questionable settings.
+    pub warnings: Vec<Finding>,
+    /// Notes about options that have no effect, as in kube-vip.
+    pub notes: Vec<Finding>,
+}
+
+impl Released for Checked {
+    type Internal = settings::Checked;
+
+    fn from_internal(internal: &Self::Internal) -> Self {
+        let config = Config::from_internal(&internal.config);
+        Self { config, warnings: internal.warnings.clone(), notes: internal.notes.clone() }
+    }
+
+    fn to_internal(&self) -> Self::Internal {
+        let config = self.config.to_internal();
+        settings::Checked { config, warnings: self.warnings.clone(), notes: self.notes.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::options::named;
+    use crate::settings::{Command, HostFacts, RawConfig};
+
+    #[test]
+    fn a_released_configuration_gets_the_defaults_of_the_newer_options() {
+        let flags =
+            [("bgp", "true"), ("controlplane", "true"), ("address", "10.88.0.40"), ("bgppeers", "10.0.0.1:65001")];
+        let raw = RawConfig::new(flags.map(|(name, value)| (named(name).unwrap(), value.to_owned())), []);
+        let parsed = settings::check(&raw, Command::Manager, &HostFacts::elsewhere(&raw)).unwrap().config;
+
+        let converted = Config::from_internal(&parsed).to_internal();
+        assert_eq!(format!("{converted:?}"), format!("{parsed:?}"));
+    }
+}

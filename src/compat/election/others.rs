@@ -1,0 +1,88 @@
+//! What a node knows about the other candidates.
+
+use std::collections::BTreeSet;
+
+use super::Candidate;
+use crate::base::vip::ObjectName;
+use crate::compat::convert::Released;
+use crate::compat::vip::Condition;
+use crate::ownership::election::{OtherCandidates, OtherNode};
+use crate::ownership::legacy::LeaseSpread;
+
+/// The other candidates for the lease.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Others {
+    /// The healthy candidates, most preferred first.
+    pub fit: Vec<Candidate>,
+    /// No candidate has sent a heartbeat recently. Any that exist can take over only after a release.
+    pub are_unknown: bool,
+}
+
+impl Others {
+    pub(super) fn of(internal: OtherCandidates) -> Self {
+        Self { fit: internal.healthy, are_unknown: internal.are_unknown }
+    }
+
+    pub(super) fn into_internal(self) -> OtherCandidates {
+        OtherCandidates { healthy: self.fit, are_unknown: self.are_unknown }
+    }
+}
+
+impl Released for Others {
+    type Internal = OtherCandidates;
+
+    fn from_internal(internal: &OtherCandidates) -> Self {
+        Self::of(internal.clone())
+    }
+
+    fn to_internal(&self) -> OtherCandidates {
+        self.clone().into_internal()
+    }
+}
+
+/// The self-reported state of another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Neighbour {
+    /// The node's name.
+    pub node: String,
+    /// Its health.
+    pub condition: Condition,
+    /// The URL of its status page, if any.
+    pub page: Option<String>,
+}
+
+impl Released for Neighbour {
+    type Internal = OtherNode;
+
+    fn from_internal(internal: &OtherNode) -> Self {
+        let condition = Condition::from_internal(&internal.condition);
+        Self { node: internal.node.clone(), condition, page: internal.page.clone() }
+    }
+
+    fn to_internal(&self) -> OtherNode {
+        OtherNode { node: self.node.clone(), condition: self.condition.to_internal(), page: self.page.clone() }
+    }
+}
+
+/// One of several leases, as this node sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct Share<'a> {
+    /// The lease's name.
+    pub lease: &'a ObjectName,
+    /// The eligible nodes. `None` means all nodes.
+    pub able: Option<&'a BTreeSet<String>>,
+    /// This node's name.
+    pub node: &'a str,
+    /// Whether this node holds it.
+    pub is_held: bool,
+}
+
+impl Share<'_> {
+    /// Adjusts this node's `condition` for the lease, and ranks the other eligible candidates.
+    #[must_use]
+    pub fn stand(&self, condition: &Condition, others: &Others) -> (Condition, Others) {
+        let spread = LeaseSpread { lease: self.lease, eligible: self.able, node: self.node, is_held: self.is_held };
+        let (condition, others) = spread.adjust(&condition.to_internal(), &others.to_internal());
+        (Condition::from_internal(&condition), Others::of(others))
+    }
+}

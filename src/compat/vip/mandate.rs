@@ -1,0 +1,113 @@
+//! What a node may do with the addresses of one lease.
+
+use crate::base::time::{Instant, Until};
+use crate::base::vip::{self, Grant, Leftovers, Preference};
+use crate::compat::convert::Released;
+
+/// What this node may do, according to an election or, without one, its health.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mandate {
+    /// Bind and advertise.
+    Speak {
+        /// When the mandate expires unless it is renewed.
+        until: Until,
+        /// The leader's term, which increases with each new leader; `None` if this node is not an elected leader.
+        term: Option<u64>,
+        /// The phase of the leadership.
+        tenure: Tenure,
+        /// The path attributes by which routers choose between nodes.
+        preference: Preference,
+    },
+    /// Bind without advertising. Used during `kubeadm init`, while the API still denies access to the Lease.
+    Bind {
+        /// When the mandate expires unless it is renewed.
+        until: Instant,
+    },
+    /// Neither bind nor advertise.
+    Silent(Leftovers),
+}
+
+impl Mandate {
+    pub(in crate::compat) const fn of(grant: Grant) -> Self {
+        match grant {
+            Grant::Advertise { until, term, tenure, preference } => {
+                Self::Speak { until, term, tenure: Tenure::from_internal(tenure), preference }
+            }
+            Grant::Bind { until } => Self::Bind { until },
+            Grant::Withdraw(leftovers) => Self::Silent(leftovers),
+        }
+    }
+
+    /// Before anything is known.
+    pub const UNKNOWN: Self = Self::Silent(Leftovers::Keep);
+
+    /// The term, if this node is the leader.
+    #[must_use]
+    pub const fn term(self) -> Option<u64> {
+        match self {
+            Self::Speak { term, .. } => term,
+            Self::Bind { .. } | Self::Silent(_) => None,
+        }
+    }
+
+    /// Sets the phase of a leader's mandate.
+    #[must_use]
+    pub const fn at(self, tenure: Tenure) -> Self {
+        match self {
+            Self::Speak { until, term: term @ Some(_), preference, .. } => {
+                Self::Speak { until, term, tenure, preference }
+            }
+            Self::Speak { .. } | Self::Bind { .. } | Self::Silent(_) => self,
+        }
+    }
+}
+
+/// The phase of a leadership, which decides how an address conflict on the LAN is handled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Tenure {
+    /// The cluster has never owned the address, so a conflicting host keeps it.
+    First,
+    /// The address is defended against previous leaders and unknown hosts.
+    #[default]
+    Settled,
+    /// A handover is in progress, so the address is yielded to the successor.
+    Ending,
+}
+
+impl Tenure {
+    /// Released code marks holdover as a handover with the worst preference.
+    pub(super) fn to_internal(self, preference: Preference) -> vip::Tenure {
+        match self {
+            Self::First => vip::Tenure::First,
+            Self::Settled => vip::Tenure::Settled,
+            Self::Ending if preference.med == Preference::worst(0).med => vip::Tenure::Holdover,
+            Self::Ending => vip::Tenure::Ending,
+        }
+    }
+
+    pub(in crate::compat) const fn from_internal(internal: vip::Tenure) -> Self {
+        match internal {
+            vip::Tenure::First => Self::First,
+            vip::Tenure::Settled => Self::Settled,
+            vip::Tenure::Ending | vip::Tenure::Holdover => Self::Ending,
+        }
+    }
+}
+
+impl Released for Mandate {
+    type Internal = Grant;
+
+    fn from_internal(internal: &Grant) -> Self {
+        Self::of(*internal)
+    }
+
+    fn to_internal(&self) -> Grant {
+        match *self {
+            Self::Speak { until, term, tenure, preference } => {
+                Grant::Advertise { until, term, tenure: tenure.to_internal(preference), preference }
+            }
+            Self::Bind { until } => Grant::Bind { until },
+            Self::Silent(leftovers) => Grant::Withdraw(leftovers),
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Decides when the notices about Services are recorded. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{REFUSED, SERVED, notices_of};
+use crate::base::time::Instant;
+use crate::base::vip::{Nodes, ObjectName};
+use crate::controller::ServiceVerdict;
+use crate::controller::schedule::Schedule;
+use crate::controller::writer::view::View;
+use crate::integrations::kube::events::Notice;
+use crate::ownership::placement::demand::Age;
+
+/// Events expire after 61 minutes, so a warning that still applies is recorded again.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(3700);
+/// Delay before a warning: pods may be starting, or another controller may be about to assign an address.
+const WARNING_DELAY: Duration = Duration::from_secs(10);
+/// Minimum interval between Events that all nodes record, which bounds the load with thousands of Services.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// When a notice is to be recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Due {
+    at: Instant,
+    /// Added to the occasion of the notice, to tell a recurrence from the first Event.
+    occasion: u64,
+}
+
+/// A notice that applies to a Service.
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    id: u64,
+    /// `None` once the Event is recorded.
+    due: Option<Due>,
+}
+
+/// The inputs of one update.
+pub(super) struct Round<'a> {
+    pub(super) now: Instant,
+    /// The minutes since 1970.
+    pub(super) minute: u64,
+    pub(super) view: &'a View,
+    /// Whether this node records the Events of Services that all nodes announce.
+    pub(super) records_shared: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct EventScheduler {
+    entries: BTreeMap<ObjectName, Box<[Entry]>>,
+    due: Schedule<ObjectName>,
+    /// The Services with a notice that is due and waits for `paced_until`.
+    waiting: BTreeSet<Age>,
+    paced_until: Option<Instant>,
+    /// The state of this node at the last update.
+    was_announcing: bool,
+    was_disconnected: bool,
+    recorded_shared: bool,
+}
+
+impl EventScheduler {
+    /// Returns the notices to record now. `changed` are the Services whose inputs have changed.
+    pub(super) fn update(&mut self, round: &Round<'_>, mut changed: BTreeSet<ObjectName>) -> Vec<Notice> {
+        let Round { now, view, records_shared, .. } = *round;
+        if view.placements.is_disconnected != self.was_disconnected || records_shared != self.recorded_shared {
+            changed.extend(view.desired.verdicts.keys().cloned());
+        }
+        while let Some(service) = self.due.pop_due(now) {
+            changed.insert(service);
+        }
+
+        let mut notices = Vec::new();
+        for service in &changed {
+            self.visit(round, service, Turn::Queued, &mut notices);
+        }
+        while self.paced_until.is_none_or(|until| until <= now)
+            && let Some(Age { service, .. }) = self.waiting.pop_first()
+        {
+            self.visit(round, &service, Turn::First, &mut notices);
+        }
+
+        self.was_announcing = !view.desired.is_incomplete && view.terms.contains_key(&Nodes::All);
+        self.was_disconnected = view.placements.is_disconnected;
+        self.recorded_shared = records_shared;
+        notices
+    }
+
+    /// When the next notice is due.
+    pub(super) fn next(&self) -> Option<Instant> {
+        let paced = if self.waiting.is_empty() { None } else { self.paced_until };
+        self.due.next().into_iter().chain(paced).min()
+    }
+
+    /// Replaces the entries of one Service, and adds its due notices to `notices`.
+    fn visit(&mut self, round: &Round<'_>, service: &ObjectName, mut turn: Turn, notices: &mut Vec<Notice>) {
+        let Round { now, minute, view, records_shared } = *round;
+        let before = self.entries.remove(service).unwrap_or_default();
+        self.due.remove(service);
+        let Some(verdict) = view.desired.verdicts.get(service) else { return };
+        if !records_shared && verdict.nodes == Nodes::All {
+            return;
+        }
+
+        // The term of a placed address identifies its Event, so a new coordinator does not repeat it.
+        let saw_change = self.was_announcing && !view.placements.services.get(service).is_some_and(Option::is_some);
+        let mut entries = Vec::new();
+        for notice in notices_of(verdict, &view.terms, &view.node, &view.placements) {
+            let id = notice.id();
+            let known = before.iter().find(|entry| entry.id == id);
+            let mut due = match known {
+                Some(entry) => entry.due,
+                None => first_due(&notice, now, saw_change.then_some(minute)),
+            };
+            if let Some(Due { at, occasion }) = due
+                && at <= now
+                && self.admit(now, verdict, &notice, &mut turn)
+            {
+                due = notice.is_warning.then_some(Due { at: now + REPEAT_INTERVAL, occasion: 0 });
+                notices.push(Notice { occasion: notice.occasion + occasion, ..notice });
+            }
+            entries.push(Entry { id, due });
+        }
+
+        // A notice that is still due is waiting in the queue.
+        let times = entries.iter().filter_map(|entry| entry.due).map(|due| due.at);
+        if let Some(at) = times.filter(|at| now < *at).min() {
+            self.due.insert(service.clone(), at);
+        }
+        if !entries.is_empty() {
+            self.entries.insert(service.clone(), entries.into());
+        }
+    }
+
+    /// Whether a due notice may be recorded now. Otherwise its Service joins the queue.
+    fn admit(&mut self, now: Instant, verdict: &ServiceVerdict, notice: &Notice, turn: &mut Turn) -> bool {
+        // Only a notice without a term may come from every node.
+        if notice.occasion != 0 || notice.reason == REFUSED {
+            return true;
+        }
+        if *turn == Turn::Queued {
+            self.waiting.insert(verdict.age());
+            return false;
+        }
+        *turn = Turn::Queued;
+        self.paced_until = Some(now + MIN_INTERVAL);
+        true
+    }
+}
+
+/// Whether a Service may record one of the notices that are paced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Turn {
+    First,
+    Queued,
+}
+
+/// When a new notice is due. `observed_in` is the minute in which this node observed the transition, if it did.
+fn first_due(notice: &Notice, now: Instant, observed_in: Option<u64>) -> Option<Due> {
+    // Using the minute merges the Events of all nodes, but keeps a later recurrence separate.
+    let minute = observed_in.unwrap_or_default();
+    match notice.reason {
+        REFUSED => Some(Due { at: now, occasion: 0 }),
+        // Other nodes have already reported a Service that they announced before this node started.
+        SERVED if observed_in.is_none() && notice.occasion == 0 => None,
+        SERVED => Some(Due { at: now, occasion: minute }),
+        _ => Some(Due { at: now + WARNING_DELAY, occasion: minute }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::DesiredServices;
+    use crate::controller::reconcile::tests::{name, numbered_services};
+    use crate::integrations::kube::events::Subject;
+    use crate::ownership::placement::Placements;
+
+    #[test]
+    fn a_starting_node_does_not_repeat_served_events() {
+        let now = Instant::from_boot(WARNING_DELAY);
+        let about = || Subject::service("a", "web", "uid");
+        let served = Notice::normal(about(), SERVED, String::new());
+        assert_eq!(first_due(&served, now, None), None);
+        assert_eq!(first_due(&served, now, Some(1)).map(|due| due.at), Some(now));
+        let idle = Notice::warning(about(), "NotServed", String::new());
+        assert_eq!(first_due(&idle, now, None), Some(Due { at: now + WARNING_DELAY, occasion: 0 }));
+    }
+
+    #[test]
+    fn events_that_all_nodes_record_are_paced_and_start_with_the_oldest_service() {
+        let mut view = View::new("n1".to_owned());
+        let mut scheduler = EventScheduler::default();
+        let mut record = |millis, desired: &DesiredServices| {
+            let changed = view.update(desired, &Placements::default(), &[(Nodes::All, None)].into());
+            let now = Instant::from_boot(Duration::from_millis(millis));
+            let notices = scheduler.update(&Round { now, minute: 1, view: &view, records_shared: true }, changed);
+            let texts: Vec<String> = notices.iter().map(ToString::to_string).collect();
+            (texts.concat(), scheduler.next().map(|at| at.since_boot().as_millis()))
+        };
+        let served = |number| format!("Service a/web-{number}: 10.1.0.{number} announced by all nodes");
+
+        let mut desired = numbered_services(12).desired;
+        assert_eq!(record(0, &DesiredServices::default()), (String::new(), None));
+        assert_eq!(record(100, &desired), (served(0), Some(1100)));
+        assert_eq!(record(600, &desired), (String::new(), Some(1100)));
+        desired.verdicts.remove(&name("web-1"));
+        assert_eq!(record(1100, &desired), (served(2), Some(2100)));
+        assert_eq!(record(2100, &DesiredServices::default()), (String::new(), None));
+    }
+}

@@ -1,0 +1,227 @@
+//! Chooses the addresses of a Service from named pools. Performs no I/O.
+//!
+//! A Service keeps its addresses until its owner asks for others. No edit of the pools renumbers it.
+
+use std::net::IpAddr;
+
+use super::pool::{AddressUsers, PoolError};
+use crate::controller::model::{AddressPool, Model, PoolId};
+use crate::controller::request::pooled::{PoolRequest, RequestedAddresses};
+use crate::controller::request::{ServiceRequest, family_name};
+
+/// A Service that may need an allocation.
+#[derive(Clone, Copy)]
+pub(in crate::controller) struct Applicant<'a> {
+    pub(in crate::controller) namespace: &'a str,
+    pub(in crate::controller) request: &'a ServiceRequest,
+    pub(in crate::controller) pool_request: &'a PoolRequest,
+    /// The addresses in its status at which it is served.
+    pub(in crate::controller) admitted: &'a [IpAddr],
+}
+
+impl Applicant<'_> {
+    /// The pool of the addresses in the status, even if it no longer contains them.
+    pub(in crate::controller) fn current_pool<'a>(&'a self, model: &'a Model) -> Option<&'a PoolId> {
+        let first = self.request.addresses.first()?;
+        let containing = model.pool_of(*first).map(|pool| &pool.name);
+        containing.or(self.pool_request.allocated_from.as_ref())
+    }
+
+    /// Whether the annotation names the right pool for the addresses in the status.
+    pub(super) fn is_recorded(&self, model: &Model) -> bool {
+        self.has_requested_pool() || self.current_pool(model) == self.pool_request.allocated_from.as_ref()
+    }
+
+    /// Whether the addresses were allocated from the requested pool. A split or a renaming may have left them to another
+    /// pool since. The annotation then stays, because it is all that shows that the request was granted.
+    fn has_requested_pool(&self) -> bool {
+        let PoolRequest { pool, allocated_from, .. } = self.pool_request;
+        pool.is_some() && pool == allocated_from
+    }
+
+    /// Whether [`choose`] may have another result than the present one.
+    pub(in crate::controller) fn needs_allocation(&self, model: &Model) -> bool {
+        let Self { request, pool_request, admitted, .. } = *self;
+        let has_other_addresses = match &pool_request.addresses {
+            RequestedAddresses::Invalid => return false,
+            RequestedAddresses::Exactly(requested) => !self.has_exactly(requested),
+            RequestedAddresses::Any => request.addresses.len() < self.families().len(),
+        };
+        let has_refused_address = admitted != request.ingress;
+        has_other_addresses || has_refused_address || !self.is_recorded(model) || self.requests_other_pool(model)
+    }
+
+    fn has_exactly(&self, addresses: &[IpAddr]) -> bool {
+        let present = &self.request.addresses;
+        present.len() == addresses.len() && addresses.iter().all(|address| present.contains(address))
+    }
+
+    fn requests_other_pool(&self, model: &Model) -> bool {
+        let Some(requested) = &self.pool_request.pool else { return false };
+        Some(requested) != self.current_pool(model) && !self.has_requested_pool()
+    }
+
+    /// Whether each family is IPv6, the primary one first.
+    fn families(&self) -> &[bool] {
+        if self.request.families.is_empty() { &[false] } else { &self.request.families }
+    }
+}
+
+/// The addresses that are in use.
+pub(super) struct Occupancy<'a> {
+    pub(super) taken: &'a AddressUsers,
+    pub(super) sharing_key: &'a dyn Fn(&ServiceRequest) -> Option<&'a str>,
+}
+
+impl Occupancy<'_> {
+    /// Whether an address is free, or its users may share it with the applicant.
+    fn is_available(&self, applicant: Applicant<'_>, address: IpAddr) -> bool {
+        let Some(users) = self.taken.get(&address) else { return true };
+        let key = applicant.pool_request.sharing_key.as_deref();
+        let mut others = users.iter().filter(|user| user.uid != applicant.request.uid);
+        let are_compatible = others
+            .all(|other| key.is_some() && (self.sharing_key)(other) == key && applicant.request.can_share_with(other));
+        !users.is_empty() && are_compatible
+    }
+
+    /// Whether the applicant has lost an address to a Service that uses one of its ports.
+    fn is_lost(&self, applicant: Applicant<'_>, address: IpAddr) -> bool {
+        let Applicant { request, admitted, .. } = applicant;
+        let mut others = self.taken.get(&address).into_iter().flatten().filter(|user| user.uid != request.uid);
+        !admitted.contains(&address) && others.any(|other| !other.ports.is_disjoint(&request.ports))
+    }
+}
+
+/// The addresses that a Service should have.
+pub(super) fn choose(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'_>) -> Result<Vec<IpAddr>, PoolError> {
+    let mut kept = applicant.request.addresses.clone();
+    kept.retain(|address| !used.is_lost(applicant, *address));
+    let stays = !kept.is_empty() && !applicant.requests_other_pool(model);
+
+    match &applicant.pool_request.addresses {
+        RequestedAddresses::Invalid => Ok(applicant.request.ingress.clone()),
+        RequestedAddresses::Exactly(requested) => {
+            if stays && kept.len() == requested.len() && applicant.has_exactly(requested) {
+                return Ok(kept);
+            }
+            check_request(model, applicant, used, requested, &kept)?;
+            Ok(requested.clone())
+        }
+        RequestedAddresses::Any if stays => Ok(completed(model, applicant, used, kept)),
+        RequestedAddresses::Any => allocate(model, applicant, used),
+    }
+}
+
+/// Checks that a Service may have the addresses that it requests. It has the `kept` ones already.
+fn check_request(
+    model: &Model,
+    applicant: Applicant<'_>,
+    used: &Occupancy<'_>,
+    requested: &[IpAddr],
+    kept: &[IpAddr],
+) -> Result<(), PoolError> {
+    let has_all = |pool: &&AddressPool| requested.iter().all(|address| pool.contains(*address));
+    let Some(pool) = model.pools.iter().find(has_all) else {
+        let addresses: Vec<String> = requested.iter().map(ToString::to_string).collect();
+        return Err(PoolError::OutsidePools { addresses: addresses.join(",") });
+    };
+    if let Some(named) = &applicant.pool_request.pool
+        && *named != pool.name
+    {
+        return Err(PoolError::OtherPool { key: pool.name.to_string(), named: named.to_string() });
+    }
+    check_admission(pool, applicant)?;
+
+    let mut new = requested.iter().filter(|address| !kept.contains(address));
+    match new.find(|address| !used.is_available(applicant, **address)) {
+        Some(address) => Err(PoolError::InUse { address: *address }),
+        None => Ok(()),
+    }
+}
+
+fn check_admission(pool: &AddressPool, applicant: Applicant<'_>) -> Result<(), PoolError> {
+    if pool.admits(applicant.namespace, &applicant.pool_request.labels) {
+        return Ok(());
+    }
+    Err(PoolError::NotAdmitted { key: pool.name.to_string() })
+}
+
+/// Adds the missing families to the addresses that a Service keeps, as far as their pool has them.
+fn completed(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'_>, mut kept: Vec<IpAddr>) -> Vec<IpAddr> {
+    let Some(pool) = kept.first().and_then(|address| model.pool_of(*address)) else { return kept };
+    if check_admission(pool, applicant).is_err() {
+        return kept;
+    }
+    for &is_v6 in applicant.families() {
+        if kept.iter().all(|address| address.is_ipv6() != is_v6) {
+            kept.extend(pool.find(is_v6, |address| used.is_available(applicant, address)));
+        }
+    }
+    kept
+}
+
+/// New addresses, from the requested pool or else from the first that has any.
+fn allocate(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'_>) -> Result<Vec<IpAddr>, PoolError> {
+    if let Some(name) = &applicant.pool_request.pool {
+        let pool = model.pools.iter().find(|pool| pool.name == *name);
+        let pool = pool.ok_or_else(|| PoolError::Unknown { named: name.to_string() })?;
+        check_admission(pool, applicant)?;
+        return allocate_from(&[pool], applicant, used).ok_or_else(|| shortage(&[pool], applicant, used));
+    }
+
+    let mut candidates: Vec<&AddressPool> = model.pools.iter().filter(|pool| pool.auto_assign).collect();
+    candidates.retain(|pool| check_admission(pool, applicant).is_ok());
+    // The sort is stable, so pools of equal priority stay in the order of their names.
+    candidates.sort_by_key(|pool| rank(pool));
+    let mut tiers = candidates.chunk_by(|one, other| one.scope.is_some() == other.scope.is_some());
+    let allocated = tiers.find_map(|tier| allocate_from(tier, applicant, used));
+    allocated.ok_or_else(|| shortage(&candidates, applicant, used))
+}
+
+/// Pools with a priority come first, then the others with a scope, and then the rest.
+fn rank(pool: &AddressPool) -> u64 {
+    match &pool.scope {
+        Some(scope) => scope.priority.map_or(u64::MAX - 1, u64::from),
+        None => u64::MAX,
+    }
+}
+
+/// All addresses of a Service come from one pool. One with both families is preferred, then one with the primary family.
+fn allocate_from(pools: &[&AddressPool], applicant: Applicant<'_>, used: &Occupancy<'_>) -> Option<Vec<IpAddr>> {
+    let families = applicant.families();
+    let mut acceptable = vec![families];
+    if applicant.request.one_is_enough && families.len() > 1 {
+        acceptable.extend(families.chunks(1));
+    }
+
+    for families in acceptable {
+        for pool in pools {
+            let found = families.iter().map(|is_v6| pool.find(*is_v6, |one| used.is_available(applicant, one)));
+            if let Some(mut addresses) = found.collect::<Option<Vec<IpAddr>>>() {
+                // IPv4 comes first.
+                addresses.sort_unstable();
+                return Some(addresses);
+            }
+        }
+    }
+    None
+}
+
+/// Why none of `pools` has addresses for a Service.
+fn shortage(pools: &[&AddressPool], applicant: Applicant<'_>, used: &Occupancy<'_>) -> PoolError {
+    let Some(pool) = pools.first() else { return PoolError::NoCandidate };
+    let key = pool.name.to_string();
+    for &is_v6 in applicant.families() {
+        let family = family_name(is_v6);
+        if !pool.has_family(is_v6) {
+            return PoolError::NoRange { key, family };
+        }
+        if pool.find(is_v6, |address| used.is_available(applicant, address)).is_none() {
+            return PoolError::NoFreeAddress { key, family };
+        }
+    }
+    PoolError::Exhausted { key }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,423 @@
+//! What the allocator knows about the use of addresses, and which Services it has to serve. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::choice::{Applicant, Occupancy, choose};
+use super::pool::{AddressUsers, Allocation, Pool, PoolError};
+use super::pools::Pools;
+use crate::base::keyed::Change;
+use crate::base::time::Instant;
+use crate::base::vip::ObjectName;
+use crate::controller::index::Index;
+use crate::controller::model::Model;
+use crate::controller::schedule::Schedule;
+use crate::controller::{DesiredServices, Origin, ServiceRequest, ServiceVerdict};
+use crate::ownership::placement::demand::Age;
+
+/// How long an allocation stays reserved without appearing in the watch. It exceeds the watch's idle timeout.
+const RESERVATION_TTL: Duration = Duration::from_secs(120);
+/// How long an address that was found occupied on the LAN is not allocated again.
+const OCCUPIED_TTL: Duration = Duration::from_secs(600);
+
+/// An allocation that the watch may not show yet.
+#[derive(Clone, Debug)]
+pub(super) struct Reservation {
+    pub(super) allocation: Allocation,
+    /// Whether the API confirmed the write.
+    pub(super) is_written: bool,
+    /// The Service as it was when the allocation was made; `None` if it was listed.
+    pub(super) made_for: Option<Arc<ServiceVerdict>>,
+}
+
+impl Reservation {
+    fn request(&self) -> Option<Arc<ServiceRequest>> {
+        self.made_for.as_ref().map(|verdict| verdict.request.clone())
+    }
+
+    /// Whether the allocation still suits the Service.
+    fn is_current(&self, verdict: &ServiceVerdict) -> bool {
+        let Some(earlier) = &self.made_for else { return true };
+        is_same_request(&earlier.request, &verdict.request) && earlier.pool_request == verdict.pool_request
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    desired: DesiredServices,
+    /// The name of each Service by its UID.
+    names: BTreeMap<String, ObjectName>,
+    users: Index<IpAddr>,
+    /// By Service UID.
+    reservations: BTreeMap<String, Reservation>,
+    reservation_ends: Schedule<String>,
+    /// The UIDs of the Services that have reserved each address.
+    reserved_by: BTreeMap<IpAddr, BTreeSet<String>>,
+    /// The stored addresses by Service UID. They spare a request for each Service that still lacks its second family.
+    stored: BTreeMap<String, Vec<IpAddr>>,
+    /// Addresses that other hosts use, each with the time when it may be tried again.
+    occupied: Schedule<IpAddr>,
+    /// The addresses that are in use or reserved.
+    taken: AddressUsers,
+    /// The Services that need an allocation, and those of them for which one may now be possible.
+    waiting: BTreeSet<Age>,
+    due: BTreeSet<Age>,
+    /// The UIDs and the addresses that the next update checks.
+    dirty_uids: BTreeSet<String>,
+    dirty_addresses: BTreeSet<IpAddr>,
+}
+
+impl Ledger {
+    /// Follows the Services, and drops the entries that have expired or appeared in the watch.
+    pub(super) fn update(&mut self, now: Instant, desired: &DesiredServices) {
+        let before = std::mem::replace(&mut self.desired, desired.clone());
+        let mut has_new_room = false;
+        for Change { old, new, .. } in desired.verdicts.changes_since(&before.verdicts) {
+            if let Some(old) = old {
+                self.remove_service(now, old);
+            }
+            if let Some(new) = new {
+                self.add_service(now, new);
+            }
+            has_new_room |= old.zip(new).is_some_and(|(old, new)| sharing_key_of(old) != sharing_key_of(new));
+        }
+        self.dirty_addresses.extend(desired.reserved.changed_keys(&before.reserved));
+
+        while let Some(uid) = self.reservation_ends.pop_due(now) {
+            self.release(&uid);
+        }
+        while let Some(address) = self.occupied.pop_due(now) {
+            self.dirty_addresses.insert(address);
+        }
+        for uid in std::mem::take(&mut self.dirty_uids) {
+            self.check_service(&uid);
+        }
+
+        for address in std::mem::take(&mut self.dirty_addresses) {
+            has_new_room |= self.update_taken(address);
+        }
+        if has_new_room {
+            self.retry_all();
+        }
+    }
+
+    fn add_service(&mut self, now: Instant, verdict: &ServiceVerdict) {
+        self.names.insert(verdict.request.uid.clone(), verdict.name.clone());
+        for address in verdict.assigned() {
+            self.users.insert(*address, &verdict.name);
+        }
+        if verdict.needs_address {
+            self.waiting.insert(verdict.age());
+            self.due.insert(verdict.age());
+        }
+        self.note_change(now, verdict);
+    }
+
+    fn remove_service(&mut self, now: Instant, verdict: &ServiceVerdict) {
+        self.names.remove(&verdict.request.uid);
+        for address in verdict.assigned() {
+            self.users.remove(address, &verdict.name);
+        }
+        self.waiting.remove(&verdict.age());
+        self.due.remove(&verdict.age());
+        self.note_change(now, verdict);
+    }
+
+    /// Marks what a verdict affects, and notes the addresses that it has lost to other hosts.
+    fn note_change(&mut self, now: Instant, verdict: &ServiceVerdict) {
+        self.dirty_uids.insert(verdict.request.uid.clone());
+        self.dirty_addresses.extend(verdict.assigned());
+        if verdict.needs_address && verdict.request.origin == Origin::Words {
+            for address in verdict.request.addresses.iter().filter(|address| !verdict.addresses.contains(address)) {
+                self.occupied.insert(*address, now + OCCUPIED_TTL);
+                self.dirty_addresses.insert(*address);
+            }
+        }
+    }
+
+    /// Drops what the watch has made unnecessary to remember about a Service.
+    fn check_service(&mut self, uid: &String) {
+        let verdict = self.names.get(uid).and_then(|name| self.desired.verdicts.get(name)).cloned();
+        if verdict.as_ref().is_none_or(|verdict| !verdict.needs_address) {
+            self.stored.remove(uid);
+        }
+        let Some(verdict) = verdict else { return };
+        let wanted = &verdict.request;
+        let is_shown = |address: &IpAddr| {
+            wanted.addresses.contains(address) || (address.is_unspecified() && !wanted.by_dhcp.is_empty())
+        };
+        if self.reservations.get(uid).is_some_and(|one| one.allocation.addresses.iter().all(is_shown)) {
+            self.release(uid);
+        }
+    }
+
+    /// Returns whether the address may now suit a Service that it did not suit before.
+    fn update_taken(&mut self, address: IpAddr) -> bool {
+        let reservations = self.reserved_by.get(&address).into_iter().flatten();
+        let requests: Option<Vec<_>> = reservations.map(|uid| self.reservations.get(uid)?.request()).collect();
+        let is_exclusive =
+            requests.is_none() || self.occupied.get(&address).is_some() || self.desired.reserved.contains_key(&address);
+        if is_exclusive {
+            // The users of such an address are unknown, so it cannot be shared.
+            self.taken.insert(address, Vec::new());
+            return false;
+        }
+
+        let verdicts = self.users.get(&address).iter().filter_map(|name| self.desired.verdicts.get(name));
+        let mut users: Vec<_> = verdicts.map(|verdict| verdict.request.clone()).collect();
+        users.extend(requests.unwrap_or_default());
+        let has_new_room = self.taken.remove(&address).is_some_and(|before| !are_same_users(&before, &users));
+        if !users.is_empty() {
+            self.taken.insert(address, users);
+        }
+        has_new_room
+    }
+
+    /// Reserves an allocation for the Service with this UID.
+    pub(super) fn reserve(&mut self, now: Instant, uid: &String, reservation: Reservation) {
+        self.release(uid);
+        for address in &reservation.allocation.addresses {
+            self.reserved_by.entry(*address).or_default().insert(uid.clone());
+            self.dirty_addresses.insert(*address);
+            // Until the next update, the other users of the address are known.
+            self.taken.entry(*address).or_default().extend(reservation.request());
+        }
+        self.reservations.insert(uid.clone(), reservation);
+        self.reservation_ends.insert(uid.clone(), now + RESERVATION_TTL);
+        self.dirty_uids.insert(uid.clone());
+    }
+
+    fn release(&mut self, uid: &String) {
+        self.reservation_ends.remove(uid);
+        // The reservation kept its Service from another allocation.
+        let verdict = self.names.get(uid).and_then(|name| self.desired.verdicts.get(name));
+        self.due.extend(verdict.filter(|verdict| verdict.needs_address).map(|verdict| verdict.age()));
+        for address in self.reservations.remove(uid).into_iter().flat_map(|one| one.allocation.addresses) {
+            self.dirty_addresses.insert(address);
+            let holders = self.reserved_by.entry(address).or_default();
+            holders.remove(uid);
+            if holders.is_empty() {
+                self.reserved_by.remove(&address);
+            }
+        }
+    }
+
+    /// Notes the addresses in the annotation of the Service with this UID.
+    pub(super) fn store(&mut self, uid: &str, addresses: Vec<IpAddr>) {
+        self.stored.insert(uid.to_owned(), addresses);
+        self.dirty_uids.insert(uid.to_owned());
+    }
+
+    /// Forgets the writes of earlier terms, before the Services are listed.
+    pub(super) fn forget_writes(&mut self) {
+        for uid in self.reservations.keys().cloned().collect::<Vec<_>>() {
+            self.release(&uid);
+        }
+        self.stored.clear();
+        self.retry_all();
+    }
+
+    /// Makes all Services due that need an allocation.
+    pub(super) fn retry_all(&mut self) {
+        self.due.clone_from(&self.waiting);
+    }
+
+    pub(super) fn has_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    /// The Services for which an allocation may be possible, the oldest first.
+    pub(super) fn due(&self) -> Vec<Arc<ServiceVerdict>> {
+        self.due.iter().filter_map(|age| self.desired.verdicts.get(&age.service)).cloned().collect()
+    }
+
+    /// Notes that nothing can be done for a Service until it changes or an address becomes available.
+    pub(super) fn settle(&mut self, verdict: &ServiceVerdict) {
+        self.due.remove(&verdict.age());
+    }
+
+    /// When an address may next become free.
+    pub(super) fn next_expiry(&self) -> Option<Instant> {
+        self.reservation_ends.next().into_iter().chain(self.occupied.next()).min()
+    }
+
+    /// The allocation to write to a Service, if any.
+    pub(super) fn next_write(&self, pools: &Pools, verdict: &ServiceVerdict) -> Result<Option<Allocation>, PoolError> {
+        if let Some(reservation) = self.reservations.get(&verdict.request.uid)
+            && reservation.is_current(verdict)
+        {
+            // Repeat an unconfirmed write with the same addresses.
+            return Ok((!reservation.is_written).then(|| reservation.allocation.clone()));
+        }
+
+        match pools {
+            Pools::ConfigMap(pool) => self.allocate_from_config_map(pool, verdict),
+            Pools::Objects(model) => self.allocate_from_objects(model, verdict),
+        }
+    }
+
+    fn allocate_from_objects(&self, model: &Model, verdict: &ServiceVerdict) -> Result<Option<Allocation>, PoolError> {
+        let Some(pool_request) = verdict.pool_request.as_deref() else { return Ok(None) };
+        let (namespace, _) = verdict.name.parts();
+        let applicant = Applicant { namespace, request: &verdict.request, pool_request, admitted: &verdict.addresses };
+        let sharing_key = |other: &ServiceRequest| self.sharing_key(other);
+        let addresses = choose(model, applicant, &Occupancy { taken: &self.taken, sharing_key: &sharing_key })?;
+
+        let is_stored = applicant.is_recorded(model) && addresses == verdict.request.ingress;
+        Ok((!is_stored).then_some(Allocation { addresses, interface: None }))
+    }
+
+    fn sharing_key(&self, request: &ServiceRequest) -> Option<&str> {
+        sharing_key_of(self.desired.verdicts.get(self.names.get(&request.uid)?)?)
+    }
+
+    fn allocate_from_config_map(&self, pool: &Pool, verdict: &ServiceVerdict) -> Result<Option<Allocation>, PoolError> {
+        let wanted = &verdict.request;
+        let (namespace, _) = verdict.name.parts();
+        let is_in_namespace =
+            |other: &ServiceRequest| self.names.get(&other.uid).is_some_and(|name| name.parts().0 == namespace);
+        let allocation = pool.allocate(namespace, wanted, &verdict.addresses, &self.taken, is_in_namespace)?;
+        let is_stored = wanted.origin == Origin::Words && self.stored.get(&wanted.uid) == Some(&allocation.addresses);
+        Ok((!is_stored).then_some(allocation))
+    }
+}
+
+fn sharing_key_of(verdict: &ServiceVerdict) -> Option<&str> {
+    verdict.pool_request.as_ref()?.sharing_key.as_deref()
+}
+
+/// Whether an allocation for one version of a Service also suits the other.
+pub(super) fn is_same_request(a: &ServiceRequest, b: &ServiceRequest) -> bool {
+    a.origin == b.origin && a.addresses == b.addresses && a.families == b.families && a.ports == b.ports
+}
+
+/// Whether an address suits the same Services as `before`, which is empty if the users were unknown.
+fn are_same_users(before: &[Arc<ServiceRequest>], now: &[Arc<ServiceRequest>]) -> bool {
+    !before.is_empty() && before.len() == now.len() && before.iter().zip(now).all(|(a, b)| shares_alike(a, b))
+}
+
+/// Whether both requests can share an address with the same Services.
+fn shares_alike(a: &ServiceRequest, b: &ServiceRequest) -> bool {
+    a.uid == b.uid && a.ports == b.ports && a.is_local == b.is_local && a.selector == b.selector
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::model::pool::tests::pool;
+    use crate::controller::reconcile::tests::{host, name, object, pooled, services};
+    use crate::controller::{Ingress, ServiceCache, ServiceObject};
+    use crate::settings::Election;
+
+    const START: Instant = Instant::from_boot(Duration::from_secs(100));
+
+    fn pending(name: &str, created: i64) -> ServiceObject {
+        let mut service = object(name, created, 1, 80, "Cluster");
+        service.spec.load_balancer_ip = None;
+        service
+    }
+
+    /// Does what the allocator does with a pool of two addresses, and describes each attempt.
+    fn allocate(ledger: &mut Ledger, now: Instant, cache: &mut ServiceCache) -> Vec<String> {
+        let pool = Pool::new([("range-global".to_owned(), "10.0.0.1-10.0.0.2".to_owned())].into());
+        let pool = Pools::ConfigMap(Arc::new(pool));
+        ledger.update(now, &cache.reconcile(&host()).desired);
+        let mut attempts = Vec::new();
+        for verdict in ledger.due() {
+            ledger.settle(&verdict);
+            match ledger.next_write(&pool, &verdict) {
+                Ok(Some(allocation)) => {
+                    attempts.push(format!("{} {}", verdict.name, allocation.addresses[0]));
+                    let made_for = Some(verdict.clone());
+                    ledger.reserve(now, &verdict.request.uid, Reservation { allocation, is_written: true, made_for });
+                }
+                Ok(None) => {}
+                Err(_) => attempts.push(format!("{} refused", verdict.name)),
+            }
+        }
+        attempts
+    }
+
+    #[test]
+    fn a_refused_service_is_tried_again_only_when_an_address_becomes_available() {
+        let mut cache = pooled(&[object("web", 1, 1, 80, "Cluster"), pending("old", 2), pending("new", 3)]);
+        let mut ledger = Ledger::default();
+        assert_eq!(allocate(&mut ledger, START, &mut cache), ["a/old 10.0.0.2", "a/new refused"]);
+        cache.apply(&object("other", 4, 50, 80, "Cluster"));
+        cache.apply_endpoints(name("web"), "slice".to_owned(), None);
+        assert_eq!(allocate(&mut ledger, START, &mut cache), [""; 0]);
+        cache.remove(&name("web"));
+        assert_eq!(allocate(&mut ledger, START, &mut cache), ["a/new 10.0.0.1"]);
+    }
+
+    #[test]
+    fn an_allocation_that_the_watch_never_shows_is_reserved_until_it_expires() {
+        let mut cache = pooled(&[object("web", 1, 1, 80, "Cluster"), pending("gone", 2)]);
+        let mut ledger = Ledger::default();
+        assert_eq!(allocate(&mut ledger, START, &mut cache), ["a/gone 10.0.0.2"]);
+        cache.remove(&name("gone"));
+        cache.apply(&pending("new", 3));
+        assert_eq!(allocate(&mut ledger, START, &mut cache), ["a/new refused"]);
+        assert_eq!(ledger.next_expiry(), Some(START + RESERVATION_TTL));
+        assert_eq!(allocate(&mut ledger, START + RESERVATION_TTL, &mut cache), ["a/new 10.0.0.2"]);
+    }
+
+    /// A cache whose Services have their addresses from a pool object with one address, and that pool.
+    fn with_pool_object() -> (ServiceCache, Pools) {
+        let model = Model { pools: vec![pool("lan", &["10.0.0.1-10.0.0.1"])], ..Model::default() };
+        let pools = Pools::Objects(Arc::new(model));
+        let mut cache = services(Election::Each, &[], &[]);
+        cache.use_pool_objects();
+        cache.set_pools(&pools);
+        (cache, pools)
+    }
+
+    #[test]
+    fn a_deleted_service_keeps_the_address_in_its_status_until_it_is_gone() {
+        let (mut cache, pools) = with_pool_object();
+        let mut deleted = ServiceObject { is_deleted: true, ..pending("old", 1) };
+        deleted.status.load_balancer.ingress = vec![Ingress { ip: Some("10.0.0.1".to_owned()) }];
+        cache.apply(&deleted);
+        cache.apply(&pending("new", 2));
+        let mut ledger = Ledger::default();
+        ledger.update(START, &cache.reconcile(&host()).desired);
+        assert!(ledger.next_write(&pools, &ledger.due()[0]).is_err());
+
+        cache.remove(&name("old"));
+        ledger.update(START, &cache.reconcile(&host()).desired);
+        assert!(matches!(ledger.next_write(&pools, &ledger.due()[0]), Ok(Some(_))));
+    }
+
+    #[test]
+    fn an_unconfirmed_allocation_is_not_repeated_after_the_request_has_changed() {
+        let (mut cache, pools) = with_pool_object();
+        let mut web = pending("web", 1);
+        cache.apply(&web);
+        let mut ledger = Ledger::default();
+        ledger.update(START, &cache.reconcile(&host()).desired);
+        let verdict = ledger.due().remove(0);
+        let allocation = ledger.next_write(&pools, &verdict).unwrap().unwrap();
+        let reservation = Reservation { allocation, is_written: false, made_for: Some(verdict.clone()) };
+        ledger.reserve(START, &verdict.request.uid, reservation);
+
+        web.annotations.insert("metallb.io/address-pool".to_owned(), "other".to_owned());
+        cache.apply(&web);
+        ledger.update(START, &cache.reconcile(&host()).desired);
+        assert_eq!(ledger.next_write(&pools, &ledger.due()[0]), Err(PoolError::Unknown { named: "other".to_owned() }));
+    }
+
+    #[test]
+    fn the_watch_replaces_a_reservation() {
+        let mut cache = pooled(&[pending("web", 1)]);
+        let mut ledger = Ledger::default();
+        assert_eq!(allocate(&mut ledger, START, &mut cache), ["a/web 10.0.0.1"]);
+        cache.apply(&object("web", 1, 1, 80, "Cluster"));
+        cache.apply(&pending("new", 2));
+        assert_eq!(allocate(&mut ledger, START, &mut cache), ["a/new 10.0.0.2"]);
+        cache.remove(&name("web"));
+        cache.apply(&pending("last", 3));
+        assert_eq!(allocate(&mut ledger, START, &mut cache), ["a/last 10.0.0.1"]);
+    }
+}

@@ -1,0 +1,90 @@
+//! Names the entries of the pool ConfigMap that were probably meant for vipcast, but have no effect.
+
+use super::Pool;
+use crate::controller::request::spelling::MAX_TYPO_DISTANCE;
+use crate::settings::{distance, shortened};
+
+/// The keys that apply to all namespaces, with their valid values. Any value of `strict` has an effect.
+const SETTINGS: [(&str, &[&str]); 3] =
+    [("strict", &[]), ("search-order", &["asc", "desc"]), ("skip-end-ips-in-cidr", SWITCH)];
+/// The keys that end in a namespace or in `global`, with their valid values.
+const SCOPED: [(&str, &[&str]); 4] = [("cidr", &[]), ("range", &[]), ("interface", &[]), ("allow-share", SWITCH)];
+const SWITCH: &[&str] = &["true", "false"];
+/// Bounds the Events that the ConfigMap causes.
+const MAX_WARNINGS: usize = 8;
+
+impl Pool {
+    /// A warning for each entry with an invalid value, or with a key that is close to a known one.
+    pub(in crate::controller) fn warnings(&self) -> Vec<String> {
+        self.0.iter().filter_map(|(key, value)| warning(key, value.trim())).take(MAX_WARNINGS).collect()
+    }
+}
+
+fn warning(stored: &str, value: &str) -> Option<String> {
+    let key = stored.to_lowercase();
+    let is_scoped = |name: &str| key.strip_prefix(name).is_some_and(|scope| scope.starts_with('-'));
+    let setting = SETTINGS.iter().find(|(name, _)| *name == key);
+    let Some((_, values)) = setting.or_else(|| SCOPED.iter().find(|(name, _)| is_scoped(name))) else {
+        let intended = intended(&key)?;
+        return Some(format!("pool key {} is unknown and has no effect; did you mean {intended}?", shortened(stored)));
+    };
+
+    if values.is_empty() || values.iter().any(|valid| valid.eq_ignore_ascii_case(value)) {
+        return None;
+    }
+    let expected = values.join(" or ");
+    Some(format!("pool key {stored}: {} is invalid and has no effect; expected {expected}", shortened(value)))
+}
+
+/// The known key that an unknown one resembles.
+fn intended(key: &str) -> Option<String> {
+    let key = key.replace(['_', '.'], "-");
+    let is_close = |text: &str, name: &str| distance(text, name) <= MAX_TYPO_DISTANCE;
+    if let Some((name, _)) = SETTINGS.iter().find(|(name, _)| is_close(&key, name)) {
+        return Some((*name).to_owned());
+    }
+
+    // Both the name and the namespace may contain dashes, and the namespace may be missing.
+    let splits = key.match_indices('-').filter_map(|(at, _)| Some((key.get(..at)?, key.get(at + 1..)?)));
+    splits.chain([(key.as_str(), "global")]).find_map(|(start, scope)| {
+        let (name, _) = SCOPED.iter().find(|(name, _)| is_close(start, name))?;
+        Some(format!("{name}-{scope}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_misspelled_key_is_recognized() {
+        for (key, expected) in [
+            ("stict", "strict"),
+            ("searchorder", "search-order"),
+            ("cidr_global", "cidr-global"),
+            ("cird-my-shop", "cidr-my-shop"),
+            ("allow-share", "allow-share-global"),
+            ("allowshare-shop", "allow-share-shop"),
+        ] {
+            assert_eq!(intended(key).as_deref(), Some(expected), "{key}");
+        }
+    }
+
+    #[test]
+    fn only_entries_without_an_effect_get_a_warning() {
+        let data = [
+            ("Strict", "yes"),
+            ("allow-share-a", "True"),
+            ("cidr-a", "10.0.0.0/24"),
+            ("comment", "ours"),
+            ("rnage-b", "10.0.1.1"),
+            ("search-order", "descending"),
+        ];
+        let pool = Pool::new(data.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
+        let expected = [
+            "pool key \"rnage-b\" is unknown and has no effect; did you mean range-b?",
+            "pool key search-order: \"descending\" is invalid and has no effect; expected asc or desc",
+        ];
+        assert_eq!(pool.warnings(), expected);
+    }
+}

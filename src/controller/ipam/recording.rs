@@ -1,0 +1,127 @@
+//! Stores an allocation in its Service.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kube::api::DynamicObject;
+use serde_json::{Value, json};
+
+use super::ledger::is_same_request;
+use super::pool::Allocation;
+use super::pools::Pools;
+use super::record::{ALLOCATED, PINNED, Record};
+use crate::controller::model::Model;
+use crate::controller::objects::WatchedService;
+use crate::controller::request::pooled::{self, PoolRequest};
+use crate::controller::request::{ADDRESSES, VIP_HOST};
+use crate::controller::status::{Part, revise};
+use crate::controller::{Origin, Service, ServiceRequest, ServiceVerdict, read};
+use crate::integrations::kube::{CallError, Rejection, Route};
+use crate::ownership::placement::hints::INTERFACE;
+use crate::settings::ServicesConfig;
+
+/// The label of a Service that has its address from a pool, as kube-vip-cloud-provider writes it.
+const IMPLEMENTATION: (&str, &str) = ("implementation", "kube-vip");
+
+/// An allocation that is to be written.
+#[derive(Clone)]
+pub(super) struct Recording {
+    pub(super) config: ServicesConfig,
+    pub(super) pools: Pools,
+    /// The Service for which it was made.
+    pub(super) verdict: Arc<ServiceVerdict>,
+    pub(super) allocation: Allocation,
+}
+
+impl Recording {
+    /// Writes the addresses to the Service. Returns `false` if the Service changed concurrently.
+    pub(super) async fn write(self, route: &mut Route, limit: Duration) -> Result<bool, CallError> {
+        let verdict = self.verdict.clone();
+        let part = match self.pools {
+            Pools::ConfigMap(_) => Part::Object,
+            Pools::Objects(_) => Part::Status,
+        };
+        let written =
+            revise(route, limit, &verdict.name, &verdict.request.uid, part, move |service| self.edit(service));
+        match written.await {
+            Err(CallError::Answer(Rejection::Conflict)) => Ok(false),
+            outcome => outcome,
+        }
+    }
+
+    /// Returns `false` if the Service is no longer the one for which the allocation was made.
+    fn edit(&self, service: &mut DynamicObject) -> bool {
+        let Ok(current) = serde_json::to_value(&*service).and_then(serde_json::from_value::<Service>) else {
+            return false;
+        };
+        let current = WatchedService::with_labels(current);
+        match &self.pools {
+            Pools::ConfigMap(_) => {
+                let record = Record::of(&current.object);
+                let is_unchanged = read(&current.object, &self.config).is_some_and(|one| self.is_for(&one, None));
+                if !is_unchanged || (self.verdict.request.origin != Origin::None && record.is_none()) {
+                    return false;
+                }
+                set_annotations(service, &self.allocation, record.and_then(|record| record.pinned));
+            }
+            Pools::Objects(model) => {
+                let current = pooled::read(&current.object, current.labels, &self.config);
+                if !current.is_some_and(|one| self.is_for(&one.request, Some(&one.pool_request))) {
+                    return false;
+                }
+                self.set_status(service, model);
+            }
+        }
+        true
+    }
+
+    fn is_for(&self, request: &ServiceRequest, pool_request: Option<&PoolRequest>) -> bool {
+        is_same_request(request, &self.verdict.request) && pool_request == self.verdict.pool_request.as_deref()
+    }
+
+    /// Stores the addresses in the status, and their pool in an annotation.
+    fn set_status(&self, service: &mut DynamicObject, model: &Model) {
+        let addresses = &self.allocation.addresses;
+        let annotations = service.metadata.annotations.get_or_insert_default();
+        // An allocation is made only from the requested pool, even if another one contains a kept address by now.
+        let requested = self.verdict.pool_request.as_ref().and_then(|request| request.pool.as_ref());
+        let containing = addresses.first().and_then(|address| model.pool_of(*address)).map(|pool| &pool.name);
+        if let Some(pool) = requested.or(containing) {
+            let [current, former] = pooled::allocated_from_keys();
+            annotations.insert(current, pool.to_string());
+            annotations.remove(&former);
+        }
+
+        // Entries without an address belong to other programs, and stay as long as the addresses do.
+        let before = &self.verdict.request.ingress;
+        if addresses == before {
+            return;
+        }
+        // Without this annotation a new address is probed for conflicts.
+        if !addresses.iter().any(|address| before.contains(address)) {
+            annotations.remove(VIP_HOST);
+        }
+        let ingress: Vec<Value> = addresses.iter().map(|address| json!({"ip": address})).collect();
+        let status = service.data.as_object_mut().map(|data| data.entry("status").or_insert_with(|| json!({})));
+        if let Some(status) = status.and_then(Value::as_object_mut) {
+            status.insert("loadBalancer".to_owned(), json!({"ingress": ingress}));
+        }
+    }
+}
+
+/// Stores an allocation in the annotations and the spec. `pinned` is the owner's `loadBalancerIP`, which is left as it is.
+fn set_annotations(service: &mut DynamicObject, allocation: &Allocation, pinned: Option<IpAddr>) {
+    let names: Vec<String> = allocation.addresses.iter().map(ToString::to_string).collect();
+    let (label, value) = IMPLEMENTATION;
+    service.metadata.labels.get_or_insert_default().insert(label.to_owned(), value.to_owned());
+    let annotations = service.metadata.annotations.get_or_insert_default();
+    annotations.extend([ADDRESSES, ALLOCATED].map(|key| (key.to_owned(), names.join(","))));
+    annotations.extend(allocation.interface.clone().map(|name| (INTERFACE.to_owned(), name)));
+    annotations.remove(PINNED);
+    if let Some(pinned) = pinned {
+        annotations.insert(PINNED.to_owned(), pinned.to_string());
+    } else if let Some(spec) = service.data.get_mut("spec").and_then(Value::as_object_mut) {
+        spec.insert("loadBalancerIP".to_owned(), json!(names.first()));
+    }
+}

@@ -1,0 +1,258 @@
+//! Translates L2Advertisements, BGPAdvertisements and Communities. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::object::Object;
+use super::pools::has_block_of;
+use super::schema::{self, Invalid, invalid};
+use super::specs::{AliasSpec, BgpSpec, CommunitySpec, L2Spec, LabelSelector, any_of};
+use crate::controller::model::{AddressPool, AnyOf, BgpAdvertisement, Coverage, L2Advertisement, PoolId, Range};
+use crate::ownership::placement::hints::{Labels, Selector};
+use crate::settings::shortened;
+use crate::wire::bgp::{Communities, Community};
+
+/// The prefix lengths of host routes.
+const HOST_V4: u8 = 32;
+const HOST_V6: u8 = 128;
+
+/// Communities by name.
+pub(super) type Aliases = BTreeMap<String, Community>;
+
+/// What selectors choose from.
+pub(super) struct Universe<'a> {
+    pub(super) pools: &'a BTreeMap<PoolId, Labels>,
+    /// The eligible nodes.
+    pub(super) nodes: Vec<(&'a String, Labels)>,
+}
+
+/// The fields that both kinds of advertisement have.
+struct Selection {
+    pools: BTreeSet<PoolId>,
+    pool_selectors: AnyOf,
+    nodes: AnyOf,
+    services: AnyOf,
+}
+
+impl Selection {
+    fn new(
+        pools: Vec<String>,
+        pool_selectors: Vec<LabelSelector>,
+        nodes: Vec<LabelSelector>,
+        services: Vec<LabelSelector>,
+    ) -> Result<Self, Invalid> {
+        Ok(Self {
+            pools: pools.into_iter().map(PoolId::from).collect(),
+            pool_selectors: any_of("ipAddressPoolSelectors", pool_selectors)?,
+            nodes: any_of("nodeSelectors", nodes)?,
+            services: any_of("serviceSelectors", services)?,
+        })
+    }
+
+    /// `None` if it covers every pool.
+    fn pools(&self, all: &BTreeMap<PoolId, Labels>) -> Option<BTreeSet<PoolId>> {
+        if self.pool_selectors.0.is_empty() {
+            return (!self.pools.is_empty()).then(|| self.pools.clone());
+        }
+        let selected = all.iter().filter(|(_, labels)| self.pool_selectors.matches(labels));
+        Some(selected.map(|(name, _)| name).chain(&self.pools).cloned().collect())
+    }
+
+    fn resolve(&self, universe: &Universe<'_>) -> Coverage {
+        let selected = universe.nodes.iter().filter(|(_, labels)| self.nodes.matches(labels));
+        Coverage {
+            pools: self.pools(universe.pools),
+            services: self.services.clone(),
+            nodes: selected.map(|(name, _)| (*name).clone()).collect(),
+        }
+    }
+}
+
+/// A valid L2Advertisement.
+pub(super) struct L2Form {
+    selection: Selection,
+    interfaces: BTreeSet<String>,
+    /// Each selector with its weight.
+    preferences: Vec<(Selector, u32)>,
+}
+
+impl L2Form {
+    pub(super) fn parse(object: &Object, warnings: &mut Vec<String>) -> Result<Self, Invalid> {
+        let spec: L2Spec = schema::read(&object.spec, warnings)?;
+        let selection = Selection::new(spec.pools, spec.pool_selectors, spec.node_selectors, spec.service_selectors)?;
+        let mut preferences = Vec::new();
+        for preference in spec.preferences {
+            preferences.push((preference.selector.convert("preferredNodeSelectors")?, preference.weight));
+        }
+        Ok(Self { selection, interfaces: spec.interfaces.into_iter().collect(), preferences })
+    }
+
+    pub(super) fn resolve(&self, universe: &Universe<'_>) -> L2Advertisement {
+        let coverage = self.selection.resolve(universe);
+        let mut weights = BTreeMap::new();
+        for (selector, weight) in &self.preferences {
+            for (name, labels) in &universe.nodes {
+                if coverage.nodes.contains(*name) && selector.matches(Some(labels)) {
+                    *weights.entry((*name).clone()).or_default() += weight;
+                }
+            }
+        }
+        L2Advertisement { coverage, interfaces: self.interfaces.clone(), weights }
+    }
+}
+
+/// A valid BGPAdvertisement.
+pub(super) struct BgpForm {
+    selection: Selection,
+    /// Its coverage is empty.
+    advertisement: BgpAdvertisement,
+}
+
+impl BgpForm {
+    pub(super) fn parse(
+        object: &Object,
+        aliases: &Aliases,
+        pools: &[AddressPool],
+        pool_labels: &BTreeMap<PoolId, Labels>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, Invalid> {
+        let spec: BgpSpec = schema::read(&object.spec, warnings)?;
+        let Ok(local_pref) = u32::try_from(spec.local_pref) else {
+            return Err(invalid!("localPref {} is out of range; expected 0 to {}", spec.local_pref, u32::MAX));
+        };
+        let advertisement = BgpAdvertisement {
+            coverage: Coverage::default(),
+            length_v4: length("aggregationLength", spec.length_v4, HOST_V4)?,
+            length_v6: length("aggregationLengthV6", spec.length_v6, HOST_V6)?,
+            peers: (!spec.peers.is_empty()).then(|| Arc::new(spec.peers.into_iter().map(Arc::from).collect())),
+            communities: communities(&spec.communities, aliases)?,
+            local_pref: (local_pref > 0).then_some(local_pref),
+            prepend: spec.prepend,
+        };
+        let is_aggregated = advertisement.length_v4 != HOST_V4 || advertisement.length_v6 != HOST_V6;
+        if is_aggregated && !spec.service_selectors.is_empty() {
+            return Err(invalid!(
+                "an aggregate would cover Services that serviceSelectors excludes; remove one of them"
+            ));
+        }
+
+        let selection = Selection::new(spec.pools, spec.pool_selectors, spec.node_selectors, spec.service_selectors)?;
+        let covered = selection.pools(pool_labels);
+        let form = Self { selection, advertisement };
+        let mut covers_any = false;
+        let mut exceeded = Vec::new();
+        for pool in pools.iter().filter(|pool| covered.as_ref().is_none_or(|names| names.contains(&pool.name))) {
+            match form.exceeded_range(pool) {
+                Some((first, last)) => exceeded.push(format!(
+                    "the aggregate is larger than {first}-{last}, so it cannot cover IPAddressPool {}; raise the \
+                     aggregation length",
+                    pool.name
+                )),
+                None => covers_any = true,
+            }
+        }
+        // One small pool must not withdraw the routes of the others.
+        if !covers_any && let Some(text) = exceeded.pop() {
+            return Err(Invalid(text));
+        }
+        warnings.extend(exceeded);
+        Ok(form)
+    }
+
+    /// A range of the pool that is too small for an aggregate.
+    fn exceeded_range<'a>(&self, pool: &'a AddressPool) -> Option<&'a Range> {
+        let BgpAdvertisement { length_v4, length_v6, .. } = self.advertisement;
+        pool.ranges.iter().find(|range| !has_block_of(range, if range.0.is_ipv4() { length_v4 } else { length_v6 }))
+    }
+
+    pub(super) fn resolve(&self, universe: &Universe<'_>, pools: &[AddressPool]) -> BgpAdvertisement {
+        let mut coverage = self.selection.resolve(universe);
+        for pool in pools.iter().filter(|pool| self.exceeded_range(pool).is_some()) {
+            coverage.pools.get_or_insert_with(|| universe.pools.keys().cloned().collect()).remove(&pool.name);
+        }
+        BgpAdvertisement { coverage, ..self.advertisement.clone() }
+    }
+}
+
+fn length(field: &str, given: Option<i64>, host: u8) -> Result<u8, Invalid> {
+    let Some(given) = given else { return Ok(host) };
+    let length = u8::try_from(given).ok().filter(|length| *length <= host);
+    length.ok_or_else(|| invalid!("{field} {given} is out of range; expected 0 to {host}"))
+}
+
+/// The advertisements that give a route another LOCAL_PREF or AS path than an earlier one does, with a description.
+pub(super) fn conflicts<'a>(names: &[&'a String], all: &[BgpAdvertisement]) -> Vec<(&'a String, String)> {
+    let mut conflicts = Vec::new();
+    for (position, (name, one)) in names.iter().zip(all).enumerate() {
+        let differs = |other: &BgpAdvertisement| one.local_pref != other.local_pref || one.prepend != other.prepend;
+        let mut earlier = names.iter().zip(all).take(position);
+        if let Some((other, _)) = earlier.find(|(_, other)| differs(other) && share_routes(one, other)) {
+            let text = format!(
+                "localPref or asPathPrepend differs from BGPAdvertisement {other} for the same routes; the highest \
+                 localPref and the fewest prepends apply"
+            );
+            conflicts.push((*name, text));
+        }
+    }
+    conflicts
+}
+
+/// Whether both certainly yield some route. With Service selectors, that depends on the Services.
+fn share_routes(one: &BgpAdvertisement, other: &BgpAdvertisement) -> bool {
+    let intersect = |one: Option<&BTreeSet<Arc<str>>>, other: Option<&BTreeSet<Arc<str>>>| {
+        one.zip(other).is_none_or(|(one, other)| !one.is_disjoint(other))
+    };
+    one.length_v4 == other.length_v4
+        && one.length_v6 == other.length_v6
+        && one.coverage.services == other.coverage.services
+        && !one.coverage.nodes.is_disjoint(&other.coverage.nodes)
+        && intersect(one.coverage.pools.as_ref(), other.coverage.pools.as_ref())
+        && intersect(one.peers.as_deref(), other.peers.as_deref())
+}
+
+fn communities(texts: &[String], aliases: &Aliases) -> Result<Communities, Invalid> {
+    let resolve = |text: &String| {
+        let expected = "expected a value such as 65000:1 or large:65000:1:2, or a name from a Community object";
+        let found = aliases.get(text).copied().or_else(|| community(text));
+        found.ok_or_else(|| invalid!("communities has the invalid entry {}; {expected}", shortened(text)))
+    };
+    let communities: Communities = texts.iter().map(resolve).collect::<Result<_, _>>()?;
+    if communities.encoded_len() > Communities::MAX_LEN {
+        return Err(invalid!("communities exceeds {} bytes in an UPDATE; remove some", Communities::MAX_LEN));
+    }
+    Ok(communities)
+}
+
+/// Parses `a:b` or `large:a:b:c`.
+fn community(text: &str) -> Option<Community> {
+    let large = text.strip_prefix("large:");
+    match large.unwrap_or(text).parse().ok()? {
+        community @ Community::Large { .. } if large.is_some() => Some(community),
+        community @ Community::Standard(_) if large.is_none() && text.contains(':') => Some(community),
+        Community::Standard(_) | Community::Extended(_) | Community::Large { .. } => None,
+    }
+}
+
+/// Parses a Community object.
+pub(super) fn aliases(object: &Object, warnings: &mut Vec<String>) -> Result<Aliases, Invalid> {
+    let spec: CommunitySpec = schema::read(&object.spec, warnings)?;
+    let mut aliases = Aliases::new();
+    for AliasSpec { name, value } in spec.aliases {
+        let Some(community) = community(&value) else {
+            return Err(invalid!("{} is not a community; expected 65000:1 or large:65000:1:2", shortened(&value)));
+        };
+        if aliases.contains_key(&name) {
+            return Err(invalid!("the name {} is defined twice", shortened(&name)));
+        }
+        aliases.insert(name, community);
+    }
+    Ok(aliases)
+}
+
+/// Describes a name that one of the `others` defines as well.
+pub(super) fn repeated_alias(aliases: &Aliases, others: &BTreeMap<String, Aliases>) -> Option<Invalid> {
+    others.iter().find_map(|(object, other)| {
+        let name = aliases.keys().find(|name| other.contains_key(*name))?;
+        Some(invalid!("the name {} is already defined by Community {object}", shortened(name)))
+    })
+}

@@ -1,0 +1,145 @@
+//! One Rust type for all watched kinds, so that the binary holds one copy of the watch code.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use kube::api::{Api, ObjectMeta};
+use kube::core::DynamicResourceScope;
+use kube::{Client, Resource};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::integrations::kube::partial::metadata;
+
+/// MetalLB's API group.
+pub(crate) const GROUP: &str = "metallb.io";
+
+/// The kinds of object that this mode reads or writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Kind {
+    #[default]
+    Pool,
+    L2Advertisement,
+    BgpAdvertisement,
+    Peer,
+    BfdProfile,
+    Community,
+    L2Status,
+    BgpStatus,
+    Secret,
+    Namespace,
+    Definition,
+}
+
+impl Kind {
+    /// The kinds that users write.
+    pub(crate) const CONFIGURATION: [Self; 6] =
+        [Self::Pool, Self::L2Advertisement, Self::BgpAdvertisement, Self::Peer, Self::BfdProfile, Self::Community];
+
+    /// The API version, the kind and the plural.
+    const fn names(self) -> [&'static str; 3] {
+        const V1BETA1: &str = "metallb.io/v1beta1";
+        match self {
+            Self::Pool => [V1BETA1, "IPAddressPool", "ipaddresspools"],
+            Self::L2Advertisement => [V1BETA1, "L2Advertisement", "l2advertisements"],
+            Self::BgpAdvertisement => [V1BETA1, "BGPAdvertisement", "bgpadvertisements"],
+            Self::Peer => ["metallb.io/v1beta2", "BGPPeer", "bgppeers"],
+            Self::BfdProfile => [V1BETA1, "BFDProfile", "bfdprofiles"],
+            Self::Community => [V1BETA1, "Community", "communities"],
+            Self::L2Status => [V1BETA1, "ServiceL2Status", "servicel2statuses"],
+            Self::BgpStatus => [V1BETA1, "ServiceBGPStatus", "servicebgpstatuses"],
+            Self::Secret => ["v1", "Secret", "secrets"],
+            Self::Namespace => ["v1", "Namespace", "namespaces"],
+            Self::Definition => ["apiextensions.k8s.io/v1", "CustomResourceDefinition", "customresourcedefinitions"],
+        }
+    }
+
+    pub(crate) const fn api_version(self) -> &'static str {
+        self.names()[0]
+    }
+
+    pub(crate) const fn name(self) -> &'static str {
+        self.names()[1]
+    }
+
+    pub(crate) const fn plural(self) -> &'static str {
+        self.names()[2]
+    }
+
+    /// The name of its CustomResourceDefinition.
+    pub(crate) fn definition(self) -> String {
+        format!("{}.{GROUP}", self.plural())
+    }
+
+    /// Its objects in `namespace`, which a cluster-scoped kind disregards.
+    pub(crate) fn api(self, client: Client, namespace: &str) -> Api<Object> {
+        if matches!(self, Self::Namespace | Self::Definition) {
+            return Api::all_with(client, &self);
+        }
+        Api::namespaced_with(client, namespace, &self)
+    }
+}
+
+/// An object of any [`Kind`]. The spec stays JSON, so that a malformed one cannot fail a whole list.
+#[derive(Clone, Default, PartialEq, Deserialize)]
+pub(crate) struct Object {
+    #[serde(deserialize_with = "metadata")]
+    pub(crate) metadata: ObjectMeta,
+    #[serde(default)]
+    pub(crate) spec: Value,
+    #[serde(default)]
+    pub(crate) status: Value,
+    /// The type of a Secret.
+    #[serde(rename = "type")]
+    pub(super) secret_type: Option<String>,
+    pub(super) data: Option<SecretData>,
+}
+
+/// The only key of a Secret that is kept in memory.
+#[derive(Clone, PartialEq, Deserialize)]
+pub(super) struct SecretData {
+    /// In base64.
+    pub(super) password: Option<String>,
+}
+
+impl Object {
+    pub(crate) fn name(&self) -> &str {
+        self.metadata.name.as_deref().unwrap_or_default()
+    }
+}
+
+/// Omits the content, which may have a password.
+impl fmt::Debug for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl Resource for Object {
+    type DynamicType = Kind;
+    type Scope = DynamicResourceScope;
+
+    fn kind(kind: &Kind) -> Cow<'_, str> {
+        kind.name().into()
+    }
+
+    fn group(kind: &Kind) -> Cow<'_, str> {
+        kind.api_version().split_once('/').map_or("", |(group, _)| group).into()
+    }
+
+    fn version(kind: &Kind) -> Cow<'_, str> {
+        kind.api_version().rsplit('/').next().unwrap_or_default().into()
+    }
+
+    fn plural(kind: &Kind) -> Cow<'_, str> {
+        kind.plural().into()
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}

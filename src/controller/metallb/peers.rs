@@ -1,0 +1,225 @@
+//! Translates BGPPeers and BFDProfiles. Performs no I/O.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::str::FromStr;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use jiff::SignedDuration;
+use secrecy::SecretString;
+
+use super::object::{Kind, Object};
+use super::schema::{self, Invalid, invalid};
+use super::specs::{BfdSpec, PeerSpec, any_of};
+use super::store::Store;
+use crate::base::peer::{BGP_PORT, BfdSettings, DeclaredPeer, Hops, LocalEnd, PeerSettings};
+use crate::base::vip::PeerHost;
+use crate::controller::model::AnyOf;
+use crate::settings::{BFD_INTERVALS, BFD_MULTIPLIERS, is_interface_name, password_rules, shortened};
+use crate::wire::bgp::Family;
+
+/// The type of a password Secret.
+const BASIC_AUTH: &str = "kubernetes.io/basic-auth";
+/// RFC 4271 §10, in seconds.
+const DEFAULT_HOLD_TIME: u64 = 90;
+/// RFC 4271 §4.4. It is also the shortest hold time in seconds.
+const KEEPALIVES_PER_HOLD_TIME: u64 = 3;
+/// The longest timer, in seconds.
+const MAX_TIMER: u64 = 65_535;
+
+/// A valid BGPPeer.
+pub(super) struct PeerForm {
+    pub(super) peer: DeclaredPeer,
+    pub(super) nodes: AnyOf,
+}
+
+impl PeerForm {
+    pub(super) fn parse(
+        object: &Object,
+        store: &Store,
+        profiles: &BTreeMap<String, BfdSettings>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, Invalid> {
+        let spec: PeerSpec = schema::read(&object.spec, warnings)?;
+        if spec.my_asn == 0 {
+            return Err(invalid!("myASN is not set; expected the AS number of the nodes"));
+        }
+        if spec.disables_multiprotocol {
+            warnings.push("disableMP has no effect, as in MetalLB; remove it".to_owned());
+        }
+        if !spec.secret.namespace.is_empty() && object.metadata.namespace.as_ref() != Some(&spec.secret.namespace) {
+            warnings.push("passwordSecret.namespace has no effect; the Secret is read from this namespace".to_owned());
+        }
+
+        let local_as = spec.local_asn.unwrap_or(spec.my_asn);
+        let mut settings = session(&spec, local_as, profiles)?;
+        settings.description = Some(object.name().to_owned());
+        settings.password = password(&spec, store)?;
+        let router_id = address::<Ipv4Addr>("routerID", &spec.router_id, "an IPv4 address")?;
+        if router_id.is_some_and(|id| id.is_unspecified()) {
+            return Err(invalid!("routerID 0.0.0.0 is invalid; expected another IPv4 address"));
+        }
+        let (hold_time, keepalive) = timers(&spec, warnings)?;
+        let peer = DeclaredPeer {
+            name: object.name().into(),
+            settings,
+            local_as,
+            router_id,
+            hold_time,
+            keepalive,
+            connect_retry: seconds("connectTime", &spec.connect_time)?.map(|pause| Duration::from_secs(pause.max(1))),
+            vrf: interface("vrf", &spec.vrf)?,
+            graceful_restart: spec.graceful_restart,
+        };
+        Ok(Self { peer, nodes: any_of("nodeSelectors", spec.node_selectors)? })
+    }
+}
+
+fn session(spec: &PeerSpec, local_as: u32, profiles: &BTreeMap<String, BfdSettings>) -> Result<PeerSettings, Invalid> {
+    let peer_address = address::<IpAddr>("peerAddress", &spec.address, "an IP address")?;
+    let host = match (peer_address, interface("interface", &spec.interface)?) {
+        (Some(address), None) => PeerHost::Address(address.to_canonical()),
+        (None, Some(name)) => PeerHost::Interface(name),
+        (Some(_), Some(_)) | (None, None) => return Err(invalid!("set exactly one of peerAddress and interface")),
+    };
+    let asn = match (spec.peer_asn, spec.dynamic_asn.as_str()) {
+        (1.., "") => Some(spec.peer_asn),
+        (0, "internal") => Some(local_as),
+        (0, "external") => None,
+        _ => return Err(invalid!("set either peerASN, or dynamicASN to internal or external")),
+    };
+    let is_internal = asn == Some(local_as);
+    if is_internal && spec.is_multihop {
+        return Err(invalid!("ebgpMultiHop applies only to an eBGP peer; remove it"));
+    }
+
+    let mut settings = PeerSettings::new(host, if spec.port == 0 { BGP_PORT } else { spec.port }, asn);
+    if let Some(address) = settings.host.address()
+        && !spec.is_dual_stack
+    {
+        settings.families = [if address.is_ipv4() { Family::Ipv4Unicast } else { Family::Ipv6Unicast }].into();
+    }
+    if let Some(source) = address::<IpAddr>("sourceAddress", &spec.source, "an IP address")? {
+        if settings.host.address().is_some_and(|address| address.is_ipv4()) != source.is_ipv4() {
+            return Err(invalid!("sourceAddress {source} is not of the peer's address family"));
+        }
+        settings.source = LocalEnd::Address(source);
+    }
+    if !spec.bfd_profile.is_empty() {
+        let missing = || invalid!("bfdProfile {} is missing or invalid; create it", shortened(&spec.bfd_profile));
+        settings.bfd = Some(*profiles.get(&spec.bfd_profile).ok_or_else(missing)?);
+    }
+
+    // MetalLB's native backend reaches a distant peer without ebgpMultiHop. It has neither BFD nor unnumbered peers.
+    let may_be_distant = !is_internal && settings.bfd.is_none() && peer_address.is_some();
+    settings.hops = Hops::multihop(spec.is_multihop || may_be_distant);
+    Ok(settings)
+}
+
+fn password(spec: &PeerSpec, store: &Store) -> Result<Option<SecretString>, Invalid> {
+    let password = match (spec.password.as_str(), spec.secret.name.as_str()) {
+        (password, "") => password.to_owned(),
+        ("", name) => secret(store, name)?,
+        _ => return Err(invalid!("set at most one of password and passwordSecret")),
+    };
+    password_rules(password.as_bytes()).map_err(|error| invalid!("{error}"))?;
+    Ok((!password.is_empty()).then(|| password.into()))
+}
+
+fn secret(store: &Store, name: &str) -> Result<String, Invalid> {
+    let error = |reason: &str| invalid!("passwordSecret: Secret {} {reason}", shortened(name));
+    let secret = store.get(Kind::Secret, name).ok_or_else(|| error("was not found in this namespace"))?;
+    if secret.secret_type.as_deref() != Some(BASIC_AUTH) {
+        return Err(error("is not of the type kubernetes.io/basic-auth"));
+    }
+    let encoded = secret.data.as_ref().and_then(|data| data.password.as_ref());
+    let encoded = encoded.ok_or_else(|| error("lacks the key password"))?;
+    let password = STANDARD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    password.ok_or_else(|| error("has a password that is not UTF-8"))
+}
+
+/// The hold time and the keepalive interval. Either implies the other.
+fn timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<(Duration, Duration), Invalid> {
+    let given = seconds("keepaliveTime", &spec.keepalive)?;
+    let implied = given.map(|keepalive| (keepalive * KEEPALIVES_PER_HOLD_TIME).min(MAX_TIMER));
+    let hold = seconds("holdTime", &spec.hold_time)?.or(implied).unwrap_or(DEFAULT_HOLD_TIME);
+    if (1..KEEPALIVES_PER_HOLD_TIME).contains(&hold) {
+        return Err(invalid!("holdTime {hold}s is too short; expected 0s or at least 3s"));
+    }
+
+    let usual = hold / KEEPALIVES_PER_HOLD_TIME;
+    let keepalive = match given {
+        // MetalLB's conversion webhook writes 0s for an omitted value.
+        None | Some(0) => usual,
+        Some(keepalive) if keepalive < hold => keepalive,
+        Some(keepalive) if keepalive == hold => {
+            warnings.push(format!("keepaliveTime equals holdTime, so sessions would expire; using {usual}s"));
+            usual
+        }
+        Some(keepalive) => return Err(invalid!("keepaliveTime {keepalive}s exceeds holdTime {hold}s; lower it")),
+    };
+    Ok((Duration::from_secs(hold), Duration::from_secs(keepalive)))
+}
+
+/// Parses a Go duration into whole seconds. The empty text is no value.
+fn seconds(field: &str, text: &str) -> Result<Option<u64>, Invalid> {
+    let duration = match text {
+        "" => return Ok(None),
+        "0" => Some(SignedDuration::ZERO),
+        _ => text.parse::<SignedDuration>().ok(),
+    };
+    match duration.and_then(|duration| u64::try_from(duration.as_secs()).ok()) {
+        Some(seconds @ ..=MAX_TIMER) => Ok(Some(seconds)),
+        _ => Err(invalid!("{field} {} is invalid; expected a value such as 90s, up to {MAX_TIMER}s", shortened(text))),
+    }
+}
+
+fn address<T: FromStr>(field: &str, text: &str, expected: &str) -> Result<Option<T>, Invalid> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    text.parse().map(Some).map_err(|_| invalid!("{field} {} is not {expected}", shortened(text)))
+}
+
+fn interface(field: &str, text: &str) -> Result<Option<String>, Invalid> {
+    match text {
+        "" => Ok(None),
+        _ if is_interface_name(text) => Ok(Some(text.to_owned())),
+        _ => Err(invalid!("{field} {} is not an interface name", shortened(text))),
+    }
+}
+
+/// Parses a BFDProfile.
+pub(super) fn bfd(object: &Object, warnings: &mut Vec<String>) -> Result<BfdSettings, Invalid> {
+    let spec: BfdSpec = schema::read(&object.spec, warnings)?;
+    let unsupported = [
+        (spec.has_echo, "echoMode is not supported; failures are detected by control packets"),
+        (spec.has_echo && spec.echo_interval.is_some(), "echoInterval has no effect without echo packets"),
+        (spec.is_passive, "passiveMode is not supported; the node sends BFD packets without waiting for the peer"),
+        (spec.minimum_ttl.is_some(), "minimumTtl is not supported; multihop BFD accepts peers up to 50 hops away"),
+    ];
+    warnings.extend(unsupported.iter().filter(|(is_set, _)| *is_set).map(|(_, text)| (*text).to_owned()));
+
+    let mut settings = BfdSettings::default();
+    let intervals = [
+        ("receiveInterval", spec.receive_interval, &mut settings.rx),
+        ("transmitInterval", spec.transmit_interval, &mut settings.tx),
+    ];
+    for (field, given, interval) in intervals {
+        let Some(given) = given.map(u64::from) else { continue };
+        let supported = given.min(*BFD_INTERVALS.end());
+        if supported != given {
+            warnings.push(format!("{field} {given} is not supported; using {supported}"));
+        }
+        *interval = Duration::from_millis(supported);
+    }
+    if let Some(given) = spec.multiplier {
+        settings.multiplier = given.max(*BFD_MULTIPLIERS.start());
+        if settings.multiplier != given {
+            warnings.push(format!("detectMultiplier {given} is not supported; using {}", settings.multiplier));
+        }
+    }
+    Ok(settings)
+}

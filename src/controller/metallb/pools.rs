@@ -1,0 +1,119 @@
+//! Translates IPAddressPools. Performs no I/O.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use kube::ResourceExt as _;
+
+use super::object::Object;
+use super::schema::{self, Invalid, invalid};
+use super::specs::{AllocationSpec, PoolSpec, any_of};
+use crate::controller::model::{AddressPool, AnyOf, PoolScope, Range};
+use crate::settings::shortened;
+
+/// A valid IPAddressPool.
+pub(super) struct PoolForm {
+    /// Its scope has only the namespaces that are listed by name.
+    pool: AddressPool,
+    namespace_selectors: AnyOf,
+}
+
+impl PoolForm {
+    pub(super) fn parse(object: &Object, warnings: &mut Vec<String>) -> Result<Self, Invalid> {
+        let spec: PoolSpec = schema::read(&object.spec, warnings)?;
+        let mut ranges: Vec<Range> = Vec::new();
+        for text in &spec.addresses {
+            let Some(range) = range(text) else {
+                let expected = "expected a value such as 192.0.2.0/24, 192.0.2.7/32 or 192.0.2.10-192.0.2.20";
+                return Err(invalid!("addresses has the invalid entry {}; {expected}", shortened(text)));
+            };
+            if ranges.iter().any(|other| overlaps(&range, other)) {
+                return Err(invalid!("addresses has {}, which overlaps an earlier entry", shortened(text)));
+            }
+            ranges.push(range);
+        }
+        if ranges.is_empty() {
+            return Err(invalid!("addresses is empty; expected at least one CIDR or range"));
+        }
+
+        let (scope, namespace_selectors) = spec.allocation.map(scope).transpose()?.unzip();
+        let pool = AddressPool {
+            name: object.name().into(),
+            ranges,
+            auto_assign: spec.auto_assign.unwrap_or(true),
+            avoids_ends: spec.avoids_ends,
+            is_descending: false,
+            scope,
+        };
+        Ok(Self { pool, namespace_selectors: namespace_selectors.unwrap_or_default() })
+    }
+
+    /// Describes an overlap with one of the `others`.
+    pub(super) fn overlap(&self, others: &BTreeMap<String, Self>) -> Option<Invalid> {
+        others.iter().find_map(|(name, other)| {
+            let is_shared = |range: &&Range| other.pool.ranges.iter().any(|other| overlaps(range, other));
+            let (first, last) = self.pool.ranges.iter().find(is_shared)?;
+            Some(invalid!("{first}-{last} overlaps IPAddressPool {name}; remove the addresses from one of them"))
+        })
+    }
+
+    pub(super) fn resolve(&self, namespaces: &[&Object]) -> AddressPool {
+        let mut pool = self.pool.clone();
+        if let Some(scope) = &mut pool.scope
+            && !self.namespace_selectors.0.is_empty()
+        {
+            let selected = namespaces.iter().filter(|namespace| self.namespace_selectors.matches(namespace.labels()));
+            scope.namespaces.get_or_insert_default().extend(selected.map(|namespace| namespace.name().to_owned()));
+        }
+        pool
+    }
+}
+
+/// The scope, and the selectors of further namespaces.
+fn scope(spec: AllocationSpec) -> Result<(PoolScope, AnyOf), Invalid> {
+    let Ok(priority) = u32::try_from(spec.priority) else {
+        return Err(invalid!(
+            "serviceAllocation.priority {} is out of range; expected 0 to {}",
+            spec.priority,
+            u32::MAX
+        ));
+    };
+    let scope = PoolScope {
+        priority: (priority > 0).then_some(priority),
+        namespaces: (!spec.namespaces.is_empty()).then(|| spec.namespaces.into_iter().collect()),
+        services: any_of("serviceAllocation.serviceSelectors", spec.service_selectors)?,
+    };
+    Ok((scope, any_of("serviceAllocation.namespaceSelectors", spec.namespace_selectors)?))
+}
+
+/// Parses a CIDR or `first-last`.
+fn range(text: &str) -> Option<Range> {
+    if let Some((first, last)) = text.split_once('-') {
+        let first: IpAddr = first.trim().parse().ok()?;
+        let last: IpAddr = last.trim().parse().ok()?;
+        return (first.is_ipv4() == last.is_ipv4() && first <= last).then_some((first, last));
+    }
+    let (address, length) = text.trim().split_once('/')?;
+    let network = IpNetwork::new(address.parse().ok()?, length.parse().ok()?).ok()?;
+    Some((network.network(), network.broadcast()))
+}
+
+/// IPv4 addresses sort before IPv6 addresses, so ranges of different families never overlap.
+fn overlaps((first, last): &Range, (other_first, other_last): &Range) -> bool {
+    first <= other_last && other_first <= last
+}
+
+/// Whether the range contains a whole network with this prefix length.
+pub(super) fn has_block_of((first, last): &Range, length: u8) -> bool {
+    let (first, last, width) = match (first, last) {
+        (IpAddr::V4(first), IpAddr::V4(last)) => (first.to_bits().into(), last.to_bits().into(), u32::BITS),
+        (IpAddr::V6(first), IpAddr::V6(last)) => (first.to_bits(), last.to_bits(), u128::BITS),
+        (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => return false,
+    };
+    let host_bits = width.saturating_sub(length.into());
+    let host_mask = u128::MAX.checked_shr(u128::BITS - host_bits).unwrap_or(0);
+    // The first network that starts inside the range.
+    let start = if first & host_mask == 0 { Some(first) } else { (first | host_mask).checked_add(1) };
+    start.is_some_and(|start| start | host_mask <= last)
+}

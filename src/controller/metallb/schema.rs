@@ -1,0 +1,138 @@
+//! Derives an OpenAPI schema from each spec type. It validates objects as they are read, and is printed in the CRDs.
+
+use std::collections::BTreeMap;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+
+use crate::settings::shortened;
+
+/// Why an object cannot be applied. The text names the field and the remedy, and never quotes a password.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Invalid(pub(super) String);
+
+/// Formats an [`Invalid`].
+macro_rules! invalid {
+    ($($arguments:tt)*) => {
+        super::schema::Invalid(format!($($arguments)*))
+    };
+}
+
+pub(super) use invalid;
+
+/// A type with an OpenAPI schema.
+pub(super) trait Schema {
+    fn schema() -> Value;
+}
+
+macro_rules! scalars {
+    ($($type:ty: $name:literal),*) => {
+        $(impl Schema for $type {
+            fn schema() -> Value {
+                json!({"type": $name})
+            }
+        })*
+    };
+}
+
+scalars!(String: "string", bool: "boolean", u8: "integer", u16: "integer", u32: "integer", i64: "integer");
+
+impl<T: Schema> Schema for Option<T> {
+    fn schema() -> Value {
+        T::schema()
+    }
+}
+
+impl<T: Schema> Schema for Vec<T> {
+    fn schema() -> Value {
+        json!({"type": "array", "items": T::schema()})
+    }
+}
+
+impl<T: Schema> Schema for BTreeMap<String, T> {
+    fn schema() -> Value {
+        json!({"type": "object", "additionalProperties": T::schema()})
+    }
+}
+
+/// The schema of an object from the name, the schema and the further keywords, as JSON, of each field.
+pub(super) fn object(fields: Vec<(&str, Value, &str)>) -> Value {
+    let mut properties = Map::new();
+    for (name, mut schema, keywords) in fields {
+        if let (Value::Object(schema), Ok(Value::Object(keywords))) = (&mut schema, serde_json::from_str(keywords)) {
+            schema.extend(keywords);
+        }
+        properties.insert(name.to_owned(), schema);
+    }
+    json!({"type": "object", "properties": properties})
+}
+
+/// Declares structs of optional fields, each with its JSON name and any further schema keywords.
+macro_rules! specs {
+    ($($(#[$meta:meta])* struct $name:ident {
+        $($json:literal $field:ident: $type:ty $(= $keywords:tt)?,)*
+    })*) => {$(
+        $(#[$meta])*
+        #[derive(Default, serde::Deserialize)]
+        #[serde(default)]
+        pub(super) struct $name {
+            $(#[serde(rename = $json)] pub(super) $field: $type,)*
+        }
+
+        impl super::schema::Schema for $name {
+            fn schema() -> serde_json::Value {
+                super::schema::object(vec![
+                    $(($json, <$type as super::schema::Schema>::schema(), stringify!($($keywords)?)),)*
+                ])
+            }
+        }
+    )*};
+}
+
+pub(super) use specs;
+
+/// Reads a spec, and adds a warning for each unknown field. No error quotes a string, which may be a password.
+pub(super) fn read<T: Schema + DeserializeOwned + Default>(
+    spec: &Value,
+    warnings: &mut Vec<String>,
+) -> Result<T, Invalid> {
+    if spec.is_null() {
+        return Ok(T::default());
+    }
+    validate(spec, &T::schema(), "spec", warnings)?;
+    T::deserialize(spec).map_err(|_| invalid!("spec does not match the schema"))
+}
+
+fn validate(value: &Value, schema: &Value, path: &str, warnings: &mut Vec<String>) -> Result<(), Invalid> {
+    let expected = schema.get("type").and_then(Value::as_str).unwrap_or_default();
+    match (expected, value) {
+        ("string", Value::String(_)) | ("boolean", Value::Bool(_)) => {}
+        ("integer", Value::Number(number)) => {
+            let limit = |keyword| schema.get(keyword).and_then(Value::as_i64);
+            let min = limit("minimum").unwrap_or(i64::MIN);
+            let max = limit("maximum").unwrap_or(i64::MAX);
+            if !number.as_i64().is_some_and(|number| (min..=max).contains(&number)) {
+                return Err(invalid!("{path} {number} is out of range; expected {min} to {max}"));
+            }
+        }
+        ("array", Value::Array(items)) => {
+            for item in items {
+                validate(item, schema.get("items").unwrap_or(&Value::Null), path, warnings)?;
+            }
+        }
+        ("object", Value::Object(fields)) => {
+            for (name, field) in fields {
+                let declared = schema.get("properties").and_then(|properties| properties.get(name));
+                match declared.or_else(|| schema.get("additionalProperties")) {
+                    Some(schema) => validate(field, schema, &format!("{path}.{name}"), warnings)?,
+                    None => {
+                        warnings.push(format!("{path} has the unknown field {}, which has no effect", shortened(name)))
+                    }
+                }
+            }
+        }
+        _ => return Err(invalid!("{path} has the wrong type; expected {expected}")),
+    }
+    Ok(())
+}

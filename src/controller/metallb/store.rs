@@ -1,0 +1,111 @@
+//! The watched objects, including those that were deleted together with their CRD or namespace. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::object::{Kind, Object};
+use crate::base::time::Instant;
+use crate::integrations::kube::WatchUpdate;
+
+/// How long orphans stay after an object of their kind exists again: the time to restore the rest of a backup.
+const RESTORE_PERIOD: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(crate) struct Store {
+    kinds: BTreeMap<Kind, Collection>,
+}
+
+/// The objects of one kind, by name.
+#[derive(Default)]
+struct Collection {
+    live: BTreeMap<String, Object>,
+    /// Objects that are gone, but still apply.
+    orphans: BTreeMap<String, Object>,
+    orphans_until: Option<Instant>,
+}
+
+/// What a watch update did.
+#[derive(Default)]
+pub(crate) struct Applied {
+    pub(super) is_changed: bool,
+    pub(super) deleted: Vec<Object>,
+}
+
+impl Store {
+    /// Applies an update. A change of the status alone is no change.
+    pub(crate) fn apply(&mut self, kind: Kind, update: WatchUpdate<Object>) -> Applied {
+        let collection = self.kinds.entry(kind).or_default();
+        let mut applied = Applied::default();
+        let objects = match update {
+            WatchUpdate::All { items, .. } => {
+                let names: BTreeSet<&str> = items.iter().map(Object::name).collect();
+                let missing = collection.live.extract_if(.., |name, _| !names.contains(name.as_str()));
+                applied.deleted.extend(missing.map(|(_, object)| object));
+                items
+            }
+            WatchUpdate::New(object) | WatchUpdate::Changed(object) => vec![object],
+            WatchUpdate::Gone(object) => {
+                applied.deleted.extend(collection.live.remove(object.name()));
+                Vec::new()
+            }
+        };
+
+        applied.is_changed = !applied.deleted.is_empty();
+        for mut object in objects {
+            object.status = Value::Null;
+            object.metadata.resource_version = None;
+            object.metadata.annotations = None;
+            collection.orphans.remove(object.name());
+            applied.is_changed |= collection.live.get(object.name()) != Some(&object);
+            collection.live.insert(object.name().to_owned(), object);
+        }
+        applied
+    }
+
+    /// Keeps a deleted object in effect, unless it has been recreated.
+    pub(super) fn keep(&mut self, kind: Kind, object: Object) {
+        let collection = self.kinds.entry(kind).or_default();
+        if !collection.live.contains_key(object.name()) {
+            collection.orphans.insert(object.name().to_owned(), object);
+        }
+    }
+
+    /// Drops the orphans whose time is up, and returns whether there were any. Call it after each change.
+    pub(super) fn expire(&mut self, now: Instant) -> bool {
+        let mut is_changed = false;
+        for Collection { live, orphans, orphans_until } in self.kinds.values_mut() {
+            if orphans.is_empty() || live.is_empty() {
+                *orphans_until = None;
+            } else if *orphans_until.get_or_insert(now + RESTORE_PERIOD) <= now {
+                orphans.clear();
+                *orphans_until = None;
+                is_changed = true;
+            }
+        }
+        is_changed
+    }
+
+    pub(super) fn next_expiry(&self) -> Option<Instant> {
+        self.kinds.values().filter_map(|collection| collection.orphans_until).min()
+    }
+
+    /// The objects, the oldest first and orphans last.
+    pub(crate) fn objects(&self, kind: Kind) -> Vec<&Object> {
+        let Some(collection) = self.kinds.get(&kind) else { return Vec::new() };
+        let mut objects: Vec<&Object> = collection.live.values().collect();
+        objects.sort_by_key(|object| object.metadata.creation_timestamp.clone());
+        objects.extend(collection.orphans.values());
+        objects
+    }
+
+    pub(super) fn is_orphan(&self, kind: Kind, name: &str) -> bool {
+        self.kinds.get(&kind).is_some_and(|collection| collection.orphans.contains_key(name))
+    }
+
+    pub(super) fn get(&self, kind: Kind, name: &str) -> Option<&Object> {
+        let collection = self.kinds.get(&kind)?;
+        collection.live.get(name).or_else(|| collection.orphans.get(name))
+    }
+}

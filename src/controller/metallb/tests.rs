@@ -1,0 +1,283 @@
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use secrecy::ExposeSecret as _;
+use serde_json::{Value, json};
+
+use super::object::{Kind, Object};
+use super::store::Store;
+use super::translate::{EXCLUDE_LABEL, NodeView, Translation, Translator};
+use crate::base::peer::{BfdSettings, Hops};
+use crate::base::time::Instant;
+use crate::controller::model::{Coverage, PoolScope};
+use crate::integrations::kube::WatchUpdate;
+use crate::integrations::kube::inventory::{Inventory, NodeInfo};
+use crate::wire::bgp::Family;
+
+/// Objects are as old as their first `put`. The local node is `a`.
+struct Cluster {
+    store: Store,
+    translator: Translator,
+    inventory: Inventory,
+    names: Vec<String>,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let node = |name: &str, key: &str, value: &str| {
+            (name.to_owned(), NodeInfo { labels: [(key.to_owned(), value.to_owned())].into(), ..NodeInfo::default() })
+        };
+        let mut inventory =
+            Inventory::from([node("a", "rack", "1"), node("b", "rack", "2"), node("c", EXCLUDE_LABEL, "")]);
+        inventory.insert("d".to_owned(), NodeInfo { is_network_unavailable: true, ..NodeInfo::default() });
+        Self { store: Store::default(), translator: Translator::default(), inventory, names: Vec::new() }
+    }
+
+    fn put(&mut self, kind: Kind, name: &str, spec: Value) -> Translation {
+        self.put_object(kind, name, json!({"spec": spec}))
+    }
+
+    fn put_object(&mut self, kind: Kind, name: &str, mut object: Value) -> Translation {
+        self.names.push(name.to_owned());
+        let second = self.names.iter().position(|known| known == name).unwrap();
+        object["metadata"]["name"] = name.into();
+        object["metadata"]["creationTimestamp"] = format!("2026-01-01T00:00:{second:02}Z").into();
+        self.store.apply(kind, WatchUpdate::Changed(serde_json::from_value(object).unwrap()));
+        self.translate()
+    }
+
+    fn delete(&mut self, kind: Kind, name: &str) -> Object {
+        let object = self.store.get(kind, name).unwrap().clone();
+        self.store.apply(kind, WatchUpdate::Gone(object)).deleted.remove(0)
+    }
+
+    fn translate(&mut self) -> Translation {
+        let nodes =
+            NodeView { inventory: &self.inventory, local: &self.inventory["a"].labels, honors_exclude_label: true };
+        self.translator.translate(&self.store, &nodes)
+    }
+}
+
+fn problems(translation: &Translation) -> Vec<String> {
+    translation.problems.iter().map(|problem| format!("{}: {problem}", problem.name)).collect()
+}
+
+fn ranges(translation: &Translation) -> Vec<String> {
+    let pools = translation.model.pools.iter();
+    pools.flat_map(|pool| pool.ranges.iter().map(|(first, last)| format!("{} {first}-{last}", pool.name))).collect()
+}
+
+fn covered(coverage: &Coverage) -> Option<Vec<&str>> {
+    coverage.pools.as_ref().map(|pools| pools.iter().map(|name| &**name).collect())
+}
+
+fn peer(more: Value) -> Value {
+    let mut spec = json!({"myASN": 65000, "peerASN": 65001, "peerAddress": "192.0.2.1"});
+    spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    spec
+}
+
+#[test]
+fn pool_entries_are_cidrs_or_ranges() {
+    let addresses = ["192.0.2.9/30", "192.0.2.1 - 192.0.2.3", "2001:db8::5/126", "192.0.2.77/32"];
+    let result = Cluster::new().put(Kind::Pool, "p", json!({"addresses": addresses}));
+    assert_eq!(
+        ranges(&result),
+        ["p 192.0.2.8-192.0.2.11", "p 192.0.2.1-192.0.2.3", "p 2001:db8::4-2001:db8::7", "p 192.0.2.77-192.0.2.77"]
+    );
+    let invalid: [&[&str]; 6] =
+        [&[], &["192.0.2.1"], &["192.0.2.2-192.0.2.1"], &["192.0.2.1-::1"], &["192.0.2.0/33"], &["::/0", "::1/128"]];
+    for addresses in invalid {
+        let result = Cluster::new().put(Kind::Pool, "p", json!({"addresses": addresses}));
+        assert_eq!((result.model.pools.len(), result.problems.len()), (0, 1), "{addresses:?}");
+    }
+}
+
+#[test]
+fn an_edit_into_an_overlap_affects_only_the_edited_pool() {
+    let mut cluster = Cluster::new();
+    cluster.put(Kind::Pool, "old", json!({"addresses": ["192.0.2.0/30"]}));
+    cluster.put(Kind::Pool, "new", json!({"addresses": ["192.0.2.4/30"]}));
+    let result = cluster.put(Kind::Pool, "new", json!({"addresses": ["192.0.2.0/29"]}));
+    assert_eq!(ranges(&result), ["new 192.0.2.4-192.0.2.7", "old 192.0.2.0-192.0.2.3"]);
+    assert_eq!(
+        problems(&result),
+        ["new: keeping the last valid version: 192.0.2.0-192.0.2.7 overlaps IPAddressPool old; remove the addresses \
+          from one of them"]
+    );
+    let valid = cluster.put(Kind::Pool, "new", json!({"addresses": ["192.0.2.4/30"]}));
+    let result = cluster.put(Kind::Pool, "old", json!({"addresses": ["192.0.2.0/28"]}));
+    assert_eq!(result.model, valid.model);
+
+    // After a restart, the older one applies.
+    cluster.translator = Translator::default();
+    assert_eq!(ranges(&cluster.translate()), ["old 192.0.2.0-192.0.2.15"]);
+}
+
+#[test]
+fn a_namespace_selector_without_matches_admits_nobody() {
+    let mut cluster = Cluster::new();
+    let allocation = json!({"priority": 5, "namespaceSelectors": [{"matchLabels": {"team": "x"}}]});
+    let result = cluster.put(Kind::Pool, "p", json!({"addresses": ["::1/128"], "serviceAllocation": allocation}));
+    let scope =
+        |namespaces| Some(PoolScope { priority: Some(5), namespaces: Some(namespaces), ..PoolScope::default() });
+    assert_eq!(result.model.pools[0].scope, scope(BTreeSet::new()));
+    let result = cluster.put_object(Kind::Namespace, "shop", json!({"metadata": {"labels": {"team": "x"}}}));
+    assert_eq!(result.model.pools[0].scope, scope(["shop".to_owned()].into()));
+}
+
+#[test]
+fn selectors_resolve_to_eligible_nodes_and_remember_deleted_pools() {
+    let mut cluster = Cluster::new();
+    let pool = json!({"metadata": {"labels": {"lan": "1"}}, "spec": {"addresses": ["::1/128"]}});
+    cluster.put_object(Kind::Pool, "p", pool);
+    cluster.put(Kind::Pool, "q", json!({"addresses": ["::2/128"]}));
+    let spec = json!({
+        "ipAddressPools": ["later"],
+        "ipAddressPoolSelectors": [{"matchExpressions": [{"key": "lan", "operator": "Exists"}]}],
+        "nodeSelectors": [{"matchLabels": {"vipcast.io/speaker": "true"}}],
+        "preferredNodeSelectors": [
+            {"weight": 7, "preference": {"matchExpressions": [{"key": "rack", "operator": "NotIn", "values": ["1"]}]}},
+            {"weight": 1, "preference": {}},
+        ],
+    });
+    cluster.put(Kind::L2Advertisement, "l2", spec);
+    cluster.delete(Kind::Pool, "p");
+    let l2 = cluster.translate().model.l2.remove(0);
+    assert_eq!(covered(&l2.coverage), Some(vec!["later", "p"]));
+    assert_eq!(Vec::from_iter(&l2.coverage.nodes), ["a", "b"]);
+    assert_eq!(l2.weights, [("a".to_owned(), 1), ("b".to_owned(), 8)].into());
+}
+
+#[test]
+fn an_aggregate_never_exceeds_a_pool() {
+    let mut cluster = Cluster::new();
+    cluster.put(Kind::Pool, "wide", json!({"addresses": ["192.0.2.1-192.0.2.200", "::/0"]}));
+    let mut advertise = |length: u8| {
+        cluster.put(Kind::BgpAdvertisement, "b", json!({"aggregationLength": length, "aggregationLengthV6": 0}))
+    };
+    assert_eq!(advertise(25).model.bgp, []);
+    assert_eq!(covered(&advertise(26).model.bgp[0].coverage), None);
+
+    cluster.put(Kind::Pool, "narrow", json!({"addresses": ["198.51.100.0/30"]}));
+    cluster.translator = Translator::default();
+    let result = cluster.translate();
+    assert_eq!(covered(&result.model.bgp[0].coverage), Some(vec!["wide"]));
+    assert_eq!(result.problems.len(), 1);
+}
+
+#[test]
+fn communities_resolve_and_survive_the_loss_of_an_alias() {
+    let mut cluster = Cluster::new();
+    cluster.put(Kind::Community, "c", json!({"communities": [{"name": "edge", "value": "large:1:2:3"}]}));
+    cluster.put(Kind::BgpAdvertisement, "b", json!({"communities": ["edge", "65000:7"]}));
+    cluster.delete(Kind::Community, "c");
+    let result = cluster.translate();
+    let communities = result.model.bgp[0].communities.iter().map(|community| community.to_string());
+    assert_eq!(Vec::from_iter(communities), ["65000:7", "1:2:3"]);
+    assert_eq!(result.problems.len(), 1);
+    for text in ["no-export", "1:2:3", "large:1:2", "rt:1:2", "65536:1"] {
+        assert_eq!(Cluster::new().put(Kind::BgpAdvertisement, "b", json!({"communities": [text]})).model.bgp, []);
+    }
+}
+
+#[test]
+fn differing_preferences_are_reported_only_for_the_same_routes() {
+    let mut cluster = Cluster::new();
+    cluster.put(Kind::BgpAdvertisement, "one", json!({"localPref": 10, "peers": ["x"]}));
+    let mut other = |peer| cluster.put(Kind::BgpAdvertisement, "two", json!({"localPref": 20, "peers": [peer]}));
+    assert_eq!([other("x").problems.len(), other("y").problems.len()], [1, 0]);
+}
+
+#[test]
+fn either_timer_implies_the_other() {
+    let timers = |spec| {
+        let peers = Cluster::new().put(Kind::Peer, "r", peer(spec)).peers;
+        peers.first().map(|peer| (peer.hold_time.as_secs(), peer.keepalive.as_secs()))
+    };
+    assert_eq!(timers(json!({})), Some((90, 30)));
+    assert_eq!(timers(json!({"holdTime": "0h2m0s", "keepaliveTime": "0s"})), Some((120, 40)));
+    assert_eq!(timers(json!({"keepaliveTime": "4500ms"})), Some((12, 4)));
+    assert_eq!(timers(json!({"holdTime": "0s"})), Some((0, 0)));
+    for hold in ["2s", "-9s", "90", "19h"] {
+        assert_eq!(timers(json!({"holdTime": hold})), None, "{hold}");
+    }
+    assert_eq!(timers(json!({"holdTime": "9s", "keepaliveTime": "10s"})), None);
+}
+
+#[test]
+fn a_node_gets_the_peers_that_select_it() {
+    let mut cluster = Cluster::new();
+    cluster.put(Kind::Peer, "far", peer(json!({"nodeSelectors": [{"matchLabels": {"rack": "2"}}]})));
+    cluster.put(Kind::Peer, "near", peer(json!({"localASN": 7, "nodeSelectors": [{"matchLabels": {"rack": "1"}}]})));
+    let result = cluster.put(Kind::Peer, "link", json!({"myASN": 9, "dynamicASN": "external", "interface": "eth1"}));
+    let [near, link] = result.peers.as_slice() else { panic!("{:?}", result.peers) };
+    assert_eq!((&*near.name, near.local_as, near.settings.port, near.settings.hops), ("near", 7, 179, Hops::Multihop));
+    assert_eq!(near.settings.families, [Family::Ipv4Unicast].into());
+    assert_eq!((link.settings.asn, link.settings.families.len(), link.settings.hops), (None, 2, Hops::Default));
+}
+
+#[test]
+fn contradictory_peers_are_rejected_without_their_password() {
+    let edits = [
+        json!({"myASN": 0}),
+        json!({"dynamicASN": "internal"}),
+        json!({"interface": "eth0"}),
+        json!({"peerASN": 65000, "ebgpMultiHop": true}),
+        json!({"sourceAddress": "::1"}),
+        json!({"routerID": "0.0.0.0"}),
+        json!({"peerPort": 65536}),
+        json!({"bfdProfile": "none"}),
+        json!({"password": "hunter2", "passwordSecret": {"name": "s"}}),
+        json!({"password": "hunter2".repeat(12)}),
+        json!({"password": ["hunter2"]}),
+    ];
+    for edit in edits {
+        let result = Cluster::new().put(Kind::Peer, "r", peer(edit.clone()));
+        assert_eq!((result.peers.len(), result.problems.len()), (0, 1), "{edit}");
+        assert!(!problems(&result)[0].contains("hunter2"));
+    }
+}
+
+#[test]
+fn a_password_follows_its_secret_and_outlives_it() {
+    let mut cluster = Cluster::new();
+    let password =
+        |result: Translation| Some(result.peers.first()?.settings.password.as_ref()?.expose_secret().to_owned());
+    let secret = |kind: &str| json!({"type": kind, "data": {"password": "b25l"}});
+    cluster.put(Kind::Peer, "r", peer(json!({"passwordSecret": {"name": "s"}})));
+    assert_eq!(password(cluster.put_object(Kind::Secret, "s", secret("Opaque"))), None);
+    assert_eq!(password(cluster.put_object(Kind::Secret, "s", secret("kubernetes.io/basic-auth"))).unwrap(), "one");
+    cluster.delete(Kind::Secret, "s");
+    assert_eq!(password(cluster.translate()).unwrap(), "one");
+}
+
+#[test]
+fn every_field_without_effect_is_reported() {
+    let mut cluster = Cluster::new();
+    let profile = json!({"receiveInterval": 5000, "detectMultiplier": 2, "echoMode": true, "passiveMode": true,
+        "minimumTtl": 9, "future": 1});
+    cluster.put(Kind::BfdProfile, "f", profile);
+    let result = cluster.put(Kind::Peer, "r", peer(json!({"bfdProfile": "f"})));
+    let subjects: Vec<_> = result.problems.iter().filter_map(|problem| problem.text.split(' ').next()).collect();
+    assert_eq!(subjects, ["detectMultiplier", "echoMode", "minimumTtl", "passiveMode", "receiveInterval", "spec"]);
+    let settings = &result.peers[0].settings;
+    assert_eq!(settings.bfd, Some(BfdSettings { rx: Duration::from_secs(1), ..BfdSettings::default() }));
+    assert_eq!(settings.hops, Hops::Default);
+}
+
+#[test]
+fn orphans_apply_until_a_minute_after_their_kind_returns() {
+    let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
+    let mut cluster = Cluster::new();
+    cluster.put(Kind::Pool, "gone", json!({"addresses": ["::1/128"]}));
+    let deleted = cluster.delete(Kind::Pool, "gone");
+    cluster.store.keep(Kind::Pool, deleted);
+    cluster.store.apply(Kind::Pool, WatchUpdate::All { version: String::new(), items: Vec::new() });
+    assert!(!cluster.store.expire(at(1000)));
+
+    let result = cluster.put(Kind::Pool, "restored", json!({"addresses": ["::2/128"]}));
+    assert_eq!(ranges(&result), ["gone ::1-::1", "restored ::2-::2"]);
+    assert_eq!([2000, 2059, 2060].map(|seconds| cluster.store.expire(at(seconds))), [false, false, true]);
+    assert_eq!(ranges(&cluster.translate()), ["restored ::2-::2"]);
+}

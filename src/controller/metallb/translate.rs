@@ -1,0 +1,226 @@
+//! Validates the objects one by one, and translates them into the model and this node's peers. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use kube::ResourceExt as _;
+use serde_json::Value;
+
+use super::advertisements::{self, Aliases, BgpForm, L2Form, Universe};
+use super::object::{Kind, Object};
+use super::peers::{self, PeerForm};
+use super::pools::PoolForm;
+use super::schema::Invalid;
+use super::store::Store;
+use crate::base::peer::{BfdSettings, DeclaredPeer};
+use crate::controller::model::{AddressPool, Model, PoolId};
+use crate::integrations::kube::inventory::Inventory;
+use crate::ownership::placement::hints::Labels;
+
+/// The label that every node implicitly has. MetalLB's speakers do not see it, so a selector can tell the two apart.
+const SPEAKER_LABEL: &str = "vipcast.io/speaker";
+/// Keeps a node from announcing any Service.
+pub(crate) const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// The nodes that selectors are resolved against.
+pub(crate) struct NodeView<'a> {
+    pub(crate) inventory: &'a Inventory,
+    /// The labels of this node.
+    pub(crate) local: &'a Labels,
+    pub(crate) honors_exclude_label: bool,
+}
+
+pub(crate) struct Translation {
+    pub(crate) model: Model,
+    pub(crate) peers: Vec<DeclaredPeer>,
+    pub(crate) problems: BTreeSet<Problem>,
+}
+
+/// Something that an object asks for and does not get.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Problem {
+    pub(crate) kind: Kind,
+    pub(crate) name: String,
+    pub(super) uid: String,
+    pub(crate) effect: Effect,
+    pub(crate) text: String,
+}
+
+/// What a problem means for its object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Effect {
+    /// It is invalid and does not apply.
+    Rejected,
+    /// It is invalid, and its last valid form applies.
+    Outdated,
+    /// It applies, apart from one field.
+    Partial,
+}
+
+impl Problem {
+    pub(super) fn new(kind: Kind, object: &Object, effect: Effect, text: String) -> Self {
+        Self { kind, name: object.name().to_owned(), uid: object.uid().unwrap_or_default(), effect, text }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.effect {
+            Effect::Rejected => write!(f, "not applied: {}", self.text),
+            Effect::Outdated => write!(f, "keeping the last valid version: {}", self.text),
+            Effect::Partial => f.write_str(&self.text),
+        }
+    }
+}
+
+/// The last valid form of each object of one kind, by name. In a form, references are resolved but selectors are not.
+type Forms<T> = BTreeMap<String, T>;
+
+/// The spec of each form.
+type Specs = BTreeMap<Kind, BTreeMap<String, Value>>;
+
+/// Which of two conflicting objects applies: the first in this order, and then the older.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Precedence {
+    Unchanged,
+    Edited,
+    New,
+    Orphan,
+}
+
+/// Remembers what a translation cannot derive from the current objects.
+#[derive(Default)]
+pub(crate) struct Translator {
+    aliases: Forms<Aliases>,
+    profiles: Forms<BfdSettings>,
+    pools: Forms<PoolForm>,
+    l2: Forms<L2Form>,
+    bgp: Forms<BgpForm>,
+    peers: Forms<PeerForm>,
+    /// Includes deleted pools, whose addresses Services keep.
+    pool_labels: BTreeMap<PoolId, Labels>,
+    specs: Specs,
+}
+
+impl Translator {
+    pub(crate) fn translate(&mut self, store: &Store, nodes: &NodeView<'_>) -> Translation {
+        let mut pass = Pass { store, specs: std::mem::take(&mut self.specs), problems: BTreeSet::new() };
+        let pools = self.pools(&mut pass);
+        let aliases = self.aliases(&mut pass);
+        pass.update(Kind::L2Advertisement, &mut self.l2, L2Form::parse, no_conflict);
+        let parse = |object: &Object, warnings: &mut Vec<String>| {
+            BgpForm::parse(object, &aliases, &pools, &self.pool_labels, warnings)
+        };
+        pass.update(Kind::BgpAdvertisement, &mut self.bgp, parse, no_conflict);
+
+        let universe = Universe { pools: &self.pool_labels, nodes: eligible_nodes(nodes) };
+        let l2 = self.l2.values().map(|form| form.resolve(&universe)).collect();
+        let bgp: Vec<_> = self.bgp.values().map(|form| form.resolve(&universe, &pools)).collect();
+        let names: Vec<&String> = self.bgp.keys().collect();
+        for (name, text) in advertisements::conflicts(&names, &bgp) {
+            let object = store.get(Kind::BgpAdvertisement, name);
+            pass.problems
+                .extend(object.map(|object| Problem::new(Kind::BgpAdvertisement, object, Effect::Partial, text)));
+        }
+
+        let peers = self.peers(&mut pass, &with_speaker_label(nodes.local));
+        self.specs = pass.specs;
+        Translation { model: Model { pools, l2, bgp }, peers, problems: pass.problems }
+    }
+
+    fn pools(&mut self, pass: &mut Pass<'_>) -> Vec<AddressPool> {
+        pass.update(Kind::Pool, &mut self.pools, PoolForm::parse, PoolForm::overlap);
+        for object in pass.store.objects(Kind::Pool) {
+            self.pool_labels.insert(object.name().into(), object.labels().clone());
+        }
+        let namespaces = pass.store.objects(Kind::Namespace);
+        self.pools.values().map(|form| form.resolve(&namespaces)).collect()
+    }
+
+    fn aliases(&mut self, pass: &mut Pass<'_>) -> Aliases {
+        pass.update(Kind::Community, &mut self.aliases, advertisements::aliases, advertisements::repeated_alias);
+        self.aliases.values().flat_map(Clone::clone).collect()
+    }
+
+    /// The peers that select the node with these labels, the oldest first.
+    fn peers(&mut self, pass: &mut Pass<'_>, labels: &Labels) -> Vec<DeclaredPeer> {
+        let store = pass.store;
+        pass.update(Kind::BfdProfile, &mut self.profiles, peers::bfd, no_conflict);
+        let parse =
+            |object: &Object, warnings: &mut Vec<String>| PeerForm::parse(object, store, &self.profiles, warnings);
+        pass.update(Kind::Peer, &mut self.peers, parse, no_conflict);
+
+        let forms = store.objects(Kind::Peer).into_iter().filter_map(|object| self.peers.get(object.name()));
+        forms.filter(|form| form.nodes.matches(labels)).map(|form| form.peer.clone()).collect()
+    }
+}
+
+/// One translation's input and findings.
+struct Pass<'a> {
+    store: &'a Store,
+    specs: Specs,
+    problems: BTreeSet<Problem>,
+}
+
+impl Pass<'_> {
+    /// Replaces `forms` with those of the current objects. An object that `parse` rejects, or that has a `conflict` with
+    /// one of higher precedence, keeps its last form if that has none.
+    fn update<T>(
+        &mut self,
+        kind: Kind,
+        forms: &mut Forms<T>,
+        parse: impl Fn(&Object, &mut Vec<String>) -> Result<T, Invalid>,
+        conflict: fn(&T, &Forms<T>) -> Option<Invalid>,
+    ) {
+        let mut earlier = std::mem::take(forms);
+        let specs = self.specs.entry(kind).or_default();
+        let mut objects = self.store.objects(kind);
+        objects.sort_by_key(|object| match specs.get(object.name()) {
+            _ if self.store.is_orphan(kind, object.name()) => Precedence::Orphan,
+            Some(spec) if *spec == object.spec => Precedence::Unchanged,
+            Some(_) => Precedence::Edited,
+            None => Precedence::New,
+        });
+        for object in objects {
+            let mut warnings = Vec::new();
+            let parsed = parse(object, &mut warnings).and_then(|form| conflict(&form, forms).map_or(Ok(form), Err));
+            let form = match parsed {
+                Ok(form) => {
+                    specs.insert(object.name().to_owned(), object.spec.clone());
+                    Some(form)
+                }
+                Err(Invalid(text)) => {
+                    let last = earlier.remove(object.name()).filter(|last| conflict(last, forms).is_none());
+                    let effect = if last.is_some() { Effect::Outdated } else { Effect::Rejected };
+                    self.problems.insert(Problem::new(kind, object, effect, text));
+                    last
+                }
+            };
+            forms.extend(form.map(|form| (object.name().to_owned(), form)));
+            self.problems.extend(warnings.into_iter().map(|text| Problem::new(kind, object, Effect::Partial, text)));
+        }
+        specs.retain(|name, _| forms.contains_key(name));
+    }
+}
+
+const fn no_conflict<T>(_: &T, _: &Forms<T>) -> Option<Invalid> {
+    None
+}
+
+/// The nodes that may announce Services, with their labels.
+fn eligible_nodes<'a>(nodes: &NodeView<'a>) -> Vec<(&'a String, Labels)> {
+    let mut eligible = Vec::new();
+    for (name, node) in nodes.inventory {
+        let is_excluded = nodes.honors_exclude_label && node.labels.contains_key(EXCLUDE_LABEL);
+        if !is_excluded && !node.is_network_unavailable {
+            eligible.push((name, with_speaker_label(&node.labels)));
+        }
+    }
+    eligible
+}
+
+fn with_speaker_label(labels: &Labels) -> Labels {
+    let mut labels = labels.clone();
+    labels.insert(SPEAKER_LABEL.to_owned(), "true".to_owned());
+    labels
+}

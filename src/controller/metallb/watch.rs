@@ -1,0 +1,250 @@
+//! Watches the objects, and publishes their translation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use kube::Client;
+use kube::api::Api;
+use tokio::sync::mpsc;
+
+use super::object::{Kind, Object};
+use super::store::Store;
+use super::translate::{Effect, NodeView, Problem, Translator};
+use crate::base::clock::{now, sleep_until};
+use crate::base::peer::{DeclaredPeer, PeerProblems};
+use crate::base::publish;
+use crate::base::tasks::Tasks;
+use crate::controller::model::Model;
+use crate::integrations::kube::events::{Notice, Subject};
+use crate::integrations::kube::follow::ListError;
+use crate::integrations::kube::nodes::{Lookup, NodeWatch};
+use crate::integrations::kube::{CallError, Endpoints, Rejection, Route, Selector, WatchScope, WatchUpdate, Watcher};
+use crate::ownership::placement::hints::Labels;
+
+/// The timeout of one API request.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay after a failed request.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The most updates that one translation covers.
+const BATCH: usize = 256;
+/// Leaves out Helm's release records, which are large.
+const NOT_HELM: &str = "owner!=helm";
+
+type Update = (Kind, Result<WatchUpdate<Object>, ListError>);
+
+/// What the watch needs.
+pub(crate) struct Inputs {
+    pub(crate) namespace: String,
+    pub(crate) honors_exclude_label: bool,
+    pub(crate) api: Endpoints,
+    pub(crate) nodes: NodeWatch,
+    pub(crate) notices: mpsc::Sender<Notice>,
+    /// Receives this node's peers.
+    pub(crate) peers: publish::Sender<Vec<DeclaredPeer>>,
+    /// What the speaker cannot honour on this node.
+    pub(crate) peer_problems: publish::Receiver<PeerProblems>,
+}
+
+/// Starts the watch. The model is `None` until every kind has been listed.
+pub(crate) fn start(tasks: &mut Tasks, inputs: Inputs) -> publish::Receiver<Option<Model>> {
+    let (model, receiver) = publish::channel(None);
+    let watch = Watch {
+        route: inputs.api.route("MetalLB definitions"),
+        inputs,
+        model,
+        store: Store::default(),
+        translator: Translator::default(),
+        unlisted: Kind::CONFIGURATION.into_iter().chain([Kind::Secret, Kind::Namespace]).collect(),
+        reported: BTreeSet::new(),
+    };
+    tasks.spawn("MetalLB object watch", watch.run());
+    receiver
+}
+
+struct Watch {
+    inputs: Inputs,
+    model: publish::Sender<Option<Model>>,
+    route: Route,
+    store: Store,
+    translator: Translator,
+    unlisted: BTreeSet<Kind>,
+    /// The problems of the last translation.
+    reported: BTreeSet<Problem>,
+}
+
+impl Watch {
+    async fn run(mut self) {
+        let mut updates = stream::select_all(self.unlisted.iter().map(|kind| self.open(*kind))).ready_chunks(BATCH);
+        let mut inventory = self.inputs.nodes.inventory(&self.inputs.api);
+        let mut local = self.inputs.nodes.local(&self.inputs.api);
+        let mut peer_problems = self.inputs.peer_problems.clone();
+        let mut labels = None;
+        loop {
+            let expiry = self.store.next_expiry();
+            let mut is_changed = true;
+            tokio::select! {
+                Some(batch) = updates.next() => is_changed = self.apply(batch).await,
+                Ok(()) = inventory.changed() => {}
+                Ok(()) = local.changed() => {}
+                Ok(()) = peer_problems.changed() => {
+                    self.report_speaker(&peer_problems.get());
+                    continue;
+                }
+                () = sleep_until(expiry.unwrap_or_else(now)), if expiry.is_some() => {}
+            }
+            is_changed |= self.store.expire(now());
+
+            match &*local.get() {
+                Lookup::Found(node) => labels = Some(node.labels.clone()),
+                // Sessions outlive the Node object.
+                Lookup::Failed(_) => labels = labels.or_else(|| Some(Labels::new())),
+                Lookup::Pending(_) => {}
+            }
+            if is_changed
+                && self.unlisted.is_empty()
+                && let (Some(inventory), Some(local)) = (&*inventory.get(), &labels)
+            {
+                self.publish(&NodeView { inventory, local, honors_exclude_label: self.inputs.honors_exclude_label });
+            }
+        }
+    }
+
+    fn open(&self, kind: Kind) -> BoxStream<'static, Update> {
+        let (select, impact) = match kind {
+            Kind::Secret => (Selector::Labels(NOT_HELM.to_owned()), "BGPPeers with a passwordSecret are not applied"),
+            Kind::Namespace => (Selector::All, "namespaceSelectors match nothing"),
+            _ => (Selector::All, "if the CRD is missing, `vipcast manifest crds` prints it"),
+        };
+        let scope = WatchScope { namespace: self.inputs.namespace.clone(), select };
+        let route = self.inputs.api.route("MetalLB objects");
+        let watcher = Watcher::with_api(route, scope, REQUEST_TIMEOUT, kind.plural().to_owned(), api_of(kind));
+        watcher.into_updates(Some(impact)).map(move |update| (kind, update)).boxed()
+    }
+
+    /// Returns whether the translation may have changed.
+    async fn apply(&mut self, batch: Vec<Update>) -> bool {
+        let mut is_changed = false;
+        let mut deleted: BTreeMap<Kind, Vec<Object>> = BTreeMap::new();
+        for (kind, update) in batch {
+            let is_configuration = Kind::CONFIGURATION.contains(&kind);
+            match update {
+                Ok(update) => {
+                    let applied = self.store.apply(kind, update);
+                    is_changed |= applied.is_changed;
+                    if is_configuration && !applied.deleted.is_empty() {
+                        deleted.entry(kind).or_default().extend(applied.deleted);
+                    }
+                }
+                // A forbidden kind may have objects, without which addresses would be withdrawn.
+                Err(ListError::Denied(CallError::Denied(_))) if is_configuration => continue,
+                Err(ListError::Denied(_)) => {}
+                Err(ListError::Transient(_)) => continue,
+            }
+            is_changed |= self.unlisted.remove(&kind);
+        }
+        for (kind, objects) in deleted {
+            self.keep_orphans(kind, objects).await;
+        }
+        is_changed
+    }
+
+    /// Keeps the objects that were deleted only because their CRD or namespace was.
+    async fn keep_orphans(&mut self, kind: Kind, deleted: Vec<Object>) {
+        let definition = self.container(Kind::Definition, kind.definition()).await;
+        let namespace = self.container(Kind::Namespace, self.inputs.namespace.clone()).await;
+        for object in deleted {
+            if definition.has_removed(&object) || namespace.has_removed(&object) {
+                let kind_name = kind.name();
+                let name = object.name();
+                tracing::warn!(
+                    kind = kind_name,
+                    event = "metallb_object_kept",
+                    "{kind_name} {name} was deleted with its CRD or namespace; it applies until this process restarts, \
+                     so restore it before then"
+                );
+                self.store.keep(kind, object);
+            }
+        }
+    }
+
+    /// Reads a CRD or namespace. Nothing is published until an API server has responded.
+    async fn container(&mut self, kind: Kind, name: String) -> Container {
+        loop {
+            let read = self.route.call(REQUEST_TIMEOUT, |client| {
+                let name = name.clone();
+                async move { kind.api(client, "").get(&name).await }
+            });
+            match read.await {
+                Ok(object) if object.metadata.deletion_timestamp.is_none() => return Container::Present(object.into()),
+                Ok(_) | Err(CallError::Answer(Rejection::NotFound(_))) => return Container::Gone,
+                // The route logs the missing permission.
+                Err(CallError::Denied(_) | CallError::Answer(_)) => return Container::Unknown,
+                Err(CallError::Failed(_)) => sleep_until(now() + RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    fn publish(&mut self, nodes: &NodeView<'_>) {
+        let translation = self.translator.translate(&self.store, nodes);
+        for problem in translation.problems.difference(&self.reported) {
+            let notice = self.record(problem);
+            tracing::warn!(kind = problem.kind.name(), event = "metallb_object_warning", "{notice}");
+        }
+        self.reported = translation.problems;
+        self.inputs.peers.send(translation.peers);
+        self.model.set(Some(translation.model));
+    }
+
+    /// The speaker has logged these itself.
+    fn report_speaker(&self, problems: &PeerProblems) {
+        for (name, text) in problems {
+            if let Some(object) = self.store.get(Kind::Peer, name) {
+                self.record(&Problem::new(Kind::Peer, object, Effect::Partial, text.clone()));
+            }
+        }
+    }
+
+    /// Queues the Event about a problem, and returns it.
+    fn record(&self, problem: &Problem) -> Notice {
+        let Problem { kind, name, uid, effect, .. } = problem;
+        let subject = Subject::custom(kind.api_version(), kind.name(), &self.inputs.namespace, name, uid);
+        let reason = if *effect == Effect::Partial { "UnsupportedField" } else { "InvalidConfiguration" };
+        let notice = Notice::warning(subject, reason, problem.to_string());
+        // Drop the Event if the queue is full.
+        let _ = self.inputs.notices.try_send(notice.clone());
+        notice
+    }
+}
+
+/// The state of a CRD or namespace, whose deletion deletes its objects.
+enum Container {
+    Present(Box<Object>),
+    /// Deleted or terminating.
+    Gone,
+    Unknown,
+}
+
+impl Container {
+    fn has_removed(&self, object: &Object) -> bool {
+        match self {
+            // It has been recreated since.
+            Self::Present(container) => container.metadata.creation_timestamp > object.metadata.creation_timestamp,
+            Self::Gone => true,
+            Self::Unknown => false,
+        }
+    }
+}
+
+/// [`Kind::api`] as a plain function, which is what a [`Watcher`] stores.
+fn api_of(kind: Kind) -> fn(Client, &str) -> Api<Object> {
+    macro_rules! functions {
+        ($($kind:ident)*) => {
+            match kind {
+                $(Kind::$kind => |client, namespace| Kind::$kind.api(client, namespace),)*
+            }
+        };
+    }
+    functions!(Pool L2Advertisement BgpAdvertisement Peer BfdProfile Community L2Status BgpStatus Secret Namespace Definition)
+}

@@ -1,0 +1,124 @@
+//! The pools and advertisements that Services are served from, whichever objects declare them. Performs no I/O.
+
+pub(crate) mod pool;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use crate::base::peer::PeerName;
+use crate::base::vip::Route;
+use crate::ownership::placement::hints::{Labels, Selector};
+use crate::wire::bgp::Communities;
+
+/// The name of a pool: that of its IPAddressPool, or its key in the ConfigMap.
+pub(crate) type PoolId = Arc<str>;
+
+/// From the first to the last address, both of one family.
+pub(crate) type Range = (IpAddr, IpAddr);
+
+/// The pools and advertisements of a cluster. Selectors of nodes, namespaces and pools are already resolved.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Model {
+    /// Ordered by name. They do not overlap.
+    pub(crate) pools: Vec<AddressPool>,
+    pub(crate) l2: Vec<L2Advertisement>,
+    pub(crate) bgp: Vec<BgpAdvertisement>,
+}
+
+impl Model {
+    /// The pool that contains an address.
+    pub(crate) fn pool_of(&self, address: IpAddr) -> Option<&AddressPool> {
+        self.pools.iter().find(|pool| pool.contains(address))
+    }
+}
+
+/// Addresses that Services may be given.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AddressPool {
+    pub(crate) name: PoolId,
+    /// In the order in which they are searched.
+    pub(crate) ranges: Vec<Range>,
+    /// Whether Services that request neither this pool nor one of its addresses may be given one.
+    pub(crate) auto_assign: bool,
+    /// Whether IPv4 addresses that end in 0 or 255 are outside the pool.
+    pub(crate) avoids_ends: bool,
+    /// Whether each range is searched from its last address.
+    pub(crate) is_descending: bool,
+    /// `None` admits every Service, and is tried after the pools that have a scope.
+    pub(crate) scope: Option<PoolScope>,
+}
+
+/// The Services that a pool admits.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PoolScope {
+    /// The lowest is tried first, and `None` last.
+    pub(crate) priority: Option<u32>,
+    /// `None` admits all namespaces.
+    pub(crate) namespaces: Option<BTreeSet<String>>,
+    pub(crate) services: AnyOf,
+}
+
+/// Label selectors of which one has to match. An empty list matches everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct AnyOf(pub(crate) Vec<Selector>);
+
+impl AnyOf {
+    pub(crate) fn matches(&self, labels: &Labels) -> bool {
+        self.0.is_empty() || self.0.iter().any(|selector| selector.matches(Some(labels)))
+    }
+}
+
+/// The addresses that an advertisement covers, and the nodes that announce them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Coverage {
+    /// `None` covers every pool. A deleted pool stays listed, because Services keep its addresses.
+    pub(crate) pools: Option<BTreeSet<PoolId>>,
+    pub(crate) services: AnyOf,
+    /// The selected nodes, without those that are excluded from load balancers or whose network is unavailable.
+    pub(crate) nodes: BTreeSet<String>,
+}
+
+impl Coverage {
+    /// Whether any node announces the addresses that a Service with these labels has from a pool.
+    pub(crate) fn covers(&self, pool: &PoolId, labels: &Labels) -> bool {
+        let has_pool = self.pools.as_ref().is_none_or(|pools| pools.contains(pool));
+        has_pool && self.services.matches(labels) && !self.nodes.is_empty()
+    }
+}
+
+/// One node answers ARP and NDP for each covered address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct L2Advertisement {
+    pub(crate) coverage: Coverage,
+    /// The interfaces that may be used, or none for any.
+    pub(crate) interfaces: BTreeSet<String>,
+    /// The preferred nodes. The highest sum over all advertisements ranks first.
+    pub(crate) weights: BTreeMap<String, u32>,
+}
+
+/// Every eligible node advertises a route for each covered address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BgpAdvertisement {
+    pub(crate) coverage: Coverage,
+    pub(crate) length_v4: u8,
+    pub(crate) length_v6: u8,
+    /// `None` selects all peers.
+    pub(crate) peers: Option<Arc<BTreeSet<PeerName>>>,
+    pub(crate) communities: Communities,
+    pub(crate) local_pref: Option<u32>,
+    pub(crate) prepend: Option<u8>,
+}
+
+impl BgpAdvertisement {
+    /// The route for an address.
+    pub(crate) fn route(&self, address: IpAddr) -> Route {
+        Route {
+            prefix_length: if address.is_ipv4() { self.length_v4 } else { self.length_v6 },
+            peers: self.peers.clone(),
+            communities: self.communities.clone(),
+            local_pref: self.local_pref,
+            prepend: self.prepend,
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The addresses of a pool.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use super::{AddressPool, Range};
+use crate::ownership::placement::hints::Labels;
+use crate::settings::virtual_ip;
+
+/// Maximum number of addresses searched per range. An IPv6 range is too large to search completely.
+const MAX_SEARCH: u128 = 1 << 17;
+/// The size of a /24.
+const BLOCK: u128 = 256;
+
+impl AddressPool {
+    /// Whether an address is in one of the ranges, even if the pool avoids it.
+    pub(crate) fn spans(&self, address: IpAddr) -> bool {
+        self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&address))
+    }
+
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
+        self.spans(address) && !self.avoids(address)
+    }
+
+    pub(crate) fn has_family(&self, is_v6: bool) -> bool {
+        self.ranges_of(is_v6).next().is_some()
+    }
+
+    /// Whether a Service in this namespace and with these labels may be given an address.
+    pub(crate) fn admits(&self, namespace: &str, labels: &Labels) -> bool {
+        let Some(scope) = &self.scope else { return true };
+        let has_namespace = scope.namespaces.as_ref().is_none_or(|namespaces| namespaces.contains(namespace));
+        has_namespace && scope.services.matches(labels)
+    }
+
+    /// The first address of a family in search order that `is_available` accepts.
+    pub(crate) fn find(&self, is_v6: bool, is_available: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+        for (first, last) in self.ranges_of(is_v6) {
+            let first = number(first);
+            let last = number(last);
+            for offset in 0..=(last - first).min(MAX_SEARCH) {
+                let number = if self.is_descending { last - offset } else { first + offset };
+                let candidate = address(number, is_v6);
+                if is_available(candidate) && !self.avoids(candidate) && virtual_ip(&candidate.to_string()).is_ok() {
+                    return Some(candidate);
+                }
+            }
+        }
+        None
+    }
+
+    /// The number of addresses of a family.
+    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon allocates addresses"))]
+    pub(crate) fn size(&self, is_v6: bool) -> u128 {
+        let ranges = merged(self.ranges_of(is_v6).collect());
+        ranges.into_iter().fold(0, |size, range| size.saturating_add(self.size_of(range)))
+    }
+
+    fn size_of(&self, (first, last): Range) -> u128 {
+        if first.is_ipv6() || !self.avoids_ends {
+            return (number(last) - number(first)).saturating_add(1);
+        }
+        usable_below(number(last) + 1) - usable_below(number(first))
+    }
+
+    fn ranges_of(&self, is_v6: bool) -> impl Iterator<Item = Range> {
+        self.ranges.iter().copied().filter(move |(first, _)| first.is_ipv6() == is_v6)
+    }
+
+    fn avoids(&self, address: IpAddr) -> bool {
+        self.avoids_ends && matches!(address, IpAddr::V4(v4) if matches!(v4.octets(), [.., 0 | 255]))
+    }
+}
+
+/// The number of IPv4 addresses below `end` that end in neither 0 nor 255.
+const fn usable_below(end: u128) -> u128 {
+    end / BLOCK * (BLOCK - 2) + (end % BLOCK).saturating_sub(1)
+}
+
+/// Sorts ranges and joins those that overlap.
+fn merged(mut all: Vec<Range>) -> Vec<Range> {
+    all.sort_unstable();
+    all.dedup_by(|(first, last), (_, end)| {
+        let overlaps = first <= end;
+        if overlaps {
+            *end = *last.max(end);
+        }
+        overlaps
+    });
+    all
+}
+
+/// An address as a number.
+pub(crate) fn number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(v4) => u32::from(v4).into(),
+        IpAddr::V6(v6) => v6.into(),
+    }
+}
+
+/// The address of a family that has this number.
+pub(crate) fn address(number: u128, is_v6: bool) -> IpAddr {
+    match u32::try_from(number) {
+        Ok(number) if !is_v6 => Ipv4Addr::from(number).into(),
+        _ => Ipv6Addr::from(number).into(),
+    }
+}
+
+#[cfg(test)]
+pub(in crate::controller) mod tests {
+    use super::*;
+
+    /// A pool that admits every Service. Each range is written as `first-last`.
+    pub(in crate::controller) fn pool(name: &str, ranges: &[&str]) -> AddressPool {
+        let ranges = ranges.iter().map(|range| range.split_once('-').unwrap());
+        AddressPool {
+            name: name.into(),
+            ranges: ranges.map(|(first, last)| (first.parse().unwrap(), last.parse().unwrap())).collect(),
+            auto_assign: true,
+            avoids_ends: false,
+            is_descending: false,
+            scope: None,
+        }
+    }
+
+    #[test]
+    fn the_size_is_the_number_of_addresses_that_a_search_finds() {
+        for avoids_ends in [false, true] {
+            let ranges = ["10.0.0.250-10.0.2.0", "10.0.1.7-10.0.1.9", "10.0.3.255-10.0.3.255", "fd00::-fd00::ff"];
+            let pool = AddressPool { avoids_ends, ..pool("lan", &ranges) };
+            for is_v6 in [false, true] {
+                let mut found = std::collections::BTreeSet::new();
+                while let Some(address) = pool.find(is_v6, |address| !found.contains(&address)) {
+                    assert!(pool.contains(address));
+                    found.insert(address);
+                }
+                assert_eq!(pool.size(is_v6), u128::try_from(found.len()).unwrap());
+            }
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The state of placed addresses on this node, as the announcer and the BGP sessions report it. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+use crate::base::keyed::Map;
+use crate::base::observed::AnnouncerState;
+use crate::base::vip::Vip;
+use crate::ownership::placement::demand::Demand;
+use crate::ownership::placement::progress::LocalState;
+use crate::protocols::bgp::adj_out::Unsendable;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
+
+#[derive(Debug, Default)]
+pub(super) struct LocalStates {
+    announcer: AnnouncerState,
+    /// For each established session, the routes that it cannot carry.
+    unsendable: Vec<Map<IpNetwork, Unsendable>>,
+}
+
+impl LocalStates {
+    /// Applies the current state, and returns the addresses for which [`Self::get`] may have changed.
+    pub(super) fn update(
+        &mut self,
+        announcer: &AnnouncerState,
+        peers: &BTreeMap<PeerKey, PeerStatus>,
+    ) -> BTreeSet<IpAddr> {
+        let sessions = peers.values().filter(|peer| peer.established());
+        let unsendable = sessions.map(|peer| peer.unsendable.clone()).collect();
+        let earlier = std::mem::replace(self, Self { announcer: announcer.clone(), unsendable });
+
+        let backend = &announcer.backend;
+        let mut vips: Vec<&Vip> = announcer.bound.changed_keys(&earlier.announcer.bound).collect();
+        vips.extend(announcer.failures.changed_keys(&earlier.announcer.failures));
+        vips.extend(backend.lan_errors.changed_keys(&earlier.announcer.backend.lan_errors));
+        vips.extend(backend.advertised.changed_keys(&earlier.announcer.backend.advertised));
+        vips.extend(backend.outstanding.changed_keys(&earlier.announcer.backend.outstanding));
+        let mut changed: BTreeSet<IpAddr> = vips.into_iter().map(|vip| vip.address()).collect();
+
+        if self.unsendable.len() == earlier.unsendable.len() {
+            for (new, old) in self.unsendable.iter().zip(&earlier.unsendable) {
+                changed.extend(new.changed_keys(old).map(IpNetwork::ip));
+            }
+        } else {
+            let all = self.unsendable.iter().chain(&earlier.unsendable);
+            changed.extend(all.flat_map(|routes| routes.keys()).map(IpNetwork::ip));
+        }
+        changed
+    }
+
+    /// The state of an address that the plan gives to this node.
+    pub(super) fn get(&self, address: IpAddr, demand: Option<&Demand>) -> LocalState {
+        if let Some(problem) = demand.and_then(|demand| demand.local_problem.as_ref()) {
+            return LocalState::Failed(problem.clone());
+        }
+
+        let state = &self.announcer;
+        let vip = Vip::new(address);
+        let is_bound = state.bound.contains(&vip);
+        if !is_bound && let Some(failure) = state.failures.get(&vip) {
+            let reason = format!("failed to {failure}");
+            return if failure.is_everywhere { LocalState::Conflict(reason) } else { LocalState::Failed(reason) };
+        }
+        if let Some(reason) = state.backend.lan_errors.get(&vip) {
+            return LocalState::Failed(format!("failed to announce by ARP or NDP: {reason}"));
+        }
+        if let Some(reason) = self.advertisement_failure(vip.network()) {
+            return LocalState::Failed(format!("failed to advertise to any peer: {reason}"));
+        }
+
+        match state.backend.advertised.get(&vip) {
+            Some(term) => LocalState::Announced(*term),
+            None if is_bound || state.backend.outstanding.contains(&vip) => LocalState::Partial,
+            None if demand.is_some() => LocalState::Absent,
+            None => LocalState::Failed("the node reserves the address, or has not seen its Service".into()),
+        }
+    }
+
+    /// Why no established session can carry a route.
+    fn advertisement_failure(&self, prefix: IpNetwork) -> Option<&Unsendable> {
+        let (first, others) = self.unsendable.split_first()?;
+        let reason = first.get(&prefix)?;
+        others.iter().all(|routes| routes.contains_key(&prefix)).then_some(reason)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::observed::BindFailure;
+
+    #[test]
+    fn every_change_of_the_announcer_names_its_address_and_no_other() {
+        let vip = |number: u8| Vip::new([10, 0, 0, number].into());
+        let mut announcer = AnnouncerState { bound: (10..200).map(vip).collect(), ..AnnouncerState::default() };
+        let mut states = LocalStates::default();
+        assert_eq!(states.update(&announcer, &BTreeMap::new()).len(), 190);
+
+        announcer.bound.insert(vip(1));
+        announcer.failures.insert(vip(2), BindFailure::local("bind"));
+        announcer.backend.lan_errors.insert(vip(3), "no carrier".to_owned());
+        announcer.backend.advertised.insert(vip(4), 7);
+        announcer.backend.outstanding.insert(vip(5));
+        announcer.backend.warnings.insert(vip(6), "slow".to_owned());
+        let expected: BTreeSet<IpAddr> = (1..=5).map(|number| vip(number).address()).collect();
+        assert_eq!(states.update(&announcer, &BTreeMap::new()), expected);
+        assert_eq!(states.update(&announcer, &BTreeMap::new()), BTreeSet::new());
+    }
+}

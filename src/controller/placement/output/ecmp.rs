@@ -1,0 +1,69 @@
+//! Decides which addresses this node withholds although no election restricts them.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::Frame;
+use crate::base::vip::{Claim, Nodes, Owner};
+use crate::controller::ServiceVerdict;
+use crate::ownership::placement::demand::Demand;
+use crate::ownership::placement::eligibility::{Obstacle, explain};
+use crate::ownership::placement::hints::NODE_SELECTOR;
+
+/// Why this node does not advertise an address that needs no election.
+struct Withheld {
+    reason: String,
+    /// Whether the reason applies to all nodes.
+    is_general: bool,
+}
+
+impl Frame<'_> {
+    pub(super) fn is_withheld(&self, claim: &Claim) -> bool {
+        let Owner::Service(name) = &claim.owner else { return false };
+        let Some(verdict) = self.keyed.reconciled.desired.verdicts.get(name) else { return false };
+        claim.nodes == Nodes::All && self.withhold(verdict, claim.vip.address()).is_some()
+    }
+
+    /// Takes the addresses that this node withholds out of a verdict.
+    pub(super) fn apply_withholding(&self, verdict: &mut Arc<ServiceVerdict>) {
+        let Some(first) = verdict.addresses.iter().find_map(|address| self.withhold(verdict, *address)) else {
+            return;
+        };
+        let mut served = verdict.served.clone();
+        served.retain(|address| self.withhold(verdict, *address).is_none());
+
+        let verdict = Arc::make_mut(verdict);
+        verdict.why_not = Some(first.reason);
+        verdict.is_general = first.is_general;
+        verdict.is_here &= !served.is_empty();
+        verdict.served = served;
+        verdict.is_status_wrong = self.keyed.reconciled.outdated.contains(&verdict.name);
+    }
+
+    /// Every node advertises, unless the Service does not select it or a healthier node can serve instead.
+    fn withhold(&self, verdict: &ServiceVerdict, address: IpAddr) -> Option<Withheld> {
+        let demand = self.demands_at(address).iter().find(|demand| demand.service == verdict.name)?;
+        if let Some(withheld) = self.unselected(demand) {
+            return Some(withheld);
+        }
+
+        // Another node may not have the peers that such a Service selects.
+        if verdict.request.attributes.as_ref().is_some_and(|attributes| attributes.peers.is_some()) {
+            return None;
+        }
+        let (node, _) = self.context.healthier.iter().find(|(node, profile)| self.can_serve(node, profile, demand))?;
+        Some(Withheld { reason: format!("this node is unhealthy and {node} is not"), is_general: false })
+    }
+
+    /// Withholds an address whose node selector excludes this node.
+    fn unselected(&self, demand: &Demand) -> Option<Withheld> {
+        let selector = &demand.hints.selector;
+        if selector.matches(self.labels(self.node())) {
+            return None;
+        }
+        if self.inventory.values().any(|node| selector.matches(Some(&node.labels))) {
+            return Some(Withheld { reason: format!("this node does not match {NODE_SELECTOR}"), is_general: false });
+        }
+        Some(Withheld { reason: explain(demand, Some(&Obstacle::NotSelected)), is_general: true })
+    }
+}

@@ -1,0 +1,150 @@
+//! Applies the plan to the claims of an address and to the verdict of a Service.
+
+use std::net::IpAddr;
+
+use super::{Frame, Regime};
+use crate::base::vip::{Assignment, Claim, Nodes, Owner, Role, Via, Vip};
+use crate::controller::ServiceVerdict;
+use crate::ownership::placement::demand::Demand;
+use crate::ownership::placement::plan::{Entry, Node, Phase};
+
+const UNPLACED: &str = "not assigned to any node; see the Service's Events";
+
+/// The node that announces a placed Service.
+#[derive(Clone, Debug)]
+pub(super) struct ServiceOwner {
+    pub(super) node: Node,
+    pub(super) term: u64,
+}
+
+impl Frame<'_> {
+    /// A claim for each placed Service that has this address.
+    pub(super) fn placed_claims(&self, address: IpAddr, assignment: impl Fn(&Demand) -> Assignment) -> Vec<Claim> {
+        let mut claims = Vec::new();
+        for demand in self.demands_at(address) {
+            if let Some(verdict) = self.keyed.reconciled.desired.verdicts.get(&demand.service)
+                && (self.is_placed)(&verdict.nodes)
+            {
+                claims.push(Claim {
+                    owner: Owner::Service(demand.service.clone()),
+                    interface: demand.binding.clone(),
+                    attributes: verdict.request.attributes.clone().unwrap_or_default(),
+                    via: if verdict.pool_request.is_some() { Via::Lan } else { Via::Flags },
+                    ..Claim::new(Vip::new(address), Nodes::Placed(assignment(demand)))
+                });
+            }
+        }
+        claims
+    }
+
+    pub(super) fn entry(&self, address: IpAddr) -> Option<&Entry> {
+        self.keyed.entries.get(&address)
+    }
+
+    /// This node's part in a placed address.
+    pub(super) fn assignment(&self, demand: &Demand) -> Assignment {
+        if let Some(interim) = self.keyed.interim.get(&demand.address) {
+            let role = Role::Interim { is_defended: interim.is_defended };
+            return Assignment { term: interim.term, ..Assignment::passive(role) };
+        }
+        if let Some(duty) = self.keyed.duties.get(&demand.address)
+            && demand.local_problem.is_none()
+        {
+            return self.agent.assignment(*duty);
+        }
+        Assignment::passive(self.passive_role(demand))
+    }
+
+    /// The role for an address that this node does not serve.
+    fn passive_role(&self, demand: &Demand) -> Role {
+        // An address that is not placed yet may come to this node.
+        let Some(entry) = self.entry(demand.address) else { return Role::Await };
+        // This node has a duty that it cannot fulfil.
+        if self.keyed.duties.contains_key(&demand.address) {
+            return Role::Idle;
+        }
+        // The address is being released, so no route may remain.
+        if entry.destination().is_none() {
+            return Role::Idle;
+        }
+        // The plan names this node, but the duty has not begun.
+        if *entry.owner == *self.node() {
+            return Role::Await;
+        }
+
+        let profile = self.context.profile.as_ref();
+        let is_eligible = profile.is_some_and(|profile| self.can_serve(self.node(), profile, demand));
+        if is_eligible { Role::Standby } else { Role::Idle }
+    }
+
+    /// Replaces what this node alone concluded about a Service with what the plan says. Returns its owner.
+    pub(super) fn apply_plan(&self, verdict: &mut ServiceVerdict) -> Option<ServiceOwner> {
+        verdict.served = self.demanded_addresses(verdict);
+        let is_outdated = self.keyed.reconciled.outdated.contains(&verdict.name);
+        verdict.is_status_wrong = is_outdated && !self.awaits_probe(verdict);
+        self.apply_reason(verdict);
+
+        let owner = self.owner(verdict);
+        verdict.is_here = owner.as_ref().is_some_and(|owner| *owner.node == *self.node());
+        verdict.served.retain(|address| verdict.addresses.contains(address));
+        owner
+    }
+
+    /// The addresses of a Service that any node can serve, including those with a conflict.
+    fn demanded_addresses(&self, verdict: &ServiceVerdict) -> Vec<IpAddr> {
+        let shared = verdict.request.addresses.iter().flat_map(|address| self.demands_at(*address));
+        let own = shared.filter(|demand| demand.service == verdict.name);
+        own.map(|demand| demand.address).collect()
+    }
+
+    /// Until the LAN is probed, the status must not make kube-proxy capture the traffic of an address.
+    fn awaits_probe(&self, verdict: &ServiceVerdict) -> bool {
+        // No probe is coming, or it has already found another host.
+        if self.keyed.unserved.contains_key(&verdict.name) || has_conflict(verdict) {
+            return false;
+        }
+        let uses_arp = self.agent.settings().announce_mode.uses_arp();
+        verdict.served.iter().any(|address| self.entry(*address).map_or(uses_arp, |entry| entry.needs_probe))
+    }
+
+    /// Sets why the Service is not served.
+    fn apply_reason(&self, verdict: &mut ServiceVerdict) {
+        if let Some(reason) = self.keyed.unserved.get(&verdict.name) {
+            verdict.why_not = Some(reason.clone());
+            verdict.is_general = true;
+            return;
+        }
+        // In these cases the reason does not depend on the node.
+        if verdict.is_general || verdict.served.is_empty() || has_conflict(verdict) {
+            return;
+        }
+
+        let has_plan = matches!(self.context.regime, Regime::Plan { is_known: true, .. });
+        let lacks_entry = verdict.served.iter().any(|address| self.entry(*address).is_none());
+        verdict.why_not = (has_plan && lacks_entry).then(|| UNPLACED.to_owned());
+    }
+
+    /// The owner of a Service, once it announces all addresses that have no conflict.
+    fn owner(&self, verdict: &ServiceVerdict) -> Option<ServiceOwner> {
+        if self.keyed.unserved.contains_key(&verdict.name) {
+            return None;
+        }
+        let mut usable = verdict.served.iter().filter(|address| verdict.addresses.contains(address));
+        if !usable.all(|address| self.is_announced(*address)) {
+            return None;
+        }
+
+        let lowest = verdict.served.iter().filter(|address| self.is_announced(**address)).min()?;
+        let entry = self.entry(*lowest)?;
+        Some(ServiceOwner { node: entry.owner.clone(), term: entry.term })
+    }
+
+    fn is_announced(&self, address: IpAddr) -> bool {
+        self.entry(address).is_some_and(|entry| entry.phase == Phase::Settled)
+    }
+}
+
+/// Whether another host answers for an address that the Service still demands.
+fn has_conflict(verdict: &ServiceVerdict) -> bool {
+    verdict.served.iter().any(|address| !verdict.addresses.contains(address))
+}

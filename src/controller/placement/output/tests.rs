@@ -1,0 +1,149 @@
+//! Tests that rendering the changes gives the same output as rendering everything.
+
+use std::time::Duration;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+use crate::controller::reconcile::tests::{config, host, name, numbered_services, object, services};
+use crate::controller::request::ADDRESSES;
+use crate::controller::{Readiness, ServiceCache};
+use crate::integrations::kube::inventory::NodeInfo;
+use crate::ownership::liveness::AnnounceMode;
+use crate::ownership::placement::agent::AgentSettings;
+use crate::ownership::placement::hints::NODE_SELECTOR;
+use crate::ownership::placement::plan::Phase;
+use crate::ownership::placement::storage::StorageLimits;
+use crate::settings::Election;
+
+const PLAN: Regime = Regime::Plan { is_known: true, has_laggard: false };
+
+struct Inputs {
+    keyed: KeyedInputs,
+    context: Context,
+    inventory: Inventory,
+    agent: Agent,
+}
+
+impl Inputs {
+    fn new(regime: Regime) -> Self {
+        let agent = Agent::new(AgentSettings {
+            lease: config(Election::One).lease.unwrap(),
+            node: "n1".to_owned(),
+            instance: String::new(),
+            strategy: None,
+            fence: None,
+            announce_mode: AnnounceMode::Arp,
+            has_holdover: false,
+            limits: StorageLimits::DEFAULT,
+        });
+        let context = Context { regime, profile: Some(Profile::default()), healthier: Vec::new() };
+        Self { keyed: KeyedInputs::default(), context, inventory: Inventory::new(), agent }
+    }
+
+    fn render(&self, output: &mut Output) -> usize {
+        let frame = Frame {
+            keyed: self.keyed.clone(),
+            context: self.context.clone(),
+            inventory: &self.inventory,
+            agent: &self.agent,
+            is_placed: &|nodes| nodes.lease().is_some(),
+        };
+        frame.render(output)
+    }
+
+    /// Changes the input that `kind` selects. `key` selects the Service or address, and `value` its new state.
+    fn change(&mut self, cache: &mut ServiceCache, kind: u8, key: u8, value: u8) {
+        let service = format!("web-{key}");
+        let address = IpAddr::from([10, 0, 0, key]);
+        let node = format!("n{}", value % 2 + 1);
+        let is_present = value > 1;
+        match kind {
+            0..=3 => {
+                let mut web = object(&service, 0, key, key.into(), if value == 0 { "Local" } else { "Cluster" });
+                web.annotations.insert(ADDRESSES.to_owned(), format!("{address},10.0.0.{}", value + 1));
+                web.annotations.extend((kind == 0).then(|| (NODE_SELECTOR.to_owned(), "rack=a".to_owned())));
+                cache.apply(&web);
+            }
+            4 => cache.remove(&name(&service)),
+            5..=7 => {
+                let mut readiness = Readiness::default();
+                readiness.add_endpoint(Some(&node), is_present, false);
+                cache.apply_endpoints(name(&service), "slice".to_owned(), Some(readiness));
+            }
+            8 | 9 => {
+                self.keyed.entries.put(address, is_present.then(|| entry(&node, value)));
+            }
+            10 | 11 => {
+                self.keyed.duties.put(address, is_present.then(|| duty(value)));
+            }
+            12 => {
+                self.keyed.unserved.put(name(&service), is_present.then(|| "no node".to_owned()));
+            }
+            13 => {
+                let labels = [("rack".to_owned(), if is_present { "a" } else { "b" }.to_owned())].into();
+                self.inventory.insert(node, NodeInfo { labels, is_ready: key > 2, ..NodeInfo::default() });
+            }
+            _ if self.context.regime == Regime::Ecmp => {
+                self.context.healthier = Vec::from_iter(is_present.then(|| ("n2".into(), Profile::default())));
+            }
+            _ if key == 1 => self.context.regime = Regime::Leases,
+            _ => self.context.regime = Regime::Plan { is_known: is_present, has_laggard: key == 2 },
+        }
+        self.keyed.reconciled = cache.reconcile(&host());
+    }
+}
+
+fn entry(owner: &str, value: u8) -> Entry {
+    let phase = if value == 2 { Phase::Releasing { since: 1 } } else { Phase::Settled };
+    Entry { owner: owner.into(), term: value.into(), prepend: 0, needs_probe: value == 3, phase }
+}
+
+fn duty(value: u8) -> Duty {
+    let tenure = if value == 2 { Tenure::Ending } else { Tenure::Settled };
+    Duty { term: value.into(), prepend: 0, tenure, limit: None, since: Instant::from_boot(Duration::ZERO) }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 40, ..ProptestConfig::default() })]
+
+    #[test]
+    fn each_step_agrees_with_a_full_rendering(
+        is_elected in any::<bool>(),
+        steps in prop::collection::vec((0..15_u8, 1..=4_u8, 0..6_u8), 70),
+    ) {
+        let mut cache = services(if is_elected { Election::Each } else { Election::None }, &[], &[]);
+        let mut inputs = Inputs::new(if is_elected { PLAN } else { Regime::Ecmp });
+        let mut output = Output::default();
+        for (kind, key, value) in steps {
+            inputs.change(&mut cache, kind, key, value);
+            inputs.render(&mut output);
+            let mut expected = Output::default();
+            inputs.render(&mut expected);
+            prop_assert_eq!(&output.desired, &expected.desired);
+            prop_assert_eq!(&output.placements, &expected.placements);
+            prop_assert_eq!(&output.roles, &expected.roles);
+        }
+    }
+}
+
+#[test]
+fn a_change_renders_only_its_address_and_its_service() {
+    let address = IpAddr::from([10, 1, 0, 7]);
+    for regime in [Regime::Ecmp, PLAN] {
+        let mut inputs = Inputs::new(regime);
+        inputs.keyed.reconciled = numbered_services(1000);
+        inputs.inventory.insert("n2".to_owned(), NodeInfo::default());
+        let mut output = Output::default();
+        assert_eq!(inputs.render(&mut output), 2000);
+        assert_eq!(inputs.render(&mut output), 0);
+
+        inputs.inventory.insert("n2".to_owned(), NodeInfo { is_ready: true, ..NodeInfo::default() });
+        assert_eq!(inputs.render(&mut output), 0);
+        inputs.keyed.entries.insert(address, entry("n2", 4));
+        assert_eq!(inputs.render(&mut output), 2);
+        inputs.keyed.reconciled.desired.claims.remove(&Vip::new(address));
+        assert_eq!(inputs.render(&mut output), 2);
+    }
+}

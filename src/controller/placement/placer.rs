@@ -1,0 +1,214 @@
+//! Feeds the placement agent the Services and this node's state, and derives claims and grants from its decisions.
+//!
+//! It performs no I/O: the driver and the simulation supply that. Each call costs time only for what has changed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::local::LocalStates;
+use super::output::{Output, Renderer};
+use super::profile::NamedInterfaces;
+use crate::base::observed::AnnouncerState;
+use crate::base::time::Instant;
+use crate::base::vip::{Facts, Grant, Leftovers, Nodes, ObjectName, Role, RoleGrant};
+use crate::controller::reconciled::Reconciled;
+use crate::integrations::kube::inventory::Inventory;
+use crate::ownership::election::elector::Moment;
+use crate::ownership::legacy::{Census, Holder};
+use crate::ownership::liveness::AnnounceMode;
+use crate::ownership::placement::agent::{Actions, Agent, AgentInputs, AgentSettings};
+use crate::ownership::placement::choice::Strategy;
+use crate::ownership::placement::demand::{Demand, Demands};
+use crate::ownership::placement::report::Profile;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
+
+/// The inputs that are read at each poll. A change of any of them needs [`Placer::set_profile`].
+pub(crate) struct PlacerInputs<'a> {
+    pub(crate) inventory: &'a Inventory,
+    /// The kind of process that holds the Services lease.
+    pub(crate) holder: Holder,
+    /// The term of that lease, if this node holds it and is not handing it over.
+    pub(crate) term: Option<u64>,
+    pub(crate) census: Census,
+    /// The holder of a per-Service lease.
+    pub(crate) lease_holder: &'a dyn Fn(&ObjectName) -> Option<String>,
+}
+
+pub(crate) struct Placer {
+    pub(crate) agent: Agent,
+    reconciled: Arc<Reconciled>,
+    /// The demands that the plan decides.
+    placed: Demands,
+    interfaces: NamedInterfaces,
+    local: LocalStates,
+    profile: Option<Profile>,
+    output: Output,
+    /// Whether `output` is older than its inputs.
+    is_outdated: bool,
+    /// Whether this node's addresses stay bound after the process exits.
+    lingers: bool,
+}
+
+impl Placer {
+    pub(crate) fn new(settings: AgentSettings) -> Self {
+        Self {
+            agent: Agent::new(settings),
+            reconciled: Arc::default(),
+            placed: Demands::new(),
+            interfaces: NamedInterfaces::default(),
+            local: LocalStates::default(),
+            profile: None,
+            output: Output::default(),
+            is_outdated: true,
+            lingers: false,
+        }
+    }
+
+    pub(crate) const fn profile(&self) -> Option<&Profile> {
+        self.profile.as_ref()
+    }
+
+    pub(crate) const fn interfaces(&self) -> &NamedInterfaces {
+        &self.interfaces
+    }
+
+    pub(crate) const fn output(&self) -> &Output {
+        &self.output
+    }
+
+    /// Whether the Services are not listed yet.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.reconciled.desired.is_incomplete
+    }
+
+    pub(crate) const fn lingers(&self) -> bool {
+        self.lingers
+    }
+
+    /// Applies the Services. Returns whether they affect the profile.
+    pub(crate) fn set_services(&mut self, reconciled: &Arc<Reconciled>) -> bool {
+        if Arc::ptr_eq(reconciled, &self.reconciled) {
+            return false;
+        }
+        let earlier = std::mem::replace(&mut self.reconciled, reconciled.clone());
+        self.is_outdated = true;
+
+        let mut affects_profile = reconciled.desired.is_incomplete != earlier.desired.is_incomplete;
+        for change in reconciled.demands.changes_since(&earlier.demands) {
+            affects_profile |= self.interfaces.replace(change.old, change.new);
+            let placed = change.new.filter(|demands| demands.iter().all(|demand| self.is_placed(demand)));
+            if self.placed.put(*change.key, placed.cloned()) {
+                self.agent.invalidate();
+            }
+            self.agent.invalidate_address(*change.key);
+        }
+        affects_profile
+    }
+
+    fn is_placed(&self, demand: &Demand) -> bool {
+        demand.lease.as_ref().is_some_and(|lease| replaces_lease(self.agent.settings(), lease))
+    }
+
+    /// Applies what this node has bound and advertised.
+    pub(crate) fn set_announced(&mut self, announcer: &AnnouncerState, peers: &BTreeMap<PeerKey, PeerStatus>) {
+        // An address that is placed for ARP alone can have routes too. Their failure is no reason to move it.
+        let no_peers = BTreeMap::new();
+        let peers = if self.agent.settings().announce_mode == AnnounceMode::Arp { &no_peers } else { peers };
+        for address in self.local.update(announcer, peers) {
+            self.agent.invalidate_address(address);
+        }
+    }
+
+    /// Applies this node's profile, and marks the [`PlacerInputs`] as changed.
+    pub(crate) fn set_profile(&mut self, profile: Option<Profile>) {
+        self.profile = profile;
+        self.agent.invalidate();
+        self.is_outdated = true;
+    }
+
+    pub(crate) fn poll(&mut self, at: Moment, inputs: &PlacerInputs<'_>) -> Actions {
+        let youngest = |address| self.reconciled.demands.get(&address).and_then(|demands| demands.last());
+        let inputs = AgentInputs {
+            profile: self.profile.as_ref(),
+            demands: &self.placed,
+            inventory: inputs.inventory,
+            holder: inputs.holder,
+            term: inputs.term,
+            census: inputs.census,
+            local: &|address| self.local.get(address, youngest(address)),
+            lease_holder: &|demand| (inputs.lease_holder)(demand.lease.as_ref()?),
+        };
+        let actions = self.agent.poll(at, &inputs);
+        self.is_outdated |= actions.is_changed;
+        actions
+    }
+
+    /// Brings the output up to date. Returns whether it may have changed.
+    pub(crate) fn render(&mut self, now: Instant, inventory: &Inventory) -> bool {
+        if !std::mem::take(&mut self.is_outdated) {
+            return false;
+        }
+        let settings = self.agent.settings();
+        let renderer = Renderer {
+            now,
+            agent: &self.agent,
+            reconciled: &self.reconciled,
+            inventory,
+            profile: self.profile.as_ref(),
+            is_placed: &|nodes: &Nodes| nodes.lease().is_some_and(|lease| replaces_lease(settings, lease)),
+        };
+        renderer.render(&mut self.output);
+        true
+    }
+
+    /// Sets the claims of Services together with their grants, so that the announcer never sees one without the other.
+    /// `standby` is the grant for standby routes, if they apply.
+    pub(crate) fn write_facts(&self, now: Instant, standby: Option<Grant>, facts: &mut Facts) {
+        facts.is_incomplete = self.output.desired.is_incomplete;
+        facts.services = self.output.desired.claims.clone();
+        facts.roles = self.output.roles().map(|role| (role, self.grant(now, role, standby))).collect();
+    }
+
+    fn grant(&self, now: Instant, role: Role, standby: Option<Grant>) -> RoleGrant {
+        // Another process has this node's name. If it runs on this host, the bound addresses belong to it.
+        let membership = self.agent.membership();
+        if membership.has_local_twin() {
+            return RoleGrant::Uniform(Grant::Withdraw(Leftovers::Foreign));
+        }
+        if membership.is_taken() {
+            return RoleGrant::Uniform(Grant::Withdraw(Leftovers::Remove));
+        }
+
+        match self.agent.role_grant(now, role, standby) {
+            // The addresses stay bound for the next process.
+            RoleGrant::Own { .. } if self.lingers => RoleGrant::Uniform(Grant::Withdraw(Leftovers::Foreign)),
+            grant => grant,
+        }
+    }
+
+    /// Decides whether the addresses without a successor stay bound after the process exits.
+    pub(crate) fn decide_lingering(&mut self, now: Instant) {
+        let uses_arp = self.agent.settings().announce_mode.uses_arp();
+        self.lingers = uses_arp && self.is_entitled(now) && self.output.is_serving();
+    }
+
+    /// Whether every address that has a successor has moved.
+    pub(crate) fn is_handed_over(&self, now: Instant) -> bool {
+        let node = self.agent.settings().node.as_str();
+        let is_stranded = self.agent.plan().is_some_and(|plan| plan.stranded.contains(node));
+        !self.is_entitled(now) || self.agent.duties().values().all(|duty| is_stranded && duty.limit.is_none())
+    }
+
+    fn is_entitled(&self, now: Instant) -> bool {
+        self.agent.membership().until().is_some_and(|until| now < until)
+    }
+}
+
+/// Whether the plan decides the addresses of `lease`. With a single Services lease, dedicated leases stay in force.
+fn replaces_lease(settings: &AgentSettings, lease: &ObjectName) -> bool {
+    match settings.strategy {
+        None => false,
+        Some(Strategy::Pack) => lease.parts() == (&settings.lease.namespace, &settings.lease.name),
+        Some(Strategy::Spread) => true,
+    }
+}

@@ -1,0 +1,95 @@
+//! Decides whether this node can serve an address of a Service, and says why not.
+
+use std::net::IpAddr;
+
+use super::ServiceCache;
+use super::endpoints::EndpointSync;
+use crate::base::vip::Interface;
+use crate::controller::readiness::local_policy_reason;
+use crate::controller::request::{ADDRESSES, OPTIONS, family_name};
+use crate::controller::{Origin, Readiness, ServiceRequest};
+
+/// Why this node cannot serve an address.
+#[derive(Clone)]
+pub(super) enum Absence {
+    /// No node can.
+    Everywhere(String),
+    /// The Service has no usable address, for a reason that is temporary or reported elsewhere.
+    NoAddress(&'static str),
+    /// The Service's BGP options are invalid, which is reported as a refusal.
+    InvalidOptions,
+    /// Placement sees this from the node's interfaces or the Service's endpoints.
+    Ineligible(String),
+    /// Only this node knows.
+    Here(String),
+}
+
+impl Absence {
+    /// Whether the reason applies to all nodes and is not reported elsewhere.
+    pub(super) const fn is_general(&self) -> bool {
+        matches!(self, Self::Everywhere(_))
+    }
+
+    /// The reason, if other nodes cannot see it.
+    pub(super) fn local_problem(&self) -> Option<String> {
+        if let Self::Here(reason) = self { Some(reason.clone()) } else { None }
+    }
+
+    pub(super) fn into_reason(self) -> String {
+        match self {
+            Self::Everywhere(reason) | Self::Ineligible(reason) | Self::Here(reason) => reason,
+            Self::NoAddress(reason) => reason.to_owned(),
+            Self::InvalidOptions => format!("annotation {OPTIONS} is invalid"),
+        }
+    }
+}
+
+impl ServiceCache {
+    /// Why this node cannot serve an address of a Service, if it cannot.
+    pub(super) fn absence(&self, readiness: &Readiness, wanted: &ServiceRequest, address: IpAddr) -> Option<Absence> {
+        let is_denied = self.endpoints.sync == EndpointSync::Denied;
+        if is_denied && wanted.is_local && !readiness.has_endpoints() {
+            let reason =
+                "externalTrafficPolicy Local requires permission to list and watch endpointslices.discovery.k8s.io";
+            return Some(Absence::Everywhere(reason.to_owned()));
+        }
+        if !is_denied && !readiness.has_endpoints() && (wanted.is_local || !wanted.without_endpoints) {
+            let family = family_name(address.is_ipv6());
+            return Some(Absence::Everywhere(format!("no ready {family} endpoints")));
+        }
+
+        let host = &self.host;
+        if let Some(Interface::Named(name)) = &wanted.interface
+            && !host.interfaces.contains(&**name)
+        {
+            return Some(Absence::Ineligible(format!("this node has no interface {name}")));
+        }
+
+        let Some(attributes) = &wanted.attributes else { return Some(Absence::InvalidOptions) };
+        // In ARP mode there are no peers to select.
+        if let Some(selected) = &attributes.peers
+            && !host.peers.is_empty()
+            && selected.is_disjoint(&host.peers)
+        {
+            return Some(Absence::Here(format!("annotation {OPTIONS} selects none of this node's peers")));
+        }
+
+        if wanted.is_local && !readiness.nodes().contains(&host.node) {
+            return Some(Absence::Ineligible(local_policy_reason(readiness.nodes())));
+        }
+        None
+    }
+
+    /// Why a Service has no address.
+    pub(super) fn no_address_reason(&self, wanted: &ServiceRequest, is_valid: bool) -> Absence {
+        match wanted.origin {
+            _ if !wanted.by_dhcp.is_empty() && is_valid => Absence::NoAddress("waiting for a DHCP lease"),
+            Origin::Over => Absence::NoAddress("the Service is being deleted or is ignored"),
+            Origin::Words | Origin::Status => Absence::NoAddress("none of the requested addresses is usable"),
+            Origin::None if self.has_pools() => Absence::NoAddress("waiting for an address from the pool"),
+            Origin::None => Absence::Everywhere(format!(
+                "no address assigned; set the annotation {ADDRESSES}, or configure a pool with --servicesPool (svc_pool)"
+            )),
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Finds the advertisements that cover a Service, and what they mean for this node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::ServiceCache;
+use super::absence::Absence;
+use crate::base::vip::{Interface, ObjectName, Route};
+use crate::controller::ipam::choice::Applicant;
+use crate::controller::model::{BgpAdvertisement, L2Advertisement, Model, PoolId};
+use crate::controller::request::pooled::PoolRequest;
+use crate::controller::{Readiness, ServiceRequest};
+use crate::ownership::placement::hints::NodeGroup;
+
+/// The inputs of a cache whose Services are served from pool objects and advertisements.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Pooled {
+    pub(super) model: Arc<Model>,
+    /// The nodes of each L2 advertisement in the model. All Services share them.
+    groups: Vec<Arc<NodeGroup>>,
+    pub(super) requests: BTreeMap<ObjectName, Arc<PoolRequest>>,
+    /// The interface that has this node's address.
+    pub(super) node_interface: Option<Arc<str>>,
+}
+
+impl Pooled {
+    pub(super) fn set_model(&mut self, model: Arc<Model>) {
+        self.groups = model.l2.iter().map(node_group).map(Arc::new).collect();
+        self.model = model;
+    }
+
+    /// Whether an advertisement names this interface.
+    pub(super) fn names_interface(&self, name: &str) -> bool {
+        self.model.l2.iter().any(|advertisement| advertisement.interfaces.contains(name))
+    }
+
+    /// The advertisements for the addresses of a Service.
+    pub(super) fn advertised<'a>(&'a self, applicant: &'a Applicant<'a>, node: &'a str) -> Advertised<'a> {
+        let pool = applicant.current_pool(&self.model);
+        let mut advertised = Advertised { node, pool, l2: Vec::new(), bgp: Vec::new() };
+        let Some(pool) = pool else { return advertised };
+
+        let labels = &applicant.pool_request.labels;
+        for (advertisement, group) in self.model.l2.iter().zip(&self.groups) {
+            if advertisement.coverage.covers(pool, labels) {
+                advertised.l2.push((advertisement, group));
+            }
+        }
+        advertised.bgp = self.model.bgp.iter().filter(|one| one.coverage.covers(pool, labels)).collect();
+        advertised
+    }
+}
+
+fn node_group(advertisement: &L2Advertisement) -> NodeGroup {
+    let weight = |node| advertisement.weights.get(node).copied().unwrap_or_default();
+    advertisement.coverage.nodes.iter().map(|node| (node.clone(), weight(node))).collect()
+}
+
+/// The advertisements that cover one Service and select any node.
+pub(super) struct Advertised<'a> {
+    /// This node's name.
+    node: &'a str,
+    /// `None` if the addresses are from no pool.
+    pool: Option<&'a PoolId>,
+    l2: Vec<(&'a L2Advertisement, &'a Arc<NodeGroup>)>,
+    bgp: Vec<&'a BgpAdvertisement>,
+}
+
+impl Advertised<'_> {
+    /// Whether a node has to be elected to answer ARP and NDP.
+    pub(super) fn has_l2(&self) -> bool {
+        !self.l2.is_empty()
+    }
+
+    pub(super) fn node_groups(&self) -> Vec<Arc<NodeGroup>> {
+        self.l2.iter().map(|(_, group)| Arc::clone(group)).collect()
+    }
+
+    /// The routes that this node advertises for an address.
+    pub(super) fn routes(&self, address: IpAddr) -> Vec<Route> {
+        let own = self.bgp.iter().filter(|advertisement| advertisement.coverage.nodes.contains(self.node));
+        own.map(|advertisement| advertisement.route(address)).collect()
+    }
+
+    /// Why this node does not advertise a Service that has no L2 advertisement. `own` is the reason that applies without
+    /// regard to advertisements.
+    pub(super) fn bgp_absence(
+        &self,
+        wanted: &ServiceRequest,
+        readiness: &Readiness,
+        own: Option<Absence>,
+    ) -> Option<Absence> {
+        let Some(pool) = self.pool else {
+            return Some(Absence::Everywhere("the address is in no IPAddressPool; add it to one".to_owned()));
+        };
+        if self.bgp.is_empty() {
+            return Some(Absence::Everywhere(format!(
+                "no advertisement covers this Service in pool {pool} and selects a node; add an L2Advertisement or a \
+                 BGPAdvertisement"
+            )));
+        }
+
+        let is_selected = |node: &str| self.bgp.iter().any(|one| one.coverage.nodes.contains(node));
+        if wanted.is_local && !readiness.nodes().iter().any(|node| is_selected(node)) {
+            let reason = "externalTrafficPolicy is Local and no BGPAdvertisement selects a node with an endpoint";
+            return Some(Absence::Everywhere(reason.to_owned()));
+        }
+        if own.is_none() && !is_selected(self.node) {
+            return Some(Absence::Ineligible("no BGPAdvertisement selects this node".to_owned()));
+        }
+        own
+    }
+
+    /// The L2 advertisements that select this node.
+    fn own_l2(&self) -> impl Iterator<Item = &L2Advertisement> {
+        self.l2.iter().filter(|(_, group)| group.contains_key(self.node)).map(|(advertisement, _)| *advertisement)
+    }
+
+    /// The interfaces on which this node may answer, or `None` for any.
+    fn interfaces(&self) -> Option<BTreeSet<&str>> {
+        if self.own_l2().any(|advertisement| advertisement.interfaces.is_empty()) {
+            return None;
+        }
+        Some(self.own_l2().flat_map(|advertisement| &advertisement.interfaces).map(String::as_str).collect())
+    }
+}
+
+impl ServiceCache {
+    /// The interface on which this node answers for an address: that of its subnet if possible. [`Interface::None`] if
+    /// the node has none of the allowed ones.
+    pub(super) fn l2_interface(&self, advertised: &Advertised<'_>, address: IpAddr) -> Interface {
+        let allowed = advertised.interfaces();
+        let is_allowed = |name: &str| allowed.as_ref().is_none_or(|allowed| allowed.contains(name));
+        if let Some(name) = self.attached_interface(address, is_allowed) {
+            return Interface::Named(name.clone());
+        }
+
+        if let Some(allowed) = allowed {
+            let existing = allowed.into_iter().find(|name| self.host.interfaces.contains(*name));
+            return existing.map_or(Interface::None, |name| Interface::Named(name.into()));
+        }
+        // The default interface is `lo` beside a control-plane VIP in BGP mode.
+        let node_interface = self.pooled.as_ref().and_then(|pooled| pooled.node_interface.clone());
+        match (&self.config.interface, node_interface) {
+            (Interface::Usual, Some(name)) => Interface::Named(name),
+            (configured, _) => configured.clone(),
+        }
+    }
+
+    /// Says so if this node has no peer to send its routes to.
+    pub(super) fn peer_absence(&self) -> Option<Absence> {
+        self.host.peers.is_empty().then(|| Absence::Here("no BGPPeer selects this node".to_owned()))
+    }
+
+    /// Why the L2 advertisements keep this node from answering on `binding`.
+    pub(super) fn l2_absence(&self, advertised: &Advertised<'_>, binding: &Interface) -> Option<Absence> {
+        if advertised.own_l2().next().is_none() {
+            return Some(Absence::Ineligible("no L2Advertisement selects this node".to_owned()));
+        }
+        if *binding != Interface::None {
+            return None;
+        }
+        let names: Vec<&str> = advertised.interfaces().into_iter().flatten().collect();
+        Some(Absence::Here(format!("this node has none of the L2Advertisement's interfaces: {}", names.join(", "))))
+    }
+}

@@ -1,0 +1,110 @@
+//! Keeps what reconciliation reads from EndpointSlices and Endpoints.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use crate::base::vip::ObjectName;
+use crate::controller::Readiness;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct EndpointCache {
+    /// The slices of each Service.
+    slices: BTreeMap<ObjectName, Vec<SliceSummary>>,
+    pub(super) sync: EndpointSync,
+}
+
+/// The state of the endpoint cache.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum EndpointSync {
+    #[default]
+    Pending,
+    Synced,
+    /// The account cannot list endpoints, so the cache is empty or stale.
+    Denied,
+}
+
+/// The compact form of a [`Readiness`]. There is one for each slice in the cluster.
+#[derive(Clone, Debug)]
+pub(in crate::controller) struct SliceSummary {
+    pub(in crate::controller) name: Box<str>,
+    is_v6: Option<bool>,
+    is_ready: bool,
+    is_serving: bool,
+    /// The nodes with ready endpoints or, if there are none, with serving ones.
+    nodes: Box<[NodeEndpoints]>,
+    servers: Box<[IpAddr]>,
+}
+
+#[derive(Clone, Debug)]
+struct NodeEndpoints {
+    node: Box<str>,
+    count: u32,
+}
+
+impl SliceSummary {
+    /// `name` is that of the EndpointSlice or Endpoints object.
+    pub(in crate::controller) fn new(name: String, readiness: &Readiness) -> Self {
+        Self::counted(name, readiness, |_| 1)
+    }
+
+    /// Like [`Self::new`], with the number of ready endpoints on each node.
+    pub(in crate::controller) fn counted(name: String, readiness: &Readiness, count: impl Fn(&str) -> u32) -> Self {
+        let nodes =
+            readiness.nodes().iter().map(|node| NodeEndpoints { node: node.as_str().into(), count: count(node) });
+        Self {
+            name: name.into(),
+            is_v6: readiness.is_v6,
+            is_ready: readiness.is_ready,
+            is_serving: readiness.is_serving,
+            nodes: nodes.collect(),
+            servers: readiness.servers.iter().copied().collect(),
+        }
+    }
+}
+
+impl EndpointCache {
+    pub(super) fn clear(&mut self) {
+        self.slices.clear();
+    }
+
+    pub(super) fn insert(&mut self, service: &ObjectName, summary: SliceSummary) {
+        let slices = self.slices.entry(service.clone()).or_insert_with(|| Vec::with_capacity(1));
+        slices.retain(|slice| slice.name != summary.name);
+        slices.push(summary);
+    }
+
+    pub(super) fn remove(&mut self, service: &ObjectName, object: &str) {
+        let Some(slices) = self.slices.get_mut(service) else { return };
+        slices.retain(|slice| *slice.name != *object);
+        if slices.is_empty() {
+            self.slices.remove(service);
+        }
+    }
+
+    /// The readiness of a Service in the IP families that `has_family` accepts. Its argument is true for IPv6.
+    pub(super) fn readiness(&self, service: &ObjectName, has_family: impl Fn(bool) -> bool) -> Readiness {
+        let mut joined = Readiness::default();
+        for slice in self.slices.get(service).into_iter().flatten() {
+            if slice.is_v6.is_none_or(&has_family) {
+                joined.is_ready |= slice.is_ready;
+                joined.is_serving |= slice.is_serving;
+                let nodes = if slice.is_ready { &mut joined.ready } else { &mut joined.serving };
+                nodes.extend(slice.nodes.iter().map(|one| one.node.to_string()));
+            }
+        }
+        joined
+    }
+
+    /// The number of ready endpoints of one family that a Service has on a node.
+    pub(super) fn ready_count(&self, service: &ObjectName, is_v6: bool, node: &str) -> u32 {
+        let slices = self.slices.get(service).into_iter().flatten();
+        let ready = slices.filter(|slice| slice.is_ready && slice.is_v6.is_none_or(|own| own == is_v6));
+        ready.flat_map(|slice| &slice.nodes).filter(|one| *one.node == *node).map(|one| one.count).sum()
+    }
+
+    /// The addresses of the API servers.
+    pub(super) fn api_servers(&self) -> BTreeSet<IpAddr> {
+        let slices = self.slices.get(&ObjectName::new("default", "kubernetes")).into_iter().flatten();
+        slices.flat_map(|slice| slice.servers.iter().copied()).collect()
+    }
+}

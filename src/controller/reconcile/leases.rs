@@ -1,0 +1,106 @@
+//! Chooses the lease of each Service, and collects the nodes that may hold each lease.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::ServiceCache;
+use crate::base::vip::{Nodes, ObjectName};
+use crate::controller::ServiceRequest;
+use crate::settings::{Election, LeaseConfig};
+
+/// Number of leases that `--servicesElection` spreads Services over, which bounds the load on the API.
+pub(super) const SHARED_LEASES: u64 = 8;
+
+/// The nodes that can serve a Service under its lease.
+#[derive(Clone, Debug)]
+pub(super) enum Eligible {
+    All,
+    Only(BTreeSet<String>),
+}
+
+/// The Services under one lease.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LeaseUsers {
+    /// Those that any node can serve.
+    unrestricted: BTreeSet<ObjectName>,
+    restricted: BTreeMap<ObjectName, BTreeSet<String>>,
+}
+
+impl LeaseUsers {
+    pub(super) fn insert(&mut self, service: ObjectName, eligible: Eligible) {
+        match eligible {
+            Eligible::All => {
+                self.unrestricted.insert(service);
+            }
+            Eligible::Only(nodes) => {
+                self.restricted.insert(service, nodes);
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, service: &ObjectName) {
+        self.unrestricted.remove(service);
+        self.restricted.remove(service);
+    }
+
+    /// The nodes that can serve any of the Services. `None` if there are none, so that no election is held.
+    pub(super) fn eligible(&self) -> Option<Eligible> {
+        if !self.unrestricted.is_empty() {
+            return Some(Eligible::All);
+        }
+        let nodes: BTreeSet<String> = self.restricted.values().flatten().cloned().collect();
+        (!nodes.is_empty()).then_some(Eligible::Only(nodes))
+    }
+}
+
+impl ServiceCache {
+    /// The nodes that can serve a Service under a per-Service or shared lease. `None` if it needs no such lease.
+    pub(super) fn eligible(
+        &self,
+        name: &ObjectName,
+        wanted: &ServiceRequest,
+        nodes: &Nodes,
+        addresses: &[IpAddr],
+    ) -> Option<Eligible> {
+        let lease = nodes.lease()?;
+        if self.config.for_all().is_some_and(|for_all| for_all.lease() == *lease) {
+            return None;
+        }
+        if !wanted.is_local {
+            return Some(Eligible::All);
+        }
+        let ready = self.readiness(name, addresses).nodes().clone();
+        (!ready.is_empty()).then_some(Eligible::Only(ready))
+    }
+
+    /// Which nodes serve a Service.
+    pub(super) fn nodes(&self, name: &ObjectName, wanted: &ServiceRequest) -> Nodes {
+        let Some(lease) = &self.config.lease else { return Nodes::All };
+        match self.config.election {
+            Election::Each => Nodes::Holder(spread_lease(name, wanted, lease)),
+            _ if wanted.own_election && self.config.leases_on_demand => Nodes::Holder(dedicated_lease(name)),
+            Election::One => Nodes::Holder(lease.lease()),
+            Election::None => Nodes::All,
+        }
+    }
+}
+
+/// The lease of a Service with `--servicesElection`. `main` is the Services lease.
+fn spread_lease(name: &ObjectName, wanted: &ServiceRequest, main: &LeaseConfig) -> ObjectName {
+    if let Some(named) = &wanted.lease {
+        return named.clone();
+    }
+    // With policy Local, the eligible nodes differ from Service to Service.
+    if wanted.is_local || wanted.own_election {
+        return dedicated_lease(name);
+    }
+    // Hash the address, so that Services that share it keep their lease when one of them is deleted.
+    let address = wanted.addresses.first().map(ToString::to_string).unwrap_or_default();
+    let group = main.lease().hash_with(&address) % SHARED_LEASES;
+    ObjectName::new(&main.namespace, &format!("{}-{group}", main.name))
+}
+
+fn dedicated_lease(service: &ObjectName) -> ObjectName {
+    let (namespace, name) = service.parts();
+    ObjectName::new(namespace, &format!("kubevip-{name}"))
+}

@@ -1,0 +1,117 @@
+//! Decides which addresses no Service can have.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::ServiceCache;
+use super::results::Usage;
+use crate::base::vip::Vip;
+use crate::controller::{ReservedBy, ServiceRequest};
+
+impl ServiceCache {
+    /// Why no Service can have an address.
+    pub(super) fn reserved_by(&self, address: IpAddr) -> Option<ReservedBy> {
+        if self.api_servers.contains(&address) {
+            return Some(ReservedBy::ApiServer);
+        }
+        if let Some(reserved_by) = self.host.reserved.get(&address) {
+            return Some(*reserved_by);
+        }
+        if self.config.reserved.contains(&address) {
+            return Some(ReservedBy::ControlPlane);
+        }
+        // Without a pool, only the ClusterIPs that a Service requests matter.
+        if self.cluster_ips.by_address.contains(&address) && (self.has_pools() || self.usage(address) != Usage::Unused)
+        {
+            return Some(ReservedBy::ClusterIp);
+        }
+        let is_broadcast = self.admission.broadcasts().any(|broadcast| broadcast == address);
+        (is_broadcast || self.is_node_address(address)).then_some(ReservedBy::Node)
+    }
+
+    /// Like [`Self::reserved_by`], but includes the addresses that only the pool has to avoid.
+    pub(super) fn published_reservation(&self, address: IpAddr) -> Option<ReservedBy> {
+        let is_unavailable =
+            self.host.answered_elsewhere.contains_key(&address) || self.admission.is_unavailable(address);
+        if is_unavailable && !self.results.reconciled.desired.is_incomplete {
+            return Some(ReservedBy::Node);
+        }
+        self.reserved_by(address)
+    }
+
+    /// Every address that may be reserved.
+    pub(super) fn reservable(&self) -> Vec<IpAddr> {
+        let host = &self.host;
+        let mut all: Vec<IpAddr> = self.admission.broadcasts().chain(self.admission.unavailable()).collect();
+        all.extend(&self.api_servers);
+        all.extend(&self.config.reserved);
+        all.extend(self.cluster_ips.by_address.keys());
+        all.extend(&host.addresses);
+        all.extend(host.nodes.iter().flatten());
+        all.extend(host.reserved.keys());
+        all.extend(host.answered_elsewhere.keys());
+        all
+    }
+
+    pub(super) fn usage(&self, address: IpAddr) -> Usage {
+        let mut usage = Usage::Unused;
+        for wanted in self.requests_with(address).filter(|wanted| wanted.addresses.contains(&address)) {
+            if wanted.ingress.contains(&address) {
+                return Usage::Kept;
+            }
+            usage = Usage::New;
+        }
+        usage
+    }
+
+    /// Remembers an address that the host has while it is in no Service's status.
+    pub(super) fn note_host_address(&mut self, address: IpAddr) {
+        let is_in_status = self.requests_with(address).any(|wanted| wanted.ingress.contains(&address));
+        if self.has_services && self.host.addresses.contains(&address) && !is_in_status {
+            self.host_addresses.insert(address);
+        }
+    }
+
+    /// Remembers for the next reconciliation whether a Service has been granted an address.
+    pub(super) fn note_accepted(&mut self, address: IpAddr) {
+        let verdicts = &self.results.reconciled.desired.verdicts;
+        let mut users = self.by_address.get(&address).iter().filter_map(|name| verdicts.get(name));
+        let is_accepted = users.any(|verdict| verdict.addresses.contains(&address));
+        let is_changed = if is_accepted {
+            self.previous_addresses.insert(address)
+        } else {
+            self.previous_addresses.remove(&address)
+        };
+        if is_changed && (self.host.addresses.contains(&address) || self.is_in_node(address)) {
+            self.dirty.addresses.insert(address);
+        }
+    }
+
+    /// The requests that have an address, in their spec or their status.
+    fn requests_with(&self, address: IpAddr) -> impl Iterator<Item = &Arc<ServiceRequest>> {
+        self.by_address.get(&address).iter().filter_map(|name| self.request(name))
+    }
+
+    fn is_in_node(&self, address: IpAddr) -> bool {
+        self.host.nodes.as_ref().is_some_and(|nodes| nodes.contains(&address))
+    }
+
+    /// Whether an address belongs to this host or to a Node, and not to a Service.
+    fn is_node_address(&self, address: IpAddr) -> bool {
+        let host = &self.host;
+        if host.bound.contains(&Vip::new(address)) || self.previous_addresses.contains(&address) {
+            return false;
+        }
+
+        // Addresses left by kube-vip carry no mark. Only a Service's status shows that they are not the host's own.
+        let is_in_node = self.is_in_node(address);
+        let is_leftover = host.floating.contains(&address) && !self.host_addresses.contains(&address) && !is_in_node;
+        if host.addresses.contains(&address) && !is_leftover {
+            return true;
+        }
+
+        // An assigned address stays with its Service even if a kubelet reports it as a node address.
+        let mut assigned = self.requests_with(address).filter(|wanted| wanted.is_assigned || wanted.vip_host.is_some());
+        is_in_node && !assigned.any(|wanted| wanted.addresses.contains(&address) && wanted.ingress.contains(&address))
+    }
+}

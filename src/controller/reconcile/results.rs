@@ -1,0 +1,148 @@
+//! Keeps the results of all Services, and replaces those that were evaluated again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::leases::{Eligible, LeaseUsers};
+use super::pass::Dirty;
+use crate::base::vip::{Claim, ObjectName, Vip};
+use crate::controller::ServiceVerdict;
+use crate::controller::needs::{NeedsTable, ServiceNeeds};
+use crate::controller::reconciled::Reconciled;
+use crate::ownership::placement::demand::Demand;
+
+/// The result for one Service.
+pub(super) struct Evaluation {
+    pub(super) verdict: ServiceVerdict,
+    pub(super) claims: Vec<Claim>,
+    pub(super) demands: Vec<Demand>,
+    /// Whether the status needs an update, possibly after an address conflict probe.
+    pub(super) is_outdated: bool,
+    /// `None` if the Service needs no lease besides the global one.
+    pub(super) eligible: Option<Eligible>,
+    pub(super) needs: ServiceNeeds,
+}
+
+/// How Services use an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Usage {
+    Unused,
+    /// A Service requests it, and none that does has it in its status.
+    New,
+    /// A Service requests it and has it in its status.
+    Kept,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Results {
+    pub(super) reconciled: Reconciled,
+    pub(super) needs: NeedsTable,
+    leases: BTreeMap<ObjectName, LeaseUsers>,
+    pub(super) new_addresses: BTreeSet<IpAddr>,
+    pub(super) kept_addresses: BTreeSet<IpAddr>,
+    /// Whether Services request more addresses than the limit allows.
+    pub(super) is_over_limit: bool,
+    /// The number of Services evaluated since startup.
+    pub(super) evaluation_count: usize,
+}
+
+impl Results {
+    pub(super) fn put_usage(&mut self, address: IpAddr, usage: Usage) {
+        self.new_addresses.remove(&address);
+        self.kept_addresses.remove(&address);
+        match usage {
+            Usage::Unused => return,
+            Usage::New => self.new_addresses.insert(address),
+            Usage::Kept => self.kept_addresses.insert(address),
+        };
+    }
+
+    pub(super) fn requested_count(&self) -> usize {
+        self.new_addresses.len() + self.kept_addresses.len()
+    }
+
+    /// Replaces the results for the `dirty` keys. `evaluations` are ordered by age. A Service without one is removed.
+    pub(super) fn replace(&mut self, dirty: &Dirty, evaluations: Vec<Evaluation>) {
+        self.evaluation_count += evaluations.len();
+        let mut claims = BTreeMap::<IpAddr, Vec<Claim>>::new();
+        let mut demands = BTreeMap::<IpAddr, Vec<Demand>>::new();
+        let mut removed: BTreeSet<&ObjectName> = dirty.services.iter().collect();
+        let mut leases = BTreeSet::new();
+        for mut evaluation in evaluations {
+            for claim in evaluation.claims.drain(..) {
+                claims.entry(claim.vip.address()).or_insert_with(|| Vec::with_capacity(1)).push(claim);
+            }
+            for demand in evaluation.demands.drain(..) {
+                demands.entry(demand.address).or_insert_with(|| Vec::with_capacity(1)).push(demand);
+            }
+            removed.remove(&evaluation.verdict.name);
+            self.put_service(evaluation, &mut leases);
+        }
+        for name in removed {
+            self.remove_service(name, &mut leases);
+        }
+
+        for address in &dirty.addresses {
+            self.reconciled.desired.claims.put(Vip::new(*address), claims.remove(address).map(Arc::from));
+            self.reconciled.demands.put(*address, demands.remove(address).map(Arc::from));
+        }
+        for lease in leases {
+            self.update_lease(lease);
+        }
+    }
+
+    /// Returns the Services whose VLAN has crossed the limit.
+    pub(super) fn merge_needs(&mut self) -> Vec<ObjectName> {
+        self.needs.merge_into(&mut self.reconciled.needs)
+    }
+
+    /// `leases` collects the leases whose Services change.
+    fn put_service(&mut self, evaluation: Evaluation, leases: &mut BTreeSet<ObjectName>) {
+        let Evaluation { verdict, is_outdated, eligible, needs, .. } = evaluation;
+        let name = verdict.name.clone();
+        if let Some(former) = self.reconciled.desired.verdicts.get(&name).cloned() {
+            self.leave_lease(&former, leases);
+            if former.age() != verdict.age() {
+                self.needs.put(&former.age(), ServiceNeeds::default());
+            }
+        }
+
+        if let (Some(lease), Some(eligible)) = (verdict.nodes.lease(), eligible) {
+            self.leases.entry(lease.clone()).or_default().insert(name.clone(), eligible);
+            leases.insert(lease.clone());
+        }
+        self.needs.put(&verdict.age(), needs);
+        self.reconciled.outdated.put(name.clone(), is_outdated);
+        self.reconciled.desired.verdicts.put(name, Some(Arc::new(verdict)));
+    }
+
+    fn remove_service(&mut self, name: &ObjectName, leases: &mut BTreeSet<ObjectName>) {
+        let Some(former) = self.reconciled.desired.verdicts.get(name).cloned() else { return };
+        self.leave_lease(&former, leases);
+        self.needs.put(&former.age(), ServiceNeeds::default());
+        self.reconciled.outdated.remove(name);
+        self.reconciled.desired.verdicts.put(name.clone(), None);
+    }
+
+    fn leave_lease(&mut self, former: &ServiceVerdict, leases: &mut BTreeSet<ObjectName>) {
+        if let Some(lease) = former.nodes.lease()
+            && let Some(users) = self.leases.get_mut(lease)
+        {
+            users.remove(&former.name);
+            leases.insert(lease.clone());
+        }
+    }
+
+    fn update_lease(&mut self, lease: ObjectName) {
+        let eligible = match self.leases.get(&lease).and_then(LeaseUsers::eligible) {
+            Some(Eligible::All) => Some(None),
+            Some(Eligible::Only(nodes)) => Some(Some(nodes)),
+            None => {
+                self.leases.remove(&lease);
+                None
+            }
+        };
+        self.reconciled.desired.leases.put(lease, eligible);
+    }
+}

@@ -1,0 +1,178 @@
+//! Derives the claims and the demands for the addresses of one Service.
+
+use std::net::IpAddr;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use super::ServiceCache;
+use super::absence::Absence;
+use super::advertised::Advertised;
+use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, Via, Vip};
+use crate::controller::vlan::VLAN;
+use crate::controller::{Readiness, ServiceRequest};
+use crate::ownership::placement::demand::{Age, Demand, History};
+
+/// A Service whose addresses are to be served.
+#[derive(Clone, Copy)]
+pub(super) struct Subject<'a> {
+    pub(super) name: &'a ObjectName,
+    pub(super) wanted: &'a ServiceRequest,
+    pub(super) nodes: &'a Nodes,
+    /// `None` if the flags decide how it is announced.
+    pub(super) advertised: Option<&'a Advertised<'a>>,
+}
+
+/// How the addresses of one Service are served.
+pub(super) struct Serving {
+    pub(super) claims: Vec<Claim>,
+    pub(super) demands: Vec<Demand>,
+    /// The addresses without a conflict that this node is eligible to serve.
+    pub(super) served: Vec<IpAddr>,
+    /// The reason for the first other address.
+    pub(super) why_not: Option<Absence>,
+}
+
+impl ServiceCache {
+    pub(super) fn serving(&self, service: Subject<'_>, addresses: &[IpAddr]) -> Serving {
+        // The default capacity would multiply the memory that a pass over all Services needs.
+        let count = addresses.len();
+        let mut serving = Serving {
+            claims: Vec::with_capacity(count),
+            demands: Vec::with_capacity(count),
+            served: Vec::with_capacity(count),
+            why_not: None,
+        };
+        for address in addresses {
+            // The control plane's leader announces a VIP that it shares.
+            if self.reserved_by(*address).is_some() {
+                continue;
+            }
+            match self.add_address(&mut serving, service, *address) {
+                _ if self.host.answered_elsewhere.contains_key(address) => {}
+                None => serving.served.push(*address),
+                Some(absence) => serving.why_not = serving.why_not.or(Some(absence)),
+            }
+        }
+        serving
+    }
+
+    /// Adds the demand for an address if any node can serve it, and the claims if this node can. Otherwise returns why not.
+    fn add_address(&self, serving: &mut Serving, service: Subject<'_>, address: IpAddr) -> Option<Absence> {
+        let Subject { name, wanted, nodes, advertised } = service;
+        if self.requests.get(name).is_some_and(|requests| requests.has_invalid_vlan) {
+            return Some(Absence::Everywhere(format!("annotation {VLAN} is invalid")));
+        }
+        let readiness = self.readiness(name, &[address]);
+        let mut absence = self.absence(&readiness, wanted, address);
+        if absence.as_ref().is_some_and(Absence::is_general) {
+            return absence;
+        }
+        let Some(attributes) = &wanted.attributes else { return absence };
+
+        let mut claim = Claim {
+            owner: Owner::Service(name.clone()),
+            interface: self.interface(service, Some(address)),
+            attributes: attributes.clone(),
+            is_new: self.history(wanted, address) == History::New,
+            weight: self.weight(service, address),
+            ..Claim::new(Vip::new(address), nodes.clone())
+        };
+
+        if let Some(advertised) = advertised {
+            if absence.is_none() {
+                serving.claims.extend(route_claim(advertised, &claim));
+            }
+            if !advertised.has_l2() {
+                return advertised.bgp_absence(wanted, &readiness, absence).or_else(|| self.peer_absence());
+            }
+            absence = absence.or_else(|| self.l2_absence(advertised, &claim.interface));
+            claim.via = Via::Lan;
+        }
+
+        serving.demands.push(self.demand(service, &claim, &readiness, absence.as_ref()));
+        if absence.is_none() {
+            serving.claims.push(claim);
+        }
+        absence
+    }
+
+    fn demand(&self, service: Subject<'_>, claim: &Claim, readiness: &Readiness, absence: Option<&Absence>) -> Demand {
+        let Subject { name, wanted, nodes, advertised } = service;
+        let address = claim.vip.address();
+        let mut hints = self.placement_hints(name, wanted, readiness);
+        if let Some(advertised) = advertised {
+            Arc::make_mut(&mut hints).groups = Some(advertised.node_groups());
+        }
+        Demand {
+            service: name.clone(),
+            age: Age { created: Some(wanted.created), service: name.clone() },
+            address,
+            position: wanted.addresses.iter().position(|own| *own == address).unwrap_or_default(),
+            lease: nodes.lease().cloned(),
+            endpoints: wanted.is_local.then(|| readiness.nodes().clone()),
+            interface: if let Some(Interface::Named(name)) = &wanted.interface { Some(name.clone()) } else { None },
+            hints,
+            group: wanted.lease.clone(),
+            history: self.history(wanted, address),
+            binding: claim.interface.clone(),
+            local_problem: absence.and_then(Absence::local_problem),
+        }
+    }
+
+    fn history(&self, wanted: &ServiceRequest, address: IpAddr) -> History {
+        if !self.config.writes_status {
+            return History::Unknown;
+        }
+        if wanted.was_served_at(address) { History::Served } else { History::New }
+    }
+
+    /// This node's share of the traffic, if the Service asks for weighted ECMP.
+    fn weight(&self, service: Subject<'_>, address: IpAddr) -> Option<NonZeroU32> {
+        let has_ecmp = service.advertised.is_some() || *service.nodes == Nodes::All;
+        if !has_ecmp || !self.weighted_services.contains(service.name) {
+            return None;
+        }
+        // A node with only terminating endpoints needs a weight too, or routers ignore those of all nodes.
+        let count = self.endpoints.ready_count(service.name, address.is_ipv6(), &self.host.node);
+        Some(NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN))
+    }
+
+    /// The interface on which this node binds an address.
+    pub(super) fn interface(&self, service: Subject<'_>, address: Option<IpAddr>) -> Interface {
+        if service.advertised.is_some_and(|advertised| !advertised.has_l2()) {
+            return Interface::None;
+        }
+        if let Some(interface) = &service.wanted.interface {
+            return interface.clone();
+        }
+        let Some(address) = address else { return self.config.interface.clone() };
+        if let Some(advertised) = service.advertised {
+            return self.l2_interface(advertised, address);
+        }
+
+        let is_requested = self.hints.get(service.name).is_some_and(|hints| hints.selects_interface);
+        if (self.selects_interface || is_requested)
+            && self.config.interface != Interface::None
+            && let Some(name) = self.attached_interface(address, |_| true)
+        {
+            return Interface::Named(name.clone());
+        }
+        self.config.interface.clone()
+    }
+
+    /// The allowed interface with the most specific subnet that contains an address.
+    pub(super) fn attached_interface(&self, address: IpAddr, is_allowed: impl Fn(&str) -> bool) -> Option<&Arc<str>> {
+        let attached = self.attachments.iter().filter(|(subnet, name)| subnet.contains(address) && is_allowed(name));
+        attached.max_by_key(|(subnet, _)| subnet.prefix()).map(|(_, name)| name)
+    }
+}
+
+/// The claim for the routes that this node advertises for the address of `claim`, if there are any.
+fn route_claim(advertised: &Advertised<'_>, claim: &Claim) -> Option<Claim> {
+    let routes = advertised.routes(claim.vip.address());
+    if routes.is_empty() {
+        return None;
+    }
+    let via = Via::Routes(routes.into());
+    Some(Claim { nodes: Nodes::All, interface: Interface::None, is_new: false, via, ..claim.clone() })
+}

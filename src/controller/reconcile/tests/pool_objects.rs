@@ -1,0 +1,180 @@
+//! Tests of Services that are served from pool objects and advertisements.
+
+use super::*;
+use crate::base::vip::Via;
+use crate::controller::Ingress;
+use crate::controller::model::pool::tests::pool;
+use crate::controller::model::{AnyOf, BgpAdvertisement, Coverage, L2Advertisement, Model};
+use crate::ownership::placement::hints::Selector;
+
+/// A node that has a BGP peer.
+fn host() -> HostState {
+    HostState { peers: [PeerHost::Address(ip(99))].into(), ..super::host() }
+}
+
+fn coverage(pool: &str, nodes: &[&str]) -> Coverage {
+    let nodes = nodes.iter().map(|node| (*node).to_owned()).collect();
+    Coverage { pools: Some([pool.into()].into()), services: AnyOf::default(), nodes }
+}
+
+fn l2(pool: &str, nodes: &[&str]) -> L2Advertisement {
+    L2Advertisement { coverage: coverage(pool, nodes), ..L2Advertisement::default() }
+}
+
+fn bgp(pool: &str, nodes: &[&str]) -> BgpAdvertisement {
+    BgpAdvertisement {
+        coverage: coverage(pool, nodes),
+        length_v4: 24,
+        length_v6: 128,
+        peers: None,
+        communities: crate::wire::bgp::Communities::default(),
+        local_pref: None,
+        prepend: None,
+    }
+}
+
+/// A model with the pool `lan`, which has 10.0.0.1 to 10.0.0.5.
+pub(super) fn model(l2: Vec<L2Advertisement>, bgp: Vec<BgpAdvertisement>) -> Pools {
+    Pools::Objects(Arc::new(Model { pools: vec![pool("lan", &["10.0.0.1-10.0.0.5"])], l2, bgp }))
+}
+
+/// One of several models that differ in how they announce.
+pub(super) fn numbered_model(number: u8) -> Pools {
+    let restricted = L2Advertisement { interfaces: ["eth1".to_owned()].into(), ..l2("lan", &["n1", "n2"]) };
+    match number % 4 {
+        0 => model(vec![], vec![bgp("lan", &["n1"])]),
+        1 => model(vec![l2("lan", &["n1"])], vec![]),
+        2 => model(vec![restricted], vec![bgp("lan", &["n1", "n2"])]),
+        _ => model(vec![], vec![]),
+    }
+}
+
+/// The Service `web`, which has 10.0.0.1 from the pool `lan`.
+fn allocated(policy: &str) -> ServiceObject {
+    let mut service = object("web", 1, 1, 80, policy);
+    service.spec.load_balancer_ip = None;
+    service.annotations.insert("metallb.io/ip-allocated-from-pool".to_owned(), "lan".to_owned());
+    service.status.load_balancer.ingress = vec![Ingress { ip: Some(ip(1).to_string()) }];
+    service
+}
+
+/// A cache on a node that has eth0 in another subnet and eth1 in that of the pool. `web` has an endpoint on n1.
+fn cache(pools: &Pools, service: &ServiceObject) -> ServiceCache {
+    let mut cache = services(Election::Each, &[], &[("web", &["n1"])]);
+    cache.config.interface = Interface::Usual;
+    cache.use_pool_objects();
+    cache.set_pools(pools);
+    let attachments = [("192.168.0.11/24", "eth0"), ("10.0.0.11/24", "eth1")];
+    cache.set_attachments(attachments.map(|(subnet, name)| (subnet.parse().unwrap(), name.into())).into());
+    cache.apply(service);
+    cache
+}
+
+/// Describes each claim, or else why there is none.
+fn announced(cache: &mut ServiceCache, host: &HostState) -> Vec<String> {
+    let desired = cache.desired_for(host);
+    let describe = |claim: &Claim| match (&claim.via, &claim.interface) {
+        (Via::Lan, Interface::Named(name)) => format!("L2 on {name}"),
+        (Via::Routes(routes), Interface::None) if claim.nodes == Nodes::All => format!("/{}", routes[0].prefix_length),
+        other => format!("{other:?}"),
+    };
+    desired.claims.iter().map(describe).chain(desired.verdicts[0].why_not.clone()).collect()
+}
+
+#[test]
+fn advertisements_choose_the_mechanisms_and_the_nodes() {
+    let unadvertised = "no advertisement covers this Service in pool lan and selects a node; add an L2Advertisement or \
+                        a BGPAdvertisement";
+    let cases = [
+        (model(vec![l2("lan", &["n1"])], vec![bgp("other", &["n1"])]), vec!["L2 on eth1"], 1),
+        (model(vec![l2("lan", &[])], vec![bgp("lan", &["n1"])]), vec!["/24"], 0),
+        (model(vec![l2("lan", &["n1"])], vec![bgp("lan", &["n1"])]), vec!["/24", "L2 on eth1"], 1),
+        (
+            model(vec![l2("lan", &["n2"])], vec![bgp("lan", &["n1"])]),
+            vec!["/24", "no L2Advertisement selects this node"],
+            1,
+        ),
+        (model(vec![], vec![bgp("lan", &["n2"])]), vec!["no BGPAdvertisement selects this node"], 0),
+        (model(vec![], vec![]), vec![unadvertised], 0),
+    ];
+    for (pools, expected, demands) in cases {
+        let mut cache = cache(&pools, &allocated("Cluster"));
+        assert_eq!(announced(&mut cache, &host()), expected);
+        assert_eq!(cache.reconcile(&host()).demands.len(), demands, "{expected:?}");
+    }
+}
+
+#[test]
+fn an_advertisement_selects_services_by_their_labels() {
+    let mut advertisement = l2("lan", &["n1"]);
+    advertisement.coverage.services = AnyOf(vec![Selector::parse("tier=edge").unwrap()]);
+    let object = allocated("Cluster");
+    let mut cache = cache(&model(vec![advertisement], vec![bgp("lan", &["n1"])]), &object);
+    assert_eq!(announced(&mut cache, &host()), ["/24"]);
+    cache.apply_labelled(&object, [("tier".to_owned(), "edge".to_owned())].into());
+    assert_eq!(announced(&mut cache, &host()), ["/24", "L2 on eth1"]);
+}
+
+#[test]
+fn an_l2_address_goes_on_an_allowed_interface_or_that_of_the_node_address() {
+    let restricted = L2Advertisement { interfaces: ["eth2".to_owned()].into(), ..l2("lan", &["n1"]) };
+    let mut cache = cache(&model(vec![restricted], vec![]), &allocated("Cluster"));
+    let mut host = host();
+    assert_eq!(announced(&mut cache, &host), ["this node has none of the L2Advertisement's interfaces: eth2"]);
+    host.interfaces.insert("eth2".to_owned());
+    assert_eq!(announced(&mut cache, &host), ["L2 on eth2"]);
+
+    cache.set_pools(&model(vec![l2("lan", &["n1"])], vec![]));
+    cache.set_attachments([("192.168.0.11/24".parse().unwrap(), "eth0".into())].into());
+    host.nodes = Some([IpAddr::from([192, 168, 0, 11])].into());
+    assert_eq!(announced(&mut cache, &host), ["L2 on eth0"]);
+}
+
+#[test]
+fn a_service_stays_announced_when_its_pool_is_deleted() {
+    let pools = Pools::Objects(Arc::new(Model { l2: vec![l2("lan", &["n1"])], ..Model::default() }));
+    let mut cache = cache(&pools, &allocated("Cluster"));
+    assert_eq!(announced(&mut cache, &host()), ["L2 on eth1"]);
+    let verdict = &cache.desired_for(&host()).verdicts[0];
+    assert!(!verdict.needs_address && !verdict.is_status_wrong);
+    assert_eq!(verdict.refusals, ["10.0.0.1 is in no IPAddressPool but stays assigned; add it to a pool"]);
+}
+
+#[test]
+fn another_host_that_answers_does_not_cost_a_service_its_address() {
+    let mut cache = cache(&model(vec![l2("lan", &["n1"])], vec![]), &allocated("Cluster"));
+    let host = HostState { answered_elsewhere: [(ip(1), "in use".to_owned())].into(), ..host() };
+    let verdict = &cache.desired_for(&host).verdicts[0];
+    assert!(!verdict.needs_address && !verdict.is_status_wrong);
+    assert_eq!(verdict.assigned(), [ip(1)]);
+}
+
+#[test]
+fn the_weight_of_a_route_is_the_number_of_ready_local_endpoints() {
+    let weight = |policy: &str, is_weighted: bool| {
+        let mut service = allocated(policy);
+        service.annotations.insert(WEIGHTED.to_owned(), is_weighted.to_string());
+        let mut cache = cache(&model(vec![], vec![bgp("lan", &["n1"])]), &service);
+        let readiness = Readiness { is_ready: true, ready: ["n1".to_owned()].into(), ..Readiness::default() };
+        cache.apply_slice(name("web"), SliceSummary::counted("second".to_owned(), &readiness, |_| 2));
+        let desired = cache.desired_for(&host());
+        (desired.claims[0].weight.map(u32::from), desired.verdicts[0].refusals.len())
+    };
+    assert_eq!(weight("Local", true), (Some(3), 0));
+    assert_eq!(weight("Local", false), (None, 0));
+    assert_eq!(weight("Cluster", true), (None, 1));
+}
+
+#[test]
+fn a_node_without_peers_does_not_count_as_announcing() {
+    let mut cache = cache(&model(vec![], vec![bgp("lan", &["n1"])]), &allocated("Cluster"));
+    assert_eq!(announced(&mut cache, &super::host()), ["/24", "no BGPPeer selects this node"]);
+}
+
+#[test]
+fn a_cluster_ip_inside_a_pool_is_not_allocated() {
+    let mut other = object("other", 2, 9, 80, "Cluster");
+    other.spec.cluster_ips = vec![ip(2).to_string()];
+    let mut cache = cache(&model(vec![], vec![]), &other);
+    assert_eq!(cache.desired_for(&host()).reserved.get(&ip(2)), Some(&ReservedBy::ClusterIp));
+}

@@ -1,0 +1,216 @@
+//! Parses a Service that has its addresses from an IPAddressPool. Its status is the only record of them.
+
+use std::net::IpAddr;
+
+use super::{
+    ADDRESSES, IGNORE, OPTIONS, Origin, ServiceObject, ServiceRequest, ServiceStatus, family_name, has_family,
+};
+use crate::controller::model::PoolId;
+use crate::ownership::placement::hints::Labels;
+use crate::settings::{ServicesConfig, listed, shortened, virtual_ip};
+
+/// The prefixes of MetalLB's annotations. If a Service has a key under both, the first applies.
+const PREFIXES: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
+const REQUESTED_ADDRESSES: &str = "loadBalancerIPs";
+const REQUESTED_POOL: &str = "address-pool";
+const SHARING_KEY: &str = "allow-shared-ip";
+const ALLOCATED_FROM: &str = "ip-allocated-from-pool";
+
+/// What a Service asks of the pools.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PoolRequest {
+    pub(crate) addresses: RequestedAddresses,
+    /// The only pool that may be used.
+    pub(crate) pool: Option<PoolId>,
+    /// Services with the same key may share an address.
+    pub(crate) sharing_key: Option<String>,
+    /// The labels of the Service, by which pools and advertisements select it.
+    pub(crate) labels: Labels,
+    /// The pool from which the addresses in the status were allocated. It may have been deleted since.
+    pub(crate) allocated_from: Option<PoolId>,
+}
+
+/// The addresses that the owner of a Service has chosen.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum RequestedAddresses {
+    #[default]
+    Any,
+    /// One for each IP family.
+    Exactly(Vec<IpAddr>),
+    /// The Service keeps the addresses that it has, and gets no others.
+    Invalid,
+}
+
+/// A Service in this mode.
+pub(in crate::controller) struct PooledService {
+    pub(in crate::controller) request: ServiceRequest,
+    pub(in crate::controller) pool_request: PoolRequest,
+}
+
+/// The annotation that names the pool of the allocated addresses, in its current and its former spelling.
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon allocates addresses"))]
+pub(in crate::controller) fn allocated_from_keys() -> [String; 2] {
+    PREFIXES.map(|prefix| format!("{prefix}/{ALLOCATED_FROM}"))
+}
+
+/// Every annotation of MetalLB that vipcast reads.
+pub(super) fn known() -> impl Iterator<Item = String> {
+    let names = [REQUESTED_ADDRESSES, REQUESTED_POOL, SHARING_KEY, ALLOCATED_FROM];
+    PREFIXES.into_iter().flat_map(move |prefix| names.map(|name| format!("{prefix}/{name}")))
+}
+
+/// Parses a Service. Returns `None` if vipcast does not manage it.
+pub(in crate::controller) fn read(
+    object: &ServiceObject,
+    labels: Labels,
+    config: &ServicesConfig,
+) -> Option<PooledService> {
+    // MetalLB ignores these two annotations, so honoring them would renumber or drop a Service in a migration.
+    let mut plain = object.clone();
+    let has_kube_vip_addresses = plain.annotations.remove(ADDRESSES).is_some();
+    plain.annotations.remove(IGNORE);
+    // Advertisements decide the attributes of routes.
+    let has_options = plain.annotations.remove(OPTIONS).is_some();
+    plain.spec.load_balancer_ip = None;
+    plain.status = ServiceStatus::default();
+
+    let mut request = super::read(&plain, config)?;
+    request.ingress = object.ingress();
+    // A finalizer can keep a deleted Service, and with it the addresses in its status.
+    if request.origin == Origin::Over {
+        return Some(PooledService { request, pool_request: PoolRequest::default() });
+    }
+
+    request.addresses = usable(&request.ingress, &request.families);
+    if !request.ingress.is_empty() {
+        request.origin = Origin::Status;
+    }
+    request.refusals.extend(super::spelling::misspelled_for_metallb(&object.annotations));
+    if has_kube_vip_addresses {
+        let remedy = format!("use metallb.io/{REQUESTED_ADDRESSES}");
+        request.refusals.push(format!("{ADDRESSES} has no effect with --metallbNamespace; {remedy}"));
+    }
+    if has_options {
+        request.refusals.push(format!("{OPTIONS} has no effect with --metallbNamespace; use a BGPAdvertisement"));
+    }
+
+    let addresses = requested_addresses(object, &request).unwrap_or_else(|error| {
+        request.refusals.push(error.to_string());
+        RequestedAddresses::Invalid
+    });
+    let pool_request = PoolRequest {
+        addresses,
+        pool: annotation(object, REQUESTED_POOL).map(PoolId::from),
+        sharing_key: annotation(object, SHARING_KEY).map(str::to_owned),
+        labels,
+        allocated_from: annotation(object, ALLOCATED_FROM).map(PoolId::from),
+    };
+    Some(PooledService { request, pool_request })
+}
+
+/// The addresses in a status that the Service can be served at.
+fn usable(ingress: &[IpAddr], families: &[bool]) -> Vec<IpAddr> {
+    let mut addresses = Vec::with_capacity(ingress.len());
+    for address in ingress.iter().take(super::MAX_ADDRESSES) {
+        let is_valid = has_family(families, *address) && virtual_ip(&address.to_string()).is_ok();
+        if is_valid && !addresses.contains(address) {
+            addresses.push(*address);
+        }
+    }
+    addresses
+}
+
+/// The value of an annotation under either prefix. An empty one hides that of the former prefix.
+fn annotation<'a>(object: &'a ServiceObject, name: &str) -> Option<&'a str> {
+    let value = PREFIXES.iter().find_map(|prefix| object.annotations.get(&format!("{prefix}/{name}")))?;
+    Some(value.trim()).filter(|value| !value.is_empty())
+}
+
+/// Why the requested addresses are invalid.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("both spec.loadBalancerIP and metallb.io/{REQUESTED_ADDRESSES} are set; remove one of them")]
+    Twice,
+    #[error("{field}: {} {reason}; request one address for each IP family", shortened(.text))]
+    Invalid { field: &'static str, text: String, reason: String },
+    #[error("{field}: {} does not match spec.ipFamilies; request one address each for {expected}", shortened(.text))]
+    Families { field: &'static str, text: String, expected: String },
+}
+
+fn requested_addresses(object: &ServiceObject, request: &ServiceRequest) -> Result<RequestedAddresses, RequestError> {
+    let in_spec = object.spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty());
+    let (field, text) = match (annotation(object, REQUESTED_ADDRESSES), in_spec) {
+        (None, None) => return Ok(RequestedAddresses::Any),
+        (Some(_), Some(_)) => return Err(RequestError::Twice),
+        (Some(text), None) => ("metallb.io/loadBalancerIPs", text),
+        (None, Some(text)) => ("spec.loadBalancerIP", text),
+    };
+
+    let mut addresses = Vec::new();
+    for item in listed(text).take(super::MAX_ADDRESSES) {
+        let vip = virtual_ip(item).map_err(|reason| RequestError::Invalid {
+            field,
+            text: item.to_owned(),
+            reason: reason.to_string(),
+        })?;
+        addresses.push(vip.address());
+    }
+
+    let mut families: Vec<bool> = addresses.iter().map(IpAddr::is_ipv6).collect();
+    families.sort_unstable();
+    let mut expected = request.families.clone();
+    expected.sort_unstable();
+    if families != expected && !(expected.is_empty() && families.len() == 1) {
+        let names: Vec<&str> = expected.into_iter().map(family_name).collect();
+        return Err(RequestError::Families { field, text: text.to_owned(), expected: names.join(" and ") });
+    }
+    Ok(RequestedAddresses::Exactly(addresses))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::Ingress;
+    use crate::controller::reconcile::tests::{config, object};
+    use crate::settings::Election;
+
+    fn parse(annotations: &[(&str, &str)], in_spec: Option<&str>) -> PooledService {
+        let mut service = object("web", 1, 1, 80, "Cluster");
+        service.spec.load_balancer_ip = in_spec.map(str::to_owned);
+        service.spec.ip_families = vec!["IPv4".to_owned()];
+        service.status.load_balancer.ingress = vec![Ingress { ip: Some("10.0.0.9".to_owned()) }, Ingress::default()];
+        service.annotations = annotations.iter().map(|(key, text)| ((*key).to_owned(), (*text).to_owned())).collect();
+        read(&service, Labels::new(), &config(Election::Each)).unwrap()
+    }
+
+    #[test]
+    fn the_current_prefix_wins_even_if_it_is_empty() {
+        let former = ("metallb.universe.tf/address-pool", "old");
+        let pool = |annotations: &[(&str, &str)]| parse(annotations, None).pool_request.pool;
+        assert_eq!(pool(&[former]), Some("old".into()));
+        assert_eq!(pool(&[former, ("metallb.io/address-pool", "new")]), Some("new".into()));
+        assert_eq!(pool(&[former, ("metallb.io/address-pool", "")]), None);
+    }
+
+    #[test]
+    fn the_status_is_served_whatever_the_service_requests() {
+        let key = "metallb.io/loadBalancerIPs";
+        let exactly = RequestedAddresses::Exactly(vec![[10, 0, 0, 1].into()]);
+        for (annotations, in_spec, expected, refusals) in [
+            (vec![], Some("10.0.0.1"), exactly.clone(), 0),
+            (vec![(key, " 10.0.0.1 ")], None, exactly, 0),
+            (vec![(key, "10.0.0.1")], Some("10.0.0.1"), RequestedAddresses::Invalid, 1),
+            (vec![(key, "10.0.0.1,10.0.0.2")], None, RequestedAddresses::Invalid, 1),
+            (vec![(key, "fd00::1")], None, RequestedAddresses::Invalid, 1),
+            (vec![(key, "web.example")], None, RequestedAddresses::Invalid, 1),
+            (vec![(ADDRESSES, "10.0.0.1"), (IGNORE, "true")], None, RequestedAddresses::Any, 1),
+            (vec![(OPTIONS, "med=5")], None, RequestedAddresses::Any, 1),
+            (vec![("metallb.io/loadbalancerIPs", "10.0.0.1")], None, RequestedAddresses::Any, 1),
+        ] {
+            let PooledService { request, pool_request } = parse(&annotations, in_spec);
+            assert_eq!(request.addresses, [IpAddr::from([10, 0, 0, 9])], "{annotations:?}");
+            assert_eq!(pool_request.addresses, expected, "{annotations:?}");
+            assert_eq!(request.refusals.len(), refusals, "{:?}", request.refusals);
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Names the annotations that were probably meant for vipcast, but have no effect.
+
+use std::collections::BTreeMap;
+
+use super::{
+    ADDRESSES, DHCP_HOSTNAME, IGNORE, LEASE, LEASED, MAC_ADDRESS, OPTIONS, OWN_ELECTION, REQUESTED_IP,
+    SKIP_PORT_FILTER, VIP_HOST, WEIGHTED, WITHOUT_ENDPOINTS, pooled,
+};
+use crate::controller::ipam::record::{ALLOCATED, PINNED};
+use crate::controller::{admission, egress, flush, hints, vlan};
+use crate::ownership::placement::hints::{INTERFACE, NODE_SELECTOR};
+use crate::settings::{distance, shortened};
+
+/// The maximum edit distance that counts as a typo.
+pub(in crate::controller) const MAX_TYPO_DISTANCE: usize = 2;
+/// Bounds the Events that one Service causes.
+const MAX_WARNINGS: usize = 8;
+
+/// The annotations that choose the addresses of a Service.
+const ADDRESS_KEYS: [&str; 7] =
+    [ADDRESSES, ALLOCATED, PINNED, REQUESTED_IP, DHCP_HOSTNAME, MAC_ADDRESS, admission::SHARE_WITH];
+/// Those that choose its nodes.
+const NODE_KEYS: [&str; 6] = [VIP_HOST, LEASE, OWN_ELECTION, NODE_SELECTOR, hints::PREFERRED_NODES, hints::FAIL_BACK];
+/// Those that change how it is announced.
+const ANNOUNCEMENT_KEYS: [&str; 9] = [
+    IGNORE,
+    SKIP_PORT_FILTER,
+    OPTIONS,
+    WEIGHTED,
+    WITHOUT_ENDPOINTS,
+    INTERFACE,
+    vlan::VLAN,
+    flush::FLUSH,
+    flush::SOURCE_PORTS,
+];
+
+/// Every annotation that vipcast reads from a Service.
+fn known() -> impl Iterator<Item = &'static str> {
+    let lists: [&[&str]; 5] = [&ADDRESS_KEYS, &LEASED, &NODE_KEYS, &ANNOUNCEMENT_KEYS, &egress::ANNOTATIONS];
+    lists.into_iter().flatten().copied()
+}
+
+/// A warning for each annotation whose key is close to a known one.
+pub(super) fn misspelled(annotations: &BTreeMap<String, String>) -> Vec<String> {
+    let warnings = annotations.keys().filter_map(|key| Some(warning(key, intended(key)?)));
+    warnings.take(MAX_WARNINGS).collect()
+}
+
+/// A warning for each annotation whose key is close to one of MetalLB's.
+pub(super) fn misspelled_for_metallb(annotations: &BTreeMap<String, String>) -> Vec<String> {
+    let warnings = annotations.keys().filter_map(|key| Some(warning(key, &intended_for_metallb(key)?)));
+    warnings.take(MAX_WARNINGS).collect()
+}
+
+fn warning(key: &str, intended: &str) -> String {
+    format!("annotation {} is unknown and has no effect; did you mean {intended}?", shortened(key))
+}
+
+/// The known key that an unknown one resembles. The prefixes of kube-vip and vipcast are easily confused.
+fn intended(key: &str) -> Option<&'static str> {
+    let (prefix, name) = key.split_once('/')?;
+    if known().any(|known| known == key) {
+        return None;
+    }
+
+    // Other projects have similar prefixes, so only one edit counts as a typo.
+    let prefix = simplified(prefix);
+    if ["kubevipio", "vipcastio"].iter().all(|own| distance(&prefix, own) > 1) {
+        return None;
+    }
+
+    let (edits, closest) = known().map(|known| (edit_count(name, without_prefix(known)), known)).min()?;
+    (edits <= MAX_TYPO_DISTANCE).then_some(closest)
+}
+
+/// The key of MetalLB that an unknown one resembles.
+fn intended_for_metallb(key: &str) -> Option<String> {
+    if !key.to_ascii_lowercase().starts_with("metal") {
+        return None;
+    }
+
+    let (edits, closest) = pooled::known().map(|known| (edit_count(key, &known), known)).min()?;
+    (edits <= MAX_TYPO_DISTANCE && closest != key).then_some(closest)
+}
+
+fn without_prefix(key: &str) -> &str {
+    key.rsplit('/').next().unwrap_or_default()
+}
+
+/// The edit distance, without regard to case and punctuation.
+fn edit_count(one: &str, other: &str) -> usize {
+    distance(&simplified(one), &simplified(other))
+}
+
+/// The text in lower case, without punctuation.
+fn simplified(text: &str) -> String {
+    text.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_lowercase()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_with_the_wrong_case_punctuation_or_prefix_is_recognized() {
+        for (key, expected) in [
+            ("kube-vip.io/loadBalancerIPs", ADDRESSES),
+            ("kube-vip.io/loadbalancerIP", ADDRESSES),
+            ("kubevip.io/load-balancer-ips", ADDRESSES),
+            ("vipcast.io/loadbalancerIPs", ADDRESSES),
+            ("vipcast.io/nodeSelector", NODE_SELECTOR),
+            ("kube-vip.io/node-selector", NODE_SELECTOR),
+        ] {
+            assert_eq!(intended(key), Some(expected), "{key}");
+        }
+    }
+
+    #[test]
+    fn known_keys_and_those_of_other_programs_are_left_alone() {
+        let of_kube_vip =
+            ["active-endpoint", "active-endpoint-ipv6", "egress-internal", "ddns", "macvlanName", "forwardUPNP"];
+        let others = ["metallb.io/loadBalancerIPs", "kubevirt.io/ignore", "ignore"];
+        let keys =
+            known().chain(others).map(str::to_owned).chain(of_kube_vip.map(|name| format!("kube-vip.io/{name}")));
+        for key in keys {
+            assert_eq!(intended(&key), None, "{key}");
+        }
+    }
+}

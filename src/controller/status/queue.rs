@@ -1,0 +1,184 @@
+//! Decides which Services this node writes to, and when. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::time::Instant;
+use crate::base::vip::ObjectName;
+use crate::controller::ServiceVerdict;
+use crate::controller::schedule::Schedule;
+use crate::controller::writer::view::View;
+
+/// Minimum interval between identical writes, in case another controller reverts them.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Delay before a failed write is retried on another API server.
+const FAILOVER_DELAY: Duration = Duration::from_millis(500);
+/// Delay before a forbidden write is retried.
+const DENIED_FOR: Duration = Duration::from_secs(60);
+
+/// An update of one Service.
+#[derive(Clone, Debug)]
+pub(super) struct Write {
+    pub(super) verdict: Arc<ServiceVerdict>,
+    /// The sole owner of the addresses, for the `vipHost` annotation.
+    pub(super) host: Option<String>,
+}
+
+impl Write {
+    /// The update that a Service needs, if any.
+    fn of(view: &View, service: &ObjectName) -> Option<Self> {
+        let verdict = view.desired.verdicts.get(service)?;
+        let is_sole_owner = verdict.is_here && matches!(view.terms.get(&verdict.nodes), Some(Some(_)));
+        let host = match view.placements.services.get(service) {
+            Some(owner) => owner.as_ref().map(|(node, _)| node.to_string()),
+            None => is_sole_owner.then(|| view.node.clone()),
+        };
+        let is_host_outdated = host.is_some() && verdict.request.vip_host != host;
+        let is_needed = verdict.is_status_wrong || is_host_outdated || verdict.awaits_cleanup;
+        is_needed.then(|| Self { verdict: verdict.clone(), host })
+    }
+
+    /// Whether this write would add nothing to an `earlier` one.
+    fn repeats(&self, earlier: &Self) -> bool {
+        self.verdict.request.uid == earlier.verdict.request.uid
+            && self.verdict.addresses == earlier.verdict.addresses
+            && self.host == earlier.host
+            && (earlier.verdict.is_status_wrong || !self.verdict.is_status_wrong)
+    }
+}
+
+/// How a write ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Outcome {
+    /// The API server applied or rejected it.
+    Answered,
+    Denied,
+    /// No API server answered.
+    Failed,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct WriteQueue {
+    pending: Schedule<ObjectName>,
+    /// A second write to one of these Services would conflict with the first.
+    in_flight: BTreeSet<ObjectName>,
+    /// The last write to each Service, until it may be repeated.
+    written: BTreeMap<ObjectName, Write>,
+    repeat_at: Schedule<ObjectName>,
+    /// Delays the writes to all Services.
+    not_before: Option<Instant>,
+}
+
+impl WriteQueue {
+    /// Schedules or cancels the write to a Service.
+    pub(super) fn update(&mut self, now: Instant, view: &View, service: &ObjectName) {
+        while let Some(expired) = self.repeat_at.pop_due(now) {
+            self.written.remove(&expired);
+        }
+        match self.due_at(now, view, service) {
+            Some(at) => self.pending.insert(service.clone(), at),
+            None => self.pending.remove(service),
+        }
+    }
+
+    fn due_at(&self, now: Instant, view: &View, service: &ObjectName) -> Option<Instant> {
+        if self.in_flight.contains(service) {
+            return None;
+        }
+        let write = Write::of(view, service)?;
+        let at = now + view.delay(&write.verdict)?;
+        if self.written.get(service).is_some_and(|earlier| write.repeats(earlier)) {
+            return self.repeat_at.get(service);
+        }
+        // A write that is already waiting is not postponed.
+        Some(self.pending.get(service).map_or(at, |waiting| waiting.min(at)))
+    }
+
+    /// When the next write is due.
+    pub(super) fn next(&self) -> Option<Instant> {
+        let at = self.pending.next()?;
+        Some(self.not_before.map_or(at, |not_before| at.max(not_before)))
+    }
+
+    /// Takes a write that is due. The caller reports its end to [`Self::finish`].
+    pub(super) fn start(&mut self, now: Instant, view: &View) -> Option<Write> {
+        if now < self.next()? {
+            return None;
+        }
+        let service = self.pending.pop_due(now)?;
+        let write = Write::of(view, &service)?;
+        self.in_flight.insert(service.clone());
+        self.written.insert(service.clone(), write.clone());
+        self.repeat_at.insert(service, now + RETRY_INTERVAL);
+        Some(write)
+    }
+
+    /// Schedules the write again. If it took effect, the watch cancels that.
+    pub(super) fn finish(&mut self, now: Instant, view: &View, service: &ObjectName, outcome: Outcome) {
+        self.in_flight.remove(service);
+        match outcome {
+            Outcome::Answered => {}
+            // A denial may concern one namespace, object or field, so other writes continue.
+            Outcome::Denied => self.repeat_at.insert(service.clone(), now + DENIED_FOR),
+            Outcome::Failed => {
+                self.not_before = Some(now + FAILOVER_DELAY);
+                self.written.remove(service);
+            }
+        }
+        self.update(now, view, service);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::vip::Nodes;
+    use crate::controller::reconcile::tests::{name, numbered_services};
+    use crate::ownership::placement::Placements;
+
+    const START: Instant = Instant::from_boot(Duration::from_secs(100));
+
+    /// A queue in which the first write to `web-0` has started.
+    fn writing() -> (WriteQueue, View) {
+        let mut view = View::new("n1".to_owned());
+        let placements = Placements { turn: Some(0), ..Placements::default() };
+        view.update(&numbered_services(1).desired, &placements, &[(Nodes::All, None)].into());
+        let mut queue = WriteQueue::default();
+        queue.update(START, &view, &name("web-0"));
+        assert!(queue.start(START, &view).is_some());
+        (queue, view)
+    }
+
+    #[test]
+    fn a_write_without_effect_is_repeated_after_a_delay_that_suits_its_outcome() {
+        let cases =
+            [(Outcome::Answered, RETRY_INTERVAL), (Outcome::Denied, DENIED_FOR), (Outcome::Failed, FAILOVER_DELAY)];
+        for (outcome, delay) in cases {
+            let (mut queue, view) = writing();
+            queue.finish(START, &view, &name("web-0"), outcome);
+            assert_eq!(queue.next(), Some(START + delay), "{outcome:?}");
+            assert!(queue.start(START, &view).is_none());
+            assert!(queue.start(START + delay, &view).is_some());
+        }
+    }
+
+    #[test]
+    fn a_different_write_waits_only_for_the_one_in_flight() {
+        let (mut queue, mut view) = writing();
+        view.placements.services.insert(name("web-0"), Some(("n2".into(), 1)));
+        queue.update(START, &view, &name("web-0"));
+        assert_eq!(queue.next(), None);
+        queue.finish(START, &view, &name("web-0"), Outcome::Answered);
+        assert_eq!(queue.start(START, &view).unwrap().host.as_deref(), Some("n2"));
+    }
+
+    #[test]
+    fn a_correct_status_cancels_the_repetition() {
+        let (mut queue, mut view) = writing();
+        queue.finish(START, &view, &name("web-0"), Outcome::Answered);
+        Arc::make_mut(view.desired.verdicts.get_mut(&name("web-0")).unwrap()).is_status_wrong = false;
+        queue.update(START, &view, &name("web-0"));
+        assert_eq!(queue.next(), None);
+    }
+}

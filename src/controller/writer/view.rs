@@ -1,0 +1,124 @@
+//! What decides the writes to Services, and which Services a change of it affects.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::terms::Terms;
+use crate::base::vip::{Nodes, ObjectName};
+use crate::controller::index::Index;
+use crate::controller::{DesiredServices, ServiceVerdict};
+use crate::ownership::placement::Placements;
+
+/// Without a leader and a list of Nodes, each node delays its write by a different part of this, so that usually only one writes.
+const SPREAD_MILLIS: u64 = 100;
+
+/// The delay between successive groups of nodes. Each group is four times as large as the previous one, so one node
+/// writes if the first is running, and few do after a short delay if it is not.
+const TURN: Duration = Duration::from_millis(300);
+
+#[derive(Debug, Default)]
+pub(in crate::controller) struct View {
+    /// This node's name.
+    pub(in crate::controller) node: String,
+    pub(in crate::controller) desired: DesiredServices,
+    pub(in crate::controller) placements: Placements,
+    pub(in crate::controller) terms: Terms,
+    by_nodes: Index<Nodes>,
+}
+
+impl View {
+    pub(in crate::controller) fn new(node: String) -> Self {
+        Self { node, ..Self::default() }
+    }
+
+    /// Returns the Services whose verdict, owner or term has changed.
+    pub(in crate::controller) fn update(
+        &mut self,
+        desired: &DesiredServices,
+        placements: &Placements,
+        terms: &Terms,
+    ) -> BTreeSet<ObjectName> {
+        let mut changed = BTreeSet::new();
+        for change in desired.verdicts.changes_since(&self.desired.verdicts) {
+            let old = change.old.map(|verdict| &verdict.nodes);
+            let new = change.new.map(|verdict| &verdict.nodes);
+            if old != new {
+                if let Some(old) = old {
+                    self.by_nodes.remove(old, change.key);
+                }
+                if let Some(new) = new {
+                    self.by_nodes.insert(new.clone(), change.key);
+                }
+            }
+            changed.insert(change.key.clone());
+        }
+        changed.extend(placements.services.changed_keys(&self.placements.services).cloned());
+        for nodes in terms.changed_keys(&self.terms) {
+            changed.extend(self.by_nodes.get(nodes).iter().cloned());
+        }
+
+        self.desired = desired.clone();
+        self.placements = placements.clone();
+        self.terms = terms.clone();
+        changed
+    }
+
+    /// The delay before this node writes to a Service; `None` if it is drained or another node is the leader.
+    pub(in crate::controller) fn delay(&self, verdict: &ServiceVerdict) -> Option<Duration> {
+        let is_leader = self.terms.get(&verdict.nodes)?.is_some();
+        if is_leader {
+            return Some(Duration::ZERO);
+        }
+        Some(shared_delay(self.placements.turn, verdict.name.hash_with(&self.node)))
+    }
+}
+
+/// The delay before the node at position `turn` writes to a Service that all nodes announce. `hash` separates the
+/// nodes of a group.
+fn shared_delay(turn: Option<usize>, hash: u64) -> Duration {
+    match turn {
+        None => Duration::from_millis(hash % SPREAD_MILLIS),
+        Some(0) => Duration::ZERO,
+        Some(position) => {
+            let group = position.ilog(4) + 1;
+            let offset = TURN * u32::try_from(hash % 256).unwrap_or_default() / 256;
+            TURN * group + offset
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_of_500_nodes_write_before_they_see_the_first_write() {
+        let writers = |first: usize| {
+            let delay =
+                |position| shared_delay(Some(position), ObjectName::new("a", "web").hash_with(&format!("n{position}")));
+            let earliest = (first..500).map(delay).min().unwrap();
+            (first..500).filter(|position| delay(*position) < earliest + Duration::from_millis(50)).count()
+        };
+        assert_eq!(writers(0), 1);
+        // The control-plane nodes come first and do not run vipcast.
+        assert!(writers(3) <= 3 && writers(5) <= 5, "{} {}", writers(3), writers(5));
+    }
+
+    #[test]
+    fn a_change_affects_only_the_services_that_depend_on_it() {
+        let mut desired = crate::controller::reconcile::tests::numbered_services(1000).desired;
+        let mut placements = Placements::default();
+        let mut view = View::new("n1".to_owned());
+        let mut terms = Terms::new();
+        assert_eq!(view.update(&desired, &placements, &terms).len(), 1000);
+        assert_eq!(view.update(&desired, &placements, &terms).len(), 0);
+
+        let [deleted, moved] = ["web-1", "web-2"].map(|name| ObjectName::new("a", name));
+        desired.verdicts.remove(&deleted);
+        placements.services.insert(moved.clone(), None);
+        terms.insert(Nodes::Holder(ObjectName::new("a", "other")), Some(1));
+        assert_eq!(view.update(&desired, &placements, &terms), [deleted, moved].into());
+        terms.insert(Nodes::All, None);
+        assert_eq!(view.update(&desired, &placements, &terms).len(), 999);
+    }
+}

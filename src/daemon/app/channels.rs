@@ -1,0 +1,166 @@
+//! Hands each component the subscriptions that it reads.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::AnnouncerHandles;
+use crate::announcer::{ElasticIpStatuses, return_path, speaker};
+use crate::base::observed::AnnouncerState;
+use crate::base::peer::{DeclaredPeer, PeerProblems};
+use crate::base::publish;
+use crate::base::tasks::Tasks;
+use crate::base::vip::Facts;
+use crate::controller::DesiredServices;
+use crate::controller::task::{ControllerInputs, ControllerOutputs};
+use crate::daemon::balance::setup::Balancer;
+use crate::daemon::hooks::Progress;
+use crate::daemon::reload::ReloadStatus;
+use crate::daemon::status::node_labels;
+use crate::daemon::status::snapshot::Sources;
+use crate::host::net::Links;
+use crate::integrations::kube::Vips;
+use crate::ownership::drain::DrainState;
+use crate::ownership::election::groups::{self, ElectionsHandle};
+use crate::ownership::health::monitor::{self, Conditions};
+use crate::ownership::liveness::{self, Liveness};
+use crate::ownership::paxos::Member;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::settings::Config;
+
+/// The channels that several components read. Only the wiring sees all of them.
+pub(super) struct Channels {
+    pub(super) facts: publish::Receiver<Facts>,
+    pub(super) announcer: publish::Receiver<AnnouncerState>,
+    pub(super) links: publish::Receiver<Links>,
+    pub(super) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    declared_peers: publish::Sender<Vec<DeclaredPeer>>,
+    peer_problems: publish::Receiver<PeerProblems>,
+    /// The VIPs of the control plane.
+    pub(super) vips: Vips,
+    pub(super) drained: publish::Receiver<bool>,
+    pub(super) liveness: Liveness,
+}
+
+/// The sources of the status apart from the controller, the elections and the health monitor.
+pub(super) struct OtherSources {
+    pub(super) member: Option<Member>,
+    pub(super) balancers: Arc<[Balancer]>,
+    pub(super) hooks: Option<publish::Receiver<Progress>>,
+    pub(super) moves: Option<publish::Receiver<ElasticIpStatuses>>,
+    pub(super) drains: publish::Receiver<DrainState>,
+    pub(super) reload: publish::Receiver<ReloadStatus>,
+}
+
+impl Channels {
+    /// Collects the channels, and starts the failure detector and the task that passes declared peers on.
+    pub(super) fn new(
+        tasks: &mut Tasks,
+        config: &Config,
+        announcer: &AnnouncerHandles,
+        facts: &publish::Sender<Facts>,
+        vips: Vips,
+        drained: publish::Receiver<bool>,
+    ) -> Self {
+        let links = announcer.links.clone();
+        let peers = announcer.speaker.status();
+        let fenced = announcer.fenced.clone();
+        let liveness = liveness::start(tasks, config, &announcer.interface, links.clone(), peers.clone(), fenced);
+
+        let (declared_peers, declared) = publish::channel(Vec::new());
+        if config.metallb_namespace.is_some() {
+            tasks.spawn(
+                "declared peers",
+                speaker::follow_declared_peers(declared, vips.clone(), announcer.speaker.clone()),
+            );
+        }
+        Self {
+            facts: facts.subscribe(),
+            announcer: announcer.state.clone(),
+            links,
+            peers,
+            declared_peers,
+            peer_problems: announcer.speaker.problems(),
+            vips,
+            drained,
+            liveness,
+        }
+    }
+
+    pub(super) fn for_controller(&self, facts: &publish::Sender<Facts>) -> ControllerInputs {
+        ControllerInputs {
+            facts: facts.clone(),
+            announcer: self.announcer.clone(),
+            links: self.links.clone(),
+            peers: self.peers.clone(),
+            declared_peers: self.declared_peers.clone(),
+            peer_problems: self.peer_problems.clone(),
+            vips: self.vips.clone(),
+            liveness: self.liveness.clone(),
+        }
+    }
+
+    pub(super) fn for_return_path(&self) -> return_path::Subscriptions {
+        return_path::Subscriptions {
+            facts: self.facts.clone(),
+            announcer: self.announcer.clone(),
+            links: self.links.clone(),
+            peers: self.peers.clone(),
+        }
+    }
+
+    pub(super) fn for_health(&self) -> monitor::Subscriptions {
+        monitor::Subscriptions {
+            facts: self.facts.clone(),
+            announcer: self.announcer.clone(),
+            links: self.links.clone(),
+            peers: self.peers.clone(),
+            vips: self.vips.clone(),
+            drained: self.drained.clone(),
+            liveness: self.liveness.clone(),
+        }
+    }
+
+    pub(super) fn for_elections(&self) -> groups::Subscriptions {
+        groups::Subscriptions {
+            announcer: self.announcer.clone(),
+            peers: self.peers.clone(),
+            drained: self.drained.clone(),
+            liveness: self.liveness.clone(),
+        }
+    }
+
+    pub(super) fn for_labels(&self, services: publish::Receiver<DesiredServices>) -> node_labels::Subscriptions {
+        node_labels::Subscriptions { announcer: self.announcer.clone(), vips: self.vips.clone(), services }
+    }
+
+    pub(super) fn for_status(
+        &self,
+        services: ControllerOutputs,
+        elections: &ElectionsHandle,
+        conditions: Conditions,
+        others: OtherSources,
+    ) -> Sources {
+        let OtherSources { member, balancers, hooks, moves, drains, reload } = others;
+        Sources {
+            facts: self.facts.clone(),
+            announcer: self.announcer.clone(),
+            peers: self.peers.clone(),
+            evidence: self.liveness.evidence.clone(),
+            failover: self.liveness.summary(),
+            elections: elections.elections.clone(),
+            neighbours: services.neighbours.unwrap_or_else(|| elections.other_nodes.clone()),
+            services: services.desired,
+            placements: services.placements,
+            effects: services.effects,
+            condition: conditions.shown,
+            for_services: conditions.for_services,
+            health: conditions.health,
+            member,
+            balancers,
+            hooks,
+            moves,
+            drains,
+            reload,
+        }
+    }
+}

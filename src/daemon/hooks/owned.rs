@@ -1,0 +1,72 @@
+//! Tracks which VIPs with hooks this node owns and has bound. Pure.
+
+use super::schedule::Ownership;
+use crate::announcer::desired::DesiredVips;
+use crate::base::keyed::{Map, Set};
+use crate::base::time::{Instant, Until};
+use crate::base::vip::{Announcement, Deadline, DesiredVip, Facts, Owner, Vip};
+use crate::settings::hooks::Hooks;
+
+/// The owned VIPs. Standby routes and the local binding during bootstrap are not ownership.
+#[derive(Debug, Default)]
+pub(super) struct OwnedVips {
+    desired: DesiredVips,
+    /// The bound VIPs at the last update.
+    bound: Set<Vip>,
+    owned: Map<Vip, Ownership>,
+}
+
+impl OwnedVips {
+    pub(super) fn all(&self) -> Map<Vip, Ownership> {
+        self.owned.clone()
+    }
+
+    /// When ownership changes without new facts.
+    pub(super) fn next_end(&self) -> Option<Instant> {
+        self.desired.next_end()
+    }
+
+    /// Evaluates the VIPs that the inputs and the time have affected, and returns their number.
+    pub(super) fn update(&mut self, now: Instant, facts: &Facts, bound: &Set<Vip>, hooks: &Hooks) -> usize {
+        let mut dirty = self.desired.update(facts, now).vips;
+        dirty.extend(bound.changed_keys(&self.bound));
+        self.bound = bound.clone();
+        for vip in dirty.iter().filter(|vip| hooks.covers(vip.address())) {
+            let ownership = self.ownership(*vip, facts);
+            self.owned.put(*vip, ownership);
+        }
+        dirty.len()
+    }
+
+    fn ownership(&self, vip: Vip, facts: &Facts) -> Option<Ownership> {
+        let owned = self.owned_announcement(vip);
+        if owned.is_none() && facts.routed(vip).next().is_none() {
+            return None;
+        }
+
+        let mut services = Vec::new();
+        for claim in facts.claims_of(vip) {
+            // A Service has two claims if it uses both ARP and BGP.
+            if let Owner::Service(name) = &claim.owner
+                && !services.contains(&name)
+            {
+                services.push(name);
+            }
+        }
+        let term = owned.and_then(|announcement| announcement.term);
+        Some(Ownership { term, services: services.iter().map(ToString::to_string).collect() })
+    }
+
+    /// The announcement of a VIP that this node owns and serves.
+    fn owned_announcement(&self, vip: Vip) -> Option<&Announcement> {
+        let desired = self.desired.vips().get(&vip)?;
+        let DesiredVip::Announce(announcement) = desired else { return None };
+        // A standby has a deadline but no term.
+        let is_owner = announcement.term.is_some() || announcement.deadline == Deadline::Fixed(Until::Forever);
+        let is_serving = self.bound.contains(&vip) || !desired.is_bound();
+        (is_owner && is_serving).then_some(announcement)
+    }
+}
+
+#[cfg(test)]
+mod tests;

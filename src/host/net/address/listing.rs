@@ -1,0 +1,156 @@
+//! Finds out how addresses are bound now, and by whom.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::placement::LOOPBACK;
+use super::{Addresses, Binding, locked};
+use crate::host::net::address_cache::{self, AddressCache, Record};
+use crate::host::net::error::Error;
+use crate::host::net::interface::{links, name_of};
+use crate::host::net::listed::{AddressEntry, AddressList};
+use crate::host::net::owner::Owner;
+
+/// Caches which owners are running, because one owner may have thousands of addresses.
+#[derive(Default)]
+struct OwnerCache(BTreeMap<u32, bool>);
+
+impl OwnerCache {
+    fn is_alive(&mut self, owner: u32) -> bool {
+        *self.0.entry(owner).or_insert_with(|| Owner::is_alive(owner))
+    }
+}
+
+impl Addresses {
+    /// The VIPs left by a previous run: `configured` addresses on the interface, and marked addresses and local routes
+    /// that no other running vipcast owns.
+    ///
+    /// # Errors
+    /// When the kernel refuses the dump, or one of `configured` is an address of the node itself.
+    pub async fn leftovers(&self, configured: &BTreeSet<IpAddr>) -> Result<BTreeSet<IpAddr>, Error> {
+        self.find_leftovers(&address_cache::list().await?, configured).await
+    }
+
+    /// Like [`Self::leftovers`], but considers only `configured`.
+    pub(crate) async fn leftovers_among(&self, configured: &BTreeSet<IpAddr>) -> Result<BTreeSet<IpAddr>, Error> {
+        let mut records = self.records(configured).await?;
+        records.retain(|record| configured.contains(&record.address));
+        if records.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        self.reopened()?.find_leftovers(&records, configured).await
+    }
+
+    async fn find_leftovers(
+        &self,
+        records: &[Record],
+        configured: &BTreeSet<IpAddr>,
+    ) -> Result<BTreeSet<IpAddr>, Error> {
+        // An address of the node itself must never be managed as a VIP.
+        if let Some(own) = records.iter().find(|record| configured.contains(&record.address) && !self.is_vip(record)) {
+            let links = links().await?;
+            let interface = name_of(&links, own.entry.index).unwrap_or_default().to_owned();
+            return Err(Error::OwnAddress { address: own.address, length: own.entry.length, interface });
+        }
+
+        let interfaces = self.index_of(&self.name).await?.into_iter().collect();
+        let mut owners = OwnerCache::default();
+        let mut found = BTreeSet::new();
+        for record in records {
+            let entry = self.classify(record, &mut owners);
+            // kube-vip and old kernels leave no mark, so a configured VIP on the interface counts too.
+            if entry.is_ours || (entry.is_vip_on(&interfaces) && configured.contains(&record.address)) {
+                found.insert(record.address);
+            }
+        }
+        Ok(found)
+    }
+
+    /// The entries of these addresses, and of the node's addresses that decide how they are bound.
+    pub(super) async fn listed(&self, addresses: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
+        let mut listed = AddressList::new();
+        let mut owners = OwnerCache::default();
+        for record in self.records(addresses).await? {
+            listed.entry(record.address).or_default().push(self.classify(&record, &mut owners));
+        }
+        Ok(listed)
+    }
+
+    /// Like [`Self::listed`], but does not rely on notifications.
+    pub(super) async fn listed_again(&self, addresses: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
+        locked(&self.cache).take();
+        self.listed(addresses).await
+    }
+
+    /// Binding an address again verifies it, which must also find the changes that the kernel has not reported.
+    pub(super) async fn listed_for_binding(&self, bindings: &[Binding]) -> Result<AddressList, Error> {
+        let addresses: BTreeSet<IpAddr> = bindings.iter().map(|binding| binding.address).collect();
+        let is_any_bound =
+            addresses.iter().any(|&address| self.placement(address).is_some() || self.is_shared(address));
+        if is_any_bound {
+            return self.listed_again(&addresses).await;
+        }
+        self.listed(&addresses).await
+    }
+
+    async fn records(&self, addresses: &BTreeSet<IpAddr>) -> Result<Vec<Record>, Error> {
+        let known = locked(&self.cache).take();
+        let cache = match known.and_then(AddressCache::refresh) {
+            Some(cache) => cache,
+            None => AddressCache::load(self.owner.number()).await.map_err(|error| self.failures.record(error))?,
+        };
+        let records = cache.select(addresses);
+        *locked(&self.cache) = Some(cache);
+        Ok(records)
+    }
+
+    /// Whether the address has the form of a vipcast or kube-vip VIP.
+    fn is_vip(&self, record: &Record) -> bool {
+        let has_vip_length = record.entry.length == self.length(record.address);
+        record.is_host || (has_vip_length && (record.is_deprecated || record.owner.is_some()))
+    }
+
+    fn classify(&self, record: &Record, owners: &mut OwnerCache) -> AddressEntry {
+        let is_this_process = record.owner.is_some_and(|owner| self.owner.is(owner));
+        let has_other_owner = !is_this_process && record.owner.is_some_and(|owner| owners.is_alive(owner));
+        AddressEntry {
+            is_vip: self.is_vip(record),
+            is_this_process,
+            has_other_owner,
+            is_ours: record.owner.is_some() && !has_other_owner,
+            is_left_on_loopback: record.entry.index == LOOPBACK
+                && record.entry.is_never_source
+                && record.metric.is_some_and(|number| !owners.is_alive(number)),
+            ..record.entry
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_relocated_vip_is_found_and_removable_without_a_mark() {
+        let addresses = Addresses::open(Some("lo"), &[]).await.unwrap();
+        let running = Owner::new().unwrap();
+        let exited = running.number() ^ 1;
+        let configured = BTreeSet::from([2]);
+        let classify = |index, metric: Option<u32>| {
+            let mut message = AddressMessage::default();
+            message.header.index = index;
+            message.header.prefix_len = 128;
+            message.header.flags = AddressHeaderFlags::Deprecated;
+            message.attributes.push(AddressAttribute::Address("2001:db8::75".parse().unwrap()));
+            message.attributes.extend(metric.map(AddressAttribute::RoutePriority));
+            let entry = addresses.classify(&Record::of_address(&message).unwrap(), &mut OwnerCache::default());
+            [entry.is_vip_on(&configured), entry.is_removable(&configured)]
+        };
+        assert_eq!(classify(LOOPBACK, Some(exited)), [true; 2]);
+        for (index, metric) in [(LOOPBACK, Some(running.number())), (LOOPBACK, None), (3, Some(exited))] {
+            assert_eq!(classify(index, metric), [false; 2], "{index} {metric:?}");
+        }
+    }
+}

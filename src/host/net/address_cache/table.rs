@@ -1,0 +1,271 @@
+//! The addresses of the host, indexed so that a lookup or a change visits only a few. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope};
+
+use crate::host::net::ANCHOR;
+use crate::host::net::listed::AddressEntry;
+use crate::host::net::local_route::LocalRoute;
+use crate::host::net::mark::{address_of, is_host, is_never_source, is_node_address, metric, owner_of};
+use crate::host::net::return_path::IpVersion;
+
+/// What the kernel says about an address on one interface, or about one local route.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::host::net) struct Record {
+    pub(in crate::host::net) address: IpAddr,
+    /// Only the fields that depend neither on the configuration nor on which processes are running.
+    pub(in crate::host::net) entry: AddressEntry,
+    /// The vipcast that has marked it.
+    pub(in crate::host::net) owner: Option<u32>,
+    pub(in crate::host::net) metric: Option<u32>,
+    pub(in crate::host::net) is_host: bool,
+    pub(in crate::host::net) is_deprecated: bool,
+    /// Whether it belongs to a point-to-point link, which can have it once for each peer.
+    has_peer: bool,
+}
+
+impl Record {
+    pub(in crate::host::net) fn of_address(message: &AddressMessage) -> Option<Self> {
+        let address = address_of(message)?;
+        let entry = AddressEntry {
+            index: message.header.index,
+            length: message.header.prefix_len,
+            scope: message.header.scope,
+            is_node_address: is_node_address(message),
+            is_never_source: is_never_source(message),
+            ..AddressEntry::default()
+        };
+        let is_peer =
+            |attribute: &AddressAttribute| matches!(attribute, AddressAttribute::Address(ip) if *ip != address);
+        Some(Self {
+            address,
+            entry,
+            owner: owner_of(message),
+            metric: metric(message),
+            is_host: is_host(message),
+            is_deprecated: message.header.flags.contains(AddressHeaderFlags::Deprecated),
+            has_peer: message.attributes.iter().any(is_peer),
+        })
+    }
+
+    pub(super) fn of_route(route: LocalRoute) -> Self {
+        Self {
+            address: route.address,
+            entry: AddressEntry { route_of: Some(route.owner), ..AddressEntry::default() },
+            owner: Some(route.owner),
+            metric: Some(route.owner),
+            is_host: true,
+            is_deprecated: false,
+            has_peer: false,
+        }
+    }
+
+    /// Whether both describe the same kernel object, given that the addresses are equal.
+    fn is_same(&self, other: &Self) -> bool {
+        let key = |record: &Self| (record.entry.index, record.entry.length, record.entry.route_of);
+        key(self) == key(other)
+    }
+
+    /// Whether it gives the node an IPv4 subnet, in which a VIP may have a shorter prefix than /32.
+    const fn is_in_subnet(&self) -> bool {
+        self.address.is_ipv4() && !self.is_host && !self.is_deprecated && self.owner.is_none()
+    }
+}
+
+/// A notification does not describe its change in full, so everything has to be listed again.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Outdated;
+
+/// All records by address.
+#[derive(Debug)]
+pub(super) struct AddressTable {
+    /// The number of this process.
+    owner: u32,
+    records: BTreeMap<IpAddr, Vec<Record>>,
+    /// The node's own addresses by interface and IP version, and then by position.
+    node_addresses: BTreeMap<(u32, IpVersion), BTreeMap<usize, IpAddr>>,
+    /// The addresses with a record that [is in a subnet](Record::is_in_subnet).
+    subnets: BTreeSet<IpAddr>,
+    next_position: usize,
+}
+
+impl AddressTable {
+    /// `records` is in the kernel's order.
+    pub(super) fn new(owner: u32, records: Vec<Record>) -> Self {
+        let mut table = Self {
+            owner,
+            records: BTreeMap::new(),
+            node_addresses: BTreeMap::new(),
+            subnets: BTreeSet::new(),
+            next_position: records.len(),
+        };
+        for (position, record) in records.into_iter().enumerate() {
+            table.insert(record, position);
+        }
+        table
+    }
+
+    /// Adds or updates a record.
+    pub(super) fn add(&mut self, record: Record) -> Result<(), Outdated> {
+        if record.has_peer {
+            return Err(Outdated);
+        }
+        let known = self.take(&record);
+
+        // The kernel appends an IPv4 address only if its scope is global. The position of this process's own does not
+        // matter here, because they are verified against a new list.
+        let has_narrow_scope = record.address.is_ipv4() && record.entry.scope != AddressScope::Universe;
+        let may_have_moved = known.is_none() || record.entry.is_node_address;
+        if has_narrow_scope && may_have_moved && record.metric != Some(self.owner) {
+            return Err(Outdated);
+        }
+
+        self.insert(record, known.map_or(self.next_position, |known| known.entry.position));
+        self.next_position += 1;
+        Ok(())
+    }
+
+    pub(super) fn remove(&mut self, record: &Record) -> Result<(), Outdated> {
+        // The kernel removes the routes of an anchor without reporting them.
+        if record.has_peer || record.address == ANCHOR {
+            return Err(Outdated);
+        }
+        self.take(record);
+        Ok(())
+    }
+
+    /// The records of `addresses`, of the first other node address of each interface, and of the node's subnets.
+    pub(super) fn select(&self, addresses: &BTreeSet<IpAddr>) -> Vec<Record> {
+        let interfaces = self.node_addresses.values();
+        let first_others = interfaces.filter_map(|all| all.values().find(|address| !addresses.contains(address)));
+        let selected: BTreeSet<&IpAddr> = addresses.iter().chain(first_others).chain(&self.subnets).collect();
+        let records = selected.into_iter().filter_map(|address| self.records.get(address));
+        records.flatten().copied().collect()
+    }
+
+    fn insert(&mut self, mut record: Record, position: usize) {
+        record.entry.position = position;
+        if record.entry.is_node_address {
+            self.node_addresses.entry(interface_of(&record)).or_default().insert(position, record.address);
+        }
+        if record.is_in_subnet() {
+            self.subnets.insert(record.address);
+        }
+        // Nearly every address has one record.
+        self.records.entry(record.address).or_insert_with(|| Vec::with_capacity(1)).push(record);
+    }
+
+    /// Removes and returns the known version of a record.
+    fn take(&mut self, record: &Record) -> Option<Record> {
+        let records = self.records.get_mut(&record.address)?;
+        let known = records.remove(records.iter().position(|known| known.is_same(record))?);
+        if !records.iter().any(Record::is_in_subnet) {
+            self.subnets.remove(&record.address);
+        }
+        if records.is_empty() {
+            self.records.remove(&record.address);
+        }
+
+        let interface = interface_of(&known);
+        if let Some(all) = self.node_addresses.get_mut(&interface) {
+            all.remove(&known.entry.position);
+            if all.is_empty() {
+                self.node_addresses.remove(&interface);
+            }
+        }
+        Some(known)
+    }
+}
+
+const fn interface_of(record: &Record) -> (u32, IpVersion) {
+    (record.entry.index, IpVersion::of(record.address))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+
+    const OWNER: u32 = 7;
+
+    fn ip(number: u32) -> IpAddr {
+        Ipv4Addr::from_bits(0x0a00_0000 + number).into()
+    }
+
+    fn message(address: IpAddr, length: u8, index: u32) -> AddressMessage {
+        let mut message = AddressMessage::default();
+        message.header.index = index;
+        message.header.prefix_len = length;
+        message.attributes.push(AddressAttribute::Local(address));
+        message
+    }
+
+    fn record(number: u32, length: u8, index: u32) -> Record {
+        Record::of_address(&message(ip(number), length, index)).unwrap()
+    }
+
+    #[test]
+    fn a_lookup_among_thousands_of_addresses_returns_a_few() {
+        // The node's address, and the Service addresses of kube-proxy in IPVS mode.
+        let records = [record(1, 24, 2)].into_iter().chain((10..5000).map(|number| record(number, 32, 3)));
+        let table = AddressTable::new(OWNER, records.collect());
+        let selected =
+            |number| -> Vec<_> { table.select(&[ip(number)].into()).iter().map(|one| one.address).collect() };
+        assert_eq!(selected(77), [1, 10, 77].map(ip));
+        assert_eq!(selected(10), [1, 10, 11].map(ip));
+    }
+
+    #[test]
+    fn changes_that_are_not_reported_in_full_outdate_the_table() {
+        let mut table = AddressTable::new(OWNER, Vec::new());
+        let with_host_scope = |address, metric: Option<u32>| {
+            let mut message = message(address, 32, 1);
+            message.header.scope = AddressScope::Host;
+            message.attributes.extend(metric.map(AddressAttribute::RoutePriority));
+            Record::of_address(&message).unwrap()
+        };
+        assert_eq!(table.add(with_host_scope(ip(1), Some(OWNER))), Ok(()));
+        assert_eq!(table.add(with_host_scope(ip(2), None)), Err(Outdated));
+
+        let anchor = with_host_scope(ANCHOR, None);
+        let mut table = AddressTable::new(OWNER, vec![anchor]);
+        assert_eq!(table.add(anchor), Ok(()));
+        assert_eq!(table.remove(&anchor), Err(Outdated));
+    }
+
+    #[test]
+    fn notifications_give_the_same_table_as_a_new_list() {
+        let mut random = rand::rngs::StdRng::seed_from_u64(1);
+        let mut listed: Vec<Record> = Vec::new();
+        let mut table = AddressTable::new(OWNER, Vec::new());
+        for step in 0..2000 {
+            let number = random.random_range(0..6);
+            let changed = match random.random_range(0..4) {
+                0 => Record::of_route(LocalRoute { address: ip(number), owner: random.random_range(1..3) }),
+                1 => record(number, 24, random.random_range(2..4)),
+                _ => record(number, 32, random.random_range(2..4)),
+            };
+            let is_changed = |known: &Record| known.address == changed.address && known.is_same(&changed);
+            if random.random_bool(0.3) {
+                table.add(changed).unwrap();
+                listed.extend((!listed.iter().any(is_changed)).then_some(changed));
+            } else {
+                table.remove(&changed).unwrap();
+                listed.retain(|known| !is_changed(known));
+            }
+
+            let wanted = BTreeSet::from([ip(random.random_range(0..6))]);
+            let selected = |table: &AddressTable| -> Vec<_> {
+                let mut records = table.select(&wanted);
+                records.sort_by_key(|record| record.entry.position);
+                records.iter().map(|one| (one.address, one.entry.index, one.entry.length, one.owner)).collect()
+            };
+            assert_eq!(selected(&table), selected(&AddressTable::new(OWNER, listed.clone())), "step {step}");
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Everything that the other candidates publish in their Leases. Pure.
+
+use std::collections::BTreeMap;
+
+use super::OtherCandidates;
+use super::candidates::{CandidateRecord, CandidateTable};
+use super::record::Version;
+use crate::base::time::Instant;
+use crate::base::vip::{NodeHealth, Peering};
+use crate::ownership::liveness::{Contact, Interest};
+use crate::settings::Priority;
+
+/// The contents of one candidate Lease.
+pub(crate) struct CandidateReport {
+    pub(crate) record: CandidateRecord,
+    pub(crate) contact: Option<Contact>,
+    pub(crate) peering: Option<Peering>,
+    pub(crate) priority: Priority,
+}
+
+/// What another candidate publishes for failover.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Rival {
+    pub(crate) instance: String,
+    pub(crate) contact: Option<Contact>,
+    pub(crate) peering: Option<Peering>,
+    pub(crate) health: NodeHealth,
+    /// The number of its BGP sessions.
+    pub(crate) sessions: usize,
+    pub(crate) priority: Priority,
+    /// When it was last seen to write its Lease. Tracked only if it has fail-back enabled.
+    pub(crate) written: Option<Instant>,
+}
+
+/// By node.
+pub(crate) type Rivals = BTreeMap<String, Rival>;
+
+/// The other candidates for one lease.
+pub(crate) struct Directory {
+    own: String,
+    table: CandidateTable,
+    /// Unlike the entries of the table they do not expire, so that heartbeats continue during an API outage.
+    rivals: Rivals,
+}
+
+impl Directory {
+    /// Creates an empty directory that ignores the node named `own`.
+    pub(crate) fn new(now: Instant, own: &str) -> Self {
+        Self { own: own.to_owned(), table: CandidateTable::new(now, own), rivals: Rivals::new() }
+    }
+
+    /// Applies a full list taken at `version`.
+    pub(crate) fn replace(&mut self, now: Instant, version: &Version, reports: Vec<CandidateReport>) {
+        self.rivals.clear();
+        let records = reports.into_iter().map(|report| self.insert_rival(report, None)).collect();
+        self.table.replace(now, version, records);
+    }
+
+    /// Applies a write of one candidate Lease.
+    pub(crate) fn set(&mut self, now: Instant, report: CandidateReport) {
+        let record = self.insert_rival(report, Some(now));
+        self.table.set(now, record);
+    }
+
+    /// Removes `node` after its Lease was deleted.
+    pub(crate) fn remove(&mut self, node: &str) {
+        self.rivals.remove(node);
+        self.table.remove(node);
+    }
+
+    /// Returns the part of `report` that belongs in the table. `written` is when it was written, if that was observed.
+    fn insert_rival(&mut self, report: CandidateReport, written: Option<Instant>) -> CandidateRecord {
+        let CandidateReport { record, contact, peering, priority } = report;
+        if record.candidate.node == self.own {
+            return record;
+        }
+
+        let rival = Rival {
+            instance: record.candidate.instance.clone(),
+            contact,
+            peering,
+            health: record.health,
+            sessions: record.established_sessions,
+            priority,
+            // Only fail-back needs this, and it makes every periodic write wake the elections.
+            written: if priority.failback.is_some() { written } else { None },
+        };
+        self.rivals.insert(record.candidate.node.clone(), rival);
+        record
+    }
+
+    pub(crate) const fn table(&self) -> &CandidateTable {
+        &self.table
+    }
+
+    pub(crate) const fn rivals(&self) -> &Rivals {
+        &self.rivals
+    }
+
+    /// The possible successors, most preferred first.
+    pub(crate) fn others(&self, now: Instant) -> OtherCandidates {
+        self.table.by_priority(now, |node| self.priority_of(node))
+    }
+
+    fn priority_of(&self, node: &str) -> Priority {
+        self.rivals.get(node).map(|rival| rival.priority).unwrap_or_default()
+    }
+
+    /// Lets the failure detector accept the heartbeats of every candidate.
+    pub(crate) fn interest(&self) -> Interest {
+        let peers = self.rivals.values().filter_map(|rival| rival.contact.clone()).collect();
+        Interest { peers, ..Interest::default() }
+    }
+}

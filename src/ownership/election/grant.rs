@@ -1,0 +1,217 @@
+//! Derives what this node may announce from its leadership or, without an election, from its health. Pure; the
+//! simulation uses it too.
+
+use std::time::Duration;
+
+use super::Leadership;
+use super::access::Access;
+use crate::base::time::{Instant, Until};
+use crate::base::vip::{Grant, Leftovers, NodeHealth, Preference, Tenure};
+
+/// The prepend count of last-resort routes. It exceeds the difference in path length between two nodes of a fabric.
+const LAST_RESORT: u8 = 6;
+
+/// The node's settings and state for converting leadership into a grant.
+#[derive(Clone, Debug)]
+pub(crate) struct AnnounceRule {
+    /// The node's identity in the lease.
+    node: String,
+    /// The prepend count of standby routes, if they are enabled.
+    standby: Option<u8>,
+    /// The lease's renew deadline.
+    renew_deadline: Duration,
+    /// Since when the backend of the VIPs has been serving.
+    serves_since: Option<Instant>,
+    /// The latest expiry of the bootstrap rule.
+    bootstrap: Option<Instant>,
+    /// Whether the bootstrap rule is enabled.
+    has_bootstrap: bool,
+}
+
+impl AnnounceRule {
+    /// Creates the rule for `node`. `standby` is the prepend count of standby routes, if they are enabled.
+    pub(crate) const fn new(node: String, standby: Option<u8>, renew_deadline: Duration) -> Self {
+        Self { node, standby, renew_deadline, serves_since: None, bootstrap: None, has_bootstrap: true }
+    }
+
+    /// Disables the bootstrap rule, for VIPs that are not needed to create a cluster.
+    pub(crate) fn without_bootstrap(self) -> Self {
+        Self { has_bootstrap: false, ..self }
+    }
+
+    /// What this node may do.
+    pub(crate) fn grant(&mut self, now: Instant, leadership: &Leadership, health: NodeHealth, access: Access) -> Grant {
+        let bootstrap = self.bootstrap(now, health, access);
+        match leadership {
+            Leadership::Held { until, term, prepend, .. } => Grant::Advertise {
+                until: Until::At(*until),
+                term: Some(*term),
+                tenure: Tenure::Settled,
+                preference: Preference::of_term(*term, *prepend),
+            },
+            // Another process on this node holds the lease, so the bound addresses are its own.
+            Leadership::Follower { holder: Some(holder), .. } if *holder == self.node => {
+                Grant::Withdraw(Leftovers::Foreign)
+            }
+            Leadership::Follower { holder, standby_until } => {
+                if let Some(standby) = self.standby_grant(health, *standby_until) {
+                    return standby;
+                }
+                if holder.is_some() {
+                    return Grant::Withdraw(Leftovers::Remove);
+                }
+                // No other holder is known, and this node may be about to resume or renew the lease.
+                bootstrap.map_or(Grant::Withdraw(Leftovers::Keep), |until| Grant::Bind { until })
+            }
+        }
+    }
+
+    /// The grant for standby routes, if they are enabled and this node could serve.
+    fn standby_grant(&self, health: NodeHealth, until: Option<Instant>) -> Option<Grant> {
+        if health != NodeHealth::Healthy {
+            return None;
+        }
+        let preference = Preference::worst(self.standby?);
+        Some(Grant::Advertise { until: Until::At(until?), term: None, tenure: Tenure::Settled, preference })
+    }
+
+    /// When the bootstrap rule expires. Once the lease is readable the last expiry is kept, which leaves time to
+    /// acquire it. The rule does not depend on BGP sessions.
+    fn bootstrap(&mut self, now: Instant, health: NodeHealth, access: Access) -> Option<Instant> {
+        let serves = matches!(health, NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected);
+        self.serves_since = serves.then(|| self.serves_since.unwrap_or(now));
+        if access != Access::Granted {
+            self.bootstrap = self.serves_since.and_then(|since| access.bootstrap(since, self.renew_deadline));
+        }
+
+        if !self.has_bootstrap || !serves {
+            return None;
+        }
+        self.bootstrap.filter(|until| now < *until)
+    }
+}
+
+/// Without an election, all healthy nodes advertise equal routes (anycast, ECMP), regardless of session state. Leftover
+/// VIPs are kept until the first health check. With `fail_open`, an unhealthy node advertises a last-resort route.
+pub(crate) const fn without_election(health: NodeHealth, fail_open: bool) -> Grant {
+    let preference = match health {
+        NodeHealth::Unknown => return Grant::UNKNOWN,
+        NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected => {
+            Preference { med: None, local_pref: None, prepend: 0 }
+        }
+        NodeHealth::Unhealthy if fail_open => Preference::worst(LAST_RESORT),
+        NodeHealth::Unhealthy | NodeHealth::Drained => return Grant::Withdraw(Leftovers::Remove),
+    };
+    // There is no former holder to take an address from.
+    Grant::Advertise { until: Until::Forever, term: None, tenure: Tenure::First, preference }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EVERY: [NodeHealth; 6] = [
+        NodeHealth::Unknown,
+        NodeHealth::Healthy,
+        NodeHealth::Starting,
+        NodeHealth::Disconnected,
+        NodeHealth::Unhealthy,
+        NodeHealth::Drained,
+    ];
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_boot(Duration::from_secs(seconds))
+    }
+
+    fn rule(standby: Option<u8>) -> AnnounceRule {
+        AnnounceRule::new("n1".to_owned(), standby, Duration::from_secs(3))
+    }
+
+    fn follower(holder: Option<&str>, standby_until: Option<Instant>) -> Leadership {
+        Leadership::Follower { holder: holder.map(str::to_owned), standby_until }
+    }
+
+    fn withdraws(leftovers: Leftovers) -> Grant {
+        Grant::Withdraw(leftovers)
+    }
+
+    #[test]
+    fn leader_announces_in_its_term_and_a_follower_does_not() {
+        let held = Leadership::Held { until: at(9), term: 7, prepend: 2, successor: None };
+        let grant = |leadership: &Leadership| rule(None).grant(at(0), leadership, NodeHealth::Healthy, Access::Granted);
+        let advertises = Grant::Advertise {
+            until: Until::At(at(9)),
+            term: Some(7),
+            tenure: Tenure::Settled,
+            preference: Preference::of_term(7, 2),
+        };
+        assert_eq!(grant(&held), advertises);
+        // Only a holder with this node's name is a duplicate.
+        let all = [None, Some("n1"), Some("n2")].map(|holder| grant(&follower(holder, None)));
+        assert_eq!(all, [Leftovers::Keep, Leftovers::Foreign, Leftovers::Remove].map(withdraws));
+    }
+
+    #[test]
+    fn healthy_follower_advertises_standby_routes() {
+        let standby =
+            |holder, until, health| rule(Some(15)).grant(at(0), &follower(holder, until), health, Access::Granted);
+        let advertises = Grant::Advertise {
+            until: Until::At(at(5)),
+            term: None,
+            tenure: Tenure::Settled,
+            preference: Preference::worst(15),
+        };
+        // Without a holder, the lease has just been released or deleted.
+        let all = [None, Some("n1"), Some("n2")].map(|holder| standby(holder, Some(at(5)), NodeHealth::Healthy));
+        assert_eq!(all, [advertises, withdraws(Leftovers::Foreign), advertises]);
+        assert_eq!(standby(Some("n2"), None, NodeHealth::Healthy), withdraws(Leftovers::Remove));
+        for health in EVERY.into_iter().filter(|health| *health != NodeHealth::Healthy) {
+            assert_eq!(standby(Some("n2"), Some(at(5)), health), withdraws(Leftovers::Remove));
+        }
+    }
+
+    #[test]
+    fn bootstrap_rule_needs_a_healthy_node_and_no_known_holder() {
+        let denied = |last| Access::Denied { first: at(0), last: at(last) };
+        let mut rule = rule(None);
+        let mut grant = |now, holder, health, access| rule.grant(at(now), &follower(holder, None), health, access);
+        let binds = |until| Grant::Bind { until: at(until) };
+        let keeps = withdraws(Leftovers::Keep);
+        assert_eq!(grant(10, None, NodeHealth::Unhealthy, denied(10)), keeps);
+        assert_eq!(grant(11, None, NodeHealth::Starting, denied(10)), keeps);
+        assert_eq!(grant(12, None, NodeHealth::Healthy, denied(12)), binds(15));
+        assert_eq!(grant(12, Some("n2"), NodeHealth::Healthy, denied(12)), withdraws(Leftovers::Remove));
+        assert_eq!(grant(13, None, NodeHealth::Healthy, Access::Granted), binds(15));
+        assert_eq!(grant(15, None, NodeHealth::Healthy, Access::Granted), keeps);
+        assert_eq!(grant(16, None, NodeHealth::Healthy, denied(16)), binds(19));
+        assert_eq!(grant(17, None, NodeHealth::Drained, denied(17)), keeps);
+    }
+
+    #[test]
+    fn without_an_election_unhealthy_nodes_announce_only_with_fail_open() {
+        let advertises =
+            |preference| Grant::Advertise { until: Until::Forever, term: None, tenure: Tenure::First, preference };
+        let equal = advertises(Preference::default());
+        let worst = advertises(Preference::worst(6));
+        let removes = withdraws(Leftovers::Remove);
+        let all = |fail_open| EVERY.map(|health| without_election(health, fail_open));
+        assert_eq!(all(false), [Grant::UNKNOWN, equal, equal, equal, removes, removes]);
+        assert_eq!(all(true), [Grant::UNKNOWN, equal, equal, equal, worst, removes]);
+    }
+
+    #[test]
+    fn later_terms_are_preferred_and_the_worst_preference_loses_to_all() {
+        let terms = [1, 2, 1_790_000_000, 1_790_000_001, u64::from(u32::MAX)];
+        let fences: Vec<Preference> = terms.into_iter().map(|term| Preference::of_term(term, 0)).collect();
+        assert!(fences.is_sorted_by(|a, b| a.med > b.med && a.local_pref < b.local_pref));
+        assert_eq!(
+            Preference::of_term(u64::MAX, 3),
+            Preference { med: Some(0), local_pref: Some(u32::MAX), prepend: 3 }
+        );
+        let worst = Preference::worst(15);
+        let is_worse = |holder: Preference| {
+            worst.med > holder.med && worst.local_pref < holder.local_pref && worst.prepend > holder.prepend
+        };
+        assert!([1, u64::MAX].map(|term| Preference::of_term(term, 12)).into_iter().all(is_worse));
+    }
+}

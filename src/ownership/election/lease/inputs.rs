@@ -1,0 +1,95 @@
+//! The channels from which an election learns the node's state.
+
+use std::time::Duration;
+
+use crate::base::publish;
+use crate::base::vip::{Condition, Peering};
+use crate::ownership::election::OtherCandidates;
+use crate::ownership::election::directory::Rivals;
+use crate::ownership::election::fence::Fence;
+use crate::ownership::health::Health;
+use crate::ownership::liveness::Liveness;
+
+/// The election's inputs from the rest of the daemon.
+#[derive(Clone, Debug)]
+pub(crate) struct ElectionInputs {
+    /// This node's health.
+    pub(crate) condition: publish::Receiver<Condition>,
+    /// The other candidates.
+    pub(crate) others: publish::Receiver<OtherCandidates>,
+    pub(crate) withdrawal: Withdrawal,
+    /// The term for which the VIPs are bound and advertised to every established peer.
+    pub(crate) announced: publish::Receiver<Option<u64>>,
+    /// How long routers may keep this node's routes after it fails.
+    pub(crate) stale: publish::Receiver<Duration>,
+    /// The AS path fence.
+    pub(crate) fence: Fence,
+}
+
+/// The inputs that failover needs in addition. The default has no heartbeats and knows no rivals.
+#[derive(Clone, Debug)]
+pub(crate) struct FailoverInputs {
+    pub(crate) liveness: Liveness,
+    pub(crate) rivals: publish::Receiver<Rivals>,
+    pub(crate) peering: publish::Receiver<Option<Peering>>,
+    /// The health check of the local API server, if the lease depends on it.
+    pub(crate) api_health: Option<publish::Receiver<Health>>,
+}
+
+impl Default for FailoverInputs {
+    fn default() -> Self {
+        Self {
+            liveness: Liveness::default(),
+            rivals: publish::constant(Rivals::default()),
+            peering: publish::constant(None),
+            api_health: None,
+        }
+    }
+}
+
+impl FailoverInputs {
+    /// Waits for a change of the evidence or the candidates. Cancel-safe.
+    pub(super) async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.liveness.evidence.changed() => {}
+            Ok(()) = self.rivals.changed() => {}
+            Ok(()) = self.peering.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+}
+
+/// Whether all of a lease's VIPs are withdrawn and unbound on this node.
+#[derive(Clone, Debug)]
+pub(crate) struct Withdrawal {
+    /// Whether none of the VIPs that the lease claims is present.
+    pub(crate) is_absent: publish::Receiver<bool>,
+    /// Whether a VIP without a claim is present. All leases share this channel, so that the deletion of a Service wakes
+    /// only those that wait for a withdrawal.
+    pub(crate) has_unclaimed: publish::Receiver<bool>,
+}
+
+impl Withdrawal {
+    pub(super) fn is_complete(&mut self) -> bool {
+        // A VIP that loses or regains its claim enters one channel before it leaves the other. Reading the shared one
+        // before and after sees it in both directions.
+        let had_unclaimed = *self.has_unclaimed.get_and_update();
+        let is_absent = *self.is_absent.get_and_update();
+        !had_unclaimed && is_absent && !*self.has_unclaimed.get()
+    }
+
+    /// Waits for a change. Cancel-safe.
+    pub(super) async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.is_absent.changed() => {}
+            Ok(()) = self.has_unclaimed.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+
+    pub(crate) async fn completed(&mut self) {
+        while !self.is_complete() {
+            self.changed().await;
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! One node's part in one election: turns what the node observes into the elector's inputs, and the elector's state into
+//! a grant. Pure; the daemon and the simulation both drive it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::access::Access;
+use super::directory::Rivals;
+use super::elector::{Action, Elector, Event, Input, Loss, Moment};
+use super::history::History;
+use super::priority::Contender;
+use super::recovery::{HealthReport, Recovery};
+use super::rivalry::Rivalry;
+use super::{AnnounceRule, Candidate, OtherCandidates};
+use crate::base::time::Instant;
+use crate::base::vip::{Condition, Grant, NodeHealth, Peering, Tenure};
+use crate::ownership::liveness::{AnnounceMode, Contact, Evidence};
+
+/// Why a leader has lost the lease if it fenced itself.
+pub(crate) const FENCED_REASON: &str = "no successor acknowledged a heartbeat in time";
+
+/// How an election fails over, apart from its timers.
+#[derive(Clone, Debug)]
+pub(crate) struct Policy {
+    pub(crate) rule: AnnounceRule,
+    pub(crate) announce_mode: AnnounceMode,
+    pub(crate) wants_holdover: bool,
+    /// Whether a leader that loses some BGP sessions hands over.
+    pub(crate) compares_sessions: bool,
+    /// This node's priority, if priorities apply to the lease.
+    pub(crate) priority: Option<u8>,
+}
+
+/// What the node currently observes, apart from the Lease.
+pub(crate) struct Observation<'a> {
+    pub(crate) condition: &'a Condition,
+    /// Whether this node runs no API server for the VIP's clients.
+    pub(crate) is_worker: bool,
+    /// Whether another node runs an API server.
+    pub(crate) has_other_servers: bool,
+    pub(crate) others: &'a OtherCandidates,
+    pub(crate) rivals: &'a Rivals,
+    pub(crate) evidence: Arc<Evidence>,
+    /// How long routers may keep this node's routes after it fails.
+    pub(crate) stale: Duration,
+    /// Whether all of the lease's VIPs are withdrawn and unbound on this node.
+    pub(crate) is_withdrawn: bool,
+    /// The term in which the VIPs are bound and advertised to every established peer.
+    pub(crate) announced: Option<u64>,
+}
+
+/// The elector, and the state from which its inputs are derived.
+#[derive(Debug)]
+pub(crate) struct Participant {
+    elector: Elector,
+    rule: AnnounceRule,
+    health: NodeHealth,
+    access: Access,
+    history: History,
+    recovery: Recovery,
+    rivalry: Option<Rivalry>,
+    priority: Option<u8>,
+}
+
+impl Participant {
+    /// A participant without heartbeats, holdover or priority.
+    pub(crate) fn new(elector: Elector, rule: AnnounceRule) -> Self {
+        Self {
+            elector,
+            rule,
+            health: NodeHealth::Unknown,
+            access: Access::Unknown,
+            history: History::default(),
+            recovery: Recovery::default(),
+            rivalry: None,
+            priority: None,
+        }
+    }
+
+    /// Call it before the first input.
+    pub(crate) fn set_policy(&mut self, policy: Policy) {
+        self.elector.set_announce_mode(policy.announce_mode, policy.wants_holdover);
+        self.rule = policy.rule;
+        self.rivalry = policy.compares_sessions.then(Rivalry::default);
+        self.priority = policy.priority;
+    }
+
+    pub(crate) const fn elector(&self) -> &Elector {
+        &self.elector
+    }
+
+    /// For timeouts and shutdown. Inputs and actions go through the participant, which records them.
+    pub(crate) const fn elector_mut(&mut self) -> &mut Elector {
+        &mut self.elector
+    }
+
+    pub(crate) const fn history(&self) -> &History {
+        &self.history
+    }
+
+    pub(crate) const fn access(&self) -> Access {
+        self.access
+    }
+
+    /// Records whether a read that was sent at `sent` was forbidden.
+    pub(crate) fn record_read(&mut self, sent: Instant, is_denied: bool) {
+        self.access.record_read(sent, is_denied);
+    }
+
+    /// Turns the AS-path fence on if routers could not compare this node's MED with that of some candidate. Returns that
+    /// candidate's node if the fence was off.
+    pub(crate) fn require_fence<'a>(&mut self, own: &Peering, rivals: &'a Rivals) -> Option<&'a str> {
+        let (node, _) = rivals.iter().find(|(_, rival)| {
+            let Some(theirs) = &rival.peering else { return false };
+            own.needs_path_fence(theirs)
+        })?;
+        let was_off = self.elector.require_fence();
+        was_off.then_some(node.as_str())
+    }
+
+    /// Passes the node's state to the elector.
+    pub(crate) fn observe(&mut self, at: Moment, observation: Observation<'_>) {
+        // The grace must be known before the elector learns of a successor.
+        let healthy = self.assess_candidates(at.now, &observation);
+
+        self.health = observation.condition.health;
+        self.elector.set_worker(observation.is_worker);
+        self.elector.set_stale(observation.stale);
+        self.elector.set_health(at, self.health);
+        // If this node runs the only API server, yielding the lease cannot help.
+        let are_unknown = observation.others.are_unknown && observation.has_other_servers;
+        self.elector.set_candidates(at, OtherCandidates { healthy: healthy.clone(), are_unknown });
+        if observation.is_withdrawn {
+            self.elector.withdrawn(at);
+        }
+        if let Some(term) = observation.announced {
+            self.elector.announced(at, term);
+        }
+
+        self.compare_sessions(at.now, &observation, &healthy);
+        self.compare_priorities(at.now, &observation, &healthy);
+        let contacts = healthy.iter().filter_map(|one| observation.rivals.get(&one.node)?.contact.clone()).collect();
+        self.elector.set_evidence(at, observation.evidence, contacts);
+    }
+
+    /// Returns those of the healthy candidates that can serve, best first, and sets the elector's grace.
+    fn assess_candidates(&mut self, now: Instant, observation: &Observation<'_>) -> Vec<Candidate> {
+        let Observation { condition, rivals, others, .. } = observation;
+        let own = HealthReport { health: condition.health, sessions: condition.established_sessions };
+        let reports = rivals.values().map(|rival| {
+            let report = HealthReport { health: rival.health, sessions: rival.sessions };
+            (&rival.instance, report)
+        });
+        self.recovery.update(now, own, reports);
+
+        let instances = others.healthy.iter().map(|candidate| candidate.instance.as_str());
+        self.elector.set_grace(self.recovery.grace_until(instances));
+
+        let mut healthy = others.healthy.clone();
+        healthy.retain(|candidate| !self.recovery.is_failing(&candidate.instance));
+        // A node in a rack without uplink is still healthy until the loss has been confirmed.
+        healthy.sort_by_key(|candidate| {
+            let contact = rivals.get(&candidate.node).and_then(|rival| rival.contact.as_ref());
+            contact.is_some_and(Contact::has_lost_uplink)
+        });
+        healthy
+    }
+
+    fn compare_sessions(&mut self, now: Instant, observation: &Observation<'_>, healthy: &[Candidate]) {
+        let Some(rivalry) = &mut self.rivalry else { return };
+        let best = healthy.first().and_then(|one| observation.rivals.get(&one.node));
+        let best_sessions = best.map_or(0, |rival| rival.sessions);
+        self.elector.set_outranked(rivalry.update(now, observation.condition.established_sessions, best_sessions));
+    }
+
+    fn compare_priorities(&mut self, now: Instant, observation: &Observation<'_>, healthy: &[Candidate]) {
+        let Some(own_priority) = self.priority else { return };
+        let promises = &observation.evidence.promises;
+        let mut contenders = Vec::new();
+        for candidate in healthy {
+            let Some(rival) = observation.rivals.get(&candidate.node) else { continue };
+            contenders.push(Contender {
+                candidate,
+                priority: rival.priority,
+                sessions: rival.sessions,
+                answers: rival.contact.as_ref().is_some_and(|contact| promises.contains_key(&contact.key)),
+                written: rival.written,
+            });
+        }
+        self.elector.ranking().update(now, own_priority, observation.condition.established_sessions, &contenders);
+    }
+
+    /// Processes a watch event or a response.
+    pub(crate) fn handle(&mut self, at: Moment, input: Input) {
+        if let Some(record) = input.record() {
+            self.history.observe(at.now, record);
+        }
+        self.elector.handle(at, input);
+    }
+
+    /// Returns the elector's next action.
+    pub(crate) fn poll_action(&mut self, now: Instant) -> Option<Action> {
+        self.history.is_ending = self.elector.is_ending();
+        let action = self.elector.poll_action()?;
+        if let Action::Report(event) = &action {
+            self.history.handle_event(event);
+            if self.is_self_fencing(now, event) {
+                self.history.lost = Some(FENCED_REASON.to_owned());
+            }
+        }
+        Some(action)
+    }
+
+    /// Whether `event` reports that the leadership has ended for lack of promises, rather than by time.
+    pub(crate) fn is_self_fencing(&self, now: Instant, event: &Event) -> bool {
+        let is_expiry = matches!(event, Event::Lost(Loss::Expired));
+        is_expiry && self.elector.protection(now).is_some_and(|protection| protection.is_fenced)
+    }
+
+    /// When to call [`Elector::handle_timeout`] next, after a call at `now`.
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        self.elector.next_deadline().into_iter().chain(self.elector.failover_deadline(now)).min()
+    }
+
+    /// What this node may do with the lease's VIPs.
+    pub(crate) fn grant(&mut self, now: Instant) -> Grant {
+        let leadership = self.elector.leadership(now);
+        let leased = self.rule.grant(now, &leadership, self.health, self.access).at(self.tenure());
+        // An address that no node has served yet is not worth keeping, and may belong to another host.
+        if self.history.is_first {
+            return leased;
+        }
+        self.elector.holdover(now).unwrap_or(leased)
+    }
+
+    /// The phase of this node's term as leader.
+    fn tenure(&self) -> Tenure {
+        if self.elector.is_ending() {
+            Tenure::Ending
+        } else if self.history.is_first {
+            Tenure::First
+        } else {
+            Tenure::Settled
+        }
+    }
+}

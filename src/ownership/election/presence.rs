@@ -1,0 +1,154 @@
+//! Determines for each lease whether its VIPs are bound and advertised on this node. Pure.
+//!
+//! Each address adds to the tallies of the leases that claim it. A change takes back what the address added before and
+//! counts it again, so no state is kept per address. The tallies do not depend on the grants, so a renewal costs nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::observed::AnnouncerState;
+use crate::base::vip::{Claim, Facts, Interface, Nodes, ObjectName, Vip};
+
+/// The local state of one lease's VIPs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Presence {
+    /// No VIP that only this lease claims is bound or advertised. See also [`PresenceTracker::has_unclaimed`].
+    pub(crate) is_absent: bool,
+    /// The term in which all VIPs are advertised.
+    pub(crate) advertised_in: Option<u64>,
+}
+
+/// Follows the claims and the announcer's state.
+#[derive(Default)]
+pub(crate) struct PresenceTracker {
+    // The inputs of the last update.
+    facts: Facts,
+    announcer: AnnouncerState,
+    tallies: Tallies,
+}
+
+/// What an update has affected.
+pub(crate) struct Changes {
+    /// The addresses that were counted again.
+    pub(crate) vips: BTreeSet<Vip>,
+    /// The leases whose presence may have changed.
+    pub(crate) leases: BTreeSet<ObjectName>,
+}
+
+impl PresenceTracker {
+    /// Applies the current inputs.
+    pub(crate) fn update(&mut self, facts: &Facts, announcer: &AnnouncerState) -> Changes {
+        let old_facts = std::mem::replace(&mut self.facts, facts.clone());
+        let old = std::mem::replace(&mut self.announcer, announcer.clone());
+
+        let mut changes = Changes { vips: facts.changed_vips(&old_facts).collect(), leases: BTreeSet::new() };
+        changes.vips.extend(announcer.bound.changed_keys(&old.bound));
+        changes.vips.extend(announcer.failures.changed_keys(&old.failures));
+        changes.vips.extend(announcer.backend.outstanding.changed_keys(&old.backend.outstanding));
+        changes.vips.extend(announcer.backend.advertised.changed_keys(&old.backend.advertised));
+
+        for &vip in &changes.vips {
+            self.tallies.count(vip, &old_facts, &old, -1);
+            self.tallies.count(vip, facts, announcer, 1);
+            let claims = old_facts.claims_of(vip).chain(facts.claims_of(vip));
+            changes.leases.extend(claims.filter_map(|claim| claim.nodes.lease()).cloned());
+        }
+        changes.leases.extend(facts.grants.changed_keys(&old_facts.grants).filter_map(Nodes::lease).cloned());
+        changes
+    }
+
+    pub(crate) fn presence(&self, lease: &ObjectName) -> Presence {
+        let tally = self.tallies.leases.get(lease);
+        let term = self.facts.grants.get(&Nodes::Holder(lease.clone())).and_then(|grant| grant.term());
+        Presence {
+            is_absent: tally.is_none_or(|tally| tally.present == 0),
+            advertised_in: term.filter(|term| tally.is_none_or(|tally| tally.is_complete(*term))),
+        }
+    }
+
+    /// Whether a VIP without a claim is bound or advertised. It may have belonged to any lease, so none is withdrawn.
+    pub(crate) const fn has_unclaimed(&self) -> bool {
+        self.tallies.unclaimed > 0
+    }
+}
+
+/// Entries that count nothing are removed.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Tallies {
+    leases: BTreeMap<ObjectName, Tally>,
+    /// The addresses that are bound or advertised without a claim.
+    unclaimed: isize,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Tally {
+    /// The addresses that are bound or advertised, and that only this lease claims.
+    present: isize,
+    /// The claims by the term in which their address is bound and advertised, if it is.
+    terms: BTreeMap<Option<u64>, isize>,
+}
+
+impl Tally {
+    fn is_complete(&self, term: u64) -> bool {
+        self.terms.keys().all(|advertised_in| *advertised_in == Some(term))
+    }
+
+    fn count_term(&mut self, term: Option<u64>, weight: isize) {
+        let count = self.terms.entry(term).or_default();
+        *count += weight;
+        if *count == 0 {
+            self.terms.remove(&term);
+        }
+    }
+}
+
+impl Tallies {
+    /// Adds what `vip` contributes with a `weight` of 1, or takes it back with -1.
+    fn count(&mut self, vip: Vip, facts: &Facts, announcer: &AnnouncerState, weight: isize) {
+        for claim in facts.claims_of(vip) {
+            if let Some(lease) = claim.nodes.lease()
+                && !has_conflict(claim, announcer)
+            {
+                self.edit(lease, |tally| tally.count_term(advertised_in(claim, announcer), weight));
+            }
+        }
+
+        if !announcer.bound.contains(&vip) && !announcer.backend.outstanding.contains(&vip) {
+            return;
+        }
+        let mut claims = facts.claims_of(vip);
+        let Some(first) = claims.next() else {
+            self.unclaimed += weight;
+            return;
+        };
+        // A shared address may stay for the sake of another claim.
+        if let Some(lease) = first.nodes.lease()
+            && claims.all(|claim| claim.nodes == first.nodes)
+        {
+            self.edit(lease, |tally| tally.present += weight);
+        }
+    }
+
+    fn edit(&mut self, lease: &ObjectName, edit: impl FnOnce(&mut Tally)) {
+        let tally = self.leases.entry(lease.clone()).or_default();
+        edit(tally);
+        if *tally == Tally::default() {
+            self.leases.remove(lease);
+        }
+    }
+}
+
+/// Whether the VIP is new and another host uses it. Such a VIP does not delay a handover.
+fn has_conflict(claim: &Claim, announcer: &AnnouncerState) -> bool {
+    claim.is_new && announcer.failures.get(&claim.vip).is_some_and(|failure| failure.is_everywhere)
+}
+
+/// The term in which the VIP is bound and advertised.
+fn advertised_in(claim: &Claim, announcer: &AnnouncerState) -> Option<u64> {
+    if claim.interface != Interface::None && !announcer.bound.contains(&claim.vip) {
+        return None;
+    }
+    announcer.backend.advertised.get(&claim.vip).copied()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+//! The published state of this node's elections.
+
+use crate::base::keyed::Map;
+use crate::base::time::Instant;
+use crate::base::vip::ObjectName;
+use crate::ownership::election::history::History;
+use crate::ownership::election::lease::failure::FailedCall;
+use crate::ownership::election::priority::Failback;
+use crate::ownership::election::{Candidate, Leadership};
+use crate::ownership::legacy::Holder;
+
+/// The state of the election for one lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ElectionState {
+    pub(crate) leadership: Leadership,
+    /// Previous holders and renewals.
+    pub(crate) history: History,
+    /// The other healthy candidates, most preferred first.
+    pub(crate) candidates: Vec<Candidate>,
+    pub(crate) failure: Option<FailedCall>,
+    pub(crate) holder: Holder,
+    /// The pending handover to a node with a higher priority.
+    pub(crate) failback: Option<Failback>,
+}
+
+impl ElectionState {
+    /// Whether the lease names another holder that has stopped renewing it.
+    pub(crate) fn is_old(&self, now: Instant) -> bool {
+        matches!(self.leadership, Leadership::Follower { holder: Some(_), .. }) && self.history.is_old(now)
+    }
+
+    fn problem(&self, now: Instant) -> Option<String> {
+        // A vacant lease is normal if no node is eligible, so it counts only while this node fails to acquire it.
+        let is_stale = self.is_old(now) || (self.failure.is_some() && self.history.is_old(now));
+
+        let mut problems = Vec::new();
+        if is_stale && let Some(last) = &self.history.renewed {
+            problems.push(format!("no renewal seen for {} s", now.saturating_since(last.at).as_secs()));
+        }
+        if let Some(failure) = &self.failure {
+            problems.push(failure.describe(now));
+        }
+        (!problems.is_empty()).then(|| problems.join("; "))
+    }
+}
+
+impl Default for ElectionState {
+    /// Before anything is known.
+    fn default() -> Self {
+        Self {
+            leadership: Leadership::UNKNOWN,
+            history: History::default(),
+            candidates: Vec::new(),
+            failure: None,
+            holder: Holder::Unknown,
+            failback: None,
+        }
+    }
+}
+
+/// The main lease, which is the control plane's unless there is none, and all elections.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Elections {
+    /// Whether elections are enabled, even if no lease is currently required.
+    pub(crate) is_enabled: bool,
+    /// `None` if no single lease is the main one.
+    pub(crate) main: Option<ObjectName>,
+    pub(crate) all: Map<ObjectName, ElectionState>,
+}
+
+impl Elections {
+    /// Describes a lease that is not being renewed or whose last request failed, preferring the main lease.
+    pub(crate) fn problem(&self, now: Instant) -> Option<String> {
+        let others = self.all.iter().filter(|(lease, _)| self.main.as_ref() != Some(lease));
+        let all = self.main().into_iter().chain(others);
+        let mut problems = all.filter_map(|(lease, state)| Some(format!("lease {lease}: {}", state.problem(now)?)));
+        let first = problems.next()?;
+        Some(match problems.count() {
+            0 => first,
+            more => format!("{first} ({} leases are affected)", more + 1),
+        })
+    }
+
+    /// The election for the main lease.
+    pub(crate) fn main(&self) -> Option<(&ObjectName, &ElectionState)> {
+        self.main.as_ref().and_then(|lease| self.all.get_key_value(lease))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::ownership::election::record::{Record, Spec};
+
+    #[test]
+    fn a_lease_is_flagged_after_two_durations_without_a_renewal() {
+        let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
+        let state = |holder: Option<&str>| {
+            let spec = Spec { holder: Some("n2".to_owned()), duration_seconds: Some(5), ..Spec::default() };
+            let leadership = Leadership::Follower { holder: holder.map(str::to_owned), standby_until: None };
+            let mut state = ElectionState { leadership, ..ElectionState::default() };
+            state.history.observe(at(0), &Record { spec, ..Record::default() });
+            state
+        };
+        let all = [("a", Some("n2")), ("main", Some("n2")), ("released", None)];
+        let all = all.map(|(name, holder)| (ObjectName::new("ns", name), state(holder))).into();
+        let elections = Elections { is_enabled: true, main: Some(ObjectName::new("ns", "main")), all };
+        assert_eq!(elections.problem(at(9)), None);
+        assert_eq!(
+            elections.problem(at(10)).unwrap(),
+            "lease ns/main: no renewal seen for 10 s (2 leases are affected)"
+        );
+    }
+}

@@ -1,0 +1,257 @@
+//! Determines how many of its assigned VIPs the node has bound and advertised. Performs no I/O.
+//!
+//! Only the addresses that a change affects are evaluated again. A renewal affects none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnetwork::IpNetwork;
+
+use super::Coverage;
+use crate::base::keyed::Map;
+use crate::base::observed::AnnouncerState;
+use crate::base::time::Instant;
+use crate::base::vip::{Claim, Facts, Grant, Interface, Nodes, Owner, Via, Vip};
+use crate::protocols::bgp::adj_out::Unsendable;
+use crate::protocols::bgp::{Advertised, PeerKey, PeerStatus};
+
+/// Follows the VIPs of one kind of owner that this node should advertise.
+pub(super) struct CoverageTracker {
+    owners: fn(&Owner) -> bool,
+    // The inputs of the last update.
+    facts: Facts,
+    announcer: AnnouncerState,
+    sessions: Vec<SessionRoutes>,
+    /// The addresses that depend on each grant.
+    governed: BTreeMap<Nodes, BTreeSet<Vip>>,
+    active: ActiveGrants,
+    /// The addresses that have no error, or that clients reach despite one.
+    served: BTreeSet<Vip>,
+    /// The addresses that are yet to be bound.
+    unbound: BTreeSet<Vip>,
+    /// The errors, worded to follow "failed to ".
+    errors: BTreeMap<Vip, String>,
+}
+
+/// The routes of one established session.
+struct SessionRoutes {
+    peer: PeerKey,
+    announced: Map<IpNetwork, Advertised>,
+    unsendable: Map<IpNetwork, Unsendable>,
+}
+
+impl CoverageTracker {
+    pub(super) fn new(owners: fn(&Owner) -> bool) -> Self {
+        Self {
+            owners,
+            facts: Facts::default(),
+            announcer: AnnouncerState::default(),
+            sessions: Vec::new(),
+            governed: BTreeMap::new(),
+            active: ActiveGrants::default(),
+            served: BTreeSet::new(),
+            unbound: BTreeSet::new(),
+            errors: BTreeMap::new(),
+        }
+    }
+
+    /// Applies the current inputs, and returns how many addresses were evaluated.
+    pub(super) fn update(
+        &mut self,
+        now: Instant,
+        facts: &Facts,
+        announcer: &AnnouncerState,
+        peers: &BTreeMap<PeerKey, PeerStatus>,
+    ) -> usize {
+        let mut dirty = BTreeSet::new();
+        self.apply_claims(facts, &mut dirty);
+        self.apply_grants(now, facts, &mut dirty);
+        self.facts = facts.clone();
+        self.apply_announcer(announcer, &mut dirty);
+        self.apply_peers(peers, &mut dirty);
+
+        for vip in &dirty {
+            self.evaluate(*vip);
+        }
+        dirty.len()
+    }
+
+    /// `None` while binding is in progress.
+    pub(super) fn coverage(&self) -> Option<Coverage> {
+        match self.errors.values().next().cloned() {
+            Some(error) if self.served.is_empty() => Some(Coverage::Failed(error)),
+            Some(error) => Some(Coverage::Partial(error)),
+            None if self.served.is_empty() => Some(Coverage::Idle),
+            None if self.unbound.is_empty() => Some(Coverage::Complete),
+            None => None,
+        }
+    }
+
+    fn apply_claims(&mut self, facts: &Facts, dirty: &mut BTreeSet<Vip>) {
+        for vip in facts.changed_vips(&self.facts) {
+            for claim in owned_claims(&self.facts, self.owners, vip) {
+                let Some(vips) = self.governed.get_mut(&claim.nodes) else { continue };
+                vips.remove(&vip);
+                if vips.is_empty() {
+                    self.governed.remove(&claim.nodes);
+                }
+            }
+            for claim in owned_claims(facts, self.owners, vip) {
+                self.governed.entry(claim.nodes.clone()).or_default().insert(vip);
+            }
+            dirty.insert(vip);
+        }
+    }
+
+    /// Marks the addresses of the grants that have started or stopped to allow advertising.
+    fn apply_grants(&mut self, now: Instant, facts: &Facts, dirty: &mut BTreeSet<Vip>) {
+        let mut changed = self.active.ended(now);
+        changed.extend(facts.grants.changed_keys(&self.facts.grants).cloned());
+        // A shutdown overrides every grant.
+        if facts.is_leaving != self.facts.is_leaving {
+            changed.extend(facts.grants.keys().cloned());
+        }
+
+        for nodes in changed {
+            if self.active.set(now, &nodes, facts.grant(&nodes))
+                && let Some(vips) = self.governed.get(&nodes)
+            {
+                dirty.extend(vips);
+            }
+        }
+    }
+
+    fn apply_announcer(&mut self, new: &AnnouncerState, dirty: &mut BTreeSet<Vip>) {
+        let old = std::mem::replace(&mut self.announcer, new.clone());
+        dirty.extend(new.bound.changed_keys(&old.bound));
+        dirty.extend(new.failures.changed_keys(&old.failures));
+        dirty.extend(new.backend.lan_errors.changed_keys(&old.backend.lan_errors));
+        dirty.extend(new.backend.recipients.changed_keys(&old.backend.recipients));
+    }
+
+    fn apply_peers(&mut self, peers: &BTreeMap<PeerKey, PeerStatus>, dirty: &mut BTreeSet<Vip>) {
+        let established = peers.iter().filter(|(_, status)| status.established());
+        let sessions = established.map(|(peer, status)| SessionRoutes {
+            peer: peer.clone(),
+            announced: status.announced.clone(),
+            unsendable: status.unsendable.clone(),
+        });
+        let before = std::mem::replace(&mut self.sessions, sessions.collect());
+
+        // An error needs all sessions to agree, so one more or less affects every address.
+        let old_peers = before.iter().map(|session| &session.peer);
+        let new_peers = self.sessions.iter().map(|session| &session.peer);
+        if !old_peers.eq(new_peers) {
+            dirty.extend(self.served.iter().chain(self.errors.keys()));
+            return;
+        }
+
+        for (old, new) in before.iter().zip(&self.sessions) {
+            let announced = new.announced.changed_keys(&old.announced);
+            let unsendable = new.unsendable.changed_keys(&old.unsendable);
+            dirty.extend(announced.chain(unsendable).map(|route| Vip::new(route.ip())));
+        }
+    }
+
+    fn evaluate(&mut self, vip: Vip) {
+        self.served.remove(&vip);
+        self.unbound.remove(&vip);
+        self.errors.remove(&vip);
+
+        let claims = owned_claims(&self.facts, self.owners, vip);
+        let mut claims = claims.filter(|claim| self.active.contains(&claim.nodes)).peekable();
+        if claims.peek().is_none() {
+            return;
+        }
+        let is_bound = self.announcer.bound.contains(&vip);
+        if claims.all(|claim| claim.interface != Interface::None) && !is_bound {
+            self.unbound.insert(vip);
+        }
+
+        let bind_error = self.bind_error(vip);
+        // A VIP that is advertised by only one of ARP and BGP is still partly served.
+        let is_reachable = bind_error.is_none() && self.is_advertised(vip);
+        let error = bind_error.or_else(|| self.lan_error(vip)).or_else(|| self.bgp_error(vip));
+        if error.is_none() || is_reachable {
+            self.served.insert(vip);
+        }
+        if let Some(error) = error {
+            self.errors.insert(vip, error);
+        }
+    }
+
+    fn bind_error(&self, vip: Vip) -> Option<String> {
+        let failure = self.announcer.failures.get(&vip)?;
+        // A failure that every node shares is no reason for a handover.
+        if failure.is_everywhere || self.announcer.bound.contains(&vip) {
+            return None;
+        }
+        Some(failure.to_string())
+    }
+
+    fn lan_error(&self, vip: Vip) -> Option<String> {
+        let reason = self.announcer.backend.lan_errors.get(&vip)?;
+        Some(format!("advertise {vip} by ARP or NDP: {reason}"))
+    }
+
+    /// Why no peer can be sent the route.
+    fn bgp_error(&self, vip: Vip) -> Option<String> {
+        let route = vip.network();
+        let first = self.sessions.first()?;
+        let reason = first.unsendable.get(&route)?;
+        let is_unanimous = self.sessions.iter().all(|session| session.unsendable.contains_key(&route));
+        is_unanimous.then(|| format!("advertise {route} to any peer; {}: {reason}", first.peer))
+    }
+
+    fn is_advertised(&self, vip: Vip) -> bool {
+        let backend = &self.announcer.backend;
+        let is_on_lan = backend.recipients.contains_key(&vip) && !backend.lan_errors.contains_key(&vip);
+        is_on_lan || self.sessions.iter().any(|session| session.announced.contains_key(&vip.network()))
+    }
+}
+
+/// The claims of `owners` for one address, apart from placed ones. Placement moves a failing address by itself, so that
+/// it does not affect the node's other addresses. Neither do the routes of an advertisement, which no other node
+/// could take over.
+fn owned_claims(facts: &Facts, owners: fn(&Owner) -> bool, vip: Vip) -> impl Iterator<Item = &Claim> {
+    let owned = facts.claims_of(vip).filter(move |claim| owners(&claim.owner));
+    owned.filter(|claim| !claim.nodes.is_placed() && !matches!(claim.via, Via::Routes(_)))
+}
+
+/// The grants that allow advertising. One that allows only binding does not count, because no other node could take its
+/// addresses over.
+#[derive(Default)]
+struct ActiveGrants {
+    /// When each ends, if ever.
+    ends: BTreeMap<Nodes, Option<Instant>>,
+    by_end: BTreeSet<(Instant, Nodes)>,
+}
+
+impl ActiveGrants {
+    fn contains(&self, nodes: &Nodes) -> bool {
+        self.ends.contains_key(nodes)
+    }
+
+    /// The grants that have run out since they were set.
+    fn ended(&self, now: Instant) -> Vec<Nodes> {
+        let ended = self.by_end.iter().take_while(|(end, _)| *end <= now);
+        ended.map(|(_, nodes)| nodes.clone()).collect()
+    }
+
+    /// Returns whether the grant has become active or inactive.
+    fn set(&mut self, now: Instant, nodes: &Nodes, grant: Grant) -> bool {
+        let before = self.ends.remove(nodes);
+        if let Some(Some(end)) = before {
+            self.by_end.remove(&(end, nodes.clone()));
+        }
+
+        let is_active = matches!(grant, Grant::Advertise { .. }) && grant.is_active(now);
+        if is_active {
+            self.ends.insert(nodes.clone(), grant.end());
+            self.by_end.extend(grant.end().map(|end| (end, nodes.clone())));
+        }
+        is_active != before.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,149 @@
+//! Derives the condition that the node publishes from what it observes. Performs no I/O.
+
+use std::time::Duration;
+
+use super::{ConnectivityTracker, Coverage, Health, ServingTracker, Sessions, condition};
+use crate::base::time::{Instant, LogThrottle};
+use crate::base::vip::Condition;
+
+/// How long a rate-limited change of reason is delayed.
+const REPUBLISH_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The state of the paths on which the node advertises its VIPs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PathState {
+    /// Why the interface for ARP and NDP cannot send.
+    pub(crate) lan_error: Option<String>,
+    /// The BGP sessions and their links. `None` without BGP.
+    pub(crate) sessions: Option<Sessions>,
+    pub(crate) established_sessions: usize,
+}
+
+/// What the node currently observes.
+pub(crate) struct Observation<'a> {
+    /// The state of the health check.
+    pub(crate) health: &'a Health,
+    pub(crate) path: &'a PathState,
+    /// Why the failure detector considers the data path dead.
+    pub(crate) outage: Option<&'a str>,
+    pub(crate) is_drained: bool,
+    /// `None` leaves the last one in effect.
+    pub(crate) coverage: Option<Coverage>,
+}
+
+impl Observation<'_> {
+    /// A known fault of the path takes precedence over the sessions, which outlast it until their hold timers expire.
+    fn sessions(&self) -> Sessions {
+        if let Some(error) = &self.path.lan_error {
+            return Sessions::LinkDown(format!("{error}; cannot advertise the virtual IPs by ARP or NDP"));
+        }
+        if let Some(reason) = self.outage {
+            return Sessions::LinkDown(reason.to_owned());
+        }
+        self.path.sessions.clone().unwrap_or(Sessions::Established)
+    }
+}
+
+/// One condition of the node: that for the control plane, or that for Services.
+pub(crate) struct ConditionTracker {
+    /// Whether another node may take over.
+    is_elected: bool,
+    connectivity: ConnectivityTracker,
+    serving: ServingTracker,
+    /// Rate-limits changes of the reason alone.
+    reason_throttle: LogThrottle,
+    published: Condition,
+    /// When to retry a change that was rate-limited.
+    republish_at: Option<Instant>,
+}
+
+impl ConditionTracker {
+    pub(crate) fn new(now: Instant, is_elected: bool) -> Self {
+        Self {
+            is_elected,
+            connectivity: ConnectivityTracker::new(now),
+            serving: ServingTracker::default(),
+            reason_throttle: LogThrottle::default(),
+            published: Condition::default(),
+            republish_at: None,
+        }
+    }
+
+    /// The condition to publish.
+    pub(crate) const fn condition(&self) -> &Condition {
+        &self.published
+    }
+
+    /// Returns whether [`Self::condition`] has changed.
+    pub(crate) fn update(&mut self, now: Instant, observation: Observation<'_>) -> bool {
+        self.connectivity.update(now, &observation.sessions());
+        if let Some(coverage) = observation.coverage {
+            self.serving.update(now, coverage);
+        }
+
+        // Without an election, draining takes precedence over the health check.
+        let off = Health::OFF;
+        let health = if observation.is_drained && !self.is_elected { &off } else { observation.health };
+        let ability = self.serving.ability_at(now);
+        let connectivity = self.connectivity.connectivity(now);
+        let mut current = condition(health, ability, connectivity, observation.is_drained);
+        current.established_sessions = observation.path.established_sessions;
+
+        let is_published = should_publish(&mut self.reason_throttle, now, &self.published, &current);
+        let is_delayed = !is_published && current != self.published;
+        self.republish_at = is_delayed.then(|| now + REPUBLISH_INTERVAL);
+        if is_published {
+            self.published = current;
+        }
+        is_published
+    }
+
+    /// When the condition may next change without a new observation.
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let deadlines = [self.connectivity.next_deadline(now), self.serving.next_deadline(now), self.republish_at];
+        deadlines.into_iter().flatten().min()
+    }
+}
+
+/// Whether to publish `condition`. Each change causes an API write, so changes of the reason alone are rate-limited.
+fn should_publish(throttle: &mut LogThrottle, now: Instant, before: &Condition, condition: &Condition) -> bool {
+    if before == condition {
+        return false;
+    }
+    // Other nodes act on these two fields, so a change in them is never delayed.
+    let is_urgent = before.health != condition.health || before.established_sessions != condition.established_sessions;
+    if is_urgent {
+        *throttle = LogThrottle::default();
+    }
+    let is_reason_due = throttle.should_log(now, &condition.reason);
+    is_urgent || is_reason_due
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::vip::NodeHealth;
+
+    #[test]
+    fn a_reason_that_changes_with_every_check_is_published_once_a_minute() {
+        let mut throttle = LogThrottle::default();
+        let mut published = Condition::default();
+        let mut publish = |seconds, health, reason: &str| {
+            let condition = Condition { health, reason: reason.to_owned(), ..Condition::default() };
+            let is_published =
+                should_publish(&mut throttle, Instant::from_boot(Duration::from_secs(seconds)), &published, &condition);
+            if is_published {
+                published = condition;
+            }
+            is_published
+        };
+        assert!(!publish(0, NodeHealth::Unknown, ""));
+        assert!(publish(1, NodeHealth::Unhealthy, "expired 1 seconds ago"));
+        assert!(!publish(2, NodeHealth::Unhealthy, "expired 2 seconds ago"));
+        assert!(!publish(3, NodeHealth::Unhealthy, "no answer"));
+        assert!(publish(61, NodeHealth::Unhealthy, "no answer"));
+        assert!(!publish(62, NodeHealth::Unhealthy, "500"));
+        assert!(publish(63, NodeHealth::Healthy, ""));
+        assert!(publish(64, NodeHealth::Unhealthy, "500"));
+    }
+}

@@ -1,0 +1,55 @@
+//! What elections and placement need to know about this node's BGP sessions.
+
+mod silence;
+
+use std::collections::BTreeMap;
+
+use crate::base::publish;
+use crate::base::vip::Peering;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::settings::Config;
+
+/// Follows this node's AS numbers. The value is `None` without BGP.
+pub(crate) fn watch_peering(
+    config: &Config,
+    mut peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+) -> publish::Receiver<Option<Peering>> {
+    if !config.bgp.is_on {
+        return publish::constant(None);
+    }
+
+    let local_as = config.bgp.local_as;
+    let initial = peering(local_as, &peers.get_and_update());
+    let (sender, receiver) = publish::channel(Some(initial));
+    tokio::spawn(async move {
+        while peers.changed().await.is_ok() {
+            let current = peering(local_as, &peers.get_and_update());
+            sender.set(Some(current));
+        }
+    });
+    receiver
+}
+
+/// Follows the number of established sessions whose router has fallen silent.
+pub(crate) fn watch_silent_sessions(
+    peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+) -> publish::Receiver<usize> {
+    let (sender, receiver) = publish::channel(0);
+    tokio::spawn(silence::count(peers, sender));
+    receiver
+}
+
+fn peering(local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus>) -> Peering {
+    // A declared peer has its own local AS. If the sessions differ in that, the first one stands for the node.
+    let used = peers.values().find(|status| status.remote_as().is_some()).or_else(|| peers.values().next());
+    let local_as = used.and_then(|status| status.local_as).unwrap_or(local_as);
+    let mut peering = Peering { local_as, ..Peering::default() };
+    for (key, status) in peers {
+        let Some(asn) = status.remote_as() else { continue };
+        peering.router_as.insert(asn);
+        if key.host.is_loopback() {
+            peering.has_local_router = true;
+        }
+    }
+    peering
+}

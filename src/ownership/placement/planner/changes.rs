@@ -1,0 +1,221 @@
+//! Finds the addresses that a round has to evaluate. The last round's result stands for all others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::super::hints::Labels;
+use super::super::plan::{Node, Plan};
+use super::super::report::{Penalty, Progress};
+use super::super::roster::Member;
+use super::super::schedule::Schedule;
+use super::super::storage::Compatibility;
+use super::super::units::UnitIndex;
+use super::ledger::Ledger;
+use super::owners::OwnerStatus;
+use super::{Planner, PlannerInputs, Round};
+use crate::base::keyed::Map;
+use crate::base::time::Instant;
+use crate::base::vip::ObjectName;
+
+/// What the planner has derived from earlier inputs. Without it, a round evaluates all addresses to the same effect.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Cache {
+    pub(super) ledger: Ledger,
+    pub(super) units: UnitIndex,
+    pub(super) unserved: Map<ObjectName, String>,
+    /// When each address has to be evaluated although no input changes.
+    pub(super) wakeups: Schedule<Instant>,
+    /// The addresses whose choice depends on all members, not only on their owner.
+    pub(super) contested: BTreeSet<IpAddr>,
+    /// The addresses that every round evaluates, because their choice depends on the load.
+    pub(super) restless: BTreeSet<IpAddr>,
+    /// The newcomers that the recent addresses have been compared with.
+    pub(super) compared_with: BTreeSet<Node>,
+    /// The recent addresses for which that comparison is outstanding, or depends on the load.
+    pub(super) uncompared: BTreeSet<IpAddr>,
+
+    /// The inputs of the last round. `None` makes the next round evaluate all addresses.
+    pub(super) context: Option<Context>,
+    plan: Plan,
+    members: BTreeMap<Node, MemberView>,
+    statuses: BTreeMap<Node, OwnerStatus>,
+    grace_until: Option<Instant>,
+}
+
+/// The inputs in which a change affects all addresses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Context {
+    lowest_penalty: Option<Penalty>,
+    /// The subnets to which any node is attached.
+    subnets: BTreeSet<(IpAddr, u8)>,
+    is_oversized: bool,
+    full_prepend: u8,
+    stale_route_lifetime: Duration,
+    /// Whether a node serves addresses in place of their owner. That ends soon after an API outage.
+    has_substitutes: bool,
+}
+
+/// A member as the last round saw it.
+#[derive(Clone, Debug)]
+struct MemberView {
+    member: Member,
+    is_alive: bool,
+    labels: Option<Labels>,
+}
+
+impl MemberView {
+    /// Whether the member is as good a place for addresses as it was.
+    fn is_like(&self, member: &Member, is_alive: bool, labels: Option<&Labels>) -> bool {
+        let earlier = &self.member;
+        self.is_alive == is_alive
+            && earlier.steady_since == member.steady_since
+            && earlier.failed_at == member.failed_at
+            && earlier.recovered_at == member.recovered_at
+            && earlier.report.epoch == member.report.epoch
+            && earlier.report.profile == member.report.profile
+            && self.labels.as_ref() == labels
+    }
+}
+
+/// What has changed since the last round.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    pub(super) addresses: BTreeSet<IpAddr>,
+    has_changed_members: bool,
+}
+
+impl Changes {
+    pub(super) fn is_empty(&self) -> bool {
+        self.addresses.is_empty() && !self.has_changed_members
+    }
+}
+
+impl Planner {
+    /// Returns the ledger to the stored plan. The addresses that the last round has changed are evaluated again, whether
+    /// or not its plan has been stored.
+    pub(super) fn rebase(&mut self, plan: &Plan) -> Changes {
+        let mut changes = Changes::default();
+        changes.addresses.extend(self.cache.ledger.reset(&plan.entries));
+        changes.addresses.extend(plan.entries.changed_keys(&self.cache.plan.entries));
+        for node in changed_nodes(&plan.epochs, &self.cache.plan.epochs) {
+            changes.addresses.extend(self.cache.addresses_of(node));
+        }
+        self.cache.plan = plan.clone();
+        changes
+    }
+
+    /// Records the other inputs of the round, and adds what their changes affect.
+    pub(super) fn add_changes(&mut self, round: &mut Round<'_>, changes: &mut Changes) {
+        let inputs = round.inputs;
+        let context = self.context(round);
+        let cache = &mut self.cache;
+        if context.has_substitutes || cache.context.as_ref() != Some(&context) {
+            changes.addresses.extend(cache.ledger.entries().keys().chain(inputs.demands.keys()));
+            changes.addresses.extend(self.ineligible_since.keys().chain(self.vacant_since.keys()));
+            changes.addresses.extend(&self.unfenced);
+        }
+        cache.context = Some(context);
+
+        let of_demands = cache.units.update(inputs.demands);
+        changes.addresses.extend(of_demands.addresses);
+        round.services.extend(of_demands.services);
+
+        for node in changed_nodes(&round.statuses, &cache.statuses) {
+            changes.addresses.extend(cache.addresses_of(node));
+        }
+        cache.statuses.clone_from(&round.statuses);
+
+        cache.add_members(inputs, changes);
+        let grace_until = Some(inputs.grace.until());
+        if changes.has_changed_members || grace_until != cache.grace_until {
+            changes.addresses.extend(&cache.contested);
+        }
+        cache.grace_until = grace_until;
+
+        changes.addresses.extend(&cache.restless);
+        changes.addresses.extend(cache.wakeups.due(inputs.at.now));
+    }
+
+    fn context(&self, round: &Round<'_>) -> Context {
+        let inputs = round.inputs;
+        let alive = || inputs.candidates().map(|(_, member)| &member.report);
+        Context {
+            lowest_penalty: alive().map(|report| report.profile.penalty()).min(),
+            subnets: inputs.links().flat_map(|link| &link.subnets).copied().collect(),
+            is_oversized: inputs.compatibility == Compatibility::Oversized,
+            full_prepend: round.fence.full,
+            stale_route_lifetime: self.stale_route_lifetime(inputs.roster),
+            has_substitutes: alive().any(|report| !report.progress.replaces.is_empty()),
+        }
+    }
+}
+
+impl Cache {
+    fn addresses_of(&self, node: &str) -> impl Iterator<Item = IpAddr> {
+        self.ledger.accounts().get(node).into_iter().flat_map(|account| &account.addresses).copied()
+    }
+
+    fn add_members(&mut self, inputs: PlannerInputs<'_>, changes: &mut Changes) {
+        let mut earlier = std::mem::take(&mut self.members);
+        for (node, member) in inputs.roster.iter() {
+            let is_alive = member.is_alive(inputs.at.now);
+            let labels = inputs.inventory.get(&**node).map(|node| &node.labels);
+            let view = match earlier.remove(node) {
+                Some(view) if view.is_like(member, is_alive, labels) && view.member.version == member.version => view,
+                Some(view) if view.is_like(member, is_alive, labels) => {
+                    self.add_progress(node, &view.member.report.progress, &member.report.progress, changes);
+                    MemberView { member: member.clone(), ..view }
+                }
+                view => {
+                    if let Some(view) = view {
+                        changes.addresses.extend(&view.member.report.progress.failed);
+                    }
+                    self.add_member(node, member, changes);
+                    MemberView { member: member.clone(), is_alive, labels: labels.cloned() }
+                }
+            };
+            self.members.insert(node.clone(), view);
+        }
+        for (node, view) in earlier {
+            self.add_member(&node, &view.member, changes);
+        }
+    }
+
+    /// Adds what depends on a member that has joined, left or changed.
+    fn add_member(&mut self, node: &Node, member: &Member, changes: &mut Changes) {
+        changes.has_changed_members = true;
+        changes.addresses.extend(self.addresses_of(node));
+        changes.addresses.extend(&member.report.progress.failed);
+        self.compared_with.remove(node);
+    }
+
+    /// Adds the addresses about which a member reports something else than before.
+    fn add_progress(&self, node: &Node, old: &Progress, new: &Progress, changes: &mut Changes) {
+        changes.addresses.extend(old.pending.symmetric_difference(&new.pending));
+        changes.addresses.extend(old.failed.symmetric_difference(&new.failed));
+        if old.failure != new.failure {
+            changes.addresses.extend(&new.failed);
+        }
+
+        let Some(account) = self.ledger.accounts().get(node) else { return };
+        match (old.pending_from, new.pending_from) {
+            (Some(old), Some(new)) => changes.addresses.extend(account.addresses.range(old.min(new)..old.max(new))),
+            (Some(first), None) | (None, Some(first)) => changes.addresses.extend(account.addresses.range(first..)),
+            (None, None) => {}
+        }
+        if old.applied != new.applied {
+            let unacknowledged = old.applied.min(new.applied) + 1;
+            changes.addresses.extend(account.awaited.between(unacknowledged, old.applied.max(new.applied)));
+        }
+    }
+}
+
+/// The nodes that have different values in the two maps, or are in only one.
+fn changed_nodes<'a, V: PartialEq>(
+    new: &'a BTreeMap<Node, V>,
+    old: &'a BTreeMap<Node, V>,
+) -> impl Iterator<Item = &'a Node> {
+    let removed = old.keys().filter(|node| !new.contains_key(*node));
+    new.keys().filter(|node| new.get(*node) != old.get(*node)).chain(removed)
+}

@@ -1,0 +1,123 @@
+//! How many addresses a round evaluates.
+
+use std::time::Duration;
+
+use super::super::choice::Strategy;
+use super::super::demand::Demands;
+use super::super::grace::Grace;
+use super::super::plan::{Phase, Plan};
+use super::super::report::{Impairment, MemberState, Report, Stored};
+use super::super::roster::{ObservedLease, Roster, Source};
+use super::super::storage::{Compatibility, Form};
+use super::super::tests::{address, demand};
+use super::{Planner, PlannerInputs};
+use crate::base::time::Instant;
+use crate::integrations::kube::inventory::Inventory;
+use crate::ownership::election::elector::Moment;
+use crate::ownership::election::record::{MicroTime, Version};
+use crate::settings::LeaseConfig;
+
+const ADDRESSES: usize = 2000;
+const NODES: [&str; 4] = ["n0", "n1", "n2", "n3"];
+const AT: Moment = Moment { now: Instant::from_boot(Duration::from_secs(100)), wall: MicroTime(1_000_000_000) };
+
+/// A coordinator whose plans are stored at once.
+struct Coordinator {
+    planner: Planner,
+    plan: Plan,
+    roster: Roster,
+    demands: Demands,
+    version: u64,
+}
+
+impl Coordinator {
+    /// One that has placed and settled all addresses.
+    fn new(strategy: Strategy) -> Self {
+        let [duration, renew_deadline, retry_period] = [5, 4, 1].map(Duration::from_secs);
+        let lease = LeaseConfig { name: "lock".into(), namespace: "ns".into(), duration, renew_deadline, retry_period };
+        let mut this = Self {
+            planner: Planner::new(lease, "n0", strategy, Some(3), false),
+            plan: Plan::default(),
+            roster: Roster::default(),
+            demands: (0..ADDRESSES).map(|number| (address(number), [demand(number)].into())).collect(),
+            version: 0,
+        };
+        this.settle();
+        this
+    }
+
+    /// Applies a member's report, which acknowledges the plan.
+    fn report(&mut self, node: &str, edit: impl FnOnce(&mut Report)) {
+        let report = serde_json::json!({
+            "node": node, "instance": node, "epoch": 1, "state": "active", "durationSeconds": 5, "profile": {},
+            "progress": {"applied": self.plan.revision},
+        });
+        let mut value = serde_json::from_value(report).unwrap();
+        edit(&mut value);
+        self.version += 1;
+        let report = Stored { version: Version(self.version.to_string()), value };
+        self.roster.observe(AT, ObservedLease { report, renewed: None }, Source::Event);
+    }
+
+    /// Runs a round, and returns how many addresses it has evaluated.
+    fn round(&mut self) -> usize {
+        let inputs = PlannerInputs {
+            at: AT,
+            demands: &self.demands,
+            roster: &self.roster,
+            inventory: &Inventory::new(),
+            term: 1,
+            form: Form::Whole,
+            compatibility: Compatibility::Current,
+            grace: &Grace::new(Duration::from_secs(1)),
+        };
+        let round = self.planner.run_round(Some(&self.plan), inputs);
+        let visited = round.visited.len();
+        let revision = round.revision;
+        let plan = self.planner.conclude(round).plan;
+        if plan != self.plan {
+            self.plan = Plan { revision, ..plan };
+        }
+        visited
+    }
+
+    /// Runs the rounds that complete a change, and returns how many addresses each has evaluated.
+    fn settle(&mut self) -> [usize; 4] {
+        let counts = [(); 4].map(|()| {
+            for node in NODES {
+                self.report(node, |_| {});
+            }
+            self.round()
+        });
+        assert!(self.plan.entries.values().all(|entry| entry.phase == Phase::Settled));
+        assert_eq!(self.plan.entries.len(), self.demands.len());
+        counts
+    }
+}
+
+#[test]
+fn adding_or_deleting_a_service_evaluates_only_its_address() {
+    for strategy in [Strategy::Pack, Strategy::Spread] {
+        let mut coordinator = Coordinator::new(strategy);
+        coordinator.demands.insert(address(ADDRESSES), [demand(ADDRESSES)].into());
+        assert_eq!(coordinator.settle(), [1, 1, 1, 0], "{strategy:?}");
+        coordinator.demands.remove(&address(7));
+        assert_eq!(coordinator.settle(), [1, 1, 1, 0], "{strategy:?}");
+    }
+}
+
+#[test]
+fn a_change_of_a_node_evaluates_only_its_addresses() {
+    let mut coordinator = Coordinator::new(Strategy::Spread);
+    coordinator.report("n2", |report| report.profile.suspected = [Impairment::NoProxy].into());
+    assert_eq!(coordinator.round(), ADDRESSES / NODES.len());
+}
+
+#[test]
+fn one_round_reassigns_all_addresses_of_a_revoked_owner() {
+    let mut coordinator = Coordinator::new(Strategy::Spread);
+    coordinator.report("n2", |report| report.state = MemberState::Revoked);
+    assert_eq!(coordinator.round(), ADDRESSES / NODES.len());
+    assert_eq!(coordinator.plan.entries.len(), ADDRESSES);
+    assert!(coordinator.plan.entries.values().all(|entry| *entry.owner != *"n2"));
+}

@@ -1,0 +1,240 @@
+//! Keeps the plan in Leases: a small one whole, and a large one as a head and shards. Performs no I/O.
+//!
+//! The head is the only Lease that decides. It lists the recently changed entries, and names each shard by the digest of
+//! its text. A shard has no effect until a head names it, so every change still takes effect by one compare-and-swap.
+//! See "Stored plan" in docs/design/placement.md.
+
+mod format;
+#[cfg(test)]
+mod tests;
+mod writing;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::plan::{ENTRY_BUDGET, Entry, Node, Phase, Plan, entry_size};
+use super::report::Stored;
+use crate::ownership::election::record::Version;
+use format::Digest;
+pub(crate) use format::{Head, Shard, shard_of};
+pub(crate) use writing::{Form, PlanWrite, SLOTS};
+#[cfg(test)]
+pub(crate) use {format::SHARDS, writing::ShardWrite};
+
+/// The sizes that decide how a plan is stored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StorageLimits {
+    /// A plan with more entries is sharded, until half as many are left.
+    pub(crate) whole: usize,
+    /// With more completed changes in the head, they are moved into shards.
+    pub(crate) recent: usize,
+    /// The room for entries in the head, in bytes.
+    pub(crate) budget: usize,
+}
+
+impl StorageLimits {
+    /// Either form then takes a few kilobytes per change.
+    pub(crate) const DEFAULT: Self = Self { whole: 256, recent: 64, budget: ENTRY_BUDGET };
+
+    /// Whether `plan` can be stored whole.
+    fn fits_whole(self, plan: &Plan) -> bool {
+        let mut size = 0;
+        plan.entries.keys().all(|address| {
+            size += entry_size(address);
+            size <= self.budget
+        })
+    }
+}
+
+/// What older releases among the members demand of the plan. They read it only if it is stored whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Compatibility {
+    /// There is no such member.
+    Current,
+    /// The plan has to be stored whole, so its entries must not outgrow `budget`.
+    Whole { budget: usize },
+    /// The plan is too large for that, so these members get no addresses.
+    Oversized,
+}
+
+/// The Lease of a shard. Its value is `None` if it cannot be parsed.
+pub(crate) type ShardLease = Stored<Option<Arc<Shard>>>;
+
+/// The head's Lease as last observed.
+#[derive(Clone, Debug)]
+struct HeadLease {
+    version: Version,
+    /// Whether it can be parsed.
+    is_valid: bool,
+}
+
+/// Where the entries of a plan are stored.
+#[derive(Clone, Debug, Default)]
+struct Layout {
+    form: Form,
+    /// The shards that are not empty, by their index.
+    shards: BTreeMap<usize, Arc<Shard>>,
+    /// The entries in the head, which take precedence. `None` removes an entry.
+    recent: BTreeMap<IpAddr, Option<Entry>>,
+}
+
+impl Layout {
+    fn in_shard(&self, address: IpAddr) -> Option<&Entry> {
+        self.shards.get(&shard_of(address))?.entries.get(&address)
+    }
+
+    fn entry(&self, address: IpAddr) -> Option<&Entry> {
+        self.recent.get(&address).map_or_else(|| self.in_shard(address), Option::as_ref)
+    }
+
+    fn digest(&self, index: usize) -> Option<Digest> {
+        self.shards.get(&index).map(|shard| shard.digest)
+    }
+
+    /// The addresses whose entries may differ from those in `other`.
+    fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a IpAddr> {
+        let replaced = self.shards.iter().filter(|(index, shard)| other.digest(**index) != Some(shard.digest));
+        replaced.flat_map(|(_, shard)| shard.entries.keys()).chain(self.recent.keys())
+    }
+}
+
+/// The stored plan as this node has observed it.
+#[derive(Clone, Debug)]
+pub(crate) struct PlanStore {
+    limits: StorageLimits,
+    head: Option<HeadLease>,
+    slots: BTreeMap<usize, ShardLease>,
+    /// Shards that were deleted or overwritten before the head that they were written for has arrived.
+    displaced: BTreeMap<usize, Arc<Shard>>,
+    /// The last complete plan. It stays in force if its Leases are deleted or damaged.
+    plan: Option<Plan>,
+    layout: Layout,
+    /// A later head that names a shard which this node has never seen, and the plan that has to replace it.
+    incomplete: Option<(Head, Plan)>,
+    /// Whether the head holds too many completed changes.
+    is_head_full: bool,
+    /// The indexes of the shards in `layout` that no Lease holds any more.
+    lost: Vec<usize>,
+}
+
+impl PlanStore {
+    pub(crate) fn new(limits: StorageLimits) -> Self {
+        Self {
+            limits,
+            head: None,
+            slots: BTreeMap::new(),
+            displaced: BTreeMap::new(),
+            plan: None,
+            layout: Layout::default(),
+            incomplete: None,
+            is_head_full: false,
+            lost: Vec::new(),
+        }
+    }
+
+    /// The plan to follow. Its entries share their storage with those of earlier plans.
+    pub(crate) const fn plan(&self) -> Option<&Plan> {
+        self.plan.as_ref()
+    }
+
+    /// The plan that the next one has to start from. Other nodes may follow a head that is incomplete on this one, so
+    /// the last complete plan must not be continued then.
+    pub(crate) fn base(&self) -> Option<&Plan> {
+        self.incomplete.as_ref().map(|(_, replacement)| replacement).or(self.plan.as_ref())
+    }
+
+    /// The nodes that an incomplete head names. They may follow it until they have acknowledged its replacement.
+    pub(crate) fn lost_owners(&self) -> impl Iterator<Item = &Node> {
+        self.incomplete.iter().flat_map(|(head, _)| head.plan.epochs.keys())
+    }
+
+    pub(crate) const fn form(&self) -> Form {
+        self.layout.form
+    }
+
+    /// The version of the head's Lease, if it exists.
+    pub(crate) fn version(&self) -> Option<&Version> {
+        self.head.as_ref().map(|lease| &lease.version)
+    }
+
+    /// What the plan has to observe, depending on whether an older release is among the members.
+    pub(crate) fn compatibility(&self, has_older_member: bool) -> Compatibility {
+        if !has_older_member {
+            return Compatibility::Current;
+        }
+        let is_oversized = self.form() == Form::Sharded && self.base().is_some_and(|it| !self.limits.fits_whole(it));
+        if is_oversized { Compatibility::Oversized } else { Compatibility::Whole { budget: self.limits.budget } }
+    }
+
+    /// Applies a complete list of the shards. The head follows.
+    pub(crate) fn replace_shards(&mut self, all: BTreeMap<usize, ShardLease>) {
+        self.slots = all;
+    }
+
+    /// Applies the Lease of one slot, or its deletion. Returns whether that may have changed the plan.
+    pub(crate) fn observe_shard(&mut self, slot: usize, lease: Option<ShardLease>) -> bool {
+        let revision = self.plan.as_ref().map_or(0, |plan| plan.revision);
+        if let Some(Stored { value: Some(shard), .. }) = self.slots.remove(&slot)
+            && shard.revision > revision
+        {
+            self.displaced.insert(slot, shard);
+        }
+        self.slots.extend(lease.map(|lease| (slot, lease)));
+        let was_incomplete = self.incomplete.is_some();
+        if let Some((head, _)) = self.incomplete.take() {
+            self.resolve(head);
+        }
+        self.find_lost_shards();
+        was_incomplete
+    }
+
+    /// Applies the head's Lease, or its deletion. Its value is `None` if it cannot be parsed.
+    pub(crate) fn observe_head(&mut self, lease: Option<Stored<Option<Head>>>) {
+        self.head =
+            lease.as_ref().map(|lease| HeadLease { version: lease.version.clone(), is_valid: lease.value.is_some() });
+        if let Some(head) = lease.and_then(|lease| lease.value) {
+            self.resolve(head);
+        }
+        self.find_lost_shards();
+    }
+
+    /// Makes the plan of `head` the current one, if all its shards are known.
+    fn resolve(&mut self, head: Head) {
+        let shards = head.digests().map(|(index, digest)| Some((index, self.shard(index, digest)?.clone())));
+        let Some(shards) = shards.collect::<Option<_>>() else {
+            let replacement = head.placeholder();
+            self.incomplete = Some((head, replacement));
+            return;
+        };
+        let layout = Layout { form: head.form(), shards, recent: head.recent() };
+
+        let mut entries = self.plan.take().map(|plan| plan.entries).unwrap_or_default();
+        for address in layout.differences(&self.layout).chain(self.layout.differences(&layout)) {
+            entries.put(*address, layout.entry(*address).cloned());
+        }
+
+        // An entry whose change is in progress is about to be written again.
+        let completed = layout.recent.values().filter(|it| it.as_ref().is_none_or(|it| it.phase == Phase::Settled));
+        self.is_head_full = layout.form == Form::Sharded && completed.count() > self.limits.recent;
+        self.displaced.retain(|_, shard| shard.revision > head.plan.revision);
+        self.plan = Some(Plan { entries, ..head.plan });
+        self.layout = layout;
+        self.incomplete = None;
+    }
+
+    /// The shard with this digest. One that this node has seen serves even if its Lease is gone.
+    fn shard(&self, index: usize, digest: Digest) -> Option<&Arc<Shard>> {
+        let remembered = self.layout.shards.get(&index).into_iter().chain(self.displaced.values());
+        remembered.chain(self.stored_shards()).find(|shard| shard.digest == digest)
+    }
+
+    fn stored_shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
+        self.slots.values().filter_map(|lease| lease.value.as_ref())
+    }
+
+    fn find_lost_shards(&mut self) {
+        let is_stored = |shard: &Shard| self.stored_shards().any(|stored| stored.digest == shard.digest);
+        self.lost = self.layout.shards.iter().filter(|(_, shard)| !is_stored(shard)).map(|(index, _)| *index).collect();
+    }
+}

@@ -1,0 +1,172 @@
+//! The texts of the head and the shards.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::super::plan::{Document, Entry, Node, Plan};
+use super::Form;
+
+/// The number of shards. With the most addresses, one takes about 10 kB.
+pub(crate) const SHARDS: usize = 32;
+
+/// Stands among the stranded nodes of a placeholder. No node has this name, so an older coordinator removes it.
+const MARKER: &str = "(sharded)";
+
+/// The index of the shard that holds `address`. It is part of the stored format.
+pub(crate) fn shard_of(address: IpAddr) -> usize {
+    let hash = match address {
+        IpAddr::V4(address) => fnv(&address.octets()),
+        IpAddr::V6(address) => fnv(&address.octets()),
+    };
+    // The low bits of the hash depend only on the low bits of each byte.
+    let folded = hash.to_be_bytes().into_iter().fold(0, |folded, byte| folded ^ byte);
+    usize::from(folded) % SHARDS
+}
+
+/// FNV-1a.
+fn fnv(bytes: &[u8]) -> u64 {
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0100_0000_01b3;
+    bytes.iter().fold(OFFSET_BASIS, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(PRIME))
+}
+
+/// Identifies the text of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Digest(u64);
+
+impl Digest {
+    pub(super) fn of(text: &str) -> Self {
+        Self(fnv(text.as_bytes()))
+    }
+}
+
+/// The entries of some addresses, as of one revision.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Shard {
+    pub(super) digest: Digest,
+    /// The revision of the head that it was written for.
+    pub(super) revision: u64,
+    pub(super) entries: BTreeMap<IpAddr, Entry>,
+}
+
+/// The lines have the same form as in the head, and refer to the shard's own list of nodes.
+#[derive(Serialize, Deserialize)]
+struct ShardDocument {
+    revision: u64,
+    nodes: Vec<String>,
+    addresses: Vec<String>,
+}
+
+impl Shard {
+    pub(super) fn encode(revision: u64, entries: &BTreeMap<IpAddr, &Entry>) -> String {
+        let nodes: BTreeSet<&Node> = entries.values().flat_map(|entry| entry.nodes()).collect();
+        let indexes: BTreeMap<&Node, usize> = nodes.iter().copied().zip(0..).collect();
+        let index = |node: &Node| indexes.get(node).copied().unwrap_or(usize::MAX);
+
+        let document = ShardDocument {
+            revision,
+            nodes: nodes.iter().map(ToString::to_string).collect(),
+            addresses: entries.iter().map(|(address, entry)| entry.encode(*address, index)).collect(),
+        };
+        serde_json::to_string(&document).unwrap_or_default()
+    }
+
+    pub(crate) fn decode(text: &str) -> Option<Self> {
+        let document: ShardDocument = serde_json::from_str(text).ok()?;
+        let nodes: Vec<Node> = document.nodes.into_iter().map(Node::from).collect();
+        let node = |index: &str| nodes.get(index.parse::<usize>().ok()?).cloned();
+        let entries = document.addresses.iter().map(|line| Entry::decode(line, node)).collect::<Option<_>>()?;
+        Some(Self { digest: Digest::of(text), revision: document.revision, entries })
+    }
+}
+
+/// The content of the plan's Lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Head {
+    /// The plan, without the entries that the shards supply.
+    pub(super) plan: Plan,
+    pub(super) sharding: Option<Sharding>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Sharding {
+    /// The addresses whose entry in a shard no longer applies.
+    pub(super) removed: BTreeSet<IpAddr>,
+    /// `None` for an empty shard.
+    pub(super) shards: [Option<Digest>; SHARDS],
+}
+
+#[derive(Serialize, Deserialize)]
+struct HeadDocument {
+    /// What older releases read: the whole plan, or a placeholder.
+    #[serde(flatten)]
+    whole: Document,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sharded: Option<ShardedDocument>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ShardedDocument {
+    #[serde(flatten)]
+    recent: Document,
+    #[serde(flatten)]
+    sharding: Sharding,
+}
+
+impl Head {
+    /// The head of a plan that is stored whole.
+    pub(crate) const fn whole(plan: Plan) -> Self {
+        Self { plan, sharding: None }
+    }
+
+    pub(crate) const fn form(&self) -> Form {
+        if self.sharding.is_some() { Form::Sharded } else { Form::Whole }
+    }
+
+    /// The plan for a process that lacks the shards. It assigns nothing, and no node can pass its barrier. A follower
+    /// therefore serves nothing, and a coordinator first has to replace it with an empty plan that all nodes acknowledge.
+    pub(super) fn placeholder(&self) -> Plan {
+        Plan {
+            revision: self.plan.revision,
+            barrier: self.plan.revision.saturating_add(1),
+            is_large: self.plan.is_large,
+            stranded: [MARKER.into()].into(),
+            ..Plan::default()
+        }
+    }
+
+    /// The shards that are not empty, each with its index.
+    pub(super) fn digests(&self) -> impl Iterator<Item = (usize, Digest)> {
+        let all = self.sharding.iter().flat_map(|sharding| sharding.shards).enumerate();
+        all.filter_map(|(index, digest)| Some((index, digest?)))
+    }
+
+    /// The entries that take precedence over the shards. `None` removes an entry.
+    pub(super) fn recent(&self) -> BTreeMap<IpAddr, Option<Entry>> {
+        let removed = self.sharding.iter().flat_map(|sharding| &sharding.removed).map(|address| (*address, None));
+        removed.chain(self.plan.entries.iter().map(|(address, entry)| (*address, Some(entry.clone())))).collect()
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        let own = Document::of(&self.plan);
+        let document = match self.sharding.clone() {
+            None => HeadDocument { whole: own, sharded: None },
+            Some(sharding) => {
+                let sharded = Some(ShardedDocument { recent: own, sharding });
+                HeadDocument { whole: Document::of(&self.placeholder()), sharded }
+            }
+        };
+        serde_json::to_string(&document).unwrap_or_default()
+    }
+
+    /// `None` if any part is invalid, because a partial plan would leave addresses without a known owner.
+    pub(crate) fn decode(text: &str) -> Option<Self> {
+        let document: HeadDocument = serde_json::from_str(text).ok()?;
+        Some(match document.sharded {
+            None => Self::whole(document.whole.into_plan()?),
+            Some(ShardedDocument { recent, sharding }) => Self { plan: recent.into_plan()?, sharding: Some(sharding) },
+        })
+    }
+}

@@ -1,0 +1,165 @@
+//! Decides which Leases the coordinator writes to store a plan.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::super::plan::{Entry, Plan, entry_size};
+use super::format::{Digest, Head, SHARDS, Shard, Sharding, shard_of};
+use super::{Layout, PlanStore};
+use crate::ownership::election::record::Version;
+
+/// The number of Leases that can hold a shard: enough for the shards of the current plan and of two attempts to replace it.
+pub(crate) const SLOTS: usize = SHARDS * 3;
+/// How many shards one command writes merely to shorten the head. A revocation or a change may have to wait for them.
+const BATCH: usize = 8;
+
+/// How a plan is stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// In the head alone, as older releases do.
+    #[default]
+    Whole,
+    Sharded,
+}
+
+/// The writes that store a plan. The shards come first, and a failure of any write ends the attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PlanWrite {
+    /// The complete plan.
+    pub(crate) plan: Plan,
+    pub(crate) shards: Vec<ShardWrite>,
+    pub(crate) head: Head,
+    /// The version of the head that it replaces. `None` creates the Lease.
+    pub(crate) version: Option<Version>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ShardWrite {
+    pub(crate) slot: usize,
+    /// The version that it replaces. `None` creates the Lease.
+    pub(crate) version: Option<Version>,
+    pub(crate) text: String,
+}
+
+/// For each shard, the addresses whose entries differ from those that it holds.
+type Differences = BTreeMap<usize, BTreeSet<IpAddr>>;
+
+impl PlanStore {
+    /// The form in which to store `plan`. `prefers_whole` is set if an older release may have to read it.
+    pub(crate) fn form_for(&self, plan: &Plan, prefers_whole: bool) -> Form {
+        let limit = match self.form() {
+            Form::Whole => self.limits.whole,
+            // The margin keeps one Service that comes and goes from converting the plan each time.
+            Form::Sharded => self.limits.whole / 2,
+        };
+        let is_small = plan.entries.len() <= limit;
+        if is_small || (prefers_whole && self.limits.fits_whole(plan)) { Form::Whole } else { Form::Sharded }
+    }
+
+    /// Whether the Leases hold `plan` in this form, and need no maintenance.
+    pub(crate) fn holds(&self, plan: &Plan, form: Form) -> bool {
+        let is_intact = self.head.as_ref().is_some_and(|lease| lease.is_valid) && self.lost.is_empty();
+        let is_current = self.incomplete.is_none() && self.form() == form && self.plan.as_ref() == Some(plan);
+        is_intact && is_current && !self.is_head_full
+    }
+
+    /// The writes that store `plan`, which continues [`Self::base`], as `revision`.
+    pub(crate) fn write(&self, plan: &Plan, revision: u64, form: Form) -> PlanWrite {
+        let is_unchanged = self.plan.as_ref() == Some(plan);
+        let mut plan = Plan { revision, ..plan.clone() };
+        let version = self.version().cloned();
+        if form == Form::Whole {
+            // An older release has acknowledged the placeholders without carrying anything out.
+            if self.form() == Form::Sharded {
+                plan.reissue();
+            }
+            return PlanWrite { head: Head::whole(plan.clone()), plan, shards: Vec::new(), version };
+        }
+
+        let mut differences = self.differences(&plan);
+        let mut digests: [Option<Digest>; SHARDS] = std::array::from_fn(|index| self.layout.digest(index));
+        let rewritten = self.shards_to_write(&differences, is_unchanged);
+        let mut texts = Vec::new();
+        for (index, digest) in digests.iter_mut().enumerate().filter(|(index, _)| rewritten.contains(index)) {
+            let entries = shard_entries(&self.layout, index, &differences.remove(&index).unwrap_or_default(), &plan);
+            let text = (!entries.is_empty()).then(|| Shard::encode(revision, &entries));
+            *digest = text.as_deref().map(Digest::of);
+            texts.extend(text);
+        }
+
+        let head = sharded_head(&plan, &differences, digests);
+        let write = |(slot, text)| {
+            let version = self.slots.get(&slot).map(|lease| lease.version.clone());
+            ShardWrite { slot, version, text }
+        };
+        let shards = self.free_slots().into_iter().zip(texts).map(write).collect();
+        PlanWrite { plan, shards, head, version }
+    }
+
+    fn differences(&self, plan: &Plan) -> Differences {
+        let stored = self.plan.as_ref().map(|plan| plan.entries.clone()).unwrap_or_default();
+        let mut differences = Differences::new();
+        for &address in plan.entries.changed_keys(&stored).chain(self.layout.recent.keys()) {
+            if plan.entries.get(&address) != self.layout.in_shard(address) {
+                differences.entry(shard_of(address)).or_default().insert(address);
+            }
+        }
+        differences
+    }
+
+    /// The indexes of the shards to write. A change of the plan waits only for those that it cannot do without.
+    fn shards_to_write(&self, differences: &Differences, is_unchanged: bool) -> BTreeSet<usize> {
+        let mut chosen: BTreeSet<usize> = self.lost.iter().copied().collect();
+        let mut others: Vec<_> = differences.iter().filter(|(index, _)| !chosen.contains(*index)).collect();
+        others.sort_by_key(|(_, addresses)| Reverse(addresses.len()));
+
+        let size_of = |addresses: &BTreeSet<IpAddr>| addresses.iter().map(entry_size).sum::<usize>();
+        let mut size: usize = others.iter().map(|(_, addresses)| size_of(addresses)).sum();
+        let mut count: usize = others.iter().map(|(_, addresses)| addresses.len()).sum();
+        let may_shorten = is_unchanged && self.is_head_full;
+        for (index, addresses) in others {
+            let is_worthwhile = may_shorten && chosen.len() < BATCH && count > self.limits.recent / 2;
+            if size <= self.limits.budget && !is_worthwhile {
+                break;
+            }
+            chosen.insert(*index);
+            size -= size_of(addresses);
+            count -= addresses.len();
+        }
+        chosen
+    }
+
+    /// The slots whose shard the plan does not use, best first. A shard that was written for a later revision may be about
+    /// to be named by another coordinator's head, so it is overwritten only as a last resort.
+    fn free_slots(&self) -> Vec<usize> {
+        let revision = self.base().map_or(0, |plan| plan.revision);
+        let shard = |slot: &usize| self.slots.get(slot).and_then(|lease| lease.value.as_deref());
+
+        // Failed attempts leave copies of a shard. Only the first is kept, so that every shard always has a free slot.
+        let first_copy = |used: &Shard| (0..SLOTS).find(|slot| shard(slot).is_some_and(|it| it.digest == used.digest));
+        let used: BTreeSet<usize> = self.layout.shards.values().filter_map(|used| first_copy(used)).collect();
+
+        let mut free: Vec<usize> = (0..SLOTS).filter(|slot| !used.contains(slot)).collect();
+        free.sort_by_key(|slot| shard(slot).is_some_and(|shard| shard.revision > revision));
+        free
+    }
+}
+
+/// The entries of `plan` that belong in a shard. `differing` are the addresses in which the stored shard is outdated.
+fn shard_entries<'a>(
+    layout: &Layout,
+    index: usize,
+    differing: &BTreeSet<IpAddr>,
+    plan: &'a Plan,
+) -> BTreeMap<IpAddr, &'a Entry> {
+    let stored = layout.shards.get(&index).into_iter().flat_map(|shard| shard.entries.keys());
+    stored.chain(differing).filter_map(|address| Some((*address, plan.entries.get(address)?))).collect()
+}
+
+fn sharded_head(plan: &Plan, differences: &Differences, shards: [Option<Digest>; SHARDS]) -> Head {
+    let addresses = || differences.values().flatten().copied();
+    let entries = addresses().filter_map(|address| Some((address, plan.entries.get(&address)?.clone()))).collect();
+    let removed = addresses().filter(|address| !plan.entries.contains_key(address)).collect();
+    Head { plan: Plan { entries, ..plan.clone() }, sharding: Some(Sharding { removed, shards }) }
+}

@@ -1,0 +1,211 @@
+//! Divides a large cluster into cells of a few members, which watch and succeed each other.
+//!
+//! Each member states its cell in its own Lease. The coordinator lists in its Lease only the members that are to change
+//! theirs, so the assignment costs nothing at rest and survives a change of the coordinator. Cells decide who can take
+//! over early, and never who may: that follows from the promises alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+use super::super::report::{Impairment, Report};
+use super::super::roster::Roster;
+use crate::base::time::Instant;
+use crate::ownership::liveness::{Contact, Key};
+
+/// An owner and its two successors. A smaller cell is dissolved.
+const MIN_SIZE: usize = 3;
+/// A larger cell is split. This bounds the watch events and the heartbeats of each node.
+const MAX_SIZE: usize = 8;
+/// The largest cell that a split creates. It leaves room, so that few nodes move when one joins.
+const SPLIT_SIZE: usize = 6;
+/// Bounds the size of the coordinator's Lease. Further moves follow with later renewals.
+const MAX_MOVES: usize = 256;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Cell(u32);
+
+impl fmt::Display for Cell {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// What a member of a large cluster publishes about cells. Older releases publish nothing, and are left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct CellReport {
+    /// `None` until the coordinator has assigned one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) id: Option<Cell>,
+    /// The members that the coordinator asks to join another cell.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) moves: BTreeMap<String, Cell>,
+}
+
+impl Report {
+    pub(crate) fn cell(&self) -> Option<Cell> {
+        self.cell.as_ref()?.id
+    }
+}
+
+/// The cell that the coordinator asks `node` to join.
+pub(crate) fn requested_cell(now: Instant, node: &str, roster: &Roster) -> Option<Cell> {
+    let requests = roster.alive(now).filter_map(|(_, member)| {
+        let cell = member.report.cell.as_ref()?.moves.get(node)?;
+        Some((member.changed, *cell))
+    });
+    // A failed coordinator's requests stay in its Lease, so the most recent one counts.
+    requests.max().map(|(_, cell)| cell)
+}
+
+/// A member as the assignment sees it.
+#[derive(Clone, Copy, Debug)]
+struct Seat<'a> {
+    node: &'a str,
+    contact: &'a Contact,
+    cell: Option<Cell>,
+}
+
+/// The coordinator's assignment of members to cells.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Assigner {
+    /// The moves that their members have not reported yet.
+    pending: BTreeMap<String, Cell>,
+    next_at: Option<Instant>,
+}
+
+impl Assigner {
+    /// Reviews the cells, at most twice per `period` of renewals, because that visits all members.
+    pub(crate) fn update(&mut self, now: Instant, period: Duration, roster: &Roster) {
+        if self.next_at.is_some_and(|at| now < at) {
+            return;
+        }
+        self.next_at = Some(now + period / 2);
+
+        let mut networks: BTreeMap<Option<(IpAddr, u8)>, Vec<Seat<'_>>> = BTreeMap::new();
+        for (node, member) in roster.alive(now) {
+            let report = &member.report;
+            if let Some(contact) = &report.contact
+                && takes_part(report)
+            {
+                let cell = self.pending.get(&**node).copied().or(report.cell());
+                let seats = networks.entry(network(report, contact)).or_default();
+                seats.push(Seat { node, contact, cell });
+            }
+        }
+
+        // A member that returns must not find itself in a new cell with the number of its old one.
+        let reported = roster.iter().filter_map(|(_, member)| member.report.cell());
+        let mut used: BTreeSet<Cell> = reported.chain(self.pending.values().copied()).collect();
+
+        self.pending.clear();
+        for seats in networks.values() {
+            for (cell, members) in divide(seats, &mut used) {
+                let has_joined = |seat: &Seat<'_>| roster.get(seat.node).and_then(|it| it.report.cell()) == Some(cell);
+                let moved = members.iter().filter(|seat| !has_joined(seat));
+                self.pending.extend(moved.map(|seat| (seat.node.to_owned(), cell)));
+            }
+        }
+    }
+
+    pub(crate) fn move_of(&self, node: &str) -> Option<Cell> {
+        self.pending.get(node).copied()
+    }
+
+    /// The moves to publish.
+    pub(crate) fn moves(&self) -> BTreeMap<String, Cell> {
+        self.pending.iter().take(MAX_MOVES).map(|(node, cell)| (node.clone(), *cell)).collect()
+    }
+}
+
+/// Whether the member counts towards a cell. A fault does not exclude it, because all nodes may share that.
+fn takes_part(report: &Report) -> bool {
+    let is_retiring = report.profile.is_leaving() || report.profile.impairments.contains(&Impairment::Drained);
+    report.cell.is_some() && !is_retiring
+}
+
+/// In ARP mode, the subnet on which the member receives heartbeats. Only nodes on it can probe its host.
+fn network(report: &Report, contact: &Contact) -> Option<(IpAddr, u8)> {
+    let link = report.profile.link(&report.profile.interface)?;
+    let has_contact = |(ip, length): &(IpAddr, u8)| {
+        IpNetwork::new(*ip, *length).is_ok_and(|subnet| subnet.contains(contact.address.ip()))
+    };
+    link.subnets.iter().copied().find(has_contact)
+}
+
+/// The cells of the members of one network. It moves as few as it can, because a move changes successors.
+fn divide<'a>(seats: &[Seat<'a>], used: &mut BTreeSet<Cell>) -> BTreeMap<Cell, Vec<Seat<'a>>> {
+    let mut cells: BTreeMap<Cell, Vec<Seat<'a>>> = BTreeMap::new();
+    let mut unassigned = Vec::new();
+    for seat in seats {
+        match seat.cell {
+            Some(cell) => cells.entry(cell).or_default().push(*seat),
+            None => unassigned.push(*seat),
+        }
+    }
+
+    // The largest cell stays however small it is, because its members have nowhere else to go.
+    let largest = cells.iter().max_by_key(|(_, members)| members.len()).map(|(cell, _)| *cell);
+    for (_, members) in cells.extract_if(.., |cell, members| members.len() < MIN_SIZE && Some(*cell) != largest) {
+        unassigned.extend(members);
+    }
+    for seat in unassigned {
+        let smallest = cells.iter().min_by_key(|(_, members)| members.len()).map(|(cell, _)| *cell);
+        let cell = smallest.unwrap_or_else(|| allocate(used));
+        cells.entry(cell).or_default().push(seat);
+    }
+
+    let oversized: Vec<_> = cells.extract_if(.., |_, members| members.len() > MAX_SIZE).collect();
+    for (cell, mut members) in oversized {
+        let new_cells = (1..members.len().div_ceil(SPLIT_SIZE)).map(|_| allocate(used));
+        let parts: Vec<Cell> = std::iter::once(cell).chain(new_cells).collect();
+        // A rack fails as a whole, so its nodes are dealt out over the parts.
+        members.sort_by_key(|seat| (seat.contact.rack(), seat.node));
+        for (seat, part) in members.into_iter().zip(parts.iter().cycle()) {
+            cells.entry(*part).or_default().push(seat);
+        }
+    }
+    cells
+}
+
+/// The lowest number that no cell has.
+fn allocate(used: &mut BTreeSet<Cell>) -> Cell {
+    let mut cell = Cell(1);
+    while !used.insert(cell) {
+        cell.0 += 1;
+    }
+    cell
+}
+
+/// Remembers the processes that have just left this node's watch.
+///
+/// An owner that changes its cell depends on its old successors until its next write is confirmed. They must therefore
+/// go on acknowledging its heartbeats.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FormerPeers {
+    current: BTreeMap<Key, Contact>,
+    /// Each with the time at which it is forgotten.
+    former: BTreeMap<Key, (Contact, Instant)>,
+}
+
+impl FormerPeers {
+    /// Applies the processes that are watched now. The others are remembered until `until`.
+    pub(crate) fn update<'a>(&mut self, now: Instant, until: Instant, peers: impl Iterator<Item = &'a Contact>) {
+        let current = peers.map(|contact| (contact.key, contact.clone())).collect();
+        let before = std::mem::replace(&mut self.current, current);
+        self.former.extend(before.into_iter().map(|(key, contact)| (key, (contact, until))));
+        self.former.retain(|key, (_, until)| now < *until && !self.current.contains_key(key));
+    }
+
+    pub(crate) fn contacts(&self) -> impl Iterator<Item = &Contact> {
+        self.former.values().map(|(contact, _)| contact)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,132 @@
+//! Decides which addresses this node serves in place of failed owners, and evaluates only those that a change affects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::super::demand::{Demand, Demands};
+use super::super::duties::Duty;
+use super::super::eligibility::Candidate;
+use super::super::plan::{Entry, Node, Phase};
+use super::super::report::{Attachment, Profile};
+use super::Interim;
+use crate::base::keyed::Map;
+
+/// The inputs that are kept by address.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Addresses {
+    /// Empty unless the plan is in force.
+    pub(crate) entries: Map<IpAddr, Entry>,
+    pub(crate) demands: Demands,
+    pub(crate) duties: Map<IpAddr, Duty>,
+}
+
+/// A node that may inherit addresses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Heir {
+    pub(super) name: Node,
+    pub(super) profile: Profile,
+    pub(super) labels: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct VacantOwner {
+    pub(super) links: Vec<Attachment>,
+    /// The live successor that ranks before this node.
+    pub(super) senior: Option<Heir>,
+    pub(super) is_host_silent: bool,
+}
+
+/// The inputs that concern all addresses. Neither a heartbeat nor a renewal on time changes them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Situation {
+    pub(super) own: Heir,
+    /// Whether this node can carry out its duties.
+    pub(super) is_entitled: bool,
+    pub(super) vacant: BTreeMap<Node, VacantOwner>,
+    /// The replaced owners that serve again.
+    pub(super) resumed: BTreeSet<Node>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Takeover {
+    /// The inputs of the last update.
+    situation: Option<Situation>,
+    addresses: Addresses,
+    interim: Map<IpAddr, Interim>,
+}
+
+impl Takeover {
+    pub(super) const fn interim(&self) -> &Map<IpAddr, Interim> {
+        &self.interim
+    }
+
+    pub(super) fn update(&mut self, situation: Situation, addresses: Addresses) {
+        for address in self.affected(&situation, &addresses) {
+            let taken = situation.take(address, &addresses);
+            let interim = taken.or_else(|| situation.keep(address, self.interim.get(&address)?, &addresses));
+            self.interim.put(address, interim);
+        }
+        self.situation = Some(situation);
+        self.addresses = addresses;
+    }
+
+    /// The addresses whose result may differ from that of the last update.
+    fn affected(&self, situation: &Situation, addresses: &Addresses) -> BTreeSet<IpAddr> {
+        if self.situation.as_ref() != Some(situation) {
+            return addresses.entries.keys().chain(self.interim.keys()).copied().collect();
+        }
+        let entries = addresses.entries.changed_keys(&self.addresses.entries);
+        let demands = addresses.demands.changed_keys(&self.addresses.demands);
+        let duties = addresses.duties.changed_keys(&self.addresses.duties);
+        entries.chain(demands).chain(duties).copied().collect()
+    }
+}
+
+impl Situation {
+    /// Takes the address if its owner is vacant, and this node is the first live successor that can serve it.
+    fn take(&self, address: IpAddr, addresses: &Addresses) -> Option<Interim> {
+        let entry = addresses.entries.get(&address)?;
+        let owner = self.vacant.get(&entry.owner)?;
+        // An address that no node has served yet may belong to another host.
+        if entry.needs_probe || entry.destination().is_none() {
+            return None;
+        }
+        if !addresses.demands.get(&address)?.iter().any(|demand| self.inherits(demand, owner)) {
+            return None;
+        }
+        Some(Interim { owner: entry.owner.clone(), term: entry.term, is_defended: owner.is_host_silent })
+    }
+
+    fn inherits(&self, demand: &Demand, owner: &VacantOwner) -> bool {
+        let is_on_a_lan = || owner.links.iter().any(|link| link.contains(demand.address));
+        let can_serve = |heir: &Heir| {
+            let candidate = Candidate { name: &heir.name, profile: &heir.profile, labels: heir.labels.as_ref() };
+            candidate.obstacle(demand, is_on_a_lan).is_none()
+        };
+        demand.local_problem.is_none() && can_serve(&self.own) && !owner.senior.as_ref().is_some_and(can_serve)
+    }
+
+    /// Keeps an address whose owner is no longer vacant, until some node serves it under the plan.
+    fn keep(&self, address: IpAddr, interim: &Interim, addresses: &Addresses) -> Option<Interim> {
+        let entry = addresses.entries.get(&address)?;
+        if self.vacant.contains_key(&interim.owner) || entry.destination().is_none() {
+            return None;
+        }
+
+        let is_served = if entry.owner == interim.owner {
+            self.resumed.contains(&entry.owner)
+        } else if entry.owner == self.own.name {
+            self.is_entitled && addresses.duties.contains_key(&address)
+        } else {
+            entry.phase == Phase::Settled
+        };
+        if is_served {
+            return None;
+        }
+        // The owner is no longer silent, and may be alive.
+        Some(Interim { is_defended: false, ..interim.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,106 @@
+//! Groups the demands that must be served by one node: those that a Service, an address or a lease name connects.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::demand::{Demand, Demands};
+use super::schedule::FIRST_ADDRESS;
+use crate::base::vip::ObjectName;
+
+/// Demands that must be served by one node, in the order of their precedence.
+pub(crate) type Unit<'a> = Vec<&'a Demand>;
+
+/// What connects different addresses.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Link {
+    Service(ObjectName),
+    Group(ObjectName),
+}
+
+/// What a change of the demands affects.
+#[derive(Debug, Default)]
+pub(crate) struct DemandChanges {
+    /// The changed addresses, and those that were connected to them.
+    pub(crate) addresses: BTreeSet<IpAddr>,
+    /// The Services that had a changed address.
+    pub(crate) services: BTreeSet<ObjectName>,
+}
+
+/// The addresses of each Service and group.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UnitIndex {
+    demands: Demands,
+    links: BTreeSet<(Link, IpAddr)>,
+}
+
+impl UnitIndex {
+    pub(crate) fn update(&mut self, demands: &Demands) -> DemandChanges {
+        let earlier = std::mem::replace(&mut self.demands, demands.clone());
+        let mut changes = DemandChanges::default();
+        let mut cut = BTreeSet::new();
+        for change in demands.changes_since(&earlier) {
+            changes.addresses.insert(*change.key);
+            for link in links(change.old) {
+                self.links.remove(&(link.clone(), *change.key));
+                cut.insert(link);
+            }
+            self.links.extend(links(change.new).map(|link| (link, *change.key)));
+        }
+
+        for link in cut {
+            changes.addresses.extend(self.linked(&link));
+            if let Link::Service(service) = link {
+                changes.services.insert(service);
+            }
+        }
+        changes
+    }
+
+    /// The units that include any of `addresses`, in the order of their precedence. `demands` is the last update.
+    pub(crate) fn units<'a>(&self, demands: &'a Demands, addresses: &BTreeSet<IpAddr>) -> Vec<Unit<'a>> {
+        let mut covered = BTreeSet::new();
+        let mut units = Vec::new();
+        for address in addresses {
+            if covered.contains(address) || !demands.contains_key(address) {
+                continue;
+            }
+            let connected = self.connected(*address);
+            let of_addresses = connected.iter().filter_map(|address| demands.get(address));
+            let mut unit: Unit<'a> = of_addresses.flat_map(|demands| demands.iter()).collect();
+            unit.sort_by_key(|demand| demand.precedence());
+            units.push(unit);
+            covered.extend(connected);
+        }
+        units.sort_by_key(|unit| unit.first().map(|demand| demand.precedence()));
+        units
+    }
+
+    /// The addresses of the unit that includes `start`.
+    fn connected(&self, start: IpAddr) -> BTreeSet<IpAddr> {
+        let mut found = BTreeSet::from([start]);
+        let mut followed = BTreeSet::new();
+        let mut queue = vec![start];
+        while let Some(address) = queue.pop() {
+            for link in links(self.demands.get(&address)) {
+                if followed.insert(link.clone()) {
+                    queue.extend(self.linked(&link).filter(|other| found.insert(*other)));
+                }
+            }
+        }
+        found
+    }
+
+    fn linked(&self, link: &Link) -> impl Iterator<Item = IpAddr> {
+        let from_link = self.links.range((link.clone(), FIRST_ADDRESS)..);
+        from_link.take_while(move |(other, _)| other == link).map(|(_, address)| *address)
+    }
+}
+
+fn links(demands: Option<&Arc<[Demand]>>) -> impl Iterator<Item = Link> {
+    let demands = demands.into_iter().flat_map(|demands| demands.iter());
+    demands.flat_map(|demand| {
+        let group = demand.group.clone().map(Link::Group);
+        std::iter::once(Link::Service(demand.service.clone())).chain(group)
+    })
+}

@@ -1,0 +1,186 @@
+//! Keeps an ARP owner silent after a failure, until it knows that no successor serves its addresses.
+//!
+//! During an API outage a successor takes over without writing to the lease store. A renewal therefore proves nothing to
+//! an owner that has stopped serving. If it simply resumed, its addresses would move a second time.
+
+use std::time::Duration;
+
+use super::Session;
+use crate::base::time::Instant;
+use crate::ownership::liveness::{Evidence, Group, Key, Path};
+
+/// How many heartbeat intervals a successor gets to acknowledge, if the store has worked throughout.
+const ACKNOWLEDGEMENT_INTERVALS: u32 = 3;
+/// How many retry periods it gets after an API outage or a restart. Its watch must first show a restarted owner's new key.
+const OUTAGE_PERIODS: u32 = 2;
+/// How many retry periods the coordinator gets to move the addresses. It waits two of them for reports.
+const PLAN_PERIODS: u32 = 6;
+
+/// What an owner keeps track of if a successor can replace it without the lease store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Replaceable {
+    /// The successors that this node has named last.
+    successors: Vec<Key>,
+    /// Whether a write of this process has been confirmed.
+    has_written: bool,
+    absence: Option<Absence>,
+}
+
+impl Replaceable {
+    pub(super) fn record_group(&mut self, group: &Group) {
+        self.successors = group.successors.iter().map(|successor| successor.key).collect();
+    }
+
+    pub(super) const fn record_write(&mut self) {
+        self.has_written = true;
+    }
+
+    /// When to call [`Session::update_absence`] again.
+    pub(super) fn deadlines(&self) -> impl Iterator<Item = Instant> {
+        self.absence.iter().flat_map(Absence::deadlines).flatten()
+    }
+}
+
+impl Session {
+    /// Whether the owner serves nothing, because a successor may have taken its addresses.
+    pub(crate) const fn is_absent(&self) -> bool {
+        matches!(self.replaceable, Some(Replaceable { absence: Some(_), .. }))
+    }
+
+    /// Stops serving until it is known that no successor serves this node's addresses.
+    pub(crate) fn begin_absence(&mut self) {
+        let Some(state) = &mut self.replaceable else { return };
+        if state.absence.is_none() {
+            // Without successors, the absence lasts only as long as a member reports a takeover.
+            state.absence = Some(Absence::new(state.successors.clone(), self.config.retry_period));
+        }
+    }
+
+    /// Begins an absence if a successor in `group` may have replaced the previous process on this node. `is_revoked` is
+    /// whether that process's hold on the Lease has been ended.
+    pub(crate) fn inherit_absence(&mut self, now: Instant, group: &Group, is_revoked: bool) {
+        let Some(state) = &mut self.replaceable else { return };
+        // A successor revokes the epoch as soon as the API returns, but the coordinator then waits for reports.
+        let may_be_replaced = self.store.is_failing(now) || is_revoked;
+        if !may_be_replaced {
+            return;
+        }
+        state.record_group(group);
+        let retry_period = self.config.retry_period;
+        let absence = state.absence.get_or_insert_with(|| Absence::new(state.successors.clone(), retry_period));
+        absence.expects_late_answers = true;
+    }
+
+    /// Begins an absence if the owner has had to stop serving, and ends it once no successor can have taken over.
+    pub(crate) fn update_absence(&mut self, now: Instant, is_reported_replaced: bool) {
+        let is_fenced = self.is_fenced();
+        let has_stopped = is_fenced && self.extension_if_present(now).is_none();
+        if has_stopped {
+            self.begin_absence();
+        }
+
+        let Some(state) = &mut self.replaceable else { return };
+        // Successors learn a new process's key from its first write, and cannot answer before.
+        if !state.has_written {
+            return;
+        }
+
+        let Some(absence) = &mut state.absence else { return };
+        let observation = Observation {
+            evidence: self.guard.evidence(),
+            is_fenced,
+            is_store_failing: self.store.is_failing(now),
+            is_reported_replaced,
+        };
+        if absence.is_over(now, &observation) && !has_stopped {
+            state.absence = None;
+        }
+    }
+}
+
+/// What the owner observes while it is absent.
+struct Observation<'a> {
+    evidence: &'a Evidence,
+    is_fenced: bool,
+    is_store_failing: bool,
+    /// Whether a live member's Lease says that it serves this node's addresses.
+    is_reported_replaced: bool,
+}
+
+/// A period in which an owner does not serve, and may have been replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Absence {
+    /// The processes that may have taken over.
+    successors: Vec<Key>,
+    retry_period: Duration,
+    expects_late_answers: bool,
+    /// When the owner stops waiting for successors that do not answer.
+    answer_deadline: Option<Instant>,
+    /// When the owner stops waiting for the coordinator, which may prefer it to the successor or be an older release.
+    plan_deadline: Option<Instant>,
+}
+
+impl Absence {
+    const fn new(successors: Vec<Key>, retry_period: Duration) -> Self {
+        Self { successors, retry_period, expects_late_answers: false, answer_deadline: None, plan_deadline: None }
+    }
+
+    /// Applies an observation, and returns whether the owner may serve again.
+    fn is_over(&mut self, now: Instant, observation: &Observation<'_>) -> bool {
+        let evidence = observation.evidence;
+        self.expects_late_answers |= observation.is_store_failing;
+        let has_store = !observation.is_fenced && !observation.is_store_failing;
+
+        let is_replaced = evidence.promises.values().any(|promise| promise.is_replaced);
+        if is_replaced || observation.is_reported_replaced {
+            // The coordinator gives the addresses to the successor, which then stops reporting that it replaces this node.
+            self.answer_deadline = None;
+            // A slow request does not restart the wait, or a slow API could prolong it forever.
+            if observation.is_fenced {
+                self.plan_deadline = None;
+            }
+            if !has_store {
+                return false;
+            }
+            return now >= *self.plan_deadline.get_or_insert(now + self.retry_period * PLAN_PERIODS);
+        }
+        if self.successors.iter().all(|key| evidence.promises.contains_key(key)) {
+            return true;
+        }
+
+        // A silent successor may be dead, or heartbeats may be blocked. Its time runs only while it could answer.
+        if evidence.path != Path::Works && !has_store {
+            self.answer_deadline = None;
+            return false;
+        }
+        let timeout = if self.expects_late_answers {
+            self.retry_period * OUTAGE_PERIODS
+        } else {
+            evidence.interval * ACKNOWLEDGEMENT_INTERVALS
+        };
+        now >= *self.answer_deadline.get_or_insert(now + timeout)
+    }
+
+    /// When to call [`Self::is_over`] again.
+    const fn deadlines(&self) -> [Option<Instant>; 2] {
+        [self.answer_deadline, self.plan_deadline]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_owner_resumes_after_six_retry_periods_even_if_some_requests_are_slow() {
+        let evidence = Evidence::default();
+        let mut absence = Absence::new(Vec::new(), Duration::from_secs(1));
+        let resumed_at = (0..20).find(|second| {
+            let is_store_failing = second % 2 == 1;
+            let observation =
+                Observation { evidence: &evidence, is_fenced: false, is_store_failing, is_reported_replaced: true };
+            absence.is_over(Instant::from_boot(Duration::from_secs(*second)), &observation)
+        });
+        assert_eq!(resumed_at, Some(6));
+    }
+}

@@ -1,0 +1,75 @@
+//! The prepend counts of the AS-path fence. The caller keeps track of which routes may be stale.
+//!
+//! ```text
+//! 0 ◄─ step ─ … ◄─ step ─ full ─ step ─► standby, holdover ─ step ─► holdover of a predecessor
+//!    each new owner
+//! ```
+
+use crate::base::vip::Tenure;
+
+/// The number of steps that the first leader prepends, and thus of rapid failovers that can be fenced.
+pub const MARGIN: u8 = 4;
+/// The step used if fencing is needed but not configured. A route through another leaf and a spine is 2 ASes longer
+/// than a direct one.
+pub const DEFAULT_STEP: u8 = 3;
+/// The longest step: standbys prepend five of them.
+pub const LONGEST_STEP: u8 = 10;
+
+/// The prepend count of standby routes: one step more than any leader's. It also applies while fencing is off, because
+/// any leader may enable it.
+#[must_use]
+pub fn standby_prepend(step: Option<u8>) -> u8 {
+    FenceStep::new(step).standby()
+}
+
+/// How much shorter the path of each new owner is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FenceStep(u8);
+
+impl FenceStep {
+    /// `configured` is the step that the operator has set.
+    pub(crate) fn new(configured: Option<u8>) -> Self {
+        Self(configured.unwrap_or(DEFAULT_STEP))
+    }
+
+    /// The prepend count while routers have no stale route.
+    pub(crate) const fn full(self) -> u8 {
+        self.0.saturating_mul(MARGIN)
+    }
+
+    /// The prepend count that beats a stale route with the count `stale`, as far as any can.
+    pub(crate) const fn shorten(self, stale: u8) -> u8 {
+        stale.saturating_sub(self.0)
+    }
+
+    const fn standby(self) -> u8 {
+        self.full().saturating_add(self.0)
+    }
+
+    /// The prepend count of a route that no Lease protects. It loses to any owner's, even if the fence is off.
+    pub(crate) fn holdover(self, tenure: Tenure) -> u8 {
+        let step = if self.0 == 0 { Self(DEFAULT_STEP) } else { self };
+        // If the outage has interrupted a move, the successor may be in holdover too, and its route must win.
+        if tenure == Tenure::Ending { step.standby().saturating_add(step.0) } else { step.standby() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_later_claim_to_an_address_has_a_shorter_path() {
+        let step = FenceStep::new(None);
+        let counts =
+            [step.holdover(Tenure::Ending), step.holdover(Tenure::Settled), step.full(), step.shorten(step.full())];
+        assert_eq!(counts, [18, 15, 12, 9]);
+        assert_eq!(step.shorten(2), 0);
+    }
+
+    #[test]
+    fn a_route_in_holdover_is_prepended_even_if_the_fence_is_off() {
+        let off = FenceStep::new(Some(0));
+        assert_eq!([off.full(), off.holdover(Tenure::Settled)], [0, 15]);
+    }
+}

@@ -1,0 +1,168 @@
+//! Computes the path attributes of a route for one session.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+use crate::base::peer::PeerName;
+use crate::base::vip::{self, Announcement, Attributes, PeerHost, Preference, Via};
+use crate::protocols::bgp::RouteSet;
+use crate::wire::bgp::{Communities, Community, Family, NextHop, Route};
+
+/// The default LOCAL_PREF, as on most routers.
+const DEFAULT_LOCAL_PREF: u32 = 100;
+
+/// The session properties that determine path attributes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Profile {
+    /// The peer's address, or its interface if unnumbered.
+    pub peer: PeerHost,
+    /// The local AS number.
+    pub local_as: u32,
+    /// Whether the session is iBGP.
+    pub ibgp: bool,
+    /// The negotiated address families.
+    pub families: BTreeSet<Family>,
+    /// The next hop of IPv4 routes, if any. It is an IPv6 address only if that was negotiated (RFC 8950).
+    pub next_hop_v4: Option<NextHop>,
+    /// The next hop of IPv6 routes, if this session has one.
+    pub next_hop_v6: Option<NextHop>,
+    /// The path attributes configured for the peer.
+    pub attributes: Attributes,
+    /// Allows a loopback next hop, for a peer on this host.
+    pub loopback_next_hop: bool,
+}
+
+/// Why a desired route cannot be advertised to this peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unsendable {
+    /// The route is restricted to other peers.
+    OtherPeers,
+    /// The address family was not negotiated.
+    FamilyNotNegotiated,
+    /// The session runs over the other family, or a link-local address, and no other next hop is known.
+    NoNextHop,
+    /// The next hop would be an advertised VIP, creating a loop (RFC 4271 §5.1.3).
+    NextHopIsVip,
+    /// The next hop would be a martian address: 0/8, 127/8, 224/3 or an IPv6 equivalent.
+    MartianNextHop,
+}
+
+impl fmt::Display for Unsendable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::OtherPeers => "the VIP is restricted to other peers (peers=…)",
+            Self::FamilyNotNegotiated => "the peer did not negotiate this address family",
+            Self::NoNextHop => "the session has no next hop for this address family",
+            Self::NextHopIsVip => "the next hop would be an advertised VIP",
+            Self::MartianNextHop => {
+                "the next hop would not be routable; set a source address (sourceIP) that the peer can reach"
+            }
+        })
+    }
+}
+
+/// Path attributes, which thousands of routes may share.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Path {
+    next_hop: NextHop,
+    as_path: Vec<u32>,
+    med: Option<u32>,
+    local_pref: Option<u32>,
+    communities: Communities,
+}
+
+impl Path {
+    pub(super) fn to_route(&self, prefix: IpNetwork) -> Route {
+        let Self { next_hop, med, local_pref, .. } = *self;
+        let as_path = self.as_path.clone();
+        let communities = self.communities.clone();
+        Route { prefix, next_hop, as_path, med, local_pref, communities }
+    }
+}
+
+impl Profile {
+    /// The host routes of the next hops.
+    pub(super) fn next_hop_prefixes(&self) -> impl Iterator<Item = IpNetwork> {
+        [self.next_hop_v4, self.next_hop_v6].into_iter().flatten().map(|next_hop| IpNetwork::from(next_hop.address()))
+    }
+
+    pub(super) fn path(
+        &self,
+        prefix: IpNetwork,
+        announcement: &Announcement,
+        routes: &RouteSet,
+        names: &BTreeSet<PeerName>,
+    ) -> Result<Path, Unsendable> {
+        let mut attributes = self.attributes_of(announcement, names).ok_or(Unsendable::OtherPeers)?;
+
+        let family = Family::of(prefix);
+        if !self.families.contains(&family) {
+            return Err(Unsendable::FamilyNotNegotiated);
+        }
+
+        let next_hop = match family {
+            Family::Ipv4Unicast => self.next_hop_v4,
+            Family::Ipv6Unicast => self.next_hop_v6,
+        };
+
+        let next_hop = next_hop.ok_or(Unsendable::NoNextHop)?;
+        let address = next_hop.address();
+        if routes.routes.contains_key(&IpNetwork::from(address)) {
+            return Err(Unsendable::NextHopIsVip);
+        }
+
+        if is_martian(address) && !(self.loopback_next_hop && address.is_loopback()) {
+            return Err(Unsendable::MartianNextHop);
+        }
+        if let Some(weight) = announcement.weight {
+            attributes.communities =
+                attributes.communities.with(Community::link_bandwidth(self.local_as, weight.get()));
+        }
+
+        let Preference { med, local_pref, prepend } = announcement.preference;
+        Ok(Path {
+            next_hop,
+            as_path: self.as_path(attributes.prepend.unwrap_or(0), prepend),
+            med: attributes.med.or(med),
+            // RFC 4271 §5.1.5: LOCAL_PREF is mandatory for internal peers and forbidden for external ones.
+            local_pref: self.ibgp.then(|| attributes.local_pref.or(local_pref).unwrap_or(DEFAULT_LOCAL_PREF)),
+            communities: attributes.communities,
+        })
+    }
+
+    /// The attributes of the route and of the peer together. `None` if the route is meant for other peers.
+    fn attributes_of(&self, announcement: &Announcement, names: &BTreeSet<PeerName>) -> Option<Attributes> {
+        match &announcement.via {
+            Via::Flags if announcement.attributes.is_for(&self.peer) => {
+                Some(announcement.attributes.over(&self.attributes))
+            }
+            Via::Routes(routes) => Some(vip::Route::merge(routes, names)?.over(&self.attributes)),
+            Via::Flags | Via::Lan => None,
+        }
+    }
+
+    /// Builds the AS_PATH (RFC 4271 §5.1.2): empty for iBGP, the local AS for eBGP. The prepend counts of the
+    /// configuration and of the route's preference are added together.
+    fn as_path(&self, configured_prepend: u8, fence_prepend: u8) -> Vec<u32> {
+        let times = if self.ibgp { 0 } else { 1 + usize::from(configured_prepend) + usize::from(fence_prepend) };
+        vec![self.local_as; times]
+    }
+}
+
+/// Adds the GRACEFUL_SHUTDOWN community (RFC 8326 §4.1). For iBGP it also sets LOCAL_PREF to 0, so that the peer needs
+/// no policy.
+pub(super) fn with_graceful_shutdown(path: Path) -> Path {
+    let communities = path.communities.with(Community::GRACEFUL_SHUTDOWN);
+    Path { local_pref: path.local_pref.map(|_| 0), communities, ..path }
+}
+
+/// Whether the address is invalid as a unicast host address (RFC 4271 §6.3, RFC 1812 §5.3.7).
+const fn is_martian(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => matches!(v4.octets(), [0 | 127 | 224..=255, ..]),
+        IpAddr::V6(v6) => v6.is_unspecified() || v6.is_loopback() || v6.is_multicast() || v6.to_ipv4_mapped().is_some(),
+    }
+}

@@ -1,0 +1,39 @@
+//! The routes that the speaker advertises.
+
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+
+use crate::base::keyed::Map;
+use crate::base::vip::{Announcement, Deadlines};
+
+/// The complete set of routes to advertise. A copy is cheap.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RouteSet {
+    pub(crate) routes: Map<IpNetwork, Arc<Announcement>>,
+    /// The deadlines to which the routes refer.
+    pub(crate) deadlines: Deadlines,
+}
+
+impl RouteSet {
+    /// Sets or removes a route. It shares its announcement with an adjacent route if they are equal, as most are.
+    pub(crate) fn put(&mut self, prefix: IpNetwork, announcement: Option<&Announcement>) {
+        let shared = announcement.map(|announcement| {
+            let mut adjacent = self.routes.get_prev(&prefix).into_iter().chain(self.routes.get_next(&prefix));
+            let equal = adjacent.find(|(_, known)| known.as_ref() == announcement);
+            equal.map_or_else(|| Arc::new(announcement.clone()), |(_, known)| known.clone())
+        });
+        self.routes.put(prefix, shared);
+    }
+}
+
+/// Collects routes that have deadlines of their own.
+impl FromIterator<(IpNetwork, Announcement)> for RouteSet {
+    fn from_iter<I: IntoIterator<Item = (IpNetwork, Announcement)>>(routes: I) -> Self {
+        let mut set = Self::default();
+        for (prefix, announcement) in routes {
+            set.put(prefix, Some(&announcement));
+        }
+        set
+    }
+}

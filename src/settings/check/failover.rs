@@ -1,0 +1,76 @@
+//! Validates the options for heartbeats, holdover and BGP Graceful Restart.
+
+use std::time::Duration;
+
+use super::reader::Reader;
+use crate::settings::options::{GRACEFUL_RESTART, HEARTBEAT_INTERVAL, MAX_HEARTBEAT_MILLIS, PRESERVE};
+use crate::settings::{Config, Election, LeaseConfig, ServicesConfig};
+
+/// With a shorter interval in milliseconds, scheduling delays alone would cause failovers.
+const MIN_HEARTBEAT_INTERVAL: u64 = 20;
+/// The default interval for the default lease, and for shorter ones.
+const BASE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+/// The default number of heartbeats per lease duration.
+const HEARTBEATS_PER_LEASE: u32 = 50;
+
+/// `Some(None)` if heartbeats are off. `election` is the control-plane lease.
+pub(super) fn heartbeat_interval(
+    reader: &mut Reader<'_>,
+    election: Option<&LeaseConfig>,
+    services: Option<&ServicesConfig>,
+) -> Option<Option<Duration>> {
+    if reader.text(&HEARTBEAT_INTERVAL).is_none() {
+        let services_lease = services.and_then(|services| services.lease.as_ref());
+        return Some(Some(default_heartbeat_interval(election.or(services_lease))));
+    }
+    match reader.number::<u64>(&HEARTBEAT_INTERVAL)? {
+        0 => Some(None),
+        millis @ 1..MIN_HEARTBEAT_INTERVAL => {
+            let remedy = format!("use at least {MIN_HEARTBEAT_INTERVAL}, or 0 to turn heartbeats off");
+            reader.reject(&HEARTBEAT_INTERVAL, format!("{millis} ms would cause false failovers; {remedy}"))
+        }
+        millis => Some(Some(Duration::from_millis(millis))),
+    }
+}
+
+/// Operators lengthen the lease to ride out pauses, so the detection time grows with it.
+fn default_heartbeat_interval(lease: Option<&LeaseConfig>) -> Duration {
+    let duration = lease.map_or(Duration::ZERO, |lease| lease.duration);
+    let interval = duration / HEARTBEATS_PER_LEASE;
+    interval.clamp(BASE_HEARTBEAT_INTERVAL, Duration::from_millis(MAX_HEARTBEAT_MILLIS))
+}
+
+/// Turns the control-plane holdover off, with a warning, in the modes that cannot have it.
+pub(super) fn restrict_holdover(reader: &mut Reader<'_>, config: &mut Config) {
+    let is_arp_only = config.arp.is_some() && !config.has_routes();
+    if config.preserves_vip && !is_arp_only {
+        reader.warn(&PRESERVE, "applies only to --arp without routes: a route is always withdrawn with its lease");
+        config.preserves_vip = false;
+    }
+}
+
+/// The restart time. `Some(None)` if Graceful Restart is off.
+pub(super) fn graceful_restart(reader: &mut Reader<'_>) -> Option<Option<Duration>> {
+    match reader.number(&GRACEFUL_RESTART)? {
+        0 => Some(None),
+        seconds => Some(Some(Duration::from_secs(seconds))),
+    }
+}
+
+/// The capability covers a whole session, so no route on it may depend on a lease or a health check.
+pub(super) fn check_graceful_restart(reader: &mut Reader<'_>, config: &Config) {
+    let Some(time) = config.graceful_restart else { return };
+    let conflict = match &config.services {
+        _ if !config.bgp.is_on => "requires --bgp",
+        None => "requires --services",
+        _ if !config.vips.is_empty() || config.names.is_some() => {
+            "would keep the control-plane VIP's route after a failure; serve that VIP from a separate process"
+        }
+        Some(services) if services.election != Election::None || services.leases_on_demand => {
+            "would keep the routes of elected Services after a failure; remove --arp, --servicesElection and \
+             --perServiceElectionOnDemand"
+        }
+        Some(_) => return,
+    };
+    reader.error(&GRACEFUL_RESTART, format!("a restart time of {} s {conflict}, or set it to 0", time.as_secs()));
+}

@@ -1,0 +1,87 @@
+//! Decides which overrides apply to a node, and records the near misses.
+
+use std::collections::BTreeMap;
+
+use super::place::Source;
+use super::tree::{Entry, Node, Value};
+use super::{FileOptions, Place};
+
+type Labels = BTreeMap<String, String>;
+
+/// A name in an override that does not select the node.
+#[derive(Clone)]
+pub(in crate::settings) struct UnmatchedName {
+    pub place: Place,
+    pub name: String,
+    /// The name with which it was compared.
+    pub node: String,
+}
+
+/// The node for which a file is read.
+pub(super) struct Selection<'a> {
+    /// In lower case.
+    pub node: &'a str,
+    /// `None` until they are known.
+    pub labels: Option<&'a Labels>,
+}
+
+impl Selection<'_> {
+    /// Whether an override is for this node.
+    pub(super) fn includes(&self, item: &Node) -> bool {
+        self.is_named(item) && required_labels(item).iter().all(|entry| self.has_label(entry))
+    }
+
+    /// Records the names that do not match, and warns about labels that differ only in case.
+    pub(super) fn record_misses(&self, item: &Node, source: &Source, options: &mut FileOptions) {
+        if !self.is_named(item) {
+            for name in item.get("nodes").map(names).unwrap_or_default() {
+                let Some(text) = scalar(name) else { continue };
+                let place = source.place(name);
+                options.unmatched_names.push(UnmatchedName {
+                    place,
+                    name: text.to_owned(),
+                    node: self.node.to_owned(),
+                });
+            }
+            return;
+        }
+
+        for entry in required_labels(item).iter().filter(|entry| !self.has_label(entry)) {
+            if let Some(label) = self.label_in_other_case(entry) {
+                let text = format!("does not match this node's label {label}, because labels are case-sensitive");
+                options.warn(&source.place(&entry.value), text);
+            }
+        }
+    }
+
+    /// True for an override without `nodes`.
+    fn is_named(&self, item: &Node) -> bool {
+        let Some(list) = item.get("nodes") else { return true };
+        names(list).iter().filter_map(scalar).any(|name| name.to_lowercase() == self.node)
+    }
+
+    fn has_label(&self, entry: &Entry) -> bool {
+        let value = self.labels.and_then(|labels| labels.get(&entry.key));
+        value.is_some_and(|value| scalar(&entry.value) == Some(value))
+    }
+
+    /// The node's label, as `KEY=VALUE`, that equals `entry` apart from case.
+    fn label_in_other_case(&self, entry: &Entry) -> Option<String> {
+        let required = format!("{}={}", entry.key, scalar(&entry.value)?);
+        let mut labels = self.labels?.iter().map(|(key, value)| format!("{key}={value}"));
+        labels.find(|label| label.eq_ignore_ascii_case(&required))
+    }
+}
+
+/// The items of `nodes`, which may be a single name.
+fn names(list: &Node) -> &[Node] {
+    if list.items().is_empty() { std::slice::from_ref(list) } else { list.items() }
+}
+
+fn required_labels(item: &Node) -> &[Entry] {
+    item.get("nodeSelector").map(Node::entries).unwrap_or_default()
+}
+
+fn scalar(node: &Node) -> Option<&str> {
+    if let Value::Scalar { text, .. } = &node.value { Some(text) } else { None }
+}

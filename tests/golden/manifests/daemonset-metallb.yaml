@@ -1,0 +1,87 @@
+# vipcast manifest daemonset --metallbNamespace default --inCluster
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  labels:
+    app.kubernetes.io/name: kube-vip-ds
+    app.kubernetes.io/version: "0.1.0"
+  name: kube-vip-ds
+  namespace: kube-system
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: kube-vip-ds
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: kube-vip-ds
+        app.kubernetes.io/version: "0.1.0"
+    spec:
+      containers:
+      - args:
+        - manager
+        env:
+        - name: vip_arp
+          value: "false"
+        - name: port
+          value: "6443"
+        - name: vip_nodename
+          valueFrom:
+            fieldRef:
+              fieldPath: spec.nodeName
+        - name: prometheus_server
+          value: ":2113"
+        - name: control_socket
+          value: /run/vipcast/services.sock
+        - name: metallb_namespace
+          value: default
+        image: vipcast:0.1.0
+        imagePullPolicy: IfNotPresent
+        livenessProbe:
+          exec:
+            command:
+            - /vipcast
+            - status
+          failureThreshold: 6
+          initialDelaySeconds: 10
+          periodSeconds: 10
+          timeoutSeconds: 6
+        name: kube-vip
+        readinessProbe:
+          exec:
+            command:
+            - /vipcast
+            - status
+            - --ready
+          periodSeconds: 5
+          timeoutSeconds: 6
+        resources:
+          requests:
+            cpu: 50m
+            memory: 32Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            add:
+            - NET_ADMIN
+            - NET_RAW
+            - SYS_NICE
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /run/vipcast
+          name: control
+      hostNetwork: true
+      priorityClassName: system-node-critical
+      serviceAccountName: kube-vip
+      terminationGracePeriodSeconds: 30
+      tolerations:
+      - effect: NoSchedule
+        key: node-role.kubernetes.io/control-plane
+        operator: Exists
+      volumes:
+      - hostPath:
+          path: /run/vipcast
+          type: DirectoryOrCreate
+        name: control
